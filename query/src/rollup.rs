@@ -43,9 +43,8 @@ const BATCH_ROWS: usize = 8_192;
 #[derive(Clone)]
 pub struct RollupTable {
     views: Arc<[View]>,
-    definition: Arc<Definition>,
-    /// Those whose place it took: they may have buckets that it lacks.
-    earlier: Vec<Arc<Definition>>,
+    /// With those whose place it took: they may have buckets that it lacks.
+    rollup: Succession,
     tier: usize,
     cache: Arc<RollupCache>,
     schema: SchemaRef,
@@ -57,7 +56,7 @@ pub struct RollupTable {
 
 impl std::fmt::Debug for RollupTable {
     fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
-        f.debug_struct("RollupTable").field("name", &self.definition.name).finish_non_exhaustive()
+        f.debug_struct("RollupTable").field("name", &self.rollup.newest.name).finish_non_exhaustive()
     }
 }
 
@@ -79,9 +78,9 @@ fn aggregate_type(aggregate: &Aggregate) -> DataType {
 impl RollupTable {
     /// Makes the table of a rollup's tier.
     pub fn new(views: Arc<[View]>, rollup: Succession, tier: usize, cache: Arc<RollupCache>) -> Self {
-        let Succession { newest: definition, earlier } = rollup;
+        let definition = &rollup.newest;
         // Buckets of an earlier one have nothing of what was added.
-        let added_from = earlier.iter().map(|one| one.aggregates.len()).min().unwrap_or(usize::MAX);
+        let added_from = rollup.earlier.iter().map(|one| one.aggregates.len()).min().unwrap_or(usize::MAX);
         let field = |(name, shown): &(String, Shown)| match shown {
             Shown::Bucket => Field::new(name, TIME, false),
             Shown::Group(place) => {
@@ -97,7 +96,7 @@ impl RollupTable {
             Shown::IsOther => Field::new(name, DataType::Boolean, false),
         };
         let schema = Arc::new(Schema::new(definition.columns.iter().map(field).collect::<Vec<_>>()));
-        Self { views, definition, earlier, tier, cache, schema, is_past: false, time: None }
+        Self { views, rollup, tier, cache, schema, is_past: false, time: None }
     }
 
     /// The same table, which says that it has no past when it is read.
@@ -113,11 +112,11 @@ impl RollupTable {
     /// The order in which rows come: by bucket and groups, as far as the columns that are wanted show them. If the player is
     /// one of the groups they come by player first, of which no column shows the order.
     fn ordering(&self, shown: &[Shown], schema: &Schema) -> Option<LexOrdering> {
-        if self.definition.groups_by_player() {
+        if self.rollup.newest.groups_by_player() {
             return None;
         }
         // Of a bucket, `other` comes last, and its groups are null.
-        let ordered = if self.definition.groups_max.is_some() { 0 } else { self.definition.groups.len() };
+        let ordered = if self.rollup.newest.groups_max.is_some() { 0 } else { self.rollup.newest.groups.len() };
         let wanted = std::iter::once(Shown::Bucket).chain((0..ordered).map(Shown::Group));
         let places = wanted.map_while(|wanted| shown.iter().position(|shown| *shown == wanted));
         let options = SortOptions { descending: false, nulls_first: true };
@@ -125,14 +124,9 @@ impl RollupTable {
         LexOrdering::new(places.map(|place| PhysicalSortExpr::new(column(place), options)))
     }
 
-    /// The rollup, with those whose place it took.
-    fn succession(&self) -> Succession {
-        Succession { newest: self.definition.clone(), earlier: self.earlier.clone() }
-    }
-
     /// How many events are not in the cells yet that answer for the latest of some buckets.
     fn behind(&self, aggregates: usize, buckets_ms: &Range<i64>) -> galoo_storage::Result<u64> {
-        let stretches = self.succession().stretches(&self.views, self.tier, aggregates, buckets_ms)?;
+        let stretches = self.rollup.stretches(&self.views, self.tier, aggregates, buckets_ms)?;
         let Some((latest, _)) = stretches.last() else { return Ok(0) };
         let behind = |view: &View| Ok(view.state().last_seq.saturating_sub(mark::of(view, latest.id)?.seq));
         self.views.iter().map(behind).sum()
@@ -144,11 +138,11 @@ impl RollupTable {
         let behind = behind.map_or_else(|error| error.to_string(), |events| format!("{events} events are added"));
         let edges = self.time.as_ref().map_or(Ok(0), |(_, edges)| edges.events(&self.views)).unwrap_or_default();
         let edges = if edges > 0 { format!(", about {edges} at the edges of the time") } else { String::new() };
-        format!("rollup {} of {} shards, {behind}{edges}", self.definition.table(self.tier), self.views.len())
+        format!("rollup {} of {} shards, {behind}{edges}", self.rollup.newest.table(self.tier), self.views.len())
     }
 
     fn bucket_column(&self) -> &str {
-        let shown = self.definition.columns.iter().find(|(_, shown)| *shown == Shown::Bucket);
+        let shown = self.rollup.newest.columns.iter().find(|(_, shown)| *shown == Shown::Bucket);
         shown.map_or("", |(name, _)| name)
     }
 }
@@ -282,13 +276,13 @@ impl TableProvider for RollupTable {
         limit: Option<usize>,
     ) -> Result<Arc<dyn ExecutionPlan>> {
         if self.is_past {
-            return plan_err!("AS OF: the rollup {} has no past; ask events instead", self.definition.name);
+            return plan_err!("AS OF: the rollup {} has no past; ask events instead", self.rollup.newest.name);
         }
         let (buckets, edges) = match &self.time {
             Some((buckets_ms, edges)) => (buckets_ms.clone(), edges.clone()),
             None => (pushdown::time_range(filters, self.bucket_column()), Arc::default()),
         };
-        let mut shown: Vec<Shown> = self.definition.columns.iter().map(|(_, shown)| *shown).collect();
+        let mut shown: Vec<Shown> = self.rollup.newest.columns.iter().map(|(_, shown)| *shown).collect();
         let mut schema = self.schema.clone();
         if let Some(places) = projection {
             shown = places.iter().map(|place| shown[*place]).collect();
@@ -308,7 +302,7 @@ impl TableProvider for RollupTable {
         let details = move || of_all.details(needed, &all_buckets);
         let open = move || -> galoo_storage::Result<_> {
             let mut all = Vec::new();
-            for (definition, buckets_ms) in table.succession().stretches(&table.views, table.tier, needed, &buckets)? {
+            for (definition, buckets_ms) in table.rollup.stretches(&table.views, table.tier, needed, &buckets)? {
                 let known = aggregates.iter().copied().filter(|place| *place < definition.aggregates.len());
                 let parts = Parts::of(&definition, known);
                 let slice = Slice { definition: definition.clone(), tier: table.tier, buckets_ms, parts };
@@ -317,7 +311,7 @@ impl TableProvider for RollupTable {
             }
             Ok(Box::new(all.into_iter().flatten()) as Box<dyn Iterator<Item = _> + Send>)
         };
-        let name = format!("rollup/{}", self.definition.table(self.tier));
+        let name = format!("rollup/{}", self.rollup.newest.table(self.tier));
         let partition: Arc<dyn PartitionStream> = Arc::new(Partition::new(schema.clone(), name, open));
         Ok(Arc::new(TableExec::new(schema, vec![partition], ordering, limit, Arc::new(details), reads)?))
     }

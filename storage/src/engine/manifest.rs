@@ -201,6 +201,7 @@ mod tests {
     #[test]
     fn a_last_write_that_a_power_cut_tore_is_cut_off() {
         let last = [filling(600), filling(900)].concat();
+        let mut refused = 0;
         for before_end in 0..=HEADER_BYTES + 1 {
             let (folder, path) = database();
             let good = fs::read(&path).expect("reads");
@@ -220,12 +221,14 @@ mod tests {
                 let found = check(folder.path()).unwrap_or_else(|error| panic!("{before_end}, {lost:b}: {error}"));
                 if let Err(error) = RocksEngine::open_read_only(folder.path()) {
                     assert!(error.to_string().contains("last write is torn"), "{error}");
+                    refused += 1;
                 }
                 assert!(found.is_some_and(|torn| torn.at >= begin), "{before_end}, {lost:b}");
             }
             let engine = RocksEngine::open(folder.path(), &rocks::Options::default()).expect("opens");
             assert_eq!(engine.get(Family::Meta, &[2; 8]).expect("reads"), Some(vec![2]));
         }
+        assert!(refused > 0, "who only reads cuts nothing off");
         // Zeros that do not reach a sector's end are no lost sector, and what is long ago was synced.
         let begin = SECTOR_BYTES;
         let mut bad = [filling(begin + 100), last].concat();
