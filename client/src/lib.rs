@@ -258,6 +258,24 @@ impl Client {
         self.admin(&request, |mut admin, request| async move { admin.drop_family(request).await }).await.map(|_| ())
     }
 
+    /// Makes a user of the Postgres protocol, or gives one another password, of which this is the verifier.
+    pub async fn set_user(&self, name: &str, verifier: &str) -> Result<()> {
+        let request = admin::SetUserRequest { name: name.to_owned(), verifier: verifier.to_owned() };
+        self.admin(&request, |mut admin, request| async move { admin.set_user(request).await }).await.map(|_| ())
+    }
+
+    /// The names of all users of the Postgres protocol.
+    pub async fn list_users(&self) -> Result<Vec<String>> {
+        let request = admin::ListUsersRequest {};
+        Ok(self.admin(&request, |mut admin, request| async move { admin.list_users(request).await }).await?.names)
+    }
+
+    /// Drops a user of the Postgres protocol.
+    pub async fn drop_user(&self, name: &str) -> Result<()> {
+        let request = admin::DropUserRequest { name: name.to_owned() };
+        self.admin(&request, |mut admin, request| async move { admin.drop_user(request).await }).await.map(|_| ())
+    }
+
     /// The given node's view of itself and the cluster.
     pub async fn status(&self) -> Result<admin::StatusResponse> {
         self.admin(

@@ -1,4 +1,4 @@
-//! The meta group's state machine: games, their shards, rollups, views and declarations, and nodes.
+//! The meta group's state machine: games, their shards, rollups, views and declarations, nodes, and users.
 //!
 //! The state is a set of records (key to protobuf message). [`MetaState::apply`] changes it in memory and returns the
 //! records that changed, so that whoever keeps it writes them in one batch with the applied index.
@@ -7,6 +7,7 @@ pub(crate) mod members;
 mod merges;
 mod rollups;
 mod splits;
+mod users;
 mod views;
 
 use std::collections::BTreeMap;
@@ -17,7 +18,7 @@ use galoo_proto::{
     meta::{
         AlterGame, CreateGame, DeclareProperty, DefineFamily, DropFamily, FamilyRecord, GameRecord, MetaCommand,
         MetaOutcome, NextIds, NodeRecord, NodeState, PropertiesRecord, Rejection, RollupRecord, ShardRecord,
-        ViewDefinition, ViewRecord, meta_command::Body, meta_outcome, rejection::Reason,
+        UserRecord, ViewDefinition, ViewRecord, meta_command::Body, meta_outcome, rejection::Reason,
     },
     value::{FamilyDefinition, PropertyDeclarations, ValueKind},
 };
@@ -32,7 +33,7 @@ pub use self::{
 use crate::FIRST_SHARD;
 
 /// The newest format of [`MetaCommand`] that this version knows.
-pub const FORMAT_VERSION: u32 = 6;
+pub const FORMAT_VERSION: u32 = 7;
 
 /// What the meta group knows.
 #[derive(Clone, Debug, Default, PartialEq)]
@@ -47,6 +48,8 @@ pub struct MetaState {
     properties: BTreeMap<GameId, PropertyDeclarations>,
     /// By game and name.
     views: BTreeMap<(GameId, String), ViewDefinition>,
+    /// By name.
+    users: BTreeMap<String, UserRecord>,
     next: NextIds,
     /// Counts the commands that changed anything: caches compare it.
     version: u64,
@@ -81,6 +84,7 @@ const ROLLUP: &[u8] = b"rollup/";
 const FAMILY: &[u8] = b"family/";
 const PROPERTIES: &[u8] = b"properties/";
 const VIEW: &[u8] = b"view/";
+const USER: &[u8] = b"user/";
 const NEXT: &[u8] = b"next";
 
 fn key(prefix: &[u8], id: &[u8]) -> Vec<u8> {
@@ -119,6 +123,9 @@ impl MetaState {
                 let record: ViewRecord = decode("view", value)?;
                 let view = record.view.unwrap_or_default();
                 state.views.insert((GameId(record.game), view.name.clone()), view);
+            } else if key.starts_with(USER) {
+                let user: UserRecord = decode("user", value)?;
+                state.users.insert(user.name.clone(), user);
             } else if key == NEXT {
                 state.next = decode("next ids", value)?;
             }
@@ -233,6 +240,8 @@ impl MetaState {
             Some(Body::DeclareProperty(declare)) => self.declare_property(declare),
             Some(Body::CreateView(create)) => self.create_view(create),
             Some(Body::DropViews(drop)) => self.drop_views(&drop),
+            Some(Body::SetUser(set)) => self.set_user(set),
+            Some(Body::DropUser(drop)) => self.drop_user(&drop.name),
             Some(Body::UpdateNode(update)) => self.update_node(&update.node.unwrap_or_default()),
             Some(Body::AdmitNode(admit)) => self.admit_node(admit),
             Some(Body::SetNodeState(set)) => self.set_node_state(&set),

@@ -13,9 +13,9 @@ use galoo_consensus::{Entry, StateMachine};
 use galoo_proto::{
     meta::{
         AdmitNode, AlterGame, CancelMerge, CancelSplit, CreateGame, CreateRollup, CreateView, DecideMerge,
-        DeclareProperty, DefineFamily, DropFamily, DropGame, DropRollup, DropViews, EndRollup, MetaCommand,
-        MetaOutcome, NodeRecord, NodeState, PlanMerge, PlanSplit, ReplicaGone, SetNodeState, SetReplicas, SettleMerge,
-        SettleReplicas, SplitShard, UpdateNode, ViewDefinition, meta_command::Body,
+        DeclareProperty, DefineFamily, DropFamily, DropGame, DropRollup, DropUser, DropViews, EndRollup, MetaCommand,
+        MetaOutcome, NodeRecord, NodeState, PlanMerge, PlanSplit, ReplicaGone, SetNodeState, SetReplicas, SetUser,
+        SettleMerge, SettleReplicas, SplitShard, UpdateNode, UserRecord, ViewDefinition, meta_command::Body,
     },
     rollup::{Aggregate, Bucket, Column, Erasure, Rollup, Tier, column},
     value::{FamilyDefinition, PropertyDefinition, ValueKind},
@@ -74,6 +74,10 @@ fn commands() -> Vec<Vec<u8>> {
         let view = ViewDefinition { name: name.into(), query: "SELECT 1 AS one".into(), reads, is_metric: true };
         Body::CreateView(CreateView { game: game(), view: Some(view), replace: true })
     };
+    let user = |name: &str, exists| {
+        let user = Some(UserRecord { name: name.into(), verifier: "SCRAM-SHA-256$4096:YQ==$Yg==:Yw==".into() });
+        Body::SetUser(SetUser { user, exists })
+    };
     let alter =
         AlterGame { name: game(), events_retention_ms: Some(7_776_000_000), event_id_window_ms: Some(86_400_000) };
     let moved = NodeRecord { grpc_addr: "[::1]:7400".into(), ..node(2) };
@@ -119,6 +123,10 @@ fn commands() -> Vec<Vec<u8>> {
         view("weeks", &["days", "hourly"]),
         view("lost", &["nothing"]),
         Body::DropViews(DropViews { game: game(), names: vec!["weeks".into()] }),
+        user("ann", None),
+        user("bob", Some(false)),
+        user("bob", Some(false)),
+        Body::DropUser(DropUser { name: "bob".into() }),
     ];
     let commands = (1u64..).zip(bodies.map(Some).into_iter().chain([None]));
     commands.map(|(at, body)| MetaCommand { version: FORMAT_VERSION, hlc: at << 16, body }.encode_to_vec()).collect()
@@ -171,7 +179,7 @@ fn every_record_and_command_is_as_it_was() {
         rows.push(format!("{} {}", hex(key), hex(value)));
     }
     drop(stored);
-    assert_eq!(kinds.len(), 9, "how far the log is applied, and eight kinds of records: {kinds:?}");
+    assert_eq!(kinds.len(), 10, "how far the log is applied, and nine kinds of records: {kinds:?}");
     let answered = |(command, outcome): (&Vec<u8>, &MetaOutcome)| {
         let outcome = outcome.encode_to_vec();
         format!("{} {}", hex(command), hex(&outcome))

@@ -13,7 +13,7 @@ use datafusion::execution::SendableRecordBatchStream;
 use datafusion::physical_plan::stream::RecordBatchStreamAdapter;
 use pgwire::api::results::FieldInfo;
 use tokio::net::TcpStream;
-use tokio::sync::watch;
+use tokio::sync::{OwnedSemaphorePermit, watch};
 
 use super::activity::Seat;
 use super::export;
@@ -51,19 +51,27 @@ pub(super) enum Answer {
     Rows(Box<RecordBatch>, &'static str),
 }
 
-/// Serves one client from its first byte to its last.
-pub(super) async fn run(mut socket: TcpStream, peer: SocketAddr, shared: Arc<Shared>, stopped: watch::Receiver<bool>) {
+/// Serves one client from its first byte to its last. `waiting` is its place among those that are not let in yet.
+pub(super) async fn run(
+    socket: TcpStream,
+    peer: SocketAddr,
+    shared: Arc<Shared>,
+    stopped: watch::Receiver<bool>,
+    waiting: OwnedSemaphorePermit,
+) {
     // Answers are written whole, so waiting for more to send only delays them.
     let _ = socket.set_nodelay(true);
     let mut shutdown = stopped.clone();
     let greeted = tokio::select! {
-        client = startup::greet(&mut socket, &shared) => client,
+        greeted = startup::greet(socket, peer, &shared) => greeted,
         _ = shutdown.wait_for(|stop| *stop) => None,
     };
-    let Some(client) = greeted else { return };
+    drop(waiting);
+    let Some((client, stream)) = greeted else { return };
+    let _room = client.room;
     let (seat, cancels) = shared.activity.enter(&client.user, &client.database, peer);
     let bytes_max = shared.limits.statement_bytes_max;
-    let (link, mut sender) = link::split(socket, client.inbox, bytes_max, cancels, stopped);
+    let (link, mut sender) = link::split(stream, client.inbox, bytes_max, cancels, stopped);
     sender.outbox = client.outbox;
     sender.outbox.backend_key(seat.pid, seat.secret);
     sender.outbox.ready(Block::None);
@@ -82,7 +90,7 @@ pub(super) async fn run(mut socket: TcpStream, peer: SocketAddr, shared: Arc<Sha
     };
     if let Err(Failure::Fatal(error)) = connection.serve().await {
         connection.sender.outbox.error("FATAL", &error);
-        let _ = tokio::time::timeout(FAREWELL_TIMEOUT, connection.sender.flush()).await;
+        let _ = tokio::time::timeout(FAREWELL_TIMEOUT, connection.sender.finish()).await;
     }
 }
 
@@ -236,7 +244,7 @@ impl Connection {
             let settings = self.settings();
             (settings.statement_timeout(), settings.get("application_name").unwrap_or_default())
         };
-        self.seat.begins(text, application);
+        self.seat.begins(&kind.shown(text), application);
         self.link.begin_statement(timeout);
         if self.block == Block::Failed && !kind.ends_failed_block() {
             return Err(SqlError::new(
@@ -340,6 +348,13 @@ impl Connection {
                 let work = self.shared.backend.define(&self.identity.database, text);
                 let done = self.link.guard(async { Ok(work.await?) }).await?;
                 done.ok_or_else(|| refusal.clone())?
+            }
+            Kind::User(change) => {
+                let change = change.clone()?;
+                let tag = change.tag();
+                let work = self.shared.backend.change_user(change);
+                self.link.guard(async { Ok(work.await?) }).await?;
+                tag.to_owned()
             }
             Kind::Export(export) => {
                 let work = export::run(&self.shared, &self.identity, &self.settings, export);

@@ -1,7 +1,6 @@
 //! The Postgres front: any Postgres client can read a game with SQL.
 //!
-//! It speaks protocol 3.0 (simple and extended, text and binary) over TCP without authentication and without TLS. A
-//! *database* is a game. Every statement gets a DataFusion context of its own from the [`SqlBackend`], that is one
+//! It speaks protocol 3.0 (simple and extended, text and binary) over TCP and TLS. A *database* is a game. Every statement gets a DataFusion context of its own from the [`SqlBackend`], that is one
 //! consistent cut; rows are streamed from it to the socket as they come, so that memory stays bounded by a few batches.
 //!
 //! Promises:
@@ -18,6 +17,10 @@
 //! |---|---|
 //! | `wire` | bytes of the protocol, in and out |
 //! | `startup` | from the first byte to the first `ReadyForQuery` |
+//! | `tls` | encryption, and the certificate for it |
+//! | `login` | who is let in |
+//! | `scram` | what is kept of a password, and the proof that a client knows it |
+//! | `users` | statements about users |
 //! | `connection` | the loop over messages; the simple protocol |
 //! | `extended` | prepared statements and portals |
 //! | `link` | waiting: for a message, or for work under cancel, timeout and hang-up |
@@ -53,6 +56,7 @@ mod functions;
 mod information_schema;
 mod json;
 mod link;
+mod login;
 mod names;
 mod numeric;
 mod pace;
@@ -64,12 +68,15 @@ mod questions;
 mod relation;
 mod rewrite;
 mod rows;
+mod scram;
 mod session;
 mod single_value;
 mod startup;
 mod statement;
 mod text;
+mod tls;
 mod to_char;
+mod users;
 mod wire;
 
 use std::future::Future;
@@ -88,10 +95,14 @@ use tokio::sync::{Semaphore, watch};
 use tokio::task::JoinSet;
 
 pub use crate::activity::{Activity, Session, Statement};
+pub use crate::login::Login;
 pub use crate::queries::{Asker, Described, Listed, Queries};
+pub use crate::scram::{NoVerifier, Verifier};
+pub use crate::tls::{Tls, TlsError};
+pub use crate::users::{Password, USER_NAME_BYTES_MAX, UserChange, check_user_name};
 
-/// Clients over `connections_max` that are still being told so. Over it, a connection is closed without a word.
-const REFUSALS_MAX: usize = 64;
+/// Clients that are not let in yet, or asked for something else than that. Over it a connection is closed without a word.
+const WAITING_MAX: usize = 1_000;
 
 /// The wait after a failed `accept` (out of file descriptors, mostly), so that the loop does not spin.
 const ACCEPT_RETRY: Duration = Duration::from_millis(100);
@@ -110,6 +121,16 @@ pub struct Wanted {
 pub trait SqlBackend: Send + Sync + 'static {
     /// Returns the names of the games, which are the databases.
     fn games(&self) -> Vec<String>;
+
+    /// Returns how a client that names a user is to come in.
+    fn login(&self, _user: &str) -> Login {
+        Login::Anybody
+    }
+
+    /// Makes, changes or drops a user.
+    async fn change_user(&self, _change: UserChange) -> Result<(), SqlError> {
+        Err(SqlError::new("0A000", "galoo keeps no users here"))
+    }
 
     /// Returns a DataFusion context over one consistent cut of the game.
     ///
@@ -197,6 +218,8 @@ pub struct PgLimits {
     pub statement_timeout: Duration,
     /// Time for connections to end at shutdown, and for their clients to read why. What is left then is closed.
     pub shutdown_grace: Duration,
+    /// Whether clients on other machines may connect while there are no users.
+    pub open_to_others: bool,
 }
 
 impl Default for PgLimits {
@@ -209,6 +232,7 @@ impl Default for PgLimits {
             rows_max: usize::MAX,
             statement_timeout: Duration::ZERO,
             shutdown_grace: Duration::from_secs(10),
+            open_to_others: false,
         }
     }
 }
@@ -231,30 +255,42 @@ struct Shared {
     activity: Arc<Activity>,
     catalogs: catalog::Catalogs,
     questions: Arc<questions::Questions>,
+    tls: Option<Arc<Tls>>,
+    /// For as many connections as there may be.
+    room: Arc<Semaphore>,
+}
+
+impl Shared {
+    fn new(backend: Arc<dyn SqlBackend>, activity: Arc<Activity>, limits: PgLimits) -> Self {
+        Self {
+            backend,
+            activity,
+            catalogs: catalog::Catalogs::default(),
+            questions: Arc::default(),
+            tls: None,
+            room: Arc::new(Semaphore::new(limits.connections_max)),
+            limits,
+        }
+    }
 }
 
 /// Serves Postgres clients until `shutdown` is ready, then ends all connections with SQLSTATE 57P01, also those whose
 /// statement runs.
 ///
 /// Returns after the last connection has ended, or after [`PgLimits::shutdown_grace`]. A failure to accept one client
-/// is logged and not an error. Others can look at what the connections do in `activity`.
+/// is logged and not an error. Others can look at what the connections do in `activity`. Clients that ask for TLS get it with the certificate
+/// `tls`.
 pub async fn serve(
     listener: TcpListener,
     backend: Arc<dyn SqlBackend>,
     activity: Arc<Activity>,
     shutdown: impl Future<Output = ()> + Send,
     limits: PgLimits,
+    tls: Option<Arc<Tls>>,
 ) -> std::io::Result<()> {
     let grace = limits.shutdown_grace;
-    let seats = Arc::new(Semaphore::new(limits.connections_max));
-    let refusals = Arc::new(Semaphore::new(REFUSALS_MAX));
-    let shared = Arc::new(Shared {
-        backend,
-        limits,
-        activity,
-        catalogs: catalog::Catalogs::default(),
-        questions: Arc::default(),
-    });
+    let waiting = Arc::new(Semaphore::new(WAITING_MAX));
+    let shared = Arc::new(Shared { tls, ..Shared::new(backend, activity, limits) });
     let (stop, stopped) = watch::channel(false);
     let mut tasks = JoinSet::new();
     tokio::pin!(shutdown);
@@ -264,18 +300,8 @@ pub async fn serve(
             Some(ended) = tasks.join_next(), if !tasks.is_empty() => log_end(ended),
             accepted = listener.accept() => match accepted {
                 Ok((socket, peer)) => {
-                    let shared = shared.clone();
-                    let stopped = stopped.clone();
-                    if let Ok(seat) = seats.clone().try_acquire_owned() {
-                        tasks.spawn(async move {
-                            let _seat = seat;
-                            connection::run(socket, peer, shared, stopped).await;
-                        });
-                    } else if let Ok(place) = refusals.clone().try_acquire_owned() {
-                        tasks.spawn(async move {
-                            let _place = place;
-                            startup::refuse(socket, &shared).await;
-                        });
+                    if let Ok(place) = waiting.clone().try_acquire_owned() {
+                        tasks.spawn(connection::run(socket, peer, shared.clone(), stopped.clone(), place));
                     }
                 }
                 Err(error) => {

@@ -13,13 +13,12 @@ use std::time::Duration;
 
 use bytes::{Bytes, BytesMut};
 use futures::FutureExt;
-use tokio::io::{AsyncReadExt, AsyncWriteExt};
-use tokio::net::TcpStream;
-use tokio::net::tcp::{OwnedReadHalf, OwnedWriteHalf};
+use tokio::io::{AsyncReadExt, AsyncWriteExt, ReadHalf, WriteHalf};
 use tokio::sync::watch;
 use tokio::time::Instant;
 
 use super::SqlError;
+use super::tls::Stream;
 use super::wire::{self, Outbox};
 
 /// Bytes read ahead while a statement runs.
@@ -53,7 +52,7 @@ impl From<std::io::Error> for Failure {
 
 /// The reading half of a connection, and what may interrupt it.
 pub(super) struct Link {
-    reader: OwnedReadHalf,
+    reader: ReadHalf<Stream>,
     inbox: BytesMut,
     message_bytes_max: usize,
     cancels: watch::Receiver<u64>,
@@ -64,18 +63,18 @@ pub(super) struct Link {
 /// The writing half of a connection.
 pub(super) struct Sender {
     pub(super) outbox: Outbox,
-    writer: OwnedWriteHalf,
+    writer: WriteHalf<Stream>,
 }
 
-/// Splits a socket after its startup. `inbox` is what was read beyond the startup.
+/// Splits a client's stream after its startup. `inbox` is what was read beyond the startup.
 pub(super) fn split(
-    socket: TcpStream,
+    stream: Stream,
     inbox: BytesMut,
     message_bytes_max: usize,
     cancels: watch::Receiver<u64>,
     shutdown: watch::Receiver<bool>,
 ) -> (Link, Sender) {
-    let (reader, writer) = socket.into_split();
+    let (reader, writer) = tokio::io::split(stream);
     (
         Link { reader, inbox, message_bytes_max, cancels, shutdown, deadline: None },
         Sender { outbox: Outbox::default(), writer },
@@ -153,7 +152,14 @@ impl Sender {
                 return Err(Failure::Gone);
             }
         }
-        Ok(())
+        // An encrypted channel may still hold some of it.
+        Ok(self.writer.flush().await?)
+    }
+
+    /// Writes all that waits, and says that nothing follows.
+    pub(super) async fn finish(&mut self) -> Result<(), Failure> {
+        self.flush().await?;
+        Ok(self.writer.shutdown().await?)
     }
 }
 

@@ -435,7 +435,6 @@ fn empty_context(database: &str) -> Result<SessionContext, SqlError> {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::catalog::Catalogs;
     use crate::statement::split;
     use crate::{PgLimits, SqlBackend, Wanted};
     use async_trait::async_trait;
@@ -461,13 +460,7 @@ mod tests {
 
     /// Asks a database without tables; the cells of a row are joined by a bar.
     async fn ask(sql: &str) -> Result<Vec<String>, SqlError> {
-        let shared = Shared {
-            backend: Arc::new(NoGames),
-            limits: PgLimits::default(),
-            activity: Arc::default(),
-            catalogs: Catalogs::default(),
-            questions: Arc::default(),
-        };
+        let shared = Shared::new(Arc::new(NoGames), Arc::default(), PgLimits::default());
         let identity = Identity { user: "galoo".to_owned(), database: "postgres".to_owned(), is_game: false, pid: 1 };
         let planned = plan(&shared, &identity, &Arc::default(), &parsed(sql)?, true).await?;
         let batches: Vec<RecordBatch> = execute(&shared, planned).await?.try_collect().await?;

@@ -19,7 +19,6 @@ use tokio::sync::watch;
 use tokio::time::Instant;
 
 use super::activity::{Activity, Seat};
-use super::catalog::Catalogs;
 use super::export;
 use super::link::{canceled, until};
 use super::plan::{self, Parsed, Planned};
@@ -65,7 +64,7 @@ pub struct Listed {
 impl Queries {
     /// Takes what the Postgres front takes, and is bounded by the same limits.
     pub fn new(backend: Arc<dyn SqlBackend>, activity: Arc<Activity>, limits: PgLimits) -> Self {
-        Self(Shared { backend, limits, activity, catalogs: Catalogs::default(), questions: Arc::default() })
+        Self(Shared::new(backend, activity, limits))
     }
 
     /// The games that can be read.
@@ -123,15 +122,20 @@ impl Queries {
         values: Option<ParamValues>,
     ) -> Result<SendableRecordBatchStream, SqlError> {
         let piece = statement::one(sql)?;
+        let kind = statement::classify(&piece);
         let (seat, mut cancels) = self.0.activity.enter(&asker.user, &asker.game, asker.addr);
-        seat.begins(&piece.text, String::new());
+        seat.begins(&kind.shown(&piece.text), String::new());
         cancels.mark_unchanged();
         let timeout = self.0.limits.statement_timeout;
         let deadline = (!timeout.is_zero()).then(|| Instant::now() + timeout);
         let mut running = Running { _seat: seat, cancels, deadline, rows_left: self.0.limits.rows_max };
-        match statement::classify(&piece) {
+        match kind {
             Kind::Query => {}
             Kind::Refused(error) => return Err(error),
+            Kind::User(change) => {
+                running.guard(self.0.backend.change_user(change?)).await?;
+                return Ok(nothing());
+            }
             Kind::Define(refusal) => {
                 let define = async { self.0.backend.define(&asker.game, &piece.text).await };
                 running.guard(define).await?.ok_or(refusal)?;

@@ -119,7 +119,7 @@ impl Questions {
         }
     }
 
-    /// Waits for whoever is being answered the same, if the node has nothing to spare.
+    /// Waits for whoever is being answered the same, if as many questions are being answered as there are processors.
     pub(super) async fn ask(self: &Arc<Self>, question: Question) -> Turn {
         let lead = |round| Lead { questions: self.clone(), question: question.clone(), round, has_begun: false };
         for _ in 0..TRIES {

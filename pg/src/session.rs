@@ -117,6 +117,7 @@ const KNOWN: &[Known] = &[
     quiet("lock_timeout", "0"),
     fixed("max_identifier_length", "63"),
     fixed("max_index_keys", "32"),
+    fixed("password_encryption", "scram-sha-256"),
     quiet("row_security", "on"),
     quiet("search_path", "\"$user\", public"),
     fixed("server_encoding", "UTF8"),

@@ -1,26 +1,30 @@
 //! From the first byte to the first `ReadyForQuery`.
 //!
-//! A client may first ask for TLS or GSS (both are answered `N`: not here), then sends a startup message or a cancel
-//! request. Nobody is asked for a password. The database must be a game, or one of the empty ones that tools connect to
-//! first. A client that asks for a protocol newer than 3.0 is told 3.0.
+//! A client may first ask for encryption: by TLS, if the node has a certificate, and never by GSS. Then it sends a startup message or a
+//! cancel request. Once it is let in ([`login`]) it learns whether its database is there, which must be a game or one of the empty
+//! ones that tools connect to first. A client that asks for a protocol newer than 3.0 is told 3.0.
 
 use std::collections::BTreeMap;
+use std::net::SocketAddr;
 use std::time::Duration;
 
 use bytes::{Buf, BytesMut};
-use tokio::io::{AsyncReadExt, AsyncWriteExt};
+use tokio::io::{AsyncRead, AsyncReadExt, AsyncWrite, AsyncWriteExt};
 use tokio::net::TcpStream;
+use tokio::sync::OwnedSemaphorePermit;
+use tokio_rustls::TlsAcceptor;
 
 use super::catalog::EMPTY_DATABASES;
 use super::session::{REPORTED_AT_STARTUP, Settings};
+use super::tls::{Stream, Tls};
 use super::wire::{Outbox, violation};
-use super::{Shared, SqlError};
+use super::{Shared, SqlError, login};
 
 /// Time for a startup. Over it the connection is closed.
 const STARTUP_TIMEOUT: Duration = Duration::from_secs(10);
 
 /// Bytes of a startup message, as in Postgres. Over it the connection is closed.
-const STARTUP_BYTES_MAX: usize = 10_000;
+pub(super) const STARTUP_BYTES_MAX: usize = 10_000;
 
 /// Requests for encryption before a startup message, one of each kind. Over it the connection is closed.
 const ENCRYPTION_REQUESTS_MAX: usize = 2;
@@ -35,58 +39,111 @@ pub(super) struct Client {
     pub(super) database: String,
     pub(super) is_game: bool,
     pub(super) settings: Settings,
+    /// Its place among the connections.
+    pub(super) room: OwnedSemaphorePermit,
     /// What it sent after its startup message.
     pub(super) inbox: BytesMut,
     /// What it must be told before all else.
     pub(super) outbox: Outbox,
 }
 
-/// Reads up to the startup message. `None` means that the connection has done what it was for, or has failed; it is to be
-/// closed, and its client has been told all that there is.
-pub(super) async fn greet(socket: &mut TcpStream, shared: &Shared) -> Option<Client> {
-    let greeting = tokio::time::timeout(STARTUP_TIMEOUT, read_startup(socket, shared)).await.ok()?;
-    let client = greeting.and_then(|startup| startup.map(|startup| introduce(startup, shared)).transpose());
-    match client {
-        Ok(client) => client,
-        Err(error) => {
-            tell(socket, &error).await;
+/// Reads up to the startup message, and lets the client in. `None` means that the connection has done what it was for, or has failed, and
+/// its client has been told all that there is.
+pub(super) async fn greet(socket: TcpStream, peer: SocketAddr, shared: &Shared) -> Option<(Client, Stream)> {
+    let greeting = async {
+        let (mut stream, startup) = hear(socket, shared).await?;
+        let enter = async {
+            let mut startup = startup?;
+            login::admit(&mut stream, &mut startup, peer, shared).await?;
+            let room = shared.room.clone().try_acquire_owned().map_err(|_| {
+                let max = shared.limits.connections_max;
+                SqlError::new("53300", format!("sorry, too many clients already: the limit is {max}"))
+            })?;
+            introduce(startup, room, shared)
+        };
+        let client = enter.await;
+        Some((client, stream))
+    };
+    match tokio::time::timeout(STARTUP_TIMEOUT, greeting).await.ok()?? {
+        (Ok(client), stream) => Some((client, stream)),
+        (Err(error), mut stream) => {
+            tell(&mut stream, &error).await;
             None
         }
     }
 }
 
-/// Tells a client that there is no seat for it; a cancel request is served all the same.
-pub(super) async fn refuse(mut socket: TcpStream, shared: &Shared) {
-    let greeting = tokio::time::timeout(STARTUP_TIMEOUT, read_startup(&mut socket, shared)).await;
-    if let Ok(Ok(Some(_))) = greeting {
-        let max = shared.limits.connections_max;
-        tell(&mut socket, &SqlError::new("53300", format!("sorry, too many clients already: the limit is {max}")))
-            .await;
-    }
-}
-
-async fn tell(socket: &mut TcpStream, error: &SqlError) {
+async fn tell(stream: &mut Stream, error: &SqlError) {
     let mut outbox = Outbox::default();
     outbox.error("FATAL", error);
     let _ = tokio::time::timeout(STARTUP_TIMEOUT, async {
-        socket.write_all(&outbox.bytes).await?;
-        socket.shutdown().await
+        stream.write_all(&outbox.bytes).await?;
+        stream.shutdown().await
     })
     .await;
 }
 
-/// A startup message, and what came after it.
-struct Startup {
-    minor: u16,
-    parameters: BTreeMap<String, String>,
-    inbox: BytesMut,
+/// What a client wants of a connection.
+enum Wish {
+    /// To go on encrypted, as it has been told to.
+    Encryption(TlsAcceptor),
+    /// To ask.
+    Startup(Startup),
+    /// Nothing more: it is gone, or what it wanted is done.
+    Nothing,
 }
 
-async fn read_startup(socket: &mut TcpStream, shared: &Shared) -> Result<Option<Startup>, SqlError> {
+/// A startup message, with what came after it and what is to be answered first.
+pub(super) struct Startup {
+    parameters: BTreeMap<String, String>,
+    pub(super) inbox: BytesMut,
+    pub(super) outbox: Outbox,
+}
+
+impl Startup {
+    fn new(minor: u32, mut parameters: BTreeMap<String, String>, inbox: BytesMut) -> Self {
+        let mut outbox = Outbox::default();
+        let unknown: Vec<_> = parameters.extract_if(.., |name, _| name.starts_with("_pq_.")).collect();
+        if minor > 0 || !unknown.is_empty() {
+            let unknown: Vec<&str> = unknown.iter().map(|(name, _)| name.as_str()).collect();
+            outbox.protocol_version(&unknown);
+        }
+        Self { parameters, inbox, outbox }
+    }
+
+    /// Whom the client says to be.
+    pub(super) fn user(&self) -> Result<&str, SqlError> {
+        let user = self.parameters.get("user").map(String::as_str);
+        user.ok_or_else(|| SqlError::new("28000", "no user name specified in startup packet"))
+    }
+}
+
+/// Reads up to the startup message, over TLS if the client wants that. `None`: it is gone, or what it wanted is done.
+async fn hear(mut socket: TcpStream, shared: &Shared) -> Option<(Stream, Result<Startup, SqlError>)> {
+    let (stream, wish) = match read_wish(&mut socket, shared, shared.tls.as_deref()).await {
+        Ok(Wish::Encryption(acceptor)) => {
+            let mut channel = acceptor.accept(socket).await.ok()?;
+            let wish = read_wish(&mut channel, shared, None).await;
+            (Stream::Right(Box::new(channel)), wish)
+        }
+        wish => (Stream::Left(socket), wish),
+    };
+    match wish {
+        Ok(Wish::Startup(startup)) => Some((stream, Ok(startup))),
+        Ok(_) => None,
+        Err(error) => Some((stream, Err(error))),
+    }
+}
+
+async fn read_wish(
+    stream: &mut (impl AsyncRead + AsyncWrite + Unpin),
+    shared: &Shared,
+    tls: Option<&Tls>,
+) -> Result<Wish, SqlError> {
     let mut inbox = BytesMut::new();
     for _ in 0..=ENCRYPTION_REQUESTS_MAX {
-        let Some((code, mut body)) = read_packet(socket, &mut inbox).await? else {
-            return Ok(None);
+        let Some((code, mut body)) = read_packet(stream, &mut inbox).await? else {
+            return Ok(Wish::Nothing);
         };
         match code {
             TLS_CODE | GSS_CODE => {
@@ -94,8 +151,12 @@ async fn read_startup(socket: &mut TcpStream, shared: &Shared) -> Result<Option<
                 if !inbox.is_empty() {
                     return Err(violation("received unencrypted data after an encryption request"));
                 }
-                if socket.write_all(b"N").await.is_err() {
-                    return Ok(None);
+                let tls = tls.filter(|_| code == TLS_CODE);
+                if stream.write_all(if tls.is_some() { b"S" } else { b"N" }).await.is_err() {
+                    return Ok(Wish::Nothing);
+                }
+                if let Some(tls) = tls {
+                    return Ok(Wish::Encryption(tls.acceptor()));
                 }
             }
             CANCEL_CODE => {
@@ -103,11 +164,10 @@ async fn read_startup(socket: &mut TcpStream, shared: &Shared) -> Result<Option<
                     let (pid, secret) = (body.get_i32(), body.get_i32());
                     shared.activity.stop(pid, Some(secret));
                 }
-                return Ok(None);
+                return Ok(Wish::Nothing);
             }
             code if code >> 16 == 3 => {
-                let minor = u16::try_from(code & 0xffff).unwrap_or(0);
-                return Ok(Some(Startup { minor, parameters: parameters(&body)?, inbox }));
+                return Ok(Wish::Startup(Startup::new(code & 0xffff, parameters(&body)?, inbox)));
             }
             code => {
                 let (major, minor) = (code >> 16, code & 0xffff);
@@ -122,7 +182,10 @@ async fn read_startup(socket: &mut TcpStream, shared: &Shared) -> Result<Option<
 }
 
 /// Reads a packet without a tag: its code and the rest of it. `None` is the end of the connection.
-async fn read_packet(socket: &mut TcpStream, inbox: &mut BytesMut) -> Result<Option<(u32, BytesMut)>, SqlError> {
+async fn read_packet(
+    stream: &mut (impl AsyncRead + Unpin),
+    inbox: &mut BytesMut,
+) -> Result<Option<(u32, BytesMut)>, SqlError> {
     loop {
         if let Some(length) = inbox.first_chunk::<4>() {
             let length = u32::from_be_bytes(*length) as usize;
@@ -136,7 +199,7 @@ async fn read_packet(socket: &mut TcpStream, inbox: &mut BytesMut) -> Result<Opt
                 return Ok(Some((code, packet)));
             }
         }
-        match socket.read_buf(inbox).await {
+        match stream.read_buf(inbox).await {
             Ok(0) | Err(_) => return Ok(None),
             Ok(_) => {}
         }
@@ -160,16 +223,10 @@ fn parameters(body: &[u8]) -> Result<BTreeMap<String, String>, SqlError> {
     }
 }
 
-fn introduce(startup: Startup, shared: &Shared) -> Result<Client, SqlError> {
-    let Startup { minor, mut parameters, inbox } = startup;
-    let mut outbox = Outbox::default();
-    let unknown: Vec<&str> = parameters.keys().map(String::as_str).filter(|name| name.starts_with("_pq_.")).collect();
-    if minor > 0 || !unknown.is_empty() {
-        outbox.protocol_newest_minor(0, &unknown);
-    }
-    parameters.retain(|name, _| !name.starts_with("_pq_."));
-    let user =
-        parameters.remove("user").ok_or_else(|| SqlError::new("28000", "no user name specified in startup packet"))?;
+fn introduce(startup: Startup, room: OwnedSemaphorePermit, shared: &Shared) -> Result<Client, SqlError> {
+    let user = startup.user()?.to_owned();
+    let Startup { mut parameters, inbox, mut outbox } = startup;
+    parameters.remove("user");
     let database = parameters.remove("database").filter(|name| !name.is_empty()).unwrap_or_else(|| user.clone());
     if parameters.remove("replication").is_some_and(|value| !["false", "off", "no", "0"].contains(&value.as_str())) {
         return Err(SqlError::new("0A000", "replication is not supported by galoo"));
@@ -192,7 +249,7 @@ fn introduce(startup: Startup, shared: &Shared) -> Result<Client, SqlError> {
         outbox.parameter_status(name, &settings.get(name).unwrap_or_default());
     }
     outbox.parameter_status("session_authorization", &user);
-    Ok(Client { user, database, is_game, settings, inbox, outbox })
+    Ok(Client { user, database, is_game, settings, room, inbox, outbox })
 }
 
 /// Reads `-c name=value` and `--name=value`; a backslash keeps a space in a value.

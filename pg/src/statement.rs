@@ -5,6 +5,8 @@
 //! `BEGIN`, ...) is answered here and never reaches DataFusion; everything that would write is refused here; the rest is a
 //! query. Pure: no clock, no connection.
 
+use std::borrow::Cow;
+
 use datafusion::sql::sqlparser::dialect::PostgreSqlDialect;
 use datafusion::sql::sqlparser::tokenizer::{Location, Token, TokenWithSpan, Tokenizer};
 
@@ -12,6 +14,7 @@ use super::SqlError;
 use super::error::read_only;
 use super::export::Export;
 use super::session::Scope;
+use super::users::UserChange;
 
 /// Statements of one simple query. Over it the text is refused with 54000.
 const STATEMENTS_MAX: usize = 10_000;
@@ -55,6 +58,8 @@ pub(super) enum Kind {
     CloseAll,
     /// Begins with `CREATE`, `ALTER` or `DROP`: the backend is asked first, then it is refused with this.
     Define(SqlError),
+    /// Its text holds a password.
+    User(Result<UserChange, SqlError>),
     Refused(SqlError),
     /// `COPY` to a folder.
     Export(Box<Export>),
@@ -66,6 +71,15 @@ impl Kind {
     /// Whether this may run in a failed transaction block.
     pub(super) fn ends_failed_block(&self) -> bool {
         matches!(self, Self::Commit | Self::Rollback | Self::RollbackTo)
+    }
+
+    /// What others may see of a statement's text.
+    pub(super) fn shown<'a>(&self, text: &'a str) -> Cow<'a, str> {
+        match self {
+            Self::User(Ok(change)) => change.to_string().into(),
+            Self::User(Err(_)) => "a statement about users".into(),
+            _ => text.into(),
+        }
     }
 }
 
@@ -190,13 +204,17 @@ impl<'a> Offsets<'a> {
 /// Tells what a statement is.
 pub(super) fn classify(piece: &Piece) -> Kind {
     match kind_of(piece) {
-        kind if piece.as_of.is_some() && kind != Kind::Query => syntax("AS OF stands behind a query"),
-        kind => kind,
+        kind if piece.as_of.is_none() || kind == Kind::Query => kind,
+        Kind::User(_) => Kind::User(Err(syntax_error(MISPLACED_AS_OF))),
+        _ => syntax(MISPLACED_AS_OF),
     }
 }
 
 fn kind_of(piece: &Piece) -> Kind {
     let words = Words(&piece.tokens);
+    if let Some(change) = UserChange::parse(&piece.tokens) {
+        return Kind::User(change);
+    }
     match words.at(0).as_str() {
         "begin" => Kind::Begin("BEGIN"),
         "start" if words.is(1, "transaction") => Kind::Begin("START TRANSACTION"),
@@ -255,8 +273,14 @@ fn refused(what: &str) -> Kind {
     Kind::Refused(unsupported(what))
 }
 
+const MISPLACED_AS_OF: &str = "AS OF stands behind a query";
+
+pub(super) fn syntax_error(message: &str) -> SqlError {
+    SqlError::new("42601", format!("syntax error: {message}"))
+}
+
 fn syntax(message: &str) -> Kind {
-    Kind::Refused(SqlError::new("42601", format!("syntax error: {message}")))
+    Kind::Refused(syntax_error(message))
 }
 
 fn set(words: &Words<'_>) -> Kind {
@@ -306,18 +330,18 @@ fn show(words: &Words<'_>) -> Kind {
 }
 
 /// The tokens of a statement, read as words.
-struct Words<'a>(&'a [Token]);
+pub(super) struct Words<'a>(pub(super) &'a [Token]);
 
 impl Words<'_> {
     /// The word at an index in lower case; empty if there is none, or if it is quoted.
-    fn at(&self, index: usize) -> String {
+    pub(super) fn at(&self, index: usize) -> String {
         match self.0.get(index) {
             Some(Token::Word(word)) if word.quote_style.is_none() => word.value.to_ascii_lowercase(),
             _ => String::new(),
         }
     }
 
-    fn is(&self, index: usize, word: &str) -> bool {
+    pub(super) fn is(&self, index: usize, word: &str) -> bool {
         self.at(index) == word
     }
 
@@ -337,7 +361,7 @@ impl Words<'_> {
 }
 
 /// The text that a token stands for: a string without its quotes.
-fn text_of(token: &Token) -> String {
+pub(super) fn text_of(token: &Token) -> String {
     match token {
         Token::Word(word) => word.value.clone(),
         Token::SingleQuotedString(text) | Token::EscapedStringLiteral(text) => text.clone(),

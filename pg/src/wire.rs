@@ -134,6 +134,18 @@ pub(super) fn parse(tag: u8, body: Bytes) -> Result<Frontend, SqlError> {
     }
 }
 
+/// Reads a client's first answer to [`Outbox::authentication_sasl`]: the mechanism that it chose, and what that says.
+pub(super) fn sasl_first(body: Bytes) -> Result<(String, String), SqlError> {
+    let mut body = Body(body);
+    Ok((body.string()?, text(&body.value()?.unwrap_or_default())?))
+}
+
+/// Reads bytes that must be text.
+pub(super) fn text(bytes: &[u8]) -> Result<String, SqlError> {
+    let text = std::str::from_utf8(bytes).map(str::to_owned);
+    text.map_err(|_| SqlError::new("22021", "invalid byte sequence for encoding \"UTF8\""))
+}
+
 /// A `08P01`.
 pub(super) fn violation(message: impl Into<String>) -> SqlError {
     SqlError::new("08P01", message)
@@ -147,8 +159,7 @@ impl Body {
         let end = self.0.iter().position(|byte| *byte == 0).ok_or_else(|| violation("string without its end"))?;
         let text = self.0.split_to(end);
         self.0.advance(1);
-        String::from_utf8(text.to_vec())
-            .map_err(|_| SqlError::new("22021", "invalid byte sequence for encoding \"UTF8\""))
+        self::text(&text)
     }
 
     fn take(&mut self, bytes: usize) -> Result<Bytes, SqlError> {
@@ -212,9 +223,27 @@ impl Outbox {
         self.message(b'R', |out| out.put_u32(0));
     }
 
-    pub(super) fn protocol_newest_minor(&mut self, minor: u32, unknown_options: &[&str]) {
+    /// Asks for a proof by this mechanism.
+    pub(super) fn authentication_sasl(&mut self, mechanism: &str) {
+        self.message(b'R', |out| {
+            out.put_u32(10);
+            put_string(out, mechanism);
+            out.put_u8(0);
+        });
+    }
+
+    /// What the mechanism has to say; after the last message the client is in.
+    pub(super) fn authentication_sasl_message(&mut self, text: &str, is_last: bool) {
+        self.message(b'R', |out| {
+            out.put_u32(if is_last { 12 } else { 11 });
+            out.put_slice(text.as_bytes());
+        });
+    }
+
+    /// Says that 3.0 is the newest version here, and which options of the protocol are not known.
+    pub(super) fn protocol_version(&mut self, unknown_options: &[&str]) {
         self.message(b'v', |out| {
-            out.put_u32(minor);
+            out.put_u32(3 << 16);
             out.put_u32(u32::try_from(unknown_options.len()).unwrap_or(0));
             for option in unknown_options {
                 put_string(out, option);

@@ -96,6 +96,8 @@ pub const VIEWS_MAX: usize = 200;
 pub const VIEW_PARTS_MAX: usize = 32;
 /// A view's query has at most this many bytes.
 pub const VIEW_BYTES_MAX: usize = 64 << 10;
+/// A cluster has at most this many users of the Postgres protocol.
+pub const USERS_MAX: usize = 1_000;
 /// So many properties of a game get a column of their own; a shard records as many names.
 pub const PROPERTIES_MAX: u64 = 2_000;
 /// A game declares the kinds of at most this many properties.

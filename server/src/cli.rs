@@ -30,6 +30,7 @@ mod shards;
 mod splits;
 mod sql;
 mod status;
+mod users;
 
 use std::process::ExitCode;
 
@@ -109,6 +110,9 @@ Whether files still hold something: galoo forget --game rpg ann --pending")]
     /// Answer the questions of a SQL file, as CSV, Markdown, or a web page with charts
     #[command(after_help = "Example: galoo report daily.sql --game sc2 --format html > daily.html")]
     Report(report::ReportArgs),
+    /// Say who may ask SQL, and with which password
+    #[command(subcommand, after_help = "Example: galoo user set grafana")]
+    User(users::UserCommand),
     /// Show nodes, games and shards
     #[command(after_help = "Example: galoo status --json")]
     Status(status::StatusArgs),
@@ -254,6 +258,7 @@ async fn client_command(command: Command) -> Result<(), Failure> {
         Command::Tail(args) => data::tail(args).await,
         Command::Sql(args) => sql::run(args).await,
         Command::Report(args) => report::run(args).await,
+        Command::User(command) => users::run(command).await,
         Command::Bench(command) => bench::run(command).await,
         Command::Status(args) => status::status(args).await,
         Command::Node(command) => nodes::node(command).await,

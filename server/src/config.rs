@@ -5,11 +5,12 @@ mod memory;
 use std::{
     net::SocketAddr,
     path::{Path, PathBuf},
+    sync::Arc,
     time::Duration,
 };
 
 use axum::http::HeaderValue;
-use galoo_pg::PgLimits;
+use galoo_pg::{PgLimits, Tls, TlsError};
 use galoo_storage::{compaction::Policy, engine::rocks};
 use serde::Deserialize;
 
@@ -50,6 +51,8 @@ pub struct Config {
     pub queries: Queries,
     /// Where events are published; `None`: nowhere.
     pub iceberg: Option<Iceberg>,
+    /// The certificate with which the Postgres protocol is served to clients that ask for TLS.
+    pub tls: Option<Arc<Tls>>,
     /// What a read saw is kept for so long: whoever takes its answer more slowly holds files and memory.
     pub read_age_max: Duration,
     /// When chunks are sealed and segments built.
@@ -88,6 +91,14 @@ pub struct File {
     storage: StorageFile,
     query: QueryFile,
     iceberg: IcebergFile,
+    tls: Option<TlsFile>,
+}
+
+#[derive(Clone, Debug, Deserialize)]
+#[serde(deny_unknown_fields)]
+struct TlsFile {
+    certificate: PathBuf,
+    key: PathBuf,
 }
 
 #[derive(Clone, Debug, Default, Deserialize)]
@@ -179,7 +190,7 @@ pub struct Queries {
 }
 
 impl Queries {
-    fn new(file: &QueryFile, data_dir: &Path, memory_bytes: usize) -> Result<Self, ConfigError> {
+    fn new(file: &QueryFile, data_dir: &Path, memory_bytes: usize, open_to_others: bool) -> Result<Self, ConfigError> {
         let rows_max = within("query.rows_max", file.rows_max, u64::MAX, 1, u64::MAX)?;
         let timeout_ms = within("query.timeout_ms", file.timeout_ms, 0, 0, (1 << 31) - 1)?;
         let memory_max = memory_bytes as u64;
@@ -195,6 +206,7 @@ impl Queries {
             front: PgLimits {
                 rows_max: usize::try_from(rows_max).unwrap_or(usize::MAX),
                 statement_timeout: Duration::from_millis(timeout_ms),
+                open_to_others,
                 ..PgLimits::default()
             },
         })
@@ -285,6 +297,9 @@ pub enum ConfigError {
         /// What it is.
         high_value: u64,
     },
+    /// The certificate cannot be used.
+    #[error("tls: {0}")]
+    Tls(#[from] TlsError),
     /// The parts of the memory do not fit into the whole.
     #[error("memory_bytes is {whole}; what is set of its parts, and the least of the others, take at least {needed}")]
     Memory {
@@ -408,8 +423,9 @@ impl Config {
                 1 << 40,
             )?),
             apply_threads: usize_of(within("storage.apply_threads", storage.apply_threads, 2, 1, 64)?),
-            queries: Queries::new(&file.query, &data_dir, memory.queries)?,
+            queries: Queries::new(&file.query, &data_dir, memory.queries, given.insecure)?,
             iceberg: Iceberg::new(&file.iceberg)?,
+            tls: file.tls.map(|tls| Tls::open(tls.certificate, tls.key)).transpose()?.map(Arc::new),
             memory,
             data_dir,
             read_age_max: Duration::from_millis(within(
@@ -478,8 +494,9 @@ impl Config {
             log_bytes: within("storage.log_bytes", storage.log_bytes, 256 * MIB, MIB, 1_024 * GIB)?,
         };
         ordered(&config.compaction)?;
+        // The Postgres front lets nobody in from elsewhere before there is a user.
         if !given.insecure {
-            for (field, addr) in [("--grpc", config.grpc), ("--pg", config.pg), ("--http", config.http)] {
+            for (field, addr) in [("--grpc", config.grpc), ("--http", config.http)] {
                 if !addr.ip().is_loopback() {
                     return Err(ConfigError::NotLoopback { field, addr });
                 }

@@ -25,6 +25,7 @@ mod snapshots;
 mod splits;
 mod status;
 mod survey;
+mod users;
 mod views;
 
 use std::{
@@ -149,6 +150,12 @@ pub enum NodeError {
     /// The family is not declared.
     #[error("family {0:?} is not declared")]
     UnknownFamily(String),
+    /// There is no such user.
+    #[error("user {0:?} does not exist")]
+    UnknownUser(String),
+    /// The user exists already.
+    #[error("user {0:?} exists already")]
+    UserExists(String),
     /// The property is not declared.
     #[error("property {0:?} is not declared")]
     UnknownProperty(String),

@@ -15,7 +15,7 @@ use std::{
 
 use async_trait::async_trait;
 use datafusion::{execution::TaskContext, prelude::SessionContext};
-use galoo_pg::{Activity, SqlBackend, SqlError, Wanted};
+use galoo_pg::{Activity, Login, SqlBackend, SqlError, UserChange, Wanted};
 use galoo_proto::Hlc;
 use galoo_query::{Cut, Engine};
 use object_store::{ObjectStore, path::Path};
@@ -75,6 +75,8 @@ fn sql_error(error: &NodeError) -> SqlError {
         | NodeError::UnknownView(_)
         | NodeError::UnknownFamily(_)
         | NodeError::UnknownProperty(_) => "42P01",
+        NodeError::UnknownUser(_) => "42704",
+        NodeError::UserExists(_) => "42710",
         NodeError::StillRead { .. } => "2BP01",
         NodeError::Invalid(_) | NodeError::Refused(_) | NodeError::GameExists(_) => "22023",
         NodeError::NoRoom(NoRoom::Disk(_)) => "53100",
@@ -123,6 +125,22 @@ impl NodeSql {
 impl SqlBackend for NodeSql {
     fn games(&self) -> Vec<String> {
         self.node.router().names()
+    }
+
+    fn login(&self, user: &str) -> Login {
+        self.node.login(user)
+    }
+
+    async fn change_user(&self, change: UserChange) -> Result<(), SqlError> {
+        let changed = match change {
+            UserChange::Create(name, password) => self.node.set_user(&name, &password.verifier(), Some(false)).await,
+            UserChange::Alter(name, password) => self.node.set_user(&name, &password.verifier(), Some(true)).await,
+            UserChange::Drop { name, if_exists } => match self.node.drop_user(&name).await {
+                Err(NodeError::UnknownUser(_)) if if_exists => Ok(()),
+                dropped => dropped,
+            },
+        };
+        changed.map_err(|error| sql_error(&error))
     }
 
     async fn context(&self, game: &str, wanted: Wanted) -> Result<SessionContext, SqlError> {

@@ -3,7 +3,7 @@
 
 mod support;
 
-use std::{error::Error, path::Path, pin::Pin};
+use std::{error::Error, fs, path::Path, pin::Pin};
 
 use bytes::BytesMut;
 use futures::{Stream, StreamExt, TryStreamExt};
@@ -28,7 +28,12 @@ const ENDLESS: &str = "select * from generate_series(1, 1000000000000)";
 
 /// A server with the game `g`, which has an event.
 fn server_with_game(folder: &Path) -> Server {
-    let server = Server::start(&folder.join("data"), &[]);
+    configured(folder, &[])
+}
+
+/// The same with more arguments.
+fn configured(folder: &Path, arguments: &[&str]) -> Server {
+    let server = Server::start(&folder.join("data"), arguments);
     let addr = server.grpc().to_string();
     for arguments in [&["game", "create", "g"][..], &["append", "--game", "g", "ann", "login"]] {
         let output = support::galoo(&[arguments, &["--addr", &addr]].concat());
@@ -38,9 +43,13 @@ fn server_with_game(folder: &Path) -> Server {
 }
 
 fn connect(server: &Server) -> Client {
+    connect_as(server, "galoo", "")
+}
+
+fn connect_as(server: &Server, user: &str, password: &str) -> Client {
     let address = server.pg();
     let mut config = tokio_postgres::Config::new();
-    config.host(address.ip().to_string()).port(address.port()).dbname("g").user("galoo");
+    config.host(address.ip().to_string()).port(address.port()).dbname("g").user(user).password(password);
     done(async {
         let (client, connection) = config.connect(NoTls).await?;
         tokio::spawn(connection);
@@ -230,6 +239,69 @@ fn psql_lists_and_describes_tables() {
                     exists(select 1 from pg_attribute a where a.attrelid = c.oid) \
                     from pg_class c where relname = 'events'";
     assert_eq!(ask(subquery), [[Some("public".to_owned()), Some("t".to_owned())]]);
+    assert!(server.stop().success());
+}
+
+/// From the first user on whoever asks SQL proves to know a password, encrypted if the client wants that. Nothing shows a password.
+#[test]
+fn users_have_passwords_and_clients_may_encrypt() {
+    let folder = tempfile::tempdir().expect("folder");
+    let path = |name: &str| folder.path().join(name).to_str().expect("UTF-8").to_owned();
+    let (certificate, key, config) = (path("node.pem"), path("node.key"), path("galoo.toml"));
+    let certify = || {
+        let made = rcgen::generate_simple_self_signed(["127.0.0.1".to_owned()]).expect("a certificate");
+        fs::write(&certificate, made.cert.pem()).expect("writes");
+        fs::write(&key, made.signing_key.serialize_pem()).expect("writes");
+    };
+    certify();
+    fs::write(&config, format!("[tls]\ncertificate = {certificate:?}\nkey = {key:?}\n")).expect("writes");
+    let server = configured(folder.path(), &["--config", &config]);
+    let ask = |who: &str, sql: &str| support::psql_with(server.pg().port(), &format!("dbname=g {who}"), sql);
+    let refused = |who: &str, said: &str| {
+        let error = ask(who, "SELECT 1").expect_err(who);
+        assert!(error.contains(said), "{who}: {error}");
+    };
+    let addr = server.grpc().to_string();
+    let user = |arguments: &[&str], typed: &str| {
+        let output = support::galoo_reads(&[&["user"], arguments, &["--addr", &addr, "--json"]].concat(), typed);
+        (output.status.code(), String::from_utf8_lossy(&output.stdout).trim().to_owned())
+    };
+    ask("user=whoever", "SELECT 1").expect("there are no users yet");
+    assert_eq!(user(&["set", "ann"], "\n").0, Some(3), "the password is empty");
+    assert_eq!(user(&["set", "ann"], "first one\n"), (Some(0), r#"{"user":"ann"}"#.to_owned()));
+
+    refused("user=ann", "no password supplied");
+    for who in ["ann", "bob"] {
+        let wrong = format!("password authentication failed for user \"{who}\"");
+        refused(&format!("user={who} password=other"), &wrong);
+    }
+    let (ann, checked) = ("user=ann password='first one'", format!("sslmode=verify-full sslrootcert={certificate}"));
+    let events = "SELECT count(*) FROM events";
+    for encryption in ["sslmode=disable", "sslmode=require", checked.as_str()] {
+        let counted = ask(&format!("{ann} {encryption}"), events).expect(encryption);
+        assert_eq!(counted, [[Some("1".to_owned())]], "{encryption}");
+    }
+    certify();
+    ask(&format!("{ann} {checked}"), events).expect("the new certificate is served");
+
+    ask(ann, "CREATE USER bob PASSWORD 'second'").expect("makes a user");
+    assert!(ask(ann, "CREATE USER bob PASSWORD 'x'").expect_err("is there").contains("\"bob\" exists already"));
+    let bob = connect_as(&server, "bob", "second");
+    done(async { Ok(bob.batch_execute("ALTER USER ann WITH PASSWORD 'third'").await?) });
+    refused(ann, "password authentication failed");
+    let shown = ask("user=ann password=third", "SELECT query FROM pg_stat_activity WHERE usename = 'bob'");
+    assert_eq!(shown.expect("asks"), [[Some("ALTER USER \"ann\"".to_owned())]]);
+    drop(bob);
+
+    server.kill9();
+    let server = Server::start_at(&folder.path().join("data"), &addr, &[]);
+    let ask = |who: &str| support::psql_with(server.pg().port(), &format!("dbname=g {who}"), "SELECT 1");
+    assert!(ask("user=whoever").is_err() && ask("user=ann password=third").is_ok(), "users outlive a crash");
+    assert_eq!(user(&["list"], ""), (Some(0), r#"["ann","bob"]"#.to_owned()));
+    assert_eq!((user(&["drop", "ann"], "").0, user(&["drop", "ann"], "").0), (Some(0), Some(3)));
+    assert!(ask("user=ann password=third").is_err() && ask("user=bob password=second").is_ok());
+    assert_eq!(user(&["drop", "bob"], "").0, Some(0));
+    ask("user=whoever").expect("there are no users any more");
     assert!(server.stop().success());
 }
 

@@ -361,10 +361,12 @@ fn a_server_refuses_what_it_cannot_serve() {
         let taken = taken.to_string();
         server_fails(&other, &[flag, &taken], &[&format!("cannot serve {front} on"), &taken, "in use"]);
     }
-    server_fails(&other, &["--pg", "0.0.0.0:0"], &["--pg is 0.0.0.0:0", "--insecure"]);
+    server_fails(&other, &["--grpc", "0.0.0.0:0"], &["--grpc is 0.0.0.0:0", "--insecure"]);
     let config = folder.path().join("bad.toml");
     fs::write(&config, "[storage]\nseal_bytes = 3\n").expect("writes");
     server_fails(&other, &["--config", config.to_str().expect("UTF-8")], &["storage.seal_bytes is 3"]);
+    fs::write(&config, "[tls]\ncertificate = \"/none.pem\"\nkey = \"/none.key\"\n").expect("writes");
+    server_fails(&other, &["--config", config.to_str().expect("UTF-8")], &["tls: /none.pem: "]);
     fs::write(&config, "unknown = 1\n").expect("writes");
     server_fails(&other, &["--config", config.to_str().expect("UTF-8")], &["unknown"]);
     assert!(server.stop().success());

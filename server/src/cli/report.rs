@@ -8,7 +8,10 @@ use anyhow::Context;
 use clap::{Args, ValueEnum};
 use tokio_postgres::types::Type;
 
-use super::{Connection, Failure, output, sql::Session};
+use super::{
+    Failure, output,
+    sql::{Asked, Session},
+};
 
 /// Rows of an answer; a report is for people.
 const ROWS_MAX: usize = 100_000;
@@ -17,12 +20,10 @@ const ROWS_MAX: usize = 100_000;
 pub(super) struct ReportArgs {
     /// A file of queries; a comment before one is its title
     file: PathBuf,
-    #[arg(long)]
-    game: String,
     #[arg(long, value_enum, default_value_t = Format::Md)]
     format: Format,
     #[command(flatten)]
-    connection: Connection,
+    asked: Asked,
 }
 
 #[derive(Clone, Copy, ValueEnum)]
@@ -46,7 +47,7 @@ pub(super) struct Answer {
 
 pub(super) async fn run(args: ReportArgs) -> Result<(), Failure> {
     let text = std::fs::read_to_string(&args.file).with_context(|| format!("cannot read {}", args.file.display()))?;
-    let session = Session::open(&args.game, &args.connection).await?;
+    let session = Session::open(&args.asked).await?;
     let mut answers = Vec::new();
     for statement in super::sql::statements(&text).into_iter().filter(|statement| !is_comment(statement)) {
         let (header, rows) = session.ask(statement, ROWS_MAX).await?;
@@ -61,7 +62,7 @@ pub(super) async fn run(args: ReportArgs) -> Result<(), Failure> {
     let report = match args.format {
         Format::Csv => answers.iter().map(csv).collect::<Vec<_>>().join("\r\n"),
         Format::Md => answers.iter().map(markdown).collect::<Vec<_>>().join("\n"),
-        Format::Html => page(&format!("{name} of {}", args.game), &answers),
+        Format::Html => page(&format!("{name} of {}", args.asked.game), &answers),
     };
     output::printed(std::io::stdout().write_all(report.as_bytes()))
 }

@@ -56,7 +56,7 @@ pub(super) struct ServerArgs {
     /// A configuration file (TOML); flags and environment win over it
     #[arg(long, env = "GALOO_CONFIG")]
     config: Option<PathBuf>,
-    /// Serve addresses that are not loopback although anybody may then read and write
+    /// Serve gRPC and HTTP beyond loopback although anybody may then read and write, and SQL to other machines without users too
     #[arg(long)]
     insecure: bool,
     /// Print JSON: the log's lines, and what is said on standard output
@@ -75,13 +75,13 @@ pub(super) fn run(args: ServerArgs) -> Result<(), Failure> {
     telemetry::start_logs(LevelFilter::INFO, args.json);
     let config = config(&args).map_err(|error| Failure::Refused(error.to_string()))?;
     let runtime = |name: &str, start: fn()| {
-        tokio::runtime::Builder::new_multi_thread().thread_name(name).on_thread_start(start).enable_all().build()
+        let threads =
+            tokio::runtime::Builder::new_multi_thread().thread_name(name).on_thread_start(start).enable_all().build();
+        threads.with_context(|| format!("the threads {name:?}"))
     };
-    let started = || -> std::io::Result<_> {
-        let queries = runtime("sql", || give_way(QUERIES_PRIORITY))?;
-        Ok((runtime("galoo", || ())?, queries, runtime("upkeep", || give_way(UPKEEP_PRIORITY))?))
-    };
-    let (gameplay, queries, upkeep) = started().map_err(anyhow::Error::from)?;
+    let gameplay = runtime("galoo", || ())?;
+    let queries = runtime("sql", || give_way(QUERIES_PRIORITY))?;
+    let upkeep = runtime("upkeep", || give_way(UPKEEP_PRIORITY))?;
     let served = gameplay.block_on(serve(config, args.insecure, args.json, queries.handle(), upkeep.handle()));
     queries.shutdown_background();
     upkeep.shutdown_background();
@@ -214,7 +214,7 @@ async fn serve(
                 let limits = config.queries.front.clone();
                 let asked = galoo_pg::Queries::new(sql.clone(), activity.clone(), limits.clone());
                 door.begin_queries(QueryThreads::new(worker, asked, queries.clone()));
-                let serving = galoo_pg::serve(pg_listener, sql, activity, pg_stopped, limits);
+                let serving = galoo_pg::serve(pg_listener, sql, activity, pg_stopped, limits, config.tls.clone());
                 fronts.spawn_on(async move { Ok(serving.await?) }, queries);
                 let merging = merger::run(node.clone(), stopped.clone());
                 let scrubbing = scrubber::run(node.clone(), stopped.clone());

@@ -4,7 +4,7 @@
 //! Statements run one after the other. A command and a script end at the first that fails, as `psql -v ON_ERROR_STOP=1`
 //! does.
 
-use std::{io::IsTerminal, net::SocketAddr};
+use std::{error::Error as _, io::IsTerminal, net::SocketAddr};
 
 use anyhow::{Context, anyhow};
 use clap::Args;
@@ -25,17 +25,27 @@ pub(super) struct SqlArgs {
     /// Run this and end
     #[arg(short, long)]
     command: Option<String>,
+    #[command(flatten)]
+    asked: Asked,
+}
+
+/// What is asked in SQL, and by whom.
+#[derive(Args)]
+pub(super) struct Asked {
     #[arg(long)]
-    game: String,
+    pub(super) game: String,
+    /// Who asks, where the cluster has users; the password is taken from PGPASSWORD
+    #[arg(long, default_value = "galoo", env = "PGUSER")]
+    user: String,
     #[command(flatten)]
     connection: Connection,
 }
 
 pub(super) async fn run(args: SqlArgs) -> Result<(), Failure> {
-    let session = Session::open(&args.game, &args.connection).await?;
+    let session = Session::open(&args.asked).await?;
     match args.command {
         Some(command) => session.run(&command).await,
-        None if std::io::stdin().is_terminal() => session.interactive(&args.game).await,
+        None if std::io::stdin().is_terminal() => session.interactive(&args.asked.game).await,
         None => session.script().await,
     }
 }
@@ -53,6 +63,10 @@ fn hosts(pg: SocketAddr, asked: &str) -> Vec<String> {
 fn failure(error: tokio_postgres::Error) -> Failure {
     match error.as_db_error() {
         Some(db) => failure_of(db.code().code(), format!("{} ({})", db.message(), db.code().code())),
+        // What this side would not send: no password was given.
+        None if error.source().is_some_and(|cause| !cause.is::<std::io::Error>()) => {
+            Failure::Refused(error.to_string())
+        }
         None => Failure::Unreachable(error.to_string()),
     }
 }
@@ -79,7 +93,7 @@ type Rows = (Vec<String>, Vec<Vec<Option<String>>>);
 
 impl Session {
     /// Connects to the Postgres protocol of the node that is asked.
-    pub(super) async fn open(game: &str, connection: &Connection) -> Result<Self, Failure> {
+    pub(super) async fn open(Asked { game, user, connection }: &Asked) -> Result<Self, Failure> {
         let status = connection.connect().await?.status().await?;
         let address: SocketAddr =
             status.pg_addr.parse().with_context(|| format!("the node's Postgres address {:?}", status.pg_addr))?;
@@ -87,7 +101,10 @@ impl Session {
         for host in hosts(address, &connection.addr) {
             config.host(host);
         }
-        config.port(address.port()).dbname(game).user("galoo");
+        config.port(address.port()).dbname(game).user(user);
+        if let Some(password) = std::env::var_os("PGPASSWORD") {
+            config.password(password.as_encoded_bytes());
+        }
         let (client, messages) = config.connect(NoTls).await.map_err(failure)?;
         tokio::spawn(messages);
         Ok(Self { client, json: connection.json })

@@ -163,6 +163,9 @@ fn game(name: &str, outcome: MetaOutcome) -> Result<GameRecord, NodeError> {
                 | Reason::PropertyUnknown
                 | Reason::ViewUnknown
                 | Reason::TooManyViews
+                | Reason::UserExists
+                | Reason::UserUnknown
+                | Reason::TooManyUsers
                 | Reason::TableIsRead
                 | Reason::ViewInvalid
                 | Reason::TooManyProperties
@@ -187,7 +190,8 @@ fn game(name: &str, outcome: MetaOutcome) -> Result<GameRecord, NodeError> {
             | meta_outcome::Result::Rollup(_)
             | meta_outcome::Result::Family(_)
             | meta_outcome::Result::Properties(_)
-            | meta_outcome::Result::View(_),
+            | meta_outcome::Result::View(_)
+            | meta_outcome::Result::User(_),
         )
         | Some(meta_outcome::Result::Shard(_))
         | None => Err(NodeError::OutcomeUnknown { shard: ShardId(META_GROUP) }),

@@ -144,10 +144,12 @@ impl From<NodeError> for Status {
             | NodeError::UnknownRollup(_)
             | NodeError::UnknownFamily(_)
             | NodeError::UnknownProperty(_)
-            | NodeError::UnknownView(_) => Self::not_found(message),
-            NodeError::GameExists(_) | NodeError::RollupExists(_) | NodeError::TableExists(_) => {
-                Self::already_exists(message)
-            }
+            | NodeError::UnknownView(_)
+            | NodeError::UnknownUser(_) => Self::not_found(message),
+            NodeError::GameExists(_)
+            | NodeError::RollupExists(_)
+            | NodeError::TableExists(_)
+            | NodeError::UserExists(_) => Self::already_exists(message),
             NodeError::Refused(_) | NodeError::StillRead { .. } | NodeError::NotHere { .. } => {
                 Self::failed_precondition(message)
             }

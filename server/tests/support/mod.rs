@@ -133,11 +133,25 @@ pub fn galoo(arguments: &[&str]) -> Output {
     done(binary().output(arguments))
 }
 
+/// The same with a text on its standard input.
+pub fn galoo_reads(arguments: &[&str], text: &str) -> Output {
+    let mut command = std::process::Command::new(env!("CARGO_BIN_EXE_galoo"));
+    command.args(arguments).stdin(Stdio::piped()).stdout(Stdio::piped()).stderr(Stdio::piped());
+    let mut child = command.spawn().expect("starts");
+    child.stdin.take().expect("is piped").write_all(text.as_bytes()).expect("reads");
+    child.wait_with_output().expect("ends")
+}
+
 /// Asks one statement through the real psql. The error is what psql wrote to stderr.
 pub fn psql(port: u16, database: &str, sql: &str) -> Result<Vec<Row>, String> {
+    psql_with(port, &format!("dbname={database} user=galoo"), sql)
+}
+
+/// Like [`psql`], with more parameters of the connection (`user=ann password=...`).
+pub fn psql_with(port: u16, parameters: &str, sql: &str) -> Result<Vec<Row>, String> {
     let mut command = Command::new("psql");
     command.env("PGCONNECT_TIMEOUT", "30");
-    command.arg(format!("host=127.0.0.1 port={port} dbname={database} user=galoo"));
+    command.arg(format!("host=127.0.0.1 port={port} {parameters}"));
     command.args(["--no-psqlrc", "--no-password", "--quiet", "--no-align", "--tuples-only"]);
     command.arg(format!("--field-separator={FIELD_SEPARATOR}")).arg(format!("--record-separator={RECORD_SEPARATOR}"));
     command.arg(format!("--pset=null={NULL}")).args(["--set=ON_ERROR_STOP=1", "--command", sql]);

@@ -260,7 +260,7 @@ mod tests {
         let listener = tokio::net::TcpListener::bind("127.0.0.1:0").await.expect("binds");
         let address = listener.local_addr().expect("an address");
         let (game, never) = (Arc::new(game.clone()), std::future::pending());
-        let front = galoo_pg::serve(listener, game, Arc::default(), never, PgLimits::default());
+        let front = galoo_pg::serve(listener, game, Arc::default(), never, PgLimits::default(), None);
         let front = tokio::spawn(front);
         let mut tell = Tell::new(true);
         let mut sql = Sql::connect(address).await.expect("connects");

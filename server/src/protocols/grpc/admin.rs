@@ -2,20 +2,22 @@
 
 use std::sync::Arc;
 
+use galoo_pg::{Verifier, check_user_name};
 use galoo_proto::{
     NodeId, ShardId, Token,
     admin::{
         AlterGameRequest, AlterGameResponse, CancelMergeRequest, CancelMergeResponse, CancelSplitRequest,
         CancelSplitResponse, ChecksumRequest, ChecksumResponse, CompactRequest, CompactResponse, CreateGameRequest,
         CreateGameResponse, DeclarePropertyRequest, DeclarePropertyResponse, DefineFamilyRequest, DefineFamilyResponse,
-        DropFamilyRequest, DropFamilyResponse, DropGameRequest, DropGameResponse, ForgetPlayerRequest,
-        ForgetPlayerResponse, InitClusterRequest, InitClusterResponse, ListErasuresRequest, ListErasuresResponse,
-        ListFamiliesRequest, ListFamiliesResponse, ListGamesRequest, ListGamesResponse, ListPropertiesRequest,
-        ListPropertiesResponse, ListRollupsRequest, ListRollupsResponse, MergeShardRequest, MergeShardResponse,
-        SetNodeStateRequest, SetNodeStateResponse, SetReplicasRequest, SetReplicasResponse, ShardChecksum,
-        SplitShardRequest, SplitShardResponse, StatusRequest, StatusResponse, TopologyRequest, TopologyResponse,
-        TransferLeaderRequest, TransferLeaderResponse, VerifyRollupRequest, VerifyRollupResponse,
-        admin_client::AdminClient, admin_server::Admin,
+        DropFamilyRequest, DropFamilyResponse, DropGameRequest, DropGameResponse, DropUserRequest, DropUserResponse,
+        ForgetPlayerRequest, ForgetPlayerResponse, InitClusterRequest, InitClusterResponse, ListErasuresRequest,
+        ListErasuresResponse, ListFamiliesRequest, ListFamiliesResponse, ListGamesRequest, ListGamesResponse,
+        ListPropertiesRequest, ListPropertiesResponse, ListRollupsRequest, ListRollupsResponse, ListUsersRequest,
+        ListUsersResponse, MergeShardRequest, MergeShardResponse, SetNodeStateRequest, SetNodeStateResponse,
+        SetReplicasRequest, SetReplicasResponse, SetUserRequest, SetUserResponse, ShardChecksum, SplitShardRequest,
+        SplitShardResponse, StatusRequest, StatusResponse, TopologyRequest, TopologyResponse, TransferLeaderRequest,
+        TransferLeaderResponse, VerifyRollupRequest, VerifyRollupResponse, admin_client::AdminClient,
+        admin_server::Admin,
     },
     meta::AlterGame,
 };
@@ -128,6 +130,24 @@ impl Admin for AdminService {
         let DropFamilyRequest { game, name } = request.into_inner();
         self.0.node()?.drop_family(&game, &name).await?;
         Ok(Response::new(DropFamilyResponse {}))
+    }
+
+    async fn set_user(&self, request: Request<SetUserRequest>) -> Result<Response<SetUserResponse>, Status> {
+        let SetUserRequest { name, verifier } = request.into_inner();
+        check_user_name(&name).map_err(|error| Status::invalid_argument(error.to_string()))?;
+        let verifier: Verifier =
+            verifier.parse().map_err(|error| Status::invalid_argument(format!("the user's verifier: {error}")))?;
+        self.0.node()?.set_user(&name, &verifier, None).await?;
+        Ok(Response::new(SetUserResponse {}))
+    }
+
+    async fn list_users(&self, _: Request<ListUsersRequest>) -> Result<Response<ListUsersResponse>, Status> {
+        Ok(Response::new(ListUsersResponse { names: self.0.node()?.users().await? }))
+    }
+
+    async fn drop_user(&self, request: Request<DropUserRequest>) -> Result<Response<DropUserResponse>, Status> {
+        self.0.node()?.drop_user(&request.into_inner().name).await?;
+        Ok(Response::new(DropUserResponse {}))
     }
 
     async fn status(&self, request: Request<StatusRequest>) -> Result<Response<StatusResponse>, Status> {
