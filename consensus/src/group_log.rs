@@ -52,6 +52,11 @@ impl Recent {
         self.entries.front().map(|entry| entry.index)
     }
 
+    /// The log's last index, if it is known here.
+    fn last(&self) -> Option<u64> {
+        self.entries.back().map(|last| last.index).or(self.before.map(|(index, _)| index))
+    }
+
     fn drop_first(&mut self) {
         if let Some(entry) = self.entries.pop_front() {
             self.bytes -= entry.data.len();
@@ -70,8 +75,7 @@ impl Recent {
         while let Some(replaced) = self.entries.pop_back_if(|entry| entry.index >= first) {
             self.bytes -= replaced.data.len();
         }
-        let last = self.entries.back().map(|last| last.index).or(self.before.map(|(index, _)| index));
-        if last.is_some_and(|last| last + 1 != first) {
+        if self.last().is_some_and(|last| last + 1 != first) {
             *self = Self { applied: self.applied, ..Self::default() };
         }
         for entry in entries {
@@ -184,6 +188,9 @@ impl Storage for GroupLog {
     }
 
     fn last_index(&self) -> raft::Result<u64> {
+        if let Some(last) = self.recent.last() {
+            return Ok(last);
+        }
         let bounds = self.store.bounds(self.group).map_err(other)?;
         Ok(bounds.map_or(self.record.cut_index, |(_, last)| last.max(self.record.cut_index)))
     }

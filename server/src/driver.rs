@@ -91,8 +91,8 @@ pub enum Relocated {
 }
 
 type Reply<T> = oneshot::Sender<Result<T, DriveError>>;
-/// Who waits for the commands of an entry, in order; empty where they were not proposed here.
-type Replies = Vec<Option<Reply<Answer>>>;
+/// The proposals of an entry in order: how many commands each has, and who waits for them. Empty where they were not made here.
+type Replies = Vec<(usize, Option<Reply<Vec<Answer>>>)>;
 type Job = Box<dyn FnOnce(&mut Machine) + Send>;
 
 enum Input {
@@ -111,8 +111,8 @@ enum Input {
     },
     Propose {
         group: GroupId,
-        data: Vec<u8>,
-        reply: Reply<Answer>,
+        commands: Vec<Vec<u8>>,
+        reply: Reply<Vec<Answer>>,
     },
     Read {
         group: GroupId,
@@ -308,12 +308,16 @@ impl Driver {
         Ok(destroyed.await??)
     }
 
-    /// Replicates a command and returns what applying it answers.
+    /// Replicates commands together and returns what applying each answers.
     ///
-    /// The command is handed over at once: two calls in a row are proposed in that order, whenever they are awaited.
-    pub fn propose(&self, group: GroupId, data: Vec<u8>) -> impl Future<Output = Result<Answer, DriveError>> + use<> {
+    /// They are handed over at once: two calls in a row are proposed in that order, whenever they are awaited.
+    pub fn propose(
+        &self,
+        group: GroupId,
+        commands: Vec<Vec<u8>>,
+    ) -> impl Future<Output = Result<Vec<Answer>, DriveError>> + use<> {
         let (reply, answer) = oneshot::channel();
-        self.inputs.send_patient(Input::Propose { group, data, reply });
+        self.inputs.send_patient(Input::Propose { group, commands, reply });
         async { answer.await.unwrap_or(Err(DriveError::OutcomeUnknown)) }
     }
 

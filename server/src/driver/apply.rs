@@ -293,7 +293,11 @@ impl ApplyWorker {
         for Staged { group, entries, answers, touched, joiners } in staged {
             self.store.entries.fetch_add(entries.len() as u64, Ordering::Relaxed);
             for ((_, replies), answers) in entries.into_iter().zip(answers) {
-                answered.extend(replies.into_iter().zip(answers).filter_map(|(reply, answer)| Some((reply?, answer))));
+                let mut answers = answers.into_iter();
+                for (commands, reply) in replies {
+                    let answers: Vec<_> = answers.by_ref().take(commands).collect();
+                    answered.extend(reply.map(|reply| (reply, answers)));
+                }
             }
             for shard in touched {
                 if let Some(machine) = self.machines.get_mut(&shard) {
@@ -505,7 +509,7 @@ impl Gathered {
 
 /// Whether somebody waits for the answer of one of an entry's commands.
 fn is_awaited((_, replies): &(Committed, Replies)) -> bool {
-    replies.iter().any(Option::is_some)
+    replies.iter().any(|(_, reply)| reply.is_some())
 }
 
 fn bytes_of(entries: &[(Committed, Replies)]) -> usize {
@@ -526,8 +530,9 @@ struct Staged {
 
 /// Answers commands that were proposed to a shard's own group, and came to nothing: the shard has joined another one.
 fn refuse(entries: Entries) {
-    for reply in entries.into_iter().flat_map(|(_, replies)| replies).flatten() {
-        let _ = reply.send(Ok(Answer::Shard(elsewhere("the shard has joined another group".to_owned()))));
+    let refusal = Answer::Shard(elsewhere("the shard has joined another group".to_owned()));
+    for (commands, reply) in entries.into_iter().flat_map(|(_, replies)| replies) {
+        let _ = reply.map(|reply| reply.send(Ok(vec![refusal.clone(); commands])));
     }
 }
 
@@ -549,8 +554,8 @@ mod tests {
     fn an_entry_is_awaited_while_one_of_its_callers_is() {
         let entry = |replies| (Committed { index: 1, data: Vec::new().into(), tickets: Vec::new() }, replies);
         assert!(!is_awaited(&entry(vec![])), "a follower's");
-        assert!(!is_awaited(&entry(vec![None, None])));
-        assert!(is_awaited(&entry(vec![None, Some(oneshot::channel().0)])));
+        assert!(!is_awaited(&entry(vec![(1, None), (2, None)])));
+        assert!(is_awaited(&entry(vec![(1, None), (2, Some(oneshot::channel().0))])));
     }
 
     #[test]

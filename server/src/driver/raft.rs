@@ -59,7 +59,7 @@ pub(super) struct RaftThread {
     pub(super) applied: Arc<Applied>,
     pub(super) apply: Arc<[Sender<ApplyInput>]>,
     pub(super) roles: watch::Sender<Arc<HashMap<GroupId, Role>>>,
-    pub(super) proposals: HashMap<Ticket, Reply<Answer>>,
+    pub(super) proposals: HashMap<Ticket, Reply<Vec<Answer>>>,
     pub(super) reads: HashMap<Ticket, Reply<u64>>,
     pub(super) tickets: u64,
     /// How long writes of the log take.
@@ -189,9 +189,9 @@ impl RaftThread {
                 };
                 let _ = done.send(destroyed.map(|tickets| self.give_up(tickets, why)));
             }
-            Input::Propose { group, data, reply } => {
+            Input::Propose { group, commands, reply } => {
                 let ticket = self.ticket();
-                match self.raft.propose(group, ticket, &data) {
+                match self.raft.propose_all(group, ticket, &commands) {
                     Ok(()) => {
                         self.proposals.insert(ticket, reply);
                     }
@@ -398,7 +398,8 @@ impl RaftThread {
             }
             for (group, entries) in effects.committed {
                 let with_replies = entries.into_iter().map(|entry| {
-                    let replies = entry.tickets.iter().map(|ticket| self.proposals.remove(ticket)).collect();
+                    let proposals = entry.tickets.chunk_by(Ticket::eq);
+                    let replies = proposals.map(|same| (same.len(), self.proposals.remove(&same[0]))).collect();
                     (entry, replies)
                 });
                 let entries: Vec<(Committed, Replies)> = with_replies.collect();

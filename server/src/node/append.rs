@@ -1,8 +1,9 @@
 //! Writes: batches of events cut by shard, changes of one player, registrations.
 
-use std::{borrow::Cow, collections::HashMap, sync::Arc};
+use std::{borrow::Cow, collections::BTreeMap, sync::Arc};
 
 use futures::future::join_all;
+use galoo_cluster::machine::Answer;
 use galoo_proto::{
     Hlc, ShardId, Token,
     command::{
@@ -18,7 +19,12 @@ use galoo_proto::{
 use galoo_storage::properties::{self, Kinds};
 use serde::de::IgnoredAny;
 
-use super::{Game, Node, NodeError, forward::Room, reroute::is_rerouted, unexpected};
+use super::{
+    Game, Node, NodeError,
+    forward::{Proposal, Room, Unanswered, outcome_of},
+    reroute::is_rerouted,
+    unexpected,
+};
 
 /// The answer of one shard for its part of a batch.
 pub struct PartResult {
@@ -30,6 +36,23 @@ pub struct PartResult {
     pub result: Result<Result<Appended, Rejection>, NodeError>,
 }
 
+impl PartResult {
+    /// Events that were not there before.
+    fn stored(&self) -> u64 {
+        match self.result {
+            Ok(Ok(Appended { count, duplicate: false, .. })) => count.into(),
+            _ => 0,
+        }
+    }
+}
+
+/// The parts of a batch for the shards of one group.
+struct Parts {
+    proposal: Arc<Proposal>,
+    /// Of each command its shard, and how many events it has.
+    shards: Vec<(ShardId, usize)>,
+}
+
 /// What became of a shard's part of a batch.
 pub(super) fn answered(shard: ShardId, events: usize, outcome: Result<Outcome, NodeError>) -> PartResult {
     let result = outcome.and_then(|outcome| match outcome.result {
@@ -37,9 +60,6 @@ pub(super) fn answered(shard: ShardId, events: usize, outcome: Result<Outcome, N
         Some(outcome::Result::Rejected(rejection)) => Ok(Err(rejection)),
         _ => Err(NodeError::OutcomeUnknown { shard }),
     });
-    if let Ok(Ok(Appended { count, duplicate: false, .. })) = &result {
-        metrics::counter!("galoo_events_stored_total").increment((*count).into());
-    }
     PartResult { shard, events, result }
 }
 
@@ -107,15 +127,12 @@ fn check_events(events: &[Event]) -> Result<Vec<EventKinds<'_>>, Invalid> {
 
 /// Returns the union of each property's kinds, by name: a command's bytes are a function of its events.
 fn all_kinds<'a>(kinds: impl Iterator<Item = &'a (Cow<'a, str>, Kinds)>) -> Vec<PropertyKinds> {
-    let mut all: HashMap<&str, Kinds> = HashMap::new();
+    let mut all: BTreeMap<&str, Kinds> = BTreeMap::new();
     for (name, kind) in kinds {
         let known = all.entry(name.as_ref()).or_default();
         *known = known.with(*kind);
     }
-    let all = all.into_iter().map(|(name, kinds)| PropertyKinds { name: name.to_owned(), kinds: kinds.0.into() });
-    let mut all: Vec<_> = all.collect();
-    all.sort_by(|left, right| left.name.cmp(&right.name));
-    all
+    all.into_iter().map(|(name, kinds)| PropertyKinds { name: name.to_owned(), kinds: kinds.0.into() }).collect()
 }
 
 /// Checks a batch and cuts it into its shards' commands, each with its number of events.
@@ -171,31 +188,54 @@ impl Node {
     ) -> Result<impl Future<Output = Vec<PartResult>> + use<>, NodeError> {
         let game = self.game(&request.game).await?;
         self.check_registration(&game, request.producer.as_ref())?;
-        let commands = cut(&game, request)?;
-        let mut begun = Vec::with_capacity(commands.len());
-        for (shard, events, body) in commands {
-            let command = Self::encoded(body);
-            begun.push((shard, events, command.clone(), self.begin_encoded(shard, command, Room::Needed).await));
+        let mut begun = Vec::new();
+        for parts in self.by_group(cut(&game, request)?) {
+            let (node, game, answers) = (self.clone(), game.clone(), self.replicate(parts.proposal.clone()).await);
+            begun.push(async move {
+                let answers = async { answers?.await }.await;
+                node.results(&game, parts, answers).await
+            });
         }
-        let node = self.clone();
-        let parts = begun.into_iter().map(move |(shard, events, command, begun)| {
-            let (node, game) = (node.clone(), game.clone());
-            async move {
-                let outcome = match begun {
-                    Ok(answer) => answer.await,
-                    Err(error) => Err(error),
-                };
-                match outcome {
-                    Ok(outcome) if is_rerouted(&outcome) => {
-                        // In a box: every part's future would hold the room that this rare one needs.
-                        Box::pin(node.append_again(game.record.name.clone(), command)).await
-                    }
-                    outcome => vec![answered(shard, events, outcome)],
-                }
+        Ok(async move {
+            let results: Vec<_> = join_all(begun).await.into_iter().flatten().collect();
+            metrics::counter!("galoo_events_stored_total").increment(results.iter().map(PartResult::stored).sum());
+            results
+        })
+    }
+
+    /// Makes one proposal of the commands for each group.
+    fn by_group(&self, commands: Vec<(ShardId, usize, Body)>) -> Vec<Parts> {
+        let (meta, mut groups) = (self.meta(), BTreeMap::new());
+        for (shard, events, body) in commands {
+            let first = || (Proposal { shard, commands: Vec::new(), room: Room::Needed }, Vec::new());
+            let (proposal, shards) = groups.entry(meta.group_of(shard)).or_insert_with(first);
+            proposal.commands.push(Self::encoded(shard, body));
+            shards.push((shard, events));
+        }
+        groups.into_values().map(|(proposal, shards)| Parts { proposal: proposal.into(), shards }).collect()
+    }
+
+    /// Returns what became of parts that were answered so; those that were cut for a shard as it was are stored now.
+    async fn results(
+        self: Arc<Self>,
+        game: &Game,
+        parts: Parts,
+        answers: Result<Vec<Answer>, Unanswered>,
+    ) -> Vec<PartResult> {
+        let (mut results, mut answers) = (Vec::with_capacity(parts.shards.len()), answers.map(Vec::into_iter));
+        for ((shard, events), command) in parts.shards.into_iter().zip(&parts.proposal.commands) {
+            let outcome = match &mut answers {
+                Ok(answers) => outcome_of(shard, answers.next()),
+                Err(why) => Err((*why).into()),
+            };
+            if outcome.as_ref().is_ok_and(is_rerouted) {
+                // In a box: every call's future would hold the room that this rare one needs.
+                results.extend(Box::pin(self.clone().append_again(game.record.name.clone(), command.clone())).await);
+            } else {
+                results.push(answered(shard, events, outcome));
             }
-        });
-        let parts = join_all(parts);
-        Ok(async move { parts.await.into_iter().flatten().collect() })
+        }
+        results
     }
 
     /// Refuses a registration of the future: a shard that evicts a producer takes none that registered before it.

@@ -76,6 +76,46 @@ impl Room {
 /// Bytes of a command that frees space, at most: a player's id, a range, a stamp and their tags.
 const SMALL_BYTES_MAX: usize = PLAYER_ID_BYTES_MAX + 75;
 
+/// Commands that travel and are committed together, or not at all: the price of replication is paid once for all of them.
+///
+/// They are for one shard, or for shards that share a group, which none of them ever leaves.
+#[derive(Debug)]
+pub(super) struct Proposal {
+    /// That of the first command.
+    pub(super) shard: ShardId,
+    /// [Encoded](Node::encoded); at least one.
+    pub(super) commands: Vec<Bytes>,
+    pub(super) room: Room,
+}
+
+/// Why none of a proposal's commands has an answer.
+#[derive(Clone, Copy, Debug)]
+pub(super) enum Unanswered {
+    /// Too much waits on this node.
+    Busy,
+    /// What the last try at this shard's group came to.
+    Failed(ShardId, DriveError),
+}
+
+impl From<Unanswered> for NodeError {
+    fn from(why: Unanswered) -> Self {
+        match why {
+            Unanswered::Busy => Self::Busy { retry_after: ADMISSION_WAIT },
+            Unanswered::Failed(_, DriveError::NoRoom(full)) => full.into(),
+            Unanswered::Failed(shard, DriveError::OutcomeUnknown) => Self::OutcomeUnknown { shard },
+            Unanswered::Failed(shard, reason) => Self::Unavailable { shard, reason },
+        }
+    }
+}
+
+/// The outcome in a shard's answer.
+pub(super) fn outcome_of(shard: ShardId, answer: Option<Answer>) -> Result<Outcome, NodeError> {
+    match answer {
+        Some(Answer::Shard(outcome)) => Ok(outcome),
+        Some(Answer::Meta(_)) | None => Err(NodeError::OutcomeUnknown { shard }),
+    }
+}
+
 /// Who does what is asked of a group.
 enum Leader {
     /// This node.
@@ -109,57 +149,40 @@ impl Node {
         clock.max(Hlc::from_millis(unix_ms()))
     }
 
-    /// Returns a command with this node's stamp, above all that it gave before, and with its shard where that is not the group's first.
-    fn stamped(&self, command: &[u8], fellow: Option<ShardId>) -> Vec<u8> {
+    /// Returns commands with this node's stamp, above all that it gave before.
+    fn stamped(&self, commands: &[Bytes]) -> Vec<Vec<u8>> {
         let hlc = {
             let mut clock = self.clock.lock().expect("nobody panics with the clock in hand");
             *clock = clock.next(unix_ms());
             *clock
         };
-        let mut stamped = Vec::with_capacity(command.len() + 9 + ADDRESS_BYTES_MAX);
-        stamped.extend_from_slice(command);
-        stamped.push(HLC_FIELD);
-        stamped.extend_from_slice(&hlc.0.to_le_bytes());
-        fellow.into_iter().for_each(|shard| address(&mut stamped, shard));
-        stamped
+        commands.iter().map(|command| [&command[..], &[HLC_FIELD], &hlc.0.to_le_bytes()].concat()).collect()
     }
 
     /// Replicates a shard's command and returns its outcome.
     pub(super) async fn propose(self: &Arc<Self>, shard: ShardId, body: Body) -> Result<Outcome, NodeError> {
-        self.begin(shard, body).await?.await
-    }
-
-    /// Hands a shard's command over to be replicated; the future that comes back ends with its outcome.
-    ///
-    /// What was surely not done is tried again until the deadline, then perhaps behind later commands.
-    pub(super) async fn begin(
-        self: &Arc<Self>,
-        shard: ShardId,
-        body: Body,
-    ) -> Result<impl Future<Output = Result<Outcome, NodeError>> + use<>, NodeError> {
         let room = Room::of(&body);
-        self.begin_encoded(shard, Self::encoded(body), room).await
+        self.propose_encoded(shard, Self::encoded(shard, body), room).await
     }
 
-    /// A command as it is replicated, but for its stamp.
-    pub(super) fn encoded(body: Body) -> Bytes {
-        Command { version: shard::FORMAT_VERSION, hlc: 0, body: Some(body) }.encode_to_vec().into()
+    /// A shard's command as it is replicated, but for its stamp.
+    pub(super) fn encoded(shard: ShardId, body: Body) -> Bytes {
+        let command = Command { version: shard::FORMAT_VERSION, hlc: 0, body: Some(body) };
+        let mut encoded = Vec::with_capacity(command.encoded_len() + ADDRESS_BYTES_MAX);
+        command.encode_raw(&mut encoded);
+        address(&mut encoded, shard);
+        encoded.into()
     }
 
-    /// As [`Self::begin`], of a command that is [encoded](Self::encoded).
-    pub(super) async fn begin_encoded(
+    /// As [`Self::propose`], of a command that is [encoded](Self::encoded).
+    pub(super) async fn propose_encoded(
         self: &Arc<Self>,
         shard: ShardId,
         command: Bytes,
         room: Room,
-    ) -> Result<impl Future<Output = Result<Outcome, NodeError>> + use<>, NodeError> {
-        let answer = self.replicate(shard, command, room).await?;
-        Ok(async move {
-            match answer.await? {
-                Answer::Shard(outcome) => Ok(outcome),
-                Answer::Meta(_) => Err(NodeError::OutcomeUnknown { shard }),
-            }
-        })
+    ) -> Result<Outcome, NodeError> {
+        let proposal = Arc::new(Proposal { shard, commands: vec![command], room });
+        outcome_of(shard, self.replicate(proposal).await?.await?.pop())
     }
 
     pub(super) async fn propose_meta(
@@ -167,31 +190,34 @@ impl Node {
         body: galoo_proto::meta::meta_command::Body,
     ) -> Result<MetaOutcome, NodeError> {
         let command = MetaCommand { version: meta::FORMAT_VERSION, hlc: 0, body: Some(body) };
-        match self.replicate(ShardId(META_GROUP), command.encode_to_vec().into(), Room::FromReserve).await?.await? {
-            Answer::Meta(outcome) => Ok(outcome),
-            Answer::Shard(_) => Err(NodeError::OutcomeUnknown { shard: ShardId(META_GROUP) }),
+        let (shard, commands) = (ShardId(META_GROUP), vec![command.encode_to_vec().into()]);
+        match self.replicate(Arc::new(Proposal { shard, commands, room: Room::FromReserve })).await?.await?.pop() {
+            Some(Answer::Meta(outcome)) => Ok(outcome),
+            Some(Answer::Shard(_)) | None => Err(NodeError::OutcomeUnknown { shard }),
         }
     }
 
-    /// Waits for a command's share of what may wait on this node.
-    async fn admit(&self, shard: ShardId, bytes: usize) -> Result<Admitted, NodeError> {
+    /// Waits for some commands' share of what may wait on this node.
+    async fn admit(&self, shard: ShardId, commands: &[Bytes]) -> Result<Admitted, Unanswered> {
+        let bytes: usize = commands.iter().map(Bytes::len).sum();
         // What the cluster itself has to say is no game's.
         let game = GameId(self.meta.borrow().shard(shard).map_or(0, |shard| shard.game));
         let admitted = self.admission.admit(game, bytes.min(WAITING_BYTES_MAX));
         tokio::time::timeout(ADMISSION_WAIT, admitted).await.map_err(|_| {
             metrics::counter!("galoo_refused_total", "reason" => "busy").increment(1);
-            NodeError::Busy { retry_after: ADMISSION_WAIT }
+            Unanswered::Busy
         })
     }
 
-    async fn replicate(
+    /// Hands a proposal over to be replicated; the future that comes back ends with the answer of each command.
+    ///
+    /// What was surely not done is tried again until the deadline, then perhaps behind later proposals.
+    pub(super) async fn replicate(
         self: &Arc<Self>,
-        shard: ShardId,
-        command: Bytes,
-        room: Room,
-    ) -> Result<impl Future<Output = Result<Answer, NodeError>> + use<>, NodeError> {
-        let admitted = self.admit(shard, command.len()).await?;
-        let first = self.hand_over(shard, &command, room, 0);
+        proposal: Arc<Proposal>,
+    ) -> Result<impl Future<Output = Result<Vec<Answer>, Unanswered>> + use<>, Unanswered> {
+        let admitted = self.admit(proposal.shard, &proposal.commands).await?;
+        let first = self.hand_over(&proposal, 0);
         let node = self.clone();
         Ok(async move {
             let _admitted = admitted;
@@ -199,45 +225,43 @@ impl Node {
             match tokio::time::timeout_at(deadline, first).await {
                 Ok(Ok(answer)) => Ok(answer),
                 // In a box: the future of every command would hold the room that this rare one needs.
-                failed => Box::pin(node.repeat(shard, command, room, failed, deadline)).await,
+                failed => Box::pin(node.repeat(&proposal, failed, deadline)).await,
             }
         })
     }
 
-    /// Hands a command over again, as long as it was surely not done, until the deadline.
+    /// Hands a proposal over again, as long as it was surely not done, until the deadline.
     async fn repeat(
         &self,
-        shard: ShardId,
-        command: Bytes,
-        room: Room,
-        mut answer: Result<Result<Answer, DriveError>, Elapsed>,
+        proposal: &Proposal,
+        mut answer: Result<Result<Vec<Answer>, DriveError>, Elapsed>,
         deadline: Instant,
-    ) -> Result<Answer, NodeError> {
-        for attempt in 1.. {
-            match answer {
-                Ok(Ok(answer)) => return Ok(answer),
-                Ok(Err(DriveError::OutcomeUnknown)) | Err(_) => break,
-                Ok(Err(DriveError::NoRoom(full))) => return Err(full.into()),
-                Ok(Err(reason)) if Instant::now() + RETRY_DELAY >= deadline => {
-                    return Err(NodeError::Unavailable { shard, reason });
-                }
-                Ok(Err(reason)) => self.learn(self.group(shard), reason),
+    ) -> Result<Vec<Answer>, Unanswered> {
+        let mut attempt = 0;
+        loop {
+            let reason = match answer.unwrap_or(Err(DriveError::OutcomeUnknown)) {
+                Ok(answers) => return Ok(answers),
+                Err(reason) => reason,
+            };
+            let passes = matches!(reason, DriveError::NotLeader { .. } | DriveError::NotReady(_));
+            if !passes || Instant::now() + RETRY_DELAY >= deadline {
+                return Err(Unanswered::Failed(proposal.shard, reason));
             }
+            self.learn(self.group(proposal.shard), reason);
             tokio::time::sleep(RETRY_DELAY).await;
-            answer = tokio::time::timeout_at(deadline, self.hand_over(shard, &command, room, attempt)).await;
+            attempt += 1;
+            answer = tokio::time::timeout_at(deadline, self.hand_over(proposal, attempt)).await;
         }
-        Err(NodeError::OutcomeUnknown { shard })
     }
 
-    /// Hands a command over on this node, which leads its group; how long it takes tells how callers fare.
+    /// Hands commands over on this node, which leads their group; how long it takes tells how callers fare.
     fn propose_here(
         &self,
         group: GroupId,
-        command: &[u8],
-        fellow: Option<ShardId>,
-    ) -> impl Future<Output = Result<Answer, DriveError>> + use<> {
+        commands: &[Bytes],
+    ) -> impl Future<Output = Result<Vec<Answer>, DriveError>> + use<> {
         let (began, pace) = (Instant::now(), self.pace.clone());
-        let answer = self.driver.propose(group, self.stamped(command, fellow));
+        let answer = self.driver.propose(group, self.stamped(commands));
         async move {
             let answer = answer.await;
             if answer.is_ok() {
@@ -247,43 +271,28 @@ impl Node {
         }
     }
 
-    /// Hands a command to whoever leads its shard's group, at once: two calls in a row keep their order.
-    fn hand_over(
-        &self,
-        shard: ShardId,
-        command: &Bytes,
-        room: Room,
-        attempt: usize,
-    ) -> BoxFuture<'static, Result<Answer, DriveError>> {
-        let group = self.group(shard);
-        let fellow = Some(shard).filter(|shard| GroupId(shard.0) != group);
+    /// Hands a proposal to whoever leads its group, at once: two calls in a row keep their order.
+    fn hand_over(&self, proposal: &Proposal, attempt: usize) -> BoxFuture<'static, Result<Vec<Answer>, DriveError>> {
+        let group = self.group(proposal.shard);
         let peer = match self.leader(group, attempt) {
             Leader::Here => match self.room() {
-                Err(full) if room == Room::Needed => {
+                Err(full) if proposal.room == Room::Needed => {
                     count_refused(&full);
                     return std::future::ready(Err(DriveError::NoRoom(full))).boxed();
                 }
-                _ => return self.propose_here(group, command, fellow).boxed(),
+                _ => return self.propose_here(group, &proposal.commands).boxed(),
             },
             Leader::There(peer) => peer,
             Leader::Unknown(reason) => return std::future::ready(Err(DriveError::NotReady(reason))).boxed(),
         };
-        let mut command = command.clone();
-        if let Some(shard) = fellow {
-            let mut addressed = Vec::with_capacity(command.len() + ADDRESS_BYTES_MAX);
-            addressed.extend_from_slice(&command);
-            address(&mut addressed, shard);
-            command = addressed.into();
-        }
-        match peer.propose(group, command) {
+        match peer.propose(group, proposal.commands.clone()) {
             Err(NotSent(_)) => std::future::ready(Err(DriveError::NotReady("its leader cannot be reached"))).boxed(),
             Ok(answer) => async move {
-                let bytes = answer.await?;
-                let unreadable = |_| DriveError::OutcomeUnknown;
-                Ok(match group {
-                    GroupId(META_GROUP) => Answer::Meta(MetaOutcome::decode(&*bytes).map_err(unreadable)?),
-                    _ => Answer::Shard(Outcome::decode(&*bytes).map_err(unreadable)?),
-                })
+                let decode = |bytes: Vec<u8>| match group {
+                    GroupId(META_GROUP) => MetaOutcome::decode(&*bytes).map(Answer::Meta),
+                    _ => Outcome::decode(&*bytes).map(Answer::Shard),
+                };
+                answer.await?.into_iter().map(|bytes| decode(bytes).map_err(|_| DriveError::OutcomeUnknown)).collect()
             }
             .boxed(),
         }
@@ -340,38 +349,40 @@ impl Node {
         }
     }
 
-    /// Takes a command that another node was asked for; the future that comes back ends with the outcome's bytes.
+    /// Takes a proposal that another node was asked for; the future that comes back ends with each outcome's bytes.
     ///
     /// It is handed over before this returns, and only done if this node leads the group.
     pub async fn begin_forwarded(
         self: &Arc<Self>,
         group: GroupId,
-        command: Vec<u8>,
-    ) -> Result<impl Future<Output = Result<Vec<u8>, DriveError>> + use<>, DriveError> {
+        commands: &[Bytes],
+    ) -> Result<impl Future<Output = Result<Vec<Vec<u8>>, DriveError>> + use<>, DriveError> {
         if group != GroupId(META_GROUP) {
-            // Larger ones bring data, and are not read twice.
-            let small = Some(&*command).filter(|command| command.len() <= SMALL_BYTES_MAX);
+            // Several, and larger ones, bring data, and are not read twice.
+            let small = match commands {
+                [command] if command.len() <= SMALL_BYTES_MAX => Some(&command[..]),
+                _ => None,
+            };
             let body = small.and_then(|command| Command::decode(command).ok()?.body);
             if body.as_ref().map(Room::of) != Some(Room::FromReserve) {
                 self.room().inspect_err(count_refused).map_err(DriveError::NoRoom)?;
             }
             if let Some(Body::ForgetPlayer(forget)) = body {
-                let shard = addressee(&command).unwrap_or(ShardId(group.0));
+                let shard = small.and_then(addressee).unwrap_or(ShardId(group.0));
                 self.may_forget(shard, &forget.player_id)?;
             }
         }
-        let admitted = self
-            .admit(ShardId(group.0), command.len())
-            .await
-            .map_err(|_| DriveError::NotReady("its leader is busy"))?;
-        let answer = self.propose_here(group, &command, None);
+        let admitted =
+            self.admit(ShardId(group.0), commands).await.map_err(|_| DriveError::NotReady("its leader is busy"))?;
+        let answer = self.propose_here(group, commands);
         Ok(async move {
             let _admitted = admitted;
             let answer = tokio::time::timeout(DEADLINE, answer).await.map_err(|_| DriveError::OutcomeUnknown)?;
-            Ok(match answer? {
+            let encode = |answer| match answer {
                 Answer::Shard(outcome) => outcome.encode_to_vec(),
                 Answer::Meta(outcome) => outcome.encode_to_vec(),
-            })
+            };
+            Ok(answer?.into_iter().map(encode).collect())
         })
     }
 

@@ -51,8 +51,8 @@ impl Node {
         loop {
             let (shard, range) = self.game(game).await?.shards.find(token);
             cut_for(&mut body, range);
-            let (room, command) = (Room::of(&body), Self::encoded(body));
-            let outcome = self.begin_encoded(shard, command.clone(), room).await?.await?;
+            let (room, command) = (Room::of(&body), Self::encoded(shard, body));
+            let outcome = self.propose_encoded(shard, command.clone(), room).await?;
             body = match body_of(&command) {
                 Some(body) if is_rerouted(&outcome) && Instant::now() < deadline => body,
                 _ => return Ok((shard, outcome)),
@@ -77,11 +77,8 @@ impl Node {
                 }
             };
             for (shard, range, places) in game.cut(&append.events, |event| &event.player_id) {
-                let command = Self::encoded(Body::Append(part(&append, range, &places)));
-                let outcome = match self.begin_encoded(shard, command.clone(), Room::Needed).await {
-                    Ok(answer) => answer.await,
-                    Err(error) => Err(error),
-                };
+                let command = Self::encoded(shard, Body::Append(part(&append, range, &places)));
+                let outcome = self.propose_encoded(shard, command.clone(), Room::Needed).await;
                 if outcome.as_ref().is_ok_and(is_rerouted) && Instant::now() < deadline {
                     left.push(command);
                 } else {
