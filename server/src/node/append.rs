@@ -17,6 +17,7 @@ use galoo_proto::{
     value::{Event, mutation::Change, value::Kind},
 };
 use galoo_storage::properties::{self, Kinds};
+use prost::encoding::message::encoded_len_repeated;
 use serde::de::IgnoredAny;
 
 use super::{
@@ -46,7 +47,12 @@ impl PartResult {
     }
 }
 
-/// The parts of a batch for the shards of one group.
+/// Bytes of a proposal of several commands; further ones begin the next, so that none is larger than a message between nodes.
+const PROPOSAL_BYTES_MAX: usize = 1 << 20;
+/// Bytes of the list of properties in one command; with more the call is refused: the names stand there beside the events, a second time.
+const PROPERTY_LIST_BYTES_MAX: usize = 2 << 20;
+
+/// Parts of a batch for shards of one group.
 struct Parts {
     proposal: Arc<Proposal>,
     /// Of each command its shard, and how many events it has.
@@ -126,13 +132,20 @@ fn check_events(events: &[Event]) -> Result<Vec<EventKinds<'_>>, Invalid> {
 }
 
 /// Returns the union of each property's kinds, by name: a command's bytes are a function of its events.
-fn all_kinds<'a>(kinds: impl Iterator<Item = &'a (Cow<'a, str>, Kinds)>) -> Vec<PropertyKinds> {
+fn all_kinds<'a>(kinds: impl Iterator<Item = &'a (Cow<'a, str>, Kinds)>) -> Result<Vec<PropertyKinds>, Invalid> {
     let mut all: BTreeMap<&str, Kinds> = BTreeMap::new();
     for (name, kind) in kinds {
         let known = all.entry(name.as_ref()).or_default();
         *known = known.with(*kind);
     }
-    all.into_iter().map(|(name, kinds)| PropertyKinds { name: name.to_owned(), kinds: kinds.0.into() }).collect()
+    let all: Vec<_> =
+        all.into_iter().map(|(name, kinds)| PropertyKinds { name: name.to_owned(), kinds: kinds.0.into() }).collect();
+    let (value, max) = (encoded_len_repeated(1, &all) as u64, PROPERTY_LIST_BYTES_MAX as u64);
+    if value <= max {
+        Ok(all)
+    } else {
+        Err(Invalid::TooLarge { field: "bytes of the different names of properties", value, max })
+    }
 }
 
 /// Checks a batch and cuts it into its shards' commands, each with its number of events.
@@ -142,10 +155,10 @@ fn cut(game: &Game, request: data::AppendRequest) -> Result<Vec<(ShardId, usize,
         let kinds = check_events(&request.events)?;
         let parts = game.cut(&request.events, |event| &event.player_id);
         let with_kinds = parts.into_iter().map(|(shard, range, places)| {
-            let all = all_kinds(places.iter().flat_map(|place| &kinds[*place]));
-            (shard, range, places, all)
+            let all = all_kinds(places.iter().flat_map(|place| &kinds[*place]))?;
+            Ok((shard, range, places, all))
         });
-        with_kinds.collect::<Vec<_>>()
+        with_kinds.collect::<Result<Vec<_>, Invalid>>()?
     };
     let batch_events = request.events.len();
     let mut events: Vec<Option<Event>> = request.events.into_iter().map(Some).collect();
@@ -165,6 +178,26 @@ fn cut(game: &Game, request: data::AppendRequest) -> Result<Vec<(ShardId, usize,
         (shard, places.len(), Body::Append(append))
     });
     Ok(commands.collect())
+}
+
+/// Makes as few proposals of shards' commands as their groups allow.
+fn by_group(commands: Vec<(ShardId, usize, Body)>, group_of: impl Fn(ShardId) -> ShardId) -> Vec<Parts> {
+    let encode = |(shard, events, body)| (group_of(shard), shard, events, Node::encoded(shard, body));
+    let mut commands: Vec<_> = commands.into_iter().map(encode).collect();
+    commands.sort_unstable_by_key(|(group, shard, ..)| (*group, *shard));
+    let (mut left, mut all) = (commands.into_iter().peekable(), Vec::new());
+    while let Some((group, shard, events, command)) = left.next() {
+        let (mut bytes, mut commands, mut shards) = (command.len(), vec![command], vec![(shard, events)]);
+        while let Some((_, shard, events, command)) =
+            left.next_if(|(of, .., next)| *of == group && bytes + next.len() <= PROPOSAL_BYTES_MAX)
+        {
+            bytes += command.len();
+            commands.push(command);
+            shards.push((shard, events));
+        }
+        all.push(Parts { proposal: Arc::new(Proposal { shard, commands, room: Room::Needed }), shards });
+    }
+    all
 }
 
 impl Node {
@@ -188,8 +221,8 @@ impl Node {
     ) -> Result<impl Future<Output = Vec<PartResult>> + use<>, NodeError> {
         let game = self.game(&request.game).await?;
         self.check_registration(&game, request.producer.as_ref())?;
-        let mut begun = Vec::new();
-        for parts in self.by_group(cut(&game, request)?) {
+        let (meta, mut begun) = (self.meta(), Vec::new());
+        for parts in by_group(cut(&game, request)?, |shard| meta.group_of(shard)) {
             let (node, game, answers) = (self.clone(), game.clone(), self.replicate(parts.proposal.clone()).await);
             begun.push(async move {
                 let answers = async { answers?.await }.await;
@@ -203,18 +236,6 @@ impl Node {
         })
     }
 
-    /// Makes one proposal of the commands for each group.
-    fn by_group(&self, commands: Vec<(ShardId, usize, Body)>) -> Vec<Parts> {
-        let (meta, mut groups) = (self.meta(), BTreeMap::new());
-        for (shard, events, body) in commands {
-            let first = || (Proposal { shard, commands: Vec::new(), room: Room::Needed }, Vec::new());
-            let (proposal, shards) = groups.entry(meta.group_of(shard)).or_insert_with(first);
-            proposal.commands.push(Self::encoded(shard, body));
-            shards.push((shard, events));
-        }
-        groups.into_values().map(|(proposal, shards)| Parts { proposal: proposal.into(), shards }).collect()
-    }
-
     /// Returns what became of parts that were answered so; those that were cut for a shard as it was are stored now.
     async fn results(
         self: Arc<Self>,
@@ -223,18 +244,19 @@ impl Node {
         answers: Result<Vec<Answer>, Unanswered>,
     ) -> Vec<PartResult> {
         let (mut results, mut answers) = (Vec::with_capacity(parts.shards.len()), answers.map(Vec::into_iter));
+        let mut again = Vec::new();
         for ((shard, events), command) in parts.shards.into_iter().zip(&parts.proposal.commands) {
             let outcome = match &mut answers {
                 Ok(answers) => outcome_of(shard, answers.next()),
                 Err(why) => Err((*why).into()),
             };
             if outcome.as_ref().is_ok_and(is_rerouted) {
-                // In a box: every call's future would hold the room that this rare one needs.
-                results.extend(Box::pin(self.clone().append_again(game.record.name.clone(), command.clone())).await);
+                again.push(self.clone().append_again(game.record.name.clone(), command.clone()));
             } else {
                 results.push(answered(shard, events, outcome));
             }
         }
+        results.extend(join_all(again).await.into_iter().flatten());
         results
     }
 
@@ -261,7 +283,7 @@ impl Node {
         check_json(&request)?;
         check_batch(request.producer.as_ref())?;
         self.check_registration(&game, request.producer.as_ref())?;
-        let properties = all_kinds(check_events(&request.events)?.iter().flatten());
+        let properties = all_kinds(check_events(&request.events)?.iter().flatten())?;
         let events = request.events.len() as u64;
         let token = Token::of(&request.player_id);
         let body = Body::Mutate(MutatePlayer {
@@ -323,5 +345,31 @@ impl Node {
             Some(outcome::Result::Sealed(sealed)) => Ok(sealed.closed),
             _ => Err(unexpected(shard, &outcome)),
         }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_proposal_is_of_one_group_and_bounded() {
+        let part = |(shard, bytes)| {
+            let events = vec![Event { properties: " ".repeat(bytes), ..Event::default() }];
+            (ShardId(shard), 1, Body::Append(AppendEvents { events, ..AppendEvents::default() }))
+        };
+        let half = PROPOSAL_BYTES_MAX / 2;
+        let parts = [(11, half), (20, 1), (12, 1), (13, half), (21, 1), (14, 4 * half)].map(part);
+        let all = by_group(parts.into(), |shard| ShardId(shard.0 / 10));
+        let shards: Vec<Vec<_>> =
+            all.iter().map(|parts| parts.shards.iter().map(|(shard, _)| shard.0).collect()).collect();
+        assert_eq!(shards, [vec![11, 12], vec![13], vec![14], vec![20, 21]]);
+    }
+
+    #[test]
+    fn names_that_no_message_between_nodes_would_hold_are_refused() {
+        let names: EventKinds<'_> = (0..16_000).map(|name| (format!("{name:0250}").into(), Kinds::default())).collect();
+        assert!(all_kinds(names.iter().take(8_000)).is_ok());
+        assert!(matches!(all_kinds(names.iter()), Err(Invalid::TooLarge { .. })));
     }
 }
