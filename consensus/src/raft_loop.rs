@@ -1,11 +1,11 @@
 //! All groups of a node, turn by turn. No clock, no thread, no disk, no network: the caller has them.
 
 use std::{
-    collections::{BTreeMap, BTreeSet},
+    collections::{BTreeMap, BTreeSet, VecDeque},
     sync::Arc,
 };
 
-use raft::eraftpb::{HardState, Message};
+use raft::eraftpb::{HardState, Message, MessageType};
 
 use crate::{
     BootTime, Committed, Error, GroupId, Result, Ticket,
@@ -18,6 +18,9 @@ pub use crate::{
     replica::{CutAbove, Refused, Role},
     snapshot::{Fetch, Limits, NotOffered, Offer},
 };
+
+/// Questions for a vote that are kept for groups that are not here; beyond it the oldest goes, as if the network had lost it.
+const EARLY_MAX: usize = 16;
 
 /// Elections and heartbeats, in ticks, and the seed of all chance.
 #[derive(Clone, Copy, Debug)]
@@ -133,10 +136,12 @@ pub struct RaftLoop {
     limits: Limits,
     replicas: BTreeMap<GroupId, Replica>,
     destroyed: BTreeSet<GroupId>,
-    /// Groups that something was done to since their last turn: no other has work.
-    busy: BTreeSet<GroupId>,
+    /// Groups that something was done to since their last turn, some more than once: no other has work.
+    busy: Vec<GroupId>,
     /// Groups that time passes for: the others sleep.
     awake: BTreeSet<GroupId>,
+    /// Questions for a vote whose group is not here: nodes make a new one moments apart, and the first asks at once.
+    early: VecDeque<(GroupId, Message)>,
     nodes: Nodes,
     /// When the last turn began.
     clock: BootTime,
@@ -148,9 +153,9 @@ impl RaftLoop {
     pub fn new(node: u64, log: Arc<dyn LogStore>, timing: Timing) -> Result<Self> {
         let destroyed =
             log.groups()?.into_iter().filter(|(_, record)| record.destroyed).map(|(group, _)| group).collect();
-        let (limits, replicas, busy, awake, clock, turning) = Default::default();
+        let (limits, replicas, busy, awake, early, clock, turning) = Default::default();
         let nodes = Nodes::new(node, &timing);
-        Ok(Self { node, log, timing, limits, replicas, destroyed, busy, awake, nodes, clock, turning })
+        Ok(Self { node, log, timing, limits, replicas, destroyed, busy, awake, early, nodes, clock, turning })
     }
 
     /// Sets limits other than the default for the groups that are opened from here on.
@@ -182,8 +187,9 @@ impl RaftLoop {
         };
         let replica = Replica::open(self.node, group, record, self.log.clone(), applied, self.timing, self.limits)?;
         self.replicas.insert(group, replica);
-        self.busy.insert(group);
-        Ok(())
+        self.busy.push(group);
+        let asked = self.early.iter().rposition(|(of, _)| *of == group).and_then(|last| self.early.remove(last));
+        asked.map_or(Ok(()), |(_, message)| self.step(group, message))
     }
 
     /// Joins a group that exists elsewhere, with an empty state at `place`: waits for its leader, and for a snapshot. One that is
@@ -202,7 +208,7 @@ impl RaftLoop {
         let replica = self.replicas.get_mut(&group)?;
         replica.clock = self.clock;
         replica.renew_lease(&self.nodes);
-        self.busy.insert(group);
+        self.busy.push(group);
         Some(replica)
     }
 
@@ -237,7 +243,7 @@ impl RaftLoop {
             replica.tick(&mut self.nodes);
             replica.try_install();
             if replica.has_work() {
-                self.busy.insert(*group);
+                self.busy.push(*group);
             }
             !replica.sleeps()
         });
@@ -258,7 +264,7 @@ impl RaftLoop {
             if replica.sleeps_under() == Some(node) {
                 replica.clock = self.clock;
                 replica.wake(promise);
-                self.busy.insert(*group);
+                self.busy.push(*group);
             }
         }
         self.nodes.withdraw(node);
@@ -274,12 +280,12 @@ impl RaftLoop {
             if replica.leads_asleep(node) {
                 replica.clock = self.clock;
                 replica.stir();
-                self.busy.insert(*group);
+                self.busy.push(*group);
             }
         }
     }
 
-    /// Takes a message of a peer. One for a group that is not here is dropped.
+    /// Takes a message of a peer. One for a group that is not here is dropped, but for a first question for a vote.
     pub fn step(&mut self, group: GroupId, message: Message) -> Result<()> {
         if group == GroupId::NODES {
             let fate = self.nodes.hear(&message);
@@ -290,14 +296,21 @@ impl RaftLoop {
             let fate = self.nodes.meet(message.from, message.log_term);
             self.meet(message.from, fate);
         }
-        let Some(replica) = self.replica(group) else { return Ok(()) };
+        let Some(replica) = self.replica(group) else {
+            if message.get_msg_type() == MessageType::MsgRequestPreVote {
+                self.early.push_back((group, message));
+                self.early.drain(..self.early.len().saturating_sub(EARLY_MAX));
+            }
+            return Ok(());
+        };
         let stir = replica.stirred_by(&message);
         if stir == Stir::Dropped {
             return Ok(());
         }
-        if stir != Stir::Taken {
-            self.wake(group, stir);
+        if stir == Stir::Taken {
+            return replica.step(message);
         }
+        self.wake(group, stir);
         self.replica(group).map_or(Ok(()), |replica| replica.step(message))
     }
 
@@ -396,7 +409,7 @@ impl RaftLoop {
         replica.cut(persisted, entries_min)?;
         // All groups are asked to, again and again: most have nothing to cut.
         if replica.has_work() {
-            self.busy.insert(group);
+            self.busy.push(group);
         }
         Ok(())
     }
@@ -491,6 +504,11 @@ impl RaftLoop {
         self.replicas.get(&group).map(Replica::role)
     }
 
+    /// Whether something was done to a group since its last turn. A turn is due then, and after a tick or a message.
+    pub fn is_busy(&self) -> bool {
+        !self.busy.is_empty()
+    }
+
     /// Gathers the first half of all groups' turns. Empty when nobody has work.
     ///
     /// `now` is what the clock says after everything was handed in that this turn takes: leases go by it.
@@ -498,7 +516,9 @@ impl RaftLoop {
         assert!(self.turning.is_empty(), "INV-C1: a turn begins before the last one was written");
         self.clock = now;
         let mut turn = Turn::default();
-        for group in std::mem::take(&mut self.busy) {
+        self.busy.sort_unstable();
+        self.busy.dedup();
+        for group in self.busy.drain(..) {
             let Some(replica) = self.replicas.get_mut(&group) else { continue };
             replica.clock = now;
             replica.try_install();
