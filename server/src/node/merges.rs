@@ -69,8 +69,10 @@ impl Node {
                     warn!(shard = %id, %into, %node, "a merge is given up: a node that holds the shard is away");
                     return self.cancel_merge(id).await.map(drop);
                 }
-                // What is durable by now need not become so while it stands still.
-                self.stands_still_everywhere(shard, number).await;
+                // What is durable by now need not become so while it stands still; the second time it is what came during the first.
+                for _ in 0..2 {
+                    self.stands_still_everywhere(shard, number).await;
+                }
                 let began = Instant::now();
                 self.propose(id, command::Body::Freeze(Freeze { merge: number })).await?;
                 while !self.stands_still_everywhere(shard, number).await {

@@ -10,12 +10,14 @@ use std::{
     time::{Duration, Instant},
 };
 
+use futures::future::join_all;
 use galoo_cluster::{machine::Machine, meta::split_off};
 use galoo_consensus::GroupId;
 use galoo_proto::{
     NodeId, ShardId, Token,
     command::{Split, command::Body},
     meta::{self, CancelSplit, PlanSplit, PlannedSplit, ShardRecord, SplitShard, meta_outcome},
+    peer::SplitReadyRequest,
 };
 use tokio::task::spawn_blocking;
 use tracing::{info, warn};
@@ -62,6 +64,7 @@ impl Node {
                     && self.leads(id)
                     && self.are_ready(shard, child, since.elapsed()).await
                 {
+                    self.ready_nodes(shard, SplitReadyRequest { child: child.0, flush: true }).await;
                     self.decide_split(id, child).await;
                 }
             }
@@ -74,8 +77,19 @@ impl Node {
     }
 
     /// Whether this node has made a shard ready that is to be split off.
-    pub fn split_ready(&self, child: ShardId) -> bool {
-        self.lock_ready().contains(&child)
+    pub async fn split_ready(&self, SplitReadyRequest { child, flush }: SplitReadyRequest) -> bool {
+        if flush {
+            self.flush_for(ShardId(child)).await;
+        }
+        self.lock_ready().contains(&ShardId(child))
+    }
+
+    /// Makes durable what the engine holds so far: a new shard begins once the rest is, too.
+    async fn flush_for(&self, child: ShardId) {
+        let engine = self.engine.clone();
+        if let Ok(Err(failure)) = spawn_blocking(move || engine.flush()).await {
+            warn!(%child, %failure, "what was copied for a split is not flushed");
+        }
     }
 
     /// Does something with a shard between two commands; returns whether it is there and that came through.
@@ -106,11 +120,7 @@ impl Node {
             match self.with_shard(shard, move |shard| shard.copy_on(child, start, PIECE_BYTES)).await {
                 None => return false,
                 Some(false) => {
-                    // The new shard begins once it is durable: most of it is, then.
-                    let engine = self.engine.clone();
-                    if let Ok(Err(failure)) = spawn_blocking(move || engine.flush()).await {
-                        warn!(%shard, %failure, "what was copied for a split is not flushed");
-                    }
+                    self.flush_for(child).await;
                     info!(%shard, %child, took = ?began.elapsed(), "is ready to be split");
                     return true;
                 }
@@ -130,14 +140,17 @@ impl Node {
 
     /// Whether those who hold a shard are ready, or enough of them after a while.
     async fn are_ready(&self, shard: &ShardRecord, child: ShardId, waited: Duration) -> bool {
-        let others = shard.voters.iter().copied().map(NodeId).filter(|node| *node != self.identity.node());
-        let mut ready = 1;
-        for node in others {
-            if let Some(peer) = self.transport.peer(node) {
-                ready += usize::from(peer.split_ready(child).await.unwrap_or(false));
-            }
-        }
+        let ready = self.ready_nodes(shard, SplitReadyRequest { child: child.0, flush: false }).await;
         ready == shard.voters.len() || (ready > shard.voters.len() / 2 && waited >= READY_WAIT)
+    }
+
+    /// Asks all who hold a shard at once; returns how many are ready.
+    async fn ready_nodes(&self, shard: &ShardRecord, request: SplitReadyRequest) -> usize {
+        let asked = shard.voters.iter().copied().map(NodeId).map(async |node| match self.transport.peer(node) {
+            Some(peer) => peer.split_ready(request).await.unwrap_or(false),
+            None => node == self.identity.node() && self.split_ready(request).await,
+        });
+        join_all(asked).await.into_iter().filter(|ready| *ready).count()
     }
 
     /// Has the cluster decide a split, and the shard's log say so at once: until it does, nobody answers for the new shard's players.

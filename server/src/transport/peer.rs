@@ -249,8 +249,7 @@ impl Peer {
     }
 
     /// Asks whether the node has made a shard ready that is to be split off.
-    pub async fn split_ready(&self, child: ShardId) -> Result<bool, Status> {
-        let request = SplitReadyRequest { child: child.0 };
+    pub async fn split_ready(&self, request: SplitReadyRequest) -> Result<bool, Status> {
         let ready = self.call(READY_TIMEOUT, request, async |client, request| client.split_ready(request).await);
         Ok(ready.await?.ready)
     }

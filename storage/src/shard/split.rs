@@ -20,7 +20,7 @@ use std::{
 };
 
 use galoo_proto::{
-    ChunkId, Keyspace, RollupId, SegmentId, ShardId, Token, TokenRange,
+    ChunkId, Keyspace, RollupId, SegmentId, Seq, ShardId, Token, TokenRange,
     command::{Outcome, Split, SplitDone, outcome, rejection::Reason},
     record::{self, RollupMark},
     rollup,
@@ -55,8 +55,9 @@ pub fn keyspace_of_child(shard: ShardId) -> Keyspace {
     Keyspace(1 << 63 | shard.0)
 }
 
-/// Families whose rows are copied ahead; those of chunks follow at the end, when most have become segments.
-const COPIED: [Family; 5] = [Family::Cells, Family::History, Family::Producers, Family::Rollups, Family::Meta];
+/// The order in which families are copied: chunks last, for more of them have become segments by then.
+const COPIED: [Family; 6] =
+    [Family::Cells, Family::History, Family::Producers, Family::Rollups, Family::Meta, Family::Chunks];
 
 /// A new shard that is being filled.
 pub(super) struct Copying {
@@ -65,6 +66,8 @@ pub(super) struct Copying {
     to: Keyspace,
     /// The row that is next; none when all are there.
     next: Option<(Family, Vec<u8>)>,
+    /// The first run of events that came after it began: from there on they are in both, however fast they come.
+    runs_end: Vec<u8>,
     /// How far rollups that name players were covered when it began: covering writes here alone.
     marks: HashMap<RollupId, RollupMark>,
 }
@@ -85,10 +88,10 @@ impl Copying {
         match (family, key.get(8)) {
             (Family::Cells | Family::History, _) => token(8),
             (Family::Producers, Some(&key::EVENT_ID)) => token(17),
-            (Family::Producers, _) => true,
+            (Family::Producers | Family::Chunks, _) => true,
             // All that does not name players has token 0, and no shard that is split off begins there.
             (Family::Rollups, Some(&key::ROLLUP_CELL)) => token(18),
-            (Family::Rollups | Family::Chunks, _) => false,
+            (Family::Rollups, _) => false,
             (Family::Meta, tag) => {
                 !matches!(tag, Some(&(key::STATE | key::CHUNK | key::SEGMENT | key::ROLLUP | key::CHILD | key::FELLOW)))
             }
@@ -131,14 +134,17 @@ impl Shard {
             self.clear(to)?;
             let marks = self.marks()?.into_iter().collect();
             let next = Some((COPIED[0], key::players_from(self.keyspace, start).start));
-            self.copying = Some(Copying { shard: child, start, to, next, marks });
+            let open = ChunkId(self.state.open.unwrap_or_default().id);
+            let runs_end = key::run(self.keyspace, open, Seq(self.state.last_seq + 1));
+            self.copying = Some(Copying { shard: child, start, to, next, runs_end, marks });
         }
         let (keyspace, engine) = (self.keyspace, self.engine.clone());
         let Some(copying) = &mut self.copying else { return Ok(false) };
         let Some((family, from)) = copying.next.take() else { return Ok(false) };
         let mut batch = WriteBatch::default();
         let mut read = 0;
-        let mut rows = engine.rows(family, &from..&keyspace_range(keyspace).end, Direction::Forward)?;
+        let end = if family == Family::Chunks { copying.runs_end.clone() } else { keyspace_range(keyspace).end };
+        let mut rows = engine.rows(family, &from..&end, Direction::Forward)?;
         while let Some((key, value)) = rows.next()? {
             if read >= bytes_max {
                 copying.next = Some((family, key.to_vec()));
@@ -159,6 +165,11 @@ impl Shard {
         }
         engine.write(batch)?;
         Ok(copying.next.is_some())
+    }
+
+    /// Whether a new shard is being filled, or waits to be split off.
+    pub fn is_copying(&self) -> bool {
+        self.copying.is_some()
     }
 
     /// Gives up filling a new shard, and removes what was copied.
@@ -243,8 +254,14 @@ impl Shard {
         for chunk in &chunks {
             batch.put(Family::Meta, key::chunk(to, ChunkId(chunk.id)), chunk.encode_to_vec());
         }
+        // Some that were copied have become segments since, or were dropped.
+        let mut gone_from = 0;
         for chunk in chunks.iter().chain(&state.open) {
-            self.copy_rows(Family::Chunks, &key::chunk_rows(from, ChunkId(chunk.id)), to)?;
+            if gone_from < chunk.id {
+                let [start, end] = [gone_from, chunk.id].map(|id| key::chunk_rows(to, ChunkId(id)).start);
+                batch.delete_range(Family::Chunks, start..end);
+            }
+            gone_from = chunk.id + 1;
         }
         self.files.share(from, to, &segments)?;
         for segment in &segments {

@@ -4,7 +4,12 @@ use galoo_proto::{
     Token,
     command::{Appended, Split, SplitDone},
 };
-use galoo_storage::{compaction::covered_seq, shard::Child};
+use galoo_storage::{
+    compaction::covered_seq,
+    engine::{Direction, Family},
+    key,
+    shard::Child,
+};
 
 use super::{merges::expire, *};
 
@@ -107,6 +112,16 @@ fn check_halves(halves: [&World; 2], model: &Model, after: &[Vec<Event>; 2], sin
     }
 }
 
+/// The keys of a shard's runs of events, without its keyspace.
+fn runs(world: &World) -> Vec<Vec<u8>> {
+    let (all, mut keys) = (key::keyspace_range(world.keyspace), Vec::new());
+    let mut rows = world.engine.rows(Family::Chunks, &all.start..&all.end, Direction::Forward).expect("reads");
+    while let Some((key, _)) = rows.next().expect("reads") {
+        keys.push(key[8..].to_vec());
+    }
+    keys
+}
+
 fn checksums(halves: [&World; 2]) -> [Checksum; 2] {
     halves.map(|world| Checksum::of(&world.view()).expect("reads"))
 }
@@ -138,6 +153,7 @@ proptest! {
         });
         let (mut world, mut other, model) = ahead;
         prop_assert_eq!(checksums([&world, &other]), checksums([&at_once.0, &at_once.1]));
+        prop_assert_eq!(runs(&other), runs(&world), "none is missing, and none stays of what has become a segment");
         let since = model.events.len() as u64;
         check_halves([&world, &other], &model, &[vec![], vec![]], since);
 

@@ -152,7 +152,7 @@ impl Peer for PeerService {
 
     async fn split_ready(&self, request: Request<SplitReadyRequest>) -> Result<Response<SplitReadyResponse>, Status> {
         let node = self.checked(request.metadata())?;
-        Ok(Response::new(SplitReadyResponse { ready: node.split_ready(ShardId(request.get_ref().child)) }))
+        Ok(Response::new(SplitReadyResponse { ready: node.split_ready(request.into_inner()).await }))
     }
 
     async fn merge_ready(&self, request: Request<MergeReadyRequest>) -> Result<Response<MergeReadyResponse>, Status> {
