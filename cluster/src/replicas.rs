@@ -18,7 +18,7 @@ use galoo_proto::{
     meta::{NodeRecord, NodeState, ShardRecord},
 };
 use galoo_storage::{
-    compaction::keyspaces,
+    compaction::keyspaces_but,
     engine::{Engine, Reader, WriteBatch},
     shard::{Child, Fellow, children_in, fellows_in, keyspace_of_child, range_in},
 };
@@ -133,7 +133,7 @@ impl Here<'_> {
                 let mut range = first;
                 for fellow in fellows_in(self.engine, Keyspace(record.place))? {
                     if fellow.shard == parent {
-                        // One to which nothing was written has no state yet.
+                        // One that was never opened has no state yet.
                         range = range_in(self.engine, fellow.keyspace)?.unwrap_or(fellow.range);
                     }
                 }
@@ -146,7 +146,7 @@ impl Here<'_> {
 }
 
 /// Says which others are in the group of a shard that is in a keyspace here, if it begins there, each in one of the next: those that were split
-/// off since have groups of their own, and those that have joined come with the log. Returns whether any are there.
+/// off since have groups of their own, and those that have joined come with the log.
 ///
 /// # Errors
 /// The engine's.
@@ -155,7 +155,7 @@ pub fn name_fellows(
     first: ShardId,
     keyspace: Keyspace,
     engine: &dyn Engine,
-) -> galoo_storage::Result<bool> {
+) -> galoo_storage::Result<()> {
     if range_in(engine, keyspace)?.is_none() {
         let (mut batch, beside) = (WriteBatch::default(), state.fellows(first).filter(|shard| shard.merge.is_none()));
         for (keyspace_of_it, shard) in (keyspace.0 + 1..).map(Keyspace).zip(beside) {
@@ -164,30 +164,35 @@ pub fn name_fellows(
         }
         engine.write(batch)?;
     }
-    Ok(!fellows_in(engine, keyspace)?.is_empty())
+    Ok(())
 }
 
 /// Keyspaces that no group refers to: states that were left, or were not whole yet, when the node stopped.
 ///
 /// # Errors
 /// The engine's.
-pub fn strays(records: &[(GroupId, GroupRecord)], engine: &dyn Engine) -> galoo_storage::Result<Vec<Keyspace>> {
+pub fn strays(records: &[(GroupId, GroupRecord)], engine: &dyn Engine) -> galoo_storage::Result<BTreeSet<Keyspace>> {
     let alive = records.iter().filter(|(_, record)| !record.destroyed);
     let mut named: BTreeSet<Keyspace> = alive.map(|(_, record)| Keyspace(record.place)).collect();
     for place in named.clone() {
         named.extend(fellows_in(engine, place)?.iter().map(|fellow| fellow.keyspace));
     }
-    // The log may not know yet of shards that were split off.
-    for place in named.clone() {
-        let children = children_in(engine, place)?;
-        let is_new = |child: &Child| records.iter().all(|(group, _)| *group != GroupId(child.shard.0));
-        named.extend(children.iter().filter(|child| is_new(child)).map(|child| child.keyspace));
-    }
     // The meta group's first state may be older than its record.
     if !records.iter().any(|(group, _)| *group == GroupId(META_GROUP)) {
         named.insert(META_KEYSPACE);
     }
-    Ok(keyspaces(engine)?.into_iter().filter(|keyspace| !named.contains(keyspace)).collect())
+    let mut strays = keyspaces_but(engine, &named)?;
+    // The log may not know yet of shards that were split off.
+    let is_new = |child: &Child| records.iter().all(|(group, _)| *group != GroupId(child.shard.0));
+    for place in named {
+        if strays.is_empty() {
+            break;
+        }
+        for child in children_in(engine, place)?.into_iter().filter(is_new) {
+            strays.remove(&child.keyspace);
+        }
+    }
+    Ok(strays)
 }
 
 /// What the log knows of a shard that was split off: its own begins where that of the shard that it comes from was. All who made it say

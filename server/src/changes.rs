@@ -4,6 +4,9 @@
 //! here, and everybody comes back to it after an eighth of the time that it has been at rest: so much later at most is done what
 //! is due at an age. Where a worker waits for no age, it comes back after [`LOOK_EVERY_MAX`]. Thousands of shards that nobody uses
 //! cost next to nothing.
+//!
+//! Nor do thousands that each get a trickle: shards that are only older, or have [changed little](Change::Slight), take turns, at
+//! [`LOOKS_PER_SECOND_MAX`].
 
 use std::{
     collections::{BTreeMap, BTreeSet, HashMap},
@@ -18,6 +21,18 @@ const PART_OF_REST: u32 = 8;
 /// A shard is looked at so often, however long it has been at rest.
 const LOOK_EVERY_MAX: Duration = Duration::from_secs(15 * 60);
 
+/// Looks of one worker at shards where nothing presses; further ones wait their turn, of 10,000 shards 80 s beside the time that it works.
+const LOOKS_PER_SECOND_MAX: u128 = 128;
+
+/// How a shard has changed.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Change {
+    /// Callers wrote a little to it, it was opened, or has another leader: that happens to thousands at once.
+    Slight,
+    /// There may be something to do.
+    Notable,
+}
+
 /// The shards of a node in the order in which they changed last.
 #[derive(Debug, Default)]
 pub struct Changes(Mutex<Known>);
@@ -27,7 +42,8 @@ struct Known {
     last: u64,
     /// The last change when somebody last asked.
     asked: u64,
-    shards: BTreeMap<u64, ShardId>,
+    /// By its last change each shard, with the last one that was notable.
+    shards: BTreeMap<u64, (ShardId, u64)>,
     changes: HashMap<ShardId, u64>,
 }
 
@@ -36,21 +52,24 @@ impl Changes {
         self.0.lock().expect("nobody panics with the changes in hand")
     }
 
-    /// A shard is new or has changed, or somebody wants it to be looked at.
+    /// A shard has changed notably, or somebody wants it to be looked at.
     pub fn tell(&self, shard: ShardId) {
+        self.tell_of(shard, Change::Notable);
+    }
+
+    /// A shard has changed so.
+    pub fn tell_of(&self, shard: ShardId, change: Change) {
         let mut known = self.lock();
         let before = known.changes.get(&shard).copied();
-        if before.is_some_and(|before| before > known.asked) {
+        if change == Change::Slight && before.is_some_and(|before| before > known.asked) {
             // Whoever asks next learns of it anyway.
             return;
         }
         known.last += 1;
         let last = known.last;
+        let notable = before.and_then(|before| known.shards.remove(&before)).map_or(0, |(_, notable)| notable);
         known.changes.insert(shard, last);
-        known.shards.insert(last, shard);
-        if let Some(before) = before {
-            known.shards.remove(&before);
-        }
+        known.shards.insert(last, (shard, if change == Change::Notable { last } else { notable }));
     }
 
     /// A shard is not here any more.
@@ -62,9 +81,10 @@ impl Changes {
     }
 
     /// The shards that changed after a change, which becomes the last one.
-    pub fn since(&self, change: &mut u64) -> Vec<ShardId> {
+    pub fn since(&self, change: &mut u64) -> Vec<(ShardId, Change)> {
         let mut known = self.lock();
-        let shards = known.shards.range(*change + 1..).map(|(_, shard)| *shard).collect();
+        let how = |notable: u64| if notable > *change { Change::Notable } else { Change::Slight };
+        let shards = known.shards.range(*change + 1..).map(|(_, (shard, notable))| (*shard, how(*notable))).collect();
         known.asked = known.last;
         *change = known.last;
         shards
@@ -92,23 +112,32 @@ impl Rounds {
 
     /// The shards to be looked at now.
     pub fn take_due(&mut self, now: Instant) -> Vec<ShardId> {
-        for shard in self.changes.since(&mut self.known) {
-            self.put(shard, now, now);
+        let mut pressing = BTreeSet::new();
+        for (shard, change) in self.changes.since(&mut self.known) {
+            match self.shards.get_mut(&shard) {
+                // It keeps its place among those that wait.
+                Some((changed, at)) if *at <= now => *changed = now,
+                _ => self.put(shard, now, now),
+            }
+            pressing.extend((change == Change::Notable).then_some(shard));
         }
-        let mut taken = Vec::new();
-        while let Some((at, shard)) = self.due.first().copied().filter(|(at, _)| *at <= now) {
-            taken.push(shard);
-            let changed = self.shards.get(&shard).map_or(at, |(changed, _)| *changed);
+        let looks =
+            usize::try_from((self.every.as_millis() * LOOKS_PER_SECOND_MAX).div_ceil(1_000)).unwrap_or(usize::MAX);
+        let waiting = self.due.iter().take_while(|(at, _)| *at <= now).map(|(_, shard)| shard);
+        let waiting = waiting.filter(|shard| !pressing.contains(shard)).take(looks);
+        let taken: Vec<_> = waiting.chain(&pressing).copied().collect();
+        for shard in &taken {
+            let changed = self.shards.get(shard).map_or(now, |(changed, _)| *changed);
             let rest = (now - changed) / PART_OF_REST;
-            self.put(shard, changed, now + rest.clamp(self.every, LOOK_EVERY_MAX));
+            self.put(*shard, changed, now + rest.clamp(self.every, LOOK_EVERY_MAX));
         }
         taken
     }
 
-    /// Something is left to do for a shard: it is due in the next round.
-    pub fn again(&mut self, shard: ShardId) {
-        if let Some((changed, at)) = self.shards.get(&shard).copied() {
-            self.put(shard, changed, changed.min(at));
+    /// Something is left to do for a shard: it is due at once, behind those that wait already.
+    pub fn again(&mut self, shard: ShardId, now: Instant) {
+        if let Some((changed, _)) = self.shards.get(&shard).copied() {
+            self.put(shard, changed, now);
         }
     }
 
@@ -145,21 +174,22 @@ mod tests {
     #[test]
     fn everybody_learns_of_every_change() {
         let changes = Changes::default();
+        let since = |known: &mut u64| changes.since(known).into_iter().map(|(shard, _)| shard).collect::<Vec<_>>();
         let (mut quick, mut slow) = (0, 0);
         changes.tell(ONE);
         changes.tell(ONE);
-        assert_eq!(changes.since(&mut quick), [ONE]);
+        assert_eq!(since(&mut quick), [ONE]);
         changes.tell(TWO);
         changes.tell(ONE);
-        assert_eq!(changes.since(&mut quick), [TWO, ONE]);
-        assert_eq!(changes.since(&mut quick), []);
+        assert_eq!(since(&mut quick), [TWO, ONE]);
+        assert_eq!(since(&mut quick), []);
         // Between a change and the next one, somebody else has asked.
-        assert_eq!(changes.since(&mut slow), [TWO, ONE]);
+        assert_eq!(since(&mut slow), [TWO, ONE]);
         changes.tell(ONE);
-        assert_eq!((changes.since(&mut slow), changes.since(&mut quick)), (vec![ONE], vec![ONE]));
+        assert_eq!((since(&mut slow), since(&mut quick)), (vec![ONE], vec![ONE]));
         changes.tell(TWO);
         changes.forget(TWO);
-        assert_eq!((changes.since(&mut slow), changes.since(&mut 0)), (vec![], vec![ONE]));
+        assert_eq!((since(&mut slow), since(&mut 0)), (vec![], vec![ONE]));
     }
 
     #[test]
@@ -179,6 +209,23 @@ mod tests {
         assert!((90..=100).contains(&looks(&mut rounds, hour, day)), "every quarter of an hour");
         changes.tell(ONE);
         assert_eq!(looks(&mut rounds, day, day + 8), 8, "it changed");
+    }
+
+    #[test]
+    fn shards_with_a_trickle_take_turns_and_a_notable_change_does_not_wait() {
+        let changes = Arc::new(Changes::default());
+        let mut rounds = Rounds::new(changes.clone(), EVERY);
+        let (start, busy, mut seen) = (Instant::now(), ShardId(320), BTreeSet::new());
+        for round in 0..10 {
+            changes.tell(busy);
+            // Another worker asks in between.
+            changes.since(&mut 0);
+            (0..=320).for_each(|shard| changes.tell_of(ShardId(shard), Change::Slight));
+            let due = rounds.take_due(start + EVERY * round);
+            assert!(due.len() == 33 && due.contains(&busy), "{due:?}");
+            seen.extend(due);
+        }
+        assert_eq!(seen.len(), 321, "none is passed over");
     }
 
     #[test]
@@ -203,11 +250,11 @@ mod tests {
         [ONE, TWO].into_iter().for_each(|shard| changes.tell(shard));
         let now = Instant::now();
         assert_eq!(rounds.take_due(now), [ONE, TWO]);
-        rounds.again(TWO);
+        rounds.again(TWO, now);
         assert_eq!(rounds.take_due(now), [TWO]);
         assert_eq!(rounds.take_due(now), []);
         rounds.forget(ONE);
-        rounds.again(ONE);
+        rounds.again(ONE, now);
         assert_eq!(rounds.take_due(now + EVERY), [TWO]);
     }
 }

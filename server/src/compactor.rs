@@ -174,7 +174,9 @@ async fn compact(node: &Arc<Node>, shard: ShardId, keyspace: Keyspace, work: &mu
                 Err(failure) => return Err(failure.into()),
             },
             Choice::Seal(_) => {}
-            Choice::Build { gives_way: true, .. } if work.built || work.builder.rests() => work.rounds.again(shard),
+            Choice::Build { gives_way: true, .. } if work.built || work.builder.rests() => {
+                work.rounds.again(shard, Instant::now())
+            }
             Choice::Build { first, last, gives_way } => {
                 let (view, files) = (view.clone(), node.files().clone());
                 let started = Instant::now();

@@ -95,7 +95,7 @@ async fn cover_next(
     let definitions = rollups.iter().map(Definition::parse).collect::<Result<Vec<_>, _>>()?;
     // Where there is no room, no chunk becomes a segment.
     let awaited_max =
-        if node.disk_room().is_ok() { AWAITED_BYTES_MAX / node.open_shards().len().max(1) as u64 } else { 0 };
+        if node.disk_room().is_ok() { AWAITED_BYTES_MAX / node.open_shard_count().max(1) as u64 } else { 0 };
     let awaited = node.config().compaction.segment_bytes_min..awaited_max;
     let (node, stopped, piece) = (node.clone(), stopped.clone(), Piece { awaited, ..Piece::default() });
     spawn_blocking(move || {

@@ -77,7 +77,7 @@ pub async fn run(node: Arc<Node>, mut stopped: watch::Receiver<bool>) {
                     }
                     if merged {
                         // It may have been put off.
-                        rounds.again(shard);
+                        rounds.again(shard, Instant::now());
                     } else if known.settled {
                         rounds.settled(shard, Instant::now());
                     }

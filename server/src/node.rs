@@ -60,7 +60,6 @@ use galoo_proto::{
 };
 use galoo_storage::{
     chunk::index::ChunkIndexes,
-    compaction,
     engine::Engine,
     rollup::cache::{Limits, RollupCache},
     segment::SegmentFiles,
@@ -273,19 +272,17 @@ impl Node {
         let files = Arc::new(files.with_pages(segment_pages).with_readers(segment_readers));
         door.folder().sync()?;
         let records = log.groups()?;
-        snapshots::remove_strays(&engine, &files, &records)?;
-        let keyspaces = compaction::keyspaces(engine.as_ref())?;
-        let orphans = files.remove_unknown(&compaction::known_segments(engine.as_ref(), keyspaces)?)?;
-        if orphans > 0 {
-            info!(orphans, "removed segment files that no record names");
-        }
         let place = |(_, record): &(GroupId, GroupRecord)| record.place;
         // Shards that were split off have numbers of their own.
         let numbered = records.iter().map(place).filter(|place| *place < keyspace_of_child(ShardId(0)).0);
         let next_place = AtomicU64::new(numbered.max().unwrap_or(META_KEYSPACE.0) + PLACES);
         let meta_place = records.iter().find(|(group, _)| *group == GroupId(META_GROUP)).map(place);
         let meta_keyspace = meta_place.map_or(META_KEYSPACE, Keyspace);
-        let (machine, meta) = MetaMachine::open(engine.clone(), meta_keyspace)?;
+        // Side by side: each takes the longer, the more shards there are.
+        let of_meta = engine.clone();
+        let opening = tokio::task::spawn_blocking(move || MetaMachine::open(of_meta, meta_keyspace));
+        snapshots::remove_strays(&engine, &files, &records)?;
+        let (machine, meta) = opening.await??;
         let me = identity.node();
         let addr = place::own_addr(&meta.borrow(), me, config.grpc).await;
         let transport = Arc::new(Transport::new(identity.cluster_id.clone(), me, addr));
@@ -313,7 +310,6 @@ impl Node {
         let voters = meta.borrow().nodes().map(|node| node.id).filter(|_| is_first).collect();
         let record = GroupRecord { place: meta_keyspace.0, members: Members::voting(voters), ..Default::default() };
         driver.open(GroupId(META_GROUP), Some(record), Machine::Meta(Box::new(machine))).await?;
-        let router = watch::channel(Arc::new(Router::new(&meta.borrow()))).0;
         let indexes = Arc::new(ChunkIndexes::new(config.memory.chunk_indexes));
         let rollup_cache = Arc::new(RollupCache::new(Limits::of(config.memory.rollups)));
         let borrowed = Borrowed::new(&door.folder().join("borrowed"), config.memory.remote_rows)?;
@@ -330,7 +326,7 @@ impl Node {
             transport,
             driver,
             meta,
-            router,
+            router: watch::Sender::default(),
             store,
             next_place,
             borrowed,
@@ -585,7 +581,9 @@ impl Node {
         let keyspace = Keyspace(record.as_ref().map_or_else(|| self.next_place(), |record| record.place));
         // Whoever waits for a snapshot gets them with it.
         let begins = record.as_ref().is_some_and(|record| !record.members.voters.is_empty());
-        let has_fellows = begins && replicas::name_fellows(&self.meta.borrow(), id, keyspace, self.engine.as_ref())?;
+        if begins {
+            replicas::name_fellows(&self.meta.borrow(), id, keyspace, self.engine.as_ref())?;
+        }
         let (engine, files, range) = (self.engine.clone(), self.files.clone(), first_range(shard));
         let machine = Shard::open(engine, files, keyspace, id, GameId(shard.game), range)?;
         if machine.has_joined() {
@@ -603,8 +601,8 @@ impl Node {
         let opened = self.driver.open(group, record, machine).await;
         if opened.is_err() {
             self.store.closed(group);
-        } else if has_fellows {
-            // They are opened behind it.
+        } else {
+            // The other shards of its group are opened behind it.
             self.driver.with_machine(group, |_| ()).await;
         }
         opened
@@ -713,6 +711,11 @@ impl Node {
     /// Returns when the next log entry has been applied.
     pub async fn applies(&self) {
         self.store.applies.notified().await;
+    }
+
+    /// How many shards are open on this node.
+    pub fn open_shard_count(&self) -> usize {
+        self.lock_open().len()
     }
 
     /// The shards that are open on this node.

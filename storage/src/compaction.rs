@@ -10,7 +10,7 @@ mod erasure;
 mod merge;
 mod retention;
 
-use std::sync::Arc;
+use std::{collections::BTreeSet, sync::Arc};
 
 use galoo_proto::{ChunkId, Hlc, Keyspace, SegmentId, Token, record};
 use prost::Message;
@@ -263,8 +263,13 @@ pub fn free_keyspace(engine: &dyn Engine, keyspace: Keyspace) -> Result<()> {
 }
 
 /// Returns every keyspace that holds rows. Costs a seek each.
-pub fn keyspaces(engine: &dyn Engine) -> Result<std::collections::BTreeSet<Keyspace>> {
-    let mut found = std::collections::BTreeSet::new();
+pub fn keyspaces(engine: &dyn Engine) -> Result<BTreeSet<Keyspace>> {
+    keyspaces_but(engine, &BTreeSet::new())
+}
+
+/// Returns every keyspace that holds rows and is not among the known. Known ones that follow each other cost one seek together.
+pub fn keyspaces_but(engine: &dyn Engine, known: &BTreeSet<Keyspace>) -> Result<BTreeSet<Keyspace>> {
+    let mut found = BTreeSet::new();
     for family in Family::ALL {
         let mut from = Some(0);
         while let Some(start) = from {
@@ -272,8 +277,8 @@ pub fn keyspaces(engine: &dyn Engine) -> Result<std::collections::BTreeSet<Keysp
                 (key::keyspace_range(Keyspace(start)).start, key::keyspace_range(Keyspace(u64::MAX)).end);
             let mut rows = engine.rows(family, &start..&end, Direction::Forward)?;
             let first = rows.next()?.and_then(|(key, _)| key::keyspace_of(key));
-            found.extend(first);
-            from = first.and_then(|keyspace| keyspace.0.checked_add(1));
+            found.extend(first.filter(|first| !known.contains(first)));
+            from = first.and_then(|first| (first.0..=u64::MAX).skip(1).find(|next| !known.contains(&Keyspace(*next))));
         }
     }
     Ok(found)

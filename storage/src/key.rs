@@ -73,8 +73,11 @@ fn key(keyspace: Keyspace, capacity: usize) -> Vec<u8> {
     key
 }
 
+/// Room for a tag and what most keys have behind it, so that they need not grow.
+const TAGGED_BYTES: usize = 56;
+
 fn tagged(keyspace: Keyspace, tag: u8) -> Vec<u8> {
-    let mut key = key(keyspace, 1);
+    let mut key = key(keyspace, TAGGED_BYTES);
     key.push(tag);
     key
 }
@@ -433,7 +436,11 @@ pub fn cells(keyspace: Keyspace, player: &str, selection: &Selection<'_>) -> Ran
 
 /// A cell.
 pub fn cell(keyspace: Keyspace, player: &str, family: &str, qualifier: &str) -> Vec<u8> {
-    cells(keyspace, player, &Selection::Cell(family, qualifier)).start
+    let mut key = player_prefix(keyspace, player, 1 + family.len() + qualifier.len() + 2 * TEXT_END.len());
+    key.push(CELL);
+    push_text(&mut key, family.as_bytes());
+    push_text(&mut key, qualifier.as_bytes());
+    key
 }
 
 /// A value that a cell had, by the cell's key and the value's version.

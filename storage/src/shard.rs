@@ -22,12 +22,9 @@ mod rollups;
 mod split;
 mod turn;
 
-use std::{
-    collections::HashMap,
-    sync::{
-        Arc,
-        atomic::{AtomicBool, AtomicU64, Ordering},
-    },
+use std::sync::{
+    Arc,
+    atomic::{AtomicBool, AtomicU64, Ordering},
 };
 
 use galoo_proto::{
@@ -73,6 +70,9 @@ pub const STAGED_BYTES_MAX: usize = 32 << 20;
 const PRODUCERS_CACHED_MAX: usize = 1_024;
 /// One with more bytes, nearly all of them its last answer, is read again each time.
 const PRODUCER_CACHED_BYTES_MAX: usize = 4 << 10;
+
+/// Apply looks into several of these for each command: their hash is quick, and has a seed of its own.
+type HashMap<K, V> = std::collections::HashMap<K, V, foldhash::fast::RandomState>;
 
 /// One replica's shard, owned by the thread that applies.
 pub struct Shard {
@@ -133,11 +133,24 @@ impl Shard {
         range: TokenRange,
     ) -> Result<Self> {
         let known = read_state(engine.as_ref(), keyspace)?;
+        Self::of_state(engine, files, Fellow { shard, keyspace, range }, game, known)
+    }
+
+    /// As [`Shard::open`], with the state that was read in its keyspace.
+    fn of_state(
+        engine: Arc<dyn Engine>,
+        files: Arc<SegmentFiles>,
+        Fellow { shard, keyspace, range }: Fellow,
+        game: galoo_proto::GameId,
+        known: Option<record::ShardState>,
+    ) -> Result<Self> {
         let (mut properties, mut families, mut children) = <(HashMap<_, _>, Families, Vec<_>)>::default();
-        // Where nothing was written yet there is nothing else to read.
-        if known.is_some() {
+        // Where no command was applied yet there is nothing else to read.
+        if known.is_some_and(|state| state.hlc > 0) {
             properties = read_properties(engine.as_ref(), keyspace)?;
             families = read_families(engine.as_ref(), keyspace)?;
+        }
+        if known.is_some_and(|state| state.split.is_some()) {
             children = split::read_children(engine.as_ref(), keyspace)?;
         }
         let state = match known {
@@ -164,7 +177,7 @@ impl Shard {
             state,
             first_range: range,
             properties,
-            producers: HashMap::new(),
+            producers: HashMap::default(),
             families: families.into(),
             staged_bytes_max: STAGED_BYTES_MAX,
             shared_range,
@@ -173,7 +186,7 @@ impl Shard {
             copying: None,
             children,
             is_fellow: false,
-            invited: HashMap::new(),
+            invited: HashMap::default(),
         })
     }
 
@@ -215,8 +228,8 @@ impl Shard {
     }
 
     /// What is written to it, as it grows.
-    pub fn recent(&self) -> Arc<Recent> {
-        self.recent.clone()
+    pub fn recent(&self) -> &Arc<Recent> {
+        &self.recent
     }
 
     /// Log index up to which the log may be cut: its effect survives a crash, and no other node needs what is before it to make a shard

@@ -373,7 +373,7 @@ impl World {
         // A restarted process has no index and no file open, and removes those that no row names.
         self.indexes = Arc::default();
         self.files = Arc::new(SegmentFiles::new(&self.folder).expect("folder"));
-        let known = known_segments(self.engine.as_ref(), [self.keyspace]).expect("reads");
+        let known = known_segments(self.engine.as_ref(), self.files.keyspaces().expect("lists")).expect("reads");
         self.files.remove_unknown(&known).expect("removes");
         self.shard = open(&self.engine, &self.files, self.keyspace);
         let from = usize::try_from(self.shard.applied()).expect("small");

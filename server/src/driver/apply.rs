@@ -18,7 +18,10 @@ use galoo_consensus::{
     log_store::{LogStore, shared::SharedLog},
     raft_loop::Offer,
 };
-use galoo_proto::{Keyspace, Seq, ShardId};
+use galoo_proto::{
+    Keyspace, Seq, ShardId,
+    command::{Outcome, outcome},
+};
 use galoo_storage::{
     engine::WriteBatch,
     shard::{STAGED_BYTES_MAX, elsewhere, joiner},
@@ -30,6 +33,7 @@ use super::{
     Applied, Input, Job, Move, OpenShard, Replies, Reply, Store, end_process,
     mailbox::{Receiver, Sender, Wake},
 };
+use crate::changes::Change;
 
 /// Bytes of commands that are applied together, but for the last entry.
 const TOGETHER_BYTES_MAX: usize = 8 << 20;
@@ -38,6 +42,11 @@ const TOGETHER_BYTES_MAX: usize = 8 << 20;
 const GATHER: Duration = Duration::from_millis(100);
 /// Bytes of such entries that are gathered, but for the last ones: applying them holds up those that somebody waits for.
 const GATHERED_BYTES_MAX: usize = 256 << 10;
+
+/// What callers write to a shard is notable each time its open chunk has grown by so many bytes,
+const NOTABLE_BYTES: u64 = 256 << 10;
+/// or so many events and changes have come.
+const NOTABLE_WRITES: u64 = 1_024;
 
 /// Entries of a group in order, and who waits for their commands.
 type Entries = Vec<(Committed, Replies)>;
@@ -119,7 +128,7 @@ impl ApplyWorker {
                 match input {
                     ApplyInput::Entries { group, entries } => {
                         bytes += bytes_of(&entries);
-                        let awaited = self.reads(group) || entries.iter().any(is_awaited);
+                        let awaited = self.reads(group) || self.splits(group) || entries.iter().any(is_awaited);
                         gathered.push(group, entries, awaited, Instant::now());
                     }
                     other => {
@@ -139,6 +148,11 @@ impl ApplyWorker {
     /// Whether a read waits for what is not applied of a group.
     fn reads(&self, group: GroupId) -> bool {
         self.waiting.get(&group).is_some_and(|waiting| !waiting.is_empty())
+    }
+
+    /// Whether a group's first shard is about to be split: the new one has no leader until a follower has made it too.
+    fn splits(&self, group: GroupId) -> bool {
+        matches!(self.machines.get(&group), Some(Machine::Shard(shard)) if shard.is_copying())
     }
 
     /// Whether a shard is in the group of another one here: that it had one of its own may not be known everywhere yet.
@@ -250,7 +264,7 @@ impl ApplyWorker {
         group: GroupId,
         entries: &Entries,
         batch: &mut WriteBatch,
-        touched: &mut Vec<GroupId>,
+        touched: &mut Vec<(GroupId, Change)>,
     ) -> Result<(Vec<Vec<Answer>>, Vec<ShardId>), MachineError> {
         let (mut unpacked, mut joiners) = (Vec::with_capacity(entries.len()), Vec::new());
         for (committed, _) in entries {
@@ -274,8 +288,11 @@ impl ApplyWorker {
         let answers = stage_group(group, &unpacked, batch, |shard, entries, batch| {
             let is_here = shard == group || fellows.is_some_and(|fellows| fellows.contains(&shard));
             let machine = machines.get_mut(&shard).filter(|_| is_here)?;
-            touched.push(shard);
-            Some(machine.stage(entries, batch))
+            let before = notable_steps(machine);
+            let answers = machine.stage(entries, batch);
+            let is_slight = notable_steps(machine) == before && answers.iter().flatten().all(is_of_write);
+            touched.push((shard, if is_slight { Change::Slight } else { Change::Notable }));
+            Some(answers)
         });
         let mut answers = answers?.into_iter();
         let of_each = unpacked.iter().map(|entry| answers.by_ref().take(entry.commands.len()).collect());
@@ -299,11 +316,8 @@ impl ApplyWorker {
                     answered.extend(reply.map(|reply| (reply, answers)));
                 }
             }
-            for shard in touched {
-                if let Some(machine) = self.machines.get_mut(&shard) {
-                    machine.publish();
-                }
-                self.tell(shard);
+            for (shard, change) in touched {
+                self.tell(shard, change);
                 self.tell_children(shard);
             }
             if !joiners.is_empty() {
@@ -355,7 +369,7 @@ impl ApplyWorker {
                     }
                     self.machines.insert(shard, Machine::Shard(Box::new(fellow)));
                     self.fellows.entry(group).or_default().push(shard);
-                    self.tell(shard);
+                    self.tell(shard, Change::Slight);
                     self.tell_children(shard);
                 }
             }
@@ -389,8 +403,9 @@ impl ApplyWorker {
     }
 
     /// Tells how far a group is, to Raft, to the reads that wait and to who follows its events.
-    fn tell(&mut self, group: GroupId) {
-        let Some(machine) = self.machines.get(&group) else { return };
+    fn tell(&mut self, group: GroupId, change: Change) {
+        let Some(machine) = self.machines.get_mut(&group) else { return };
+        machine.publish();
         if let (Some(followed), Some(last)) = (self.followed.get(&group), last_seq(machine)) {
             if followed.is_closed() {
                 self.followed.remove(&group);
@@ -399,10 +414,10 @@ impl ApplyWorker {
             }
         }
         if let Machine::Shard(_) = machine {
-            self.store.changes.tell(ShardId(group.0));
+            self.store.changes.tell_of(ShardId(group.0), change);
         }
         // Its group's first shard tells how far the log is applied.
-        if self.is_fellow(group) {
+        if machine.is_fellow() {
             return;
         }
         let (index, is_frozen) = (machine.applied(), machine.is_frozen());
@@ -442,7 +457,7 @@ impl ApplyWorker {
                 let _ = self.store.moves.send(Move::Left(left));
                 self.close_fellows(group);
                 self.open_fellows(group);
-                self.tell(group);
+                self.tell(group, Change::Notable);
             }
             Err(failure) => {
                 error!(%group, %failure, "the state that was pulled cannot be opened; the group stops on this node");
@@ -458,6 +473,20 @@ fn last_seq(machine: &Machine) -> Option<Seq> {
         Machine::Shard(shard) => Some(Seq(shard.state().last_seq)),
         Machine::Meta(_) => None,
     }
+}
+
+/// How far a shard has grown, in steps that are notable.
+fn notable_steps(machine: &Machine) -> Option<(u64, u64)> {
+    let Machine::Shard(shard) = machine else { return None };
+    Some((shard.state().open.as_ref()?.bytes / NOTABLE_BYTES, shard.recent().writes() / NOTABLE_WRITES))
+}
+
+/// Whether it answers events, or a change of a player.
+fn is_of_write(answer: &Answer) -> bool {
+    matches!(
+        answer,
+        Answer::Shard(Outcome { result: Some(outcome::Result::Appended(_) | outcome::Result::Mutated(_)) })
+    )
 }
 
 /// Entries that are to be applied, by group: groups do not know of each other's order.
@@ -523,7 +552,7 @@ struct Staged {
     /// Of each entry's commands.
     answers: Vec<Vec<Answer>>,
     /// The group's shards that had something to do.
-    touched: Vec<GroupId>,
+    touched: Vec<(GroupId, Change)>,
     /// Shards that the last entry takes into the group.
     joiners: Vec<ShardId>,
 }

@@ -36,7 +36,7 @@ use super::{
     mailbox::{Receiver, Sender, Wake},
     writes::LogWrites,
 };
-use crate::transport::Transport;
+use crate::{changes::Change, transport::Transport};
 
 /// Inputs that one turn takes at most: more wait for the next one.
 const TURN_INPUTS_MAX: usize = 1_024;
@@ -165,10 +165,9 @@ impl RaftThread {
             // What it has applied since is in the machine that has it.
             Input::Open { group, done, .. } if self.raft.place(group).is_some() => drop(done.send(Ok(()))),
             Input::Open { group, record, machine, done } => {
-                let opened = match (machine.persisted(), record) {
-                    (Ok(_), Some(record)) => self.raft.open(group, record, machine.applied()),
-                    (Ok(_), None) => self.raft.join(group, machine.keyspace().0),
-                    (Err(error), _) => Err(galoo_consensus::Error::Damaged { group, reason: error.to_string() }),
+                let opened = match record {
+                    Some(record) => self.raft.open(group, record, machine.applied()),
+                    None => self.raft.join(group, machine.keyspace().0),
                 };
                 if opened.is_ok() {
                     self.hand_on(group, ApplyInput::Open { group, machine });
@@ -424,8 +423,8 @@ impl RaftThread {
                         debug!(%group, leader = role.leader, term = role.term, leads = role.leads, "role");
                         Arc::make_mut(roles).insert(*group, *role);
                         // What only a leader does is looked for, by whoever can see that it leads.
-                        self.store.changes.tell(ShardId(group.0));
-                        self.store.fellows_of(*group).into_iter().for_each(|shard| self.store.changes.tell(shard));
+                        let shards = self.store.fellows_of(*group).into_iter().chain([ShardId(group.0)]);
+                        shards.for_each(|shard| self.store.changes.tell_of(shard, Change::Slight));
                     }
                 });
             }

@@ -20,7 +20,7 @@ use galoo_storage::{
 };
 use tokio::sync::{Notify, mpsc};
 
-use crate::changes::Changes;
+use crate::changes::{Change, Changes};
 
 /// States that are frozen at once; a follower that needs a further one waits.
 const FROZEN_MAX: usize = 4;
@@ -76,7 +76,7 @@ impl Store {
             return;
         }
         self.lock_open().insert(shard, open);
-        self.changes.tell(shard);
+        self.changes.tell_of(shard, Change::Slight);
     }
 
     /// A group's shards are not open any more; returns where the first one was.
@@ -111,7 +111,7 @@ impl OpenShard {
     /// Tells where a shard is.
     pub fn of(shard: &Shard) -> Self {
         let (keyspace, group) = (shard.keyspace(), GroupId(shard.state().shard));
-        Self { keyspace, range: shard.shared_range(), recent: shard.recent(), group, first: keyspace }
+        Self { keyspace, range: shard.shared_range(), recent: shard.recent().clone(), group, first: keyspace }
     }
 
     /// The same of a shard in the group of another one, which is in a keyspace.

@@ -22,6 +22,7 @@ const BUSY_LOOKS: u32 = 6;
 /// What was seen of a shard at the last look.
 #[derive(Default)]
 struct Seen {
+    at: Option<Instant>,
     writes: u64,
     /// In so many looks, one after the other, too much was written.
     busy: u32,
@@ -71,7 +72,8 @@ impl Node {
             return Ok(Grown::Perhaps);
         };
         let written = recent.writes().saturating_sub(seen.writes);
-        let writes = written / LOOK_EVERY.as_secs();
+        let since = seen.at.replace(Instant::now()).map(|at| at.elapsed()).unwrap_or_default();
+        let writes = written / since.max(LOOK_EVERY).as_secs();
         seen.writes = recent.writes();
         seen.busy = if writes > self.config.split_writes { seen.busy + 1 } else { 0 };
         if written == 0 && seen.fits {

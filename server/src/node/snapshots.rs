@@ -10,7 +10,7 @@ use std::{sync::Arc, time::Duration};
 use bytes::Bytes;
 use galoo_cluster::{
     META_GROUP,
-    machine::{META_KEYSPACE, Machine, MachineError},
+    machine::{Machine, MachineError},
     replicas,
 };
 use galoo_consensus::{
@@ -21,7 +21,8 @@ use galoo_consensus::{
 use galoo_proto::{Keyspace, NodeId, ShardId};
 use galoo_storage::{
     compaction,
-    engine::Engine,
+    engine::{Direction, Engine, Family},
+    key::keyspace_range,
     segment::SegmentFiles,
     shard::{Child, Shard},
     snapshot::Import,
@@ -47,7 +48,7 @@ const BLOCK_RETRY_DELAY: Duration = Duration::from_millis(500);
 /// Reads that began on a state before it was left get so long to end.
 const LEFT_STATE_KEPT: Duration = Duration::from_secs(60);
 
-/// Removes what no group's record names: states that were left or not pulled to their end before a crash.
+/// Removes what no record names: states that were left or not pulled to their end before a crash, and files of segments.
 ///
 /// # Errors
 /// Where the log or the engine does not belong to the other, nothing is removed: somebody may still find the right one.
@@ -56,24 +57,29 @@ pub(super) fn remove_strays(
     files: &SegmentFiles,
     records: &[(GroupId, GroupRecord)],
 ) -> anyhow::Result<()> {
-    let keyspaces = compaction::keyspaces(engine.as_ref())?;
+    let strays = replicas::strays(records, engine.as_ref())?;
     let alive = || records.iter().filter(|(_, record)| !record.destroyed);
-    // The meta group's first state may be older than its record.
-    if records.is_empty() && keyspaces.iter().any(|keyspace| *keyspace != META_KEYSPACE) {
+    if records.is_empty() && !strays.is_empty() {
         anyhow::bail!(
             "data folder: its log knows no group, and there is state of groups: its folder `log` is another's or lost"
         );
     }
-    if keyspaces.is_empty() && alive().any(|(_, record)| record.cut_index > 0) {
+    let end = keyspace_range(Keyspace(u64::MAX)).end;
+    let has_state = engine.rows(Family::Meta, &[]..&end, Direction::Forward)?.next()?.is_some();
+    if !has_state && alive().any(|(_, record)| record.cut_index > 0) {
         anyhow::bail!(
             "data folder: its log begins behind entries, and there is no state of them: its folder `data` is another's or lost"
         );
     }
-    for keyspace in replicas::strays(records, engine.as_ref())? {
+    for keyspace in strays {
         for keyspace in compaction::destroy_keyspace(engine, keyspace)? {
             files.remove_keyspace(keyspace)?;
             info!(%keyspace, "removed what no group refers to");
         }
+    }
+    let orphans = files.remove_unknown(&compaction::known_segments(engine.as_ref(), files.keyspaces()?)?)?;
+    if orphans > 0 {
+        info!(orphans, "removed segment files that no record names");
     }
     Ok(())
 }

@@ -104,7 +104,7 @@ impl Node {
     fn describe_changed(&self, stored: &mut Stored) -> Result<(), NodeError> {
         let mut change = stored.change;
         let is_here = |shard: &ShardId| self.keyspace(*shard).is_some();
-        for shard in self.store.changes.since(&mut change).into_iter().filter(is_here) {
+        for shard in self.store.changes.since(&mut change).into_iter().map(|(shard, _)| shard).filter(is_here) {
             match self.stored(shard) {
                 Ok(status) => drop(stored.shards.insert(shard, status)),
                 Err(error) if error.is_passing() => drop(stored.shards.insert(shard, ShardStatus::default())),

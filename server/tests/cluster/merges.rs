@@ -45,6 +45,26 @@ fn shards_are_merged_while_players_are_written_and_read() {
     }
 }
 
+/// Shards that share a group are empty until something is written to them, and each part of a batch reaches its own.
+#[test]
+fn shards_of_a_group_are_read_before_they_are_written() {
+    let (nodes, _) = three_of(Nodes::new(3));
+    let addr = nodes.grpc(0);
+    galoo(&["game", "create", "g", "--shards", "40", "--groups", "4", "--addr", &addr]).expect("created");
+    assert_eq!(nodes.events(0, "g"), Ok("0".to_owned()));
+    for player in ["ann", "bob", "cy"] {
+        galoo(&["get", player, "--game", "g", "--addr", &addr]).expect("is read");
+    }
+    let file = nodes.folder.path().join("events.ndjson");
+    let line = |player| format!(r#"{{"player_id":"p{player}","ts_ms":1700000000000,"event_type":"login"}}"#) + "\n";
+    std::fs::write(&file, (0..30).map(line).collect::<String>()).expect("writes");
+    // The second time every part is a repeat.
+    for _ in 0..2 {
+        galoo(&["import", file.to_str().expect("UTF-8"), "--game", "g", "--addr", &addr]).expect("stored");
+        (0..3).for_each(|node| assert_eq!(nodes.events(node, "g"), Ok("30".to_owned())));
+    }
+}
+
 /// A shard that cannot be seen to stand still everywhere goes on in its own group.
 #[test]
 fn a_merge_is_given_up_when_a_node_is_away() {

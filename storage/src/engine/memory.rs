@@ -7,7 +7,6 @@ use std::{
 };
 
 use galoo_proto::{Hlc, Keyspace};
-use xxhash_rust::xxh3::Xxh3Builder;
 
 use super::{
     Change, Direction, Engine, Family, Reader, Rows, WriteBatch,
@@ -24,7 +23,7 @@ struct Tables {
     /// One a family.
     live: [Arc<Table>; FAMILIES],
     /// What was flushed of each row that was changed since, in any order.
-    flushed: [HashMap<Vec<u8>, Option<Vec<u8>>, Xxh3Builder>; FAMILIES],
+    flushed: [HashMap<Vec<u8>, Option<Vec<u8>>, foldhash::fast::RandomState>; FAMILIES],
     gc_times: BTreeMap<Keyspace, Hlc>,
 }
 

@@ -192,17 +192,18 @@ impl SegmentFiles {
         Origin { path, shard, keyspace, segment, seqs, quarantine, remote }
     }
 
+    /// The keyspaces that have a folder: no other has a file.
+    pub fn keyspaces(&self) -> Result<Vec<Keyspace>> {
+        let number = |folder: &PathBuf| folder.file_name()?.to_str()?.strip_prefix('k')?.parse().ok();
+        Ok(list(&self.folder)?.iter().filter_map(number).map(Keyspace).collect())
+    }
+
     /// Removes the files that `known` does not name: left by a crash before their record was durable.
     ///
     /// Returns how many there were.
     pub fn remove_unknown(&self, known: &HashSet<(Keyspace, SegmentId)>) -> Result<usize> {
         let known: HashSet<PathBuf> = known.iter().map(|(keyspace, segment)| self.path(*keyspace, *segment)).collect();
         let mut removed = 0;
-        let list = |folder: &Path| -> Result<Vec<PathBuf>> {
-            let entries = fs::read_dir(folder).map_err(|source| failed("list", folder, source))?;
-            let paths = entries.map(|entry| entry.map(|entry| entry.path()));
-            paths.collect::<io::Result<_>>().map_err(|source| failed("list", folder, source))
-        };
         for keyspace in list(&self.folder)?.into_iter().filter(|path| path.is_dir()) {
             for path in list(&keyspace)? {
                 if !known.contains(&path) {
@@ -270,4 +271,10 @@ pub(crate) fn sync_folders(path: &Path) -> Result<()> {
 
 pub(crate) fn failed(action: &'static str, path: &Path, source: io::Error) -> Error {
     Error::File { action, path: path.to_owned(), source }
+}
+
+fn list(folder: &Path) -> Result<Vec<PathBuf>> {
+    let entries = fs::read_dir(folder).map_err(|source| failed("list", folder, source))?;
+    let paths = entries.map(|entry| entry.map(|entry| entry.path()));
+    paths.collect::<io::Result<_>>().map_err(|source| failed("list", folder, source))
 }

@@ -9,7 +9,7 @@ use prost::{
     encoding::{DecodeContext, decode_key, decode_varint, encode_varint, skip_field},
 };
 
-use super::Shard;
+use super::{Shard, decode_state};
 use crate::{
     Error, Result,
     engine::{Direction, Family, Reader, WriteBatch},
@@ -81,14 +81,25 @@ pub fn fellows_in(reader: &dyn Reader, first: Keyspace) -> Result<Vec<Fellow>> {
 
 impl Shard {
     /// Opens the other shards of the group that has this one's number, but for those that are open.
+    ///
+    /// One that has no state yet is given its first: it can be read, as empty, long before an entry has something for it.
     pub fn open_fellows(&self, is_open: impl Fn(ShardId) -> bool) -> Result<Vec<Self>> {
-        let open = |fellow: Fellow| {
+        let mut fellows = fellows_in(self.engine.as_ref(), self.keyspace)?;
+        fellows.retain(|fellow| !is_open(fellow.shard));
+        let keys: Vec<_> = fellows.iter().map(|fellow| key::state(fellow.keyspace)).collect();
+        let (mut opened, mut first_states) = (Vec::with_capacity(fellows.len()), WriteBatch::default());
+        for (fellow, row) in fellows.into_iter().zip(self.engine.get_many(Family::Meta, &keys)?) {
             let (engine, files, game) = (self.engine.clone(), self.files.clone(), GameId(self.state.game));
-            let shard = Self::open(engine, files, fellow.keyspace, fellow.shard, game, fellow.range)?;
-            Ok(Self { is_fellow: true, ..shard })
-        };
-        let fellows = fellows_in(self.engine.as_ref(), self.keyspace)?;
-        fellows.into_iter().filter(|fellow| !is_open(fellow.shard)).map(open).collect()
+            let shard = Self::of_state(engine, files, fellow, game, decode_state(row.as_deref())?)?;
+            if row.is_none() {
+                first_states.put(Family::Meta, key::state(fellow.keyspace), shard.state.encode_to_vec());
+            }
+            opened.push(Self { is_fellow: true, ..shard });
+        }
+        if !first_states.is_empty() {
+            self.engine.write(first_states)?;
+        }
+        Ok(opened)
     }
 }
 

@@ -3,8 +3,6 @@
 //! A property's kinds and when it was first and last seen are in its row, which is written anew only when one of them
 //! changes: the last time is kept to the hour. What is declared decides how values are stored and read, never whether.
 
-use std::collections::HashMap;
-
 use galoo_proto::{
     Keyspace,
     command::{Outcome, PropertiesDeclared, PropertyKinds, outcome},
@@ -14,7 +12,7 @@ use galoo_proto::{
 };
 use prost::Message;
 
-use super::turn::Turn;
+use super::{HashMap, turn::Turn};
 use crate::{
     Error, Result,
     engine::{Direction, Family, Reader},
@@ -65,7 +63,7 @@ impl Turn<'_> {
 pub(crate) fn read_properties(reader: &dyn Reader, keyspace: Keyspace) -> Result<HashMap<String, record::Property>> {
     let range = key::properties(keyspace);
     let mut rows = reader.rows(Family::Meta, &range.start..&range.end, Direction::Forward)?;
-    let mut properties = HashMap::new();
+    let mut properties = HashMap::default();
     while let Some((key, value)) = rows.next()? {
         let property = record::Property::decode(value).map_err(|error| Error::row("property", error))?;
         properties.insert(key::property_name(key)?, property);

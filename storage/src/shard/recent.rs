@@ -1,6 +1,9 @@
 //! What was written to a shard lately, for who decides whether it is split, and where.
 
-use std::sync::atomic::{AtomicU64, Ordering::Relaxed};
+use std::sync::{
+    OnceLock,
+    atomic::{AtomicU64, Ordering::Relaxed},
+};
 
 use galoo_proto::Token;
 
@@ -10,22 +13,13 @@ const EVERY: u64 = 16;
 const PLAYERS: usize = 128;
 
 /// How much was written since the shard was opened here, and to which players some of the last of it went.
-#[derive(Debug)]
+#[derive(Debug, Default)]
 pub struct Recent {
     writes: AtomicU64,
     /// Players that were remembered.
     players: AtomicU64,
-    tokens: [AtomicU64; PLAYERS],
-}
-
-impl Default for Recent {
-    fn default() -> Self {
-        Self {
-            writes: AtomicU64::new(0),
-            players: AtomicU64::new(0),
-            tokens: std::array::from_fn(|_| AtomicU64::new(0)),
-        }
-    }
+    /// They take no room in a shard to which nobody writes.
+    tokens: OnceLock<Box<[AtomicU64]>>,
 }
 
 impl Recent {
@@ -36,8 +30,8 @@ impl Recent {
 
     /// The tokens of some of the players, the last ones among them.
     pub fn tokens(&self) -> Vec<Token> {
-        let known = usize::try_from(self.players.load(Relaxed)).unwrap_or(PLAYERS).min(PLAYERS);
-        self.tokens[..known].iter().map(|token| Token(token.load(Relaxed))).collect()
+        let known = usize::try_from(self.players.load(Relaxed)).unwrap_or(PLAYERS);
+        self.tokens.get().into_iter().flatten().take(known).map(|token| Token(token.load(Relaxed))).collect()
     }
 
     /// Counts what one command writes; `token` is asked for one of its players now and then.
@@ -46,7 +40,8 @@ impl Recent {
         if (before + writes as u64) / EVERY > before / EVERY {
             let player = self.players.fetch_add(1, Relaxed);
             let place = usize::try_from(player % PLAYERS as u64).unwrap_or_default();
-            self.tokens[place].store(token().0, Relaxed);
+            let tokens = self.tokens.get_or_init(|| (0..PLAYERS).map(|_| AtomicU64::new(0)).collect());
+            tokens[place].store(token().0, Relaxed);
         }
     }
 }

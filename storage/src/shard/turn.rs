@@ -1,10 +1,6 @@
 //! What apply works on: the changes of entries' commands, before they are written together.
 
-use std::{
-    collections::{BTreeMap, HashMap},
-    ops::Range,
-    sync::Arc,
-};
+use std::{collections::BTreeMap, ops::Range, sync::Arc};
 
 use galoo_proto::{
     ChunkId, Hlc, RollupId, Seq, Token, TokenRange,
@@ -13,7 +9,7 @@ use galoo_proto::{
 };
 use prost::Message;
 
-use super::{Shard, families::Families, new_chunk, rejected};
+use super::{HashMap, Shard, families::Families, new_chunk, rejected};
 use crate::{
     Error, Result,
     engine::{Direction, Family, WriteBatch},
@@ -81,10 +77,10 @@ impl<'a> Turn<'a> {
             hlc: shard.hlc(),
             batch: WriteBatch::default(),
             run: None,
-            rows: HashMap::new(),
-            new_properties: HashMap::new(),
-            event_ids: HashMap::new(),
-            producers: HashMap::new(),
+            rows: HashMap::default(),
+            new_properties: HashMap::default(),
+            event_ids: HashMap::default(),
+            producers: HashMap::default(),
             families: shard.families.clone(),
             write_now: false,
             taken: false,
