@@ -275,7 +275,12 @@ impl World {
         *attempt = client.attempts;
         *retry_at = self.now + 300 + self.chance.below(700);
         let request = Request { number: *attempt, operation: operation.clone() };
-        let node = client.leaders.get(shard).copied().unwrap_or(client.node);
+        let known = client.leaders.get(shard).copied().unwrap_or(client.node);
+        let node = match self.recall.lure.filter(|(_, until)| self.now < *until) {
+            Some((lure, _)) if matches!(operation, Operation::Read { .. }) && self.chance.one_in(2) => lure,
+            Some((lure, _)) if known == lure => 1 + lure % self.nodes.len() as u64,
+            _ => known,
+        };
         let (from, to) = (Place::Client(client.id), Place::Node(node));
         self.network.send(self.now, from, to, Packet::Request(request), &mut self.chance);
         true

@@ -105,6 +105,7 @@ impl World {
                     }
                     if let Some(process) = &mut self.nodes[at].process {
                         process.raft.step(group, *message).expect("no message of a member is refused");
+                        process.is_woken = true;
                     }
                 }
                 Packet::Request(request) => self.requested(at, from, &request),
@@ -179,10 +180,13 @@ impl World {
         {
             // Ticks are never delivered in bursts.
             process.raft.tick();
-            process.next_tick = now + TICK_MS;
+            (process.next_tick, process.is_woken) = (now + TICK_MS, true);
         }
         loop {
             let Some(process) = &mut self.nodes[at].process else { return Ok(()) };
+            if !std::mem::take(&mut process.is_woken) && !process.raft.is_busy() {
+                break;
+            }
             let turn = process.raft.turn(boot_time);
             if turn.is_empty() {
                 break;
@@ -194,10 +198,12 @@ impl World {
             }
             self.end_turn(at, &turn.writes)?;
         }
-        self.watch_sleep(at);
-        self.tend_members(at);
-        self.tend_splits(at);
-        self.tend_merges(at);
+        if now.is_multiple_of(TICK_MS) {
+            self.watch_sleep(at);
+            self.tend_members(at);
+            self.tend_splits(at);
+            self.tend_merges(at);
+        }
         self.apply(at)?;
         self.pull_on(at);
         self.relocate(at);
@@ -224,12 +230,12 @@ impl World {
         for at in 0..self.nodes.len() {
             let node = &mut self.nodes[at];
             let writes = match &mut node.process {
-                Some(process) if self.now >= node.paused_until => std::mem::take(&mut process.writing),
+                Some(process) if self.now >= node.paused_until && !process.writing.is_empty() => {
+                    std::mem::take(&mut process.writing)
+                }
                 _ => continue,
             };
-            if !writes.is_empty() {
-                self.end_turn(at, &writes)?;
-            }
+            self.end_turn(at, &writes)?;
         }
         Ok(())
     }
@@ -243,7 +249,8 @@ impl World {
             self.crash(at);
             return Ok(());
         }
-        let Some(process) = &mut self.nodes[at].process else { return Ok(()) };
+        // Where only nodes told of themselves, nothing comes behind.
+        let Some(process) = self.nodes[at].process.as_mut().filter(|_| !writes.is_empty()) else { return Ok(()) };
         let effects = process.raft.written();
         self.carry_out(at, effects)
     }
@@ -368,7 +375,9 @@ impl World {
 
     /// Applies some entries, by chance; and serves the reads that waited for them.
     fn apply(&mut self, at: usize) -> Result<(), Violation> {
-        let waiting = self.nodes[at].process.as_ref().map_or(0, |process| process.queue.len() as u64);
+        let has_work = |process: &&Process| !process.queue.is_empty() || !process.waiting.is_empty();
+        let Some(process) = self.nodes[at].process.as_ref().filter(has_work) else { return Ok(()) };
+        let waiting = process.queue.len() as u64;
         let lags = self.faults && self.now < self.nodes[at].lags_until;
         let count = if lags {
             0

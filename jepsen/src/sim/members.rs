@@ -57,7 +57,7 @@ impl World {
 
     /// What operators want, by chance; in the end every node takes part and holds everything.
     pub(crate) fn operate(&mut self) {
-        let Some(state) = self.newest_state().filter(|_| self.now.is_multiple_of(TICK_MS)) else { return };
+        let Some(state) = self.now.is_multiple_of(TICK_MS).then(|| self.newest_state()).flatten() else { return };
         self.replace_lost(&state);
         self.plan_splits(&state);
         self.plan_merges(&state, PLANNED_ONE_IN);
@@ -133,8 +133,8 @@ impl World {
 
     /// Has the groups that a node leads work towards what is wanted of them, once a tick.
     pub(crate) fn tend_members(&mut self, at: usize) {
-        let (now, heard) = (self.now, self.heard);
-        let Some(process) = self.nodes[at].process.as_mut().filter(|_| now.is_multiple_of(TICK_MS)) else { return };
+        let heard = self.heard;
+        let Some(process) = &mut self.nodes[at].process else { return };
         let (state, applied) = (process.meta.borrow().clone(), process.machines[&META].applied());
         let mut goes_by_current = |raft: &RaftLoop, group| {
             let role = raft.role(group).filter(|role| role.leads)?;
@@ -145,9 +145,10 @@ impl World {
             (applied >= since.1).then_some(role.term)
         };
         if let Some(term) = goes_by_current(&process.raft, META)
-            && let Some(members) = process.raft.members(META).cloned()
+            && let Some(members) = process.raft.members(META)
         {
-            process.raft.want(META, term, &meta_members(&state, &members));
+            let wanted = meta_members(&state, members);
+            process.raft.want(META, term, &wanted);
         }
         for shard in state.shards().filter(|shard| !shard.wanted.is_empty()) {
             let (group, wanted) = (GroupId(shard.id), Members::voting(shard.wanted.clone()));

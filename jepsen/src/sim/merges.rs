@@ -18,7 +18,7 @@ use prost::Message;
 
 use super::{
     World,
-    node::{Asker, Node, TICK_MS},
+    node::{Asker, Node},
 };
 
 /// Once in so many ticks a shard is to join another one's group.
@@ -48,9 +48,6 @@ impl World {
 
     /// Has shards stand still, sees whether they do, has the merge decided, and tells the logs, once a tick.
     pub(crate) fn tend_merges(&mut self, at: usize) {
-        if !self.now.is_multiple_of(TICK_MS) {
-            return;
-        }
         let Some(process) = &self.nodes[at].process else { return };
         let state = process.meta.borrow().clone();
         for shard in state.shards() {
@@ -100,7 +97,7 @@ impl World {
 }
 
 impl Node {
-    fn shard(&self, group: GroupId) -> Option<&galoo_storage::shard::Shard> {
+    pub(crate) fn shard(&self, group: GroupId) -> Option<&galoo_storage::shard::Shard> {
         match self.process.as_ref()?.machines.get(&group)? {
             Machine::Shard(shard) => Some(shard),
             Machine::Meta(_) => None,

@@ -205,6 +205,8 @@ pub(crate) struct Process {
     /// Groups that sleep.
     pub(crate) asleep: BTreeSet<GroupId>,
     pub(crate) next_tick: u64,
+    /// A tick or a message has come since the last turn: the server's thread sleeps until then, too.
+    pub(crate) is_woken: bool,
     /// What a slow disk is writing to the log.
     pub(crate) writing: Vec<(GroupId, GroupWrite)>,
 }
@@ -314,6 +316,7 @@ impl Node {
             followed: BTreeMap::new(),
             asleep: BTreeSet::new(),
             next_tick: 0,
+            is_woken: false,
             writing: Vec::new(),
         });
         self.reconcile();
@@ -566,7 +569,7 @@ impl Node {
 
     /// Whether a shard has a player, as far as it has applied its log here.
     pub(crate) fn has(&self, group: GroupId, of: usize) -> bool {
-        self.view(group).is_some_and(|view| view.range().contains(Token::of(&player(of))))
+        self.shard(group).is_some_and(|shard| shard.range().contains(Token::of(&player(of))))
     }
 
     /// Reads a player from what a shard has applied here.
@@ -597,7 +600,7 @@ impl Node {
         let Some(machine) = self.process.as_mut().and_then(|process| process.machines.get_mut(&group)) else { return };
         let (engine, keyspace) = (&self.disk.engine, machine.keyspace());
         let Some(row) = engine.get(Family::Meta, &key::state(keyspace)).expect("the engine reads") else { return };
-        let state = ShardState { hlc: 0, ..ShardState::decode(row.as_slice()).expect("a shard's state") };
+        let state = ShardState { hlc: 1, ..ShardState::decode(row.as_slice()).expect("a shard's state") };
         let mut batch = WriteBatch::default();
         batch.put(Family::Meta, key::state(keyspace), state.encode_to_vec());
         engine.write(batch).expect("the engine writes");

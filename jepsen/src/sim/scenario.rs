@@ -42,7 +42,7 @@ pub(crate) struct Recall {
     /// The term in which each group was last seen to have a leader.
     terms: BTreeMap<GroupId, u64>,
     acknowledged: u64,
-    /// Nodes that hang or are cut off, and until when nobody asks them.
+    /// Nodes that hang, and until when nobody asks them.
     paused: Vec<(usize, u64)>,
     /// A node that was away, and until when it may catch up with what was applied elsewhere when it came back.
     late: Option<(usize, u64, BTreeMap<GroupId, u64>)>,
@@ -50,6 +50,8 @@ pub(crate) struct Recall {
     moved: BTreeMap<u64, Option<usize>>,
     /// A leader that was cut off, and when others take its state.
     stale: Option<(usize, u64)>,
+    /// A node that is asked for half of all reads and for nothing else, and until when: writes would wake it, or keep its clients waiting.
+    pub(crate) lure: Option<(u64, u64)>,
     /// The generation of each shard that its replicas were last asked to move from.
     pub(crate) asked: BTreeMap<u64, u64>,
 }
@@ -105,15 +107,13 @@ pub const SCENARIOS: &[Scenario] = &[
         "asleep",
         "a leader whose group sleeps does not learn that another took its place, and answers reads",
         |world| {
-            let now = world.now;
-            for (at, _) in world.recall.paused.extract_if(.., |(_, until)| *until <= now) {
-                let node = world.nodes[at].id;
-                world.clients.iter_mut().for_each(|client| client.turn_to(node));
+            if world.recall.lure.is_some_and(|(_, until)| world.now < until) {
+                return Ok(());
             }
-            world.each_by_chance(150, Node::leads_asleep, |world, at| {
-                let until = world.now + 1_500 + world.chance.below(3_000);
-                world.network.part(&BTreeSet::from([world.nodes[at].id]), until + 1_000, false, false);
-                world.recall.paused.push((at, until));
+            world.each_by_chance(20, Node::leads_asleep, |world, at| {
+                let (node, until) = (world.nodes[at].id, world.now + 4_000 + world.chance.below(4_000));
+                world.network.part(&BTreeSet::from([node]), until, false, false);
+                world.recall.lure = Some((node, until));
             })
         },
     ),
@@ -231,11 +231,10 @@ pub const SCENARIOS: &[Scenario] = &[
         if let Some(state) = world.newest_state().filter(|_| world.now.is_multiple_of(TICK_MS)) {
             world.plan_merges(&state, 20);
         }
-        // It does not hear for a while that others go on with it, and is asked by half of the clients; the others ask elsewhere.
+        // It does not hear for a while that others go on with it, and is asked for reads.
         world.each_by_chance(5, Node::leads_frozen, |world, at| {
             world.nodes[at].lags_until = world.now + 1_500;
-            let asked = [world.nodes[at].id, world.nodes[(at + 1) % world.nodes.len()].id];
-            world.clients.iter_mut().zip(asked.iter().cycle()).for_each(|(client, node)| client.turn_to(*node));
+            world.recall.lure = Some((world.nodes[at].id, world.now + 1_500));
         })
     }),
     loss("moved", "a leader is lost for good right after it has told that a replica has moved", lose_mover),

@@ -12,12 +12,7 @@ use galoo_proto::{
 };
 use prost::Message;
 
-use super::{
-    World,
-    drive::addressed,
-    node::{TICK_MS, player},
-    oracle::game_of_shard,
-};
+use super::{World, drive::addressed, node::player, oracle::game_of_shard};
 
 /// No more splits are planned when there are so many shards.
 const SHARDS_MAX: usize = 7;
@@ -66,11 +61,9 @@ impl World {
     /// ready does the rest when its log says so.
     pub(crate) fn tend_splits(&mut self, at: usize) {
         let (now, node) = (self.now, &mut self.nodes[at]);
-        if now.is_multiple_of(TICK_MS) {
-            node.reconcile_again();
-        }
+        node.reconcile_again();
         let hlc = node.clock(now).0;
-        let Some(process) = node.process.as_mut().filter(|_| now.is_multiple_of(TICK_MS)) else { return };
+        let Some(process) = &mut node.process else { return };
         let state = process.meta.borrow().clone();
         let planned = |group: &GroupId| state.shard(ShardId(group.0)).and_then(|shard| shard.planned);
         let is_gone =

@@ -168,9 +168,10 @@ impl World {
         for (group, machine) in &process.machines {
             let Machine::Shard(shard) = machine else { continue };
             let (keyspace, open) = (shard.keyspace(), shard.state().open.map_or(0, |chunk| chunk.id));
-            let Some(view) = node.view(*group).filter(|_| uncovered.get(group) != Some(&(keyspace, open))) else {
+            if uncovered.get(group) == Some(&(keyspace, open)) {
                 continue;
-            };
+            }
+            let Some(view) = node.view(*group) else { continue };
             let (definitions, before) = (definitions(&view), made.len());
             cover::prepare(&view, &definitions, First::Covering, &Piece::default(), &mut |_, cover| {
                 made.push(Covering { group: *group, keyspace, cover: cover.expect("a source is covered") });
