@@ -8,8 +8,18 @@ from harness import Figure, ask, cluster, create_game, scratch
 
 SHARDS = ["shard", "list", "--game", "moving"]
 GAME_SHARDS = 8
-# The balancer spreads a new game first.
-SETTLE_SECONDS = 20
+# The balancer would move a replica back while it is meant to be quiet.
+NOTHING_ELSE_MOVES = "[cluster]\nbalance = false\n"
+# Leaders are elected first.
+SETTLE_SECONDS = 5
+# A load measures from its second second on.
+WARM_UP_SECONDS = 1.5
+
+
+def config(folder):
+    with open(f"{folder}/config.toml", "w") as file:
+        file.write(NOTHING_ELSE_MOVES)
+    return file.name
 
 
 def patiently(tools, nodes, *command):
@@ -26,6 +36,7 @@ def patiently(tools, nodes, *command):
 
 def change(tools, nodes, number):
     """Splits a shard, merges the two groups, and moves a replica of another shard."""
+    time.sleep(WARM_UP_SECONDS)
     split = patiently(tools, nodes, "shard", "split", f"s{ask(tools, nodes, *SHARDS)[number]['shard']}")
     patiently(tools, nodes, "shard", "merge", f"s{split['child']}", "--into", f"s{split['shard']}")
     # Those that were split off are where their groups are.
@@ -37,7 +48,7 @@ def change(tools, nodes, number):
 
 def under_load(tools, repeats=5):
     quiet, busy = Figure("write at 70 % load, p99 in ms"), Figure("the same beside a split, a merge, a move")
-    with scratch() as folder, cluster(tools, folder, 4) as nodes:
+    with scratch() as folder, cluster(tools, folder, 4, "--config", config(folder)) as nodes:
         create_game(tools, nodes, "moving", GAME_SHARDS, 3)
         time.sleep(SETTLE_SECONDS)
         append = ["bench", "append", "--game", "moving", "--batch", "100", "--seconds", "15"]
@@ -47,7 +58,11 @@ def under_load(tools, repeats=5):
             quiet.values.append(ask(tools, nodes, *append, "--rate", rate)["p99_ms"])
             with ThreadPoolExecutor() as threads:
                 changed = threads.submit(change, tools, nodes, number)
-                busy.values.append(ask(tools, nodes, *append, "--rate", rate)["p99_ms"])
+                # The load goes on as long as the changes do, and its worst stretch counts.
+                stretches = []
+                while not changed.done():
+                    stretches.append(ask(tools, nodes, *append, "--rate", rate)["p99_ms"])
+                busy.values.append(max(stretches))
                 changed.result()
     ratios = [busy / quiet for busy, quiet in zip(busy.values, quiet.values)]
     return [quiet, busy, Figure("beside split, merge, move / quiet", ratios, ("<=", 2))]

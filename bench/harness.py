@@ -116,11 +116,11 @@ def node(tools, folder, *flags):
 
 
 @contextlib.contextmanager
-def cluster(tools, folder, count=3, environment={}):
+def cluster(tools, folder, count=3, *flags, environment={}):
     """A cluster of nodes on one machine; yields them."""
     addrs = [f"127.0.0.1:{port}" for port in free_ports(count)]
     join = ["--join", ",".join(addrs)]
-    nodes = [Node(tools, f"{folder}/n{place}", *join, grpc=addr, environment=environment) for place, addr in enumerate(addrs)]
+    nodes = [Node(tools, f"{folder}/n{place}", *join, *flags, grpc=addr, environment=environment) for place, addr in enumerate(addrs)]
     try:
         for one in nodes:
             one.process.stdout.readline()
