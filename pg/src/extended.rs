@@ -2,7 +2,7 @@
 //!
 //! `Parse` only parses. A statement is planned when something of the plan is asked for: its parameters' types at `Bind` or
 //! `Describe`, its columns at `Describe`, or its rows. A plan made for a portal is kept and run, so that the usual
-//! `Parse Bind Describe Execute Sync` costs one context; a prepared statement keeps types only, never a cut, and each
+//! `Parse Bind Describe Execute Sync` costs one context; a prepared statement keeps types and its plan, never a cut, and each
 //! execution reads a fresh one. Portals live until their transaction ends, each with the cut that it reads.
 
 use std::sync::{Arc, Mutex, PoisonError};
@@ -93,7 +93,8 @@ impl Connection {
                 let kind = statement::classify(&piece);
                 self.begin_statement(&kind, &piece.text)?;
                 match kind {
-                    Kind::Query => What::Query(Box::new(plan::parse(&piece)?)),
+                    Kind::Query if name.is_empty() => What::Query(Box::new(plan::parse(&piece)?)),
+                    Kind::Query => What::Query(Box::new(plan::parse(&piece)?.prepared())),
                     kind => What::Other(kind, piece.text),
                 }
             }

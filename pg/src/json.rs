@@ -1,6 +1,6 @@
 //! `json_build_object(key, value, ...)`: a JSON text from pairs.
 //!
-//! DataFusion has no JSON. This one function is here because tools build their answers about the catalog with it; it is
+//! DataFusion makes no JSON. This function is here because tools build their answers about the catalog with it; it is
 //! right for any statement. Numbers and booleans stay what they are, everything else is a string.
 
 use std::sync::Arc;

@@ -28,6 +28,7 @@
 //! | `statement` | cutting text into statements and telling their kinds apart |
 //! | `session` | settings and the transaction block of one connection |
 //! | `plan` | from text to a DataFusion plan |
+//! | `kept_plan` | what a prepared statement keeps of its plan |
 //! | `pace` | running a plan so that it can be stopped |
 //! | `copy` | rows as a file, for the client |
 //! | `export` | rows as files in a folder |
@@ -55,6 +56,7 @@ mod format;
 mod functions;
 mod information_schema;
 mod json;
+mod kept_plan;
 mod link;
 mod login;
 mod names;
@@ -80,14 +82,16 @@ mod users;
 mod wire;
 
 use std::future::Future;
+use std::net::SocketAddr;
 use std::sync::Arc;
 use std::time::Duration;
 
 use async_trait::async_trait;
-use datafusion::execution::TaskContext;
+use datafusion::execution::{SessionState, TaskContext};
 use datafusion::logical_expr::ScalarUDF;
 use datafusion::prelude::SessionContext;
 use datafusion::sql::sqlparser::ast::Query;
+use futures::future::BoxFuture;
 use object_store::ObjectStore;
 use object_store::path::Path;
 use tokio::net::TcpListener;
@@ -144,9 +148,14 @@ pub trait SqlBackend: Send + Sync + 'static {
     /// `None` means that it is not one of the backend's; the client then gets a refusal.
     async fn define(&self, game: &str, sql: &str) -> Result<Option<String>, SqlError>;
 
-    /// Makes what a query of a context runs in.
-    fn task(&self, context: &SessionContext) -> Arc<TaskContext> {
-        context.task_ctx()
+    /// Makes what a query of a session runs in.
+    fn task(&self, session: &SessionState) -> Arc<TaskContext> {
+        session.task_ctx()
+    }
+
+    /// Wraps all that is done for a client, from its first byte to its last.
+    fn for_client(&self, _client: SocketAddr, work: BoxFuture<'static, ()>) -> BoxFuture<'static, ()> {
+        work
     }
 
     /// Opens the folder that a `COPY (query) TO 'folder'` names, and says where it is in its store.
@@ -301,7 +310,8 @@ pub async fn serve(
             accepted = listener.accept() => match accepted {
                 Ok((socket, peer)) => {
                     if let Ok(place) = waiting.clone().try_acquire_owned() {
-                        tasks.spawn(connection::run(socket, peer, shared.clone(), stopped.clone(), place));
+                        let work = connection::run(socket, peer, shared.clone(), stopped.clone(), place);
+                        tasks.spawn(shared.backend.for_client(peer, Box::pin(work)));
                     }
                 }
                 Err(error) => {

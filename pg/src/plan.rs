@@ -17,8 +17,8 @@ use datafusion::catalog::MemoryCatalogProvider;
 use datafusion::catalog::{CatalogProvider, MemorySchemaProvider};
 use datafusion::common::tree_node::TreeNodeRecursion;
 use datafusion::error::DataFusionError;
-use datafusion::execution::SendableRecordBatchStream;
 use datafusion::execution::context::SQLOptions;
+use datafusion::execution::{SendableRecordBatchStream, SessionState};
 use datafusion::logical_expr::LogicalPlan;
 use datafusion::physical_plan::stream::RecordBatchStreamAdapter;
 use datafusion::prelude::SessionContext;
@@ -41,6 +41,7 @@ use super::catalog::{self, PUBLIC};
 use super::copy::Copy;
 use super::error::read_only;
 use super::information_schema::INFORMATION_SCHEMA;
+use super::kept_plan::KeptPlan;
 use super::names::{self, OutputNames};
 use super::pace;
 use super::questions::{Answer, Question, Turn};
@@ -76,9 +77,16 @@ pub(super) struct Parsed {
     pub(super) copy: Option<Copy>,
     /// Its text says all of what is asked.
     is_whole: bool,
+    /// Of one that will be asked again.
+    kept: Option<KeptPlan>,
 }
 
 impl Parsed {
+    /// The same query, which keeps its plan.
+    pub(super) fn prepared(self) -> Self {
+        Self { kept: (self.tag == "SELECT").then(KeptPlan::default), ..self }
+    }
+
     /// Whether a query is about the catalog and nothing else.
     pub(super) fn is_of_catalog(&self) -> bool {
         self.rewritten.is_some() && self.written.is_none()
@@ -103,7 +111,7 @@ impl Parsed {
 
 /// A query with the cut that it reads.
 pub(super) struct Planned {
-    pub(super) context: SessionContext,
+    session: Arc<SessionState>,
     pub(super) plan: LogicalPlan,
     /// Whether others ask the same; `None` if they may not get the same answer.
     turn: Option<Turn>,
@@ -137,6 +145,7 @@ pub(super) fn parse(piece: &Piece) -> Result<Parsed, SqlError> {
             as_of,
             copy: None,
             is_whole: !piece.tokens.iter().any(|token| matches!(token, Token::Placeholder(_))),
+            kept: None,
         });
     }
     let (rewritten, own_names, tag) = for_catalog(&text)?;
@@ -150,7 +159,18 @@ pub(super) fn parse(piece: &Piece) -> Result<Parsed, SqlError> {
         check(written)?;
     }
     let written = written.filter(|written| reads_a_game(written) && !catalog::casts_to_oid(&piece.tokens));
-    Ok(Parsed { text, written, rewritten: Some(rewritten), names, oid_lists, tag, as_of, copy: None, is_whole: false })
+    Ok(Parsed {
+        text,
+        written,
+        rewritten: Some(rewritten),
+        names,
+        oid_lists,
+        tag,
+        as_of,
+        copy: None,
+        is_whole: false,
+        kept: None,
+    })
 }
 
 /// Reads the time of an `AS OF`, Unix milliseconds: a timestamp, in UTC unless it says otherwise, or how long ago, as `-5 minutes`.
@@ -302,7 +322,7 @@ pub(super) async fn plan(
         None => None,
     };
     if let Some(Turn::Answered(answer)) = &turn {
-        return Ok(Planned { context: answer.context.clone(), plan: answer.plan.clone(), turn });
+        return Ok(Planned { session: answer.session.clone(), plan: answer.plan.clone(), turn });
     }
     let context = if identity.is_game {
         let as_of_ms = parsed.as_of.as_deref().map(time_of).transpose()?;
@@ -312,43 +332,69 @@ pub(super) async fn plan(
     };
     adopt(&context, &identity.database, &settings.lock().unwrap_or_else(PoisonError::into_inner));
     if let Some(rewritten) = &parsed.rewritten {
-        let context = shared.catalogs.install(context, identity, settings, shared).await?;
+        let session = begin(shared.catalogs.install(context, identity, settings, shared).await?);
         let plan = match &parsed.written {
-            Some(written) => match plan_in(&context, written).await {
-                Err(error) => plan_in(&context, rewritten).await.map_err(|_| error)?,
+            Some(written) => match plan_in(&session, written).await {
+                Err(error) => plan_in(&session, rewritten).await.map_err(|_| error)?,
                 Ok(plan) => plan,
             },
-            None => plan_in(&context, rewritten).await?,
+            None => plan_in(&session, rewritten).await?,
         };
-        return Ok(Planned { context, plan, turn });
+        return Ok(Planned { session, plan, turn });
     }
     let Some(written) = &parsed.written else {
         return Err(SqlError::new("XX000", "a parsed statement is empty"));
     };
-    let error = match plan_in(&context, written).await {
-        Ok(plan) => return Ok(Planned { context, plan, turn }),
+    let session = begin(context);
+    let error = match plan_once(&session, written, parsed.kept.as_ref()).await {
+        Ok(plan) => return Ok(Planned { session, plan, turn }),
         Err(error) if ["42883", "42704"].contains(&error.code) => error,
         Err(error) => return Err(error),
     };
-    let context = shared.catalogs.install(context, identity, settings, shared).await?;
-    if let Ok(plan) = plan_in(&context, written).await {
-        return Ok(Planned { context, plan, turn });
+    let context = SessionContext::new_with_state(Arc::unwrap_or_clone(session));
+    let session = begin(shared.catalogs.install(context, identity, settings, shared).await?);
+    if let Ok(plan) = plan_in(&session, written).await {
+        return Ok(Planned { session, plan, turn });
     }
     let Ok((rewritten, ..)) = for_catalog(&parsed.text) else { return Err(error) };
-    let plan = plan_in(&context, &rewritten).await.map_err(|_| error)?;
-    Ok(Planned { context, plan, turn })
+    let plan = plan_in(&session, &rewritten).await.map_err(|_| error)?;
+    Ok(Planned { session, plan, turn })
 }
 
-async fn plan_in(context: &SessionContext, statement: &Statement) -> Result<LogicalPlan, SqlError> {
+/// The session of a statement that begins now. It is not copied: that is a good part of what a short one costs.
+fn begin(context: SessionContext) -> Arc<SessionState> {
+    let state = context.state_ref();
+    drop(context);
+    let mut session = Arc::try_unwrap(state).map_or_else(|shared| shared.read().clone(), |own| own.into_inner());
+    session.mark_start_execution();
+    Arc::new(session)
+}
+
+/// Plans a statement, unless it has kept a plan that fits.
+async fn plan_once(
+    session: &SessionState,
+    statement: &Statement,
+    kept: Option<&KeptPlan>,
+) -> Result<LogicalPlan, SqlError> {
+    let Some(kept) = kept else { return plan_in(session, statement).await };
+    if let Some(plan) = kept.over(session).await {
+        return Ok(plan);
+    }
+    let plan = plan_in(session, statement).await?;
+    kept.keep(session, &PlannedStatement::Statement(Box::new(statement.clone())), &plan).await;
+    Ok(plan)
+}
+
+async fn plan_in(session: &SessionState, statement: &Statement) -> Result<LogicalPlan, SqlError> {
     let statement = PlannedStatement::Statement(Box::new(statement.clone()));
-    let plan = context.state().statement_to_plan(statement).await?;
+    let plan = session.statement_to_plan(statement).await?;
     SQLOptions::new().with_allow_ddl(false).with_allow_dml(false).with_allow_statements(false).verify_plan(&plan)?;
     Ok(plan)
 }
 
 /// Runs a plan; its rows come as they are read from the stream.
 pub(super) async fn execute(shared: &Shared, planned: Planned) -> Result<SendableRecordBatchStream, SqlError> {
-    let Planned { context, plan, turn } = planned;
+    let Planned { session, plan, turn } = planned;
     let mut lead = match turn {
         Some(Turn::Answered(answer)) => {
             return Ok(Box::pin(RecordBatchStreamAdapter::new(answer.schema.clone(), rows_of(&answer.batches))));
@@ -359,8 +405,8 @@ pub(super) async fn execute(shared: &Shared, planned: Planned) -> Result<Sendabl
     };
     let backend = shared.backend.clone();
     let told = move |error| SqlError::of_query(backend.as_ref(), error);
-    let physical = context.state().create_physical_plan(&plan).await.map_err(&told)?;
-    let task = shared.backend.task(&context);
+    let physical = session.create_physical_plan(&plan).await.map_err(&told)?;
+    let task = shared.backend.task(&session);
     let rows = pace::run(physical, task.clone()).map_err(&told)?;
     let schema = rows.schema();
     let mut rows = Box::pin(rows.map_err(move |error| {
@@ -388,7 +434,7 @@ pub(super) async fn execute(shared: &Shared, planned: Planned) -> Result<Sendabl
     let is_whole = timeout(REST_MAX, rest).await.unwrap_or(Ok(false))?;
     let known = rows_of(&batches);
     if is_whole {
-        lead.answer(Answer { context, plan, schema: schema.clone(), batches });
+        lead.answer(Answer { session, plan, schema: schema.clone(), batches });
     }
     Ok(Box::pin(RecordBatchStreamAdapter::new(schema, known.chain(rows))))
 }

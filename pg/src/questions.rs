@@ -11,8 +11,8 @@ use std::time::{Duration, Instant};
 
 use datafusion::arrow::array::RecordBatch;
 use datafusion::arrow::datatypes::SchemaRef;
+use datafusion::execution::SessionState;
 use datafusion::logical_expr::LogicalPlan;
-use datafusion::prelude::SessionContext;
 use tokio::sync::watch;
 use tokio::time::timeout;
 
@@ -34,7 +34,7 @@ pub(super) struct Question {
 
 /// An answer for all who asked.
 pub(super) struct Answer {
-    pub(super) context: SessionContext,
+    pub(super) session: Arc<SessionState>,
     pub(super) plan: LogicalPlan,
     pub(super) schema: SchemaRef,
     pub(super) batches: Vec<RecordBatch>,
@@ -218,7 +218,12 @@ mod tests {
     fn answer() -> Answer {
         let plan =
             LogicalPlan::EmptyRelation(EmptyRelation { produce_one_row: false, schema: Arc::new(DFSchema::empty()) });
-        Answer { context: SessionContext::new(), plan, schema: Arc::new(Schema::empty()), batches: Vec::new() }
+        Answer {
+            session: datafusion::prelude::SessionContext::new().state().into(),
+            plan,
+            schema: Arc::new(Schema::empty()),
+            batches: Vec::new(),
+        }
     }
 
     async fn asks(questions: &Arc<Questions>, text: &str) -> Lead {

@@ -1,5 +1,8 @@
 //! The table `events`: a row an event, a column a property.
 
+#[cfg(test)]
+mod tests;
+
 use std::sync::Arc;
 
 use arrow::{
@@ -17,17 +20,20 @@ use datafusion::{
 use galoo_proto::{
     Keyspace,
     peer::{EventsColumn, EventsScan, ShardSeqs, Texts, events_column::Source as ColumnSource, table_scan::Table},
+    rollup::Predicate,
     value::ValueKind,
 };
 use galoo_storage::{
     properties::ColumnType,
     rollup::{Definition, cache::RollupCache},
-    view::{Catalog, Column, EventFilter, Reads, Source, View},
+    view::{Asked, Catalog, Column, EventFilter, Reads, Source, View},
 };
 use moka::sync::Cache;
 
 use crate::{
-    EVENT_COLUMNS, PROPERTY_PREFIX, external, pushdown,
+    EVENT_COLUMNS, PROPERTY_PREFIX, external, newest,
+    pushdown::{self, properties},
+    rollup::reading::Reading,
     scan::{self, TableExec},
     stream::Partition,
 };
@@ -42,6 +48,8 @@ pub struct EventsTable {
     /// Why none of them answers the aggregate that reads it, once that is known.
     pub(crate) unanswered: Option<Arc<str>>,
     seqs: Vec<ShardSeqs>,
+    /// No others are wanted than the newest so many.
+    newest: Option<u32>,
     layout: Arc<Layout>,
     partitions: usize,
 }
@@ -124,12 +132,24 @@ impl EventsTable {
         partitions: usize,
     ) -> Result<Self> {
         let layout = layouts.of(&views).map_err(external)?;
-        Ok(Self { views, rollups, cache, unanswered: None, seqs: Vec::new(), layout, partitions })
+        Ok(Self { views, rollups, cache, unanswered: None, seqs: Vec::new(), newest: None, layout, partitions })
     }
 
     /// The same table, which knows why it is read.
     pub(crate) fn unanswered_for(&self, reason: &str) -> Self {
         Self { unanswered: Some(reason.into()), ..self.clone() }
+    }
+
+    /// The same table, which may leave out all but the newest so many events that pass its filters.
+    pub(crate) fn newest(&self, count: usize) -> Self {
+        Self { newest: u32::try_from(count).ok(), ..self.clone() }
+    }
+
+    /// What shards can test of a filter on properties.
+    fn predicates(&self, filter: &Expr) -> Vec<Predicate> {
+        let mut predicates = Reading(self).predicates(filter).unwrap_or_default();
+        predicates.retain(|predicate| properties::condition(predicate).is_some());
+        predicates
     }
 
     /// Of some shards only events with these sequence numbers, and all of the others.
@@ -155,7 +175,7 @@ impl TableProvider for EventsTable {
     }
 
     fn supports_filters_pushdown(&self, filters: &[&Expr]) -> Result<Vec<TableProviderFilterPushDown>> {
-        Ok(pushdown::decide(filters, pushdown::is_useful))
+        Ok(pushdown::decide(filters, |filter| pushdown::is_useful(filter) || !self.predicates(filter).is_empty()))
     }
 
     async fn scan(
@@ -177,13 +197,17 @@ impl TableProvider for EventsTable {
             players: texts(filter.players),
             event_types: texts(filter.event_types),
             seqs: self.seqs.clone(),
+            predicates: filters.iter().flat_map(|filter| self.predicates(filter)).collect(),
+            newest: self.newest,
         };
         let views = scan::of_players(&self.views, scan.players.as_ref());
         let scan = scan::read(&Arc::new(Table::Events(scan)), &views, self.partitions, limit)?;
-        Ok(Arc::new(match &self.unanswered {
-            Some(reason) => scan.noting(&format!("no rollup ({reason})")),
-            None => scan,
-        }))
+        let notes = [
+            (views.len() < self.views.len()).then(|| format!("{} shards pruned", self.views.len() - views.len())),
+            self.newest.map(|count| format!("the newest {count}")),
+            self.unanswered.as_ref().map(|reason| format!("no rollup ({reason})")),
+        ];
+        Ok(Arc::new(notes.iter().flatten().fold(scan, |scan, note| scan.noting(note))))
     }
 }
 
@@ -223,7 +247,7 @@ fn column_of(message: &EventsColumn) -> Column {
 }
 
 /// A source of a shard, and which of its events are wanted.
-type Part = (View, Source, Arc<EventFilter>);
+pub(crate) type Part = (View, Source, Arc<EventFilter>);
 
 /// Deals the sources of all shards out to the partitions, the largest first to the one with the fewest rows. What is read of them is
 /// counted.
@@ -270,6 +294,7 @@ pub(crate) fn read(
         time_ms: scan.time_from_ms..scan.time_to_ms,
         players: texts(&scan.players),
         event_types: texts(&scan.event_types),
+        conditions: scan.predicates.iter().filter_map(properties::condition).collect(),
         ..EventFilter::default()
     });
     let reads = Arc::new(Reads::default());
@@ -283,10 +308,14 @@ pub(crate) fn read(
     let dealt = deal(shards, partitions, &reads, filter_of)?;
     let rows = dealt.iter().flatten().map(|(_, source, _)| source.rows()).sum();
     let partitions = dealt.into_iter().enumerate().map(|(place, sources)| {
-        let (columns, renamed) = (columns.clone(), schema.clone());
-        let open = move || -> galoo_storage::Result<_> {
-            let (columns, renamed) = (columns.clone(), renamed.clone());
-            let batches = sources.clone().into_iter().flat_map(move |(view, source, filter)| {
+        let (columns, renamed, count) = (columns.clone(), schema.clone(), scan.newest);
+        let open = move |asked: &Asked| -> galoo_storage::Result<_> {
+            let (columns, renamed, mut sources) = (columns.clone(), renamed.clone(), sources.clone());
+            sources.iter_mut().for_each(|(view, ..)| *view = view.clone().asking(asked.clone()));
+            if let Some(count) = count {
+                newest::narrow(&mut sources, count as usize)?;
+            }
+            let batches = sources.into_iter().flat_map(move |(view, source, filter)| {
                 let batches: galoo_storage::view::Batches = match view.source_batches(&source, &columns, &filter) {
                     Ok(batches) => batches,
                     Err(error) => Box::new(std::iter::once(Err(error))),

@@ -2,10 +2,12 @@
 //!
 //! [`Engine::context`] makes a DataFusion session over views of a game's shards: one consistent cut, taken by the caller after
 //! everything acknowledged was applied. Tables: `events` ([`events`]), `state` and `players` ([`state`]), and each
-//! [`rollup`], made when they are named ([`game`]). Filters on player, time and type are pushed down to the shards
-//! ([`pushdown`]); DataFusion checks them again. EXPLAIN says what a [`scan`] reads, and why no rollup answers.
+//! [`rollup`], made when they are named ([`game`]). Filters on player, time, type and properties are pushed down to the shards
+//! ([`pushdown`]); DataFusion checks them again. So is a wish for the [`newest`] events.
+//! EXPLAIN says what a [`scan`] reads, and why no rollup answers.
 //!
-//! [`views`] are queries under a name, and [`metrics`] a set of rollups and views that every game team wants.
+//! [`views`] are queries under a name, and [`metrics`] a set of rollups and views that every game team wants. Beside writes, long queries have a
+//! [`share`] of the processors.
 //!
 //! Query knows no Raft and no network: it reads [`View`]s. Of a cut that has shards of other nodes, scans and partial aggregates are done
 //! there ([`distributed`]).
@@ -14,12 +16,15 @@ mod approx_quantile;
 pub mod distributed;
 mod events;
 mod game;
+mod json;
 mod memory;
 pub mod metrics;
+mod newest;
 mod number_bucket;
 mod pushdown;
 pub mod rollup;
 mod scan;
+mod share;
 mod state;
 mod stream;
 mod syntax;
@@ -61,7 +66,7 @@ use crate::{
     game::GameTables,
     rollup::answer::{AnswerFromRollups, QuerySettings},
 };
-pub use crate::{events::EventsTable, rollup::RollupTable, state::StateTable};
+pub use crate::{events::EventsTable, rollup::RollupTable, share::Share, state::StateTable};
 
 /// Names of the columns that the store itself gives to `events`; a property of such a name is the column `prop.NAME`.
 pub const EVENT_COLUMNS: [&str; 6] = ["player_id", "event_time", "event_type", "seq", "ingest_time", "properties"];
@@ -71,6 +76,9 @@ const PROPERTY_PREFIX: &str = "prop.";
 
 /// The schema of a game's tables.
 const PUBLIC: &str = "public";
+
+/// Files that a sort which has spilled merges at once. Without a bound the first partition to merge takes all memory, and the next one fails.
+const MERGED_FILES_MAX: usize = 4;
 
 /// Memory and threads of all queries of a node together.
 #[derive(Clone, Debug)]
@@ -150,7 +158,8 @@ impl Engine {
     pub fn new(options: Options, cache: Arc<RollupCache>, functions: Vec<ScalarUDF>) -> Result<Self> {
         let consumers = NonZeroUsize::new(5).unwrap_or(NonZeroUsize::MIN);
         let pool = TrackConsumersPool::new(FairSpillPool::new(options.memory_bytes_max), consumers);
-        let mut runtime = RuntimeEnvBuilder::new().with_memory_pool(Arc::new(pool));
+        let mut runtime =
+            RuntimeEnvBuilder::new().with_memory_pool(Arc::new(pool)).with_max_spill_merge_fan_in(MERGED_FILES_MAX);
         if let Some(Spill { folder, bytes_max }) = &options.spill {
             runtime = runtime.with_temp_file_path(folder).with_max_temp_directory_size(*bytes_max);
         }
@@ -159,6 +168,8 @@ impl Engine {
         let files = Url::parse("file://").map_err(|error| DataFusionError::External(Box::new(error)))?;
         runtime.object_store_registry.deregister_store(&files)?;
         let config = SessionConfig::new()
+            // A view means what its query does: dialects differ in how operators bind.
+            .set_str("datafusion.sql_parser.dialect", "postgresql")
             .with_information_schema(true)
             .with_target_partitions(options.partitions)
             // Tables that are worth it have several partitions themselves.
@@ -168,10 +179,12 @@ impl Engine {
         let mut rules = Optimizer::new().rules;
         let constants = rules.iter().position(|rule| rule.name() == "simplify_expressions").unwrap_or_default();
         rules.insert(constants + 1, Arc::new(AnswerFromRollups));
+        rules.push(Arc::new(newest::ReadNewest));
         let session = SessionStateBuilder::new().with_config(config).with_runtime_env(runtime).with_default_features();
         let mut session = session.with_optimizer_rules(rules).build();
         session.register_udf(Arc::new(time_bucket::function()))?;
         session.register_udf(Arc::new(number_bucket::function()))?;
+        json::register(&mut session)?;
         for function in functions {
             session.register_udf(Arc::new(function))?;
         }
@@ -201,9 +214,9 @@ impl Engine {
         }
     }
 
-    /// Makes what a query of a context runs in: with a part of the memory.
-    pub fn task(&self, context: &SessionContext) -> Arc<TaskContext> {
-        let task = TaskContext::from(&*context.state_ref().read());
+    /// Makes what a query of a session runs in: with a part of the memory.
+    pub fn task(&self, session: &SessionState) -> Arc<TaskContext> {
+        let task = TaskContext::from(session);
         let memory = memory::part_of(&task.runtime_env(), self.options.memory_bytes_each);
         Arc::new(task.with_runtime(memory))
     }

@@ -60,7 +60,11 @@ impl MemoryPool for Part {
     }
 
     fn try_grow(&self, reservation: &MemoryReservation, bytes: usize) -> Result<()> {
-        let fits = |held: usize| held.checked_add(bytes).filter(|held| *held <= self.bytes_max);
+        // To spill takes memory too: who has much to spill leaves the last quarter for that.
+        let quarter = self.bytes_max / 4;
+        let has_much = reservation.consumer().can_spill() && reservation.size() > quarter / 2;
+        let bytes_max = self.bytes_max - if has_much { quarter } else { 0 };
+        let fits = |held: usize| held.checked_add(bytes).filter(|held| *held <= bytes_max);
         let held = self.bytes.fetch_update(Ordering::Relaxed, Ordering::Relaxed, fits).map_err(|held| {
             let consumer = reservation.consumer().name();
             DataFusionError::ResourcesExhausted(format!(
@@ -89,6 +93,16 @@ mod tests {
     use datafusion::execution::memory_pool::GreedyMemoryPool;
 
     use super::*;
+
+    #[test]
+    fn who_has_much_to_spill_leaves_room_for_spilling() {
+        let query = part_of(&RuntimeEnv::default(), 100);
+        let hold = |can_spill| MemoryConsumer::new("test").with_can_spill(can_spill).register(&query.memory_pool);
+        let (sorts, merges) = (hold(true), hold(false));
+        while sorts.try_grow(5).is_ok() {}
+        assert_eq!(sorts.size(), 75);
+        merges.try_grow(25).unwrap();
+    }
 
     #[test]
     fn one_query_leaves_memory_to_others() {

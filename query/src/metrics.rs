@@ -244,10 +244,10 @@ mod tests {
                 .ordered("SELECT players_of_30_days, new_players FROM daily_players ORDER BY day DESC LIMIT 1")
                 .await;
             assert_eq!(cells(&last[0]), ["1000", "0"]);
-            let retention = world.rows("SELECT players, day_1, day_7, day_14, day_28 FROM retention").await;
+            let retention = world.rows("SELECT players, day_1, day_3, day_7, day_14, day_28 FROM retention").await;
             assert_eq!(
                 retention.iter().map(|row| cells(row)).collect::<Vec<_>>(),
-                [["1000", "10.0", "20.0", "30.0", "40.0"]]
+                [["1000", "10.0", "20.0", "20.0", "30.0", "40.0"]]
             );
             let lapsed = "SELECT count(*), sum(active_days) FROM player_lifetimes WHERE last_event < '1970-01-24'";
             assert_eq!(cells(&world.rows(lapsed).await[0]), ["100", "300"]);
@@ -317,6 +317,10 @@ mod tests {
                 vec![vec!["estoc", "104"], vec!["sabre", "104"]],
             ),
             ("SELECT players, payers, purchases, revenue FROM daily_revenue", vec![vec!["7", "3", "364", "4316"]]),
+            (
+                "SELECT round(arpdau, 2), round(arppu, 2), round(conversion, 2) FROM daily_revenue",
+                vec![vec!["616.57", "1438.67", "42.86"]],
+            ),
             ("SELECT level, starts, fails, completions FROM levels WHERE level = 1", vec![vec!["1", "3", "1", "1"]]),
             ("SELECT * FROM leaderboard", vec![vec!["1", "ann", "9"], vec!["1", "bob", "9"], vec!["3", "cid", "1"]]),
             (

@@ -1,7 +1,9 @@
-//! Which filters on `events` a shard can use: conjunctions over player, time and type.
+//! Which filters on `events` a shard can use: conjunctions over player, time, type and [`properties`].
 //!
 //! What is pushed down only narrows what is read; DataFusion applies every filter again, so that an approximation here
 //! costs time and never a wrong answer.
+
+pub(crate) mod properties;
 
 use std::ops::Range;
 
@@ -18,6 +20,11 @@ pub(crate) fn is_useful(filter: &Expr) -> bool {
     let mut narrowed = EventFilter::default();
     narrow(&mut narrowed, filter, EVENT_TIME);
     narrowed != EventFilter::default()
+}
+
+/// Returns whether a shard lets just those events through that pass a filter.
+pub(crate) fn is_exact(filter: &Expr) -> bool {
+    event_times(filter).is_some() || matches!(alternatives(filter), Some(("player_id" | "event_type", _)))
 }
 
 /// Answers DataFusion for each filter: one that narrows what is read is taken, and checked again by DataFusion.

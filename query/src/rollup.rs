@@ -2,13 +2,16 @@
 
 pub(crate) mod answer;
 pub mod define;
-mod reading;
+pub(crate) mod reading;
 pub mod statement;
 
 use std::{ops::Range, sync::Arc};
 
 use arrow::{
-    array::{ArrayRef, BooleanBuilder, Float64Builder, Int64Builder, StringViewBuilder, TimestampMillisecondBuilder},
+    array::{
+        ArrayRef, BinaryBuilder, BooleanBuilder, Float64Builder, Int64Builder, StringViewBuilder,
+        TimestampMillisecondBuilder,
+    },
     compute::SortOptions,
     datatypes::{DataType, Field, Schema, SchemaRef, TimeUnit},
     record_batch::{RecordBatch, RecordBatchOptions},
@@ -31,13 +34,15 @@ use galoo_storage::{
         read::{Edges, Parts, RollupRows, Slice},
         succession::Succession,
     },
-    view::{Reads, View},
+    view::{Asked, Reads, View},
 };
 
 use crate::{pushdown, scan::TableExec, stream::Partition};
 
 /// Rows of a batch.
 const BATCH_ROWS: usize = 8_192;
+/// Of one with sketches, which have kilobytes each.
+const BATCH_SKETCHES: usize = 128;
 
 /// A rollup over one cut of its shards.
 #[derive(Clone)]
@@ -109,6 +114,18 @@ impl RollupTable {
         Self { time: Some((buckets_ms, edges)), ..self }
     }
 
+    /// The same table with sketches in the place of what is read out of them.
+    pub(crate) fn with_sketches(self) -> Self {
+        let definition = &self.rollup.newest;
+        let fields = self.schema.fields().iter().zip(&definition.columns).map(|(field, (name, shown))| match shown {
+            Shown::Aggregate(place) if definition.aggregates[*place].has_sketch() => {
+                Field::new(name, DataType::Binary, false).into()
+            }
+            _ => field.clone(),
+        });
+        Self { schema: Arc::new(Schema::new(fields.collect::<Vec<_>>())), ..self }
+    }
+
     /// The order in which rows come: by bucket and groups, as far as the columns that are wanted show them. If the player is
     /// one of the groups they come by player first, of which no column shows the order.
     fn ordering(&self, shown: &[Shown], schema: &Schema) -> Option<LexOrdering> {
@@ -161,7 +178,9 @@ impl Batches {
         let mut columns: Vec<_> = self.schema.fields().iter().map(|field| Builder::new(field.data_type())).collect();
         let needs_groups = self.shown.iter().any(|shown| matches!(shown, Shown::Group(_)));
         let mut count = 0;
-        while count < BATCH_ROWS
+        let has_sketches = columns.iter().any(|column| matches!(column, Builder::Sketch(_)));
+        let rows_max = if has_sketches { BATCH_SKETCHES } else { BATCH_ROWS };
+        while count < rows_max
             && let Some(row) = self.rows.next()?
         {
             let groups = if needs_groups { row.groups()? } else { Vec::new() };
@@ -174,9 +193,10 @@ impl Batches {
                     Shown::Aggregate(place) if *place >= self.definition.aggregates.len() => {
                         column.append(&Value::Null)
                     }
-                    Shown::Aggregate(place) => {
-                        column.append(&row.value(*place).map_err(galoo_storage::Error::SumTooLarge)?);
-                    }
+                    Shown::Aggregate(place) => match column {
+                        Builder::Sketch(column) => column.append_value(row.sketch(*place)),
+                        _ => column.append(&row.value(*place).map_err(galoo_storage::Error::SumTooLarge)?),
+                    },
                 }
             }
             count += 1;
@@ -205,6 +225,7 @@ enum Builder {
     Float(Float64Builder),
     Bool(BooleanBuilder),
     Text(StringViewBuilder),
+    Sketch(BinaryBuilder),
 }
 
 impl Builder {
@@ -214,6 +235,7 @@ impl Builder {
             DataType::Int64 => Self::Int(Int64Builder::new()),
             DataType::Float64 => Self::Float(Float64Builder::new()),
             DataType::Boolean => Self::Bool(BooleanBuilder::new()),
+            DataType::Binary => Self::Sketch(BinaryBuilder::new()),
             _ => Self::Text(StringViewBuilder::new()),
         }
     }
@@ -225,6 +247,7 @@ impl Builder {
             Self::Float(column) => column.append_null(),
             Self::Bool(column) => column.append_null(),
             Self::Text(column) => column.append_null(),
+            Self::Sketch(column) => column.append_null(),
         }
     }
 
@@ -245,6 +268,7 @@ impl Builder {
             Self::Float(column) => Arc::new(column.finish()),
             Self::Bool(column) => Arc::new(column.finish()),
             Self::Text(column) => Arc::new(column.finish()),
+            Self::Sketch(column) => Arc::new(column.finish()),
         }
     }
 }
@@ -300,7 +324,7 @@ impl TableProvider for RollupTable {
         let needed = aggregates.iter().max().map_or(0, |last| last + 1);
         let (of_all, all_buckets) = (self.clone(), buckets.clone());
         let details = move || of_all.details(needed, &all_buckets);
-        let open = move || -> galoo_storage::Result<_> {
+        let open = move |_: &Asked| -> galoo_storage::Result<_> {
             let mut all = Vec::new();
             for (definition, buckets_ms) in table.rollup.stretches(&table.views, table.tier, needed, &buckets)? {
                 let known = aggregates.iter().copied().filter(|place| *place < definition.aggregates.len());

@@ -24,7 +24,7 @@ use galoo_proto::{
 };
 use galoo_storage::{
     properties::{Kinds, float_text},
-    view::{Reads, RowCells, View},
+    view::{Asked, Reads, RowCells, View},
 };
 
 use crate::{
@@ -139,7 +139,7 @@ pub(crate) fn read(scan: &StateScan, shards: &[View], partitions: usize, rows_ma
     let streams = (0..partitions).map(|part| {
         let shards: Vec<View> = shards.iter().skip(part).step_by(partitions).cloned().collect();
         let (scan, made) = (scan.clone(), schema.clone());
-        let open = move || -> galoo_storage::Result<_> {
+        let open = move |_: &Asked| -> galoo_storage::Result<_> {
             let (scan, schema) = (scan.clone(), made.clone());
             let players = scan.players.as_ref().map(|players| players.texts.as_slice());
             let open = |view: &View| view.state_rows(players, scan.as_of.map(Hlc));

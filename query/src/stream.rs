@@ -8,14 +8,17 @@ use datafusion::{
     execution::{SendableRecordBatchStream, TaskContext},
     physical_plan::{stream::RecordBatchReceiverStreamBuilder, streaming::PartitionStream},
 };
+use galoo_storage::{segment::Step, view::Asked};
+
+use crate::share::Client;
 
 /// Batches that wait to be taken; a reader that is further ahead pauses.
 const BATCHES_AHEAD_MAX: usize = 4;
 
 type Batches = Box<dyn Iterator<Item = galoo_storage::Result<RecordBatch>> + Send>;
-type Open = Arc<dyn Fn() -> galoo_storage::Result<Batches> + Send + Sync>;
+type Open = Arc<dyn Fn(&Asked) -> galoo_storage::Result<Batches> + Send + Sync>;
 
-/// One partition of a table: opens its batches anew for every execution.
+/// One partition of a table: opens its batches anew for every execution. Who works long without giving one asks meanwhile whether to go on.
 pub(crate) struct Partition {
     schema: SchemaRef,
     name: String,
@@ -26,7 +29,7 @@ impl Partition {
     pub(crate) fn new(
         schema: SchemaRef,
         name: String,
-        open: impl Fn() -> galoo_storage::Result<Batches> + Send + Sync + 'static,
+        open: impl Fn(&Asked) -> galoo_storage::Result<Batches> + Send + Sync + 'static,
     ) -> Self {
         Self { schema, name, open: Arc::new(open) }
     }
@@ -45,12 +48,17 @@ impl PartitionStream for Partition {
 
     fn execute(&self, _: Arc<TaskContext>) -> SendableRecordBatchStream {
         let mut builder = RecordBatchReceiverStreamBuilder::new(self.schema.clone(), BATCHES_AHEAD_MAX);
-        let (batches, open) = (builder.tx(), self.open.clone());
+        let (batches, open, client) = (builder.tx(), self.open.clone(), Client::current());
         builder.spawn_blocking(move || {
             let failed = |error| DataFusionError::External(Box::new(error));
-            for batch in open().map_err(failed)? {
+            let (rest, taken) = (client.map(Client::rests), batches.clone());
+            let asked: Asked = Arc::new(move || {
+                rest.iter().for_each(|rest| rest());
+                if taken.is_closed() { Step::Cancel } else { Step::On }
+            });
+            for batch in open(&asked).map_err(failed)? {
                 // The query ended: nobody wants the rest.
-                if batches.blocking_send(Ok(batch.map_err(failed)?)).is_err() {
+                if batches.blocking_send(Ok(batch.map_err(failed)?)).is_err() || asked() == Step::Cancel {
                     break;
                 }
             }

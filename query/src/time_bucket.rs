@@ -34,10 +34,6 @@ fn invalid(reason: impl std::fmt::Display) -> DataFusionError {
     DataFusionError::Plan(format!("{NAME}: {reason}"))
 }
 
-/// Returns a bucket's width in milliseconds.
-///
-/// # Errors
-/// A width with months or years, of no whole milliseconds, or out of range.
 /// Returns how long an interval is.
 fn span_ms(interval: IntervalMonthDayNano) -> Result<i64> {
     if interval.months != 0 {
@@ -49,12 +45,18 @@ fn span_ms(interval: IntervalMonthDayNano) -> Result<i64> {
     Ok(i64::from(interval.days) * 86_400_000 + interval.nanoseconds / 1_000_000)
 }
 
-/// Returns how long the interval of a text is, above 0.
+/// Returns how long the interval of a text is at most, above 0: a year has 366 days, and a month 31.
 pub(crate) fn text_span_ms(text: &str) -> Result<u64> {
-    let span_ms = span_ms(parse_interval_month_day_nano(text)?)?;
+    let interval = parse_interval_month_day_nano(text)?;
+    let days = i64::from(interval.months / 12) * 366 + i64::from(interval.months % 12) * 31;
+    let span_ms = days * 86_400_000 + span_ms(IntervalMonthDayNano { months: 0, ..interval })?;
     u64::try_from(span_ms).ok().filter(|span| *span > 0).ok_or_else(|| invalid("it must be longer than nothing"))
 }
 
+/// Returns a bucket's width in milliseconds.
+///
+/// # Errors
+/// A width with months or years, of no whole milliseconds, or out of range.
 fn width_ms(interval: IntervalMonthDayNano) -> Result<i64> {
     let width = span_ms(interval)?;
     if !(1..=BUCKET_MS_MAX).contains(&width) {

@@ -144,6 +144,7 @@ struct QueryFile {
     rollup_cache_bytes: Option<u64>,
     spill_bytes: Option<u64>,
     running_max: Option<u64>,
+    cpu_percent: Option<u64>,
     rows_max: Option<u64>,
     timeout_ms: Option<u64>,
     memory_bytes_each: Option<u64>,
@@ -181,6 +182,8 @@ pub struct Queries {
     pub spill_bytes_max: u64,
     /// Statements that read a game at once on this node; others wait.
     pub running_max: usize,
+    /// Processors that long ones have together while the node is written to.
+    pub processors: f64,
     /// Bytes of the memory of all queries that one of them may hold.
     pub memory_bytes_each: usize,
     /// Where they may be copied to on this node's disk.
@@ -198,7 +201,10 @@ impl Queries {
         // Of all memory, so much that a few others go on beside it.
         let memory_bytes_each = within("query.memory_bytes_each", each, memory_max / 4 * 3, 1 << 20, memory_max)?;
         let running_max = within("query.running_max", file.running_max, 64, 1, 10_000)?;
+        let cpu_percent = within("query.cpu_percent", file.cpu_percent, 15, 1, 100)?;
+        let processors = std::thread::available_parallelism().map_or(1, usize::from);
         Ok(Self {
+            processors: processors as f64 * cpu_percent as f64 / 100.0,
             spill_bytes_max: within("query.spill_bytes", file.spill_bytes, 16 * GIB, 0, 1 << 50)?,
             running_max: usize::try_from(running_max).unwrap_or(usize::MAX),
             memory_bytes_each: usize::try_from(memory_bytes_each).unwrap_or(usize::MAX),

@@ -25,6 +25,7 @@ mod sql;
 mod successor;
 mod telemetry;
 mod transport;
+mod warmer;
 
 use std::process::ExitCode;
 

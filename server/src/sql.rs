@@ -8,16 +8,21 @@ mod system;
 
 use std::{
     collections::HashMap,
+    net::SocketAddr,
     path::PathBuf,
     sync::{Arc, Mutex},
     time::Duration,
 };
 
 use async_trait::async_trait;
-use datafusion::{execution::TaskContext, prelude::SessionContext};
+use datafusion::{
+    execution::{SessionState, TaskContext},
+    prelude::SessionContext,
+};
+use futures::future::BoxFuture;
 use galoo_pg::{Activity, Login, SqlBackend, SqlError, UserChange, Wanted};
 use galoo_proto::Hlc;
-use galoo_query::{Cut, Engine};
+use galoo_query::{Cut, Engine, Share};
 use object_store::{ObjectStore, path::Path};
 use tokio::sync::{OwnedSemaphorePermit, Semaphore};
 
@@ -34,6 +39,7 @@ pub struct NodeSql {
     node: Arc<Node>,
     engine: Arc<Engine>,
     activity: Arc<Activity>,
+    share: Arc<Share>,
     /// Statements that read a game at once.
     running_max: usize,
     /// Where queries may be copied to on this node's disk.
@@ -49,7 +55,14 @@ impl NodeSql {
     /// Takes the node, what its queries share, who sees what they do, and their limits.
     pub fn new(node: Arc<Node>, engine: Arc<Engine>, activity: Arc<Activity>, limits: &Queries) -> Self {
         let (running_max, copies) = (limits.running_max, limits.copies.clone());
-        Self { node, engine, activity, running_max, copies, running: Mutex::default() }
+        let written = node.clone();
+        let share = Share::new(limits.processors, move || written.entries_applied());
+        Self { node, engine, activity, share, running_max, copies, running: Mutex::default() }
+    }
+
+    /// What queries may take of the processors, over whichever front they come.
+    pub fn share(&self) -> &Arc<Share> {
+        &self.share
     }
 
     /// Waits until few enough statements read a game.
@@ -160,8 +173,12 @@ impl SqlBackend for NodeSql {
         Ok(context)
     }
 
-    fn task(&self, context: &SessionContext) -> Arc<TaskContext> {
-        self.engine.task(context)
+    fn task(&self, session: &SessionState) -> Arc<TaskContext> {
+        self.engine.task(session)
+    }
+
+    fn for_client(&self, client: SocketAddr, work: BoxFuture<'static, ()>) -> BoxFuture<'static, ()> {
+        Box::pin(self.share.run(Some(client), work))
     }
 
     fn folder(&self, target: &str) -> Result<(Arc<dyn ObjectStore>, Path), SqlError> {

@@ -20,6 +20,8 @@ use support::{Row, done};
 
 /// Galoo's SQL for each entry; its head says how it is laid out.
 const QUERIES: &str = include_str!("answers/queries.sql");
+/// The same of those that the game metrics answer.
+const METRICS: &str = include_str!("answers/metrics.sql");
 const GENERATOR: &str = concat!(env!("CARGO_MANIFEST_DIR"), "/tests/answers/generate.py");
 const GENERATED_EVENTS: u32 = 60_000;
 /// The generator needs seconds.
@@ -95,14 +97,17 @@ fn check(game: &str, events: &Path, answers: &Path, nodes: usize) {
         assert_eq!(stored, Ok(vec![vec![Some(count.to_string())]]), "events after the {run} import");
     }
 
-    let translations = translations(QUERIES);
+    let (of_metrics, translations) = (translations(METRICS), translations(QUERIES));
     let ask = |sql: &str| support::psql(asked, game, sql);
-    let wrong: Vec<String> = answers
+    let mut wrong: Vec<String> = answers
         .iter()
         .filter(|(name, _)| *name != "engine")
         .flat_map(|(name, entry)| questions(name, entry))
         .filter_map(|question| question.check(&translations, ask).err())
         .collect();
+    ask("create game metrics").expect("made");
+    let again = of_metrics.keys().filter_map(|name| Some(questions(name, answers.get(*name)?))).flatten();
+    wrong.extend(again.filter_map(|question| question.check(&of_metrics, ask).err()));
     assert!(wrong.is_empty(), "{} wrong answers about {game}\n{}", wrong.len(), wrong.join("\n"));
     for node in 0..nodes {
         assert!(done(cluster.stop(node)).success(), "the server ends well");

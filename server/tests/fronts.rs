@@ -170,6 +170,26 @@ fn parameters_are_taken_as_text_and_as_binary() {
     assert!(server.stop().success());
 }
 
+/// Its plan is kept, and neither its cut nor its time.
+#[test]
+fn a_prepared_statement_reads_the_game_as_it_is() {
+    let folder = tempfile::tempdir().expect("folder");
+    let server = server_with_game(folder.path());
+    let client = connect(&server);
+    let sql = "select count(*), now()::text from events where player_id = $1";
+    let prepared = done(async { Ok(client.prepare(sql).await?) });
+    let mut before = String::new();
+    for events in 1..=3_i64 {
+        let append = ["append", "--game", "g", "zoe", "login", "--addr", &server.grpc().to_string()];
+        assert!(support::galoo(&append).status.success());
+        let row = done(async { Ok(client.query_one(&prepared, &[&"zoe"]).await?) });
+        assert_eq!(row.get::<_, i64>(0), events);
+        assert_ne!(std::mem::replace(&mut before, row.get(1)), before);
+    }
+    drop(client);
+    assert!(server.stop().success());
+}
+
 #[test]
 fn transactions_hold_their_state_and_writes_are_refused() {
     let folder = tempfile::tempdir().expect("folder");

@@ -34,8 +34,10 @@ mod predicate;
 pub mod quantiles;
 pub mod read;
 pub mod settle;
+pub mod sketch;
 pub mod succession;
 pub mod verify;
+pub mod warm;
 
 pub use self::definition::{
     Aggregate, BUCKET_MS_MAX, Definition, Group, InvalidRollup, Nulls, Operand, Shown, Tier, Width,

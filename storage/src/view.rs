@@ -263,7 +263,7 @@ impl View {
         }))
     }
 
-    /// Asks before each batch of events whether to go on: whatever reads them through this view or a clone fails with
+    /// Asks before each source and each batch of events whether to go on: whatever reads them through this view or a clone fails with
     /// [`Error::Cancelled`] once it is told not to.
     #[must_use]
     pub fn asking(self, asked: Asked) -> Self {

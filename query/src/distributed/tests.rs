@@ -119,6 +119,7 @@ async fn answer_as_one(Two { one, two, engines: _engines }: Two) {
         "SELECT count(*) FROM events WHERE price > (SELECT avg(price) FROM events)",
         "SELECT event_type FROM events UNION SELECT item FROM events",
         "SELECT event_type, count(*) FROM events GROUP BY ROLLUP (event_type)",
+        "SELECT count(*) FROM events WHERE properties ->> 'item' = 'axe'",
         "SELECT sum(gold) FROM players",
         "SELECT player_id, value FROM state",
         "SELECT upper(item), length(player_id) FROM events WHERE event_time >= '1970-01-01 05:00:00' AND item IS NOT NULL",
@@ -145,6 +146,13 @@ async fn aggregates_are_made_where_the_events_are() {
     assert!(above.contains("mode=Final") && !above.contains("mode=Partial"), "{plan}");
     assert!(below.contains("mode=Partial") && below.contains("FilterExec"), "{plan}");
     assert!(!ask(&one, &format!("EXPLAIN {counts}")).await.join("\n").contains("Network"));
-    let ran = ask(&two, &format!("EXPLAIN ANALYZE {counts}")).await.join("\n");
-    assert!(ran.contains("bytes_transferred"), "{ran}");
+    let moved = async |sql: &str| {
+        let ran = ask(&two, &format!("EXPLAIN ANALYZE {sql}")).await.join("\n");
+        let (_, told) = ran.split_once("bytes_transferred=").expect("it is told");
+        let (number, unit) = told.trim_start_matches("{0:").split_once(' ').expect("a size");
+        let number: f64 = number.parse().unwrap_or_else(|_| panic!("{ran}"));
+        if unit.starts_with('K') { number * 1_024.0 } else { number }
+    };
+    let (groups, events) = (moved(counts).await, moved("SELECT * FROM events WHERE price > 1").await);
+    assert!(groups > 0.0 && groups * 4.0 < events, "{groups} bytes of groups, {events} of events");
 }

@@ -7,12 +7,13 @@
 //!   and      the events before the first of them, for which another tier or rollup may answer in turn
 //! ```
 //!
-//! A rollup answers where it counts the same events, and its buckets and groups divide those that are asked for. What does not add up
-//! (distinct players, quantiles, first and last values) is answered for exactly its own buckets and groups, and `count(distinct
-//! player_id)` only where it has counted them one by one. So the answer is the events' own (P4), but that floats are summed exactly. A
+//! A rollup answers where it counts the same events, and its buckets and groups divide those that are asked for. Quantiles and estimates of
+//! players are merged from [`sketches`]. First and last values are answered for exactly its own buckets and groups; `count(distinct player_id)` too, and
+//! only where it has counted them one by one. So the answer is the events' own (P4), but that floats are summed exactly. A
 //! rollup is not asked where that is more work: it folds first what it has not covered, and those by player are read as a whole.
 
 mod plan;
+mod sketches;
 
 use std::{borrow::Cow, cmp::Reverse, ops::Range, sync::Arc};
 
@@ -43,6 +44,8 @@ use super::reading::{APPROX_DISTINCT, Grouped, Reading, unaliased};
 use crate::{EventsTable, external, pushdown, time_bucket};
 
 const DAY_MS: i64 = 86_400_000;
+/// Where sketches are merged the events at the edges of a time are always folded into them; with more than so many the tier does not answer.
+const SKETCHED_EVENTS_MAX: u64 = 1 << 20;
 
 extensions_options! {
     /// Settings of Galoo's queries.
@@ -323,6 +326,7 @@ impl<'a> Question<'a> {
                 && definition.groups.iter().all(wants);
             let wanted = match is_whole {
                 true => Some(self.aggregates.clone()),
+                false if !self.takes_estimates => None,
                 false => self.aggregates.iter().map(parts).collect::<Option<Vec<_>>>().map(|parts| parts.concat()),
             };
             let Some(wanted) = wanted else {
@@ -334,7 +338,13 @@ impl<'a> Question<'a> {
             let columns = std::iter::once((BUCKET.to_owned(), Shown::Bucket)).chain(groups).chain(shown).collect();
             let Some(definition) = definition.showing(wanted, columns) else { return not("it has other aggregates") };
             let edges = Edges::around(&definition, tier, &buckets_ms, &self.time_ms, &from_ms);
-            let is_little = edges.events(views).map_err(external)? < folded_max;
+            let merges = !is_whole && self.aggregates.iter().any(Aggregate::has_sketch);
+            let is_little =
+                edges.events(views).map_err(external)? < if merges { SKETCHED_EVENTS_MAX } else { folded_max };
+            if merges && !is_little {
+                reason = "too many events are in none of its buckets to merge sketches";
+                continue;
+            }
             let edges = is_little.then(|| Arc::new(edges));
             return Ok(Ok(Answer { definition: definition.into(), tier, buckets_ms, edges, filters, is_whole }));
         }
@@ -410,7 +420,10 @@ fn total(function: &AggregateFunction) -> Option<Expr> {
 
 #[cfg(test)]
 mod tests {
-    use std::sync::LazyLock;
+    use std::{
+        sync::LazyLock,
+        time::{Duration, Instant},
+    };
 
     use proptest::{prelude::*, sample::subsequence};
     use tokio::runtime::Runtime;
@@ -430,39 +443,36 @@ mod tests {
     ];
 
     /// Twelve days of events, of which the first hours were dropped and most are covered, and its rollups.
-    static WORLD: LazyLock<(Runtime, World)> = LazyLock::new(|| {
-        let runtime = Runtime::new().expect("starts");
-        let world = runtime.block_on(async {
-            let mut world = World::empty();
-            for part in 0..3_i64 {
-                let events = (0..if part == 2 { 70 } else { 700_i64 }).map(|number| {
-                    let at_ms = (number * 1_500_000 + part * 7_000_000) % 1_036_800_000 + 86_400_000;
-                    let properties = match number % 4 {
-                        0 => r#"{"item":null,"pve":true}"#.to_owned(),
-                        1 => format!(r#"{{"item":"bow","price":{}}}"#, number % 13),
-                        2 => format!(r#"{{"item":"axe","price":{},"weight":{}.25}}"#, number % 7, number % 5),
-                        _ => format!(r#"{{"weight":{}.5,"pve":false}}"#, number % 3),
-                    };
-                    event(
-                        &format!("p{}", number % 11),
-                        at_ms,
-                        ["login", "buy", "kill"][number as usize % 3],
-                        &properties,
-                    )
-                });
-                world.append(events.collect());
-                if part == 0 {
-                    for (id, select) in (1..).zip(ROLLUPS) {
-                        world.define(id, &format!("r{id}"), select).await.expect("defined");
-                    }
-                }
-                if part < 2 {
-                    world.cover();
+    async fn world_with(rollups: &[&str]) -> World {
+        let mut world = World::empty();
+        for part in 0..3_i64 {
+            let events = (0..if part == 2 { 70 } else { 700_i64 }).map(|number| {
+                let at_ms = (number * 1_500_000 + part * 7_000_000) % 1_036_800_000 + 86_400_000;
+                let properties = match number % 4 {
+                    0 => r#"{"item":null,"pve":true}"#.to_owned(),
+                    1 => format!(r#"{{"item":"bow","price":{}}}"#, number % 13),
+                    2 => format!(r#"{{"item":"axe","price":{},"weight":{}.25}}"#, number % 7, number % 5),
+                    _ => format!(r#"{{"weight":{}.5,"pve":false}}"#, number % 3),
+                };
+                event(&format!("p{}", number % 11), at_ms, ["login", "buy", "kill"][number as usize % 3], &properties)
+            });
+            world.append(events.collect());
+            if part == 0 {
+                for (id, select) in (1..).zip(rollups) {
+                    world.define(id, &format!("r{id}"), select).await.expect("defined");
                 }
             }
-            world.drop_before(100_000_000);
-            world
-        });
+            if part < 2 {
+                world.cover();
+            }
+        }
+        world.drop_before(100_000_000);
+        world
+    }
+
+    static WORLD: LazyLock<(Runtime, World)> = LazyLock::new(|| {
+        let runtime = Runtime::new().expect("starts");
+        let world = runtime.block_on(world_with(&ROLLUPS));
         (runtime, world)
     });
 
@@ -508,13 +518,17 @@ mod tests {
         "extract(hour FROM event_time) < 12",
     ];
 
-    /// The question, and whether a rollup answers it.
-    async fn asked(world: &World, groups: &[&str], aggregates: &[&str], conditions: &[&str]) -> (String, bool) {
+    fn select(groups: &[&str], aggregates: &[&str], conditions: &[&str]) -> String {
         let filter = if conditions.is_empty() { String::new() } else { format!(" WHERE {}", conditions.join(" AND ")) };
         let by: Vec<_> = (1..=groups.len()).map(|place| place.to_string()).collect();
         let by = if by.is_empty() { String::new() } else { format!(" GROUP BY {}", by.join(", ")) };
         let shown = groups.iter().chain(aggregates).enumerate().map(|(place, expr)| format!("{expr} AS c{place}"));
-        let sql = format!("SELECT {} FROM events{filter}{by}", shown.collect::<Vec<_>>().join(", "));
+        format!("SELECT {} FROM events{filter}{by}", shown.collect::<Vec<_>>().join(", "))
+    }
+
+    /// The question, and whether a rollup answers it.
+    async fn asked(world: &World, groups: &[&str], aggregates: &[&str], conditions: &[&str]) -> (String, bool) {
+        let sql = select(groups, aggregates, conditions);
         let plan = world.ordered(&format!("EXPLAIN {sql}")).await.concat();
         (sql, plan.contains("TableScan: r") || plan.contains("TableScan: hourly"))
     }
@@ -540,6 +554,60 @@ mod tests {
                 prop_assert_eq!(scanned, raw, "{}", sql);
                 Ok(())
             })?;
+        }
+    }
+
+    proptest! {
+        #![proptest_config(ProptestConfig::with_cases(100))]
+
+        /// P4: and whatever the rollup is. It is asked for some of what it has, in any buckets.
+        #[test]
+        fn any_rollup_answers_as_the_events_do(
+            tiers in subsequence(vec!["1 minute", "10 minutes", "1 hour", "1 day"], 1..4),
+            (groups, some_groups) in with_some(&GROUPS[..3], 0),
+            (aggregates, some_aggregates) in with_some(&AGGREGATES[..12], 1),
+            conditions in subsequence(CONDITIONS[5..10].to_vec(), 0..2),
+            buckets in subsequence(GROUPS[3..].to_vec(), 0..2),
+            times in subsequence(CONDITIONS[..5].to_vec(), 0..2),
+        ) {
+            let bucket = format!("time_bucket('{}', event_time)", tiers[0]);
+            let rollup = select(&[&[bucket.as_str()], &groups[..]].concat(), &aggregates, &conditions);
+            let rollup = format!("{rollup} WITH (tiers = '{}')", tiers.join(", "));
+            let sql = select(&[buckets, some_groups].concat(), &some_aggregates, &[conditions, times].concat());
+            WORLD.0.block_on(async {
+                let world = world_with(&[&rollup]).await;
+                prop_assert_eq!(world.rows(&sql).await, world.raw(&sql).await, "{}\n{}", rollup, sql);
+                Ok(())
+            })?;
+        }
+    }
+
+    /// Some of a list, and some of those.
+    fn with_some(
+        all: &[&'static str],
+        least: usize,
+    ) -> impl Strategy<Value = (Vec<&'static str>, Vec<&'static str>)> + use<> {
+        let chosen = subsequence(all.to_vec(), least..=3);
+        chosen.prop_flat_map(move |chosen| (Just(chosen.clone()), subsequence(chosen.clone(), least..=chosen.len())))
+    }
+
+    #[test]
+    fn sketches_are_merged_over_buckets_and_groups() {
+        let (runtime, world) = &*WORLD;
+        let weeks = ["time_bucket('1 week', event_time)"];
+        for groups in [&weeks[..], &[]] {
+            for (aggregates, conditions) in [
+                (["count(*)", "approx_distinct(player_id)"], ["event_type <> 'login'", CONDITIONS[3]]),
+                (["approx_quantile(price, 0.9)", "avg(price)"], ["event_type IN ('buy', 'kill')", "price > 3"]),
+            ] {
+                runtime.block_on(async {
+                    let (sql, is_answered) = asked(world, groups, &aggregates, &conditions).await;
+                    assert!(is_answered, "{sql}");
+                    // So few are counted one by one.
+                    let exact = sql.replace("approx_distinct(", "count(distinct ");
+                    assert_eq!(world.rows(&sql).await, world.raw(&exact).await, "{sql}");
+                });
+            }
         }
     }
 
@@ -617,6 +685,27 @@ mod tests {
             let (answered, raw) = runtime.block_on(async { (world.rows(sql).await, world.raw(sql).await) });
             assert_eq!(answered, raw, "{sql}");
         }
+    }
+
+    /// Who asks again has nothing to fold of what came meanwhile, and sees it.
+    #[tokio::test]
+    async fn a_rollup_that_is_read_again_is_kept_warm() {
+        let mut world = world_with(&ROLLUPS[..1]).await;
+        let (cache, sql) = (world.queries.cache.clone(), "SELECT sum(n) AS n FROM r1_1d");
+        for expected in [0, 1] {
+            world.rows(sql).await;
+            assert_eq!(cache.last_reads().expected(Instant::now()).len(), expected);
+        }
+        for (is_warmed, events) in [(false, "| 1471 |"), (true, "| 1472 |")] {
+            world.append(vec![event("ann", 200_000_000, "login", "")]);
+            if is_warmed {
+                cache.last_reads().expected(Instant::now())[0].warm(&[world.view()], &cache).expect("warms");
+            }
+            let plan = world.ordered(&format!("EXPLAIN ANALYZE {sql}")).await.concat();
+            assert_eq!(plan.contains("bytes_read"), !is_warmed, "{plan}");
+            assert_eq!(world.rows(sql).await, [events]);
+        }
+        assert!(cache.last_reads().expected(Instant::now() + Duration::from_secs(100)).is_empty());
     }
 
     /// A bucket with more players than are kept one by one has an estimate of them.

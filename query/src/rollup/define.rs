@@ -154,7 +154,7 @@ fn tiers(bucket_ms: i64, options: &Options) -> Result<Vec<Tier>, DefineError> {
     }
     let widths = if widths.is_empty() { vec![bucket_ms] } else { widths.into_iter().map(|(width, _)| width).collect() };
     let spans = options.retention.iter().flatten().map(|span| match span.as_str() {
-        "none" => Ok(0),
+        "none" | "forever" => Ok(0),
         span => time_bucket::text_span_ms(span),
     });
     let spans = spans.collect::<Result<Vec<_>, DataFusionError>>()?;
@@ -218,6 +218,18 @@ mod tests {
         Engine, Options,
         world::{KEYSPACE, World, event},
     };
+
+    #[tokio::test]
+    async fn aggregates_need_no_names_and_retention_may_be_years() {
+        let mut world = World::new();
+        let select = "SELECT time_bucket('1 minute', event_time) AS bucket, event_type, item, count(*), sum(price), \
+            count(distinct player_id), approx_quantile(weight, 0.95) FROM events WHERE price > 0 GROUP BY 1, 2, 3 \
+            WITH (tiers = '1 minute, 1 hour, 1 day', retention = '90 days, 2 years, forever', erasure = 'recompute', max_groups = 100000)";
+        world.define(1, "r", select).await.expect("defined");
+        let rollups = world.view().rollups().expect("reads");
+        let days: Vec<_> = rollups[0].tiers.iter().map(|tier| tier.retention_ms / 86_400_000).collect();
+        assert_eq!(days, [90, 732, 0]);
+    }
 
     const SELECTS: [&str; 7] = [
         "SELECT time_bucket('1 hour', event_time) AS bucket, event_type, count(*) AS events, \

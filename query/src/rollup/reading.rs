@@ -30,7 +30,7 @@ pub(super) enum Grouped {
 /// Reads expressions over `events`.
 ///
 /// All its methods fail with the reason why a rollup cannot be kept for such an expression.
-pub(super) struct Reading<'a>(pub(super) &'a EventsTable);
+pub(crate) struct Reading<'a>(pub(crate) &'a EventsTable);
 
 impl Reading<'_> {
     pub(super) fn group(&self, expr: &Expr) -> Result<Grouped, DefineError> {
@@ -57,7 +57,7 @@ impl Reading<'_> {
     }
 
     /// Reads one of the conditions that WHERE joins by AND.
-    pub(super) fn predicates(&self, expr: &Expr) -> Result<Vec<Predicate>, DefineError> {
+    pub(crate) fn predicates(&self, expr: &Expr) -> Result<Vec<Predicate>, DefineError> {
         let refused = || {
             unkept(format!(
                 "WHERE {expr} is not kept; columns compared with constants of their type are, by =, <>, <, <=, >, >=, IN, \
@@ -173,12 +173,9 @@ impl Reading<'_> {
             [Expr::Literal(value, _)] if function == Function::Count && !value.is_null() => None,
             [expr, Expr::Literal(value, _)] if function == Function::Quantile => {
                 quantile = approx_quantile::quantile(value)?;
-                Some(self.operand(expr)?)
+                Some(self.operand(before_float(expr))?)
             }
-            // As DataFusion averages integers.
-            [Expr::Cast(cast)] if function == Function::Avg && *cast.field.data_type() == DataType::Float64 => {
-                Some(self.operand(&cast.expr)?)
-            }
+            [expr] if function == Function::Avg => Some(self.operand(before_float(expr))?),
             [expr] => Some(self.operand(expr)?),
             _ => return Err(unkept(format!("{expr} needs one argument"))),
         };
@@ -190,6 +187,14 @@ impl Reading<'_> {
 pub(super) fn unaliased(expr: &Expr) -> &Expr {
     match expr {
         Expr::Alias(alias) => unaliased(&alias.expr),
+        other => other,
+    }
+}
+
+/// An argument as it was before DataFusion made floats of its integers.
+fn before_float(expr: &Expr) -> &Expr {
+    match expr {
+        Expr::Cast(cast) if *cast.field.data_type() == DataType::Float64 => &cast.expr,
         other => other,
     }
 }

@@ -167,9 +167,11 @@ impl Statement {
         let name = spelled(&parser.parse_identifier()?);
         let statement = match verb {
             Keyword::CREATE => {
+                // Before its name, as in Postgres, or behind it.
+                let if_not_exists = lenient || parser.parse_keywords(wanted);
                 parser.expect_keyword(Keyword::AS)?;
                 let (select, options) = definition(&mut parser)?;
-                Self::Create { rollup: NewRollup { name, select, options }, if_not_exists: lenient }
+                Self::Create { rollup: NewRollup { name, select, options }, if_not_exists }
             }
             Keyword::ALTER => Self::Alter { name, added: added(&mut parser)?, if_exists: lenient },
             _ => Self::Drop { name, if_exists: lenient },
@@ -192,6 +194,7 @@ mod tests {
         };
         assert_eq!(parse("create rollup Hours as select 1;"), Some(create("hours", false)));
         assert_eq!(parse("CREATE ROLLUP IF NOT EXISTS \"x\" AS SELECT 1"), Some(create("x", true)));
+        assert_eq!(parse("CREATE ROLLUP x IF NOT EXISTS AS SELECT 1"), Some(create("x", true)));
         assert_eq!(parse("drop rollup if exists x"), Some(Statement::Drop { name: "x".into(), if_exists: true }));
         let Some(Statement::Alter { name, added, if_exists }) =
             parse("alter rollup if exists X add column sum(price) as revenue, add max(price);")

@@ -29,7 +29,7 @@ use crate::{
     },
     repair, scrubber,
     sql::{NodeCluster, NodeSql, publish},
-    successor, telemetry,
+    successor, telemetry, warmer,
 };
 
 #[derive(Args)]
@@ -208,12 +208,13 @@ async fn serve(
                 let activity = Arc::new(galoo_pg::Activity::default());
                 let sql = Arc::new(NodeSql::new(node.clone(), engine.clone(), activity.clone(), &config.queries));
                 if let Some(Iceberg { folder, every }) = config.iceberg.clone() {
-                    queries.spawn(publish(sql.clone(), folder, every, stopped.clone()));
+                    queries.spawn(sql.share().run(None, publish(sql.clone(), folder, every, stopped.clone())));
                 }
+                queries.spawn(warmer::run(node.clone(), stopped.clone()));
                 let pg_stopped = until_stopped(stopped.clone());
                 let limits = config.queries.front.clone();
                 let asked = galoo_pg::Queries::new(sql.clone(), activity.clone(), limits.clone());
-                door.begin_queries(QueryThreads::new(worker, asked, queries.clone()));
+                door.begin_queries(QueryThreads::new(worker, asked, queries.clone(), sql.share().clone()));
                 let serving = galoo_pg::serve(pg_listener, sql, activity, pg_stopped, limits, config.tls.clone());
                 fronts.spawn_on(async move { Ok(serving.await?) }, queries);
                 let merging = merger::run(node.clone(), stopped.clone());

@@ -22,6 +22,7 @@ use super::{
     merged::Merged,
     partial::Partial,
     read::{Parts, Slice},
+    warm::LastReads,
 };
 use crate::{
     Result,
@@ -37,7 +38,11 @@ const ENTRY_BYTES: usize = 1 << 10;
 const VERSIONS_MAX: usize = 4;
 /// All of them take at most so many times what one may.
 const VERSIONS_BYTES: usize = 2;
-/// Events between two versions of a partial, at least.
+/// Of the partial of an open chunk the newest so many are all kept: who asks at the same time as others finds one that lacks next to nothing.
+const VERSIONS_RECENT: usize = 8;
+/// As far as they take no more.
+const RECENT_BYTES_MAX: usize = 512 << 10;
+/// Events between two of its older versions, at least.
 const VERSION_EVENTS: u64 = 4_096;
 
 /// Entries that are made at once, at most.
@@ -79,6 +84,11 @@ fn content(shard: &Counted) -> Content {
     (shard.view.keyspace(), shard.counts)
 }
 
+fn merged_key(slice: &Slice, shards: &[Counted]) -> MergedKey {
+    let of_shards = shards.iter().map(|shard| (content(shard), shard.kept_from[slice.tier])).collect();
+    (slice.definition.id, slice.tier, slice.parts, of_shards)
+}
+
 #[derive(Clone, PartialEq, Eq, Hash)]
 enum Key {
     Partial(PartialKey),
@@ -97,10 +107,10 @@ struct Version<T> {
 /// Versions of what grows, the newest last.
 type Versions<T> = Vec<Version<T>>;
 
-/// Adds the newest version. The oldest ones go while there are too many, or while all take more than so many bytes.
-fn push_version<T>(versions: &mut Versions<T>, newest: Version<T>, bytes_max: usize) {
+/// Adds the newest version. The oldest ones go while there are more than `count_max`, or while all take more than so many bytes.
+fn push_version<T>(versions: &mut Versions<T>, newest: Version<T>, count_max: usize, bytes_max: usize) {
     versions.push(newest);
-    while versions.len() > 1 && (versions.len() > VERSIONS_MAX || bytes(versions) > bytes_max) {
+    while versions.len() > 1 && (versions.len() > count_max || bytes(versions) > bytes_max) {
         versions.remove(0);
     }
 }
@@ -148,6 +158,7 @@ pub struct RollupCache {
     /// Whoever makes an entry has its turn in hand: one for partials, one for merged cells, which are made of them.
     turns: [Vec<Mutex<()>>; 2],
     hashes: foldhash::fast::RandomState,
+    last_reads: LastReads,
 }
 
 impl Default for RollupCache {
@@ -171,6 +182,7 @@ impl RollupCache {
             kept: Mutex::new(Lru::new(limits.bytes_max)),
             turns: [turns(), turns()],
             hashes: foldhash::fast::RandomState::default(),
+            last_reads: LastReads::default(),
         }
     }
 
@@ -178,6 +190,11 @@ impl RollupCache {
     pub fn memory(&self) -> (usize, usize) {
         let kept = self.lock();
         (kept.size(), kept.size_max())
+    }
+
+    /// What was read through it lately.
+    pub fn last_reads(&self) -> &LastReads {
+        &self.last_reads
     }
 
     fn lock(&self) -> MutexGuard<'_, Lru<Key, Value>> {
@@ -209,9 +226,8 @@ impl RollupCache {
         }
     }
 
-    /// Returns how many events of a shard a reader of a rollup would have to fold.
-    pub(super) fn behind(&self, definition: &Definition, shard: &Counted) -> Result<u64> {
-        let mark = shard.mark.seq;
+    /// Returns how many events of a shard behind a mark a reader of a rollup would have to fold.
+    pub(super) fn behind(&self, definition: &Definition, shard: &Counted, mark: u64) -> Result<u64> {
         let behind = shard.view.sources_behind(Seq(mark))?.into_iter().map(|source| {
             let (from, last) = (source.first_seq().0.max(mark + 1), source.last_seq().0);
             let known = self.version(&Key::Partial((content(shard), definition.id, from)), last);
@@ -247,14 +263,17 @@ impl RollupCache {
             _ => Vec::new(),
         };
         if versions.last().is_none_or(|newest| newest.value.0 < last) {
-            // One that is only a little older than the newest makes room for it.
-            if let [.., before, newest] = versions.as_slice()
-                && newest.value.0 - before.value.0 < VERSION_EVENTS
-            {
-                versions.pop();
-            }
             let newest = Version { bytes: partial.memory_bytes(), value: (last, partial.clone()) };
-            push_version(&mut versions, newest, VERSIONS_BYTES * self.merged_bytes_max);
+            let recent_max = if shard.view.grows(source) { VERSIONS_RECENT } else { 1 };
+            let recent = (RECENT_BYTES_MAX / newest.bytes.max(1)).clamp(1, recent_max);
+            // One that is not recent any more goes, if it is only a little newer than the one before.
+            let older = (versions.len() + 1).saturating_sub(recent);
+            if let [.., before, one] = &versions[..older]
+                && one.value.0 - before.value.0 < VERSION_EVENTS
+            {
+                versions.remove(older - 1);
+            }
+            push_version(&mut versions, newest, VERSIONS_MAX - 1 + recent, VERSIONS_BYTES * self.merged_bytes_max);
             self.put(key, Value::Partial(versions));
         }
         Ok(partial)
@@ -264,8 +283,7 @@ impl RollupCache {
     ///
     /// `None` if there are too many cells to keep, or if a view is older than all that is kept: then the rollup is streamed.
     pub(super) fn merged(&self, slice: &Slice, shards: &[Counted]) -> Result<Option<Arc<Merged>>> {
-        let of_shards = shards.iter().map(|shard| (content(shard), shard.kept_from[slice.tier])).collect();
-        let merged_key = (slice.definition.id, slice.tier, slice.parts, of_shards);
+        let merged_key = merged_key(slice, shards);
         let (key, too_large) = (Key::Merged(merged_key.clone()), Key::TooLarge(merged_key));
         let is_too_large = |buckets_ms: &Range<i64>| match self.get(&too_large) {
             Some(Value::TooLarge(large)) => buckets_ms.start <= large.start && large.end <= buckets_ms.end,
@@ -279,7 +297,7 @@ impl RollupCache {
             Found::Whole(merged) => return Ok(Some(merged)),
             Found::TooNew => return Ok(None),
             // One adds to them what they lack. The others fold that for themselves, which is little.
-            Found::Behind(merged) if !merged.is_far_behind(shards) => match turn.try_lock() {
+            Found::Behind(merged) if !merged.is_far_behind(shards, self)? => match turn.try_lock() {
                 Ok(turn) => turn,
                 Err(_) => return Ok(Some(merged)),
             },
@@ -311,10 +329,26 @@ impl RollupCache {
         };
         if versions.last().is_none_or(|newest| !newest.value.is_ahead_of(&merged)) {
             let newest = Version { bytes: merged.memory_bytes(), value: merged.clone() };
-            push_version(&mut versions, newest, VERSIONS_BYTES * self.merged_bytes_max);
+            push_version(&mut versions, newest, VERSIONS_MAX, VERSIONS_BYTES * self.merged_bytes_max);
             self.put(key, Value::Merged(versions));
         }
         Ok(Some(merged))
+    }
+
+    /// Folds what is new for the merged cells of a slice. Those that had to make room for others are not brought back.
+    pub(super) fn warm(&self, slice: &Slice, shards: &[Counted]) -> Result<()> {
+        let slice = slice.kept(shards);
+        let versions = self.merged_versions(&Key::Merged(merged_key(&slice, shards)));
+        if !versions.iter().any(|version| version.value.holds(&slice.buckets_ms)) {
+            return Ok(());
+        }
+        let Some(merged) = self.merged(&slice, shards)? else { return Ok(()) };
+        for (mark, shard) in merged.marks().iter().zip(shards) {
+            for source in shard.view.sources_behind(Seq(*mark))? {
+                self.partial(&slice.definition, shard, &source, source.first_seq().0.max(mark + 1))?;
+            }
+        }
+        Ok(())
     }
 
     /// Merges the cells of these buckets, or goes on from what is known; `None` if there are too many.
@@ -326,7 +360,7 @@ impl RollupCache {
         shards: &[Counted],
     ) -> Result<Option<Merged>> {
         let merged = match known {
-            Some(known) if !known.is_far_behind(shards) => Some(known.clone()),
+            Some(known) if !known.is_far_behind(shards, self)? => Some(known.clone()),
             _ => {
                 let wider = Slice { buckets_ms: buckets_ms.clone(), ..slice.clone() };
                 Merged::read(wider, shards, self.merged_bytes_max)?

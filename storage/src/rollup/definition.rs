@@ -108,7 +108,7 @@ pub enum Aggregate {
 
 impl Aggregate {
     /// What is stored for it; `None` for the number of events, which every cell has.
-    fn part(&self) -> Option<Part> {
+    pub(super) fn part(&self) -> Option<Part> {
         Some(match self.clone() {
             Self::Count(None) => return None,
             Self::Count(Some(operand)) => Part::Count(operand),

@@ -13,6 +13,8 @@
 //! other     register u16 (little-endian) | its value u8; above it stands 15
 //! ```
 
+use std::sync::{Arc, OnceLock};
+
 use super::cell::{push_varint, take_varint};
 
 /// Players of a cell that are kept one by one.
@@ -30,7 +32,28 @@ const FAR: u8 = 15;
 pub(super) enum Distinct {
     /// In order, each once.
     Exact(Vec<u64>),
-    Sketch(Box<[u8; REGISTERS]>),
+    /// Copies share it until one of them changes: most buckets never do again.
+    Sketch(Arc<Sketch>),
+}
+
+/// A HyperLogLog.
+#[derive(Clone, Debug)]
+pub(super) struct Sketch {
+    registers: [u8; REGISTERS],
+    /// Known once it was asked for.
+    estimate: OnceLock<u64>,
+}
+
+impl Sketch {
+    fn of(registers: [u8; REGISTERS]) -> Arc<Self> {
+        Arc::new(Self { registers, estimate: OnceLock::new() })
+    }
+}
+
+impl PartialEq for Sketch {
+    fn eq(&self, other: &Self) -> bool {
+        self.registers == other.registers
+    }
 }
 
 impl Default for Distinct {
@@ -39,7 +62,8 @@ impl Default for Distinct {
     }
 }
 
-fn note(registers: &mut [u8; REGISTERS], token: u64) {
+/// A player's register, and the least that it holds with the player.
+fn rank_of(token: u64) -> (usize, u8) {
     // splitmix64's finisher (Steele et al. 2014)
     let mut hash = token;
     hash = (hash ^ (hash >> 30)).wrapping_mul(0xbf58_476d_1ce4_e5b9);
@@ -47,8 +71,7 @@ fn note(registers: &mut [u8; REGISTERS], token: u64) {
     hash ^= hash >> 31;
     let register = (hash >> (64 - PRECISION)) as usize;
     let rest = hash << PRECISION | 1 << (PRECISION - 1);
-    let rank = rest.leading_zeros() as u8 + 1;
-    registers[register] = registers[register].max(rank);
+    (register, rest.leading_zeros() as u8 + 1)
 }
 
 impl Distinct {
@@ -61,7 +84,12 @@ impl Distinct {
                     self.bound();
                 }
             }
-            Self::Sketch(registers) => note(registers, token),
+            Self::Sketch(sketch) => {
+                let (register, rank) = rank_of(token);
+                if sketch.registers[register] < rank {
+                    self.sketch()[register] = rank;
+                }
+            }
         }
     }
 
@@ -71,7 +99,7 @@ impl Distinct {
             Self::Exact(tokens) => tokens.iter().for_each(|token| self.add(*token)),
             Self::Sketch(more) => {
                 let registers = self.sketch();
-                for (register, more) in registers.iter_mut().zip(more.iter()) {
+                for (register, more) in registers.iter_mut().zip(&more.registers) {
                     *register = (*register).max(*more);
                 }
             }
@@ -84,14 +112,21 @@ impl Distinct {
         }
     }
 
+    /// The registers, to be changed.
     fn sketch(&mut self) -> &mut [u8; REGISTERS] {
         if let Self::Exact(tokens) = self {
-            let mut registers = Box::new([0; REGISTERS]);
-            tokens.iter().for_each(|token| note(&mut registers, *token));
-            *self = Self::Sketch(registers);
+            let mut registers = [0; REGISTERS];
+            for (register, rank) in tokens.iter().copied().map(rank_of) {
+                registers[register] = rank.max(registers[register]);
+            }
+            *self = Self::Sketch(Sketch::of(registers));
         }
         match self {
-            Self::Sketch(registers) => registers,
+            Self::Sketch(sketch) => {
+                let sketch = Arc::make_mut(sketch);
+                sketch.estimate.take();
+                &mut sketch.registers
+            }
             Self::Exact(_) => unreachable!("it was made a sketch above"),
         }
     }
@@ -100,7 +135,7 @@ impl Distinct {
     pub(super) fn heap_bytes(&self) -> usize {
         match self {
             Self::Exact(tokens) => tokens.capacity() * size_of::<u64>(),
-            Self::Sketch(registers) => registers.len(),
+            Self::Sketch(_) => REGISTERS,
         }
     }
 
@@ -108,7 +143,7 @@ impl Distinct {
     pub(super) fn count(&self) -> u64 {
         match self {
             Self::Exact(tokens) => tokens.len() as u64,
-            Self::Sketch(registers) => estimate(registers),
+            Self::Sketch(sketch) => *sketch.estimate.get_or_init(|| estimate(&sketch.registers)),
         }
     }
 
@@ -120,7 +155,8 @@ impl Distinct {
                 push_varint(out, tokens.len() as u64);
                 tokens.iter().for_each(|token| out.extend_from_slice(&token.to_le_bytes()));
             }
-            Self::Sketch(registers) => {
+            Self::Sketch(sketch) => {
+                let registers = &sketch.registers;
                 let least = registers.iter().copied().min().unwrap_or_default();
                 let above = |register: u8| (register - least).min(FAR);
                 out.extend_from_slice(&[1, least]);
@@ -151,7 +187,7 @@ impl Distinct {
                 let (least, tail) = rest.split_first()?;
                 let (above, tail) = tail.split_first_chunk::<{ REGISTERS / 2 }>()?;
                 rest = tail;
-                let mut registers = Box::new([0; REGISTERS]);
+                let mut registers = [0; REGISTERS];
                 for (two, above) in registers.chunks_exact_mut(2).zip(above) {
                     two.copy_from_slice(&[least.checked_add(above & FAR)?, least.checked_add(above >> 4)?]);
                 }
@@ -163,7 +199,7 @@ impl Distinct {
                 registers
                     .iter()
                     .all(|register| usize::from(*register) <= RANK_MAX)
-                    .then_some(Self::Sketch(registers))?
+                    .then(|| Self::Sketch(Sketch::of(registers)))?
             }
             _ => return None,
         };

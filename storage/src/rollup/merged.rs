@@ -147,10 +147,14 @@ impl Merged {
 
     /// Whether it costs less to read the store's cells anew than to fold the events that they are ahead.
     ///
-    /// An event costs about as much to fold as a cell to read.
-    pub(super) fn is_far_behind(&self, shards: &[Counted]) -> bool {
-        let ahead = self.marks.iter().zip(shards).map(|(mine, shard)| shard.mark.seq.saturating_sub(*mine));
-        ahead.sum::<u64>() > self.read.max(self.cells.len() as u64)
+    /// An event costs about as much to fold as a cell to read, and nothing if it is in a partial.
+    pub(super) fn is_far_behind(&self, shards: &[Counted], cache: &RollupCache) -> Result<bool> {
+        let mut ahead = 0;
+        for (mine, shard) in self.marks.iter().zip(shards).filter(|(mine, shard)| **mine < shard.mark.seq) {
+            let behind = |mark| cache.behind(&self.slice.definition, shard, mark);
+            ahead += behind(*mine)?.saturating_sub(behind(shard.mark.seq)?);
+        }
+        Ok(ahead > self.read.max(self.cells.len() as u64))
     }
 
     /// Adds all chunks and segments behind the marks that will not grow.

@@ -13,6 +13,7 @@ use std::{
     collections::{BinaryHeap, VecDeque},
     ops::Range,
     sync::Arc,
+    time::Instant,
     vec,
 };
 
@@ -188,7 +189,7 @@ pub fn answers_from(
                 asked += source.rows();
             }
         }
-        behind += cache.behind(definition, shard)?;
+        behind += cache.behind(definition, shard, shard.mark.seq)?;
     }
     if behind > asked / 2 {
         return Ok(Err(Unready::Behind));
@@ -223,6 +224,15 @@ impl<'a> RollupRow<'a> {
         self.cell.value(self.definition, aggregate)
     }
 
+    /// The [sketch](super::sketch) of an aggregate that has one, encoded.
+    pub fn sketch(&self, aggregate: usize) -> Vec<u8> {
+        let mut encoded = Vec::new();
+        if let Some(part) = self.definition.part_places[aggregate] {
+            self.cell.parts[part].encode(&mut encoded);
+        }
+        encoded
+    }
+
     /// Whether none of its aggregates is an estimate.
     pub fn is_exact(&self) -> bool {
         self.cell.is_exact(self.definition)
@@ -252,6 +262,7 @@ impl RollupRows {
 
     /// Opens a read of a slice and of what lies around it.
     pub fn with_edges(views: &[View], slice: &Slice, edges: &Edges, cache: &RollupCache) -> Result<Self> {
+        cache.last_reads().note(views, slice, Instant::now());
         let cells = CellRows::open(views, slice, edges.cells(views, slice, cache)?, cache)?;
         let made = (Vec::new(), Cell::new(&[]));
         Ok(Self { definition: slice.definition.clone(), cells, bucket: Vec::new().into_iter(), made })

@@ -1,6 +1,7 @@
 //! Reads a segment: only the pages that can hold a match, only the columns that are asked for.
 
 mod decoded;
+mod statistics;
 
 use std::{
     ops::{Range, RangeBounds, RangeInclusive},
@@ -9,7 +10,8 @@ use std::{
 
 use arrow::{
     array::{Array, ArrayRef, AsArray, BooleanArray},
-    compute::filter_record_batch,
+    buffer::BooleanBuffer,
+    compute::{filter_record_batch, is_not_null},
     datatypes::{Field, Int64Type, Schema},
     error::ArrowError,
     record_batch::RecordBatch,
@@ -300,13 +302,18 @@ fn property_columns(property: &str) -> [String; 5] {
 fn holds(condition: &Condition, found: &RecordBatch) -> Result<BooleanArray> {
     let shredded = Shredded::of(&condition.property, found);
     let extra = found.column_by_name(names::EXTRA).map(|extra| extra.as_string_view());
-    let mut rows = Vec::with_capacity(found.num_rows());
-    for row in 0..found.num_rows() {
+    let mut rows = vec![condition.holds(None); found.num_rows()];
+    // Most events have few of a game's properties.
+    let mut has_any = BooleanBuffer::new_unset(found.num_rows());
+    for column in found.columns() {
+        has_any = &has_any | is_not_null(column)?.values();
+    }
+    for row in has_any.set_indices() {
         let value = shredded.value(row);
-        rows.push(match extra.filter(|extra| value.is_none() && extra.is_valid(row)) {
+        rows[row] = match extra.filter(|extra| value.is_none() && extra.is_valid(row)) {
             None => condition.holds(value.as_ref()),
             Some(extra) => all_hold(std::slice::from_ref(condition), &format!("{{{}}}", extra.value(row)))?,
-        });
+        };
     }
     Ok(rows.into())
 }
@@ -468,6 +475,15 @@ impl SegmentScan {
                 && let Some(rows) = file.rows_at(&filter.time_ms, reads)?
             {
                 narrow(rows);
+            }
+        }
+        // A player's few pages are read sooner than the statistics of all.
+        if players.is_none() {
+            if let Some(types) = &filter.event_types {
+                narrow(file.pages_of_types(types)?);
+            }
+            for condition in filter.conditions.iter().filter(|condition| !condition.holds(None)) {
+                narrow(file.pages_with(condition)?);
             }
         }
         if reads.is_some() {

@@ -24,6 +24,9 @@ pub const BATCH_ROWS_MAX: usize = 8_192;
 /// Bytes of events that one batch of a chunk is made from, at most (and one event).
 const BATCH_BYTES_MAX: usize = 4 << 20;
 
+/// Runs at the end of a chunk that are asked for one by one, at most; for more an iterator is opened.
+const TAIL_RUNS_MAX: usize = 128;
+
 /// Batches of a scan, one source after the other.
 pub type Batches = Box<dyn Iterator<Item = Result<RecordBatch>> + Send>;
 
@@ -57,7 +60,11 @@ impl View {
         };
         self.count(what, 1);
         if !may_match {
+            self.count(ReadKind::BytePruned, usize::try_from(source.bytes()).unwrap_or(usize::MAX));
             return Ok(Box::new(std::iter::empty()));
+        }
+        if let Err(cancelled) = self.ask() {
+            return Ok(Box::new(std::iter::once(Err(cancelled))));
         }
         let batches: Batches = match source {
             Source::Chunk(chunk) => {
@@ -94,10 +101,45 @@ struct ChunkBatches {
 
 /// What is left to read of a chunk.
 enum Left {
-    /// The events from `next` through `last`; `run` begins the run that holds `next`.
-    All { run: Seq, next: Seq, last: Seq },
+    /// Events that follow each other.
+    All(Stretch),
+    /// The same behind some that are not wanted, in a run that is not known yet.
+    Tail(Stretch),
     /// Events that the index named.
     Places(Peekable<std::vec::IntoIter<Place>>),
+}
+
+/// The events from `next` through `last`; `run` begins the run that holds `next`.
+#[derive(Clone, Copy)]
+struct Stretch {
+    run: Seq,
+    next: Seq,
+    last: Seq,
+}
+
+impl Stretch {
+    fn has_more_for(&self, page: &Page<'_>) -> bool {
+        self.next <= self.last && !page.is_full()
+    }
+
+    /// Moves on through a run.
+    fn take(&mut self, run: Run<'_>, page: &mut Page<'_>) -> Result<()> {
+        self.run = run.next_seq();
+        if self.run > self.next {
+            return Err(missing(self.next));
+        }
+        for event in run {
+            let event = event?;
+            if !self.has_more_for(page) {
+                break;
+            }
+            if event.seq == self.next {
+                page.take(&event)?;
+                self.next.0 += 1;
+            }
+        }
+        Ok(())
+    }
 }
 
 /// A batch that is being filled.
@@ -146,8 +188,8 @@ impl ChunkBatches {
             None => {
                 let next = Seq(chunk.first_seq.max(*filter.seqs.start()));
                 let last = Seq(chunk.last_seq.min(*filter.seqs.end()));
-                let run = if next.0 > chunk.first_seq { view.run_of(id, next)? } else { next };
-                Left::All { run, next, last }
+                let stretch = Stretch { run: next, next, last };
+                if next.0 > chunk.first_seq { Left::Tail(stretch) } else { Left::All(stretch) }
             }
         };
         Ok(Self { view, columns: columns.clone(), filter: filter.clone(), hidden, chunk: id, left })
@@ -158,28 +200,11 @@ impl ChunkBatches {
         let (filter, hidden) = (&*self.filter, self.hidden.as_deref());
         let mut page = Page { filter, hidden, columns: RowColumns::new(&self.columns), bytes: 0 };
         match &mut self.left {
-            Left::All { run: begin, next, last } => {
-                let range = key::runs(view.keyspace, chunk, *begin);
-                let mut rows = view.reader.rows(Family::Chunks, &range.start..&range.end, Direction::Forward)?;
-                while next <= last && !page.is_full() {
-                    let (key, value) = rows.next()?.ok_or_else(|| missing(*next))?;
-                    view.count(ReadKind::Byte, value.len());
-                    let run = Run::of(key, value)?;
-                    *begin = run.next_seq();
-                    if begin > next {
-                        return Err(missing(*next));
-                    }
-                    for event in run {
-                        let event = event?;
-                        if next > last || page.is_full() {
-                            break;
-                        }
-                        if event.seq == *next {
-                            page.take(&event)?;
-                            next.0 += 1;
-                        }
-                    }
-                }
+            Left::All(stretch) => view.read_runs(chunk, stretch, &mut page)?,
+            Left::Tail(stretch) => {
+                view.read_tail(chunk, stretch, &mut page)?;
+                view.read_runs(chunk, stretch, &mut page)?;
+                self.left = Left::All(*stretch);
             }
             Left::Places(places) => {
                 while let Some(Place { run: begin, seq }) = places.peek().copied()
@@ -208,15 +233,45 @@ impl ChunkBatches {
 }
 
 impl View {
-    /// Returns the seq that begins the run with `seq`.
-    fn run_of(&self, chunk: ChunkId, seq: Seq) -> Result<Seq> {
-        let (this, next) = (key::run(self.keyspace, chunk, seq), key::run(self.keyspace, chunk, Seq(seq.0 + 1)));
-        // Whoever follows the newest events goes on with a run that came since, and finds it in memory; a look at those before it
-        // may take a block of a file.
-        if self.reader.rows(Family::Chunks, &this..&next, Direction::Forward)?.next()?.is_some() {
-            return Ok(seq);
+    /// Fills a page from the run that a stretch is in.
+    fn read_runs(&self, chunk: ChunkId, stretch: &mut Stretch, page: &mut Page<'_>) -> Result<()> {
+        if !stretch.has_more_for(page) {
+            return Ok(());
         }
-        let range = key::chunk_rows(self.keyspace, chunk).start..next;
+        let range = key::runs(self.keyspace, chunk, stretch.run);
+        let mut rows = self.reader.rows(Family::Chunks, &range.start..&range.end, Direction::Forward)?;
+        while stretch.has_more_for(page) {
+            let (key, value) = rows.next()?.ok_or_else(|| missing(stretch.next))?;
+            self.count(ReadKind::Byte, value.len());
+            stretch.take(Run::of(key, value)?, page)?;
+        }
+        Ok(())
+    }
+
+    /// Finds the run that a stretch is in, and may begin a page on the way.
+    ///
+    /// Whoever follows the newest events goes on with a few runs that came since. By their keys they are found in memory; an iterator takes a block of
+    /// each file first.
+    fn read_tail(&self, chunk: ChunkId, stretch: &mut Stretch, page: &mut Page<'_>) -> Result<()> {
+        // Of another node each costs a call.
+        for _ in 0..if self.elsewhere.is_some() { 1 } else { TAIL_RUNS_MAX } {
+            if !stretch.has_more_for(page) {
+                break;
+            }
+            let key = key::run(self.keyspace, chunk, stretch.next);
+            let Some(value) = self.reader.get(Family::Chunks, &key)? else {
+                stretch.run = self.run_of(chunk, stretch.next)?;
+                break;
+            };
+            self.count(ReadKind::Byte, value.len());
+            stretch.take(Run::of(&key, &value)?, page)?;
+        }
+        Ok(())
+    }
+
+    /// Returns the seq that begins the run in whose middle `seq` is.
+    fn run_of(&self, chunk: ChunkId, seq: Seq) -> Result<Seq> {
+        let range = key::chunk_rows(self.keyspace, chunk).start..key::run(self.keyspace, chunk, seq);
         let mut rows = self.reader.rows(Family::Chunks, &range.start..&range.end, Direction::Backward)?;
         rows.next()?.and_then(|(key, _)| key::run_seq(key)).ok_or_else(|| missing(seq))
     }

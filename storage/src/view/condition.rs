@@ -46,6 +46,22 @@ pub enum Test {
     Absent,
 }
 
+impl Test {
+    /// Whether a value may pass that lies between two of its kind.
+    pub(crate) fn may_pass_between(&self, least: &Property<'_>, most: &Property<'_>) -> bool {
+        let is = |bound, scalar, takes: fn(Ordering) -> bool| compared(bound, scalar).is_some_and(takes);
+        match self {
+            Self::Is(any) => any.iter().any(|one| is(least, one, Ordering::is_le) && is(most, one, Ordering::is_ge)),
+            Self::Less(scalar) => is(least, scalar, Ordering::is_lt),
+            Self::AtMost(scalar) => is(least, scalar, Ordering::is_le),
+            Self::Greater(scalar) => is(most, scalar, Ordering::is_gt),
+            Self::AtLeast(scalar) => is(most, scalar, Ordering::is_ge),
+            Self::IsNot(_) | Self::Exists => true,
+            Self::Absent => false,
+        }
+    }
+}
+
 /// What must hold of a property.
 #[derive(Clone, Debug, PartialEq)]
 pub struct Condition {

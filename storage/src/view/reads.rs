@@ -12,10 +12,11 @@ pub(crate) enum ReadKind {
     Page,
     PagePruned,
     Byte,
+    BytePruned,
 }
 
-const NAMES: [&str; 7] =
-    ["segments", "segments_pruned", "chunks", "chunks_pruned", "pages", "pages_pruned", "bytes_read"];
+const NAMES: [&str; 8] =
+    ["segments", "segments_pruned", "chunks", "chunks_pruned", "pages", "pages_pruned", "bytes_read", "bytes_pruned"];
 
 /// Counts what is read of events through the views that are told to ([`View::counting`](super::View::counting)), while it is.
 #[derive(Debug, Default)]
@@ -26,7 +27,8 @@ impl Reads {
         self.0[what as usize].fetch_add(more as u64, Ordering::Relaxed);
     }
 
-    /// Each count with its name. Pages are those of segments; bytes are a segment's as they are in its file, and a chunk's runs.
+    /// Each count with its name. Pages are those of segments; bytes are a segment's as they are in its file, and a chunk's runs. Bytes that were pruned
+    /// are those of whole segments and chunks.
     pub fn counts(&self) -> impl Iterator<Item = (&'static str, u64)> {
         NAMES.into_iter().zip(self.0.iter().map(|count| count.load(Ordering::Relaxed)))
     }

@@ -15,7 +15,7 @@ use datafusion::{
 };
 use galoo_storage::rollup::{Aggregate, succession::Succession};
 
-use super::{Answer, Question, Wanted};
+use super::{Answer, Question, Wanted, sketches};
 use crate::rollup::{RollupTable, aggregate_type, reading::unaliased};
 
 // Names that no property has, most likely.
@@ -37,16 +37,14 @@ fn time(at_ms: i64) -> Expr {
     lit(ScalarValue::TimestampMillisecond(Some(at_ms), None))
 }
 
-/// What is added up of an aggregate; `None` of one that does not add up.
+/// What is added up or merged of an aggregate; `None` of one that does not add up.
 pub(super) fn parts(aggregate: &Aggregate) -> Option<Vec<Aggregate>> {
     match aggregate {
-        Aggregate::Count(_) | Aggregate::Sum(_) | Aggregate::Total(_) | Aggregate::Min(_) | Aggregate::Max(_) => {
-            Some(vec![aggregate.clone()])
-        }
         Aggregate::Avg(operand) => {
             Some(vec![Aggregate::Total(operand.clone()), Aggregate::Count(Some(operand.clone()))])
         }
-        Aggregate::DistinctPlayers | Aggregate::Quantile(..) | Aggregate::First(..) | Aggregate::Last(..) => None,
+        Aggregate::First(..) | Aggregate::Last(..) => None,
+        _ => Some(vec![aggregate.clone()]),
     }
 }
 
@@ -70,7 +68,7 @@ impl Question<'_> {
                 match part {
                     Aggregate::Min(_) => min(part_of),
                     Aggregate::Max(_) => max(part_of),
-                    _ => sum(part_of),
+                    _ => sketches::merged(part, &part_of).unwrap_or_else(|| sum(part_of)),
                 }
             });
             all = all.aggregate(groups.clone(), merged.collect::<Vec<_>>())?;
@@ -86,7 +84,9 @@ impl Question<'_> {
                     }
                     // Without groups there is a row also where nothing is counted. Plans above it take a count for never null, and
                     // DataFusion knows that of this form.
-                    (Aggregate::Count(_), _) => when(first.clone().is_not_null(), first).otherwise(lit(0_i64))?,
+                    (Aggregate::Count(_) | Aggregate::DistinctPlayers, _) => {
+                        when(first.clone().is_not_null(), first).otherwise(lit(0_i64))?
+                    }
                     _ => first,
                 });
             }
@@ -103,6 +103,7 @@ impl Question<'_> {
         let (views, cache) = (self.events.views.clone(), self.events.cache.clone());
         let rollup = Succession { newest: definition.clone(), earlier: Vec::new() };
         let table = RollupTable::new(views, rollup, *tier, cache);
+        let table = if answer.is_whole { table } else { table.with_sketches() };
         let (table, buckets_ms) = match edges {
             Some(edges) => (table.of_time(buckets_ms.clone(), edges.clone()), &(i64::MIN..i64::MAX)),
             None => (table, buckets_ms),

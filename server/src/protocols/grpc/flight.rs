@@ -34,7 +34,7 @@ use datafusion::{
             writer::{IpcWriteOptions, StreamWriter},
         },
     },
-    common::{ParamValues, ScalarValue},
+    common::{ParamValues, ScalarValue, runtime::SpawnedTask},
     execution::SendableRecordBatchStream,
 };
 use futures::{Stream, StreamExt, TryStreamExt, stream};
@@ -93,7 +93,7 @@ fn sent(schema: SchemaRef, rows: SendableRecordBatchStream) -> DataStream {
     let rows = rows.map_err(|error| FlightError::from(status_of(&SqlError::from(error))));
     let mut messages = FlightDataEncoderBuilder::new().with_schema(schema).build(rows).map_err(Status::from);
     let (sender, receiver) = mpsc::channel(MESSAGES_AHEAD_MAX);
-    tokio::spawn(async move {
+    let encoding = SpawnedTask::spawn(async move {
         while let Some(message) = messages.next().await {
             // Nobody wants the rest.
             if sender.send(message).await.is_err() {
@@ -101,7 +101,10 @@ fn sent(schema: SchemaRef, rows: SendableRecordBatchStream) -> DataStream {
             }
         }
     });
-    Box::pin(ReceiverStream::new(receiver))
+    Box::pin(ReceiverStream::new(receiver).inspect(move |_| {
+        // It ends when the stream is dropped.
+        let _held = &encoding;
+    }))
 }
 
 /// Sends a relation that is at hand.
@@ -164,11 +167,12 @@ impl FlightFront {
     /// Runs what a client asks for on the threads of queries.
     async fn run<T: Send + 'static, F: Future<Output = Result<T, SqlError>> + Send + 'static>(
         &self,
+        client: Option<SocketAddr>,
         work: impl FnOnce(Arc<Queries>) -> F,
     ) -> Answer<T> {
         self.0.node()?;
         let threads = self.0.queries()?;
-        let done = threads.runtime.spawn(work(threads.sql.clone())).await;
+        let done = threads.spawn(client, work(threads.sql.clone())).await;
         done.map_err(|_| Status::internal("the statement panicked, or the node is stopping"))?
             .map_err(|error| status_of(&error))
     }
@@ -186,7 +190,7 @@ impl FlightFront {
 
     async fn describe<T>(&self, request: &Request<T>, sql: String) -> Answer<galoo_pg::Described> {
         let asker = self.asker(request.metadata(), request.remote_addr())?;
-        self.run(|queries| async move { queries.describe(&asker, &sql).await }).await
+        self.run(request.remote_addr(), |queries| async move { queries.describe(&asker, &sql).await }).await
     }
 
     async fn answer<T>(&self, request: &Request<T>, handle: &[u8]) -> Answer<Response<DataStream>> {
@@ -197,7 +201,7 @@ impl FlightFront {
             let rows = queries.answer(&asker, &handle.sql, values).await?;
             Ok(sent(rows.schema(), rows))
         };
-        Ok(Response::new(self.run(answer).await?))
+        Ok(Response::new(self.run(request.remote_addr(), answer).await?))
     }
 }
 
@@ -315,7 +319,7 @@ impl FlightSqlService for FlightFront {
             let rows = queries.answer(&asker, &update.query, None).await?;
             Ok(rows.try_for_each(|_| async { Ok(()) }).await?)
         };
-        self.run(done).await?;
+        self.run(request.remote_addr(), done).await?;
         Ok(0)
     }
 
@@ -365,7 +369,7 @@ impl FlightSqlService for FlightFront {
             None => self.asker(request.metadata(), None)?.game,
         };
         let asked = game.clone();
-        let listed = self.run(|queries| async move { queries.tables(&asked).await }).await?;
+        let listed = self.run(request.remote_addr(), |queries| async move { queries.tables(&asked).await }).await?;
         let mut tables = query.into_builder();
         for table in listed {
             let appended = tables.append(&game, &table.schema, &table.name, TABLE, &table.columns);

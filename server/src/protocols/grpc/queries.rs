@@ -2,6 +2,7 @@
 
 use std::{
     convert::Infallible,
+    net::SocketAddr,
     sync::Arc,
     task::{Context, Poll},
 };
@@ -9,8 +10,11 @@ use std::{
 use datafusion_distributed::Worker;
 use futures::future::BoxFuture;
 use galoo_pg::Queries;
-use tokio::runtime::Handle;
-use tonic::{Status, body::Body, codegen::http, metadata::MetadataMap, server::NamedService};
+use galoo_query::Share;
+use tokio::{runtime::Handle, task::JoinHandle};
+use tonic::{
+    Status, body::Body, codegen::http, metadata::MetadataMap, server::NamedService, transport::server::TcpConnectInfo,
+};
 use tower::{Service, ServiceExt, util::BoxCloneSyncService};
 
 use crate::{door::Door, transport};
@@ -23,13 +27,23 @@ pub struct QueryThreads {
     /// Parts of other nodes' queries.
     parts: Calls,
     pub(super) sql: Arc<Queries>,
-    pub(super) runtime: Handle,
+    runtime: Handle,
+    share: Arc<Share>,
 }
 
 impl QueryThreads {
-    /// Takes what runs parts of queries and what answers whole ones, and where both run.
-    pub fn new(worker: Worker, sql: Queries, runtime: Handle) -> Self {
-        Self { parts: BoxCloneSyncService::new(worker.into_worker_server()), sql: Arc::new(sql), runtime }
+    /// Takes what runs parts of queries and what answers whole ones, where both run, and how much.
+    pub fn new(worker: Worker, sql: Queries, runtime: Handle, share: Arc<Share>) -> Self {
+        Self { parts: BoxCloneSyncService::new(worker.into_worker_server()), sql: Arc::new(sql), runtime, share }
+    }
+
+    /// Does work for a client, or for another node.
+    pub(super) fn spawn<T: Send + 'static>(
+        &self,
+        client: Option<SocketAddr>,
+        work: impl Future<Output = T> + Send + 'static,
+    ) -> JoinHandle<T> {
+        self.runtime.spawn(self.share.run(client, work))
     }
 }
 
@@ -59,10 +73,11 @@ impl Service<http::Request<Body>> for QueryService {
 
     fn call(&mut self, request: http::Request<Body>) -> Self::Future {
         let threads = self.threads(request.headers());
+        let node = request.extensions().get().and_then(TcpConnectInfo::remote_addr);
         Box::pin(async move {
             let answer = match threads {
                 // What a call starts to run runs where the call does.
-                Ok(threads) => threads.runtime.spawn(threads.parts.oneshot(request)).await.ok(),
+                Ok(threads) => threads.spawn(node, threads.parts.clone().oneshot(request)).await.ok(),
                 Err(status) => Some(Ok(status.into_http())),
             };
             answer.unwrap_or_else(|| Ok(Status::unavailable("the node is stopping").into_http()))

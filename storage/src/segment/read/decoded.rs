@@ -1,6 +1,7 @@
 //! What is kept of segments in memory beside their files, and how a scan is answered from it.
 
 use std::{
+    hash::Hash,
     ops::Range,
     sync::{Arc, Mutex, MutexGuard},
 };
@@ -13,6 +14,7 @@ use arrow::{
 };
 use galoo_proto::{Keyspace, SegmentId, Seq, Token};
 use parquet::arrow::arrow_reader::{ParquetRecordBatchReaderBuilder, RowSelection};
+use xxhash_rust::xxh3::Xxh3;
 
 use super::{BATCH_ROWS, SegmentFile, SegmentScan, column};
 use crate::{
@@ -28,12 +30,16 @@ use crate::{
 
 /// A player's part of a segment.
 type PartId = (Keyspace, SegmentId, String);
+/// Some columns of a minute of a segment, of some types of events. These two as a hash: a query may make them as long as it likes.
+type MinuteId = (Keyspace, SegmentId, i64, u128);
 type Kept<K, V> = Arc<Mutex<Regulars<K, V>>>;
 
-/// What is kept of segments beside their files: events of some players, and where the events of a time are.
+/// What is kept of segments beside their files: events of some players and of some minutes, and where the events of a time are.
 #[derive(Clone)]
 pub(in crate::segment) struct Decoded {
     players: Kept<PartId, RecordBatch>,
+    /// `None` of one that has more events than a batch.
+    minutes: Kept<MinuteId, Option<RecordBatch>>,
     orders: Kept<(Keyspace, SegmentId), Arc<TimeOrder>>,
 }
 
@@ -41,23 +47,28 @@ fn lock<T>(kept: &Mutex<T>) -> MutexGuard<'_, T> {
     kept.lock().expect("nobody panics with what is kept in hand")
 }
 
+fn kept<K: Clone + Eq + Hash, V: Clone>(bytes_max: usize) -> Kept<K, V> {
+    Arc::new(Mutex::new(Regulars::new(bytes_max)))
+}
+
 impl Decoded {
-    /// Keeps so many bytes of both together.
+    /// Keeps so many bytes of all together.
     pub(in crate::segment) fn new(bytes_max: usize) -> Self {
-        let (players, orders) = (Regulars::new(bytes_max / 2), Regulars::new(bytes_max / 2));
-        Self { players: Arc::new(Mutex::new(players)), orders: Arc::new(Mutex::new(orders)) }
+        let (half, minutes) = (bytes_max / 2, bytes_max / 32);
+        Self { players: kept(half), minutes: kept(minutes), orders: kept(half - minutes) }
     }
 
     /// Lets go of what is of segments that are gone.
     pub(in crate::segment) fn retain(&self, wanted: impl Fn(Keyspace, SegmentId) -> bool) {
         lock(&self.players).retain(|(keyspace, segment, _)| wanted(*keyspace, *segment));
+        lock(&self.minutes).retain(|(keyspace, segment, ..)| wanted(*keyspace, *segment));
         lock(&self.orders).retain(|(keyspace, segment)| wanted(*keyspace, *segment));
     }
 
-    /// Bytes that both take, about, and may take.
+    /// Bytes that all take, about, and may take.
     pub(in crate::segment) fn memory(&self) -> (usize, usize) {
-        let ((players, players_max), (orders, orders_max)) = (lock(&self.players).sizes(), lock(&self.orders).sizes());
-        (players + orders, players_max + orders_max)
+        let each = [lock(&self.players).sizes(), lock(&self.minutes).sizes(), lock(&self.orders).sizes()];
+        each.iter().fold((0, 0), |(all, all_max), (bytes, bytes_max)| (all + bytes, all_max + bytes_max))
     }
 }
 
@@ -69,11 +80,39 @@ const PART_SHARE_MIN: usize = 8;
 const KEPT_COLUMNS: [Column; 6] =
     [Column::PlayerId, Column::EventTime, Column::EventType, Column::Seq, Column::IngestHlc, Column::Properties];
 
+impl SegmentFile {
+    /// The events that pass a filter, if they are kept or are from now on; else the file is to be read.
+    pub(crate) fn kept_events(
+        &self,
+        columns: &[Column],
+        filter: &EventFilter,
+        hidden: Option<&Erasures>,
+        reads: Option<&Arc<Reads>>,
+    ) -> Result<Option<RecordBatch>> {
+        match (&filter.players, hidden) {
+            (Some(_), _) => self.kept_of_player(columns, filter, hidden, reads),
+            (None, None) => self.kept_of_minute(columns, filter, reads),
+            (None, Some(_)) => Ok(None),
+        }
+    }
+}
+
+/// Makes one batch that takes no more than it needs: columns have room for a whole batch, and texts hold on to the pages that they come from.
+fn compact(columns: &[Column], found: &[RecordBatch]) -> Result<RecordBatch> {
+    let events = concat_batches(&Column::schema(columns), found)?;
+    let all = UInt32Array::from_iter_values((0..).take(events.num_rows()));
+    let events = take_record_batch(&events, &all)?;
+    let own = events.columns().iter().map(|column| match column.as_string_view_opt() {
+        Some(texts) => Arc::new(texts.gc()) as ArrayRef,
+        None => column.clone(),
+    });
+    Ok(RecordBatch::try_new(events.schema(), own.collect())?)
+}
+
 /// Events of players who are read again and again.
 impl SegmentFile {
-    /// A player's events that pass the filter, if they are kept or are from now on. Whoever does not want whole events, or those of one
-    /// player, reads the file.
-    pub(crate) fn kept_events(
+    /// Only whole events of one player are kept.
+    fn kept_of_player(
         &self,
         columns: &[Column],
         filter: &EventFilter,
@@ -117,15 +156,7 @@ impl SegmentFile {
         let filter = Arc::new(EventFilter::player(player));
         let found = SegmentScan::open(self, &KEPT_COLUMNS, &filter, None, reads)?;
         let found = found.map(|found| from_segment(&KEPT_COLUMNS, &found?)).collect::<Result<Vec<_>>>()?;
-        let events = concat_batches(&Column::schema(&KEPT_COLUMNS), &found)?;
-        // Columns have room for a whole batch, and texts hold on to the pages that they come from.
-        let all = UInt32Array::from_iter_values((0..).take(events.num_rows()));
-        let events = take_record_batch(&events, &all)?;
-        let own = events.columns().iter().map(|column| match column.as_string_view_opt() {
-            Some(texts) => Arc::new(texts.gc()) as ArrayRef,
-            None => column.clone(),
-        });
-        Ok(RecordBatch::try_new(events.schema(), own.collect())?)
+        compact(&KEPT_COLUMNS, &found)
     }
 }
 
@@ -149,6 +180,51 @@ fn passing(events: &RecordBatch, filter: &EventFilter, hidden: Option<&Erasures>
     };
     let wanted: BooleanArray = (0..events.num_rows()).map(|row| Some(passes(row))).collect();
     Ok(filter_record_batch(&events, &wanted)?)
+}
+
+const MINUTE_MS: i64 = 60_000;
+
+/// Events of minutes of which parts are read again and again: "the last 24 hours" begin in the same one for a minute, and a rollup has the rest.
+impl SegmentFile {
+    fn kept_of_minute(
+        &self,
+        columns: &[Column],
+        filter: &EventFilter,
+        reads: Option<&Arc<Reads>>,
+    ) -> Result<Option<RecordBatch>> {
+        let (wanted_ms, event_types) = (&filter.time_ms, filter.event_types.clone());
+        let start_ms = wanted_ms.start.saturating_sub(wanted_ms.start.rem_euclid(MINUTE_MS));
+        let minute = EventFilter {
+            time_ms: start_ms..start_ms.saturating_add(MINUTE_MS),
+            event_types,
+            ..EventFilter::default()
+        };
+        let is_part = wanted_ms.end <= minute.time_ms.end
+            && *filter == EventFilter { time_ms: wanted_ms.clone(), ..minute.clone() };
+        let minutes = self.times_ms.1.abs_diff(self.times_ms.0) / MINUTE_MS.cast_unsigned() + 1;
+        let is_little = self.rows() as u64 / minutes < BATCH_ROWS as u64 / 2;
+        let times = columns.iter().position(|column| *column == Column::EventTime);
+        let Some(times) = times.filter(|_| is_part && is_little) else { return Ok(None) };
+        let mut what = Xxh3::new();
+        (columns, &minute.event_types).hash(&mut what);
+        let id = (self.id.0, self.id.1, start_ms, what.digest128());
+        let found = lock(&self.kept.minutes).find(&id, None);
+        let events = match found {
+            Found::Kept(events) => events,
+            Found::Passing => return Ok(None),
+            Found::Wanted => {
+                let found = SegmentScan::open(self, columns, &Arc::new(minute), None, reads)?.take(2);
+                let found = found.map(|found| from_segment(columns, &found?)).collect::<Result<Vec<_>>>()?;
+                let events = (found.len() < 2).then(|| compact(columns, &found)).transpose()?;
+                let bytes = events.as_ref().map_or(0, RecordBatch::get_array_memory_size) + size_of::<MinuteId>();
+                lock(&self.kept.minutes).keep(id, events.clone(), bytes);
+                events
+            }
+        };
+        let Some(events) = events else { return Ok(None) };
+        let times = events.column(times).as_primitive::<TimestampMillisecondType>();
+        Ok(Some(filter_record_batch(&events, &BooleanArray::from_unary(times, |time| wanted_ms.contains(&time)))?))
+    }
 }
 
 /// Rows of a time.

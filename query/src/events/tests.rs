@@ -1,0 +1,122 @@
+//! What is pruned is measured, and changes no answer.
+
+use std::sync::LazyLock;
+
+use proptest::{prelude::*, sample::subsequence};
+use tokio::runtime::Runtime;
+
+use crate::world::{World, event};
+
+const EVENTS: i64 = 20_000;
+
+/// Three segments of several pages and a chunk, one after the other in time. One player alone wins, and has much gold.
+static WORLD: LazyLock<(Runtime, World)> = LazyLock::new(|| {
+    let mut world = World::empty();
+    let mixed = ["5", "\"5\"", "\"axe\"", "true", "[1]", "null", "2.5", "\"\""];
+    for part in 0..4 {
+        let events = (0..if part < 3 { EVENTS } else { 300 }).map(|number| {
+            let (player, mixed) = (number % 211, mixed[number as usize % mixed.len()]);
+            let weight = ["-0.0", "0", "1.5", "2", "null"][number as usize % 5];
+            let (kind, more) = match player {
+                7 => ("win", r#""gold":9000,"cup":"big""#.to_owned()),
+                _ => (
+                    ["buy", "login"][number as usize % 2],
+                    format!(r#""gold":{},"pve":{}"#, number % 9, number % 3 == 0),
+                ),
+            };
+            let properties = format!(r#"{{"mixed":{mixed},"weight":{weight},{more}}}"#);
+            event(&format!("p{player}"), (part * EVENTS + number) / 7 * 7_000, kind, &properties)
+        });
+        world.append(events.collect());
+        if part < 3 {
+            world.build();
+        }
+    }
+    (Runtime::new().expect("starts"), world)
+});
+
+const FILTERS: [&str; 22] = [
+    "player_id IN ('p7', 'p8')",
+    "event_type = 'win'",
+    "event_type IN ('buy', 'win')",
+    "event_type <> 'buy'",
+    "event_time < '1970-01-01T07:00:00'",
+    "gold > 8",
+    "gold BETWEEN 3 AND 8",
+    "gold NOT IN (1, 2)",
+    "gold = 0 OR gold = 9000",
+    "gold < 0.5",
+    "weight < 0",
+    "weight >= 2",
+    "weight <> 0",
+    "weight < 'NaN'::double",
+    "mixed = '5'",
+    "mixed IN ('axe', '')",
+    "mixed IN ('true', '[1]')",
+    "mixed < 'a'",
+    "cup IS NULL",
+    "cup IS NOT NULL",
+    "pve",
+    "NOT pve",
+];
+
+proptest! {
+    #![proptest_config(ProptestConfig::with_cases(200))]
+
+    #[test]
+    fn what_is_pushed_down_changes_no_answer(filters in subsequence(FILTERS.to_vec(), 0..3), limit in 1..400) {
+        let (runtime, world) = &*WORLD;
+        let filters: String = filters.iter().map(|filter| format!(" AND ({filter})")).collect();
+        for sql in [
+            format!("SELECT count(*) AS n, sum(seq) AS s FROM events AS e WHERE true{filters}"),
+            format!("SELECT event_time AS t, seq FROM events AS e WHERE true{filters} ORDER BY t DESC, seq LIMIT {limit} OFFSET 2"),
+            format!("SELECT gold AS event_time, seq FROM events AS e WHERE true{filters} ORDER BY 1 DESC, seq LIMIT {limit}"),
+        ] {
+            // Nothing is pushed through a limit.
+            let of_all = sql.replace("events", "(SELECT * FROM events LIMIT 1000000)");
+            prop_assert_eq!(runtime.block_on(world.ordered(&sql)), runtime.block_on(world.ordered(&of_all)), "{}", sql);
+        }
+    }
+}
+
+#[test]
+fn explain_analyze_tells_what_was_pruned() {
+    let (runtime, world) = &*WORLD;
+    let counted = |rest: &str, name: &str| -> u64 {
+        let plan = runtime.block_on(world.ordered(&format!("EXPLAIN ANALYZE SELECT * FROM events {rest}"))).concat();
+        let mut counts = plan.split([' ', ',', '[', ']']).filter_map(|word| word.split_once('='));
+        counts.find(|(counted, _)| *counted == name).map_or(0, |(_, count)| count.parse().expect("a number"))
+    };
+    let pages = counted("", "pages");
+    for filter in ["player_id = 'p7'", "event_type = 'win'", "gold > 8", "cup = 'big'", "cup IS NOT NULL"] {
+        let read = counted(&format!("WHERE {filter}"), "pages");
+        assert!(read <= 6 && 6 < pages, "{filter}: {read} of {pages} pages");
+    }
+    for filter in ["player_id = 'nobody'", "event_type = 'zap'", "gold < 0"] {
+        assert_eq!(counted(&format!("WHERE {filter}"), "pages"), 0, "{filter}");
+    }
+    assert_eq!(counted("WHERE event_time < '1970-01-01T01:00:00'", "segments_pruned"), 2);
+    // The partition that does not have the chunk reads one.
+    assert_eq!(counted("ORDER BY event_time DESC LIMIT 10", "segments_pruned"), 2);
+}
+
+#[test]
+fn a_minute_of_which_parts_are_read_again_is_kept() {
+    let (runtime, world) = &*WORLD;
+    for second in [1, 10, 20, 33] {
+        let sql = format!(
+            "SELECT seq, gold FROM events WHERE event_time BETWEEN '1970-01-01T02:00:{second:02}' AND '1970-01-01T02:00:50'"
+        );
+        let plan = runtime.block_on(world.ordered(&format!("EXPLAIN ANALYZE {sql}"))).concat();
+        assert_eq!(plan.contains("bytes_read"), second == 1, "{plan}");
+        for sql in [
+            sql.clone(),
+            format!("{sql} AND gold > 4"),
+            format!("{sql} AND event_type = 'buy'"),
+            sql.replace("00:50", "01:50"),
+        ] {
+            let of_all = sql.replace("events", "(SELECT * FROM events LIMIT 1000000) AS events");
+            assert_eq!(runtime.block_on(world.rows(&sql)), runtime.block_on(world.rows(&of_all)), "{sql}");
+        }
+    }
+}

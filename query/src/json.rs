@@ -1,0 +1,148 @@
+//! Values within JSON texts, as Postgres finds them: `->` and `json_extract_path` give JSON, `->>` and `json_extract_path_text` text.
+//!
+//! A step is a member's name, or an element's number: from 0, or from the end if it is negative. What is not there is null, and so is anything within a
+//! text that is no JSON: a property may be an object in one event and a word in the next. Numbers keep their digits.
+
+use std::{borrow::Cow, collections::HashMap, sync::Arc};
+
+use arrow::{
+    array::{Array, AsArray, StringViewArray},
+    datatypes::DataType,
+};
+use datafusion::{
+    common::{DFSchema, plan_err},
+    error::Result,
+    logical_expr::{
+        ColumnarValue, ScalarFunctionArgs, ScalarUDF, ScalarUDFImpl, Signature, Volatility,
+        planner::{ExprPlanner, PlannerResult, RawBinaryExpr},
+        registry::FunctionRegistry,
+    },
+    sql::sqlparser::ast::BinaryOperator,
+};
+use serde_json::value::RawValue;
+
+/// Makes the functions and their operators known.
+pub(crate) fn register(session: &mut dyn FunctionRegistry) -> Result<()> {
+    for gives in [Gives::Json, Gives::Text] {
+        session.register_udf(Arc::new(function(gives)))?;
+    }
+    session.register_expr_planner(Arc::new(Arrows))
+}
+
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
+enum Gives {
+    Json,
+    /// A string without its quotes, and null for JSON's.
+    Text,
+}
+
+#[derive(Debug, PartialEq, Eq, Hash)]
+struct ExtractPath {
+    gives: Gives,
+    signature: Signature,
+}
+
+fn function(gives: Gives) -> ScalarUDF {
+    ScalarUDF::new_from_impl(ExtractPath { gives, signature: Signature::user_defined(Volatility::Immutable) })
+}
+
+impl ScalarUDFImpl for ExtractPath {
+    fn name(&self) -> &str {
+        match self.gives {
+            Gives::Json => "json_extract_path",
+            Gives::Text => "json_extract_path_text",
+        }
+    }
+
+    fn signature(&self) -> &Signature {
+        &self.signature
+    }
+
+    fn return_type(&self, _: &[DataType]) -> Result<DataType> {
+        Ok(DataType::Utf8View)
+    }
+
+    fn coerce_types(&self, types: &[DataType]) -> Result<Vec<DataType>> {
+        let is_text = |one: &DataType| one.is_string() || one.is_null();
+        let is_step = |one: &DataType| is_text(one) || one.is_integer();
+        if types.len() < 2 || !is_text(&types[0]) || !types.iter().all(is_step) {
+            return plan_err!("{} takes a JSON text, and names or numbers", self.name());
+        }
+        Ok(vec![DataType::Utf8View; types.len()])
+    }
+
+    fn invoke_with_args(&self, args: ScalarFunctionArgs) -> Result<ColumnarValue> {
+        let arrays = ColumnarValue::values_to_arrays(&args.args)?;
+        let columns: Vec<_> = arrays.iter().map(AsArray::as_string_view).collect();
+        let found = |row: usize| {
+            let mut texts = columns.iter().map(|column| column.is_valid(row).then(|| column.value(row)));
+            let json = texts.next()??;
+            match (texts.try_fold(json, |json, step| within(json, step?))?, self.gives) {
+                ("null", Gives::Text) => None,
+                (value, Gives::Text) if value.starts_with('"') => serde_json::from_str(value).ok().map(Cow::Owned),
+                (value, _) => Some(Cow::Borrowed(value)),
+            }
+        };
+        let rows = columns.first().map_or(0, |column| column.len());
+        Ok(ColumnarValue::Array(Arc::new((0..rows).map(found).collect::<StringViewArray>())))
+    }
+}
+
+/// A member of an object, or an element of an array.
+fn within<'a>(json: &'a str, step: &str) -> Option<&'a str> {
+    if json.trim_start().starts_with('{') {
+        return serde_json::from_str::<HashMap<String, &RawValue>>(json).ok()?.remove(step).map(RawValue::get);
+    }
+    let (number, elements): (isize, Vec<&RawValue>) = (step.parse().ok()?, serde_json::from_str(json).ok()?);
+    let from = if number < 0 { elements.len() } else { 0 };
+    elements.get(from.checked_add_signed(number)?).copied().map(RawValue::get)
+}
+
+/// Plans the operators as the functions.
+#[derive(Debug)]
+struct Arrows;
+
+impl ExprPlanner for Arrows {
+    fn plan_binary_op(&self, expr: RawBinaryExpr, _: &DFSchema) -> Result<PlannerResult<RawBinaryExpr>> {
+        let gives = match expr.op {
+            BinaryOperator::Arrow => Gives::Json,
+            BinaryOperator::LongArrow => Gives::Text,
+            _ => return Ok(PlannerResult::Original(expr)),
+        };
+        Ok(PlannerResult::Planned(function(gives).call(vec![expr.left, expr.right])))
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use crate::world::{World, event};
+
+    #[tokio::test]
+    async fn nested_values_are_found_in_chunks_and_segments() {
+        let mut world = World::empty();
+        let nested =
+            r#"{"bag":{"items":[{"name":"a\"xe"},{"name":"bow"}],"gold":12345678901234567890123,"pet":null,"n":4}}"#;
+        world.append(vec![event("ann", 1, "save", nested), event("bob", 2, "save", r#"{"bag":"lost"}"#)]);
+        for is_built in [false, true] {
+            if is_built {
+                world.build();
+            }
+            for (expr, expected) in [
+                ("bag -> 'items' -> 0 ->> 'name'", "a\"xe"),
+                ("bag -> 'items' -> -1 -> 'name'", "\"bow\""),
+                ("properties -> 'bag' ->> 'gold'", "12345678901234567890123"),
+                ("json_extract_path_text(properties, 'bag', 'items', '1')", r#"{"name":"bow"}"#),
+                ("(bag ->> 'n')::bigint + 1", "5"),
+                ("bag ->> 'n' = '4'", "true"),
+                ("bag -> 'pet'", "null"),
+                ("bag ->> 'pet'", ""),
+                ("bag -> 'items' -> -3", ""),
+                ("bag -> 'n' -> 'deeper'", ""),
+            ] {
+                let rows = world.ordered(&format!("SELECT {expr} AS v FROM events ORDER BY event_time")).await;
+                let found: Vec<_> = rows.iter().map(|row| row.trim_matches(['|', ' '])).collect();
+                assert_eq!(found, [expected, ""], "{expr}");
+            }
+        }
+    }
+}
