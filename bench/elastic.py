@@ -61,7 +61,9 @@ def under_load(tools, repeats=5):
                 # The load goes on as long as the changes do, and its worst stretch counts.
                 stretches = []
                 while not changed.done():
-                    stretches.append(ask(tools, nodes, *append, "--rate", rate)["p99_ms"])
+                    # Nothing goes unmeasured once the changes have begun.
+                    warm_up = ["--warm-up-seconds", "0"] if stretches else []
+                    stretches.append(ask(tools, nodes, *append, "--rate", rate, *warm_up)["p99_ms"])
                 busy.values.append(max(stretches))
                 changed.result()
     ratios = [busy / quiet for busy, quiet in zip(busy.values, quiet.values)]

@@ -1,10 +1,11 @@
-"""SQL over 20,000,000 simulated events beside DuckDB, ClickHouse and PostgreSQL; rollups beside ingest; fifty dashboards.
+"""SQL over 20,000,000 simulated events, and over real ones, beside DuckDB, ClickHouse and PostgreSQL; rollups beside ingest; fifty dashboards; a flood of scans.
 
 All have the same rows, on one disk, and two threads: DuckDB as Parquet, chdb (ClickHouse as a library) as a MergeTree ordered by player and
 time, PostgreSQL with an index on them. Each is asked in turn, through its own client from Python, and the answers are compared.
 """
 
 import collections
+import contextlib
 import os
 import subprocess
 import threading
@@ -20,12 +21,14 @@ from storage import postgres
 EVENTS = int(os.environ.get("GALOO_BENCH_QUERY_EVENTS", "20000000"))
 # Three widths of buckets, distinct players and a quantile.
 PER_MINUTE = """CREATE ROLLUP per_minute AS SELECT time_bucket('1 minute', event_time) AS minute, event_type, count(*) AS events,
-    count(DISTINCT player_id) AS players, approx_quantile(price_cents, 0.95) AS p95 FROM events GROUP BY 1, 2
+    count(DISTINCT player_id) AS players, approx_quantile({}, 0.95) AS p95 FROM events GROUP BY 1, 2
     WITH (tiers = '1 minute, 1 hour, 1 day')"""
+PLAYERS_PER_HOUR = "CREATE ROLLUP players_per_hour AS SELECT time_bucket('1 hour', event_time) AS hour, count(DISTINCT player_id) AS players FROM events GROUP BY 1"
 HOURLY = "SELECT time_bucket({}, event_time) AS hour, event_type, count(*) AS n FROM {} GROUP BY 1, 2"
 PLAYERS = "SELECT time_bucket({}, event_time) AS hour, count(DISTINCT player_id) AS n FROM {} GROUP BY 1"
 ONE_PLAYER = "SELECT event_time, event_type, properties FROM events WHERE player_id = %s ORDER BY event_time LIMIT 1000"
 CLIENTS, PANELS, REFRESH_SECONDS, WATCHED_SECONDS = 50, 10, 5, 30
+FLOOD_CLIENTS, FLOOD_SECONDS = 8, 10
 
 
 def connect(server):
@@ -47,18 +50,23 @@ def same(ours, theirs, what):
         raise SystemExit(f"{what}: the answers differ, {ours[:2]} and {theirs[:2]}")
 
 
-def write_files(tools, folder):
-    """The events as NDJSON, and DuckDB's Parquet of them."""
+def simulated(tools, folder, count):
+    """A file of so many events."""
     with open(f"{folder}/events.ndjson", "w") as lines:
-        subprocess.run([tools.workload, "--events", str(EVENTS)], stdout=lines, check=True)
+        subprocess.run([tools.workload, "--events", str(count)], stdout=lines, check=True)
+    return lines.name
+
+
+def write_files(events, folder):
+    """The events of a file of NDJSON as DuckDB's Parquet, and as CSV."""
     duck = duckdb.connect()
     duck.execute("set threads = 2")
-    rows = f"select epoch_ms(ts_ms) as event_time, * exclude (ts_ms) from read_json('{folder}/events.ndjson', format = 'newline_delimited', sample_size = -1)"
+    rows = f"select epoch_ms(ts_ms) as event_time, * exclude (ts_ms) from read_json('{events}', format = 'newline_delimited', sample_size = -1)"
     duck.execute(f"copy ({rows}) to '{folder}/events.parquet' (format parquet)")
     # For PostgreSQL, without what an event does not have.
     gone = '{"player_id": null, "ts_ms": null, "event_type": null}'
     rows = f"select json->>'player_id', epoch_ms((json->>'ts_ms')::bigint), json->>'event_type', json_merge_patch(json, '{gone}')"
-    duck.execute(f"copy ({rows} from read_ndjson_objects('{folder}/events.ndjson')) to '{folder}/events.csv' (header false)")
+    duck.execute(f"copy ({rows} from read_ndjson_objects('{events}')) to '{folder}/events.csv' (header false)")
     return duck
 
 
@@ -75,7 +83,7 @@ def load_chdb(folder):
 def scans(tools, folder, server, duck, repeats):
     """Aggregates over all events, raw and through rollups."""
     mine, house = connect(server), load_chdb(folder)
-    raw, theirs, clicks = Figure("20M events by hour and type: raw, ms"), Figure("the same: DuckDB, Parquet"), Figure("the same: chdb, MergeTree")
+    raw, theirs, clicks = Figure("events by hour and type: raw, ms"), Figure("the same: DuckDB, Parquet"), Figure("the same: chdb, MergeTree")
     by_duck, by_house = Figure("raw / DuckDB", goal=("<=", 1.5)), Figure("raw / chdb", goal=("<=", 0.8))
     rolled, table = Figure("the same through a rollup, ms"), Figure("DuckDB's table of the same hours, ms")
     through, by_table = Figure("raw / through the rollup, in the server", goal=(">=", 100)), Figure("through the rollup / DuckDB's table", goal=("<=", 2))
@@ -113,6 +121,7 @@ def scans(tools, folder, server, duck, repeats):
         _, took = timed(lambda: mine.execute("SELECT hour, players FROM players_per_hour ORDER BY 1").fetchall())
         rolled_players.values.append(took / players.values[-1])
         print(f"query {repeat + 1}: {raw.values[-1]:.0f} ms raw, DuckDB {theirs.values[-1]:.0f}, chdb {clicks.values[-1]:.0f}", flush=True)
+    house.close()
     ratio = lambda figure, one, other: figure.values.extend(a / b for a, b in zip(one.values, other.values))
     ratio(by_duck, raw, theirs), ratio(by_house, raw, clicks), ratio(by_table, rolled, table), ratio(by_duck_players, players, duck_players)
     return [raw, theirs, by_duck, clicks, by_house, rolled, through, table, by_table, players, duck_players, by_duck_players, rolled_players]
@@ -183,6 +192,7 @@ def dashboards(tools, server, latest, repeats):
     """Fifty dashboards of ten panels, beside ingest at half of its peak."""
     quiet, busy = Figure("panel, quiet, p50 in ms"), Figure("panel beside ingest, p99 in ms")
     ratio, kept = Figure("p99 beside ingest / quiet p50", goal=("<=", 5)), Figure("ingest beside dashboards / alone", goal=(">=", 0.9))
+    middle, writes = Figure("panel beside ingest, p50 in ms"), Figure("write beside dashboards, p99 in ms")
     append = ["bench", "append", "--game", "bench", "--batch", "100"]
     peak = ask(tools, [server], *append, "--seconds", "10")["calls_per_second"]
     asked = panels(latest)
@@ -196,10 +206,57 @@ def dashboards(tools, server, latest, repeats):
         ingest.start()
         beside = refresh(server, asked, WATCHED_SECONDS)
         ingest.join()
+        middle.values.append(beside[len(beside) // 2])
+        writes.values.append(reports[0]["p99_ms"])
         busy.values.append(beside[len(beside) * 99 // 100])
         ratio.values.append(busy.values[-1] / quiet.values[-1])
         kept.values.append(reports[0]["calls_per_second"] / (peak / 2))
-    return [quiet, busy, ratio, kept]
+    return [quiet, middle, busy, ratio, writes, kept]
+
+
+@contextlib.contextmanager
+def flooded(server):
+    """Clients scan all events without a pause, each for other buckets."""
+    ended = threading.Event()
+
+    def client(number, connection):
+        connection.execute("SET galoo.rewrite = off")
+        while not ended.is_set():
+            with contextlib.suppress(psycopg.errors.QueryCanceled):
+                connection.execute((HOURLY, PLAYERS)[number % 2].format(f"'{number + 1} hours'", "events")).fetchall()
+
+    with contextlib.ExitStack() as stack, ThreadPoolExecutor(FLOOD_CLIENTS) as threads:
+        connections = [stack.enter_context(connect(server)) for _ in range(FLOOD_CLIENTS)]
+        clients = threads.map(client, range(FLOOD_CLIENTS), connections)
+        try:
+            yield
+        finally:
+            ended.set()
+            for connection in connections:
+                connection.cancel()
+        list(clients)
+
+
+def flood(tools, folder, server, repeats):
+    """Single writes, four in flight, beside a flood of scans and without; and what a scan pays for that."""
+    sync, quiet, busy = Figure("fdatasync, p50 in ms"), Figure("write, quiet, p99 in ms"), Figure("write beside a flood of scans, p99 in ms")
+    slowed = Figure("one scan beside writes / alone")
+    write = lambda seconds: ask(tools, [server], "bench", "append", "--game", "played", "--batch", "1", "--in-flight", "4", "--seconds", str(seconds))
+    with connect(server) as connection, ThreadPoolExecutor(1) as threads:
+        connection.execute("SET galoo.rewrite = off")
+        scan = lambda: timed(lambda: connection.execute(HOURLY.format("'1 hour'", "events")).fetchall())[1]
+        for _ in range(repeats):
+            sync.values.append(tools.fdatasync_ms(folder))
+            quiet.values.append(write(FLOOD_SECONDS)["p99_ms"])
+            with flooded(server):
+                busy.values.append(write(FLOOD_SECONDS)["p99_ms"])
+            writing = threads.submit(write, FLOOD_SECONDS / 2)
+            time.sleep(0.5)
+            beside = scan()
+            writing.result()
+            slowed.values.append(beside / min(scan(), scan()))
+    ratios = [busy / quiet for busy, quiet in zip(busy.values, quiet.values)]
+    return [sync, quiet, busy, Figure("beside the flood / quiet", ratios, ("<=", 1.5)), slowed]
 
 
 def covered(server):
@@ -214,8 +271,7 @@ def loads(tools, folder, repeats):
     """Events a second until all are stored as segments, without and with a rollup that counts them."""
     plain, rolled = Figure("import until all rests, events/s"), Figure("the same with a rollup of three tiers")
     count = EVENTS // 5
-    with open(f"{folder}/some.ndjson", "w") as lines:
-        subprocess.run([tools.workload, "--events", str(count)], stdout=lines, check=True)
+    events = simulated(tools, folder, count)
     for repeat in range(repeats):
         for figure, rollup in ((plain, False), (rolled, True)):
             at = f"{folder}/{'rolled' if rollup else 'plain'}{repeat}"
@@ -225,31 +281,46 @@ def loads(tools, folder, repeats):
                 if rollup:
                     ask(tools, [server], "property", "declare", "--game", "bench", "price_cents", "int")
                     with connect(server) as connection:
-                        connection.execute(PER_MINUTE)
+                        connection.execute(PER_MINUTE.format("price_cents"))
                 began = time.monotonic()
-                ask(tools, [server], "import", "--game", "bench", f"{folder}/some.ndjson")
+                ask(tools, [server], "import", "--game", "bench", events)
                 wait_until(lambda: covered(server), 600, "what was imported rests")
                 figure.values.append(count / (time.monotonic() - began))
     ratios = [slow / quick for slow, quick in zip(rolled.values, plain.values)]
     return [plain, rolled, Figure("with / without the rollup", ratios, (">=", 0.85))]
 
 
+@contextlib.contextmanager
+def loaded(tools, folder, events, number):
+    """A node at rest and DuckDB, both with the events of a file. The rollup has quantiles of the property `number`."""
+    with open(f"{folder}/config.toml", "w") as config:
+        config.write(SETTLED)
+    duck = write_files(events, folder)
+    with node(tools, folder, "--config", config.name) as server:
+        ask(tools, [server], "import", "--game", "bench", events)
+        with connect(server) as connection:
+            connection.execute(PER_MINUTE.format(number))
+            connection.execute(PLAYERS_PER_HOUR)
+        wait_until(lambda: covered(server), 1_200, "what was imported rests")
+        yield server, duck
+
+
+def real(tools, repeats):
+    """The scans and the player's range over real events."""
+    with scratch() as folder, loaded(tools, folder, tools.data, "x") as (server, duck):
+        figures = scans(tools, folder, server, duck, repeats) + one_player(folder, server, duck, repeats)
+    return [Figure(f"sc2: {figure.name}", figure.values, figure.goal) for figure in figures]
+
+
 def run(tools, repeats=int(os.environ.get("GALOO_BENCH_QUERY_REPEATS", "5"))):
-    figures = []
+    figures = real(tools, repeats)
     with scratch() as folder:
-        with open(f"{folder}/config.toml", "w") as config:
-            config.write(SETTLED)
-        duck = write_files(tools, folder)
-        with node(tools, folder, "--config", f"{folder}/config.toml") as server:
-            ask(tools, [server], "import", "--game", "bench", f"{folder}/events.ndjson")
-            os.unlink(f"{folder}/events.ndjson")
+        with loaded(tools, folder, simulated(tools, folder, EVENTS), "price_cents") as (server, duck):
             with connect(server) as connection:
-                connection.execute(PER_MINUTE)
-                connection.execute("CREATE ROLLUP players_per_hour AS SELECT time_bucket('1 hour', event_time) AS hour, count(DISTINCT player_id) AS players FROM events GROUP BY 1")
                 (latest,) = connection.execute("SELECT max(event_time) FROM events").fetchone()
-            wait_until(lambda: covered(server), 1_200, "what was imported rests")
             figures += scans(tools, folder, server, duck, repeats)
             figures += one_player(folder, server, duck, repeats)
+            figures += flood(tools, folder, server, repeats)
             figures += dashboards(tools, server, latest, repeats)
         figures += loads(tools, folder, repeats)
     return figures
