@@ -1,6 +1,10 @@
 //! A scan of one of a game's tables, which says in EXPLAIN what it reads, and in EXPLAIN ANALYZE what that came to.
 
-use std::{fmt, sync::Arc};
+use std::{
+    fmt,
+    sync::Arc,
+    time::{Duration, Instant},
+};
 
 use arrow::datatypes::SchemaRef;
 use datafusion::{
@@ -12,9 +16,11 @@ use datafusion::{
         DisplayAs, DisplayFormatType, ExecutionPlan, PlanProperties, ReplaceChildrenOptions, StatisticsArgs,
         metrics::{Count, Metric, MetricValue, MetricsSet},
         projection::ProjectionExec,
+        stream::RecordBatchStreamAdapter,
         streaming::{PartitionStream, StreamingTableExec},
     },
 };
+use futures::StreamExt;
 use galoo_proto::{
     Token,
     peer::{Texts, table_scan::Table},
@@ -22,6 +28,10 @@ use galoo_proto::{
 use galoo_storage::view::{Reads, View};
 
 use crate::{events, state};
+
+/// A task that has taken a scan's batches for so long yields before the next one. Only then can it be cancelled, or its thread serve others; Tokio's
+/// own budget counts batches, however long each takes.
+const TURN_MAX: Duration = Duration::from_millis(10);
 
 /// Tells more of a scan; asked only when somebody looks.
 pub(crate) type Details = Arc<dyn Fn() -> String + Send + Sync>;
@@ -162,7 +172,21 @@ impl ExecutionPlan for TableExec {
     }
 
     fn execute(&self, partition: usize, context: Arc<TaskContext>) -> Result<SendableRecordBatchStream> {
-        self.streams.execute(partition, context)
+        let batches = self.streams.execute(partition, context)?;
+        let (schema, mut turn) = (batches.schema(), Instant::now());
+        let batches = batches.then(move |batch| {
+            let is_over = turn.elapsed() >= TURN_MAX;
+            if is_over {
+                turn = Instant::now();
+            }
+            async move {
+                if is_over {
+                    tokio::task::yield_now().await;
+                }
+                batch
+            }
+        });
+        Ok(Box::pin(RecordBatchStreamAdapter::new(schema, batches)))
     }
 
     fn metrics(&self) -> Option<MetricsSet> {
