@@ -217,6 +217,11 @@ fn of_execution(text: &str) -> SqlError {
     if lower.contains("divide by zero") || lower.contains("division by zero") {
         return SqlError::new("22012", "division by zero");
     }
+    // It names a setting of DataFusion's, which nobody can set here.
+    if lower.contains("max_temp_directory_size") {
+        return SqlError::new("53400", "the query does not fit its memory, and has no room to spill to disk")
+            .with_hint("read fewer rows or columns; query.spill_bytes allows more, as far as the disk is free");
+    }
     let code = if lower.contains("cannot cast")
         || lower.contains("error parsing")
         || lower.contains("cast error")
