@@ -18,8 +18,10 @@ CARGO_FLAGS := --release --locked
 export GALOO_PYTHON ?= $(GALOO_CACHE)/venv/bin/python
 # They copy a query to an object store.
 export GALOO_WEED ?= $(GALOO_CACHE)/seaweedfs/bin/weed
-# They have Spark read an Iceberg table.
-export GALOO_ICEBERG_JAR ?= $(wildcard $(GALOO_CACHE)/jars/iceberg-spark-runtime-*.jar)
+# They have Spark read an Iceberg table. The shell looks for it: make's wildcard remembers a folder as it was before the setup.
+export GALOO_ICEBERG_JAR ?= $(lastword $(shell ls $(GALOO_CACHE)/jars/iceberg-spark-runtime-*.jar 2>/dev/null))
+# What the setup could not get. In CI only that may be skipped.
+export GALOO_UNAVAILABLE ?= $(shell cat $(GALOO_CACHE)/unavailable 2>/dev/null)
 
 .PHONY: help setup build demo test bench chaos sim fuzz lint unit clean
 
