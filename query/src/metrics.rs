@@ -269,7 +269,7 @@ mod tests {
         assert_eq!(found, (0..1060).map(expected).collect::<Vec<_>>());
     }
 
-    /// What is bought, what is scored, and how far players come.
+    /// What is bought, who joins which guild, what is scored, and how far players come.
     #[tokio::test]
     async fn money_levels_scores_and_funnels_are_counted() {
         let mut world = World::empty();
@@ -285,6 +285,19 @@ mod tests {
             vec![event(player, 5, "purchase", &properties); times * 52]
         };
         world.append(bought.into_iter().flat_map(buy).collect());
+        // To leave a guild that there is not is refused, and still logged.
+        for (player, kind, guild, members, times) in [
+            ("user1.comcast.com", "join_guild", "house_stark", 1, 4),
+            ("user1.comcast.com", "leave_guild", "house_stark", -1, 3),
+            ("anand.comcast.com", "join_guild", "grubs", 1, 2),
+            ("dre.comcast.com", "join_guild", "grubs", 1, 1),
+            ("dre.comcast.com", "join_guild", "secret_club", 1, 1),
+            ("anand.comcast.com", "join_guild", "secret_club", 1, 1),
+            ("user1.comcast.com", "leave_guild", "house_greyjoy", 0, 3),
+        ] {
+            let properties = format!(r#"{{"guild":"{guild}","members":{members}}}"#);
+            world.append(vec![event(player, 5, kind, &properties); times * 52]);
+        }
         let level =
             |player: &str, at_ms, kind: &str, level| event(player, at_ms, kind, &format!(r#"{{"level":{level}}}"#));
         let mut events = vec![
@@ -316,10 +329,17 @@ mod tests {
                 "SELECT item, purchases FROM item_sales ORDER BY purchases DESC, item LIMIT 2",
                 vec![vec!["estoc", "104"], vec!["sabre", "104"]],
             ),
-            ("SELECT players, payers, purchases, revenue FROM daily_revenue", vec![vec!["7", "3", "364", "4316"]]),
+            ("SELECT sum(purchases) FROM item_sales WHERE item NOT LIKE '%shield'", vec![vec!["260"]]),
+            ("SELECT sum(events) FROM player_lifetimes WHERE player_id LIKE '%.com'", vec![vec!["1144"]]),
+            ("SELECT count(guild) FROM events", vec![vec!["780"]]),
+            (
+                "SELECT guild, sum(members) FROM events WHERE members <> 0 GROUP BY 1",
+                vec![vec!["grubs", "156"], vec!["house_stark", "52"], vec!["secret_club", "104"]],
+            ),
+            ("SELECT players, payers, purchases, revenue FROM daily_revenue", vec![vec!["9", "3", "364", "4316"]]),
             (
                 "SELECT round(arpdau, 2), round(arppu, 2), round(conversion, 2) FROM daily_revenue",
-                vec![vec!["616.57", "1438.67", "42.86"]],
+                vec![vec!["479.56", "1438.67", "33.33"]],
             ),
             ("SELECT level, starts, fails, completions FROM levels WHERE level = 1", vec![vec!["1", "3", "1", "1"]]),
             ("SELECT * FROM leaderboard", vec![vec!["1", "ann", "9"], vec!["1", "bob", "9"], vec!["3", "cid", "1"]]),

@@ -4,7 +4,7 @@
 //! around a database: a tool whose query fails shows no table at all.
 //!
 //! `GALOO_PYTHON` names a Python that has the clients, `GALOO_WEED` the program of SeaweedFS, an object store as S3, and `GALOO_ICEBERG_JAR`
-//! what Spark needs to read Iceberg.
+//! what Spark needs to read Iceberg. In CI a test fails without them, but for those that `GALOO_UNAVAILABLE` names: `.ci/setup` could not get them.
 
 mod support;
 
@@ -22,6 +22,8 @@ use std::{
 const SCRIPT: &str = concat!(env!("CARGO_MANIFEST_DIR"), "/tests/clients/clients.py");
 const QUERIES: &str = concat!(env!("CARGO_MANIFEST_DIR"), "/tests/clients");
 const ICEBERG: &str = concat!(env!("CARGO_MANIFEST_DIR"), "/tests/clients/iceberg.py");
+const COPIES: &str = concat!(env!("CARGO_MANIFEST_DIR"), "/tests/clients/copies.py");
+const PUBLISHED: &str = concat!(env!("CARGO_MANIFEST_DIR"), "/tests/clients/published.py");
 const WAIT_MAX: Duration = Duration::from_secs(120);
 
 /// The Python that has what a test needs; without it the test is skipped, but not in CI.
@@ -33,6 +35,14 @@ fn python_that_can(test: &str, needed: &str) -> Option<String> {
     assert!(env::var("CI").as_deref() != Ok("true"), "{python} cannot {needed} (GALOO_PYTHON)");
     support::skipped(test, &format!("{python} cannot {needed} (GALOO_PYTHON)"));
     None
+}
+
+/// Says that a test goes without a program. In CI that is a failure, unless the setup has said that it could not get it.
+fn go_without(test: &str, program: &str, variable: &str) {
+    let unavailable = env::var("GALOO_UNAVAILABLE").unwrap_or_default();
+    let is_excused = unavailable.split_whitespace().any(|name| name == program);
+    assert!(is_excused || env::var("CI").as_deref() != Ok("true"), "{program} was set up, but is not at {variable}");
+    support::skipped(test, &format!("no {program} ({variable})"));
 }
 
 /// Runs a script to its end, and shows what it tells.
@@ -67,12 +77,38 @@ fn clients_work_as_with_the_servers_that_they_are_made_for() {
     run(command);
 }
 
-/// A query is copied to an object store by day, once; what it says of itself is what can be read there.
+/// A query is copied to a folder by day in each format, each row once, also by a statement that goes on where one was stopped.
 #[test]
-fn copies_go_to_an_object_store() {
+fn copies_go_to_a_folder_and_are_resumed() {
+    let test = "copies_go_to_a_folder_and_are_resumed";
+    let Some(python) = python_that_can(test, "import duckdb, psycopg") else { return };
+    let folder = tempfile::tempdir().expect("a temporary folder");
+    let (data, events) = (folder.path().join("data"), folder.path().join("events.ndjson"));
+    let server = support::Server::start(&data, &[]);
+    let lines = (0..60_i64).fold(String::new(), |mut lines, i| {
+        // 2026-05-01 and on, an hour apart.
+        let (time, player) = (1_777_593_600_000 + i * 3_600_000, i % 7);
+        let rest = r#""event_type":"buy","note":"a, \"b\"\nc""#;
+        let _ = writeln!(lines, r#"{{"player_id":"p{player}","event_time":{time},"price":{i},{rest}}}"#);
+        lines
+    });
+    fs::write(&events, lines).expect("written");
+    let grpc = server.grpc().to_string();
+    support::report(support::import(&grpc, &events));
+    let mut command = Command::new(&python);
+    command.args([COPIES, &server.pg().port().to_string()]).arg(data.join("copies")).arg(env!("CARGO_BIN_EXE_galoo"));
+    command.args(["append", "--game", "g", "late", "buy", "--time", "1777852799000", "--addr", &grpc]);
+    run(command);
+}
+
+/// A query is copied to an object store by day, once; what it says of itself is what can be read there. Events are published there
+/// unasked, again and again, each once.
+#[test]
+fn copies_and_tables_go_to_an_object_store() {
+    let test = "copies_and_tables_go_to_an_object_store";
     let weed = env::var_os("GALOO_WEED").unwrap_or_else(|| "weed".into());
     if !Command::new(&weed).arg("version").output().is_ok_and(|output| output.status.success()) {
-        return support::skipped("copies_go_to_an_object_store", "no SeaweedFS (GALOO_WEED)");
+        return go_without(test, "seaweedfs", "GALOO_WEED");
     }
     let folder = tempfile::tempdir().expect("a temporary folder");
     let (data, keys) = (folder.path().join("objects"), folder.path().join("s3.json"));
@@ -104,7 +140,10 @@ fn copies_go_to_an_object_store() {
         assert!(since.elapsed() < WAIT_MAX, "the store does not start: {}", store.end_of_log());
         thread::sleep(Duration::from_millis(50));
     }
+    let config = folder.path().join("galoo.toml");
+    fs::write(&config, "[iceberg]\nfolder = \"s3://games/lake\"\nevery_ms = 1000\n").expect("written");
     let mut nodes = support::cluster(folder.path(), 1)
+        .with_arguments(&["--config", config.to_str().expect("a path")])
         .with_variable("AWS_ENDPOINT", format!("http://{objects}"))
         .with_variable("AWS_ALLOW_HTTP", "true")
         .with_variable("AWS_ACCESS_KEY_ID", "key")
@@ -124,6 +163,16 @@ fn copies_go_to_an_object_store() {
     assert!(listed.ends_with("player_id,event_time\nann,2026-05-03T00:00:00\n"), "{listed}");
     let manifest = support::get(files, "/buckets/games/logins/_copy.json");
     assert!(manifest.contains(r#""date=2026-05-01/part-0.csv": 2"#), "{manifest}");
+
+    let Some(python) = python_that_can(test, "import pyarrow, pyiceberg") else { return };
+    let published = |players: &[&str]| {
+        let mut command = Command::new(&python);
+        command.arg(PUBLISHED).arg(format!("http://{objects}")).arg("s3://games/lake/g/events").args(players);
+        run(command);
+    };
+    published(&["ann", "ann", "bob"]);
+    support::done(nodes.galoo().run(&["append", "--game", "g", "cid", "login", "--addr", &nodes.grpc(0)]));
+    published(&["ann", "ann", "bob", "cid"]);
 }
 
 /// A game's events as an Iceberg table: each is in it once, however often it is published, over a split, and when a column gets a wider type.
@@ -133,7 +182,7 @@ fn events_are_published_as_an_iceberg_table() {
     let Some(python) = python_that_can(test, "import psycopg, pyiceberg") else { return };
     let jar = env::var("GALOO_ICEBERG_JAR").ok().filter(|jar| fs::exists(jar).is_ok_and(|is_there| is_there));
     if jar.is_none() {
-        support::skipped(test, "no Iceberg for Spark (GALOO_ICEBERG_JAR): Spark is not asked");
+        go_without(&format!("a part of {test}"), "spark", "GALOO_ICEBERG_JAR");
     }
     let folder = tempfile::tempdir().expect("a temporary folder");
     let data = folder.path().join("data");

@@ -313,6 +313,55 @@ fn queries_have_limits() {
     assert!(server.stop().success());
 }
 
+/// A sort and an aggregate that do not fit a query's memory are answered by way of the disk: without room there they are refused.
+#[test]
+fn what_does_not_fit_in_memory_spills_to_disk() {
+    // Each number below two million once, out of order.
+    let numbers = "(SELECT value * 7919 % 2000000 AS n FROM generate_series(1, 2000000)) AS numbers";
+    let sorted = format!("SELECT n, row_number() OVER (ORDER BY n) AS place FROM {numbers}");
+    let sorted = format!("SELECT count(*) FROM ({sorted}) AS sorted WHERE place = n + 1");
+    let grouped = format!("SELECT count(*) AS times, sum(n) AS total FROM {numbers} GROUP BY n % 1000000");
+    let grouped = format!("SELECT count(*), min(times), max(times), sum(total) FROM ({grouped}) AS grouped");
+    let folder = tempfile::tempdir().expect("folder");
+    let start = |name: &str, spill_bytes: u64| {
+        let config = folder.path().join("config.toml");
+        fs::write(&config, format!("[query]\nmemory_bytes_each = 16777216\nspill_bytes = {spill_bytes}\n"))
+            .expect("writes");
+        let server = Server::start(&folder.path().join(name), &["--config", &config.display().to_string()]);
+        galoo(&server, &["game", "create", "g", "--shards", "1"]);
+        galoo(&server, &["append", "--game", "g", "ann", "login"]);
+        server
+    };
+    let roomy = start("roomy", 1 << 30);
+    assert_eq!(cells(&roomy, &sorted), [["2000000"]]);
+    assert_eq!(cells(&roomy, &grouped), [["1000000", "2", "2", "1999999000000"]]);
+    let cramped = start("cramped", 0);
+    refused(&cramped, &sorted, &["query.spill_bytes"]);
+    refused(&cramped, &grouped, &["query.spill_bytes"]);
+}
+
+/// `->` gives JSON and `->>` text, null where there is nothing; of events in chunks as of those in segments.
+#[test]
+fn arrows_reach_into_nested_properties() {
+    let folder = tempfile::tempdir().expect("folder");
+    let ann = r#"{"player_id":"ann","ts_ms":1,"event_type":"loot","bag":{"gold":4,"items":[{"name":"axe"}]}}"#;
+    let bob = r#"{"player_id":"bob","ts_ms":2,"event_type":"loot","bag":{"gold":7}}"#;
+    let server = served(folder.path(), &format!("{ann}\n{bob}\n"));
+    let item = "bag -> 'items' -> 0";
+    let items = format!("SELECT {item}, {item} -> 'name', {item} ->> 'name' FROM events ORDER BY player_id");
+    for _ in 0..2 {
+        let axe = [r#"{"name":"axe"}"#, r#""axe""#, "axe"].map(|cell| Some(cell.to_owned()));
+        assert_eq!(ask(&server, &items), [axe, [None, None, None]]);
+        assert_eq!(
+            cells(&server, "SELECT player_id FROM events WHERE properties -> 'bag' ->> 'gold' = '7'"),
+            [["bob"]]
+        );
+        assert_eq!(cells(&server, "SELECT sum((bag ->> 'gold')::bigint) FROM events"), [["11"]]);
+        galoo(&server, &["compact", "--game", "g"]);
+    }
+    assert!(server.stop().success());
+}
+
 #[test]
 fn a_report_answers_the_questions_of_a_file() {
     let folder = tempfile::tempdir().expect("folder");

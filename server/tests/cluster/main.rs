@@ -1,13 +1,14 @@
 //! Real nodes: a cluster is formed whoever crashes meanwhile ([`forming`]), survives `kill -9` of any of its nodes under
 //! load without loss or double and answers the same from every node ([`survival`]), finds what is elsewhere: nodes
 //! that move, and games that not every node holds ([`places`]); nodes come and go ([`members`]), as shards do ([`splits`]),
-//! and one that is damaged is replaced ([`damage`]).
+//! one that is damaged is replaced ([`damage`]), and what is asked of several is answered whole or not at all ([`queries`]).
 
 mod damage;
 mod forming;
 mod members;
 mod merges;
 mod places;
+mod queries;
 mod splits;
 #[path = "../support/mod.rs"]
 mod support;

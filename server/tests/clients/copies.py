@@ -1,0 +1,57 @@
+"""Copies a query to folders in each format, at once and in two goes, and compares what DuckDB reads there with the query's answer.
+
+Arguments: the port of the Postgres front, the folder for copies, and a command that stores one more event on the last of the game's three days.
+"""
+
+import json
+import subprocess
+import sys
+from pathlib import Path
+
+import duckdb
+import psycopg
+
+port, copies, *append = sys.argv[1:]
+COLUMNS = "player_id, event_time, price, note"
+DAYS = ["date=2026-05-01", "date=2026-05-02", "date=2026-05-03"]
+
+
+def copy(folder, form):
+    return galoo.execute(f"COPY (SELECT {COLUMNS} FROM events) TO '{folder.name}' (FORMAT {form})").rowcount
+
+
+def compare(folder, form, expected):
+    """Each row is there once, in the folder of its day."""
+    files = sorted(str(file.relative_to(folder)) for file in folder.rglob("*") if file.is_file())
+    assert files == ["_copy.json"] + [f"{day}/part-0.{form}" for day in DAYS], files
+    rows = f"read_{form}('{folder}/*/*', hive_partitioning = true)"
+    found = duckdb.sql(f"SELECT {COLUMNS}, date FROM {rows} ORDER BY event_time").fetchall()
+    assert found == expected, f"{folder.name}: {len(found)} rows of {len(expected)}, {set(found) ^ set(expected)}"
+
+
+with psycopg.connect(host="127.0.0.1", port=port, dbname="g", user="galoo", autocommit=True) as galoo:
+    for form in ["parquet", "csv", "ndjson"]:
+        expected = galoo.execute(f"SELECT {COLUMNS}, event_time::date AS day FROM events ORDER BY event_time").fetchall()
+        whole, resumed = Path(copies, f"whole_{form}"), Path(copies, f"resumed_{form}")
+        assert copy(whole, form) == len(expected)
+        compare(whole, form, expected)
+
+        # A folder in the place of the second day's file stops the copy there.
+        first, second = (resumed / day / f"part-0.{form}" for day in DAYS[:2])
+        second.mkdir(parents=True)
+        try:
+            copy(resumed, form)
+            raise SystemExit(f"{resumed.name} was not stopped")
+        except psycopg.errors.IoError:
+            noted = json.loads((resumed / "_copy.json").read_text())
+        assert list(noted["files"]) == [f"{DAYS[0]}/part-0.{form}"] and not noted["is_whole"], noted
+        # What a crash may leave: a file that is not noted yet.
+        second.rmdir()
+        second.write_bytes(first.read_bytes())
+        written = first.stat().st_mtime_ns
+        # What is stored meanwhile is not of the copy's moment.
+        subprocess.run(append, check=True, capture_output=True)
+        assert copy(resumed, form) == len(expected)
+        compare(resumed, form, expected)
+        assert first.stat().st_mtime_ns == written, "a whole file was written again"
+        print(f"{form}: {len(expected)} rows")

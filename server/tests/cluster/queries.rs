@@ -1,0 +1,153 @@
+//! Queries and rollups over several nodes, when a node dies or the client gives up.
+
+use std::{
+    fmt::Write as _,
+    fs,
+    thread::{self, JoinHandle},
+    time::Duration,
+};
+
+use crate::{
+    Nodes, galoo, rows, status,
+    support::{self, Row, done},
+    wait_until,
+};
+
+/// Counts all events, takes seconds of a processor where they are, and sends nothing before its end.
+const SLOW: &str = "SELECT count(*) FROM events WHERE levenshtein(repeat(player_id, 25), repeat(event_type, 25)) > 0";
+/// Dozens of batches.
+const SLOW_EVENTS: u64 = 300_000;
+/// More of a processor than it takes to begin a query, in ticks of 10 ms.
+const BEGUN_TICKS: u64 = 10;
+/// Threads that take no tick in so long have nothing to do.
+const IDLE: Duration = Duration::from_millis(500);
+
+/// Makes the game `g` with three replicas a shard, and a purchase each second.
+fn load(nodes: &Nodes, shards: &str, events: u64) {
+    galoo(&["game", "create", "g", "--shards", shards, "--replicas", "3", "--addr", &nodes.grpc(0)]).expect("created");
+    let mut lines = String::new();
+    for at in 0..events {
+        let (player, time) = (at % 100, at * 1_000);
+        writeln!(lines, r#"{{"player_id":"p{player}","ts_ms":{time},"event_type":"buy","price":{at}}}"#)
+            .expect("a text");
+    }
+    let file = nodes.folder.path().join("events.ndjson");
+    fs::write(&file, lines).expect("writes");
+    support::report(support::import(&nodes.addresses(), &file));
+}
+
+fn ask(nodes: &Nodes, node: usize, sql: &str) -> Vec<Row> {
+    support::psql(nodes.pg(node), "g", sql).unwrap_or_else(|error| panic!("{sql}: {error}"))
+}
+
+/// The first cell of an answer.
+fn number(answer: &[Row]) -> u64 {
+    answer[0][0].as_deref().expect("not null").parse().expect("a number")
+}
+
+/// Four nodes, and the one of them that holds nothing of the game.
+fn with_the_game_elsewhere() -> (Nodes, usize) {
+    let mut nodes = Nodes::with_config(4, "[cluster]\nbalance = false\n");
+    done(nodes.form());
+    load(&nodes, "1", SLOW_EVENTS);
+    let told = status(&nodes.grpc(0));
+    let shard = rows(&told, "shards").find(|shard| shard["game"] == "g").expect("a shard");
+    let holds = |node: usize| rows(shard, "voters").any(|voter| voter.as_u64() == Some(node as u64 + 1));
+    let asked = (0..4).find(|node| !holds(*node)).expect("a node without it");
+    (nodes, asked)
+}
+
+/// How long the threads of a node's queries have had a processor: `utime` of proc(5).
+fn query_ticks(nodes: &Nodes, node: usize) -> u64 {
+    let threads = fs::read_dir(format!("/proc/{}/task", nodes.process_id(node).expect("runs"))).expect("its threads");
+    let ticks = |task: fs::DirEntry| -> Option<u64> {
+        let stat = fs::read_to_string(task.path().join("stat")).ok()?;
+        stat.split_once("(sql) ")?.1.split(' ').nth(11)?.parse().ok()
+    };
+    threads.map_while(Result::ok).filter_map(ticks).sum()
+}
+
+/// Asks the slow query; returns when another node works on it, and which one.
+fn begin(nodes: &Nodes, asked: usize) -> (JoinHandle<Result<Vec<Row>, String>>, usize) {
+    let before: Vec<u64> = (0..nodes.count()).map(|node| query_ticks(nodes, node)).collect();
+    let port = nodes.pg(asked);
+    let query = thread::spawn(move || support::psql(port, "g", SLOW));
+    let working = wait_until("another node works on the query", || {
+        assert!(!query.is_finished(), "the query ended before another node worked on it");
+        // Threads of queries give way to one that never yields.
+        thread::yield_now();
+        (0..nodes.count()).find(|&node| node != asked && query_ticks(nodes, node) > before[node] + BEGUN_TICKS)
+    });
+    (query, working)
+}
+
+/// The client is told, and never gets an answer without that node's rows; another replica answers the next query.
+#[test]
+fn a_query_that_loses_a_node_gives_no_short_answer() {
+    let (mut nodes, asked) = with_the_game_elsewhere();
+    let (query, working) = begin(&nodes, asked);
+    nodes.kill9(working);
+    match query.join().expect("ends") {
+        Ok(answer) => assert_eq!(number(&answer), SLOW_EVENTS),
+        Err(said) => assert!(said.contains("a node was lost") && said.contains("ask again"), "{said}"),
+    }
+    assert_eq!(number(&ask(&nodes, asked, "SELECT sum(price) FROM events")), (0..SLOW_EVENTS).sum::<u64>());
+}
+
+/// Most of a cancelled query's work is never done, though the node that does it has nothing to send meanwhile.
+#[test]
+fn a_cancelled_query_ends_on_the_other_nodes_too() {
+    let (nodes, asked) = with_the_game_elsewhere();
+    let (query, working) = begin(&nodes, asked);
+    assert_eq!(number(&query.join().expect("ends").expect("answers")), SLOW_EVENTS);
+    let whole = query_ticks(&nodes, working);
+
+    let (query, working) = begin(&nodes, asked);
+    let cancel =
+        "SELECT pg_cancel_backend(pid) FROM pg_stat_activity WHERE state = 'active' AND pid <> pg_backend_pid()";
+    ask(&nodes, asked, cancel);
+    let said = query.join().expect("ends").expect_err("is cancelled");
+    assert!(said.contains("canceling statement"), "{said}");
+    let cancelled = query_ticks(&nodes, working);
+    let after = wait_until("the node is idle", || {
+        let ticks = query_ticks(&nodes, working);
+        thread::sleep(IDLE);
+        (query_ticks(&nodes, working) == ticks).then_some(ticks.saturating_sub(cancelled))
+    });
+    assert!(after < whole / 3, "{after} ticks after it was cancelled; the whole query takes {whole}");
+}
+
+/// The node that was asked for another aggregate dies while it fills it: the rollup equals the events meanwhile, and on every node afterwards.
+#[test]
+fn an_altered_rollup_is_filled_though_a_node_dies() {
+    const EVENTS: u64 = 60_000;
+    let mut nodes = Nodes::formed(3);
+    load(&nodes, "3", EVENTS);
+    let select = "SELECT time_bucket('1 minute', event_time) AS minute, player_id, count(*) AS n";
+    let wait_until_behind = |nodes: &Nodes, node: usize, events_max: u64| {
+        let behind = "SELECT max(events_behind) FROM galoo.rollups";
+        wait_until("the rollup is filled", || (number(&ask(nodes, node, behind)) <= events_max).then_some(()));
+    };
+    let equals_the_events = |nodes: &Nodes, node: usize| {
+        // No rollup answers for a filter on seq.
+        let raw = format!("{select}, sum(price) FROM events WHERE seq > 0 GROUP BY 1, 2 ORDER BY 1, 2");
+        ask(nodes, node, "SELECT minute, player_id, n, revenue FROM r ORDER BY 1, 2") == ask(nodes, node, &raw)
+    };
+    ask(&nodes, 0, &format!("CREATE ROLLUP r AS {select} FROM events GROUP BY 1, 2"));
+    // What is in open chunks stays behind.
+    let open_max = EVENTS / 10;
+    wait_until_behind(&nodes, 0, open_max);
+    ask(&nodes, 0, "ALTER ROLLUP r ADD sum(price) AS revenue");
+    wait_until_behind(&nodes, 0, EVENTS - 1);
+    nodes.kill9(0);
+    galoo(&["append", "--game", "g", "p0", "buy", "--time", "5", "--addr", &nodes.grpc(1)]).expect("stored");
+    assert!(equals_the_events(&nodes, 1), "while a node is away");
+    nodes.restart(0);
+    for node in 0..3 {
+        wait_until_behind(&nodes, node, open_max);
+        assert!(equals_the_events(&nodes, node), "on node {node}");
+        let proof = ask(&nodes, node, "VERIFY ROLLUP r").remove(0);
+        let (events, different) = (proof[1].as_deref(), proof[3].as_deref());
+        assert_eq!((events, different), (Some("60001"), Some("0")), "on node {node}");
+    }
+}
