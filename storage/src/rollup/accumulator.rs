@@ -296,9 +296,9 @@ impl Accumulator {
         })
     }
 
-    /// Whether it reads out what its events give, and no estimate of that.
+    /// Whether it gives what the same aggregate over the events does: quantiles are of the same sketch there, and players are not.
     pub(super) fn is_exact(&self) -> bool {
-        !matches!(self, Self::Players(Players(Distinct::Sketch(_))) | Self::Quantiles(_))
+        !matches!(self, Self::Players(Players(Distinct::Sketch(_))))
     }
 
     /// Appends the part as above.
