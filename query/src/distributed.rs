@@ -12,7 +12,10 @@ mod fragments;
 #[cfg(test)]
 mod tests;
 
-use std::sync::{Arc, Weak};
+use std::{
+    sync::{Arc, Weak},
+    time::Duration,
+};
 
 use async_trait::async_trait;
 use datafusion::{
@@ -22,13 +25,14 @@ use datafusion::{
     physical_plan::ExecutionPlan,
 };
 use datafusion_distributed::{
-    ChannelResolver, DistributedExt, DistributedLeafExec, RouteTasksEvent, RouteTasksEventResponse,
-    ScaleUpLeafNodeEvent, ScaleUpLeafNodeEventResponse, SessionStateBuilderExt, Worker, WorkerChannel,
-    WorkerQueryContext, WorkerResolver,
+    ChannelResolver, DistributedExt, DistributedLeafExec, ExecuteTaskRequest, ProducerHead, RouteTasksEvent,
+    RouteTasksEventResponse, ScaleUpLeafNodeEvent, ScaleUpLeafNodeEventResponse, SessionStateBuilderExt, TaskKey,
+    Worker, WorkerChannel, WorkerQueryContext, WorkerResolver,
     grpc::{BoxCloneSyncChannel, create_worker_client},
 };
 use galoo_proto::{Keyspace, NodeId};
 use galoo_storage::view::View;
+use tokio::time::{sleep, timeout};
 use url::Url;
 
 use self::{codec::ScanCodec, fragments::SendFragments};
@@ -36,6 +40,9 @@ use crate::{
     memory,
     scan::{self, Shards, TableExec},
 };
+
+/// Between two [sweeps](sweep).
+const SWEEP: Duration = Duration::from_secs(1);
 
 /// The other nodes, as queries that read their shards need them.
 pub trait Cluster: Send + Sync + 'static {
@@ -79,6 +86,22 @@ pub(crate) fn open(
         .with_physical_optimizer_rule(Arc::new(SendFragments(shared)));
     distributed.config().get_or_insert_default().set_extension(local);
     (Arc::new(distributed.build()), worker)
+}
+
+/// Has a worker let go of tasks that have ended, and with them of the snapshots that they read. Never returns.
+///
+/// Its cache drops them only when it is used again, which on a quiet node is never. So it is asked for a task that nobody has.
+pub async fn sweep(worker: Worker) {
+    loop {
+        sleep(SWEEP).await;
+        let request = ExecuteTaskRequest {
+            task_key: TaskKey { query_id: Default::default(), stage_id: 0, task_number: 0 },
+            target_partition_start: 0,
+            target_partition_end: 0,
+            producer_head: ProducerHead::None,
+        };
+        let _never_there = timeout(Duration::ZERO, worker.execute_task(request)).await;
+    }
 }
 
 /// What all queries of a node share, its functions among it: every node has the same.

@@ -13,8 +13,10 @@ use arrow::{
 use async_trait::async_trait;
 use datafusion::{
     catalog::{Session, TableProvider},
+    common::tree_node::{Transformed, TreeNode},
+    datasource::provider_as_source,
     error::Result,
-    logical_expr::{Expr, TableProviderFilterPushDown, TableType},
+    logical_expr::{Expr, LogicalPlan, TableProviderFilterPushDown, TableType},
     physical_plan::{ExecutionPlan, streaming::PartitionStream},
 };
 use galoo_proto::{
@@ -37,6 +39,9 @@ use crate::{
     scan::{self, TableExec},
     stream::Partition,
 };
+
+/// So few columns are decoded for all rows of a page sooner than its rows are tested and picked out first.
+const NARROW_COLUMNS_MAX: usize = 4;
 
 /// A game's events over one cut of its shards.
 #[derive(Clone)]
@@ -143,6 +148,16 @@ impl EventsTable {
     /// The same table, which may leave out all but the newest so many events that pass its filters.
     pub(crate) fn newest(&self, count: usize) -> Self {
         Self { newest: u32::try_from(count).ok(), ..self.clone() }
+    }
+
+    /// Takes the place of the one table that a plan reads.
+    pub(crate) fn read_by(self, plan: LogicalPlan) -> Result<Transformed<LogicalPlan>> {
+        let source = provider_as_source(Arc::new(self));
+        plan.transform_down(|plan| {
+            let LogicalPlan::TableScan(mut scan) = plan else { return Ok(Transformed::no(plan)) };
+            scan.source = source.clone();
+            Ok(Transformed::yes(LogicalPlan::TableScan(scan)))
+        })
     }
 
     /// What shards can test of a filter on properties.
@@ -290,11 +305,15 @@ pub(crate) fn read(
         scan.columns.iter().map(|column| &column.name).zip(columns.iter()).map(field).collect::<Vec<_>>(),
     ));
     let texts = |texts: &Option<Texts>| texts.as_ref().map(|texts| texts.texts.clone());
+    let of_properties = scan.predicates.iter().filter_map(properties::condition).collect();
+    let is_wide = columns.len() > NARROW_COLUMNS_MAX || columns.contains(&Column::Properties);
+    let (conditions, page_conditions) = if is_wide { (of_properties, Vec::new()) } else { (Vec::new(), of_properties) };
     let filter = Arc::new(EventFilter {
         time_ms: scan.time_from_ms..scan.time_to_ms,
         players: texts(&scan.players),
         event_types: texts(&scan.event_types),
-        conditions: scan.predicates.iter().filter_map(properties::condition).collect(),
+        conditions,
+        page_conditions,
         ..EventFilter::default()
     });
     let reads = Arc::new(Reads::default());

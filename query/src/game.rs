@@ -19,10 +19,11 @@ use crate::{Cut, EventsTable, RollupTable, StateTable, events::Layouts};
 
 const EVENTS: &str = "events";
 const STATE: &str = "state";
+const STATE_VERSIONS: &str = "state_versions";
 const PLAYERS: &str = "players";
 
 /// Names of the tables that every game has.
-pub(crate) const OWN_TABLES: [&str; 3] = [EVENTS, STATE, PLAYERS];
+pub(crate) const OWN_TABLES: [&str; 4] = [EVENTS, STATE, STATE_VERSIONS, PLAYERS];
 
 /// The tables over one cut of a game's shards; none without shards.
 #[derive(Clone)]
@@ -112,6 +113,7 @@ impl SchemaProvider for GameTables {
         match name {
             EVENTS => return Ok(Some(self.events()?)),
             STATE => return Ok(Some(Arc::new(StateTable::cells(shards, as_of, self.partitions)))),
+            STATE_VERSIONS => return Ok(Some(Arc::new(StateTable::versions(shards, as_of, self.partitions)))),
             PLAYERS => return Ok(Some(Arc::new(StateTable::players(shards, as_of, self.partitions)?))),
             _ => {}
         }
@@ -133,6 +135,7 @@ impl SchemaProvider for GameTables {
 
 #[cfg(test)]
 mod tests {
+    use galoo_proto::{command::command::Body, value::FamilyDefinition};
     use galoo_storage::{
         engine::{Family, WriteBatch},
         key,
@@ -175,6 +178,18 @@ mod tests {
         assert_eq!(world.rows("SELECT * FROM players").await.len(), 1);
     }
 
+    #[tokio::test]
+    async fn a_cell_shows_the_versions_that_its_family_keeps() {
+        let mut world = World::empty();
+        let family = FamilyDefinition { name: "s".into(), versions_max: 3, revision: 1, ..Default::default() };
+        world.apply(Body::DefineFamily(family));
+        (1..=5).for_each(|gold| world.put("ann", &[("s", "gold", gold)]));
+        for (table, values) in [("state", "5"), ("state_versions", "345")] {
+            let rows = world.ordered(&format!("SELECT value FROM {table} ORDER BY version")).await.concat();
+            assert_eq!(rows.replace(['|', ' '], ""), values);
+        }
+    }
+
     /// A row that does not decode is in the way of whoever reads it, and of nobody else.
     #[tokio::test]
     async fn state_of_some_players_is_read_without_the_others() {
@@ -186,9 +201,9 @@ mod tests {
         batch.put(Family::Cells, key::row(KEYSPACE, "broken"), Vec::new());
         batch.put(Family::Cells, key::cell(KEYSPACE, "broken", "s", "gold"), vec![0xff]);
         world.engine.write(batch).expect("writes");
-        let all: Result<Vec<_>, _> = world.view().state_rows(None, None).expect("opens").collect();
+        let all: Result<Vec<_>, _> = world.view().state_rows(None, None, 1).expect("opens").collect();
         assert!(all.is_err(), "the row can be read");
-        for table in ["state", "players"] {
+        for table in ["state", "state_versions", "players"] {
             for (filter, count) in [
                 ("player_id = 'ann'", 1),
                 ("player_id IN ('cid', 'nobody', 'ann', 'ann')", 2),

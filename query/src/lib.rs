@@ -1,7 +1,7 @@
 //! Galoo's SQL: a game's tables on DataFusion.
 //!
 //! [`Engine::context`] makes a DataFusion session over views of a game's shards: one consistent cut, taken by the caller after
-//! everything acknowledged was applied. Tables: `events` ([`events`]), `state` and `players` ([`state`]), and each
+//! everything acknowledged was applied. Tables: `events` ([`events`]), `state`, `state_versions` and `players` ([`state`]), and each
 //! [`rollup`], made when they are named ([`game`]). Filters on player, time, type and properties are pushed down to the shards
 //! ([`pushdown`]); DataFusion checks them again. So is a wish for the [`newest`] events.
 //! EXPLAIN says what a [`scan`] reads, and why no rollup answers.

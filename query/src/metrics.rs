@@ -241,9 +241,9 @@ mod tests {
             let players: Vec<_> = [0, 1, 2, 4, 6, 12, 24].iter().map(|day| cells(&days[*day])[0].to_owned()).collect();
             assert_eq!(players, ["1000", "100", "200", "300", "400", "500", "600"]);
             let last = world
-                .ordered("SELECT players_of_30_days, new_players FROM daily_players ORDER BY day DESC LIMIT 1")
+                .ordered("SELECT players_of_30_days, new_players, returning_players FROM daily_players ORDER BY day DESC LIMIT 1")
                 .await;
-            assert_eq!(cells(&last[0]), ["1000", "0"]);
+            assert_eq!(cells(&last[0]), ["1000", "0", "100"]);
             let retention = world.rows("SELECT players, day_1, day_3, day_7, day_14, day_28 FROM retention").await;
             assert_eq!(
                 retention.iter().map(|row| cells(row)).collect::<Vec<_>>(),

@@ -8,8 +8,8 @@ use std::{cmp::Reverse, collections::BinaryHeap, sync::Arc};
 
 use arrow::{array::AsArray, datatypes::TimestampMillisecondType};
 use datafusion::{
-    common::tree_node::{Transformed, TreeNode},
-    datasource::{provider_as_source, source_as_provider},
+    common::tree_node::Transformed,
+    datasource::source_as_provider,
     error::Result,
     logical_expr::{Expr, LogicalPlan, Sort, utils::split_conjunction},
     optimizer::{ApplyOrder, OptimizerConfig, OptimizerRule},
@@ -36,12 +36,8 @@ impl OptimizerRule for ReadNewest {
 
     fn rewrite(&self, plan: LogicalPlan, _: &dyn OptimizerConfig) -> Result<Transformed<LogicalPlan>> {
         let newest = if let LogicalPlan::Sort(sort) = &plan { newest_for(sort) } else { None };
-        let Some(newest) = newest.map(Arc::new) else { return Ok(Transformed::no(plan)) };
-        plan.transform_down(|plan| {
-            let LogicalPlan::TableScan(mut scan) = plan else { return Ok(Transformed::no(plan)) };
-            scan.source = provider_as_source(newest.clone());
-            Ok(Transformed::yes(LogicalPlan::TableScan(scan)))
-        })
+        let Some(newest) = newest else { return Ok(Transformed::no(plan)) };
+        newest.read_by(plan)
     }
 }
 

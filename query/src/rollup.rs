@@ -324,19 +324,21 @@ impl TableProvider for RollupTable {
         let needed = aggregates.iter().max().map_or(0, |last| last + 1);
         let (of_all, all_buckets) = (self.clone(), buckets.clone());
         let details = move || of_all.details(needed, &all_buckets);
-        let open = move |_: &Asked| -> galoo_storage::Result<_> {
+        let open = move |asked: &Asked| -> galoo_storage::Result<_> {
+            let views: Vec<_> = table.views.iter().map(|view| view.clone().asking(asked.clone())).collect();
             let mut all = Vec::new();
-            for (definition, buckets_ms) in table.rollup.stretches(&table.views, table.tier, needed, &buckets)? {
+            for (definition, buckets_ms) in table.rollup.stretches(&views, table.tier, needed, &buckets)? {
                 let known = aggregates.iter().copied().filter(|place| *place < definition.aggregates.len());
                 let parts = Parts::of(&definition, known);
                 let slice = Slice { definition: definition.clone(), tier: table.tier, buckets_ms, parts };
-                let rows = RollupRows::with_edges(&table.views, &slice, &edges, &table.cache)?;
+                let rows = RollupRows::with_edges(&views, &slice, &edges, &table.cache)?;
                 all.push(Batches { definition, shown: shown.clone(), schema: wanted.clone(), rows });
             }
             Ok(Box::new(all.into_iter().flatten()) as Box<dyn Iterator<Item = _> + Send>)
         };
         let name = format!("rollup/{}", self.rollup.newest.table(self.tier));
-        let partition: Arc<dyn PartitionStream> = Arc::new(Partition::new(schema.clone(), name, open));
+        let partition: Arc<dyn PartitionStream> =
+            Arc::new(Partition::new(schema.clone(), name, open).awaited_by_others());
         Ok(Arc::new(TableExec::new(schema, vec![partition], ordering, limit, Arc::new(details), reads)?))
     }
 }

@@ -1,4 +1,4 @@
-//! The tables `state`, a row a cell, and `players`, a row a player and a column a qualifier.
+//! The tables `state`, a row a cell, `state_versions`, a row for each value that a cell keeps, and `players`, a row a player and a column a qualifier.
 
 use std::{
     collections::{BTreeMap, BTreeSet},
@@ -42,6 +42,7 @@ pub struct StateTable {
     as_of: Option<Hlc>,
     partitions: usize,
     by_player: bool,
+    all_versions: bool,
     columns: Arc<[StateColumn]>,
     schema: SchemaRef,
 }
@@ -88,7 +89,7 @@ impl StateTable {
         columns: Vec<StateColumn>,
     ) -> Self {
         let schema = Arc::new(Schema::new(columns.iter().map(field).collect::<Vec<_>>()));
-        Self { views, as_of, partitions, by_player, columns: columns.into(), schema }
+        Self { views, as_of, partitions, by_player, all_versions: false, columns: columns.into(), schema }
     }
 
     /// The table `state`: player_id, family, qualifier, value (as text), version (commit HLC).
@@ -101,6 +102,11 @@ impl StateTable {
             column("version", Source::Version, ValueKind::Int),
         ];
         Self::new(views, as_of, partitions, false, columns)
+    }
+
+    /// The table `state_versions`: the same columns, of all values that their families keep.
+    pub fn versions(views: Arc<[View]>, as_of: Option<Hlc>, partitions: usize) -> Self {
+        Self { all_versions: true, ..Self::cells(views, as_of, partitions) }
     }
 
     /// The table `players`: a column a qualifier, `family:qualifier` where two families have one of the name. A name that
@@ -142,7 +148,8 @@ pub(crate) fn read(scan: &StateScan, shards: &[View], partitions: usize, rows_ma
         let open = move |_: &Asked| -> galoo_storage::Result<_> {
             let (scan, schema) = (scan.clone(), made.clone());
             let players = scan.players.as_ref().map(|players| players.texts.as_slice());
-            let open = |view: &View| view.state_rows(players, scan.as_of.map(Hlc));
+            let versions = if scan.all_versions { usize::MAX } else { 1 };
+            let open = |view: &View| view.state_rows(players, scan.as_of.map(Hlc), versions);
             let pages = shards.iter().map(open).collect::<galoo_storage::Result<Vec<_>>>()?;
             let batches = pages.into_iter().flatten().map(move |page| batch(&scan, &schema, &page?));
             Ok(Box::new(batches) as Box<dyn Iterator<Item = _> + Send>)
@@ -233,6 +240,7 @@ impl TableProvider for StateTable {
         let all: Vec<usize> = (0..self.columns.len()).collect();
         let scan = StateScan {
             by_player: self.by_player,
+            all_versions: self.all_versions,
             columns: projection.unwrap_or(&all).iter().map(|place| self.columns[*place].clone()).collect(),
             players: pushdown::event_filter(filters).players.map(|texts| Texts { texts }),
             as_of: self.as_of.map(|as_of| as_of.0),

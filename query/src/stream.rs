@@ -23,6 +23,8 @@ pub(crate) struct Partition {
     schema: SchemaRef,
     name: String,
     open: Open,
+    /// Whether it rests when it asks, and not only between its batches.
+    rests_within: bool,
 }
 
 impl Partition {
@@ -31,7 +33,12 @@ impl Partition {
         name: String,
         open: impl Fn(&Asked) -> galoo_storage::Result<Batches> + Send + Sync + 'static,
     ) -> Self {
-        Self { schema, name, open: Arc::new(open) }
+        Self { schema, name, open: Arc::new(open), rests_within: true }
+    }
+
+    /// The same of work that other queries may wait for.
+    pub(crate) fn awaited_by_others(self) -> Self {
+        Self { rests_within: false, ..self }
     }
 }
 
@@ -49,16 +56,19 @@ impl PartitionStream for Partition {
     fn execute(&self, _: Arc<TaskContext>) -> SendableRecordBatchStream {
         let mut builder = RecordBatchReceiverStreamBuilder::new(self.schema.clone(), BATCHES_AHEAD_MAX);
         let (batches, open, client) = (builder.tx(), self.open.clone(), Client::current());
+        let rests_within = self.rests_within;
         builder.spawn_blocking(move || {
             let failed = |error| DataFusionError::External(Box::new(error));
             let (rest, taken) = (client.map(Client::rests), batches.clone());
-            let asked: Asked = Arc::new(move || {
+            let is_wanted = move || if taken.is_closed() { Step::Cancel } else { Step::On };
+            let at_once: Asked = Arc::new(is_wanted.clone());
+            let rested: Asked = Arc::new(move || {
                 rest.iter().for_each(|rest| rest());
-                if taken.is_closed() { Step::Cancel } else { Step::On }
+                is_wanted()
             });
-            for batch in open(&asked).map_err(failed)? {
+            for batch in open(if rests_within { &rested } else { &at_once }).map_err(failed)? {
                 // The query ended: nobody wants the rest.
-                if batches.blocking_send(Ok(batch.map_err(failed)?)).is_err() || asked() == Step::Cancel {
+                if batches.blocking_send(Ok(batch.map_err(failed)?)).is_err() || rested() == Step::Cancel {
                     break;
                 }
             }

@@ -84,7 +84,7 @@ impl World {
         world
     }
 
-    fn apply(&mut self, body: Body) {
+    pub(crate) fn apply(&mut self, body: Body) {
         let index = self.shard.applied() + 1;
         let command = Command { version: 1, hlc: index << 16, body: Some(body) };
         self.shard.apply(index, &[&command.encode_to_vec()]).expect("applies");

@@ -1,6 +1,6 @@
 //! Live rollups: whoever watches a table is sent its buckets, and then each of them anew when it is not what was sent.
 //!
-//! A watcher reads the table when its game has changed, at most twice a second, and spends at most a tenth of its time on it. Whole
+//! A watcher reads the table when its game has changed, at most twice a second, and as a rule spends at most a tenth of its time on it. Whole
 //! buckets are sent, so that a client keeps what came last of each: late events, retention and erasure are no special cases.
 
 use std::{
@@ -38,7 +38,7 @@ use crate::{
 
 /// Between two looks at whether a game has changed.
 const LOOK_EVERY: Duration = Duration::from_millis(500);
-/// A watcher rests so many times as long as it reads.
+/// A watcher rests so many times as long as the quicker of its last two reads took: the first, or one that was held up, says little of the next.
 const RESTS: u32 = 9;
 /// Buckets before now that are watched if nothing is said.
 const BUCKETS_BEFORE: i64 = 100;
@@ -57,6 +57,8 @@ pub struct Watcher {
     sent: BTreeMap<i64, u64>,
     /// How far each shard was applied when the table was read.
     seen: Vec<(ShardId, u64)>,
+    /// How long the last read took.
+    took: Duration,
     rest: Duration,
     _seat: SemaphorePermit<'static>,
 }
@@ -70,8 +72,8 @@ impl Watcher {
         let full = |_| NodeError::Refused(format!("{WATCHERS_MAX} watch rollups on this node already"));
         let seat = SEATS.try_acquire().map_err(full)?;
         watched(&node.game_views(&request.game).await?, &request)?;
-        let (sent, seen, rest) = Default::default();
-        Ok(Self { node, request, sent, seen, rest, _seat: seat })
+        let (sent, seen, took, rest) = Default::default();
+        Ok(Self { node, request, sent, seen, took, rest, _seat: seat })
     }
 
     /// The buckets as they come, until the node stops or the rollup is dropped.
@@ -104,7 +106,8 @@ impl Watcher {
             let from_ms = watched.2.start;
             let read = spawn_blocking(move || read(&shards, &watched, &cache));
             let buckets = read.await.map_err(|_| NodeError::Stopping)??;
-            self.rest = LOOK_EVERY.max(began.elapsed() * RESTS);
+            let before = std::mem::replace(&mut self.took, began.elapsed());
+            self.rest = LOOK_EVERY.max(self.took.min(before) * RESTS);
             self.seen = seen;
             let changed = self.compare(from_ms, buckets);
             if !changed.is_empty() {

@@ -5,6 +5,7 @@ use std::{
     time::{Duration, Instant},
 };
 
+use galoo_storage::rollup::warm::Read;
 use tokio::{sync::watch, task::spawn_blocking, time::sleep};
 use tracing::debug;
 
@@ -21,7 +22,10 @@ pub async fn run(node: Arc<Node>, mut stopped: watch::Receiver<bool>) {
         loop {
             node.applies().await;
             let (node, began) = (node.clone(), Instant::now());
-            let _stopping = spawn_blocking(move || round(&node)).await;
+            let reads = node.rollup_cache().last_reads().expected(began);
+            if !reads.is_empty() {
+                let _stopping = spawn_blocking(move || round(&node, reads)).await;
+            }
             sleep(ROUND.max(began.elapsed() * REST)).await;
         }
     };
@@ -31,9 +35,8 @@ pub async fn run(node: Arc<Node>, mut stopped: watch::Receiver<bool>) {
     }
 }
 
-fn round(node: &Node) {
+fn round(node: &Node, mut reads: Vec<Read>) {
     let cache = node.rollup_cache();
-    let mut reads = cache.last_reads().expected(Instant::now());
     reads.sort_by(|one, other| one.shards.cmp(&other.shards));
     for of_game in reads.chunk_by(|one, other| one.shards == other.shards) {
         let views: Result<Vec<_>, NodeError> = of_game[0].shards.iter().map(|shard| node.stale_view(*shard)).collect();

@@ -11,7 +11,7 @@ use std::{
     path::Path,
     process::{Command, Stdio},
     sync::atomic::{AtomicU64, Ordering},
-    time::Duration,
+    time::{Duration, Instant},
 };
 
 use serde_json::Value;
@@ -278,6 +278,36 @@ fn a_rollup_is_watched_as_it_changes() {
     watching.wait().expect("ends");
 }
 
+#[test]
+fn the_system_tells_of_properties_late_events_pruned_shards_and_slow_queries() {
+    let folder = tempfile::tempdir().expect("folder");
+    let ann = r#"{"player_id":"ann","ts_ms":864000000,"event_type":"buy","price":4}"#;
+    let server = served(folder.path(), &format!("{ann}\n"));
+    ask(&server, "CREATE ROLLUP r AS SELECT time_bucket('1 hour', event_time), count(*) FROM events GROUP BY 1");
+    let cover = || {
+        galoo(&server, &["compact", "--game", "g"]);
+        let since = Instant::now();
+        while cells(&server, "SELECT events_behind FROM galoo.rollups") != [["0"]] {
+            assert!(since.elapsed() < WAIT_MAX, "the rollup stays behind");
+        }
+    };
+    cover();
+    galoo(&server, &["append", "--game", "g", "ann", "login", "--time", "5"]);
+    cover();
+    assert_eq!(cells(&server, "SELECT events, events_behind, late_events FROM galoo.rollups"), [["2", "0", "1"]]);
+    assert_eq!(
+        cells(&server, "SELECT property, column_type, null_share FROM galoo.properties"),
+        [["price", "bigint", "0.5"]]
+    );
+    let plan = cells(&server, "EXPLAIN SELECT * FROM events WHERE player_id = 'ann'").concat().concat();
+    assert!(plan.contains("events of 1 shards") && plan.contains("shards pruned"), "{plan}");
+    let endless = "SELECT count(*) FROM generate_series(1, 1000000000000)";
+    refused(&server, &format!("SET statement_timeout = 1100; {endless}"), &["timeout"]);
+    let slow = "SELECT seconds >= 1 FROM galoo.slow_queries WHERE query LIKE '%generate_series%'";
+    assert_eq!(cells(&server, slow), [["t"]]);
+    assert!(server.stop().success());
+}
+
 /// What queries may take is configured, and what they ask for beyond it is refused with the limit.
 #[test]
 fn queries_have_limits() {
@@ -287,6 +317,7 @@ fn queries_have_limits() {
     let server = Server::start(&folder.path().join("data"), &["--config", &config.display().to_string()]);
     galoo(&server, &["game", "create", "g", "--shards", "1"]);
     galoo(&server, &["append", "--game", "g", "ann", "login"]);
+    galoo(&server, &["game", "create", "h", "--shards", "1"]);
     assert_eq!(cells(&server, "SELECT * FROM generate_series(1, 3)").len(), 3);
     refused(&server, "SELECT * FROM generate_series(1, 4)", &["at most 3 rows"]);
     refused(&server, "SELECT count(*) FROM generate_series(1, 1000000000000)", &["timeout"]);
@@ -303,6 +334,10 @@ fn queries_have_limits() {
         let reading = client.transaction().await?;
         let portal = reading.bind("SELECT * FROM generate_series(1, 1000000000000)", &[]).await?;
         assert_eq!(reading.query_portal(&portal, 1).await?.len(), 1);
+        let of_another = tokio::task::spawn_blocking(move || {
+            support::psql(address.port(), "h", "SET statement_timeout = 0; SELECT count(*) FROM events")
+        });
+        of_another.await?.expect("each game has its own places");
         let second =
             tokio::task::spawn_blocking(move || support::psql(address.port(), "g", "SELECT count(*) FROM events"));
         let said = second.await?.expect_err("no place is free");

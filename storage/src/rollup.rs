@@ -33,6 +33,7 @@ pub mod partial;
 mod predicate;
 pub mod quantiles;
 pub mod read;
+pub mod remote;
 pub mod settle;
 pub mod sketch;
 pub mod succession;

@@ -53,6 +53,7 @@ use crate::{
     engine::{Direction, Family, Reader},
     erasure::Erasures,
     key,
+    rollup::remote::RemoteFolds,
     segment::{SegmentFile, SegmentFiles, Step},
     shard,
 };
@@ -72,6 +73,8 @@ pub struct EventFilter {
     pub seqs: RangeInclusive<u64>,
     /// Only events of which all these hold.
     pub conditions: Vec<Condition>,
+    /// Pages are passed over in which one of these holds of no event. Single events are not tested.
+    pub page_conditions: Vec<Condition>,
 }
 
 impl Default for EventFilter {
@@ -83,6 +86,7 @@ impl Default for EventFilter {
             event_types: None,
             seqs: 0..=u64::MAX,
             conditions: Vec::new(),
+            page_conditions: Vec::new(),
         }
     }
 }
@@ -231,6 +235,7 @@ pub struct View {
     asked: Option<Asked>,
     reads: Option<Arc<Reads>>,
     elsewhere: Option<Elsewhere>,
+    remote_folds: Option<Arc<dyn RemoteFolds>>,
 }
 
 impl View {
@@ -260,6 +265,7 @@ impl View {
             asked,
             reads,
             elsewhere,
+            remote_folds: None,
         }))
     }
 
@@ -276,7 +282,7 @@ impl View {
         Self { reads: Some(reads), ..self }
     }
 
-    fn count(&self, what: ReadKind, more: usize) {
+    pub(crate) fn count(&self, what: ReadKind, more: usize) {
         if let Some(reads) = &self.reads {
             reads.count(what, more);
         }
@@ -310,6 +316,16 @@ impl View {
     /// Where the shard really is; `None` if it is on this node.
     pub fn elsewhere(&self) -> Option<Elsewhere> {
         self.elsewhere
+    }
+
+    /// Has events folded for reads of rollups by the node that has the shard.
+    #[must_use]
+    pub fn folded_by(self, there: Arc<dyn RemoteFolds>) -> Self {
+        Self { remote_folds: Some(there), ..self }
+    }
+
+    pub(crate) fn remote_folds(&self) -> Option<&dyn RemoteFolds> {
+        self.remote_folds.as_deref()
     }
 
     /// Shares the indexes of chunks with other views. Without, a view and its clones make their own.

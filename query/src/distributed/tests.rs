@@ -1,6 +1,9 @@
 //! A query over two nodes answers as over one, whatever of it is done where.
 
-use std::sync::{Arc, Mutex};
+use std::{
+    sync::{Arc, Mutex},
+    time::Duration,
+};
 
 use arrow::util::pretty::pretty_format_batches;
 use datafusion::{
@@ -10,11 +13,14 @@ use datafusion::{
 };
 use datafusion_distributed::{Worker, grpc::BoxCloneSyncChannel};
 use galoo_proto::{Keyspace, NodeId};
-use galoo_storage::view::{Elsewhere, View};
-use tokio::net::TcpListener;
+use galoo_storage::{
+    segment::Step,
+    view::{Elsewhere, View},
+};
+use tokio::{net::TcpListener, sync::oneshot, time::timeout};
 use tonic::transport::{Channel, Endpoint, Server, server::TcpIncoming};
 
-use super::Cluster;
+use super::{Cluster, sweep};
 use crate::{
     Cut, Engine, Options,
     world::{KEYSPACE, World, event},
@@ -48,7 +54,9 @@ impl Cluster for Node {
 fn engine(node: Node, partitions: usize) -> (Engine, Worker) {
     let options = Options { partitions, ..Options::default() };
     let engine = Engine::new(options, Arc::default(), Vec::new()).expect("engine");
-    engine.in_cluster(&(Arc::new(node) as Arc<dyn Cluster>))
+    let (engine, worker) = engine.in_cluster(&(Arc::new(node) as Arc<dyn Cluster>));
+    tokio::spawn(sweep(worker.clone()));
+    (engine, worker)
 }
 
 /// A game with two shards, asked on one node and on two.
@@ -103,6 +111,18 @@ async fn two_nodes_answer_as_one() {
     }
 }
 
+#[tokio::test(flavor = "multi_thread")]
+async fn a_query_that_has_ended_holds_no_view() {
+    let (two, world) = (Two::new(2).await, World::new());
+    let (held, let_go) = oneshot::channel::<()>();
+    let here = world.view().asking(Arc::new(move || if held.is_closed() { Step::Cancel } else { Step::On }));
+    let there = world.view().of(Elsewhere { node: NodeId(2), cut: CUT, keyspace: KEYSPACE });
+    let context = two.engines[0].context("g", Cut::of(&[here, there])).expect("context");
+    ask(&context, "SELECT sum(seq) FROM events").await;
+    drop(context);
+    assert!(timeout(Duration::from_secs(60), let_go).await.is_ok());
+}
+
 async fn answer_as_one(Two { one, two, engines: _engines }: Two) {
     for sql in [
         "SELECT count(*) FROM events",
@@ -129,8 +149,8 @@ async fn answer_as_one(Two { one, two, engines: _engines }: Two) {
 }
 
 /// A plan that came from elsewhere could name any file.
-#[test]
-fn no_plan_reads_files() {
+#[tokio::test]
+async fn no_plan_reads_files() {
     let (engine, _) = engine(Node { number: 1, other: None, lent: Mutex::default() }, 2);
     let files = ObjectStoreUrl::parse("file://").expect("a url");
     assert!(engine.session.runtime_env().object_store(files).is_err());

@@ -69,6 +69,7 @@ proptest! {
         let filters: String = filters.iter().map(|filter| format!(" AND ({filter})")).collect();
         for sql in [
             format!("SELECT count(*) AS n, sum(seq) AS s FROM events AS e WHERE true{filters}"),
+            format!("SELECT count(*) AS n, min(player_id) AS p, max(event_type) AS t, sum(gold + weight + seq) AS s FROM events AS e WHERE true{filters}"),
             format!("SELECT event_time AS t, seq FROM events AS e WHERE true{filters} ORDER BY t DESC, seq LIMIT {limit} OFFSET 2"),
             format!("SELECT gold AS event_time, seq FROM events AS e WHERE true{filters} ORDER BY 1 DESC, seq LIMIT {limit}"),
         ] {
@@ -82,15 +83,18 @@ proptest! {
 #[test]
 fn explain_analyze_tells_what_was_pruned() {
     let (runtime, world) = &*WORLD;
-    let counted = |rest: &str, name: &str| -> u64 {
-        let plan = runtime.block_on(world.ordered(&format!("EXPLAIN ANALYZE SELECT * FROM events {rest}"))).concat();
+    let of_columns = |columns: &str, rest: &str, name: &str| -> u64 {
+        let plan =
+            runtime.block_on(world.ordered(&format!("EXPLAIN ANALYZE SELECT {columns} FROM events {rest}"))).concat();
         let mut counts = plan.split([' ', ',', '[', ']']).filter_map(|word| word.split_once('='));
         counts.find(|(counted, _)| *counted == name).map_or(0, |(_, count)| count.parse().expect("a number"))
     };
+    let counted = |rest: &str, name: &str| of_columns("*", rest, name);
     let pages = counted("", "pages");
     for filter in ["player_id = 'p7'", "event_type = 'win'", "gold > 8", "cup = 'big'", "cup IS NOT NULL"] {
         let read = counted(&format!("WHERE {filter}"), "pages");
         assert!(read <= 6 && 6 < pages, "{filter}: {read} of {pages} pages");
+        assert_eq!(of_columns("seq", &format!("WHERE {filter}"), "pages"), read, "{filter}, of few columns");
     }
     for filter in ["player_id = 'nobody'", "event_type = 'zap'", "gold < 0"] {
         assert_eq!(counted(&format!("WHERE {filter}"), "pages"), 0, "{filter}");

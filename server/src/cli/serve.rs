@@ -7,7 +7,10 @@ use std::{net::SocketAddr, path::PathBuf, sync::Arc};
 
 use anyhow::Context;
 use clap::Args;
-use galoo_query::{Spill, distributed::Cluster};
+use galoo_query::{
+    Spill,
+    distributed::{self, Cluster},
+};
 use thread_priority::{ThreadPriority, ThreadPriorityValue, set_current_thread_priority};
 use tokio::{net::TcpListener, runtime::Handle, signal::unix::SignalKind, sync::watch};
 use tracing::{debug, info, warn};
@@ -64,9 +67,7 @@ pub(super) struct ServerArgs {
     json: bool,
 }
 
-/// Of threads that run queries, from 0 to 99: a niceness of 4.
-const QUERIES_PRIORITY: u8 = 37;
-/// Of those that build, merge and check what is stored: a niceness of 14. It must be done, and nobody waits for it.
+/// Of threads that build, merge and check what is stored, from 0 to 99: a niceness of 14. It must be done, and nobody waits for it.
 const UPKEEP_PRIORITY: u8 = 12;
 
 /// Runs a node until SIGINT or SIGTERM.
@@ -80,7 +81,8 @@ pub(super) fn run(args: ServerArgs) -> Result<(), Failure> {
         threads.with_context(|| format!("the threads {name:?}"))
     };
     let gameplay = runtime("galoo", || ())?;
-    let queries = runtime("sql", || give_way(QUERIES_PRIORITY))?;
+    // A lower priority would keep short queries waiting. Long ones have a share of the processors.
+    let queries = runtime("sql", || ())?;
     let upkeep = runtime("upkeep", || give_way(UPKEEP_PRIORITY))?;
     let served = gameplay.block_on(serve(config, args.insecure, args.json, queries.handle(), upkeep.handle()));
     queries.shutdown_background();
@@ -204,6 +206,7 @@ async fn serve(
                 let engine = galoo_query::Engine::new(options, node.rollup_cache().clone(), vec![galoo_pg::to_char()])?;
                 let cluster: Arc<dyn Cluster> = Arc::new(NodeCluster(node.clone()));
                 let (engine, worker) = engine.in_cluster(&cluster);
+                queries.spawn(distributed::sweep(worker.clone()));
                 let engine = Arc::new(engine);
                 let activity = Arc::new(galoo_pg::Activity::default());
                 let sql = Arc::new(NodeSql::new(node.clone(), engine.clone(), activity.clone(), &config.queries));

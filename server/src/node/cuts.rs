@@ -3,7 +3,7 @@
 //! Whoever reads all of a game needs all of its shards, and no node may have them all. A node that has some takes a snapshot of them and
 //! keeps it while it is read in ([`Lent`]). This one asks there for rows, and for the blocks of segments' files that it touches
 //! ([`remote`]); what reads a [`View`] (SQL, rollups, scans, proofs) does not know. What is not touched does not travel, and what came is kept
-//! for the next read.
+//! for the next read. For a rollup, events are [folded there](galoo_storage::rollup::remote).
 
 mod pages;
 mod remote;
@@ -18,16 +18,17 @@ use std::{
 use bytes::Bytes;
 use galoo_consensus::GroupId;
 use galoo_proto::{
-    Keyspace, NodeId, SegmentId, ShardId,
+    Keyspace, NodeId, RollupId, SegmentId, ShardId,
     peer::{
-        FoundRow, GetRowsRequest, GetRowsResponse, OpenCutResponse, ReadSegmentRequest, Row, ScanRowsRequest,
-        ScanRowsResponse,
+        FoldEventsRequest, FoldEventsResponse, FoundRow, GetRowsRequest, GetRowsResponse, OpenCutResponse,
+        ReadSegmentRequest, Row, ScanRowsRequest, ScanRowsResponse,
     },
 };
 use galoo_storage::{
     Error,
     engine::{Direction, Family, Reader},
     key::keyspace_range,
+    rollup::remote::fold_for_another,
     view::{Elsewhere, View},
 };
 use tonic::Status;
@@ -126,12 +127,21 @@ impl Node {
 
     /// Returns the views of some shards of a cut, each by its keyspace.
     pub fn lent_views(&self, cut: u64, keyspaces: &[Keyspace]) -> Result<Vec<View>, Error> {
+        keyspaces.iter().map(|keyspace| self.lent_view(cut, *keyspace)).collect()
+    }
+
+    fn lent_view(&self, cut: u64, keyspace: Keyspace) -> Result<View, Error> {
         let gone = || Error::Remote("what was read is not kept any more".to_owned());
         let snapshot = self.lent.get(cut).map_err(|_| gone())?;
-        let open = |keyspace: &Keyspace| {
-            Ok(self.as_now(View::open(snapshot.clone(), *keyspace, self.files.clone())?.ok_or_else(gone)?))
-        };
-        keyspaces.iter().map(open).collect()
+        Ok(self.as_now(View::open(snapshot, keyspace, self.files.clone())?.ok_or_else(gone)?))
+    }
+
+    /// Returns what some events of a cut add to a rollup.
+    pub fn fold_lent(&self, request: &FoldEventsRequest) -> Result<FoldEventsResponse, Status> {
+        let FoldEventsRequest { cut, keyspace, rollup, first_seq, last_seq } = *request;
+        let view = self.lent_view(cut, Keyspace(keyspace)).map_err(failed)?;
+        let folded = fold_for_another(&view, RollupId(rollup), first_seq..=last_seq).map_err(failed)?;
+        Ok(FoldEventsResponse { folded })
     }
 
     /// Returns values of rows of a cut.
@@ -202,7 +212,8 @@ impl Node {
                     let (cut, keyspaces) = self.borrowed.open(&peer, opened, || Keyspace(self.next_place()));
                     for (shard, (keyspace, there)) in held.into_iter().zip(keyspaces.into_iter().zip(there)) {
                         let view = self.open_view(shard, keyspace, cut.clone(), self.borrowed.files())?;
-                        views.push(view.of(Elsewhere { node, cut: name, keyspace: Keyspace(there) }));
+                        let elsewhere = Elsewhere { node, cut: name, keyspace: Keyspace(there) };
+                        views.push(view.of(elsewhere).folded_by(cut.clone()));
                     }
                     left.retain(|(_, voters)| !voters.contains(&peer.id()));
                 }

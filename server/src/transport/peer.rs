@@ -14,9 +14,9 @@ use galoo_proto::{
     data::data_client::DataClient,
     limits::GRPC_MESSAGE_BYTES_MAX,
     peer::{
-        CloseCutRequest, FreezeStateRequest, GetRowsRequest, GetRowsResponse, MergeReadyRequest, NotDone,
-        OpenCutRequest, OpenCutResponse, ProposeRequest, PullSnapshotRequest, RaftMessage, ReadIndexRequest,
-        ReadSegmentRequest, ScanRowsRequest, ScanRowsResponse, SplitReadyRequest, not_done::Reason,
+        CloseCutRequest, FoldEventsRequest, FoldedCells, FreezeStateRequest, GetRowsRequest, GetRowsResponse,
+        MergeReadyRequest, NotDone, OpenCutRequest, OpenCutResponse, ProposeRequest, PullSnapshotRequest, RaftMessage,
+        ReadIndexRequest, ReadSegmentRequest, ScanRowsRequest, ScanRowsResponse, SplitReadyRequest, not_done::Reason,
         peer_client::PeerClient, read_index_response,
     },
 };
@@ -294,6 +294,12 @@ impl Peer {
     pub async fn read_segment(&self, request: ReadSegmentRequest) -> Result<Bytes, Status> {
         let read = self.call(PULL_TIMEOUT, request, async |client, request| client.read_segment(request).await);
         Ok(read.await?.bytes)
+    }
+
+    /// Has events of a cut folded for a rollup.
+    pub async fn fold_events(&self, request: FoldEventsRequest) -> Result<Option<FoldedCells>, Status> {
+        let answer = self.call(PULL_TIMEOUT, request, async |client, request| client.fold_events(request).await);
+        Ok(answer.await?.folded)
     }
 
     /// The connection, for calls of the other services.

@@ -103,11 +103,14 @@ def tools_look_around():
         with psycopg.connect(host="127.0.0.1", port=PG, dbname=GAME, user="galoo", autocommit=True) as connection:
             events = connection.execute("SELECT 'events'::regclass::oid").fetchone()[0]
             public = connection.execute("SELECT oid FROM pg_namespace WHERE nspname = 'public'").fetchone()[0]
+            seen = set()
             for comment, query in queries(file):
                 try:
-                    connection.execute(query.replace("16385", str(events)).replace("2200", str(public)))
+                    answer = connection.execute(query.replace("16385", str(events)).replace("2200", str(public)))
+                    seen.update(str(cell) for row in (answer if answer.description else []) for cell in row)
                 except psycopg.Error as error:
                     refused.append(f"{file.stem}, {comment}: {str(error).splitlines()[0]}")
+            refused += [f"{file.stem} is not shown {name}" for name in {"events", "event_time"} - seen]
     assert not refused, "\n".join(refused)
 
 

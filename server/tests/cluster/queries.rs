@@ -74,7 +74,6 @@ fn begin(nodes: &Nodes, asked: usize) -> (JoinHandle<Result<Vec<Row>, String>>, 
     let query = thread::spawn(move || support::psql(port, "g", SLOW));
     let working = wait_until("another node works on the query", || {
         assert!(!query.is_finished(), "the query ended before another node worked on it");
-        // Threads of queries give way to one that never yields.
         thread::yield_now();
         (0..nodes.count()).find(|&node| node != asked && query_ticks(nodes, node) > before[node] + BEGUN_TICKS)
     });
@@ -115,6 +114,24 @@ fn a_cancelled_query_ends_on_the_other_nodes_too() {
         (query_ticks(&nodes, working) == ticks).then_some(ticks.saturating_sub(cancelled))
     });
     assert!(after < whole / 3, "{after} ticks after it was cancelled; the whole query takes {whole}");
+}
+
+/// Events that a rollup has not covered are folded where they are.
+#[test]
+fn cells_travel_for_a_rollup_and_not_events() {
+    let (nodes, asked) = with_the_game_elsewhere();
+    ask(
+        &nodes,
+        asked,
+        "CREATE ROLLUP r AS SELECT time_bucket('1 day', event_time), sum(price) AS revenue FROM events GROUP BY 1",
+    );
+    assert_eq!(number(&ask(&nodes, asked, "SELECT sum(revenue) FROM r")), (0..SLOW_EVENTS).sum::<u64>());
+    let came = |of: &str| done(nodes.metric(asked, &format!(r#"galoo_remote_read_bytes_total{{of="{of}"}}"#)));
+    let [cells, rows, segments] = ["cells", "rows", "segments"].map(came);
+    assert!(
+        cells > 0.0 && cells + rows + segments < 10_000.0,
+        "bytes of cells {cells}, rows {rows}, segments {segments}"
+    );
 }
 
 /// The node that was asked for another aggregate dies while it fills it: the rollup equals the events meanwhile, and on every node afterwards.

@@ -24,12 +24,7 @@ use super::{
     read::{Parts, Slice},
     warm::LastReads,
 };
-use crate::{
-    Result,
-    erasure::ALWAYS,
-    lru::Lru,
-    view::{EventFilter, Source},
-};
+use crate::{Result, lru::Lru, view::Source};
 
 /// An entry's share of the bound beside its cells, so that their number is bounded too.
 const ENTRY_BYTES: usize = 1 << 10;
@@ -255,8 +250,7 @@ impl RollupCache {
             return Ok(known);
         }
         let mut partial = Partial::clone(&known);
-        let filter = EventFilter { seqs: through + 1..=last, time_ms: ALWAYS, ..EventFilter::default() };
-        partial.fold(definition, &shard.events, source, filter, usize::MAX)?;
+        partial.fold_from(definition, shard, source, through + 1)?;
         let partial = Arc::new(partial);
         let mut versions = match self.get(&key) {
             Some(Value::Partial(versions)) => versions,
@@ -277,6 +271,20 @@ impl RollupCache {
             self.put(key, Value::Partial(versions));
         }
         Ok(partial)
+    }
+
+    /// Gives the partials of all that lies behind a shard's mark, one after the other.
+    pub(super) fn partials_behind(
+        &self,
+        definition: &Definition,
+        shard: &Counted,
+        mark: u64,
+        mut take: impl FnMut(&Partial),
+    ) -> Result<()> {
+        for source in shard.view.sources_behind(Seq(mark))? {
+            take(&*self.partial(definition, shard, &source, source.first_seq().0.max(mark + 1))?);
+        }
+        Ok(())
     }
 
     /// Returns the merged cells of these buckets, or more, at marks that the views have reached.
@@ -344,9 +352,7 @@ impl RollupCache {
         }
         let Some(merged) = self.merged(&slice, shards)? else { return Ok(()) };
         for (mark, shard) in merged.marks().iter().zip(shards) {
-            for source in shard.view.sources_behind(Seq(*mark))? {
-                self.partial(&slice.definition, shard, &source, source.first_seq().0.max(mark + 1))?;
-            }
+            self.partials_behind(&slice.definition, shard, *mark, |_| ())?;
         }
         Ok(())
     }

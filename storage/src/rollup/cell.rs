@@ -159,7 +159,7 @@ impl Cell {
         }
     }
 
-    /// Whether all aggregates that the definition shows are exact, and none is an estimate.
+    /// Whether the number of players, if the definition shows it, is no estimate.
     pub(super) fn is_exact(&self, definition: &Definition) -> bool {
         definition.part_places.iter().flatten().all(|part| self.parts[*part].is_exact())
     }

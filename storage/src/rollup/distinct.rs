@@ -33,24 +33,24 @@ pub(super) enum Distinct {
     /// In order, each once.
     Exact(Vec<u64>),
     /// Copies share it until one of them changes: most buckets never do again.
-    Sketch(Arc<Sketch>),
+    Sketch(Arc<HyperLogLog>),
 }
 
 /// A HyperLogLog.
 #[derive(Clone, Debug)]
-pub(super) struct Sketch {
+pub(super) struct HyperLogLog {
     registers: [u8; REGISTERS],
     /// Known once it was asked for.
     estimate: OnceLock<u64>,
 }
 
-impl Sketch {
+impl HyperLogLog {
     fn of(registers: [u8; REGISTERS]) -> Arc<Self> {
         Arc::new(Self { registers, estimate: OnceLock::new() })
     }
 }
 
-impl PartialEq for Sketch {
+impl PartialEq for HyperLogLog {
     fn eq(&self, other: &Self) -> bool {
         self.registers == other.registers
     }
@@ -119,7 +119,7 @@ impl Distinct {
             for (register, rank) in tokens.iter().copied().map(rank_of) {
                 registers[register] = rank.max(registers[register]);
             }
-            *self = Self::Sketch(Sketch::of(registers));
+            *self = Self::Sketch(HyperLogLog::of(registers));
         }
         match self {
             Self::Sketch(sketch) => {
@@ -199,7 +199,7 @@ impl Distinct {
                 registers
                     .iter()
                     .all(|register| usize::from(*register) <= RANK_MAX)
-                    .then(|| Self::Sketch(Sketch::of(registers)))?
+                    .then(|| Self::Sketch(HyperLogLog::of(registers)))?
             }
             _ => return None,
         };

@@ -17,7 +17,7 @@ use std::{
     vec,
 };
 
-use galoo_proto::{Seq, limits::ROLLUP_COLUMNS_MAX};
+use galoo_proto::limits::ROLLUP_COLUMNS_MAX;
 
 pub use self::{
     edges::{Edges, whole_buckets, without_bounds},
@@ -151,12 +151,10 @@ impl Slice {
 
     /// Adds what lies behind a shard's mark to `folded`.
     fn fold_behind(&self, folded: &mut Partial, shard: &Counted, mark: u64, cache: &RollupCache) -> Result<()> {
-        for source in shard.view.sources_behind(Seq(mark))? {
-            let partial = cache.partial(&self.definition, shard, &source, source.first_seq().0.max(mark + 1))?;
-            self.add(folded, &partial);
+        cache.partials_behind(&self.definition, shard, mark, |partial| {
+            self.add(folded, partial);
             folded.bound(&self.definition);
-        }
-        Ok(())
+        })
     }
 }
 
@@ -233,7 +231,7 @@ impl<'a> RollupRow<'a> {
         encoded
     }
 
-    /// Whether none of its aggregates is an estimate.
+    /// Whether its number of players, if it has one, is no estimate.
     pub fn is_exact(&self) -> bool {
         self.cell.is_exact(self.definition)
     }

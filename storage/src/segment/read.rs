@@ -482,7 +482,8 @@ impl SegmentScan {
             if let Some(types) = &filter.event_types {
                 narrow(file.pages_of_types(types)?);
             }
-            for condition in filter.conditions.iter().filter(|condition| !condition.holds(None)) {
+            let conditions = filter.conditions.iter().chain(&filter.page_conditions);
+            for condition in conditions.filter(|condition| !condition.holds(None)) {
                 narrow(file.pages_with(condition)?);
             }
         }

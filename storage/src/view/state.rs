@@ -159,12 +159,12 @@ impl View {
     }
 
     /// Returns players' rows in order of (token, player), page by page: all, or those of some players; as they are, or as they
-    /// were at a time.
+    /// were at a time; with so many values of each cell at most, the newest first.
     ///
     /// # Errors
     /// As [`View::cells`].
-    pub fn state_rows(&self, players: Option<&[String]>, as_of: Option<Hlc>) -> Result<StateScan> {
-        let when = self.when(&CellQuery { as_of, ..Selection::Row.into() })?;
+    pub fn state_rows(&self, players: Option<&[String]>, as_of: Option<Hlc>, versions: usize) -> Result<StateScan> {
+        let when = self.when(&CellQuery { selection: Selection::Row, as_of, versions })?;
         let mut ranges: Vec<_> = match players {
             None => vec![key::keyspace_range(self.keyspace)],
             Some(players) => players.iter().map(|player| key::player(self.keyspace, player)).collect(),
@@ -219,11 +219,14 @@ impl StateScan {
                         page.push(RowCells { player, cells: Vec::new() });
                     }
                     CellKey::Cell { player, family, qualifier } => {
-                        let newest = self.view.values(key, value, self.when)?.into_iter().next();
-                        let Some(newest) = newest else { continue };
+                        let mut values = self.view.values(key, value, self.when)?;
+                        let Some(oldest) = values.pop() else { continue };
                         let row = page.last_mut().filter(|row| row.player == player);
                         let row = row.ok_or_else(|| Error::row("cell", format!("{player:?} has cells and no row")))?;
-                        row.cells.push(cell(family, qualifier, newest));
+                        count += values.len();
+                        row.cells
+                            .extend(values.into_iter().map(|value| cell(family.clone(), qualifier.clone(), value)));
+                        row.cells.push(cell(family, qualifier, oldest));
                     }
                 }
                 count += 1;

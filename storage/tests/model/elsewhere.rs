@@ -1,10 +1,17 @@
-//! Segments whose files another node has.
+//! Shards that another node has.
 
-use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
+use std::{
+    ops::RangeInclusive,
+    sync::atomic::{AtomicBool, AtomicU64, Ordering},
+};
 
 use bytes::Bytes;
-use galoo_proto::SegmentId;
-use galoo_storage::{Error, segment::RemoteFiles};
+use galoo_proto::{RollupId, SegmentId, peer::FoldedCells};
+use galoo_storage::{
+    Error,
+    rollup::remote::{RemoteFolds, fold_for_another},
+    segment::RemoteFiles,
+};
 
 use super::*;
 
@@ -26,6 +33,20 @@ impl RemoteFiles for Lender {
         }
         Ok(bytes.into())
     }
+}
+
+/// Who keeps a cut, and now and then leaves the folding to who asks.
+struct Keeper(View);
+
+impl RemoteFolds for Keeper {
+    fn fold(&self, _: Keyspace, rollup: RollupId, seqs: RangeInclusive<u64>) -> Option<FoldedCells> {
+        if seqs.end().is_multiple_of(5) { None } else { fold_for_another(&self.0, rollup, seqs).expect("folds") }
+    }
+}
+
+/// The same view, as a node has it that does not hold the shard.
+pub(super) fn folded_there(view: &View) -> View {
+    view.clone().folded_by(Arc::new(Keeper(view.clone())))
 }
 
 /// An event with properties that do not compress.

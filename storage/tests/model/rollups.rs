@@ -186,7 +186,12 @@ const OTHER: &str = "other";
 
 fn rows(views: &[View], slice: &Slice, cache: &RollupCache) -> Rows {
     let definition = &slice.definition;
-    let mut read = RollupRows::open(views, slice, cache).expect("opens");
+    // Every other time as if another node had the shard.
+    let spread = |view: &View| {
+        if view.state().applied.is_multiple_of(2) { crate::elsewhere::folded_there(view) } else { view.clone() }
+    };
+    let views: Vec<_> = views.iter().map(spread).collect();
+    let mut read = RollupRows::open(&views, slice, cache).expect("opens");
     let mut rows = Rows::new();
     while let Some(row) = read.next().expect("reads") {
         let text = |value: Value<'_>| match value {

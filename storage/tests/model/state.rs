@@ -416,8 +416,9 @@ fn cells(row: &Row, at: u64, versions: usize, takes: impl Fn(&str, &str) -> bool
 }
 
 /// A player's cells as a scan of all players shows them.
-fn scanned(view: &View, player: &str, as_of: Option<Hlc>) -> Vec<Cell> {
-    let pages: Vec<_> = view.state_rows(None, as_of).expect("opens").map(|page| page.expect("reads")).collect();
+fn scanned(view: &View, player: &str, as_of: Option<Hlc>, versions: usize) -> Vec<Cell> {
+    let pages: Vec<_> =
+        view.state_rows(None, as_of, versions).expect("opens").map(|page| page.expect("reads")).collect();
     pages.concat().into_iter().filter(|one| one.player == player).flat_map(|one| one.cells).collect()
 }
 
@@ -447,7 +448,7 @@ fn check(view: &View, moments: &[Moment], gc: u64) {
                     assert_eq!(found(Selection::Cell(family, qualifier)), one);
                 }
             }
-            assert_eq!(scanned(&later, &id, None), expected(&|_, _| true));
+            assert_eq!(scanned(&later, &id, None, 1), expected(&|_, _| true));
         }
         for (moment, versions) in moments.iter().flat_map(|moment| [1, 2, 100].map(|versions| (moment, versions))) {
             let read = |selection| {
@@ -465,11 +466,9 @@ fn check(view: &View, moments: &[Moment], gc: u64) {
                 cells.into_iter().map(|cell| Cell { expires_ms: 0, ..cell }).collect::<Vec<_>>()
             };
             assert_eq!(was.expect("reads"), expected(&|_, _| true), "{id} as of {}", moment.hlc);
-            if versions == 1 {
-                let scanned = scanned(view, &id, Some(Hlc(moment.hlc))).into_iter();
-                let scanned: Vec<_> = scanned.map(|cell| Cell { expires_ms: 0, ..cell }).collect();
-                assert_eq!(scanned, expected(&|_, _| true), "{id} as of {} in a scan", moment.hlc);
-            }
+            let scanned = scanned(view, &id, Some(Hlc(moment.hlc)), versions).into_iter();
+            let scanned: Vec<_> = scanned.map(|cell| Cell { expires_ms: 0, ..cell }).collect();
+            assert_eq!(scanned, expected(&|_, _| true), "{id} as of {} in a scan", moment.hlc);
             let one = read(Selection::Cell("s", "gold")).expect("reads");
             assert_eq!(one, expected(&|of, name| (of, name) == ("s", "gold")), "{id} as of {}", moment.hlc);
         }

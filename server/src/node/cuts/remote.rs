@@ -2,24 +2,30 @@
 
 use std::{
     collections::{BTreeMap, HashMap},
-    ops::Range,
+    ops::{Range, RangeInclusive},
     path::Path,
     sync::{Arc, Mutex, MutexGuard, RwLock},
 };
 
 use bytes::Bytes;
 use galoo_proto::{
-    Keyspace, SegmentId,
-    peer::{GetRowsRequest, OpenCutResponse, ReadSegmentRequest, Row, ScanRowsRequest, ScanRowsResponse},
+    Keyspace, RollupId, SegmentId,
+    peer::{
+        FoldEventsRequest, FoldedCells, GetRowsRequest, OpenCutResponse, ReadSegmentRequest, Row, ScanRowsRequest,
+        ScanRowsResponse,
+    },
 };
 use galoo_storage::{
     Error, Result,
     engine::{Direction, Family, Reader, Rows},
     key::{keyspace_of, moved},
+    rollup::remote::RemoteFolds,
     segment::{RemoteFiles, SegmentFiles},
 };
+use prost::Message;
 use tokio::{runtime::Handle, task::block_in_place};
 use tonic::Status;
+use tracing::debug;
 
 use super::{PAGE_BYTES, pages::Pages};
 use crate::transport::Peer;
@@ -105,7 +111,7 @@ impl Borrowed {
         peer: &Arc<Peer>,
         opened: OpenCutResponse,
         new: impl Fn() -> Keyspace,
-    ) -> (Arc<dyn Reader>, Vec<Keyspace>) {
+    ) -> (Arc<RemoteCut>, Vec<Keyspace>) {
         let OpenCutResponse { cut, keyspaces, meta, life } = opened;
         let here: Vec<_> = keyspaces.iter().map(|there| self.keyspace(peer, life, Keyspace(*there), &new)).collect();
         let there = || keyspaces.iter().copied().map(Keyspace);
@@ -132,7 +138,7 @@ fn lock(pages: &Mutex<Pages>) -> MutexGuard<'_, Pages> {
 }
 
 /// A cut on another node, which keeps it while this lives.
-struct RemoteCut {
+pub(super) struct RemoteCut {
     runtime: Handle,
     peer: Arc<Peer>,
     cut: u64,
@@ -159,6 +165,19 @@ impl RemoteCut {
     }
 }
 
+impl RemoteFolds for RemoteCut {
+    fn fold(&self, keyspace: Keyspace, rollup: RollupId, seqs: RangeInclusive<u64>) -> Option<FoldedCells> {
+        let there = self.keyspaces.get(&keyspace)?;
+        let (first_seq, last_seq) = seqs.into_inner();
+        let request = FoldEventsRequest { cut: self.cut, keyspace: there.0, rollup: rollup.0, first_seq, last_seq };
+        let folded = wait(&self.runtime, &self.peer, self.peer.fold_events(request));
+        // If the node is lost, whoever fetches the events is told.
+        let folded = folded.inspect_err(|failure| debug!(%failure, "events were not folded where they are")).ok()??;
+        count("cells", folded.encoded_len());
+        Some(folded)
+    }
+}
+
 impl Reader for RemoteCut {
     fn get(&self, family: Family, key: &[u8]) -> Result<Option<Vec<u8>>> {
         match &self.meta {
@@ -172,6 +191,7 @@ impl Reader for RemoteCut {
         let there = keys.iter().map(key).collect::<Result<_>>()?;
         let request = GetRowsRequest { cut: self.cut, family: family.number().into(), keys: there };
         let found = wait(&self.runtime, &self.peer, self.peer.get_rows(request))?.rows;
+        count("rows", found.iter().map(Message::encoded_len).sum());
         if found.len() != keys.len() {
             return Err(Error::Remote(format!("{} sent {} of {} rows", self.peer.id(), found.len(), keys.len())));
         }

@@ -7,14 +7,15 @@ use galoo_consensus::{GroupId, wire};
 use galoo_proto::{
     ShardId,
     peer::{
-        AdmitRequest, AdmitResponse, CloseCutRequest, CloseCutResponse, FreezeStateRequest, FreezeStateResponse,
-        GetRowsRequest, GetRowsResponse, IdentifyRequest, IdentifyResponse, JoinRequest, JoinResponse,
-        MergeReadyRequest, MergeReadyResponse, NotDone, OpenCutRequest, OpenCutResponse, ProposeRequest,
-        ProposeResponse, PullSnapshotRequest, PullSnapshotResponse, ReadIndexRequest, ReadIndexResponse,
-        ReadSegmentRequest, ReadSegmentResponse, ScanRowsRequest, ScanRowsResponse, SplitReadyRequest,
-        SplitReadyResponse, not_done::Reason, peer_server::Peer, read_index_response,
+        AdmitRequest, AdmitResponse, CloseCutRequest, CloseCutResponse, FoldEventsRequest, FoldEventsResponse,
+        FreezeStateRequest, FreezeStateResponse, GetRowsRequest, GetRowsResponse, IdentifyRequest, IdentifyResponse,
+        JoinRequest, JoinResponse, MergeReadyRequest, MergeReadyResponse, NotDone, OpenCutRequest, OpenCutResponse,
+        ProposeRequest, ProposeResponse, PullSnapshotRequest, PullSnapshotResponse, ReadIndexRequest,
+        ReadIndexResponse, ReadSegmentRequest, ReadSegmentResponse, ScanRowsRequest, ScanRowsResponse,
+        SplitReadyRequest, SplitReadyResponse, not_done::Reason, peer_server::Peer, read_index_response,
     },
 };
+use tokio::runtime::Handle;
 use tonic::{Request, Response, Status, Streaming, metadata::MetadataMap};
 
 use crate::{
@@ -79,8 +80,18 @@ impl PeerService {
         request: Request<T>,
         read: impl FnOnce(&Node, &T) -> Result<R, Status> + Send + 'static,
     ) -> Result<Response<R>, Status> {
+        self.read_on(&Handle::current(), request, read).await
+    }
+
+    /// The same among certain threads.
+    async fn read_on<T: Send + 'static, R: Send + 'static>(
+        &self,
+        threads: &Handle,
+        request: Request<T>,
+        read: impl FnOnce(&Node, &T) -> Result<R, Status> + Send + 'static,
+    ) -> Result<Response<R>, Status> {
         let node = self.checked(request.metadata())?.clone();
-        let read = tokio::task::spawn_blocking(move || read(&node, request.get_ref())).await;
+        let read = threads.spawn_blocking(move || read(&node, request.get_ref())).await;
         read.map_err(|_| Status::unavailable("the node is stopping"))?.map(Response::new)
     }
 }
@@ -198,6 +209,12 @@ impl Peer for PeerService {
         request: Request<ReadSegmentRequest>,
     ) -> Result<Response<ReadSegmentResponse>, Status> {
         self.read(request, |node, request| Ok(ReadSegmentResponse { bytes: node.lent_file(request)? })).await
+    }
+
+    async fn fold_events(&self, request: Request<FoldEventsRequest>) -> Result<Response<FoldEventsResponse>, Status> {
+        // A node lends cuts before it answers queries.
+        let threads = self.0.queries().map_or_else(|_| Handle::current(), |queries| queries.runtime.clone());
+        self.read_on(&threads, request, Node::fold_lent).await
     }
 
     async fn read_index(&self, request: Request<ReadIndexRequest>) -> Result<Response<ReadIndexResponse>, Status> {

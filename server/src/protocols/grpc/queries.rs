@@ -27,7 +27,7 @@ pub struct QueryThreads {
     /// Parts of other nodes' queries.
     parts: Calls,
     pub(super) sql: Arc<Queries>,
-    runtime: Handle,
+    pub(super) runtime: Handle,
     share: Arc<Share>,
 }
 
