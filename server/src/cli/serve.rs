@@ -7,6 +7,7 @@ use std::{net::SocketAddr, path::PathBuf, sync::Arc};
 
 use anyhow::Context;
 use clap::Args;
+use futures::{FutureExt, future::select};
 use galoo_query::{
     Spill,
     distributed::{self, Cluster},
@@ -85,7 +86,7 @@ pub(super) fn run(args: ServerArgs) -> Result<(), Failure> {
     let queries = runtime("sql", || ())?;
     let upkeep = runtime("upkeep", || give_way(UPKEEP_PRIORITY))?;
     let served = gameplay.block_on(serve(config, args.insecure, args.json, queries.handle(), upkeep.handle()));
-    queries.shutdown_background();
+    queries.shutdown_timeout(QUERIES_WAIT);
     upkeep.shutdown_background();
     served.map_err(|error| {
         if error.is::<DataFolderError>() || error.is::<FormError>() || error.is::<ConfigError>() {
@@ -206,7 +207,9 @@ async fn serve(
                 let engine = galoo_query::Engine::new(options, node.rollup_cache().clone(), vec![galoo_pg::to_char()])?;
                 let cluster: Arc<dyn Cluster> = Arc::new(NodeCluster(node.clone()));
                 let (engine, worker) = engine.in_cluster(&cluster);
-                queries.spawn(distributed::sweep(worker.clone()));
+                // It holds the node, which must not be closed on another thread while the process exits.
+                let sweeping = select(distributed::sweep(worker.clone()).boxed(), until_stopped(stopped.clone()).boxed());
+                fronts.spawn_on(sweeping.map(|_| Ok(())), queries);
                 let engine = Arc::new(engine);
                 let activity = Arc::new(galoo_pg::Activity::default());
                 let sql = Arc::new(NodeSql::new(node.clone(), engine.clone(), activity.clone(), &config.queries));
@@ -268,3 +271,5 @@ fn front_ended(ended: Option<Result<anyhow::Result<()>, tokio::task::JoinError>>
 
 /// Running calls get so long to end after a stop.
 const STOP_WAIT: std::time::Duration = std::time::Duration::from_secs(10);
+/// And the threads of queries so long behind them, to let go of the node.
+const QUERIES_WAIT: std::time::Duration = std::time::Duration::from_secs(1);
