@@ -131,7 +131,7 @@ impl SharedLog {
         damaged.filter(|damaged| damaged.path.exists())
     }
 
-    /// Bytes of the log's files.
+    /// Bytes of the log's files, about: each counts as the size at which it is closed.
     pub fn bytes(&self) -> u64 {
         self.engine.get_used_size() as u64
     }

@@ -238,6 +238,8 @@ impl Replica {
         let has_majority = 2 * voters.iter().filter(|voter| sleeps(voter)).count() > voters.len();
         if has_majority && members().all(|member| sleeps(&member) || away.contains(&member)) {
             self.call.index = None;
+            // Who lags now is silent, and without ticks a wait for it would never end.
+            self.lag.forget();
             let asleep = std::mem::take(&mut self.call.asleep);
             self.fall_asleep(Sleep::Leads(asleep));
         } else {

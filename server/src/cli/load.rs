@@ -291,7 +291,12 @@ pub(super) async fn run(args: ImportArgs) -> Result<(), Failure> {
     let say = |text: String| if quiet { Ok(()) } else { output::line(text) };
     let _ = say(import.detection.to_string());
     let client = connection.connect().await?;
-    match client.create_game(&game, 0, 0).await {
+    let created = match client.create_game(&game, 0, 0).await {
+        // A leader died with the call. Whether that made the game or not, the next one tells.
+        Err(error) if error.is_retryable() && !error.is_surely_not_done() => client.create_game(&game, 0, 0).await,
+        created => created,
+    };
+    match created {
         Ok(game) => {
             let _ = say(format!("created game {} with {} shards", game.name, game.shards));
         }

@@ -124,7 +124,8 @@ fn a_node_that_was_long_away_catches_up_from_a_snapshot() {
         let one = replicas(&addrs[0]).into_iter().next()?;
         addrs.iter().all(|addr| replicas(addr).contains(&one)).then_some(one.1)
     });
-    let away = (leader_of("g", &addrs[0]) + 1) % 3;
+    // The harder case: a new leader waits for all voters at first.
+    let away = leader_of("g", &addrs[0]);
     nodes.kill9(away);
     let (one, other) = ((away + 1) % 3, (away + 2) % 3);
     let others = format!("{},{}", addrs[one], addrs[other]);

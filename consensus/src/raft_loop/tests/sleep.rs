@@ -92,6 +92,25 @@ fn a_follower_that_dies_wakes_nobody_and_is_served_when_it_comes_back() {
     assert_eq!((nodes.awake(), nodes.leaders()), (vec![], vec![leader]));
 }
 
+#[test]
+fn a_new_leader_that_sleeps_keeps_no_log_for_a_dead_node_beyond_the_limits() {
+    let mut nodes = Nodes::with_limits(3, Limits { idle_ticks_max: 100, ..SLEEPY });
+    let dead = nodes.leader();
+    nodes.pass(20);
+    nodes.cut_off.insert(dead as u64 + 1);
+    nodes.pass(35);
+    let [leader] = nodes.leaders()[..] else { panic!("nobody leads, or two do") };
+    for number in 0..3 * LIMITS.lag_entries_max {
+        nodes.loops[leader].propose(GROUP, Ticket(number), b"missed").expect("proposed");
+        nodes.settle();
+    }
+    nodes.pass(200);
+    let last = nodes.through[leader];
+    nodes.loops[leader].cut(GROUP, last, 1).expect("cut");
+    nodes.settle();
+    assert_eq!(nodes.loops[leader].log.groups().expect("reads")[0].1.cut_index, last);
+}
+
 /// Both when it is silent, and when it is back before anybody misses it.
 #[test]
 fn a_leader_that_dies_or_starts_anew_is_replaced() {
