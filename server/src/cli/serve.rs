@@ -86,8 +86,9 @@ pub(super) fn run(args: ServerArgs) -> Result<(), Failure> {
     let queries = runtime("sql", || ())?;
     let upkeep = runtime("upkeep", || give_way(UPKEEP_PRIORITY))?;
     let served = gameplay.block_on(serve(config, args.insecure, args.json, queries.handle(), upkeep.handle()));
-    queries.shutdown_timeout(QUERIES_WAIT);
-    upkeep.shutdown_background();
+    // Whoever holds the node last closes its store, and must not do so while the process exits.
+    queries.shutdown_timeout(THREADS_WAIT);
+    upkeep.shutdown_timeout(THREADS_WAIT);
     served.map_err(|error| {
         if error.is::<DataFolderError>() || error.is::<FormError>() || error.is::<ConfigError>() {
             Failure::Refused(error.to_string())
@@ -271,5 +272,5 @@ fn front_ended(ended: Option<Result<anyhow::Result<()>, tokio::task::JoinError>>
 
 /// Running calls get so long to end after a stop.
 const STOP_WAIT: std::time::Duration = std::time::Duration::from_secs(10);
-/// And the threads of queries so long behind them, to let go of the node.
-const QUERIES_WAIT: std::time::Duration = std::time::Duration::from_secs(1);
+/// And the threads of queries and of upkeep so long behind them, to let go of the node.
+const THREADS_WAIT: std::time::Duration = std::time::Duration::from_secs(1);

@@ -34,7 +34,8 @@ pub fn fold_for_another(view: &View, rollup: RollupId, seqs: RangeInclusive<u64>
     let Some(told) = view.rollup(rollup)? else { return Ok(None) };
     let definition = Definition::of_row(&told)?;
     let (shard, mut partial) = (Counted::open(view, &definition)?, Partial::default());
-    for source in view.sources_behind(Seq(seqs.start().saturating_sub(1)))? {
+    let sources = view.sources_behind(Seq(seqs.start().saturating_sub(1)))?;
+    for source in sources.into_iter().take_while(|source| source.first_seq().0 <= *seqs.end()) {
         if !partial.fold(&definition, &shard.events, &source, with_seqs(seqs.clone()), BYTES_MAX)? {
             return Ok(None);
         }

@@ -15,7 +15,7 @@ use galoo_proto::{
         SplitReadyRequest, SplitReadyResponse, not_done::Reason, peer_server::Peer, read_index_response,
     },
 };
-use tokio::runtime::Handle;
+use tokio::task::spawn_blocking;
 use tonic::{Request, Response, Status, Streaming, metadata::MetadataMap};
 
 use crate::{
@@ -80,18 +80,8 @@ impl PeerService {
         request: Request<T>,
         read: impl FnOnce(&Node, &T) -> Result<R, Status> + Send + 'static,
     ) -> Result<Response<R>, Status> {
-        self.read_on(&Handle::current(), request, read).await
-    }
-
-    /// The same among certain threads.
-    async fn read_on<T: Send + 'static, R: Send + 'static>(
-        &self,
-        threads: &Handle,
-        request: Request<T>,
-        read: impl FnOnce(&Node, &T) -> Result<R, Status> + Send + 'static,
-    ) -> Result<Response<R>, Status> {
         let node = self.checked(request.metadata())?.clone();
-        let read = threads.spawn_blocking(move || read(&node, request.get_ref())).await;
+        let read = spawn_blocking(move || read(&node, request.get_ref())).await;
         read.map_err(|_| Status::unavailable("the node is stopping"))?.map(Response::new)
     }
 }
@@ -212,9 +202,7 @@ impl Peer for PeerService {
     }
 
     async fn fold_events(&self, request: Request<FoldEventsRequest>) -> Result<Response<FoldEventsResponse>, Status> {
-        // A node lends cuts before it answers queries.
-        let threads = self.0.queries().map_or_else(|_| Handle::current(), |queries| queries.runtime.clone());
-        self.read_on(&threads, request, Node::fold_lent).await
+        self.read(request, Node::fold_lent).await
     }
 
     async fn read_index(&self, request: Request<ReadIndexRequest>) -> Result<Response<ReadIndexResponse>, Status> {
