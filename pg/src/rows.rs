@@ -155,7 +155,7 @@ pub(super) struct Cursor {
     columns: Columns,
     fields: Arc<Vec<FieldInfo>>,
     stream: SendableRecordBatchStream,
-    batch: Vec<ArrayRef>,
+    batch: Vec<(ArrayRef, Option<text::Put>)>,
     next_row: usize,
     copy: Option<Copy>,
     /// Rows that were sent, and how many may be.
@@ -259,7 +259,7 @@ impl Cursor {
 
     fn rows_here(&self) -> usize {
         // A result without columns is sent without rows.
-        self.batch.first().map_or(0, |array| array.len())
+        self.batch.first().map_or(0, |(array, _)| array.len())
     }
 
     fn take(&mut self, batch: &RecordBatch) -> Result<(), SqlError> {
@@ -269,8 +269,11 @@ impl Cursor {
                 format!("result has {} columns but {} were described", batch.num_columns(), self.columns.fields.len()),
             ));
         }
-        let columns = batch.columns().iter().zip(&self.columns.fields);
-        self.batch = columns.map(|(array, field)| to_wire(array, field.data_type())).collect::<Result<_, _>>()?;
+        let columns = batch.columns().iter().zip(&self.columns.fields).zip(self.fields.iter());
+        let columns = columns.map(|((array, field), info)| {
+            to_wire(array, field.data_type()).map(|array| (array.clone(), text::writer(&array, field, info)))
+        });
+        self.batch = columns.collect::<Result<_, _>>()?;
         self.next_row = 0;
         Ok(())
     }
@@ -278,12 +281,12 @@ impl Cursor {
     /// Appends the values of the next row, each with its length. `encoder` is for those that [`text`] leaves alone.
     fn encode_row(&self, values: &mut BytesMut, encoder: &mut DataRowEncoder) -> Result<(), SqlError> {
         let row = self.next_row;
-        for ((array, field), info) in self.batch.iter().zip(&self.columns.fields).zip(self.fields.iter()) {
-            if array.is_null(row) {
-                values.put_i32(NULL);
+        for (((array, writer), field), info) in self.batch.iter().zip(&self.columns.fields).zip(self.fields.iter()) {
+            if writer.as_ref().is_some_and(|put| put(values, row)) {
                 continue;
             }
-            if text::put(values, array, row, field, info) {
+            if array.is_null(row) {
+                values.put_i32(NULL);
                 continue;
             }
             match array.data_type() {

@@ -3,11 +3,11 @@
 //! What is written is what `arrow-pg` writes, without its formatters: those cost more than finding a row of a rollup. Only times
 //! end as in Postgres, with the last digit that is not 0. Everything else, and every binary value, is left to it.
 
-use bytes::{BufMut, BytesMut};
+use bytes::BytesMut;
 use datafusion::arrow::array::{Array, ArrayRef, AsArray};
 use datafusion::arrow::datatypes::{
-    DataType, Field, Int16Type, Int32Type, Int64Type, TimeUnit, TimestampMicrosecondType, TimestampMillisecondType,
-    TimestampNanosecondType, TimestampSecondType,
+    ArrowPrimitiveType, ArrowTimestampType, DataType, Field, Int16Type, Int32Type, Int64Type, TimeUnit,
+    TimestampMicrosecondType, TimestampMillisecondType, TimestampNanosecondType, TimestampSecondType,
 };
 use pgwire::api::results::{FieldFormat, FieldInfo};
 
@@ -19,45 +19,67 @@ const UTC: &str = "+00:00";
 /// Where the point is in a time's text.
 const SECONDS_END: usize = 19;
 
-/// Appends a value that is not null, with its length; returns false, and appends nothing, if it is not one of these.
-pub(super) fn put(out: &mut BytesMut, array: &ArrayRef, row: usize, field: &Field, info: &FieldInfo) -> bool {
+/// Appends the value of a row with its length. Returns false, and appends nothing, if it is null or left to others.
+pub(super) type Put = Box<dyn Fn(&mut BytesMut, usize) -> bool + Send + Sync>;
+
+/// Returns what writes the values of a column, if they are of these kinds: its type is looked at once, and not for every row.
+pub(super) fn writer(array: &ArrayRef, field: &Field, info: &FieldInfo) -> Option<Put> {
     // A mark on a field gives its values a form of their own.
     if info.format() != FieldFormat::Text || !field.metadata().is_empty() {
-        return false;
+        return None;
     }
-    match array.data_type() {
-        DataType::Utf8 => put_text(out, array.as_string::<i32>().value(row)),
-        DataType::Utf8View => put_text(out, array.as_string_view().value(row)),
-        DataType::Boolean => put_text(out, if array.as_boolean().value(row) { "t" } else { "f" }),
-        DataType::Int16 => put_integer(out, array.as_primitive::<Int16Type>().value(row).into()),
-        DataType::Int32 => put_integer(out, array.as_primitive::<Int32Type>().value(row).into()),
-        DataType::Int64 => put_integer(out, array.as_primitive::<Int64Type>().value(row)),
-        DataType::Timestamp(unit, zone) if zone.as_deref().is_none_or(|zone| zone == UTC) => {
-            let (value, by) = match unit {
-                TimeUnit::Second => (array.as_primitive::<TimestampSecondType>().value(row), 1),
-                TimeUnit::Millisecond => (array.as_primitive::<TimestampMillisecondType>().value(row), 1_000),
-                TimeUnit::Microsecond => (array.as_primitive::<TimestampMicrosecondType>().value(row), 1_000_000),
-                TimeUnit::Nanosecond => (array.as_primitive::<TimestampNanosecondType>().value(row), 1_000_000_000),
-            };
-            // As many digits as there are, cut behind the sixth.
-            let micros = value.rem_euclid(by) * 1_000_000 / by;
-            let Some(text) = time_text(value.div_euclid(by), micros) else { return false };
-            let fraction = text.iter().rposition(|digit| *digit != b'0').map_or(0, |last| last + 1);
-            // A point behind which nothing is goes too.
-            let end = if fraction <= SECONDS_END + 1 { SECONDS_END } else { fraction };
-            let zone: &[u8] = if zone.is_some() { b"+00" } else { b"" };
-            out.put_i32((end + zone.len()) as i32);
-            out.put_slice(&text[..end]);
-            out.put_slice(zone);
+    Some(match array.data_type() {
+        DataType::Utf8 => each(array.as_string::<i32>(), |out, texts, row| put_text(out, texts.value(row))),
+        DataType::Utf8View => each(array.as_string_view(), |out, texts, row| put_text(out, texts.value(row))),
+        DataType::Boolean => {
+            each(array.as_boolean(), |out, all, row| put_text(out, if all.value(row) { "t" } else { "f" }))
         }
-        _ => return false,
-    }
-    true
+        DataType::Int16 => integers::<Int16Type>(array),
+        DataType::Int32 => integers::<Int32Type>(array),
+        DataType::Int64 => integers::<Int64Type>(array),
+        DataType::Timestamp(unit, zone) if zone.as_deref().is_none_or(|zone| zone == UTC) => match unit {
+            TimeUnit::Second => times::<TimestampSecondType, 1>(array),
+            TimeUnit::Millisecond => times::<TimestampMillisecondType, 1_000>(array),
+            TimeUnit::Microsecond => times::<TimestampMicrosecondType, 1_000_000>(array),
+            TimeUnit::Nanosecond => times::<TimestampNanosecondType, 1_000_000_000>(array),
+        },
+        _ => return None,
+    })
+}
+
+fn each<A: Array + Clone + 'static>(array: &A, put: impl Fn(&mut BytesMut, &A, usize) + Send + Sync + 'static) -> Put {
+    let array = array.clone();
+    Box::new(move |out, row| array.is_valid(row).then(|| put(out, &array, row)).is_some())
+}
+
+fn integers<T: ArrowPrimitiveType<Native: Into<i64>>>(array: &ArrayRef) -> Put {
+    each(array.as_primitive::<T>(), |out, integers, row| put_integer(out, integers.value(row).into()))
+}
+
+fn times<T: ArrowTimestampType, const SECOND: i64>(array: &ArrayRef) -> Put {
+    let times = array.as_primitive::<T>().clone();
+    let zone: &[u8] = if times.timezone().is_some() { b"+00" } else { b"" };
+    Box::new(move |out, row| {
+        let value = times.value(row);
+        // As many digits as there are, cut behind the sixth.
+        let micros = value.rem_euclid(SECOND) * 1_000_000 / SECOND;
+        let Some(text) = time_text(value.div_euclid(SECOND), micros).filter(|_| times.is_valid(row)) else {
+            return false;
+        };
+        let fraction = text.iter().rposition(|digit| *digit != b'0').map_or(0, |last| last + 1);
+        // A point behind which nothing is goes too.
+        let end = if fraction <= SECONDS_END + 1 { SECONDS_END } else { fraction };
+        out.extend_from_slice(&((end + zone.len()) as i32).to_be_bytes());
+        out.extend_from_slice(&text[..end]);
+        out.extend_from_slice(zone);
+        true
+    })
 }
 
 fn put_bytes(out: &mut BytesMut, bytes: &[u8]) {
-    out.put_i32(i32::try_from(bytes.len()).unwrap_or(i32::MAX));
-    out.put_slice(bytes);
+    // Not `BufMut`, whose every call is one of `memmove`.
+    out.extend_from_slice(&i32::try_from(bytes.len()).unwrap_or(i32::MAX).to_be_bytes());
+    out.extend_from_slice(bytes);
 }
 
 fn put_text(out: &mut BytesMut, text: &str) {
@@ -83,7 +105,8 @@ fn put_integer(out: &mut BytesMut, value: i64) {
 }
 
 /// Writes a number of the places' width, zeros in front.
-fn write_digits(places: &mut [u8], mut value: i64) {
+fn write_digits(places: &mut [u8], value: i64) {
+    let mut value = value as u32;
     for place in places.iter_mut().rev() {
         *place = b'0' + (value % 10) as u8;
         value /= 10;
@@ -151,7 +174,7 @@ mod tests {
             let mut encoder = DataRowEncoder::new(infos.clone());
             encode_value(&mut encoder, &array, row, field, &infos[0]).unwrap();
             let mut out = BytesMut::new();
-            if put(&mut out, &array, row, field, &infos[0]) {
+            if writer(&array, field, &infos[0]).is_some_and(|put| put(&mut out, row)) {
                 let mut expected = encoder.take_row().data;
                 if matches!(array.data_type(), DataType::Timestamp(..)) {
                     let text = String::from_utf8(expected[4..].to_vec()).unwrap();
@@ -201,7 +224,7 @@ mod tests {
             Columns::new(&Schema::new(vec![Field::new("c", zoned.data_type().clone(), true)]), &OutputNames::default());
         let mut out = BytesMut::new();
         for row in 0..2 {
-            assert!(put(&mut out, &zoned, row, &columns.fields[0], &columns.describe(&[0]).unwrap()[0]));
+            assert!(writer(&zoned, &columns.fields[0], &columns.describe(&[0]).unwrap()[0]).unwrap()(&mut out, row));
         }
         let mut expected = BytesMut::new();
         ["2000-02-29 00:00:00+00", "1970-01-01 00:00:00.12+00"].iter().for_each(|text| put_text(&mut expected, text));
@@ -216,9 +239,9 @@ mod tests {
         let schema = Schema::new(vec![Field::new("c", DataType::Int64, true)]);
         let columns = Columns::new(&schema, &OutputNames::default());
         let infos = columns.describe(&[1]).unwrap();
-        assert!(!put(&mut BytesMut::new(), &array, 0, &columns.fields[0], &infos[0]), "binary");
+        assert!(writer(&array, &columns.fields[0], &infos[0]).is_none(), "binary");
         let marked = columns.fields[0].as_ref().clone().with_metadata([("a".to_owned(), "b".to_owned())].into());
         let infos = columns.describe(&[0]).unwrap();
-        assert!(!put(&mut BytesMut::new(), &array, 0, &marked, &infos[0]), "marked");
+        assert!(writer(&array, &marked, &infos[0]).is_none(), "marked");
     }
 }

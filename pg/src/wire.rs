@@ -211,9 +211,8 @@ pub(super) struct Outbox {
 
 impl Outbox {
     fn message(&mut self, tag: u8, body: impl FnOnce(&mut BytesMut)) {
-        self.bytes.put_u8(tag);
-        let start = self.bytes.len();
-        self.bytes.put_u32(0);
+        let start = self.bytes.len() + 1;
+        self.bytes.extend_from_slice(&[tag, 0, 0, 0, 0]);
         body(&mut self.bytes);
         let length = u32::try_from(self.bytes.len() - start).unwrap_or(u32::MAX);
         self.bytes[start..start + 4].copy_from_slice(&length.to_be_bytes());
