@@ -87,8 +87,11 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use async_trait::async_trait;
+use datafusion::error::DataFusionError;
 use datafusion::execution::{SessionState, TaskContext};
+use datafusion::logical_expr::LogicalPlan;
 use datafusion::logical_expr::ScalarUDF;
+use datafusion::physical_plan::ExecutionPlan;
 use datafusion::prelude::SessionContext;
 use datafusion::sql::sqlparser::ast::Query;
 use futures::future::BoxFuture;
@@ -147,6 +150,15 @@ pub trait SqlBackend: Send + Sync + 'static {
     /// Called for every statement that begins with `CREATE`, `ALTER` or `DROP`, with its text without the closing `;`.
     /// `None` means that it is not one of the backend's; the client then gets a refusal.
     async fn define(&self, game: &str, sql: &str) -> Result<Option<String>, SqlError>;
+
+    /// Makes what runs a query, of a plan that has its parameters' values and is not optimized yet.
+    async fn physical_plan(
+        &self,
+        session: &SessionState,
+        plan: &LogicalPlan,
+    ) -> Result<Arc<dyn ExecutionPlan>, DataFusionError> {
+        session.create_physical_plan(plan).await
+    }
 
     /// Makes what a query of a session runs in.
     fn task(&self, session: &SessionState) -> Arc<TaskContext> {

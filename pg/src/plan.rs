@@ -405,7 +405,7 @@ pub(super) async fn execute(shared: &Shared, planned: Planned) -> Result<Sendabl
     };
     let backend = shared.backend.clone();
     let told = move |error| SqlError::of_query(backend.as_ref(), error);
-    let physical = session.create_physical_plan(&plan).await.map_err(&told)?;
+    let physical = shared.backend.physical_plan(&session, &plan).await.map_err(&told)?;
     let task = shared.backend.task(&session);
     let rows = pace::run(physical, task.clone()).map_err(&told)?;
     let schema = rows.schema();

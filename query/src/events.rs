@@ -52,7 +52,7 @@ pub struct EventsTable {
     pub(crate) cache: Arc<RollupCache>,
     /// Why none of them answers the aggregate that reads it, once that is known.
     pub(crate) unanswered: Option<Arc<str>>,
-    seqs: Vec<ShardSeqs>,
+    pub(crate) seqs: Vec<ShardSeqs>,
     /// No others are wanted than the newest so many.
     newest: Option<u32>,
     layout: Arc<Layout>,

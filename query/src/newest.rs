@@ -11,12 +11,12 @@ use datafusion::{
     common::tree_node::Transformed,
     datasource::source_as_provider,
     error::Result,
-    logical_expr::{Expr, LogicalPlan, Sort, utils::split_conjunction},
+    logical_expr::{LogicalPlan, Sort, utils::split_conjunction},
     optimizer::{ApplyOrder, OptimizerConfig, OptimizerRule},
 };
 use galoo_storage::view::{Column, EventFilter};
 
-use crate::{EventsTable, events::Part, pushdown};
+use crate::{EventsTable, events::Part, player::place_in, pushdown};
 
 /// For more events than so many all are read.
 const NEWEST_MAX: usize = 1 << 20;
@@ -44,8 +44,6 @@ impl OptimizerRule for ReadNewest {
 /// The table that is enough for a sort, if that wants the newest events of one scan.
 fn newest_for(sort: &Sort) -> Option<EventsTable> {
     let count = sort.fetch.filter(|count| *count <= NEWEST_MAX)?;
-    let place_in =
-        |plan: &LogicalPlan, expr: &Expr| plan.schema().maybe_index_of_column(expr.clone().unalias().try_as_col()?);
     let (mut below, mut filters) = (sort.input.as_ref(), Vec::new());
     let mut place = place_in(below, &sort.expr.first().filter(|first| !first.asc)?.expr)?;
     let scan = loop {

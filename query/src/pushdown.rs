@@ -1,7 +1,7 @@
 //! Which filters on `events` a shard can use: conjunctions over player, time, type and [`properties`].
 //!
 //! What is pushed down only narrows what is read; DataFusion applies every filter again, so that an approximation here
-//! costs time and never a wrong answer.
+//! costs time and never a wrong answer. Only [`is_exact`] must be right: who reads the newest events, or one player's, relies on it.
 
 pub(crate) mod properties;
 

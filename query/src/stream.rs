@@ -4,19 +4,19 @@ use std::{fmt, sync::Arc};
 
 use arrow::{datatypes::SchemaRef, record_batch::RecordBatch};
 use datafusion::{
-    error::DataFusionError,
+    error::Result,
     execution::{SendableRecordBatchStream, TaskContext},
     physical_plan::{stream::RecordBatchReceiverStreamBuilder, streaming::PartitionStream},
 };
 use galoo_storage::{segment::Step, view::Asked};
 
-use crate::share::Client;
+use crate::{external, share::Client};
 
 /// Batches that wait to be taken; a reader that is further ahead pauses.
 const BATCHES_AHEAD_MAX: usize = 4;
 
 type Batches = Box<dyn Iterator<Item = galoo_storage::Result<RecordBatch>> + Send>;
-type Open = Arc<dyn Fn(&Asked) -> galoo_storage::Result<Batches> + Send + Sync>;
+type Open = Arc<dyn Fn(&Asked, &TaskContext) -> Result<Batches> + Send + Sync>;
 
 /// One partition of a table: opens its batches anew for every execution. Who works long without giving one asks meanwhile whether to go on.
 pub(crate) struct Partition {
@@ -32,6 +32,15 @@ impl Partition {
         schema: SchemaRef,
         name: String,
         open: impl Fn(&Asked) -> galoo_storage::Result<Batches> + Send + Sync + 'static,
+    ) -> Self {
+        Self::in_task(schema, name, move |asked, _| open(asked).map_err(external))
+    }
+
+    /// The same of work that takes some of its query's memory.
+    pub(crate) fn in_task(
+        schema: SchemaRef,
+        name: String,
+        open: impl Fn(&Asked, &TaskContext) -> Result<Batches> + Send + Sync + 'static,
     ) -> Self {
         Self { schema, name, open: Arc::new(open), rests_within: true }
     }
@@ -53,12 +62,11 @@ impl PartitionStream for Partition {
         &self.schema
     }
 
-    fn execute(&self, _: Arc<TaskContext>) -> SendableRecordBatchStream {
+    fn execute(&self, task: Arc<TaskContext>) -> SendableRecordBatchStream {
         let mut builder = RecordBatchReceiverStreamBuilder::new(self.schema.clone(), BATCHES_AHEAD_MAX);
         let (batches, open, client) = (builder.tx(), self.open.clone(), Client::current());
         let rests_within = self.rests_within;
         builder.spawn_blocking(move || {
-            let failed = |error| DataFusionError::External(Box::new(error));
             let (rest, taken) = (client.map(Client::rests), batches.clone());
             let is_wanted = move || if taken.is_closed() { Step::Cancel } else { Step::On };
             let at_once: Asked = Arc::new(is_wanted.clone());
@@ -66,9 +74,9 @@ impl PartitionStream for Partition {
                 rest.iter().for_each(|rest| rest());
                 is_wanted()
             });
-            for batch in open(if rests_within { &rested } else { &at_once }).map_err(failed)? {
+            for batch in open(if rests_within { &rested } else { &at_once }, &task)? {
                 // The query ended: nobody wants the rest.
-                if batches.blocking_send(Ok(batch.map_err(failed)?)).is_err() || rested() == Step::Cancel {
+                if batches.blocking_send(Ok(batch.map_err(external)?)).is_err() || rested() == Step::Cancel {
                     break;
                 }
             }

@@ -2,7 +2,7 @@
 
 use std::{collections::BTreeMap, sync::Arc};
 
-use datafusion::prelude::SessionContext;
+use datafusion::{physical_plan::collect, prelude::SessionContext};
 use galoo_proto::{
     ChunkId, GameId, Keyspace, ShardId, TokenRange,
     command::{AppendEvents, Command, DropEventsBefore, DropRollup, MutatePlayer, PropertyKinds, Seal, command::Body},
@@ -232,7 +232,10 @@ impl World {
     }
 
     async fn ask(context: &SessionContext, sql: &str) -> Vec<String> {
-        let batches = context.sql(sql).await.expect("plans").collect().await.expect("runs");
+        let session = context.state();
+        let plan = session.create_logical_plan(sql).await.expect("plans");
+        let plan = crate::physical_plan(&session, &plan).await.expect("plans");
+        let batches = collect(plan, session.task_ctx()).await.expect("runs");
         let text = arrow::util::pretty::pretty_format_batches(&batches).expect("prints").to_string();
         text.lines().skip(3).filter(|line| line.starts_with('|')).map(str::to_owned).collect()
     }

@@ -16,7 +16,10 @@ use std::{
 
 use async_trait::async_trait;
 use datafusion::{
+    error::DataFusionError,
     execution::{SessionState, TaskContext},
+    logical_expr::LogicalPlan,
+    physical_plan::ExecutionPlan,
     prelude::SessionContext,
 };
 use futures::future::BoxFuture;
@@ -171,6 +174,14 @@ impl SqlBackend for NodeSql {
             catalog.register_schema(GALOO, tables)?;
         }
         Ok(context)
+    }
+
+    async fn physical_plan(
+        &self,
+        session: &SessionState,
+        plan: &LogicalPlan,
+    ) -> Result<Arc<dyn ExecutionPlan>, DataFusionError> {
+        galoo_query::physical_plan(session, plan).await
     }
 
     fn task(&self, session: &SessionState) -> Arc<TaskContext> {

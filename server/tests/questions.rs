@@ -301,6 +301,10 @@ fn the_system_tells_of_properties_late_events_pruned_shards_and_slow_queries() {
     );
     let plan = cells(&server, "EXPLAIN SELECT * FROM events WHERE player_id = 'ann'").concat().concat();
     assert!(plan.contains("events of 1 shards") && plan.contains("shards pruned"), "{plan}");
+    let first = "SELECT event_type FROM events WHERE player_id = 'ann' ORDER BY event_time LIMIT 1";
+    assert_eq!(cells(&server, first), [["login"]]);
+    let plan = cells(&server, &format!("EXPLAIN {first}")).concat().concat();
+    assert!(plan.contains("events of one player") && !plan.contains("Sort"), "{plan}");
     let endless = "SELECT count(*) FROM generate_series(1, 1000000000000)";
     refused(&server, &format!("SET statement_timeout = 1100; {endless}"), &["timeout"]);
     let slow = "SELECT seconds >= 1 FROM galoo.slow_queries WHERE query LIKE '%generate_series%'";

@@ -42,7 +42,7 @@ pub use self::{
 };
 pub(crate) use self::{
     catalog::count_members,
-    columns::{Shredded, extra_members, from_segment},
+    columns::{Shredded, extra_members, from_segment, with_own_texts},
     condition::all_hold,
     events::stored_events,
     reads::ReadKind,

@@ -2,10 +2,14 @@
 
 use std::sync::LazyLock;
 
+use datafusion::{error::DataFusionError, physical_plan::collect};
 use proptest::{prelude::*, sample::subsequence};
 use tokio::runtime::Runtime;
 
-use crate::world::{World, event};
+use crate::{
+    Cut, Engine, Options, physical_plan,
+    world::{World, event},
+};
 
 const EVENTS: i64 = 20_000;
 
@@ -76,6 +80,60 @@ proptest! {
             // Nothing is pushed through a limit.
             let of_all = sql.replace("events", "(SELECT * FROM events LIMIT 1000000)");
             prop_assert_eq!(runtime.block_on(world.ordered(&sql)), runtime.block_on(world.ordered(&of_all)), "{}", sql);
+        }
+    }
+}
+
+/// Queries of the fast path, and their neighbours that are none.
+#[test]
+fn a_players_events_need_no_sort() {
+    let (runtime, world) = &*WORLD;
+    let rows = |sql: &str| runtime.block_on(world.ordered(sql));
+    for (is_fast, columns, rest) in [
+        (true, "*", "ORDER BY event_time LIMIT 150"),
+        (true, "gold, e.gold AS again, cup", "ORDER BY event_time DESC, seq DESC LIMIT 100 OFFSET 7"),
+        (true, "event_time AS t, properties", "AND event_type IN ('buy', 'win') ORDER BY 1 DESC LIMIT 8192"),
+        (true, "seq", "AND event_time > '1970-01-01T00:00:07' ORDER BY event_time LIMIT 3"),
+        (
+            true,
+            "seq",
+            "AND event_time BETWEEN '1970-01-01T05:00:00' AND '1970-01-01T06:00:00' ORDER BY event_time LIMIT 99",
+        ),
+        (true, "seq", "ORDER BY event_time LIMIT 5 OFFSET 1000"),
+        (false, "seq", "ORDER BY event_time LIMIT 8192 OFFSET 1"),
+        (false, "seq", "ORDER BY event_time LIMIT 0"),
+        (false, "seq", "ORDER BY event_time, seq DESC LIMIT 5"),
+        (false, "seq", "ORDER BY event_time, gold LIMIT 5"),
+        (false, "gold AS event_time, seq", "ORDER BY 1, 2 LIMIT 5"),
+        (false, "seq + 1 AS next", "ORDER BY event_time LIMIT 5"),
+        (false, "seq, count(*) OVER () AS n", "ORDER BY event_time LIMIT 5"),
+        (false, "seq", "AND gold > 5 ORDER BY event_time LIMIT 5"),
+        (false, "seq", "AND mixed = 'axe' ORDER BY event_time LIMIT 5"),
+        (false, "seq", "OR player_id = 'p99' ORDER BY event_time LIMIT 5"),
+    ] {
+        let sql = format!("SELECT {columns} FROM events AS e WHERE player_id = 'p8' {rest}");
+        assert_eq!(rows(&sql), rows(&sql.replace("events", "(SELECT * FROM events LIMIT 1000000)")), "{sql}");
+        for explain in ["EXPLAIN", "EXPLAIN ANALYZE"] {
+            let plan = rows(&format!("{explain} {sql}")).concat();
+            assert_eq!(plan.contains("events of one player"), is_fast, "{sql}: {plan}");
+        }
+    }
+}
+
+#[tokio::test]
+async fn a_players_events_count_towards_the_memory_of_their_query() {
+    let mut world = World::empty();
+    let replay = format!(r#"{{"replay":"{}"}}"#, "x".repeat(100_000));
+    world.append((0..20).map(|time| event("ann", time, "save", &replay)).collect());
+    let options = Options { memory_bytes_each: 1 << 20, ..Options::default() };
+    let engine = Engine::new(options, Default::default(), Vec::new()).expect("engine");
+    let session = engine.context("g", Cut::of(&[world.view()])).expect("context").state();
+    for (column, fits) in [("seq", true), ("properties", false)] {
+        let sql = format!("SELECT {column} FROM events WHERE player_id = 'ann' ORDER BY event_time LIMIT 20");
+        let plan = physical_plan(&session, &session.create_logical_plan(&sql).await.expect("plans")).await;
+        match collect(plan.expect("plans"), engine.task(&session)).await {
+            Ok(_) => assert!(fits),
+            Err(error) => assert!(!fits && matches!(error, DataFusionError::ResourcesExhausted(_)), "{error}"),
         }
     }
 }

@@ -168,12 +168,14 @@ impl SegmentFile {
         self.tokens.iter().map(|page| (*page.values.start(), page.rows.len() as u64))
     }
 
-    /// Returns the first and the last event time of each page that may hold events of the players.
-    pub(crate) fn player_times(&self, players: &[String]) -> Vec<RangeInclusive<i64>> {
-        let tokens = tokens_of(players);
-        let pages = self.tokens.iter().zip(&self.times);
-        let held = pages.filter(|(page, _)| tokens.iter().any(|token| page.values.contains(token)));
-        held.map(|(_, times)| times.values.clone()).collect()
+    /// Returns the first and the last event time of each page that may hold events of a player.
+    pub(crate) fn player_times(&self, player: &str) -> Vec<RangeInclusive<i64>> {
+        self.pages_of(player).map(|page| page.values.clone()).collect()
+    }
+
+    fn pages_of(&self, player: &str) -> impl Iterator<Item = &Bounds<i64>> {
+        let (token, pages) = (Token::of(player).0, self.tokens.iter().zip(&self.times));
+        pages.filter(move |(page, _)| page.values.contains(&token)).map(|(_, times)| times)
     }
 
     fn rows(&self) -> usize {

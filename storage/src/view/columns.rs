@@ -10,6 +10,7 @@ use arrow::{
     compute::cast,
     datatypes::{DataType, Field, Float64Type, Int64Type, Schema, SchemaRef, TimeUnit, UInt64Type},
     record_batch::RecordBatch,
+    util::{bit_iterator::BitIndexIterator, bit_util::set_bit},
 };
 use galoo_proto::Hlc;
 use memchr::{memchr, memmem::Finder};
@@ -230,6 +231,15 @@ fn batch(columns: &[Column], arrays: Vec<ArrayRef>, rows: usize) -> Result<Recor
     Ok(RecordBatch::try_new_with_options(Column::schema(columns), arrays, &options)?)
 }
 
+/// The same batch, whose texts do not hold on to the pages or batches that they come from.
+pub(crate) fn with_own_texts(events: &RecordBatch) -> Result<RecordBatch> {
+    let own = events.columns().iter().map(|column| match column.as_string_view_opt() {
+        Some(texts) => Arc::new(texts.gc()) as ArrayRef,
+        None => column.clone(),
+    });
+    Ok(RecordBatch::try_new(events.schema(), own.collect())?)
+}
+
 fn append_property(builder: &mut Builder, property: &Property<'_>) {
     match (builder, property) {
         (_, Property::Null) => {}
@@ -405,28 +415,41 @@ impl<'a> Shredded<'a> {
 struct Members<'a> {
     /// Each with its name as JSON and a colon.
     properties: Vec<(&'a str, String, Shredded<'a>)>,
+    /// Row after row, a bit for each of them that the event has: most events have few of a game's properties.
+    present: Vec<u8>,
     extra: Option<&'a arrow::array::StringViewArray>,
 }
 
 impl<'a> Members<'a> {
     fn of(found: &'a RecordBatch, takes: impl Fn(&str) -> bool) -> Self {
         let mut properties: Vec<(&str, String, Shredded<'_>)> = Vec::new();
-        for field in found.schema_ref().fields() {
-            if let Some(name) = PropertyTag::property(field.name())
-                && takes(name)
-                && !properties.iter().any(|(known, ..)| *known == name)
-            {
-                properties.push((name, format!("{}:", json_string(name)), Shredded::of(name, found)));
+        let mut columns = Vec::new();
+        for (field, column) in found.schema_ref().fields().iter().zip(found.columns()) {
+            if let Some(name) = PropertyTag::property(field.name()).filter(|name| takes(name)) {
+                let place = properties.iter().position(|(known, ..)| *known == name).unwrap_or(properties.len());
+                if place == properties.len() {
+                    properties.push((name, format!("{}:", json_string(name)), Shredded::of(name, found)));
+                }
+                columns.push((place, column));
+            }
+        }
+        let mut present = vec![0; (found.num_rows() * properties.len()).div_ceil(8)];
+        for (place, column) in columns {
+            let set = |row: usize| set_bit(&mut present, row * properties.len() + place);
+            match column.nulls() {
+                Some(nulls) => nulls.valid_indices().for_each(set),
+                None => (0..column.len()).for_each(set),
             }
         }
         let extra = found.column_by_name(names::EXTRA).map(|array| array.as_string_view());
-        Self { properties, extra }
+        Self { properties, present, extra }
     }
 
     /// Appends a row's members, without the braces; of `extra` those that are wanted, `None`: all.
     fn write(&self, row: usize, wanted: Option<&[String]>, json: &mut String) -> Result<()> {
         let begin = json.len();
-        for (_, label, shredded) in &self.properties {
+        for place in BitIndexIterator::new(&self.present, row * self.properties.len(), self.properties.len()) {
+            let (_, label, shredded) = &self.properties[place];
             if let Some(value) = shredded.value(row) {
                 if json.len() > begin {
                     json.push(',');

@@ -1,21 +1,27 @@
 //! One player's events in order of time: only as much of each source is read as a page needs.
 //!
-//! Sources overlap in time, and so do a player's events in them. So each source is a stretch of time, the stretch that
-//! reaches furthest in the scan's direction comes first, and of a segment only the end of it is read, by the bounds of its
-//! pages. A page is full when no stretch that is left can hold an event that belongs into it.
+//! Sources overlap in time, and so do a player's events in them. So each source is a stretch of time, and the stretch that
+//! reaches furthest in the scan's direction comes first. Of a segment the times alone are read at that end, until it is known which
+//! events can be wanted; only those are put together. A page is full when no stretch that is left can hold an event that belongs into it.
 
 use std::{ops::RangeInclusive, sync::Arc};
 
+use arrow::{
+    array::AsArray,
+    compute::interleave_record_batch,
+    datatypes::{Int64Type, TimestampMillisecondType},
+    record_batch::RecordBatch,
+};
 use galoo_proto::{Seq, value::StoredEvent};
 
-use super::{Column, EventFilter, Source, View, events::stored_events};
+use super::{Batches, Column, EventFilter, Source, View, events::stored_events, with_own_texts};
 use crate::{Result, engine::Direction};
 
 /// A page of one player's events.
 #[derive(Clone, Debug, PartialEq)]
-pub struct PlayerPage {
+pub struct PlayerPage<Events = Vec<StoredEvent>> {
     /// In order of (event_time, seq), or against it.
-    pub events: Vec<StoredEvent>,
+    pub events: Events,
     /// More events may follow behind the last one.
     pub more: bool,
 }
@@ -23,46 +29,43 @@ pub struct PlayerPage {
 /// Where an event is in the order.
 type Position = (i64, Seq);
 
-/// Times of a source that are not read yet.
-struct Stretch<'v> {
-    source: &'v Source,
-    first: i64,
-    /// Below the first: nothing is left.
-    last: i64,
-    /// Pages to read of it next.
-    pages: usize,
-}
-
 /// A page that is being filled.
 struct Filling {
     direction: Direction,
     after: Option<Position>,
     limit: usize,
-    events: Vec<StoredEvent>,
+    /// Each begins with the columns of a position.
+    batches: Vec<RecordBatch>,
+    /// Events that may belong into the page, each with its batch and row.
+    events: Vec<(Position, (usize, usize))>,
     more: bool,
 }
 
-fn position(event: &StoredEvent) -> Position {
-    (event.event.as_ref().map_or(0, |event| event.event_time_ms), Seq(event.seq))
-}
-
 impl Filling {
-    fn take(&mut self, found: Vec<StoredEvent>) {
-        let (after, direction) = (self.after, self.direction);
-        self.events.extend(found.into_iter().filter(|event| match (after, direction) {
-            (None, _) => true,
-            (Some(after), Direction::Forward) => position(event) > after,
-            (Some(after), Direction::Backward) => position(event) < after,
-        }));
-        if self.events.len() > self.limit.saturating_mul(2).max(1_024) {
-            self.keep();
+    fn take(&mut self, found: RecordBatch) -> Result<()> {
+        let held: usize = self.batches.iter().map(RecordBatch::num_rows).sum();
+        if held > self.limit.saturating_mul(2).max(1_024) {
+            let page = self.page()?.as_ref().map(with_own_texts).transpose()?;
+            self.batches = page.into_iter().collect();
+            self.events.iter_mut().enumerate().for_each(|(row, (_, place))| *place = (0, row));
         }
+        let times = found.column(0).as_primitive::<TimestampMillisecondType>().values().iter().copied();
+        let seqs = found.column(1).as_primitive::<Int64Type>().values().iter().map(|seq| Seq(seq.cast_unsigned()));
+        let events = times.zip(seqs).zip((0..).map(|row| (self.batches.len(), row)));
+        self.events.reserve(found.num_rows());
+        self.events.extend(events.filter(|(position, _)| match (self.after, self.direction) {
+            (None, _) => true,
+            (Some(after), Direction::Forward) => *position > after,
+            (Some(after), Direction::Backward) => *position < after,
+        }));
+        self.batches.push(found);
+        Ok(())
     }
 
     fn keep(&mut self) {
         match self.direction {
-            Direction::Forward => self.events.sort_by_key(position),
-            Direction::Backward => self.events.sort_by_key(|event| std::cmp::Reverse(position(event))),
+            Direction::Forward => self.events.sort_by_key(|(position, _)| *position),
+            Direction::Backward => self.events.sort_by_key(|(position, _)| std::cmp::Reverse(*position)),
         }
         self.more |= self.events.len() > self.limit;
         self.events.truncate(self.limit);
@@ -74,7 +77,18 @@ impl Filling {
             return None;
         }
         self.keep();
-        self.events.last().map(|event| position(event).0)
+        self.events.last().map(|((time_ms, _), _)| *time_ms)
+    }
+
+    /// The page as it is so far, unless it is empty.
+    fn page(&mut self) -> Result<Option<RecordBatch>> {
+        self.keep();
+        let places: Vec<_> = self.events.iter().map(|(_, place)| *place).collect();
+        let Some(&(batch, first)) = places.first() else { return Ok(None) };
+        if places.iter().zip(first..).all(|(place, row)| *place == (batch, row)) {
+            return Ok(Some(self.batches[batch].slice(first, places.len())));
+        }
+        Ok(Some(interleave_record_batch(&self.batches.iter().collect::<Vec<_>>(), &places)?))
     }
 }
 
@@ -91,18 +105,32 @@ impl View {
         Ok(events)
     }
 
-    /// Returns up to `limit` events of one player that lie behind `after` in the scan's direction.
-    ///
-    /// The order is (event_time, seq). `filter.players` must hold the one player; `limit` is at least 1. `columns` are those
-    /// of [`Column::event`].
+    /// Returns [`View::player_batch`] as events. `columns` are those of [`Column::event`].
     pub fn player_page(
         &self,
         filter: &EventFilter,
-        columns: &Arc<[Column]>,
+        columns: &[Column],
         direction: Direction,
         after: Option<Position>,
         limit: usize,
     ) -> Result<PlayerPage> {
+        let PlayerPage { events, more } = self.player_batch(filter, columns, direction, after, limit, |_| Ok(()))?;
+        Ok(PlayerPage { events: stored_events(self.shard(), &events), more })
+    }
+
+    /// Returns columns of up to `limit` events of one player that lie behind `after` in the scan's direction.
+    ///
+    /// The order is (event_time, seq). `filter.players` must hold the one player; `limit` is at least 1. `hold` is told how many bytes are held, after
+    /// each batch that is read; its error ends the read.
+    pub fn player_batch(
+        &self,
+        filter: &EventFilter,
+        columns: &[Column],
+        direction: Direction,
+        after: Option<Position>,
+        limit: usize,
+        mut hold: impl FnMut(usize) -> Result<()>,
+    ) -> Result<PlayerPage<RecordBatch>> {
         let end_ms = filter.time_ms.end.min(self.times_ms.end);
         let mut times = filter.time_ms.start.max(self.times_ms.start)..=end_ms.saturating_sub(1);
         match (after, direction) {
@@ -110,11 +138,16 @@ impl View {
             (Some((time_ms, _)), Direction::Forward) => times = time_ms.max(*times.start())..=*times.end(),
             (Some((time_ms, _)), Direction::Backward) => times = *times.start()..=time_ms.min(*times.end()),
         }
-        let sources = self.sources()?.iter().filter(|source| source.rows() > 0);
-        let mut left: Vec<_> = sources.map(|source| Stretch::of(source, &times)).collect();
-        let mut filling = Filling { direction, after, limit, events: Vec::new(), more: false };
+        let stretch_of = |source| {
+            let (first, last) = Source::times(source);
+            let (first, last) = (first.max(*times.start()), last.min(*times.end()));
+            Stretch { view: self, source, filter, direction, first, last }
+        };
+        let mut left: Vec<_> = self.sources()?.iter().filter(|source| source.rows() > 0).map(stretch_of).collect();
+        let read: Arc<[Column]> = [Column::EventTime, Column::Seq].iter().chain(columns).cloned().collect();
+        let mut filling = Filling { direction, after, limit, batches: Vec::new(), events: Vec::new(), more: false };
         loop {
-            left.retain(|stretch| stretch.first <= stretch.last);
+            left.retain(|stretch| !stretch.is_empty());
             let next = match direction {
                 Direction::Forward => left.iter_mut().min_by_key(|stretch| stretch.first),
                 Direction::Backward => left.iter_mut().max_by_key(|stretch| stretch.last),
@@ -124,58 +157,88 @@ impl View {
                 Direction::Forward => next.first > last,
                 Direction::Backward => next.last < last,
             };
-            if filling.last_time().is_some_and(is_behind) {
+            let last_time = filling.last_time();
+            if last_time.is_some_and(is_behind) {
                 filling.more = true;
                 break;
             }
-            let times = next.advance(self, filter, direction)?;
-            let filter =
-                Arc::new(EventFilter { time_ms: *times.start()..times.end().saturating_add(1), ..filter.clone() });
-            for batch in self.source_batches(next.source, columns, &filter)? {
-                filling.take(stored_events(self.shard(), &batch?));
+            // The event at `after` is read again.
+            let count = limit.saturating_add(after.is_some().into());
+            let enough = next.clone().split_off(last_time).time_of(count)?.or(last_time);
+            for batch in next.split_off(enough).read(&read)? {
+                filling.take(batch?)?;
+                hold(filling.batches.iter().map(RecordBatch::get_array_memory_size).sum())?;
             }
         }
-        filling.keep();
-        Ok(PlayerPage { events: filling.events, more: filling.more })
+        let events = filling.page()?.unwrap_or_else(|| RecordBatch::new_empty(Column::schema(&read)));
+        Ok(PlayerPage { events: events.project(&Vec::from_iter(2..read.len()))?, more: filling.more })
     }
 }
 
-impl<'v> Stretch<'v> {
-    fn of(source: &'v Source, wanted: &RangeInclusive<i64>) -> Self {
-        let (first, last) = source.times();
-        Self { source, first: first.max(*wanted.start()), last: last.min(*wanted.end()), pages: 1 }
+/// Times of a source that a scan has not read yet.
+#[derive(Clone)]
+struct Stretch<'v> {
+    view: &'v View,
+    source: &'v Source,
+    filter: &'v EventFilter,
+    direction: Direction,
+    first: i64,
+    last: i64,
+}
+
+impl Stretch<'_> {
+    fn is_empty(&self) -> bool {
+        self.last < self.first
     }
 
-    /// Takes the next times to read off the stretch: of a segment those of a few pages, twice as many each time.
-    fn advance(&mut self, view: &View, filter: &EventFilter, direction: Direction) -> Result<RangeInclusive<i64>> {
-        let (first, last) = (self.first, self.last);
-        let mut pages = match self.source {
-            Source::Chunk(_) => Vec::new(),
-            Source::Segment(record) => {
-                let players = filter.players.as_deref().unwrap_or_default();
-                view.file(record)?.player_times(players)
-            }
-        };
-        pages.retain(|page| *page.start() <= last && *page.end() >= first);
-        if pages.len() <= self.pages {
-            (self.first, self.last) = (1, 0);
-            return Ok(first..=last);
+    /// Takes its next times off it: through one of them, or all.
+    fn split_off(&mut self, through_ms: Option<i64>) -> Self {
+        let mut next = self.clone();
+        match (through_ms, self.direction) {
+            (Some(last), Direction::Forward) if last < self.last => (next.last, self.first) = (last, last + 1),
+            (Some(first), Direction::Backward) if first > self.first => (next.first, self.last) = (first, first - 1),
+            _ => (self.first, self.last) = (1, 0),
         }
-        let at = self.pages - 1;
-        self.pages *= 2;
-        Ok(match direction {
-            Direction::Forward => {
-                pages.sort_by_key(|page| *page.end());
-                let until = last.min(*pages[at].end());
-                self.first = until.saturating_add(1);
-                first..=until
+        next
+    }
+
+    fn read(self, columns: &Arc<[Column]>) -> Result<Batches> {
+        let time_ms = self.first..self.last.saturating_add(1);
+        self.view.source_batches(self.source, columns, &Arc::new(EventFilter { time_ms, ..self.filter.clone() }))
+    }
+
+    /// Returns the time of the last of its next so many events; `None` if it has fewer, or is read as a whole sooner than twice.
+    ///
+    /// It looks at a few pages, twice as many each time.
+    fn time_of(mut self, mut count: usize) -> Result<Option<i64>> {
+        let (Source::Segment(record), Some([player])) = (self.source, self.filter.players.as_deref()) else {
+            return Ok(None);
+        };
+        let file = self.view.file(record)?;
+        if file.has_little_of(player) {
+            return Ok(None);
+        }
+        let (pages, columns, mut step) = (file.player_times(player), Arc::from([Column::EventTime]), 1);
+        while !self.is_empty() {
+            let mut times = Vec::new();
+            for batch in self.split_off(self.end_of(&pages, step)).read(&columns)? {
+                times.extend_from_slice(batch?.column(0).as_primitive::<TimestampMillisecondType>().values());
             }
-            Direction::Backward => {
-                pages.sort_by_key(|page| std::cmp::Reverse(*page.start()));
-                let from = first.max(*pages[at].start());
-                self.last = from.saturating_sub(1);
-                from..=last
+            match (times.len().checked_sub(count), self.direction) {
+                (Some(_), Direction::Forward) => return Ok(Some(times[count - 1])),
+                (Some(others), Direction::Backward) => return Ok(Some(times[others])),
+                (None, _) => (count, step) = (count - times.len(), step * 2),
             }
-        })
+        }
+        Ok(None)
+    }
+
+    /// The time at which the next so many of some pages end; `None` if no others follow.
+    fn end_of(&self, pages: &[RangeInclusive<i64>], count: usize) -> Option<i64> {
+        let left = pages.iter().filter(|page| *page.start() <= self.last && *page.end() >= self.first);
+        let is_forward = self.direction == Direction::Forward;
+        let mut ends: Vec<_> = left.map(|page| if is_forward { *page.end() } else { *page.start() }).collect();
+        ends.sort_unstable();
+        (ends.len() > count).then(|| ends[if is_forward { count - 1 } else { ends.len() - count }])
     }
 }

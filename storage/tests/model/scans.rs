@@ -8,7 +8,7 @@ use std::{
     sync::Mutex,
 };
 
-use galoo_storage::view::{Condition, Scalar, Test};
+use galoo_storage::view::{Condition, Reads, Scalar, Test};
 use parquet::{
     arrow::arrow_reader::{ArrowReaderMetadata, ArrowReaderOptions},
     file::metadata::PageIndexPolicy,
@@ -186,6 +186,58 @@ fn a_page_reads_no_more_than_it_needs() {
         assert_eq!(times, expected);
     }
     println!("pieces read of {SEGMENTS} segments {reads:?}, of {} merged ones {merged:?}", all.len().div_ceil(64));
+}
+
+/// Segments of many pages and a chunk, all of the same time, in which many events have one millisecond. Each page is read three times: from the
+/// files, to be kept, and from what is kept.
+#[test]
+fn pages_of_a_busy_player_are_the_same_whatever_is_kept() {
+    let folder = tempfile::tempdir().expect("folder");
+    let memory = MemoryEngine::default();
+    let mut world = World::new(folder.path(), Arc::new(memory.clone()), Some(memory));
+    for (count, is_segment) in [(9_000, true), (3_000, true), (500, false)] {
+        let mut events = busy(0, count);
+        for event in &mut events {
+            event.event_type = ["hit", "miss", "hit"][event.event_time_ms as usize % 3].to_owned();
+            event.event_time_ms = event.event_time_ms * 7 % 1_000;
+        }
+        events.chunks(2_000).for_each(|events| drop(world.apply(append(None, events.to_vec()))));
+        if is_segment {
+            world.seal();
+            world.build_each();
+        }
+    }
+    let position = |event: &StoredEvent| (event.event.as_ref().expect("event").event_time_ms, Seq(event.seq));
+    let (view, columns, hero) = (world.view(), Column::event(None), EventFilter::player("hero"));
+    let misses = EventFilter { event_types: Some(vec!["miss".to_owned()]), time_ms: 100..900, ..hero.clone() };
+    for (filter, direction) in
+        [&hero, &misses].into_iter().flat_map(|one| [(one, Direction::Forward), (one, Direction::Backward)])
+    {
+        let all = view.events_after(Seq(0), EventFilter { players: None, ..filter.clone() });
+        let mut all: Vec<_> = all.map(|event| event.expect("reads")).collect();
+        all.retain(|event| event.event.as_ref().is_some_and(|event| event.player_id == "hero"));
+        all.sort_by_key(position);
+        if direction == Direction::Backward {
+            all.reverse();
+        }
+        for (from, limit) in [(0, 1), (0, 1_000), (0, 10), (5, 3), (900, 700), (800, 700), (1_501, 20_000)] {
+            for read in 0..3 {
+                let page = view.player_page(filter, &columns, direction, all[..from].last().map(position), limit);
+                let (page, end) = (page.expect("reads"), all.len().min(from + limit));
+                assert!(page.events == all[from..end], "{limit} from {from}, {direction:?}, read {read}");
+                assert_eq!(page.more, end < all.len());
+            }
+        }
+    }
+    let pages_read = [(); 3].map(|()| {
+        let reads = Arc::new(Reads::default());
+        view.clone()
+            .counting(reads.clone())
+            .player_page(&hero, &columns, Direction::Forward, None, 100)
+            .expect("reads");
+        reads.counts().find(|(name, _)| *name == "pages").expect("are counted").1
+    });
+    assert!(pages_read[0] > 0 && pages_read[2] == 0, "{pages_read:?}");
 }
 
 /// Whoever is named twice is read once, also when pages are kept.

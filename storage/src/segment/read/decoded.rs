@@ -7,16 +7,16 @@ use std::{
 };
 
 use arrow::{
-    array::{ArrayRef, AsArray, BooleanArray, UInt32Array},
+    array::{AsArray, BooleanArray, UInt32Array},
     compute::{concat_batches, filter_record_batch, take_record_batch},
     datatypes::{Int64Type, TimestampMillisecondType},
     record_batch::RecordBatch,
 };
-use galoo_proto::{Keyspace, SegmentId, Seq, Token};
+use galoo_proto::{Keyspace, SegmentId, Seq};
 use parquet::arrow::arrow_reader::{ParquetRecordBatchReaderBuilder, RowSelection};
 use xxhash_rust::xxh3::Xxh3;
 
-use super::{BATCH_ROWS, SegmentFile, SegmentScan, column};
+use super::{BATCH_ROWS, SegmentFile, SegmentScan, column, overlaps};
 use crate::{
     Result,
     erasure::Erasures,
@@ -25,11 +25,11 @@ use crate::{
         names,
         times::{self, TimeOrder},
     },
-    view::{Column, EventFilter, Reads, from_segment},
+    view::{Column, EventFilter, Reads, from_segment, with_own_texts},
 };
 
-/// A player's part of a segment.
-type PartId = (Keyspace, SegmentId, String);
+/// A read of one player in a segment: the player, and a hash of the columns, times and types.
+type PartId = (Keyspace, SegmentId, String, u128);
 /// Some columns of a minute of a segment, of some types of events. These two as a hash: a query may make them as long as it likes.
 type MinuteId = (Keyspace, SegmentId, i64, u128);
 type Kept<K, V> = Arc<Mutex<Regulars<K, V>>>;
@@ -60,7 +60,7 @@ impl Decoded {
 
     /// Lets go of what is of segments that are gone.
     pub(in crate::segment) fn retain(&self, wanted: impl Fn(Keyspace, SegmentId) -> bool) {
-        lock(&self.players).retain(|(keyspace, segment, _)| wanted(*keyspace, *segment));
+        lock(&self.players).retain(|(keyspace, segment, ..)| wanted(*keyspace, *segment));
         lock(&self.minutes).retain(|(keyspace, segment, ..)| wanted(*keyspace, *segment));
         lock(&self.orders).retain(|(keyspace, segment)| wanted(*keyspace, *segment));
     }
@@ -72,11 +72,13 @@ impl Decoded {
     }
 }
 
-/// Pages that a player's part is read from, at most: of one with more, most reads want only a few.
-const KEPT_PAGES_MAX: usize = 3;
+/// A player's part of so many pages is read and kept whole. Of a larger one most reads want a little, and just that is kept.
+const WHOLE_PAGES_MAX: usize = 2;
+/// Pages that anything is kept of, at most: the player's first and last one, which have others' times too, and two more.
+const KEPT_PAGES_MAX: usize = 4;
 /// No part takes more than this share of the bound.
 const PART_SHARE_MIN: usize = 8;
-/// What is kept of an event, in this order.
+/// What is kept of an event of a whole part, in this order.
 const KEPT_COLUMNS: [Column; 6] =
     [Column::PlayerId, Column::EventTime, Column::EventType, Column::Seq, Column::IngestHlc, Column::Properties];
 
@@ -101,17 +103,16 @@ impl SegmentFile {
 fn compact(columns: &[Column], found: &[RecordBatch]) -> Result<RecordBatch> {
     let events = concat_batches(&Column::schema(columns), found)?;
     let all = UInt32Array::from_iter_values((0..).take(events.num_rows()));
-    let events = take_record_batch(&events, &all)?;
-    let own = events.columns().iter().map(|column| match column.as_string_view_opt() {
-        Some(texts) => Arc::new(texts.gc()) as ArrayRef,
-        None => column.clone(),
-    });
-    Ok(RecordBatch::try_new(events.schema(), own.collect())?)
+    with_own_texts(&take_record_batch(&events, &all)?)
 }
 
 /// Events of players who are read again and again.
 impl SegmentFile {
-    /// Only whole events of one player are kept.
+    /// Whether a player has so few events here that all are read sooner than some are looked for.
+    pub(crate) fn has_little_of(&self, player: &str) -> bool {
+        self.pages_of(player).nth(WHOLE_PAGES_MAX).is_none()
+    }
+
     fn kept_of_player(
         &self,
         columns: &[Column],
@@ -119,44 +120,57 @@ impl SegmentFile {
         hidden: Option<&Erasures>,
         reads: Option<&Arc<Reads>>,
     ) -> Result<Option<RecordBatch>> {
-        let places: Option<Vec<_>> =
-            columns.iter().map(|column| KEPT_COLUMNS.iter().position(|kept| kept == column)).collect();
-        let (Some([player]), Some(places)) = (filter.players.as_deref(), places) else { return Ok(None) };
-        let is_whole = columns.contains(&Column::Properties) && filter.conditions.is_empty();
-        if !is_whole || !filter.takes_player(player) || !self.is_worth_keeping(player) {
+        let Some([player]) = filter.players.as_deref() else { return Ok(None) };
+        if columns.is_empty() || !filter.conditions.is_empty() || !filter.takes_player(player) {
             return Ok(None);
         }
-        let id = (self.id.0, self.id.1, player.clone());
-        let found = lock(&self.kept.players).find(&id, None);
-        let events = match found {
-            Found::Kept(events) => events,
-            Found::Passing => return Ok(None),
-            Found::Wanted => {
-                let events = self.events_of(player, reads)?;
-                // Its name and its place take something, too.
-                let bytes = events.get_array_memory_size() + player.len() + size_of::<PartId>();
-                lock(&self.kept.players).keep(id, events.clone(), bytes);
-                events
-            }
-        };
-        Ok(Some(passing(&events, filter, hidden)?.project(&places)?))
+        if !self.has_little_of(player) {
+            let is_plain = hidden.is_none() && filter.seqs == (0..=u64::MAX);
+            return if is_plain { self.kept_read(player, columns, filter, reads) } else { Ok(None) };
+        }
+        let places: Option<Vec<_>> =
+            columns.iter().map(|column| KEPT_COLUMNS.iter().position(|kept| kept == column)).collect();
+        let Some(places) = places.filter(|_| columns.contains(&Column::Properties)) else { return Ok(None) };
+        let whole = self.kept_read(player, &KEPT_COLUMNS, &EventFilter::default(), reads)?;
+        whole.map(|events| Ok(passing(&events, filter, hidden)?.project(&places)?)).transpose()
     }
 
-    fn is_worth_keeping(&self, player: &str) -> bool {
-        let token = Token::of(player).0;
-        let pages = self.tokens.iter().filter(|page| page.values.contains(&token)).take(KEPT_PAGES_MAX + 1);
+    /// A player's events of a filter's times and types, in order of time, if just these are wanted again and again.
+    fn kept_read(
+        &self,
+        player: &str,
+        columns: &[Column],
+        EventFilter { time_ms, event_types, .. }: &EventFilter,
+        reads: Option<&Arc<Reads>>,
+    ) -> Result<Option<RecordBatch>> {
+        if !self.is_worth_keeping(player, time_ms) {
+            return Ok(None);
+        }
+        let mut what = Xxh3::new();
+        (columns, time_ms, event_types).hash(&mut what);
+        let id = (self.id.0, self.id.1, player.to_owned(), what.digest128());
+        match lock(&self.kept.players).find(&id, None) {
+            Found::Kept(events) => return Ok(Some(events)),
+            Found::Passing => return Ok(None),
+            Found::Wanted => {}
+        }
+        let (time_ms, event_types) = (time_ms.clone(), event_types.clone());
+        let filter = Arc::new(EventFilter { time_ms, event_types, ..EventFilter::player(player) });
+        let found = SegmentScan::open(self, columns, &filter, None, reads)?;
+        let found = found.map(|found| from_segment(columns, &found?)).collect::<Result<Vec<_>>>()?;
+        let events = compact(columns, &found)?;
+        // Its name and its place take something, too.
+        let bytes = events.get_array_memory_size() + player.len() + size_of::<PartId>();
+        lock(&self.kept.players).keep(id, events.clone(), bytes);
+        Ok(Some(events))
+    }
+
+    fn is_worth_keeping(&self, player: &str, time_ms: &Range<i64>) -> bool {
+        let pages = self.pages_of(player).filter(|page| overlaps(time_ms, &page.values));
         let (count, rows) = pages.fold((0, 0), |(count, rows), page| (count + 1, rows + page.rows.len()));
         // Others are in these pages, too, but one who fills them must not push out everybody.
         let (_, bytes_max) = lock(&self.kept.players).sizes();
         count <= KEPT_PAGES_MAX && rows.saturating_mul(self.row_bytes) <= bytes_max / PART_SHARE_MIN
-    }
-
-    /// All events of a player here, in order of time.
-    fn events_of(&self, player: &str, reads: Option<&Arc<Reads>>) -> Result<RecordBatch> {
-        let filter = Arc::new(EventFilter::player(player));
-        let found = SegmentScan::open(self, &KEPT_COLUMNS, &filter, None, reads)?;
-        let found = found.map(|found| from_segment(&KEPT_COLUMNS, &found?)).collect::<Result<Vec<_>>>()?;
-        compact(&KEPT_COLUMNS, &found)
     }
 }
 
