@@ -104,48 +104,40 @@ fn put_integer(out: &mut BytesMut, value: i64) {
     put_bytes(out, &digits[at..]);
 }
 
-/// Writes a number of the places' width, zeros in front.
-fn write_digits(places: &mut [u8], value: i64) {
-    let mut value = value as u32;
-    for place in places.iter_mut().rev() {
-        *place = b'0' + (value % 10) as u8;
-        value /= 10;
-    }
-}
-
 /// Returns `YYYY-MM-DD HH:MM:SS.ffffff`; `None` for years that do not have four digits.
 fn time_text(seconds: i64, micros: i64) -> Option<[u8; 26]> {
     let (day, second) = (seconds.div_euclid(DAY_SECONDS), seconds.rem_euclid(DAY_SECONDS));
     let (year, month, date) = civil(day)?;
+    let digits = |pair: u32| [b'0' + pair as u8 / 10, b'0' + pair as u8 % 10];
     let mut text = *b"0000-00-00 00:00:00.000000";
-    for (places, value) in [
-        (0..4, year),
-        (5..7, month),
-        (8..10, date),
-        (11..13, second / 3_600),
-        (14..16, second / 60 % 60),
-        (17..19, second % 60),
-        (20..26, micros),
-    ] {
-        write_digits(&mut text[places], value);
-    }
+    // Three numbers of two digits each, with so many places from one to the next.
+    let mut write = |at: usize, step: usize, pairs: [u32; 3]| {
+        for (place, pair) in pairs.into_iter().enumerate() {
+            text[at + place * step..][..2].copy_from_slice(&digits(pair));
+        }
+    };
+    let (second, micros) = (second as u32, micros as u32);
+    write(2, 3, [year % 100, month, date]);
+    write(11, 3, [second / 3_600, second / 60 % 60, second % 60]);
+    write(20, 2, [micros / 10_000, micros / 100 % 100, micros % 100]);
+    text[..2].copy_from_slice(&digits(year / 100));
     Some(text)
 }
 
 /// Returns year, month and day of a day since 1970 (Hinnant, "chrono-compatible low-level date algorithms", 2014).
-fn civil(day: i64) -> Option<(i64, i64, i64)> {
+fn civil(day: i64) -> Option<(u32, u32, u32)> {
     /// Days of 400 years.
     const ERA_DAYS: i64 = 146_097;
     // Counted from 0000-03-01, so that a leap day ends a year.
     let day = day.checked_add(719_468)?;
-    let (era, in_era) = (day.div_euclid(ERA_DAYS), day.rem_euclid(ERA_DAYS));
+    let (era, in_era) = (day.div_euclid(ERA_DAYS), day.rem_euclid(ERA_DAYS) as u32);
     let year = (in_era - in_era / 1_460 + in_era / 36_524 - in_era / 146_096) / 365;
     let in_year = in_era - (365 * year + year / 4 - year / 100);
     let march = (5 * in_year + 2) / 153;
     let month = if march < 10 { march + 3 } else { march - 9 };
     let date = in_year - (153 * march + 2) / 5 + 1;
-    let year = era * 400 + year + i64::from(month <= 2);
-    (0..=9_999).contains(&year).then_some((year, month, date))
+    let year = era * 400 + i64::from(year) + i64::from(month <= 2);
+    (0..=9_999).contains(&year).then_some((year as u32, month, date))
 }
 
 #[cfg(test)]

@@ -27,13 +27,15 @@ use galoo_proto::{
 };
 use galoo_storage::{
     properties::ColumnType,
-    rollup::{Definition, cache::RollupCache},
+    rollup::cache::RollupCache,
     view::{Asked, Catalog, Column, EventFilter, Reads, Source, View},
 };
 use moka::sync::Cache;
 
 use crate::{
-    EVENT_COLUMNS, PROPERTY_PREFIX, external, newest,
+    EVENT_COLUMNS, PROPERTY_PREFIX, external,
+    game::Rollups,
+    newest,
     pushdown::{self, properties},
     rollup::reading::Reading,
     scan::{self, TableExec},
@@ -48,7 +50,7 @@ const NARROW_COLUMNS_MAX: usize = 4;
 pub struct EventsTable {
     pub(crate) views: Arc<[View]>,
     /// What may answer for it.
-    pub(crate) rollups: Arc<[Arc<Definition>]>,
+    pub(crate) rollups: Arc<Rollups>,
     pub(crate) cache: Arc<RollupCache>,
     /// Why none of them answers the aggregate that reads it, once that is known.
     pub(crate) unanswered: Option<Arc<str>>,
@@ -131,7 +133,7 @@ impl EventsTable {
     /// Makes the table; its columns are the properties that the shards know at this moment.
     pub(crate) fn new(
         views: Arc<[View]>,
-        rollups: Arc<[Arc<Definition>]>,
+        rollups: Arc<Rollups>,
         cache: Arc<RollupCache>,
         layouts: &Layouts,
         partitions: usize,
@@ -170,7 +172,7 @@ impl EventsTable {
     /// Of some shards only events with these sequence numbers, and all of the others.
     #[must_use]
     pub fn with_seqs(&self, seqs: Vec<ShardSeqs>) -> Self {
-        Self { seqs, rollups: Arc::new([]), ..self.clone() }
+        Self { seqs, rollups: Arc::default(), ..self.clone() }
     }
 
     /// Returns what a column of the table is made from.

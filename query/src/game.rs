@@ -1,6 +1,9 @@
 //! A game's tables, each made when a statement names it: what a table of all properties costs, only those pay who read it.
 
-use std::{fmt, sync::Arc};
+use std::{
+    fmt,
+    sync::{Arc, OnceLock},
+};
 
 use async_trait::async_trait;
 use datafusion::{
@@ -13,9 +16,12 @@ use datafusion::{
     prelude::SessionContext,
 };
 use galoo_proto::{limits::VIEW_PARTS_MAX, meta::ViewDefinition};
-use galoo_storage::rollup::{cache::RollupCache, succession::Succession};
+use galoo_storage::{
+    rollup::{cache::RollupCache, succession::Succession},
+    view::View,
+};
 
-use crate::{Cut, EventsTable, RollupTable, StateTable, events::Layouts};
+use crate::{Cut, EventsTable, RollupTable, StateTable, events::Layouts, external};
 
 const EVENTS: &str = "events";
 const STATE: &str = "state";
@@ -25,12 +31,33 @@ const PLAYERS: &str = "players";
 /// Names of the tables that every game has.
 pub(crate) const OWN_TABLES: [&str; 4] = [EVENTS, STATE, STATE_VERSIONS, PLAYERS];
 
+/// The rollups of some shards, read when they are first wanted: that looks into each shard, and most statements need none.
+#[derive(Default)]
+pub(crate) struct Rollups {
+    shards: Arc<[View]>,
+    known: OnceLock<Vec<Succession>>,
+}
+
+impl Rollups {
+    pub(crate) fn of(shards: Arc<[View]>) -> Arc<Self> {
+        Arc::new(Self { shards, known: OnceLock::new() })
+    }
+
+    pub(crate) fn all(&self) -> Result<&[Succession]> {
+        if let Some(known) = self.known.get() {
+            return Ok(known);
+        }
+        let read = Succession::all(&self.shards).map_err(external)?;
+        Ok(self.known.get_or_init(|| read))
+    }
+}
+
 /// The tables over one cut of a game's shards; none without shards.
 #[derive(Clone)]
 pub(crate) struct GameTables {
     pub(crate) game: Arc<str>,
     pub(crate) cut: Cut,
-    pub(crate) rollups: Arc<[Succession]>,
+    pub(crate) rollups: Arc<Rollups>,
     /// A session without a catalog, of which others are made.
     pub(crate) session: Arc<SessionState>,
     pub(crate) cache: Arc<RollupCache>,
@@ -49,8 +76,7 @@ impl GameTables {
 
     /// The events, those that were stored until the time of the cut.
     fn events(&self) -> Result<Arc<dyn TableProvider>> {
-        let rollups = self.rollups.iter().flat_map(Succession::counting).cloned().collect();
-        let (shards, cache) = (self.cut.shards.clone(), self.cache.clone());
+        let (shards, rollups, cache) = (self.cut.shards.clone(), self.rollups.clone(), self.cache.clone());
         let events = Arc::new(EventsTable::new(shards, rollups, cache, &self.layouts, self.partitions)?);
         let Some(as_of) = self.cut.as_of else { return Ok(events) };
         let as_of = ScalarValue::TimestampMillisecond(Some(as_of.millis().cast_signed()), None);
@@ -75,11 +101,16 @@ impl GameTables {
     }
 
     /// Every tier of every rollup, with its table's name.
-    fn tiers<'a>(&'a self) -> impl Iterator<Item = (&'a Succession, usize, String)> {
+    fn tiers<'a>(&'a self) -> Result<impl Iterator<Item = (&'a Succession, usize, String)>> {
         let tiers = |rollup: &'a Succession| {
             (0..rollup.newest.tiers.len()).map(move |tier| (rollup, tier, rollup.newest.table(tier)))
         };
-        self.rollups.iter().flat_map(tiers)
+        Ok(self.rollups.all()?.iter().flat_map(tiers))
+    }
+
+    /// The names of the rollups' tables. DataFusion's lists cannot fail: who names a table hears why none can be read.
+    fn tier_names(&self) -> impl Iterator<Item = String> {
+        self.tiers().into_iter().flatten().map(|(_, _, name)| name)
     }
 }
 
@@ -95,12 +126,12 @@ impl SchemaProvider for GameTables {
         if self.cut.shards.is_empty() {
             return Vec::new();
         }
-        let own = OWN_TABLES.map(str::to_owned).into_iter().chain(self.tiers().map(|(_, _, name)| name));
+        let own = OWN_TABLES.map(str::to_owned).into_iter().chain(self.tier_names());
         own.chain(self.cut.views.iter().map(|view| view.name.clone())).collect()
     }
 
     fn table_exist(&self, name: &str) -> bool {
-        let is_there = |name: &str| self.tiers().any(|(_, _, table)| table == name) || self.find_view(name).is_some();
+        let is_there = |name: &str| self.tier_names().any(|table| table == name) || self.find_view(name).is_some();
         !self.cut.shards.is_empty() && (OWN_TABLES.contains(&name) || is_there(name))
     }
 
@@ -117,7 +148,7 @@ impl SchemaProvider for GameTables {
             PLAYERS => return Ok(Some(Arc::new(StateTable::players(shards, as_of, self.partitions)?))),
             _ => {}
         }
-        if let Some((rollup, tier, _)) = self.tiers().find(|(_, _, table)| table == name) {
+        if let Some((rollup, tier, _)) = self.tiers()?.find(|(_, _, table)| table == name) {
             let table = RollupTable::new(shards, rollup.clone(), tier, self.cache.clone());
             return Ok(Some(Arc::new(if as_of.is_some() { table.of_the_past() } else { table })));
         }

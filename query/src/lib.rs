@@ -55,16 +55,13 @@ use datafusion::{
 };
 use datafusion_distributed::Worker;
 use galoo_proto::{Hlc, meta::ViewDefinition};
-use galoo_storage::{
-    rollup::{cache::RollupCache, succession::Succession},
-    view::View,
-};
+use galoo_storage::{rollup::cache::RollupCache, view::View};
 use url::Url;
 
 use crate::{
     distributed::Cluster,
     events::Layouts,
-    game::GameTables,
+    game::{GameTables, Rollups},
     rollup::answer::{AnswerFromRollups, QuerySettings},
 };
 pub use crate::{events::EventsTable, player::physical_plan, rollup::RollupTable, share::Share, state::StateTable};
@@ -225,10 +222,14 @@ impl Engine {
     /// Makes a session whose catalog is the game.
     ///
     /// # Errors
-    /// The shards' rollups cannot be read.
+    /// The rollups of other nodes' shards cannot be read.
     pub fn context(&self, game: &str, cut: Cut) -> Result<SessionContext> {
-        let rollups = Succession::all(&cut.shards).map_err(external)?.into();
+        let rollups = Rollups::of(cut.shards.clone());
         let is_spread = cut.shards.iter().any(|view| view.elsewhere().is_some());
+        if is_spread {
+            // A node that is lost must not look like a game without rollups to who lists its tables.
+            rollups.all()?;
+        }
         let session = self.distributed.as_ref().filter(|_| is_spread).unwrap_or(&self.session).clone();
         let (cache, layouts, partitions) = (self.cache.clone(), self.layouts.clone(), self.options.partitions);
         GameTables { game: game.into(), cut, rollups, session, cache, layouts, partitions, depth: 0 }.context()

@@ -12,8 +12,9 @@ use datafusion::{
     prelude::SessionContext,
 };
 use datafusion_distributed::{Worker, grpc::BoxCloneSyncChannel};
-use galoo_proto::{Keyspace, NodeId};
+use galoo_proto::{Keyspace, NodeId, RollupId};
 use galoo_storage::{
+    rollup::remote::fold_for_another,
     segment::Step,
     view::{Elsewhere, View},
 };
@@ -175,4 +176,16 @@ async fn aggregates_are_made_where_the_events_are() {
     };
     let (groups, events) = (moved(counts).await, moved("SELECT * FROM events WHERE price > 1").await);
     assert!(groups > 0.0 && groups * 4.0 < events, "{groups} bytes of groups, {events} of events");
+}
+
+#[tokio::test]
+async fn events_that_make_too_many_cells_are_left_to_who_asks() {
+    let mut world = World::empty();
+    world.append((0..60_000).map(|minute| event("ann", minute * 60_000, "login", "{}")).collect());
+    let by_minute = "SELECT time_bucket('1 minute', event_time) AS minute, count(*) AS n FROM events GROUP BY 1";
+    world.define(1, "r", by_minute).await.expect("defined");
+    let cells =
+        |seqs| fold_for_another(&world.view(), RollupId(1), seqs).expect("folds").map(|folded| folded.cells.len());
+    // Each bucket has a cell for its checksum too.
+    assert_eq!([cells(11..=20), cells(1..=60_000)], [Some(2 * 10), None]);
 }

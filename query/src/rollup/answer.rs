@@ -100,7 +100,7 @@ fn answer(aggregate: &AggregatePlan, settings: &QuerySettings) -> Result<Option<
     let Some(events) = provider.downcast_ref::<EventsTable>() else { return Ok(None) };
     // A scan that leaves anything out was optimized before, and not answered.
     let was_seen = scan.projection.is_some() || !scan.filters.is_empty() || scan.fetch.is_some();
-    if was_seen || events.unanswered.is_some() || events.rollups.is_empty() {
+    if was_seen || events.unanswered.is_some() || events.rollups.all()?.is_empty() {
         return Ok(None);
     }
     match best_answer(aggregate, filters, events, settings)? {
@@ -125,7 +125,7 @@ fn best_answer(
         Err(reason) => return Ok(Err(reason)),
     };
     let (mut answers, mut reasons) = (Vec::new(), Vec::new());
-    for definition in events.rollups.iter() {
+    for definition in events.rollups.all()?.iter().flat_map(|rollup| rollup.counting()) {
         match question.answer(definition, settings.folded_events_max)? {
             Ok(answer) => answers.push(answer),
             Err(reason) => reasons.push(format!("{}: {reason}", definition.name)),
