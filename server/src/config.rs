@@ -201,7 +201,7 @@ impl Queries {
         // Of all memory, so much that a few others go on beside it.
         let memory_bytes_each = within("query.memory_bytes_each", each, memory_max / 4 * 3, 1 << 20, memory_max)?;
         let running_max = within("query.running_max", file.running_max, 64, 1, 10_000)?;
-        let cpu_percent = within("query.cpu_percent", file.cpu_percent, 15, 1, 100)?;
+        let cpu_percent = within("query.cpu_percent", file.cpu_percent, 10, 1, 100)?;
         let processors = std::thread::available_parallelism().map_or(1, usize::from);
         Ok(Self {
             processors: processors as f64 * cpu_percent as f64 / 100.0,
