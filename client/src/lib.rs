@@ -172,6 +172,19 @@ impl Client {
         self.create_game_in(0, name, shards, replicas).await
     }
 
+    /// Makes a game with the defaults, and returns it; `None` if there is one of that name.
+    pub async fn create_game_if_missing(&self, name: &str) -> Result<Option<admin::Game>> {
+        let created = match self.create_game(name, 0, 0).await {
+            // A leader died with the call. Whether that made the game or not, the next one tells.
+            Err(error) if error.is_retryable() && !error.is_surely_not_done() => self.create_game(name, 0, 0).await,
+            created => created,
+        };
+        match created {
+            Err(Error::Status { code: tonic::Code::AlreadyExists, .. }) => Ok(None),
+            created => created.map(Some),
+        }
+    }
+
     /// As [`Client::create_game`], with the shards in so many groups; 0 stands for the default.
     pub async fn create_game_in(&self, groups: u32, name: &str, shards: u32, replicas: u32) -> Result<admin::Game> {
         let request = admin::CreateGameRequest { name: name.to_owned(), shards, replicas, groups };

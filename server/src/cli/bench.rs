@@ -73,9 +73,7 @@ async fn clients(connection: &Connection, game: &str, load: Load) -> Result<Vec<
     for _ in 0..load.connections.max(1).div_ceil(nodes) {
         clients.push(connection.connect().await?);
     }
-    if !clients[0].list_games().await?.iter().any(|known| known.name == game) {
-        clients[0].create_game(game, 0, 0).await?;
-    }
+    clients[0].create_game_if_missing(game).await?;
     Ok(clients)
 }
 

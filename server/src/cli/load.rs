@@ -291,17 +291,8 @@ pub(super) async fn run(args: ImportArgs) -> Result<(), Failure> {
     let say = |text: String| if quiet { Ok(()) } else { output::line(text) };
     let _ = say(import.detection.to_string());
     let client = connection.connect().await?;
-    let created = match client.create_game(&game, 0, 0).await {
-        // A leader died with the call. Whether that made the game or not, the next one tells.
-        Err(error) if error.is_retryable() && !error.is_surely_not_done() => client.create_game(&game, 0, 0).await,
-        created => created,
-    };
-    match created {
-        Ok(game) => {
-            let _ = say(format!("created game {} with {} shards", game.name, game.shards));
-        }
-        Err(galoo_client::Error::Status { code: tonic::Code::AlreadyExists, .. }) => {}
-        Err(error) => return Err(error.into()),
+    if let Some(game) = client.create_game_if_missing(&game).await? {
+        let _ = say(format!("created game {} with {} shards", game.name, game.shards));
     }
     let bar = progress_bar(import.total_bytes, quiet);
     let tell = |progress: Progress| {
