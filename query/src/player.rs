@@ -26,13 +26,10 @@ use datafusion::{
 use galoo_proto::Token;
 use galoo_storage::{
     engine::Direction,
-    view::{Asked, Batches, Column, EventFilter, Reads, View},
+    view::{Asked, BATCH_ROWS_MAX, Batches, Column, EventFilter, Reads, View},
 };
 
 use crate::{EventsTable, external, pushdown, scan::TableExec, stream::Partition};
-
-/// Events that are read so, with those that are skipped: one batch of a scan.
-const EVENTS_MAX: usize = 8_192;
 
 /// Makes what runs a statement, of the plan that [`SessionState::statement_to_plan`] gave.
 ///
@@ -102,7 +99,7 @@ impl PlayerEvents {
         let columns: Vec<_> = (0..schema.fields().len()).map(|place| column(plan, place)).collect::<Option<_>>()?;
         let direction = if ascends { Direction::Forward } else { Direction::Backward };
         let shards_pruned = events.views.len() - 1;
-        let is_page = (1..=EVENTS_MAX).contains(&count) && !columns.is_empty();
+        let is_page = (1..=BATCH_ROWS_MAX).contains(&count) && !columns.is_empty();
         is_page.then_some(Self { view, filter, columns, schema, direction, skip, count, shards_pruned })
     }
 

@@ -2,20 +2,22 @@
 
 use std::{fmt, sync::Arc};
 
-use arrow::{datatypes::SchemaRef, record_batch::RecordBatch};
+use arrow::datatypes::SchemaRef;
 use datafusion::{
     error::Result,
     execution::{SendableRecordBatchStream, TaskContext},
     physical_plan::{stream::RecordBatchReceiverStreamBuilder, streaming::PartitionStream},
 };
-use galoo_storage::{segment::Step, view::Asked};
+use galoo_storage::{
+    segment::Step,
+    view::{Asked, Batches},
+};
 
 use crate::{external, share::Client};
 
 /// Batches that wait to be taken; a reader that is further ahead pauses.
 const BATCHES_AHEAD_MAX: usize = 4;
 
-type Batches = Box<dyn Iterator<Item = galoo_storage::Result<RecordBatch>> + Send>;
 type Open = Arc<dyn Fn(&Asked, &TaskContext) -> Result<Batches> + Send + Sync>;
 
 /// One partition of a table: opens its batches anew for every execution. Who works long without giving one asks meanwhile whether to go on.

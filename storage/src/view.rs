@@ -30,7 +30,7 @@ use galoo_proto::{
 use prost::Message;
 
 pub use self::{
-    batches::Batches,
+    batches::{BATCH_ROWS_MAX, Batches},
     catalog::{Catalog, CatalogEntry, KindCounts},
     columns::Column,
     condition::{Condition, Scalar, Test},

@@ -174,8 +174,10 @@ impl SegmentFile {
     }
 
     fn pages_of(&self, player: &str) -> impl Iterator<Item = &Bounds<i64>> {
-        let (token, pages) = (Token::of(player).0, self.tokens.iter().zip(&self.times));
-        pages.filter(move |(page, _)| page.values.contains(&token)).map(|(_, times)| times)
+        let token = Token::of(player).0;
+        let before = self.tokens.partition_point(|page| *page.values.end() < token);
+        let pages = self.tokens.iter().zip(&self.times).skip(before);
+        pages.take_while(move |(page, _)| *page.values.start() <= token).map(|(_, times)| times)
     }
 
     fn rows(&self) -> usize {

@@ -166,24 +166,27 @@ impl Iterator for Events {
 
 /// Reads whole events out of a batch with the columns of [`Column::event`].
 pub(crate) fn stored_events(shard: ShardId, batch: &RecordBatch) -> Vec<StoredEvent> {
+    (0..batch.num_rows()).map(stored_event(shard, batch)).collect()
+}
+
+/// Returns what makes the event of a row of such a batch.
+pub(super) fn stored_event(shard: ShardId, batch: &RecordBatch) -> impl Fn(usize) -> StoredEvent {
     let text = |column: usize| batch.column(column).as_string_view();
     let (players, types, properties) = (text(0), text(2), text(5));
     let times = batch.column(1).as_primitive::<TimestampMillisecondType>();
     let seqs = batch.column(3).as_primitive::<Int64Type>();
     let hlcs = batch.column(4).as_primitive::<UInt64Type>();
-    let rows: Range<usize> = 0..batch.num_rows();
-    let event = |row: usize| Event {
+    let event = move |row: usize| Event {
         player_id: players.value(row).to_owned(),
         event_time_ms: times.value(row),
         event_type: types.value(row).to_owned(),
         properties: properties.value(row).to_owned(),
         event_id: String::new(),
     };
-    rows.map(|row| StoredEvent {
+    move |row| StoredEvent {
         event: Some(event(row)),
         seq: seqs.value(row).cast_unsigned(),
         ingest_hlc: hlcs.value(row),
         shard: shard.0,
-    })
-    .collect()
+    }
 }

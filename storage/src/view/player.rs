@@ -14,7 +14,7 @@ use arrow::{
 };
 use galoo_proto::{Seq, value::StoredEvent};
 
-use super::{Batches, Column, EventFilter, Source, View, events::stored_events, with_own_texts};
+use super::{Batches, Column, EventFilter, Source, View, events::stored_event, with_own_texts};
 use crate::{Result, engine::Direction};
 
 /// A page of one player's events.
@@ -34,7 +34,8 @@ struct Filling {
     direction: Direction,
     after: Option<Position>,
     limit: usize,
-    /// Each begins with the columns of a position.
+    /// Which columns of the batches are the time and the sequence number.
+    position: [usize; 2],
     batches: Vec<RecordBatch>,
     /// Events that may belong into the page, each with its batch and row.
     events: Vec<(Position, (usize, usize))>,
@@ -49,8 +50,9 @@ impl Filling {
             self.batches = page.into_iter().collect();
             self.events.iter_mut().enumerate().for_each(|(row, (_, place))| *place = (0, row));
         }
-        let times = found.column(0).as_primitive::<TimestampMillisecondType>().values().iter().copied();
-        let seqs = found.column(1).as_primitive::<Int64Type>().values().iter().map(|seq| Seq(seq.cast_unsigned()));
+        let [times, seqs] = self.position.map(|place| found.column(place));
+        let times = times.as_primitive::<TimestampMillisecondType>().values().iter().copied();
+        let seqs = seqs.as_primitive::<Int64Type>().values().iter().map(|seq| Seq(seq.cast_unsigned()));
         let events = times.zip(seqs).zip((0..).map(|row| (self.batches.len(), row)));
         self.events.reserve(found.num_rows());
         self.events.extend(events.filter(|(position, _)| match (self.after, self.direction) {
@@ -114,8 +116,10 @@ impl View {
         after: Option<Position>,
         limit: usize,
     ) -> Result<PlayerPage> {
-        let PlayerPage { events, more } = self.player_batch(filter, columns, direction, after, limit, |_| Ok(()))?;
-        Ok(PlayerPage { events: stored_events(self.shard(), &events), more })
+        let page = self.fill(filter, columns, direction, after, limit, |_| Ok(()))?;
+        let batches: Vec<_> = page.batches.iter().map(|batch| stored_event(self.shard(), batch)).collect();
+        let events = page.events.iter().map(|(_, (batch, row))| batches[*batch](*row)).collect();
+        Ok(PlayerPage { events, more: page.more })
     }
 
     /// Returns columns of up to `limit` events of one player that lie behind `after` in the scan's direction.
@@ -129,8 +133,23 @@ impl View {
         direction: Direction,
         after: Option<Position>,
         limit: usize,
-        mut hold: impl FnMut(usize) -> Result<()>,
+        hold: impl FnMut(usize) -> Result<()>,
     ) -> Result<PlayerPage<RecordBatch>> {
+        let mut page = self.fill(filter, columns, direction, after, limit, hold)?;
+        let events = page.page()?.unwrap_or_else(|| RecordBatch::new_empty(Column::schema(columns)));
+        Ok(PlayerPage { events: events.project(&Vec::from_iter(0..columns.len()))?, more: page.more })
+    }
+
+    /// Finds the events of such a page, in batches that begin with `columns`.
+    fn fill(
+        &self,
+        filter: &EventFilter,
+        columns: &[Column],
+        direction: Direction,
+        after: Option<Position>,
+        limit: usize,
+        mut hold: impl FnMut(usize) -> Result<()>,
+    ) -> Result<Filling> {
         let end_ms = filter.time_ms.end.min(self.times_ms.end);
         let mut times = filter.time_ms.start.max(self.times_ms.start)..=end_ms.saturating_sub(1);
         match (after, direction) {
@@ -144,8 +163,16 @@ impl View {
             Stretch { view: self, source, filter, direction, first, last }
         };
         let mut left: Vec<_> = self.sources()?.iter().filter(|source| source.rows() > 0).map(stretch_of).collect();
-        let read: Arc<[Column]> = [Column::EventTime, Column::Seq].iter().chain(columns).cloned().collect();
-        let mut filling = Filling { direction, after, limit, batches: Vec::new(), events: Vec::new(), more: false };
+        let mut read = columns.to_vec();
+        let position = [Column::EventTime, Column::Seq].map(|column| {
+            columns.iter().position(|wanted| *wanted == column).unwrap_or_else(|| {
+                read.push(column);
+                read.len() - 1
+            })
+        });
+        let read = Arc::from(read);
+        let mut filling =
+            Filling { direction, after, limit, position, batches: Vec::new(), events: Vec::new(), more: false };
         loop {
             left.retain(|stretch| !stretch.is_empty());
             let next = match direction {
@@ -170,8 +197,8 @@ impl View {
                 hold(filling.batches.iter().map(RecordBatch::get_array_memory_size).sum())?;
             }
         }
-        let events = filling.page()?.unwrap_or_else(|| RecordBatch::new_empty(Column::schema(&read)));
-        Ok(PlayerPage { events: events.project(&Vec::from_iter(2..read.len()))?, more: filling.more })
+        filling.keep();
+        Ok(filling)
     }
 }
 
