@@ -3,7 +3,7 @@
 //! DataFusion's operators yield when their leaves have been asked often enough. A join can turn one batch of a leaf into
 //! millions of rows, or compare millions of pairs without finding one, and does not yield meanwhile: such a statement
 //! cannot be cancelled, and holds a thread of the runtime. So joins are made to count towards the budget of their task, and
-//! joins that compare all pairs get their input in small slices with a yield after each. The whole plan runs in a task of
+//! joins that compare all pairs get their input in small slices with a yield after each. What is more than a scan runs in a task of
 //! its own, so that the connection hears a cancel request at once, whatever the plan does.
 
 use std::fmt;
@@ -27,8 +27,12 @@ const SLICE_ROWS: usize = 64;
 /// Batches that wait between the plan and the connection. Over it the plan waits for the client.
 const BATCHES_AHEAD_MAX: usize = 1;
 
-/// Runs a plan in a task of its own; dropping the stream stops it at its next yield.
+/// Runs a plan; dropping the stream stops it at its next yield.
 pub(super) fn run(plan: Arc<dyn ExecutionPlan>, context: Arc<TaskContext>) -> Result<SendableRecordBatchStream> {
+    if plan.children().is_empty() {
+        // A scan alone yields between its batches.
+        return execute_stream(plan, context);
+    }
     let mut batches = execute_stream(with_pauses(plan)?, context)?;
     let mut task = RecordBatchReceiverStream::builder(batches.schema(), BATCHES_AHEAD_MAX);
     let sender = task.tx();

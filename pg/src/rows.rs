@@ -279,10 +279,11 @@ impl Cursor {
     }
 
     /// Appends the values of the next row, each with its length. `encoder` is for those that [`text`] leaves alone.
-    fn encode_row(&self, values: &mut BytesMut, encoder: &mut DataRowEncoder) -> Result<(), SqlError> {
+    fn encode_row(&mut self, values: &mut BytesMut, encoder: &mut DataRowEncoder) -> Result<(), SqlError> {
         let row = self.next_row;
-        for (((array, writer), field), info) in self.batch.iter().zip(&self.columns.fields).zip(self.fields.iter()) {
-            if writer.as_ref().is_some_and(|put| put(values, row)) {
+        for (((array, writer), field), info) in self.batch.iter_mut().zip(&self.columns.fields).zip(self.fields.iter())
+        {
+            if writer.as_mut().is_some_and(|put| put(values, row)) {
                 continue;
             }
             if array.is_null(row) {

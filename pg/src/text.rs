@@ -11,16 +11,13 @@ use datafusion::arrow::datatypes::{
 };
 use pgwire::api::results::{FieldFormat, FieldInfo};
 
-const DAY_SECONDS: i64 = 86_400;
+const DAY_MINUTES: i64 = 1_440;
 
 /// The zone of all times that have one.
 const UTC: &str = "+00:00";
 
-/// Where the point is in a time's text.
-const SECONDS_END: usize = 19;
-
 /// Appends the value of a row with its length. Returns false, and appends nothing, if it is null or left to others.
-pub(super) type Put = Box<dyn Fn(&mut BytesMut, usize) -> bool + Send + Sync>;
+pub(super) type Put = Box<dyn FnMut(&mut BytesMut, usize) -> bool + Send + Sync>;
 
 /// Returns what writes the values of a column, if they are of these kinds: its type is looked at once, and not for every row.
 pub(super) fn writer(array: &ArrayRef, field: &Field, info: &FieldInfo) -> Option<Put> {
@@ -59,19 +56,30 @@ fn integers<T: ArrowPrimitiveType<Native: Into<i64>>>(array: &ArrayRef) -> Put {
 fn times<T: ArrowTimestampType, const SECOND: i64>(array: &ArrayRef) -> Put {
     let times = array.as_primitive::<T>().clone();
     let zone: &[u8] = if times.timezone().is_some() { b"+00" } else { b"" };
+    // Most times are of the same minute as the one before.
+    let (mut minute, mut known) = (i64::MIN, None);
     Box::new(move |out, row| {
         let value = times.value(row);
+        if minute != value.div_euclid(60 * SECOND) {
+            minute = value.div_euclid(60 * SECOND);
+            known = minute_text(minute);
+        }
+        let Some(known) = known.filter(|_| times.is_valid(row)) else { return false };
         // As many digits as there are, cut behind the sixth.
-        let micros = value.rem_euclid(SECOND) * 1_000_000 / SECOND;
-        let Some(text) = time_text(value.div_euclid(SECOND), micros).filter(|_| times.is_valid(row)) else {
-            return false;
-        };
-        let fraction = text.iter().rposition(|digit| *digit != b'0').map_or(0, |last| last + 1);
+        let micros = (value.rem_euclid(60 * SECOND) * 1_000_000 / SECOND) as u32;
+        let mut seconds = *b":00.000000";
+        for (at, number) in [(1, micros / 1_000_000), (4, micros / 10_000), (6, micros / 100), (8, micros)] {
+            seconds[at..][..2].copy_from_slice(&digits(number));
+        }
         // A point behind which nothing is goes too.
-        let end = if fraction <= SECONDS_END + 1 { SECONDS_END } else { fraction };
-        out.extend_from_slice(&((end + zone.len()) as i32).to_be_bytes());
-        out.extend_from_slice(&text[..end]);
-        out.extend_from_slice(zone);
+        let zeros = seconds[4..].iter().rev().position(|digit| *digit != b'0').unwrap_or(7);
+        out.extend_from_slice(&((known.len() + seconds.len() - zeros + zone.len()) as i32).to_be_bytes());
+        out.extend_from_slice(&known);
+        out.extend_from_slice(&seconds);
+        out.truncate(out.len() - zeros);
+        if !zone.is_empty() {
+            out.extend_from_slice(zone);
+        }
         true
     })
 }
@@ -104,23 +112,19 @@ fn put_integer(out: &mut BytesMut, value: i64) {
     put_bytes(out, &digits[at..]);
 }
 
-/// Returns `YYYY-MM-DD HH:MM:SS.ffffff`; `None` for years that do not have four digits.
-fn time_text(seconds: i64, micros: i64) -> Option<[u8; 26]> {
-    let (day, second) = (seconds.div_euclid(DAY_SECONDS), seconds.rem_euclid(DAY_SECONDS));
-    let (year, month, date) = civil(day)?;
-    let digits = |pair: u32| [b'0' + pair as u8 / 10, b'0' + pair as u8 % 10];
-    let mut text = *b"0000-00-00 00:00:00.000000";
-    // Three numbers of two digits each, with so many places from one to the next.
-    let mut write = |at: usize, step: usize, pairs: [u32; 3]| {
-        for (place, pair) in pairs.into_iter().enumerate() {
-            text[at + place * step..][..2].copy_from_slice(&digits(pair));
-        }
-    };
-    let (second, micros) = (second as u32, micros as u32);
-    write(2, 3, [year % 100, month, date]);
-    write(11, 3, [second / 3_600, second / 60 % 60, second % 60]);
-    write(20, 2, [micros / 10_000, micros / 100 % 100, micros % 100]);
-    text[..2].copy_from_slice(&digits(year / 100));
+/// The last two digits of a number.
+fn digits(number: u32) -> [u8; 2] {
+    let pair = (number % 100) as u8;
+    [b'0' + pair / 10, b'0' + pair % 10]
+}
+
+/// Returns `YYYY-MM-DD HH:MM` of a minute since 1970; `None` for years that do not have four digits.
+fn minute_text(minute: i64) -> Option<[u8; 16]> {
+    let (year, month, date) = civil(minute.div_euclid(DAY_MINUTES))?;
+    let (minute, mut text) = (minute.rem_euclid(DAY_MINUTES) as u32, *b"0000-00-00 00:00");
+    for (at, number) in [(0, year / 100), (2, year), (5, month), (8, date), (11, minute / 60), (14, minute % 60)] {
+        text[at..][..2].copy_from_slice(&digits(number));
+    }
     Some(text)
 }
 
@@ -161,12 +165,12 @@ mod tests {
         let schema = Schema::new(vec![Field::new("c", array.data_type().clone(), true)]);
         let columns = Columns::new(&schema, &OutputNames::default());
         let (field, infos) = (&columns.fields[0], columns.describe(&[0]).unwrap());
-        let mut taken = 0;
+        let (mut put, mut taken) = (writer(&array, field, &infos[0]).unwrap(), 0);
         for row in 0..array.len() {
             let mut encoder = DataRowEncoder::new(infos.clone());
             encode_value(&mut encoder, &array, row, field, &infos[0]).unwrap();
             let mut out = BytesMut::new();
-            if writer(&array, field, &infos[0]).is_some_and(|put| put(&mut out, row)) {
+            if put(&mut out, row) {
                 let mut expected = encoder.take_row().data;
                 if matches!(array.data_type(), DataType::Timestamp(..)) {
                     let text = String::from_utf8(expected[4..].to_vec()).unwrap();
@@ -196,7 +200,7 @@ mod tests {
     #[test]
     fn times_are_written_as_arrow_pg_writes_them() {
         // Leap days, ends of years and centuries, before 1970, and every day of 30 years or so.
-        let mut seconds: Vec<i64> = (-4_000..8_000).map(|day| day * DAY_SECONDS + day * 7 % DAY_SECONDS).collect();
+        let mut seconds: Vec<i64> = (-4_000..8_000).map(|day| day * 86_407).chain(-130..130).collect();
         seconds.extend([-62_167_219_200, -62_135_596_801, 951_782_399, 951_782_400, 4_107_542_399, 253_402_300_799]);
         let count = seconds.len();
         assert_eq!(check(Arc::new(TimestampSecondArray::from(seconds.clone()))), count);

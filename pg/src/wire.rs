@@ -355,8 +355,8 @@ impl Outbox {
     /// Adds a row whose values, each with its length, are already encoded.
     pub(super) fn data_row(&mut self, columns: usize, values: &[u8]) {
         self.message(b'D', |out| {
-            out.put_u16(u16::try_from(columns).unwrap_or(u16::MAX));
-            out.put_slice(values);
+            out.extend_from_slice(&u16::try_from(columns).unwrap_or(u16::MAX).to_be_bytes());
+            out.extend_from_slice(values);
         });
     }
 }
