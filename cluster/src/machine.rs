@@ -84,7 +84,7 @@ impl StateMachine for Machine {
 
     fn publish(&mut self) {
         match self {
-            Self::Shard(_) => {}
+            Self::Shard(shard) => shard.publish(),
             Self::Meta(meta) => meta.publish(),
         }
     }

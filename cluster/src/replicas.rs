@@ -140,7 +140,7 @@ impl Here<'_> {
                 is_made || range.contains(Token(child.start))
             }
             // It begins with the whole log, or waits for a state that may be from before or from after.
-            None => record.cut_index == 0 && !record.members.voters.is_empty(),
+            None => record.cut_index == 0 && record.has_state(),
         })
     }
 }

@@ -17,10 +17,15 @@
 //!
 //! A leader that tells another to take over at once (`TimeoutNow`) releases all from their promises, and has no lease in that term
 //! any more.
+//!
+//! Readers on other threads go by [`Leases`], and so wait for no turn, nor for the disk that one is written to.
 
-use std::collections::BTreeMap;
+use std::{
+    collections::BTreeMap,
+    sync::{Arc, PoisonError, RwLock},
+};
 
-use crate::members::Members;
+use crate::{GroupId, members::Members};
 
 /// How long a member stays with a leader that it has heard, in milliseconds. Shorter than the shortest election timeout, or it would
 /// hold elections up.
@@ -38,6 +43,9 @@ const _: () = assert!(LEASE_MS * (100 + DRIFT_PERCENT) < PROMISE_MS * (100 - DRI
 pub struct BootTime(pub u64);
 
 impl BootTime {
+    const START: Self = Self(0);
+    const NEVER: Self = Self(u64::MAX);
+
     fn after(self, ms: u64) -> Self {
         Self(self.0.saturating_add(ms))
     }
@@ -105,18 +113,57 @@ impl Lease {
         self.in_term(term).handed_over = true;
     }
 
-    /// Whether nobody but `leader`, which leads in this term, can have been elected.
-    pub(crate) fn holds(&self, term: u64, leader: u64, members: &Members, now: BootTime) -> bool {
-        let has_promised = |member: &u64| {
-            let sent_at = self.answered.get(member).filter(|_| self.term == term);
-            *member == leader || sent_at.is_some_and(|sent_at| now < sent_at.after(LEASE_MS))
+    /// Before which time nobody but `leader`, which leads in this term, can have been elected.
+    pub(crate) fn end(&self, term: u64, leader: u64, members: &Members) -> BootTime {
+        if members.voters.is_empty() || (self.handed_over && self.term == term) {
+            return BootTime::START;
+        }
+        let of_member = |member: &u64| match self.answered.get(member) {
+            _ if *member == leader => BootTime::NEVER,
+            Some(sent_at) if self.term == term => sent_at.after(LEASE_MS),
+            _ => BootTime::START,
         };
-        // Nobody votes in the outgoing half of a configuration that is not joint.
-        let has_majority = |voters: &[u64]| {
-            voters.is_empty() || 2 * voters.iter().filter(|voter| has_promised(voter)).count() > voters.len()
+        let of_majority = |voters: &[u64]| {
+            let ends = || voters.iter().map(of_member);
+            let is_of_most = |end: &BootTime| 2 * ends().filter(|other| other >= end).count() > voters.len();
+            // Nobody votes in the outgoing half of a configuration that is not joint.
+            ends().filter(is_of_most).max().unwrap_or(BootTime::NEVER)
         };
-        let is_released = self.handed_over && self.term == term;
-        !is_released && !members.voters.is_empty() && has_majority(&members.voters) && has_majority(&members.outgoing)
+        of_majority(&members.voters).min(of_majority(&members.outgoing))
+    }
+}
+
+/// What a leader with a lease has committed, and until when it knows that this is all.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) struct Leased {
+    pub(crate) term: u64,
+    pub(crate) committed: u64,
+    pub(crate) end: BootTime,
+}
+
+/// The leases of a node's leaders, for any thread; clones share them.
+///
+/// Each half of a turn brings them up to date before its messages and entries leave the loop. So whatever a leader has committed or given up since,
+/// nobody knows of it yet: it is as if the read had come before.
+#[derive(Clone, Debug, Default)]
+pub struct Leases(Arc<RwLock<BTreeMap<GroupId, Leased>>>);
+
+impl Leases {
+    /// The index that a linearizable read of a group must see; `None` if [`RaftLoop::read`](crate::raft_loop::RaftLoop::read) must be asked,
+    /// which also renews the lease of a group that sleeps.
+    ///
+    /// `now` is what the clock showed after the read was asked for.
+    pub fn read_index(&self, group: GroupId, now: BootTime) -> Option<u64> {
+        let leased = *self.0.read().unwrap_or_else(PoisonError::into_inner).get(&group)?;
+        (now < leased.end).then_some(leased.committed)
+    }
+
+    pub(crate) fn set(&self, group: GroupId, leased: Option<Leased>) {
+        let mut all = self.0.write().unwrap_or_else(PoisonError::into_inner);
+        match leased {
+            Some(leased) => all.insert(group, leased),
+            None => all.remove(&group),
+        };
     }
 }
 
@@ -128,7 +175,7 @@ mod tests {
     fn a_lease_runs_from_when_a_majority_was_sent_what_it_answered() {
         let members = Members::voting(vec![1, 2, 3, 4, 5]);
         let mut lease = Lease::default();
-        let holds = |lease: &Lease, members: &Members, now| lease.holds(7, 1, members, BootTime(now));
+        let holds = |lease: &Lease, members: &Members, now| BootTime(now) < lease.end(7, 1, members);
         lease.answered(7, 2, BootTime(1_000));
         assert!(!holds(&lease, &members, 1_000), "two of five");
         lease.answered(7, 3, BootTime(1_200));
@@ -142,13 +189,13 @@ mod tests {
         assert!(!holds(&lease, &joint, 1_300), "nobody of those who voted before");
         lease.answered(7, 7, BootTime(1_300));
         assert!(holds(&lease, &joint, 1_300));
-        assert!(!lease.holds(8, 1, &members, BootTime(1_300)), "that was another term");
+        assert_eq!(lease.end(8, 1, &members), BootTime::START, "that was another term");
         lease.hand_over(7);
         lease.answered(7, 4, BootTime(1_400));
         assert!(!holds(&lease, &members, 1_400), "another may lead by now");
         lease.answered(8, 4, BootTime(1_400));
         lease.answered(8, 5, BootTime(1_400));
-        assert!(lease.holds(8, 1, &members, BootTime(1_500)));
+        assert_eq!(lease.end(8, 1, &members), BootTime(1_400 + LEASE_MS));
     }
 
     #[test]

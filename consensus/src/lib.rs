@@ -2,9 +2,9 @@
 //!
 //! [`raft_loop::RaftLoop`] is the driver's heart and takes time, messages and chance as values. A *turn* has two halves:
 //! [`RaftLoop::turn`](raft_loop::RaftLoop::turn) gathers what all groups with work want to send and to write; the caller
-//! sends the messages that need no disk, writes everything with **one** sync ([`log_store::LogStore::write`]), and calls
-//! [`RaftLoop::written`](raft_loop::RaftLoop::written), which gives the messages that had to wait, the committed entries
-//! and the reads that may be served. What must be durable before what:
+//! sends the messages, serves the reads and applies the entries that need no disk, writes everything with **one** sync
+//! ([`log_store::LogStore::write`]), and calls [`RaftLoop::written`](raft_loop::RaftLoop::written), which gives the messages and the
+//! committed entries that had to wait. What must be durable before what:
 //!
 //! - a vote and a term, before any message that speaks of them (raft-rs puts those into the second half);
 //! - an entry, before this node counts it as its own; a leader's appends to others go out *before* its own write returns;
@@ -32,7 +32,7 @@ pub mod wire;
 
 use std::fmt;
 
-pub use lease::BootTime;
+pub use lease::{BootTime, Leases};
 
 /// A Raft group, by the number that all its members use.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]

@@ -39,6 +39,11 @@ pub struct GroupRecord {
 const RECORD_VERSION: u8 = 3;
 
 impl GroupRecord {
+    /// Whether its place holds a state of the group: a newcomer has none, and knows no voters, until its first snapshot.
+    pub fn has_state(&self) -> bool {
+        !self.members.voters.is_empty()
+    }
+
     /// Encodes the record as above.
     pub fn encode(&self) -> Vec<u8> {
         let mut bytes = vec![RECORD_VERSION, u8::from(self.destroyed)];

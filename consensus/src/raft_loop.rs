@@ -8,7 +8,7 @@ use std::{
 use raft::eraftpb::{HardState, Message, MessageType};
 
 use crate::{
-    BootTime, Committed, Error, GroupId, Result, Ticket,
+    BootTime, Committed, Error, GroupId, Leases, Result, Ticket,
     log_store::{GroupRecord, GroupWrite, LogStore},
     members::Members,
     nodes::{self, Fate, Nodes},
@@ -66,6 +66,8 @@ pub struct Turn {
     pub messages: Vec<(GroupId, Message)>,
     /// Reads that may be served now: what they must see is committed.
     pub reads: Vec<Read>,
+    /// Entries that may be applied at once, in order, by group: an earlier turn has written them here.
+    pub committed: Vec<(GroupId, Vec<Committed>)>,
     /// What to write, with one sync, before [`RaftLoop::written`].
     pub writes: Vec<(GroupId, GroupWrite)>,
 }
@@ -104,7 +106,7 @@ pub enum Grant {
 pub struct Effects {
     /// Messages that had to wait for the write.
     pub messages: Vec<(GroupId, Message)>,
-    /// Entries to apply, in order, by group.
+    /// Entries to apply behind those of [`Turn::committed`], in order, by group.
     pub committed: Vec<(GroupId, Vec<Committed>)>,
     /// Reads whose leader is another now: to be asked for again.
     pub reads_lost: Vec<Ticket>,
@@ -143,6 +145,7 @@ pub struct RaftLoop {
     /// Questions for a vote whose group is not here: nodes make a new one moments apart, and the first asks at once.
     early: VecDeque<(GroupId, Message)>,
     nodes: Nodes,
+    leases: Leases,
     /// When the last turn began.
     clock: BootTime,
     turning: Vec<(GroupId, Written)>,
@@ -153,9 +156,9 @@ impl RaftLoop {
     pub fn new(node: u64, log: Arc<dyn LogStore>, timing: Timing) -> Result<Self> {
         let destroyed =
             log.groups()?.into_iter().filter(|(_, record)| record.destroyed).map(|(group, _)| group).collect();
-        let (limits, replicas, busy, awake, early, clock, turning) = Default::default();
+        let (limits, replicas, busy, awake, early, leases, clock, turning) = Default::default();
         let nodes = Nodes::new(node, &timing);
-        Ok(Self { node, log, timing, limits, replicas, destroyed, busy, awake, early, nodes, clock, turning })
+        Ok(Self { node, log, timing, limits, replicas, destroyed, busy, awake, early, nodes, leases, clock, turning })
     }
 
     /// Sets limits other than the default for the groups that are opened from here on.
@@ -215,6 +218,7 @@ impl RaftLoop {
     /// Ends a member on this node. Others must not count on it that it sleeps.
     fn close(&mut self, group: GroupId) -> Option<(GroupRecord, Vec<Ticket>)> {
         let replica = self.replicas.remove(&group)?;
+        self.leases.set(group, None);
         if replica.sleeps() {
             self.nodes.forget();
         }
@@ -339,6 +343,11 @@ impl RaftLoop {
         commands: &[impl AsRef<[u8]>],
     ) -> Result<(), Refused> {
         self.replica(group).ok_or(Refused::NotLeader { leader: 0 })?.propose(ticket, commands)
+    }
+
+    /// The leases of the groups that are led here: most reads need nothing else.
+    pub fn leases(&self) -> &Leases {
+        &self.leases
     }
 
     /// Asks for a linearizable read; the ticket comes back with the index that must be applied first: with the next turn while the
@@ -527,9 +536,14 @@ impl RaftLoop {
                 turn.messages.extend(messages.into_iter().map(|message| (group, message)));
                 let read = |(ticket, index, grant)| Read { group, ticket, index, grant };
                 turn.reads.extend(std::mem::take(&mut first.reads).into_iter().map(read));
+                // New members, or a new place, are durable before anything behind them is applied.
+                if write.record.is_none() && !first.committed.is_empty() {
+                    turn.committed.push((group, std::mem::take(&mut first.committed)));
+                }
                 turn.writes.push((group, write));
                 self.turning.push((group, first));
             }
+            replica.show_lease(&self.leases);
             if replica.sleeps() {
                 self.awake.remove(&group);
             } else {
@@ -544,10 +558,11 @@ impl RaftLoop {
 
     /// Ends the turn: its writes are durable.
     pub fn written(&mut self) -> Effects {
-        let mut effects = Effects::default();
+        let (mut effects, leases) = (Effects::default(), self.leases.clone());
         for (group, first) in std::mem::take(&mut self.turning) {
             let Some(replica) = self.replica(group) else { continue };
             let written = replica.written(first);
+            replica.show_lease(&leases);
             effects.messages.extend(written.messages.into_iter().map(|message| (group, message)));
             effects.reads_lost.extend(written.reads_lost);
             effects.lost.extend(written.lost);

@@ -24,7 +24,7 @@ use crate::{
     entry::Packer,
     group_log::GroupLog,
     lag::Lag,
-    lease::{BootTime, Lease, Promise},
+    lease::{BootTime, Lease, Leased, Promise},
     log_store::{GroupRecord, GroupWrite, LogStore},
     members::Members,
     nodes::Nodes,
@@ -74,6 +74,8 @@ pub(crate) struct Replica {
     promise: Promise,
     /// To this member, while it leads.
     lease: Lease,
+    /// What readers were last shown of that.
+    shown: Option<Leased>,
     waiting: Waiting,
     /// Proposals that raft-rs did not take, to be told with the next turn.
     dropped: Vec<Ticket>,
@@ -212,6 +214,7 @@ impl Replica {
             clock: BootTime(0),
             promise,
             lease: Lease::default(),
+            shown: None,
             waiting: Waiting::default(),
             dropped: Vec::new(),
             pending: VecDeque::new(),
@@ -385,8 +388,7 @@ impl Replica {
         if self.node.raft.state != StateRole::Leader {
             tickets.extend(self.rounds.drain(..).flat_map(|(_, tickets)| tickets));
             first.reads_lost = tickets;
-        } else if self.has_lease() {
-            let committed = self.node.raft.raft_log.committed;
+        } else if let Some(Leased { committed, .. }) = self.leased() {
             first.reads.extend(tickets.into_iter().map(|ticket| (ticket, committed, Grant::Lease)));
         } else if !tickets.is_empty() {
             self.stir();

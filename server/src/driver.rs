@@ -23,10 +23,10 @@ use std::{
 
 use galoo_cluster::machine::{Answer, Machine};
 use galoo_consensus::{
-    GroupId,
+    GroupId, Leases,
     log_store::{GroupRecord, shared::SharedLog},
     members::Members,
-    raft_loop::{Limits, Offer, RaftLoop, Refused, Role, Timing},
+    raft_loop::{Grant, Limits, Offer, RaftLoop, Refused, Role, Timing},
     wire,
 };
 use galoo_proto::Seq;
@@ -41,7 +41,7 @@ pub use self::snapshots::{Frozen, Move, OpenShard, Store};
 use self::{
     apply::{ApplyInput, ApplyWorker},
     mailbox::{Sender, mailbox},
-    raft::RaftThread,
+    raft::{RaftThread, boot_time, count_read},
     writes::LogWrites,
 };
 use crate::{room::NoRoom, transport::Transport};
@@ -228,6 +228,7 @@ pub struct Driver {
     inputs: Sender<Input>,
     apply: Arc<[Sender<ApplyInput>]>,
     roles: watch::Receiver<Arc<HashMap<GroupId, Role>>>,
+    leases: Leases,
     store: Arc<Store>,
     writes: Arc<LogWrites>,
     threads: Arc<std::sync::Mutex<Vec<JoinHandle<()>>>>,
@@ -246,6 +247,7 @@ impl Driver {
         // A follower that is further behind than half of the log that is kept gets a snapshot.
         let limits = Limits { lag_bytes_max: options.log_bytes / 2, ..Limits::default() };
         let raft = RaftLoop::new(node, log.clone(), timing)?.with_limits(limits);
+        let leases = raft.leases().clone();
         let (inputs, received) = mailbox();
         let (roles_sender, roles) = watch::channel(Arc::default());
         let mut threads = Vec::new();
@@ -276,7 +278,7 @@ impl Driver {
             crowded: false,
         };
         threads.push(spawn("raft".to_owned(), move || raft_thread.run(received))?);
-        Ok(Self { inputs, apply, roles, store, writes, threads: Arc::new(std::sync::Mutex::new(threads)) })
+        Ok(Self { inputs, apply, roles, leases, store, writes, threads: Arc::new(std::sync::Mutex::new(threads)) })
     }
 
     /// Makes or opens a group on this node, or joins it where there is no record; returns when it takes part. One that is open
@@ -321,8 +323,12 @@ impl Driver {
         async { answer.await.unwrap_or(Err(DriveError::OutcomeUnknown)) }
     }
 
-    /// Returns the index that a linearizable read on any replica must see.
+    /// Returns the index that a linearizable read on any replica must see: at once under a lease.
     pub async fn read_index(&self, group: GroupId) -> Result<u64, DriveError> {
+        if let Some(index) = self.leases.read_index(group, boot_time()) {
+            count_read(Grant::Lease);
+            return Ok(index);
+        }
         let (reply, answer) = oneshot::channel();
         self.send(Input::Read { group, reply });
         answer.await.unwrap_or(Err(DriveError::NotReady("it stopped")))

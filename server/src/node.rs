@@ -580,8 +580,7 @@ impl Node {
         };
         let keyspace = Keyspace(record.as_ref().map_or_else(|| self.next_place(), |record| record.place));
         // Whoever waits for a snapshot gets them with it.
-        let begins = record.as_ref().is_some_and(|record| !record.members.voters.is_empty());
-        if begins {
+        if record.as_ref().is_some_and(GroupRecord::has_state) {
             replicas::name_fellows(&self.meta.borrow(), id, keyspace, self.engine.as_ref())?;
         }
         let (engine, files, range) = (self.engine.clone(), self.files.clone(), first_range(shard));
@@ -590,22 +589,10 @@ impl Node {
             // This node has not heard of it again; its group's first shard opens it.
             return Ok(());
         }
-        let open = OpenShard::of(&machine);
-        let machine = Machine::Shard(Box::new(machine));
-        // Nor has it anything to read yet.
-        if !begins {
-            return self.driver.open(group, record, machine).await;
-        }
-        // Before it takes part: a snapshot may move it at any moment from then on.
-        self.store.opened(id, open);
-        let opened = self.driver.open(group, record, machine).await;
-        if opened.is_err() {
-            self.store.closed(group);
-        } else {
-            // The other shards of its group are opened behind it.
-            self.driver.with_machine(group, |_| ()).await;
-        }
-        opened
+        self.driver.open(group, record, Machine::Shard(Box::new(machine))).await?;
+        // The other shards of its group are opened behind it.
+        self.driver.with_machine(group, |_| ()).await;
+        Ok(())
     }
 
     async fn destroy_replica(

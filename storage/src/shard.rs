@@ -89,6 +89,7 @@ pub struct Shard {
     families: Arc<Families>,
     staged_bytes_max: usize,
     shared_range: Arc<SharedRange>,
+    published: Published,
     recent: Arc<Recent>,
     files: Arc<SegmentFiles>,
     /// A shard that is to be split off.
@@ -119,6 +120,16 @@ impl SharedRange {
     /// Whether the shard stands still to join another group, or has joined it: what is written to it since is not seen through this.
     pub fn is_frozen(&self) -> bool {
         self.frozen.load(Ordering::Acquire)
+    }
+}
+
+/// An applied index that is shown to other threads for as long as its shard is open.
+#[derive(Default)]
+struct Published(Arc<AtomicU64>);
+
+impl Drop for Published {
+    fn drop(&mut self) {
+        self.0.store(0, Ordering::Release);
     }
 }
 
@@ -181,6 +192,7 @@ impl Shard {
             families: families.into(),
             staged_bytes_max: STAGED_BYTES_MAX,
             shared_range,
+            published: Published::default(),
             recent: Arc::default(),
             files,
             copying: None,
@@ -225,6 +237,16 @@ impl Shard {
     /// The tokens of its players, as it changes: before what changes with it can be read.
     pub fn shared_range(&self) -> Arc<SharedRange> {
         self.shared_range.clone()
+    }
+
+    /// Says that all that it has staged is written.
+    pub fn publish(&self) {
+        self.published.0.store(self.state.applied, Ordering::Release);
+    }
+
+    /// How far its log was applied when that was last [said](Self::publish), as it grows; 0 before, and once it is closed.
+    pub fn published(&self) -> Arc<AtomicU64> {
+        self.published.0.clone()
     }
 
     /// What is written to it, as it grows.

@@ -107,7 +107,7 @@ impl Nodes {
                 messages.extend(effects.messages);
                 self.lost.extend(effects.lost);
                 self.reads_lost.extend(effects.reads_lost);
-                for (group, entries) in effects.committed {
+                for (group, entries) in turn.committed.into_iter().chain(effects.committed) {
                     self.through[at] = entries.last().map_or(0, |entry| entry.index);
                     raft.applied(group, self.through[at]);
                     for entry in entries {
@@ -133,10 +133,13 @@ impl Nodes {
 
     /// Asks a node to read; returns how it was answered in the same turn, if it was.
     fn ask(&mut self, at: usize) -> Option<Grant> {
+        let shown = self.loops[at].leases().read_index(GROUP, self.now);
         self.loops[at].read(GROUP, Ticket(77)).expect("it believes that it leads");
         let turn = self.turn(at);
         self.loops[at].log.write(&turn.writes).expect("write");
         self.loops[at].written();
+        let leased = turn.reads.first().filter(|read| read.grant == Grant::Lease).map(|read| read.index);
+        assert!(shown.is_none() || shown == leased, "readers are shown {shown:?}, and the loop says {leased:?}");
         turn.reads.first().map(|read| read.grant)
     }
 
@@ -302,7 +305,7 @@ fn a_cut_log_opens_again_behind_the_cut() {
             break;
         }
         log.write(&turn.writes).expect("write");
-        for (group, entries) in raft.written().committed {
+        for (group, entries) in turn.committed.into_iter().chain(raft.written().committed) {
             raft.applied(group, entries.last().map_or(0, |entry| entry.index));
         }
     };

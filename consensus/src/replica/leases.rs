@@ -8,7 +8,7 @@ use raft::{
 };
 
 use super::Replica;
-use crate::lease::{BootTime, Promise};
+use crate::lease::{BootTime, Leased, Leases, Promise};
 
 impl Replica {
     /// Whether a candidate asks for a vote that is promised to the leader. One that the leader itself has told to take over
@@ -55,9 +55,21 @@ impl Replica {
         messages
     }
 
-    /// Whether this leader knows by itself that it is the only one, and what is committed.
-    pub(super) fn has_lease(&self) -> bool {
-        let raft = &self.node.raft;
-        raft.commit_to_current_term() && self.lease.holds(raft.term, raft.id, self.members(), self.clock)
+    /// Its lease, if it knows by itself that it is the only leader, and what is committed.
+    pub(super) fn leased(&self) -> Option<Leased> {
+        let raft = Some(&self.node.raft).filter(|raft| raft.state == StateRole::Leader)?;
+        let (term, committed) = (raft.term, raft.raft_log.committed);
+        let end = self.lease.end(term, raft.id, self.members());
+        // It stays so for the term, and to ask may mean to read the log.
+        let knows_commit = || self.shown.is_some_and(|shown| shown.term == term) || raft.commit_to_current_term();
+        (self.clock < end && knows_commit()).then_some(Leased { term, committed, end })
+    }
+
+    /// Shows readers its lease as it is now, or that it has none.
+    pub(crate) fn show_lease(&mut self, leases: &Leases) {
+        let leased = self.leased();
+        if std::mem::replace(&mut self.shown, leased) != leased {
+            leases.set(self.group, leased);
+        }
     }
 }

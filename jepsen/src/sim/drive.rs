@@ -126,7 +126,7 @@ impl World {
             self.answer(at, asker, Answer::Refused { leader: 0 });
             return;
         };
-        let hlc = node.clock(now);
+        let (hlc, boot_time) = (node.clock(now), node.boot_time(now));
         let Some(process) = &mut node.process else { return };
         let (shard, group) = (group, process.group_of(group));
         // Most that is asked of the wrong node: its command is not worth making.
@@ -144,9 +144,15 @@ impl World {
                 }
                 Err(Refused::NotReady)
             }
-            (Operation::Read { player }, _) => process.raft.read(group, ticket).map(|()| {
-                process.reads.insert(ticket, (shard, asker, *player));
-            }),
+            (Operation::Read { player }, _) => {
+                let leased = process.raft.leases().read_index(group, boot_time);
+                let asked = if leased.is_some() { Ok(()) } else { process.raft.read(group, ticket) };
+                if asked.is_ok() {
+                    process.reads.insert(ticket, (shard, asker, *player));
+                }
+                self.allow(at, leased.map(|index| Read { group, ticket, index, grant: Grant::Lease }));
+                asked
+            }
             (_, Some(mut command)) => {
                 process.raft.propose(group, ticket, addressed(&mut command, shard, group)).map(|()| {
                     process.proposals.insert(ticket, asker);
@@ -193,6 +199,7 @@ impl World {
             }
             self.send(turn.messages);
             self.allow(at, turn.reads);
+            self.hand_out(at, turn.committed)?;
             if self.is_held_up(at, &turn.writes) {
                 return Ok(());
             }
@@ -285,7 +292,7 @@ impl World {
     }
 
     /// Reads may be answered once what they must see is applied; they do not wait for the disk.
-    fn allow(&mut self, at: usize, reads: Vec<Read>) {
+    fn allow(&mut self, at: usize, reads: impl IntoIterator<Item = Read>) {
         let Some(process) = &mut self.nodes[at].process else { return };
         let mut settled = Vec::new();
         for Read { group, ticket, index, grant } in reads {
@@ -303,6 +310,20 @@ impl World {
             }
         }
         settled.iter().for_each(|shard| self.settle(at, shard));
+    }
+
+    /// Has committed entries wait to be applied.
+    fn hand_out(&mut self, at: usize, committed: Vec<(GroupId, Vec<Committed>)>) -> Result<(), Violation> {
+        let Node { id, process: Some(process), .. } = &mut self.nodes[at] else { return Ok(()) };
+        for (group, entries) in committed {
+            for entry in entries {
+                let hash = xxh3_64(&entry.data);
+                self.trace.note(self.now, ("committed", at, group.0, entry.index, hash));
+                self.oracle.handed_out(*id, group, entry.index, hash)?;
+                process.queue.push_back((group, entry));
+            }
+        }
+        Ok(())
     }
 
     fn carry_out(&mut self, at: usize, effects: Effects) -> Result<(), Violation> {
@@ -333,15 +354,8 @@ impl World {
             destroy_keyspace(&node.disk.engine, Keyspace(place)).expect("the engine writes");
         }
         let id = node.id;
-        let Some(process) = &mut node.process else { return Ok(()) };
-        for (group, entries) in effects.committed {
-            for entry in entries {
-                let hash = xxh3_64(&entry.data);
-                self.trace.note(now, ("committed", at, group.0, entry.index, hash));
-                self.oracle.handed_out(id, group, entry.index, hash)?;
-                process.queue.push_back((group, entry));
-            }
-        }
+        self.hand_out(at, effects.committed)?;
+        let Some(process) = &mut self.nodes[at].process else { return Ok(()) };
         for (_, offer) in effects.released {
             let number = offer.data.as_ref().try_into().map(u64::from_le_bytes).unwrap_or_default();
             process.exports.remove(&number);

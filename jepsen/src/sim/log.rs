@@ -80,7 +80,7 @@ impl SimLog {
         match (self.bug, &mut write.record, &mut write.hard_state) {
             (Bug::VoteIsNotWritten, _, Some(hard_state)) => hard_state.vote = 0,
             (Bug::MembersAreNotWritten, Some(record), _) => {
-                if let Some(known) = known.filter(|known| !known.destroyed && !known.members.voters.is_empty()) {
+                if let Some(known) = known.filter(|known| !known.destroyed && known.has_state()) {
                     record.members = known.members;
                 }
             }

@@ -402,7 +402,7 @@ impl Node {
         if self.bug == Bug::OutcomesAreForgotten {
             self.disk.forget_outcomes(keyspace);
         }
-        if record.as_ref().is_some_and(|record| !record.members.voters.is_empty()) {
+        if record.as_ref().is_some_and(GroupRecord::has_state) {
             let (state, first) = (process.meta.borrow(), ShardId(shard.id));
             replicas::name_fellows(&state, first, keyspace, engine.as_ref()).expect("the engine writes");
         }

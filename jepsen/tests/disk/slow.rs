@@ -1,5 +1,6 @@
 //! A disk that is slow, not dead: its node leads nothing any more within seconds, `galoo status` says why, and no write fails.
 
+use galoo_proto::data::GetRequest;
 use serde_json::Value;
 
 use super::*;
@@ -15,11 +16,14 @@ async fn node(cluster: &Cluster, id: u64) -> Result<Value> {
     nodes.iter().find(|node| node["id"] == id).cloned().context("a node that is there")
 }
 
+/// Nodes, and the file that makes their disks slow.
+fn slow_nodes(root: &Path, count: usize) -> Result<(Cluster, PathBuf)> {
+    let (file, library) = (root.join("slow"), library("libgaloo_slow_disk.so")?);
+    Ok((nodes(root, "", count)?.with_variable("LD_PRELOAD", library).with_variable("GALOO_DISK_SLOW", &file), file))
+}
+
 async fn slow(root: &Path) -> Result<()> {
-    let file = root.join("slow");
-    let library = library("libgaloo_slow_disk.so")?;
-    let cluster = nodes(root, "", 3)?.with_variable("LD_PRELOAD", library).with_variable("GALOO_DISK_SLOW", &file);
-    let mut cluster = cluster;
+    let (mut cluster, file) = slow_nodes(root, 3)?;
     cluster.form().await?;
     let client = Client::connect(&cluster.addresses()).await?;
     client.create_game(GAME, 6, 3).await?;
@@ -69,4 +73,27 @@ async fn slow(root: &Path) -> Result<()> {
 async fn a_node_with_a_slow_disk_leads_nothing() -> Result<()> {
     let folder = tempfile::tempdir()?;
     slow(folder.path()).await
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn reads_do_not_wait_for_the_log() -> Result<()> {
+    const SYNC: Duration = Duration::from_secs(4);
+    let folder = tempfile::tempdir()?;
+    let (mut cluster, file) = slow_nodes(folder.path(), 1)?;
+    cluster.form().await?;
+    let client = Client::connect(&cluster.addresses()).await?;
+    client.create_game(GAME, 1, 1).await?;
+    let events = vec![calls::event("one", "ann", 1, "login", 1)];
+    let write = AppendRequest { game: GAME.to_owned(), producer: None, events };
+    let read = GetRequest { game: GAME.to_owned(), player_id: "ann".to_owned(), ..Default::default() };
+    client.append(write.clone()).await?;
+    fs::write(&file, format!("/log/ {}", SYNC.as_millis()))?;
+    let (writer, since) = (client.clone(), Instant::now());
+    let writing = tokio::spawn(async move { writer.append(write).await });
+    while since.elapsed() < SYNC / 4 {
+        client.get(read.clone()).await?;
+    }
+    ensure!(since.elapsed() < SYNC && !writing.is_finished(), "a read has waited for the sync, or the write has not");
+    writing.abort();
+    cluster.all_run()
 }

@@ -356,12 +356,12 @@ impl ApplyWorker {
     fn open_fellows(&mut self, group: GroupId) {
         let Some(Machine::Shard(first)) = self.machines.get(&group) else { return };
         let open = self.fellows.get(&group).cloned().unwrap_or_default();
-        let (opened, at) = (first.open_fellows(|shard| open.contains(&GroupId(shard.0))), first.keyspace());
+        let (opened, first) = (first.open_fellows(|shard| open.contains(&GroupId(shard.0))), OpenShard::of(first));
         match opened {
             Ok(fellows) => {
                 for fellow in fellows {
                     let shard = GroupId(fellow.state().shard);
-                    self.store.opened(ShardId(shard.0), OpenShard::of(&fellow).in_group(group, at));
+                    self.store.opened(ShardId(shard.0), OpenShard::of(&fellow).in_group_of(&first));
                     if fellow.has_joined() {
                         // Who waits for an index of the log that it had before asks again.
                         self.waiting.remove(&shard);

@@ -5,7 +5,7 @@
 //! write (others' answers, reads) is never kept waiting.
 //!
 //! Messages that need no disk are handed to the transport before the local write begins, the others when it has
-//! returned: a leader's entries are on their way to a majority while it writes its own.
+//! returned: a leader's entries are on their way to a majority while it writes its own, and what a majority has is applied meanwhile.
 
 use std::{
     collections::{HashMap, HashSet},
@@ -165,11 +165,16 @@ impl RaftThread {
             // What it has applied since is in the machine that has it.
             Input::Open { group, done, .. } if self.raft.place(group).is_some() => drop(done.send(Ok(()))),
             Input::Open { group, record, machine, done } => {
+                let has_state = record.as_ref().is_some_and(GroupRecord::has_state);
                 let opened = match record {
                     Some(record) => self.raft.open(group, record, machine.applied()),
                     None => self.raft.join(group, machine.keyspace().0),
                 };
                 if opened.is_ok() {
+                    // Here, where it is known that this machine is the one that applies, and no snapshot has moved it yet.
+                    if let (Machine::Shard(shard), true) = (&*machine, has_state) {
+                        self.store.opened(ShardId(group.0), OpenShard::of(shard));
+                    }
                     self.hand_on(group, ApplyInput::Open { group, machine });
                 }
                 let _ = done.send(opened);
@@ -353,13 +358,13 @@ impl RaftThread {
             }
             // Whoever reads does not wait for the disk.
             for read in turn.reads {
-                let granted = if read.grant == Grant::Lease { "lease" } else { "majority" };
-                metrics::counter!("galoo_reads_granted_total", "by" => granted).increment(1);
+                count_read(read.grant);
                 if let Some(reply) = self.reads.remove(&read.ticket) {
                     let _ = reply.send(Ok(read.index));
                 }
             }
             self.send(turn.messages);
+            self.apply(turn.committed);
             let changed = turn.writes.iter().any(|(_, write)| {
                 write.record.is_some() || write.hard_state.is_some() || !write.entries.is_empty() || write.cut.is_some()
             });
@@ -395,17 +400,7 @@ impl RaftThread {
                     self.hand_on(group, ApplyInput::Freeze { group });
                 }
             }
-            for (group, entries) in effects.committed {
-                let with_replies = entries.into_iter().map(|entry| {
-                    let proposals = entry.tickets.chunk_by(Ticket::eq);
-                    let replies = proposals.map(|same| (same.len(), self.proposals.remove(&same[0]))).collect();
-                    (entry, replies)
-                });
-                let entries: Vec<(Committed, Replies)> = with_replies.collect();
-                let bytes = entries.iter().map(|(entry, _)| entry.data.len()).sum();
-                self.applied.backlog.fetch_add(bytes, Ordering::Relaxed);
-                self.hand_on(group, ApplyInput::Entries { group, entries });
-            }
+            self.apply(effects.committed);
             for ticket in effects.reads_lost {
                 if let Some(reply) = self.reads.remove(&ticket) {
                     let _ = reply.send(Err(DriveError::NotReady("its leader changed")));
@@ -431,13 +426,37 @@ impl RaftThread {
         }
     }
 
+    /// Hands committed entries on, with who waits for them.
+    fn apply(&mut self, committed: Vec<(GroupId, Vec<Committed>)>) {
+        for (group, entries) in committed {
+            let with_replies = entries.into_iter().map(|entry| {
+                let proposals = entry.tickets.chunk_by(Ticket::eq);
+                let replies = proposals.map(|same| (same.len(), self.proposals.remove(&same[0]))).collect();
+                (entry, replies)
+            });
+            let entries: Vec<(Committed, Replies)> = with_replies.collect();
+            let bytes = entries.iter().map(|(entry, _)| entry.data.len()).sum();
+            self.applied.backlog.fetch_add(bytes, Ordering::Relaxed);
+            self.hand_on(group, ApplyInput::Entries { group, entries });
+        }
+    }
+
     fn hand_on(&self, group: GroupId, input: ApplyInput) {
         apply_thread(&self.apply, group).send(input);
     }
 }
 
+/// Counts a read that a leader here has allowed.
+pub(super) fn count_read(grant: Grant) {
+    // Labels that are literals cost no allocation.
+    match grant {
+        Grant::Lease => metrics::counter!("galoo_reads_granted_total", "by" => "lease").increment(1),
+        Grant::Majority => metrics::counter!("galoo_reads_granted_total", "by" => "majority").increment(1),
+    }
+}
+
 /// What the clock shows that goes on while the machine sleeps.
-fn boot_time() -> BootTime {
+pub(super) fn boot_time() -> BootTime {
     let shown = clock_gettime(ClockId::CLOCK_BOOTTIME).expect("every Linux since 2.6.39 has this clock");
     BootTime(Duration::from(shown).as_millis().try_into().unwrap_or(u64::MAX))
 }

@@ -5,7 +5,10 @@
 
 use std::{
     collections::{BTreeSet, HashMap},
-    sync::{Arc, Mutex, MutexGuard, atomic::AtomicU64},
+    sync::{
+        Arc, Mutex, MutexGuard,
+        atomic::{AtomicU64, Ordering},
+    },
     time::{Duration, Instant},
 };
 
@@ -105,18 +108,32 @@ pub struct OpenShard {
     pub group: GroupId,
     /// Where the group's first shard is, which knows how far the log is applied.
     pub first: Keyspace,
+    /// How far that is, at least.
+    applied: Arc<AtomicU64>,
 }
 
 impl OpenShard {
     /// Tells where a shard is.
     pub fn of(shard: &Shard) -> Self {
         let (keyspace, group) = (shard.keyspace(), GroupId(shard.state().shard));
-        Self { keyspace, range: shard.shared_range(), recent: shard.recent().clone(), group, first: keyspace }
+        Self {
+            keyspace,
+            range: shard.shared_range(),
+            recent: shard.recent().clone(),
+            group,
+            first: keyspace,
+            applied: shard.published(),
+        }
     }
 
-    /// The same of a shard in the group of another one, which is in a keyspace.
-    pub fn in_group(self, group: GroupId, first: Keyspace) -> Self {
-        Self { group, first, ..self }
+    /// The same of a shard in the group of another one.
+    pub fn in_group_of(self, first: &Self) -> Self {
+        Self { group: first.group, first: first.keyspace, applied: first.applied.clone(), ..self }
+    }
+
+    /// Whether it is known without asking the thread that applies that it is in a group, and has so much of its log.
+    pub fn has_applied(&self, group: GroupId, index: u64) -> bool {
+        self.group == group && self.applied.load(Ordering::Acquire) >= index
     }
 }
 

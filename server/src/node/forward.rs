@@ -429,6 +429,9 @@ impl Node {
 
     /// Returns once a shard's group has applied so much on this node.
     pub(super) async fn applied(&self, shard: ShardId, barrier: Barrier) -> Result<(), NodeError> {
+        if self.lock_open().get(&shard).is_some_and(|open| open.has_applied(barrier.group, barrier.index)) {
+            return Ok(());
+        }
         let unavailable = |reason| NodeError::Unavailable { shard, reason };
         match tokio::time::timeout(DEADLINE, self.driver.applied(barrier.group, barrier.index)).await {
             Ok(applied) => applied.map_err(unavailable),

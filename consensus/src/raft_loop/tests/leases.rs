@@ -32,6 +32,41 @@ fn a_leader_with_a_lease_asks_nobody() {
     assert_eq!(turn.messages, []);
 }
 
+/// A sole voter commits in the second half of a turn.
+#[test]
+fn readers_are_shown_what_is_committed_before_it_is_handed_out() {
+    let mut nodes = Nodes::new(1);
+    let leader = nodes.leader();
+    nodes.settle();
+    let (leases, before) = (nodes.loops[leader].leases().clone(), nodes.through[leader]);
+    nodes.loops[leader].propose(GROUP, Ticket(0), b"first").expect("proposed");
+    let turn = nodes.turn(leader);
+    assert_eq!(leases.read_index(GROUP, nodes.now), Some(before), "while the log is written");
+    nodes.loops[leader].log.write(&turn.writes).expect("write");
+    assert_eq!(nodes.loops[leader].written().committed[0].1[0].index, before + 1);
+    assert_eq!(leases.read_index(GROUP, nodes.now), Some(before + 1));
+    nodes.loops[leader].destroy(GROUP).expect("destroyed");
+    assert_eq!(leases.read_index(GROUP, nodes.now), None);
+}
+
+#[test]
+fn what_readers_must_see_is_applied_while_the_next_entry_is_written() {
+    let (mut nodes, leader) = Nodes::with_lease();
+    nodes.loops[leader].propose(GROUP, Ticket(1), b"second").expect("proposed");
+    for at in [leader, (leader + 1) % 3] {
+        let turn = nodes.turn(at);
+        nodes.loops[at].log.write(&turn.writes).expect("write");
+        for (group, message) in turn.messages.into_iter().chain(nodes.loops[at].written().messages) {
+            nodes.loops[usize::try_from(message.to - 1).expect("small")].step(group, message).expect("step");
+        }
+    }
+    nodes.loops[leader].propose(GROUP, Ticket(2), b"third").expect("proposed");
+    let turn = nodes.turn(leader);
+    let (second, third) = (&turn.committed[0].1[0], &turn.writes[0].1.entries[0]);
+    assert_eq!((&second.tickets[..], second.index + 1), (&[Ticket(1)][..], third.index));
+    assert_eq!(nodes.loops[leader].leases().read_index(GROUP, nodes.now), Some(second.index));
+}
+
 /// It is stopped for two seconds. The others have another leader by then, which has committed more.
 #[test]
 fn a_leader_that_was_paused_does_not_read_by_itself() {
@@ -76,6 +111,7 @@ fn a_leader_that_hands_over_reads_by_itself_no_more() {
     let new = (old + 1) % 3;
     nodes.loops[old].transfer_leader(GROUP, new as u64 + 1);
     let turn = nodes.turn(old);
+    assert_eq!(nodes.loops[old].leases().read_index(GROUP, nodes.now), None, "before the other is told");
     nodes.loops[old].written();
     nodes.cut_off.insert(old as u64 + 1);
     for (group, message) in turn.messages {

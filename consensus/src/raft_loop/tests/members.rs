@@ -251,8 +251,7 @@ fn a_change_of_members_is_known_to_be_committed_after_a_crash() {
     log.write(&[(GROUP, write)]).expect("write");
     let mut raft = RaftLoop::new(1, log.clone(), Timing::default()).expect("new");
     raft.open(GROUP, GroupRecord::default(), 2).expect("open");
-    log.write(&raft.turn(BootTime(0)).writes).expect("write");
-    let committed = raft.written().committed;
+    let committed = raft.turn(BootTime(0)).committed;
     assert_eq!(committed.iter().flat_map(|(_, entries)| entries).map(|entry| entry.index).collect::<Vec<_>>(), [3]);
 }
 
