@@ -75,10 +75,14 @@ impl Store {
         let own = GroupId(shard.0);
         if open.group != own {
             self.lock_fellows().entry(open.group).or_default().insert(shard);
-        } else if self.group_of(own) != own {
+        }
+        // In one hand: another thread may have it join a group at this moment.
+        let mut all = self.lock_open();
+        if open.group == own && all.get(&shard).is_some_and(|known| known.group != own) {
             return;
         }
-        self.lock_open().insert(shard, open);
+        all.insert(shard, open);
+        drop(all);
         self.changes.tell_of(shard, Change::Slight);
     }
 
