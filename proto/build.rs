@@ -22,7 +22,7 @@ fn main() -> Result<(), Box<dyn Error>> {
     fs::write(out.join("galoo.descriptors"), descriptors.encode_to_vec())?;
     // What is only handed on shares the memory that it came in.
     tonic_prost_build::configure()
-        .bytes(".galoo.peer.v1.ProposeRequest.commands")
+        .bytes(".galoo.peer.v1.ProposeRequest.command")
         .bytes(".galoo.peer.v1.RaftMessage.message")
         .bytes(".galoo.peer.v1.ReadSegmentResponse.bytes")
         .bytes(".galoo.peer.v1.Row.value")

@@ -5,11 +5,11 @@
 use std::{collections::BTreeMap, fmt, sync::Arc};
 
 use galoo_consensus::{Entry, GroupId, StateMachine};
-use galoo_proto::{Keyspace, command::Outcome, meta::MetaOutcome};
+use galoo_proto::{Keyspace, ShardId, command::Outcome, meta::MetaOutcome};
 use galoo_storage::{
     engine::{Direction, Engine, Family, WriteBatch},
     segment::SegmentFiles,
-    shard::{Shard, addressee, elsewhere},
+    shard::{Group, Shard, Shards},
     snapshot::Export,
 };
 use tokio::sync::watch;
@@ -74,10 +74,7 @@ impl StateMachine for Machine {
 
     fn stage(&mut self, entries: &[Entry<'_>], batch: &mut WriteBatch) -> Result<Vec<Answer>, MachineError> {
         Ok(match self {
-            Self::Shard(shard) => {
-                let entries = entries.iter().map(|entry| (entry.index, entry.commands.as_slice()));
-                shard.stage(entries, batch)?.into_iter().map(Answer::Shard).collect()
-            }
+            Self::Shard(shard) => shard.stage(unpacked(entries), batch)?.into_iter().map(Answer::Shard).collect(),
             Self::Meta(meta) => meta.stage(entries, batch)?.into_iter().map(Answer::Meta).collect(),
         })
     }
@@ -133,48 +130,46 @@ impl Machine {
     }
 }
 
-/// Works out the entries of a group whose log is for one shard or several, and returns an answer for each of their commands, in order.
-/// `stage` does so for one of the shards, by its number, or returns nothing where it is not in the group here.
-///
-/// The group's first shard says how far its log is applied, and comes last: should the batch be written half-way, no other is behind it.
-/// An entry that takes a shard into the group ([`galoo_storage::shard::joiner`]) is the last one of a batch.
-pub fn stage_group(
+fn unpacked<'e>(entries: &'e [Entry<'e>]) -> impl Iterator<Item = (u64, &'e [&'e [u8]])> {
+    entries.iter().map(|entry| (entry.index, entry.commands.as_slice()))
+}
+
+/// Machines by number: each shard has its own, whatever group it is in.
+pub type Machines = BTreeMap<GroupId, Machine>;
+
+struct Open<'a>(&'a mut Machines);
+
+impl Shards for Open<'_> {
+    fn shard(&mut self, id: ShardId) -> Option<&mut Shard> {
+        match self.0.get_mut(&GroupId(id.0))? {
+            Machine::Shard(shard) => Some(&mut **shard),
+            Machine::Meta(_) => None,
+        }
+    }
+}
+
+/// [Works out](Group::work_out) entries of a group that is open, and returns an answer for each of their commands, in order. The meta group's
+/// are staged at once.
+pub fn work_out(
+    machines: &mut Machines,
     group: GroupId,
     entries: &[Entry<'_>],
     batch: &mut WriteBatch,
-    mut stage: impl FnMut(GroupId, &[Entry<'_>], &mut WriteBatch) -> Option<Result<Vec<Answer>, MachineError>>,
 ) -> Result<Vec<Answer>, MachineError> {
-    let to = |command: &&[u8]| addressee(command).map_or(group, |shard| GroupId(shard.0));
-    let addressees: Vec<GroupId> = entries.iter().flat_map(|entry| &entry.commands).map(to).collect();
-    if addressees.iter().all(|to| *to == group) {
-        return stage(group, entries, batch).unwrap_or_else(|| Ok(Vec::new()));
+    if let Some(meta @ Machine::Meta(_)) = machines.get_mut(&group) {
+        return meta.stage(entries, batch);
     }
-    let (mut first, mut next) = (Vec::with_capacity(entries.len()), addressees.iter().copied());
-    let mut others: BTreeMap<GroupId, Vec<Entry<'_>>> = BTreeMap::new();
-    for entry in entries {
-        let mut own = Vec::with_capacity(entry.commands.len());
-        for (command, to) in entry.commands.iter().zip(&mut next) {
-            if to == group {
-                own.push(*command);
-                continue;
-            }
-            let theirs = others.entry(to).or_default();
-            match theirs.last_mut() {
-                Some(last) if last.index == entry.index => last.commands.push(command),
-                _ => theirs.push(Entry { index: entry.index, commands: vec![command] }),
-            }
-        }
-        first.push(Entry { index: entry.index, commands: own });
+    let outcomes = Group::new(ShardId(group.0), Open(machines)).work_out(unpacked(entries), batch)?;
+    Ok(outcomes.into_iter().map(Answer::Shard).collect())
+}
+
+/// [Stages](Group::stage) what is worked out of a group, and returns the machines that had something to do, the group's own last.
+pub fn stage(machines: &mut Machines, group: GroupId, batch: &mut WriteBatch) -> Result<Vec<GroupId>, MachineError> {
+    if let Some(Machine::Meta(_)) = machines.get(&group) {
+        return Ok(vec![group]);
     }
-    let mut answers = BTreeMap::new();
-    for (shard, entries) in others.into_iter().chain([(group, first)]) {
-        if let Some(staged) = stage(shard, &entries, batch) {
-            answers.insert(shard, staged?.into_iter());
-        }
-    }
-    let elsewhere = |to: GroupId| Answer::Shard(elsewhere(format!("s{} is not in {group}", to.0)));
-    let answer = |to: GroupId| answers.get_mut(&to).and_then(Iterator::next).unwrap_or_else(|| elsewhere(to));
-    Ok(addressees.into_iter().map(answer).collect())
+    let shards = Group::new(ShardId(group.0), Open(machines)).stage(batch)?;
+    Ok(shards.into_iter().map(|shard| GroupId(shard.0)).collect())
 }
 
 /// The meta group's state with the engine that keeps its records.
@@ -287,7 +282,7 @@ fn put_records(batch: &mut WriteBatch, keyspace: Keyspace, changes: Vec<RecordCh
 #[cfg(test)]
 mod tests {
     use galoo_proto::{
-        GameId, ShardId, TokenRange,
+        GameId, TokenRange,
         command::{Command, DropEventsBefore, command::Body, outcome, rejection::Reason},
     };
     use galoo_storage::{
@@ -329,10 +324,9 @@ mod tests {
         batch: &mut WriteBatch,
     ) -> Vec<Answer> {
         let entry = Entry { index, commands: all.iter().map(Vec::as_slice).collect() };
-        let staged = stage_group(FIRST, &[entry], batch, |shard, entries, batch| {
-            Some(machines.get_mut(&shard)?.stage(entries, batch))
-        });
-        staged.expect("stages")
+        let answers = work_out(machines, FIRST, &[entry], batch).expect("works out");
+        super::stage(machines, FIRST, batch).expect("stages");
+        answers
     }
 
     fn dropped(answers: &[Answer]) -> Vec<Option<i64>> {

@@ -332,17 +332,7 @@ impl RaftLoop {
     ///
     /// What a group is asked for between two turns becomes one entry.
     pub fn propose(&mut self, group: GroupId, ticket: Ticket, data: &[u8]) -> Result<(), Refused> {
-        self.propose_all(group, ticket, &[data])
-    }
-
-    /// Proposes one command or more that are committed together or not at all: they follow each other in one entry, and each has the ticket.
-    pub fn propose_all(
-        &mut self,
-        group: GroupId,
-        ticket: Ticket,
-        commands: &[impl AsRef<[u8]>],
-    ) -> Result<(), Refused> {
-        self.replica(group).ok_or(Refused::NotLeader { leader: 0 })?.propose(ticket, commands)
+        self.replica(group).ok_or(Refused::NotLeader { leader: 0 })?.propose(ticket, data)
     }
 
     /// The leases of the groups that are led here: most reads need nothing else.

@@ -41,7 +41,7 @@ const INFLIGHT_MESSAGES_MAX: usize = 256;
 /// Bytes of entries that one turn hands out to be applied.
 const COMMITTED_BYTES_MAX: u64 = 8 << 20;
 
-/// Bytes of commands that become one entry, but for the last proposal.
+/// Bytes of commands that become one entry, but for the last command.
 const ENTRY_BYTES_MAX: usize = 512 << 10;
 
 /// A member whose group is new elsewhere campaigns in so many ticks.
@@ -322,20 +322,17 @@ impl Replica {
         }
     }
 
-    pub(crate) fn propose(&mut self, ticket: Ticket, commands: &[impl AsRef<[u8]>]) -> Result<(), Refused> {
+    pub(crate) fn propose(&mut self, ticket: Ticket, data: &[u8]) -> Result<(), Refused> {
         if self.node.raft.state != StateRole::Leader {
             return Err(Refused::NotLeader { leader: self.node.raft.leader_id });
         }
-        let bytes: usize = commands.iter().map(|command| command.as_ref().len()).sum();
-        let uncommitted = self.node.raft.uncommitted_size() + self.waiting.entry.len() + bytes;
+        let uncommitted = self.node.raft.uncommitted_size() + self.waiting.entry.len() + data.len();
         if uncommitted as u64 > PROPOSAL_BYTES_MAX {
             return Err(Refused::Full);
         }
         self.stir();
-        for command in commands {
-            self.waiting.entry.push(command.as_ref());
-            self.waiting.tickets.push(ticket);
-        }
+        self.waiting.entry.push(data);
+        self.waiting.tickets.push(ticket);
         if self.waiting.entry.len() >= ENTRY_BYTES_MAX {
             self.propose_waiting();
         }

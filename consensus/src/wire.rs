@@ -27,13 +27,6 @@ pub fn crc(bytes: &[u8]) -> u32 {
     crc32fast::hash(bytes)
 }
 
-/// CRC-32 of pieces that travel together, one behind the other.
-pub fn crc_of_all(pieces: &[Bytes]) -> u32 {
-    let mut crc = crc32fast::Hasher::new();
-    pieces.iter().for_each(|piece| crc.update(piece));
-    crc.finalize()
-}
-
 /// Decodes a message, whose entries share the bytes; `None` when it is damaged.
 pub fn decode(bytes: &Bytes) -> Option<Message> {
     let (stated, body) = bytes.split_first_chunk::<CRC_BYTES>()?;

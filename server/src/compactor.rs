@@ -6,11 +6,8 @@ use std::{
     time::{Duration, Instant},
 };
 
-use galoo_cluster::{
-    META_GROUP,
-    machine::{META_KEYSPACE, Machine},
-};
-use galoo_consensus::{GroupId, StateMachine};
+use galoo_cluster::{META_GROUP, machine::META_KEYSPACE};
+use galoo_consensus::GroupId;
 use galoo_proto::{GameId, Hlc, Keyspace, SegmentId, ShardId, command::command::Body};
 use galoo_storage::{
     compaction::{self, Choice, Policy},
@@ -268,9 +265,8 @@ impl Cuts {
             shards = node.open_shards();
         }
         for (shard, _) in shards.into_iter().chain([(ShardId(META_GROUP), META_KEYSPACE)]) {
-            let (group, persisted) =
-                (GroupId(shard.0), |machine: &mut Machine| (machine.keyspace(), machine.persisted()));
-            if let Some((keyspace, persisted)) = node.driver().with_machine(group, persisted).await {
+            let group = GroupId(shard.0);
+            if let Some((keyspace, persisted)) = node.driver().persisted(group).await {
                 let entries_min = if is_too_large { 1 } else { CUT_ENTRIES_MIN };
                 node.driver().cut(group, keyspace.0, persisted?, entries_min);
             }

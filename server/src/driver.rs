@@ -9,6 +9,8 @@
 //! is at its next start. One that lived on would hold its leases and its connections, and do nothing.
 
 mod apply;
+mod gathered;
+mod held;
 mod mailbox;
 mod raft;
 mod snapshots;
@@ -21,15 +23,15 @@ use std::{
     time::{Duration, Instant},
 };
 
-use galoo_cluster::machine::{Answer, Machine};
+use galoo_cluster::machine::{Answer, Machine, MachineError};
 use galoo_consensus::{
-    GroupId, Leases,
+    GroupId, Leases, StateMachine,
     log_store::{GroupRecord, shared::SharedLog},
     members::Members,
     raft_loop::{Grant, Limits, Offer, RaftLoop, Refused, Role, Timing},
     wire,
 };
-use galoo_proto::Seq;
+use galoo_proto::{Keyspace, Seq};
 use galoo_storage::{
     shard::{Child, Shard},
     snapshot::Export,
@@ -40,6 +42,7 @@ use tracing::error;
 pub use self::snapshots::{Frozen, Move, OpenShard, Store};
 use self::{
     apply::{ApplyInput, ApplyWorker},
+    held::Held,
     mailbox::{Sender, mailbox},
     raft::{RaftThread, boot_time, count_read},
     writes::LogWrites,
@@ -91,8 +94,8 @@ pub enum Relocated {
 }
 
 type Reply<T> = oneshot::Sender<Result<T, DriveError>>;
-/// The proposals of an entry in order: how many commands each has, and who waits for them. Empty where they were not made here.
-type Replies = Vec<(usize, Option<Reply<Vec<Answer>>>)>;
+/// Who waits for the commands of an entry, in order; empty where they were not proposed here.
+type Replies = Vec<Option<Reply<Answer>>>;
 type Job = Box<dyn FnOnce(&mut Machine) + Send>;
 
 enum Input {
@@ -111,8 +114,8 @@ enum Input {
     },
     Propose {
         group: GroupId,
-        commands: Vec<Vec<u8>>,
-        reply: Reply<Vec<Answer>>,
+        data: Vec<u8>,
+        reply: Reply<Answer>,
     },
     Read {
         group: GroupId,
@@ -253,9 +256,11 @@ impl Driver {
         let mut threads = Vec::new();
         let mut apply = Vec::new();
         let applied = Arc::new(Applied::default());
-        for place in 0..options.apply_threads.max(1) {
+        let apply_threads = options.apply_threads.max(1);
+        for place in 0..apply_threads {
             let (sender, received) = mailbox();
-            let worker = ApplyWorker::new(inputs.clone(), applied.clone(), store.clone(), log.clone());
+            let worker =
+                ApplyWorker::new(Held::new(apply_threads), inputs.clone(), applied.clone(), store.clone(), log.clone());
             threads.push(spawn(format!("apply-{place}"), move || worker.run(received))?);
             apply.push(sender);
         }
@@ -310,16 +315,12 @@ impl Driver {
         Ok(destroyed.await??)
     }
 
-    /// Replicates commands together and returns what applying each answers.
+    /// Replicates a command and returns what applying it answers.
     ///
-    /// They are handed over at once: two calls in a row are proposed in that order, whenever they are awaited.
-    pub fn propose(
-        &self,
-        group: GroupId,
-        commands: Vec<Vec<u8>>,
-    ) -> impl Future<Output = Result<Vec<Answer>, DriveError>> + use<> {
+    /// The command is handed over at once: two calls in a row are proposed in that order, whenever they are awaited.
+    pub fn propose(&self, group: GroupId, data: Vec<u8>) -> impl Future<Output = Result<Answer, DriveError>> + use<> {
         let (reply, answer) = oneshot::channel();
-        self.inputs.send_patient(Input::Propose { group, commands, reply });
+        self.inputs.send_patient(Input::Propose { group, data, reply });
         async { answer.await.unwrap_or(Err(DriveError::OutcomeUnknown)) }
     }
 
@@ -407,7 +408,8 @@ impl Driver {
         self.send(Input::Cut { group, place, persisted, entries_min });
     }
 
-    /// Runs a job on the thread that owns a state machine, between two commands. A shard's has its own number, whatever group it is in.
+    /// Runs a job on the thread that owns a state machine, once all is written that was handed to it. A shard's has its own number, whatever group it
+    /// is in.
     ///
     /// Returns `None` when the group is not here.
     pub async fn with_machine<T: Send + 'static>(
@@ -415,11 +417,26 @@ impl Driver {
         group: GroupId,
         job: impl FnOnce(&mut Machine) -> T + Send + 'static,
     ) -> Option<T> {
+        self.run(group, job, |job| ApplyInput::Job { group, job }).await
+    }
+
+    /// Where a state machine is, and [how far that survives a crash](StateMachine::persisted). Nothing is written any sooner for it.
+    pub async fn persisted(&self, group: GroupId) -> Option<(Keyspace, Result<u64, MachineError>)> {
+        let look = |machine: &mut Machine| (machine.keyspace(), machine.persisted());
+        self.run(group, look, |job| ApplyInput::Look { group, job }).await
+    }
+
+    async fn run<T: Send + 'static>(
+        &self,
+        group: GroupId,
+        job: impl FnOnce(&mut Machine) -> T + Send + 'static,
+        input: impl FnOnce(Job) -> ApplyInput,
+    ) -> Option<T> {
         let (reply, answer) = oneshot::channel();
         let job: Job = Box::new(move |machine| {
             let _ = reply.send(job(machine));
         });
-        apply_thread(&self.apply, self.store.group_of(group)).send(ApplyInput::Job { group, job });
+        apply_thread(&self.apply, self.store.group_of(group)).send(input(job));
         answer.await.ok()
     }
 

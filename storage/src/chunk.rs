@@ -1,7 +1,7 @@
 //! Chunks: events that are in no segment yet, as rows of the engine in the order in which they came.
 //!
-//! What an entry brings into a chunk is one row, a *run*: an insert costs the engine the same for one event as for a
-//! hundred. A run's key names the seq of its first event; the others follow.
+//! Events that come into a chunk together are one row, a *run*: an insert costs the engine the same for one event as for a
+//! hundred. A run's key names the seq of its first event; the others follow. Where runs end is each replica's own matter.
 //!
 //! ```text
 //! run      0x01 | event*

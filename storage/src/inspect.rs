@@ -352,6 +352,11 @@ fn producers(rest: &mut &[u8], value: &[u8]) -> Result<Said> {
             let outcomes = outcomes.iter().map(|(number, outcome)| format!("{number}: {outcome:?}"));
             ("outcome run", fields, outcomes.collect::<Vec<_>>().join(", "))
         }
+        key::PACKED_PRODUCERS => {
+            let said = |(id, row)| Ok(format!("{id:?}: {}", message::<record::Producer>(row)?));
+            let all = shard::unpack_producers(value)?.into_iter().map(said).collect::<Result<Vec<_>>>()?;
+            ("packed producers", Vec::new(), all.join(", "))
+        }
         key::EVICTION => {
             let fields = vec![("log index", number(rest)?.to_string()), ("producer", text(rest)?)];
             ("eviction", fields, empty(value)?)

@@ -23,6 +23,7 @@
 //!             ... | 0x04 group text, producer text                    -> registered_at u64
 //!             ... | 0x05 slice u64, token u64, hash u128              -> HLC u64 (of the event with this id)
 //!             ... | 0x06 producer text, last number u64               -> OutcomeRun
+//!             ... | 0x07                                              -> packed producers (see `shard::producers::table`)
 //! rollups     ... | 0x01 rollup u64                                   -> RollupMark
 //!             ... | 0x02 rollup u64, tier u8, token u64, bucket u64, groups -> cell (see `rollup::cell`)
 //!             ... | 0x03 rollup u64, tier u8, token u64, bucket u64, groups -> packed cells, the last of them there (see `rollup::packed`)
@@ -62,6 +63,7 @@ pub(crate) const EVICTION: u8 = 3;
 pub(crate) const SOURCE: u8 = 4;
 pub(crate) const EVENT_ID: u8 = 5;
 pub(crate) const OUTCOME_RUN: u8 = 6;
+pub(crate) const PACKED_PRODUCERS: u8 = 7;
 
 pub(crate) const MARK: u8 = 1;
 pub(crate) const ROLLUP_CELL: u8 = 2;
@@ -528,6 +530,11 @@ pub fn producer(keyspace: Keyspace, producer: &str) -> Vec<u8> {
     let mut key = tagged(keyspace, PRODUCER);
     push_text(&mut key, producer.as_bytes());
     key
+}
+
+/// Producers that were changed together.
+pub fn packed_producers(keyspace: Keyspace) -> Vec<u8> {
+    tagged(keyspace, PACKED_PRODUCERS)
 }
 
 /// Outcomes of a producer's numbers `[numbers.start, numbers.end)`.

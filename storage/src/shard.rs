@@ -14,6 +14,7 @@ mod event_ids;
 mod events;
 mod families;
 mod fellows;
+mod group;
 mod merge;
 mod producers;
 mod properties;
@@ -22,34 +23,38 @@ mod rollups;
 mod split;
 mod turn;
 
-use std::sync::{
-    Arc,
-    atomic::{AtomicBool, AtomicU64, Ordering},
+use std::{
+    collections::BTreeSet,
+    sync::{
+        Arc,
+        atomic::{AtomicBool, AtomicU64, Ordering},
+    },
 };
 
 use galoo_proto::{
     Hlc, Keyspace, ShardId, TokenRange,
-    command::{Command, Outcome, Registered, Rejection, outcome, rejection::Reason},
+    command::{Outcome, Registered, Rejection, outcome, rejection::Reason},
     record,
 };
 use prost::Message;
 
 pub use self::{
     checksum::Checksum,
-    fellows::{Fellow, address, addressee, fellows_in},
+    fellows::{Fellow, address, addressee, appends, fellows_in},
+    group::{Group, Shards},
     merge::{joiner, may_replace, stands_still},
     recent::Recent,
     split::{Child, keyspace_of_child, read_children as children_in},
 };
-use self::{
-    families::Families,
-    split::Copying,
-    turn::{Turn, Written},
-};
 pub(crate) use self::{
     families::read_families,
-    producers::unfold as outcomes_of_run,
+    producers::{unfold as outcomes_of_run, unpack as unpack_producers},
     properties::{read_declared, read_properties},
+};
+use self::{
+    merge::Invited,
+    split::Copying,
+    turn::{Order, Turn, Written},
 };
 use crate::{
     Error, Result,
@@ -59,17 +64,13 @@ use crate::{
 };
 
 /// The newest format of [`galoo_proto::command::Command`] and of the shard state that this version knows.
-pub const FORMAT_VERSION: u32 = 9;
+pub const FORMAT_VERSION: u32 = 10;
 /// The oldest format of the shard state that this version reads: before it, sketches of distinct players were smaller.
 const FORMAT_VERSION_MIN: u32 = 7;
 
 /// Bytes that entries leave to write at which they are written, if need be between two commands of an entry: deletions and
 /// changes of lists leave far more than they bring.
 pub const STAGED_BYTES_MAX: usize = 32 << 20;
-/// Producers that a shard keeps in memory; beyond it all are let go of, and read again when they are used.
-const PRODUCERS_CACHED_MAX: usize = 1_024;
-/// One with more bytes, nearly all of them its last answer, is read again each time.
-const PRODUCER_CACHED_BYTES_MAX: usize = 4 << 10;
 
 /// Apply looks into several of these for each command: their hash is quick, and has a seed of its own.
 type HashMap<K, V> = std::collections::HashMap<K, V, foldhash::fast::RandomState>;
@@ -78,15 +79,12 @@ type HashMap<K, V> = std::collections::HashMap<K, V, foldhash::fast::RandomState
 pub struct Shard {
     engine: Arc<dyn Engine>,
     keyspace: Keyspace,
+    /// As it was last staged.
     state: record::ShardState,
     /// What it begins with where its keyspace is empty.
     first_range: TokenRange,
-    /// The catalog of properties, as it stands in the engine.
-    properties: HashMap<String, record::Property>,
-    /// Producers that were used lately, as they stand in the engine.
-    producers: HashMap<String, record::Producer>,
-    /// Declared families, as they stand in the engine.
-    families: Arc<Families>,
+    /// There is none until the log has something for it.
+    turn: Option<Box<Turn>>,
     staged_bytes_max: usize,
     shared_range: Arc<SharedRange>,
     published: Published,
@@ -96,10 +94,11 @@ pub struct Shard {
     copying: Option<Copying>,
     /// Shards that were, and of which nobody was told.
     children: Vec<Child>,
-    /// It is in the group of another one, and is handed only the entries that have something for it.
-    is_fellow: bool,
-    /// Where shards are that are about to join its group.
-    invited: HashMap<ShardId, Keyspace>,
+    /// The first shard of its group, where that is another one: it is handed only what is for it.
+    first: Option<ShardId>,
+    /// The other shards of its group that have worked out what is not staged yet.
+    unstaged: BTreeSet<ShardId>,
+    invited: Invited,
 }
 
 /// The tokens of a shard's players, for who reads beside the thread that applies: what is read is the shard's if it had the player
@@ -155,15 +154,8 @@ impl Shard {
         game: galoo_proto::GameId,
         known: Option<record::ShardState>,
     ) -> Result<Self> {
-        let (mut properties, mut families, mut children) = <(HashMap<_, _>, Families, Vec<_>)>::default();
-        // Where no command was applied yet there is nothing else to read.
-        if known.is_some_and(|state| state.hlc > 0) {
-            properties = read_properties(engine.as_ref(), keyspace)?;
-            families = read_families(engine.as_ref(), keyspace)?;
-        }
-        if known.is_some_and(|state| state.split.is_some()) {
-            children = split::read_children(engine.as_ref(), keyspace)?;
-        }
+        let was_split = known.is_some_and(|state| state.split.is_some());
+        let children = if was_split { split::read_children(engine.as_ref(), keyspace)? } else { Vec::new() };
         let state = match known {
             Some(state) if state.shard == shard.0 => state,
             Some(state) => {
@@ -187,9 +179,7 @@ impl Shard {
             keyspace,
             state,
             first_range: range,
-            properties,
-            producers: HashMap::default(),
-            families: families.into(),
+            turn: None,
             staged_bytes_max: STAGED_BYTES_MAX,
             shared_range,
             published: Published::default(),
@@ -197,8 +187,9 @@ impl Shard {
             files,
             copying: None,
             children,
-            is_fellow: false,
-            invited: HashMap::default(),
+            first: None,
+            unstaged: BTreeSet::new(),
+            invited: Invited::default(),
         })
     }
 
@@ -294,12 +285,7 @@ impl Shard {
         Ok(outcomes)
     }
 
-    /// Works out committed entries that follow each other, and puts what is to be written behind what is in the batch
-    /// already: other shards' changes, which are written with it. More than
-    /// [`STAGED_BYTES_MAX`] is written here with all that is in the batch, up to a command's end, and the rest put into it.
-    ///
-    /// A command that took effect before a crash, of an entry that did not as a whole, has an empty outcome: nobody waits
-    /// for it any more.
+    /// [Works out](Group::work_out) committed entries of a shard that is alone in its group, and [stages](Group::stage) them.
     ///
     /// # Errors
     /// As [`Shard::apply`]; then nothing is added to the batch. A batch that is not written stops the shard too.
@@ -308,74 +294,34 @@ impl Shard {
         entries: impl IntoIterator<Item = (u64, &'c [&'c [u8]])>,
         batch: &mut WriteBatch,
     ) -> Result<Vec<Outcome>> {
-        let mut turn = Turn::new(self);
-        let mut outcomes = Vec::new();
-        for (index, commands) in entries {
-            if self.is_fellow && index <= turn.index {
-                // It was further than its group when the node stopped.
-                outcomes.extend(commands.iter().map(|_| Outcome::default()));
-                continue;
-            }
-            if turn.is_frozen() && !thaws(&turn, commands)? {
-                outcomes.extend(commands.iter().map(|_| merge::frozen()));
-                continue;
-            }
-            let done = turn.begin(index);
-            outcomes.extend((0..done).map(|_| Outcome::default()));
-            for command in commands.get(done..).unwrap_or_default() {
-                let command = decode_command(command)?;
-                if turn.is_frozen() {
-                    if !turn.is_thawed_by(&command) {
-                        turn.pass_over();
-                        outcomes.push(merge::frozen());
-                        continue;
-                    }
-                } else if turn.is_to_be_written_before(&command) || turn.staged_bytes() > self.staged_bytes_max {
-                    let written = turn.pause();
-                    let changes = self.settle(written)?;
-                    batch.append(changes);
-                    self.engine.write(std::mem::take(batch))?;
-                    turn = Turn::new(self);
-                    turn.begin(index);
-                }
-                outcomes.push(turn.take(command)?);
-            }
-        }
-        if let Some(written) = turn.finish() {
-            batch.append(self.settle(written)?);
-        }
-        self.invited.clear();
-        Ok(outcomes)
+        let mut group = Group::new(ShardId(self.state.shard), &mut *self);
+        let outcomes = group.work_out(entries, batch).and_then(|outcomes| group.stage(batch).map(|_| outcomes));
+        outcomes.inspect_err(|_| self.turn = None)
     }
 
-    /// Goes on from what a turn left, and returns what is to be written.
-    fn settle(&mut self, written: Written) -> Result<WriteBatch> {
-        let Written { state, mut batch, new_properties, producers, families, split } = written;
+    fn turn(&mut self) -> Result<&mut Turn> {
+        let turn = self.turn.take().map_or_else(|| Turn::first(self).map(Box::new), Ok)?;
+        Ok(self.turn.insert(turn))
+    }
+
+    /// Works out the next command of the entry that its turn has entered.
+    fn take(&mut self, hlc: Hlc, order: Order<'_>) -> Result<Outcome> {
+        self.turn.as_mut().expect("it has entered an entry").take(hlc, order, &self.invited)
+    }
+
+    /// Goes on from what its turn leaves, and puts that behind what is in the batch.
+    fn end_turn(&mut self, within: Option<u64>, batch: &mut WriteBatch) -> Result<()> {
+        let Some(written) = self.turn.as_mut().and_then(|turn| turn.end(within)) else { return Ok(()) };
+        let Written { state, batch: mut changes, split } = written;
         if let Some((split, index)) = split {
-            self.split_off(&split, index, &state, &mut batch)?;
+            self.split_off(&split, index, &state, &mut changes)?;
         } else if let Some(copying) = &self.copying {
-            copying.follow(self.keyspace, &mut batch);
+            copying.follow(self.keyspace, &mut changes);
         }
         self.state = state;
-        self.properties.extend(new_properties);
-        self.keep(producers);
-        self.families = families;
         self.show_frozen();
-        Ok(batch)
-    }
-
-    /// Keeps producers in memory as they were just written.
-    fn keep(&mut self, changed: HashMap<String, Option<record::Producer>>) {
-        let is_small = |producer: &record::Producer| producer.encoded_len() <= PRODUCER_CACHED_BYTES_MAX;
-        for (id, producer) in changed {
-            match producer.filter(is_small) {
-                Some(producer) => drop(self.producers.insert(id, producer)),
-                None => drop(self.producers.remove(&id)),
-            }
-        }
-        if self.producers.len() > PRODUCERS_CACHED_MAX {
-            self.producers.clear();
-        }
+        batch.append(changes);
+        Ok(())
     }
 
     /// The tokens of its players.
@@ -386,24 +332,6 @@ impl Shard {
 
 fn new_chunk(id: u64, last_seq: u64) -> record::Chunk {
     record::Chunk { id, first_seq: last_seq + 1, last_seq, ..Default::default() }
-}
-
-/// Whether one of an entry's commands thaws a shard that stands still.
-fn thaws(turn: &Turn<'_>, commands: &[&[u8]]) -> Result<bool> {
-    for command in commands {
-        if turn.is_thawed_by(&decode_command(command)?) {
-            return Ok(true);
-        }
-    }
-    Ok(false)
-}
-
-fn decode_command(bytes: &[u8]) -> Result<Command> {
-    let command = Command::decode(bytes).map_err(|error| Error::row("command", error))?;
-    if command.version > FORMAT_VERSION {
-        return Err(Error::NewerFormat { what: "command", found: command.version, known: FORMAT_VERSION });
-    }
-    Ok(command)
 }
 
 pub(crate) fn decode_state(bytes: Option<&[u8]>) -> Result<Option<record::ShardState>> {

@@ -11,6 +11,8 @@ mod catalog;
 mod elsewhere;
 #[path = "model/formats.rs"]
 mod formats;
+#[path = "model/groups.rs"]
+mod groups;
 #[path = "model/merges.rs"]
 mod merges;
 #[path = "model/parts.rs"]

@@ -171,17 +171,6 @@ fn a_sole_voter_leads_at_once_and_serves_reads() {
 }
 
 #[test]
-fn commands_that_are_proposed_together_are_one_entry_however_large() {
-    let mut nodes = Nodes::new(1);
-    nodes.settle();
-    nodes.loops[0].propose_all(GROUP, Ticket(1), &[vec![1; 1 << 20], vec![2]]).expect("proposed");
-    nodes.loops[0].propose(GROUP, Ticket(2), &[3]).expect("proposed");
-    nodes.settle();
-    let applied: Vec<_> = nodes.applied[0].iter().map(|(index, command)| (*index, command[0])).collect();
-    assert_eq!(applied, [(2, 1), (2, 2), (3, 3)]);
-}
-
-#[test]
 fn a_new_group_has_a_leader_as_soon_as_a_majority_has_made_it() {
     let (mut nodes, new) = (Nodes::new(3), GroupId(2));
     let record = GroupRecord { members: Members::voting(vec![1, 2, 3]), ..Default::default() };

@@ -4,11 +4,12 @@
 use std::collections::BTreeMap;
 
 use galoo_cluster::{machine, meta};
+use galoo_consensus::GroupId;
 use galoo_proto::{
     Hlc, TokenRange,
     command::{
-        AppendEvents, BatchId, Command, MoveGcTime, MutatePlayer, Outcome, Seal, command::Body, outcome,
-        rejection::Reason,
+        AppendEvents, AppendParts, BatchId, Command, MoveGcTime, MutatePlayer, Outcome, Seal, append_parts::Part,
+        command::Body, outcome, rejection::Reason,
     },
     meta::{CreateGame, MetaCommand, UpdateNode, meta_command},
     value::{Event, Mutation, Null, Precondition, Value, mutation::Change, precondition::Test, value::Kind},
@@ -154,6 +155,26 @@ impl Operation {
             }
         };
         Some(Command { version: 1, hlc: hlc.0, body: Some(body) }.encode_to_vec())
+    }
+}
+
+/// An append as a part of a batch for several shards; any other command as it is.
+pub(crate) fn as_part(command: Vec<u8>, shard: GroupId) -> Vec<u8> {
+    let decoded = Command::decode(command.as_slice());
+    let Ok(Command { version, hlc, body: Some(Body::Append(append)) }) = decoded else { return command };
+    let AppendEvents { range, batch, events, properties, places, batch_events } = append;
+    let parts = vec![Part { shard: shard.0, range, events, places }];
+    let body = Some(Body::AppendParts(AppendParts { batch, properties, batch_events, parts }));
+    Command { version, hlc, body }.encode_to_vec()
+}
+
+/// What is answered to the part that [`as_part`] made.
+pub(crate) fn of_part(answer: machine::Answer) -> machine::Answer {
+    match answer {
+        machine::Answer::Shard(Outcome { result: Some(outcome::Result::PartsAnswered(mut all)) }) => {
+            machine::Answer::Shard(all.outcomes.pop().unwrap_or_default())
+        }
+        other => other,
     }
 }
 

@@ -2,7 +2,7 @@
 
 use std::collections::BTreeSet;
 
-use galoo_cluster::machine::{Machine, stage_group};
+use galoo_cluster::machine::{self, Machine};
 use galoo_consensus::{
     Committed, Entry, GroupId, StateMachine,
     log_store::{GroupWrite, LogStore},
@@ -20,7 +20,7 @@ use xxhash_rust::xxh3::{xxh3_64, xxh3_64_with_seed};
 
 use super::{
     Bug, Violation, World,
-    clients::{Operation, Request},
+    clients::{Operation, Request, as_part, of_part},
     network::{Packet, Place},
     node::{Answer, Asker, META, Node, Process, TICK_MS},
 };
@@ -29,8 +29,14 @@ use super::{
 const CHECKSUMS_FROM: u64 = 16;
 
 /// A hash of what changes in some keyspaces, in whatever order; their numbers, which begin each key, are the node's own. What goes to a
-/// shard that is to be split off is changed there as well, when the node comes to it.
-fn hash_of(batch: &WriteBatch, keyspaces: &[Keyspace]) -> u64 {
+/// shard that is to be split off is changed there as well, when the node comes to it. There is none where producers are packed or unpacked: that goes by
+/// what the node has applied together, and is compared by checksums.
+fn hash_of(batch: &WriteBatch, keyspaces: &[Keyspace]) -> Option<u64> {
+    let packed = key::packed_producers(Keyspace(0));
+    let packs = |change: &Change| match change {
+        Change::Put(Family::Producers, key, _) | Change::Delete(Family::Producers, key) => key[8..] == packed[8..],
+        _ => false,
+    };
     let begins = |key: &[u8]| keyspaces.iter().any(|keyspace| key.starts_with(&keyspace.0.to_be_bytes()));
     // Where a shard is that has joined the group is the node's own, too.
     let is_place = |key: &Vec<u8>| keyspaces.iter().any(|keyspace| key::fellows(*keyspace).contains(key));
@@ -44,7 +50,8 @@ fn hash_of(batch: &WriteBatch, keyspaces: &[Keyspace]) -> u64 {
         Change::Delete(family, key) => own(key).rotate_left(1) ^ *family as u64,
         Change::DeleteRange(family, range) => own(&range.start).rotate_left(2) ^ *family as u64,
     };
-    batch.changes().iter().filter(is_here).map(hash).fold(1, u64::wrapping_add)
+    let changes = || batch.changes().iter().filter(is_here);
+    (!changes().any(packs)).then(|| changes().map(hash).fold(1, u64::wrapping_add))
 }
 
 /// Tells a follower to take over, without a word to the leader.
@@ -153,7 +160,9 @@ impl World {
                 self.allow(at, leased.map(|index| Read { group, ticket, index, grant: Grant::Lease }));
                 asked
             }
-            (_, Some(mut command)) => {
+            (_, Some(command)) => {
+                let is_part = matches!(request.operation, Operation::Append { .. }) && request.number.is_multiple_of(2);
+                let mut command = if is_part { as_part(command, shard) } else { command };
                 process.raft.propose(group, ticket, addressed(&mut command, shard, group)).map(|()| {
                     process.proposals.insert(ticket, asker);
                 })
@@ -426,7 +435,7 @@ impl World {
                 commands: commands.iter().map(AsRef::as_ref).collect(),
             });
             let entries: Vec<_> = entries.collect();
-            let Some(Process { raft, machines, fellows, .. }) = &mut node.process else { return Ok(()) };
+            let Some(Process { raft, machines, .. }) = &mut node.process else { return Ok(()) };
             // What was proposed to a shard's own group comes to nothing once it has joined another one.
             let Some(machine) = machines.get_mut(&group).filter(|machine| !machine.is_fellow()) else { continue };
             let mut joins = false;
@@ -437,21 +446,21 @@ impl World {
                     joins = true;
                 }
             }
-            let (mut batch, mut touched) = (WriteBatch::default(), Vec::new());
-            let staged = stage_group(group, &entries, &mut batch, |shard, entries, batch| {
-                let is_here = shard == group || fellows.get(&shard) == Some(&group);
-                let machine = machines.get_mut(&shard).filter(|_| is_here)?;
-                let staged = machine.stage(entries, batch);
+            let mut batch = WriteBatch::default();
+            let outcomes = machine::work_out(machines, group, &entries, &mut batch).expect("a command applies");
+            let outcomes: Vec<_> = outcomes.into_iter().map(of_part).collect();
+            let mut touched = Vec::new();
+            for shard in machine::stage(machines, group, &mut batch).expect("what applies is staged") {
+                let Some(machine) = machines.get_mut(&shard) else { continue };
                 machine.publish();
                 touched.push((shard, machine.keyspace()));
                 if shard == group {
                     raft.applied(shard, machine.applied());
                 }
-                Some(staged)
-            });
-            let outcomes = staged.expect("a command applies");
+            }
             let keyspaces: Vec<Keyspace> = touched.iter().map(|(_, keyspace)| *keyspace).collect();
-            if behind.is_none() && self.oracle.changed(node.id, group, entry.index, hash_of(&batch, &keyspaces))? {
+            let hash = hash_of(&batch, &keyspaces);
+            if behind.is_none() && self.oracle.changed(node.id, group, entry.index, hash)? {
                 for (command, outcome) in entries[0].commands.iter().zip(&outcomes) {
                     let shard = addressee(command).map_or(group, |shard| GroupId(shard.0));
                     self.oracle.applied(shard, command, outcome)?;

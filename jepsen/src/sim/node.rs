@@ -8,7 +8,7 @@ use std::{
 
 use galoo_cluster::{
     META_GROUP,
-    machine::{self, META_KEYSPACE, Machine, MetaMachine},
+    machine::{self, META_KEYSPACE, Machine, Machines, MetaMachine},
     meta::{MetaState, first_range},
     replicas::{self, Todo},
     router::Router,
@@ -169,8 +169,7 @@ impl Disk {
 /// What a crash loses.
 pub(crate) struct Process {
     pub(crate) raft: RaftLoop,
-    /// By number: each shard has its own, whatever group it is in.
-    pub(crate) machines: BTreeMap<GroupId, Machine>,
+    pub(crate) machines: Machines,
     /// The groups of shards that are in that of another.
     pub(crate) fellows: BTreeMap<GroupId, GroupId>,
     pub(crate) meta: watch::Receiver<Arc<MetaState>>,
@@ -642,6 +641,7 @@ fn without_batch(command: &[u8]) -> Vec<u8> {
     let mut command = Command::decode(command).expect("a command");
     match &mut command.body {
         Some(Body::Append(append)) => append.batch = None,
+        Some(Body::AppendParts(all)) => all.batch = None,
         Some(Body::Mutate(mutate)) => mutate.batch = None,
         _ => {}
     }

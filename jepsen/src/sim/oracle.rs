@@ -259,10 +259,16 @@ impl Oracle {
         self.effects.last(group) >= index
     }
 
-    /// Applying an entry changed this; returns whether nobody has applied it before.
-    pub(crate) fn changed(&mut self, node: u64, group: GroupId, index: u64, hash: u64) -> Result<bool, Violation> {
+    /// Applying an entry changed this, if it can be compared; returns whether nobody has applied it before.
+    pub(crate) fn changed(
+        &mut self,
+        node: u64,
+        group: GroupId,
+        index: u64,
+        hash: Option<u64>,
+    ) -> Result<bool, Violation> {
         let is_new = index > self.effects.last(group);
-        if !self.effects.is(group, index, hash) {
+        if !self.effects.is(group, index, hash.unwrap_or(0)) && hash.is_some() {
             return broken(format!("P5: entry {index} of {group} changes something else on node {node}"));
         }
         Ok(is_new)
@@ -278,9 +284,13 @@ impl Oracle {
         let machine::Answer::Shard(Outcome { result: Some(outcome::Result::Appended(appended)) }) = answer else {
             return Ok(());
         };
-        let Ok(Command { body: Some(Body::Append(append)), .. }) = Command::decode(command) else { return Ok(()) };
+        let events = match Command::decode(command).ok().and_then(|command| command.body) {
+            Some(Body::Append(append)) => append.events,
+            Some(Body::AppendParts(all)) => all.parts.into_iter().flat_map(|part| part.events).collect(),
+            _ => return Ok(()),
+        };
         // Nobody knows where they are when their producer had the answer before.
-        let known = append.events.iter().filter(|_| appended.count > 0);
+        let known = events.iter().filter(|_| appended.count > 0);
         for (event, seq) in known.zip(appended.first_seq..) {
             let id = identity(event);
             let Some(sent) = self.events.get_mut(&id) else {

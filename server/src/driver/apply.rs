@@ -1,17 +1,17 @@
 //! An apply thread: owns state machines, applies what is committed in order, and runs jobs between two entries.
 //!
 //! What waits is applied together, in one write for all groups of the thread: one that falls behind pays less for each.
-//! A follower's entries, for which nobody on this node waits, are gathered for a moment; a read of the group ends it.
+//! A follower's entries are [gathered](super::gathered) for a moment, and appends to many shards [held](super::held); a read of the group ends both.
 
 use std::{
-    collections::{BTreeMap, HashMap},
+    collections::{BTreeMap, BTreeSet, HashMap},
     sync::{Arc, atomic::Ordering},
-    time::{Duration, Instant},
+    time::Instant,
 };
 
 use galoo_cluster::{
     META_GROUP,
-    machine::{Answer, Machine, MachineError, stage_group},
+    machine::{self, Answer, Machine, MachineError, Machines},
 };
 use galoo_consensus::{
     Committed, Entry, GroupId, StateMachine, entry,
@@ -24,13 +24,15 @@ use galoo_proto::{
 };
 use galoo_storage::{
     engine::WriteBatch,
-    shard::{STAGED_BYTES_MAX, elsewhere, joiner},
+    shard::{STAGED_BYTES_MAX, addressee, appends, elsewhere, joiner},
 };
 use tokio::sync::watch;
 use tracing::{error, info};
 
 use super::{
-    Applied, Input, Job, Move, OpenShard, Replies, Reply, Store, end_process,
+    Applied, Input, Job, Move, OpenShard, Reply, Store, end_process,
+    gathered::{Entries, Gathered, bytes_of, is_awaited},
+    held::Held,
     mailbox::{Receiver, Sender, Wake},
 };
 use crate::changes::Change;
@@ -38,18 +40,10 @@ use crate::changes::Change;
 /// Bytes of commands that are applied together, but for the last entry.
 const TOGETHER_BYTES_MAX: usize = 8 << 20;
 
-/// How long entries are gathered for which nobody on this node waits.
-const GATHER: Duration = Duration::from_millis(100);
-/// Bytes of such entries that are gathered, but for the last ones: applying them holds up those that somebody waits for.
-const GATHERED_BYTES_MAX: usize = 256 << 10;
-
 /// What callers write to a shard is notable each time its open chunk has grown by so many bytes,
 const NOTABLE_BYTES: u64 = 256 << 10;
 /// or so many events and changes have come.
 const NOTABLE_WRITES: u64 = 1_024;
-
-/// Entries of a group in order, and who waits for their commands.
-type Entries = Vec<(Committed, Replies)>;
 
 pub(super) enum ApplyInput {
     Open {
@@ -94,17 +88,24 @@ pub(super) enum ApplyInput {
         group: GroupId,
         job: Job,
     },
+    /// The same on the state as it was last written.
+    Look {
+        group: GroupId,
+        job: Job,
+    },
     Stop,
 }
 
 pub(super) struct ApplyWorker {
-    /// By number: each shard has its own, whatever group it is in.
-    machines: HashMap<GroupId, Machine>,
+    machines: Machines,
+    held: Held,
+    /// How far shards had grown when that was last told, in steps that are notable; but for those that had not.
+    steps: HashMap<GroupId, (u64, u64)>,
     /// The shards of a group beside its first, where there are any.
     fellows: HashMap<GroupId, Vec<GroupId>>,
     /// Reads that wait for an index.
     waiting: HashMap<GroupId, Vec<(u64, Reply<()>)>>,
-    /// Shards whose events somebody follows. They are applied no sooner for that.
+    /// Shards whose events somebody follows. Their entries are gathered all the same, but not held.
     followed: HashMap<GroupId, watch::Sender<Seq>>,
     inputs: Sender<Input>,
     applied: Arc<Applied>,
@@ -113,15 +114,21 @@ pub(super) struct ApplyWorker {
 }
 
 impl ApplyWorker {
-    pub(super) fn new(inputs: Sender<Input>, applied: Arc<Applied>, store: Arc<Store>, log: Arc<SharedLog>) -> Self {
-        let (machines, fellows, waiting, followed) = Default::default();
-        Self { machines, fellows, waiting, followed, inputs, applied, store, log }
+    pub(super) fn new(
+        held: Held,
+        inputs: Sender<Input>,
+        applied: Arc<Applied>,
+        store: Arc<Store>,
+        log: Arc<SharedLog>,
+    ) -> Self {
+        let (machines, steps, fellows, waiting, followed) = Default::default();
+        Self { machines, held, steps, fellows, waiting, followed, inputs, applied, store, log }
     }
 
     pub(super) fn run(mut self, mut received: Receiver<ApplyInput>) {
         let mut gathered = Gathered::default();
         loop {
-            received.wait(Wake::Any, gathered.due_at());
+            received.wait(Wake::Any, gathered.due_at().into_iter().chain(self.held.due_at()).min());
             let mut next = received.try_next();
             let mut bytes = 0;
             while let Some(input) = next {
@@ -129,10 +136,28 @@ impl ApplyWorker {
                     ApplyInput::Entries { group, entries } => {
                         bytes += bytes_of(&entries);
                         let awaited = self.reads(group) || self.splits(group) || entries.iter().any(is_awaited);
-                        gathered.push(group, entries, awaited, Instant::now());
+                        if !awaited && !gathered.has(group) && self.may_hold(group, &entries) {
+                            self.held.park(group, entries, Instant::now());
+                        } else {
+                            let mut all = self.held.unpark(group);
+                            all.extend(entries);
+                            gathered.push(group, all, awaited, Instant::now());
+                        }
+                    }
+                    ApplyInput::Look { .. } => self.take(input),
+                    ApplyInput::Await { group, .. }
+                    | ApplyInput::Follow { group, .. }
+                    | ApplyInput::Job { group, .. } => {
+                        let group = self.store.group_of(group);
+                        self.apply_together(gathered.take_of(group));
+                        self.release(group);
+                        self.take(input);
                     }
                     other => {
                         self.apply_together(gathered.take());
+                        while let Some(group) = self.held.oldest() {
+                            self.release(group);
+                        }
                         if matches!(other, ApplyInput::Stop) {
                             return;
                         }
@@ -141,13 +166,31 @@ impl ApplyWorker {
                 }
                 next = if bytes < TOGETHER_BYTES_MAX { received.try_next() } else { None };
             }
-            self.apply_together(gathered.take_due(Instant::now()));
+            let now = Instant::now();
+            self.apply_together(gathered.take_due(now));
+            // For its age one at a time: callers are answered in between.
+            let mut is_due = self.held.due_at().is_some_and(|due_at| due_at <= now);
+            while let Some(group) = self.held.oldest().filter(|_| std::mem::take(&mut is_due) || self.held.is_full()) {
+                self.release(group);
+            }
         }
     }
 
     /// Whether a read waits for what is not applied of a group.
     fn reads(&self, group: GroupId) -> bool {
         self.waiting.get(&group).is_some_and(|waiting| !waiting.is_empty())
+    }
+
+    /// Whether entries may be held: they only append, to a group of several shards of which nobody follows one, or waits to read it.
+    fn may_hold(&self, group: GroupId, entries: &Entries) -> bool {
+        let only_appends = |(entry, _): &(Committed, _)| {
+            entry::commands(&entry.data).is_some_and(|all| !all.is_empty() && all.into_iter().all(appends))
+        };
+        let is_followed = |shard: &GroupId| self.followed.contains_key(shard);
+        let has_follower = |fellows: &Vec<GroupId>| fellows.iter().chain([&group]).any(is_followed);
+        self.fellows.get(&group).is_some_and(|fellows| !has_follower(fellows))
+            && !self.reads(group)
+            && entries.iter().all(only_appends)
     }
 
     /// Whether a group's first shard is about to be split: the new one has no leader until a follower has made it too.
@@ -198,7 +241,7 @@ impl ApplyWorker {
                     let _ = reply.send(Ok(followed.subscribe()));
                 }
             }
-            ApplyInput::Job { group, job } => {
+            ApplyInput::Job { group, job } | ApplyInput::Look { group, job } => {
                 // One that stands still is not changed by anybody: another thread may go on with it at any moment.
                 if let Some(machine) = self.machines.get_mut(&group).filter(|machine| !machine.is_frozen()) {
                     job(machine);
@@ -210,64 +253,32 @@ impl ApplyWorker {
 
     /// Applies what came for all groups, in one write as long as that is not too large.
     fn apply_together(&mut self, together: BTreeMap<GroupId, Entries>) {
-        let mut batch = WriteBatch::default();
-        let mut staged = Vec::new();
-        let mut bytes = 0;
+        let mut round = Round::default();
         for (group, mut left) in together {
-            bytes += bytes_of(&left);
+            round.bytes += bytes_of(&left);
             while !left.is_empty() {
-                left = self.stage(group, left, &mut batch, &mut staged);
-                let joins = staged.last().is_some_and(|staged: &Staged| !staged.joiners.is_empty());
-                if batch.bytes() > STAGED_BYTES_MAX || joins {
-                    self.write(std::mem::take(&mut batch), std::mem::take(&mut staged), std::mem::take(&mut bytes));
+                if self.is_fellow(group) {
+                    refuse(left);
+                    break;
+                }
+                if !self.machines.contains_key(&group) {
+                    break;
+                }
+                if let Err(failure) = self.work_out(group, &mut left, &mut round) {
+                    self.fail(group, &failure);
+                }
+                if round.batch.bytes() > STAGED_BYTES_MAX || round.joined.is_some() {
+                    self.write(std::mem::take(&mut round));
                 }
             }
         }
-        self.write(batch, staged, bytes);
+        self.write(round);
     }
 
-    /// Stages a group's entries up to the first that takes a shard into the group; returns what comes behind it.
-    fn stage(
-        &mut self,
-        group: GroupId,
-        mut entries: Entries,
-        batch: &mut WriteBatch,
-        all: &mut Vec<Staged>,
-    ) -> Entries {
-        if self.is_fellow(group) {
-            refuse(entries);
-            return Vec::new();
-        }
-        if !self.machines.contains_key(&group) {
-            return Vec::new();
-        }
-        let mut touched = Vec::new();
-        match self.stage_some(group, &entries, batch, &mut touched) {
-            Ok((answers, joiners)) => {
-                let left = entries.split_off(answers.len());
-                all.push(Staged { group, entries, answers, touched, joiners });
-                left
-            }
-            Err(failure) => {
-                if failure.is_damage() {
-                    let _ = self.store.moves.send(Move::Damaged(failure.to_string()));
-                }
-                self.stop(group, &failure);
-                Vec::new()
-            }
-        }
-    }
-
-    /// Stages the first of some entries; returns the answers of each one's commands, and the shards that the last one takes into the group.
-    fn stage_some(
-        &mut self,
-        group: GroupId,
-        entries: &Entries,
-        batch: &mut WriteBatch,
-        touched: &mut Vec<(GroupId, Change)>,
-    ) -> Result<(Vec<Vec<Answer>>, Vec<ShardId>), MachineError> {
+    /// Takes a group's entries up to the first that takes a shard into it, works them out, and holds or stages them.
+    fn work_out(&mut self, group: GroupId, entries: &mut Entries, round: &mut Round) -> Result<(), MachineError> {
         let (mut unpacked, mut joiners) = (Vec::with_capacity(entries.len()), Vec::new());
-        for (committed, _) in entries {
+        for (committed, _) in entries.iter() {
             let commands = entry::commands(&committed.data).ok_or(MachineError::Entry)?;
             if group != GroupId(META_GROUP) {
                 joiners.extend(commands.iter().filter_map(|command| joiner(command)));
@@ -284,49 +295,68 @@ impl ApplyWorker {
                 first.invite(*shard, Keyspace(record.place));
             }
         }
-        let (fellows, machines) = (self.fellows.get(&group), &mut self.machines);
-        let answers = stage_group(group, &unpacked, batch, |shard, entries, batch| {
-            let is_here = shard == group || fellows.is_some_and(|fellows| fellows.contains(&shard));
-            let machine = machines.get_mut(&shard).filter(|_| is_here)?;
-            let before = notable_steps(machine);
-            let answers = machine.stage(entries, batch);
-            let is_slight = notable_steps(machine) == before && answers.iter().flatten().all(is_of_write);
-            touched.push((shard, if is_slight { Change::Slight } else { Change::Notable }));
-            Some(answers)
-        });
-        let mut answers = answers?.into_iter();
-        let of_each = unpacked.iter().map(|entry| answers.by_ref().take(entry.commands.len()).collect());
-        Ok((of_each.collect(), joiners))
+        let answers = machine::work_out(&mut self.machines, group, &unpacked, &mut round.batch)?;
+        let counts: Vec<usize> = unpacked.iter().map(|entry| entry.commands.len()).collect();
+        if let Some(last) = unpacked.last().filter(|_| self.may_hold(group, entries)) {
+            // Raft may let go of the entries in memory; the log is cut by what is persisted.
+            self.applied.tell(group, last.index);
+            self.held.hold(group, bytes_of(entries), Instant::now());
+        } else {
+            let commands = unpacked.iter().flat_map(|entry| &entry.commands);
+            let notable = commands.zip(&answers).filter(|(_, answer)| !is_of_write(answer));
+            round.notable.extend(notable.map(|(command, _)| addressee(command).map_or(group, |to| GroupId(to.0))));
+            self.held.release(group);
+            round.staged.extend(machine::stage(&mut self.machines, group, &mut round.batch)?);
+            round.joined = (!joiners.is_empty()).then_some(group);
+        }
+        self.store.entries.fetch_add(counts.len() as u64, Ordering::Relaxed);
+        let mut answers = answers.into_iter();
+        for ((_, replies), count) in entries.drain(..counts.len()).zip(counts) {
+            let mut replies = replies.into_iter();
+            round.answers.extend(answers.by_ref().take(count).filter_map(|answer| Some((replies.next()??, answer))));
+        }
+        Ok(())
     }
 
-    /// Writes what was staged of groups, from so many bytes of entries, and answers.
-    fn write(&mut self, batch: WriteBatch, staged: Vec<Staged>, bytes: usize) {
+    /// Writes what is held of a group.
+    fn release(&mut self, group: GroupId) {
+        let parked = self.held.unpark(group);
+        if !parked.is_empty() {
+            self.apply_together([(group, parked)].into());
+        }
+        if self.held.release(group) {
+            let mut round = Round::default();
+            match machine::stage(&mut self.machines, group, &mut round.batch) {
+                Ok(staged) => self.write(Round { staged, ..round }),
+                Err(failure) => self.fail(group, &failure),
+            }
+        }
+    }
+
+    fn fail(&mut self, group: GroupId, failure: &MachineError) {
+        if failure.is_damage() {
+            let _ = self.store.moves.send(Move::Damaged(failure.to_string()));
+        }
+        self.stop(group, failure);
+    }
+
+    /// Writes what was staged, and answers.
+    fn write(&mut self, Round { batch, bytes, answers, staged, notable, joined }: Round) {
         let written = if batch.is_empty() { Ok(()) } else { self.store.engine.write(batch) };
         self.applied.backlog.fetch_sub(bytes, Ordering::Relaxed);
         if let Err(failure) = written {
             end_process("the engine failed", &failure);
         }
-        let mut answered = Vec::new();
-        for Staged { group, entries, answers, touched, joiners } in staged {
-            self.store.entries.fetch_add(entries.len() as u64, Ordering::Relaxed);
-            for ((_, replies), answers) in entries.into_iter().zip(answers) {
-                let mut answers = answers.into_iter();
-                for (commands, reply) in replies {
-                    let answers: Vec<_> = answers.by_ref().take(commands).collect();
-                    answered.extend(reply.map(|reply| (reply, answers)));
-                }
-            }
-            for (shard, change) in touched {
-                self.tell(shard, change);
-                self.tell_children(shard);
-            }
-            if !joiners.is_empty() {
-                self.open_fellows(group);
-            }
+        for shard in staged {
+            self.tell(shard, if notable.contains(&shard) { Change::Notable } else { Change::Slight });
+            self.tell_children(shard);
+        }
+        if let Some(group) = joined {
+            self.open_fellows(group);
         }
         self.store.applies.notify_waiters();
         // At once: a connection whose calls went to several groups is woken once, and their answers travel together.
-        for (reply, answer) in answered {
+        for (reply, answer) in answers {
             let _ = reply.send(Ok(answer));
         }
     }
@@ -382,12 +412,14 @@ impl ApplyWorker {
         for fellow in self.fellows.remove(&group).unwrap_or_default() {
             self.remove(fellow);
         }
+        self.held.release(group);
         self.waiting.remove(&group);
         self.followed.remove(&group);
         self.drop_machine(group)
     }
 
     fn drop_machine(&mut self, group: GroupId) -> Option<Machine> {
+        self.steps.remove(&group);
         let mut machine = self.machines.remove(&group)?;
         if let Machine::Shard(shard) = &mut machine
             && let Err(failure) = shard.stop_copying()
@@ -413,7 +445,9 @@ impl ApplyWorker {
                 followed.send_if_modified(|known| std::mem::replace(known, last) != last);
             }
         }
-        if let Machine::Shard(_) = machine {
+        if let Some(steps) = notable_steps(machine) {
+            let before = if steps == (0, 0) { self.steps.remove(&group) } else { self.steps.insert(group, steps) };
+            let change = if before.unwrap_or_default() == steps { change } else { Change::Notable };
             self.store.changes.tell_of(ShardId(group.0), change);
         }
         // Its group's first shard tells how far the log is applied.
@@ -483,134 +517,28 @@ fn notable_steps(machine: &Machine) -> Option<(u64, u64)> {
 
 /// Whether it answers events, or a change of a player.
 fn is_of_write(answer: &Answer) -> bool {
-    matches!(
-        answer,
-        Answer::Shard(Outcome { result: Some(outcome::Result::Appended(_) | outcome::Result::Mutated(_)) })
-    )
+    use outcome::Result::{Appended, Mutated, PartsAnswered};
+    matches!(answer, Answer::Shard(Outcome { result: Some(Appended(_) | PartsAnswered(_) | Mutated(_)) }))
 }
 
-/// Entries that are to be applied, by group: groups do not know of each other's order.
+/// What is written at once, and told behind that.
 #[derive(Default)]
-struct Gathered {
-    /// Somebody waits for an answer, or a read for the state.
-    awaited: BTreeMap<GroupId, Entries>,
-    /// Nobody does.
-    others: BTreeMap<GroupId, Entries>,
-    others_bytes: usize,
-    /// When the first of the others came.
-    since: Option<Instant>,
-}
-
-impl Gathered {
-    fn push(&mut self, group: GroupId, entries: Entries, awaited: bool, now: Instant) {
-        if let Some(before) = self.awaited.get_mut(&group) {
-            before.extend(entries);
-        } else if awaited {
-            let mut earlier = self.others.remove(&group).unwrap_or_default();
-            self.others_bytes -= bytes_of(&earlier);
-            earlier.extend(entries);
-            self.awaited.insert(group, earlier);
-        } else {
-            self.others_bytes += bytes_of(&entries);
-            self.others.entry(group).or_default().extend(entries);
-            self.since.get_or_insert(now);
-        }
-    }
-
-    /// When what nobody waits for is to be applied.
-    fn due_at(&self) -> Option<Instant> {
-        self.since.map(|since| since + GATHER)
-    }
-
-    /// Takes what is to be applied now.
-    fn take_due(&mut self, now: Instant) -> BTreeMap<GroupId, Entries> {
-        let others_due = self.due_at().is_some_and(|due_at| due_at <= now) || self.others_bytes >= GATHERED_BYTES_MAX;
-        if others_due { self.take() } else { std::mem::take(&mut self.awaited) }
-    }
-
-    /// Takes everything.
-    fn take(&mut self) -> BTreeMap<GroupId, Entries> {
-        let Self { mut awaited, others, .. } = std::mem::take(self);
-        awaited.extend(others);
-        awaited
-    }
-}
-
-/// Whether somebody waits for the answer of one of an entry's commands.
-fn is_awaited((_, replies): &(Committed, Replies)) -> bool {
-    replies.iter().any(|(_, reply)| reply.is_some())
-}
-
-fn bytes_of(entries: &[(Committed, Replies)]) -> usize {
-    entries.iter().map(|(committed, _)| committed.data.len()).sum()
-}
-
-/// Entries of a group that are worked out and not written yet.
-struct Staged {
-    group: GroupId,
-    entries: Entries,
-    /// Of each entry's commands.
-    answers: Vec<Vec<Answer>>,
-    /// The group's shards that had something to do.
-    touched: Vec<(GroupId, Change)>,
-    /// Shards that the last entry takes into the group.
-    joiners: Vec<ShardId>,
+struct Round {
+    batch: WriteBatch,
+    /// Bytes of the entries that were worked out.
+    bytes: usize,
+    answers: Vec<(Reply<Answer>, Answer)>,
+    /// Machines whose changes are in the batch.
+    staged: Vec<GroupId>,
+    /// Those that were told something else than what callers write.
+    notable: BTreeSet<GroupId>,
+    /// The group that has taken a shard in.
+    joined: Option<GroupId>,
 }
 
 /// Answers commands that were proposed to a shard's own group, and came to nothing: the shard has joined another one.
 fn refuse(entries: Entries) {
-    let refusal = Answer::Shard(elsewhere("the shard has joined another group".to_owned()));
-    for (commands, reply) in entries.into_iter().flat_map(|(_, replies)| replies) {
-        let _ = reply.map(|reply| reply.send(Ok(vec![refusal.clone(); commands])));
-    }
-}
-
-#[cfg(test)]
-mod tests {
-    use tokio::sync::oneshot;
-
-    use super::*;
-
-    fn entry(index: u64, bytes: usize) -> Entries {
-        vec![(Committed { index, data: vec![0; bytes].into(), tickets: Vec::new() }, Vec::new())]
-    }
-
-    fn indexes(taken: &BTreeMap<GroupId, Entries>) -> Vec<(u64, Vec<u64>)> {
-        taken.iter().map(|(group, entries)| (group.0, entries.iter().map(|(one, _)| one.index).collect())).collect()
-    }
-
-    #[test]
-    fn an_entry_is_awaited_while_one_of_its_callers_is() {
-        let entry = |replies| (Committed { index: 1, data: Vec::new().into(), tickets: Vec::new() }, replies);
-        assert!(!is_awaited(&entry(vec![])), "a follower's");
-        assert!(!is_awaited(&entry(vec![(1, None), (2, None)])));
-        assert!(is_awaited(&entry(vec![(1, None), (2, Some(oneshot::channel().0))])));
-    }
-
-    #[test]
-    fn entries_are_gathered_until_somebody_waits_or_they_are_due() {
-        let start = Instant::now();
-        let at = |ms| start + Duration::from_millis(ms);
-        let mut gathered = Gathered::default();
-        assert_eq!(gathered.due_at(), None);
-
-        gathered.push(GroupId(1), entry(1, 10), false, at(0));
-        gathered.push(GroupId(2), entry(1, 10), false, at(1));
-        assert!(gathered.take_due(at(99)).is_empty());
-        // What is awaited takes along what its group has before and behind it, and nothing of the other one.
-        gathered.push(GroupId(2), entry(2, 10), true, at(99));
-        gathered.push(GroupId(2), entry(3, 10), false, at(99));
-        assert_eq!(indexes(&gathered.take_due(at(99))), [(2, vec![1, 2, 3])]);
-        gathered.push(GroupId(1), entry(2, 10), false, at(99));
-        assert_eq!(gathered.due_at(), Some(at(100)), "the first entry's time");
-        assert_eq!(indexes(&gathered.take_due(at(100))), [(1, vec![1, 2])]);
-        assert_eq!(gathered.due_at(), None);
-
-        gathered.push(GroupId(1), entry(3, GATHERED_BYTES_MAX), false, at(160));
-        assert_eq!(indexes(&gathered.take_due(at(160))), [(1, vec![3])], "too much to wait");
-        gathered.push(GroupId(1), entry(4, 10), false, at(170));
-        gathered.push(GroupId(2), entry(4, 10), true, at(170));
-        assert_eq!(indexes(&gathered.take()), [(1, vec![4]), (2, vec![4])]);
-        assert_eq!(gathered.due_at(), None);
+    for reply in entries.into_iter().flat_map(|(_, replies)| replies).flatten() {
+        let _ = reply.send(Ok(Answer::Shard(elsewhere("the shard has joined another group".to_owned()))));
     }
 }

@@ -33,6 +33,7 @@ use tracing::{debug, error, info, warn};
 use super::{
     Applied, ApplyInput, DriveError, Input, Move, OpenShard, Relocated, Replies, Reply, Store, TICK, apply_thread,
     end_process,
+    held::HELD_BYTES_MAX,
     mailbox::{Receiver, Sender, Wake},
     writes::LogWrites,
 };
@@ -46,6 +47,8 @@ const SPACING: Duration = Duration::from_millis(1);
 /// Bytes of commands that are committed and not applied; while there are more, appends are dropped, as if the network
 /// had lost them: their leader sends them again later.
 const BACKLOG_BYTES_MAX: usize = 128 << 20;
+/// What is parked on purpose is among them.
+const _: () = assert!(2 * HELD_BYTES_MAX <= BACKLOG_BYTES_MAX);
 /// Ticks between two looks for callers that wait no more.
 const SWEEP_TICKS: u32 = 50;
 
@@ -59,7 +62,7 @@ pub(super) struct RaftThread {
     pub(super) applied: Arc<Applied>,
     pub(super) apply: Arc<[Sender<ApplyInput>]>,
     pub(super) roles: watch::Sender<Arc<HashMap<GroupId, Role>>>,
-    pub(super) proposals: HashMap<Ticket, Reply<Vec<Answer>>>,
+    pub(super) proposals: HashMap<Ticket, Reply<Answer>>,
     pub(super) reads: HashMap<Ticket, Reply<u64>>,
     pub(super) tickets: u64,
     /// How long writes of the log take.
@@ -193,9 +196,9 @@ impl RaftThread {
                 };
                 let _ = done.send(destroyed.map(|tickets| self.give_up(tickets, why)));
             }
-            Input::Propose { group, commands, reply } => {
+            Input::Propose { group, data, reply } => {
                 let ticket = self.ticket();
-                match self.raft.propose_all(group, ticket, &commands) {
+                match self.raft.propose(group, ticket, &data) {
                     Ok(()) => {
                         self.proposals.insert(ticket, reply);
                     }
@@ -430,8 +433,7 @@ impl RaftThread {
     fn apply(&mut self, committed: Vec<(GroupId, Vec<Committed>)>) {
         for (group, entries) in committed {
             let with_replies = entries.into_iter().map(|entry| {
-                let proposals = entry.tickets.chunk_by(Ticket::eq);
-                let replies = proposals.map(|same| (same.len(), self.proposals.remove(&same[0]))).collect();
+                let replies = entry.tickets.iter().map(|ticket| self.proposals.remove(ticket)).collect();
                 (entry, replies)
             });
             let entries: Vec<(Committed, Replies)> = with_replies.collect();

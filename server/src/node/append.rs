@@ -2,13 +2,13 @@
 
 use std::{borrow::Cow, collections::BTreeMap, sync::Arc};
 
+use bytes::Bytes;
 use futures::future::join_all;
-use galoo_cluster::machine::Answer;
 use galoo_proto::{
     Hlc, ShardId, Token,
     command::{
-        AppendEvents, Appended, BatchId, MutatePlayer, Mutated, Outcome, PropertyKinds, RegisterProducer, Rejection,
-        command::Body, outcome, rejection::Reason,
+        AppendEvents, AppendParts, Appended, BatchId, MutatePlayer, Mutated, Outcome, PropertyKinds, RegisterProducer,
+        Rejection, append_parts::Part, command::Body, outcome, rejection::Reason,
     },
     data,
     ids::producer_group,
@@ -23,7 +23,7 @@ use serde::de::IgnoredAny;
 use super::{
     Game, Node, NodeError,
     forward::{Proposal, Room, Unanswered, outcome_of},
-    reroute::is_rerouted,
+    reroute::{is_rerouted, parts_of},
     unexpected,
 };
 
@@ -47,15 +47,15 @@ impl PartResult {
     }
 }
 
-/// Bytes of a proposal of several commands; further ones begin the next, so that none is larger than a message between nodes.
-const PROPOSAL_BYTES_MAX: usize = 1 << 20;
+/// Bytes of events in a command for several shards; further parts begin the next, so that none is larger than a message between nodes.
+const PARTS_BYTES_MAX: usize = 1 << 20;
 /// Bytes of the list of properties in one command; with more the call is refused: the names stand there beside the events, a second time.
 const PROPERTY_LIST_BYTES_MAX: usize = 2 << 20;
 
-/// Parts of a batch for shards of one group.
+/// Parts of a batch for shards of one group, in one command.
 struct Parts {
-    proposal: Arc<Proposal>,
-    /// Of each command its shard, and how many events it has.
+    command: Bytes,
+    /// Of each its shard, and how many events it has.
     shards: Vec<(ShardId, usize)>,
 }
 
@@ -148,56 +148,55 @@ fn all_kinds<'a>(kinds: impl Iterator<Item = &'a (Cow<'a, str>, Kinds)>) -> Resu
     }
 }
 
-/// Checks a batch and cuts it into its shards' commands, each with its number of events.
-fn cut(game: &Game, request: data::AppendRequest) -> Result<Vec<(ShardId, usize, Body)>, Invalid> {
-    check_batch(request.producer.as_ref())?;
-    let parts = {
-        let kinds = check_events(&request.events)?;
-        let parts = game.cut(&request.events, |event| &event.player_id);
-        let with_kinds = parts.into_iter().map(|(shard, range, places)| {
-            let all = all_kinds(places.iter().flat_map(|place| &kinds[*place]))?;
-            Ok((shard, range, places, all))
-        });
-        with_kinds.collect::<Result<Vec<_>, Invalid>>()?
-    };
-    let batch_events = request.events.len();
-    let mut events: Vec<Option<Event>> = request.events.into_iter().map(Some).collect();
-    let commands = parts.into_iter().map(|(shard, range, places, properties)| {
-        let mut append = AppendEvents {
-            range: Some(range.into()),
-            batch: request.producer.clone(),
-            events: places.iter().filter_map(|place| events[*place].take()).collect(),
-            properties,
-            ..AppendEvents::default()
-        };
-        if request.producer.as_ref().is_some_and(|batch| batch.may_grow) {
-            let number = |place: usize| u32::try_from(place).unwrap_or(u32::MAX);
-            append.places = places.iter().map(|place| number(*place)).collect();
-            append.batch_events = number(batch_events);
+/// Checks a batch and cuts it into as few commands as its shards' groups allow.
+fn cut(
+    game: &Game,
+    request: data::AppendRequest,
+    group_of: impl Fn(ShardId) -> ShardId,
+) -> Result<Vec<Parts>, Invalid> {
+    let data::AppendRequest { producer: batch, mut events, .. } = request;
+    check_batch(batch.as_ref())?;
+    let kinds = check_events(&events)?;
+    let parts = game.cut(&events, |event| &event.player_id);
+    let mut parts: Vec<_> = parts.into_iter().map(|part| (group_of(part.0), part)).collect();
+    parts.sort_unstable_by_key(|(group, (shard, ..))| (*group, *shard));
+    let bytes = |places: &[usize]| places.iter().map(|place| validate::event_bytes(&events[*place])).sum::<usize>();
+    let mut together_bytes = 0;
+    let together = parts.chunk_by(|(group, (.., before)), (next_group, (.., next))| {
+        together_bytes += bytes(before);
+        let fits = group == next_group && together_bytes + bytes(next) <= PARTS_BYTES_MAX;
+        if !fits {
+            together_bytes = 0;
         }
-        (shard, places.len(), Body::Append(append))
+        fits
+    });
+    let with_kinds = together.map(|parts| {
+        let places = parts.iter().flat_map(|(_, (.., places))| places);
+        Ok((parts, all_kinds(places.flat_map(|place| &kinds[*place]))?))
+    });
+    let together = with_kinds.collect::<Result<Vec<_>, Invalid>>()?;
+    drop(kinds);
+    let may_grow = batch.as_ref().is_some_and(|batch| batch.may_grow);
+    let number = |place: usize| u32::try_from(place).unwrap_or(u32::MAX);
+    let batch_events = if may_grow { number(events.len()) } else { 0 };
+    let commands = together.into_iter().map(|(parts, properties)| {
+        let shards: Vec<_> = parts.iter().map(|(_, (shard, _, places))| (*shard, places.len())).collect();
+        let parts = parts.iter().map(|(_, (shard, range, places))| Part {
+            shard: shard.0,
+            range: Some((*range).into()),
+            events: places.iter().map(|place| std::mem::take(&mut events[*place])).collect(),
+            places: places.iter().filter(|_| may_grow).map(|place| number(*place)).collect(),
+        });
+        let batch = batch.clone();
+        let body = match <[Part; 1]>::try_from(parts.collect::<Vec<_>>()) {
+            Ok([Part { range, events, places, .. }]) => {
+                Body::Append(AppendEvents { range, batch, events, properties, places, batch_events })
+            }
+            Err(parts) => Body::AppendParts(AppendParts { batch, properties, batch_events, parts }),
+        };
+        Parts { command: Node::encoded(shards[0].0, body), shards }
     });
     Ok(commands.collect())
-}
-
-/// Makes as few proposals of shards' commands as their groups allow.
-fn by_group(commands: Vec<(ShardId, usize, Body)>, group_of: impl Fn(ShardId) -> ShardId) -> Vec<Parts> {
-    let encode = |(shard, events, body)| (group_of(shard), shard, events, Node::encoded(shard, body));
-    let mut commands: Vec<_> = commands.into_iter().map(encode).collect();
-    commands.sort_unstable_by_key(|(group, shard, ..)| (*group, *shard));
-    let (mut left, mut all) = (commands.into_iter().peekable(), Vec::new());
-    while let Some((group, shard, events, command)) = left.next() {
-        let (mut bytes, mut commands, mut shards) = (command.len(), vec![command], vec![(shard, events)]);
-        while let Some((_, shard, events, command)) =
-            left.next_if(|(of, .., next)| *of == group && bytes + next.len() <= PROPOSAL_BYTES_MAX)
-        {
-            bytes += command.len();
-            commands.push(command);
-            shards.push((shard, events));
-        }
-        all.push(Parts { proposal: Arc::new(Proposal { shard, commands, room: Room::Needed }), shards });
-    }
-    all
 }
 
 impl Node {
@@ -222,11 +221,13 @@ impl Node {
         let game = self.game(&request.game).await?;
         self.check_registration(&game, request.producer.as_ref())?;
         let (meta, mut begun) = (self.meta(), Vec::new());
-        for parts in by_group(cut(&game, request)?, |shard| meta.group_of(shard)) {
-            let (node, game, answers) = (self.clone(), game.clone(), self.replicate(parts.proposal.clone()).await);
+        for parts in cut(&game, request, |shard| meta.group_of(shard))? {
+            let (shard, command) = (parts.shards[0].0, parts.command.clone());
+            let (node, game) = (self.clone(), game.clone());
+            let answer = self.replicate(Proposal { shard, command, room: Room::Needed }).await;
             begun.push(async move {
-                let answers = async { answers?.await }.await;
-                node.results(&game, parts, answers).await
+                let outcome = async { outcome_of(shard, answer?.await?) }.await;
+                node.results(&game, parts, outcome).await
             });
         }
         Ok(async move {
@@ -241,19 +242,26 @@ impl Node {
         self: Arc<Self>,
         game: &Game,
         parts: Parts,
-        answers: Result<Vec<Answer>, Unanswered>,
+        outcome: Result<Outcome, Unanswered>,
     ) -> Vec<PartResult> {
-        let (mut results, mut answers) = (Vec::with_capacity(parts.shards.len()), answers.map(Vec::into_iter));
-        let mut again = Vec::new();
-        for ((shard, events), command) in parts.shards.into_iter().zip(&parts.proposal.commands) {
-            let outcome = match &mut answers {
-                Ok(answers) => outcome_of(shard, answers.next()),
-                Err(why) => Err((*why).into()),
-            };
-            if outcome.as_ref().is_ok_and(is_rerouted) {
-                again.push(self.clone().append_again(game.record.name.clone(), command.clone()));
-            } else {
-                results.push(answered(shard, events, outcome));
+        let count = parts.shards.len();
+        let outcomes = match outcome {
+            Ok(Outcome { result: Some(outcome::Result::PartsAnswered(all)) }) if all.outcomes.len() == count => {
+                all.outcomes
+            }
+            // Of a part that is alone, or of a group that has not looked into the command.
+            Ok(outcome) => vec![outcome; count],
+            Err(why) => {
+                let failed = |(shard, events)| answered(shard, events, Err(why.into()));
+                return parts.shards.into_iter().map(failed).collect();
+            }
+        };
+        let refused = if outcomes.iter().any(is_rerouted) { parts_of(&parts.command) } else { Vec::new() };
+        let (mut results, mut again, mut refused) = (Vec::with_capacity(count), Vec::new(), refused.into_iter());
+        for ((shard, events), outcome) in parts.shards.into_iter().zip(outcomes) {
+            match refused.next().filter(|_| is_rerouted(&outcome)) {
+                Some(part) => again.push(self.clone().append_again(game.record.name.clone(), part)),
+                None => results.push(answered(shard, events, Ok(outcome))),
             }
         }
         results.extend(join_all(again).await.into_iter().flatten());
@@ -350,20 +358,32 @@ impl Node {
 
 #[cfg(test)]
 mod tests {
+    use galoo_proto::{TokenRange, shard_map::ShardRanges};
+
     use super::*;
 
     #[test]
-    fn a_proposal_is_of_one_group_and_bounded() {
-        let part = |(shard, bytes)| {
-            let events = vec![Event { properties: " ".repeat(bytes), ..Event::default() }];
-            (ShardId(shard), 1, Body::Append(AppendEvents { events, ..AppendEvents::default() }))
+    fn a_command_is_of_one_group_and_bounded() {
+        let half = PARTS_BYTES_MAX / 2;
+        let sizes = [(11, half), (20, 2), (12, 2), (13, half), (21, 2), (14, half + half / 2)];
+        let ranges = TokenRange::cut(6);
+        let shards = ranges.iter().zip(sizes).map(|(range, (shard, _))| (*range, ShardId(shard)));
+        let shards = ShardRanges::new(shards.collect()).expect("a ring");
+        let game = Game { record: Default::default(), shards, rollups: Vec::new() };
+        let event = |(range, (_, bytes)): (&TokenRange, (u64, usize))| Event {
+            player_id: (0..).map(|n| format!("p{n}")).find(|id| range.contains(Token::of(id))).expect("some player"),
+            event_type: "e".to_owned(),
+            properties: format!("{{{}}}", " ".repeat(bytes)),
+            ..Event::default()
         };
-        let half = PROPOSAL_BYTES_MAX / 2;
-        let parts = [(11, half), (20, 1), (12, 1), (13, half), (21, 1), (14, 4 * half)].map(part);
-        let all = by_group(parts.into(), |shard| ShardId(shard.0 / 10));
+        let events: Vec<_> = ranges.iter().zip(sizes).map(event).collect();
+        let request = data::AppendRequest { events: events.clone(), ..Default::default() };
+        let all = cut(&game, request, |shard| ShardId(shard.0 / 10)).expect("is valid");
         let shards: Vec<Vec<_>> =
             all.iter().map(|parts| parts.shards.iter().map(|(shard, _)| shard.0).collect()).collect();
         assert_eq!(shards, [vec![11, 12], vec![13], vec![14], vec![20, 21]]);
+        let sent = all.iter().flat_map(|parts| parts_of(&parts.command)).flat_map(|part| part.events);
+        assert!(sent.eq([0, 2, 3, 5, 1, 4].map(|place| events[place].clone())));
     }
 
     #[test]

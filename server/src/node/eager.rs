@@ -5,6 +5,7 @@ use std::{
     sync::{Mutex, MutexGuard},
 };
 
+use galoo_consensus::GroupId;
 use galoo_proto::{Seq, ShardId, admin::CompactResponse};
 use galoo_storage::view::{Source, View};
 
@@ -73,6 +74,10 @@ impl Node {
 
     /// Compacts this node's replicas of a game, up to what they hold.
     pub async fn begin_compacting(&self, game: &str) -> Result<(), NodeError> {
+        for shard in self.shards_here(game).await? {
+            // Also what is answered, and not written yet.
+            self.driver.with_machine(GroupId(shard.0), |_| ()).await;
+        }
         for view in self.replicas(game).await? {
             self.eager.begin(view.shard(), Seq(view.state().last_seq));
             self.store.changes.tell(view.shard());

@@ -64,6 +64,7 @@ impl Room {
             | Body::Join(_)
             | Body::ForgetPlayer(_) => Self::FromReserve,
             Body::Append(_)
+            | Body::AppendParts(_)
             | Body::Mutate(_)
             | Body::RegisterProducer(_)
             | Body::DefineRollup(_)
@@ -76,19 +77,17 @@ impl Room {
 /// Bytes of a command that frees space, at most: a player's id, a range, a stamp and their tags.
 const SMALL_BYTES_MAX: usize = PLAYER_ID_BYTES_MAX + 75;
 
-/// Commands that travel and are committed together, or not at all: the price of replication is paid once for all of them.
-///
-/// They are for one shard, or for shards that share a group, which none of them ever leaves.
+/// A command on its way into a group's log.
 #[derive(Debug)]
 pub(super) struct Proposal {
-    /// That of the first command.
+    /// The shard that it is for; of several, which share a group that none of them ever leaves, the first.
     pub(super) shard: ShardId,
-    /// [Encoded](Node::encoded); at least one.
-    pub(super) commands: Vec<Bytes>,
+    /// [Encoded](Node::encoded).
+    pub(super) command: Bytes,
     pub(super) room: Room,
 }
 
-/// Why none of a proposal's commands has an answer.
+/// Why a proposal has no answer.
 #[derive(Clone, Copy, Debug)]
 pub(super) enum Unanswered {
     /// Too much waits on this node.
@@ -109,10 +108,10 @@ impl From<Unanswered> for NodeError {
 }
 
 /// The outcome in a shard's answer.
-pub(super) fn outcome_of(shard: ShardId, answer: Option<Answer>) -> Result<Outcome, NodeError> {
+pub(super) fn outcome_of(shard: ShardId, answer: Answer) -> Result<Outcome, Unanswered> {
     match answer {
-        Some(Answer::Shard(outcome)) => Ok(outcome),
-        Some(Answer::Meta(_)) | None => Err(NodeError::OutcomeUnknown { shard }),
+        Answer::Shard(outcome) => Ok(outcome),
+        Answer::Meta(_) => Err(Unanswered::Failed(shard, DriveError::OutcomeUnknown)),
     }
 }
 
@@ -149,14 +148,14 @@ impl Node {
         clock.max(Hlc::from_millis(unix_ms()))
     }
 
-    /// Returns commands with this node's stamp, above all that it gave before.
-    fn stamped(&self, commands: &[Bytes]) -> Vec<Vec<u8>> {
+    /// Returns a command with this node's stamp, above all that it gave before.
+    fn stamped(&self, command: &[u8]) -> Vec<u8> {
         let hlc = {
             let mut clock = self.clock.lock().expect("nobody panics with the clock in hand");
             *clock = clock.next(unix_ms());
             *clock
         };
-        commands.iter().map(|command| [&command[..], &[HLC_FIELD], &hlc.0.to_le_bytes()].concat()).collect()
+        [command, &[HLC_FIELD], &hlc.0.to_le_bytes()].concat()
     }
 
     /// Replicates a shard's command and returns its outcome.
@@ -181,8 +180,7 @@ impl Node {
         command: Bytes,
         room: Room,
     ) -> Result<Outcome, NodeError> {
-        let proposal = Arc::new(Proposal { shard, commands: vec![command], room });
-        outcome_of(shard, self.replicate(proposal).await?.await?.pop())
+        Ok(outcome_of(shard, self.replicate(Proposal { shard, command, room }).await?.await?)?)
     }
 
     pub(super) async fn propose_meta(
@@ -190,16 +188,15 @@ impl Node {
         body: galoo_proto::meta::meta_command::Body,
     ) -> Result<MetaOutcome, NodeError> {
         let command = MetaCommand { version: meta::FORMAT_VERSION, hlc: 0, body: Some(body) };
-        let (shard, commands) = (ShardId(META_GROUP), vec![command.encode_to_vec().into()]);
-        match self.replicate(Arc::new(Proposal { shard, commands, room: Room::FromReserve })).await?.await?.pop() {
-            Some(Answer::Meta(outcome)) => Ok(outcome),
-            Some(Answer::Shard(_)) | None => Err(NodeError::OutcomeUnknown { shard }),
+        let (shard, command) = (ShardId(META_GROUP), command.encode_to_vec().into());
+        match self.replicate(Proposal { shard, command, room: Room::FromReserve }).await?.await? {
+            Answer::Meta(outcome) => Ok(outcome),
+            Answer::Shard(_) => Err(NodeError::OutcomeUnknown { shard }),
         }
     }
 
-    /// Waits for some commands' share of what may wait on this node.
-    async fn admit(&self, shard: ShardId, commands: &[Bytes]) -> Result<Admitted, Unanswered> {
-        let bytes: usize = commands.iter().map(Bytes::len).sum();
+    /// Waits for a command's share of what may wait on this node.
+    async fn admit(&self, shard: ShardId, bytes: usize) -> Result<Admitted, Unanswered> {
         // What the cluster itself has to say is no game's.
         let game = GameId(self.meta.borrow().shard(shard).map_or(0, |shard| shard.game));
         let admitted = self.admission.admit(game, bytes.min(WAITING_BYTES_MAX));
@@ -209,14 +206,14 @@ impl Node {
         })
     }
 
-    /// Hands a proposal over to be replicated; the future that comes back ends with the answer of each command.
+    /// Hands a proposal over to be replicated; the future that comes back ends with its answer.
     ///
     /// What was surely not done is tried again until the deadline, then perhaps behind later proposals.
     pub(super) async fn replicate(
         self: &Arc<Self>,
-        proposal: Arc<Proposal>,
-    ) -> Result<impl Future<Output = Result<Vec<Answer>, Unanswered>> + use<>, Unanswered> {
-        let admitted = self.admit(proposal.shard, &proposal.commands).await?;
+        proposal: Proposal,
+    ) -> Result<impl Future<Output = Result<Answer, Unanswered>> + use<>, Unanswered> {
+        let admitted = self.admit(proposal.shard, proposal.command.len()).await?;
         let first = self.hand_over(&proposal, 0);
         let node = self.clone();
         Ok(async move {
@@ -234,13 +231,13 @@ impl Node {
     async fn repeat(
         &self,
         proposal: &Proposal,
-        mut answer: Result<Result<Vec<Answer>, DriveError>, Elapsed>,
+        mut answer: Result<Result<Answer, DriveError>, Elapsed>,
         deadline: Instant,
-    ) -> Result<Vec<Answer>, Unanswered> {
+    ) -> Result<Answer, Unanswered> {
         let mut attempt = 0;
         loop {
             let reason = match answer.unwrap_or(Err(DriveError::OutcomeUnknown)) {
-                Ok(answers) => return Ok(answers),
+                Ok(answer) => return Ok(answer),
                 Err(reason) => reason,
             };
             let passes = matches!(reason, DriveError::NotLeader { .. } | DriveError::NotReady(_));
@@ -254,14 +251,10 @@ impl Node {
         }
     }
 
-    /// Hands commands over on this node, which leads their group; how long it takes tells how callers fare.
-    fn propose_here(
-        &self,
-        group: GroupId,
-        commands: &[Bytes],
-    ) -> impl Future<Output = Result<Vec<Answer>, DriveError>> + use<> {
+    /// Hands a command over on this node, which leads its group; how long it takes tells how callers fare.
+    fn propose_here(&self, group: GroupId, command: &[u8]) -> impl Future<Output = Result<Answer, DriveError>> + use<> {
         let (began, pace) = (Instant::now(), self.pace.clone());
-        let answer = self.driver.propose(group, self.stamped(commands));
+        let answer = self.driver.propose(group, self.stamped(command));
         async move {
             let answer = answer.await;
             if answer.is_ok() {
@@ -272,7 +265,7 @@ impl Node {
     }
 
     /// Hands a proposal to whoever leads its group, at once: two calls in a row keep their order.
-    fn hand_over(&self, proposal: &Proposal, attempt: usize) -> BoxFuture<'static, Result<Vec<Answer>, DriveError>> {
+    fn hand_over(&self, proposal: &Proposal, attempt: usize) -> BoxFuture<'static, Result<Answer, DriveError>> {
         let group = self.group(proposal.shard);
         let peer = match self.leader(group, attempt) {
             Leader::Here => match self.room() {
@@ -280,19 +273,20 @@ impl Node {
                     count_refused(&full);
                     return std::future::ready(Err(DriveError::NoRoom(full))).boxed();
                 }
-                _ => return self.propose_here(group, &proposal.commands).boxed(),
+                _ => return self.propose_here(group, &proposal.command).boxed(),
             },
             Leader::There(peer) => peer,
             Leader::Unknown(reason) => return std::future::ready(Err(DriveError::NotReady(reason))).boxed(),
         };
-        match peer.propose(group, proposal.commands.clone()) {
+        match peer.propose(group, proposal.command.clone()) {
             Err(NotSent(_)) => std::future::ready(Err(DriveError::NotReady("its leader cannot be reached"))).boxed(),
             Ok(answer) => async move {
-                let decode = |bytes: Vec<u8>| match group {
+                let bytes = answer.await?;
+                let answer = match group {
                     GroupId(META_GROUP) => MetaOutcome::decode(&*bytes).map(Answer::Meta),
                     _ => Outcome::decode(&*bytes).map(Answer::Shard),
                 };
-                answer.await?.into_iter().map(|bytes| decode(bytes).map_err(|_| DriveError::OutcomeUnknown)).collect()
+                answer.map_err(|_| DriveError::OutcomeUnknown)
             }
             .boxed(),
         }
@@ -349,40 +343,38 @@ impl Node {
         }
     }
 
-    /// Takes a proposal that another node was asked for; the future that comes back ends with each outcome's bytes.
+    /// Takes a command that another node was asked for; the future that comes back ends with the outcome's bytes.
     ///
     /// It is handed over before this returns, and only done if this node leads the group.
     pub async fn begin_forwarded(
         self: &Arc<Self>,
         group: GroupId,
-        commands: &[Bytes],
-    ) -> Result<impl Future<Output = Result<Vec<Vec<u8>>, DriveError>> + use<>, DriveError> {
+        command: &[u8],
+    ) -> Result<impl Future<Output = Result<Vec<u8>, DriveError>> + use<>, DriveError> {
         if group != GroupId(META_GROUP) {
-            // Several, and larger ones, bring data, and are not read twice.
-            let small = match commands {
-                [command] if command.len() <= SMALL_BYTES_MAX => Some(&command[..]),
-                _ => None,
-            };
+            // Larger ones bring data, and are not read twice.
+            let small = Some(command).filter(|command| command.len() <= SMALL_BYTES_MAX);
             let body = small.and_then(|command| Command::decode(command).ok()?.body);
             if body.as_ref().map(Room::of) != Some(Room::FromReserve) {
                 self.room().inspect_err(count_refused).map_err(DriveError::NoRoom)?;
             }
             if let Some(Body::ForgetPlayer(forget)) = body {
-                let shard = small.and_then(addressee).unwrap_or(ShardId(group.0));
+                let shard = addressee(command).unwrap_or(ShardId(group.0));
                 self.may_forget(shard, &forget.player_id)?;
             }
         }
-        let admitted =
-            self.admit(ShardId(group.0), commands).await.map_err(|_| DriveError::NotReady("its leader is busy"))?;
-        let answer = self.propose_here(group, commands);
+        let admitted = self
+            .admit(ShardId(group.0), command.len())
+            .await
+            .map_err(|_| DriveError::NotReady("its leader is busy"))?;
+        let answer = self.propose_here(group, command);
         Ok(async move {
             let _admitted = admitted;
             let answer = tokio::time::timeout(DEADLINE, answer).await.map_err(|_| DriveError::OutcomeUnknown)?;
-            let encode = |answer| match answer {
+            Ok(match answer? {
                 Answer::Shard(outcome) => outcome.encode_to_vec(),
                 Answer::Meta(outcome) => outcome.encode_to_vec(),
-            };
-            Ok(answer?.into_iter().map(encode).collect())
+            })
         })
     }
 

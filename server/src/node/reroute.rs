@@ -5,10 +5,11 @@
 
 use std::sync::Arc;
 
-use bytes::Bytes;
 use galoo_proto::{
     ShardId, Token, TokenRange,
-    command::{AppendEvents, Command, Outcome, command::Body, outcome, rejection::Reason},
+    command::{
+        AppendEvents, AppendParts, Command, Outcome, append_parts::Part, command::Body, outcome, rejection::Reason,
+    },
 };
 use prost::Message;
 use tokio::time::Instant;
@@ -26,6 +27,25 @@ pub(super) fn is_rerouted(outcome: &Outcome) -> bool {
 
 fn body_of(command: &[u8]) -> Option<Body> {
     Command::decode(command).ok()?.body
+}
+
+/// The parts of a batch that a command has, each by itself.
+pub(super) fn parts_of(command: &[u8]) -> Vec<AppendEvents> {
+    match body_of(command) {
+        Some(Body::Append(append)) => vec![append],
+        Some(Body::AppendParts(AppendParts { batch, properties, batch_events, parts })) => {
+            let alone = |Part { range, events, places, .. }| AppendEvents {
+                range,
+                batch: batch.clone(),
+                events,
+                properties: properties.clone(),
+                places,
+                batch_events,
+            };
+            parts.into_iter().map(alone).collect()
+        }
+        _ => Vec::new(),
+    }
 }
 
 fn cut_for(body: &mut Body, range: TokenRange) {
@@ -63,11 +83,10 @@ impl Node {
     }
 
     /// Stores a part of a batch that a shard has refused because it was cut for another range.
-    pub(super) async fn append_again(self: Arc<Self>, game: String, refused: Bytes) -> Vec<PartResult> {
+    pub(super) async fn append_again(self: Arc<Self>, game: String, refused: AppendEvents) -> Vec<PartResult> {
         let deadline = Instant::now() + DEADLINE;
         let (mut done, mut left) = (Vec::new(), vec![refused]);
-        while let Some(command) = left.pop() {
-            let Some(Body::Append(append)) = body_of(&command) else { continue };
+        while let Some(append) = left.pop() {
             tokio::time::sleep(RETRY_DELAY).await;
             let game = match self.game(&game).await {
                 Ok(game) => game,
@@ -80,7 +99,7 @@ impl Node {
                 let command = Self::encoded(shard, Body::Append(part(&append, range, &places)));
                 let outcome = self.propose_encoded(shard, command.clone(), Room::Needed).await;
                 if outcome.as_ref().is_ok_and(is_rerouted) && Instant::now() < deadline {
-                    left.push(command);
+                    left.extend(parts_of(&command));
                 } else {
                     done.push(answered(shard, places.len(), outcome));
                 }

@@ -17,7 +17,7 @@ use galoo_proto::{
         CloseCutRequest, FoldEventsRequest, FoldedCells, FreezeStateRequest, GetRowsRequest, GetRowsResponse,
         MergeReadyRequest, NotDone, OpenCutRequest, OpenCutResponse, ProposeRequest, PullSnapshotRequest, RaftMessage,
         ReadIndexRequest, ReadSegmentRequest, ScanRowsRequest, ScanRowsResponse, SplitReadyRequest, not_done::Reason,
-        peer_client::PeerClient, read_index_response,
+        peer_client::PeerClient, propose_response, read_index_response,
     },
 };
 use tokio::{
@@ -79,11 +79,11 @@ struct Places {
     seen: Option<String>,
 }
 
-/// Commands on their way to the node that leads their group.
+/// A command on its way to the node that leads its group.
 struct Forward {
     group: GroupId,
-    commands: Vec<Bytes>,
-    reply: oneshot::Sender<Result<Vec<Vec<u8>>, DriveError>>,
+    command: Bytes,
+    reply: oneshot::Sender<Result<Vec<u8>, DriveError>>,
 }
 
 /// What another node answered instead of doing it.
@@ -187,19 +187,19 @@ impl Peer {
         dropped
     }
 
-    /// Sends commands to be proposed together by the other node; the future that comes back ends with each outcome's bytes.
+    /// Sends a command to be proposed by the other node; the future that comes back ends with the outcome's bytes.
     ///
     /// Commands that are handed over one after the other are proposed in that order.
     pub fn propose(
         &self,
         group: GroupId,
-        commands: Vec<Bytes>,
-    ) -> Result<impl Future<Output = Result<Vec<Vec<u8>>, DriveError>> + use<>, NotSent> {
+        command: Bytes,
+    ) -> Result<impl Future<Output = Result<Vec<u8>, DriveError>> + use<>, NotSent> {
         if !self.is_connected() {
             return Err(NotSent(self.id));
         }
         let (reply, answer) = oneshot::channel();
-        let sent = self.commands.send(Forward { group, commands, reply });
+        let sent = self.commands.send(Forward { group, command, reply });
         sent.map_err(|_| NotSent(self.id))?;
         // What was handed to a connection and not answered was perhaps done.
         Ok(async { answer.await.unwrap_or(Err(DriveError::OutcomeUnknown)) })
@@ -391,15 +391,15 @@ impl Peer {
         let waiting = || waiting.lock().expect("nobody panics with the replies in hand");
         let pump = async {
             let mut id = 0;
-            while let Some(Forward { group, commands, reply }) = commands.recv().await {
+            while let Some(Forward { group, command, reply }) = commands.recv().await {
                 // Nobody waits for it any more: its caller was told that the outcome is unknown.
                 if reply.is_closed() {
                     continue;
                 }
                 id += 1;
                 waiting().insert(id, reply);
-                let crc = galoo_consensus::wire::crc_of_all(&commands);
-                let request = ProposeRequest { id, group: group.0, commands, crc };
+                let crc = galoo_consensus::wire::crc(&command);
+                let request = ProposeRequest { id, group: group.0, command, crc };
                 if sender.send(request).await.is_err() {
                     break;
                 }
@@ -414,7 +414,11 @@ impl Peer {
                     Err(status) => return status,
                 };
                 if let Some(reply) = waiting().remove(&answer.id) {
-                    let _ = reply.send(answer.not_done.map(not_done).map_or(Ok(answer.outcomes), Err));
+                    let _ = reply.send(match answer.result {
+                        Some(propose_response::Result::Outcome(outcome)) => Ok(outcome),
+                        Some(propose_response::Result::NotDone(answer)) => Err(not_done(answer)),
+                        None => Err(DriveError::OutcomeUnknown),
+                    });
                 }
             }
         };

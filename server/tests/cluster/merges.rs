@@ -3,9 +3,10 @@
 use serde_json::Value;
 
 use super::{
-    Nodes, galoo,
+    Nodes, done, galoo,
     members::{shards, three_of},
-    splits::beside_players,
+    splits::{beside_players, expect_events},
+    support::psql,
     wait_until,
 };
 
@@ -63,6 +64,39 @@ fn shards_of_a_group_are_read_before_they_are_written() {
         galoo(&["import", file.to_str().expect("UTF-8"), "--game", "g", "--addr", &addr]).expect("stored");
         (0..3).for_each(|node| assert_eq!(nodes.events(node, "g"), Ok("30".to_owned())));
     }
+}
+
+/// Batches of many producers are answered before their shards write them: none is lost or stored twice when shards are split under them, nor when all
+/// nodes die with what they hold.
+#[test]
+fn batches_for_many_shards_survive_splits_and_kills() {
+    const BATCH: u64 = 50;
+    let (mut nodes, _) = three_of(Nodes::new(3));
+    let addr = nodes.addrs().join(",");
+    galoo(&["game", "create", "g", "--shards", "12", "--groups", "2", "--addr", &addr]).expect("created");
+    let batch = BATCH.to_string();
+    let load =
+        ["bench", "append", "--game", "g", "--in-flight", "24", "--batch", &batch, "--rate", "200", "--addr", &addr];
+    let load = [&load[..], &["--seconds", "2", "--warm-up-seconds", "0"]].concat();
+    let mut calls = 0;
+    std::thread::scope(|scope| {
+        let splitting = scope.spawn(|| ["s2", "s3"].map(|shard| galoo(&["shard", "split", shard, "--addr", &addr])));
+        galoo(&load).map(|report| calls = report["calls"].as_u64().unwrap_or(0)).expect("no call fails");
+        splitting.join().expect("ends").into_iter().for_each(|split| drop(split.expect("split")));
+    });
+    done(nodes.kill(&[0, 1, 2]));
+    done(nodes.start_again(&[0, 1, 2]));
+    // Each producer numbers its events from 0, and each batch is whole.
+    let of_each = "select count(*) as events, count(distinct n) as numbers, max(n) + 1 as sent from events \
+                   group by split_part(player_id, '-', 2)";
+    let rows = psql(nodes.pg(0), "g", of_each).expect("answered");
+    assert!(rows.len() == 24 && rows.iter().all(|row| row[0] == row[1] && row[0] == row[2]), "{rows:?}");
+    let events: Vec<u64> = rows.iter().filter_map(|row| row[0].as_ref()?.parse().ok()).collect();
+    assert!(
+        events.iter().all(|events| events % BATCH == 0) && events.iter().sum::<u64>() >= calls * BATCH,
+        "{events:?}"
+    );
+    expect_events(&nodes, events.iter().sum());
 }
 
 /// A shard that cannot be seen to stand still everywhere goes on in its own group.

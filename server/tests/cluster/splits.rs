@@ -55,7 +55,7 @@ fn read_until(ended: &AtomicBool, addr: &str) -> u64 {
 }
 
 /// Every node has so many events of the game, and the same replicas.
-fn expect_events(nodes: &Nodes, count: u64) {
+pub(super) fn expect_events(nodes: &Nodes, count: u64) {
     for node in 0..3 {
         assert_eq!(nodes.events(node, "g").as_ref(), Ok(&count.to_string()));
     }

@@ -102,13 +102,13 @@ impl Draft {
 /// The cells that a command meets, by key.
 type Drafts = BTreeMap<Vec<u8>, Draft>;
 
-impl Turn<'_> {
+impl Turn {
     pub(super) fn mutate(&mut self, mut mutate: MutatePlayer) -> Result<Outcome> {
         if !self.owns(Token::of(&mutate.player_id)) {
             let detail = format!("player {:?} is not in the shard's range", mutate.player_id);
             return Ok(rejected(Reason::Reroute, 0, detail));
         }
-        self.shard.recent.note(1, || Token::of(&mutate.player_id));
+        self.recent.note(1, || Token::of(&mutate.player_id));
         let batch = mutate.batch.take();
         // Not of what the node adds that takes it: another one may add something else to a repeat.
         mutate.range = None;
@@ -129,7 +129,7 @@ impl Turn<'_> {
     }
 
     fn change(&mut self, mutate: MutatePlayer) -> Result<Outcome> {
-        let row_key = key::row(self.shard.keyspace, &mutate.player_id);
+        let row_key = key::row(self.keyspace, &mutate.player_id);
         let mut header = self.header(&row_key)?;
         let mut drafts = Drafts::new();
         for (index, condition) in mutate.preconditions.iter().enumerate() {
@@ -164,7 +164,7 @@ impl Turn<'_> {
         }
         let mut learned = Vec::new();
         for mutation in &mutate.mutations {
-            let cell = key::cell(self.shard.keyspace, &mutate.player_id, &mutation.family, &mutation.qualifier);
+            let cell = key::cell(self.keyspace, &mutate.player_id, &mutation.family, &mutation.qualifier);
             if let Some(value) = drafts.get(&cell).and_then(|draft| draft.value.as_ref()) {
                 learned.push((&mutation.family, &mutation.qualifier, value_kind(value)));
             }
@@ -189,7 +189,7 @@ impl Turn<'_> {
         }
         changed.into_iter().for_each(|changed| self.store_cell(changed));
         let first_seq = if mutate.events.is_empty() { 0 } else { self.state.last_seq + 1 };
-        self.learn_properties(mutate.properties);
+        self.learn_properties(&mutate.properties);
         for event in &mutate.events {
             self.store(event);
         }
@@ -252,7 +252,7 @@ impl Turn<'_> {
                 });
             }
         };
-        let range = key::cells(self.shard.keyspace, player, &selection);
+        let range = key::cells(self.keyspace, player, &selection);
         for (cell, row) in self.rows_of(Family::Cells, &range)? {
             let draft = Draft::new(&cell, Some(&row), self.hlc)?;
             if let (Entry::Vacant(place), true) = (drafts.entry(cell), draft.is_there()) {
@@ -264,7 +264,7 @@ impl Turn<'_> {
     }
 
     fn draft<'d>(&self, drafts: &'d mut Drafts, player: &str, family: &str, qualifier: &str) -> Result<&'d mut Draft> {
-        let cell = key::cell(self.shard.keyspace, player, family, qualifier);
+        let cell = key::cell(self.keyspace, player, family, qualifier);
         Ok(match drafts.entry(cell) {
             Entry::Occupied(draft) => draft.into_mut(),
             Entry::Vacant(place) => {
@@ -283,7 +283,7 @@ impl Turn<'_> {
 
     /// Returns how many cells a player has.
     pub(super) fn count_cells(&self, player: &str) -> Result<u32> {
-        let header = self.header(&key::row(self.shard.keyspace, player))?;
+        let header = self.header(&key::row(self.keyspace, player))?;
         Ok(self.counted(player, header)?.cells)
     }
 
@@ -293,7 +293,7 @@ impl Turn<'_> {
             return Ok(header);
         }
         let (mut counted, mut expired) = (Header { version: header.version, ..Header::default() }, Hlc(0));
-        for (cell, row) in self.rows_of(Family::Cells, &key::cells(self.shard.keyspace, player, &Selection::Row))? {
+        for (cell, row) in self.rows_of(Family::Cells, &key::cells(self.keyspace, player, &Selection::Row))? {
             let expires = Current::decode(&row)?.expires();
             if expires > self.hlc {
                 counted.add((cell.len() + row.len()) as u64, expires);
@@ -321,7 +321,7 @@ impl Turn<'_> {
 
     /// Adds a qualifier and its value's kind to the catalog.
     fn learn_qualifier(&mut self, family: &str, qualifier: &str, kind: u8) -> Result<()> {
-        let catalog = key::qualifier(self.shard.keyspace, family, qualifier);
+        let catalog = key::qualifier(self.keyspace, family, qualifier);
         let known = self.get(Family::Meta, &catalog)?.and_then(|kinds| kinds.first().copied()).unwrap_or(0);
         let all = known | kind;
         if all != known {

@@ -2,9 +2,9 @@
 //!
 //! Events are added up by a commutative hash of what they say, so that it is the same whether they are in chunks or in
 //! segments; state that can be read and the producer table hash as rows in order. Which chunk or file an event is in does
-//! not count.
+//! not count, nor which producers are packed.
 
-use std::sync::Arc;
+use std::{collections::BTreeMap, sync::Arc};
 
 use arrow::{
     array::AsArray,
@@ -13,6 +13,7 @@ use arrow::{
 use galoo_proto::Hlc;
 use xxhash_rust::xxh3::Xxh3;
 
+use super::unpack_producers;
 use crate::{
     Result, cell,
     engine::{Direction, Family},
@@ -66,25 +67,48 @@ impl Checksum {
                 "INV-S4: {read} events read of a source of {rows}"
             );
         }
-        let mut rows_hash = Xxh3::new();
-        let gc = Hlc(view.state().gc_hlc);
-        for family in [Family::Cells, Family::History, Family::Producers] {
-            let range = key::keyspace_range(view.keyspace());
-            let mut rows = view.reader().rows(family, &range.start..&range.end, Direction::Forward)?;
-            while let Some((key, value)) = rows.next()? {
-                // Each replica drops what cannot be read any more at a moment of its own.
-                if !cell::is_readable(family, value, gc) {
-                    continue;
-                }
-                // The keyspace is local to the node.
-                rows_hash.update(&key[8..]);
-                rows_hash.update(&(value.len() as u64).to_le_bytes());
-                rows_hash.update(value);
-            }
-        }
-        let sum = sum.wrapping_add(rows_hash.digest()).wrapping_add(view.state().last_seq);
+        let sum = sum.wrapping_add(rows_hash(view)?).wrapping_add(view.state().last_seq);
         Ok(Self { applied: view.state().applied, events, sum })
     }
+}
+
+/// Hashes state and producers, row by row.
+fn rows_hash(view: &View) -> Result<u64> {
+    let (keyspace, gc, mut hash) = (view.keyspace(), Hlc(view.state().gc_hlc), Xxh3::new());
+    let mut add = |key: &[u8], value: &[u8]| {
+        // The keyspace is local to the node.
+        hash.update(&key[8..]);
+        hash.update(&(value.len() as u64).to_le_bytes());
+        hash.update(value);
+    };
+    let range = key::keyspace_range(keyspace);
+    for family in [Family::Cells, Family::History] {
+        let mut rows = view.reader().rows(family, &range.start..&range.end, Direction::Forward)?;
+        while let Some((key, value)) = rows.next()? {
+            // Each replica drops what cannot be read any more at a moment of its own.
+            if cell::is_readable(family, value, gc) {
+                add(key, value);
+            }
+        }
+    }
+    let packed_key = key::packed_producers(keyspace);
+    let packed = view.reader().get(Family::Producers, &packed_key)?.unwrap_or_default();
+    let own = |(id, row)| (key::producer(keyspace, id), row);
+    let mut packed: BTreeMap<_, _> = unpack_producers(&packed)?.into_iter().map(own).collect();
+    let mut rows = view.reader().rows(Family::Producers, &range.start..&range.end, Direction::Forward)?;
+    while let Some((key, value)) = rows.next()? {
+        // The packed row comes behind the own ones: none of its producers is left over.
+        let mut is_newest = key != packed_key;
+        while let Some(first) = packed.first_entry().filter(|first| first.key().as_slice() <= key) {
+            let (its_key, row) = first.remove_entry();
+            is_newest &= its_key != key;
+            add(&its_key, row);
+        }
+        if is_newest {
+            add(key, value);
+        }
+    }
+    Ok(hash.digest())
 }
 
 fn hash_text(hash: &mut Xxh3, text: &str) {

@@ -16,9 +16,9 @@ use crate::{
     rollup::{self, Definition},
 };
 
-impl Turn<'_> {
+impl Turn {
     pub(super) fn forget(&mut self, forget: &ForgetPlayer) -> Result<Outcome> {
-        let (keyspace, player) = (self.shard.keyspace, forget.player_id.as_str());
+        let (keyspace, player) = (self.keyspace, forget.player_id.as_str());
         if !self.owns(Token::of(player)) {
             return Ok(rejected(Reason::Reroute, 0, format!("player {player:?} is not in the shard's range")));
         }
@@ -48,7 +48,7 @@ impl Turn<'_> {
 
     /// Keys of the cells of rollups that name a player. They are this replica's own, as far as it has covered.
     fn rollup_cells_of(&self, player: &str) -> Result<Vec<Vec<u8>>> {
-        let (engine, keyspace) = (&self.shard.engine, self.shard.keyspace);
+        let (engine, keyspace) = (&self.engine, self.keyspace);
         let range = key::rollups(keyspace);
         let mut rollups = Vec::new();
         let mut rows = engine.rows(Family::Meta, &range.start..&range.end, Direction::Forward)?;

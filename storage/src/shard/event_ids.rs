@@ -33,7 +33,7 @@ fn hash(event: &Event) -> u128 {
     hash.digest128()
 }
 
-impl Turn<'_> {
+impl Turn {
     /// Finds the events of a batch whose ids are known, or stand further in front in the batch, and keeps the other ids:
     /// true in an event's place when it is not to be stored. Empty when no event has an id.
     pub(super) fn repeated(&mut self, events: &[Event]) -> Result<Vec<bool>> {
@@ -41,12 +41,11 @@ impl Turn<'_> {
         if named.is_empty() {
             return Ok(Vec::new());
         }
-        let (keyspace, slice) = (self.shard.keyspace, self.slice());
+        let (keyspace, slice) = (self.keyspace, self.slice());
         let ids: Vec<_> =
             named.iter().map(|place| (Token::of(&events[*place].player_id), hash(&events[*place]))).collect();
         let keys = |slice| ids.iter().map(move |(token, id)| key::event_id(keyspace, slice, *token, *id));
-        let found =
-            self.shard.engine.get_many(Family::Producers, &keys(slice).chain(keys(slice - 1)).collect::<Vec<_>>())?;
+        let found = self.engine.get_many(Family::Producers, &keys(slice).chain(keys(slice - 1)).collect::<Vec<_>>())?;
         let (newest, before) = found.split_at(ids.len());
         let window_ms = window_ms(&self.state.event_ids.unwrap_or_default());
         let mut repeated = vec![false; events.len()];
@@ -70,7 +69,7 @@ impl Turn<'_> {
 
     /// Returns the slice that ids are written into, after beginning one and letting older ones go if it is time.
     fn slice(&mut self) -> u64 {
-        let (hlc, keyspace) = (self.hlc, self.shard.keyspace);
+        let (hlc, keyspace) = (self.hlc, self.keyspace);
         let ids = self.state.event_ids.get_or_insert_default();
         let begins = ids.slice == 0 || hlc.millis() - Hlc(ids.began_hlc).millis() >= window_ms(ids);
         if begins {

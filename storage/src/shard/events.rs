@@ -2,7 +2,9 @@
 
 use galoo_proto::{
     ChunkId, Seq, Token,
-    command::{AppendEvents, Appended, Outcome, outcome},
+    command::{
+        AppendEvents, AppendParts, Appended, BatchId, Outcome, PropertyKinds, TokenRange, append_parts::Part, outcome,
+    },
     record,
     validate::event_bytes,
     value::Event,
@@ -16,18 +18,44 @@ use super::{
 };
 use crate::{Result, chunk};
 
-impl Turn<'_> {
-    pub(super) fn append(&mut self, append: AppendEvents) -> Result<Outcome> {
+/// A shard's part of a batch, as [`AppendEvents`] says it: alone in its command or not.
+#[derive(Clone, Copy)]
+pub(super) struct Append<'a> {
+    range: Option<TokenRange>,
+    batch: Option<&'a BatchId>,
+    pub(super) events: &'a [Event],
+    properties: &'a [PropertyKinds],
+    pub(super) places: &'a [u32],
+    batch_events: u32,
+}
+
+impl<'a> Append<'a> {
+    pub(super) fn alone(append: &'a AppendEvents) -> Self {
+        let AppendEvents { range, batch, events, properties, places, batch_events } = append;
+        Self { range: *range, batch: batch.as_ref(), events, properties, places, batch_events: *batch_events }
+    }
+
+    pub(super) fn part(all: &'a AppendParts, Part { range, events, places, .. }: &'a Part) -> Self {
+        let AppendParts { batch, properties, batch_events, .. } = all;
+        Self { range: *range, batch: batch.as_ref(), events, properties, places, batch_events: *batch_events }
+    }
+}
+
+impl Turn {
+    pub(super) fn append(&mut self, append: Append<'_>) -> Result<Outcome> {
+        if let Some(rejected) = self.reroute(append.range) {
+            return Ok(rejected);
+        }
         if let Some(event) = append.events.iter().find(|event| !self.owns(Token::of(&event.player_id))) {
             let detail = format!("player {:?} is not in the shard's range", event.player_id);
             return Ok(rejected(galoo_proto::command::rejection::Reason::Reroute, 0, detail));
         }
         if let Some(event) = append.events.first() {
-            self.shard.recent.note(append.events.len(), || Token::of(&event.player_id));
+            self.recent.note(append.events.len(), || Token::of(&event.player_id));
         }
-        let stored_before = match &append.batch {
+        let stored_before = match append.batch {
             None => 0,
-            Some(batch) => match self.repeat_of_events(batch, &append)? {
+            Some(batch) => match self.repeat_of_events(batch, append)? {
                 Repeat::New => 0,
                 Repeat::Grown { count } => count,
                 Repeat::Answered(outcome) => return Ok(outcome),
@@ -51,9 +79,9 @@ impl Turn<'_> {
             repeated: u32::try_from(new.len()).unwrap_or(u32::MAX) - count,
         };
         let outcome = Outcome { result: Some(outcome::Result::Appended(appended)) };
-        if let Some(batch) = &append.batch {
+        if let Some(batch) = append.batch {
             let kept = record::BatchOutcome {
-                content_hash: content_hash(&append.events),
+                content_hash: content_hash(append.events),
                 count: u32::try_from(append.events.len()).unwrap_or(u32::MAX),
                 may_grow: batch.may_grow,
                 outcome: Some(outcome.clone()),

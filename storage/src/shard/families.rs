@@ -1,7 +1,7 @@
 //! Declared families, as commands: a declaration enters the shard's log, so that every replica keeps the same values from
 //! the same command on.
 
-use std::{collections::BTreeMap, sync::Arc};
+use std::collections::BTreeMap;
 
 use galoo_proto::{
     Hlc, Keyspace,
@@ -42,13 +42,13 @@ pub(super) struct Keeping {
     pub(super) expires: Hlc,
 }
 
-impl Turn<'_> {
+impl Turn {
     pub(super) fn define_family(&mut self, family: FamilyDefinition) -> Outcome {
         let known = self.families.get(&family.name).map_or(0, |known| known.revision);
         let changed = known < family.revision;
         if changed {
-            self.put(Family::Meta, key::family(self.shard.keyspace, &family.name), family.encode_to_vec());
-            Arc::make_mut(&mut self.families).insert(family.name.clone(), family);
+            self.put(Family::Meta, key::family(self.keyspace, &family.name), family.encode_to_vec());
+            self.families.insert(family.name.clone(), family);
         }
         family_changed(changed)
     }
@@ -56,8 +56,8 @@ impl Turn<'_> {
     pub(super) fn drop_family(&mut self, DropFamily { name, revision }: &DropFamily) -> Outcome {
         let changed = self.families.get(name).is_some_and(|known| known.revision <= *revision);
         if changed {
-            self.delete(Family::Meta, key::family(self.shard.keyspace, name));
-            Arc::make_mut(&mut self.families).remove(name);
+            self.delete(Family::Meta, key::family(self.keyspace, name));
+            self.families.remove(name);
         }
         family_changed(changed)
     }

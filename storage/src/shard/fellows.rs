@@ -18,6 +18,8 @@ use crate::{
 
 /// Of a command, which does not know it.
 const SHARD_FIELD: u32 = 3;
+/// `append_parts` and `append` in a command.
+const APPEND_FIELDS: [u32; 2] = [28, 10];
 
 /// Names the shard behind an encoded command that it is for: a later value of a field wins.
 pub fn address(command: &mut Vec<u8>, shard: ShardId) {
@@ -42,6 +44,11 @@ pub(super) fn last(mut command: &[u8], field: u32) -> Option<&[u8]> {
 pub fn addressee(command: &[u8]) -> Option<ShardId> {
     let named = decode_varint(&mut last(command, SHARD_FIELD)?).ok()?;
     (named != 0).then_some(ShardId(named))
+}
+
+/// Whether a command brings events and nothing else.
+pub fn appends(command: &[u8]) -> bool {
+    APPEND_FIELDS.iter().any(|field| last(command, *field).is_some())
 }
 
 /// A shard in the group of another one.
@@ -94,7 +101,7 @@ impl Shard {
             if row.is_none() {
                 first_states.put(Family::Meta, key::state(fellow.keyspace), shard.state.encode_to_vec());
             }
-            opened.push(Self { is_fellow: true, ..shard });
+            opened.push(Self { first: Some(ShardId(self.state.shard)), ..shard });
         }
         if !first_states.is_empty() {
             self.engine.write(first_states)?;
@@ -120,5 +127,13 @@ mod tests {
         assert_eq!(Command::decode(encoded.as_slice()), Ok(command));
         encoded.pop();
         assert_eq!(addressee(&encoded), None, "it is torn");
+    }
+
+    #[test]
+    fn appends_are_known_without_being_decoded() {
+        let bodies =
+            [Body::Append(Default::default()), Body::AppendParts(Default::default()), Body::Mutate(Default::default())];
+        let command = |body| Command { version: 1, hlc: 7, body: Some(body) }.encode_to_vec();
+        assert_eq!(bodies.map(|body| appends(&command(body))), [true, true, false]);
     }
 }

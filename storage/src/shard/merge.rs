@@ -17,22 +17,25 @@ use std::sync::atomic::Ordering;
 
 use galoo_proto::{
     Keyspace, ShardId,
-    command::{Command, Join, MergeStepped, Outcome, command::Body, outcome},
+    command::{Join, MergeStepped, Outcome, command::Body, outcome},
     record::{Merge, ShardState},
 };
 use prost::Message;
 
 use super::{
-    Fellow, Shard, decode_state, elsewhere,
+    Fellow, HashMap, Shard, decode_state, elsewhere,
     fellows::{fellows_in, last},
     read_state, split,
-    turn::Turn,
+    turn::{Order, Turn},
 };
 use crate::{
     Error, Result,
     engine::{Engine, Family, Reader},
     key,
 };
+
+/// Where shards are that are about to join a group.
+pub(super) type Invited = HashMap<ShardId, Keyspace>;
 
 /// [`Body::Join`] in a command.
 const JOIN_FIELD: u32 = 27;
@@ -92,7 +95,7 @@ impl Shard {
 
     /// Whether it is in the group of another one.
     pub fn is_fellow(&self) -> bool {
-        self.is_fellow
+        self.first.is_some()
     }
 
     /// Tells where a shard is on this node that the next entry takes into the group.
@@ -106,14 +109,14 @@ impl Shard {
     }
 }
 
-impl Turn<'_> {
+impl Turn {
     pub(super) fn is_frozen(&self) -> bool {
         merge_of(&self.state).frozen
     }
 
     /// Whether a command ends it that the shard stands still.
-    pub(super) fn is_thawed_by(&self, command: &Command) -> bool {
-        matches!(&command.body, Some(Body::Thaw(thaw)) if thaw.merge >= merge_of(&self.state).number)
+    pub(super) fn is_thawed_by(&self, order: &Order<'_>) -> bool {
+        matches!(order, Order::Command(Some(Body::Thaw(thaw))) if thaw.merge >= merge_of(&self.state).number)
     }
 
     pub(super) fn freeze(&mut self, merge: u64) -> Outcome {
@@ -133,16 +136,16 @@ impl Turn<'_> {
     }
 
     /// Takes another shard into the group.
-    pub(super) fn join(&mut self, join: &Join) -> Result<Outcome> {
-        let (shard, first) = (ShardId(join.shard), self.shard.keyspace);
+    pub(super) fn join(&mut self, join: &Join, invited: &Invited) -> Result<Outcome> {
+        let (shard, first) = (ShardId(join.shard), self.keyspace);
         let fellow = key::fellow(first, shard);
         if self.get(Family::Meta, &fellow)?.is_some() {
             return Ok(stepped(false));
         }
         let missing =
             || Error::row("shard that joins", format!("{shard} does not stand still here for merge {}", join.merge));
-        let keyspace = *self.shard.invited.get(&shard).ok_or_else(missing)?;
-        let state = read_state(self.shard.engine.as_ref(), keyspace)?.ok_or_else(missing)?;
+        let keyspace = *invited.get(&shard).ok_or_else(missing)?;
+        let state = read_state(self.engine.as_ref(), keyspace)?.ok_or_else(missing)?;
         let merge = merge_of(&state);
         if state.shard != shard.0 || !merge.frozen || merge.number != join.merge {
             return Err(missing());
@@ -165,7 +168,7 @@ mod tests {
 
     use galoo_proto::{
         GameId, TokenRange,
-        command::{DropEventsBefore, Freeze, Thaw, outcome::Result as Answer, rejection::Reason},
+        command::{Command, DropEventsBefore, Freeze, Thaw, outcome::Result as Answer, rejection::Reason},
     };
 
     use super::*;

@@ -10,25 +10,29 @@
 //! registers again is known again, and keeps where the watermark was: what it sent before its eviction is refused for good.
 //!
 //! Outcomes are bounded in bytes too: those of one producer, which is refused until it says that it has some of them, and
-//! all of a shard's, beyond which producers are evicted. How they lie in rows is [`outcomes`]' matter.
+//! all of a shard's, beyond which producers are evicted. How they lie in rows is [`outcomes`]' matter, and [`table`]'s.
 
 mod outcomes;
-
-use std::borrow::Cow;
+mod table;
 
 use galoo_proto::{
     Hlc,
-    command::{AppendEvents, Appended, BatchId, Mutated, Outcome, outcome, rejection::Reason},
+    command::{Appended, BatchId, Mutated, Outcome, outcome, rejection::Reason},
     ids::producer_group,
     limits::{
         EVICTIONS_MAX, OUTCOME_BYTES_MAX, PRODUCER_OUTCOME_BYTES_MAX, PRODUCER_WINDOW, PRODUCERS_MAX, SOURCES_MAX,
     },
     record,
 };
-use prost::Message;
 
-pub(crate) use self::outcomes::unfold;
-use super::{events::content_hash, registered, rejected, turn::Turn};
+use self::table::Place;
+pub(super) use self::table::Table;
+pub(crate) use self::{outcomes::unfold, table::unpack};
+use super::{
+    events::{Append, content_hash},
+    registered, rejected,
+    turn::Turn,
+};
 use crate::{
     Error, Result,
     engine::{Direction, Family},
@@ -51,9 +55,9 @@ pub(super) enum Repeat {
     Answered(Outcome),
 }
 
-impl Turn<'_> {
-    pub(super) fn repeat_of_events(&mut self, batch: &BatchId, append: &AppendEvents) -> Result<Repeat> {
-        let events = &append.events;
+impl Turn {
+    pub(super) fn repeat_of_events(&mut self, batch: &BatchId, append: Append<'_>) -> Result<Repeat> {
+        let events = append.events;
         let first = match self.admit(batch)? {
             Admission::Refused(outcome) => return Ok(Repeat::Answered(outcome)),
             Admission::BelowFloor => {
@@ -106,26 +110,26 @@ impl Turn<'_> {
     }
 
     fn admit(&mut self, batch: &BatchId) -> Result<Admission> {
-        let known = self.producer(&batch.producer_id)?;
-        let forgotten = known.as_ref().map_or(self.state.producers_watermark, |producer| producer.registered_above);
+        let place = self.producer(&batch.producer_id)?;
+        let known = self.producers.get(place);
+        let forgotten = known.map_or(self.state.producers_watermark, |producer| producer.registered_above);
         if batch.registered_at <= forgotten {
             let detail = format!("the registration of producer {:?} is not known any more", batch.producer_id);
             return Ok(Admission::Refused(rejected(Reason::ProducerExpired, 0, detail)));
         }
-        let Some(mut producer) = known else {
+        if known.is_some_and(|known| batch.registered_at > known.registered_at || batch.epoch > known.epoch)
+            && let Some(heard) = self.producers.change(place)
+        {
+            // Also of a batch that is only answered, or refused: it may come again when the producer is evicted.
+            heard.registered_at = heard.registered_at.max(batch.registered_at);
+            heard.epoch = heard.epoch.max(batch.epoch);
+        }
+        let Some(producer) = self.producers.get(place) else {
             if batch.number >= batch.acked_below.saturating_add(PRODUCER_WINDOW) {
                 return Ok(Admission::Refused(too_far(batch, batch.acked_below)));
             }
             return Ok(Admission::New);
         };
-        if batch.registered_at > producer.registered_at || batch.epoch > producer.epoch {
-            // Also of a batch that is only answered, or refused: it may come again when the producer is evicted.
-            let mut heard = producer.into_owned();
-            heard.registered_at = heard.registered_at.max(batch.registered_at);
-            heard.epoch = heard.epoch.max(batch.epoch);
-            self.producers.insert(batch.producer_id.clone(), Some(heard.clone()));
-            producer = Cow::Owned(heard);
-        }
         if batch.epoch < producer.epoch {
             let detail = format!("producer {:?} has epoch {}, not {}", batch.producer_id, producer.epoch, batch.epoch);
             return Ok(Admission::Refused(rejected(Reason::ProducerFenced, producer.epoch, detail)));
@@ -137,7 +141,7 @@ impl Turn<'_> {
         if batch.number >= floor.saturating_add(PRODUCER_WINDOW) {
             return Ok(Admission::Refused(too_far(batch, floor)));
         }
-        if let Some(first) = self.first_outcome(&batch.producer_id, &producer, batch.number)? {
+        if let Some(first) = self.first_outcome(&batch.producer_id, producer, batch.number)? {
             return Ok(Admission::Known(first));
         }
         // Without the number at the floor, its producer could never say that it has the answers behind it.
@@ -145,10 +149,10 @@ impl Turn<'_> {
             return Ok(Admission::New);
         }
         // What the batch says that its producer has counts, also if there is no room for it yet.
-        let mut producer = producer.into_owned();
+        let mut producer = producer.clone();
         self.forget_outcomes(&batch.producer_id, &mut producer, floor)?;
         let (bytes, limit) = (producer.outcome_bytes, PRODUCER_OUTCOME_BYTES_MAX);
-        self.producers.insert(batch.producer_id.clone(), Some(producer));
+        *self.producers.change(place) = Some(producer);
         if bytes < limit {
             return Ok(Admission::New);
         }
@@ -156,25 +160,17 @@ impl Turn<'_> {
         Ok(Admission::Refused(rejected(Reason::OutcomesFull, limit, detail)))
     }
 
-    /// The producer as the commands before this one left it.
-    fn producer(&self, id: &str) -> Result<Option<Cow<'_, record::Producer>>> {
-        if let Some(changed) = self.producers.get(id) {
-            return Ok(changed.as_ref().map(Cow::Borrowed));
-        }
-        if let Some(known) = self.shard.producers.get(id) {
-            return Ok(Some(Cow::Borrowed(known)));
-        }
-        let bytes = self.shard.engine.get(Family::Producers, &key::producer(self.shard.keyspace, id))?;
-        let decode = |bytes: Vec<u8>| record::Producer::decode(bytes.as_slice());
-        let producer = bytes.map(decode).transpose().map_err(|error| Error::row("producer", error))?;
-        Ok(producer.map(Cow::Owned))
+    /// Finds a producer as the commands before this one left it.
+    fn producer(&mut self, id: &str) -> Result<Place> {
+        self.producers.find(self.engine.as_ref(), self.keyspace, id)
     }
 
     /// Keeps the outcome of a batch that was admitted, moves the producer's floor and its place in the order of eviction.
     pub(super) fn remember(&mut self, batch: &BatchId, kept: record::BatchOutcome) -> Result<()> {
-        let keyspace = self.shard.keyspace;
+        let keyspace = self.keyspace;
         let id = batch.producer_id.as_str();
-        let known = self.producer(id)?.map(Cow::into_owned);
+        let place = self.producer(id)?;
+        let known = self.producers.change(place).take();
         let is_new = known.is_none();
         let new = || record::Producer {
             epoch: batch.epoch,
@@ -186,7 +182,8 @@ impl Turn<'_> {
         for _ in 0..EVICTIONS_MAX {
             let is_full = is_new && self.state.producers >= PRODUCERS_MAX;
             let evicts = is_full || self.state.outcome_bytes >= OUTCOME_BYTES_MAX;
-            if !evicts || !self.evict_producer(id)? {
+            let its_place = || (!is_new).then(|| key::eviction(keyspace, producer.used_index, id));
+            if !evicts || !self.evict_producer(its_place())? {
                 break;
             }
         }
@@ -204,16 +201,14 @@ impl Turn<'_> {
         let floor = producer.floor.max(batch.acked_below.min(batch.number));
         self.forget_outcomes(id, &mut producer, floor)?;
         self.keep_outcome(id, &mut producer, batch.number, kept)?;
-        self.producers.insert(batch.producer_id.clone(), Some(producer));
+        *self.producers.change(place) = Some(producer);
         Ok(())
     }
 
-    /// Lets go of the producer whose use lies furthest back, but not of the one that is at it.
-    fn evict_producer(&mut self, at_it: &str) -> Result<bool> {
-        let keyspace = self.shard.keyspace;
-        let its_place = self.producer(at_it)?.map(|known| key::eviction(keyspace, known.used_index, at_it));
-        let range = key::evictions(keyspace);
-        let mut places = self.shard.engine.rows(Family::Producers, &range.start..&range.end, Direction::Forward)?;
+    /// Lets go of the producer whose use lies furthest back, but not of the one that is at it, which has this place in that order.
+    fn evict_producer(&mut self, its_place: Option<Vec<u8>>) -> Result<bool> {
+        let range = key::evictions(self.keyspace);
+        let mut places = self.engine.rows(Family::Producers, &range.start..&range.end, Direction::Forward)?;
         let mut first = None;
         while first.is_none()
             && let Some((place, _)) = places.next()?
@@ -228,13 +223,13 @@ impl Turn<'_> {
         let Some(place) = first.into_iter().chain(set).min() else { return Ok(false) };
         let id = key::evicted_producer(&place)?;
         self.unset(Family::Producers, place);
-        if let Some(producer) = self.producer(&id)?.map(Cow::into_owned) {
+        let evicted = self.producer(&id)?;
+        if let Some(producer) = self.producers.change(evicted).take() {
             self.state.producers_watermark = self.state.producers_watermark.max(producer.registered_at);
             self.drop_outcomes(&id, &producer);
             // Nothing that was removed of it in this turn may be found by one of its name that comes back.
             self.write_now();
         }
-        self.producers.insert(id, None);
         self.state.producers -= 1;
         Ok(true)
     }
@@ -244,7 +239,7 @@ impl Turn<'_> {
         if !producer_id.starts_with("file:") && !producer_id.starts_with("source:") {
             return Ok(registered(self.hlc));
         }
-        let key = key::source(self.shard.keyspace, producer_group(producer_id), producer_id);
+        let key = key::source(self.keyspace, producer_group(producer_id), producer_id);
         if let Some(bytes) = self.get(Family::Producers, &key)? {
             let bytes: [u8; 8] = bytes.try_into().map_err(|_| Error::row("source registration", "not 8 bytes"))?;
             return Ok(registered(Hlc(u64::from_be_bytes(bytes))));
@@ -277,7 +272,7 @@ fn conflict(batch: &BatchId) -> Outcome {
 }
 
 /// How many of a part's events are among the first so many of its batch; `None` where that was not said.
-fn stored_of_batch(append: &AppendEvents, batch_events: u32) -> Option<usize> {
+fn stored_of_batch(append: Append<'_>, batch_events: u32) -> Option<usize> {
     let is_said = batch_events > 0 && append.places.len() == append.events.len();
     is_said.then(|| append.places.partition_point(|place| *place < batch_events))
 }

@@ -23,17 +23,17 @@ use crate::{
 /// How exactly it is kept when a property was last seen.
 const SEEN_MS: u64 = 3_600_000;
 
-impl Turn<'_> {
+impl Turn {
     /// Adds new names and kinds to the catalog. Beyond its limit a name gets no column; its values are kept all the same.
-    pub(super) fn learn_properties(&mut self, properties: Vec<PropertyKinds>) {
+    pub(super) fn learn_properties(&mut self, properties: &[PropertyKinds]) {
         let now_ms = self.hlc.millis();
         for PropertyKinds { name, kinds } in properties {
-            let known = self.new_properties.get(&name).or_else(|| self.shard.properties.get(&name)).copied();
+            let known = self.properties.get(name).copied();
             if known.is_none() && self.state.properties >= PROPERTIES_MAX {
                 continue;
             }
             let before = known.unwrap_or(record::Property { first_seen_ms: now_ms, ..Default::default() });
-            let kinds = Kinds(before.kinds as u8).with(Kinds(kinds as u8)).0.into();
+            let kinds = Kinds(before.kinds as u8).with(Kinds(*kinds as u8)).0.into();
             let last_seen_ms = before.last_seen_ms.max(now_ms / SEEN_MS * SEEN_MS);
             let seen = record::Property { kinds, last_seen_ms, ..before };
             if known == Some(seen) {
@@ -41,14 +41,14 @@ impl Turn<'_> {
             }
             self.state.properties += u64::from(known.is_none());
             self.state.properties_revision += u64::from(known.is_none_or(|known| known.kinds != seen.kinds));
-            self.put(Family::Meta, key::property(self.shard.keyspace, &name), seen.encode_to_vec());
-            self.new_properties.insert(name, seen);
+            self.put(Family::Meta, key::property(self.keyspace, name), seen.encode_to_vec());
+            self.properties.insert(name.clone(), seen);
         }
     }
 
     /// Takes what a game declares of its properties, in the place of what it declared before.
     pub(super) fn declare_properties(&mut self, declared: &PropertyDeclarations) -> Result<Outcome> {
-        let key = key::declared(self.shard.keyspace);
+        let key = key::declared(self.keyspace);
         let known = self.get(Family::Meta, &key)?.map(|row| decode_declared(&row)).transpose()?;
         let changed = known.is_none_or(|known| known.revision < declared.revision);
         if changed {

@@ -13,7 +13,7 @@ use prost::Message;
 use super::{rejected, turn::Turn};
 use crate::{Error, Result, engine::Family, key, rollup};
 
-impl Turn<'_> {
+impl Turn {
     pub(super) fn define_rollup(&mut self, rollup: &Rollup) -> Result<Outcome> {
         if rollup.version > rollup::FORMAT_VERSION {
             let known = rollup::FORMAT_VERSION;
@@ -22,7 +22,7 @@ impl Turn<'_> {
         if let Err(reason) = rollup::Definition::parse(rollup) {
             return Ok(rejected(Reason::InvalidRollup, 0, reason.to_string()));
         }
-        let key = key::rollup(self.shard.keyspace, RollupId(rollup.id));
+        let key = key::rollup(self.keyspace, RollupId(rollup.id));
         let known = self.get(Family::Meta, &key)?;
         if let Some(row) = &known
             && let Some(ends_ms) = rollup.ends_ms
@@ -48,9 +48,9 @@ impl Turn<'_> {
         if rollup.ends_ms.is_some() {
             return Ok(rollup_changed(false));
         }
-        let (shard, id) = (self.shard, RollupId(rollup.id));
+        let id = RollupId(rollup.id);
         for tier in 0..rollup.tiers.len() {
-            let cells = rollup::expiry::cells_from(shard.engine.as_ref(), shard.keyspace, id, tier as u8, ends_ms)?;
+            let cells = rollup::expiry::cells_from(self.engine.as_ref(), self.keyspace, id, tier as u8, ends_ms)?;
             cells.into_iter().for_each(|cells| self.delete_range(Family::Rollups, cells));
         }
         self.set(Family::Meta, key, Rollup { ends_ms: Some(ends_ms), ..rollup }.encode_to_vec());
@@ -59,7 +59,7 @@ impl Turn<'_> {
 
     /// Moves the first bucket that a tier keeps; never back.
     pub(super) fn drop_buckets(&mut self, drop: &DropBuckets) -> Result<Outcome> {
-        let (keyspace, id) = (self.shard.keyspace, RollupId(drop.rollup));
+        let (keyspace, id) = (self.keyspace, RollupId(drop.rollup));
         let key = key::rollup(keyspace, id);
         let Some(row) = self.get(Family::Meta, &key)? else { return Ok(rollup_changed(false)) };
         let mut rollup = Rollup::decode(row.as_slice()).map_err(|error| Error::row("rollup", error))?;
@@ -80,7 +80,7 @@ impl Turn<'_> {
     }
 
     pub(super) fn drop_rollup(&mut self, id: RollupId) -> Result<Outcome> {
-        let keyspace = self.shard.keyspace;
+        let keyspace = self.keyspace;
         let key = key::rollup(keyspace, id);
         let changed = self.get(Family::Meta, &key)?.is_some();
         if changed {

@@ -401,11 +401,11 @@ pub(super) fn kept_before(reader: &dyn Reader, keyspace: Keyspace) -> Result<Opt
     Ok(states.iter().filter(|(child, applied)| *applied == child.index).map(|(child, _)| child.index - 1).min())
 }
 
-impl Turn<'_> {
+impl Turn {
     /// Makes the shard smaller. The rest is done when the turn is written.
     pub(super) fn split(&mut self, split: Split) -> Result<Outcome> {
         let done = |changed| Outcome { result: Some(outcome::Result::SplitDone(SplitDone { changed })) };
-        let (keyspace, range, start) = (self.shard.keyspace, self.shard.range(), Token(split.start));
+        let (keyspace, range, start) = (self.keyspace, self.range(), Token(split.start));
         if self.get(Family::Meta, &key::child(keyspace, ShardId(split.shard)))?.is_some() {
             return Ok(done(false));
         }

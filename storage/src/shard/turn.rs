@@ -1,46 +1,64 @@
-//! What apply works on: the changes of entries' commands, before they are written together.
+//! What apply works on: a shard as commands leave it, and their changes until they are written together. That is one *turn*; the next goes on from it.
 
 use std::{collections::BTreeMap, ops::Range, sync::Arc};
 
 use galoo_proto::{
-    ChunkId, Hlc, RollupId, Seq, Token, TokenRange,
-    command::{Command, EventsDropped, GcTimeMoved, Outcome, Sealed, Split, command::Body, outcome, rejection::Reason},
+    ChunkId, Hlc, Keyspace, RollupId, Seq, Token, TokenRange,
+    command::{EventsDropped, GcTimeMoved, Outcome, Sealed, Split, command::Body, outcome, rejection::Reason},
     record,
 };
 use prost::Message;
 
-use super::{HashMap, Shard, families::Families, new_chunk, rejected};
+use super::{
+    FORMAT_VERSION, HashMap, Recent, Shard,
+    events::Append,
+    families::{Families, read_families},
+    merge::{self, Invited},
+    new_chunk,
+    producers::Table,
+    read_properties, rejected,
+};
 use crate::{
     Error, Result,
-    engine::{Direction, Family, WriteBatch},
+    engine::{Direction, Engine, Family, WriteBatch},
     key,
 };
 
+/// A run with so many bytes takes no events of further entries: whoever wants one of its events reads all of it.
+const RUN_BYTES_MAX: usize = 16 << 10;
+
 /// The changes of commands. A later command reads what an earlier one changed through [`Turn::get`] and
 /// [`Turn::set_rows`].
-pub(super) struct Turn<'a> {
-    pub(super) shard: &'a Shard,
+pub(super) struct Turn {
+    pub(super) engine: Arc<dyn Engine>,
+    pub(super) keyspace: Keyspace,
+    pub(super) recent: Arc<Recent>,
+    is_fellow: bool,
     pub(super) state: record::ShardState,
-    /// The entry that is being worked out.
+    /// The entry that commands are of.
+    entered: u64,
+    /// So many of them have come,
+    came: u32,
+    /// and so many took effect before a crash.
+    done_before: u32,
+    /// The last entry that counts for the shard: not one that came while it stood still, or before a crash.
     pub(super) index: u64,
-    /// So many of its commands are.
-    done: u32,
-    /// Whether there is any such entry.
+    /// Whether that is of this turn.
     begun: bool,
     /// Stamp of the command that is being worked out.
     pub(super) hlc: Hlc,
     batch: WriteBatch,
-    /// The run of events that the entry has brought so far.
+    /// The run that events go into.
     pub(super) run: Option<Run>,
     /// Rows that [`Turn::set`] and [`Turn::unset`] changed; `None` for one that is gone.
     rows: HashMap<(Family, Vec<u8>), Option<Vec<u8>>>,
-    pub(super) new_properties: HashMap<String, record::Property>,
+    /// The catalog of properties.
+    pub(super) properties: HashMap<String, record::Property>,
     /// When events were stored whose ids are to be written, by the ids' hashes.
     pub(super) event_ids: HashMap<u128, Hlc>,
-    /// Producers that were changed; `None` for one that was evicted.
-    pub(super) producers: HashMap<String, Option<record::Producer>>,
-    /// The declared families, as the commands so far leave them.
-    pub(super) families: Arc<Families>,
+    pub(super) producers: Table,
+    /// The declared families.
+    pub(super) families: Families,
     /// What the command left is to be written before the next one is worked out.
     write_now: bool,
     /// Whether any command was worked out.
@@ -49,56 +67,94 @@ pub(super) struct Turn<'a> {
     pub(super) split: Option<(Split, u64)>,
 }
 
-/// Events of one entry in one chunk.
+/// What a shard is told.
+pub(super) enum Order<'a> {
+    /// A command of its own.
+    Command(Option<Body>),
+    /// Its part of one for several shards.
+    Part(Append<'a>),
+}
+
+/// Events that follow each other in one chunk.
 pub(super) struct Run {
     pub(super) chunk: ChunkId,
     pub(super) first: Seq,
     pub(super) bytes: Vec<u8>,
 }
 
-/// What a finished turn leaves to write and to remember.
+/// What a turn leaves to write.
 pub(super) struct Written {
     pub(super) state: record::ShardState,
     pub(super) batch: WriteBatch,
-    pub(super) new_properties: HashMap<String, record::Property>,
-    pub(super) producers: HashMap<String, Option<record::Producer>>,
-    pub(super) families: Arc<Families>,
     pub(super) split: Option<(Split, u64)>,
 }
 
-impl<'a> Turn<'a> {
-    pub(super) fn new(shard: &'a Shard) -> Self {
-        Self {
-            shard,
-            state: shard.state,
-            index: shard.state.applied,
-            done: 0,
+impl Turn {
+    /// Begins with a shard as it stands in the engine.
+    pub(super) fn first(shard: &Shard) -> Result<Self> {
+        let (engine, keyspace, state) = (shard.engine.clone(), shard.keyspace, shard.state);
+        // Where no command was applied yet there is nothing to read.
+        let (properties, families) = match state.hlc {
+            0 => Default::default(),
+            _ => (read_properties(engine.as_ref(), keyspace)?, read_families(engine.as_ref(), keyspace)?),
+        };
+        Ok(Self {
+            engine,
+            keyspace,
+            recent: shard.recent.clone(),
+            is_fellow: shard.is_fellow(),
+            state,
+            entered: 0,
+            came: 0,
+            done_before: 0,
+            index: state.applied,
             begun: false,
             hlc: shard.hlc(),
             batch: WriteBatch::default(),
             run: None,
             rows: HashMap::default(),
-            new_properties: HashMap::default(),
+            properties,
             event_ids: HashMap::default(),
-            producers: HashMap::default(),
-            families: shard.families.clone(),
+            producers: Table::default(),
+            families,
             write_now: false,
             taken: false,
             split: None,
+        })
+    }
+
+    /// The entry that commands are of.
+    pub(super) fn entered(&self) -> u64 {
+        self.entered
+    }
+
+    /// Whether there is something to be written.
+    pub(super) fn is_begun(&self) -> bool {
+        self.begun
+    }
+
+    /// Goes on to the entry at `index`.
+    pub(super) fn enter(&mut self, index: u64) {
+        (self.entered, self.came, self.done_before) = (index, 0, 0);
+        if self.is_fellow && index <= self.index {
+            // It was further than its group when the node stopped.
+            self.done_before = u32::MAX;
+        } else if !self.is_frozen() {
+            self.begin();
         }
     }
 
-    /// Goes on to the entry at `index`, and returns how many of its commands have taken effect before.
-    pub(super) fn begin(&mut self, index: u64) -> usize {
-        // What is not for it, or came while it stood still, is not handed to it.
-        let may_jump = self.shard.is_fellow || self.is_frozen();
+    /// Has the entry count that commands are of.
+    fn begin(&mut self) {
+        // What is not for it, or came while it stood still, does not count.
+        let (index, may_jump) = (self.entered, self.is_fellow || self.is_frozen());
         let follows = index == self.index + 1 || (may_jump && index > self.index);
         assert!(follows, "INV-S2: {index} applied after {}", self.index);
-        self.begun = true;
-        self.end_run();
-        self.index = index;
-        self.done = std::mem::take(&mut self.state.applied_commands);
-        self.done as usize
+        (self.index, self.begun) = (index, true);
+        self.done_before = std::mem::take(&mut self.state.applied_commands);
+        if self.run_bytes() >= RUN_BYTES_MAX {
+            self.end_run();
+        }
     }
 
     /// Log entries up to this one, of whichever logs were the shard's own.
@@ -106,9 +162,13 @@ impl<'a> Turn<'a> {
         self.state.entries_before + self.index
     }
 
-    /// Bytes that are to be written.
-    pub(super) fn staged_bytes(&self) -> usize {
-        self.batch.bytes() + self.run.as_ref().map_or(0, |run| run.bytes.len())
+    /// The tokens of its players.
+    pub(super) fn range(&self) -> TokenRange {
+        self.state.range.unwrap_or_default().into()
+    }
+
+    fn run_bytes(&self) -> usize {
+        self.run.as_ref().map_or(0, |run| run.bytes.len())
     }
 
     /// Has what the command leaves written before the next one is worked out: that may read ranges that it removed.
@@ -116,45 +176,36 @@ impl<'a> Turn<'a> {
         self.write_now = true;
     }
 
-    /// Whether a command may not be worked out before what is staged is written.
-    pub(super) fn is_to_be_written_before(&self, command: &Command) -> bool {
-        self.write_now || (self.taken && matches!(command.body, Some(Body::Split(_))))
+    /// Whether a command may not be worked out before the turn is written, as one is that has more than so many bytes.
+    pub(super) fn is_to_be_written_before(&self, order: &Order<'_>, bytes_max: usize) -> bool {
+        let splits = self.taken && matches!(order, Order::Command(Some(Body::Split(_))));
+        !self.is_frozen() && (self.write_now || splits || self.batch.bytes() + self.run_bytes() > bytes_max)
     }
 
-    /// Ends behind the commands that were taken of the last entry.
-    pub(super) fn pause(mut self) -> Written {
-        self.state.applied_commands = self.done;
-        self.end(1)
-    }
-
-    /// Ends behind the last entry; nothing is to be written where none was begun.
-    pub(super) fn finish(self) -> Option<Written> {
-        self.begun.then(|| self.end(0))
-    }
-
-    /// Ends so many entries before the last one.
-    fn end(mut self, before: u64) -> Written {
-        let keyspace = self.shard.keyspace;
-        self.end_run();
-        self.state.applied = self.index - before;
-        self.batch.put(Family::Meta, key::state(keyspace), self.state.encode_to_vec());
-        for (id, producer) in &self.producers {
-            let key = key::producer(keyspace, id);
-            match producer {
-                Some(producer) => self.batch.put(Family::Producers, key, producer.encode_to_vec()),
-                None => self.batch.delete(Family::Producers, key),
-            }
+    /// Ends the turn, behind the commands that have come where the log is `within` an entry; nothing is to be written where none was begun.
+    pub(super) fn end(&mut self, within: Option<u64>) -> Option<Written> {
+        if !self.begun {
+            return None;
         }
-        let Self { state, batch, new_properties, producers, families, split, .. } = self;
-        Written { state, batch, new_properties, producers, families, split }
+        self.begun = within == Some(self.index);
+        self.end_run();
+        (self.state.version, self.state.applied) = (FORMAT_VERSION, self.index);
+        let mut state = self.state;
+        if self.begun {
+            (state.applied, state.applied_commands) = (self.index - 1, self.came.max(self.done_before));
+        }
+        self.batch.put(Family::Meta, key::state(self.keyspace), state.encode_to_vec());
+        self.producers.stage(self.keyspace, &mut self.batch);
+        (self.rows, self.event_ids, self.write_now, self.taken) = Default::default();
+        Some(Written { state, batch: std::mem::take(&mut self.batch), split: self.split.take() })
     }
 }
 
-impl Turn<'_> {
-    /// Writes the run: what comes next is of another entry or another chunk.
+impl Turn {
+    /// Makes a row of the run: what comes next begins another.
     fn end_run(&mut self) {
         if let Some(Run { chunk, first, bytes }) = self.run.take() {
-            self.batch.put(Family::Chunks, key::run(self.shard.keyspace, chunk, first), bytes);
+            self.batch.put(Family::Chunks, key::run(self.keyspace, chunk, first), bytes);
         }
     }
 
@@ -163,7 +214,7 @@ impl Turn<'_> {
         // A look with a borrowed key is not worth a map of its own: few commands read rows that are changed.
         match self.rows.get(&(family, key.to_vec())) {
             Some(changed) => Ok(changed.clone()),
-            None => self.shard.engine.get(family, key),
+            None => self.engine.get(family, key),
         }
     }
 
@@ -185,7 +236,7 @@ impl Turn<'_> {
     /// Reads the rows of a range as the commands before this one left them, by key.
     pub(super) fn rows_of(&self, family: Family, range: &Range<Vec<u8>>) -> Result<BTreeMap<Vec<u8>, Vec<u8>>> {
         let mut found = BTreeMap::new();
-        let mut rows = self.shard.engine.rows(family, &range.start..&range.end, Direction::Forward)?;
+        let mut rows = self.engine.rows(family, &range.start..&range.end, Direction::Forward)?;
         while let Some((key, row)) = rows.next()? {
             found.insert(key.to_vec(), row.to_vec());
         }
@@ -227,30 +278,34 @@ impl Turn<'_> {
         self.batch.delete_range(family, range);
     }
 
-    /// Leaves the entry's next command out.
-    pub(super) fn pass_over(&mut self) {
-        self.done += 1;
-    }
-
     /// Works out the entry's next command and returns its outcome.
-    pub(super) fn take(&mut self, command: Command) -> Result<Outcome> {
+    pub(super) fn take(&mut self, hlc: Hlc, order: Order<'_>, invited: &Invited) -> Result<Outcome> {
+        self.came += 1;
+        if self.came <= self.done_before {
+            return Ok(Outcome::default());
+        }
+        if self.is_frozen() {
+            if !self.is_thawed_by(&order) {
+                return Ok(merge::frozen());
+            }
+            if self.index != self.entered {
+                self.begin();
+            }
+        }
         // A leader stamps above everything in its log; a lower stamp (its clock went backwards) is lifted alike everywhere.
-        self.hlc = Hlc(command.hlc).max(Hlc(self.state.hlc + 1));
+        self.hlc = hlc.max(Hlc(self.state.hlc + 1));
         self.state.hlc = self.hlc.0;
         self.taken = true;
-        self.done += 1;
-        self.run(command.body)
+        match order {
+            Order::Part(append) => self.append(append),
+            Order::Command(body) => self.run(body, invited),
+        }
     }
 
-    fn run(&mut self, body: Option<Body>) -> Result<Outcome> {
+    fn run(&mut self, body: Option<Body>, invited: &Invited) -> Result<Outcome> {
         match body {
-            None => Err(Error::row("command", "it has no body")),
-            Some(Body::Append(append)) => {
-                if let Some(rejected) = self.reroute(append.range) {
-                    return Ok(rejected);
-                }
-                self.append(append)
-            }
+            None | Some(Body::AppendParts(_)) => Err(Error::row("command", "it has no body for a shard")),
+            Some(Body::Append(append)) => self.append(Append::alone(&append)),
             Some(Body::Mutate(mutate)) => {
                 if let Some(rejected) = self.reroute(mutate.range) {
                     return Ok(rejected);
@@ -282,7 +337,7 @@ impl Turn<'_> {
             Some(Body::Split(split)) => self.split(split),
             Some(Body::Freeze(freeze)) => Ok(self.freeze(freeze.merge)),
             Some(Body::Thaw(thaw)) => Ok(self.thaw(thaw.merge)),
-            Some(Body::Join(join)) => self.join(&join),
+            Some(Body::Join(join)) => self.join(&join, invited),
         }
     }
 
@@ -302,10 +357,10 @@ impl Turn<'_> {
     }
 
     /// Refuses what was cut for another range than the shard has.
-    fn reroute(&self, range: Option<galoo_proto::command::TokenRange>) -> Option<Outcome> {
+    pub(super) fn reroute(&self, range: Option<galoo_proto::command::TokenRange>) -> Option<Outcome> {
         let wanted = TokenRange::from(range.unwrap_or_default());
-        (wanted != self.shard.range())
-            .then(|| rejected(Reason::Reroute, 0, format!("cut for {wanted}, the shard has {}", self.shard.range())))
+        (wanted != self.range())
+            .then(|| rejected(Reason::Reroute, 0, format!("cut for {wanted}, the shard has {}", self.range())))
     }
 
     fn seal(&mut self, chunk: u64) -> Outcome {
@@ -316,13 +371,13 @@ impl Turn<'_> {
             let mut sealed = std::mem::replace(open, next);
             sealed.sealed_hlc = self.hlc.0;
             let id = ChunkId(sealed.id);
-            self.put(Family::Meta, key::chunk(self.shard.keyspace, id), sealed.encode_to_vec());
+            self.put(Family::Meta, key::chunk(self.keyspace, id), sealed.encode_to_vec());
             self.end_run();
         }
         Outcome { result: Some(outcome::Result::Sealed(Sealed { closed })) }
     }
 
     pub(super) fn owns(&self, token: Token) -> bool {
-        self.shard.range().contains(token)
+        self.range().contains(token)
     }
 }

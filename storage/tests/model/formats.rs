@@ -89,7 +89,7 @@ fn rows(engine: &dyn Engine) -> Vec<(Family, Vec<u8>, Vec<u8>)> {
     all
 }
 
-fn hex(bytes: &[u8]) -> String {
+pub fn hex(bytes: &[u8]) -> String {
     bytes.iter().map(|byte| format!("{byte:02x}")).collect()
 }
 
@@ -153,6 +153,20 @@ fn content(engine: &Arc<dyn Engine>, files: &Arc<SegmentFiles>) -> galoo_storage
     Ok(all)
 }
 
+/// Compares lines with a golden file of this version.
+pub fn expect_lines(name: &str, found: &[String]) {
+    let golden = Path::new(GOLDEN).join(format!("v{FORMAT_VERSION}"));
+    if std::env::var_os("GALOO_BLESS").is_some() {
+        fs::create_dir_all(&golden).expect("makes");
+        fs::write(golden.join(name), found.join("\n") + "\n").expect("writes");
+    }
+    let expected = fs::read_to_string(golden.join(name)).expect("reads");
+    for (found, expected) in found.iter().zip(expected.lines()) {
+        assert_eq!(found, expected, "{name}");
+    }
+    assert_eq!(found.len(), expected.lines().count(), "{name}");
+}
+
 /// Every key and value that this version writes is byte for byte what it was, and so is each command with its answer; what
 /// older ones wrote is read.
 #[test]
@@ -169,20 +183,12 @@ fn every_format_is_as_it_was() {
     let golden = Path::new(GOLDEN).join(format!("v{FORMAT_VERSION}"));
     let segments = merges::segments(&world);
     let path = |id: u64| world.files.path(KEYSPACE, SegmentId(id));
+    expect_lines("rows.txt", &found);
+    expect_lines("commands.txt", &commands);
     if std::env::var_os("GALOO_BLESS").is_some() {
-        fs::create_dir_all(&golden).expect("makes");
-        fs::write(golden.join("rows.txt"), found.join("\n") + "\n").expect("writes");
-        fs::write(golden.join("commands.txt"), commands.join("\n") + "\n").expect("writes");
         for segment in &segments {
             fs::copy(path(segment.id), golden.join(path(segment.id).file_name().expect("a name"))).expect("copies");
         }
-    }
-    for (name, found) in [("rows.txt", &found), ("commands.txt", &commands)] {
-        let expected = fs::read_to_string(golden.join(name)).expect("reads");
-        for (found, expected) in found.iter().zip(expected.lines()) {
-            assert_eq!(found, expected, "{name}");
-        }
-        assert_eq!(found.len(), expected.lines().count(), "{name}");
     }
 
     let now = content(&world.engine, &world.files).expect("reads");

@@ -21,10 +21,10 @@ use proptest::prelude::*;
 use super::{World, open, state};
 
 /// An engine that flushes behind one of its writes.
-struct Flushing {
-    memory: MemoryEngine,
+pub struct Flushing {
+    pub memory: MemoryEngine,
     /// Writes until then.
-    left: AtomicUsize,
+    pub left: AtomicUsize,
 }
 
 impl Reader for Flushing {

@@ -12,7 +12,8 @@ use galoo_proto::{
         JoinRequest, JoinResponse, MergeReadyRequest, MergeReadyResponse, NotDone, OpenCutRequest, OpenCutResponse,
         ProposeRequest, ProposeResponse, PullSnapshotRequest, PullSnapshotResponse, ReadIndexRequest,
         ReadIndexResponse, ReadSegmentRequest, ReadSegmentResponse, ScanRowsRequest, ScanRowsResponse,
-        SplitReadyRequest, SplitReadyResponse, not_done::Reason, peer_server::Peer, read_index_response,
+        SplitReadyRequest, SplitReadyResponse, not_done::Reason, peer_server::Peer, propose_response,
+        read_index_response,
     },
 };
 use tokio::task::spawn_blocking;
@@ -30,7 +31,7 @@ use crate::{
 
 pub(super) struct PeerService(pub(super) Arc<Door>);
 
-/// Proposals of one stream that are not answered yet; further ones wait in the network's window.
+/// Commands of one stream that are proposed and not answered yet; further ones wait in the network's window.
 const FORWARDED_MAX: usize = 4_096;
 
 fn not_done(error: DriveError) -> NotDone {
@@ -121,11 +122,11 @@ impl Peer for PeerService {
         let begun = request.into_inner().take_until(Box::pin(stopped)).then(move |request| {
             let node = node.clone();
             async move {
-                let ProposeRequest { id, group, commands, crc } = request?;
-                if commands.is_empty() || wire::crc_of_all(&commands) != crc {
+                let ProposeRequest { id, group, command, crc } = request?;
+                if wire::crc(&command) != crc {
                     return Err(Status::data_loss("a command is damaged"));
                 }
-                Ok((id, node.begin_forwarded(GroupId(group), &commands).await))
+                Ok((id, node.begin_forwarded(GroupId(group), &command).await))
             }
         });
         let answers = begun.map(|begun| async move {
@@ -134,10 +135,11 @@ impl Peer for PeerService {
                 Ok(answer) => answer.await,
                 Err(error) => Err(error),
             };
-            Ok(match answer {
-                Ok(outcomes) => ProposeResponse { id, outcomes, not_done: None },
-                Err(error) => ProposeResponse { id, outcomes: Vec::new(), not_done: Some(not_done(error)) },
-            })
+            let result = match answer {
+                Ok(outcome) => propose_response::Result::Outcome(outcome),
+                Err(error) => propose_response::Result::NotDone(not_done(error)),
+            };
+            Ok(ProposeResponse { id, result: Some(result) })
         });
         Ok(Response::new(Box::pin(answers.buffer_unordered(FORWARDED_MAX))))
     }

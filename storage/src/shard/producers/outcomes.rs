@@ -31,7 +31,7 @@ const RUN_BYTES_MAX: usize = 16 << 10;
 /// Outcomes are forgotten one by one up to this many numbers, and beyond by a range.
 const FORGET_SINGLY_MAX: u64 = 64;
 
-impl Turn<'_> {
+impl Turn {
     /// Finds the outcome of a producer's number that is not below its floor.
     pub(super) fn first_outcome(
         &self,
@@ -45,14 +45,14 @@ impl Turn<'_> {
         if !(producer.rows_start..producer.rows_end).contains(&number) {
             return Ok(None);
         }
-        if let Some(single) = self.get(Family::Producers, &key::outcome(self.shard.keyspace, id, number))? {
+        if let Some(single) = self.get(Family::Producers, &key::outcome(self.keyspace, id, number))? {
             return decode(&single).map(Some);
         }
         if number >= producer.runs_end {
             return Ok(None);
         }
-        let runs = key::outcome_runs(self.shard.keyspace, id, number..producer.runs_end);
-        let mut rows = self.shard.engine.rows(Family::Producers, &runs.start..&runs.end, Direction::Forward)?;
+        let runs = key::outcome_runs(self.keyspace, id, number..producer.runs_end);
+        let mut rows = self.engine.rows(Family::Producers, &runs.start..&runs.end, Direction::Forward)?;
         let stored = rows.next()?.map(|(key, run)| (key.to_vec(), run.to_vec()));
         let set = self.set_rows(Family::Producers, &runs);
         let Some((_, run)) = stored.iter().map(|(key, run)| (key, run)).chain(set).min() else { return Ok(None) };
@@ -75,7 +75,7 @@ impl Turn<'_> {
             self.count_outcome(producer, 0, before.encoded_len());
             return Ok(());
         }
-        let (number, key) = (number_before, key::outcome(self.shard.keyspace, id, number_before));
+        let (number, key) = (number_before, key::outcome(self.keyspace, id, number_before));
         let rows = producer.rows_start..producer.rows_end;
         // One that has grown after others came has a row of what it was.
         let replaced = if rows.contains(&number) { self.get(Family::Producers, &key)? } else { None };
@@ -91,7 +91,7 @@ impl Turn<'_> {
 
     /// Makes one row of a producer's single ones.
     fn fold_outcomes(&mut self, id: &str, producer: &mut record::Producer) -> Result<()> {
-        let keyspace = self.shard.keyspace;
+        let keyspace = self.keyspace;
         let numbers = producer.rows_start.max(producer.runs_end)..producer.rows_end;
         let singles = self.rows_of(Family::Producers, &key::outcomes(keyspace, id, numbers))?;
         (producer.runs_end, producer.single_rows) = (producer.rows_end, 0);
@@ -108,7 +108,7 @@ impl Turn<'_> {
 
     /// Moves a producer's floor: what lies below is answered everywhere, and its outcomes go; those of a run all together.
     pub(super) fn forget_outcomes(&mut self, id: &str, producer: &mut record::Producer, floor: u64) -> Result<()> {
-        let keyspace = self.shard.keyspace;
+        let keyspace = self.keyspace;
         producer.floor = floor;
         let forgotten = producer.rows_start..producer.rows_end.min(floor);
         if forgotten.is_empty() {
@@ -149,7 +149,7 @@ impl Turn<'_> {
 
     /// Removes the rows of outcomes, and of runs that end, in a range of a producer's numbers.
     fn delete_outcomes(&mut self, id: &str, producer: &record::Producer, numbers: Range<u64>) {
-        let keyspace = self.shard.keyspace;
+        let keyspace = self.keyspace;
         if numbers.start < producer.runs_end {
             self.delete_range(Family::Producers, key::outcome_runs(keyspace, id, numbers.clone()));
         }

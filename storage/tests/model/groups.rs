@@ -1,0 +1,251 @@
+//! Shards that share a log hold and answer what each would alone: whether their parts of a batch come in one command or in several, however many
+//! entries are worked out before a write, and whatever a crash leaves of that (P3, P5, INV-S2).
+
+use galoo_proto::{
+    Token,
+    command::{AppendParts, Split, append_parts::Part},
+};
+use galoo_storage::{
+    engine::{Reader, WriteBatch},
+    inspect::Inspector,
+    shard::{FORMAT_VERSION, Fellow, Group, STAGED_BYTES_MAX, Shards, address, keyspace_of_child},
+};
+
+use super::{parts::Flushing, *};
+
+const SHARDS: usize = 3;
+const PRODUCERS: u8 = 24;
+
+/// The first shard, and the others.
+fn places() -> Vec<Fellow> {
+    let place = |(n, range): (u64, _)| Fellow { shard: ShardId(2 + n), keyspace: Keyspace(100 + n), range };
+    (0u64..).zip(TokenRange::cut(SHARDS as u32)).map(place).collect()
+}
+
+#[derive(Clone, Debug)]
+enum Told {
+    /// A producer's batch: its number says which players it has, unless it is `odd` and names other events than before.
+    Batch { producer: u8, number: u8, acked: bool, odd: bool },
+    /// Every producer's batch of a number.
+    Everybody(u8),
+    /// A change of a player, under a producer's number.
+    Increment { producer: u8, number: u8 },
+    /// A shard closes its first chunk.
+    Seal(usize),
+    /// A shard gives away the second half of its players: what is cut for it is refused from there on.
+    Split(usize),
+}
+
+fn told() -> impl Strategy<Value = Told> {
+    let batch = (0..PRODUCERS, 0u8..6, any::<bool>(), prop::bool::weighted(0.1));
+    prop_oneof![
+        12 => batch.prop_map(|(producer, number, acked, odd)| Told::Batch { producer, number, acked, odd }),
+        6 => (0u8..6).prop_map(Told::Everybody),
+        4 => (0..PRODUCERS, 0u8..6).prop_map(|(producer, number)| Told::Increment { producer, number }),
+        2 => (0..SHARDS).prop_map(Told::Seal),
+        1 => (0..SHARDS).prop_map(Told::Split),
+    ]
+}
+
+fn batch_id(producer: u8, number: u8, acked_below: u8) -> Option<BatchId> {
+    let (number, acked_below) = (number.into(), acked_below.into());
+    Some(BatchId { producer_id: format!("c{producer}"), number, acked_below, registered_at: 1, ..Default::default() })
+}
+
+fn batch(producer: u8, number: u8, acked_below: u8, time_ms: i64) -> (ShardId, Body) {
+    let events: Vec<_> = (0..6).map(|n| event((number * 3 + n, time_ms, n))).collect();
+    let Body::Append(AppendEvents { properties, .. }) = append(None, events.clone()) else { unreachable!() };
+    let part = |Fellow { shard, range, .. }| {
+        let events = events.iter().filter(|event| range.contains(Token::of(&event.player_id))).cloned().collect();
+        Part { shard: shard.0, range: Some(range.into()), events, places: Vec::new() }
+    };
+    let parts = places().into_iter().map(part).filter(|part| !part.events.is_empty()).collect();
+    let batch = batch_id(producer, number, acked_below);
+    (ShardId(2), Body::AppendParts(AppendParts { batch, properties, batch_events: 0, parts }))
+}
+
+/// The commands of an entry, each with the shard that it names.
+type Entry = Vec<(ShardId, Body)>;
+
+fn commands(told: &Told) -> Entry {
+    match *told {
+        Told::Batch { producer, number, acked, odd } => {
+            vec![batch(producer, number, number * u8::from(acked), odd.into())]
+        }
+        Told::Everybody(number) => (0..PRODUCERS).map(|producer| batch(producer, number, 0, 0)).collect(),
+        Told::Increment { producer, number } => {
+            let player_id = format!("p{number}");
+            let place = places().into_iter().find(|place| place.range.contains(Token::of(&player_id))).expect("a ring");
+            let change = Some(Change::Increment(1));
+            let mutations = vec![Mutation { family: "s".into(), qualifier: "n".into(), change, ..Default::default() }];
+            let (range, batch) = (Some(place.range.into()), batch_id(producer, 6 + number, 0));
+            vec![(place.shard, Body::Mutate(MutatePlayer { range, batch, player_id, mutations, ..Default::default() }))]
+        }
+        Told::Seal(shard) => vec![(places()[shard].shard, Body::Seal(Seal { chunk: 1 }))],
+        Told::Split(shard) => {
+            let Fellow { shard, range, .. } = places()[shard];
+            let split =
+                Split { shard: 10 + shard.0, start: range.start + u64::MAX / 6, end: range.end, nodes: vec![1] };
+            vec![(shard, Body::Split(split))]
+        }
+    }
+}
+
+fn encoded(index: u64, (shard, body): &(ShardId, Body)) -> Vec<u8> {
+    let command = Command { version: FORMAT_VERSION, hlc: Hlc::from_millis(index).0, body: Some(body.clone()) };
+    let mut command = command.encode_to_vec();
+    address(&mut command, *shard);
+    command
+}
+
+/// A command for each part.
+fn apart((shard, body): &(ShardId, Body)) -> Entry {
+    let Body::AppendParts(all) = body else { return vec![(*shard, body.clone())] };
+    let alone = |Part { shard, range, events, places }| {
+        let (batch, properties) = (all.batch.clone(), all.properties.clone());
+        (ShardId(shard), Body::Append(AppendEvents { range, batch, events, properties, places, batch_events: 0 }))
+    };
+    all.parts.iter().cloned().map(alone).collect()
+}
+
+struct Node {
+    engine: Arc<dyn Engine>,
+    files: Arc<SegmentFiles>,
+    _folder: tempfile::TempDir,
+}
+
+struct Open(Vec<Shard>);
+
+impl Shards for Open {
+    fn shard(&mut self, id: ShardId) -> Option<&mut Shard> {
+        self.0.iter_mut().find(|shard| shard.state().shard == id.0)
+    }
+}
+
+impl Node {
+    fn new(engine: Arc<dyn Engine>) -> Self {
+        let folder = tempfile::tempdir().expect("folder");
+        Self { engine, files: Arc::new(SegmentFiles::new(folder.path()).expect("folder")), _folder: folder }
+    }
+
+    fn open(&self, Fellow { shard, keyspace, range }: Fellow) -> Shard {
+        Shard::open(self.engine.clone(), self.files.clone(), keyspace, shard, GameId(1), range).expect("opens")
+    }
+
+    /// Has each shard apply its own commands, entry by entry; returns the outcome of each part.
+    fn apply_alone(&self, log: &[Entry]) -> Vec<Outcome> {
+        let (mut shards, mut outcomes): (Vec<_>, _) =
+            (places().into_iter().map(|place| self.open(place)).collect(), Vec::new());
+        for (index, entry) in (1..).zip(log) {
+            let parts: Vec<_> = entry.iter().flat_map(apart).collect();
+            let mut of_each = HashMap::new();
+            for shard in &mut shards {
+                let id = ShardId(shard.state().shard);
+                let own: Vec<_> = parts.iter().filter(|part| part.0 == id).map(|part| encoded(index, part)).collect();
+                let own: Vec<_> = own.iter().map(Vec::as_slice).collect();
+                of_each.insert(id, shard.apply(index, &own).expect("applies").into_iter());
+            }
+            outcomes.extend(parts.iter().filter_map(|(shard, _)| of_each.get_mut(shard)?.next()));
+        }
+        outcomes
+    }
+
+    /// Has the group apply what it lacks of a log, and write behind so many entries; returns the outcome of each part.
+    fn apply_together(&self, log: &[Entry], held: usize, bytes_max: usize) -> Vec<Outcome> {
+        let (places, mut batch) = (places(), WriteBatch::default());
+        places[1..].iter().for_each(|fellow| fellow.put(places[0].keyspace, &mut batch));
+        self.engine.write(std::mem::take(&mut batch)).expect("writes");
+        let first = self.open(places[0]);
+        let left: Vec<_> = (1..).zip(log).skip(first.applied() as usize).collect();
+        let shards = first.open_fellows(|_| false).expect("opens").into_iter().chain([first]);
+        let mut group =
+            Group::new(places[0].shard, Open(shards.map(|one| one.with_staged_bytes_max(bytes_max)).collect()));
+        let mut outcomes = Vec::new();
+        for some in left.chunks(held) {
+            for (index, entry) in some {
+                let commands: Vec<_> = entry.iter().map(|command| encoded(*index, command)).collect();
+                let commands: Vec<_> = commands.iter().map(Vec::as_slice).collect();
+                outcomes.extend(group.work_out([(*index, commands.as_slice())], &mut batch).expect("works out"));
+            }
+            group.stage(&mut batch).expect("stages");
+            self.engine.write(std::mem::take(&mut batch)).expect("writes");
+        }
+        let parts = |outcome: Outcome| match outcome.result {
+            Some(outcome::Result::PartsAnswered(all)) => all.outcomes,
+            _ => vec![outcome],
+        };
+        outcomes.into_iter().flat_map(parts).collect()
+    }
+
+    /// Events and checksum of each shard, and of what was split off from it.
+    fn sums(&self) -> Vec<Option<(u64, u64)>> {
+        let keyspaces = places().into_iter().flat_map(|at| [at.keyspace, keyspace_of_child(ShardId(10 + at.shard.0))]);
+        let view = |keyspace| View::open(self.engine.snapshot(), keyspace, self.files.clone()).expect("opens");
+        let sum = |view: View| Checksum::of(&view).map(|sum| (sum.events, sum.sum)).expect("sums");
+        keyspaces.map(|keyspace| view(keyspace).map(sum)).collect()
+    }
+}
+
+proptest! {
+    #![proptest_config(ProptestConfig::with_cases(192))]
+    #[test]
+    fn shards_of_a_group_do_what_each_does_alone(
+        log in prop::collection::vec(prop::collection::vec(told(), 0..3), 1..16),
+        held in 1usize..8,
+        bytes_max in prop_oneof![0usize..4_000, Just(STAGED_BYTES_MAX)],
+        flushed_at in prop_oneof![1usize..8, 8usize..60],
+    ) {
+        let log: Vec<Entry> = log.iter().map(|entry| entry.iter().flat_map(commands).collect()).collect();
+        let alone = Node::new(Arc::new(MemoryEngine::default()));
+        let expected = alone.apply_alone(&log);
+
+        let memory = MemoryEngine::default();
+        let together = Node::new(Arc::new(Flushing { memory: memory.clone(), left: flushed_at.into() }));
+        prop_assert_eq!(&together.apply_together(&log, held, bytes_max), &expected);
+        prop_assert_eq!(together.sums(), alone.sums());
+
+        memory.crash();
+        let again = together.apply_together(&log, 1 + held % 3, STAGED_BYTES_MAX);
+        for (again, first) in again.iter().rev().zip(expected.iter().rev()) {
+            prop_assert!(again == first || *again == Outcome::default(), "{:?}, and first {:?}", again, first);
+        }
+        prop_assert_eq!(together.sums(), alone.sums());
+    }
+}
+
+/// However many parts a shard gets before a write, it writes one run and one row of producers; and those are known behind a start.
+#[test]
+fn many_parts_are_few_rows() {
+    let memory = MemoryEngine::default();
+    let node = Node::new(Arc::new(memory.clone()));
+    let mut log: Vec<Entry> = (0..PRODUCERS).map(|producer| vec![batch(producer, 0, 0, 0)]).collect();
+    let first = node.apply_together(&log, log.len(), STAGED_BYTES_MAX);
+    let Some(Body::AppendParts(all)) = log[0].first().map(|(_, body)| body.clone()) else { unreachable!() };
+    let keyspace = Keyspace(98 + all.parts[0].shard);
+    let inspector = Inspector::open(node.engine.clone(), [keyspace]).expect("opens");
+    let count = |family, kind| {
+        let range = key::keyspace_range(keyspace);
+        let (mut rows, mut count) =
+            (memory.rows(family, &range.start..&range.end, Direction::Forward).expect("reads"), 0);
+        while let Some((key, value)) = rows.next().expect("reads") {
+            count += u8::from(inspector.row(family, key, value).expect("is understood").kind == kind);
+        }
+        count
+    };
+    let producers = || (count(Family::Producers, "packed producers"), count(Family::Producers, "producer"));
+    assert_eq!((count(Family::Chunks, "run"), producers()), (1, (1, 0)));
+    let packed = memory.get(Family::Producers, &key::packed_producers(keyspace)).expect("reads").unwrap_or_default();
+    formats::expect_lines("parts.txt", &[formats::hex(&encoded(1, &log[0][0])), formats::hex(&packed)]);
+
+    let next = (ShardId(2), Body::AppendParts(AppendParts { batch: batch_id(2, 1, 1), ..all.clone() }));
+    log.extend([log[0].clone(), vec![batch(1, 0, 0, 1)], vec![next]]);
+    let again = node.apply_together(&log, 1, STAGED_BYTES_MAX);
+    let (Some(outcome::Result::Appended(first)), Some(outcome::Result::Appended(repeat))) =
+        (&first[0].result, &again[0].result)
+    else {
+        panic!("{first:?}, {again:?}")
+    };
+    assert_eq!((repeat.first_seq, repeat.duplicate), (first.first_seq, true));
+    assert!(matches!(again[all.parts.len()].result, Some(outcome::Result::Rejected(_))), "other events");
+    assert_eq!(producers(), (0, PRODUCERS), "who is not changed gets a row of its own");
+}
