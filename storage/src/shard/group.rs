@@ -2,7 +2,7 @@
 //!
 //! Entries are *worked out* first, and answered with that: the log has them, and they come to the same end after any crash. What they change is
 //! *staged* when the caller wants it to be read, at once or many entries later. A shard then writes its state, its events and its producers once,
-//! however many parts it got: so a thousand shards that each get two events of a batch cost little more than eight that get a hundred.
+//! however many parts it got.
 //!
 //! The group's first shard says how far the log is applied, and is never written without the others (INV-S2).
 
