@@ -3,6 +3,8 @@
 //! What waits is applied together, in one write for all groups of the thread: one that falls behind pays less for each.
 //! A follower's entries are [gathered](super::gathered) for a moment, and appends to many shards [held](super::held); a read of the group ends both.
 
+mod machines;
+
 use std::{
     collections::{BTreeMap, BTreeSet, HashMap},
     sync::{Arc, atomic::Ordering},
@@ -16,7 +18,6 @@ use galoo_cluster::{
 use galoo_consensus::{
     Committed, Entry, GroupId, StateMachine, entry,
     log_store::{LogStore, shared::SharedLog},
-    raft_loop::Offer,
 };
 use galoo_proto::{
     Keyspace, Seq, ShardId,
@@ -27,10 +28,9 @@ use galoo_storage::{
     shard::{STAGED_BYTES_MAX, addressee, appends, elsewhere, joiner},
 };
 use tokio::sync::watch;
-use tracing::{error, info};
 
 use super::{
-    Applied, Input, Job, Move, OpenShard, Reply, Store, end_process,
+    Applied, Input, Job, Move, Reply, Store, end_process,
     gathered::{Entries, Gathered, bytes_of, is_awaited},
     held::Held,
     mailbox::{Receiver, Sender, Wake},
@@ -136,7 +136,10 @@ impl ApplyWorker {
                     ApplyInput::Entries { group, entries } => {
                         bytes += bytes_of(&entries);
                         let awaited = self.reads(group) || self.splits(group) || entries.iter().any(is_awaited);
-                        if !awaited && !gathered.has(group) && self.may_hold(group, &entries) {
+                        let is_append = |(entry, _): &(Committed, _)| {
+                            entry::commands(&entry.data).is_some_and(|all| only_append(&all))
+                        };
+                        if !awaited && !gathered.has(group) && self.may_hold(group) && entries.iter().all(is_append) {
                             self.held.park(group, entries, Instant::now());
                         } else {
                             let mut all = self.held.unpark(group);
@@ -181,16 +184,11 @@ impl ApplyWorker {
         self.waiting.get(&group).is_some_and(|waiting| !waiting.is_empty())
     }
 
-    /// Whether entries may be held: they only append, to a group of several shards of which nobody follows one, or waits to read it.
-    fn may_hold(&self, group: GroupId, entries: &Entries) -> bool {
-        let only_appends = |(entry, _): &(Committed, _)| {
-            entry::commands(&entry.data).is_some_and(|all| !all.is_empty() && all.into_iter().all(appends))
-        };
+    /// Whether a group's appends may be held: it has several shards, of which nobody follows one or waits to read it.
+    fn may_hold(&self, group: GroupId) -> bool {
         let is_followed = |shard: &GroupId| self.followed.contains_key(shard);
         let has_follower = |fellows: &Vec<GroupId>| fellows.iter().chain([&group]).any(is_followed);
-        self.fellows.get(&group).is_some_and(|fellows| !has_follower(fellows))
-            && !self.reads(group)
-            && entries.iter().all(only_appends)
+        self.fellows.get(&group).is_some_and(|fellows| !has_follower(fellows)) && !self.reads(group)
     }
 
     /// Whether a group's first shard is about to be split: the new one has no leader until a follower has made it too.
@@ -297,7 +295,8 @@ impl ApplyWorker {
         }
         let answers = machine::work_out(&mut self.machines, group, &unpacked, &mut round.batch)?;
         let counts: Vec<usize> = unpacked.iter().map(|entry| entry.commands.len()).collect();
-        if let Some(last) = unpacked.last().filter(|_| self.may_hold(group, entries)) {
+        let is_held = self.may_hold(group) && unpacked.iter().all(|entry| only_append(&entry.commands));
+        if let Some(last) = unpacked.last().filter(|_| is_held) {
             // Raft may let go of the entries in memory; the log is cut by what is persisted.
             self.applied.tell(group, last.index);
             self.held.hold(group, bytes_of(entries), Instant::now());
@@ -361,79 +360,6 @@ impl ApplyWorker {
         }
     }
 
-    /// Has the shards opened that were split off from a group's: that waits for the disk.
-    fn tell_children(&mut self, parent: GroupId) {
-        let Some(Machine::Shard(shard)) = self.machines.get_mut(&parent) else { return };
-        let children = shard.take_children();
-        if !children.is_empty()
-            && let Some(followed) = self.followed.get(&parent)
-        {
-            // Who follows it goes on in both.
-            followed.send_modify(|_| {});
-        }
-        for child in children {
-            let _ = self.store.moves.send(Move::SplitOff(parent, child));
-        }
-    }
-
-    fn close_fellows(&mut self, group: GroupId) {
-        for before in self.fellows.remove(&group).unwrap_or_default() {
-            self.drop_machine(before);
-        }
-    }
-
-    /// Opens the shards of a group beside its first that are not open yet.
-    fn open_fellows(&mut self, group: GroupId) {
-        let Some(Machine::Shard(first)) = self.machines.get(&group) else { return };
-        let open = self.fellows.get(&group).cloned().unwrap_or_default();
-        let (opened, first) = (first.open_fellows(|shard| open.contains(&GroupId(shard.0))), OpenShard::of(first));
-        match opened {
-            Ok(fellows) => {
-                for fellow in fellows {
-                    let shard = GroupId(fellow.state().shard);
-                    self.store.opened(ShardId(shard.0), OpenShard::of(&fellow).in_group_of(&first));
-                    if fellow.has_joined() {
-                        // Who waits for an index of the log that it had before asks again.
-                        self.waiting.remove(&shard);
-                        let _ = self.store.moves.send(Move::Joined(ShardId(shard.0)));
-                    }
-                    self.machines.insert(shard, Machine::Shard(Box::new(fellow)));
-                    self.fellows.entry(group).or_default().push(shard);
-                    self.tell(shard, Change::Slight);
-                    self.tell_children(shard);
-                }
-            }
-            Err(failure) => self.stop(group, &failure),
-        }
-    }
-
-    /// Lets go of a group, and of who waits for it.
-    fn remove(&mut self, group: GroupId) -> Option<Machine> {
-        for fellow in self.fellows.remove(&group).unwrap_or_default() {
-            self.remove(fellow);
-        }
-        self.held.release(group);
-        self.waiting.remove(&group);
-        self.followed.remove(&group);
-        self.drop_machine(group)
-    }
-
-    fn drop_machine(&mut self, group: GroupId) -> Option<Machine> {
-        self.steps.remove(&group);
-        let mut machine = self.machines.remove(&group)?;
-        if let Machine::Shard(shard) = &mut machine
-            && let Err(failure) = shard.stop_copying()
-        {
-            error!(%group, %failure, "what was copied for a split stays until the next start");
-        }
-        Some(machine)
-    }
-
-    fn stop(&mut self, group: GroupId, failure: &dyn std::fmt::Display) {
-        let index = self.remove(group).map(|machine| machine.applied());
-        error!(%group, index, %failure, "a command cannot be applied; the group stops on this node");
-    }
-
     /// Tells how far a group is, to Raft, to the reads that wait and to who follows its events.
     fn tell(&mut self, group: GroupId, change: Change) {
         let Some(machine) = self.machines.get_mut(&group) else { return };
@@ -462,43 +388,6 @@ impl ApplyWorker {
             }
         }
     }
-
-    fn freeze(&self, group: GroupId) -> Option<Offer> {
-        let machine = self.machines.get(&group)?;
-        match machine.freeze(self.store.engine.as_ref(), &self.store.files) {
-            Ok(export) => Some(Offer { index: machine.applied(), data: self.store.frozen.keep(group, export) }),
-            Err(failure) => {
-                error!(%group, %failure, "the state cannot be frozen for a follower that needs it");
-                None
-            }
-        }
-    }
-
-    /// Goes on with a pulled state. Reads that begin from here on find it.
-    fn swap(&mut self, group: GroupId, keyspace: Keyspace, index: u64) {
-        let Some(machine) = self.machines.get_mut(&group) else { return };
-        let left = machine.keyspace();
-        match machine.moved(keyspace) {
-            Ok(moved) => {
-                let applied = moved.applied();
-                assert!(applied == index, "INV-S2: {group} in {keyspace} has applied {applied}, not {index}");
-                *machine = moved;
-                if let Machine::Shard(shard) = machine {
-                    let (id, open) = (ShardId(shard.state().shard), OpenShard::of(shard));
-                    self.store.opened(id, open);
-                }
-                info!(%group, index, %keyspace, "goes on from a snapshot");
-                let _ = self.store.moves.send(Move::Left(left));
-                self.close_fellows(group);
-                self.open_fellows(group);
-                self.tell(group, Change::Notable);
-            }
-            Err(failure) => {
-                error!(%group, %failure, "the state that was pulled cannot be opened; the group stops on this node");
-                self.remove(group);
-            }
-        }
-    }
 }
 
 /// The last sequence number of a shard; `None` of the meta group.
@@ -513,6 +402,11 @@ fn last_seq(machine: &Machine) -> Option<Seq> {
 fn notable_steps(machine: &Machine) -> Option<(u64, u64)> {
     let Machine::Shard(shard) = machine else { return None };
     Some((shard.state().open.as_ref()?.bytes / NOTABLE_BYTES, shard.recent().writes() / NOTABLE_WRITES))
+}
+
+/// Whether an entry's commands bring events, and nothing else.
+fn only_append(commands: &[&[u8]]) -> bool {
+    !commands.is_empty() && commands.iter().all(|command| appends(command))
 }
 
 /// Whether it answers events, or a change of a player.
