@@ -13,6 +13,8 @@ pub struct Game {
     pub record: GameRecord,
     /// Its shards.
     pub shards: ShardRanges,
+    /// The group of each of them, in the same order.
+    pub groups: Vec<ShardId>,
     /// Its rollups, by id, but for those whose place others took.
     pub rollups: Vec<Rollup>,
 }
@@ -34,7 +36,8 @@ impl Router {
             let all = || state.rollups(GameId(record.id));
             let rollups = all().filter(|rollup| !rollup.is_replaced(all())).cloned().collect();
             if let Some(shards) = ShardRanges::new(shards.collect()) {
-                games.insert(record.name.clone(), Arc::new(Game { record: record.clone(), shards, rollups }));
+                let groups = shards.iter().map(|(shard, _)| state.group_of(shard)).collect();
+                games.insert(record.name.clone(), Arc::new(Game { record: record.clone(), shards, groups, rollups }));
             }
         }
         Self { games, version: state.version() }
@@ -58,19 +61,61 @@ impl Router {
     }
 }
 
+/// A batch, cut by shard.
+#[derive(Debug)]
+pub struct Cut<'g> {
+    game: &'g Game,
+    /// Of each element its shard's position and its own place, sorted.
+    sorted: Vec<Placed>,
+}
+
+/// A shard's position in the upper half, an element's place in the lower: numbers are sorted faster than pairs.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
+struct Placed(u64);
+
+impl Placed {
+    fn position(self) -> usize {
+        (self.0 >> 32) as usize
+    }
+}
+
+/// One shard's part of a [`Cut`].
+#[derive(Clone, Copy, Debug)]
+pub struct Part<'c> {
+    /// The shard.
+    pub shard: ShardId,
+    /// Its group.
+    pub group: ShardId,
+    /// Its tokens.
+    pub range: TokenRange,
+    placed: &'c [Placed],
+}
+
+impl<'c> Part<'c> {
+    /// The places of its elements in the batch, in order.
+    pub fn places(&self) -> impl ExactSizeIterator<Item = usize> + use<'c> {
+        self.placed.iter().map(|placed| placed.0 as u32 as usize)
+    }
+}
+
+impl Cut<'_> {
+    /// The parts, in order of their shards' tokens.
+    pub fn parts(&self) -> impl Iterator<Item = Part<'_>> {
+        self.sorted.chunk_by(|one, next| one.position() == next.position()).map(|placed| {
+            let position = placed[0].position();
+            let (shard, range) = self.game.shards.at(position);
+            Part { shard, group: self.game.groups[position], range, placed }
+        })
+    }
+}
+
 impl Game {
-    /// Cuts a batch by shard: for each shard the places of its elements, in order.
-    pub fn cut<T>(&self, elements: &[T], player: impl Fn(&T) -> &str) -> Vec<(ShardId, TokenRange, Vec<usize>)> {
-        let mut parts: Vec<(ShardId, TokenRange, Vec<usize>)> = Vec::new();
-        let mut place_of: HashMap<ShardId, usize> = HashMap::new();
-        for (place, element) in elements.iter().enumerate() {
-            let (shard, range) = self.shards.find(Token::of(player(element)));
-            let part = *place_of.entry(shard).or_insert_with(|| {
-                parts.push((shard, range, Vec::new()));
-                parts.len() - 1
-            });
-            parts[part].2.push(place);
-        }
-        parts
+    /// Cuts a batch by shard, given the player of each of its elements: fewer than 2^32.
+    pub fn cut<'p>(&self, players: impl Iterator<Item = &'p str>) -> Cut<'_> {
+        let position = |player| self.shards.position(Token::of(player)) as u64;
+        let placed = players.enumerate().map(|(place, player)| Placed(position(player) << 32 | place as u64));
+        let mut sorted: Vec<_> = placed.collect();
+        sorted.sort_unstable();
+        Cut { game: self, sorted }
     }
 }

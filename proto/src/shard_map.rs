@@ -85,9 +85,22 @@ impl ShardRanges {
 
     /// Returns the shard that holds a token, and its range.
     pub fn find(&self, token: Token) -> (ShardId, TokenRange) {
-        let behind = self.0.partition_point(|(range, _)| range.start <= token.0);
-        let (range, shard) = self.0[behind - 1];
+        self.at(self.position(token))
+    }
+
+    /// Returns where in token order the shard is that holds a token.
+    #[inline]
+    pub fn position(&self, token: Token) -> usize {
+        let position = self.0.partition_point(|(range, _)| range.start <= token.0) - 1;
+        let (range, shard) = self.0[position];
         assert!(range.contains(token), "INV-M1: {range} of {shard} does not hold {token}");
+        position
+    }
+
+    /// Returns the shard at a [position](Self::position), and its range.
+    #[inline]
+    pub fn at(&self, position: usize) -> (ShardId, TokenRange) {
+        let (range, shard) = self.0[position];
         (shard, range)
     }
 

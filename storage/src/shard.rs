@@ -300,8 +300,10 @@ impl Shard {
     }
 
     fn turn(&mut self) -> Result<&mut Turn> {
-        let turn = self.turn.take().map_or_else(|| Turn::first(self).map(Box::new), Ok)?;
-        Ok(self.turn.insert(turn))
+        if self.turn.is_none() {
+            self.turn = Some(Box::new(Turn::first(self)?));
+        }
+        Ok(self.turn.as_mut().expect("it was just made"))
     }
 
     /// Works out the next command of the entry that its turn has entered.

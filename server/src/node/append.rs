@@ -4,11 +4,13 @@ use std::{borrow::Cow, collections::BTreeMap, sync::Arc};
 
 use bytes::Bytes;
 use futures::future::join_all;
+use galoo_cluster::router::Part;
 use galoo_proto::{
     Hlc, ShardId, Token,
+    append::{Append, PropertyRef, properties_bytes},
     command::{
-        AppendEvents, AppendParts, Appended, BatchId, MutatePlayer, Mutated, Outcome, PropertyKinds, RegisterProducer,
-        Rejection, append_parts::Part, command::Body, outcome, rejection::Reason,
+        Appended, BatchId, MutatePlayer, Mutated, Outcome, PropertyKinds, RegisterProducer, Rejection, command::Body,
+        outcome, rejection::Reason,
     },
     data,
     ids::producer_group,
@@ -17,13 +19,12 @@ use galoo_proto::{
     value::{Event, mutation::Change, value::Kind},
 };
 use galoo_storage::properties::{self, Kinds};
-use prost::encoding::message::encoded_len_repeated;
 use serde::de::IgnoredAny;
 
 use super::{
     Game, Node, NodeError,
     forward::{Proposal, Room, Unanswered, outcome_of},
-    reroute::{is_rerouted, parts_of},
+    reroute::is_rerouted,
     unexpected,
 };
 
@@ -132,15 +133,14 @@ fn check_events(events: &[Event]) -> Result<Vec<EventKinds<'_>>, Invalid> {
 }
 
 /// Returns the union of each property's kinds, by name: a command's bytes are a function of its events.
-fn all_kinds<'a>(kinds: impl Iterator<Item = &'a (Cow<'a, str>, Kinds)>) -> Result<Vec<PropertyKinds>, Invalid> {
+fn all_kinds<'a>(kinds: impl Iterator<Item = &'a (Cow<'a, str>, Kinds)>) -> Result<Vec<PropertyRef<'a>>, Invalid> {
     let mut all: BTreeMap<&str, Kinds> = BTreeMap::new();
     for (name, kind) in kinds {
         let known = all.entry(name.as_ref()).or_default();
         *known = known.with(*kind);
     }
-    let all: Vec<_> =
-        all.into_iter().map(|(name, kinds)| PropertyKinds { name: name.to_owned(), kinds: kinds.0.into() }).collect();
-    let (value, max) = (encoded_len_repeated(1, &all) as u64, PROPERTY_LIST_BYTES_MAX as u64);
+    let all: Vec<_> = all.into_iter().map(|(name, kinds)| (name, kinds.0.into())).collect();
+    let (value, max) = (properties_bytes(&all) as u64, PROPERTY_LIST_BYTES_MAX as u64);
     if value <= max {
         Ok(all)
     } else {
@@ -149,54 +149,39 @@ fn all_kinds<'a>(kinds: impl Iterator<Item = &'a (Cow<'a, str>, Kinds)>) -> Resu
 }
 
 /// Checks a batch and cuts it into as few commands as its shards' groups allow.
-fn cut(
-    game: &Game,
-    request: data::AppendRequest,
-    group_of: impl Fn(ShardId) -> ShardId,
-) -> Result<Vec<Parts>, Invalid> {
-    let data::AppendRequest { producer: batch, mut events, .. } = request;
+fn cut(game: &Game, request: &data::AppendRequest) -> Result<Vec<Parts>, Invalid> {
+    let data::AppendRequest { producer: batch, events, .. } = request;
     check_batch(batch.as_ref())?;
-    let kinds = check_events(&events)?;
-    let parts = game.cut(&events, |event| &event.player_id);
-    let mut parts: Vec<_> = parts.into_iter().map(|part| (group_of(part.0), part)).collect();
-    parts.sort_unstable_by_key(|(group, (shard, ..))| (*group, *shard));
-    let bytes = |places: &[usize]| places.iter().map(|place| validate::event_bytes(&events[*place])).sum::<usize>();
+    let kinds = check_events(events)?;
+    let cut = game.cut(events.iter().map(|event| event.player_id.as_str()));
+    let bytes = |part: &Part<'_>| part.places().map(|place| validate::event_bytes(&events[place])).sum::<usize>();
+    let mut parts: Vec<_> = cut.parts().map(|part| (part, bytes(&part))).collect();
+    parts.sort_unstable_by_key(|(part, _)| (part.group, part.shard));
     let mut together_bytes = 0;
-    let together = parts.chunk_by(|(group, (.., before)), (next_group, (.., next))| {
-        together_bytes += bytes(before);
-        let fits = group == next_group && together_bytes + bytes(next) <= PARTS_BYTES_MAX;
+    let together = parts.chunk_by(|(before, bytes), (next, next_bytes)| {
+        together_bytes += bytes;
+        let fits = before.group == next.group && together_bytes + next_bytes <= PARTS_BYTES_MAX;
         if !fits {
             together_bytes = 0;
         }
         fits
     });
-    let with_kinds = together.map(|parts| {
-        let places = parts.iter().flat_map(|(_, (.., places))| places);
-        Ok((parts, all_kinds(places.flat_map(|place| &kinds[*place]))?))
-    });
-    let together = with_kinds.collect::<Result<Vec<_>, Invalid>>()?;
-    drop(kinds);
     let may_grow = batch.as_ref().is_some_and(|batch| batch.may_grow);
     let number = |place: usize| u32::try_from(place).unwrap_or(u32::MAX);
-    let batch_events = if may_grow { number(events.len()) } else { 0 };
-    let commands = together.into_iter().map(|(parts, properties)| {
-        let shards: Vec<_> = parts.iter().map(|(_, (shard, _, places))| (*shard, places.len())).collect();
-        let parts = parts.iter().map(|(_, (shard, range, places))| Part {
-            shard: shard.0,
-            range: Some((*range).into()),
-            events: places.iter().map(|place| std::mem::take(&mut events[*place])).collect(),
-            places: places.iter().filter(|_| may_grow).map(|place| number(*place)).collect(),
-        });
-        let batch = batch.clone();
-        let body = match <[Part; 1]>::try_from(parts.collect::<Vec<_>>()) {
-            Ok([Part { range, events, places, .. }]) => {
-                Body::Append(AppendEvents { range, batch, events, properties, places, batch_events })
-            }
-            Err(parts) => Body::AppendParts(AppendParts { batch, properties, batch_events, parts }),
-        };
-        Parts { command: Node::encoded(shards[0].0, body), shards }
+    let mut append = Append::default();
+    (append.batch, append.batch_events) = (batch.clone(), if may_grow { number(events.len()) } else { 0 });
+    let commands = together.map(|parts| {
+        append.clear_parts();
+        append.properties =
+            all_kinds(parts.iter().flat_map(|(part, _)| part.places()).flat_map(|place| &kinds[place]))?;
+        for (part, _) in parts {
+            let places = part.places().filter(|_| may_grow).map(number);
+            append.push(part.shard, part.range, part.places().map(|place| (&events[place]).into()), places);
+        }
+        let shards: Vec<_> = parts.iter().map(|(part, _)| (part.shard, part.places().len())).collect();
+        Ok(Parts { command: Node::encoded_append(shards[0].0, &mut append), shards })
     });
-    Ok(commands.collect())
+    commands.collect()
 }
 
 impl Node {
@@ -220,8 +205,11 @@ impl Node {
     ) -> Result<impl Future<Output = Vec<PartResult>> + use<>, NodeError> {
         let game = self.game(&request.game).await?;
         self.check_registration(&game, request.producer.as_ref())?;
-        let (meta, mut begun) = (self.meta(), Vec::new());
-        for parts in cut(&game, request, |shard| meta.group_of(shard))? {
+        let commands = cut(&game, &request)?;
+        drop(request);
+        let count = commands.iter().map(|parts| parts.shards.len()).sum();
+        let mut begun = Vec::with_capacity(commands.len());
+        for parts in commands {
             let (shard, command) = (parts.shards[0].0, parts.command.clone());
             let (node, game) = (self.clone(), game.clone());
             let answer = self.replicate(Proposal { shard, command, room: Room::Needed }).await;
@@ -231,7 +219,8 @@ impl Node {
             });
         }
         Ok(async move {
-            let results: Vec<_> = join_all(begun).await.into_iter().flatten().collect();
+            let mut results = Vec::with_capacity(count);
+            join_all(begun).await.iter_mut().for_each(|of_command| results.append(of_command));
             metrics::counter!("galoo_events_stored_total").increment(results.iter().map(PartResult::stored).sum());
             results
         })
@@ -256,15 +245,18 @@ impl Node {
                 return parts.shards.into_iter().map(failed).collect();
             }
         };
-        let refused = if outcomes.iter().any(is_rerouted) { parts_of(&parts.command) } else { Vec::new() };
-        let (mut results, mut again, mut refused) = (Vec::with_capacity(count), Vec::new(), refused.into_iter());
-        for ((shard, events), outcome) in parts.shards.into_iter().zip(outcomes) {
-            match refused.next().filter(|_| is_rerouted(&outcome)) {
-                Some(part) => again.push(self.clone().append_again(game.record.name.clone(), part)),
-                None => results.push(answered(shard, events, Ok(outcome))),
+        let (mut results, mut again) = (Vec::with_capacity(count), Vec::new());
+        for (at, ((shard, events), outcome)) in parts.shards.into_iter().zip(outcomes).enumerate() {
+            if is_rerouted(&outcome) {
+                // In a box: the future of every command would hold the room that this rare one needs.
+                again.push(Box::pin(self.append_again(&game.record.name, parts.command.clone(), at)));
+            } else {
+                results.push(answered(shard, events, Ok(outcome)));
             }
         }
-        results.extend(join_all(again).await.into_iter().flatten());
+        if !again.is_empty() {
+            results.extend(join_all(again).await.into_iter().flatten());
+        }
         results
     }
 
@@ -291,7 +283,8 @@ impl Node {
         check_json(&request)?;
         check_batch(request.producer.as_ref())?;
         self.check_registration(&game, request.producer.as_ref())?;
-        let properties = all_kinds(check_events(&request.events)?.iter().flatten())?;
+        let owned = |(name, kinds): PropertyRef<'_>| PropertyKinds { name: name.to_owned(), kinds };
+        let properties = all_kinds(check_events(&request.events)?.iter().flatten())?.into_iter().map(owned).collect();
         let events = request.events.len() as u64;
         let token = Token::of(&request.player_id);
         let body = Body::Mutate(MutatePlayer {
@@ -369,7 +362,8 @@ mod tests {
         let ranges = TokenRange::cut(6);
         let shards = ranges.iter().zip(sizes).map(|(range, (shard, _))| (*range, ShardId(shard)));
         let shards = ShardRanges::new(shards.collect()).expect("a ring");
-        let game = Game { record: Default::default(), shards, rollups: Vec::new() };
+        let groups = shards.iter().map(|(shard, _)| ShardId(shard.0 / 10)).collect();
+        let game = Game { record: Default::default(), shards, groups, rollups: Vec::new() };
         let event = |(range, (_, bytes)): (&TokenRange, (u64, usize))| Event {
             player_id: (0..).map(|n| format!("p{n}")).find(|id| range.contains(Token::of(id))).expect("some player"),
             event_type: "e".to_owned(),
@@ -378,12 +372,13 @@ mod tests {
         };
         let events: Vec<_> = ranges.iter().zip(sizes).map(event).collect();
         let request = data::AppendRequest { events: events.clone(), ..Default::default() };
-        let all = cut(&game, request, |shard| ShardId(shard.0 / 10)).expect("is valid");
+        let all = cut(&game, &request).expect("is valid");
         let shards: Vec<Vec<_>> =
             all.iter().map(|parts| parts.shards.iter().map(|(shard, _)| shard.0).collect()).collect();
         assert_eq!(shards, [vec![11, 12], vec![13], vec![14], vec![20, 21]]);
-        let sent = all.iter().flat_map(|parts| parts_of(&parts.command)).flat_map(|part| part.events);
-        assert!(sent.eq([0, 2, 3, 5, 1, 4].map(|place| events[place].clone())));
+        let sent: Vec<_> = all.iter().flat_map(|parts| Append::read(&parts.command).expect("reads")).collect();
+        let sent = sent.iter().flat_map(Append::parts).flat_map(|part| part.events).copied();
+        assert!(sent.eq([0, 2, 3, 5, 1, 4].map(|place| (&events[place]).into())));
     }
 
     #[test]

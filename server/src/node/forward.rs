@@ -13,6 +13,7 @@ use galoo_cluster::{META_GROUP, machine::Answer, meta};
 use galoo_consensus::GroupId;
 use galoo_proto::{
     GameId, Hlc, NodeId, ShardId,
+    append::Append,
     command::{Command, Outcome, command::Body},
     limits::PLAYER_ID_BYTES_MAX,
     meta::{MetaCommand, MetaOutcome},
@@ -169,6 +170,14 @@ impl Node {
         let command = Command { version: shard::FORMAT_VERSION, hlc: 0, body: Some(body) };
         let mut encoded = Vec::with_capacity(command.encoded_len() + ADDRESS_BYTES_MAX);
         command.encode_raw(&mut encoded);
+        address(&mut encoded, shard);
+        encoded.into()
+    }
+
+    /// The same of an append.
+    pub(super) fn encoded_append(shard: ShardId, append: &mut Append<'_>) -> Bytes {
+        append.version = shard::FORMAT_VERSION;
+        let mut encoded = append.encode(ADDRESS_BYTES_MAX);
         address(&mut encoded, shard);
         encoded.into()
     }

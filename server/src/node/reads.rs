@@ -356,8 +356,9 @@ impl Node {
 
     /// Cuts players by shard: for each shard the places of its players.
     pub async fn shards_of(&self, game: &str, players: &[String]) -> Result<Vec<(ShardId, Vec<usize>)>, NodeError> {
-        let parts = self.game(game).await?.cut(players, |player| player);
-        Ok(parts.into_iter().map(|(shard, _, places)| (shard, places)).collect())
+        let game = self.game(game).await?;
+        let cut = game.cut(players.iter().map(String::as_str));
+        Ok(cut.parts().map(|part| (part.shard, part.places().collect())).collect())
     }
 
     /// Reads the selected cells of players of one shard.

@@ -5,17 +5,17 @@
 
 use std::sync::Arc;
 
+use bytes::Bytes;
 use galoo_proto::{
     ShardId, Token, TokenRange,
-    command::{
-        AppendEvents, AppendParts, Command, Outcome, append_parts::Part, command::Body, outcome, rejection::Reason,
-    },
+    append::{Append, Part},
+    command::{Command, Outcome, command::Body, outcome, rejection::Reason},
 };
 use prost::Message;
 use tokio::time::Instant;
 
 use super::{
-    DEADLINE, Node, NodeError, RETRY_DELAY,
+    DEADLINE, Game, Node, NodeError, RETRY_DELAY,
     append::{PartResult, answered},
     forward::Room,
 };
@@ -29,29 +29,9 @@ fn body_of(command: &[u8]) -> Option<Body> {
     Command::decode(command).ok()?.body
 }
 
-/// The parts of a batch that a command has, each by itself.
-pub(super) fn parts_of(command: &[u8]) -> Vec<AppendEvents> {
-    match body_of(command) {
-        Some(Body::Append(append)) => vec![append],
-        Some(Body::AppendParts(AppendParts { batch, properties, batch_events, parts })) => {
-            let alone = |Part { range, events, places, .. }| AppendEvents {
-                range,
-                batch: batch.clone(),
-                events,
-                properties: properties.clone(),
-                places,
-                batch_events,
-            };
-            parts.into_iter().map(alone).collect()
-        }
-        _ => Vec::new(),
-    }
-}
-
 fn cut_for(body: &mut Body, range: TokenRange) {
     let range = Some(range.into());
     match body {
-        Body::Append(append) => append.range = range,
         Body::Mutate(mutate) => mutate.range = range,
         Body::RegisterProducer(register) => register.range = range,
         Body::ForgetPlayer(forget) => forget.range = range,
@@ -82,26 +62,27 @@ impl Node {
         }
     }
 
-    /// Stores a part of a batch that a shard has refused because it was cut for another range.
-    pub(super) async fn append_again(self: Arc<Self>, game: String, refused: AppendEvents) -> Vec<PartResult> {
+    /// Stores the part at a place of a command, which a shard has refused because it was cut for another range.
+    pub(super) async fn append_again(self: &Arc<Self>, game: &str, command: Bytes, at: usize) -> Vec<PartResult> {
         let deadline = Instant::now() + DEADLINE;
-        let (mut done, mut left) = (Vec::new(), vec![refused]);
-        while let Some(append) = left.pop() {
+        let (mut done, mut left) = (Vec::new(), vec![(command, at)]);
+        while let Some((refused, at)) = left.pop() {
             tokio::time::sleep(RETRY_DELAY).await;
-            let game = match self.game(&game).await {
-                Ok(game) => game,
+            let append = Append::read(&refused).ok().flatten().expect("this node has made it");
+            let part = append.parts().nth(at).expect("it was answered");
+            let commands = match self.game(game).await {
+                Ok(game) => cut_again(&game, &append, part),
                 Err(error) => {
-                    done.push(PartResult { shard: ShardId(0), events: append.events.len(), result: Err(error) });
+                    done.push(PartResult { shard: ShardId(0), events: part.events.len(), result: Err(error) });
                     continue;
                 }
             };
-            for (shard, range, places) in game.cut(&append.events, |event| &event.player_id) {
-                let command = Self::encoded(shard, Body::Append(part(&append, range, &places)));
+            for (shard, events, command) in commands {
                 let outcome = self.propose_encoded(shard, command.clone(), Room::Needed).await;
                 if outcome.as_ref().is_ok_and(is_rerouted) && Instant::now() < deadline {
-                    left.extend(parts_of(&command));
+                    left.push((command, 0));
                 } else {
-                    done.push(answered(shard, places.len(), outcome));
+                    done.push(answered(shard, events, outcome));
                 }
             }
         }
@@ -109,15 +90,16 @@ impl Node {
     }
 }
 
-/// Some of a part's events, for one shard.
-fn part(append: &AppendEvents, range: TokenRange, places: &[usize]) -> AppendEvents {
-    AppendEvents {
-        range: Some(range.into()),
-        batch: append.batch.clone(),
-        events: places.iter().map(|place| append.events[*place].clone()).collect(),
-        // Of some of them there may be no value here: a catalog may list more than there is.
-        properties: append.properties.clone(),
-        places: places.iter().filter_map(|place| append.places.get(*place).copied()).collect(),
-        batch_events: append.batch_events,
-    }
+/// Returns for each shard that has some of a part's events how many they are, and a command with them.
+fn cut_again(game: &Game, append: &Append<'_>, refused: Part<'_>) -> Vec<(ShardId, usize, Bytes)> {
+    // Of some properties there may be no value in one of them: a catalog may list more than there is.
+    let mut alone = append.clone();
+    let cut = game.cut(refused.events.iter().map(|event| event.player_id));
+    let commands = cut.parts().map(|part| {
+        let places = part.places().filter_map(|place| refused.places.get(place).copied());
+        alone.clear_parts();
+        alone.push(part.shard, part.range, part.places().map(|place| refused.events[place]), places);
+        (part.shard, part.places().len(), Node::encoded_append(part.shard, &mut alone))
+    });
+    commands.collect()
 }

@@ -3,7 +3,11 @@
 //! A group has the number of its first shard, whose state says how far the log is applied; beside it stands where the others are on this
 //! node. Those are handed only what is for them, so that one to which nobody writes costs nothing.
 
-use galoo_proto::{GameId, Keyspace, ShardId, TokenRange, record};
+use galoo_proto::{
+    GameId, Keyspace, ShardId, TokenRange,
+    append::{ALONE_FIELD, PARTS_FIELD},
+    record,
+};
 use prost::{
     Message,
     encoding::{DecodeContext, decode_key, decode_varint, encode_varint, skip_field},
@@ -18,8 +22,6 @@ use crate::{
 
 /// Of a command, which does not know it.
 const SHARD_FIELD: u32 = 3;
-/// `append_parts` and `append` in a command.
-const APPEND_FIELDS: [u32; 2] = [28, 10];
 
 /// Names the shard behind an encoded command that it is for: a later value of a field wins.
 pub fn address(command: &mut Vec<u8>, shard: ShardId) {
@@ -48,7 +50,7 @@ pub fn addressee(command: &[u8]) -> Option<ShardId> {
 
 /// Whether a command brings events and nothing else.
 pub fn appends(command: &[u8]) -> bool {
-    APPEND_FIELDS.iter().any(|field| last(command, *field).is_some())
+    [PARTS_FIELD, ALONE_FIELD].into_iter().any(|field| last(command, field).is_some())
 }
 
 /// A shard in the group of another one.

@@ -10,11 +10,12 @@ use std::{collections::BTreeSet, iter};
 
 use galoo_proto::{
     Hlc, ShardId,
-    command::{Command, Outcome, PartsAnswered, command::Body, outcome},
+    append::Append,
+    command::{Command, Outcome, PartsAnswered, outcome},
 };
 use prost::Message;
 
-use super::{FORMAT_VERSION, Shard, addressee, elsewhere, events::Append, turn::Order};
+use super::{FORMAT_VERSION, Shard, addressee, elsewhere, turn::Order};
 use crate::{Error, Result, engine::WriteBatch};
 
 /// Where shards are open, of whichever groups.
@@ -93,17 +94,26 @@ impl<S: Shards> Group<S> {
     }
 
     fn take(&mut self, index: u64, command: &[u8], batch: &mut WriteBatch) -> Result<Outcome> {
-        let Command { hlc, body, .. } = decode(command)?;
-        let Some(Body::AppendParts(all)) = body else {
-            let to = addressee(command).unwrap_or(self.first);
-            return self.hand_to(to, index, Hlc(hlc), Order::Command(body), batch);
+        let Some(append) = Append::read(command).map_err(|error| Error::row("command", error))? else {
+            let Command { version, hlc, body } =
+                Command::decode(command).map_err(|error| Error::row("command", error))?;
+            check_format(version)?;
+            return self.hand_to(self.addressee(command), index, Hlc(hlc), Order::Command(body), batch);
         };
-        let mut outcomes = Vec::with_capacity(all.parts.len());
-        for part in &all.parts {
-            let order = Order::Part(Append::part(&all, part));
-            outcomes.push(self.hand_to(ShardId(part.shard), index, Hlc(hlc), order, batch)?);
+        check_format(append.version)?;
+        let mut outcomes = Vec::with_capacity(append.parts().len());
+        for part in append.parts() {
+            let order = Order::Part(&append, part);
+            match part.shard {
+                Some(shard) => outcomes.push(self.hand_to(shard, index, append.hlc, order, batch)?),
+                None => return self.hand_to(self.addressee(command), index, append.hlc, order, batch),
+            }
         }
         Ok(Outcome { result: Some(outcome::Result::PartsAnswered(PartsAnswered { outcomes })) })
+    }
+
+    fn addressee(&self, command: &[u8]) -> ShardId {
+        addressee(command).unwrap_or(self.first)
     }
 
     fn hand_to(
@@ -138,10 +148,10 @@ impl<S: Shards> Group<S> {
     }
 }
 
-fn decode(bytes: &[u8]) -> Result<Command> {
-    let command = Command::decode(bytes).map_err(|error| Error::row("command", error))?;
-    if command.version > FORMAT_VERSION {
-        return Err(Error::NewerFormat { what: "command", found: command.version, known: FORMAT_VERSION });
+fn check_format(found: u32) -> Result<()> {
+    if found > FORMAT_VERSION {
+        Err(Error::NewerFormat { what: "command", found, known: FORMAT_VERSION })
+    } else {
+        Ok(())
     }
-    Ok(command)
 }

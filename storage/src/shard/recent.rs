@@ -36,7 +36,9 @@ impl Recent {
 
     /// Counts what one command writes; `token` is asked for one of its players now and then.
     pub(super) fn note(&self, writes: usize, token: impl FnOnce() -> Token) {
-        let before = self.writes.fetch_add(writes as u64, Relaxed);
+        // One thread writes. An atomic addition would wait for all that it has stored before.
+        let before = self.writes.load(Relaxed);
+        self.writes.store(before + writes as u64, Relaxed);
         if (before + writes as u64) / EVERY > before / EVERY {
             let player = self.players.fetch_add(1, Relaxed);
             let place = usize::try_from(player % PLAYERS as u64).unwrap_or_default();

@@ -4,6 +4,7 @@ use std::{collections::BTreeMap, ops::Range, sync::Arc};
 
 use galoo_proto::{
     ChunkId, Hlc, Keyspace, RollupId, Seq, Token, TokenRange,
+    append::{Append, Part},
     command::{EventsDropped, GcTimeMoved, Outcome, Sealed, Split, command::Body, outcome, rejection::Reason},
     record,
 };
@@ -11,7 +12,6 @@ use prost::Message;
 
 use super::{
     FORMAT_VERSION, HashMap, Recent, Shard,
-    events::Append,
     families::{Families, read_families},
     merge::{self, Invited},
     new_chunk,
@@ -50,6 +50,8 @@ pub(super) struct Turn {
     batch: WriteBatch,
     /// The run that events go into.
     pub(super) run: Option<Run>,
+    /// Bytes that the next run has room for at first: a little more than the last one took.
+    pub(super) run_room: usize,
     /// Rows that [`Turn::set`] and [`Turn::unset`] changed; `None` for one that is gone.
     rows: HashMap<(Family, Vec<u8>), Option<Vec<u8>>>,
     /// The catalog of properties.
@@ -69,10 +71,10 @@ pub(super) struct Turn {
 
 /// What a shard is told.
 pub(super) enum Order<'a> {
-    /// A command of its own.
+    /// Any other command.
     Command(Option<Body>),
-    /// Its part of one for several shards.
-    Part(Append<'a>),
+    /// Its part of an append.
+    Part(&'a Append<'a>, Part<'a>),
 }
 
 /// Events that follow each other in one chunk.
@@ -112,6 +114,7 @@ impl Turn {
             hlc: shard.hlc(),
             batch: WriteBatch::default(),
             run: None,
+            run_room: 0,
             rows: HashMap::default(),
             properties,
             event_ids: HashMap::default(),
@@ -205,6 +208,7 @@ impl Turn {
     /// Makes a row of the run: what comes next begins another.
     fn end_run(&mut self) {
         if let Some(Run { chunk, first, bytes }) = self.run.take() {
+            self.run_room = (bytes.len() + bytes.len() / 8).min(2 * RUN_BYTES_MAX);
             self.batch.put(Family::Chunks, key::run(self.keyspace, chunk, first), bytes);
         }
     }
@@ -297,15 +301,16 @@ impl Turn {
         self.state.hlc = self.hlc.0;
         self.taken = true;
         match order {
-            Order::Part(append) => self.append(append),
+            Order::Part(append, part) => self.append(append, part),
             Order::Command(body) => self.run(body, invited),
         }
     }
 
     fn run(&mut self, body: Option<Body>, invited: &Invited) -> Result<Outcome> {
         match body {
-            None | Some(Body::AppendParts(_)) => Err(Error::row("command", "it has no body for a shard")),
-            Some(Body::Append(append)) => self.append(Append::alone(&append)),
+            None | Some(Body::Append(_) | Body::AppendParts(_)) => {
+                Err(Error::row("command", "it has no body for a shard"))
+            }
             Some(Body::Mutate(mutate)) => {
                 if let Some(rejected) = self.reroute(mutate.range) {
                     return Ok(rejected);

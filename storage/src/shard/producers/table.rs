@@ -8,12 +8,13 @@
 //! packed   (id length varint | id | row length varint | row)*
 //! ```
 
-use std::{ops::Range, sync::Arc};
+use std::{hash::BuildHasher, ops::Range};
 
 use galoo_proto::{Keyspace, command::outcome, record};
+use hashbrown::HashTable;
 use prost::{Message, encoding};
+use smallvec::SmallVec;
 
-use super::super::HashMap;
 use crate::{
     Error, Result,
     engine::{Family, Reader, WriteBatch},
@@ -34,7 +35,9 @@ pub(super) struct Place(usize);
 /// The producers that were used lately.
 #[derive(Default)]
 pub(in crate::shard) struct Table {
-    places: HashMap<Arc<str>, Place>,
+    /// Places by id. A node has a table a shard, and they do not stay in the processor's cache: this is small, and an id lies with its producer.
+    places: HashTable<u32>,
+    hasher: foldhash::fast::RandomState,
     known: Vec<Known>,
     /// Who was changed in this turn.
     changed: Vec<Place>,
@@ -45,13 +48,24 @@ pub(in crate::shard) struct Table {
 }
 
 struct Known {
-    id: Arc<str>,
+    id: SmallVec<[u8; 40]>,
     /// `None` of one that the shard does not know, or has evicted.
     producer: Option<record::Producer>,
     is_changed: bool,
 }
 
+impl Known {
+    fn id(&self) -> &str {
+        std::str::from_utf8(&self.id).expect("it was made of text")
+    }
+}
+
 impl Table {
+    fn place(&self, id: &str) -> Option<Place> {
+        let is_it = |place: &u32| *self.known[*place as usize].id == *id.as_bytes();
+        self.places.find(self.hasher.hash_one(id.as_bytes()), is_it).map(|place| Place(*place as usize))
+    }
+
     /// Finds a producer, and reads it if it is not in memory.
     pub(super) fn find(&mut self, reader: &dyn Reader, keyspace: Keyspace, id: &str) -> Result<Place> {
         if self.packed.is_none() {
@@ -59,18 +73,19 @@ impl Table {
             let packed = unpack(&row)?.into_iter().map(|(id, row)| self.add(id, Some(row)));
             self.packed = Some(packed.collect::<Result<_>>()?);
         }
-        match self.places.get(id) {
-            Some(place) => Ok(*place),
+        match self.place(id) {
+            Some(place) => Ok(place),
             None => self.add(id, reader.get(Family::Producers, &key::producer(keyspace, id))?.as_deref()),
         }
     }
 
     fn add(&mut self, id: &str, row: Option<&[u8]>) -> Result<Place> {
         let producer = row.map(record::Producer::decode).transpose().map_err(|error| Error::row("producer", error))?;
-        let (id, place) = (Arc::<str>::from(id), Place(self.known.len()));
-        self.places.insert(id.clone(), place);
-        self.known.push(Known { id, producer, is_changed: false });
-        Ok(place)
+        let place = u32::try_from(self.known.len()).expect("a turn is bounded in bytes");
+        self.known.push(Known { id: SmallVec::from_slice(id.as_bytes()), producer, is_changed: false });
+        let hash = |place: &u32| self.hasher.hash_one(&*self.known[*place as usize].id);
+        self.places.insert_unique(hash(&place), place, hash);
+        Ok(Place(place as usize))
     }
 
     pub(super) fn get(&self, place: Place) -> Option<&record::Producer> {
@@ -96,8 +111,10 @@ impl Table {
             let known = &mut self.known[place];
             known.is_changed = false;
             let is_large = |one: &mut record::Producer| !is_of_events(one) && one.encoded_len() > KNOWN_BYTES_MAX;
-            if known.producer.take_if(is_large).is_some() {
-                self.places.remove(&known.id);
+            if known.producer.take_if(is_large).is_some()
+                && let Ok(entry) = self.places.find_entry(self.hasher.hash_one(&*known.id), |at| *at as usize == place)
+            {
+                entry.remove();
             }
         }
         self.known_before = self.known.len();
@@ -117,7 +134,7 @@ impl Table {
                     if changed.len() >= PACKED.start && packed.len() < PACKED.end && is_of_events(producer) =>
                 {
                     encoding::encode_varint(id.len() as u64, &mut row);
-                    row.extend_from_slice(id.as_bytes());
+                    row.extend_from_slice(id);
                     encoding::encode_varint(producer.encoded_len() as u64, &mut row);
                     producer.encode_raw(&mut row);
                     packed.push(*place);
@@ -125,10 +142,11 @@ impl Table {
                 _ => own.push(*place),
             }
         }
-        for Known { id, producer, .. } in own.iter().map(|place| &self.known[place.0]) {
-            match producer {
-                Some(producer) => batch.put(Family::Producers, key::producer(keyspace, id), producer.encode_to_vec()),
-                None => batch.delete(Family::Producers, key::producer(keyspace, id)),
+        for known in own.iter().map(|place| &self.known[place.0]) {
+            let key = key::producer(keyspace, known.id());
+            match &known.producer {
+                Some(producer) => batch.put(Family::Producers, key, producer.encode_to_vec()),
+                None => batch.delete(Family::Producers, key),
             }
         }
         if !packed.is_empty() {
