@@ -11,7 +11,7 @@ use datafusion::{
 };
 use galoo_proto::{
     limits::ROLLUP_NAME_BYTES_MAX,
-    rollup::{Bucket, Column, Rollup, Tier, column::Kind},
+    rollup::{Bucket, Column, Erasure, Rollup, Tier, column::Kind},
 };
 use galoo_storage::rollup::{Definition, FORMAT_VERSION, InvalidRollup, PLAIN_VERSION};
 
@@ -123,7 +123,14 @@ pub async fn plan(context: &SessionContext, new: &NewRollup) -> Result<Rollup, D
         return Err(unkept("GROUP BY needs time_bucket('width', event_time)"));
     }
     let tiers = tiers(bucket_ms, options)?;
-    let rollup = Rollup { tiers, ..rollup };
+    checked(Rollup { tiers, ..rollup })
+}
+
+/// Checks a definition. Where a player is to be subtracted and cannot be, from a minimum or a set, the buckets are made anew instead.
+fn checked(mut rollup: Rollup) -> Result<Rollup, DefineError> {
+    if let Err(InvalidRollup::Subtract(_)) = Definition::parse(&rollup) {
+        rollup.set_erasure(Erasure::Recompute);
+    }
     Definition::parse(&rollup)?;
     Ok(rollup)
 }
@@ -139,9 +146,7 @@ pub async fn extend(context: &SessionContext, known: &Rollup, added: &[SelectIte
     // What was there keeps the types that it has.
     let columns = [known.columns.as_slice(), added].concat();
     let (version, statement, replaces) = (FORMAT_VERSION, new.text(), known.id);
-    let rollup = Rollup { version, id: 0, statement, columns, replaces, ..known.clone() };
-    Definition::parse(&rollup)?;
-    Ok(rollup)
+    checked(Rollup { version, id: 0, statement, columns, replaces, ..known.clone() })
 }
 
 fn tiers(bucket_ms: i64, options: &Options) -> Result<Vec<Tier>, DefineError> {
@@ -224,11 +229,28 @@ mod tests {
         let mut world = World::new();
         let select = "SELECT time_bucket('1 minute', event_time) AS bucket, event_type, item, count(*), sum(price), \
             count(distinct player_id), approx_quantile(weight, 0.95) FROM events WHERE price > 0 GROUP BY 1, 2, 3 \
-            WITH (tiers = '1 minute, 1 hour, 1 day', retention = '90 days, 2 years, forever', erasure = 'recompute', max_groups = 100000)";
+            WITH (tiers = '1 minute, 1 hour, 1 day', retention = '90 days, 2 years, forever', erasure = 'subtract', max_groups = 100000)";
         world.define(1, "r", select).await.expect("defined");
         let rollups = world.view().rollups().expect("reads");
         let days: Vec<_> = rollups[0].tiers.iter().map(|tier| tier.retention_ms / 86_400_000).collect();
         assert_eq!(days, [90, 732, 0]);
+    }
+
+    #[tokio::test]
+    async fn what_cannot_be_subtracted_is_made_anew() {
+        for (aggregate, options, erasure) in [
+            ("sum(price)", "", Erasure::Subtract),
+            ("max(price)", "", Erasure::Recompute),
+            ("count(distinct player_id)", "", Erasure::Recompute),
+            ("count(*)", ", max_groups = 5", Erasure::Recompute),
+        ] {
+            let mut world = World::new();
+            let select = format!(
+                "SELECT time_bucket('1 hour', event_time) AS b, event_type, {aggregate} FROM events GROUP BY 1, 2 WITH (erasure = 'subtract'{options})"
+            );
+            world.define(1, "r", &select).await.expect("defined");
+            assert_eq!(world.view().rollups().expect("reads")[0].erasure(), erasure, "{select}");
+        }
     }
 
     const SELECTS: [&str; 7] = [
@@ -494,14 +516,6 @@ mod tests {
             (
                 "SELECT time_bucket('1 hour', event_time) AS b, count(*) AS n FROM events GROUP BY 1 WITH (retention = '1 minute')",
                 "a retention of 60000 ms for buckets of 3600000 ms",
-            ),
-            (
-                "SELECT time_bucket('1 hour', event_time) AS b, max(price) AS most FROM events GROUP BY 1 WITH (erasure = 'subtract')",
-                "column \"most\" cannot be taken out",
-            ),
-            (
-                "SELECT time_bucket('1 hour', event_time) AS b, event_type, count(*) AS n FROM events GROUP BY 1, 2 WITH (max_groups = 5, erasure = 'subtract')",
-                "as max_groups does",
             ),
             (
                 "SELECT time_bucket('1 hour', event_time) AS b, player_id, count(*) AS n FROM events GROUP BY 1, 2 WITH (erasure = 'recompute')",
