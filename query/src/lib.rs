@@ -3,7 +3,7 @@
 //! [`Engine::context`] makes a DataFusion session over views of a game's shards: one consistent cut, taken by the caller after
 //! everything acknowledged was applied. Tables: `events` ([`events`]), `state`, `state_versions` and `players` ([`state`]), and each
 //! [`rollup`], made when they are named ([`game`]). Filters on player, time, type and properties are pushed down to the shards
-//! ([`pushdown`]); DataFusion checks them again. So is a wish for the [`newest`] events. Those of one [`player`] need no plan.
+//! ([`pushdown`]); DataFusion checks them again. So is a wish for the [`newest`] events. Some queries need no plan ([`direct`]).
 //! EXPLAIN says what a [`scan`] reads, and why no rollup answers.
 //!
 //! [`views`] are queries under a name, and [`metrics`] a set of rollups and views that every game team wants. Beside writes, long queries have a
@@ -13,6 +13,7 @@
 //! there ([`distributed`]).
 
 mod approx_quantile;
+mod direct;
 pub mod distributed;
 mod events;
 mod game;
@@ -21,7 +22,6 @@ mod memory;
 pub mod metrics;
 mod newest;
 mod number_bucket;
-mod player;
 mod pushdown;
 pub mod rollup;
 mod scan;
@@ -58,13 +58,13 @@ use galoo_proto::{Hlc, meta::ViewDefinition};
 use galoo_storage::{rollup::cache::RollupCache, view::View};
 use url::Url;
 
+pub use crate::{direct::physical_plan, events::EventsTable, rollup::RollupTable, share::Share, state::StateTable};
 use crate::{
     distributed::Cluster,
     events::Layouts,
     game::{GameTables, Rollups},
     rollup::answer::{AnswerFromRollups, QuerySettings},
 };
-pub use crate::{events::EventsTable, player::physical_plan, rollup::RollupTable, share::Share, state::StateTable};
 
 /// Names of the columns that the store itself gives to `events`; a property of such a name is the column `prop.NAME`.
 pub const EVENT_COLUMNS: [&str; 6] = ["player_id", "event_time", "event_type", "seq", "ingest_time", "properties"];

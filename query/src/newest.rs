@@ -16,7 +16,7 @@ use datafusion::{
 };
 use galoo_storage::view::{Column, EventFilter};
 
-use crate::{EventsTable, events::Part, player::place_in, pushdown};
+use crate::{EventsTable, direct::place_in, events::Part, pushdown};
 
 /// For more events than so many all are read.
 const NEWEST_MAX: usize = 1 << 20;

@@ -45,20 +45,25 @@ pub(crate) fn event_filter(filters: &[Expr]) -> EventFilter {
 
 /// Returns for which times of events a filter holds, in milliseconds, if it says nothing else.
 pub(crate) fn event_times(filter: &Expr) -> Option<Range<i64>> {
+    times(filter, EVENT_TIME)
+}
+
+/// The same of any column of times.
+pub(crate) fn times(filter: &Expr, name: &str) -> Option<Range<i64>> {
     let is_time = |expr: &Expr| literal(expr).and_then(millis).is_some();
-    let is_event_time = |expr: &Expr| matches!(expr, Expr::Column(column) if column.name == EVENT_TIME);
+    let is_column = |expr: &Expr| matches!(expr, Expr::Column(column) if column.name == name);
     let says_it_all = match filter {
         Expr::BinaryExpr(BinaryExpr {
             left,
             op: Operator::Lt | Operator::LtEq | Operator::Gt | Operator::GtEq,
             right,
-        }) => is_event_time(left) && is_time(right) || is_time(left) && is_event_time(right),
+        }) => is_column(left) && is_time(right) || is_time(left) && is_column(right),
         Expr::Between(between) => {
-            !between.negated && is_event_time(&between.expr) && is_time(&between.low) && is_time(&between.high)
+            !between.negated && is_column(&between.expr) && is_time(&between.low) && is_time(&between.high)
         }
         _ => false,
     };
-    says_it_all.then(|| time_range(std::slice::from_ref(filter), EVENT_TIME))
+    says_it_all.then(|| time_range(std::slice::from_ref(filter), name))
 }
 
 /// Returns the times of a column, in milliseconds, that the conjunction of the filters lets through.

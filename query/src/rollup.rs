@@ -126,16 +126,19 @@ impl RollupTable {
         Self { schema: Arc::new(Schema::new(fields.collect::<Vec<_>>())), ..self }
     }
 
-    /// The order in which rows come: by bucket and groups, as far as the columns that are wanted show them. If the player is
-    /// one of the groups they come by player first, of which no column shows the order.
-    fn ordering(&self, shown: &[Shown], schema: &Schema) -> Option<LexOrdering> {
-        if self.rollup.newest.groups_by_player() {
-            return None;
-        }
+    /// By what rows come, ascending and nulls first: bucket and groups. If the player is one of the groups they come by player first, of
+    /// which no column shows the order.
+    pub(crate) fn order(&self) -> impl Iterator<Item = Shown> {
+        let definition = &self.rollup.newest;
         // Of a bucket, `other` comes last, and its groups are null.
-        let ordered = if self.rollup.newest.groups_max.is_some() { 0 } else { self.rollup.newest.groups.len() };
-        let wanted = std::iter::once(Shown::Bucket).chain((0..ordered).map(Shown::Group));
-        let places = wanted.map_while(|wanted| shown.iter().position(|shown| *shown == wanted));
+        let groups = if definition.groups_max.is_some() { 0 } else { definition.groups.len() };
+        let is_shown = !definition.groups_by_player();
+        std::iter::once(Shown::Bucket).chain((0..groups).map(Shown::Group)).filter(move |_| is_shown)
+    }
+
+    /// That order, as far as the columns that are wanted show it.
+    fn ordering(&self, shown: &[Shown], schema: &Schema) -> Option<LexOrdering> {
+        let places = self.order().map_while(|wanted| shown.iter().position(|shown| *shown == wanted));
         let options = SortOptions { descending: false, nulls_first: true };
         let column = |place: usize| Arc::new(Column::new(schema.field(place).name(), place));
         LexOrdering::new(places.map(|place| PhysicalSortExpr::new(column(place), options)))
@@ -158,7 +161,54 @@ impl RollupTable {
         format!("rollup {} of {} shards, {behind}{edges}", self.rollup.newest.table(self.tier), self.views.len())
     }
 
-    fn bucket_column(&self) -> &str {
+    /// Reads some columns of some buckets, and what lies around them; `schema` names the columns.
+    pub(crate) fn read(
+        &self,
+        shown: Vec<Shown>,
+        schema: SchemaRef,
+        buckets: Range<i64>,
+        edges: Arc<Edges>,
+        limit: Option<usize>,
+    ) -> Result<Arc<dyn ExecutionPlan>> {
+        if self.is_past {
+            return plan_err!("AS OF: the rollup {} has no past; ask events instead", self.rollup.newest.name);
+        }
+        let ordering = self.ordering(&shown, &schema);
+        let reads = Arc::new(Reads::default());
+        let views = self.views.iter().map(|view| view.clone().counting(reads.clone())).collect();
+        let (table, wanted) = (Self { views, ..self.clone() }, schema.clone());
+        let aggregates = shown.iter().filter_map(|shown| match shown {
+            Shown::Aggregate(place) => Some(*place),
+            _ => None,
+        });
+        let aggregates: Vec<usize> = aggregates.collect();
+        let needed = aggregates.iter().max().map_or(0, |last| last + 1);
+        let (of_all, all_buckets) = (self.clone(), buckets.clone());
+        let details = move || of_all.details(needed, &all_buckets);
+        let open = move |asked: &Asked| -> galoo_storage::Result<_> {
+            let views: Vec<_> = table.views.iter().map(|view| view.clone().asking(asked.clone())).collect();
+            let mut all = Vec::new();
+            for (definition, buckets_ms) in table.rollup.stretches(&views, table.tier, needed, &buckets)? {
+                let known = aggregates.iter().copied().filter(|place| *place < definition.aggregates.len());
+                let parts = Parts::of(&definition, known);
+                let slice = Slice { definition: definition.clone(), tier: table.tier, buckets_ms, parts };
+                let rows = RollupRows::with_edges(&views, &slice, &edges, &table.cache)?;
+                all.push(Batches { definition, shown: shown.clone(), schema: wanted.clone(), rows });
+            }
+            Ok(Box::new(all.into_iter().flatten()) as Box<dyn Iterator<Item = _> + Send>)
+        };
+        let name = format!("rollup/{}", self.rollup.newest.table(self.tier));
+        let partition: Arc<dyn PartitionStream> =
+            Arc::new(Partition::new(schema.clone(), name, open).awaited_by_others());
+        Ok(Arc::new(TableExec::new(schema, vec![partition], ordering, limit, Arc::new(details), reads)?))
+    }
+
+    /// What the column of a name shows.
+    pub(crate) fn shown(&self, column: &str) -> Option<Shown> {
+        self.rollup.newest.columns.iter().find(|(name, _)| name == column).map(|(_, shown)| *shown)
+    }
+
+    pub(crate) fn bucket_column(&self) -> &str {
         let shown = self.rollup.newest.columns.iter().find(|(_, shown)| *shown == Shown::Bucket);
         shown.map_or("", |(name, _)| name)
     }
@@ -299,9 +349,6 @@ impl TableProvider for RollupTable {
         filters: &[Expr],
         limit: Option<usize>,
     ) -> Result<Arc<dyn ExecutionPlan>> {
-        if self.is_past {
-            return plan_err!("AS OF: the rollup {} has no past; ask events instead", self.rollup.newest.name);
-        }
         let (buckets, edges) = match &self.time {
             Some((buckets_ms, edges)) => (buckets_ms.clone(), edges.clone()),
             None => (pushdown::time_range(filters, self.bucket_column()), Arc::default()),
@@ -312,33 +359,30 @@ impl TableProvider for RollupTable {
             shown = places.iter().map(|place| shown[*place]).collect();
             schema = Arc::new(schema.project(places)?);
         }
-        let ordering = self.ordering(&shown, &schema);
-        let reads = Arc::new(Reads::default());
-        let views = self.views.iter().map(|view| view.clone().counting(reads.clone())).collect();
-        let (table, wanted) = (Self { views, ..self.clone() }, schema.clone());
-        let aggregates = shown.iter().filter_map(|shown| match shown {
-            Shown::Aggregate(place) => Some(*place),
-            _ => None,
-        });
-        let aggregates: Vec<usize> = aggregates.collect();
-        let needed = aggregates.iter().max().map_or(0, |last| last + 1);
-        let (of_all, all_buckets) = (self.clone(), buckets.clone());
-        let details = move || of_all.details(needed, &all_buckets);
-        let open = move |asked: &Asked| -> galoo_storage::Result<_> {
-            let views: Vec<_> = table.views.iter().map(|view| view.clone().asking(asked.clone())).collect();
-            let mut all = Vec::new();
-            for (definition, buckets_ms) in table.rollup.stretches(&views, table.tier, needed, &buckets)? {
-                let known = aggregates.iter().copied().filter(|place| *place < definition.aggregates.len());
-                let parts = Parts::of(&definition, known);
-                let slice = Slice { definition: definition.clone(), tier: table.tier, buckets_ms, parts };
-                let rows = RollupRows::with_edges(&views, &slice, &edges, &table.cache)?;
-                all.push(Batches { definition, shown: shown.clone(), schema: wanted.clone(), rows });
-            }
-            Ok(Box::new(all.into_iter().flatten()) as Box<dyn Iterator<Item = _> + Send>)
-        };
-        let name = format!("rollup/{}", self.rollup.newest.table(self.tier));
-        let partition: Arc<dyn PartitionStream> =
-            Arc::new(Partition::new(schema.clone(), name, open).awaited_by_others());
-        Ok(Arc::new(TableExec::new(schema, vec![partition], ordering, limit, Arc::new(details), reads)?))
+        self.read(shown, schema, buckets, edges, limit)
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use galoo_storage::{Error, segment::Step};
+
+    use super::*;
+    use crate::world::World;
+
+    /// It ends while it folds what is not covered, and leaves nothing behind that the next one would take for whole.
+    #[tokio::test]
+    async fn a_read_can_be_cancelled() {
+        let mut world = World::new();
+        let select = "SELECT time_bucket('1 week', event_time) AS week, count(*) AS n FROM events GROUP BY 1";
+        world.define(1, "r", select).await.expect("defined");
+        let (views, cache) = ([world.view()], RollupCache::default());
+        let definition = Succession::all(&views).expect("reads").remove(0).newest;
+        let slice = Slice { definition, tier: 0, buckets_ms: i64::MIN..i64::MAX, parts: Parts::ALL };
+        let cancelled = [world.view().asking(Arc::new(|| Step::Cancel))];
+        assert!(matches!(RollupRows::open(&cancelled, &slice, &cache), Err(Error::Cancelled)));
+        let mut rows = RollupRows::open(&views, &slice, &cache).expect("opens");
+        let row = rows.next().expect("reads").expect("a week");
+        assert_eq!(row.value(0).expect("is small"), Value::Int(600));
     }
 }

@@ -2,6 +2,7 @@
 
 use std::{collections::BTreeMap, sync::Arc};
 
+use arrow::record_batch::RecordBatch;
 use datafusion::{physical_plan::collect, prelude::SessionContext};
 use galoo_proto::{
     ChunkId, GameId, Keyspace, ShardId, TokenRange,
@@ -127,7 +128,7 @@ impl World {
         View::open(self.engine.snapshot(), KEYSPACE, self.files.clone()).expect("opens").expect("there")
     }
 
-    fn context(&self) -> SessionContext {
+    pub(crate) fn context(&self) -> SessionContext {
         let cut = Cut { views: self.views.clone().into(), ..Cut::of(&[self.view()]) };
         self.queries.context("g", cut).expect("context")
     }
@@ -235,8 +236,16 @@ impl World {
         let session = context.state();
         let plan = session.create_logical_plan(sql).await.expect("plans");
         let plan = crate::physical_plan(&session, &plan).await.expect("plans");
-        let batches = collect(plan, session.task_ctx()).await.expect("runs");
-        let text = arrow::util::pretty::pretty_format_batches(&batches).expect("prints").to_string();
+        Self::lines(&collect(plan, session.task_ctx()).await.expect("runs"))
+    }
+
+    /// The same of DataFusion's own plan, whatever the query.
+    pub(crate) async fn planned(&self, sql: &str) -> Vec<String> {
+        Self::lines(&self.context().sql(sql).await.expect("plans").collect().await.expect("runs"))
+    }
+
+    fn lines(batches: &[RecordBatch]) -> Vec<String> {
+        let text = arrow::util::pretty::pretty_format_batches(batches).expect("prints").to_string();
         text.lines().skip(3).filter(|line| line.starts_with('|')).map(str::to_owned).collect()
     }
 

@@ -13,14 +13,10 @@ use arrow::{datatypes::SchemaRef, record_batch::RecordBatch};
 use async_trait::async_trait;
 use datafusion::{
     catalog::{Session, TableProvider},
-    common::{DFSchemaRef, ScalarValue},
-    datasource::{provider_as_source, source_as_provider},
+    common::DFSchemaRef,
     error::Result,
     execution::{SessionState, TaskContext, memory_pool::MemoryConsumer},
-    logical_expr::{
-        Expr, LogicalPlan, LogicalPlanBuilder, TableType, simplify::SimplifyContext, utils::split_conjunction,
-    },
-    optimizer::simplify_expressions::ExprSimplifier,
+    logical_expr::{Expr, LogicalPlan, TableType, utils::split_conjunction},
     physical_plan::ExecutionPlan,
 };
 use galoo_proto::Token;
@@ -29,33 +25,12 @@ use galoo_storage::{
     view::{Asked, BATCH_ROWS_MAX, Batches, Column, EventFilter, Reads, View},
 };
 
+use super::{below_names, number, origin, place_in, simplified, table};
 use crate::{EventsTable, external, pushdown, scan::TableExec, stream::Partition};
-
-/// Makes what runs a statement, of the plan that [`SessionState::statement_to_plan`] gave.
-///
-/// # Errors
-/// Those of [`SessionState::create_physical_plan`].
-pub async fn physical_plan(session: &SessionState, plan: &LogicalPlan) -> Result<Arc<dyn ExecutionPlan>> {
-    let mut plan = plan.clone();
-    let explained = match &mut plan {
-        LogicalPlan::Explain(explain) => Some(&mut explain.plan),
-        LogicalPlan::Analyze(analyze) => Some(&mut analyze.input),
-        query => match PlayerEvents::of(session, query) {
-            Some(events) => return events.read(),
-            None => None,
-        },
-    };
-    if let Some(query) = explained
-        && let Some(events) = PlayerEvents::of(session, query)
-    {
-        *query = Arc::new(LogicalPlanBuilder::scan("events", provider_as_source(Arc::new(events)), None)?.build()?);
-    }
-    session.create_physical_plan(&plan).await
-}
 
 /// The answer to such a query.
 #[derive(Clone)]
-struct PlayerEvents {
+pub(super) struct PlayerEvents {
     view: View,
     filter: EventFilter,
     columns: Vec<Column>,
@@ -69,16 +44,11 @@ struct PlayerEvents {
 
 impl PlayerEvents {
     /// `None` for any other query, and for one that fails: the usual planner says why.
-    fn of(session: &SessionState, plan: &LogicalPlan) -> Option<Self> {
+    pub(super) fn of(session: &SessionState, plan: &LogicalPlan) -> Option<Self> {
         let LogicalPlan::Limit(limit) = plan else { return None };
         let LogicalPlan::Sort(sort) = below_names(&limit.input) else { return None };
         let LogicalPlan::Filter(filter) = below_names(&sort.input) else { return None };
-        let scan = match filter.input.as_ref() {
-            LogicalPlan::SubqueryAlias(alias) => &alias.input,
-            scan => scan,
-        };
-        let LogicalPlan::TableScan(scan) = scan else { return None };
-        let provider = source_as_provider(&scan.source).ok()?;
+        let provider = table(&filter.input)?;
         let events = provider.downcast_ref::<EventsTable>().filter(|events| events.seqs.is_empty())?;
         let column = |plan, place| events.column(origin(plan, place)?).cloned();
 
@@ -103,7 +73,7 @@ impl PlayerEvents {
         is_page.then_some(Self { view, filter, columns, schema, direction, skip, count, shards_pruned })
     }
 
-    fn read(self) -> Result<Arc<dyn ExecutionPlan>> {
+    pub(super) fn read(self) -> Result<Arc<dyn ExecutionPlan>> {
         let Self { view, filter, columns, schema, direction, skip, count, shards_pruned } = self;
         let reads = Arc::new(Reads::default());
         let (view, named) = (view.counting(reads.clone()), schema.clone());
@@ -126,57 +96,15 @@ impl PlayerEvents {
     }
 }
 
-/// What is below the nodes that only choose, compute and name columns.
-fn below_names(plan: &LogicalPlan) -> &LogicalPlan {
-    match plan {
-        LogicalPlan::Projection(projection) => below_names(&projection.input),
-        other => other,
-    }
-}
-
-/// Which of a plan's columns an expression over it is.
-pub(crate) fn place_in(plan: &LogicalPlan, expr: &Expr) -> Option<usize> {
-    match expr {
-        Expr::Alias(alias) => place_in(plan, &alias.expr),
-        other => plan.schema().maybe_index_of_column(other.try_as_col()?),
-    }
-}
-
-/// The name that a column of such a query has in its table; `None` if it is computed.
-fn origin(plan: &LogicalPlan, place: usize) -> Option<&str> {
-    match plan {
-        LogicalPlan::TableScan(scan) => Some(scan.projected_schema.field(place).name()),
-        LogicalPlan::Projection(to) => origin(&to.input, place_in(&to.input, to.expr.get(place)?)?),
-        other => origin(other.inputs().pop()?, place),
-    }
-}
-
-/// The number of a LIMIT or an OFFSET; a parameter may be of any width.
-fn number(expr: &Expr) -> Option<usize> {
-    match expr.as_literal()? {
-        ScalarValue::Int16(number) => (*number)?.try_into().ok(),
-        ScalarValue::Int32(number) => (*number)?.try_into().ok(),
-        ScalarValue::Int64(number) => (*number)?.try_into().ok(),
-        _ => None,
-    }
-}
-
 /// What lets just those events through that pass a predicate, if there is such a thing.
 fn exactly(session: &SessionState, predicate: &Expr, schema: &DFSchemaRef) -> Option<EventFilter> {
     let mut filters = Vec::new();
     for filter in split_conjunction(predicate) {
         if pushdown::alternatives(filter).is_some() {
             filters.push(filter.clone());
-            continue;
+        } else {
+            filters.extend(simplified(session, filter, schema)?);
         }
-        // Times are texts or sums until the optimizer has seen them.
-        let context = SimplifyContext::builder()
-            .with_schema(schema.clone())
-            .with_config_options(session.config_options().clone())
-            .with_query_execution_start_time(session.execution_props().query_execution_start_time);
-        let simplifier = ExprSimplifier::new(context.build());
-        let simple = simplifier.simplify(simplifier.coerce(filter.clone(), schema).ok()?).ok()?;
-        filters.extend(split_conjunction(&simple).into_iter().cloned());
     }
     filters.iter().all(pushdown::is_exact).then(|| pushdown::event_filter(&filters))
 }
