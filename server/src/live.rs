@@ -1,6 +1,6 @@
 //! Live rollups: whoever watches a table is sent its buckets, and then each of them anew when it is not what was sent.
 //!
-//! A watcher reads the table when its game has changed, at most twice a second, and as a rule spends at most a tenth of its time on it. Whole
+//! A watcher reads the table when its game has changed, at most twice a second, and [less often](rest) where that takes long. Whole
 //! buckets are sent, so that a client keeps what came last of each: late events, retention and erasure are no special cases.
 
 use std::{
@@ -38,8 +38,8 @@ use crate::{
 
 /// Between two looks at whether a game has changed.
 const LOOK_EVERY: Duration = Duration::from_millis(500);
-/// A watcher rests so many times as long as the quicker of its last two reads took: the first, or one that was held up, says little of the next.
-const RESTS: u32 = 9;
+/// A watcher rests at most so many times as long as a read takes.
+const RESTS_MAX: usize = 9;
 /// Buckets before now that are watched if nothing is said.
 const BUCKETS_BEFORE: i64 = 100;
 /// Rows that are watched at most; whoever wants more watches wider buckets, or from a later time on.
@@ -107,7 +107,8 @@ impl Watcher {
             let read = spawn_blocking(move || read(&shards, &watched, &cache));
             let buckets = read.await.map_err(|_| NodeError::Stopping)??;
             let before = std::mem::replace(&mut self.took, began.elapsed());
-            self.rest = LOOK_EVERY.max(self.took.min(before) * RESTS);
+            // The first read, or one that was held up, says little of the next.
+            self.rest = rest(self.took.min(before), WATCHERS_MAX - SEATS.available_permits());
             self.seen = seen;
             let changed = self.compare(from_ms, buckets);
             if !changed.is_empty() {
@@ -135,6 +136,14 @@ impl Watcher {
         }
         changed
     }
+}
+
+/// How long one of so many watchers rests behind a read: a few take half a processor together, and many a tenth each.
+///
+/// A change waits for a read that has just begun, a rest and another read. That is within a second where a read takes up to 250 ms for
+/// one watcher, and up to 90 ms for any number.
+fn rest(took: Duration, watchers: usize) -> Duration {
+    LOOK_EVERY.max(took * (2 * watchers).min(RESTS_MAX) as u32)
 }
 
 /// What is watched of a table at this moment: a rollup's tier, and its buckets from a time on.
@@ -168,4 +177,19 @@ fn read(
         }
     }
     Ok(buckets)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_change_is_sent_within_a_second_unless_many_watch_what_is_slow() {
+        for (took_ms, watchers, latest_ms) in
+            [(1, 100, 502), (90, 100, 990), (250, 1, 1_000), (150, 2, 900), (250, 100, 2_750)]
+        {
+            let took = Duration::from_millis(took_ms);
+            assert_eq!(took + rest(took, watchers) + took, Duration::from_millis(latest_ms));
+        }
+    }
 }
