@@ -83,5 +83,18 @@ def many_shards(tools, repeats=5):
     return [few, many, Figure("1,000 shards / 8", ratios, (">=", 0.8))]
 
 
+def many_shards_bare(tools, repeats=5):
+    """The same with the fewest groups and without producers: what is left when a call has few commands and no shard looks for repeats."""
+    ratio = Figure("1,000 in 16 groups / 8, without producers")
+    with scratch() as folder, cluster(tools, folder) as nodes:
+        create_game(tools, nodes, "few", 8, 3)
+        ask(tools, nodes, "game", "create", "many", "--shards", "1000", "--groups", "16", "--replicas", "3")
+        load = lambda game: ask(tools, nodes, "bench", "append", "--game", game, "--batch", "1000", "--seconds", "8", "--without-producers")
+        for _ in range(repeats):
+            few = load("few")["calls_per_second"]
+            ratio.values.append(load("many")["calls_per_second"] / few)
+    return [ratio]
+
+
 def run(tools):
-    return under_load(tools) + many_shards(tools)
+    return under_load(tools) + many_shards(tools) + many_shards_bare(tools)

@@ -89,6 +89,7 @@ def scans(tools, folder, server, duck, repeats):
     through, by_table = Figure("raw / through the rollup, in the server", goal=(">=", 100)), Figure("through the rollup / DuckDB's table", goal=("<=", 2))
     players, duck_players = Figure("distinct players by hour: raw, ms"), Figure("the same: DuckDB")
     by_duck_players, rolled_players = Figure("raw / DuckDB, distinct", goal=("<=", 2)), Figure("rollup / raw, distinct", goal=("<=", 0.05))
+    floor = Figure("raw / SELECT 1")
     hours, parquet = HOURLY.format("'1 hour'", "events"), f"'{folder}/events.parquet'"
     distinct = PLAYERS.format("'1 hour'", "events")
     duck.execute(f"create table hours as {HOURLY.format('interval 1 hour', parquet)}")
@@ -113,6 +114,7 @@ def scans(tools, folder, server, duck, repeats):
         _, slow = timed(lambda: mine.execute(counted.format(hours)).fetchall())
         _, quick = timed(lambda: mine.execute(counted.format(kept)).fetchall())
         through.values.append(slow / quick)
+        floor.values.append(slow / timed(lambda: mine.execute("SELECT 1").fetchall())[1])
         ours, took = timed(lambda: mine.execute(f"{distinct} ORDER BY 1").fetchall())
         players.values.append(took)
         answer, took = timed(lambda: duck.execute(f"{PLAYERS.format('interval 1 hour', parquet)} ORDER BY 1").fetchall())
@@ -124,7 +126,7 @@ def scans(tools, folder, server, duck, repeats):
     house.close()
     ratio = lambda figure, one, other: figure.values.extend(a / b for a, b in zip(one.values, other.values))
     ratio(by_duck, raw, theirs), ratio(by_house, raw, clicks), ratio(by_table, rolled, table), ratio(by_duck_players, players, duck_players)
-    return [raw, theirs, by_duck, clicks, by_house, rolled, through, table, by_table, players, duck_players, by_duck_players, rolled_players]
+    return [raw, theirs, by_duck, clicks, by_house, rolled, through, floor, table, by_table, players, duck_players, by_duck_players, rolled_players]
 
 
 def one_player(folder, server, duck, repeats):
@@ -188,11 +190,22 @@ def refresh(server, asked, seconds):
     return sorted(took)
 
 
+def asks_nothing(server, seconds):
+    """The milliseconds of `SELECT 1`, ten times a second: what the machine and the client add to every answer."""
+    took, began = [], time.monotonic()
+    with connect(server) as connection:
+        while time.monotonic() < began + seconds:
+            time.sleep(0.1)
+            took.append(timed(lambda: connection.execute("SELECT 1").fetchall())[1])
+    return sorted(took)
+
+
 def dashboards(tools, server, latest, repeats):
     """Fifty dashboards of ten panels, beside ingest at half of its peak."""
     quiet, busy = Figure("panel, quiet, p50 in ms"), Figure("panel beside ingest, p99 in ms")
     ratio, kept = Figure("p99 beside ingest / quiet p50", goal=("<=", 5)), Figure("ingest beside dashboards / alone", goal=(">=", 0.9))
     middle, writes = Figure("panel beside ingest, p50 in ms"), Figure("write beside dashboards, p99 in ms")
+    floor = Figure("SELECT 1 meanwhile, p99 / quiet panel's p50")
     append = ["bench", "append", "--game", "bench", "--batch", "100"]
     peak = ask(tools, [server], *append, "--seconds", "10")["calls_per_second"]
     asked = panels(latest)
@@ -201,17 +214,17 @@ def dashboards(tools, server, latest, repeats):
         alone = refresh(server, asked, WATCHED_SECONDS / 3)
         quiet.values.append(alone[len(alone) // 2])
         load = [*append, "--rate", str(peak / 2), "--seconds", str(WATCHED_SECONDS)]
-        reports = []
-        ingest = threading.Thread(target=lambda: reports.append(ask(tools, [server], *load)))
-        ingest.start()
-        beside = refresh(server, asked, WATCHED_SECONDS)
-        ingest.join()
+        with ThreadPoolExecutor(2) as threads:
+            ingest, probe = threads.submit(ask, tools, [server], *load), threads.submit(asks_nothing, server, WATCHED_SECONDS)
+            beside = refresh(server, asked, WATCHED_SECONDS)
+        report, nothing = ingest.result(), probe.result()
+        floor.values.append(nothing[len(nothing) * 99 // 100] / quiet.values[-1])
         middle.values.append(beside[len(beside) // 2])
-        writes.values.append(reports[0]["p99_ms"])
+        writes.values.append(report["p99_ms"])
         busy.values.append(beside[len(beside) * 99 // 100])
         ratio.values.append(busy.values[-1] / quiet.values[-1])
-        kept.values.append(reports[0]["calls_per_second"] / (peak / 2))
-    return [quiet, middle, busy, ratio, writes, kept]
+        kept.values.append(report["calls_per_second"] / (peak / 2))
+    return [quiet, middle, busy, ratio, floor, writes, kept]
 
 
 @contextlib.contextmanager

@@ -33,6 +33,9 @@ pub(super) struct AppendArgs {
     /// Bytes of an event: player, type and properties
     #[arg(long, default_value_t = 200)]
     event_bytes: usize,
+    /// Batches have no numbers, so that shards keep nothing to know a repeat by
+    #[arg(long)]
+    without_producers: bool,
     #[command(flatten)]
     load: Load,
 }
@@ -89,10 +92,11 @@ async fn append(args: AppendArgs) -> Result<Report, Failure> {
         producers.push(Producer::register(client, &args.game, &format!("bench:{run:016x}:{worker}")).await?);
     }
     let (game, batch, bytes) = (args.game, args.batch, args.event_bytes);
+    let is_numbered = !args.without_producers;
     let report = closed_loop(args.load, move |worker, number| {
         let client = clients[worker % clients.len()].clone();
         let events = (0..batch).map(|place| event(worker, number * batch + place, bytes)).collect();
-        let producer = Some(producers[worker].stamp(number, number));
+        let producer = Some(producers[worker].stamp(number, number)).filter(|_| is_numbered);
         let request = AppendRequest { game: game.clone(), producer, events };
         async move {
             client.append(request).await?;
