@@ -35,6 +35,14 @@ pub(super) fn add(cells: &mut Cells, place: Vec<u8>, cell: Cell) {
     }
 }
 
+/// The same of a cell that stays where it is: it is copied only if nothing is there.
+pub(super) fn add_copy(cells: &mut Cells, place: &[u8], cell: &Cell) {
+    match cells.get_mut(place) {
+        Some(known) => known.merge(cell),
+        None => drop(cells.insert(place.to_vec(), cell.clone())),
+    }
+}
+
 /// Folds what is too much of every bucket into its `other`.
 pub(super) fn bound(cells: &mut Cells, groups_max: usize) {
     let mut buckets: HashMap<&[u8], Vec<&[u8]>> = HashMap::new();

@@ -298,8 +298,11 @@ pub(super) fn groups_of<'a>(definition: &Definition, place: &'a [u8]) -> Result<
     }
     let malformed = || Error::row("rollup cell key", "malformed");
     let mut rest = place.get(BUCKET_BYTES..).ok_or_else(malformed)?;
-    let groups = definition.groups.iter().map(|group| value(group, &mut rest)).collect::<Option<Vec<_>>>();
-    groups.filter(|_| rest.is_empty()).ok_or_else(malformed)
+    let mut groups = Vec::with_capacity(definition.groups.len());
+    for group in &definition.groups {
+        groups.push(value(group, &mut rest).ok_or_else(malformed)?);
+    }
+    if rest.is_empty() { Ok(groups) } else { Err(malformed()) }
 }
 
 /// What the key and the value of a cell say.

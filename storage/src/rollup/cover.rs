@@ -22,7 +22,7 @@ use super::{
     mark, other,
     partial::Partial,
     read::Parts,
-    settle::{self, Changes},
+    settle,
 };
 use crate::{
     Result,
@@ -62,9 +62,11 @@ impl Cover {
         view: &View,
         mark: RollupMark,
         to: RollupMark,
-        changes: Changes,
+        changes: impl IntoIterator<Item = (Vec<u8>, Option<Cell>)>,
     ) -> Self {
-        let rows = changes.into_iter().map(|(key, cell)| (key, cell.map(|cell| cell.encode()))).collect();
+        let mut rows: Vec<_> = changes.into_iter().map(|(key, cell)| (key, cell.map(|cell| cell.encode()))).collect();
+        // A memtable takes keys in their order several times as fast, and the shard's writes wait meanwhile.
+        rows.sort_unstable_by(|(one, _), (other, _)| one.cmp(other));
         let left = definition.groups_by_player().then(|| left(view.state()));
         Self { rollup: definition.id, mark, left, to, replaced: Range::default(), rows, other: 0 }
     }
@@ -242,7 +244,7 @@ fn cover_alike(rollups: &[Behind<'_>], piece: &Piece) -> Result<Vec<Cover>> {
         // One event is little enough, whatever it takes.
         let bytes_max = if last == first { usize::MAX } else { piece.bytes };
         if let Some(partials) = fold_piece(rollups, source, first..=last, bytes_max)? {
-            let covers = rollups.iter().zip(&partials);
+            let covers = rollups.iter().zip(partials);
             return covers.map(|(rollup, partial)| rollup.cover(partial, last)).collect();
         }
         last = first + (last - first) / 2;
@@ -266,19 +268,16 @@ fn fold_piece(
 
 impl Behind<'_> {
     /// Adds a partial of the events behind the mark, through a seq, to the cells.
-    fn cover(&self, partial: &Partial, through: u64) -> Result<Cover> {
-        let (Self { definition, shard }, mut changes, mut other) = (self, HashMap::new(), 0);
+    fn cover(&self, mut partial: Partial, through: u64) -> Result<Cover> {
+        let (Self { definition, shard }, mut changes, mut other) = (self, Vec::new(), 0);
+        let to = self.mark_behind(&partial, through);
         for tier in 0..definition.tiers.len() {
+            // Each tier is made of the one before.
+            let wider = definition.tiers.get(tier + 1).map(|_| partial.widened(definition, tier + 1));
+            let mut changed = std::mem::replace(&mut partial, wider.unwrap_or_default()).cells;
+            changed.retain(|place, _| shard.keeps(tier, place));
             let stored = Stored::of(&shard.view, definition, tier);
-            let mut changed = Cells::default();
-            for (place, cell) in partial.of_tier(definition, tier).cells().filter(|(place, _)| shard.keeps(tier, place))
-            {
-                let mut cell = cell.clone();
-                if let Some(known) = stored.cell(place)? {
-                    cell.merge(&known);
-                }
-                changed.insert(place.clone(), cell);
-            }
+            stored.add_to(&mut changed)?;
             let gone = match definition.groups_max {
                 Some(groups_max) => {
                     let gone = stored.bound(&mut changed, groups_max)?;
@@ -291,18 +290,14 @@ impl Behind<'_> {
             changes.extend(changed.into_iter().map(|(place, cell)| (stored.key(&place), Some(cell))));
             changes.extend(gone.into_iter().map(|place| (stored.key(&place), None)));
         }
-        let (mark, to) = (shard.mark.clone(), self.mark_behind(partial, through));
-        Ok(Cover { other, ..Cover::new(definition, &shard.view, mark, to, changes) })
+        Ok(Cover { other, ..Cover::new(definition, &shard.view, shard.mark.clone(), to, changes) })
     }
-}
 
-impl Behind<'_> {
     /// The mark once a partial is in the cells.
     fn mark_behind(&self, partial: &Partial, through: u64) -> RollupMark {
         let known = &self.shard.mark;
         let mut mark = RollupMark { seq: through, ..known.clone() };
-        let narrowest = partial.of_tier(self.definition, 0);
-        let sums = narrowest.cells().filter(|(place, _)| is_sum(place));
+        let sums = partial.cells().filter(|(place, _)| is_sum(place));
         // A time that is still to come says nothing of those before it.
         let now_ms = self.shard.view.hlc().millis().cast_signed();
         let buckets = sums.filter_map(|(place, cell)| Some((bucket_of(place)?, cell.events)));
@@ -334,6 +329,21 @@ impl<'a> Stored<'a> {
     pub(super) fn cell(&self, place: &[u8]) -> Result<Option<Cell>> {
         let bytes = self.view.reader().get(Family::Rollups, &self.key(place))?;
         bytes.map(|bytes| Cell::decode(self.definition.parts_at(place), &bytes)).transpose()
+    }
+
+    /// Adds to some cells those that are there. Most are of later buckets than any that is, and are not looked for.
+    fn add_to(&self, cells: &mut Cells) -> Result<()> {
+        let (Some(first), Some(last)) = (cells.keys().min(), cells.keys().max()) else { return Ok(()) };
+        let (start, end) = (self.key(first), [self.key(last), vec![0]].concat());
+        let mut rows = self.view.reader().rows(Family::Rollups, &start..&end, Direction::Backward)?;
+        let Some((last_key, _)) = rows.next()? else { return Ok(()) };
+        let last_known = &last_key[self.prefix.len()..];
+        for (place, cell) in cells.iter_mut().filter(|(place, _)| place.as_slice() <= last_known) {
+            if let Some(known) = self.cell(place)? {
+                cell.merge(&known);
+            }
+        }
+        Ok(())
     }
 
     /// Places of a bucket.

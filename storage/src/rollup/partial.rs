@@ -4,7 +4,7 @@ use std::borrow::Cow;
 
 use super::{
     Definition,
-    bound::{Cells, add, bound},
+    bound::{Cells, add_copy, bound},
     cell::{Cell, cell_bytes, widened},
     fold::fold,
     read::Parts,
@@ -42,22 +42,24 @@ impl Partial {
 
     /// Its cells in the buckets of a tier.
     pub(super) fn of_tier(&self, definition: &Definition, tier: usize) -> Cow<'_, Self> {
-        if tier == 0 {
-            return Cow::Borrowed(self);
-        }
+        if tier == 0 { Cow::Borrowed(self) } else { Cow::Owned(self.widened(definition, tier)) }
+    }
+
+    /// The same of cells of any narrower tier.
+    pub(super) fn widened(&self, definition: &Definition, tier: usize) -> Self {
         let bucket_ms = definition.tiers[tier].bucket_ms;
         let mut wider = Self::default();
         for (place, cell) in &self.cells {
-            add(&mut wider.cells, widened(place, bucket_ms), cell.clone());
+            add_copy(&mut wider.cells, &widened(place, bucket_ms), cell);
         }
         wider.bound(definition);
-        Cow::Owned(wider)
+        wider
     }
 
     /// Adds cells of another partial: those whose place is `wanted`.
     pub(super) fn merge(&mut self, other: &Self, wanted: impl Fn(&[u8]) -> bool) {
         let others = other.cells.iter().filter(|(place, _)| wanted(place));
-        others.for_each(|(place, cell)| add(&mut self.cells, place.clone(), cell.clone()));
+        others.for_each(|(place, cell)| add_copy(&mut self.cells, place, cell));
     }
 
     /// Its cells, by place.

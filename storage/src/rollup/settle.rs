@@ -17,7 +17,7 @@ use galoo_proto::{Hlc, record::RollupMark, rollup::Erasure};
 
 use super::{
     Definition, bucket_start,
-    cell::{Cell, bucket_key, bucket_of},
+    cell::{bucket_key, bucket_of},
     counted::Counted,
     cover::{Cover, Piece, Stored},
     partial::Partial,
@@ -218,6 +218,3 @@ fn piece_end(shard: &Counted, definition: &Definition, start_ms: i64, piece_cell
     }
     Ok(i64::MAX)
 }
-
-/// Cells to write by key, or nothing where one goes.
-pub(super) type Changes = HashMap<Vec<u8>, Option<Cell>>;

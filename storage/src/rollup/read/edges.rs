@@ -96,7 +96,7 @@ impl Edges {
             let mut made = (Vec::new(), Cell::new(&[]));
             let mut read = 0_usize;
             while let Some((place, cell)) = rows.next(&mut made)? {
-                bound::add(&mut cells.cells, widened(place, width_ms), cell.clone());
+                bound::add_copy(&mut cells.cells, &widened(place, width_ms), cell);
                 read += 1;
                 if read.is_multiple_of(COUNTED_CELLS) && cells.memory_bytes() > CELL_BYTES_MAX {
                     return Err(Error::TooManyCells { bytes_max: CELL_BYTES_MAX });
