@@ -1,6 +1,7 @@
 //! A game's tables, each made when a statement names it: what a table of all properties costs, only those pay who read it.
 
 use std::{
+    collections::BTreeSet,
     fmt,
     sync::{Arc, OnceLock},
 };
@@ -15,7 +16,7 @@ use datafusion::{
     logical_expr::{LogicalPlanBuilder, TableType, ident, lit},
     prelude::SessionContext,
 };
-use galoo_proto::{limits::VIEW_PARTS_MAX, meta::ViewDefinition};
+use galoo_proto::{limits::VIEW_PARTS_MAX, meta::ViewDefinition, rollup::Rollup};
 use galoo_storage::{
     rollup::{cache::RollupCache, succession::Succession},
     view::View,
@@ -100,17 +101,14 @@ impl GameTables {
         self.cut.views.iter().find(|view| view.name == name)
     }
 
-    /// Every tier of every rollup, with its table's name.
-    fn tiers<'a>(&'a self) -> Result<impl Iterator<Item = (&'a Succession, usize, String)>> {
-        let tiers = |rollup: &'a Succession| {
-            (0..rollup.newest.tiers.len()).map(move |tier| (rollup, tier, rollup.newest.table(tier)))
-        };
-        Ok(self.rollups.all()?.iter().flat_map(tiers))
+    /// The rollup that has a table, and which of its tiers that is.
+    fn find_tier(&self, name: &str) -> Result<Option<(Succession, usize)>> {
+        Succession::of_table(&self.cut.shards, name).map_err(external)
     }
 
-    /// The names of the rollups' tables. DataFusion's lists cannot fail: who names a table hears why none can be read.
-    fn tier_names(&self) -> impl Iterator<Item = String> {
-        self.tiers().into_iter().flatten().map(|(_, _, name)| name)
+    /// DataFusion's lists cannot fail, and leave out a rollup that cannot be read: who names it hears why.
+    fn is_tier(&self, name: &str) -> bool {
+        matches!(self.find_tier(name), Ok(Some(_)))
     }
 }
 
@@ -123,16 +121,16 @@ impl fmt::Debug for GameTables {
 #[async_trait]
 impl SchemaProvider for GameTables {
     fn table_names(&self) -> Vec<String> {
-        if self.cut.shards.is_empty() {
-            return Vec::new();
-        }
-        let own = OWN_TABLES.map(str::to_owned).into_iter().chain(self.tier_names());
+        let Some(first) = self.cut.shards.first() else { return Vec::new() };
+        let rollups = first.rollups().unwrap_or_default();
+        let tiers: BTreeSet<_> = rollups.iter().flat_map(Rollup::tables).filter(|name| self.is_tier(name)).collect();
+        let own = OWN_TABLES.map(str::to_owned).into_iter().chain(tiers);
         own.chain(self.cut.views.iter().map(|view| view.name.clone())).collect()
     }
 
     fn table_exist(&self, name: &str) -> bool {
-        let is_there = |name: &str| self.tier_names().any(|table| table == name) || self.find_view(name).is_some();
-        !self.cut.shards.is_empty() && (OWN_TABLES.contains(&name) || is_there(name))
+        !self.cut.shards.is_empty()
+            && (OWN_TABLES.contains(&name) || self.is_tier(name) || self.find_view(name).is_some())
     }
 
     async fn table(&self, name: &str) -> Result<Option<Arc<dyn TableProvider>>> {
@@ -148,8 +146,8 @@ impl SchemaProvider for GameTables {
             PLAYERS => return Ok(Some(Arc::new(StateTable::players(shards, as_of, self.partitions)?))),
             _ => {}
         }
-        if let Some((rollup, tier, _)) = self.tiers()?.find(|(_, _, table)| table == name) {
-            let table = RollupTable::new(shards, rollup.clone(), tier, self.cache.clone());
+        if let Some((rollup, tier)) = self.find_tier(name)? {
+            let table = RollupTable::new(shards, rollup, tier, self.cache.clone());
             return Ok(Some(Arc::new(if as_of.is_some() { table.of_the_past() } else { table })));
         }
         match self.find_view(name) {
@@ -166,11 +164,12 @@ impl SchemaProvider for GameTables {
 
 #[cfg(test)]
 mod tests {
-    use galoo_proto::{command::command::Body, value::FamilyDefinition};
+    use galoo_proto::{RollupId, command::command::Body, rollup::Rollup, value::FamilyDefinition};
     use galoo_storage::{
         engine::{Family, WriteBatch},
         key,
     };
+    use prost::Message;
 
     use crate::world::{KEYSPACE, World, event};
 
@@ -219,6 +218,23 @@ mod tests {
             let rows = world.ordered(&format!("SELECT value FROM {table} ORDER BY version")).await.concat();
             assert_eq!(rows.replace(['|', ' '], ""), values);
         }
+    }
+
+    #[tokio::test]
+    async fn a_rollup_that_cannot_be_read_hides_no_other() {
+        let mut world = World::new();
+        let select = "SELECT time_bucket('1 week', event_time) AS week, count(*) AS n FROM events GROUP BY 1";
+        world.define(1, "broken", select).await.expect("defined");
+        world.define(2, "whole", select).await.expect("defined");
+        let broken = Rollup { version: u32::MAX, ..world.view().rollups().expect("reads")[0].clone() };
+        let mut batch = WriteBatch::default();
+        batch.put(Family::Meta, key::rollup(KEYSPACE, RollupId(1)), broken.encode_to_vec());
+        world.engine.write(batch).expect("writes");
+        let listed = "SELECT table_name FROM information_schema.columns WHERE column_name = 'week'";
+        assert_eq!(world.rows(listed).await, ["| whole      |"]);
+        assert_eq!(world.rows("SELECT n FROM whole").await, ["| 600 |"]);
+        let error = world.context().sql("SELECT n FROM broken").await.expect_err("it is of a later format");
+        assert!(error.to_string().contains(&u32::MAX.to_string()), "{error}");
     }
 
     /// A row that does not decode is in the way of whoever reads it, and of nobody else.

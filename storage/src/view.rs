@@ -211,6 +211,14 @@ pub struct Elsewhere {
 /// Says whether long work goes on, and may take its time.
 pub type Asked = Arc<dyn Fn() -> Step + Send + Sync>;
 
+/// What was read of a shard's definitions of rollups.
+#[derive(Default)]
+struct KnownRollups {
+    all: OnceLock<Arc<[Rollup]>>,
+    /// The first that was asked for alone: most reads are of one rollup, however many there are.
+    first: OnceLock<Box<Rollup>>,
+}
+
 /// A shard's content at one applied index. Cheap to clone; the snapshot lives as long as a clone.
 #[derive(Clone)]
 pub struct View {
@@ -228,7 +236,7 @@ pub struct View {
     erasures: Arc<OnceLock<Arc<Erasures>>>,
     /// Read when they are first asked for: a cell needs none of them.
     sources: Arc<OnceLock<Vec<Source>>>,
-    rollups: Arc<OnceLock<Arc<[Rollup]>>>,
+    rollups: Arc<KnownRollups>,
     files: Arc<SegmentFiles>,
     indexes: Arc<ChunkIndexes>,
     sparse: Arc<SparseRanges>,
@@ -473,12 +481,22 @@ impl View {
 
     /// The definition of a rollup, as the shard was told.
     pub fn rollup(&self, id: RollupId) -> Result<Option<Rollup>> {
-        Ok(self.rollups()?.iter().find(|rollup| rollup.id == id.0).cloned())
+        // Another node is asked once, for all.
+        if self.rollups.all.get().is_some() || self.elsewhere.is_some() {
+            return Ok(self.rollups()?.iter().find(|rollup| rollup.id == id.0).cloned());
+        }
+        if let Some(known) = self.rollups.first.get().filter(|known| known.id == id.0) {
+            return Ok(Some(Rollup::clone(known)));
+        }
+        let Some(row) = self.reader.get(Family::Meta, &key::rollup(self.keyspace, id))? else { return Ok(None) };
+        let rollup = Rollup::decode(row.as_slice()).map_err(|error| Error::row("rollup", error))?;
+        self.rollups.first.get_or_init(|| Box::new(rollup.clone()));
+        Ok(Some(rollup))
     }
 
     /// Definitions of the shard's rollups, by id.
     pub fn rollups(&self) -> Result<Arc<[Rollup]>> {
-        if let Some(known) = self.rollups.get() {
+        if let Some(known) = self.rollups.all.get() {
             return Ok(known.clone());
         }
         let range = key::rollups(self.keyspace);
@@ -487,7 +505,7 @@ impl View {
         while let Some((_, value)) = rows.next()? {
             rollups.push(Rollup::decode(value).map_err(|error| Error::row("rollup", error))?);
         }
-        Ok(self.rollups.get_or_init(|| rollups.into()).clone())
+        Ok(self.rollups.all.get_or_init(|| rollups.into()).clone())
     }
 
     /// The families that the shard was told of, by name.

@@ -225,10 +225,7 @@ impl Node {
 ///
 /// The shards know of a rollup once it is made; this node may hear of it later.
 pub fn tier_of(shards: &[View], table: &str) -> Result<(Succession, usize), NodeError> {
-    let tier = |rollup: &Succession| (0..rollup.newest.tiers.len()).find(|tier| rollup.newest.table(*tier) == table);
-    let mut rollups = Succession::all(shards)?.into_iter();
-    let found = rollups.find_map(|rollup| tier(&rollup).map(|tier| (rollup, tier)));
-    found.ok_or_else(|| NodeError::UnknownRollup(table.to_owned()))
+    Succession::of_table(shards, table)?.ok_or_else(|| NodeError::UnknownRollup(table.to_owned()))
 }
 
 /// How far the cells of a rollup are in some shards.

@@ -7,7 +7,7 @@
 
 use std::{iter, ops::Range, sync::Arc};
 
-use galoo_proto::{Hlc, RollupId};
+use galoo_proto::{Hlc, RollupId, rollup::Rollup};
 
 use super::{Definition, expiry::kept_from, mark, read::whole_buckets};
 use crate::{Result, view::View};
@@ -24,9 +24,25 @@ pub struct Succession {
 impl Succession {
     /// The rollups of a game's shards, those of one name together: what not all of them know yet is left out.
     pub fn all(views: &[View]) -> Result<Vec<Self>> {
+        for view in views {
+            // Together they are read faster than one by one.
+            view.rollups()?;
+        }
+        Self::some(views, |_| true)
+    }
+
+    /// The one that has a table, and which of its tiers that is. No other is read.
+    pub fn of_table(views: &[View], table: &str) -> Result<Option<(Self, usize)>> {
+        let tier_of = |rollup: &Self| (0..rollup.newest.tiers.len()).find(|tier| rollup.newest.table(*tier) == table);
+        let rollups = Self::some(views, |rollup| rollup.tables().any(|name| name == table))?;
+        Ok(rollups.into_iter().find_map(|rollup| tier_of(&rollup).map(|tier| (rollup, tier))))
+    }
+
+    /// Those of one name have the same tables.
+    fn some(views: &[View], is_wanted: impl Fn(&Rollup) -> bool) -> Result<Vec<Self>> {
         let Some((first, others)) = views.split_first() else { return Ok(Vec::new()) };
         let mut rollups = Vec::new();
-        'rollups: for rollup in first.rollups()?.iter() {
+        'rollups: for rollup in first.rollups()?.iter().filter(|rollup| is_wanted(rollup)) {
             let mut definition = Definition::of_row(rollup)?;
             for view in others {
                 let Some(told) = view.rollup(definition.id)? else { continue 'rollups };
