@@ -128,11 +128,14 @@ pub async fn plan(context: &SessionContext, new: &NewRollup) -> Result<Rollup, D
 
 /// Checks a definition. Where a player is to be subtracted and cannot be, from a minimum or a set, the buckets are made anew instead.
 fn checked(mut rollup: Rollup) -> Result<Rollup, DefineError> {
-    if let Err(InvalidRollup::Subtract(_)) = Definition::parse(&rollup) {
-        rollup.set_erasure(Erasure::Recompute);
+    match Definition::parse(&rollup) {
+        Ok(_) => Ok(rollup),
+        Err(InvalidRollup::Subtract(_)) => {
+            rollup.set_erasure(Erasure::Recompute);
+            checked(rollup)
+        }
+        Err(invalid) => Err(invalid.into()),
     }
-    Definition::parse(&rollup)?;
-    Ok(rollup)
 }
 
 /// Makes the definition of a rollup that takes the place of a known one: with more aggregates behind its columns, and else the same.
