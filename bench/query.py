@@ -43,6 +43,13 @@ def timed(run):
     return answer, (time.perf_counter() - began) * 1_000
 
 
+def in_server(connection, watcher):
+    """The milliseconds of a connection's last statement by the server's clock: from its plan until its last row is ready to be sent."""
+    asked = "SELECT query_start, state_change FROM pg_stat_activity WHERE pid = %s AND state = 'idle'"
+    began, ended = watcher.execute(asked, [connection.info.backend_pid]).fetchone()
+    return (ended - began).total_seconds() * 1_000
+
+
 def same(ours, theirs, what):
     """Times may have zones on one side only."""
     plain = lambda rows: [tuple(cell.replace(tzinfo=None) if hasattr(cell, "tzinfo") else cell for cell in row) for row in rows]
@@ -82,24 +89,26 @@ def load_chdb(folder):
 
 def scans(tools, folder, server, duck, repeats):
     """Aggregates over all events, raw and through rollups."""
-    mine, house = connect(server), load_chdb(folder)
+    mine, watcher, house = connect(server), connect(server), load_chdb(folder)
+    # The clock of a prepared statement starts anew behind its plan.
+    mine.prepare_threshold = None
     raw, theirs, clicks = Figure("events by hour and type: raw, ms"), Figure("the same: DuckDB, Parquet"), Figure("the same: chdb, MergeTree")
     by_duck, by_house = Figure("raw / DuckDB", goal=("<=", 1.5)), Figure("raw / chdb", goal=("<=", 0.8))
     rolled, table = Figure("the same through a rollup, ms"), Figure("DuckDB's table of the same hours, ms")
     through, by_table = Figure("raw / through the rollup, in the server", goal=(">=", 100)), Figure("through the rollup / DuckDB's table", goal=("<=", 2))
     players, duck_players = Figure("distinct players by hour: raw, ms"), Figure("the same: DuckDB")
     by_duck_players, rolled_players = Figure("raw / DuckDB, distinct", goal=("<=", 2)), Figure("rollup / raw, distinct", goal=("<=", 0.05))
-    floor = Figure("raw / SELECT 1")
+    floor = Figure("raw / SELECT 1, in the server")
     hours, parquet = HOURLY.format("'1 hour'", "events"), f"'{folder}/events.parquet'"
     distinct = PLAYERS.format("'1 hour'", "events")
     duck.execute(f"create table hours as {HOURLY.format('interval 1 hour', parquet)}")
     kept = "SELECT minute AS hour, event_type, events AS n FROM per_minute_1h"
     clicked = "SELECT toStartOfHour(event_time) AS hour, event_type, count() AS n FROM b.events GROUP BY 1, 2 ORDER BY 1, 2 SETTINGS max_threads = 2"
-    counted = "SELECT count(*), sum(n) FROM ({}) AS counted"
     for repeat in range(repeats):
         mine.execute("SET galoo.rewrite = off")
         ours, took = timed(lambda: mine.execute(f"{hours} ORDER BY 1, 2").fetchall())
         raw.values.append(took)
+        slow = in_server(mine, watcher)
         answer, took = timed(lambda: duck.execute(f"{HOURLY.format('interval 1 hour', parquet)} ORDER BY 1, 2").fetchall())
         same(ours, answer, "by hour and type")
         theirs.values.append(took)
@@ -110,11 +119,10 @@ def scans(tools, folder, server, duck, repeats):
         from_rollup, took = timed(lambda: mine.execute(f"{kept} ORDER BY 1, 2").fetchall())
         same(from_rollup, ours, "through the rollup")
         rolled.values.append(took)
+        through.values.append(slow / in_server(mine, watcher))
         table.values.append(timed(lambda: duck.execute("select * from hours order by 1, 2").fetchall())[1])
-        _, slow = timed(lambda: mine.execute(counted.format(hours)).fetchall())
-        _, quick = timed(lambda: mine.execute(counted.format(kept)).fetchall())
-        through.values.append(slow / quick)
-        floor.values.append(slow / timed(lambda: mine.execute("SELECT 1").fetchall())[1])
+        mine.execute("SELECT 1").fetchall()
+        floor.values.append(slow / in_server(mine, watcher))
         ours, took = timed(lambda: mine.execute(f"{distinct} ORDER BY 1").fetchall())
         players.values.append(took)
         answer, took = timed(lambda: duck.execute(f"{PLAYERS.format('interval 1 hour', parquet)} ORDER BY 1").fetchall())
