@@ -12,6 +12,7 @@ use galoo_storage::{
     segment::Step,
     view::{Asked, Batches},
 };
+use tokio::runtime::Handle;
 
 use crate::{external, share::Client};
 
@@ -67,23 +68,28 @@ impl PartitionStream for Partition {
     fn execute(&self, task: Arc<TaskContext>) -> SendableRecordBatchStream {
         let mut builder = RecordBatchReceiverStreamBuilder::new(self.schema.clone(), BATCHES_AHEAD_MAX);
         let (batches, open, client) = (builder.tx(), self.open.clone(), Client::current());
-        let rests_within = self.rests_within;
-        builder.spawn_blocking(move || {
-            let (rest, taken) = (client.map(Client::rests), batches.clone());
-            let is_wanted = move || if taken.is_closed() { Step::Cancel } else { Step::On };
-            let at_once: Asked = Arc::new(is_wanted.clone());
-            let rested: Asked = Arc::new(move || {
-                rest.iter().for_each(|rest| rest());
-                is_wanted()
-            });
-            for batch in open(if rests_within { &rested } else { &at_once }, &task)? {
+        let (rests_within, threads) = (self.rests_within, client.as_ref().map_or_else(Handle::current, Client::scans));
+        let read = move || {
+            let (pieces, taken) = (Arc::new(client.map(Client::pieces)), batches.clone());
+            let go_on = move |rests: bool| {
+                match pieces.as_ref() {
+                    Some(pieces) if rests => pieces.rest(),
+                    Some(pieces) => _ = pieces.count(),
+                    None => {}
+                }
+                if taken.is_closed() { Step::Cancel } else { Step::On }
+            };
+            let within = go_on.clone();
+            let asked: Asked = Arc::new(move || within(rests_within));
+            for batch in open(&asked, &task)? {
                 // The query ended: nobody wants the rest.
-                if batches.blocking_send(Ok(batch.map_err(external)?)).is_err() || rested() == Step::Cancel {
+                if batches.blocking_send(Ok(batch.map_err(external)?)).is_err() || go_on(true) == Step::Cancel {
                     break;
                 }
             }
             Ok(())
-        });
+        };
+        builder.spawn_blocking_on(read, &threads);
         builder.build()
     }
 }

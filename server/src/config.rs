@@ -11,6 +11,7 @@ use std::{
 
 use axum::http::HeaderValue;
 use galoo_pg::{PgLimits, Tls, TlsError};
+use galoo_query::Processors;
 use galoo_storage::{compaction::Policy, engine::rocks};
 use serde::Deserialize;
 
@@ -145,6 +146,7 @@ struct QueryFile {
     spill_bytes: Option<u64>,
     running_max: Option<u64>,
     cpu_percent: Option<u64>,
+    brief_cpu_percent: Option<u64>,
     rows_max: Option<u64>,
     timeout_ms: Option<u64>,
     memory_bytes_each: Option<u64>,
@@ -182,8 +184,8 @@ pub struct Queries {
     pub spill_bytes_max: u64,
     /// Statements that read a game at once on this node; others wait.
     pub running_max: usize,
-    /// Processors that long ones have together while the node is written to.
-    pub processors: f64,
+    /// What they have of the processors while the node is written to.
+    pub processors: Processors,
     /// Bytes of the memory of all queries that one of them may hold.
     pub memory_bytes_each: usize,
     /// Where they may be copied to on this node's disk.
@@ -202,9 +204,11 @@ impl Queries {
         let memory_bytes_each = within("query.memory_bytes_each", each, memory_max / 4 * 3, 1 << 20, memory_max)?;
         let running_max = within("query.running_max", file.running_max, 64, 1, 10_000)?;
         let cpu_percent = within("query.cpu_percent", file.cpu_percent, 10, 1, 100)?;
+        let brief_cpu_percent = within("query.brief_cpu_percent", file.brief_cpu_percent, 40, 0, 100)?;
         let processors = std::thread::available_parallelism().map_or(1, usize::from);
+        let of_all = |percent: u64| processors as f64 * percent as f64 / 100.0;
         Ok(Self {
-            processors: processors as f64 * cpu_percent as f64 / 100.0,
+            processors: Processors { long: of_all(cpu_percent), brief: of_all(brief_cpu_percent) },
             spill_bytes_max: within("query.spill_bytes", file.spill_bytes, 16 * GIB, 0, 1 << 50)?,
             running_max: usize::try_from(running_max).unwrap_or(usize::MAX),
             memory_bytes_each: usize::try_from(memory_bytes_each).unwrap_or(usize::MAX),

@@ -27,7 +27,10 @@ use galoo_pg::{Activity, Login, SqlBackend, SqlError, UserChange, Wanted};
 use galoo_proto::Hlc;
 use galoo_query::{Cut, Engine, Share};
 use object_store::{ObjectStore, path::Path};
-use tokio::sync::{OwnedSemaphorePermit, Semaphore};
+use tokio::{
+    runtime::Handle,
+    sync::{OwnedSemaphorePermit, Semaphore},
+};
 
 use self::system::{GALOO, SystemTables, VERIFY_ROLLUP};
 pub use self::{cluster::NodeCluster, lake::publish};
@@ -55,11 +58,11 @@ pub struct NodeSql {
 const RUNNING_WAIT: Duration = Duration::from_secs(10);
 
 impl NodeSql {
-    /// Takes the node, what its queries share, who sees what they do, and their limits.
-    pub fn new(node: Arc<Node>, engine: Arc<Engine>, activity: Arc<Activity>, limits: &Queries) -> Self {
+    /// Takes the node, what its queries share, who sees what they do, their limits, and the threads on which they scan.
+    pub fn new(node: Arc<Node>, engine: Arc<Engine>, activity: Arc<Activity>, limits: &Queries, scans: Handle) -> Self {
         let (running_max, copies) = (limits.running_max, limits.copies.clone());
         let written = node.clone();
-        let share = Share::new(limits.processors, move || written.entries_applied());
+        let share = Share::new(limits.processors, scans, move || written.entries_applied());
         Self { node, engine, activity, share, running_max, copies, running: Mutex::default() }
     }
 

@@ -5,8 +5,9 @@ use std::{
     time::{Duration, Instant},
 };
 
-use galoo_storage::rollup::warm::Read;
-use tokio::{sync::watch, task::spawn_blocking, time::sleep};
+use galoo_query::Share;
+use galoo_storage::{rollup::warm::Read, view::Asked};
+use tokio::{sync::watch, time::sleep};
 use tracing::debug;
 
 use crate::node::{Node, NodeError};
@@ -17,14 +18,14 @@ const ROUND: Duration = Duration::from_millis(50);
 const REST: u32 = 2;
 
 /// Works until `stopped` resolves.
-pub async fn run(node: Arc<Node>, mut stopped: watch::Receiver<bool>) {
+pub async fn run(node: Arc<Node>, share: Arc<Share>, mut stopped: watch::Receiver<bool>) {
     let rounds = async {
         loop {
             node.applies().await;
             let (node, began) = (node.clone(), Instant::now());
             let reads = node.rollup_cache().last_reads().expected(began);
             if !reads.is_empty() {
-                let _stopping = spawn_blocking(move || round(&node, reads)).await;
+                share.run_awaited(move |asked| round(&node, reads, asked)).await;
             }
             sleep(ROUND.max(began.elapsed() * REST)).await;
         }
@@ -35,11 +36,12 @@ pub async fn run(node: Arc<Node>, mut stopped: watch::Receiver<bool>) {
     }
 }
 
-fn round(node: &Node, mut reads: Vec<Read>) {
+fn round(node: &Node, mut reads: Vec<Read>, asked: &Asked) {
     let cache = node.rollup_cache();
     reads.sort_by(|one, other| one.shards.cmp(&other.shards));
     for of_game in reads.chunk_by(|one, other| one.shards == other.shards) {
-        let views: Result<Vec<_>, NodeError> = of_game[0].shards.iter().map(|shard| node.stale_view(*shard)).collect();
+        let views: Result<Vec<_>, NodeError> =
+            of_game[0].shards.iter().map(|shard| Ok(node.stale_view(*shard)?.asking(asked.clone()))).collect();
         let warmed = views.and_then(|views| Ok(of_game.iter().try_for_each(|read| read.warm(&views, cache))?));
         if let Err(failure) = warmed {
             // A shard has left. Of anything worse the next reader is told.

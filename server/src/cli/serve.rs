@@ -11,6 +11,7 @@ use futures::{FutureExt, future::select};
 use galoo_query::{
     Spill,
     distributed::{self, Cluster},
+    precedence,
 };
 use thread_priority::{ThreadPriority, ThreadPriorityValue, set_current_thread_priority};
 use tokio::{net::TcpListener, runtime::Handle, signal::unix::SignalKind, sync::watch};
@@ -76,19 +77,27 @@ pub(super) fn run(args: ServerArgs) -> Result<(), Failure> {
     telemetry::check_levels().map_err(|error| Failure::Refused(error.to_string()))?;
     telemetry::start_logs(LevelFilter::INFO, args.json);
     let config = config(&args).map_err(|error| Failure::Refused(error.to_string()))?;
-    let runtime = |name: &str, start: fn()| {
-        let threads =
-            tokio::runtime::Builder::new_multi_thread().thread_name(name).on_thread_start(start).enable_all().build();
-        threads.with_context(|| format!("the threads {name:?}"))
+    if config.queries.processors.brief > 0.0
+        && let Err(refused) = precedence::switch_on()
+    {
+        info!("brief queries do not go before writes, and are slower where processors are busy: {refused}");
+    }
+    let runtime = |name: &str, start: fn(), park: fn()| {
+        let mut threads = tokio::runtime::Builder::new_multi_thread();
+        threads.thread_name(name).on_thread_start(start).on_thread_park(park).enable_all();
+        threads.build().with_context(|| format!("the threads {name:?}"))
     };
-    let gameplay = runtime("galoo", || ())?;
-    // A lower priority would keep short queries waiting. Long ones have a share of the processors.
-    let queries = runtime("sql", || ())?;
-    let upkeep = runtime("upkeep", || give_way(UPKEEP_PRIORITY))?;
-    let served = gameplay.block_on(serve(config, args.insecure, args.json, queries.handle(), upkeep.handle()));
+    let gameplay = runtime("galoo", || (), || ())?;
+    // A statement is heard as a brief one. What blocks there, but for scans, is counted for nobody, and so is ordinary.
+    let queries = runtime("sql", || precedence::go_first(false), precedence::before_waiting)?;
+    let scans = runtime("sql-scan", || (), || ())?;
+    let upkeep = runtime("upkeep", || give_way(UPKEEP_PRIORITY), || ())?;
+    let threads = Threads { queries: queries.handle(), scans: scans.handle(), upkeep: upkeep.handle() };
+    let served = gameplay.block_on(serve(config, args.insecure, args.json, threads));
     // Whoever holds the node last closes its store, and must not do so while the process exits.
-    queries.shutdown_timeout(THREADS_WAIT);
-    upkeep.shutdown_timeout(THREADS_WAIT);
+    for threads in [queries, scans, upkeep] {
+        threads.shutdown_timeout(THREADS_WAIT);
+    }
     served.map_err(|error| {
         if error.is::<DataFolderError>() || error.is::<FormError>() || error.is::<ConfigError>() {
             Failure::Refused(error.to_string())
@@ -135,15 +144,20 @@ fn announce(state: &str, config: &Config, json: bool) {
     }
 }
 
-/// Serves until a signal. SQL runs on threads of its own (`queries`), so that no query holds up a write, and what is done to the store beside both on
-/// others (`upkeep`).
-async fn serve(
-    mut config: Config,
-    insecure: bool,
-    json: bool,
-    queries: &Handle,
-    upkeep: &Handle,
-) -> anyhow::Result<()> {
+/// The threads beside those of gameplay.
+#[derive(Clone, Copy)]
+struct Threads<'a> {
+    /// SQL, so that no query holds up a write.
+    queries: &'a Handle,
+    /// What it reads of the store.
+    scans: &'a Handle,
+    /// What is done to the store beside both.
+    upkeep: &'a Handle,
+}
+
+/// Serves until a signal.
+async fn serve(mut config: Config, insecure: bool, json: bool, threads: Threads<'_>) -> anyhow::Result<()> {
+    let Threads { queries, scans, upkeep } = threads;
     // Ports first: a node that cannot be reached must not open its data.
     let grpc_listener = bind("gRPC", config.grpc).await?;
     let pg_listener = bind("the Postgres protocol", config.pg).await?;
@@ -213,11 +227,12 @@ async fn serve(
                 fronts.spawn_on(sweeping.map(|_| Ok(())), queries);
                 let engine = Arc::new(engine);
                 let activity = Arc::new(galoo_pg::Activity::default());
-                let sql = Arc::new(NodeSql::new(node.clone(), engine.clone(), activity.clone(), &config.queries));
+                let sql = NodeSql::new(node.clone(), engine.clone(), activity.clone(), &config.queries, scans.clone());
+                let sql = Arc::new(sql);
                 if let Some(Iceberg { folder, every }) = config.iceberg.clone() {
                     queries.spawn(sql.share().run(None, publish(sql.clone(), folder, every, stopped.clone())));
                 }
-                queries.spawn(warmer::run(node.clone(), stopped.clone()));
+                queries.spawn(warmer::run(node.clone(), sql.share().clone(), stopped.clone()));
                 let pg_stopped = until_stopped(stopped.clone());
                 let limits = config.queries.front.clone();
                 let asked = galoo_pg::Queries::new(sql.clone(), activity.clone(), limits.clone());

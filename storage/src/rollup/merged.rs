@@ -58,6 +58,7 @@ impl Merged {
             memory_bytes <= bytes_max
         };
         for Counted { view, mark, .. } in shards {
+            view.ask()?;
             marks.push(mark.seq);
             let mut packed = PackedCells::new(view, &slice);
             while let Some((place, cell)) = packed.next()? {

@@ -50,6 +50,8 @@ struct Places {
 
 /// Waits for another node's answer in the thread that reads: storage reads what is at hand.
 fn wait<T>(runtime: &Handle, peer: &Peer, answer: impl Future<Output = Result<T, Status>>) -> Result<T> {
+    // Another thread takes this one's tasks, and this one may do anybody's work afterwards.
+    galoo_query::precedence::step_back();
     let answer = block_in_place(|| runtime.block_on(answer));
     answer.map_err(|status| Error::Remote(format!("shards were read on {}: {}", peer.id(), status.message())))
 }
