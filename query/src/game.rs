@@ -226,15 +226,15 @@ mod tests {
         let select = "SELECT time_bucket('1 week', event_time) AS week, count(*) AS n FROM events GROUP BY 1";
         world.define(1, "broken", select).await.expect("defined");
         world.define(2, "whole", select).await.expect("defined");
-        let broken = Rollup { version: u32::MAX, ..world.view().rollups().expect("reads")[0].clone() };
+        let broken = Rollup { tiers: Vec::new(), ..world.view().rollups().expect("reads")[0].clone() };
         let mut batch = WriteBatch::default();
         batch.put(Family::Meta, key::rollup(KEYSPACE, RollupId(1)), broken.encode_to_vec());
         world.engine.write(batch).expect("writes");
         let listed = "SELECT table_name FROM information_schema.columns WHERE column_name = 'week'";
         assert_eq!(world.rows(listed).await, ["| whole      |"]);
         assert_eq!(world.rows("SELECT n FROM whole").await, ["| 600 |"]);
-        let error = world.context().sql("SELECT n FROM broken").await.expect_err("it is of a later format");
-        assert!(error.to_string().contains(&u32::MAX.to_string()), "{error}");
+        let error = world.context().sql("SELECT n FROM broken").await.expect_err("it has no buckets");
+        assert!(error.to_string().contains("0 tiers"), "{error}");
     }
 
     /// A row that does not decode is in the way of whoever reads it, and of nobody else.
