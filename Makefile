@@ -53,7 +53,7 @@ test: lint unit ## everything that must hold: lints, docs, unit, property and pr
 bench: build ## the figures of docs/benchmarks.md; ONLY=load, rollup, query, reads, writes, storage, simulator or cluster for some of them (docs/benchmarks.md has more names)
 	@.ci/setup bench
 	cargo build $(CARGO_FLAGS) --workspace --bins --examples
-	$(GALOO_PYTHON) bench/run.py bin/galoo $(CARGO_TARGET_DIR)/release/galoo-bench $(CARGO_TARGET_DIR)/release/galoo-workload \
+	$(GALOO_PYTHON) tools/bench/run.py bin/galoo $(CARGO_TARGET_DIR)/release/galoo-bench $(CARGO_TARGET_DIR)/release/galoo-workload \
 		$(or $(DATA),$(or $(GALOO_SHARED),../shared)/data/sc2.ndjson.zst) $(ONLY)
 
 chaos: build ## for MINUTES=10 nodes killed, power cut CUTS=40 times at each step or CUTS=all, FLIPS=20000 bits of files flipped; SEED=7 chooses where
@@ -69,16 +69,16 @@ sim: setup ## a cluster in one thread on virtual time, for SEEDS=1000 FROM=0; SC
 	$(CARGO_TARGET_DIR)/release/galoo-jepsen $(if $(filter list,$(SCENARIO)),list,sim --seeds $(or $(SEEDS),1000) --from $(or $(FROM),0) \
 		$(if $(SCENARIO),--scenario $(SCENARIO)) $(if $(BUG),--bug $(BUG)))
 
-# Room for what the fuzzer finds worth keeping; what breaks something goes to fuzz/corpus and becomes a seed of the tests.
+# Room for what the fuzzer finds worth keeping; what breaks something goes to tools/fuzz/corpus and becomes a seed of the tests.
 FUZZ_FOLDER := $(GALOO_CACHE)/fuzz
 
 fuzz: setup ## decoders against any bytes; SECONDS_EACH=60 for each of them, ONLY=rows, blocks, log, properties or lines
-	RUSTC_WORKSPACE_WRAPPER=$(CURDIR)/fuzz/instrument cargo build $(CARGO_FLAGS) --workspace --features galoo-fuzz/libfuzzer --bin galoo-fuzz
+	RUSTC_WORKSPACE_WRAPPER=$(CURDIR)/tools/fuzz/instrument cargo build $(CARGO_FLAGS) --workspace --features galoo-fuzz/libfuzzer --bin galoo-fuzz
 	@for target in $(or $(ONLY),rows blocks log properties lines); do \
 		mkdir -p $(FUZZ_FOLDER)/$$target && echo "fuzz: $$target" && \
 		GALOO_FUZZ=$$target $(CARGO_TARGET_DIR)/release/galoo-fuzz -max_total_time=$(or $(SECONDS_EACH),60) -timeout=10 \
 			-rss_limit_mb=4096 -print_final_stats=1 -verbosity=0 -artifact_prefix=$(FUZZ_FOLDER)/ \
-			$(FUZZ_FOLDER)/$$target fuzz/corpus/$$target; \
+			$(FUZZ_FOLDER)/$$target tools/fuzz/corpus/$$target; \
 	done
 
 clean: ## remove what was built (the dependencies too)

@@ -41,7 +41,7 @@ pub fn names() -> Vec<&'static str> {
 }
 
 /// Rows of every kind, byte for byte as they are stored: `family key value`, in hex.
-const GOLDEN: &str = include_str!("../../storage/tests/golden/v7/rows.txt");
+const GOLDEN: &str = include_str!("../../../storage/tests/golden/v7/rows.txt");
 const KEYSPACE: Keyspace = Keyspace(3);
 
 fn bytes_of(hex: &str) -> Vec<u8> {
@@ -174,7 +174,7 @@ mod tests {
 
     const CORPUS: &str = concat!(env!("CARGO_MANIFEST_DIR"), "/corpus");
     /// Commands of the meta group with their answers: `command outcome`, in hex.
-    const META: &str = include_str!("../../cluster/tests/golden/v1/commands.txt");
+    const META: &str = include_str!("../../../cluster/tests/golden/v1/commands.txt");
 
     /// One small seed of each shape.
     fn seeds() -> Vec<(&'static str, String, Vec<u8>)> {
