@@ -1,7 +1,5 @@
 //! What a node tells of one player, and of what becomes of one who is forgotten.
 
-mod support;
-
 use std::time::{Duration, Instant};
 
 use galoo_client::Client;
@@ -10,7 +8,8 @@ use galoo_proto::{
     value::Event,
 };
 use serde_json::Value;
-use support::Server;
+
+use crate::support::{self, Server};
 
 /// The longest wait for what a node does by itself.
 const WAIT_MAX: Duration = Duration::from_secs(60);

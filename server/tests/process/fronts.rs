@@ -1,8 +1,6 @@
 //! What each front of a node answers: gRPC's health and reflection, its scans and its change stream, HTTP, and the Postgres
 //! protocol through tokio-postgres and psql.
 
-mod support;
-
 use std::{error::Error, fs, path::Path, pin::Pin};
 
 use bytes::BytesMut;
@@ -11,7 +9,6 @@ use galoo_proto::{
     data::{AppendRequest, ScanGameRequest, ScanPlayerRequest, ScanResponse, ShardPosition, TailRequest},
     value::Event,
 };
-use support::{Row, Server, done};
 use tokio_postgres::{
     Client, NoTls, RowStream,
     types::{Format, IsNull, ToSql, Type},
@@ -22,6 +19,8 @@ use tonic_reflection::pb::v1::{
     ServerReflectionRequest, server_reflection_client::ServerReflectionClient,
     server_reflection_request::MessageRequest, server_reflection_response::MessageResponse,
 };
+
+use crate::support::{self, Row, Server, done};
 
 /// More rows than any socket holds, so that the statement runs until something ends it.
 const ENDLESS: &str = "select * from generate_series(1, 1000000000000)";

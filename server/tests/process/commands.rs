@@ -1,8 +1,6 @@
 //! The command line as shells and scripts use it: its output is piped to who reads none or a part of it, SQL comes from a
 //! pipe, and programs read what `--json` prints.
 
-mod support;
-
 use std::{
     collections::BTreeMap,
     fs,
@@ -12,7 +10,8 @@ use std::{
 };
 
 use galoo_harness::Process;
-use support::Server;
+
+use crate::support::{self, Server};
 
 fn galoo(server: &Server, arguments: &[&str]) -> Command {
     let mut command = Command::new(env!("CARGO_BIN_EXE_galoo"));

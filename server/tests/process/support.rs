@@ -4,9 +4,6 @@
 //! of their own. Nothing sleeps, and no process outlives its test. What a server wrote to stderr is printed when its test
 //! fails. A failure here is a failure of the test: these functions panic.
 
-// Each test file compiles this module for itself and uses a part of it.
-#![allow(dead_code)]
-
 use std::{
     env,
     io::{self, Read, Write},

@@ -5,7 +5,7 @@ use std::thread;
 use galoo_proto::data::{GetManyRequest, GetRequest};
 use serde_json::Value;
 
-use crate::{
+use super::{
     Nodes, galoo, init, leader_of, rows, status,
     support::{self, done},
     wait_until,

@@ -1,7 +1,5 @@
 //! Bad input through the command line and gRPC: a clear error, an exit code that is not 0, and nothing changed (P9).
 
-mod support;
-
 use std::{
     fs,
     io::Write,
@@ -22,8 +20,9 @@ use galoo_proto::{
     value::{self, Event, Mutation, mutation::Change, value::Kind},
 };
 use serde_json::Value;
-use support::Server;
 use tonic::{Code, codegen::http, transport::Channel};
+
+use crate::support::{self, Server};
 
 fn galoo(server: &Server, arguments: &[&str]) -> Output {
     let addr = server.grpc().to_string();

@@ -6,8 +6,6 @@
 //! - `GALOO_SHARED` names the folder shared/ (see [`support::shared_data`]).
 //! - `GALOO_PYTHON` names a Python that has duckdb; `GALOO_SEED` makes another generated set.
 
-mod support;
-
 use std::collections::BTreeMap;
 use std::env;
 use std::fs;
@@ -16,12 +14,13 @@ use std::process::Command;
 use std::time::Duration;
 
 use serde_json::{Map, Value};
-use support::{Row, done};
+
+use crate::support::{self, Row, done};
 
 /// Galoo's SQL for each entry; its head says how it is laid out.
-const QUERIES: &str = include_str!("answers/queries.sql");
+const QUERIES: &str = include_str!("../answers/queries.sql");
 /// The same of those that the game metrics answer.
-const METRICS: &str = include_str!("answers/metrics.sql");
+const METRICS: &str = include_str!("../answers/metrics.sql");
 const GENERATOR: &str = concat!(env!("CARGO_MANIFEST_DIR"), "/tests/answers/generate.py");
 const GENERATED_EVENTS: u32 = 60_000;
 /// The generator needs seconds.

@@ -1,8 +1,6 @@
 //! Kills processes with SIGKILL in the middle of an import: nothing acknowledged is lost and nothing is stored twice
 //! (P1, P3), whichever side dies, and what a shard holds is the same before and after (P5).
 
-mod support;
-
 use std::{
     fs,
     path::Path,
@@ -10,7 +8,8 @@ use std::{
 };
 
 use serde_json::Value;
-use support::{Server, import, report};
+
+use crate::support::{self, Server, import, report};
 
 /// Small chunks and segments, so that a short test goes through every tier.
 const CONFIG: &str =

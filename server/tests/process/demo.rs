@@ -1,8 +1,6 @@
 //! `galoo demo --once` proves its answers with a node killed on the way, from a simulated game and from a file, and leaves
 //! neither processes nor folders behind, also when nobody reads it to its end.
 
-mod support;
-
 use std::{
     fs,
     io::{BufRead, BufReader},
@@ -12,6 +10,8 @@ use std::{
 
 use galoo_workload::{Config, Simulation, Step, ndjson};
 use serde_json::Value;
+
+use crate::support;
 
 const EVENTS: u64 = 60_000;
 

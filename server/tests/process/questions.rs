@@ -1,8 +1,6 @@
 //! What analysts define and ask, through the real psql and the command line: views, game metrics, the past, rollups as they change,
 //! and reports.
 
-mod support;
-
 use std::{
     fmt::Write as _,
     fs,
@@ -15,7 +13,8 @@ use std::{
 };
 
 use serde_json::Value;
-use support::{Row, Server};
+
+use crate::support::{self, Row, Server};
 
 /// Nothing that is awaited here takes nearly as long.
 const WAIT_MAX: Duration = Duration::from_secs(60);

@@ -7,7 +7,7 @@ use std::{
     time::Duration,
 };
 
-use crate::{
+use super::{
     Nodes, galoo, rows, status,
     support::{self, Row, done},
     wait_until,

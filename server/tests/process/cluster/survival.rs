@@ -4,7 +4,7 @@ use std::{fs, path::Path};
 
 use serde_json::Value;
 
-use crate::{
+use super::{
     Nodes, galoo, leader_of, rows, status,
     support::{self, done, import, report},
     wait_until,

@@ -4,7 +4,7 @@ use std::{collections::BTreeSet, fs, thread};
 
 use serde_json::Value;
 
-use crate::{
+use super::{
     Nodes, galoo, init, status,
     support::{self, Server, done},
     wait_until,

@@ -6,8 +6,6 @@
 //! `GALOO_PYTHON` names a Python that has the clients, `GALOO_WEED` the program of SeaweedFS, an object store as S3, and `GALOO_ICEBERG_JAR`
 //! what Spark needs to read Iceberg. In CI a test fails without them, but for those that `GALOO_UNAVAILABLE` names: `.ci/setup` could not get them.
 
-mod support;
-
 use std::{
     env,
     fmt::Write as _,
@@ -18,6 +16,8 @@ use std::{
     thread,
     time::{Duration, Instant},
 };
+
+use crate::support;
 
 const SCRIPT: &str = concat!(env!("CARGO_MANIFEST_DIR"), "/tests/clients/clients.py");
 const QUERIES: &str = concat!(env!("CARGO_MANIFEST_DIR"), "/tests/clients");

@@ -10,8 +10,6 @@ mod merges;
 mod places;
 mod queries;
 mod splits;
-#[path = "../support/mod.rs"]
-mod support;
 mod survival;
 
 use std::{
@@ -22,7 +20,8 @@ use std::{
 
 use galoo_harness::Cluster;
 use serde_json::Value;
-use support::done;
+
+use crate::support::{self, done};
 
 /// Elections take a second or two, an import of so few lines as long.
 const WAIT_MAX: Duration = Duration::from_secs(120);

@@ -1,0 +1,19 @@
+//! Integration tests of the `galoo` binary.
+//!
+//! All modules share one executable, so the server's dependencies are linked once. [`support`] starts the processes.
+//! The scripts, queries and fixtures that the tests read are in the sibling directories of this one.
+
+mod answers;
+mod clients;
+mod cluster;
+mod commands;
+mod compat;
+mod crash;
+mod crate_edges;
+mod demo;
+mod fronts;
+mod in_process;
+mod privacy;
+mod questions;
+mod refusals;
+mod support;
