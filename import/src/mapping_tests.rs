@@ -190,6 +190,7 @@ fn lines_of_a_run_are_mapped_by_what_they_are_and_times_are_kept() {
 }
 
 #[test]
+#[ignore = "full tier: real data set"]
 fn the_sc2_file_maps_whole_and_loses_nothing() {
     let Some(path) = crate::shared_data("sc2.ndjson.zst") else { return };
     let mut reader = RunReader::new(Source::open(&path, None).unwrap());

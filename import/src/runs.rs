@@ -270,6 +270,7 @@ mod tests {
     }
 
     #[test]
+    #[ignore = "full tier: real data set"]
     fn the_sc2_file_has_its_runs() {
         let Some(path) = crate::shared_data("sc2.ndjson.zst") else { return };
         let mut reader = RunReader::new(Source::open(&path, None).unwrap());

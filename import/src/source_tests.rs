@@ -245,6 +245,7 @@ fn keys_and_names_are_checked_before_anything_is_read() {
 }
 
 #[test]
+#[ignore = "full tier: real data set"]
 fn the_sc2_file_has_its_lines() {
     let Some(path) = crate::shared_data("sc2.ndjson.zst") else { return };
     let mut source = Source::open(&path, None).unwrap();

@@ -14,13 +14,13 @@ pub fn binary() -> Result<PathBuf> {
     let named = std::env::var_os("GALOO_BIN").map(PathBuf::from);
     let built = || {
         let test = std::env::current_exe().context("where this test is")?;
-        // target/release/deps/NAME
+        // target/PROFILE/deps/NAME
         let profile = test.ancestors().nth(2).context("a test outside of a target folder")?;
         anyhow::Ok(profile.join("galoo"))
     };
     let binary = named.map_or_else(built, Ok)?;
     if !binary.is_file() {
-        bail!("no galoo binary at {}: `make build` makes it, GALOO_BIN names another", binary.display());
+        bail!("no galoo binary at {}: run the tests with --workspace, or set GALOO_BIN", binary.display());
     }
     Ok(binary)
 }

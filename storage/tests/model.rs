@@ -31,6 +31,8 @@ mod rollups;
 mod rows;
 #[path = "model/scans.rs"]
 mod scans;
+#[path = "model/snapshot.rs"]
+mod snapshot;
 #[path = "model/splits.rs"]
 mod splits;
 #[path = "model/state.rs"]
@@ -48,6 +50,7 @@ use std::{
     },
 };
 
+use galoo_harness::tier;
 use galoo_proto::{
     ChunkId, GameId, Hlc, Keyspace, Seq, ShardId, TokenRange,
     command::{
@@ -732,11 +735,8 @@ fn apply_elsewhere(world: &World, folder: &Path) {
     assert_eq!(content(&packed.view()), content(&world.view()));
 }
 
-/// Runs in memory; for each ten of them one more is on RocksDB.
-const RUNS: u32 = 10_000;
-
 proptest! {
-    #![proptest_config(ProptestConfig::with_cases(RUNS))]
+    #![proptest_config(ProptestConfig::with_cases(tier::pick(200, 10_000)))]
     #[test]
     fn any_run_leaves_what_the_model_holds(steps in steps()) {
         let folder = tempfile::tempdir().expect("folder");
@@ -756,7 +756,7 @@ fn any_run_on_rocksdb_leaves_what_the_model_holds() {
     let folder = tempfile::tempdir().expect("folder");
     // Making a RocksDB takes longer than a run: each takes over the one that the last run left, in a keyspace of its own.
     let (left, runs) = (RefCell::new(None), AtomicU64::new(1));
-    let config = ProptestConfig { source_file: Some(file!()), ..ProptestConfig::with_cases(RUNS / 10) };
+    let config = ProptestConfig { source_file: Some(file!()), ..ProptestConfig::with_cases(tier::pick(20, 1_000)) };
     let ran = TestRunner::new(config).run(&steps(), |steps| {
         let engine = left.take().unwrap_or_else(|| open_rocks(folder.path()));
         let keyspace = Keyspace(runs.fetch_add(1, Ordering::Relaxed));

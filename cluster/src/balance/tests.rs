@@ -223,7 +223,7 @@ prop_compose! {
 }
 
 proptest! {
-    #![proptest_config(ProptestConfig::with_cases(2_000))]
+    #![proptest_config(ProptestConfig::with_cases(galoo_harness::tier::pick(200, 2_000)))]
 
     /// Whatever the cluster, also when a node dies meanwhile: each step makes the cost smaller, no game loses its last
     /// whole node, moves stay within their limits, nothing comes back to where it was, and it ends.

@@ -13,6 +13,7 @@ use std::path::Path;
 use std::process::Command;
 use std::time::Duration;
 
+use galoo_harness::tier;
 use serde_json::{Map, Value};
 
 use crate::support::{self, Row, done};
@@ -22,24 +23,26 @@ const QUERIES: &str = include_str!("../answers/queries.sql");
 /// The same of those that the game metrics answer.
 const METRICS: &str = include_str!("../answers/metrics.sql");
 const GENERATOR: &str = concat!(env!("CARGO_MANIFEST_DIR"), "/tests/answers/generate.py");
-const GENERATED_EVENTS: u32 = 60_000;
 /// The generator needs seconds.
 const GENERATOR_WAIT_MAX: Duration = Duration::from_secs(300);
 /// Two engines add floats in different orders.
 const FLOAT_ERROR_RELATIVE_MAX: f64 = 1e-9;
 
 #[test]
+#[ignore = "full tier: real data set"]
 fn sc2_answers() {
     shared_answers("sc2_answers", "sc2", 1);
 }
 
 /// Loaded through one of three nodes, asked through another.
 #[test]
+#[ignore = "full tier: real data set"]
 fn sc2_answers_of_three_nodes() {
     shared_answers("sc2_answers_of_three_nodes", "sc2", 3);
 }
 
 #[test]
+#[ignore = "full tier: real data set"]
 fn w3g_answers() {
     shared_answers("w3g_answers", "w3g", 1);
 }
@@ -47,11 +50,11 @@ fn w3g_answers() {
 #[test]
 fn generated_answers() {
     let python = env::var("GALOO_PYTHON").unwrap_or_else(|_| "python3".to_owned());
-    let seed = env::var("GALOO_SEED").unwrap_or_else(|_| "20240229".to_owned());
+    let (seed, count) = (tier::seed(20_240_229), tier::pick(10_000, 60_000));
     if Command::new(&python).args(["-c", "import duckdb"]).output().is_ok_and(|output| output.status.success()) {
         let folder = tempfile::tempdir().expect("a temporary folder");
         let mut command = Command::new(&python);
-        command.arg(GENERATOR).arg(folder.path()).arg(&seed).arg(GENERATED_EVENTS.to_string());
+        command.arg(GENERATOR).arg(folder.path()).arg(seed.to_string()).arg(count.to_string());
         let output = support::output(command.into(), GENERATOR_WAIT_MAX);
         assert!(output.status.success(), "{GENERATOR}: {}", String::from_utf8_lossy(&output.stderr));
         eprintln!("the same data again: GALOO_SEED={seed}");

@@ -104,6 +104,7 @@ fn copies_go_to_a_folder_and_are_resumed() {
 /// A query is copied to an object store by day, once; what it says of itself is what can be read there. Events are published there
 /// unasked, again and again, each once.
 #[test]
+#[ignore = "full tier: needs SeaweedFS"]
 fn copies_and_tables_go_to_an_object_store() {
     let test = "copies_and_tables_go_to_an_object_store";
     let weed = env::var_os("GALOO_WEED").unwrap_or_else(|| "weed".into());
@@ -178,12 +179,22 @@ fn copies_and_tables_go_to_an_object_store() {
 /// A game's events as an Iceberg table: each is in it once, however often it is published, over a split, and when a column gets a wider type.
 #[test]
 fn events_are_published_as_an_iceberg_table() {
-    let test = "events_are_published_as_an_iceberg_table";
-    let Some(python) = python_that_can(test, "import psycopg, pyiceberg") else { return };
-    let jar = env::var("GALOO_ICEBERG_JAR").ok().filter(|jar| fs::exists(jar).is_ok_and(|is_there| is_there));
-    if jar.is_none() {
-        go_without(&format!("a part of {test}"), "spark", "GALOO_ICEBERG_JAR");
+    publish_iceberg_table("events_are_published_as_an_iceberg_table", None);
+}
+
+#[test]
+#[ignore = "full tier: needs Java and Spark"]
+fn spark_reads_a_published_iceberg_table() {
+    let test = "spark_reads_a_published_iceberg_table";
+    match env::var("GALOO_ICEBERG_JAR").ok().filter(|jar| fs::exists(jar).is_ok_and(|is_there| is_there)) {
+        Some(jar) => publish_iceberg_table(test, Some(&jar)),
+        None => go_without(test, "spark", "GALOO_ICEBERG_JAR"),
     }
+}
+
+/// Publishes a table three times and checks each version with pyiceberg. With `jar`, Spark also checks the last one.
+fn publish_iceberg_table(test: &str, jar: Option<&str>) {
+    let Some(python) = python_that_can(test, "import psycopg, pyiceberg") else { return };
     let folder = tempfile::tempdir().expect("a temporary folder");
     let data = folder.path().join("data");
     let server = support::Server::start(&data, &[]);
@@ -205,7 +216,7 @@ fn events_are_published_as_an_iceberg_table() {
         fs::write(&path, lines).expect("written");
         galoo(&["import", path.to_str().expect("a path"), "--game", "lake"]);
     };
-    let publish = |events: u64, jar: Option<&String>| {
+    let publish = |events: u64, jar: Option<&str>| {
         let mut command = Command::new(&python);
         command.args([ICEBERG, &pg.to_string()]).arg(data.join("copies/lake")).arg(events.to_string()).args(jar);
         run(command);
@@ -216,7 +227,7 @@ fn events_are_published_as_an_iceberg_table() {
     import("more.ndjson", 20..40, &|i| format!(r#","price":{i}.5,"Level":true,"note":"{i}""#));
     publish(20, None);
     import("last.ndjson", 60..61, &|_| r#","price":"free""#.to_owned());
-    publish(1, jar.as_ref());
+    publish(1, jar);
     galoo(&["game", "create", "other"]);
     galoo(&["append", "--game", "other", "ann", "login"]);
     let other = support::psql(pg, "other", "COPY events TO 'lake' (FORMAT iceberg)").expect_err("refused");

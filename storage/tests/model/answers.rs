@@ -71,7 +71,7 @@ fn many_answers_are_in_few_rows() {
 }
 
 proptest! {
-    #![proptest_config(ProptestConfig::with_cases(100))]
+    #![proptest_config(ProptestConfig::with_cases(tier::pick(10, 100)))]
     /// Numbers that are left out and come late, repeats, batches that grow, crashes, and a client that has some answers.
     #[test]
     fn any_answer_is_the_first_one(steps in prop::collection::vec((0u8..32, any::<Index>()), 200..900)) {

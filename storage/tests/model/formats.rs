@@ -304,8 +304,8 @@ fn a_flipped_byte_of_a_folder_is_found_or_harmless() {
         .filter(|path| path.is_file())
         .collect();
     files.sort();
-    let asked = |name: &str, default: u64| std::env::var(name).map_or(default, |text| text.parse().expect("a number"));
-    let (flips, seed) = (asked("GALOO_FLIPS", 1_000), asked("GALOO_FLIPS_SEED", 1));
+    let flips = tier::number("GALOO_FLIPS").unwrap_or_else(|| tier::pick(200, 1_000));
+    let seed = tier::number("GALOO_FLIPS_SEED").unwrap_or_else(|| tier::seed(1));
     let rng = TestRng::from_seed(RngAlgorithm::ChaCha, &seed.to_le_bytes().repeat(4));
     let mut runner = TestRunner::new_with_rng(Config::default(), rng);
     let (mut found, mut harmless) = (BTreeMap::<String, u64>::new(), BTreeMap::<String, u64>::new());

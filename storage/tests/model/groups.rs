@@ -187,7 +187,7 @@ impl Node {
 }
 
 proptest! {
-    #![proptest_config(ProptestConfig::with_cases(192))]
+    #![proptest_config(ProptestConfig::with_cases(tier::pick(16, 192)))]
     #[test]
     fn shards_of_a_group_do_what_each_does_alone(
         log in prop::collection::vec(prop::collection::vec(told(), 0..3), 1..16),

@@ -9,6 +9,7 @@ use std::{
     },
 };
 
+use galoo_harness::tier;
 use galoo_proto::{Hlc, Keyspace, command::Outcome};
 use galoo_storage::{
     Result,
@@ -88,7 +89,7 @@ fn apply(world: &mut World, log: &[Vec<u8>], commands_max: usize) -> Vec<Outcome
 }
 
 proptest! {
-    #![proptest_config(ProptestConfig::with_cases(96))]
+    #![proptest_config(ProptestConfig::with_cases(tier::pick(12, 96)))]
     #[test]
     fn an_entry_in_parts_takes_effect_once(
         steps in prop::collection::vec(state::step(), 1..16), flushed_at in 1usize..24, bytes_max in 0usize..400,

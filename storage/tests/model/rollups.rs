@@ -6,6 +6,7 @@ use std::{
     sync::Arc,
 };
 
+use galoo_harness::tier;
 use galoo_proto::{
     Keyspace,
     command::command::Body,
@@ -527,7 +528,7 @@ fn turn() -> impl Strategy<Value = (usize, Turn)> {
 }
 
 proptest! {
-    #![proptest_config(ProptestConfig::with_cases(48))]
+    #![proptest_config(ProptestConfig::with_cases(tier::pick(6, 48)))]
     /// Two shards whose chunks are sealed, covered and turned into segments at different moments: a rollup over both is
     /// right, also for a read that began before and ends after others.
     #[test]

@@ -127,7 +127,7 @@ fn checksums(halves: [&World; 2]) -> [Checksum; 2] {
 }
 
 proptest! {
-    #![proptest_config(ProptestConfig::with_cases(60))]
+    #![proptest_config(ProptestConfig::with_cases(tier::pick(8, 60)))]
     #[test]
     fn two_shards_hold_what_one_did(
         before in steps(), while_copying in steps(), pieces in 0usize..40, later in prop::collection::vec((0u8..4, 0u8..6), 1..12),

@@ -3,6 +3,7 @@
 
 use std::{collections::BTreeMap, sync::Arc};
 
+use galoo_harness::tier;
 use galoo_proto::{
     Hlc, TokenRange,
     command::{DropFamily, MoveGcTime, MutatePlayer, command::Body, outcome, rejection::Reason},
@@ -686,7 +687,7 @@ fn what_a_lasting_read_sees_stays() {
 }
 
 proptest! {
-    #![proptest_config(ProptestConfig::with_cases(10000))]
+    #![proptest_config(ProptestConfig::with_cases(tier::pick(200, 10_000)))]
     #[test]
     fn any_run_of_changes_is_read_as_the_model_remembers_it(steps in prop::collection::vec(step(), 1..24)) {
         let folder = tempfile::tempdir().expect("folder");
@@ -698,7 +699,7 @@ proptest! {
 }
 
 proptest! {
-    #![proptest_config(ProptestConfig::with_cases(300))]
+    #![proptest_config(ProptestConfig::with_cases(tier::pick(12, 300)))]
     /// RocksDB's compaction filter drops what nobody can read, and never what somebody can.
     #[test]
     fn what_the_compaction_filter_drops_nobody_can_read(steps in prop::collection::vec(step(), 8..32)) {

@@ -325,8 +325,13 @@ mod tests {
             fs::read_dir(folder.path()).expect("lists").map(|file| file.expect("lists").path()).collect();
         let files: Vec<_> = files.iter().filter(|path| path.extension().is_some_and(|one| one == "raftlog")).collect();
         assert!(files.len() > 3, "{files:?}");
-        let (mut found, mut harmless, mut cut) = (0, 0, 0);
+        let (mut found, mut harmless, mut cut) = (0_usize, 0_usize, 0_usize);
+        let rounds_min = galoo_harness::tier::pick(200, 1_500);
         for round in 0..1_500 {
+            // Truncations that go unreported are rare, so the gate continues until it has seen one.
+            if round >= rounds_min && found > round * 2 / 3 && cut > 0 {
+                break;
+            }
             let path = files[round % files.len()];
             let good = fs::read(path).expect("reads");
             let at = usize::try_from(splitmix64(&mut seed)).unwrap_or(0) % good.len();
@@ -352,7 +357,8 @@ mod tests {
                 }
             }
         }
-        assert!(found > 1_000 && cut > 0, "{found} found, {harmless} harmless, {cut} cut");
+        let rounds = found + harmless + cut;
+        assert!(found > rounds * 2 / 3 && cut > 0, "{found} found, {harmless} harmless, {cut} cut");
     }
 
     /// What is damaged in a file that is written no more is found while the log is open. One that goes while it is read is no

@@ -26,7 +26,6 @@ const SEED: &str = "GALOO_TEST_LOG_SEED";
 /// Small, so that files are closed, rewritten and removed all the time.
 const LOG_BYTES: u64 = 1 << 20;
 const GROUPS: u64 = 5;
-const KILLS: u64 = 30;
 /// Writes between two purges.
 const PURGE_WRITES: u64 = 5;
 
@@ -168,7 +167,7 @@ fn what_was_written_survives_the_death_of_its_process() {
     let folder = tempfile::tempdir().expect("folder");
     let mut told: BTreeMap<u64, Held> = BTreeMap::new();
     let mut seed = 7;
-    for kill in 0..KILLS {
+    for kill in 0..galoo_harness::tier::pick(6_u64, 30) {
         let mut child = Command::new(std::env::current_exe().expect("this test"))
             .args(["--exact", "log_store::shared::crash::writer", "--nocapture", "--test-threads", "1"])
             .env(FOLDER, folder.path())

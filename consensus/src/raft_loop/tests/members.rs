@@ -295,7 +295,7 @@ fn members_without_the_first_state_vote_and_do_not_lead() {
 /// rest with the members that are wanted last.
 #[test]
 fn members_change_under_faults() {
-    for seed in 0..100u64 {
+    for seed in 0..galoo_harness::tier::pick(20_u64, 100) {
         let (mut story, mut state) = (Story::new(5), seed);
         let mut below = |end: u64| crate::raft_loop::splitmix64(&mut state) % end;
         for _ in 0..400 {

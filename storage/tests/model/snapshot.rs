@@ -3,6 +3,7 @@
 
 use std::{path::Path, sync::Arc};
 
+use galoo_harness::tier;
 use galoo_proto::{
     ChunkId, GameId, Hlc, Keyspace, ShardId, TokenRange,
     command::{AppendEvents, BatchId, Command, MutatePlayer, Seal, command::Body},
@@ -114,7 +115,7 @@ fn fill(engine: &Arc<dyn Engine>, files: &Arc<SegmentFiles>, at: (Keyspace, Shar
 }
 
 proptest! {
-    #![proptest_config(ProptestConfig::with_cases(24))]
+    #![proptest_config(ProptestConfig::with_cases(tier::pick(6, 24)))]
     #[test]
     fn a_pulled_shard_is_the_same(steps in prop::collection::vec(step(), 1..30), rocks: bool, block_bytes in 200usize..20_000, flip: u64) {
         let folders = [tempfile::tempdir().expect("folder"), tempfile::tempdir().expect("folder")];

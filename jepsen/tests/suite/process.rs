@@ -2,8 +2,8 @@
 //!
 //! In the end nothing acknowledged is lost or doubled (P1, P3), no read went back (P2), the rollup equals the raw events
 //! on every node (P4), and the replicas of every shard are the same (P5). `GALOO_CHAOS_SECONDS` says how long nodes are
-//! killed (60); `GALOO_CHAOS_SEED` chooses which, and a failure prints it. What the machine does between is not seeded:
-//! the simulator is the place where a failure replays.
+//! killed (5 in the gate, 60 in the full tier); `GALOO_CHAOS_SEED` chooses which, and a failure prints it. What the
+//! machine does between is not seeded: the simulator is the place where a failure replays.
 
 use std::{
     collections::{BTreeMap, VecDeque},
@@ -12,6 +12,7 @@ use std::{
 };
 
 use galoo_client::{Answer, Client, Error, Producer};
+use galoo_harness::tier;
 use galoo_jepsen::{
     calls,
     history::{Appends, Counter},
@@ -298,11 +299,6 @@ fn int(value: Option<&Value>) -> u64 {
     calls::int(value).expect("a count")
 }
 
-fn number_of(variable: &str) -> Option<u64> {
-    let text = std::env::var(variable).ok()?;
-    Some(text.parse().unwrap_or_else(|_| panic!("{variable} is {text:?}; it must be a number")))
-}
-
 /// Waits until more is acknowledged than can have been on its way.
 async fn progress(acknowledged: &mut watch::Receiver<u64>, when: &str) {
     let enough = *acknowledged.borrow_and_update() + PROGRESS;
@@ -389,9 +385,8 @@ async fn assert_rollup_is_raw(cluster: &Cluster, events: u64) {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn nothing_acknowledged_is_lost_or_doubled_whoever_is_killed() {
-    let clock = || std::time::UNIX_EPOCH.elapsed().map_or(0, |since| since.as_nanos() as u64 & 0xffff_ffff);
-    let seed = number_of("GALOO_CHAOS_SEED").unwrap_or_else(clock);
-    let seconds = number_of("GALOO_CHAOS_SECONDS").unwrap_or(60);
+    let seed = tier::number("GALOO_CHAOS_SEED").unwrap_or_else(|| tier::seed(1));
+    let seconds = tier::number("GALOO_CHAOS_SECONDS").unwrap_or_else(|| tier::pick(5, 60));
     // Shown when the test fails.
     println!("GALOO_CHAOS_SEED={seed} GALOO_CHAOS_SECONDS={seconds}");
     let mut rng = Rng::new(seed);

@@ -1,11 +1,12 @@
 //! The simulator's seeds. A failure prints the command that runs its seed alone.
+//!
+//! Coverage is asserted on fixed seeds only, so those assertions cannot fail by chance. The full tier adds fresh seeds.
 
+use galoo_harness::tier;
 use galoo_jepsen::sim::{Bug, Failure, Report, SCENARIOS, Scenario, Settings, run};
 
-/// Seeds that a run takes.
-const SEEDS: u64 = 2_000;
-/// Seeds of each scenario.
-const SCENARIO_SEEDS: u64 = 50;
+/// Fixed seeds per scenario in the full tier, and the upper limit in the gate.
+const SCENARIO_SEEDS_MAX: u64 = 50;
 /// Seeds that once failed, and why: they run first.
 const REGRESSIONS: &[(u64, &str)] = &[];
 /// Seeds within which a deliberate bug must be found.
@@ -67,33 +68,51 @@ fn sum(reports: &[Report]) -> Report {
 
 #[test]
 fn seeds_keep_all_promises() {
-    let seeds: Vec<u64> = REGRESSIONS.iter().map(|(seed, _)| *seed).chain(0..SEEDS).collect();
+    let count = tier::pick(60, 2_000);
+    let seeds: Vec<u64> = REGRESSIONS.iter().map(|(seed, _)| *seed).chain(0..count).collect();
     let all = sum(&run_all(&seeds, None));
     println!("{} seeds: {all}", seeds.len());
     // A simulation in which nothing happens proves nothing.
-    assert!(all.acknowledged > 50 * SEEDS && all.reads > 10 * SEEDS && all.crashes > 3 * SEEDS, "too little happens");
-    assert!(all.leased > 10 * SEEDS && all.asked > SEEDS, "too few reads under a lease, or without one");
-    assert!(all.sleeps > 10 * SEEDS && all.asleep > SEEDS, "too few groups sleep, or are read while they do");
-    assert!(all.games > SEEDS, "too few games");
-    assert!(all.terms > 3 * SEEDS && all.snapshots > SEEDS, "too few leaders or snapshots");
-    assert!(all.rebuilds > SEEDS, "too few states are replaced");
-    assert!(all.changes > SEEDS, "too few members change");
-    assert!(all.splits > SEEDS / 2, "too few shards are split");
+    assert!(all.acknowledged > 50 * count && all.reads > 10 * count && all.crashes > 3 * count, "too little happens");
+    assert!(all.leased > 10 * count && all.asked > count, "too few reads under a lease, or without one");
+    assert!(all.sleeps > 10 * count && all.asleep > count, "too few groups sleep, or are read while they do");
+    assert!(all.games > count, "too few games");
+    assert!(all.terms > 3 * count && all.snapshots > count, "too few leaders or snapshots");
+    assert!(all.rebuilds > count, "too few states are replaced");
+    assert!(all.changes > count, "too few members change");
+    assert!(all.splits > count / 2, "too few shards are split");
 }
 
 /// What other stores broke on, sprung at the moment that takes it.
 #[test]
 fn scars_of_other_stores_do_not_hurt() {
+    let count = tier::pick(2, SCENARIO_SEEDS_MAX);
     for scenario in SCENARIOS {
-        let all = sum(&run_all(&(0..SCENARIO_SEEDS).collect::<Vec<_>>(), Some(scenario)));
-        println!("{}: {all}", scenario.name);
-        assert!(all.sprung >= SCENARIO_SEEDS / 2, "{}: {} traps were sprung", scenario.name, all.sprung);
+        // Not every seed triggers its scenario. The gate adds seeds until the trigger rate is that of the full tier.
+        let (mut all, mut seeds) = (Report::default(), 0);
+        while seeds == 0 || (all.sprung < seeds / 2 && seeds < SCENARIO_SEEDS_MAX) {
+            all.add(&sum(&run_all(&(seeds..seeds + count).collect::<Vec<_>>(), Some(scenario))));
+            seeds += count;
+        }
+        println!("{}, {seeds} seeds: {all}", scenario.name);
+        assert!(all.sprung >= seeds / 2, "{}: triggered {} times in {seeds} seeds", scenario.name, all.sprung);
+    }
+}
+
+#[test]
+#[ignore = "full tier: fresh seeds"]
+fn fresh_seeds_keep_all_promises() {
+    let first = tier::seed(1 << 32);
+    let seeds = |count: u64| (0..count).map(|step| first.wrapping_add(step)).collect::<Vec<_>>();
+    run_all(&seeds(500), None);
+    for scenario in SCENARIOS {
+        run_all(&seeds(10), Some(scenario));
     }
 }
 
 #[test]
 fn a_seed_is_a_run() {
-    for seed in 1_000..1_006 {
+    for seed in 1_000..tier::pick(1_003, 1_006) {
         let run = || run(seed, &Settings::default());
         assert_eq!(run(), run(), "seed {seed} differs from itself");
     }

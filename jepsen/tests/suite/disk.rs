@@ -8,6 +8,8 @@
 //! At each step ([`steps`]) it is killed once, and `GALOO_DISK_CUTS` says how often its power is cut there (1); `all` cuts it
 //! at every sync. After `GALOO_DISK_SECONDS` (600) no other end is tried. `GALOO_DISK_SEED` chooses where. What the node
 //! does between is not seeded: a failure keeps what the disk held, and prints where.
+//!
+//! The gate tries only a sample of these kills and power cuts, unless `GALOO_DISK_CUTS` is set.
 
 mod hang;
 mod season;
@@ -25,7 +27,7 @@ use std::{
 use anyhow::{Context, Result, ensure};
 use futures::{StreamExt, stream};
 use galoo_client::{Client, Producer};
-use galoo_harness::{Cluster, Galoo};
+use galoo_harness::{Cluster, Galoo, tier};
 use galoo_jepsen::{
     calls,
     disk::{self, FOLDER_VARIABLE, JOURNAL_VARIABLE, Journal, Loss},
@@ -84,10 +86,6 @@ async fn compact(client: &Client, game: &str) -> Result<()> {
         left = client.compact(game, false).await?;
     }
     Ok(())
-}
-
-fn number_of(variable: &str, otherwise: u64) -> u64 {
-    std::env::var(variable).map_or(otherwise, |text| text.parse().expect("a number"))
 }
 
 /// One node on what is left, compared with what was told while the journal was so long.
@@ -152,7 +150,8 @@ fn library(name: &str) -> Result<PathBuf> {
     let test = std::env::current_exe()?;
     let profile = test.ancestors().nth(2).context("a test outside of a target folder")?;
     let library = profile.join("examples").join(name);
-    ensure!(library.is_file(), "no {}: `cargo build --release --workspace --examples` makes it", library.display());
+    // `cargo test` builds the libraries only without target selection: `--all-targets` turns them into test executables.
+    ensure!(library.is_file(), "no {}: run `cargo build --workspace --examples` with this profile", library.display());
     Ok(library)
 }
 
@@ -222,6 +221,8 @@ async fn record(root: &Path, rng: &mut Rng) -> Result<Recorded> {
 /// How many ends are tried.
 #[derive(Debug)]
 enum Cuts {
+    /// This many kills and as many power cuts, at randomly chosen steps.
+    Sample(usize),
     /// At each step a kill, and so many power cuts.
     AtEachStep(usize),
     /// At each step a kill, and two power cuts at every sync.
@@ -233,7 +234,7 @@ impl Cuts {
         match std::env::var("GALOO_DISK_CUTS").as_deref() {
             Ok("all") => Self::AtEverySync,
             Ok(count) => Self::AtEachStep(count.parse().expect("a number, or all")),
-            Err(_) => Self::AtEachStep(1),
+            Err(_) => tier::pick(Self::Sample(4), Self::AtEachStep(1)),
         }
     }
 }
@@ -242,13 +243,14 @@ impl Cuts {
 async fn nothing_acknowledged_is_lost_wherever_the_power_is_cut() {
     let folder = tempfile::tempdir().expect("a folder");
     let root = &fs::canonicalize(folder.path()).expect("a folder without links");
-    let (seed, wanted) = (number_of("GALOO_DISK_SEED", 1), Cuts::wanted());
-    let tried_max = Duration::from_secs(number_of("GALOO_DISK_SECONDS", 600));
+    let (seed, wanted) = (tier::number("GALOO_DISK_SEED").unwrap_or_else(|| tier::seed(1)), Cuts::wanted());
+    let tried_max = Duration::from_secs(tier::number("GALOO_DISK_SECONDS").unwrap_or(600));
     let mut rng = Rng::new(seed);
     let recorded = &record(root, &mut rng).await.expect("a recording");
     let Recorded { journal, stopped, .. } = recorded;
     let steps = steps::of(journal, recorded.begin, &recorded.season.stretches());
     let cuts = match wanted {
+        Cuts::Sample(count) => steps::sample(&steps, count, &mut rng),
         Cuts::AtEachStep(power_cuts) => steps::at_each(&steps, power_cuts, &mut rng),
         Cuts::AtEverySync => {
             [steps::at_each(&steps, 0, &mut rng), steps::at_every_sync(journal, recorded.begin, &mut rng)].concat()

@@ -144,6 +144,13 @@ pub fn at_each(steps: &Steps, power_cuts: usize, rng: &mut Rng) -> Vec<Cut> {
     kills
 }
 
+/// Returns `count` kills and `count` power cuts, chosen at random from those of [`at_each`].
+pub fn sample(steps: &Steps, count: usize, rng: &mut Rng) -> Vec<Cut> {
+    let all = in_any_order(at_each(steps, 1, rng), rng);
+    let (kills, power_cuts): (Vec<_>, Vec<_>) = all.into_iter().partition(|cut| matches!(cut.loss, Loss::Nothing));
+    kills.into_iter().take(count).chain(power_cuts.into_iter().take(count)).collect()
+}
+
 /// At every sync from a position of the journal on two power cuts: nothing that it would have brought to the disk is there,
 /// or some of it.
 pub fn at_every_sync(journal: &Journal, begin: u64, rng: &mut Rng) -> Vec<Cut> {
