@@ -1,85 +1,139 @@
-# Galoo: `make demo` shows it, `make test` proves it, `make build` only makes it. Each installs what it lacks.
+# Builds, tests and packages Galoo. `make help` lists the targets. Each target installs the tools that it needs.
 #
-# One optimised build of the dependencies (profile release) serves the binary, the demo, the tests, the lints and the
-# benchmarks. It lives outside the clone, so that a second clone on the same machine starts warm.
+# The demo and the tests use cargo's dev profile. `build`, `bench` and `dist` use the release profile. Build output and
+# tools are kept in GALOO_CACHE, outside the checkout, so that other checkouts reuse the compiled dependencies.
 SHELL := /bin/bash
 .SHELLFLAGS := -eu -o pipefail -c
 .DEFAULT_GOAL := help
+# Targets run in order: tests before lints, and tools before the builds that use them. Cargo is parallel by itself.
+.NOTPARALLEL:
+MAKEFLAGS += --no-print-directory
 
-GALOO_CACHE ?= $(HOME)/.cache/galoo
+export GALOO_CACHE ?= $(HOME)/.cache/galoo
 export CARGO_TARGET_DIR ?= $(GALOO_CACHE)/target
 export CARGO_TERM_COLOR ?= never
-# RocksDB, compiled apart; in a folder of its own for each version of it and each way of compiling it.
-export ROCKSDB_LIB_DIR ?= $(GALOO_CACHE)/rocksdb/$(shell grep -A1 'name = "librocksdb-sys"' Cargo.lock | cat - .ci/rocksdb | cksum | cut -d' ' -f1)
+ifndef ROCKSDB_LIB_DIR
+ROCKSDB_LIB_DIR := $(shell GALOO_CACHE="$(GALOO_CACHE)" .ci/rocksdb --dir)
+endif
+export ROCKSDB_LIB_DIR
 export ROCKSDB_STATIC := 1
 
-CARGO_FLAGS := --release --locked
-# The tests ask DuckDB (from PyPI) for a second opinion.
+# The interpreter that has DuckDB and the Python clients.
 export GALOO_PYTHON ?= $(GALOO_CACHE)/venv/bin/python
-# They copy a query to an object store.
-export GALOO_WEED ?= $(GALOO_CACHE)/seaweedfs/bin/weed
-# They have Spark read an Iceberg table. The shell looks for it: make's wildcard remembers a folder as it was before the setup.
-export GALOO_ICEBERG_JAR ?= $(lastword $(shell ls $(GALOO_CACHE)/jars/iceberg-spark-runtime-*.jar 2>/dev/null))
-# What the setup could not get. In CI only that may be skipped.
-export GALOO_UNAVAILABLE ?= $(shell cat $(GALOO_CACHE)/unavailable 2>/dev/null)
 
-.PHONY: help setup build demo test bench chaos sim fuzz lint unit clean
+# --workspace gives every command the same dependency features, so that no dependency is compiled twice.
+CARGO_FLAGS := --workspace --locked
+NEXTEST := $(GALOO_CACHE)/bin/cargo-nextest nextest
+DEV_DIR := $(CARGO_TARGET_DIR)/debug
+RELEASE_DIR := $(CARGO_TARGET_DIR)/release
+
+# Expands to a non-empty string if the variable named $(1) is set and is not 0.
+enabled = $(filter-out 0,$($(1)))
+
+.PHONY: help setup demo build dist check lint unit doctest test test-full bench chaos sim fuzz clean
 
 help: ## list the targets
-	@awk -F ':.*## ' '/^[a-z]+:.*## / {printf "  make %-8s %s\n", $$1, $$2}' $(MAKEFILE_LIST)
+	@awk -F ':.*## ' '/^[a-z-]+:.*## / {printf "  make %-10s %s\n", $$1, $$2}' $(MAKEFILE_LIST)
 
-setup: ## install what the build and the tests need (Debian; root or sudo)
-	@.ci/setup
+# Installs the tools of one level of .ci/setup, compiles RocksDB and prepares the shared target directory.
+prepare-%:
+	@.ci/setup $*
 	@.ci/rocksdb
+	@.ci/claim-target
 
-build: setup ## the optimised binary, at bin/galoo
-	cargo build $(CARGO_FLAGS) --workspace --bin galoo
-	@mkdir -p bin && install -m 755 $(CARGO_TARGET_DIR)/release/galoo bin/galoo && bin/galoo --version
+setup: prepare-$(or $(LEVEL),test) ## install tools ahead of time; LEVEL=build, check, test (default), full, bench or dist
 
-demo: build ## three nodes, a million events, a kill -9, answers and proofs; DATA=file loads that, ONCE=1 ends by itself
-	bin/galoo demo $(if $(DATA),--data "$(DATA)") $(if $(filter-out 0,$(ONCE)),--once)
+# Places the binary from directory $(1) at bin/galoo without copying it. A hard link is preferred, because a later build
+# in the shared target directory does not change it.
+link_binary = mkdir -p bin && rm -f bin/galoo && \
+	{ ln "$(1)/galoo" bin/galoo 2>/dev/null || ln -s "$$(realpath "$(1)/galoo")" bin/galoo; }
 
-lint: setup ## formatting, clippy and docs, warnings are errors
+demo: prepare-build ## run three nodes through a load and a crash; DATA=file or EVENTS=1000000; ONCE=1 exits at the end
+	@echo 'Building bin/galoo (a development build; `make build` produces an optimised one)'
+	@.ci/quiet-cargo build $(CARGO_FLAGS) --bin galoo
+	@$(call link_binary,$(DEV_DIR))
+	@bin/galoo demo $(if $(DATA),--data "$(DATA)") $(if $(EVENTS),--events $(EVENTS)) $(if $(call enabled,ONCE),--once)
+
+build: prepare-build ## build the optimised binary at bin/galoo
+	cargo build $(CARGO_FLAGS) --release --bin galoo
+	@mkdir -p bin && rm -f bin/galoo && install -m 755 "$(RELEASE_DIR)/galoo" bin/galoo && bin/galoo --version
+
+dist: prepare-dist build ## write a tarball, a Debian package and their checksums to dist/
+	packaging/build bin/galoo dist
+
+check: prepare-check ## check formatting, lints and documentation; warnings are errors
 	cargo fmt --all --check
-	cargo clippy $(CARGO_FLAGS) --workspace --all-targets -- -D warnings
-	RUSTDOCFLAGS="-D warnings" cargo doc $(CARGO_FLAGS) --workspace --no-deps --document-private-items
+	.ci/lint-scripts
+	cargo clippy $(CARGO_FLAGS) --all-targets -- -D warnings
+	RUSTDOCFLAGS="-D warnings" cargo doc $(CARGO_FLAGS) --no-deps --document-private-items
 
-unit: setup ## all tests, without the lints
-	cargo test $(CARGO_FLAGS) --workspace
+lint: check
 
-test: lint unit ## everything that must hold: lints, docs, unit, property and process tests
+# The fault-injection tests load the galoo binary and two preload libraries, which nextest does not build for them.
+BUILD_TEST_PROGRAMS := cargo build $(CARGO_FLAGS) --bins --examples
+
+unit: prepare-test ## run the tests without the lints; P=galoo-storage selects a crate, T=text filters test names
+	$(if $(filter galoo-jepsen,$(or $(P),galoo-jepsen)),$(BUILD_TEST_PROGRAMS))
+	$(NEXTEST) run $(if $(P),-p $(P) --locked,$(CARGO_FLAGS)) $(if $(T),'$(T)')
+
+# Only the client library has documentation examples.
+doctest: prepare-build
+	cargo test -p galoo-client --locked --doc
+
+# The gate always runs every test.
+test: override P :=
+test: override T :=
+test: unit doctest check ## the gate: every kind of test with small case counts, then `make check`
 	@echo "make test: all checks passed"
 
-bench: build ## the figures of docs/benchmarks.md; ONLY=load, rollup, query, reads, writes, storage, simulator or cluster for some of them (docs/benchmarks.md has more names)
-	@.ci/setup bench
-	cargo build $(CARGO_FLAGS) --workspace --bins --examples
-	$(GALOO_PYTHON) tools/bench/run.py bin/galoo $(CARGO_TARGET_DIR)/release/galoo-bench $(CARGO_TARGET_DIR)/release/galoo-workload \
+# In CI, a test may skip a missing program only if GALOO_UNAVAILABLE names it.
+test-full: export GALOO_WEED ?= $(GALOO_CACHE)/seaweedfs/bin/weed
+test-full: export GALOO_ICEBERG_JAR ?= $(GALOO_CACHE)/jars/iceberg-spark-runtime.jar
+test-full: prepare-full ## run all tests with large case counts, Spark, an object store and the real data sets
+	$(BUILD_TEST_PROGRAMS)
+	GALOO_TEST_TIER=full GALOO_UNAVAILABLE="$${GALOO_UNAVAILABLE-$$(cat "$(GALOO_CACHE)/unavailable")}" \
+		$(NEXTEST) run $(CARGO_FLAGS) --profile full --run-ignored all
+	@echo "make test-full: all tests passed"
+
+bench: prepare-bench build ## run the benchmarks of docs/benchmarks.md; ONLY=name selects some of them
+	cargo build $(CARGO_FLAGS) --release --bins --examples
+	$(GALOO_PYTHON) tools/bench/run.py bin/galoo $(RELEASE_DIR)/galoo-bench $(RELEASE_DIR)/galoo-workload \
 		$(or $(DATA),$(or $(GALOO_SHARED),../shared)/data/sc2.ndjson.zst) $(ONLY)
 
-chaos: build ## for MINUTES=10 nodes killed, power cut CUTS=40 times at each step or CUTS=all, FLIPS=20000 bits of files flipped; SEED=7 chooses where
-	cargo build $(CARGO_FLAGS) --workspace --examples
-	GALOO_CHAOS_SECONDS=$$(($(or $(MINUTES),10) * 60)) GALOO_DISK_CUTS=$(or $(CUTS),40) GALOO_DISK_SEED=$(or $(SEED),1) \
-		GALOO_DISK_SECONDS=$$(($(or $(MINUTES),10) * 60)) \
-		cargo test $(CARGO_FLAGS) --workspace --test process --test disk -- --nocapture
+# chaos, sim and fuzz share the build of the tests. RELEASE=1 selects the release profile, which suits long runs.
+SOAK_FLAGS := $(CARGO_FLAGS) $(if $(call enabled,RELEASE),--release)
+SOAK_DIR := $(if $(call enabled,RELEASE),$(RELEASE_DIR),$(DEV_DIR))
+CHAOS_SECONDS = $$(($(or $(MINUTES),10) * 60))
+
+chaos: export GALOO_TEST_TIER := full
+chaos: prepare-build ## inject crashes, power loss and corruption; MINUTES=10 CUTS=40 (or all) FLIPS=20000 SEED=1
+	cargo build $(SOAK_FLAGS) --bins --examples
+	GALOO_CHAOS_SECONDS=$(CHAOS_SECONDS) \
+		cargo test $(SOAK_FLAGS) --test suite process:: -- --nocapture
+	GALOO_DISK_SECONDS=$(CHAOS_SECONDS) GALOO_DISK_CUTS=$(or $(CUTS),40) GALOO_DISK_SEED=$(or $(SEED),1) \
+		cargo test $(SOAK_FLAGS) --test suite disk:: -- --nocapture
 	GALOO_FLIPS=$(or $(FLIPS),20000) GALOO_FLIPS_SEED=$(or $(SEED),1) \
-		cargo test $(CARGO_FLAGS) --workspace --test model a_flipped_byte -- --nocapture
+		cargo test $(SOAK_FLAGS) --test model a_flipped_byte -- --nocapture
 
-sim: setup ## a cluster in one thread on virtual time, for SEEDS=1000 FROM=0; SCENARIO=R6 or BUG=name (SCENARIO=list shows them)
-	cargo build $(CARGO_FLAGS) --workspace --bin galoo-jepsen
-	$(CARGO_TARGET_DIR)/release/galoo-jepsen $(if $(filter list,$(SCENARIO)),list,sim --seeds $(or $(SEEDS),1000) --from $(or $(FROM),0) \
-		$(if $(SCENARIO),--scenario $(SCENARIO)) $(if $(BUG),--bug $(BUG)))
+SIM_ARGS = sim --seeds $(or $(SEEDS),1000) --from $(or $(FROM),0) \
+	$(if $(SCENARIO),--scenario $(SCENARIO)) $(if $(BUG),--bug $(BUG))
 
-# Room for what the fuzzer finds worth keeping; what breaks something goes to tools/fuzz/corpus and becomes a seed of the tests.
-FUZZ_FOLDER := $(GALOO_CACHE)/fuzz
+sim: prepare-build ## run the deterministic simulator; SEEDS=1000 FROM=0, SCENARIO=name or BUG=name (SCENARIO=list)
+	cargo build $(SOAK_FLAGS) --bin galoo-jepsen
+	$(SOAK_DIR)/galoo-jepsen $(if $(filter list,$(SCENARIO)),list,$(SIM_ARGS))
 
-fuzz: setup ## decoders against any bytes; SECONDS_EACH=60 for each of them, ONLY=rows, blocks, log, properties or lines
-	RUSTC_WORKSPACE_WRAPPER=$(CURDIR)/tools/fuzz/instrument cargo build $(CARGO_FLAGS) --workspace --features galoo-fuzz/libfuzzer --bin galoo-fuzz
+# The fuzzer's working corpus and crash inputs. Copy a crash input to tools/fuzz/corpus to make it a regression test.
+FUZZ_DIR := $(GALOO_CACHE)/fuzz
+
+fuzz: prepare-build ## fuzz the decoders; SECONDS_EACH=60, ONLY=rows, blocks, log, properties or lines
+	RUSTC_WORKSPACE_WRAPPER=$(CURDIR)/tools/fuzz/instrument \
+		cargo build $(SOAK_FLAGS) --features galoo-fuzz/libfuzzer --bin galoo-fuzz
 	@for target in $(or $(ONLY),rows blocks log properties lines); do \
-		mkdir -p $(FUZZ_FOLDER)/$$target && echo "fuzz: $$target" && \
-		GALOO_FUZZ=$$target $(CARGO_TARGET_DIR)/release/galoo-fuzz -max_total_time=$(or $(SECONDS_EACH),60) -timeout=10 \
-			-rss_limit_mb=4096 -print_final_stats=1 -verbosity=0 -artifact_prefix=$(FUZZ_FOLDER)/ \
-			$(FUZZ_FOLDER)/$$target tools/fuzz/corpus/$$target; \
+		mkdir -p $(FUZZ_DIR)/$$target && echo "fuzz: $$target" && \
+		GALOO_FUZZ=$$target $(SOAK_DIR)/galoo-fuzz -max_total_time=$(or $(SECONDS_EACH),60) -timeout=10 \
+			-rss_limit_mb=4096 -print_final_stats=1 -verbosity=0 -artifact_prefix=$(FUZZ_DIR)/ \
+			$(FUZZ_DIR)/$$target tools/fuzz/corpus/$$target; \
 	done
 
-clean: ## remove what was built (the dependencies too)
-	rm -rf bin $(CARGO_TARGET_DIR) $(GALOO_CACHE)/rocksdb
+clean: ## remove all build output, including the compiled dependencies and RocksDB
+	rm -rf bin dist "$(CARGO_TARGET_DIR)" "$(GALOO_CACHE)/rocksdb"
