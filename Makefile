@@ -21,6 +21,11 @@ export ROCKSDB_STATIC := 1
 # The interpreter that has DuckDB and the Python clients.
 export GALOO_PYTHON ?= $(GALOO_CACHE)/venv/bin/python
 
+# SEED=number replays a test run.
+ifdef SEED
+export GALOO_SEED := $(SEED)
+endif
+
 # --workspace gives every command the same dependency features, so that no dependency is compiled twice.
 CARGO_FLAGS := --workspace --locked
 NEXTEST := $(GALOO_CACHE)/bin/cargo-nextest nextest
@@ -89,8 +94,10 @@ test: unit doctest check ## the gate: every kind of test with small case counts,
 # In CI, a test may skip a missing program only if GALOO_UNAVAILABLE names it.
 test-full: export GALOO_WEED ?= $(GALOO_CACHE)/seaweedfs/bin/weed
 test-full: export GALOO_ICEBERG_JAR ?= $(GALOO_CACHE)/jars/iceberg-spark-runtime.jar
-test-full: prepare-full ## run all tests with large case counts, Spark, an object store and the real data sets
+test-full: prepare-full ## run all tests with large case counts, Spark, an object store and real data; SEED=n replays a run
 	$(BUILD_TEST_PROGRAMS)
+	export GALOO_SEED=$${GALOO_SEED:-$$((RANDOM * 32768 + RANDOM))}; \
+	trap 'echo "replay with: make test-full SEED=$$GALOO_SEED"' EXIT; \
 	GALOO_TEST_TIER=full GALOO_UNAVAILABLE="$${GALOO_UNAVAILABLE-$$(cat "$(GALOO_CACHE)/unavailable")}" \
 		$(NEXTEST) run $(CARGO_FLAGS) --profile full --run-ignored all
 	@echo "make test-full: all tests passed"
