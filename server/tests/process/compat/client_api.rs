@@ -1,0 +1,156 @@
+//! Uses every released public item of `galoo-client` with its released signature, so that a removal fails to compile.
+//!
+//! Nothing here runs. Lines are only ever added: each release appends its new items. The protobuf guard covers the
+//! fields of the `galoo-proto` messages in these signatures.
+
+#![allow(dead_code, reason = "the compiler performs this test")]
+#![allow(deprecated, reason = "a released item may become a deprecated alias")]
+
+use std::fmt::{Debug, Display};
+
+use galoo_client::{Answer, AppendStream, Client, Error, Producer, Result, Stored};
+use galoo_proto::{
+    Hlc, admin,
+    command::{BatchId, Mutated, Rejection},
+    data,
+    meta::NodeState,
+    value::{Cell, Event, FamilyDefinition, PropertyDefinition},
+};
+use tonic::{Code, Status, codegen::tokio_stream::Stream};
+
+/// Requires a future with this output that can move between threads.
+fn resolves_to<T>(_: impl Future<Output = T> + Send) {}
+
+/// Requires a future that opens a stream of these items. The stream must not borrow the client.
+fn opens_stream<T, S>(_: impl Future<Output = Result<S>> + Send)
+where
+    S: Stream<Item = Result<T>> + Send + 'static,
+{
+}
+
+/// Calls each asynchronous method of [`Client`] with the listed argument types and requires the listed result.
+macro_rules! client_methods {
+    ($(fn $name:ident($($argument:ident: $kind:ty),*) -> $output:ty;)*) => {
+        $(fn $name(client: &Client, $($argument: $kind),*) {
+            resolves_to::<Result<$output>>(client.$name($($argument),*));
+        })*
+    };
+}
+
+client_methods! {
+    fn create_game(name: &str, shards: u32, replicas: u32) -> admin::Game;
+    fn create_game_if_missing(name: &str) -> Option<admin::Game>;
+    fn create_game_in(groups: u32, name: &str, shards: u32, replicas: u32) -> admin::Game;
+    fn list_games() -> Vec<admin::Game>;
+    fn alter_game(request: admin::AlterGameRequest) -> admin::Game;
+    fn drop_game(name: &str) -> ();
+    fn forget_player(game: &str, player_id: &str) -> admin::ForgetPlayerResponse;
+    fn list_erasures(game: &str) -> admin::ListErasuresResponse;
+    fn list_rollups(game: &str) -> admin::ListRollupsResponse;
+    fn verify_rollup(request: admin::VerifyRollupRequest) -> admin::VerifyRollupResponse;
+    fn declare_property(game: &str, property: PropertyDefinition) -> ();
+    fn list_properties(game: &str) -> admin::ListPropertiesResponse;
+    fn define_family(game: &str, family: FamilyDefinition) -> FamilyDefinition;
+    fn list_families(game: &str) -> Vec<FamilyDefinition>;
+    fn drop_family(game: &str, name: &str) -> ();
+    fn set_user(name: &str, verifier: &str) -> ();
+    fn list_users() -> Vec<String>;
+    fn drop_user(name: &str) -> ();
+    fn status() -> admin::StatusResponse;
+    fn checksum(game: &str) -> Vec<admin::ShardChecksum>;
+    fn local_checksum(game: &str) -> Vec<admin::ShardChecksum>;
+    fn compact(game: &str, begin: bool) -> admin::CompactResponse;
+    fn transfer_leader(shard: u64, to: u64) -> ();
+    fn set_replicas(shard: u64, nodes: Vec<u64>) -> ();
+    fn split_shard(shard: u64, start: Option<u64>, dry_run: bool) -> (u64, u64);
+    fn cancel_split(shard: u64) -> ();
+    fn merge_shard(shard: u64, into: u64) -> ();
+    fn cancel_merge(shard: u64) -> ();
+    fn set_node_state(node: u64, state: NodeState) -> ();
+    fn topology() -> admin::TopologyResponse;
+    fn init_cluster() -> admin::InitClusterResponse;
+    fn append(request: data::AppendRequest) -> Stored;
+    fn mutate(request: data::MutateRequest) -> Result<Mutated, Rejection>;
+    fn get(request: data::GetRequest) -> Vec<Cell>;
+    fn get_many(request: data::GetManyRequest) -> Vec<data::PlayerCells>;
+    fn register_producer(game: &str, producer_id: &str) -> Hlc;
+    fn list_producers(game: &str, group: &str) -> Vec<String>;
+}
+
+fn connect(addrs: &str) {
+    resolves_to::<Result<Client>>(Client::connect(addrs));
+}
+
+fn streams(client: &Client) {
+    opens_stream::<data::ScanResponse, _>(client.scan_player(data::ScanPlayerRequest::default()));
+    opens_stream::<data::ScanResponse, _>(client.export_player(data::ExportPlayerRequest::default()));
+    opens_stream::<data::ScanResponse, _>(client.scan_game(data::ScanGameRequest::default()));
+    opens_stream::<data::ScanResponse, _>(client.tail(data::TailRequest::default()));
+    opens_stream::<data::RollupBucket, _>(client.watch_rollup(data::WatchRollupRequest::default()));
+}
+
+fn producer_methods(client: &Client, producer: &Producer, game: &str, producer_id: &str, window: usize) {
+    resolves_to::<Result<Producer>>(Producer::register(client, game, producer_id));
+    resolves_to::<Result<AppendStream>>(producer.stream(window));
+    let _: fn(Producer, u64) -> Producer = Producer::with_epoch;
+    let _: fn(&Producer, u64, u64) -> BatchId = Producer::stamp;
+}
+
+fn append_stream_methods(mut stream: AppendStream, number: u64, events: Vec<Event>, may_grow: bool) {
+    resolves_to::<Result<Vec<Answer>>>(stream.send(number, events, may_grow));
+    resolves_to::<Result<Vec<Answer>>>(stream.finish());
+}
+
+fn public_fields(answer: Answer, stored: Stored, hlc: Hlc) {
+    let _: (u64, Stored) = (answer.number, answer.stored);
+    let _: (u64, u64) = (stored.stored, stored.duplicates);
+    let _: u64 = hlc.0;
+}
+
+fn error_methods() {
+    let _: fn(&Error) -> bool = Error::is_retryable;
+    let _: fn(&Error) -> bool = Error::is_surely_not_done;
+}
+
+fn error_variants(error: &Error) {
+    if let Error::Unreachable { addr, reason, .. } = error.clone() {
+        let _: (String, String) = (addr, reason);
+    }
+    if let Error::Status { code, message, .. } = error.clone() {
+        let _: (Code, String) = (code, message);
+    }
+    if let Error::PartRetry { shard, message, .. } = error.clone() {
+        let _: (u64, String) = (shard, message);
+    }
+    if let Error::OutcomeUnknown { shard, message, .. } = error.clone() {
+        let _: (u64, String) = (shard, message);
+    }
+    if let Error::Rejected { shard, message, rejection, .. } = error.clone() {
+        let _: (u64, String, Box<Rejection>) = (shard, message, rejection);
+    }
+    let _: fn(&'static str) -> Error = Error::Malformed;
+    let _: Error = Error::StreamEnded;
+}
+
+fn result_alias(default_error: Result<u8>, other_error: Result<u8, String>) {
+    let _: std::result::Result<u8, Error> = default_error;
+    let _: std::result::Result<u8, String> = other_error;
+}
+
+fn trait_implementations() {
+    fn shared<T: Clone + Send + Sync + Unpin + 'static>() {}
+    fn movable<T: Send + 'static>() {}
+    fn debug<T: Debug>() {}
+    fn plain_data<T: Copy + Debug + Default + Eq>() {}
+    fn error<T: std::error::Error + Display + From<Status>>() {}
+
+    shared::<Client>();
+    shared::<Producer>();
+    shared::<Answer>();
+    shared::<Stored>();
+    shared::<Error>();
+    movable::<AppendStream>();
+    debug::<Answer>();
+    plain_data::<Stored>();
+    error::<Error>();
+}

@@ -1,0 +1,30 @@
+//! The server still starts with a configuration file that sets every released key, including keys that it now ignores.
+
+use std::fs;
+
+use super::release::Release;
+use crate::support::{self, Server, done};
+
+#[test]
+fn released_configuration_keys_are_accepted() {
+    for release in Release::all() {
+        let temporary = tempfile::tempdir().expect("a temporary directory");
+        let directory = temporary.path();
+        let identity = rcgen::generate_simple_self_signed(["127.0.0.1".to_owned()]).expect("a certificate");
+        let text = release.surface("config").join("\n").replace("{dir}", directory.to_str().expect("a UTF-8 path"));
+        for (name, contents) in [
+            ("certificate.pem", identity.cert.pem()),
+            ("key.pem", identity.signing_key.serialize_pem()),
+            ("galoo.toml", text),
+        ] {
+            fs::write(directory.join(name), contents).expect("a writable directory");
+        }
+
+        // The server exits on an unknown key, and `start` then fails the test with the server's message.
+        let config = directory.join("galoo.toml");
+        let server = Server::start(&directory.join("node1"), &["--config", config.to_str().expect("a UTF-8 path")]);
+        let status = done(support::binary().json(&["status", "--addr", &server.grpc().to_string()]));
+        assert_eq!(status["nodes"][0]["zone"], "zone-a", "the configuration file was not applied: {status}");
+        assert!(server.stop().success());
+    }
+}

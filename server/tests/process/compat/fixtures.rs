@@ -1,0 +1,201 @@
+//! Data directories that a release wrote still open, return the same results and accept writes.
+//!
+//! Each fixture was archived after `kill -9`, so opening it also replays Raft log entries in the released format. The
+//! release itself produced all expected results, including those that follow the writes of this test.
+
+use std::{path::Path, process::Command, time::Duration};
+
+use serde::Deserialize;
+use serde_json::Value;
+
+use super::{
+    deployment::{Deployment, poll},
+    release::Release,
+};
+use crate::support::{self, Row, done};
+
+const COMMAND_TIMEOUT: Duration = Duration::from_secs(180);
+
+/// The contents of `NAME.expected.json`, as written by `tools/release/data_fixture.py`.
+#[derive(Deserialize)]
+struct Expected {
+    game: String,
+    user: String,
+    password: String,
+    forgotten_players: Vec<String>,
+    verified_rollups: Vec<String>,
+    /// A summary of each node's data directory. The test only counts them.
+    nodes: Vec<Value>,
+    /// Results on the unpacked archive.
+    before: Vec<Check>,
+    /// Further events, state changes and repeated imports.
+    writes: Vec<Check>,
+    /// Results after `writes`.
+    after: Vec<Check>,
+}
+
+#[derive(Deserialize)]
+#[serde(untagged)]
+enum Check {
+    /// A statement and the rows that psql prints.
+    Sql { sql: String, rows: Vec<Row> },
+    /// A command and the lines that it prints with `--json`. `{dir}` stands for the unpacked archive.
+    Command { args: Vec<String>, output: Vec<Value> },
+}
+
+#[test]
+fn released_standalone_data_opens_and_accepts_writes() {
+    for release in Release::all() {
+        upgrade(&release, "single");
+    }
+}
+
+#[test]
+fn released_cluster_data_opens_and_accepts_writes() {
+    for release in Release::all() {
+        upgrade(&release, "cluster");
+    }
+}
+
+fn upgrade(release: &Release, name: &str) {
+    let expected: Expected =
+        serde_json::from_str(&release.read(&format!("{name}.expected.json"))).expect("valid expected results");
+    let temporary = tempfile::tempdir().expect("a temporary directory");
+    let directory = temporary.path();
+    let mut tar = Command::new("tar");
+    tar.arg("-xzf").arg(release.path(&format!("{name}.tar.gz"))).arg("-C").arg(directory);
+    assert!(tar.status().expect("tar runs").success(), "cannot unpack the {name} fixture");
+
+    // The archived configuration disables age-based compaction, so the queries read the released chunks.
+    let config = directory.join("galoo.toml");
+    let deployment =
+        Deployment::open(directory, expected.nodes.len(), &["--config", config.to_str().expect("a UTF-8 path")]);
+    let mut fixture = Fixture { release, expected: &expected, directory, deployment };
+    fixture.verify("after opening", &expected.before);
+
+    release.assert_compatible(&fixture.differences("while writing", 0, &expected.writes));
+    release.assert_compatible(&poll(|| fixture.differences("after writing", 0, &expected.after)));
+
+    fixture.deployment.crash_and_restart();
+    fixture.verify("after a restart", &expected.after);
+
+    fixture.galoo(0, &["compact", "--game", &expected.game]).expect("compaction succeeds");
+    fixture.verify("after compaction", &expected.after);
+
+    fixture.deployment.stop();
+    for node in 1..=expected.nodes.len() {
+        let data = directory.join(format!("node{node}"));
+        let output = support::galoo(&["debug", "check", data.to_str().expect("a UTF-8 path")]);
+        assert!(output.status.success(), "node {node} fails the integrity check: {output:?}");
+    }
+}
+
+/// An unpacked fixture with its running nodes.
+struct Fixture<'a> {
+    release: &'a Release,
+    expected: &'a Expected,
+    directory: &'a Path,
+    deployment: Deployment,
+}
+
+impl Fixture<'_> {
+    /// Checks the results on every node, and everything else that must hold in each phase of the test.
+    fn verify(&self, phase: &str, checks: &[Check]) {
+        let Expected { game, user, forgotten_players, verified_rollups, .. } = self.expected;
+        for node in 0..self.deployment.node_count() {
+            // Each replica removes erased players from its rollups in the background, also after a log replay.
+            self.release.assert_compatible(&poll(|| self.differences(phase, node, checks)));
+        }
+        for player in forgotten_players {
+            // An export lists the player's cells, events and rollup rows.
+            assert_eq!(self.galoo(0, &["export", "--game", game, player]), Ok(Vec::new()), "{phase}: {player}");
+        }
+        let mut compared_events = 0;
+        for table in verified_rollups {
+            let report = self.galoo(0, &["rollup", "verify", "--game", game, table]);
+            let report = report.unwrap_or_else(|error| panic!("{phase}: {table} differs from the events: {error}"));
+            compared_events += report[0]["events"].as_u64().expect("an event count");
+        }
+        assert!(compared_events > 0, "{phase}: the verification of the rollups compared no events");
+        let intruder = format!("dbname={game} user={user} password=wrong");
+        let login = support::psql_with(self.deployment.pg(0).port(), &intruder, "SELECT 1");
+        assert!(login.is_err(), "{phase}: a wrong password was accepted");
+        self.release.assert_compatible(&poll(|| self.diverged_replicas(phase)));
+    }
+
+    /// Compares every node's checksums with the first node's. They also differ while a replica is lagging.
+    fn diverged_replicas(&self, phase: &str) -> Vec<String> {
+        let Deployment::Cluster(cluster) = &self.deployment else { return Vec::new() };
+        let replicas: Vec<_> =
+            (0..cluster.count()).map(|node| done(cluster.replicas(node, &self.expected.game))).collect();
+        if replicas.iter().all(|shards| !shards.is_empty() && *shards == replicas[0]) {
+            Vec::new()
+        } else {
+            vec![format!("{phase}: the replicas' checksums differ: {replicas:?}")]
+        }
+    }
+
+    fn differences(&self, phase: &str, node: usize, checks: &[Check]) -> Vec<String> {
+        let differences = checks.iter().filter_map(|check| self.difference(node, check));
+        differences.map(|text| format!("{phase}, node {}: {text}", node + 1)).collect()
+    }
+
+    /// Runs a check and describes the difference, if there is one.
+    fn difference(&self, node: usize, check: &Check) -> Option<String> {
+        match check {
+            Check::Sql { sql, rows } => {
+                let Expected { game, user, password, .. } = self.expected;
+                let parameters = format!("dbname={game} user={user} password={password}");
+                let actual = support::psql_with(self.deployment.pg(node).port(), &parameters, sql);
+                (actual.as_ref() != Ok(rows)).then(|| format!("{sql}\n  expected {rows:?}\n  actual {actual:?}"))
+            }
+            Check::Command { args, output } => {
+                let directory = self.directory.to_str().expect("a UTF-8 path");
+                let arguments: Vec<String> = args.iter().map(|argument| argument.replace("{dir}", directory)).collect();
+                let arguments: Vec<&str> = arguments.iter().map(String::as_str).collect();
+                let actual = self.galoo(node, &arguments);
+                let matches = actual.as_ref().is_ok_and(|actual| extends_each(actual, output));
+                (!matches).then(|| format!("galoo {}\n  expected {output:?}\n  actual {actual:?}", args.join(" ")))
+            }
+        }
+    }
+
+    /// Runs a client command with `--json` against a node. Returns its lines, or its output if it fails.
+    fn galoo(&self, node: usize, arguments: &[&str]) -> Result<Vec<Value>, String> {
+        let mut command = support::binary().command(arguments);
+        command.args(["--json", "--addr"]).arg(self.deployment.grpc(node).to_string());
+        command.env("PGPASSWORD", &self.expected.password);
+        let output = support::output(command, COMMAND_TIMEOUT);
+        if !output.status.success() {
+            return Err(format!("{output:?}"));
+        }
+        let lines = serde_json::Deserializer::from_slice(&output.stdout).into_iter::<Value>();
+        lines.collect::<Result<Vec<Value>, _>>().map_err(|error| format!("invalid JSON: {error}"))
+    }
+}
+
+/// Returns whether `actual` equals `expected`, ignoring object keys that only `actual` has.
+fn extends(actual: &Value, expected: &Value) -> bool {
+    match (actual, expected) {
+        (Value::Object(actual), Value::Object(expected)) => {
+            expected.iter().all(|(key, expected)| actual.get(key).is_some_and(|actual| extends(actual, expected)))
+        }
+        (Value::Array(actual), Value::Array(expected)) => extends_each(actual, expected),
+        _ => actual == expected,
+    }
+}
+
+fn extends_each(actual: &[Value], expected: &[Value]) -> bool {
+    actual.len() == expected.len() && actual.iter().zip(expected).all(|(actual, expected)| extends(actual, expected))
+}
+
+#[test]
+fn comparison_allows_new_keys_only() {
+    use serde_json::json;
+
+    let expected = json!([{"a": 1, "b": null}]);
+    assert!(extends(&json!([{"a": 1, "b": null, "c": 2}]), &expected));
+    for changed in [json!([{"a": 1}]), json!([{"a": 2, "b": null}]), json!([]), json!([{"a": 1, "b": null}, {}])] {
+        assert!(!extends(&changed, &expected), "{changed}");
+    }
+}

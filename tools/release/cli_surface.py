@@ -1,0 +1,84 @@
+"""Lists the subcommands, flags, flag values, positional arguments and environment variables of a release."""
+
+import re
+from pathlib import Path
+
+from nodes import RecordingError, execute, require
+from source_tree import product_code
+
+# Each argument is recorded with the first of these values that it accepts. `--help` exits before a value is used.
+SAMPLE_VALUES = ["1", "1s", "127.0.0.1:0", "s1:1", "auto", "cells", "int"]
+
+# Values that the help text does not enumerate.
+UNLISTED_VALUES = {
+    "--time-unit": ["s", "ms", "us", "ns", "rfc3339", "auto"],
+    "--family": ["meta", "cells", "history", "chunks", "producers", "rollups"],
+    "--ttl": ["500ms", "90s", "15m", "12h", "30d", "never"],
+    "--retention": ["90d", "never"],
+}
+
+# Variables that the program reads itself, so the help text does not list them.
+UNLISTED_VARIABLES = ["GALOO_LOG", "PGPASSWORD"]
+
+OPTION = re.compile(r" +(?:(-\w), )?(--[\w-]+)( <)?")
+
+
+def section(help_text: str, title: str) -> list[str]:
+    """Returns the entries of a section of clap's short help, each with its continuation lines."""
+    found = re.search(rf"^{title}:\n((?: .*\n)+)", help_text, re.MULTILINE)
+    return re.split(r"\n(?= {2}\S| {6}--)", found[1].rstrip()) if found else []
+
+
+def possible_values(entry: str) -> list[str]:
+    found = re.search(r"\[possible values: ([^]]+)]", entry)
+    return found[1].split(", ") if found else []
+
+
+def accepted(binary: Path, prefix: str, candidates: list[str]) -> list[str]:
+    """Returns the command lines, each `prefix` plus a candidate, that the binary parses."""
+    lines = [prefix + value for value in candidates]
+    return [line for line in lines if execute(binary, [*line.split()[1:], "--help"]).returncode == 0]
+
+
+def with_values(binary: Path, prefix: str, values: list[str]) -> list[str]:
+    """Completes a command line with each of its known values, or else with one sample value."""
+    lines = accepted(binary, prefix, values) or accepted(binary, prefix, SAMPLE_VALUES)[:1]
+    if not lines:
+        raise RecordingError(f"{prefix!r} accepts none of the sample values; add one to SAMPLE_VALUES")
+    return lines
+
+
+def walk(binary: Path, command: str, lines: list[str], variables: list[str]) -> None:
+    """Appends the command lines and the variables of a command and of its subcommands."""
+    result = execute(binary, [*command.split()[1:], "-h"])
+    require(result.returncode == 0, f"{command} -h: {result.stderr}")
+    lines.append(command)
+    prefix = command
+    for entry in section(result.stdout, "Arguments"):
+        completed = with_values(binary, f"{prefix} ", possible_values(entry))
+        lines += completed
+        prefix = completed[0]
+    for entry in section(result.stdout, "Options"):
+        option = OPTION.match(entry)
+        if option is None:
+            raise RecordingError(f"cannot parse an option of {command}: {entry!r}")
+        short, long, takes_value = option.groups()
+        if long in ("--help", "--version") and command != "galoo":
+            continue
+        for flag in filter(None, [long, short]):
+            values = possible_values(entry) or UNLISTED_VALUES.get(long, [])
+            lines += with_values(binary, f"{command} {flag}=", values) if takes_value else [f"{command} {flag}"]
+        variables += [f"{name} {command}" for name in re.findall(r"\[env: (\w+)", entry)]
+    for entry in section(result.stdout, "Commands"):
+        if (name := entry.split()[0]) != "help":
+            walk(binary, f"{command} {name}", lines, variables)
+
+
+def record(binary: Path, source: Path) -> dict[str, list[str]]:
+    """Returns the `cli` and `environment` lists."""
+    lines = ["# Each line must parse when --help is appended."]
+    variables = ["# A variable and a command that reads it. Variables that no help text lists have no command."]
+    walk(binary, "galoo", lines, variables)
+    code = product_code(source)
+    variables += [name for name in UNLISTED_VARIABLES if f'"{name}"' in code]
+    return {"cli": lines, "environment": variables}

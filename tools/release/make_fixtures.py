@@ -1,0 +1,87 @@
+#!/usr/bin/env python3
+"""Records the data fixtures and the public surface of a release for the compatibility tests.
+
+Usage: tools/release/make_fixtures.py "$(tools/release/build RELEASE)" RELEASE
+
+RELEASE is the git revision that the binary was built from. See docs/compatibility.md.
+"""
+
+import argparse
+import shutil
+import subprocess
+import sys
+import tempfile
+from pathlib import Path
+
+import cli_surface
+import data_fixture
+import proto_surface
+import scenarios
+import server_surface
+from nodes import RecordingError
+
+REPOSITORY = Path(__file__).resolve().parents[2]
+
+
+def export_source(release: str, directory: Path) -> None:
+    """Writes the source tree of a release into a new directory."""
+    directory.mkdir()
+    archive = subprocess.run(["git", "-C", REPOSITORY, "archive", release], stdout=subprocess.PIPE, check=True)
+    subprocess.run(["tar", "-x", "-C", directory], input=archive.stdout, check=True)
+
+
+def record_surface(binary: Path, release: str, scratch: Path) -> dict[str, list[str]]:
+    """Returns the lines of each surface list, by list name."""
+    source = scratch / "source"
+    export_source(release, source)
+    lists = cli_surface.record(binary, source)
+    lists["proto"] = proto_surface.record(source)
+    lists |= server_surface.record(binary, source, scratch / "server")
+    lists["json"] = scenarios.record_json(binary, scratch / "json")
+    lists["demo"] = scenarios.record_demo(binary, scratch / "demo")
+    return lists
+
+
+def record(binary: Path, release: str, output: Path) -> None:
+    """Records everything in a scratch directory first, so that a failure leaves no partial fixture."""
+    with tempfile.TemporaryDirectory(prefix="galoo-release-") as name:
+        scratch = Path(name)
+        staged = scratch / "staged"
+        (staged / "surface").mkdir(parents=True)
+        for fixture, node_count in [("single", 1), ("cluster", 3)]:
+            print(f"recording the {fixture} fixture", file=sys.stderr)
+            data_fixture.record(binary, node_count, scratch / fixture, staged / fixture)
+        print("recording the public surface", file=sys.stderr)
+        for list_name, lines in record_surface(binary, release, scratch).items():
+            header = f"# Recorded from release {release} by tools/release/make_fixtures.py. Do not edit."
+            (staged / "surface" / f"{list_name}.txt").write_text("\n".join([header, *lines, ""]))
+        shutil.copytree(staged, output)
+
+
+def main() -> None:
+    parser = argparse.ArgumentParser(description=__doc__, formatter_class=argparse.RawDescriptionHelpFormatter)
+    parser.add_argument("binary", type=Path, help="the released galoo binary")
+    parser.add_argument("release", help="the tag or commit of the release; also names the fixture directory")
+    parser.add_argument(
+        "--fixtures",
+        type=Path,
+        default=REPOSITORY / "server/tests/fixtures",
+        help="the directory that holds one subdirectory per release (default: server/tests/fixtures)",
+    )
+    arguments = parser.parse_args()
+    output: Path = arguments.fixtures / arguments.release
+    if "/" in arguments.release:
+        parser.error("the release names a directory, so it must not contain '/'")
+    if not arguments.binary.is_file():
+        parser.error(f"{arguments.binary} is not a file")
+    if output.exists():
+        sys.exit(f"error: {output} already exists; the fixtures of a release are never overwritten")
+    try:
+        record(arguments.binary.resolve(), arguments.release, output)
+    except (RecordingError, subprocess.SubprocessError) as error:
+        sys.exit(f"error: {error}")
+    print(output)
+
+
+if __name__ == "__main__":
+    main()
