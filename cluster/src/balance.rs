@@ -24,9 +24,11 @@ mod forecast;
 mod growth;
 mod merge;
 mod slow;
+mod status;
 #[cfg(test)]
 mod tests;
 
+pub use self::status::view;
 pub use forecast::{Forecast, Refusal, drain, join};
 pub use growth::{Cut, Growth, cut};
 pub use merge::{Neighbour, merges};

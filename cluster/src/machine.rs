@@ -148,28 +148,20 @@ impl Shards for Open<'_> {
     }
 }
 
-/// [Works out](Group::work_out) entries of a group that is open, and returns an answer for each of their commands, in order. The meta group's
-/// are staged at once.
-pub fn work_out(
+/// [Stages](Group::stage) committed entries of an open group. Returns the result of each command, in order, and the
+/// state machines that were involved, with the group's own last.
+pub fn stage(
     machines: &mut Machines,
     group: GroupId,
     entries: &[Entry<'_>],
     batch: &mut WriteBatch,
-) -> Result<Vec<Answer>, MachineError> {
+) -> Result<(Vec<Answer>, Vec<GroupId>), MachineError> {
     if let Some(meta @ Machine::Meta(_)) = machines.get_mut(&group) {
-        return meta.stage(entries, batch);
+        return Ok((meta.stage(entries, batch)?, vec![group]));
     }
-    let outcomes = Group::new(ShardId(group.0), Open(machines)).work_out(unpacked(entries), batch)?;
-    Ok(outcomes.into_iter().map(Answer::Shard).collect())
-}
-
-/// [Stages](Group::stage) what is worked out of a group, and returns the machines that had something to do, the group's own last.
-pub fn stage(machines: &mut Machines, group: GroupId, batch: &mut WriteBatch) -> Result<Vec<GroupId>, MachineError> {
-    if let Some(Machine::Meta(_)) = machines.get(&group) {
-        return Ok(vec![group]);
-    }
-    let shards = Group::new(ShardId(group.0), Open(machines)).stage(batch)?;
-    Ok(shards.into_iter().map(|shard| GroupId(shard.0)).collect())
+    let (outcomes, shards) = Group::new(ShardId(group.0), Open(machines)).stage(unpacked(entries), batch)?;
+    let answers = outcomes.into_iter().map(Answer::Shard).collect();
+    Ok((answers, shards.into_iter().map(|shard| GroupId(shard.0)).collect()))
 }
 
 /// The meta group's state with the engine that keeps its records.
@@ -324,9 +316,7 @@ mod tests {
         batch: &mut WriteBatch,
     ) -> Vec<Answer> {
         let entry = Entry { index, commands: all.iter().map(Vec::as_slice).collect() };
-        let answers = work_out(machines, FIRST, &[entry], batch).expect("works out");
-        super::stage(machines, FIRST, batch).expect("stages");
-        answers
+        super::stage(machines, FIRST, &[entry], batch).expect("stages").0
     }
 
     fn dropped(answers: &[Answer]) -> Vec<Option<i64>> {

@@ -3,12 +3,12 @@
 //! Everything that more than one room must agree on lives here, and nothing that does I/O: the crate knows no disk, no
 //! network, no clock and no thread. The `.proto` files under `proto/` own the formats; the modules here own what a
 //! message cannot say, which is ids and units as types ([`ids`]), the public limits and the one check of each
-//! ([`limits`], [`validate`]), time stamps ([`hlc`]), who holds which token ([`shard_map`]), and how the one command that
-//! brings nearly all bytes is read without being copied ([`append`]).
+//! ([`limits`], [`validate`]), time stamps ([`hlc`]) and token ownership ([`shard_map`]).
 
-pub mod append;
+pub mod duration;
 pub mod hlc;
 pub mod ids;
+pub mod json;
 pub mod limits;
 pub mod shard_map;
 pub mod tables;

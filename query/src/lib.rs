@@ -7,7 +7,7 @@
 //! EXPLAIN says what a [`scan`] reads, and why no rollup answers.
 //!
 //! [`views`] are queries under a name, and [`metrics`] a set of rollups and views that every game team wants. Beside writes, long queries have a
-//! [`share`] of the processors, and brief ones [`precedence`].
+//! [`share`] of the processors.
 //!
 //! Query knows no Raft and no network: it reads [`View`]s. Of a cut that has shards of other nodes, scans and partial aggregates are done
 //! there ([`distributed`]).
@@ -22,7 +22,6 @@ mod memory;
 pub mod metrics;
 mod newest;
 mod number_bucket;
-pub mod precedence;
 mod pushdown;
 pub mod rollup;
 mod scan;
@@ -59,13 +58,7 @@ use galoo_proto::{Hlc, meta::ViewDefinition};
 use galoo_storage::{rollup::cache::RollupCache, view::View};
 use url::Url;
 
-pub use crate::{
-    direct::physical_plan,
-    events::EventsTable,
-    rollup::RollupTable,
-    share::{Processors, Share},
-    state::StateTable,
-};
+pub use crate::{direct::physical_plan, events::EventsTable, rollup::RollupTable, share::Share, state::StateTable};
 use crate::{
     distributed::Cluster,
     events::Layouts,

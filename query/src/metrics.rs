@@ -381,7 +381,7 @@ mod tests {
     }
 
     proptest! {
-        #![proptest_config(ProptestConfig { cases: 24, ..ProptestConfig::default() })]
+        #![proptest_config(ProptestConfig { cases: galoo_harness::tier::pick(4, 24), ..ProptestConfig::default() })]
 
         /// Days and sessions are those that one gets by walking through each player's events.
         #[test]

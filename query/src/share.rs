@@ -1,16 +1,12 @@
-//! What queries have of the processors while the node is written to: long ones a share, brief ones precedence.
+//! Limits the CPU time of long queries while the node reports that writes are slow.
 //!
-//! A low priority does not protect writes: a kernel lets any thread end its time slice, and a virtual machine's disk needs processors too. So some
-//! are left idle. What a client's tasks take of a processor is counted piece by piece: a poll of a future, a batch of a scan. That says how its next
-//! piece runs, as in a multilevel feedback queue:
+//! A low thread priority does not protect writes: the kernel lets any thread finish its time slice, and a virtual disk
+//! needs CPU time too. Queries therefore sleep. Their CPU time is charged piece by piece (one poll of a future, one batch
+//! of a scan), first to the client's own allowance, which covers a dashboard, and then to the limit that all clients share.
+//! A client that has exhausted its allowance sleeps until the shared limit has paid for its last piece.
 //!
-//! | the client has used | its next piece |
-//! |---|---|
-//! | little of its allowance, as a dashboard does | [goes first](crate::precedence), as long as all queries together take less than [`Processors::brief`] |
-//! | more | runs as writes do |
-//! | all of it | rests until the share of all such clients has paid for the last one |
-//!
-//! Allowance and shares are token buckets, each kept as the time at which all is paid (the virtual scheduling of ITU-T I.371).
+//! The allowances and the shared limit are token buckets. Each is stored as the time at which its debt is repaid (the
+//! virtual scheduling algorithm of ITU-T I.371).
 
 use std::{
     any::Any,
@@ -28,27 +24,16 @@ use futures::future::BoxFuture;
 use galoo_storage::{segment::Step, view::Asked};
 use moka::sync::Cache;
 use nix::time::{ClockId, clock_gettime};
-use tokio::{
-    runtime::Handle,
-    time::{Sleep, sleep_until},
-};
-
-use crate::precedence;
+use tokio::time::{Sleep, sleep_until};
 
 /// A client may use one part in so many of a processor without waiting.
 const ALLOWANCE_PARTS: u32 = 25;
 /// It saves that up over so long: 100 ms of a processor.
 const SAVED_MAX: Duration = Duration::from_millis(2_500);
-/// Who has used more of that than so much of a processor does not go first.
-const BRIEF_MAX: Duration = Duration::from_millis(40);
-/// Nobody does once all have used what brief ones may in so long. They do again after as long at the latest, if they use less.
-const BURST: Duration = Duration::from_millis(250);
 /// Who has used up its allowance saves again after pauses of its own of so long, at the latest.
 const PAUSE: Duration = Duration::from_millis(100);
 /// Nobody rests longer for one piece; so late at most a statement hears that it is cancelled.
 const REST_MAX: Duration = Duration::from_secs(1);
-/// Between two looks at whether the node is written to.
-const LOOK: Duration = Duration::from_millis(100);
 /// Clients that are remembered; one that is not has its whole allowance.
 const CLIENTS_MAX: u64 = 4_096;
 
@@ -57,31 +42,31 @@ tokio::task_local! {
     static CLIENT: Client;
 }
 
-/// Numbers of processors, while the node is written to.
-#[derive(Clone, Copy, Debug)]
-pub struct Processors {
-    /// Long queries have so many together; above 0.
-    pub long: f64,
-    /// Brief ones go first while all queries take fewer; 0: never.
-    pub brief: f64,
-}
-
-/// What all queries of a node may take of its processors beside writes.
+/// The CPU accounting of all queries of a node.
 pub struct Share {
-    /// Its blocking threads do counted work and nothing else, and so can wait for it as threads that go first.
-    scans: Handle,
+    cpus: f64,
+    limit_percent: Box<dyn Fn() -> u32 + Send + Sync>,
     ledger: Mutex<Ledger>,
-    writes: Box<dyn Fn() -> u64 + Send + Sync>,
     allowances: Cache<Option<SocketAddr>, Arc<Mutex<Instant>>>,
 }
 
 impl Share {
-    /// Shares out processors as long as the count of `writes` grows. Nobody else may block the threads of `scans`.
-    pub fn new(processors: Processors, scans: Handle, writes: impl Fn() -> u64 + Send + Sync + 'static) -> Arc<Self> {
+    /// `limit_percent` returns the percentage of all CPUs that long queries may currently use; 100 means no limit.
+    pub fn new(limit_percent: impl Fn() -> u32 + Send + Sync + 'static) -> Arc<Self> {
         // Once is enough for a process.
         let _was_set = set_join_set_tracer(&Inherit);
-        let ledger = Mutex::new(Ledger::new(processors, Instant::now()));
-        Arc::new(Self { scans, ledger, writes: Box::new(writes), allowances: Cache::new(CLIENTS_MAX) })
+        Arc::new(Self {
+            cpus: thread::available_parallelism().map_or(1, usize::from) as f64,
+            limit_percent: Box::new(limit_percent),
+            ledger: Mutex::new(Ledger { paid_at: Instant::now() }),
+            allowances: Cache::new(CLIENTS_MAX),
+        })
+    }
+
+    /// Returns the current limit as a number of CPUs, or `None` if there is no limit.
+    fn limit_cpus(&self) -> Option<f64> {
+        let percent = (self.limit_percent)();
+        (percent < 100).then(|| self.cpus * f64::from(percent.max(1)) / 100.0)
     }
 
     /// Does blocking work that statements may wait for, as a brief one of a new client. It asks between its pieces, and never rests.
@@ -95,7 +80,7 @@ impl Share {
             });
             work(&asked);
         };
-        let _stopping = self.scans.spawn_blocking(work).await;
+        let _stopping = tokio::task::spawn_blocking(work).await;
     }
 
     /// Does work for the client at an address, or for the node itself. What DataFusion spawns of it is the same client's.
@@ -109,46 +94,20 @@ impl Share {
     }
 }
 
-/// What was used of the processors.
+/// The token bucket that all clients share.
 struct Ledger {
-    processors: Processors,
-    /// When all pieces of long queries are paid for.
+    /// When all charged pieces of long queries are paid for.
     paid_at: Instant,
-    /// When all pieces of any are, out of what brief ones may take.
-    all_paid_at: Instant,
-    /// The last look, and the count of writes then.
-    looked: Option<(Instant, u64)>,
-    is_written_to: bool,
 }
 
 impl Ledger {
-    fn new(processors: Processors, now: Instant) -> Self {
-        Self { processors, paid_at: now, all_paid_at: now, looked: None, is_written_to: false }
-    }
-
-    /// Whether the next piece goes first, of a client whose `allowance` is whole again at some time.
-    fn goes_first(&self, allowance: Instant, now: Instant) -> bool {
-        let is_brief = allowance <= now + BRIEF_MAX * ALLOWANCE_PARTS;
-        self.is_written_to && is_brief && self.processors.brief > 0.0 && self.all_paid_at <= now + BURST
-    }
-
-    /// Counts a piece that has just ended, of a client whose `allowance` is whole again at some time. Returns until when its task rests.
-    fn count(&mut self, allowance: &mut Instant, took: Duration, writes: u64, now: Instant) -> Instant {
-        if self.looked.is_none_or(|(at, _)| now >= at + LOOK) {
-            let before = self.looked.replace((now, writes)).map_or(0, |(_, writes)| writes);
-            self.is_written_to = writes != before;
-        }
-        if !self.is_written_to {
-            return now;
-        }
-        if self.processors.brief > 0.0 {
-            self.all_paid_at = (self.all_paid_at.max(now) + took.div_f64(self.processors.brief)).min(now + 2 * BURST);
-        }
+    /// Charges a piece that took `took` of CPU time, under a limit of `cpus`. Returns until when its task sleeps.
+    fn count(&mut self, allowance: &mut Instant, took: Duration, cpus: f64, now: Instant) -> Instant {
         *allowance = now.max(*allowance) + took * ALLOWANCE_PARTS;
         if *allowance <= now + SAVED_MAX {
             return now;
         }
-        self.paid_at = (self.paid_at.max(now - took) + took.div_f64(self.processors.long)).min(now + REST_MAX);
+        self.paid_at = (self.paid_at.max(now - took) + took.div_f64(cpus)).min(now + REST_MAX);
         let until = self.paid_at.max(now);
         // To rest is no pause of its own.
         *allowance = (*allowance).min(now + SAVED_MAX + PAUSE) + (until - now);
@@ -177,7 +136,7 @@ impl Client {
             if let Some(rest) = rest.as_mut().filter(|rest| rest.deadline() > Instant::now().into()) {
                 ready!(rest.as_mut().poll(context));
             }
-            let began = self.begin();
+            let began = thread_time();
             let polled = work.as_mut().poll(context);
             let until = self.count_since(began);
             rest = (until > Instant::now()).then(|| Box::pin(sleep_until(until.into())));
@@ -186,32 +145,16 @@ impl Client {
         pieces.await
     }
 
-    /// The threads on which it scans.
-    pub(crate) fn scans(&self) -> Handle {
-        self.share.scans.clone()
-    }
-
-    /// Begins work on one of those.
+    /// Begins blocking work on this thread.
     pub(crate) fn pieces(self) -> Pieces {
-        Pieces { began: Mutex::new(self.begin()), thread: thread::current().id(), client: self }
-    }
-
-    /// Begins a piece on this thread; returns the thread's time.
-    fn begin(&self) -> Duration {
-        let allowance = *lock(&self.allowance);
-        let ledger = lock(&self.share.ledger);
-        let goes_first = ledger.goes_first(allowance, Instant::now());
-        precedence::set_needed(ledger.is_written_to);
-        // A thread that becomes ordinary may lose its processor at once.
-        drop(ledger);
-        precedence::go_first(goes_first);
-        thread_time()
+        Pieces { began: Mutex::new(thread_time()), thread: thread::current().id(), client: self }
     }
 
     /// Counts a piece that began at some time of this thread's; returns until when to rest.
     fn count_since(&self, began: Duration) -> Instant {
-        let (took, writes) = (thread_time().saturating_sub(began), (self.share.writes)());
-        lock(&self.share.ledger).count(&mut lock(&self.allowance), took, writes, Instant::now())
+        let Some(cpus) = self.share.limit_cpus() else { return Instant::now() };
+        let took = thread_time().saturating_sub(began);
+        lock(&self.share.ledger).count(&mut lock(&self.allowance), took, cpus, Instant::now())
     }
 }
 
@@ -229,7 +172,7 @@ impl Pieces {
     pub(crate) fn count(&self) -> Instant {
         let mut began = lock(&self.began);
         let until = self.client.count_since(*began);
-        *began = self.client.begin();
+        *began = thread_time();
         until
     }
 
@@ -243,7 +186,6 @@ impl Drop for Pieces {
     fn drop(&mut self) {
         if thread::current().id() == self.thread {
             self.client.count_since(*lock(&self.began));
-            precedence::before_waiting();
         }
     }
 }
@@ -283,22 +225,22 @@ mod tests {
     use super::*;
 
     const MS: Duration = Duration::from_millis(1);
-    const PROCESSORS: Processors = Processors { long: 0.5, brief: 0.8 };
+    const CPUS: f64 = 0.5;
 
     /// Clients that each work and pause for so many milliseconds in turn, for a hundred seconds, with a share of half a processor. Returns of each
     /// the seconds that it worked, and whether it ever rested.
-    fn worked(clients: &[(u32, u32)], is_written_to: bool) -> Vec<(u64, bool)> {
+    fn worked(clients: &[(u32, u32)]) -> Vec<(u64, bool)> {
         let start = Instant::now();
-        let mut ledger = Ledger::new(PROCESSORS, start);
+        let mut ledger = Ledger { paid_at: start };
         let mut all: Vec<_> =
             clients.iter().map(|(work, _)| (start + MS * *work, start, Duration::ZERO, false)).collect();
-        for pieces in 1.. {
+        loop {
             let next = all.iter_mut().zip(clients).min_by_key(|(one, _)| one.0);
             let ((now, allowance, worked, rested), (work, pause)) = next.unwrap();
             if *now > start + MS * 100_000 {
                 break;
             }
-            let until = ledger.count(allowance, MS * *work, if is_written_to { pieces } else { 0 }, *now);
+            let until = ledger.count(allowance, MS * *work, CPUS, *now);
             assert!(until <= *now + REST_MAX);
             (*worked, *rested) = (*worked + MS * *work, *rested || until > *now);
             *now = until + MS * (pause + work);
@@ -309,54 +251,40 @@ mod tests {
     #[test]
     fn long_queries_divide_the_share_and_a_dashboard_never_waits() {
         let (flood, dashboard) = ((1, 0), (15, 485));
-        assert_eq!(worked(&[flood], true), [(50, true)]);
-        assert_eq!(worked(&[flood, flood, dashboard], true), [(25, true), (25, true), (3, false)]);
-        assert_eq!(worked(&[flood; 50], true), [(1, true); 50], "however many they are");
-        assert_eq!(worked(&[flood, flood], false), [(100, false); 2]);
-        assert_eq!(worked(&[(9_000, 0)], true), [(90, true)], "a rest has its bound");
+        assert_eq!(worked(&[flood]), [(50, true)]);
+        assert_eq!(worked(&[flood, flood, dashboard]), [(25, true), (25, true), (3, false)]);
+        assert_eq!(worked(&[flood; 50]), [(1, true); 50], "however many they are");
+        assert_eq!(worked(&[(9_000, 0)]), [(90, true)], "a rest has its bound");
     }
 
     #[test]
     fn who_asks_little_after_a_long_query_soon_waits_no_more() {
         let start = Instant::now();
-        let (mut ledger, mut allowance) = (Ledger::new(PROCESSORS, start), start);
-        let mut until = ledger.count(&mut allowance, MS * 500, 1, start + MS * 500);
-        let rested = [2, 3, 4, 5, 6, 7].map(|writes| {
+        let (mut ledger, mut allowance) = (Ledger { paid_at: start }, start);
+        let mut until = ledger.count(&mut allowance, MS * 500, CPUS, start + MS * 500);
+        let rested = [(); 6].map(|()| {
             let now = until + MS * 55;
-            until = ledger.count(&mut allowance, MS, writes, now);
+            until = ledger.count(&mut allowance, MS, CPUS, now);
             until > now
         });
         assert_eq!(rested, [true, true, true, false, false, false]);
     }
 
-    /// The hundredths of their pieces that go first, of so many clients that each work for some milliseconds of every `period_ms`, for a minute.
-    fn went_first(processors: Processors, clients: u32, work_ms: u32, period_ms: u32, is_written_to: bool) -> u32 {
-        let start = Instant::now();
-        let (mut ledger, mut allowances) = (Ledger::new(processors, start), vec![start; clients as usize]);
-        let pieces = 60_000 / period_ms * clients;
-        let first = (1..=pieces).filter(|piece| {
-            let (now, allowance) =
-                (start + MS * period_ms * *piece / clients, &mut allowances[(piece % clients) as usize]);
-            let goes_first = ledger.goes_first(*allowance, now);
-            ledger.count(allowance, MS * work_ms, if is_written_to { (*piece).into() } else { 0 }, now);
-            goes_first
-        });
-        (first.count() as u32 * 100 + pieces / 2) / pieces
-    }
-
     #[test]
-    fn brief_queries_go_first_while_all_leave_writes_enough() {
-        assert_eq!(went_first(PROCESSORS, 50, 7, 500, true), 100, "dashboards");
-        assert_eq!(went_first(PROCESSORS, 1, 1, 2, true), 0, "a scan");
-        assert_eq!(went_first(PROCESSORS, 200, 7, 500, true), 0, "too many dashboards");
-        assert_eq!(went_first(PROCESSORS, 50, 7, 500, false), 0, "before nobody");
-        assert_eq!(went_first(Processors { brief: 0.0, ..PROCESSORS }, 50, 7, 500, true), 0, "switched off");
+    fn a_long_query_sleeps_only_under_a_limit() {
+        for (percent, sleeps) in [(100, false), (1, true)] {
+            let exhausted = Arc::new(Mutex::new(Instant::now() + 100 * SAVED_MAX));
+            let client = Client { share: Share::new(move || percent), allowance: exhausted };
+            lock(&client.share.ledger).paid_at += 100 * REST_MAX;
+            let until = client.count_since(thread_time());
+            assert_eq!(until > Instant::now(), sleeps, "{percent} %");
+        }
     }
 
     #[tokio::test]
     async fn what_a_query_spawns_is_counted_for_its_client() {
         let spawned = || async { SpawnedTask::spawn(async { Client::current() }).await.unwrap() };
-        let share = Share::new(PROCESSORS, Handle::current(), || 0);
+        let share = Share::new(|| 100);
         let of = async |port| share.run(Some(([127, 0, 0, 1], port).into()), spawned()).await.unwrap().allowance;
         assert!(Arc::ptr_eq(&of(1).await, &of(1).await) && !Arc::ptr_eq(&of(1).await, &of(2).await));
         assert!(spawned().await.is_none());

@@ -12,7 +12,6 @@ use galoo_storage::{
     segment::Step,
     view::{Asked, Batches},
 };
-use tokio::runtime::Handle;
 
 use crate::{external, share::Client};
 
@@ -68,7 +67,7 @@ impl PartitionStream for Partition {
     fn execute(&self, task: Arc<TaskContext>) -> SendableRecordBatchStream {
         let mut builder = RecordBatchReceiverStreamBuilder::new(self.schema.clone(), BATCHES_AHEAD_MAX);
         let (batches, open, client) = (builder.tx(), self.open.clone(), Client::current());
-        let (rests_within, threads) = (self.rests_within, client.as_ref().map_or_else(Handle::current, Client::scans));
+        let rests_within = self.rests_within;
         let read = move || {
             let (pieces, taken) = (Arc::new(client.map(Client::pieces)), batches.clone());
             let go_on = move |rests: bool| {
@@ -89,7 +88,7 @@ impl PartitionStream for Partition {
             }
             Ok(())
         };
-        builder.spawn_blocking_on(read, &threads);
+        builder.spawn_blocking(read);
         builder.build()
     }
 }

@@ -10,62 +10,24 @@ use std::{
 };
 
 use axum::http::HeaderValue;
-use galoo_pg::{PgLimits, Tls, TlsError};
-use galoo_query::Processors;
-use galoo_storage::{compaction::Policy, engine::rocks};
+use galoo_auth::{Tls, TlsError};
+use galoo_sql::{PgLimits, QueryConfig};
+use galoo_storage::compaction::Policy;
 use serde::Deserialize;
 
-pub use self::memory::Memory;
-
-/// A node's configuration, checked.
+/// The validated configuration of a server process.
 #[derive(Clone, Debug)]
 pub struct Config {
-    /// The data folder.
-    pub data_dir: PathBuf,
-    /// Where gRPC is served.
-    pub grpc: SocketAddr,
-    /// Where the Postgres protocol is served.
-    pub pg: SocketAddr,
-    /// Where metrics are served.
-    pub http: SocketAddr,
+    /// The node's settings, including the listen addresses.
+    pub node: galoo_node::Config,
     /// Web pages from there may read what HTTP serves; without, those that a proxy serves from the same origin.
     pub http_allow_origin: Option<HeaderValue>,
-    /// The node's failure zone.
-    pub zone: String,
-    /// Addresses of the nodes to join, or to form a cluster with; empty for a cluster of one.
-    pub join: Vec<String>,
-    /// Whether this node, while it leads the meta group, moves replicas and leaders to where they are better placed.
-    pub balance: bool,
-    /// A node that was not reached for so long is taken for dead: its replicas are replaced.
-    pub replace_after: Duration,
-    /// A shard that holds more is split.
-    pub split_bytes: u64,
-    /// A shard that takes more events and changes of players a second, for a while, is split.
-    pub split_writes: u64,
-    /// Shards that were split off join their neighbours' groups when both have been small and cold for so long.
-    pub merge_after: Duration,
-    /// Threads that apply commands.
-    pub apply_threads: usize,
-    /// What each part may keep in memory.
-    pub memory: Memory,
     /// What queries may take beside memory.
-    pub queries: Queries,
+    pub queries: QueryConfig,
     /// Where events are published; `None`: nowhere.
     pub iceberg: Option<Iceberg>,
     /// The certificate with which the Postgres protocol is served to clients that ask for TLS.
     pub tls: Option<Arc<Tls>>,
-    /// What a read saw is kept for so long: whoever takes its answer more slowly holds files and memory.
-    pub read_age_max: Duration,
-    /// When chunks are sealed and segments built.
-    pub compaction: Policy,
-    /// Bytes a second that building, merging, rewriting and scrubbing may move together; less while they hold up callers.
-    pub background_bytes_per_second: u64,
-    /// Bytes a second at which everything that is stored is read again, to find what is damaged; 0: never.
-    pub scrub_bytes_per_second: u64,
-    /// Bytes that are kept free on the data folder's file system: below, writes are refused.
-    pub disk_reserve_bytes: u64,
-    /// Log bytes above which the engine is flushed, so that the log can be cut.
-    pub log_bytes: u64,
 }
 
 /// The configuration file (TOML): every field may be missing; unknown ones are refused.
@@ -146,6 +108,8 @@ struct QueryFile {
     spill_bytes: Option<u64>,
     running_max: Option<u64>,
     cpu_percent: Option<u64>,
+    write_p99_target_ms: Option<u64>,
+    /// Accepted for compatibility and ignored.
     brief_cpu_percent: Option<u64>,
     rows_max: Option<u64>,
     timeout_ms: Option<u64>,
@@ -177,50 +141,32 @@ impl Iceberg {
     }
 }
 
-/// What queries may take.
-#[derive(Clone, Debug)]
-pub struct Queries {
-    /// Bytes on the disk, once their memory is full.
-    pub spill_bytes_max: u64,
-    /// Statements that read a game at once on this node; others wait.
-    pub running_max: usize,
-    /// What they have of the processors while the node is written to.
-    pub processors: Processors,
-    /// Bytes of the memory of all queries that one of them may hold.
-    pub memory_bytes_each: usize,
-    /// Where they may be copied to on this node's disk.
-    pub copies: PathBuf,
-    /// What the Postgres front lets clients do.
-    pub front: PgLimits,
-}
-
-impl Queries {
-    fn new(file: &QueryFile, data_dir: &Path, memory_bytes: usize, open_to_others: bool) -> Result<Self, ConfigError> {
-        let rows_max = within("query.rows_max", file.rows_max, u64::MAX, 1, u64::MAX)?;
-        let timeout_ms = within("query.timeout_ms", file.timeout_ms, 0, 0, (1 << 31) - 1)?;
-        let memory_max = memory_bytes as u64;
-        let each = file.memory_bytes_each;
-        // Of all memory, so much that a few others go on beside it.
-        let memory_bytes_each = within("query.memory_bytes_each", each, memory_max / 4 * 3, 1 << 20, memory_max)?;
-        let running_max = within("query.running_max", file.running_max, 64, 1, 10_000)?;
-        let cpu_percent = within("query.cpu_percent", file.cpu_percent, 10, 1, 100)?;
-        let brief_cpu_percent = within("query.brief_cpu_percent", file.brief_cpu_percent, 40, 0, 100)?;
-        let processors = std::thread::available_parallelism().map_or(1, usize::from);
-        let of_all = |percent: u64| processors as f64 * percent as f64 / 100.0;
-        Ok(Self {
-            processors: Processors { long: of_all(cpu_percent), brief: of_all(brief_cpu_percent) },
-            spill_bytes_max: within("query.spill_bytes", file.spill_bytes, 16 * GIB, 0, 1 << 50)?,
-            running_max: usize::try_from(running_max).unwrap_or(usize::MAX),
-            memory_bytes_each: usize::try_from(memory_bytes_each).unwrap_or(usize::MAX),
-            copies: file.copy_folder.clone().unwrap_or_else(|| data_dir.join("copies")),
-            front: PgLimits {
-                rows_max: usize::try_from(rows_max).unwrap_or(usize::MAX),
-                statement_timeout: Duration::from_millis(timeout_ms),
-                open_to_others,
-                ..PgLimits::default()
-            },
-        })
-    }
+fn queries(
+    file: &QueryFile,
+    data_dir: &Path,
+    memory_bytes: usize,
+    open_to_others: bool,
+) -> Result<QueryConfig, ConfigError> {
+    let rows_max = within("query.rows_max", file.rows_max, u64::MAX, 1, u64::MAX)?;
+    let timeout_ms = within("query.timeout_ms", file.timeout_ms, 0, 0, (1 << 31) - 1)?;
+    let memory_max = memory_bytes as u64;
+    let each = file.memory_bytes_each;
+    // Of all memory, so much that a few others go on beside it.
+    let memory_bytes_each = within("query.memory_bytes_each", each, memory_max / 4 * 3, 1 << 20, memory_max)?;
+    let running_max = within("query.running_max", file.running_max, 64, 1, 10_000)?;
+    within("query.brief_cpu_percent", file.brief_cpu_percent, 0, 0, 100)?;
+    Ok(QueryConfig {
+        spill_bytes_max: within("query.spill_bytes", file.spill_bytes, 16 * GIB, 0, 1 << 50)?,
+        running_max: usize::try_from(running_max).unwrap_or(usize::MAX),
+        memory_bytes_each: usize::try_from(memory_bytes_each).unwrap_or(usize::MAX),
+        copies: file.copy_folder.clone().unwrap_or_else(|| data_dir.join("copies")),
+        front: PgLimits {
+            rows_max: usize::try_from(rows_max).unwrap_or(usize::MAX),
+            statement_timeout: Duration::from_millis(timeout_ms),
+            open_to_others,
+            ..PgLimits::default()
+        },
+    })
 }
 
 /// What the command line or the environment gave; it wins over the file.
@@ -401,128 +347,110 @@ const GIB: u64 = 1 << 30;
 impl Config {
     /// Puts file, environment and flags together and checks every value.
     pub fn new(file: File, given: Given) -> Result<Self, ConfigError> {
-        let loopback = |port| SocketAddr::from(([127, 0, 0, 1], port));
-        let storage = &file.storage;
-        let policy = Policy::default();
-        let size = |field, value, default| within(field, value, default, 1_024, 1 << 40);
-        let usize_of = |value: u64| usize::try_from(value).unwrap_or(usize::MAX);
-        let data_dir = given.data_dir.or(file.data_dir.clone()).ok_or(ConfigError::Missing("--data-dir"))?;
-        let memory = Memory::new(file.memory_bytes, storage, &file.query)?;
-        let config = Self {
-            grpc: given.grpc.or(file.grpc).unwrap_or(loopback(7400)),
-            pg: given.pg.or(file.pg).unwrap_or(loopback(5433)),
-            http: given.http.or(file.http).unwrap_or(loopback(7480)),
-            http_allow_origin: file.http_allow_origin.as_deref().map(origin).transpose()?,
-            zone: zone(given.zone.or(file.zone.clone()).unwrap_or_default())?,
-            join: join(given.join.or(file.join.clone()).unwrap_or_default())?,
-            balance: file.cluster.balance.unwrap_or(true),
-            replace_after: Duration::from_millis(within(
-                "cluster.replace_after_ms",
-                file.cluster.replace_after_ms,
-                600_000,
-                5_000,
-                1 << 40,
-            )?),
-            split_bytes: size("cluster.split_bytes", file.cluster.split_bytes, 16 << 30)?,
-            split_writes: within("cluster.split_writes", file.cluster.split_writes, 100_000, 1, 1 << 40)?,
-            merge_after: Duration::from_millis(within(
-                "cluster.merge_after_ms",
-                file.cluster.merge_after_ms,
-                60 * 60 * 1_000,
-                1_000,
-                1 << 40,
-            )?),
-            apply_threads: usize_of(within("storage.apply_threads", storage.apply_threads, 2, 1, 64)?),
-            queries: Queries::new(&file.query, &data_dir, memory.queries, given.insecure)?,
-            iceberg: Iceberg::new(&file.iceberg)?,
-            tls: file.tls.map(|tls| Tls::open(tls.certificate, tls.key)).transpose()?.map(Arc::new),
-            memory,
-            data_dir,
-            read_age_max: Duration::from_millis(within(
-                "storage.read_age_ms_max",
-                storage.read_age_ms_max,
-                60 * 60 * 1_000,
-                1_000,
-                1 << 40,
-            )?),
-            compaction: Policy {
-                seal_bytes: size("storage.seal_bytes", storage.seal_bytes, policy.seal_bytes)?,
-                seal_age_ms: within("storage.seal_age_ms", storage.seal_age_ms, policy.seal_age_ms, 1, 1 << 40)?,
-                // An index of a chunk names an event by 32 bits.
-                seal_events: within("storage.seal_events", storage.seal_events, policy.seal_events, 1, 1 << 30)?,
-                segment_bytes_min: size(
-                    "storage.segment_bytes_min",
-                    storage.segment_bytes_min,
-                    policy.segment_bytes_min,
-                )?,
-                segment_age_ms: within(
-                    "storage.segment_age_ms",
-                    storage.segment_age_ms,
-                    policy.segment_age_ms,
-                    1,
-                    1 << 40,
-                )?,
-                segment_bytes_max: within(
-                    "storage.segment_bytes_max",
-                    storage.segment_bytes_max,
-                    policy.segment_bytes_max,
-                    1_024,
-                    256 * MIB,
-                )?,
-                merged_bytes_max: within(
-                    "storage.merged_bytes_max",
-                    storage.merged_bytes_max,
-                    policy.merged_bytes_max,
-                    0,
-                    GIB,
-                )?,
-                merge_rest_ms: within(
-                    "storage.merge_rest_ms",
-                    storage.merge_rest_ms,
-                    policy.merge_rest_ms,
-                    0,
-                    1 << 40,
-                )?,
-                backlog_bytes_max: policy.backlog_bytes_max,
-                history_ms: within("storage.history_ms", storage.history_ms, policy.history_ms, 0, 1 << 40)?,
-            },
-            background_bytes_per_second: within(
-                "storage.background_bytes_per_second",
-                storage.background_bytes_per_second,
-                256 * MIB,
-                crate::pace::BYTES_PER_SECOND_MIN,
-                1_024 * GIB,
-            )?,
-            scrub_bytes_per_second: within(
-                "storage.scrub_bytes_per_second",
-                storage.scrub_bytes_per_second,
-                8 * MIB,
-                0,
-                1_024 * GIB,
-            )?,
-            disk_reserve_bytes: within("storage.disk_reserve_bytes", storage.disk_reserve_bytes, GIB, 0, 1 << 60)?,
-            log_bytes: within("storage.log_bytes", storage.log_bytes, 256 * MIB, MIB, 1_024 * GIB)?,
-        };
-        ordered(&config.compaction)?;
-        // The Postgres front lets nobody in from elsewhere before there is a user.
+        let data_dir = given.data_dir.clone().or(file.data_dir.clone()).ok_or(ConfigError::Missing("--data-dir"))?;
+        let node = node(&file, &given, galoo_node::Config::new(data_dir))?;
+        // The Postgres listener needs no such check: it rejects remote clients until a user exists.
         if !given.insecure {
-            for (field, addr) in [("--grpc", config.grpc), ("--http", config.http)] {
+            for (field, addr) in [("--grpc", node.grpc), ("--http", node.http)] {
                 if !addr.ip().is_loopback() {
                     return Err(ConfigError::NotLoopback { field, addr });
                 }
             }
         }
-        Ok(config)
+        Ok(Self {
+            http_allow_origin: file.http_allow_origin.as_deref().map(origin).transpose()?,
+            queries: queries(&file.query, &node.data_dir, node.memory.queries, given.insecure)?,
+            iceberg: Iceberg::new(&file.iceberg)?,
+            tls: file.tls.map(|tls| Tls::open(tls.certificate, tls.key)).transpose()?.map(Arc::new),
+            node,
+        })
     }
+}
 
-    /// The engine's share of the configuration.
-    pub fn engine_options(&self) -> rocks::Options {
-        rocks::Options {
-            memtable_bytes_max: self.memory.memtables,
-            block_cache_bytes_max: self.memory.block_cache,
-            ..rocks::Options::default()
-        }
-    }
+/// The largest size, count or duration in milliseconds of a key that has no tighter limit.
+const VALUE_MAX: u64 = 1 << 40;
+
+/// Applies the file and the flags to the node's defaults.
+fn node(file: &File, given: &Given, default: galoo_node::Config) -> Result<galoo_node::Config, ConfigError> {
+    let File { cluster, storage, query, .. } = file;
+    let millis = |field, value, default: Duration, min| {
+        let default = u64::try_from(default.as_millis()).unwrap_or(VALUE_MAX);
+        within(field, value, default, min, VALUE_MAX).map(Duration::from_millis)
+    };
+    let apply_threads = within("storage.apply_threads", storage.apply_threads, default.apply_threads as u64, 1, 64)?;
+    let cpu_percent = within("query.cpu_percent", query.cpu_percent, default.query_cpu_percent_min.into(), 1, 100)?;
+    Ok(galoo_node::Config {
+        data_dir: default.data_dir,
+        grpc: given.grpc.or(file.grpc).unwrap_or(default.grpc),
+        pg: given.pg.or(file.pg).unwrap_or(default.pg),
+        http: given.http.or(file.http).unwrap_or(default.http),
+        zone: zone(given.zone.clone().or(file.zone.clone()).unwrap_or(default.zone))?,
+        join: join(given.join.clone().or(file.join.clone()).unwrap_or(default.join))?,
+        balance: cluster.balance.unwrap_or(default.balance),
+        replace_after: millis("cluster.replace_after_ms", cluster.replace_after_ms, default.replace_after, 5_000)?,
+        split_bytes: within("cluster.split_bytes", cluster.split_bytes, default.split_bytes, 1_024, VALUE_MAX)?,
+        split_writes: within("cluster.split_writes", cluster.split_writes, default.split_writes, 1, VALUE_MAX)?,
+        merge_after: millis("cluster.merge_after_ms", cluster.merge_after_ms, default.merge_after, 1_000)?,
+        apply_threads: usize::try_from(apply_threads).unwrap_or(usize::MAX),
+        memory: memory::divide(file.memory_bytes, storage, query)?,
+        read_age_max: millis("storage.read_age_ms_max", storage.read_age_ms_max, default.read_age_max, 1_000)?,
+        compaction: compaction(storage, &default.compaction)?,
+        background_bytes_per_second: within(
+            "storage.background_bytes_per_second",
+            storage.background_bytes_per_second,
+            default.background_bytes_per_second,
+            galoo_node::config::BYTES_PER_SECOND_MIN,
+            VALUE_MAX,
+        )?,
+        scrub_bytes_per_second: within(
+            "storage.scrub_bytes_per_second",
+            storage.scrub_bytes_per_second,
+            default.scrub_bytes_per_second,
+            0,
+            VALUE_MAX,
+        )?,
+        disk_reserve_bytes: within(
+            "storage.disk_reserve_bytes",
+            storage.disk_reserve_bytes,
+            default.disk_reserve_bytes,
+            0,
+            1 << 60,
+        )?,
+        log_bytes: within("storage.log_bytes", storage.log_bytes, default.log_bytes, MIB, VALUE_MAX)?,
+        query_cpu_percent_min: u32::try_from(cpu_percent).unwrap_or(u32::MAX),
+        write_p99_target: millis("query.write_p99_target_ms", query.write_p99_target_ms, default.write_p99_target, 1)?,
+    })
+}
+
+/// Applies the `[storage]` section to the default compaction policy.
+fn compaction(file: &StorageFile, default: &Policy) -> Result<Policy, ConfigError> {
+    let policy = Policy {
+        seal_bytes: within("storage.seal_bytes", file.seal_bytes, default.seal_bytes, 1_024, VALUE_MAX)?,
+        seal_age_ms: within("storage.seal_age_ms", file.seal_age_ms, default.seal_age_ms, 1, VALUE_MAX)?,
+        // A chunk index addresses an event with 32 bits.
+        seal_events: within("storage.seal_events", file.seal_events, default.seal_events, 1, 1 << 30)?,
+        segment_bytes_min: within(
+            "storage.segment_bytes_min",
+            file.segment_bytes_min,
+            default.segment_bytes_min,
+            1_024,
+            VALUE_MAX,
+        )?,
+        segment_age_ms: within("storage.segment_age_ms", file.segment_age_ms, default.segment_age_ms, 1, VALUE_MAX)?,
+        segment_bytes_max: within(
+            "storage.segment_bytes_max",
+            file.segment_bytes_max,
+            default.segment_bytes_max,
+            1_024,
+            256 * MIB,
+        )?,
+        merged_bytes_max: within("storage.merged_bytes_max", file.merged_bytes_max, default.merged_bytes_max, 0, GIB)?,
+        merge_rest_ms: within("storage.merge_rest_ms", file.merge_rest_ms, default.merge_rest_ms, 0, VALUE_MAX)?,
+        backlog_bytes_max: default.backlog_bytes_max,
+        history_ms: within("storage.history_ms", file.history_ms, default.history_ms, 0, VALUE_MAX)?,
+    };
+    ordered(&policy)?;
+    Ok(policy)
 }
 
 #[cfg(test)]
@@ -538,7 +466,7 @@ mod tests {
         let file: File = toml::from_str("grpc = \"127.0.0.1:1\"\npg = \"127.0.0.1:2\"\n[storage]\nseal_bytes = 2048")
             .expect("parses");
         let flags = Given { pg: Some(([127, 0, 0, 1], 9).into()), ..given() };
-        let config = Config::new(file, flags).expect("valid");
+        let config = Config::new(file, flags).expect("valid").node;
         assert_eq!((config.grpc.port(), config.pg.port(), config.http.port()), (1, 9, 7480));
         assert_eq!(config.compaction.seal_bytes, 2048);
     }
@@ -547,7 +475,7 @@ mod tests {
     fn addresses_to_join_are_checked() {
         let with = |addrs: &[&str]| {
             let join = Some(addrs.iter().map(|addr| (*addr).to_owned()).collect());
-            Config::new(File::default(), Given { join, ..given() }).map(|config| config.join)
+            Config::new(File::default(), Given { join, ..given() }).map(|config| config.node.join)
         };
         assert_eq!(with(&["127.0.0.1:1", "node2:7400"]).expect("valid").len(), 2);
         for wrong in [&["127.0.0.1"][..], &["127.0.0.1:0"], &[":1"], &["a:1", "a:1"], &["a:70000"]] {
@@ -562,7 +490,7 @@ mod tests {
     fn a_zone_is_a_short_name() {
         let with = |zone: String| Config::new(File::default(), Given { zone: Some(zone), ..given() });
         for right in [String::new(), "eu-west-1a".to_owned(), "z".repeat(ZONE_BYTES_MAX)] {
-            assert_eq!(with(right.clone()).expect("valid").zone, right);
+            assert_eq!(with(right.clone()).expect("valid").node.zone, right);
         }
         for wrong in ["a b".to_owned(), "a\n".to_owned(), "é".to_owned(), "z".repeat(5_000)] {
             let bytes = wrong.len();

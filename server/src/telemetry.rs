@@ -3,9 +3,10 @@
 use std::{
     env::{self, VarError},
     io::IsTerminal,
+    sync::LazyLock,
 };
 
-use metrics_exporter_prometheus::{PrometheusBuilder, PrometheusHandle};
+use metrics_exporter_prometheus::{BuildError, PrometheusBuilder, PrometheusHandle};
 use tracing_subscriber::{EnvFilter, filter::LevelFilter};
 
 /// The environment variable that chooses levels.
@@ -45,10 +46,13 @@ pub fn start_logs(default: LevelFilter, json: bool) {
     let _ = if json { lines.json().try_init() } else { lines.try_init() };
 }
 
-/// Installs the recorder of metrics.
+/// Installs the metrics recorder. Servers that run in one process share it.
 pub fn start_metrics() -> anyhow::Result<PrometheusHandle> {
-    let buckets = [0.0001, 0.0003, 0.001, 0.003, 0.01, 0.03, 0.1, 0.3, 1.0, 3.0];
-    Ok(PrometheusBuilder::new().set_buckets(&buckets)?.install_recorder()?)
+    static RECORDER: LazyLock<Result<PrometheusHandle, BuildError>> = LazyLock::new(|| {
+        let buckets = [0.0001, 0.0003, 0.001, 0.003, 0.01, 0.03, 0.1, 0.3, 1.0, 3.0];
+        PrometheusBuilder::new().set_buckets(&buckets)?.install_recorder()
+    });
+    RECORDER.as_ref().cloned().map_err(|error| anyhow::anyhow!("cannot start metrics: {error}"))
 }
 
 #[cfg(test)]

@@ -13,7 +13,7 @@
 
 pub mod index;
 
-use galoo_proto::{Hlc, Seq, append::EventRef};
+use galoo_proto::{Hlc, Seq, value::Event};
 
 use crate::{Error, Result, key};
 
@@ -45,8 +45,8 @@ impl EventRow<'_> {
 }
 
 /// Puts an event behind the others of its run; an empty one is begun.
-pub fn push(run: &mut Vec<u8>, ingest: Hlc, event: &EventRef<'_>) {
-    let texts = [event.player_id, event.event_type, event.properties];
+pub fn push(run: &mut Vec<u8>, ingest: Hlc, event: &Event) {
+    let texts = [&event.player_id, &event.event_type, &event.properties];
     run.reserve(1 + HEADER_BYTES + texts.iter().map(|text| text.len()).sum::<usize>());
     if run.is_empty() {
         run.push(VERSION);
@@ -120,7 +120,7 @@ pub(crate) fn missing(seq: Seq) -> Error {
 
 #[cfg(test)]
 mod tests {
-    use galoo_proto::{ChunkId, Keyspace, value::Event};
+    use galoo_proto::{ChunkId, Keyspace};
     use proptest::prelude::*;
 
     use super::*;
@@ -141,7 +141,7 @@ mod tests {
         #[test]
         fn events_come_back(events in prop::collection::vec((event(), any::<u64>()), 1..5), first in 1u64..1 << 60) {
             let mut value = Vec::new();
-            events.iter().for_each(|(event, hlc)| push(&mut value, Hlc(*hlc), &event.into()));
+            events.iter().for_each(|(event, hlc)| push(&mut value, Hlc(*hlc), event));
             let key = key::run(Keyspace(7), ChunkId(3), Seq(first));
             let found: Vec<_> = Run::of(&key, &value).expect("a run").map(|event| event.expect("parses")).collect();
             prop_assert_eq!(found.len(), events.len());

@@ -1,17 +1,15 @@
-//! What was used lately, within a bound.
+//! Size limits and an admission policy on top of [`lru::LruCache`].
 
-use std::{
-    collections::{BTreeMap, HashMap},
-    hash::Hash,
-};
+use std::hash::Hash;
 
-/// Values by key, each with a size. While they are larger than the bound together, the one goes that was used longest ago.
+use lru::LruCache;
+
+/// A least-recently-used cache with a limit on the total size of its values.
 pub(crate) struct Lru<K, V> {
-    entries: HashMap<K, Entry<V>>,
-    /// Keys in the order of use.
-    order: BTreeMap<u64, K>,
+    entries: LruCache<K, Entry<V>>,
     size: usize,
     size_max: usize,
+    /// Lookups and insertions so far: the clock by which [`Entry::used`] is measured.
     uses: u64,
 }
 
@@ -22,53 +20,49 @@ struct Entry<V> {
 }
 
 impl<K: Clone + Eq + Hash, V> Lru<K, V> {
-    /// Holds nothing, and at most `size_max`.
+    /// Returns an empty cache.
     pub(crate) fn new(size_max: usize) -> Self {
-        Self { entries: HashMap::new(), order: BTreeMap::new(), size: 0, size_max, uses: 0 }
+        Self { entries: LruCache::unbounded(), size: 0, size_max, uses: 0 }
     }
 
-    /// Sizes of all values together.
+    /// Returns the total size of the values.
     pub(crate) fn size(&self) -> usize {
         self.size
     }
 
-    /// What the sizes may be.
+    /// Returns the limit on the total size.
     pub(crate) fn size_max(&self) -> usize {
         self.size_max
     }
 
-    /// Uses a value.
+    /// Returns a value and marks it as the most recently used.
     pub(crate) fn get(&mut self, key: &K) -> Option<&V> {
         self.uses += 1;
         let entry = self.entries.get_mut(key)?;
-        if let Some(key) = self.order.remove(&entry.used) {
-            self.order.insert(self.uses, key);
-        }
         entry.used = self.uses;
         Some(&entry.value)
     }
 
-    /// Keeps a value in the place of what its key had. One that is larger than the bound goes at once, and all others with it.
+    /// Inserts or replaces a value, then evicts down to the limit. A value above the limit empties the cache.
     pub(crate) fn put(&mut self, key: K, value: V, size: usize) {
         self.uses += 1;
         self.size += size;
-        self.order.insert(self.uses, key.clone());
-        if let Some(old) = self.entries.insert(key, Entry { value, size, used: self.uses }) {
-            self.order.remove(&old.used);
+        if let Some(old) = self.entries.put(key, Entry { value, size, used: self.uses }) {
             self.size -= old.size;
         }
-        while self.size > self.size_max {
-            let oldest = self.order.pop_first();
-            let Some(old) = oldest.and_then(|(_, oldest)| self.entries.remove(&oldest)) else { return };
-            self.size -= old.size;
+        while self.size > self.size_max
+            && let Some((_, evicted)) = self.entries.pop_lru()
+        {
+            self.size -= evicted.size;
         }
     }
 
-    /// Lets go of the values whose keys are not wanted.
-    pub(crate) fn retain(&mut self, wanted: impl Fn(&K) -> bool) {
-        self.entries.retain(|key, _| wanted(key));
-        self.order.retain(|_, key| wanted(key));
-        self.size = self.entries.values().map(|entry| entry.size).sum();
+    /// Removes the entries whose keys `keep` rejects.
+    pub(crate) fn retain(&mut self, keep: impl Fn(&K) -> bool) {
+        let removed: Vec<K> = self.entries.iter().map(|(key, _)| key).filter(|key| !keep(key)).cloned().collect();
+        for key in removed {
+            self.size -= self.entries.pop(&key).map_or(0, |entry| entry.size);
+        }
     }
 }
 
@@ -112,10 +106,10 @@ impl<K: Clone + Eq + Hash, V: Clone> Regulars<K, V> {
             self.once.put(key.clone(), (), 1);
             return Found::Passing;
         }
-        let Lru { entries, order, uses, size: all, size_max } = &self.values;
+        let Lru { entries, uses, size: all, size_max } = &self.values;
         let size = size.unwrap_or(all / entries.len().max(1));
         let is_unused = |used: &u64| *used < uses.saturating_sub(TURNS_MAX * entries.len() as u64);
-        let has_room = all + size <= *size_max || order.keys().next().is_some_and(is_unused);
+        let has_room = all + size <= *size_max || entries.peek_lru().is_some_and(|(_, oldest)| is_unused(&oldest.used));
         if has_room && size <= *size_max { Found::Wanted } else { Found::Passing }
     }
 

@@ -23,12 +23,9 @@ mod rollups;
 mod split;
 mod turn;
 
-use std::{
-    collections::BTreeSet,
-    sync::{
-        Arc,
-        atomic::{AtomicBool, AtomicU64, Ordering},
-    },
+use std::sync::{
+    Arc,
+    atomic::{AtomicBool, AtomicU64, Ordering},
 };
 
 use galoo_proto::{
@@ -40,7 +37,7 @@ use prost::Message;
 
 pub use self::{
     checksum::Checksum,
-    fellows::{Fellow, address, addressee, appends, fellows_in},
+    fellows::{Fellow, address, addressee, fellows_in},
     group::{Group, Shards},
     merge::{joiner, may_replace, stands_still},
     recent::Recent,
@@ -96,8 +93,6 @@ pub struct Shard {
     children: Vec<Child>,
     /// The first shard of its group, where that is another one: it is handed only what is for it.
     first: Option<ShardId>,
-    /// The other shards of its group that have worked out what is not staged yet.
-    unstaged: BTreeSet<ShardId>,
     invited: Invited,
 }
 
@@ -188,7 +183,6 @@ impl Shard {
             copying: None,
             children,
             first: None,
-            unstaged: BTreeSet::new(),
             invited: Invited::default(),
         })
     }
@@ -285,7 +279,7 @@ impl Shard {
         Ok(outcomes)
     }
 
-    /// [Works out](Group::work_out) committed entries of a shard that is alone in its group, and [stages](Group::stage) them.
+    /// Calls [`Group::stage`] for a shard that is alone in its group, and returns the outcome of each command.
     ///
     /// # Errors
     /// As [`Shard::apply`]; then nothing is added to the batch. A batch that is not written stops the shard too.
@@ -294,9 +288,8 @@ impl Shard {
         entries: impl IntoIterator<Item = (u64, &'c [&'c [u8]])>,
         batch: &mut WriteBatch,
     ) -> Result<Vec<Outcome>> {
-        let mut group = Group::new(ShardId(self.state.shard), &mut *self);
-        let outcomes = group.work_out(entries, batch).and_then(|outcomes| group.stage(batch).map(|_| outcomes));
-        outcomes.inspect_err(|_| self.turn = None)
+        let staged = Group::new(ShardId(self.state.shard), &mut *self).stage(entries, batch);
+        staged.map(|(outcomes, _)| outcomes).inspect_err(|_| self.turn = None)
     }
 
     fn turn(&mut self) -> Result<&mut Turn> {

@@ -447,10 +447,10 @@ impl World {
                 }
             }
             let mut batch = WriteBatch::default();
-            let outcomes = machine::work_out(machines, group, &entries, &mut batch).expect("a command applies");
+            let (outcomes, staged) = machine::stage(machines, group, &entries, &mut batch).expect("a command applies");
             let outcomes: Vec<_> = outcomes.into_iter().map(of_part).collect();
             let mut touched = Vec::new();
-            for shard in machine::stage(machines, group, &mut batch).expect("what applies is staged") {
+            for shard in staged {
                 let Some(machine) = machines.get_mut(&shard) else { continue };
                 machine.publish();
                 touched.push((shard, machine.keyspace()));

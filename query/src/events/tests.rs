@@ -65,7 +65,7 @@ const FILTERS: [&str; 22] = [
 ];
 
 proptest! {
-    #![proptest_config(ProptestConfig::with_cases(200))]
+    #![proptest_config(ProptestConfig::with_cases(galoo_harness::tier::pick(20, 200)))]
 
     #[test]
     fn what_is_pushed_down_changes_no_answer(filters in subsequence(FILTERS.to_vec(), 0..3), limit in 1..400) {

@@ -4,28 +4,9 @@
 //! they share what the others leave: each gets the least that it works with, and of the rest as much as it usually has more.
 //! What work under way holds for a moment comes on top; where callers bring it, it is bounded before it is taken.
 
-use super::{ConfigError, GIB, MIB, QueryFile, StorageFile, within};
+use galoo_node::config::Memory;
 
-/// Bytes that each part may keep.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub struct Memory {
-    /// What the engine holds before it is flushed.
-    pub memtables: usize,
-    /// Blocks of the engine's files.
-    pub block_cache: usize,
-    /// Decoded pages of segments; 0: none.
-    pub segment_pages: usize,
-    /// What tells where the pages of open segments are.
-    pub segment_readers: usize,
-    /// What finds a player's events in chunks.
-    pub chunk_indexes: usize,
-    /// Rows of other nodes' shards that may be read again; 0: none.
-    pub remote_rows: usize,
-    /// What reads of rollups leave for the next ones.
-    pub rollups: usize,
-    /// What running queries sort, join and aggregate.
-    pub queries: usize,
-}
+use super::{ConfigError, GIB, MIB, QueryFile, StorageFile, within};
 
 /// A part as it is configured.
 struct Part {
@@ -52,49 +33,38 @@ impl Part {
 /// The most that a part, or the whole, can be set to.
 const BYTES_MAX: u64 = 1_024 * GIB;
 
-impl Memory {
-    /// Shares out the whole, if it is given.
-    pub(super) fn new(whole: Option<u64>, storage: &StorageFile, query: &QueryFile) -> Result<Self, ConfigError> {
-        let part = |field, set, least, usual| Part { field, set, least, usual };
-        let parts = [
-            part("storage.memtable_bytes", storage.memtable_bytes, 8 * MIB, 256 * MIB),
-            part("storage.block_cache_bytes", storage.block_cache_bytes, MIB, 128 * MIB),
-            part("storage.page_cache_bytes", storage.page_cache_bytes, 0, 192 * MIB),
-            part("storage.segment_reader_bytes", storage.segment_reader_bytes, 8 * MIB, 128 * MIB),
-            part("storage.chunk_index_bytes", storage.chunk_index_bytes, 16 * MIB, 64 * MIB),
-            part("storage.remote_cache_bytes", storage.remote_cache_bytes, 0, 64 * MIB),
-            part("query.rollup_cache_bytes", query.rollup_cache_bytes, MIB, 64 * MIB),
-            part("query.memory_bytes", query.memory_bytes, 16 * MIB, 384 * MIB),
-        ];
-        for Part { field, set, least, usual } in &parts {
-            within(field, *set, *usual, *least, BYTES_MAX)?;
-        }
-        let needed: u64 = parts.iter().map(Part::needs).sum();
-        let shares: u64 = parts.iter().map(Part::share).sum();
-        let left = match whole {
-            None => shares,
-            Some(whole) => {
-                within("memory_bytes", Some(whole), whole, MIB, BYTES_MAX)?;
-                whole.checked_sub(needed).ok_or(ConfigError::Memory { whole, needed })?
-            }
-        };
-        let bytes = parts.map(|part| {
-            let more = u128::from(left) * u128::from(part.share()) / u128::from(shares.max(1));
-            usize::try_from(u128::from(part.needs()) + more).unwrap_or(usize::MAX)
-        });
-        let [memtables, block_cache, segment_pages, segment_readers, chunk_indexes, remote_rows, rollups, queries] =
-            bytes;
-        Ok(Self {
-            memtables,
-            block_cache,
-            segment_pages,
-            segment_readers,
-            chunk_indexes,
-            remote_rows,
-            rollups,
-            queries,
-        })
+/// Shares out the whole, if it is given.
+pub(super) fn divide(whole: Option<u64>, storage: &StorageFile, query: &QueryFile) -> Result<Memory, ConfigError> {
+    let default = Memory::default();
+    let part = |field, set, least, usual: usize| Part { field, set, least, usual: usual as u64 };
+    let parts = [
+        part("storage.memtable_bytes", storage.memtable_bytes, 8 * MIB, default.memtables),
+        part("storage.block_cache_bytes", storage.block_cache_bytes, MIB, default.block_cache),
+        part("storage.page_cache_bytes", storage.page_cache_bytes, 0, default.segment_pages),
+        part("storage.segment_reader_bytes", storage.segment_reader_bytes, 8 * MIB, default.segment_readers),
+        part("storage.chunk_index_bytes", storage.chunk_index_bytes, 16 * MIB, default.chunk_indexes),
+        part("storage.remote_cache_bytes", storage.remote_cache_bytes, 0, default.remote_rows),
+        part("query.rollup_cache_bytes", query.rollup_cache_bytes, MIB, default.rollups),
+        part("query.memory_bytes", query.memory_bytes, 16 * MIB, default.queries),
+    ];
+    for Part { field, set, least, usual } in &parts {
+        within(field, *set, *usual, *least, BYTES_MAX)?;
     }
+    let needed: u64 = parts.iter().map(Part::needs).sum();
+    let shares: u64 = parts.iter().map(Part::share).sum();
+    let left = match whole {
+        None => shares,
+        Some(whole) => {
+            within("memory_bytes", Some(whole), whole, MIB, BYTES_MAX)?;
+            whole.checked_sub(needed).ok_or(ConfigError::Memory { whole, needed })?
+        }
+    };
+    let bytes = parts.map(|part| {
+        let more = u128::from(left) * u128::from(part.share()) / u128::from(shares.max(1));
+        usize::try_from(u128::from(part.needs()) + more).unwrap_or(usize::MAX)
+    });
+    let [memtables, block_cache, segment_pages, segment_readers, chunk_indexes, remote_rows, rollups, queries] = bytes;
+    Ok(Memory { memtables, block_cache, segment_pages, segment_readers, chunk_indexes, remote_rows, rollups, queries })
 }
 
 #[cfg(test)]
@@ -130,7 +100,7 @@ mod tests {
     }
 
     fn memory(whole_mib: Option<u64>, storage: &StorageFile) -> Result<Memory, ConfigError> {
-        Memory::new(whole_mib.map(|mib| mib * MIB), storage, &QueryFile::default())
+        divide(whole_mib.map(|mib| mib * MIB), storage, &QueryFile::default())
     }
 
     #[test]

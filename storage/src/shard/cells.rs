@@ -189,9 +189,9 @@ impl Turn {
         }
         changed.into_iter().for_each(|changed| self.store_cell(changed));
         let first_seq = if mutate.events.is_empty() { 0 } else { self.state.last_seq + 1 };
-        self.learn_properties(mutate.properties.iter().map(|property| (property.name.as_str(), property.kinds)));
+        self.learn_properties(&mutate.properties);
         for event in &mutate.events {
-            self.store(&event.into());
+            self.store(event);
         }
         let mutated = Mutated { version: self.hlc.0, values, duplicate: false, first_seq };
         Ok(Outcome { result: Some(outcome::Result::Mutated(mutated)) })

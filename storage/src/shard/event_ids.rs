@@ -9,10 +9,10 @@
 
 use galoo_proto::{
     Hlc, Token,
-    append::EventRef,
     command::{EventIdWindowSet, Outcome, outcome},
     limits::EVENT_ID_WINDOW_MS_DEFAULT,
     record,
+    value::Event,
 };
 use xxhash_rust::xxh3::Xxh3;
 
@@ -25,7 +25,7 @@ fn window_ms(ids: &record::EventIds) -> u64 {
 }
 
 /// Returns what stands for an event's id: two players' ids are never the same.
-fn hash(event: &EventRef<'_>) -> u128 {
+fn hash(event: &Event) -> u128 {
     let mut hash = Xxh3::new();
     hash.update(&(event.player_id.len() as u64).to_le_bytes());
     hash.update(event.player_id.as_bytes());
@@ -36,14 +36,14 @@ fn hash(event: &EventRef<'_>) -> u128 {
 impl Turn {
     /// Finds the events of a batch whose ids are known, or stand further in front in the batch, and keeps the other ids:
     /// true in an event's place when it is not to be stored. Empty when no event has an id.
-    pub(super) fn repeated(&mut self, events: &[EventRef<'_>]) -> Result<Vec<bool>> {
+    pub(super) fn repeated(&mut self, events: &[Event]) -> Result<Vec<bool>> {
         let named: Vec<_> = (0..events.len()).filter(|place| !events[*place].event_id.is_empty()).collect();
         if named.is_empty() {
             return Ok(Vec::new());
         }
         let (keyspace, slice) = (self.keyspace, self.slice());
         let ids: Vec<_> =
-            named.iter().map(|place| (Token::of(events[*place].player_id), hash(&events[*place]))).collect();
+            named.iter().map(|place| (Token::of(&events[*place].player_id), hash(&events[*place]))).collect();
         let keys = |slice| ids.iter().map(move |(token, id)| key::event_id(keyspace, slice, *token, *id));
         let found = self.engine.get_many(Family::Producers, &keys(slice).chain(keys(slice - 1)).collect::<Vec<_>>())?;
         let (newest, before) = found.split_at(ids.len());

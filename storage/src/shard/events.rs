@@ -2,9 +2,12 @@
 
 use galoo_proto::{
     ChunkId, Seq, Token,
-    append::{Append, EventRef, Part},
-    command::{Appended, Outcome, outcome},
+    command::{
+        AppendEvents, AppendParts, Appended, BatchId, Outcome, PropertyKinds, TokenRange, append_parts::Part, outcome,
+    },
     record,
+    validate::event_bytes,
+    value::Event,
 };
 use xxhash_rust::xxh3::Xxh3Default;
 
@@ -15,29 +18,52 @@ use super::{
 };
 use crate::{Result, chunk};
 
+/// One shard's part of a batch, borrowed from a decoded [`AppendEvents`] or [`AppendParts`] command.
+#[derive(Clone, Copy)]
+pub(super) struct Append<'a> {
+    range: Option<TokenRange>,
+    batch: Option<&'a BatchId>,
+    pub(super) events: &'a [Event],
+    properties: &'a [PropertyKinds],
+    pub(super) places: &'a [u32],
+    batch_events: u32,
+}
+
+impl<'a> Append<'a> {
+    pub(super) fn alone(append: &'a AppendEvents) -> Self {
+        let AppendEvents { range, batch, events, properties, places, batch_events } = append;
+        Self { range: *range, batch: batch.as_ref(), events, properties, places, batch_events: *batch_events }
+    }
+
+    pub(super) fn part(all: &'a AppendParts, Part { range, events, places, .. }: &'a Part) -> Self {
+        let AppendParts { batch, properties, batch_events, .. } = all;
+        Self { range: *range, batch: batch.as_ref(), events, properties, places, batch_events: *batch_events }
+    }
+}
+
 impl Turn {
-    pub(super) fn append(&mut self, append: &Append<'_>, part: Part<'_>) -> Result<Outcome> {
-        if let Some(rejected) = self.reroute(Some(part.range.into())) {
+    pub(super) fn append(&mut self, append: Append<'_>) -> Result<Outcome> {
+        if let Some(rejected) = self.reroute(append.range) {
             return Ok(rejected);
         }
-        if let Some(event) = part.events.iter().find(|event| !self.owns(Token::of(event.player_id))) {
+        if let Some(event) = append.events.iter().find(|event| !self.owns(Token::of(&event.player_id))) {
             let detail = format!("player {:?} is not in the shard's range", event.player_id);
             return Ok(rejected(galoo_proto::command::rejection::Reason::Reroute, 0, detail));
         }
-        if let Some(event) = part.events.first() {
-            self.recent.note(part.events.len(), || Token::of(event.player_id));
+        if let Some(event) = append.events.first() {
+            self.recent.note(append.events.len(), || Token::of(&event.player_id));
         }
-        let stored_before = match &append.batch {
+        let stored_before = match append.batch {
             None => 0,
-            Some(batch) => match self.repeat_of_events(batch, part)? {
+            Some(batch) => match self.repeat_of_events(batch, append)? {
                 Repeat::New => 0,
                 Repeat::Grown { count } => count,
                 Repeat::Answered(outcome) => return Ok(outcome),
             },
         };
-        self.learn_properties(append.properties.iter().copied());
+        self.learn_properties(append.properties);
         let next_seq = self.state.last_seq + 1;
-        let new = &part.events[stored_before..];
+        let new = &append.events[stored_before..];
         let repeated = self.repeated(new)?;
         for (place, event) in new.iter().enumerate() {
             if !repeated.get(place).is_some_and(|repeated| *repeated) {
@@ -53,10 +79,10 @@ impl Turn {
             repeated: u32::try_from(new.len()).unwrap_or(u32::MAX) - count,
         };
         let outcome = Outcome { result: Some(outcome::Result::Appended(appended)) };
-        if let Some(batch) = &append.batch {
+        if let Some(batch) = append.batch {
             let kept = record::BatchOutcome {
-                content_hash: content_hash(part.events),
-                count: u32::try_from(part.events.len()).unwrap_or(u32::MAX),
+                content_hash: content_hash(append.events),
+                count: u32::try_from(append.events.len()).unwrap_or(u32::MAX),
                 may_grow: batch.may_grow,
                 outcome: Some(outcome.clone()),
                 batch_events: append.batch_events,
@@ -66,7 +92,7 @@ impl Turn {
         Ok(outcome)
     }
 
-    pub(super) fn store(&mut self, event: &EventRef<'_>) {
+    pub(super) fn store(&mut self, event: &Event) {
         self.state.last_seq += 1;
         self.state.events += 1;
         let seq = Seq(self.state.last_seq);
@@ -78,7 +104,7 @@ impl Turn {
         }
         assert!(seq.0 == open.last_seq + 1, "INV-S3: {seq} stored behind #{} of c{}", open.last_seq, open.id);
         open.last_seq = seq.0;
-        open.bytes += (event.player_id.len() + event.event_type.len() + event.properties.len()) as u64;
+        open.bytes += (event_bytes(event) - event.event_id.len()) as u64;
         open.time_min_ms = open.time_min_ms.min(event.event_time_ms);
         open.time_max_ms = open.time_max_ms.max(event.event_time_ms);
         let (chunk, room) = (ChunkId(open.id), self.run_room);
@@ -88,10 +114,10 @@ impl Turn {
 }
 
 /// Returns the hash of a list of events that stands for its content.
-pub(super) fn content_hash(events: &[EventRef<'_>]) -> u64 {
+pub(super) fn content_hash(events: &[Event]) -> u64 {
     let mut hash = Xxh3Default::new();
     for event in events {
-        for text in [event.player_id, event.event_type, event.properties] {
+        for text in [&event.player_id, &event.event_type, &event.properties] {
             hash.update(&(text.len() as u64).to_le_bytes());
             hash.update(text.as_bytes());
         }

@@ -3,11 +3,7 @@
 //! A group has the number of its first shard, whose state says how far the log is applied; beside it stands where the others are on this
 //! node. Those are handed only what is for them, so that one to which nobody writes costs nothing.
 
-use galoo_proto::{
-    GameId, Keyspace, ShardId, TokenRange,
-    append::{ALONE_FIELD, PARTS_FIELD},
-    record,
-};
+use galoo_proto::{GameId, Keyspace, ShardId, TokenRange, record};
 use prost::{
     Message,
     encoding::{DecodeContext, decode_key, decode_varint, encode_varint, skip_field},
@@ -46,11 +42,6 @@ pub(super) fn last(mut command: &[u8], field: u32) -> Option<&[u8]> {
 pub fn addressee(command: &[u8]) -> Option<ShardId> {
     let named = decode_varint(&mut last(command, SHARD_FIELD)?).ok()?;
     (named != 0).then_some(ShardId(named))
-}
-
-/// Whether a command brings events and nothing else.
-pub fn appends(command: &[u8]) -> bool {
-    [PARTS_FIELD, ALONE_FIELD].into_iter().any(|field| last(command, field).is_some())
 }
 
 /// A shard in the group of another one.
@@ -129,13 +120,5 @@ mod tests {
         assert_eq!(Command::decode(encoded.as_slice()), Ok(command));
         encoded.pop();
         assert_eq!(addressee(&encoded), None, "it is torn");
-    }
-
-    #[test]
-    fn appends_are_known_without_being_decoded() {
-        let bodies =
-            [Body::Append(Default::default()), Body::AppendParts(Default::default()), Body::Mutate(Default::default())];
-        let command = |body| Command { version: 1, hlc: 7, body: Some(body) }.encode_to_vec();
-        assert_eq!(bodies.map(|body| appends(&command(body))), [true, true, false]);
     }
 }

@@ -1,21 +1,19 @@
 //! A group's log, applied: each command goes to the shard that it names, each part of a batch to its own.
 //!
-//! Entries are *worked out* first, and answered with that: the log has them, and they come to the same end after any crash. What they change is
-//! *staged* when the caller wants it to be read, at once or many entries later. A shard then writes its state, its events and its producers once,
-//! however many parts it got.
+//! [`Group::stage`] evaluates a batch of entries and adds their changes to a write batch. Each shard writes its state,
+//! its events and its producers once per call, regardless of how many parts it received.
 //!
 //! The group's first shard says how far the log is applied, and is never written without the others (INV-S2).
 
-use std::{collections::BTreeSet, iter};
+use std::collections::BTreeSet;
 
 use galoo_proto::{
     Hlc, ShardId,
-    append::Append,
-    command::{Command, Outcome, PartsAnswered, outcome},
+    command::{Command, Outcome, PartsAnswered, command::Body, outcome},
 };
 use prost::Message;
 
-use super::{FORMAT_VERSION, Shard, addressee, elsewhere, turn::Order};
+use super::{FORMAT_VERSION, Shard, addressee, elsewhere, events::Append, turn::Order};
 use crate::{Error, Result, engine::WriteBatch};
 
 /// Where shards are open, of whichever groups.
@@ -34,28 +32,34 @@ impl Shards for &mut Shard {
 pub struct Group<S> {
     first: ShardId,
     shards: S,
+    /// Shards other than `first` that have received a command during the current call to [`Self::stage`].
+    touched: BTreeSet<ShardId>,
 }
 
 impl<S: Shards> Group<S> {
     /// The group that has the number of one of these shards.
     pub fn new(first: ShardId, shards: S) -> Self {
-        Self { first, shards }
+        Self { first, shards, touched: BTreeSet::new() }
     }
 
-    /// Works out committed entries behind the last ones, and returns the outcome of each command. Nothing of it is read until it is
-    /// [staged](Self::stage) and written; but where a command needs that, or a shard has more than [`super::STAGED_BYTES_MAX`], all before it is
-    /// written here, with what is in the batch.
+    /// Evaluates the next committed entries and appends their changes to `batch`, which the caller must write before it
+    /// stages more entries of this group. Returns the outcome of each command, and the shards that were involved, with
+    /// the group's primary shard last.
     ///
-    /// A command that took effect before a crash, of an entry that did not as a whole, has an empty outcome: nobody waits for it any more.
-    /// An entry that takes a shard into the group ([`super::joiner`]) is the last one before a write.
+    /// If a command needs earlier changes to be in the engine, or a shard has staged more than
+    /// [`super::STAGED_BYTES_MAX`], this method writes those changes itself, together with the contents of `batch`.
+    ///
+    /// When a partly written entry is replayed after a crash, the commands that already took effect have empty outcomes.
+    /// An entry that adds a shard to the group ([`super::joiner`]) must be the last of `entries`.
     ///
     /// # Errors
     /// Any error stops the group: the entry may be read by a later version or on a healthy disk, never skipped.
-    pub fn work_out<'c>(
+    pub fn stage<'c>(
         &mut self,
         entries: impl IntoIterator<Item = (u64, &'c [&'c [u8]])>,
         batch: &mut WriteBatch,
-    ) -> Result<Vec<Outcome>> {
+    ) -> Result<(Vec<Outcome>, Vec<ShardId>)> {
+        self.touched.clear();
         let mut outcomes = Vec::new();
         for (index, commands) in entries {
             self.open(self.first).turn()?.enter(index);
@@ -63,57 +67,34 @@ impl<S: Shards> Group<S> {
                 outcomes.push(self.take(index, command, batch)?);
             }
         }
-        Ok(outcomes)
-    }
-
-    /// Puts all that is worked out behind what is in the batch, and returns the shards that had something to do.
-    ///
-    /// # Errors
-    /// As [`Self::work_out`]. A batch that is not written before more is worked out stops the group too.
-    pub fn stage(&mut self, batch: &mut WriteBatch) -> Result<Vec<ShardId>> {
-        let first = self.open(self.first);
-        first.invited.clear();
-        let fellows = std::mem::take(&mut first.unstaged);
-        self.end_turns(fellows, None, batch)
+        self.open(self.first).invited.clear();
+        Ok((outcomes, self.end_turns(None, batch)?))
     }
 
     fn open(&mut self, shard: ShardId) -> &mut Shard {
         self.shards.shard(shard).unwrap_or_else(|| panic!("INV-S2: {shard} is closed while its group is applied"))
     }
 
-    /// Ends the turns of some fellows and of the first shard, perhaps within an entry; returns them all.
-    fn end_turns(
-        &mut self,
-        fellows: BTreeSet<ShardId>,
-        within: Option<u64>,
-        batch: &mut WriteBatch,
-    ) -> Result<Vec<ShardId>> {
-        let all: Vec<_> = fellows.into_iter().chain(iter::once(self.first)).collect();
+    /// Appends the pending changes of the touched shards and of the primary shard to `batch`, and returns those shards.
+    /// `within` is the index of the current entry if only some of its commands have been evaluated.
+    fn end_turns(&mut self, within: Option<u64>, batch: &mut WriteBatch) -> Result<Vec<ShardId>> {
+        let all: Vec<_> = self.touched.iter().copied().chain([self.first]).collect();
         all.iter().try_for_each(|shard| self.open(*shard).end_turn(within, batch))?;
         Ok(all)
     }
 
     fn take(&mut self, index: u64, command: &[u8], batch: &mut WriteBatch) -> Result<Outcome> {
-        let Some(append) = Append::read(command).map_err(|error| Error::row("command", error))? else {
-            let Command { version, hlc, body } =
-                Command::decode(command).map_err(|error| Error::row("command", error))?;
-            check_format(version)?;
-            return self.hand_to(self.addressee(command), index, Hlc(hlc), Order::Command(body), batch);
+        let Command { hlc, body, .. } = decode(command)?;
+        let Some(Body::AppendParts(all)) = body else {
+            let to = addressee(command).unwrap_or(self.first);
+            return self.hand_to(to, index, Hlc(hlc), Order::Command(body), batch);
         };
-        check_format(append.version)?;
-        let mut outcomes = Vec::with_capacity(append.parts().len());
-        for part in append.parts() {
-            let order = Order::Part(&append, part);
-            match part.shard {
-                Some(shard) => outcomes.push(self.hand_to(shard, index, append.hlc, order, batch)?),
-                None => return self.hand_to(self.addressee(command), index, append.hlc, order, batch),
-            }
+        let mut outcomes = Vec::with_capacity(all.parts.len());
+        for part in &all.parts {
+            let order = Order::Part(Append::part(&all, part));
+            outcomes.push(self.hand_to(ShardId(part.shard), index, Hlc(hlc), order, batch)?);
         }
         Ok(Outcome { result: Some(outcome::Result::PartsAnswered(PartsAnswered { outcomes })) })
-    }
-
-    fn addressee(&self, command: &[u8]) -> ShardId {
-        addressee(command).unwrap_or(self.first)
     }
 
     fn hand_to(
@@ -128,30 +109,27 @@ impl<S: Shards> Group<S> {
         let Some(shard) = self.shards.shard(to).filter(|shard| to == first || shard.first == Some(first)) else {
             return Ok(elsewhere(format!("{to} is not in the group of {first}")));
         };
+        if to != first {
+            self.touched.insert(to);
+        }
         let bytes_max = shard.staged_bytes_max;
         let turn = shard.turn()?;
-        let is_listed = to == first || turn.is_begun();
         if turn.entered() != index {
             turn.enter(index);
         }
         if turn.is_to_be_written_before(&order, bytes_max) {
-            let fellows = self.open(first).unstaged.clone();
-            self.end_turns(fellows, Some(index), batch)?;
+            self.end_turns(Some(index), batch)?;
             self.open(first).engine.write(std::mem::take(batch))?;
             return self.open(to).take(hlc, order);
         }
-        let outcome = shard.take(hlc, order);
-        if !is_listed {
-            self.open(first).unstaged.insert(to);
-        }
-        outcome
+        shard.take(hlc, order)
     }
 }
 
-fn check_format(found: u32) -> Result<()> {
-    if found > FORMAT_VERSION {
-        Err(Error::NewerFormat { what: "command", found, known: FORMAT_VERSION })
-    } else {
-        Ok(())
+fn decode(bytes: &[u8]) -> Result<Command> {
+    let command = Command::decode(bytes).map_err(|error| Error::row("command", error))?;
+    if command.version > FORMAT_VERSION {
+        return Err(Error::NewerFormat { what: "command", found: command.version, known: FORMAT_VERSION });
     }
+    Ok(command)
 }

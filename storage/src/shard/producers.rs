@@ -17,7 +17,6 @@ mod table;
 
 use galoo_proto::{
     Hlc,
-    append::Part,
     command::{Appended, BatchId, Mutated, Outcome, outcome, rejection::Reason},
     ids::producer_group,
     limits::{
@@ -29,7 +28,11 @@ use galoo_proto::{
 use self::table::Place;
 pub(super) use self::table::Table;
 pub(crate) use self::{outcomes::unfold, table::unpack};
-use super::{events::content_hash, registered, rejected, turn::Turn};
+use super::{
+    events::{Append, content_hash},
+    registered, rejected,
+    turn::Turn,
+};
 use crate::{
     Error, Result,
     engine::{Direction, Family},
@@ -53,8 +56,8 @@ pub(super) enum Repeat {
 }
 
 impl Turn {
-    pub(super) fn repeat_of_events(&mut self, batch: &BatchId, part: Part<'_>) -> Result<Repeat> {
-        let events = part.events;
+    pub(super) fn repeat_of_events(&mut self, batch: &BatchId, append: Append<'_>) -> Result<Repeat> {
+        let events = append.events;
         let first = match self.admit(batch)? {
             Admission::Refused(outcome) => return Ok(Repeat::Answered(outcome)),
             Admission::BelowFloor => {
@@ -72,7 +75,7 @@ impl Turn {
             return Ok(Repeat::Answered(duplicate(outcome)));
         }
         if self.is_from_before_split(&outcome) {
-            return Ok(match stored_of_batch(part, first.batch_events) {
+            return Ok(match stored_of_batch(append, first.batch_events) {
                 _ if !grows => Repeat::Answered(duplicate(stored_before_split(&outcome))),
                 Some(count) if count == events.len() => Repeat::Answered(duplicate(stored_before_split(&outcome))),
                 Some(count) => Repeat::Grown { count },
@@ -269,9 +272,9 @@ fn conflict(batch: &BatchId) -> Outcome {
 }
 
 /// How many of a part's events are among the first so many of its batch; `None` where that was not said.
-fn stored_of_batch(part: Part<'_>, batch_events: u32) -> Option<usize> {
-    let is_said = batch_events > 0 && part.places.len() == part.events.len();
-    is_said.then(|| part.places.partition_point(|place| *place < batch_events))
+fn stored_of_batch(append: Append<'_>, batch_events: u32) -> Option<usize> {
+    let is_said = batch_events > 0 && append.places.len() == append.events.len();
+    is_said.then(|| append.places.partition_point(|place| *place < batch_events))
 }
 
 /// What is said of events that were stored before a split: their sequence numbers have others between them.

@@ -5,8 +5,7 @@
 
 use galoo_proto::{
     Keyspace,
-    append::PropertyRef,
-    command::{Outcome, PropertiesDeclared, outcome},
+    command::{Outcome, PropertiesDeclared, PropertyKinds, outcome},
     limits::PROPERTIES_MAX,
     record,
     value::PropertyDeclarations,
@@ -26,15 +25,15 @@ const SEEN_MS: u64 = 3_600_000;
 
 impl Turn {
     /// Adds new names and kinds to the catalog. Beyond its limit a name gets no column; its values are kept all the same.
-    pub(super) fn learn_properties<'a>(&mut self, properties: impl Iterator<Item = PropertyRef<'a>>) {
+    pub(super) fn learn_properties(&mut self, properties: &[PropertyKinds]) {
         let now_ms = self.hlc.millis();
-        for (name, kinds) in properties {
+        for PropertyKinds { name, kinds } in properties {
             let known = self.properties.get(name).copied();
             if known.is_none() && self.state.properties >= PROPERTIES_MAX {
                 continue;
             }
             let before = known.unwrap_or(record::Property { first_seen_ms: now_ms, ..Default::default() });
-            let kinds = Kinds(before.kinds as u8).with(Kinds(kinds as u8)).0.into();
+            let kinds = Kinds(before.kinds as u8).with(Kinds(*kinds as u8)).0.into();
             let last_seen_ms = before.last_seen_ms.max(now_ms / SEEN_MS * SEEN_MS);
             let seen = record::Property { kinds, last_seen_ms, ..before };
             if known == Some(seen) {
@@ -43,7 +42,7 @@ impl Turn {
             self.state.properties += u64::from(known.is_none());
             self.state.properties_revision += u64::from(known.is_none_or(|known| known.kinds != seen.kinds));
             self.put(Family::Meta, key::property(self.keyspace, name), seen.encode_to_vec());
-            self.properties.insert(name.to_owned(), seen);
+            self.properties.insert(name.clone(), seen);
         }
     }
 

@@ -4,7 +4,6 @@ use std::{collections::BTreeMap, ops::Range, sync::Arc};
 
 use galoo_proto::{
     ChunkId, Hlc, Keyspace, RollupId, Seq, Token, TokenRange,
-    append::{Append, Part},
     command::{EventsDropped, GcTimeMoved, Outcome, Sealed, Split, command::Body, outcome, rejection::Reason},
     record,
 };
@@ -12,6 +11,7 @@ use prost::Message;
 
 use super::{
     FORMAT_VERSION, HashMap, Recent, Shard,
+    events::Append,
     families::{Families, read_families},
     merge::{self, Invited},
     new_chunk,
@@ -71,10 +71,10 @@ pub(super) struct Turn {
 
 /// What a shard is told.
 pub(super) enum Order<'a> {
-    /// Any other command.
+    /// A command addressed to this shard.
     Command(Option<Body>),
-    /// Its part of an append.
-    Part(&'a Append<'a>, Part<'a>),
+    /// This shard's part of an `AppendParts` command.
+    Part(Append<'a>),
 }
 
 /// Events that follow each other in one chunk.
@@ -129,11 +129,6 @@ impl Turn {
     /// The entry that commands are of.
     pub(super) fn entered(&self) -> u64 {
         self.entered
-    }
-
-    /// Whether there is something to be written.
-    pub(super) fn is_begun(&self) -> bool {
-        self.begun
     }
 
     /// Goes on to the entry at `index`.
@@ -301,16 +296,15 @@ impl Turn {
         self.state.hlc = self.hlc.0;
         self.taken = true;
         match order {
-            Order::Part(append, part) => self.append(append, part),
+            Order::Part(append) => self.append(append),
             Order::Command(body) => self.run(body, invited),
         }
     }
 
     fn run(&mut self, body: Option<Body>, invited: &Invited) -> Result<Outcome> {
         match body {
-            None | Some(Body::Append(_) | Body::AppendParts(_)) => {
-                Err(Error::row("command", "it has no body for a shard"))
-            }
+            None | Some(Body::AppendParts(_)) => Err(Error::row("command", "it has no body for a shard")),
+            Some(Body::Append(append)) => self.append(Append::alone(&append)),
             Some(Body::Mutate(mutate)) => {
                 if let Some(rejected) = self.reroute(mutate.range) {
                     return Ok(rejected);

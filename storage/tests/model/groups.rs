@@ -151,7 +151,7 @@ impl Node {
     }
 
     /// Has the group apply what it lacks of a log, and write behind so many entries; returns the outcome of each part.
-    fn apply_together(&self, log: &[Entry], held: usize, bytes_max: usize) -> Vec<Outcome> {
+    fn apply_together(&self, log: &[Entry], per_write: usize, bytes_max: usize) -> Vec<Outcome> {
         let (places, mut batch) = (places(), WriteBatch::default());
         places[1..].iter().for_each(|fellow| fellow.put(places[0].keyspace, &mut batch));
         self.engine.write(std::mem::take(&mut batch)).expect("writes");
@@ -161,13 +161,15 @@ impl Node {
         let mut group =
             Group::new(places[0].shard, Open(shards.map(|one| one.with_staged_bytes_max(bytes_max)).collect()));
         let mut outcomes = Vec::new();
-        for some in left.chunks(held) {
+        for some in left.chunks(per_write) {
+            let mut encodings: Vec<Vec<Vec<u8>>> = Vec::new();
             for (index, entry) in some {
-                let commands: Vec<_> = entry.iter().map(|command| encoded(*index, command)).collect();
-                let commands: Vec<_> = commands.iter().map(Vec::as_slice).collect();
-                outcomes.extend(group.work_out([(*index, commands.as_slice())], &mut batch).expect("works out"));
+                encodings.push(entry.iter().map(|command| encoded(*index, command)).collect());
             }
-            group.stage(&mut batch).expect("stages");
+            let commands: Vec<Vec<&[u8]>> =
+                encodings.iter().map(|entry| entry.iter().map(Vec::as_slice).collect()).collect();
+            let entries = some.iter().zip(&commands).map(|((index, _), commands)| (*index, commands.as_slice()));
+            outcomes.extend(group.stage(entries, &mut batch).expect("stages").0);
             self.engine.write(std::mem::take(&mut batch)).expect("writes");
         }
         let parts = |outcome: Outcome| match outcome.result {
@@ -191,7 +193,7 @@ proptest! {
     #[test]
     fn shards_of_a_group_do_what_each_does_alone(
         log in prop::collection::vec(prop::collection::vec(told(), 0..3), 1..16),
-        held in 1usize..8,
+        per_write in 1usize..8,
         bytes_max in prop_oneof![0usize..4_000, Just(STAGED_BYTES_MAX)],
         flushed_at in prop_oneof![1usize..8, 8usize..60],
     ) {
@@ -201,11 +203,11 @@ proptest! {
 
         let memory = MemoryEngine::default();
         let together = Node::new(Arc::new(Flushing { memory: memory.clone(), left: flushed_at.into() }));
-        prop_assert_eq!(&together.apply_together(&log, held, bytes_max), &expected);
+        prop_assert_eq!(&together.apply_together(&log, per_write, bytes_max), &expected);
         prop_assert_eq!(together.sums(), alone.sums());
 
         memory.crash();
-        let again = together.apply_together(&log, 1 + held % 3, STAGED_BYTES_MAX);
+        let again = together.apply_together(&log, 1 + per_write % 3, STAGED_BYTES_MAX);
         for (again, first) in again.iter().rev().zip(expected.iter().rev()) {
             prop_assert!(again == first || *again == Outcome::default(), "{:?}, and first {:?}", again, first);
         }

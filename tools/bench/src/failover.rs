@@ -19,7 +19,7 @@ use crate::{
     connect,
     etcd::{PutRequest, kv_client::KvClient},
 };
-use galoo_bench::Load;
+use galoo_cli::load_loop::Load;
 
 /// Between the beginnings of two writes.
 const WRITE_EVERY: Duration = Duration::from_millis(5);

@@ -7,7 +7,7 @@ mod failover;
 use std::{net::SocketAddr, time::Instant};
 
 use clap::Parser;
-use galoo_bench::{Load, Report, closed_loop, connect};
+use galoo_cli::load_loop::{Load, Report, closed_loop, connect};
 use serde_json::json;
 use tokio_stream::wrappers::TcpListenerStream;
 use tonic::{Request, Response, Status};

@@ -392,7 +392,7 @@ mod tests {
             });
             scrubbed.map(|_| read)
         };
-        let bytes = closed.values().map(|path| fs::metadata(path).expect("looks").len()).sum();
+        let bytes: u64 = closed.values().map(|path| fs::metadata(path).expect("looks").len()).sum();
         assert_eq!(read().expect("is whole"), bytes);
         assert_eq!(log.scrub(&mut |_| ControlFlow::Break(())).expect("ends"), ControlFlow::Break(()));
         for path in closed.values().chain([&open]) {

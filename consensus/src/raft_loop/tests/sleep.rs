@@ -13,7 +13,7 @@ impl Nodes {
         let leader = nodes.leader();
         nodes.loops[leader].propose(GROUP, Ticket(0), b"first").expect("proposed");
         nodes.pass(20);
-        assert_eq!(nodes.awake(), []);
+        assert_eq!(nodes.awake(), [0; 0]);
         (nodes, leader)
     }
 
@@ -59,7 +59,7 @@ fn a_group_in_which_nothing_happens_sends_nothing_and_keeps_its_lease() {
     assert_eq!(of_group, 0);
     assert_eq!(of_nodes, 50 * 2 * 2, "every second tick one from the leader's node to each other one, and back");
     assert_eq!(nodes.ask(leader), Some(Grant::Lease));
-    assert_eq!(nodes.awake(), [], "a read under a lease wakes nobody");
+    assert_eq!(nodes.awake(), [0; 0], "a read under a lease wakes nobody");
 }
 
 #[test]
@@ -71,7 +71,7 @@ fn a_proposal_wakes_the_group_and_is_applied_everywhere() {
     assert!(nodes.applied[leader].iter().any(|(_, data)| data == b"second"), "at once");
     nodes.pass(20);
     assert!(nodes.applied.iter().all(|applied| *applied == nodes.applied[leader]));
-    assert_eq!(nodes.awake(), []);
+    assert_eq!(nodes.awake(), [0; 0]);
 }
 
 #[test]
@@ -80,11 +80,11 @@ fn a_follower_that_dies_wakes_nobody_and_is_served_when_it_comes_back() {
     let dead = (leader + 1) % 3;
     nodes.cut_off.insert(dead as u64 + 1);
     assert_eq!(nodes.pass(100).0, 0);
-    assert_eq!(nodes.awake(), []);
+    assert_eq!(nodes.awake(), [0; 0]);
     // The others do not wait for it before they sleep again.
     nodes.loops[leader].propose(GROUP, Ticket(1), b"second").expect("proposed");
     nodes.pass(20);
-    assert_eq!(nodes.awake(), []);
+    assert_eq!(nodes.awake(), [0; 0]);
     nodes.restart(dead, 1 << 32);
     nodes.cut_off.clear();
     nodes.pass(20);
@@ -194,5 +194,5 @@ fn a_leader_that_comes_back_calls_to_sleep_anew() {
     nodes.tick();
     assert_eq!(nodes.awake(), [0, 1, 2]);
     nodes.pass(20);
-    assert_eq!(nodes.awake(), []);
+    assert_eq!(nodes.awake(), [0; 0]);
 }

@@ -114,7 +114,7 @@ async fn asked(world: &World, groups: &[&str], aggregates: &[&str], conditions: 
 }
 
 proptest! {
-    #![proptest_config(ProptestConfig::with_cases(500))]
+    #![proptest_config(ProptestConfig::with_cases(galoo_harness::tier::pick(40, 500)))]
 
     /// P4: whatever is asked, the answer is that of the events.
     #[test]
@@ -138,7 +138,7 @@ proptest! {
 }
 
 proptest! {
-    #![proptest_config(ProptestConfig::with_cases(100))]
+    #![proptest_config(ProptestConfig::with_cases(galoo_harness::tier::pick(10, 100)))]
 
     /// P4: and whatever the rollup is. It is asked for some of what it has, in any buckets.
     #[test]

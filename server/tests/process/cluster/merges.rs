@@ -66,8 +66,8 @@ fn shards_of_a_group_are_read_before_they_are_written() {
     }
 }
 
-/// Batches of many producers are answered before their shards write them: none is lost or stored twice when shards are split under them, nor when all
-/// nodes die with what they hold.
+/// Batches from many producers to multi-shard groups are stored exactly once, across concurrent shard splits and a
+/// crash of all nodes.
 #[test]
 fn batches_for_many_shards_survive_splits_and_kills() {
     const BATCH: u64 = 50;

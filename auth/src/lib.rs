@@ -1,0 +1,34 @@
+//! Credentials and encryption, shared by all protocols: user names, SCRAM-SHA-256 passwords and TLS certificates.
+//!
+//! This crate opens no sockets and stores no users. The replicated metadata stores a [`Verifier`] for each user, and a
+//! protocol carries the messages of an [`Exchange`].
+
+mod scram;
+mod tls;
+mod users;
+
+pub use crate::scram::{Exchange, MECHANISM, NoVerifier, Verifier};
+pub use crate::tls::{Tls, TlsError};
+pub use crate::users::{Login, USER_NAME_BYTES_MAX, check_user_name};
+
+/// Invalid input from a client. Retrying with the same input fails again.
+#[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
+pub enum AuthError {
+    /// The user name is empty, too long or contains a control character.
+    #[error(
+        "user name {shown:?} has {bytes} bytes; it must have 1 to {max} bytes and no control characters",
+        max = USER_NAME_BYTES_MAX
+    )]
+    InvalidUserName {
+        /// The name, truncated to [`USER_NAME_BYTES_MAX`] characters.
+        shown: String,
+        /// The length of the full name in bytes.
+        bytes: usize,
+    },
+    /// A SCRAM message is malformed. The text describes the expected form.
+    #[error("malformed SCRAM message: {0}")]
+    MalformedScram(&'static str),
+    /// The client requires SCRAM channel binding. It must reconnect without it.
+    #[error("channel binding is not supported by galoo")]
+    ChannelBinding,
+}

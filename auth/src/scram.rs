@@ -1,0 +1,225 @@
+//! Passwords: what is kept of one, and the proof that a client knows it (SCRAM-SHA-256, RFC 5802 and 7677).
+//!
+//! ```text
+//! client   n,,n=,r=NONCE
+//! server   r=NONCES,s=SALT,i=ITERATIONS          NONCES = the client's and the server's
+//! client   c=biws,r=NONCES,p=PROOF
+//! server   v=SIGNATURE
+//! ```
+//! Neither the password nor anything that would do for it is kept or sent. Who the client is says its startup message, as in
+//! PostgreSQL, and not the exchange. The exchange is not bound to a TLS channel: who asks for that is refused. Pure but for the
+//! salt of a new password.
+
+use std::fmt;
+use std::str::FromStr;
+
+use base64::Engine;
+use base64::engine::general_purpose::STANDARD as BASE64;
+use ring::{digest, hmac};
+use subtle::ConstantTimeEq;
+
+use crate::AuthError;
+
+/// The one mechanism that is offered.
+pub const MECHANISM: &str = "SCRAM-SHA-256";
+
+/// Iterations of a password's hash, as PostgreSQL takes them by default and RFC 7677 asks for at least.
+const ITERATIONS: u32 = 4_096;
+
+/// Bytes of a SHA-256.
+const HASH_BYTES: usize = 32;
+
+/// Bytes of a salt that is made up, as of one that is drawn.
+const SALT_BYTES: usize = 16;
+
+/// Bytes of a salt that a client has drawn.
+const SALT_BYTES_MAX: usize = 64;
+
+/// What is kept of a password: `SCRAM-SHA-256$iterations:salt$StoredKey:ServerKey`, as PostgreSQL keeps it.
+#[derive(Clone, PartialEq, Eq)]
+pub struct Verifier {
+    iterations: u32,
+    salt: Vec<u8>,
+    stored_key: [u8; HASH_BYTES],
+    server_key: [u8; HASH_BYTES],
+}
+
+/// A text is no [`Verifier`].
+#[derive(Debug, Clone, Copy, PartialEq, Eq, thiserror::Error)]
+#[error("it is not SCRAM-SHA-256$iterations:salt$StoredKey:ServerKey")]
+pub struct NoVerifier;
+
+impl Verifier {
+    /// Hashes a password with a new salt, which takes a millisecond or two.
+    pub fn of(password: &str) -> Self {
+        let kept = postgres_protocol::password::scram_sha_256(password.as_bytes());
+        kept.parse().expect("it is written as PostgreSQL keeps it")
+    }
+
+    /// Makes one up for a name that no user has, always the same for a name and a secret, so that who tries names learns nothing.
+    pub fn of_nobody(name: &str, secret: &str) -> Self {
+        let hash = hash_of(secret.as_bytes(), name.as_bytes());
+        Self { iterations: ITERATIONS, salt: hash[..SALT_BYTES].to_vec(), stored_key: hash, server_key: hash }
+    }
+}
+
+impl FromStr for Verifier {
+    type Err = NoVerifier;
+
+    fn from_str(text: &str) -> Result<Self, NoVerifier> {
+        let parts = || {
+            let (how, keys) = text.strip_prefix(MECHANISM)?.strip_prefix('$')?.split_once('$')?;
+            let ((iterations, salt), (stored, server)) = (how.split_once(':')?, keys.split_once(':')?);
+            let key = |text: &str| BASE64.decode(text).ok()?.try_into().ok();
+            let iterations = iterations.parse::<u32>().ok().filter(|count| (1..1 << 31).contains(count))?;
+            let salt = BASE64.decode(salt).ok().filter(|salt| (1..=SALT_BYTES_MAX).contains(&salt.len()))?;
+            Some(Self { iterations, salt, stored_key: key(stored)?, server_key: key(server)? })
+        };
+        parts().ok_or(NoVerifier)
+    }
+}
+
+impl fmt::Display for Verifier {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        let [salt, stored, server] = [&self.salt[..], &self.stored_key, &self.server_key].map(|key| BASE64.encode(key));
+        write!(f, "{MECHANISM}${}:{salt}${stored}:{server}", self.iterations)
+    }
+}
+
+/// Says nothing of it: whoever has it can try passwords, and can play the server.
+impl fmt::Debug for Verifier {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.debug_struct("Verifier").finish_non_exhaustive()
+    }
+}
+
+fn hash_of(key: &[u8], message: &[u8]) -> [u8; HASH_BYTES] {
+    let tag = hmac::sign(&hmac::Key::new(hmac::HMAC_SHA256, key), message);
+    let mut hash = [0; HASH_BYTES];
+    hash.copy_from_slice(tag.as_ref());
+    hash
+}
+
+/// An exchange whose client has still to prove that it knows the password.
+pub struct Exchange {
+    verifier: Verifier,
+    /// Both first messages, which the proof is over.
+    said: String,
+    /// How the client's last message must begin.
+    begins: String,
+}
+
+impl Exchange {
+    /// Takes the client's first message and a nonce; returns what to answer too.
+    pub fn begin(verifier: Verifier, first: &str, nonce: &str) -> Result<(Self, String), AuthError> {
+        let malformed = || AuthError::MalformedScram("the first one is n,,n=NAME,r=NONCE");
+        // A client that could bind the channel says `y`, and that it was not asked to.
+        let (header, bare) = match (first.strip_prefix("n,,"), first.strip_prefix("y,,")) {
+            (Some(bare), _) => ("n,,", bare),
+            (_, Some(bare)) => ("y,,", bare),
+            _ if first.starts_with("p=") => return Err(AuthError::ChannelBinding),
+            _ => return Err(malformed()),
+        };
+        let (_, rest) = bare.split_once(',').filter(|(name, _)| name.starts_with("n=")).ok_or_else(malformed)?;
+        let client = rest.split(',').next().and_then(|part| part.strip_prefix("r="));
+        let client = client.filter(|nonce| !nonce.is_empty()).ok_or_else(malformed)?;
+        let answer = format!("r={client}{nonce},s={},i={}", BASE64.encode(&verifier.salt), verifier.iterations);
+        let begins = format!("c={},r={client}{nonce}", BASE64.encode(header));
+        Ok((Self { verifier, said: format!("{bare},{answer}"), begins }, answer))
+    }
+
+    /// Takes the client's last message, and returns what proves to it that the server knows the password too; `None` when the client
+    /// does not know it.
+    pub fn finish(&self, last: &str) -> Result<Option<String>, AuthError> {
+        let malformed = || AuthError::MalformedScram("the last one is c=BINDING,r=NONCES,p=PROOF");
+        let (unproved, proof) = last.rsplit_once(",p=").ok_or_else(malformed)?;
+        if unproved != self.begins {
+            return Err(malformed());
+        }
+        let mut client_key: [u8; HASH_BYTES] =
+            BASE64.decode(proof).ok().and_then(|proof| proof.try_into().ok()).ok_or_else(malformed)?;
+        let said = format!("{},{unproved}", self.said);
+        let signature = hash_of(&self.verifier.stored_key, said.as_bytes());
+        client_key.iter_mut().zip(signature).for_each(|(byte, signed)| *byte ^= signed);
+        let stored_key = digest::digest(&digest::SHA256, &client_key);
+        let is_known = bool::from(stored_key.as_ref().ct_eq(&self.verifier.stored_key));
+        let answer = || format!("v={}", BASE64.encode(hash_of(&self.verifier.server_key, said.as_bytes())));
+        Ok(is_known.then(answer))
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use postgres_protocol::authentication::sasl::{ChannelBinding, ScramSha256};
+
+    use super::*;
+
+    /// Runs an exchange with the client that tokio-postgres has; it checks what the server proves.
+    fn knows(verifier: &Verifier, password: &str, binding: ChannelBinding) -> bool {
+        let text = |message: &[u8]| String::from_utf8(message.to_vec()).unwrap();
+        let mut client = ScramSha256::new(password.as_bytes(), binding);
+        let (exchange, answer) = Exchange::begin(verifier.clone(), &text(client.message()), "server").unwrap();
+        client.update(answer.as_bytes()).unwrap();
+        let proved = exchange.finish(&text(client.message())).unwrap();
+        proved.is_some_and(|proof| client.finish(proof.as_bytes()).is_ok())
+    }
+
+    #[test]
+    fn only_who_knows_the_password_can_prove_it() {
+        let verifier = Verifier::of("päss, w=rd");
+        assert!(knows(&verifier, "päss, w=rd", ChannelBinding::unsupported()));
+        assert!(knows(&verifier, "päss, w=rd", ChannelBinding::unrequested()));
+        assert!(!knows(&verifier, "pass, w=rd", ChannelBinding::unsupported()));
+        assert!(!knows(&Verifier::of_nobody("ann", "secret"), "", ChannelBinding::unsupported()));
+    }
+
+    /// The example of RFC 7677, section 3.
+    #[test]
+    fn the_exchange_is_the_standards() {
+        let salted = hex("c4a49510323ab4f952cac1fa99441939e78ea74d6be81ddf7096e87513dc615d");
+        let stored_key = digest::digest(&digest::SHA256, &hash_of(&salted, b"Client Key"));
+        let verifier = Verifier {
+            iterations: 4_096,
+            salt: BASE64.decode("W22ZaJ0SNY7soEsUEjb6gQ==").unwrap(),
+            stored_key: stored_key.as_ref().try_into().unwrap(),
+            server_key: hash_of(&salted, b"Server Key"),
+        };
+        let nonce = "%hvYDpWUa2RaTCAfuxFIlj)hNlF$k0";
+        let (exchange, answer) = Exchange::begin(verifier, "n,,n=user,r=rOprNGfwEbeRWgbNEkqO", nonce).unwrap();
+        assert_eq!(answer, "r=rOprNGfwEbeRWgbNEkqO%hvYDpWUa2RaTCAfuxFIlj)hNlF$k0,s=W22ZaJ0SNY7soEsUEjb6gQ==,i=4096");
+        let last = "c=biws,r=rOprNGfwEbeRWgbNEkqO%hvYDpWUa2RaTCAfuxFIlj)hNlF$k0,\
+                    p=dHzbZapWIk4jUhN+Ute9ytag9zjfMHgsqmmiz7AndVQ=";
+        assert_eq!(exchange.finish(last).unwrap().unwrap(), "v=6rriTRBi23WpRR/wtup+mMhUZUn/dB5nLTJRsjl95G4=");
+    }
+
+    fn hex(text: &str) -> Vec<u8> {
+        (0..text.len()).step_by(2).map(|at| u8::from_str_radix(&text[at..at + 2], 16).unwrap()).collect()
+    }
+
+    #[test]
+    fn broken_messages_are_errors() {
+        let verifier = Verifier::of("x");
+        for first in ["", "n", "n,,", "n,,n=", "n,,n=,r=", "n,,r=1,n=", "n,a=x,n=,r=1", "x,,n=,r=1", "n,,m=1,n=,r=1"] {
+            let error = Exchange::begin(verifier.clone(), first, "2").err().unwrap();
+            assert!(matches!(error, AuthError::MalformedScram(_)), "{first:?}");
+        }
+        let bound = "p=tls-server-end-point,,n=,r=1";
+        assert_eq!(Exchange::begin(verifier.clone(), bound, "2").err(), Some(AuthError::ChannelBinding));
+        let (exchange, _) = Exchange::begin(verifier, "n,,n=,r=1", "2").unwrap();
+        for last in
+            ["", "p=", "c=biws,r=12", "c=biws,r=12,p=", "c=biws,r=12,p=AAAA", "c=eSws,r=12,p=AAAA", "c=biws,r=1,p=AAAA"]
+        {
+            assert!(matches!(exchange.finish(last), Err(AuthError::MalformedScram(_))), "{last:?}");
+        }
+    }
+
+    #[test]
+    fn what_is_kept_reads_as_it_is_written() {
+        let verifier = Verifier::of("secret");
+        assert_eq!(verifier.to_string().parse(), Ok(verifier.clone()));
+        assert_eq!(format!("{verifier:?}"), "Verifier { .. }");
+        for broken in ["", "secret", "SCRAM-SHA-256$0:YQ==$YQ==:YQ==", "SCRAM-SHA-256$4096:YQ==$YQ==:YQ=="] {
+            assert_eq!(broken.parse::<Verifier>(), Err(NoVerifier), "{broken:?}");
+        }
+    }
+}

@@ -1,0 +1,89 @@
+//! Encryption: the node's certificate, read again when its file was replaced.
+//!
+//! Certificates live for weeks; whoever renews one writes the files, and connections that come later get it. While the new files do
+//! not fit together, clients get the certificate from before.
+
+use std::fmt;
+use std::path::{Path, PathBuf};
+use std::sync::{Arc, Mutex, PoisonError};
+use std::time::SystemTime;
+
+use tokio_rustls::TlsAcceptor;
+use tokio_rustls::rustls::ServerConfig;
+use tokio_rustls::rustls::crypto::ring;
+use tokio_rustls::rustls::pki_types::pem::PemObject;
+use tokio_rustls::rustls::pki_types::{CertificateDer, PrivateKeyDer};
+
+/// A certificate with its key, as files in PEM.
+pub struct Tls {
+    certificate: PathBuf,
+    key: PathBuf,
+    loaded: Mutex<Loaded>,
+}
+
+struct Loaded {
+    /// As the files were at the last try to read them.
+    written: [Written; 2],
+    acceptor: TlsAcceptor,
+}
+
+/// When a file was last written, and its bytes.
+type Written = Option<(SystemTime, u64)>;
+
+/// A certificate or its key cannot be used.
+#[derive(Debug, thiserror::Error)]
+#[error("{path}: {reason}", path = path.display())]
+pub struct TlsError {
+    path: PathBuf,
+    reason: String,
+}
+
+impl fmt::Debug for Tls {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.debug_struct("Tls").field("certificate", &self.certificate).field("key", &self.key).finish_non_exhaustive()
+    }
+}
+
+impl Tls {
+    /// Reads a certificate, with those that lead from it to its authority behind it, and its private key.
+    ///
+    /// # Errors
+    /// A file is not there or holds no PEM, or the two do not belong together.
+    pub fn open(certificate: PathBuf, key: PathBuf) -> Result<Self, TlsError> {
+        let loaded = Loaded { written: written(&certificate, &key), acceptor: load(&certificate, &key)? };
+        Ok(Self { certificate, key, loaded: Mutex::new(loaded) })
+    }
+
+    /// What the next client is to get.
+    pub fn acceptor(&self) -> TlsAcceptor {
+        let mut loaded = self.loaded.lock().unwrap_or_else(PoisonError::into_inner);
+        let written = written(&self.certificate, &self.key);
+        if written != loaded.written {
+            loaded.written = written;
+            match load(&self.certificate, &self.key) {
+                Ok(acceptor) => loaded.acceptor = acceptor,
+                Err(error) => tracing::warn!(%error, "the new certificate cannot be used; clients get the former one"),
+            }
+        }
+        loaded.acceptor.clone()
+    }
+}
+
+fn written(certificate: &Path, key: &Path) -> [Written; 2] {
+    [certificate, key].map(|path| {
+        let file = path.metadata().ok()?;
+        Some((file.modified().ok()?, file.len()))
+    })
+}
+
+fn load(certificate: &Path, key: &Path) -> Result<TlsAcceptor, TlsError> {
+    let failed =
+        |path: &Path, reason: &dyn fmt::Display| TlsError { path: path.to_owned(), reason: reason.to_string() };
+    let chain = CertificateDer::pem_file_iter(certificate).and_then(Iterator::collect::<Result<Vec<_>, _>>);
+    let chain = chain.map_err(|error| failed(certificate, &error))?;
+    let secret = PrivateKeyDer::from_pem_file(key).map_err(|error| failed(key, &error))?;
+    let config = ServerConfig::builder_with_provider(Arc::new(ring::default_provider()));
+    let config = config.with_safe_default_protocol_versions().map(|config| config.with_no_client_auth());
+    let config = config.and_then(|config| config.with_single_cert(chain, secret));
+    Ok(TlsAcceptor::from(Arc::new(config.map_err(|error| failed(certificate, &error))?)))
+}

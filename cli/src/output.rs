@@ -1,0 +1,61 @@
+//! What commands print: tables for people, one JSON value a line for programs.
+
+use std::{
+    fmt::Display,
+    io::{ErrorKind, Write},
+};
+
+use comfy_table::{Table, presets::NOTHING};
+pub(crate) use galoo_proto::json::{bucket_json, columns_json, value_json};
+use galoo_proto::value::StoredEvent;
+use serde_json::json;
+
+use super::Failure;
+
+/// Prints a line; fails with [`Failure::Unread`] when whoever read the output is gone.
+pub fn line(text: impl Display) -> Result<(), Failure> {
+    printed(writeln!(std::io::stdout(), "{text}"))
+}
+
+/// What writing to standard output came to.
+pub(crate) fn printed(written: std::io::Result<()>) -> Result<(), Failure> {
+    written.map_err(|error| match error.kind() {
+        ErrorKind::BrokenPipe => Failure::Unread,
+        _ => Failure::Failed(anyhow::Error::new(error).context("cannot write to standard output")),
+    })
+}
+
+/// Says something beside the output; where nobody hears it, nothing is lost.
+pub fn say(text: impl Display) {
+    let _ = writeln!(std::io::stderr(), "{text}");
+}
+
+/// Prints rows under a header, columns aligned; fails as [`line()`] does.
+pub fn table(header: &[&str], rows: impl IntoIterator<Item = Vec<String>>) -> Result<(), Failure> {
+    let mut table = Table::new();
+    table.load_preset(NOTHING).set_header(header);
+    rows.into_iter().for_each(|row| {
+        table.add_row(row);
+    });
+    line(table)
+}
+
+/// An event as one JSON object; the properties' text stays as it is.
+pub fn event_json(stored: &StoredEvent) -> String {
+    let event = stored.event.clone().unwrap_or_default();
+    let properties = if event.properties.is_empty() { "{}" } else { &event.properties };
+    format!(
+        r#"{{"player_id":{},"event_time_ms":{},"event_type":{},"shard":{},"seq":{},"properties":{properties}}}"#,
+        json!(event.player_id),
+        event.event_time_ms,
+        json!(event.event_type),
+        stored.shard,
+        stored.seq,
+    )
+}
+
+/// A time as people read it.
+pub fn time_text(unix_ms: i64) -> String {
+    chrono::DateTime::from_timestamp_millis(unix_ms)
+        .map_or_else(|| unix_ms.to_string(), |time| time.format("%Y-%m-%d %H:%M:%S%.3f").to_string())
+}

@@ -1,0 +1,118 @@
+//! `galoo export` and `galoo forget`: everything that is known of a player, and the end of it.
+
+use std::io::Write;
+
+use clap::Args;
+use futures::StreamExt;
+use galoo_client::Client;
+use galoo_proto::{
+    Hlc,
+    admin::ErasedPlace,
+    data::{ExportPlayerRequest, RollupRow},
+};
+use serde_json::json;
+
+use super::{
+    Connection, Failure,
+    data::{cell_json, player_id},
+    output,
+};
+
+#[derive(Args)]
+pub struct ExportArgs {
+    /// The player
+    #[arg(value_parser = player_id())]
+    player: String,
+    #[arg(long)]
+    game: String,
+    #[command(flatten)]
+    connection: Connection,
+}
+
+/// Prints cells, events and rows of rollups as NDJSON, each line under what it is.
+pub(super) async fn export(args: ExportArgs) -> Result<(), Failure> {
+    let request = ExportPlayerRequest { game: args.game, player_id: args.player };
+    let mut pages = args.connection.connect().await?.export_player(request).await?.boxed();
+    while let Some(page) = pages.next().await {
+        let page = page?;
+        let mut out = std::io::stdout().lock();
+        let cells = page.cells.iter().map(|cell| format!(r#"{{"cell":{}}}"#, cell_json(cell)));
+        let events = page.events.iter().map(|event| format!(r#"{{"event":{}}}"#, output::event_json(event)));
+        let rows = page.rollup_rows.iter().map(|row| format!(r#"{{"rollup_row":{}}}"#, row_json(row)));
+        let written = cells.chain(events).chain(rows).try_for_each(|line| writeln!(out, "{line}"));
+        output::printed(written.and_then(|()| out.flush()))?;
+    }
+    Ok(())
+}
+
+/// A row of a rollup's table as one JSON object; the columns stay in their order.
+fn row_json(RollupRow { table, columns }: &RollupRow) -> String {
+    format!(r#"{{"table":{},"columns":{}}}"#, json!(table), output::columns_json(columns))
+}
+
+#[derive(Args)]
+pub struct ForgetArgs {
+    /// The player
+    #[arg(value_parser = player_id(), required_unless_present = "pending")]
+    player: Option<String>,
+    /// Forget nobody: list the players of whom nodes still hold what is hidden, or that one
+    #[arg(long)]
+    pending: bool,
+    #[arg(long)]
+    game: String,
+    #[command(flatten)]
+    connection: Connection,
+}
+
+pub(super) async fn forget(args: ForgetArgs) -> Result<(), Failure> {
+    let client = args.connection.connect().await?;
+    let player = match args.player {
+        Some(player) if !args.pending => player,
+        player => return pending(&client, &args.game, player.as_deref(), args.connection.json).await,
+    };
+    let receipt = client.forget_player(&args.game, &player).await?;
+    let forgotten_at_ms = Hlc(receipt.hlc).millis();
+    if args.connection.json {
+        let place = |ErasedPlace { place, count, done, clean }| json!({"place": place, "count": count, "done": done, "clean": clean});
+        return output::line(json!({
+            "player_id": player,
+            "forgotten_at_ms": forgotten_at_ms,
+            "shard": receipt.shard,
+            "through_seq": receipt.through_seq,
+            "places": receipt.places.into_iter().map(place).collect::<Vec<_>>(),
+        }));
+    }
+    let at = output::time_text(forgotten_at_ms.cast_signed());
+    output::line(format_args!("forgot {player} at {at}, up to #{} of s{}", receipt.through_seq, receipt.shard))?;
+    let row = |ErasedPlace { place, count, done, clean }| {
+        vec![place, count.map_or_else(String::new, |count: u64| count.to_string()), done, clean]
+    };
+    output::table(&["place", "held", "what is done", "no byte is left"], receipt.places.into_iter().map(row))
+}
+
+/// Asks every node, for all forgotten players or for one.
+async fn pending(client: &Client, game: &str, player: Option<&str>, json: bool) -> Result<(), Failure> {
+    let mut nodes = client.topology().await?.nodes;
+    nodes.sort_by_key(|node| node.id);
+    let mut told = Vec::new();
+    for node in nodes {
+        let pending = Client::connect(&node.addr).await?.list_erasures(game).await?;
+        let asked = pending.erasures.into_iter().filter(|one| player.is_none_or(|player| one.player_id == player));
+        told.extend(asked.map(|erasure| (node.id, erasure)));
+    }
+    if json {
+        let object = |(node, erasure): &(u64, galoo_proto::admin::Erasure)| {
+            let forgotten_at_ms = Hlc(erasure.hlc).millis();
+            json!({"node": node, "shard": erasure.shard, "player_id": erasure.player_id, "forgotten_at_ms": forgotten_at_ms})
+        };
+        output::line(serde_json::Value::from(told.iter().map(object).collect::<Vec<_>>()))
+    } else if told.is_empty() {
+        output::line("no node holds anything that is hidden")
+    } else {
+        let row = |(node, erasure): (u64, galoo_proto::admin::Erasure)| {
+            let at = output::time_text(Hlc(erasure.hlc).millis().cast_signed());
+            vec![format!("n{node}"), format!("s{}", erasure.shard), erasure.player_id, at]
+        };
+        output::table(&["node", "shard", "player", "forgotten at"], told.into_iter().map(row))
+    }
+}

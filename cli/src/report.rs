@@ -1,0 +1,210 @@
+//! `galoo report`: the questions of a SQL file and their answers, to send to somebody: as CSV, Markdown, or a web page with charts.
+
+mod chart;
+
+use std::{fmt::Write as _, io::Write as _, path::PathBuf};
+
+use anyhow::Context;
+use clap::{Args, ValueEnum};
+use tokio_postgres::types::Type;
+
+use super::{
+    Failure, output,
+    sql::{Asked, Session},
+};
+
+/// Rows of an answer; a report is for people.
+const ROWS_MAX: usize = 100_000;
+
+#[derive(Args)]
+pub struct ReportArgs {
+    /// A file of queries; a comment before one is its title
+    file: PathBuf,
+    #[arg(long, value_enum, default_value_t = Format::Md)]
+    format: Format,
+    #[command(flatten)]
+    asked: Asked,
+}
+
+#[derive(Clone, Copy, ValueEnum)]
+enum Format {
+    /// RFC 4180; an empty line between answers
+    Csv,
+    /// Markdown tables
+    Md,
+    /// One page without anything beside it, with a chart of each answer that has numbers
+    Html,
+}
+
+/// A query's answer.
+pub(super) struct Answer {
+    title: String,
+    header: Vec<String>,
+    types: Vec<Type>,
+    /// Cells as text; null has none.
+    rows: Vec<Vec<Option<String>>>,
+}
+
+pub(super) async fn run(args: ReportArgs) -> Result<(), Failure> {
+    let text = std::fs::read_to_string(&args.file).with_context(|| format!("cannot read {}", args.file.display()))?;
+    let session = Session::open(&args.asked).await?;
+    let mut answers = Vec::new();
+    for statement in super::sql::statements(&text).into_iter().filter(|statement| !is_comment(statement)) {
+        let (header, rows) = session.ask(statement, ROWS_MAX).await?;
+        // What answers no rows, as SET does, is no question.
+        if header.is_empty() {
+            continue;
+        }
+        let types = session.types(statement).await?;
+        answers.push(Answer { title: title(statement), header, types, rows });
+    }
+    let name = args.file.file_stem().map_or_else(String::new, |name| name.to_string_lossy().into_owned());
+    let report = match args.format {
+        Format::Csv => answers.iter().map(csv).collect::<Vec<_>>().join("\r\n"),
+        Format::Md => answers.iter().map(markdown).collect::<Vec<_>>().join("\n"),
+        Format::Html => page(&format!("{name} of {}", args.asked.game), &answers),
+    };
+    output::printed(std::io::stdout().write_all(report.as_bytes()))
+}
+
+fn is_comment(statement: &str) -> bool {
+    statement.lines().all(|line| line.trim().is_empty() || line.trim_start().starts_with("--"))
+}
+
+/// The comment before a query.
+fn title(statement: &str) -> String {
+    let lines = statement.lines().map(str::trim).skip_while(|line| line.is_empty());
+    let lines = lines.map_while(|line| line.strip_prefix("--")).map(str::trim);
+    lines.collect::<Vec<_>>().join(" ")
+}
+
+fn csv(answer: &Answer) -> String {
+    let cell = |text: &str| {
+        if text.contains(['"', ',', '\n', '\r']) {
+            format!("\"{}\"", text.replace('"', "\"\""))
+        } else {
+            text.to_owned()
+        }
+    };
+    let line = |cells: Vec<String>| cells.join(",") + "\r\n";
+    let mut text = line(answer.header.iter().map(|name| cell(name)).collect());
+    for row in &answer.rows {
+        // An empty string is quoted, so that it is not null.
+        let cells = row.iter().map(|one| {
+            one.as_deref().map_or_else(String::new, |text| if text.is_empty() { "\"\"".to_owned() } else { cell(text) })
+        });
+        text += &line(cells.collect());
+    }
+    text
+}
+
+fn is_number(kind: &Type) -> bool {
+    [Type::INT2, Type::INT4, Type::INT8, Type::FLOAT4, Type::FLOAT8, Type::NUMERIC].contains(kind)
+}
+
+fn markdown(answer: &Answer) -> String {
+    let cell = |text: &str| text.replace('\\', "\\\\").replace('|', "\\|").replace(['\n', '\r'], " ");
+    let line = |cells: Vec<String>| format!("| {} |\n", cells.join(" | "));
+    let mut text = if answer.title.is_empty() { String::new() } else { format!("## {}\n\n", answer.title) };
+    text += &line(answer.header.iter().map(|name| cell(name)).collect());
+    text += &line(answer.types.iter().map(|kind| if is_number(kind) { "---:" } else { "---" }.to_owned()).collect());
+    for row in &answer.rows {
+        text += &line(row.iter().map(|one| one.as_deref().map_or_else(String::new, cell)).collect());
+    }
+    text
+}
+
+fn escaped(text: &str) -> String {
+    text.replace('&', "&amp;").replace('<', "&lt;").replace('>', "&gt;").replace('"', "&quot;")
+}
+
+/// How the page looks; it follows the reader's light or dark.
+const STYLE: &str = "\
+:root { color-scheme: light dark; font: 15px/1.5 system-ui, sans-serif }
+body { max-width: 60rem; margin: 2rem auto; padding: 0 1rem }
+table { border-collapse: collapse; margin: 1rem 0; font-variant-numeric: tabular-nums }
+th, td { padding: .2rem .8rem; text-align: left; border-bottom: 1px solid #8884 }
+.number { text-align: right }
+svg { width: 100%; height: auto } text { fill: currentColor; font-size: 12px }
+details summary { cursor: pointer }";
+
+/// Rows that stand open below a chart.
+const ROWS_OPEN: usize = 20;
+
+fn page(title: &str, answers: &[Answer]) -> String {
+    let title = escaped(title);
+    let mut page = format!(
+        "<!doctype html>\n<html lang=\"en\"><head><meta charset=\"utf-8\"><title>{title}</title>\n\
+         <meta name=\"viewport\" content=\"width=device-width\">\n<style>\n{STYLE}\n</style></head>\n<body><h1>{title}</h1>\n"
+    );
+    for answer in answers {
+        let chart = chart::draw(answer).unwrap_or_default();
+        let open = if chart.is_empty() || answer.rows.len() <= ROWS_OPEN { " open" } else { "" };
+        let count = answer.rows.len();
+        let class =
+            |place: usize| if answer.types.get(place).is_some_and(is_number) { " class=\"number\"" } else { "" };
+        let cells = |tag: &str, cells: &mut dyn Iterator<Item = &str>| {
+            let cells =
+                cells.enumerate().map(|(place, text)| format!("<{tag}{}>{}</{tag}>", class(place), escaped(text)));
+            format!("<tr>{}</tr>\n", cells.collect::<String>())
+        };
+        // Writing to a string does not fail.
+        let _ = write!(
+            page,
+            "<h2>{}</h2>\n{chart}<details{open}><summary>{count} rows</summary>\n<table>\n",
+            escaped(&answer.title)
+        );
+        page += &cells("th", &mut answer.header.iter().map(String::as_str));
+        for row in &answer.rows {
+            page += &cells("td", &mut row.iter().map(|one| one.as_deref().unwrap_or_default()));
+        }
+        page += "</table></details>\n";
+    }
+    page + "</body></html>\n"
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    fn answer(types: &[Type], rows: &[&[Option<&str>]]) -> Answer {
+        let rows = rows.iter().map(|row| row.iter().map(|cell| cell.map(str::to_owned)).collect()).collect();
+        Answer { title: "a < b".to_owned(), header: vec!["day".into(), "n|m".into()], types: types.to_vec(), rows }
+    }
+
+    #[test]
+    fn answers_are_written_as_each_format_has_it() {
+        let answer = answer(&[Type::TEXT, Type::INT8], &[&[Some("a,\"b\"\n|"), Some("5")], &[Some(""), None]]);
+        assert_eq!(csv(&answer), "day,n|m\r\n\"a,\"\"b\"\"\n|\",5\r\n\"\",\r\n");
+        assert_eq!(markdown(&answer), "## a < b\n\n| day | n\\|m |\n| --- | ---: |\n| a,\"b\" \\| | 5 |\n|  |  |\n");
+        let page = page("x", &[answer]);
+        assert!(page.contains("<h2>a &lt; b</h2>") && page.contains("<td class=\"number\">5</td>"), "{page}");
+    }
+
+    #[test]
+    fn a_comment_is_the_title_of_what_follows() {
+        assert_eq!(title("\n -- players\n--  by day\nselect 1 -- one"), "players by day");
+        assert_eq!(title("select 1"), "");
+        assert!(is_comment("\n-- the end\n") && !is_comment("-- x\nselect 1"));
+    }
+
+    /// A time with numbers is drawn as lines, a name with numbers as bars, and nothing else is drawn.
+    #[test]
+    fn what_has_numbers_is_drawn() {
+        let days = answer(
+            &[Type::TIMESTAMP, Type::INT8],
+            &[
+                &[Some("2026-01-01 00:00:00"), Some("5")],
+                &[Some("2026-01-02 00:00:00"), None],
+                &[Some("2026-01-04 00:00:00"), Some("-1.5")],
+            ],
+        );
+        let drawn = chart::draw(&days).expect("a chart");
+        assert!(drawn.contains("<polyline") && drawn.contains("n|m") && !drawn.contains("NaN"), "{drawn}");
+        let names = answer(&[Type::TEXT, Type::INT8], &[&[Some("<sabre>"), Some("5")], &[None, Some("0")]]);
+        let drawn = chart::draw(&names).expect("a chart");
+        assert!(drawn.contains("&lt;sabre&gt;") && drawn.matches("<rect").count() == 2, "{drawn}");
+        assert!(chart::draw(&answer(&[Type::TEXT, Type::TEXT], &[&[Some("a"), Some("b")]])).is_none());
+        assert!(chart::draw(&answer(&[Type::TIMESTAMP, Type::INT8], &[])).is_none());
+    }
+}

@@ -1,0 +1,143 @@
+//! `galoo rollup`: list, verify, watch.
+
+use clap::Subcommand;
+use futures::TryStreamExt;
+use galoo_proto::{
+    admin::VerifyRollupRequest,
+    data::{RollupBucket, RollupColumn, WatchRollupRequest},
+    value::value::Kind,
+};
+use serde_json::json;
+
+use super::{Connection, Failure, output};
+
+#[derive(Subcommand)]
+pub enum RollupCommand {
+    /// List a game's rollups, and how many of the asked node's events each has in its cells; the others are added when it is
+    /// read. Where max_groups bounds the groups of a bucket it is told of how many events the group is not kept
+    #[command(after_help = "Example: galoo rollup list --game sc2")]
+    List {
+        #[arg(long)]
+        game: String,
+        #[command(flatten)]
+        connection: Connection,
+    },
+    /// Compare a rollup's table with what the events give: reads all events of that time
+    #[command(after_help = "Example: galoo rollup verify --game sc2 per_hour_1d")]
+    Verify {
+        /// One of its tables
+        table: String,
+        #[arg(long)]
+        game: String,
+        /// Buckets from this time on (Unix milliseconds)
+        #[arg(long, value_name = "TIME", allow_negative_numbers = true)]
+        from: Option<i64>,
+        /// Buckets before this time (Unix milliseconds)
+        #[arg(long, value_name = "TIME", allow_negative_numbers = true)]
+        to: Option<i64>,
+        #[command(flatten)]
+        connection: Connection,
+    },
+    /// Show a rollup's table, and each of its buckets anew whenever it changes, until Ctrl-C
+    #[command(after_help = "Example: galoo rollup watch --game sc2 per_minute")]
+    Watch {
+        /// One of its tables
+        table: String,
+        #[arg(long)]
+        game: String,
+        /// Buckets from this time on (Unix milliseconds); by default the last hundred
+        #[arg(long, value_name = "TIME", allow_negative_numbers = true)]
+        from: Option<i64>,
+        #[command(flatten)]
+        connection: Connection,
+    },
+}
+
+pub(super) async fn run(command: RollupCommand) -> Result<(), Failure> {
+    match command {
+        RollupCommand::List { game, connection } => list(&game, &connection).await,
+        RollupCommand::Verify { table, game, from, to, connection } => {
+            verify(VerifyRollupRequest { game, table, from_ms: from, to_ms: to }, &connection).await
+        }
+        RollupCommand::Watch { table, game, from, connection } => {
+            watch(WatchRollupRequest { game, table, from_ms: from }, &connection).await
+        }
+    }
+}
+
+async fn list(game: &str, connection: &Connection) -> Result<(), Failure> {
+    let told = connection.connect().await?.list_rollups(game).await?;
+    if connection.json {
+        let rollups = told.rollups.iter().map(|rollup| {
+            json!({
+                "rollup": rollup.name,
+                "tables": rollup.tables,
+                "covered": rollup.covered,
+                "events": rollup.events,
+                "other": rollup.other,
+                "statement": rollup.statement,
+            })
+        });
+        return output::line(json!({"node": told.node, "rollups": rollups.collect::<Vec<_>>()}));
+    }
+    let rows = told.rollups.into_iter().map(|rollup| {
+        let covered = format!("{} of {}", rollup.covered, rollup.events);
+        let other = rollup.other.map_or_else(String::new, |other| other.to_string());
+        vec![rollup.name, rollup.tables.join(", "), covered, other, rollup.statement]
+    });
+    output::table(&["rollup", "tables", "events covered", "in other", "statement"], rows)
+}
+
+async fn watch(request: WatchRollupRequest, connection: &Connection) -> Result<(), Failure> {
+    let mut buckets = Box::pin(connection.connect().await?.watch_rollup(request).await?);
+    while let Some(RollupBucket { bucket_ms, rows }) = buckets.try_next().await? {
+        if connection.json {
+            output::line(output::bucket_json(bucket_ms, &rows))?;
+            continue;
+        }
+        let header: Vec<_> =
+            rows.first().into_iter().flat_map(|row| &row.columns).map(|column| column.name.as_str()).collect();
+        let cell = |column: &RollupColumn| match column.value.as_ref().and_then(|value| value.kind.as_ref()) {
+            Some(Kind::Int(time_ms)) if *time_ms == bucket_ms => output::time_text(bucket_ms),
+            Some(Kind::String(text)) => text.clone(),
+            _ => column.value.as_ref().map_or_else(String::new, |value| output::value_json(value).to_string()),
+        };
+        match header.as_slice() {
+            [] => output::line(format_args!(" {} is empty", output::time_text(bucket_ms)))?,
+            header => output::table(header, rows.iter().map(|row| row.columns.iter().map(cell).collect()))?,
+        }
+    }
+    Ok(())
+}
+
+async fn verify(request: VerifyRollupRequest, connection: &Connection) -> Result<(), Failure> {
+    let table = request.table.clone();
+    let told = connection.connect().await?.verify_rollup(request).await?;
+    let hash = format!("{:016x}", told.hash);
+    if connection.json {
+        let from_ms = (told.from_ms > i64::MIN).then_some(told.from_ms);
+        let to_ms = (told.to_ms < i64::MAX).then_some(told.to_ms);
+        output::line(json!({
+            "table": table,
+            "from_ms": from_ms,
+            "to_ms": to_ms,
+            "buckets": told.buckets,
+            "events": told.events,
+            "hash": hash,
+            "different": told.different,
+            "different_ms": told.different_ms,
+        }))?;
+    } else {
+        output::line(format_args!("{table}: {} buckets, {} events, hash {hash}", told.buckets, told.events))?;
+    }
+    if told.different == 0 {
+        return Ok(());
+    }
+    let first: Vec<_> = told.different_ms.iter().take(5).map(|bucket| output::time_text(*bucket)).collect();
+    Err(Failure::Failed(anyhow::anyhow!(
+        "{} buckets of {table} are not what the events give, from {} on; \
+         where it declares no erasure, events of players who were forgotten since it was made count as such",
+        told.different,
+        first.join(", ")
+    )))
+}

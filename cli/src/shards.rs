@@ -1,0 +1,266 @@
+//! `galoo shard`: where shards are, and who leads them.
+
+use std::time::Duration;
+
+use clap::{Args, Subcommand};
+use galoo_client::Client;
+use galoo_proto::admin::{ShardStatus, StatusResponse};
+use serde_json::{Value, json};
+use tokio::time::Instant;
+
+use super::{
+    Connection, Failure,
+    merges::{MergeArgs, merge},
+    output,
+    splits::{SplitArgs, split},
+};
+
+/// Between two looks whether another node leads, and for how long.
+const LOOK_EVERY: Duration = Duration::from_millis(100);
+const LOOK_FOR: Duration = Duration::from_secs(10);
+/// What a node pulls of a replica at most.
+const PULL_BYTES_PER_SECOND: u64 = 64 << 20;
+
+/// How much moves, and for how long at least.
+pub(super) fn cost(bytes: u64) -> String {
+    format!("{bytes} bytes, about {} s", bytes.div_ceil(PULL_BYTES_PER_SECOND))
+}
+
+/// How something that takes a while is done.
+#[derive(Args)]
+pub struct Way {
+    /// Only tell what would be done
+    #[arg(long)]
+    pub(super) dry_run: bool,
+    /// Do not wait until it is done
+    #[arg(long)]
+    pub(super) detach: bool,
+    #[command(flatten)]
+    pub(super) connection: Connection,
+}
+
+#[derive(Subcommand)]
+pub enum ShardCommand {
+    /// List the shards, with their leaders and replicas
+    #[command(after_help = "Example: galoo shard list --game rpg")]
+    List {
+        /// Only those of a game
+        #[arg(long)]
+        game: Option<String>,
+        #[command(flatten)]
+        connection: Connection,
+    },
+    /// Move a replica to another node; returns once it is there
+    #[command(
+        after_help = "The cluster goes on with it whoever dies meanwhile, this command too; --cancel takes it back.\n\n\
+                            Example: galoo shard move s3 --from n1 --to n4 --dry-run"
+    )]
+    Move(MoveArgs),
+    /// Split a shard in two, on the same nodes; returns once it is done
+    #[command(
+        after_help = "Nothing that is written or read meanwhile fails. The balancer then moves what there is too much of on a node.\n\n\
+                            Example: galoo shard split s3\n         galoo shard split s3 --player 'p7' --alone"
+    )]
+    Split(SplitArgs),
+    /// Have a shard join the group of another one, which costs less than one of its own; returns once it has
+    #[command(after_help = "Both have one log, one leader and the same nodes from then on, and keep their players. \
+                            What is split off from one later gets a group of its own. Nothing that is written or read meanwhile fails.\n\n\
+                            Example: galoo shard merge s5 --into s4 --dry-run")]
+    Merge(MergeArgs),
+    /// Have another replica lead a shard; returns once it does
+    #[command(after_help = "Example: galoo shard transfer-leader s3 --to n2")]
+    TransferLeader(TransferArgs),
+}
+
+#[derive(Args)]
+pub struct TransferArgs {
+    /// The shard, such as s3
+    #[arg(value_parser = |text: &str| id(text, 's'))]
+    shard: u64,
+    /// A node that has a replica of it, such as n2
+    #[arg(long, value_parser = |text: &str| id(text, 'n'))]
+    to: u64,
+    #[command(flatten)]
+    connection: Connection,
+}
+
+#[derive(Args)]
+pub struct MoveArgs {
+    /// The shard, such as s3
+    #[arg(value_parser = |text: &str| id(text, 's'))]
+    shard: u64,
+    /// The node that shall hold it no more
+    #[arg(long, value_parser = |text: &str| id(text, 'n'), required_unless_present = "cancel")]
+    from: Option<u64>,
+    /// The node that shall hold it
+    #[arg(long, value_parser = |text: &str| id(text, 'n'), required_unless_present = "cancel")]
+    to: Option<u64>,
+    /// Have its replicas be where they were before the move that is under way
+    #[arg(long, conflicts_with_all = ["from", "to"])]
+    cancel: bool,
+    #[command(flatten)]
+    way: Way,
+}
+
+/// Reads a number with or without its letter.
+pub(super) fn id(text: &str, letter: char) -> Result<u64, String> {
+    let number = text.strip_prefix(letter).unwrap_or(text);
+    number.parse().map_err(|_| format!("it is not a number behind an {letter}, such as {letter}3"))
+}
+
+pub(super) async fn shard(command: ShardCommand) -> Result<(), Failure> {
+    match command {
+        ShardCommand::TransferLeader(args) => transfer(args).await,
+        ShardCommand::Move(args) => move_replica(args).await,
+        ShardCommand::Split(args) => split(args).await,
+        ShardCommand::Merge(args) => merge(args).await,
+        ShardCommand::List { game, connection } => {
+            let mut shards = connection.connect().await?.status().await?.shards;
+            shards.retain(|shard| game.as_ref().is_none_or(|game| shard.game == *game));
+            if connection.json {
+                return output::line(Value::from(shards.iter().map(shard_json).collect::<Vec<_>>()));
+            }
+            output::table(&SHARD_COLUMNS, shards.into_iter().map(shard_row))
+        }
+    }
+}
+
+pub(super) fn named(nodes: &[u64]) -> String {
+    nodes.iter().map(|node| format!("n{node}")).collect::<Vec<_>>().join(" ")
+}
+
+pub(super) async fn shard_of(client: &Client, shard: u64) -> Result<ShardStatus, Failure> {
+    let known = client.status().await?.shards.into_iter().find(|known| known.shard == shard);
+    known.ok_or_else(|| Failure::Refused(format!("s{shard} does not exist")))
+}
+
+async fn move_replica(args: MoveArgs) -> Result<(), Failure> {
+    let MoveArgs { shard, from, to, cancel, way: Way { dry_run, detach, connection } } = args;
+    let client = connection.connect().await?;
+    let known = shard_of(&client, shard).await?;
+    let now = if known.wanted.is_empty() { &known.voters } else { &known.wanted };
+    let mut nodes = if cancel { known.voters.clone() } else { now.clone() };
+    if let (Some(from), Some(to)) = (from, to) {
+        let place = nodes.iter().position(|node| *node == from);
+        let refused = || Failure::Refused(format!("n{from} has no replica of s{shard}: {} have one", named(now)));
+        nodes[place.ok_or_else(refused)?] = to;
+        nodes.sort_unstable();
+        if now.contains(&to) {
+            return Err(Failure::Refused(format!("n{to} has a replica of s{shard} already")));
+        }
+    }
+    let bytes = known.segment_bytes + known.chunk_bytes;
+    if !connection.json {
+        output::line(format_args!("s{shard}: {} -> {}; {}", named(&known.voters), named(&nodes), cost(bytes)))?;
+    }
+    if !dry_run {
+        client.set_replicas(shard, nodes.clone()).await?;
+    }
+    let mut moving = !dry_run;
+    while moving && !detach {
+        tokio::time::sleep(LOOK_EVERY).await;
+        let known = shard_of(&client, shard).await?;
+        moving = !known.wanted.is_empty();
+        nodes = if moving { known.wanted } else { known.voters };
+    }
+    match connection.json {
+        true => output::line(json!({"shard": shard, "nodes": nodes, "bytes": bytes, "moving": moving})),
+        false if dry_run || moving => Ok(()),
+        false => output::line(format_args!("s{shard} is on {}", named(&nodes))),
+    }
+}
+
+async fn transfer(args: TransferArgs) -> Result<(), Failure> {
+    let TransferArgs { shard, to, connection } = args;
+    let (client, began) = (connection.connect().await?, Instant::now());
+    loop {
+        let StatusResponse { shards, nodes, .. } = client.status().await?;
+        let known = shards.iter().find(|known| known.shard == shard);
+        let known = known.ok_or_else(|| Failure::Refused(format!("s{shard} does not exist")))?;
+        if known.leader == to {
+            return if connection.json {
+                output::line(json!({"shard": shard, "leader": to}))
+            } else {
+                output::line(format_args!("n{to} leads s{shard}"))
+            };
+        }
+        if began.elapsed() >= LOOK_FOR {
+            let leader = if known.leader == 0 { "nobody".to_owned() } else { format!("n{}", known.leader) };
+            let message = format!("{leader} leads s{shard} still; is n{to} up, and not far behind?");
+            return Err(Failure::Unreachable(message));
+        }
+        if let Some(leader) = nodes.iter().find(|node| node.id == known.leader) {
+            let asked = match Client::connect(&leader.grpc_addr).await {
+                Ok(client) => client.transfer_leader(shard, to).await,
+                Err(failure) => Err(failure),
+            };
+            match asked {
+                // Another leads by now, or none: the next look tells.
+                Err(error) if error.is_surely_not_done() => {}
+                asked => asked?,
+            }
+        }
+        tokio::time::sleep(LOOK_EVERY).await;
+    }
+}
+
+pub(super) const SHARD_COLUMNS: [&str; 13] = [
+    "shard",
+    "group",
+    "game",
+    "tokens",
+    "leader",
+    "replicas",
+    "term",
+    "applied",
+    "events",
+    "chunks",
+    "chunk bytes",
+    "segments",
+    "segment bytes",
+];
+
+pub(super) fn shard_row(shard: ShardStatus) -> Vec<String> {
+    vec![
+        format!("s{}", shard.shard),
+        match shard.merging_into {
+            0 => format!("s{}", shard.group),
+            into => format!("s{} -> s{into}", shard.group),
+        },
+        shard.game,
+        match shard.splitting_off {
+            0 => range(shard.start, shard.end),
+            child => format!("{} -> s{child}", range(shard.start, shard.end)),
+        },
+        if shard.leader == 0 { "none".to_owned() } else { format!("n{}", shard.leader) },
+        match shard.wanted.is_empty() {
+            true => named(&shard.voters),
+            false => format!("{} -> {}", named(&shard.voters), named(&shard.wanted)),
+        },
+        shard.term.to_string(),
+        shard.applied.to_string(),
+        shard.events.to_string(),
+        shard.chunks.to_string(),
+        shard.chunk_bytes.to_string(),
+        shard.segments.to_string(),
+        shard.segment_bytes.to_string(),
+    ]
+}
+
+/// Tokens by their first digits, which tell shards apart.
+fn range(start: u64, end: u64) -> String {
+    let digits = |token: u64| format!("{:04x}", token >> 48);
+    format!("{}-{}", digits(start), if end == 0 { "end".to_owned() } else { digits(end) })
+}
+
+pub(super) fn shard_json(shard: &ShardStatus) -> Value {
+    let replicas = shard.replicas.iter().map(|replica| json!({"node": replica.node, "applied": replica.applied}));
+    json!({
+        "shard": shard.shard, "game": shard.game, "leader": shard.leader, "term": shard.term,
+        "applied": shard.applied, "events": shard.events, "chunks": shard.chunks, "segments": shard.segments,
+        "segment_bytes": shard.segment_bytes, "chunk_bytes": shard.chunk_bytes, "voters": shard.voters,
+        "wanted": shard.wanted, "start": format!("{:016x}", shard.start), "end": format!("{:016x}", shard.end),
+        "splitting_off": shard.splitting_off, "group": shard.group,
+        "merging_into": shard.merging_into, "replicas": replicas.collect::<Vec<_>>(),
+    })
+}

@@ -1,0 +1,61 @@
+//! `galoo status` and `galoo checksum`.
+
+use clap::Args;
+use serde_json::json;
+
+use super::{Connection, Failure, nodes, output, shards};
+
+#[derive(Args)]
+pub struct StatusArgs {
+    #[command(flatten)]
+    connection: Connection,
+}
+
+pub(super) async fn status(args: StatusArgs) -> Result<(), Failure> {
+    let status = args.connection.connect().await?.status().await?;
+    if args.connection.json {
+        let (nodes, shards) = (status.nodes.iter().map(nodes::node_json), status.shards.iter().map(shards::shard_json));
+        let games: Vec<_> = status.games.iter().map(|game| game.name.clone()).collect();
+        return output::line(json!({
+            "version": status.version, "cluster_id": status.cluster_id, "node_id": status.node_id,
+            "grpc": status.grpc_addr, "pg": status.pg_addr, "http": status.http_addr,
+            "damaged": status.damaged, "games": games, "nodes": nodes.collect::<Vec<_>>(), "shards": shards.collect::<Vec<_>>(),
+        }));
+    }
+    output::line(format_args!("galoo {}  cluster {}  node n{}", status.version, status.cluster_id, status.node_id))?;
+    output::line(format_args!("grpc {}  pg {}  http {}\n", status.grpc_addr, status.pg_addr, status.http_addr))?;
+    output::table(&nodes::NODE_COLUMNS, status.nodes.into_iter().map(nodes::node_row))?;
+    status.damaged.iter().try_for_each(|damage| output::line(format_args!("\ndamaged here: {damage}")))?;
+    output::line("")?;
+    output::table(&shards::SHARD_COLUMNS, status.shards.into_iter().map(shards::shard_row))
+}
+
+#[derive(Args)]
+pub struct ChecksumArgs {
+    #[arg(long)]
+    game: String,
+    /// The replicas of the node at --addr as they are: two are equal at equal applied indexes
+    #[arg(long)]
+    local: bool,
+    #[command(flatten)]
+    connection: Connection,
+}
+
+pub(super) async fn checksum(args: ChecksumArgs) -> Result<(), Failure> {
+    let client = args.connection.connect().await?;
+    let shards =
+        if args.local { client.local_checksum(&args.game).await? } else { client.checksum(&args.game).await? };
+    if args.connection.json {
+        let shards = shards.iter().map(|shard| {
+            let sum = format!("{:016x}", shard.checksum);
+            json!({"shard": shard.shard, "applied": shard.applied, "events": shard.events, "checksum": sum})
+        });
+        output::line(serde_json::Value::from(shards.collect::<Vec<_>>()))
+    } else {
+        let rows = shards.into_iter().map(|shard| {
+            let sum = format!("{:016x}", shard.checksum);
+            vec![format!("s{}", shard.shard), shard.applied.to_string(), shard.events.to_string(), sum]
+        });
+        output::table(&["shard", "applied", "events", "checksum"], rows)
+    }
+}

@@ -1,0 +1,44 @@
+//! Builds the balancer's [`View`] from a cluster status response.
+
+use std::collections::HashMap;
+
+use galoo_proto::{
+    GameId, NodeId, ShardId,
+    admin::{NodeStatus, StatusResponse},
+    meta,
+};
+
+use super::{NodeLoad, NodeState, ShardLoad, View};
+
+/// The cluster as its status shows it. A node that is not reached is dead where `is_dead` says so.
+pub fn view(status: &StatusResponse, is_dead: impl Fn(&NodeStatus) -> bool) -> View {
+    let state = |node: &NodeStatus| match node.state() {
+        meta::NodeState::NodeRemoved => NodeState::Dead,
+        _ if is_dead(node) => NodeState::Dead,
+        meta::NodeState::NodeDraining => NodeState::Draining,
+        meta::NodeState::NodeActive => NodeState::Live,
+    };
+    let nodes = status.nodes.iter().map(|node| {
+        let (zone, state) = (node.zone.clone(), state(node));
+        (NodeId(node.id), NodeLoad { zone, state, bytes_free: node.bytes_free, slow: node.slow })
+    });
+    let games: HashMap<&str, GameId> = status.games.iter().map(|game| (game.name.as_str(), GameId(game.id))).collect();
+    let ids = |nodes: &[u64]| nodes.iter().copied().map(NodeId).collect::<Vec<_>>();
+    // What is placed is a group: its first shard stands for all.
+    let mut bytes: HashMap<u64, u64> = HashMap::new();
+    for shard in &status.shards {
+        *bytes.entry(shard.group).or_default() += shard.segment_bytes + shard.chunk_bytes;
+    }
+    let shards = status.shards.iter().filter(|shard| shard.group == shard.shard).filter_map(|shard| {
+        let load = ShardLoad {
+            game: *games.get(shard.game.as_str())?,
+            voters: ids(&shard.voters),
+            wanted: ids(if shard.wanted.is_empty() { &shard.voters } else { &shard.wanted }),
+            leader: Some(NodeId(shard.leader)).filter(|leader| leader.0 != 0),
+            bytes: bytes.get(&shard.group).copied().unwrap_or_default(),
+            load: 0,
+        };
+        Some((ShardId(shard.shard), load))
+    });
+    View { nodes: nodes.collect(), shards: shards.collect() }
+}

@@ -1,0 +1,319 @@
+//! Carries out what [`galoo_storage::compaction::choose`] chooses, one shard after the other, and lets the log go.
+
+use std::{
+    ops::Range,
+    sync::Arc,
+    time::{Duration, Instant},
+};
+
+use galoo_cluster::{
+    META_GROUP,
+    machine::{META_KEYSPACE, Machine},
+};
+use galoo_consensus::{GroupId, StateMachine};
+use galoo_proto::{GameId, Hlc, Keyspace, SegmentId, ShardId, command::command::Body};
+use galoo_storage::{
+    compaction::{self, Choice, Policy},
+    engine::Family,
+    rollup::expiry,
+    view::Source,
+};
+use tokio::{sync::watch, task::spawn_blocking};
+use tracing::{debug, warn};
+
+use super::{scheduler::Rounds, throttle, throttle::Worker};
+use crate::{Node, NodeError, unix_ms};
+
+/// Between two rounds over the shards.
+const ROUND: Duration = Duration::from_millis(250);
+/// Bytes of chunks that became segments and may lie dead in the engine's files before these are rewritten.
+const DEAD_BYTES_MAX: u64 = 512 << 20;
+/// When nothing became a segment for so long and callers do not write, what lies dead is swept however little it is.
+const SWEEP_DELAY: Duration = Duration::from_secs(10);
+
+/// Between two sweeps of ranges in which reads passed many cells that nobody can read any more.
+const SPARSE_DELAY: Duration = Duration::from_secs(5);
+/// One that was swept is left alone for so long: what a living read or a flush that is due keeps is not gone at once.
+const SPARSE_AGAIN: Duration = Duration::from_secs(600);
+
+/// After a segment was built while callers write, building rests for so many times as long as it took: a fiftieth of a core.
+const REST: u32 = 50;
+/// Log entries a second that are callers who write.
+const BUSY_ENTRIES: u128 = 400;
+
+/// Whether callers write, by what the node's shards apply from round to round.
+struct Callers {
+    /// Log entries that were applied when the round before began.
+    applied: u64,
+    began: Instant,
+    write: bool,
+}
+
+impl Callers {
+    fn new(now: Instant) -> Self {
+        Self { applied: 0, began: now, write: true }
+    }
+
+    /// A round over the shards begins when so many entries are applied.
+    fn round(&mut self, now: Instant, applied: u64) {
+        let entries = u128::from(applied.saturating_sub(self.applied));
+        let elapsed_ms = (now - self.began).as_millis().max(1);
+        self.write = entries * 1_000 >= elapsed_ms * BUSY_ENTRIES;
+        (self.applied, self.began) = (applied, now);
+    }
+}
+
+/// Whether files with so many dead bytes are rewritten, the last of which died so long ago. That is more work than building a
+/// segment, and in one piece.
+fn sweeps(dead_bytes: u64, since: Duration, callers_write: bool) -> bool {
+    dead_bytes >= DEAD_BYTES_MAX || (dead_bytes > 0 && since >= SWEEP_DELAY && !callers_write)
+}
+
+/// What is known from one shard, and one round, to the next.
+struct Work {
+    rounds: Rounds,
+    callers: Callers,
+    builder: Worker,
+    /// A segment was built in this round: whether callers write is looked at again before the next one.
+    built: bool,
+    stopped: watch::Receiver<bool>,
+}
+
+/// Works until `stopped` resolves.
+pub async fn run(node: Arc<Node>, mut stopped: watch::Receiver<bool>) {
+    let (mut dead_bytes, mut dropped_at) = (0, Instant::now());
+    let mut swept = Vec::new();
+    let (callers, builder) = (Callers::new(Instant::now()), Worker::new(node.pace().clone(), REST));
+    let mut work = Work { rounds: node.rounds(ROUND), callers, builder, built: false, stopped: stopped.clone() };
+    let mut cuts = Cuts { rounds: node.rounds(ROUND), bytes: 0, flushed_at_bytes: 0 };
+    loop {
+        work.callers.round(Instant::now(), node.entries_applied());
+        work.built = false;
+        node.pace().set_busy(work.callers.write);
+        for (shard, keyspace) in node.due(&mut work.rounds) {
+            let compacted = compact(&node, shard, keyspace, &mut work).await;
+            if *stopped.borrow() {
+                return;
+            }
+            match compacted {
+                Ok(0) => {}
+                Ok(dropped_bytes) => (dead_bytes, dropped_at) = (dead_bytes + dropped_bytes, Instant::now()),
+                Err(failure) => warn!(%shard, %failure, "compaction of a shard failed; it is tried again"),
+            }
+        }
+        if sweeps(dead_bytes, dropped_at.elapsed(), work.callers.write) {
+            dead_bytes = 0;
+            sweep(&node, Family::Chunks, None, &mut stopped).await;
+        }
+        swept.retain(|(_, at): &(Range<Vec<u8>>, Instant)| at.elapsed() < SPARSE_AGAIN);
+        if swept.last().is_none_or(|(_, at)| at.elapsed() >= SPARSE_DELAY)
+            && let Some(range) = node.sparse().take()
+            && !swept.iter().any(|(known, _)| *known == range)
+        {
+            swept.push((range.clone(), Instant::now()));
+            sweep(&node, Family::Cells, Some(range), &mut stopped).await;
+        }
+        if let Err(failure) = cuts.next(&node).await {
+            warn!(%failure, "the log could not be cut; it is tried again");
+        }
+        tokio::select! {
+            () = tokio::time::sleep(if work.built { Duration::ZERO } else { ROUND }) => {}
+            _ = stopped.wait_for(|stopped| *stopped) => return,
+        }
+    }
+}
+
+/// Has the engine rewrite files, so that what nobody can read takes no space: rows of chunks that became segments, or cells of a
+/// range. A stop does not wait for it: [`Node::stop`] cancels it.
+async fn sweep(node: &Node, family: Family, range: Option<Range<Vec<u8>>>, stopped: &mut watch::Receiver<bool>) {
+    let engine = node.engine().clone();
+    let rewrite = move || engine.compact(family, range.as_ref().map(|range| &*range.start..&*range.end));
+    let swept = tokio::select! {
+        swept = spawn_blocking(rewrite) => swept,
+        _ = stopped.wait_for(|stopped| *stopped) => return,
+    };
+    match swept {
+        Ok(Ok(())) => debug!(family = family.name(), "swept what nobody can read any more"),
+        Ok(Err(failure)) => warn!(%failure, "the engine's files could not be rewritten"),
+        Err(failure) => warn!(%failure, "the engine's files could not be rewritten"),
+    }
+}
+
+/// Does what is chosen for a shard; returns the bytes of chunks whose rows were dropped.
+async fn compact(node: &Arc<Node>, shard: ShardId, keyspace: Keyspace, work: &mut Work) -> anyhow::Result<u64> {
+    let mut dropped_bytes = 0;
+    let view = match node.stale_view(shard) {
+        // Nothing is applied here yet.
+        Err(error) if error.is_passing() => return Ok(0),
+        view => view?.asking(throttle::until(&work.stopped)),
+    };
+    let mut chunks: Vec<_> = Vec::new();
+    let open = view.state().open.unwrap_or_default();
+    for source in view.sources()? {
+        if let Source::Chunk(chunk) = source
+            && chunk.id != open.id
+        {
+            chunks.push(*chunk);
+        }
+    }
+    let mut policy = node.config().compaction.clone();
+    if let Some(through) = node.eager().through(shard)
+        && chunks.iter().chain([&open]).any(|chunk| chunk.first_seq <= through.0)
+    {
+        policy = Policy { seal_age_ms: 0, segment_age_ms: 0, ..policy };
+    }
+    let mut settled = chunks.is_empty() && open.bytes == 0 && view.state().state_hlc <= view.state().gc_hlc;
+    for choice in compaction::choose(&policy, &open, &chunks, Hlc::from_millis(unix_ms())) {
+        match choice {
+            Choice::Seal(chunk) if node.leads(shard) => match node.seal(shard, chunk).await {
+                Ok(closed) => debug!(%shard, %chunk, closed, "sealed"),
+                Err(NodeError::Unavailable { .. }) => {}
+                Err(failure) => return Err(failure.into()),
+            },
+            Choice::Seal(_) => {}
+            Choice::Build { gives_way: true, .. } if work.built || work.builder.rests() => {
+                work.rounds.again(shard, Instant::now())
+            }
+            Choice::Build { first, last, gives_way } => {
+                let (view, files) = (view.clone(), node.files().clone());
+                let started = Instant::now();
+                work.builder.begin();
+                let build = move || compaction::build_segment(&view, &files, keyspace, first, last);
+                let built = spawn_blocking(build).await??;
+                // What could not wait is nobody's debt: merges would never get their turn.
+                if gives_way {
+                    work.builder.did(built.event_bytes);
+                }
+                work.built = true;
+                let engine = node.engine().clone();
+                let (rows, segment) = (built.rows, SegmentId(built.id));
+                let commit = move || compaction::commit_segment(&engine, keyspace, &built);
+                let committed = node.commit(shard, keyspace, commit).await?;
+                if committed {
+                    let built = chunks.iter().filter(|chunk| (first.0..=last.0).contains(&chunk.id));
+                    dropped_bytes += built.map(|chunk| chunk.bytes).sum::<u64>();
+                } else {
+                    node.files().remove(keyspace, segment)?;
+                }
+                debug!(%shard, %first, %last, rows, committed, took = ?started.elapsed(), "built a segment");
+            }
+        }
+    }
+    if node.leads(shard) {
+        let (game, now) = (GameId(view.state().game), Hlc::from_millis(unix_ms()));
+        if let Some(to) = compaction::gc_time(&node.config().compaction, view.state(), now) {
+            settled &= passing(node.move_gc_time(shard, to).await)?;
+        }
+        let retention_ms = node.events_retention_ms(game);
+        if retention_ms > 0
+            && let Some(from_ms) = compaction::events_from(retention_ms, &view, now)?
+        {
+            settled &= passing(node.drop_events_before(shard, from_ms).await)?;
+        }
+        for drop in expiry::cuts(&view, now)? {
+            settled &= passing(node.tell_shard(shard, Body::DropBuckets(drop)).await)?;
+        }
+        let mut missing = node.missing_families(game, &view.families()?);
+        missing.extend(node.missing_rollups(game, &view.rollups()?));
+        match node.missing_event_id_window(game, view.state().event_ids).await {
+            Err(failure) if failure.is_passing() => settled = false,
+            window => missing.extend(window?),
+        }
+        missing.extend(node.missing_declarations(game, &view)?);
+        for body in missing {
+            node.tell_shard(shard, body).await?;
+        }
+    }
+    if settled {
+        work.rounds.settled(shard, Instant::now());
+    }
+    Ok(dropped_bytes)
+}
+
+/// Returns whether it was done; what passes by itself is no failure, and is tried again in the next round.
+fn passing(done: Result<(), NodeError>) -> Result<bool, NodeError> {
+    done.map(|()| true).or_else(|failure| if failure.is_passing() { Ok(false) } else { Err(failure) })
+}
+
+/// Entries that a cut must drop to be worth a write, as long as nothing presses.
+const CUT_ENTRIES_MIN: u64 = 1_024;
+
+/// Cuts logs below what survives a crash, and removes files once the log is larger than it should be.
+struct Cuts {
+    rounds: Rounds,
+    /// Bytes of the log after the last cut.
+    bytes: u64,
+    /// Bytes that it had when the engine was flushed for it last.
+    flushed_at_bytes: u64,
+}
+
+impl Cuts {
+    /// Cuts what can be cut; flushes the engine first where [`compaction::choose_flush`] says so.
+    async fn next(&mut self, node: &Arc<Node>) -> anyhow::Result<()> {
+        let (mut shards, bytes) = (node.due(&mut self.rounds), node.log().bytes());
+        if shards.is_empty() && bytes == self.bytes {
+            return Ok(());
+        }
+        let is_too_large = bytes > node.config().log_bytes;
+        self.flushed_at_bytes = bytes.min(self.flushed_at_bytes);
+        let flushes = compaction::choose_flush(bytes, node.config().log_bytes, self.flushed_at_bytes);
+        if flushes {
+            self.flushed_at_bytes = bytes;
+            let engine = node.engine().clone();
+            spawn_blocking(move || engine.flush()).await??;
+            // The oldest files may be there for a shard that nobody writes to.
+            shards = node.open_shards();
+        }
+        for (shard, _) in shards.into_iter().chain([(ShardId(META_GROUP), META_KEYSPACE)]) {
+            let group = GroupId(shard.0);
+            let read_persisted = |machine: &mut Machine| (machine.keyspace(), machine.persisted());
+            if let Some((keyspace, persisted)) = node.driver().with_machine(group, read_persisted).await {
+                let entries_min = if is_too_large { 1 } else { CUT_ENTRIES_MIN };
+                node.driver().cut(group, keyspace.0, persisted?, entries_min);
+            }
+            if !is_too_large {
+                // What survives a crash only later is cut after the next flush for the log's sake.
+                self.rounds.settled(shard, Instant::now());
+            }
+        }
+        // Not before all is cut, and that is written, in the next round: what is left is moved to other files entry by entry, which takes
+        // minutes for those of a thousand shards.
+        if is_too_large && !flushes {
+            let log = node.log().clone();
+            spawn_blocking(move || log.purge()).await??;
+        }
+        // After a flush the next round has something to do, whoever writes.
+        self.bytes = if flushes { 0 } else { node.log().bytes() };
+        Ok(())
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn callers_are_known_by_what_is_applied() {
+        let start = Instant::now();
+        let mut callers = Callers::new(start);
+        let mut rounds = 0;
+        for (applied, writes, why) in [
+            (1_000, true, "1,000 entries"),
+            (1_100, true, "100 entries in a quarter of a second"),
+            (1_199, false, "99 entries"),
+            (1_199, false, "none"),
+        ] {
+            rounds += 1;
+            callers.round(start + rounds * Duration::from_millis(250), applied);
+            assert_eq!(callers.write, writes, "{why}");
+        }
+    }
+
+    #[test]
+    fn dead_rows_are_swept_when_callers_rest_or_they_are_many() {
+        let (callers_write, callers_rest) = (true, false);
+        assert!(!sweeps(1, SWEEP_DELAY, callers_write) && sweeps(DEAD_BYTES_MAX, Duration::ZERO, callers_write));
+        assert!(sweeps(1, SWEEP_DELAY, callers_rest) && !sweeps(0, SWEEP_DELAY, callers_rest));
+        assert!(!sweeps(1, SWEEP_DELAY / 2, callers_rest));
+    }
+}

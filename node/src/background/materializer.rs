@@ -1,0 +1,159 @@
+//! Keeps rollups: what [`cover::prepare`] finds next is committed, one shard after the other; beside the compactor, so that
+//! rollups wait for no segment, and segments for no rollup.
+
+use std::{
+    collections::HashMap,
+    ops::ControlFlow,
+    sync::Arc,
+    time::{Duration, Instant},
+};
+
+use galoo_proto::{Keyspace, RollupId, ShardId};
+use galoo_storage::{
+    Error,
+    compaction::covered_seq,
+    rollup::{
+        Definition,
+        cover::{self, AWAITED_BYTES_MAX, First, Piece},
+        packed::{self, Packing},
+    },
+};
+use tokio::{sync::watch, task::spawn_blocking};
+use tracing::{debug, warn};
+
+use super::throttle;
+use crate::Node;
+
+/// Between two rounds over the shards in which nothing was covered.
+const ROUND: Duration = Duration::from_millis(250);
+
+/// Between two looks at a shard for old cells that can be packed.
+const PACK_ROUND: Duration = Duration::from_secs(60);
+
+/// Works until `stopped` resolves.
+pub async fn run(node: Arc<Node>, mut stopped: watch::Receiver<bool>) {
+    let mut first = First::Covering;
+    // When old cells of each shard were last looked for.
+    let mut packed: HashMap<ShardId, Instant> = HashMap::new();
+    let mut rounds = node.rounds(ROUND);
+    loop {
+        let mut covered = false;
+        for (shard, keyspace) in node.due(&mut rounds) {
+            let done = match cover_next(&node, shard, keyspace, first, &stopped).await {
+                // Nothing waits that is read.
+                Ok(false) if packed.get(&shard).is_none_or(|packed| packed.elapsed() >= PACK_ROUND) => {
+                    let more = pack_next(&node, shard, keyspace).await;
+                    if !matches!(more, Ok(true)) {
+                        packed.insert(shard, Instant::now());
+                    }
+                    if matches!(more, Ok(false)) && is_covered(&node, shard) {
+                        rounds.settled(shard, Instant::now());
+                    }
+                    more
+                }
+                done => done,
+            };
+            if *stopped.borrow() {
+                return;
+            }
+            match done {
+                Ok(more) => covered |= more,
+                Err(failure) => warn!(%shard, %failure, "rollups of a shard could not be covered; it is tried again"),
+            }
+        }
+        // Neither keeps the other waiting.
+        first = if first == First::Covering { First::TakingOut } else { First::Covering };
+        tokio::select! {
+            () = tokio::time::sleep(if covered { Duration::ZERO } else { ROUND }) => {}
+            _ = stopped.wait_for(|stopped| *stopped) => return,
+        }
+    }
+}
+
+/// Whether every rollup of a shard holds all of its events: only a change brings something to do.
+fn is_covered(node: &Node, shard: ShardId) -> bool {
+    let Ok(view) = node.stale_view(shard) else { return false };
+    covered_seq(&view).is_ok_and(|covered| covered >= view.state().last_seq)
+}
+
+/// Does what is next for each of a shard's rollups; returns whether anything was.
+async fn cover_next(
+    node: &Arc<Node>,
+    shard: ShardId,
+    keyspace: Keyspace,
+    first: First,
+    stopped: &watch::Receiver<bool>,
+) -> anyhow::Result<bool> {
+    let view = match node.stale_view(shard) {
+        // Nothing is applied here yet.
+        Err(error) if error.is_passing() => return Ok(false),
+        view => view?.asking(throttle::until(stopped)),
+    };
+    let rollups = view.rollups()?;
+    if rollups.is_empty() {
+        return Ok(false);
+    }
+    let definitions = rollups.iter().map(Definition::parse).collect::<Result<Vec<_>, _>>()?;
+    // Where there is no room, no chunk becomes a segment.
+    let awaited_max =
+        if node.disk_room().is_ok() { AWAITED_BYTES_MAX / node.open_shard_count().max(1) as u64 } else { 0 };
+    let awaited = node.config().compaction.segment_bytes_min..awaited_max;
+    let (node, stopped, piece) = (node.clone(), stopped.clone(), Piece { awaited, ..Piece::default() });
+    spawn_blocking(move || {
+        let (mut more, mut failed) = (false, None);
+        let runtime = tokio::runtime::Handle::current();
+        let name = |id: RollupId| rollups.iter().find(|rollup| rollup.id == id.0).map_or("", |rollup| &rollup.name);
+        let mut started = Instant::now();
+        cover::prepare(&view, &definitions, first, &piece, &mut |id, cover| {
+            let cover = match cover {
+                Ok(cover) => cover,
+                Err(Error::Cancelled) => return ControlFlow::Break(()),
+                Err(failure) => {
+                    // The others do not wait for it.
+                    warn!(%shard, rollup = name(id), %failure, "a rollup could not be covered; it is tried again");
+                    return ControlFlow::Continue(());
+                }
+            };
+            let (engine, through, cells, other) = (node.engine().clone(), cover.to.seq, cover.rows(), cover.other);
+            let commit = node.commit(shard, keyspace, move || cover::commit(&engine, keyspace, cover));
+            let committed = match runtime.block_on(commit) {
+                Ok(committed) => committed,
+                Err(failure) => {
+                    failed = Some(failure);
+                    return ControlFlow::Break(());
+                }
+            };
+            debug!(%shard, rollup = name(id), through, cells, committed, took = ?started.elapsed(), "covered");
+            started = Instant::now();
+            if committed && other > 0 {
+                let game = node.games().into_iter().find(|game| game.id == view.state().game);
+                let game = game.map_or_else(String::new, |game| game.name);
+                let labels = [("game", game), ("rollup", name(id).to_owned())];
+                metrics::counter!("galoo_rollup_other_events_total", &labels).increment(other);
+            }
+            more |= committed;
+            if *stopped.borrow() { ControlFlow::Break(()) } else { ControlFlow::Continue(()) }
+        });
+        failed.map_or(Ok(more), |failure| Err(failure.into()))
+    })
+    .await?
+}
+
+/// Packs some of the old cells of each of a shard's rollups; returns whether there were any.
+async fn pack_next(node: &Arc<Node>, shard: ShardId, keyspace: Keyspace) -> anyhow::Result<bool> {
+    let view = match node.stale_view(shard) {
+        Err(error) if error.is_passing() => return Ok(false),
+        view => view?,
+    };
+    let mut more = false;
+    for rollup in view.rollups()?.to_vec() {
+        let (view, packing) = (view.clone(), Packing::at(view.hlc().millis().cast_signed()));
+        let work = move || packed::prepare(&view, &Definition::parse(&rollup)?, &packing).map_err(anyhow::Error::from);
+        let Some(cover) = spawn_blocking(work).await?? else { continue };
+        let (engine, rows) = (node.engine().clone(), cover.rows());
+        let committed = node.commit(shard, keyspace, move || cover::commit(&engine, keyspace, cover)).await?;
+        debug!(%shard, rows, committed, "packed old cells of a rollup");
+        more |= committed;
+    }
+    Ok(more)
+}

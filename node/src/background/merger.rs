@@ -1,0 +1,310 @@
+//! Carries out what [`galoo_storage::compaction::choose_expired`] and [`galoo_storage::compaction::choose_merge`] choose, one
+//! shard after the other, and removes the files that this leaves; beside the compactor, so that a long merge holds up
+//! neither sealing nor rollups.
+
+use std::{
+    collections::{HashMap, HashSet},
+    sync::Arc,
+    time::{Duration, Instant},
+};
+
+use galoo_proto::{Hlc, Keyspace, SegmentId, Seq, ShardId, record};
+use galoo_storage::{
+    compaction::{
+        Eagerness, Expired, Retired, choose_erasure, choose_expired, choose_merge, clean, commit_clean, commit_drop,
+        commit_merge, covered_seq, kept, merge_segments, rewrite_rows,
+    },
+    engine::Family,
+    key,
+    segment::Kept,
+    view::{Source, View},
+};
+use tokio::{sync::watch, task::spawn_blocking};
+use tracing::{debug, warn};
+
+use super::throttle::Worker;
+use crate::Node;
+
+/// Between two rounds over the shards in which nothing was merged.
+const ROUND: Duration = Duration::from_secs(1);
+/// Bytes of old files that wait to be removed at which no further merge begins.
+const RETIRED_BYTES_MAX: u64 = 4 << 30;
+/// Between two looks at a shard for what is hidden in its segments.
+const ERASURE_ROUND: Duration = Duration::from_secs(5);
+/// A shard whose merge failed is left alone for so long.
+const FAILED_DELAY: Duration = Duration::from_secs(60);
+
+/// While callers write, a merge rests for so many times as long as it works: a twentieth of a core.
+const REST: u32 = 19;
+/// The same for a merge that somebody asked for, or of a shard that has more segments than [`SEGMENTS_MANY`]: a quarter.
+const REST_EAGER: u32 = 3;
+/// A shard with more segments is written to faster than merges come along that give way.
+const SEGMENTS_MANY: usize = 128;
+
+/// Works until `stopped` resolves.
+pub async fn run(node: Arc<Node>, mut stopped: watch::Receiver<bool>) {
+    let mut retired = Retired::default();
+    // When it was last looked for what is hidden of each shard.
+    let mut looked: HashMap<ShardId, Instant> = HashMap::new();
+    let mut known: HashMap<ShardId, Known> = HashMap::new();
+    // Shards whose merge failed, with when it is tried again.
+    let mut failed: HashMap<ShardId, Instant> = HashMap::new();
+    let mut rounds = node.rounds(ROUND);
+    loop {
+        let mut merged = false;
+        let now = Instant::now();
+        failed.retain(|_, again_at| *again_at > now);
+        for (shard, keyspace) in node.due(&mut rounds) {
+            if failed.contains_key(&shard) {
+                continue;
+            }
+            // What is merged is there twice until its old files go.
+            let has_room = retired.bytes() <= RETIRED_BYTES_MAX && node.disk_room().is_ok();
+            let looks = looked.get(&shard).is_none_or(|looked| looked.elapsed() >= ERASURE_ROUND);
+            let known = known.entry(shard).or_insert(Known { last: 0, since: now, clean: None, settled: false });
+            let work = Work { node: &node, shard, keyspace, has_room, looks, is_first: !merged, stopped: &stopped };
+            let done = work.next(known).await;
+            if *stopped.borrow() {
+                return;
+            }
+            match done {
+                Ok(Some(segments)) => {
+                    retired.add(node.engine().as_ref(), keyspace, &segments, Instant::now());
+                    merged = true;
+                }
+                Ok(None) => {
+                    if looks {
+                        looked.insert(shard, Instant::now());
+                    }
+                    if merged {
+                        // It may have been put off.
+                        rounds.again(shard, Instant::now());
+                    } else if known.settled {
+                        rounds.settled(shard, Instant::now());
+                    }
+                }
+                Err(failure) => {
+                    warn!(%shard, %failure, again_in = ?FAILED_DELAY, "segments could not be merged; it is tried again");
+                    node.eager().failed(shard);
+                    failed.insert(shard, Instant::now() + FAILED_DELAY);
+                }
+            }
+        }
+        if let Err(failure) = sweep(&node, &mut retired).await {
+            warn!(%failure, "files of merged segments could not be removed; it is tried again");
+        }
+        tokio::select! {
+            () = tokio::time::sleep(if merged { Duration::ZERO } else { ROUND }) => {}
+            _ = stopped.wait_for(|stopped| *stopped) => return,
+        }
+    }
+}
+
+/// What is remembered of a shard between two looks at it.
+struct Known {
+    /// Its last event, and since when that is the last.
+    last: u64,
+    since: Instant,
+    /// Forgotten players of whom nothing was left, and a mark: snapshots before it may see what was.
+    clean: Option<(u64, HashSet<Forgotten>)>,
+    /// Nothing is left to do before it changes.
+    settled: bool,
+}
+
+/// A player, and when the player was forgotten last.
+type Forgotten = (String, Hlc);
+
+/// Forgotten players of whom nothing is left that can be read.
+fn all_clean(view: &View) -> galoo_storage::Result<HashSet<Forgotten>> {
+    let (clean, erasures) = (HashSet::<String>::from_iter(clean(view)?), view.erasures()?);
+    let is_clean = |(player, _): &(&str, Hlc)| clean.contains(*player);
+    Ok(erasures.players().filter(is_clean).map(|(player, at)| (player.to_owned(), at)).collect())
+}
+
+/// A shard as a worker sees it, beside which nothing of its content is written anew.
+struct Work<'w> {
+    node: &'w Arc<Node>,
+    shard: ShardId,
+    keyspace: Keyspace,
+    /// Whether files may be written; others are dropped also where there is no room.
+    has_room: bool,
+    /// Whether it is looked for what is hidden.
+    looks: bool,
+    /// Whether nothing was written in this round: what can wait holds up the other shards once at most.
+    is_first: bool,
+    stopped: &'w watch::Receiver<bool>,
+}
+
+impl Work<'_> {
+    /// Does what is chosen of a shard; returns the segments that are not there any more.
+    async fn next(&self, known: &mut Known) -> anyhow::Result<Option<Vec<record::Segment>>> {
+        known.settled = false;
+        let view = match self.node.stale_view(self.shard) {
+            // Nothing is applied here yet.
+            Err(error) if error.is_passing() => return Ok(None),
+            view => view?,
+        };
+        let (from_ms, open) = (view.state().events_from_ms, view.state().open.unwrap_or_default().id);
+        let is_closed = |source: &&Source| !matches!(source, Source::Chunk(chunk) if chunk.id == open);
+        let sources: Vec<_> = view.sources()?.iter().filter(is_closed).cloned().collect();
+        let covered = covered_seq(&view)?;
+        let now_ms = view.hlc().millis().cast_signed();
+        let segment = match choose_expired(&sources, from_ms, covered, now_ms) {
+            Some(Expired::Drop(range)) => return self.drop_sources(view, sources[range].to_vec()).await,
+            _ if !self.has_room => return Ok(None),
+            Some(Expired::Rewrite(segment)) => Some(segment),
+            None if self.looks => choose_erasure(&view, covered)?,
+            None => None,
+        };
+        if let Some(segment) = segment {
+            let kept = kept(&view, Seq(segment.last_seq))?;
+            // A view keeps the files of what was merged before.
+            drop(view);
+            return self.rewrite(vec![record::Segment::clone(&segment)], kept, REST).await;
+        }
+        if self.looks && !view.erasures()?.is_empty() {
+            return self.clean(view, known).await.map(|()| None);
+        }
+        let last = view.state().last_seq;
+        if known.last != last {
+            (known.last, known.since) = (last, Instant::now());
+        }
+        let rest = Duration::from_millis(self.node.config().compaction.merge_rest_ms);
+        let rests = self.is_first && known.since.elapsed() >= rest;
+        let can_merge = view.sources()?.iter().filter(|source| source.rows() > 0).count() > 1;
+        let merged = self.merge(view, rests).await?;
+        known.settled = merged.is_none() && self.looks && (rests || !can_merge);
+        Ok(merged)
+    }
+
+    /// Has the engine rewrite what it holds of forgotten players of whom nothing else is left, and forgets that they were
+    /// forgotten. The engine keeps what any snapshot sees: those from before go first.
+    async fn clean(&self, view: View, known: &mut Known) -> anyhow::Result<()> {
+        let (engine, shard, keyspace) = (self.node.engine().clone(), self.shard, self.keyspace);
+        if known.clean.as_ref().is_some_and(|(mark, _)| engine.has_snapshot_before(*mark)) {
+            return Ok(());
+        }
+        let Some((_, found)) = known.clean.take() else {
+            let mark = engine.snapshot_mark();
+            let found = spawn_blocking(move || all_clean(&view)).await??;
+            known.clean = Some((mark, found)).filter(|(_, found)| !found.is_empty());
+            return Ok(());
+        };
+        let work = move || -> galoo_storage::Result<(View, Vec<String>)> {
+            let still = all_clean(&view)?.into_iter().filter(|one| found.contains(one));
+            let players: Vec<_> = still.map(|(player, _)| player).collect();
+            if !players.is_empty() {
+                rewrite_rows(engine.as_ref(), &view, &players)?;
+            }
+            Ok((view, players))
+        };
+        let mut stopped = self.stopped.clone();
+        let (view, players) = tokio::select! {
+            cleaned = spawn_blocking(work) => cleaned??,
+            // A stop does not wait for the engine: it cancels it.
+            _ = stopped.wait_for(|stopped| *stopped) => return Ok(()),
+        };
+        if players.is_empty() {
+            return Ok(());
+        }
+        for player in players {
+            let (engine, view) = (self.node.engine().clone(), view.clone());
+            let commit = move || commit_clean(&engine, &view, &player);
+            let committed = self.node.commit(shard, keyspace, commit).await?;
+            debug!(%shard, committed, "nothing is left of a player that was forgotten");
+        }
+        // The entries name the players too, and are kept as long as anybody sees them.
+        drop(view);
+        let (engine, entries) = (self.node.engine().clone(), key::erasures(keyspace));
+        let rewrite = move || engine.compact(Family::Meta, Some(&entries.start..&entries.end));
+        Ok(spawn_blocking(rewrite).await??)
+    }
+
+    /// Lets go of sources whose events are not read any more.
+    async fn drop_sources(&self, view: View, sources: Vec<Source>) -> anyhow::Result<Option<Vec<record::Segment>>> {
+        let events: u64 = sources.iter().map(Source::rows).sum();
+        let engine = self.node.engine().clone();
+        let commit = move || commit_drop(&engine, &view, &sources);
+        let dropped = self.node.commit(self.shard, self.keyspace, commit).await?;
+        debug!(shard = %self.shard, events, committed = dropped.is_some(), "dropped events that are too old");
+        Ok(dropped)
+    }
+
+    /// Merges segments, also few if the shard `rests`.
+    async fn merge(&self, view: View, rests: bool) -> anyhow::Result<Option<Vec<record::Segment>>> {
+        let eager_through = self.node.eager().through(self.shard);
+        let (mut segments, mut is_built) = (Vec::new(), true);
+        for source in view.sources()? {
+            match source {
+                // What came since is not meant, or it would never end.
+                Source::Segment(segment) if eager_through.is_none_or(|through| segment.first_seq <= through.0) => {
+                    segments.push(record::Segment::clone(segment));
+                }
+                Source::Segment(_) => {}
+                Source::Chunk(_) => is_built &= eager_through.is_none_or(|through| source.first_seq() > through),
+            }
+        }
+        let eagerness = match eager_through {
+            Some(_) => Eagerness::Always,
+            // What is in chunks becomes a segment first.
+            None if rests && view.sources()?.iter().all(|source| matches!(source, Source::Segment(_))) => {
+                Eagerness::AtRest
+            }
+            None => Eagerness::WhenMany,
+        };
+        let Some(chosen) = choose_merge(&self.node.config().compaction, &segments, eagerness) else {
+            if let Some(through) = eager_through.filter(|_| is_built) {
+                self.node.eager().done(self.shard, through);
+            }
+            return Ok(None);
+        };
+        let count = segments.len();
+        let segments = segments[chosen].to_vec();
+        let kept = kept(&view, Seq(segments.last().map_or(0, |last| last.last_seq)))?;
+        drop(view);
+        let is_urgent = eagerness == Eagerness::Always || count > SEGMENTS_MANY;
+        self.rewrite(segments, kept, if is_urgent { REST_EAGER } else { REST }).await
+    }
+
+    /// Writes what is kept of segments anew as one.
+    async fn rewrite(
+        &self,
+        segments: Vec<record::Segment>,
+        kept: Kept,
+        rest: u32,
+    ) -> anyhow::Result<Option<Vec<record::Segment>>> {
+        let (shard, keyspace, files, inputs) = (self.shard, self.keyspace, self.node.files().clone(), segments.clone());
+        let (stopping, pace) = (self.stopped.clone(), self.node.pace().clone());
+        let started = Instant::now();
+        let work = move || {
+            let mut worker = Worker::new(pace, rest);
+            merge_segments(&files, shard, keyspace, &inputs, &kept, &mut |bytes| worker.pause(bytes, &stopping))
+        };
+        let Some(merged) = spawn_blocking(work).await?? else { return Ok(None) };
+        let (engine, inputs, record) = (self.node.engine().clone(), segments.clone(), merged.clone());
+        let commit = move || commit_merge(&engine, keyspace, &inputs, &record);
+        let committed = self.node.commit(self.shard, keyspace, commit).await?;
+        let (count, rows, bytes, took) = (segments.len(), merged.rows, merged.file_bytes, started.elapsed());
+        debug!(shard = %self.shard, count, rows, bytes, committed, ?took, "merged segments");
+        if !committed {
+            self.node.files().remove(keyspace, SegmentId(merged.id))?;
+        }
+        Ok(committed.then_some(segments))
+    }
+}
+
+async fn sweep(node: &Arc<Node>, retired: &mut Retired) -> anyhow::Result<()> {
+    if retired.is_empty() {
+        return Ok(());
+    }
+    if retired.wants_flush(Instant::now()) {
+        let (engine, count) = (node.engine().clone(), retired.len());
+        spawn_blocking(move || engine.flush()).await??;
+        retired.flushed(count);
+    }
+    let removed = retired.sweep(node.engine().as_ref(), node.files())?;
+    if removed > 0 {
+        debug!(removed, left = retired.len(), "removed files of merged segments");
+    }
+    Ok(())
+}

@@ -1,0 +1,123 @@
+//! Reads everything that is stored, again and again at a set rate, so that damage is found before it is needed.
+//!
+//! A segment that is damaged is quarantined: reads of it fail with file and offset, whatever was checked before, until its
+//! shard is rebuilt ([`crate::background::repair`]). With a damaged engine the node begins anew ([`crate::lifecycle::rejoin`]). A damaged file of the Raft log
+//! hurts nobody as long as nothing in it is asked for, and the node does not start with it.
+
+use std::{
+    ops::ControlFlow,
+    sync::Arc,
+    time::{Duration, Instant},
+};
+
+use galoo_proto::{Keyspace, ShardId};
+use galoo_storage::{Error, segment::Step, view::Source};
+use tokio::{sync::watch, task::spawn_blocking};
+use tracing::{debug, error, warn};
+
+use super::throttle::Worker;
+use crate::Node;
+
+/// Between the beginnings of two passes.
+const PASS_INTERVAL: Duration = Duration::from_secs(24 * 60 * 60);
+/// After its start a node has other things to do.
+const START_DELAY: Duration = Duration::from_secs(30);
+/// It does not rest for callers: its rate is low enough.
+const REST: u32 = 0;
+/// What to do about a damaged file of the Raft log.
+pub const LOG_ADVICE: &str = "stopped, this node does not start again: let it run until the file is gone, as it is once the log \
+     has been cut behind it, and look at its disk";
+
+/// Works until `stopped` resolves.
+pub async fn run(node: Arc<Node>, mut stopped: watch::Receiver<bool>) {
+    let rate = node.config().scrub_bytes_per_second;
+    if rate == 0 {
+        return;
+    }
+    let mut delay = START_DELAY;
+    loop {
+        tokio::select! {
+            () = tokio::time::sleep(delay) => {}
+            _ = stopped.wait_for(|stopped| *stopped) => return,
+        }
+        let began = Instant::now();
+        let (node, stopping) = (node.clone(), stopped.clone());
+        let reader = Worker::new(node.pace().clone(), REST).with_rate(rate);
+        let pass = spawn_blocking(move || pass(&node, reader, &stopping)).await;
+        match pass {
+            Ok(bytes) => debug!(bytes, took = ?began.elapsed(), "scrubbed everything that is stored"),
+            Err(failure) => warn!(%failure, "scrubbing ended before it was through"),
+        }
+        delay = PASS_INTERVAL.saturating_sub(began.elapsed());
+    }
+}
+
+/// Reads all segments, the log and the engine once; returns the bytes.
+fn pass(node: &Arc<Node>, mut reader: Worker, stopping: &watch::Receiver<bool>) -> u64 {
+    let mut total = 0;
+    let mut take = |bytes: usize| {
+        total += bytes as u64;
+        metrics::counter!("galoo_scrubbed_bytes_total").increment(bytes as u64);
+        reader.pause(bytes, stopping)
+    };
+    for (shard, keyspace) in node.open_shards() {
+        if !segments(node, shard, keyspace, &mut take) {
+            return total;
+        }
+    }
+    let scrubbed = node.log().scrub(&mut |bytes| match take(bytes) {
+        Step::On => ControlFlow::Continue(()),
+        Step::Cancel => ControlFlow::Break(()),
+    });
+    match scrubbed {
+        Ok(ControlFlow::Continue(())) => {}
+        Ok(ControlFlow::Break(())) => return total,
+        Err(failure @ galoo_consensus::Error::CorruptFile(_)) => {
+            metrics::counter!("galoo_damage_found_total").increment(1);
+            error!(%failure, "the Raft log is damaged; {LOG_ADVICE}");
+        }
+        Err(failure) => warn!(%failure, "the Raft log could not be scrubbed"),
+    }
+    match node.engine().scrub(&mut take) {
+        Ok(_) => {}
+        Err(failure @ Error::CorruptEngine(_)) => {
+            metrics::counter!("galoo_damage_found_total").increment(1);
+            node.found_engine_damage(&failure);
+        }
+        Err(failure) => warn!(%failure, "the engine could not be scrubbed"),
+    }
+    total
+}
+
+/// Reads a shard's segments; returns false when the node stops.
+fn segments(node: &Arc<Node>, shard: ShardId, keyspace: Keyspace, take: &mut dyn FnMut(usize) -> Step) -> bool {
+    let Ok(view) = node.stale_view(shard) else { return true };
+    let segments: Vec<_> = match view.sources() {
+        Err(failure) => {
+            error!(%shard, %failure, "a shard's segments cannot be listed");
+            return true;
+        }
+        Ok(sources) => sources
+            .iter()
+            .filter_map(|source| match source {
+                Source::Segment(segment) if source.rows() > 0 => Some(segment.clone()),
+                _ => None,
+            })
+            .collect(),
+    };
+    // A view keeps the files of what is merged meanwhile.
+    drop(view);
+    for segment in segments {
+        match node.files().scrub(shard, keyspace, &segment, take) {
+            Ok(true) => {}
+            Ok(false) => return false,
+            // What is quarantined is told of by whoever rebuilds the shard, if it is still a part of it.
+            Err(failure @ Error::CorruptSegment(_)) => debug!(%shard, %failure, "found by scrubbing"),
+            Err(failure) => {
+                metrics::counter!("galoo_damage_found_total").increment(1);
+                error!(%shard, %failure, "a segment cannot be scrubbed");
+            }
+        }
+    }
+    true
+}

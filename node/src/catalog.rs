@@ -1,0 +1,8 @@
+//! Definitions stored in the meta group: games, cell families, declared properties, rollups, views and users.
+
+pub(crate) mod families;
+pub(crate) mod games;
+pub(crate) mod properties;
+pub(crate) mod rollups;
+pub(crate) mod users;
+pub(crate) mod views;

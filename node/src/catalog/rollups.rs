@@ -1,0 +1,253 @@
+//! Rollups: made and dropped in the meta group, then told to every shard of the game.
+//!
+//! The meta group's word is what counts: a shard that has not heard it, because the node that was asked died on the way, is
+//! told by its leader ([`Node::missing_rollups`]).
+
+use std::{
+    collections::HashMap,
+    sync::{Arc, MutexGuard},
+};
+
+use futures::future::try_join_all;
+use galoo_cluster::META_GROUP;
+use galoo_proto::{
+    GameId, RollupId, ShardId,
+    admin::{ListRollupsResponse, RollupStatus, VerifyRollupRequest, VerifyRollupResponse},
+    command,
+    meta::{
+        CreateRollup, DropRollup, EndRollup, GameRecord, MetaOutcome, RollupRecord, meta_command, meta_outcome,
+        rejection::Reason,
+    },
+    rollup::Rollup,
+};
+
+use galoo_storage::{
+    rollup::{
+        Definition, mark, other,
+        read::{Parts, Slice},
+        succession::Succession,
+        verify::verify,
+    },
+    view::View,
+};
+use tokio::task::spawn_blocking;
+
+use crate::{Node, NodeError, error::unexpected, unix_ms};
+
+/// What a comparison of a rollup's table with the events came to.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub struct Verified {
+    /// When it ended, Unix milliseconds.
+    pub at_ms: u64,
+    /// Buckets that were compared.
+    pub buckets: u64,
+    /// Those of them that are not what the events give.
+    pub different: u64,
+}
+
+impl Node {
+    /// Makes a rollup, also one that takes another's place; returns when every shard of the game keeps it.
+    pub async fn create_rollup(self: &Arc<Self>, game: &str, rollup: Rollup) -> Result<(), NodeError> {
+        let name = rollup.name.clone();
+        let create = CreateRollup { game: game.to_owned(), rollup: Some(rollup) };
+        let outcome = self.propose_meta(meta_command::Body::CreateRollup(create)).await?;
+        let rollup = self.rollup_record(game, &name, outcome)?.rollup.unwrap_or_default();
+        self.tell_shards(game, &command::command::Body::DefineRollup(rollup)).await
+    }
+
+    /// Drops a rollup with its cells, and those whose place it took.
+    pub async fn drop_rollup(self: &Arc<Self>, game: &str, name: &str) -> Result<(), NodeError> {
+        let (meta, known) = self.latest(game).await?;
+        let drop = DropRollup { game: game.to_owned(), name: name.to_owned() };
+        let outcome = self.propose_meta(meta_command::Body::DropRollup(drop)).await?;
+        let newest = self.rollup_record(game, name, outcome)?.rollup.unwrap_or_default().id;
+        let earlier = meta.rollups(known).filter(|one| one.name == name && one.id != newest).map(|one| one.id);
+        // The newest goes last: without it the one before would be shown again.
+        for id in earlier.chain([newest]) {
+            self.tell_shards(game, &command::command::Body::DropRollup(command::DropRollup { id })).await?;
+        }
+        Ok(())
+    }
+
+    /// A rollup, as it is known to whoever defines any.
+    pub async fn rollup(&self, game: &str, name: &str) -> Result<Option<Rollup>, NodeError> {
+        let (meta, game) = self.latest(game).await?;
+        // The last of a name took the others' place.
+        Ok(meta.rollups(game).filter(|rollup| rollup.name == name).last().cloned())
+    }
+
+    /// Ends a game's rollups whose place others took, as soon as these have what is needed.
+    pub async fn end_rollups(self: &Arc<Self>, game: &str) -> Result<(), NodeError> {
+        let views = self.game_views(game).await?;
+        let endings = spawn_blocking(move || -> galoo_storage::Result<_> {
+            let mut endings = Vec::new();
+            for rollup in Succession::all(&views)? {
+                let ended = rollup.endings(&views)?.into_iter();
+                endings.extend(ended.map(|(id, ends_ms)| (rollup.newest.name.clone(), id, ends_ms)));
+            }
+            Ok(endings)
+        });
+        for (name, id, ends_ms) in endings.await.map_err(|_| NodeError::Stopping)?? {
+            let end = EndRollup { game: game.to_owned(), id: id.0, ends_ms };
+            let outcome = self.propose_meta(meta_command::Body::EndRollup(end)).await?;
+            let record = self.rollup_record(game, &name, outcome)?.rollup.unwrap_or_default();
+            let told = match ends_ms {
+                Some(_) => command::command::Body::DefineRollup(record),
+                None => command::command::Body::DropRollup(command::DropRollup { id: id.0 }),
+            };
+            self.tell_shards(game, &told).await?;
+        }
+        Ok(())
+    }
+
+    /// Games whose first shard this node leads, with rollups whose place others took; also such that have ended, if `all`.
+    pub fn replaced_rollups(&self, all: bool) -> Vec<String> {
+        let (meta, router) = (self.meta.borrow().clone(), self.router());
+        let is_replaced = |game: &GameRecord| {
+            let mut rollups = meta.rollups(GameId(game.id)).filter(|one| all || one.ends_ms.is_none());
+            rollups.any(|one| one.is_replaced(meta.rollups(GameId(game.id))))
+        };
+        let is_led = |game: &GameRecord| {
+            let first = router.game(&game.name).and_then(|game| game.shards.iter().next());
+            first.is_some_and(|(shard, _)| self.leads(shard))
+        };
+        meta.games().filter(|game| is_replaced(game) && is_led(game)).map(|game| game.name.clone()).collect()
+    }
+
+    /// Tells every shard of a game of a rollup or family that is new or gone.
+    pub(crate) async fn tell_shards(
+        self: &Arc<Self>,
+        game: &str,
+        body: &command::command::Body,
+    ) -> Result<(), NodeError> {
+        let shards: Vec<ShardId> = self.game(game).await?.shards.iter().map(|(shard, _)| shard).collect();
+        try_join_all(shards.into_iter().map(|shard| self.tell_shard(shard, body.clone()))).await?;
+        Ok(())
+    }
+
+    /// Tells one shard of what its game declares, or does no more; once more does no harm.
+    pub async fn tell_shard(self: &Arc<Self>, shard: ShardId, body: command::command::Body) -> Result<(), NodeError> {
+        let outcome = self.propose(shard, body).await?;
+        match &outcome.result {
+            Some(
+                command::outcome::Result::RollupChanged(_)
+                | command::outcome::Result::FamilyChanged(_)
+                | command::outcome::Result::EventIdWindowSet(_)
+                | command::outcome::Result::PropertiesDeclared(_),
+            ) => Ok(()),
+            _ => Err(unexpected(shard, &outcome)),
+        }
+    }
+
+    fn rollup_record(&self, game: &str, name: &str, outcome: MetaOutcome) -> Result<RollupRecord, NodeError> {
+        match outcome.result {
+            Some(meta_outcome::Result::Rollup(record)) => Ok(record),
+            Some(meta_outcome::Result::Rejected(rejection)) => Err(match rejection.reason() {
+                Reason::GameUnknown => NodeError::UnknownGame(game.to_owned()),
+                Reason::RollupExists => NodeError::RollupExists(name.to_owned()),
+                Reason::TableExists => NodeError::TableExists(name.to_owned()),
+                Reason::RollupIsChanging => NodeError::Refused(format!(
+                    "rollup {name:?} is still being filled with what was added last; galoo.rollups tells how far it is"
+                )),
+                Reason::RollupUnknown => NodeError::UnknownRollup(name.to_owned()),
+                Reason::TableIsRead => {
+                    let router = self.router();
+                    let rollups = router.game(game).into_iter().flat_map(|game| &game.rollups);
+                    let tables: Vec<_> =
+                        rollups.filter(|rollup| rollup.name == name).flat_map(Rollup::tables).collect();
+                    let unknown = || NodeError::Refused(format!("rollup {name:?} is read by a view"));
+                    self.still_read(game, &tables).unwrap_or_else(unknown)
+                }
+                _ => NodeError::Refused(format!(
+                    "rollups: game {game:?} has {}; the limit is {}",
+                    rejection.found, rejection.limit
+                )),
+            }),
+            _ => Err(NodeError::OutcomeUnknown { shard: ShardId(META_GROUP) }),
+        }
+    }
+
+    /// A game's rollups, and how far this node's replicas have covered each.
+    pub async fn rollups(&self, game: &str) -> Result<ListRollupsResponse, NodeError> {
+        let (views, game) = (self.replicas(game).await?, self.game(game).await?);
+        let all = move || game.rollups.iter().map(|rollup| rollup_status(rollup, &views)).collect::<Result<_, _>>();
+        let rollups = spawn_blocking(all).await.map_err(|_| NodeError::Stopping)??;
+        Ok(ListRollupsResponse { node: self.identity.node().0, rollups })
+    }
+
+    /// Compares a rollup's table with what the events give, over one cut of the game's shards.
+    pub async fn verify_rollup(&self, request: &VerifyRollupRequest) -> Result<VerifyRollupResponse, NodeError> {
+        let views = self.game_views(&request.game).await?;
+        let (Succession { newest: definition, .. }, tier) = tier_of(&views, &request.table)?;
+        let buckets_ms = request.from_ms.unwrap_or(i64::MIN)..request.to_ms.unwrap_or(i64::MAX);
+        let slice = Slice { definition: definition.clone(), tier, buckets_ms, parts: Parts::ALL };
+        let verified = self.survey(views, move |views| verify(views, &slice)).await?;
+        let (buckets, different) = (verified.buckets, verified.different);
+        let meta = self.meta.borrow().clone();
+        let mut known = self.lock_verified();
+        known.retain(|(rollup, _), _| !meta.was_rollup_dropped(*rollup));
+        known.insert((definition.id, tier), Verified { at_ms: unix_ms(), buckets, different });
+        drop(known);
+        Ok(VerifyRollupResponse {
+            from_ms: verified.buckets_ms.start,
+            to_ms: verified.buckets_ms.end,
+            buckets,
+            events: verified.events,
+            hash: verified.hash,
+            different,
+            different_ms: verified.different_ms,
+        })
+    }
+
+    /// What this node found when it last compared a tier of a rollup with the events, since it started.
+    pub fn verified(&self, rollup: RollupId, tier: usize) -> Option<Verified> {
+        self.lock_verified().get(&(rollup, tier)).copied()
+    }
+
+    fn lock_verified(&self) -> MutexGuard<'_, HashMap<(RollupId, usize), Verified>> {
+        self.verified.lock().expect("nobody panics with what was verified in hand")
+    }
+
+    /// Returns what a shard that knows these rollups must still be told of its game's.
+    pub fn missing_rollups(&self, game: GameId, known: &[Rollup]) -> Vec<command::command::Body> {
+        let meta = self.meta.borrow().clone();
+        let is_known =
+            |rollup: &Rollup, one: &Rollup| one.id == rollup.id && (one.ends_ms.is_some() || rollup.ends_ms.is_none());
+        let new = meta.rollups(game).filter(|rollup| !known.iter().any(|one| is_known(rollup, one)));
+        let mut missing: Vec<_> = new.map(|rollup| command::command::Body::DefineRollup(rollup.clone())).collect();
+        let gone = known.iter().filter(|rollup| meta.was_rollup_dropped(RollupId(rollup.id)));
+        missing.extend(gone.map(|one| command::command::Body::DropRollup(command::DropRollup { id: one.id })));
+        missing
+    }
+}
+
+/// The rollup that has a table, and which of its tiers that is.
+///
+/// The shards know of a rollup once it is made; this node may hear of it later.
+pub fn tier_of(shards: &[View], table: &str) -> Result<(Succession, usize), NodeError> {
+    Succession::of_table(shards, table)?.ok_or_else(|| NodeError::UnknownRollup(table.to_owned()))
+}
+
+/// How far the cells of a rollup are in some shards.
+pub fn rollup_status(rollup: &Rollup, views: &[View]) -> galoo_storage::Result<RollupStatus> {
+    let definition = Definition::parse(rollup).map_err(galoo_storage::Error::Rollup)?;
+    let mut status = RollupStatus {
+        name: rollup.name.clone(),
+        statement: rollup.statement.clone(),
+        tables: rollup.tables().collect(),
+        other: definition.groups_max.map(|_| 0),
+        ..Default::default()
+    };
+    for view in views {
+        status.events += view.state().last_seq;
+        let mark = mark::of(view, definition.id)?;
+        status.covered += mark.seq;
+        status.late += mark.late;
+        // All shards are that far.
+        status.last_bucket_ms = status.last_bucket_ms.into_iter().chain(mark.last_bucket_ms).min();
+        if let Some(other) = &mut status.other {
+            *other += other::count(view, &definition)?;
+        }
+    }
+    Ok(status)
+}

@@ -1,0 +1,81 @@
+//! Views: queries under a name. The meta group keeps them, and no shard knows of any.
+
+use std::sync::Arc;
+
+use galoo_cluster::META_GROUP;
+use galoo_proto::{
+    GameId, ShardId,
+    limits::VIEW_BYTES_MAX,
+    meta::{CreateView, DropViews, MetaOutcome, ViewDefinition, meta_command, meta_outcome, rejection::Reason},
+};
+
+use crate::{Node, NodeError};
+
+impl Node {
+    /// Makes a view, or with `replace` puts it in the place of one that has its name; this node knows it when this returns,
+    /// the others within moments.
+    pub async fn create_view(
+        self: &Arc<Self>,
+        game: &str,
+        view: ViewDefinition,
+        replace: bool,
+    ) -> Result<(), NodeError> {
+        if view.query.len() > VIEW_BYTES_MAX {
+            let bytes = view.query.len();
+            return Err(NodeError::Refused(format!(
+                "the view's query has {bytes} bytes; the limit is {VIEW_BYTES_MAX}"
+            )));
+        }
+        let names = vec![view.name.clone()];
+        let create = CreateView { game: game.to_owned(), view: Some(view), replace };
+        let outcome = self.propose_meta(meta_command::Body::CreateView(create)).await?;
+        self.views_changed(game, &names, outcome).await
+    }
+
+    /// Drops views, all or none.
+    pub async fn drop_views(self: &Arc<Self>, game: &str, names: Vec<String>) -> Result<(), NodeError> {
+        let drop = DropViews { game: game.to_owned(), names: names.clone() };
+        let outcome = self.propose_meta(meta_command::Body::DropViews(drop)).await?;
+        self.views_changed(game, &names, outcome).await
+    }
+
+    /// A game's views as this node knows them, by name.
+    pub fn named_queries(&self, game: &str) -> Vec<ViewDefinition> {
+        let meta = self.meta.borrow();
+        meta.game(game).map_or_else(Vec::new, |game| meta.views(GameId(game.id)).cloned().collect())
+    }
+
+    /// Says which other view keeps some tables from being dropped.
+    pub fn still_read(&self, game: &str, tables: &[String]) -> Option<NodeError> {
+        let meta = self.meta.borrow();
+        let (name, by) = meta.reader_of(GameId(meta.game(game)?.id), tables)?;
+        Some(NodeError::StillRead { name: name.to_owned(), by: by.to_owned() })
+    }
+
+    async fn views_changed(&self, game: &str, names: &[String], outcome: MetaOutcome) -> Result<(), NodeError> {
+        let rejection = match outcome.result {
+            // Whoever asks here next finds what was changed.
+            Some(meta_outcome::Result::View(_)) => return self.barrier(ShardId(META_GROUP)).await.map(drop),
+            Some(meta_outcome::Result::Rejected(rejection)) => rejection,
+            _ => return Err(NodeError::OutcomeUnknown { shard: ShardId(META_GROUP) }),
+        };
+        let (limit, found, listed) = (rejection.limit, rejection.found, names.join(", "));
+        Err(match rejection.reason() {
+            Reason::GameUnknown => NodeError::UnknownGame(game.to_owned()),
+            Reason::TableExists => NodeError::TableExists(listed),
+            Reason::ViewUnknown => {
+                let known = self.named_queries(game);
+                let unknown = names.iter().find(|name| !known.iter().any(|view| view.name == **name));
+                NodeError::UnknownView(unknown.cloned().unwrap_or(listed))
+            }
+            Reason::TableIsRead => {
+                let unknown = || NodeError::Refused(format!("{listed:?} is read by a view"));
+                self.still_read(game, names).unwrap_or_else(unknown)
+            }
+            Reason::ViewInvalid => NodeError::Refused(format!(
+                "view {listed:?}: what it reads is gone, or a view would be made of more than {limit} views, as one is that reads itself"
+            )),
+            _ => NodeError::Refused(format!("views: game {game:?} has {found}; the limit is {limit}")),
+        })
+    }
+}

@@ -1,0 +1,206 @@
+//! The error of node operations, and its classification for the protocols.
+
+use std::time::Duration;
+
+use galoo_proto::{
+    NodeId, ShardId,
+    command::{Outcome, outcome},
+    validate::Invalid,
+};
+use tonic::{Status, metadata::MetadataValue};
+
+use crate::{node::WAITING_BYTES_MAX, replication::DriveError, resources::capacity::NoRoom};
+
+/// gRPC metadata key of the delay before a rejected call may be retried, in milliseconds.
+const RETRY_AFTER: &str = "galoo-retry-after-ms";
+/// Retry delay for a write that was rejected because the disk is full.
+const DISK_RETRY_AFTER: Duration = Duration::from_secs(5);
+/// Retry delay for a write that was rejected because of a write stall.
+const ENGINE_RETRY_AFTER: Duration = Duration::from_secs(1);
+
+/// Why an operation was not done.
+#[derive(Debug, thiserror::Error)]
+pub enum NodeError {
+    /// The request is outside the limits.
+    #[error(transparent)]
+    Invalid(#[from] Invalid),
+    /// There is no such game.
+    #[error("game {0:?} does not exist")]
+    UnknownGame(String),
+    /// The cluster refused the change.
+    #[error("{0}")]
+    Refused(String),
+    /// The game exists already.
+    #[error("game {0:?} exists already")]
+    GameExists(String),
+    /// The rollup exists already.
+    #[error("rollup {0:?} exists already")]
+    RollupExists(String),
+    /// Its name, or that of a tier's table, is taken.
+    #[error(
+        "{0:?} would have the name of another view or rollup (of which each tier is a table, named after its width)"
+    )]
+    TableExists(String),
+    /// There is no such view.
+    #[error("view {0:?} does not exist")]
+    UnknownView(String),
+    /// A view would be left without what it reads.
+    #[error("{name:?} is read by the view {by:?}: drop that one first")]
+    StillRead {
+        /// What was to be dropped.
+        name: String,
+        /// The view.
+        by: String,
+    },
+    /// There is no such rollup.
+    #[error("rollup {0:?} does not exist")]
+    UnknownRollup(String),
+    /// The family is not declared.
+    #[error("family {0:?} is not declared")]
+    UnknownFamily(String),
+    /// There is no such user.
+    #[error("user {0:?} does not exist")]
+    UnknownUser(String),
+    /// The user exists already.
+    #[error("user {0:?} exists already")]
+    UserExists(String),
+    /// The property is not declared.
+    #[error("property {0:?} is not declared")]
+    UnknownProperty(String),
+    /// The node reads all events of a game for somebody already: try again after the delay.
+    #[error("the node reads all events of a game already, for one caller at a time; try again in {} ms", .retry_after.as_millis())]
+    Surveying {
+        /// When to try again.
+        retry_after: Duration,
+    },
+    /// Too much waits on this node: try again after the delay.
+    #[error("more than {WAITING_BYTES_MAX} bytes wait to be committed; try again in {} ms", .retry_after.as_millis())]
+    Busy {
+        /// When to try again.
+        retry_after: Duration,
+    },
+    /// The leader's disk or memory is full: try again when there is room.
+    #[error(transparent)]
+    NoRoom(#[from] NoRoom),
+    /// Not done; try again, perhaps elsewhere.
+    #[error("{shard}: {reason}")]
+    Unavailable {
+        /// The shard.
+        shard: ShardId,
+        /// Why.
+        reason: DriveError,
+    },
+    /// It may or may not be done.
+    #[error("{shard}: the outcome is unknown")]
+    OutcomeUnknown {
+        /// The shard.
+        shard: ShardId,
+    },
+    /// A read needs a shard that is on other nodes.
+    #[error("{shard} has no replica on {here}")]
+    NotHere {
+        /// The shard.
+        shard: ShardId,
+        /// This node.
+        here: NodeId,
+    },
+    /// A read met a failure of the store.
+    #[error(transparent)]
+    Storage(#[from] galoo_storage::Error),
+    /// The node is stopping.
+    #[error("the node is stopping")]
+    Stopping,
+}
+
+/// The class of a [`NodeError`]: what the caller does next. Each protocol maps it to its own error codes.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum ErrorKind {
+    /// The request is malformed or exceeds a limit. Fix the request.
+    InvalidArgument,
+    /// The request names an object that does not exist.
+    NotFound,
+    /// The request creates an object that already exists.
+    AlreadyExists,
+    /// The state of the cluster does not allow the request.
+    FailedPrecondition,
+    /// The request reads beyond the retained history, or more than one response can hold.
+    OutOfRange,
+    /// The node has no capacity. Nothing was written; retry after the delay.
+    ResourceExhausted {
+        /// The delay before the next attempt.
+        retry_after: Duration,
+    },
+    /// Nothing was written. Retry, possibly on another node.
+    Unavailable,
+    /// The read snapshot expired. Restart the read.
+    Aborted,
+    /// The write may or may not have been committed. Retry only if it is idempotent.
+    OutcomeUnknown,
+    /// Stored data is corrupt or unreadable.
+    DataLoss,
+}
+
+impl NodeError {
+    /// Classifies the error.
+    pub fn kind(&self) -> ErrorKind {
+        use galoo_storage::Error as Storage;
+        let exhausted = |retry_after| ErrorKind::ResourceExhausted { retry_after };
+        match self {
+            Self::Invalid(_) | Self::Storage(Storage::Cursor) => ErrorKind::InvalidArgument,
+            Self::UnknownGame(_)
+            | Self::UnknownRollup(_)
+            | Self::UnknownFamily(_)
+            | Self::UnknownProperty(_)
+            | Self::UnknownView(_)
+            | Self::UnknownUser(_) => ErrorKind::NotFound,
+            Self::GameExists(_) | Self::RollupExists(_) | Self::TableExists(_) | Self::UserExists(_) => {
+                ErrorKind::AlreadyExists
+            }
+            Self::Refused(_) | Self::StillRead { .. } | Self::NotHere { .. } => ErrorKind::FailedPrecondition,
+            Self::NoRoom(NoRoom::Disk(_)) => exhausted(DISK_RETRY_AFTER),
+            Self::NoRoom(NoRoom::Memtables(_) | NoRoom::Stalled(_)) => exhausted(ENGINE_RETRY_AFTER),
+            Self::Busy { retry_after } | Self::Surveying { retry_after } => exhausted(*retry_after),
+            Self::Unavailable { .. } | Self::Stopping | Self::Storage(Storage::Remote(_)) => ErrorKind::Unavailable,
+            Self::OutcomeUnknown { .. } => ErrorKind::OutcomeUnknown,
+            Self::Storage(Storage::HistoryGone { .. } | Storage::TooManyCells { .. }) => ErrorKind::OutOfRange,
+            Self::Storage(Storage::SnapshotTooOld { .. }) => ErrorKind::Aborted,
+            Self::Storage(_) => ErrorKind::DataLoss,
+        }
+    }
+
+    /// Whether it passes by itself: nothing was done, and nothing is wrong.
+    pub fn is_passing(&self) -> bool {
+        matches!(self, Self::Unavailable { .. })
+    }
+}
+
+impl From<NodeError> for Status {
+    fn from(error: NodeError) -> Self {
+        let message = error.to_string();
+        match error.kind() {
+            ErrorKind::InvalidArgument => Self::invalid_argument(message),
+            ErrorKind::NotFound => Self::not_found(message),
+            ErrorKind::AlreadyExists => Self::already_exists(message),
+            ErrorKind::FailedPrecondition => Self::failed_precondition(message),
+            ErrorKind::OutOfRange => Self::out_of_range(message),
+            ErrorKind::ResourceExhausted { retry_after } => {
+                let mut status = Self::resource_exhausted(message);
+                let delay_ms = u64::try_from(retry_after.as_millis()).unwrap_or(u64::MAX);
+                status.metadata_mut().insert(RETRY_AFTER, MetadataValue::from(delay_ms));
+                status
+            }
+            ErrorKind::Unavailable => Self::unavailable(message),
+            ErrorKind::Aborted => Self::aborted(message),
+            ErrorKind::OutcomeUnknown => Self::unknown(message),
+            ErrorKind::DataLoss => Self::data_loss(message),
+        }
+    }
+}
+
+/// Returns an outcome's rejection as an error, for operations that must not meet one.
+pub(crate) fn unexpected(shard: ShardId, outcome: &Outcome) -> NodeError {
+    match &outcome.result {
+        Some(outcome::Result::Rejected(rejection)) => NodeError::Refused(format!("{shard}: {}", rejection.detail)),
+        _ => NodeError::OutcomeUnknown { shard },
+    }
+}

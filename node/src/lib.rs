@@ -1,0 +1,38 @@
+//! One running Galoo node, as a library. It has no client protocol and no SQL engine.
+//!
+//! | module | responsibility |
+//! |---|---|
+//! | [`lifecycle`] | the data directory; bootstrapping, joining and rejoining a cluster |
+//! | [`service`] | the operations that protocols call |
+//! | `catalog` | games, families, properties, rollups, views and users |
+//! | `placement` | replica membership, splits, merges and the balancer |
+//! | `replication` | the Raft thread and the apply threads |
+//! | [`transport`] | connections to and from other nodes |
+//! | `remote_read` | reads of shards that have no replica on this node |
+//! | `background` | compaction, rollup materialization, scrubbing and repair |
+//! | `resources` | disk and memory limits |
+//!
+//! To run a node, call [`Door::open`] with a [`Config`], then [`Door::start_node`] and [`Workers::spawn`].
+
+mod background;
+mod catalog;
+pub mod config;
+mod error;
+pub mod lifecycle;
+mod node;
+mod placement;
+mod remote_read;
+mod replication;
+mod resources;
+pub mod service;
+pub mod transport;
+
+pub use self::{
+    background::Workers,
+    catalog::rollups::{Verified, rollup_status, tier_of},
+    config::Config,
+    error::{ErrorKind, NodeError},
+    lifecycle::Door,
+    node::{Node, unix_ms},
+    resources::{capacity::NoRoom, disk::DiskFull, memory::QueryMemory},
+};

@@ -1,0 +1,84 @@
+//! Joining a cluster that has begun: a node that is nobody's is let in under a number of its own.
+//!
+//! It is told of the other nodes, and waits for the meta group's leader to send it the rest. A member that has lost its data
+//! comes back like this too, as somebody new: what it promised as the one that it was, nobody counts on any more.
+
+use std::time::Duration;
+
+use galoo_proto::{
+    NodeId,
+    peer::{AdmitRequest, AdmitResponse, peer_client::PeerClient},
+};
+use tracing::info;
+
+use super::{
+    Door,
+    bootstrap::{ANSWER_TIMEOUT, FormError, identify},
+    data_dir::Identity,
+};
+use crate::transport;
+
+/// Between two looks whether there is a cluster behind `--join`.
+const LOOK_EVERY: Duration = Duration::from_secs(1);
+
+impl Door {
+    /// Waits until the node is part of a cluster that has begun: formed of it and others, or there before, and letting it in.
+    ///
+    /// # Errors
+    /// Nodes behind `--join` belong to different clusters, or the node's disk failed.
+    pub async fn joined(&self) -> Result<Identity, FormError> {
+        loop {
+            tokio::select! {
+                identity = self.formed() => return Ok(identity),
+                () = tokio::time::sleep(LOOK_EVERY) => {}
+            }
+            if self.identity().is_none() {
+                self.ask_to_join().await?;
+            }
+        }
+    }
+
+    /// Asks a cluster that is behind `--join` to let this node in, if there is one.
+    async fn ask_to_join(&self) -> Result<(), FormError> {
+        let mut found: Option<(String, String)> = None;
+        for addr in &self.config.join {
+            let Ok(who) = identify(addr).await else { continue };
+            match &found {
+                _ if !who.begun => {}
+                None => found = Some((addr.clone(), who.cluster_id)),
+                Some((_, cluster)) if *cluster == who.cluster_id => {}
+                Some((other, cluster)) => {
+                    let (other, expected) = (other.clone(), cluster.clone());
+                    return Err(FormError::OtherCluster { addr: addr.clone(), found: who.cluster_id, other, expected });
+                }
+            }
+        }
+        let Some((addr, _)) = found else { return Ok(()) };
+        let _one = self.joining.lock().await;
+        if self.identity().is_some() {
+            return Ok(());
+        }
+        let (instance, grpc) = (self.instance, self.config.grpc.to_string());
+        let request = AdmitRequest { instance, addr: grpc, zone: self.config.zone.clone() };
+        let asked = async {
+            let channel = transport::connect(&addr).await?;
+            let answer = PeerClient::new(channel).admit(request).await;
+            answer.map(tonic::Response::into_inner).map_err(|status| status.message().to_owned())
+        };
+        match tokio::time::timeout(ANSWER_TIMEOUT, asked).await {
+            Ok(Ok(AdmitResponse { cluster_id, node_id, others })) => {
+                self.write_records(others)?;
+                let joined = Identity::joining(cluster_id, NodeId(node_id), self.config.join.clone()).begun();
+                Ok(self.write_identity(joined)?)
+            }
+            Ok(Err(reason)) => {
+                info!(addr, reason, "the cluster does not let this node in yet; it is asked again");
+                Ok(())
+            }
+            Err(_) => {
+                info!(addr, "the cluster does not answer in time; it is asked again");
+                Ok(())
+            }
+        }
+    }
+}

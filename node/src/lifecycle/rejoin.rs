@@ -1,0 +1,167 @@
+//! A node whose engine is damaged begins anew: it ends, and comes back as somebody new, whom the cluster sends replicas.
+//!
+//! One segment's damage is repaired in place ([`crate::background::repair`]); the engine holds the state of all shards, and nobody can tell what
+//! else of it is gone. The node does so only while everything that it holds has a majority without it, and all others answer: another
+//! node says so, because this one may not even start. What it stored is put aside (`damaged-n3`), and removed once the cluster has
+//! forgotten who it was.
+
+use std::{os::unix::process::CommandExt, process::Command, sync::Arc, time::Duration};
+
+use galoo_cluster::machine::MachineError;
+use galoo_proto::{
+    NodeId, ShardId,
+    admin::{NodeStatus, ShardStatus, StatusRequest, StatusResponse, admin_client::AdminClient},
+    limits::GRPC_MESSAGE_BYTES_MAX,
+    meta::NodeState,
+};
+use tokio::{sync::watch, task::spawn_blocking};
+use tracing::{error, info, warn};
+
+use super::{data_dir, data_dir::Anew};
+use crate::{Node, config::Config, transport};
+
+/// Between two looks whether the node can be spared, or whom it was is forgotten.
+const LOOK_EVERY: Duration = Duration::from_secs(5);
+/// Another node tells in this time how the cluster is.
+const ANSWER_TIMEOUT: Duration = Duration::from_secs(5);
+
+/// Waits until a running node's engine is found damaged, and begins anew then.
+pub async fn run(node: Arc<Node>, mut stopped: watch::Receiver<bool>) {
+    let mut damage = node.engine_damage();
+    let reason = tokio::select! {
+        found = damage.wait_for(Option::is_some) => found.ok().and_then(|found| found.clone()).unwrap_or_default(),
+        _ = stopped.wait_for(|stopped| *stopped) => return,
+    };
+    let mut told = None;
+    loop {
+        let me = node.identity().node();
+        let others =
+            node.meta().nodes().filter(|other| other.id != me.0).map(|other| other.grpc_addr.clone()).collect();
+        let why = begin(node.config(), me, others, &reason).await;
+        if told.as_ref() != Some(&why) {
+            error!(reason, why, "the engine is damaged, and the node cannot begin anew yet");
+            told = Some(why);
+        }
+        tokio::select! {
+            () = tokio::time::sleep(LOOK_EVERY) => {}
+            _ = stopped.wait_for(|stopped| *stopped) => return,
+        }
+    }
+}
+
+/// Begins anew where a damaged engine is why the node does not start; returns when it is not, or the node cannot be spared.
+pub async fn after(failure: &anyhow::Error, config: &Config) {
+    let is_damage = |cause: &(dyn std::error::Error + 'static)| {
+        matches!(cause.downcast_ref(), Some(galoo_storage::Error::CorruptEngine(_)))
+            || cause.downcast_ref().is_some_and(MachineError::is_damage)
+    };
+    let Ok(Some(identity)) = data_dir::identity(&config.data_dir) else { return };
+    if failure.chain().any(is_damage) {
+        let own = config.grpc.to_string();
+        let others = config.join.iter().chain(&identity.addrs).filter(|addr| **addr != own).cloned().collect();
+        let why = begin(config, identity.node(), others, &failure.to_string()).await;
+        error!(why, "the engine is damaged, and the node cannot begin anew");
+    }
+}
+
+/// Starts the process anew in its own place; returns only why it does not.
+async fn begin(config: &Config, me: NodeId, others: Vec<String>, reason: &str) -> String {
+    let Some(status) = status_of_any(&others).await else { return "no other node answers".to_owned() };
+    if let Err(why) = spared(&status, me) {
+        return why;
+    }
+    let addrs = status.nodes.iter().filter(|other| other.id != me.0).map(|other| other.grpc_addr.clone()).collect();
+    let anew = Anew { node: me.0, reason: reason.to_owned(), addrs };
+    if let Err(failure) = data_dir::set_anew(&config.data_dir, &anew) {
+        return failure.to_string();
+    }
+    error!(reason, "the engine is damaged: the node begins anew");
+    let failure = match std::env::current_exe() {
+        Ok(program) => Command::new(program).args(std::env::args_os().skip(1)).exec(),
+        Err(failure) => failure,
+    };
+    // Whoever watches over the process starts it again.
+    error!(%failure, "the process cannot be started anew and ends");
+    std::process::abort()
+}
+
+async fn status_of_any(addrs: &[String]) -> Option<StatusResponse> {
+    for addr in addrs {
+        let asked = async {
+            let client = AdminClient::new(transport::connect(addr).await.ok()?);
+            let mut client = client.max_decoding_message_size(GRPC_MESSAGE_BYTES_MAX);
+            Some(client.status(StatusRequest::default()).await.ok()?.into_inner())
+        };
+        if let Ok(Some(status)) = tokio::time::timeout(ANSWER_TIMEOUT, asked).await {
+            return Some(status);
+        }
+    }
+    None
+}
+
+/// Whether the others have all that a node holds, and are there.
+fn spared(status: &StatusResponse, me: NodeId) -> Result<(), String> {
+    let holds = |shard: &&ShardStatus| shard.voters.contains(&me.0) || shard.wanted.contains(&me.0);
+    let is_safe = |shard: &ShardStatus| {
+        let others = shard.voters.iter().filter(|voter| **voter != me.0).count();
+        shard.wanted.is_empty() && 2 * others > shard.voters.len()
+    };
+    if let Some(shard) = status.shards.iter().filter(holds).find(|shard| !is_safe(shard)) {
+        return Err(format!("without it {} has no majority, or moves", ShardId(shard.shard)));
+    }
+    let is_away = |other: &&NodeStatus| other.id != me.0 && other.state() != NodeState::NodeRemoved && !other.reachable;
+    match status.nodes.iter().find(is_away) {
+        Some(other) => Err(format!("{} does not answer", NodeId(other.id))),
+        None if status.nodes.len() < 3 => Err("the cluster has no majority without it".to_owned()),
+        None => Ok(()),
+    }
+}
+
+/// Has the cluster replace whom this node was, and removes what that one stored once it is forgotten.
+pub async fn forget_former(node: Arc<Node>) {
+    let folder = node.config().data_dir.clone();
+    let formers = match data_dir::put_aside(&folder) {
+        Ok(formers) => formers,
+        Err(failure) => return warn!(%failure, "what was put aside cannot be listed"),
+    };
+    for (former, path) in formers {
+        while node.is_known(former).await {
+            if let Err(failure) = node.set_node_state(former, NodeState::NodeRemoved).await {
+                warn!(%former, %failure, "the cluster does not know yet that a node does not come back");
+            }
+            tokio::time::sleep(LOOK_EVERY).await;
+        }
+        match spawn_blocking(move || std::fs::remove_dir_all(path)).await {
+            Ok(Ok(())) => info!(%former, "what the node stored when it was another one is removed"),
+            Ok(Err(failure)) => warn!(%former, %failure, "what was put aside cannot be removed"),
+            Err(_) => {}
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_node_is_spared_when_the_others_have_all_it_holds() {
+        let node = |id| NodeStatus { id, reachable: true, ..NodeStatus::default() };
+        let shard = |voters: &[u64]| ShardStatus { shard: 2, voters: voters.to_vec(), ..ShardStatus::default() };
+        let status = |shard, nodes: &[NodeStatus]| StatusResponse {
+            shards: vec![shard],
+            nodes: nodes.to_vec(),
+            ..StatusResponse::default()
+        };
+        let three = [node(1), node(2), node(3)];
+        let of = |status: &StatusResponse| spared(status, NodeId(3));
+        assert_eq!(of(&status(shard(&[1, 2, 3]), &three)), Ok(()));
+        assert_eq!(of(&status(shard(&[1, 2]), &three)), Ok(()), "it is elsewhere");
+        let moves = ShardStatus { wanted: vec![1, 2, 3], ..shard(&[1, 2]) };
+        for needed in [shard(&[2, 3]), shard(&[3]), moves] {
+            assert!(of(&status(needed, &three)).is_err());
+        }
+        let away = NodeStatus { reachable: false, ..node(2) };
+        assert!(of(&status(shard(&[1, 2, 3]), &[node(1), away, node(3)])).is_err());
+        assert!(of(&status(shard(&[1]), &three[1..])).is_err(), "one of two nodes");
+    }
+}

@@ -1,0 +1,173 @@
+//! The balancer at work: whoever leads the meta group looks at the cluster every few seconds, and takes the next steps.
+//!
+//! The rules are those of `cluster/balance`. Nothing of it is remembered but what spares needless moves: a step is either in
+//! the meta group's state, and goes on whoever leads, or it is found again.
+
+use std::{
+    collections::BTreeMap,
+    sync::Arc,
+    time::{Duration, Instant},
+};
+
+use galoo_cluster::{
+    META_GROUP,
+    balance::{self, Change, Hysteresis, Limits, Neighbour, Step, View, balance, merges},
+    meta::merging,
+};
+use galoo_proto::{
+    NodeId, ShardId,
+    admin::{NodeStatus, ShardStatus, StatusResponse, TransferLeaderRequest, admin_client::AdminClient},
+};
+use tokio::sync::watch;
+use tracing::{info, warn};
+
+use crate::{Node, NodeError};
+
+/// Between two looks at the cluster, at least.
+const LOOK_EVERY: Duration = Duration::from_secs(5);
+/// After a look it rests for so many times as long as that took, but not for longer than [`REST_MAX`]: a tenth of a percent of a core.
+const REST: u32 = 1_000;
+const REST_MAX: Duration = Duration::from_secs(60);
+/// A slow node leads nothing for so long after it was last seen to be slow.
+const SLOW_FOR: Duration = Duration::from_secs(60);
+/// Two groups become one if they hold at most this part of what a shard is split for.
+const MERGED_PART: u64 = 4;
+/// What a new figure of a shard's load counts against those before, in percent.
+const NEW_PERCENT: u64 = 30;
+
+/// What whoever leads the meta group remembers between two looks.
+#[derive(Default)]
+struct Watch {
+    /// When each node was last reached.
+    reached: BTreeMap<u64, Instant>,
+    /// When each node was last seen to be slow.
+    slow: BTreeMap<NodeId, Instant>,
+    /// What each shard had applied, and its entries a second, smoothed.
+    loads: BTreeMap<u64, (u64, u64)>,
+    looked: Option<Instant>,
+    hysteresis: Hysteresis,
+    /// Since when shards could join a neighbour's group.
+    cold: BTreeMap<(ShardId, ShardId), Instant>,
+}
+
+impl Watch {
+    fn view(&mut self, status: &StatusResponse, replace_after: Duration) -> View {
+        let now = Instant::now();
+        for node in &status.nodes {
+            let reached = self.reached.entry(node.id).or_insert(now);
+            if node.reachable {
+                *reached = now;
+            }
+        }
+        let is_dead = |node: &NodeStatus| self.reached[&node.id] + replace_after <= now;
+        let mut view = balance::view(status, is_dead);
+        for (id, node) in &mut view.nodes {
+            if node.slow {
+                self.slow.insert(*id, now);
+            }
+            node.slow = self.slow.get(id).is_some_and(|seen| *seen + SLOW_FOR > now);
+        }
+        let seconds = self.looked.replace(now).map_or(0, |looked| (now - looked).as_secs());
+        let before = std::mem::take(&mut self.loads);
+        for shard in &status.shards {
+            let (applied, load) = before.get(&shard.shard).copied().unwrap_or((shard.applied, 0));
+            let new = shard.applied.saturating_sub(applied).checked_div(seconds).unwrap_or(0);
+            let load = (load * (100 - NEW_PERCENT) + new * NEW_PERCENT) / 100;
+            self.loads.insert(shard.shard, (shard.applied, load));
+            if let Some(shard) = view.shards.get_mut(&ShardId(shard.shard)) {
+                shard.load = load;
+            }
+        }
+        view
+    }
+}
+
+impl Watch {
+    /// The next merge, if one is due.
+    fn merge(&mut self, status: &StatusResponse, node: &Node) -> Option<(ShardId, ShardId)> {
+        let state = node.meta();
+        if state.shards().any(|shard| merging(shard).is_some()) {
+            return None;
+        }
+        let mut shards: Vec<_> = status.shards.iter().collect();
+        shards.sort_by_key(|shard| (&shard.game, shard.start));
+        let neighbour = |shard: &&ShardStatus| {
+            let record = state.shard(ShardId(shard.shard));
+            Neighbour {
+                shard: ShardId(shard.shard),
+                group: ShardId(shard.group),
+                bytes: shard.segment_bytes + shard.chunk_bytes,
+                load: self.loads.get(&shard.shard).map_or(0, |(_, load)| *load),
+                was_split_off: record.is_some_and(|record| record.parent != 0),
+                is_busy: record.is_none_or(|record| record.planned.is_some() || !record.wanted.is_empty()),
+            }
+        };
+        let games = shards.chunk_by(|one, other| one.game == other.game);
+        let games = games.map(|game| game.iter().map(neighbour).collect::<Vec<_>>());
+        let bytes_max = node.config().split_bytes / MERGED_PART;
+        let found: Vec<_> = games.flat_map(|game| merges(&game, bytes_max)).collect();
+        let (now, before) = (Instant::now(), std::mem::take(&mut self.cold));
+        self.cold = found.iter().map(|pair| (*pair, before.get(pair).copied().unwrap_or(now))).collect();
+        let is_due = |(_, since): &(&(ShardId, ShardId), &Instant)| now - **since >= node.config().merge_after;
+        self.cold.iter().find(is_due).map(|(pair, _)| *pair)
+    }
+}
+
+/// Balances the cluster while this node leads the meta group, until it is told to stop.
+pub async fn run(node: Arc<Node>, mut stopped: watch::Receiver<bool>) {
+    let mut watch = Watch::default();
+    let mut worked = Duration::ZERO;
+    while node.config().balance {
+        tokio::select! {
+            () = tokio::time::sleep((worked * REST).clamp(LOOK_EVERY, REST_MAX)) => {}
+            _ = stopped.wait_for(|stopped| *stopped) => return,
+        }
+        if !node.leads(ShardId(META_GROUP)) {
+            watch = Watch::default();
+            continue;
+        }
+        let began = Instant::now();
+        let Ok(mut status) = node.own_status().await else { continue };
+        worked = began.elapsed();
+        node.complete_status(&mut status).await;
+        let began = Instant::now();
+        let view = watch.view(&status, node.config().replace_after);
+        let steps = balance(&view, &Limits::default(), &mut watch.hysteresis);
+        let merge = watch.merge(&status, &node).filter(|_| steps.is_empty());
+        worked += began.elapsed();
+        if let Some((shard, into)) = merge {
+            // Should it be given up, they are tried again when they have been cold for as long once more.
+            watch.cold.remove(&(shard, into));
+            match node.plan_merge(shard, into).await {
+                Ok(_) => info!(%shard, %into, "are small and cold, and merged"),
+                Err(failure) => warn!(%shard, %into, %failure, "small shards are not merged"),
+            }
+        }
+        for step in steps {
+            let Step { change, shard, from, to, reason } = &step;
+            match take(&node, &view, &step).await {
+                Ok(()) => info!(%shard, %from, %to, ?change, reason, "balances"),
+                Err(failure) => warn!(%shard, %from, %to, ?change, %failure, "a step of the balancer is not taken"),
+            }
+        }
+    }
+}
+
+async fn take(node: &Arc<Node>, view: &View, step: &Step) -> Result<(), NodeError> {
+    let Step { change, shard, from, to, .. } = step;
+    match change {
+        Change::Replica => {
+            let nodes = view.shards[shard].wanted.iter().map(|node| if node == from { to.0 } else { node.0 });
+            node.set_replicas(*shard, nodes.collect()).await.map(drop)
+        }
+        Change::Leader if node.leads(*shard) => node.transfer_leader(*shard, *to),
+        Change::Leader => {
+            let unreachable = || NodeError::Refused(format!("{from} cannot be reached"));
+            let peer = node.transport().peer(*from).ok_or_else(unreachable)?;
+            let mut client = AdminClient::new(peer.channel().map_err(|_| unreachable())?);
+            let asked = client.transfer_leader(peer.request(TransferLeaderRequest { shard: shard.0, to: to.0 }));
+            let asked = tokio::time::timeout(LOOK_EVERY, asked).await.map_err(|_| unreachable())?;
+            asked.map(drop).map_err(|status| NodeError::Refused(status.message().to_owned()))
+        }
+    }
+}

@@ -1,0 +1,27 @@
+//! Who leads a shard, as operators want it.
+
+use galoo_proto::{NodeId, ShardId};
+
+use crate::{Node, NodeError, replication::DriveError};
+
+impl Node {
+    /// Has this node, which leads a shard, hand its leadership over to another one; returns at once.
+    pub fn transfer_leader(&self, shard: ShardId, to: NodeId) -> Result<(), NodeError> {
+        let group = self.group(shard);
+        let voters = self.voters(group);
+        if !voters.contains(&to) {
+            let voters: Vec<_> = voters.iter().map(NodeId::to_string).collect();
+            let refused = match voters.as_slice() {
+                [] => format!("{shard} does not exist"),
+                voters => format!("{to} has no replica of {shard}; {} have one", voters.join(", ")),
+            };
+            return Err(NodeError::Refused(refused));
+        }
+        if !self.leads(shard) {
+            let leader = self.driver.role(group).map_or(0, |role| role.leader);
+            return Err(NodeError::Unavailable { shard, reason: DriveError::NotLeader { leader } });
+        }
+        self.driver.transfer_leader(group, to.0);
+        Ok(())
+    }
+}

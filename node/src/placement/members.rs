@@ -1,0 +1,201 @@
+//! Who holds what: leaders work towards what the cluster wants, and tell it once it is so.
+//!
+//! A leader goes by a state of the meta group that it has asked for since it leads: what the one before it was told to do, and
+//! did, is in there. It tells that the wanted nodes are the members only when a majority of them knows it, too, and after a
+//! majority has confirmed that it leads still. Otherwise one that was replaced, and does not know it, could have a node let go of
+//! a replica that votes.
+
+use std::{sync::Arc, time::Duration};
+
+use galoo_cluster::{META_GROUP, meta::MetaState, replicas::meta_members};
+use galoo_consensus::{GroupId, members::Members};
+use galoo_proto::{
+    NodeId, ShardId,
+    meta::{
+        AdmitNode, MetaOutcome, NodeRecord, NodeState, ReplicaGone, SetNodeState, SetReplicas, SettleReplicas,
+        ShardRecord, meta_command::Body, meta_outcome, rejection::Reason,
+    },
+};
+use tracing::{info, warn};
+
+use crate::{Node, NodeError};
+
+/// Between two looks whether members are those that are wanted.
+const TEND_EVERY: Duration = Duration::from_millis(250);
+
+/// The shard or node that an outcome holds, or in words why nothing was changed.
+pub(crate) fn refusal(outcome: &MetaOutcome) -> NodeError {
+    let Some(meta_outcome::Result::Rejected(rejection)) = &outcome.result else {
+        return NodeError::OutcomeUnknown { shard: ShardId(META_GROUP) };
+    };
+    let (limit, found) = (rejection.limit, rejection.found);
+    NodeError::Refused(match rejection.reason() {
+        Reason::NodeUnknown => format!("this cluster has no node n{found}"),
+        Reason::NodeIsRemoved => format!("n{found} is removed: it does not come back, and holds nothing new"),
+        Reason::TooManyNodes => format!("the cluster has {found} nodes; the limit is {limit}"),
+        Reason::ShardUnknown => format!("s{found} does not exist"),
+        Reason::ReplicasChanged => "its replicas were set by somebody else meanwhile: look again".to_owned(),
+        Reason::ReplicasInvalid => format!("a shard has 1 to {limit} replicas, each on a node of its own, not {found}"),
+        Reason::ShardIsBusy => {
+            format!("s{found} is being moved, split or merged: wait until that is done, or cancel it")
+        }
+        Reason::ReplicaIsLeaving => format!("n{found} still removes the replica that it had: try again in a moment"),
+        Reason::ShardIsFellow => format!("it shares the group of s{found}, and is where that one is: name that one"),
+        Reason::MergeInvalid => format!(
+            "shards of two games, of one group, or more than {limit} do not become one group; whoever joins is alone in its own"
+        ),
+        Reason::MergeUnknown => format!("no merge of s{found} is under way that could be given up"),
+        Reason::TokenInvalid => format!("token {found:016x} is not inside of the shard's range"),
+        Reason::SplitUnknown => "the shard is not being split".to_owned(),
+        Reason::TooManyShards => format!("the cluster would have {found} shards; the limit is {limit}"),
+        reason => format!("refused: {}", reason.as_str_name()),
+    })
+}
+
+/// Whether any shard of the cluster is such; found anew when the cluster's state has changed.
+#[derive(Default)]
+pub(crate) struct AnyShard(Option<(Arc<MetaState>, bool)>);
+
+impl AnyShard {
+    /// Whether any is, in this state; it is the same question each time.
+    pub(crate) fn is(&mut self, state: &Arc<MetaState>, such: impl Fn(&ShardRecord) -> bool) -> bool {
+        match &self.0 {
+            Some((known, any)) if Arc::ptr_eq(known, state) => *any,
+            _ => {
+                let any = state.shards().any(such);
+                self.0 = Some((state.clone(), any));
+                any
+            }
+        }
+    }
+}
+
+impl Node {
+    /// Has leaders on this node work towards the members that are wanted, for as long as the node runs.
+    pub(crate) async fn tend_members(self: Arc<Self>) {
+        let mut moving = AnyShard::default();
+        // The state in which the meta group has the members that it is to have, and the term.
+        let mut fits = None;
+        loop {
+            tokio::time::sleep(TEND_EVERY).await;
+            let now = (self.meta(), self.leads_in(GroupId(META_GROUP)));
+            let is_known = |(state, term): &(Arc<MetaState>, _)| Arc::ptr_eq(state, &now.0) && *term == now.1;
+            if !fits.as_ref().is_some_and(is_known) && self.tend_meta_group().await {
+                fits = Some(now);
+            }
+            if moving.is(&self.meta(), |shard| !shard.wanted.is_empty()) {
+                self.tend_shards().await;
+            }
+        }
+    }
+
+    /// The term in which this node leads a group, if it does.
+    fn leads_in(&self, group: GroupId) -> Option<u64> {
+        self.driver.role(group).filter(|role| role.leads).map(|role| role.term)
+    }
+
+    /// Has the meta group's leader, if it is here, work towards the members that are wanted; returns whether nothing is to be done.
+    async fn tend_meta_group(&self) -> bool {
+        let group = GroupId(META_GROUP);
+        let Some(term) = self.leads_in(group) else { return true };
+        let Some((members, _)) = self.driver.members(group).await else { return false };
+        let is_wanted = || meta_members(&self.meta.borrow(), &members) == members;
+        if is_wanted() {
+            return true;
+        }
+        if self.barrier(ShardId(META_GROUP)).await.is_ok() {
+            self.driver.want(group, term, meta_members(&self.meta.borrow(), &members));
+        }
+        false
+    }
+
+    async fn tend_shards(self: &Arc<Self>) {
+        let led = {
+            let meta = self.meta.borrow();
+            let moving = meta.shards().filter(|shard| !shard.wanted.is_empty()).map(|shard| ShardId(shard.id));
+            moving.filter_map(|shard| Some((shard, self.leads_in(GroupId(shard.0))?))).collect::<Vec<_>>()
+        };
+        if led.is_empty() || self.barrier(ShardId(META_GROUP)).await.is_err() {
+            return;
+        }
+        let state = self.meta.borrow().clone();
+        for (shard, term) in led {
+            if let Some(record) = state.shard(shard).filter(|record| !record.wanted.is_empty()) {
+                self.driver.want(GroupId(shard.0), term, Members::voting(record.wanted.clone()));
+                self.settle(record).await;
+            }
+        }
+    }
+
+    /// Tells the cluster that a shard's replicas are where they are wanted, if they are.
+    async fn settle(self: &Arc<Self>, shard: &ShardRecord) {
+        let (group, wanted) = (GroupId(shard.id), Members::voting(shard.wanted.clone()));
+        let wanted = Some((wanted, true));
+        let is_settled = async || self.driver.members(group).await == wanted;
+        if !is_settled().await || self.own_read_index(group).await.is_err() || !is_settled().await {
+            return;
+        }
+        let settle = SettleReplicas { shard: shard.id, generation: shard.generation };
+        match self.propose_meta(Body::SettleReplicas(settle)).await {
+            Ok(_) => info!(shard = %ShardId(shard.id), nodes = ?shard.wanted, "its replicas are where they are wanted"),
+            Err(failure) => warn!(shard = %ShardId(shard.id), %failure, "it is not told yet where its replicas are"),
+        }
+    }
+
+    /// Tells the cluster that this node has let its replica of a shard go.
+    pub(crate) async fn tell_gone(self: &Arc<Self>, shard: Option<&ShardRecord>) -> Result<(), NodeError> {
+        let Some(ShardRecord { id, generation, .. }) = shard else { return Ok(()) };
+        let gone = ReplicaGone { shard: *id, node: self.identity.node().0, generation: *generation };
+        self.propose_meta(Body::ReplicaGone(gone)).await.map(drop)
+    }
+
+    /// Takes a node into the cluster; `instance` names the process that asks, who may ask again.
+    pub async fn admit_node(
+        self: &Arc<Self>,
+        grpc_addr: String,
+        zone: String,
+        instance: u64,
+    ) -> Result<(NodeId, Vec<NodeRecord>), NodeError> {
+        let outcome = self.propose_meta(Body::AdmitNode(AdmitNode { grpc_addr, zone, instance })).await?;
+        let Some(meta_outcome::Result::Node(node)) = outcome.result else { return Err(refusal(&outcome)) };
+        self.barrier(ShardId(META_GROUP)).await?;
+        let others = self.meta.borrow().nodes().filter(|other| other.id != node.id).cloned().collect();
+        info!(node = %NodeId(node.id), addr = node.grpc_addr, "a node joined the cluster");
+        Ok((NodeId(node.id), others))
+    }
+
+    /// Has a shard's replicas be on these nodes. Returns at once: its record shows when they are.
+    pub async fn set_replicas(self: &Arc<Self>, shard: ShardId, nodes: Vec<u64>) -> Result<ShardRecord, NodeError> {
+        self.barrier(ShardId(META_GROUP)).await?;
+        let generation = self.meta.borrow().shard(shard).map_or(0, |record| record.generation);
+        let set = SetReplicas { shard: shard.0, nodes, generation };
+        self.change_shard(Body::SetReplicas(set)).await
+    }
+
+    /// Changes a shard's record; who asks this node afterwards finds it so.
+    pub(crate) async fn change_shard(self: &Arc<Self>, change: Body) -> Result<ShardRecord, NodeError> {
+        let outcome = self.propose_meta(change).await?;
+        match outcome.result {
+            Some(meta_outcome::Result::Shard(record)) => {
+                self.barrier(ShardId(META_GROUP)).await?;
+                Ok(record)
+            }
+            _ => Err(refusal(&outcome)),
+        }
+    }
+
+    /// Whether the cluster has a node, or may have it.
+    pub async fn is_known(&self, node: NodeId) -> bool {
+        self.barrier(ShardId(META_GROUP)).await.is_err() || self.meta.borrow().node(node).is_some()
+    }
+
+    /// Says whether a node takes part, is to be emptied, or does not come back.
+    pub async fn set_node_state(self: &Arc<Self>, node: NodeId, state: NodeState) -> Result<NodeRecord, NodeError> {
+        let set = SetNodeState { node: node.0, state: state.into() };
+        let outcome = self.propose_meta(Body::SetNodeState(set)).await?;
+        match outcome.result {
+            Some(meta_outcome::Result::Node(record)) => Ok(record),
+            _ => Err(refusal(&outcome)),
+        }
+    }
+}

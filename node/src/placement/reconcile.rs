@@ -1,0 +1,142 @@
+//! Opens and destroys this node's replicas until they match the placement in the meta group's state.
+
+use std::{collections::BTreeSet, sync::Arc, time::Duration};
+
+use futures::{StreamExt, stream};
+use galoo_cluster::{
+    META_GROUP,
+    machine::Machine,
+    meta::first_range,
+    replicas::{self, Todo},
+    router::Router,
+};
+use galoo_consensus::{
+    GroupId,
+    log_store::{GroupRecord, LogStore},
+};
+use galoo_proto::{GameId, Keyspace, ShardId, meta::ShardRecord};
+use galoo_storage::shard::Shard;
+use tracing::{error, info};
+
+use super::location;
+use crate::{Node, node::RETRY_DELAY, replication::Move};
+
+/// Between two tries to open and destroy shards as the cluster wants it.
+const RECONCILE_RETRY_DELAY: Duration = Duration::from_secs(5);
+/// Replicas that are opened at the same time.
+const OPENING_MAX: usize = 256;
+
+impl Node {
+    /// Opens and destroys groups until they are what the meta group's state says.
+    pub(crate) async fn follow_meta(self: Arc<Self>) {
+        let (mut meta, mut again, mut is_current) = (self.meta.clone(), false, false);
+        // As workers know it.
+        let mut known = self.meta.borrow().clone();
+        let node = self.clone();
+        let heard = async move {
+            while node.barrier(ShardId(META_GROUP)).await.is_err() {
+                tokio::time::sleep(RETRY_DELAY).await;
+            }
+        };
+        tokio::pin!(heard);
+        loop {
+            tokio::select! {
+                changed = meta.changed() => if changed.is_err() { return },
+                () = &mut heard, if !is_current => is_current = true,
+                () = tokio::time::sleep(RECONCILE_RETRY_DELAY), if again => {}
+            }
+            self.transport.set_nodes(location::addrs(&meta.borrow_and_update()));
+            let reconciled = self.reconcile(is_current).await;
+            let state = self.meta.borrow().clone();
+            for game in state.games().filter(|game| !state.defines_as(&known, game)) {
+                state
+                    .shards()
+                    .filter(|shard| shard.game == game.id)
+                    .for_each(|shard| self.store.changes.tell(ShardId(shard.id)));
+            }
+            known = state;
+            again = *reconciled.as_ref().unwrap_or(&true);
+            if let Err(failure) = reconciled {
+                error!(%failure, "this node's shards are not what the cluster wants of it; it is tried again");
+            }
+        }
+    }
+
+    /// Opens, joins and destroys replicas until they are what the meta group's state says; see [`replicas::todo`]. Returns whether more
+    /// is to be done, without a change of that state.
+    pub(crate) async fn reconcile(self: &Arc<Self>, is_current: bool) -> anyhow::Result<bool> {
+        let state = self.meta.borrow().clone();
+        let records = self.log.groups()?.into_iter().collect();
+        let todo = replicas::todo(&state, self.identity.node(), &records, self.engine.as_ref(), is_current)?;
+        let goes_on = todo.iter().any(|(_, todo)| matches!(todo, Todo::Wait | Todo::Destroy(_)));
+        let is_new = |todo: &Todo| matches!(todo, Todo::Open(_) | Todo::Begin(_) | Todo::Join);
+        let (mine, left): (Vec<_>, Vec<_>) = todo.into_iter().partition(|(_, todo)| is_new(todo));
+        let closed = mine.into_iter().filter(|(shard, _)| self.keyspace(*shard).is_none());
+        let opening = closed.filter_map(|(shard, todo)| {
+            let (node, shard) = (self.clone(), state.shard(shard)?.clone());
+            // A task for each: all cores open them.
+            Some(async move { tokio::spawn(async move { node.open_replica(&shard, todo).await }).await? })
+        });
+        // Each to its end, whatever becomes of another: one that was given up half-way would count as open.
+        let opened: Vec<_> = stream::iter(opening).buffer_unordered(OPENING_MAX).collect().await;
+        opened.into_iter().collect::<anyhow::Result<()>>()?;
+        self.router.send_replace(Arc::new(Router::new(&state)));
+        for (shard, todo) in left {
+            match todo {
+                Todo::Destroy(record) => self.destroy_replica(shard, &record, state.was_dropped(shard)).await?,
+                Todo::TellGone => self.tell_gone(state.shard(shard)).await?,
+                Todo::Open(_) | Todo::Begin(_) | Todo::Join | Todo::Wait => {}
+            }
+        }
+        Ok(goes_on)
+    }
+
+    async fn open_replica(&self, shard: &ShardRecord, todo: Todo) -> anyhow::Result<()> {
+        let (id, group) = (ShardId(shard.id), GroupId(shard.id));
+        let record = match todo {
+            Todo::Open(record) => Some(record),
+            Todo::Begin(members) => Some(GroupRecord { place: self.next_place(), members, ..Default::default() }),
+            Todo::Join | Todo::Destroy(_) | Todo::Wait | Todo::TellGone => None,
+        };
+        let keyspace = Keyspace(record.as_ref().map_or_else(|| self.next_place(), |record| record.place));
+        // Whoever waits for a snapshot gets them with it.
+        if record.as_ref().is_some_and(GroupRecord::has_state) {
+            replicas::name_fellows(&self.meta.borrow(), id, keyspace, self.engine.as_ref())?;
+        }
+        let (engine, files, range) = (self.engine.clone(), self.files.clone(), first_range(shard));
+        let machine = Shard::open(engine, files, keyspace, id, GameId(shard.game), range)?;
+        if machine.has_joined() {
+            // This node has not heard of it again; its group's first shard opens it.
+            return Ok(());
+        }
+        self.driver.open(group, record, Machine::Shard(Box::new(machine))).await?;
+        // The other shards of its group are opened behind it.
+        self.driver.with_machine(group, |_| ()).await;
+        Ok(())
+    }
+
+    async fn destroy_replica(
+        self: &Arc<Self>,
+        shard: ShardId,
+        record: &GroupRecord,
+        was_dropped: bool,
+    ) -> anyhow::Result<()> {
+        let group = GroupId(shard.0);
+        let mut keyspaces = BTreeSet::from([Keyspace(record.place)]);
+        keyspaces.extend(self.keyspace(shard));
+        self.driver.destroy(group).await?;
+        // Behind all that waited to be applied, which may be a state in the place of this one.
+        self.driver.with_machine(group, |_| ()).await;
+        keyspaces.extend(self.store.closed(group).map(|open| open.keyspace));
+        info!(%shard, "destroyed");
+        for keyspace in keyspaces {
+            if was_dropped {
+                self.remove_keyspace(keyspace);
+            } else {
+                // The shard lives elsewhere, and reads of it may run here still.
+                let _ = self.store.moves.send(Move::Left(keyspace));
+            }
+        }
+        Ok(())
+    }
+}

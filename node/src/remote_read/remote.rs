@@ -1,0 +1,297 @@
+//! A cut on another node behind the traits that storage reads through.
+
+use std::{
+    collections::{BTreeMap, HashMap},
+    ops::{Range, RangeInclusive},
+    path::Path,
+    sync::{Arc, Mutex, MutexGuard, RwLock},
+};
+
+use bytes::Bytes;
+use galoo_proto::{
+    Keyspace, RollupId, SegmentId,
+    peer::{
+        FoldEventsRequest, FoldedCells, GetRowsRequest, OpenCutResponse, ReadSegmentRequest, Row, ScanRowsRequest,
+        ScanRowsResponse,
+    },
+};
+use galoo_storage::{
+    Error, Result,
+    engine::{Direction, Family, Reader, Rows},
+    key::{keyspace_of, moved},
+    rollup::remote::RemoteFolds,
+    segment::{RemoteFiles, SegmentFiles},
+};
+use prost::Message;
+use tokio::{runtime::Handle, task::block_in_place};
+use tonic::Status;
+use tracing::debug;
+
+use super::{PAGE_BYTES, pages::Pages};
+use crate::transport::Peer;
+
+/// Bytes of other nodes' files that are kept on disk beside those in use; those go first that were used longest ago.
+const FILES_BYTES_MAX: usize = 4 << 30;
+
+/// What this node reads of others, and keeps for the next read: a keyspace of a process there has a number of its own here.
+pub struct Borrowed {
+    files: Arc<SegmentFiles>,
+    places: Arc<Places>,
+    pages: Arc<Mutex<Pages>>,
+}
+
+struct Places {
+    runtime: Handle,
+    /// Where a keyspace is, by its number here.
+    there: RwLock<HashMap<Keyspace, (Arc<Peer>, Keyspace)>>,
+    /// Its number here, by the process that has it.
+    here: Mutex<HashMap<(u64, Keyspace), Keyspace>>,
+}
+
+/// Waits for another node's answer in the thread that reads: storage reads what is at hand.
+fn wait<T>(runtime: &Handle, peer: &Peer, answer: impl Future<Output = Result<T, Status>>) -> Result<T> {
+    let answer = block_in_place(|| runtime.block_on(answer));
+    answer.map_err(|status| Error::Remote(format!("shards were read on {}: {}", peer.id(), status.message())))
+}
+
+fn count(of: &'static str, bytes: usize) {
+    metrics::counter!("galoo_remote_read_bytes_total", "of" => of).increment(bytes as u64);
+}
+
+impl RemoteFiles for Places {
+    fn fetch(&self, keyspace: Keyspace, segment: SegmentId, offset: u64, length: usize) -> Result<Bytes> {
+        let there = self.there.read().expect("nobody panics with the places in hand").get(&keyspace).cloned();
+        let (peer, keyspace) = there.ok_or_else(|| Error::Remote(format!("{keyspace} is on no other node")))?;
+        let bytes = u32::try_from(length).unwrap_or(u32::MAX);
+        let request = ReadSegmentRequest { keyspace: keyspace.0, segment: segment.0, offset, length: bytes };
+        count("segments", length);
+        wait(&self.runtime, &peer, peer.read_segment(request))
+    }
+}
+
+impl Borrowed {
+    /// Keeps what comes of files in a folder, and rows of so many bytes. Runs in the runtime that speaks to other nodes.
+    pub fn new(folder: &Path, row_bytes_max: usize) -> Result<Self> {
+        let places = Places { runtime: Handle::current(), there: RwLock::default(), here: Mutex::default() };
+        let places = Arc::new(places);
+        let files = Arc::new(SegmentFiles::remote(folder, places.clone(), FILES_BYTES_MAX)?);
+        Ok(Self { files, places, pages: Arc::new(Mutex::new(Pages::new(row_bytes_max))) })
+    }
+
+    /// Bytes that rows take, about, and may take.
+    pub fn memory(&self) -> (usize, usize) {
+        lock(&self.pages).memory()
+    }
+
+    /// The files of all that is read of others.
+    pub(super) fn files(&self) -> &Arc<SegmentFiles> {
+        &self.files
+    }
+
+    /// Lets go of all that was kept; reads that use it go on.
+    pub fn let_go(&self) {
+        self.files.close();
+        lock(&self.pages).clear();
+    }
+
+    /// The number here of a keyspace there; `new` gives one that was never used.
+    fn keyspace(&self, peer: &Arc<Peer>, life: u64, there: Keyspace, new: impl Fn() -> Keyspace) -> Keyspace {
+        let mut known = self.places.here.lock().expect("nobody panics with the places in hand");
+        *known.entry((life, there)).or_insert_with(|| {
+            let here = new();
+            let mut places = self.places.there.write().expect("nobody panics with the places in hand");
+            places.insert(here, (peer.clone(), there));
+            here
+        })
+    }
+
+    /// Takes over a cut that a node has opened; returns it with the keyspaces of its shards as they are here.
+    pub(super) fn open(
+        &self,
+        peer: &Arc<Peer>,
+        opened: OpenCutResponse,
+        new: impl Fn() -> Keyspace,
+    ) -> (Arc<RemoteCut>, Vec<Keyspace>) {
+        let OpenCutResponse { cut, keyspaces, meta, life } = opened;
+        let here: Vec<_> = keyspaces.iter().map(|there| self.keyspace(peer, life, Keyspace(*there), &new)).collect();
+        let there = || keyspaces.iter().copied().map(Keyspace);
+        let back: HashMap<_, _> = there().zip(here.iter().copied()).collect();
+        let row = |Row { key, value }: Row| {
+            let there = keyspace_of(&key)?;
+            Some((moved(&key, there, *back.get(&there)?), value))
+        };
+        let cut = RemoteCut {
+            runtime: self.places.runtime.clone(),
+            peer: peer.clone(),
+            cut,
+            keyspaces: here.iter().copied().zip(there()).collect(),
+            // Every shard has a row of its state.
+            meta: (!meta.is_empty()).then(|| meta.into_iter().filter_map(row).collect()),
+            pages: self.pages.clone(),
+        };
+        (Arc::new(cut), here)
+    }
+}
+
+fn lock(pages: &Mutex<Pages>) -> MutexGuard<'_, Pages> {
+    pages.lock().expect("nobody panics with the pages in hand")
+}
+
+/// A cut on another node, which keeps it while this lives.
+pub(super) struct RemoteCut {
+    runtime: Handle,
+    peer: Arc<Peer>,
+    cut: u64,
+    /// Where the shards are there, by where they are here.
+    keyspaces: HashMap<Keyspace, Keyspace>,
+    /// All rows of the family `meta`, with keys as they are here; `None` where they are many.
+    meta: Option<BTreeMap<Vec<u8>, Bytes>>,
+    pages: Arc<Mutex<Pages>>,
+}
+
+impl Drop for RemoteCut {
+    fn drop(&mut self) {
+        let (peer, cut) = (self.peer.clone(), self.cut);
+        // One that is not heard of is let go when it is too old.
+        self.runtime.spawn(async move { peer.close_cut(cut).await });
+    }
+}
+
+impl RemoteCut {
+    /// The keyspace of a key, here and there.
+    fn places(&self, key: &[u8]) -> Result<(Keyspace, Keyspace)> {
+        let known = keyspace_of(key).and_then(|here| Some((here, *self.keyspaces.get(&here)?)));
+        known.ok_or_else(|| Error::Remote("a row was asked for that is of no shard of the cut".to_owned()))
+    }
+}
+
+impl RemoteFolds for RemoteCut {
+    fn fold(&self, keyspace: Keyspace, rollup: RollupId, seqs: RangeInclusive<u64>) -> Option<FoldedCells> {
+        let there = self.keyspaces.get(&keyspace)?;
+        let (first_seq, last_seq) = seqs.into_inner();
+        let request = FoldEventsRequest { cut: self.cut, keyspace: there.0, rollup: rollup.0, first_seq, last_seq };
+        let folded = wait(&self.runtime, &self.peer, self.peer.fold_events(request));
+        // If the node is lost, whoever fetches the events is told.
+        let folded = folded.inspect_err(|failure| debug!(%failure, "events were not folded where they are")).ok()??;
+        count("cells", folded.encoded_len());
+        Some(folded)
+    }
+}
+
+impl Reader for RemoteCut {
+    fn get(&self, family: Family, key: &[u8]) -> Result<Option<Vec<u8>>> {
+        match &self.meta {
+            Some(meta) if family == Family::Meta => Ok(meta.get(key).map(|value| value.to_vec())),
+            _ => Ok(self.get_many(family, &[key.to_vec()])?.pop().flatten()),
+        }
+    }
+
+    fn get_many(&self, family: Family, keys: &[Vec<u8>]) -> Result<Vec<Option<Vec<u8>>>> {
+        let key = |key: &Vec<u8>| self.places(key).map(|(here, there)| moved(key, here, there));
+        let there = keys.iter().map(key).collect::<Result<_>>()?;
+        let request = GetRowsRequest { cut: self.cut, family: family.number().into(), keys: there };
+        let found = wait(&self.runtime, &self.peer, self.peer.get_rows(request))?.rows;
+        count("rows", found.iter().map(Message::encoded_len).sum());
+        if found.len() != keys.len() {
+            return Err(Error::Remote(format!("{} sent {} of {} rows", self.peer.id(), found.len(), keys.len())));
+        }
+        Ok(found.into_iter().map(|row| row.value).collect())
+    }
+
+    fn rows(&self, family: Family, range: Range<&[u8]>, direction: Direction) -> Result<Box<dyn Rows + '_>> {
+        let mut rows = RemoteRows {
+            cut: self,
+            family,
+            direction,
+            places: self.places(range.start)?,
+            left: range.start.to_vec()..range.end.to_vec(),
+            bytes_max: if family == Family::Chunks { PAGE_BYTES.end } else { PAGE_BYTES.start },
+            page: Arc::default(),
+            at: 0,
+            more: range.start < range.end,
+        };
+        if let (Family::Meta, Some(meta), true) = (family, &self.meta, rows.more) {
+            let row = |(key, value): (&Vec<u8>, &Bytes)| Row { key: key.clone(), value: value.clone() };
+            let mut page: Vec<_> = meta.range(rows.left.clone()).map(row).collect();
+            if direction == Direction::Backward {
+                page.reverse();
+            }
+            (rows.page, rows.more) = (Arc::new(page), false);
+        }
+        Ok(Box::new(rows))
+    }
+}
+
+/// Rows of a range of a cut, as they come.
+struct RemoteRows<'c> {
+    cut: &'c RemoteCut,
+    family: Family,
+    direction: Direction,
+    /// The keyspace, here and there.
+    places: (Keyspace, Keyspace),
+    /// What is not read yet.
+    left: Range<Vec<u8>>,
+    /// What is asked for next.
+    bytes_max: u32,
+    /// What came last.
+    page: Arc<Vec<Row>>,
+    /// The next row of it.
+    at: usize,
+    more: bool,
+}
+
+impl RemoteRows<'_> {
+    fn read_on(&mut self) -> Result<()> {
+        let is_kept = self.family == Family::Chunks && self.direction == Direction::Forward;
+        let known = if is_kept { lock(&self.cut.pages).find(&self.left.start) } else { None };
+        match known {
+            Some((page, at)) => (self.page, self.at) = (page, at),
+            None => {
+                let page = Arc::new(self.ask()?);
+                if is_kept && self.more {
+                    lock(&self.cut.pages).keep(self.left.start.clone(), &page);
+                }
+                (self.page, self.at) = (page, 0);
+            }
+        }
+        match (self.page.last(), self.direction) {
+            (None, _) => self.more = false,
+            (Some(last), Direction::Forward) => self.left.start = [&*last.key, &[0]].concat(),
+            (Some(last), Direction::Backward) => self.left.end.clone_from(&last.key),
+        }
+        Ok(())
+    }
+
+    /// Has the next rows come.
+    fn ask(&mut self) -> Result<Vec<Row>> {
+        let (RemoteCut { runtime, peer, cut, .. }, (here, there)) = (self.cut, self.places);
+        let Range { start, end } = &self.left;
+        let request = ScanRowsRequest {
+            cut: *cut,
+            family: self.family.number().into(),
+            start: moved(start, here, there),
+            end: moved(end, here, there),
+            backward: self.direction == Direction::Backward,
+            bytes_max: self.bytes_max,
+        };
+        self.bytes_max = (self.bytes_max * 4).min(PAGE_BYTES.end);
+        let ScanRowsResponse { mut rows, more } = wait(runtime, peer, peer.scan_rows(request))?;
+        count("rows", rows.iter().map(|row| row.key.len() + row.value.len()).sum());
+        rows.iter_mut().for_each(|row| row.key = moved(&row.key, there, here));
+        self.more = more;
+        Ok(rows)
+    }
+}
+
+impl Rows for RemoteRows<'_> {
+    fn next(&mut self) -> Result<Option<(&[u8], &[u8])>> {
+        if self.at == self.page.len() && self.more {
+            self.read_on()?;
+        }
+        // A page that was kept may go on behind the range.
+        let is_left = |row: &&Row| self.direction == Direction::Backward || row.key < self.left.end;
+        let row = self.page.get(self.at).filter(is_left);
+        self.at += 1;
+        Ok(row.map(|row| (row.key.as_slice(), &*row.value)))
+    }
+}

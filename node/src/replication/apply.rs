@@ -1,0 +1,372 @@
+//! An apply thread: owns state machines, applies what is committed in order, and runs jobs between two entries.
+//!
+//! What waits is applied together, in one write for all groups of the thread: one that falls behind pays less for each.
+//! Responses are sent only after that write. A follower's entries are [batched](crate::replication::batching) briefly;
+//! a read of the group applies them immediately.
+
+mod machines;
+
+use std::{
+    collections::{BTreeMap, BTreeSet, HashMap},
+    sync::{Arc, atomic::Ordering},
+    time::Instant,
+};
+
+use galoo_cluster::{
+    META_GROUP,
+    machine::{self, Answer, Machine, MachineError, Machines},
+};
+use galoo_consensus::{
+    Entry, GroupId, StateMachine, entry,
+    log_store::{LogStore, shared::SharedLog},
+};
+use galoo_proto::{
+    Keyspace, Seq, ShardId,
+    command::{Outcome, outcome},
+};
+use galoo_storage::{
+    engine::WriteBatch,
+    shard::{STAGED_BYTES_MAX, addressee, elsewhere, joiner},
+};
+use tokio::sync::watch;
+
+use super::{
+    Applied, Input, Job, Move, Reply, Store,
+    batching::{Entries, Gathered, bytes_of, is_awaited},
+    end_process,
+    mailbox::{Receiver, Sender, Wake},
+};
+use crate::background::scheduler::Change;
+
+/// Bytes of commands that are applied together, but for the last entry.
+const TOGETHER_BYTES_MAX: usize = 8 << 20;
+
+/// What callers write to a shard is notable each time its open chunk has grown by so many bytes,
+const NOTABLE_BYTES: u64 = 256 << 10;
+/// or so many events and changes have come.
+const NOTABLE_WRITES: u64 = 1_024;
+
+pub(super) enum ApplyInput {
+    Open {
+        group: GroupId,
+        machine: Box<Machine>,
+    },
+    Destroy {
+        group: GroupId,
+    },
+    Entries {
+        group: GroupId,
+        entries: Entries,
+    },
+    /// Answer once the group has applied `index`.
+    Await {
+        group: GroupId,
+        index: u64,
+        reply: Reply<()>,
+    },
+    /// Tell the last sequence number of the group's shard, from now on.
+    Follow {
+        group: GroupId,
+        reply: Reply<watch::Receiver<Seq>>,
+    },
+    /// Go on with the state in another keyspace, which has applied `index`.
+    Swap {
+        group: GroupId,
+        keyspace: Keyspace,
+        index: u64,
+    },
+    /// The same, whatever was applied before; what comes behind the index will be handed on again.
+    Relocate {
+        group: GroupId,
+        keyspace: Keyspace,
+        index: u64,
+    },
+    /// Freeze the state as it is.
+    Freeze {
+        group: GroupId,
+    },
+    Job {
+        group: GroupId,
+        job: Job,
+    },
+    Stop,
+}
+
+pub(super) struct ApplyWorker {
+    machines: Machines,
+    /// How far shards had grown when that was last told, in steps that are notable; but for those that had not.
+    steps: HashMap<GroupId, (u64, u64)>,
+    /// The shards of a group beside its first, where there are any.
+    fellows: HashMap<GroupId, Vec<GroupId>>,
+    /// Reads that wait for an index.
+    waiting: HashMap<GroupId, Vec<(u64, Reply<()>)>>,
+    /// The last sequence number of each shard that has subscribers. A subscription does not bypass follower batching.
+    followed: HashMap<GroupId, watch::Sender<Seq>>,
+    inputs: Sender<Input>,
+    applied: Arc<Applied>,
+    store: Arc<Store>,
+    log: Arc<SharedLog>,
+}
+
+impl ApplyWorker {
+    pub(super) fn new(inputs: Sender<Input>, applied: Arc<Applied>, store: Arc<Store>, log: Arc<SharedLog>) -> Self {
+        let (machines, steps, fellows, waiting, followed) = Default::default();
+        Self { machines, steps, fellows, waiting, followed, inputs, applied, store, log }
+    }
+
+    pub(super) fn run(mut self, mut received: Receiver<ApplyInput>) {
+        let mut gathered = Gathered::default();
+        loop {
+            received.wait(Wake::Any, gathered.due_at());
+            let mut next = received.try_next();
+            let mut bytes = 0;
+            while let Some(input) = next {
+                match input {
+                    ApplyInput::Entries { group, entries } => {
+                        bytes += bytes_of(&entries);
+                        let awaited = self.reads(group) || self.splits(group) || entries.iter().any(is_awaited);
+                        gathered.push(group, entries, awaited, Instant::now());
+                    }
+                    ApplyInput::Await { group, .. }
+                    | ApplyInput::Follow { group, .. }
+                    | ApplyInput::Job { group, .. } => {
+                        let group = self.store.group_of(group);
+                        self.apply_together(gathered.take_of(group));
+                        self.take(input);
+                    }
+                    other => {
+                        self.apply_together(gathered.take());
+                        if matches!(other, ApplyInput::Stop) {
+                            return;
+                        }
+                        self.take(other);
+                    }
+                }
+                next = if bytes < TOGETHER_BYTES_MAX { received.try_next() } else { None };
+            }
+            self.apply_together(gathered.take_due(Instant::now()));
+        }
+    }
+
+    /// Whether a read waits for what is not applied of a group.
+    fn reads(&self, group: GroupId) -> bool {
+        self.waiting.get(&group).is_some_and(|waiting| !waiting.is_empty())
+    }
+
+    /// Whether a group's first shard is about to be split: the new one has no leader until a follower has made it too.
+    fn splits(&self, group: GroupId) -> bool {
+        matches!(self.machines.get(&group), Some(Machine::Shard(shard)) if shard.is_copying())
+    }
+
+    /// Whether a shard is in the group of another one here: that it had one of its own may not be known everywhere yet.
+    fn is_fellow(&self, shard: GroupId) -> bool {
+        self.machines.get(&shard).is_some_and(Machine::is_fellow)
+    }
+
+    fn take(&mut self, input: ApplyInput) {
+        match input {
+            ApplyInput::Open { group, .. } | ApplyInput::Destroy { group } | ApplyInput::Await { group, .. }
+                if self.is_fellow(group) => {}
+            ApplyInput::Open { group, machine } => {
+                self.machines.insert(group, *machine);
+                self.tell_children(group);
+                self.close_fellows(group);
+                self.open_fellows(group);
+            }
+            ApplyInput::Destroy { group } => drop(self.remove(group)),
+            ApplyInput::Swap { group, keyspace, index } => self.swap(group, keyspace, index),
+            ApplyInput::Relocate { group, keyspace, index } => {
+                self.swap(group, keyspace, index);
+                self.inputs.send(Input::Reopen { group, index });
+            }
+            ApplyInput::Freeze { group } => {
+                let offer = self.freeze(group);
+                self.inputs.send(Input::Frozen { group, offer });
+            }
+            ApplyInput::Await { group, index, reply } => match self.machines.get(&group) {
+                Some(machine) if machine.applied() >= index || machine.is_frozen() => {
+                    let _ = reply.send(Ok(()));
+                }
+                Some(_) => {
+                    let waiting = self.waiting.entry(group).or_default();
+                    // Those that gave up waiting.
+                    waiting.retain(|(_, reply)| !reply.is_closed());
+                    waiting.push((index, reply));
+                }
+                None => {}
+            },
+            ApplyInput::Follow { group, reply } => {
+                if let Some(last) = self.machines.get(&group).and_then(last_seq) {
+                    let followed = self.followed.entry(group).or_insert_with(|| watch::Sender::new(last));
+                    let _ = reply.send(Ok(followed.subscribe()));
+                }
+            }
+            ApplyInput::Job { group, job } => {
+                // One that stands still is not changed by anybody: another thread may go on with it at any moment.
+                if let Some(machine) = self.machines.get_mut(&group).filter(|machine| !machine.is_frozen()) {
+                    job(machine);
+                }
+            }
+            ApplyInput::Entries { .. } | ApplyInput::Stop => {}
+        }
+    }
+
+    /// Applies what came for all groups, in one write as long as that is not too large.
+    fn apply_together(&mut self, together: BTreeMap<GroupId, Entries>) {
+        let mut round = Round::default();
+        for (group, mut left) in together {
+            round.bytes += bytes_of(&left);
+            while !left.is_empty() {
+                if self.is_fellow(group) {
+                    refuse(left);
+                    break;
+                }
+                if !self.machines.contains_key(&group) {
+                    break;
+                }
+                if let Err(failure) = self.work_out(group, &mut left, &mut round) {
+                    self.fail(group, &failure);
+                }
+                if round.batch.bytes() > STAGED_BYTES_MAX || round.joined.is_some() {
+                    self.write(std::mem::take(&mut round));
+                }
+            }
+        }
+        self.write(round);
+    }
+
+    /// Removes entries from the front of `entries` and stages them, stopping after one that adds a shard to the group.
+    fn work_out(&mut self, group: GroupId, entries: &mut Entries, round: &mut Round) -> Result<(), MachineError> {
+        let (mut unpacked, mut joiners) = (Vec::with_capacity(entries.len()), Vec::new());
+        for (committed, _) in entries.iter() {
+            let commands = entry::commands(&committed.data).ok_or(MachineError::Entry)?;
+            if group != GroupId(META_GROUP) {
+                joiners.extend(commands.iter().filter_map(|command| joiner(command)));
+            }
+            unpacked.push(Entry { index: committed.index, commands });
+            if !joiners.is_empty() {
+                break;
+            }
+        }
+        for shard in &joiners {
+            // The log names the place of its own group until that is let go of, and after.
+            let record = self.log.record(GroupId(shard.0))?;
+            if let (Some(record), Some(Machine::Shard(first))) = (record, self.machines.get_mut(&group)) {
+                first.invite(*shard, Keyspace(record.place));
+            }
+        }
+        let (answers, staged) = machine::stage(&mut self.machines, group, &unpacked, &mut round.batch)?;
+        let counts: Vec<usize> = unpacked.iter().map(|entry| entry.commands.len()).collect();
+        let commands = unpacked.iter().flat_map(|entry| &entry.commands);
+        let notable = commands.zip(&answers).filter(|(_, answer)| !is_of_write(answer));
+        round.notable.extend(notable.map(|(command, _)| addressee(command).map_or(group, |to| GroupId(to.0))));
+        round.staged.extend(staged);
+        round.joined = (!joiners.is_empty()).then_some(group);
+        self.store.entries.fetch_add(counts.len() as u64, Ordering::Relaxed);
+        let mut answers = answers.into_iter();
+        for ((_, replies), count) in entries.drain(..counts.len()).zip(counts) {
+            let mut replies = replies.into_iter();
+            round.answers.extend(answers.by_ref().take(count).filter_map(|answer| Some((replies.next()??, answer))));
+        }
+        Ok(())
+    }
+
+    fn fail(&mut self, group: GroupId, failure: &MachineError) {
+        if failure.is_damage() {
+            let _ = self.store.moves.send(Move::Damaged(failure.to_string()));
+        }
+        self.stop(group, failure);
+    }
+
+    /// Writes what was staged, and answers.
+    fn write(&mut self, Round { batch, bytes, answers, staged, notable, joined }: Round) {
+        let written = if batch.is_empty() { Ok(()) } else { self.store.engine.write(batch) };
+        self.applied.backlog.fetch_sub(bytes, Ordering::Relaxed);
+        if let Err(failure) = written {
+            end_process("the engine failed", &failure);
+        }
+        for shard in staged {
+            self.tell(shard, if notable.contains(&shard) { Change::Notable } else { Change::Slight });
+            self.tell_children(shard);
+        }
+        if let Some(group) = joined {
+            self.open_fellows(group);
+        }
+        self.store.applies.notify_waiters();
+        // At once: a connection whose calls went to several groups is woken once, and their answers travel together.
+        for (reply, answer) in answers {
+            let _ = reply.send(Ok(answer));
+        }
+    }
+
+    /// Tells how far a group is, to Raft, to the reads that wait and to who follows its events.
+    fn tell(&mut self, group: GroupId, change: Change) {
+        let Some(machine) = self.machines.get_mut(&group) else { return };
+        machine.publish();
+        if let (Some(followed), Some(last)) = (self.followed.get(&group), last_seq(machine)) {
+            if followed.is_closed() {
+                self.followed.remove(&group);
+            } else {
+                followed.send_if_modified(|known| std::mem::replace(known, last) != last);
+            }
+        }
+        if let Some(steps) = notable_steps(machine) {
+            let before = if steps == (0, 0) { self.steps.remove(&group) } else { self.steps.insert(group, steps) };
+            let change = if before.unwrap_or_default() == steps { change } else { Change::Notable };
+            self.store.changes.tell_of(ShardId(group.0), change);
+        }
+        // Its group's first shard tells how far the log is applied.
+        if machine.is_fellow() {
+            return;
+        }
+        let (index, is_frozen) = (machine.applied(), machine.is_frozen());
+        self.applied.tell(group, index);
+        if let Some(waiting) = self.waiting.get_mut(&group) {
+            for (_, reply) in waiting.extract_if(.., |(wanted, _)| *wanted <= index || is_frozen) {
+                let _ = reply.send(Ok(()));
+            }
+        }
+    }
+}
+
+/// The last sequence number of a shard; `None` of the meta group.
+fn last_seq(machine: &Machine) -> Option<Seq> {
+    match machine {
+        Machine::Shard(shard) => Some(Seq(shard.state().last_seq)),
+        Machine::Meta(_) => None,
+    }
+}
+
+/// How far a shard has grown, in steps that are notable.
+fn notable_steps(machine: &Machine) -> Option<(u64, u64)> {
+    let Machine::Shard(shard) = machine else { return None };
+    Some((shard.state().open.as_ref()?.bytes / NOTABLE_BYTES, shard.recent().writes() / NOTABLE_WRITES))
+}
+
+/// Whether it answers events, or a change of a player.
+fn is_of_write(answer: &Answer) -> bool {
+    use outcome::Result::{Appended, Mutated, PartsAnswered};
+    matches!(answer, Answer::Shard(Outcome { result: Some(Appended(_) | PartsAnswered(_) | Mutated(_)) }))
+}
+
+/// What is written at once, and told behind that.
+#[derive(Default)]
+struct Round {
+    batch: WriteBatch,
+    /// Bytes of the entries that were worked out.
+    bytes: usize,
+    answers: Vec<(Reply<Answer>, Answer)>,
+    /// Machines whose changes are in the batch.
+    staged: Vec<GroupId>,
+    /// Those that were told something else than what callers write.
+    notable: BTreeSet<GroupId>,
+    /// The group that has taken a shard in.
+    joined: Option<GroupId>,
+}
+
+/// Answers commands that were proposed to a shard's own group, and came to nothing: the shard has joined another one.
+fn refuse(entries: Entries) {
+    for reply in entries.into_iter().flat_map(|(_, replies)| replies).flatten() {
+        let _ = reply.send(Ok(Answer::Shard(elsewhere("the shard has joined another group".to_owned()))));
+    }
+}

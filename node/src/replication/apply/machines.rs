@@ -1,0 +1,123 @@
+//! How an apply thread's machines come and go: shards that join a group or are split off, states that are frozen for others or pulled from them.
+
+use galoo_cluster::machine::Machine;
+use galoo_consensus::{GroupId, StateMachine, raft_loop::Offer};
+use galoo_proto::{Keyspace, ShardId};
+use tracing::{error, info};
+
+use super::ApplyWorker;
+use crate::{
+    background::scheduler::Change,
+    replication::{Move, OpenShard},
+};
+
+impl ApplyWorker {
+    /// Has the shards opened that were split off from a group's: that waits for the disk.
+    pub(super) fn tell_children(&mut self, parent: GroupId) {
+        let Some(Machine::Shard(shard)) = self.machines.get_mut(&parent) else { return };
+        let children = shard.take_children();
+        if !children.is_empty()
+            && let Some(followed) = self.followed.get(&parent)
+        {
+            // Who follows it goes on in both.
+            followed.send_modify(|_| {});
+        }
+        for child in children {
+            let _ = self.store.moves.send(Move::SplitOff(parent, child));
+        }
+    }
+
+    pub(super) fn close_fellows(&mut self, group: GroupId) {
+        for before in self.fellows.remove(&group).unwrap_or_default() {
+            self.drop_machine(before);
+        }
+    }
+
+    /// Opens the shards of a group beside its first that are not open yet.
+    pub(super) fn open_fellows(&mut self, group: GroupId) {
+        let Some(Machine::Shard(first)) = self.machines.get(&group) else { return };
+        let open = self.fellows.get(&group).cloned().unwrap_or_default();
+        let (opened, first) = (first.open_fellows(|shard| open.contains(&GroupId(shard.0))), OpenShard::of(first));
+        match opened {
+            Ok(fellows) => {
+                for fellow in fellows {
+                    let shard = GroupId(fellow.state().shard);
+                    self.store.opened(ShardId(shard.0), OpenShard::of(&fellow).in_group_of(&first));
+                    if fellow.has_joined() {
+                        // Who waits for an index of the log that it had before asks again.
+                        self.waiting.remove(&shard);
+                        let _ = self.store.moves.send(Move::Joined(ShardId(shard.0)));
+                    }
+                    self.machines.insert(shard, Machine::Shard(Box::new(fellow)));
+                    self.fellows.entry(group).or_default().push(shard);
+                    self.tell(shard, Change::Slight);
+                    self.tell_children(shard);
+                }
+            }
+            Err(failure) => self.stop(group, &failure),
+        }
+    }
+
+    /// Lets go of a group, and of who waits for it.
+    pub(super) fn remove(&mut self, group: GroupId) -> Option<Machine> {
+        for fellow in self.fellows.remove(&group).unwrap_or_default() {
+            self.remove(fellow);
+        }
+        self.waiting.remove(&group);
+        self.followed.remove(&group);
+        self.drop_machine(group)
+    }
+
+    fn drop_machine(&mut self, group: GroupId) -> Option<Machine> {
+        self.steps.remove(&group);
+        let mut machine = self.machines.remove(&group)?;
+        if let Machine::Shard(shard) = &mut machine
+            && let Err(failure) = shard.stop_copying()
+        {
+            error!(%group, %failure, "what was copied for a split stays until the next start");
+        }
+        Some(machine)
+    }
+
+    pub(super) fn stop(&mut self, group: GroupId, failure: &dyn std::fmt::Display) {
+        let index = self.remove(group).map(|machine| machine.applied());
+        error!(%group, index, %failure, "a command cannot be applied; the group stops on this node");
+    }
+
+    pub(super) fn freeze(&self, group: GroupId) -> Option<Offer> {
+        let machine = self.machines.get(&group)?;
+        match machine.freeze(self.store.engine.as_ref(), &self.store.files) {
+            Ok(export) => Some(Offer { index: machine.applied(), data: self.store.frozen.keep(group, export) }),
+            Err(failure) => {
+                error!(%group, %failure, "the state cannot be frozen for a follower that needs it");
+                None
+            }
+        }
+    }
+
+    /// Goes on with a pulled state. Reads that begin from here on find it.
+    pub(super) fn swap(&mut self, group: GroupId, keyspace: Keyspace, index: u64) {
+        let Some(machine) = self.machines.get_mut(&group) else { return };
+        let left = machine.keyspace();
+        match machine.moved(keyspace) {
+            Ok(moved) => {
+                let applied = moved.applied();
+                assert!(applied == index, "INV-S2: {group} in {keyspace} has applied {applied}, not {index}");
+                *machine = moved;
+                if let Machine::Shard(shard) = machine {
+                    let (id, open) = (ShardId(shard.state().shard), OpenShard::of(shard));
+                    self.store.opened(id, open);
+                }
+                info!(%group, index, %keyspace, "goes on from a snapshot");
+                let _ = self.store.moves.send(Move::Left(left));
+                self.close_fellows(group);
+                self.open_fellows(group);
+                self.tell(group, Change::Notable);
+            }
+            Err(failure) => {
+                error!(%group, %failure, "the state that was pulled cannot be opened; the group stops on this node");
+                self.remove(group);
+            }
+        }
+    }
+}

@@ -1,0 +1,137 @@
+//! Committed entries that wait to be applied: those for which nobody on this node waits, a follower's, are gathered for a moment.
+
+use std::{
+    collections::BTreeMap,
+    time::{Duration, Instant},
+};
+
+use galoo_consensus::{Committed, GroupId};
+
+use super::Replies;
+
+/// How long entries are gathered for which nobody on this node waits.
+const GATHER: Duration = Duration::from_millis(100);
+/// Bytes of such entries that are gathered, but for the last ones: applying them holds up those that somebody waits for.
+const GATHERED_BYTES_MAX: usize = 256 << 10;
+
+/// Entries of a group in order, and who waits for their commands.
+pub(super) type Entries = Vec<(Committed, Replies)>;
+
+/// Entries that are to be applied, by group: groups do not know of each other's order.
+#[derive(Default)]
+pub(super) struct Gathered {
+    /// Somebody waits for an answer, or a read for the state.
+    awaited: BTreeMap<GroupId, Entries>,
+    /// Nobody does.
+    others: BTreeMap<GroupId, Entries>,
+    others_bytes: usize,
+    /// When the first of the others came.
+    since: Option<Instant>,
+}
+
+impl Gathered {
+    pub(super) fn push(&mut self, group: GroupId, entries: Entries, awaited: bool, now: Instant) {
+        if let Some(before) = self.awaited.get_mut(&group) {
+            before.extend(entries);
+        } else if awaited {
+            let mut earlier = self.others.remove(&group).unwrap_or_default();
+            self.others_bytes -= bytes_of(&earlier);
+            earlier.extend(entries);
+            self.awaited.insert(group, earlier);
+        } else {
+            self.others_bytes += bytes_of(&entries);
+            self.others.entry(group).or_default().extend(entries);
+            self.since.get_or_insert(now);
+        }
+    }
+
+    /// When what nobody waits for is to be applied.
+    pub(super) fn due_at(&self) -> Option<Instant> {
+        self.since.map(|since| since + GATHER)
+    }
+
+    /// Takes what is to be applied now.
+    pub(super) fn take_due(&mut self, now: Instant) -> BTreeMap<GroupId, Entries> {
+        let others_due = self.due_at().is_some_and(|due_at| due_at <= now) || self.others_bytes >= GATHERED_BYTES_MAX;
+        if others_due { self.take() } else { std::mem::take(&mut self.awaited) }
+    }
+
+    /// Takes what a group has, and what somebody waits for.
+    pub(super) fn take_of(&mut self, group: GroupId) -> BTreeMap<GroupId, Entries> {
+        if let Some(entries) = self.others.remove(&group) {
+            self.others_bytes -= bytes_of(&entries);
+            self.awaited.insert(group, entries);
+        }
+        std::mem::take(&mut self.awaited)
+    }
+
+    /// Takes everything.
+    pub(super) fn take(&mut self) -> BTreeMap<GroupId, Entries> {
+        let Self { mut awaited, others, .. } = std::mem::take(self);
+        awaited.extend(others);
+        awaited
+    }
+}
+
+/// Whether somebody waits for the answer of one of an entry's commands.
+pub(super) fn is_awaited((_, replies): &(Committed, Replies)) -> bool {
+    replies.iter().any(Option::is_some)
+}
+
+pub(super) fn bytes_of(entries: &[(Committed, Replies)]) -> usize {
+    entries.iter().map(|(committed, _)| committed.data.len()).sum()
+}
+
+#[cfg(test)]
+mod tests {
+    use tokio::sync::oneshot;
+
+    use super::*;
+
+    fn entry(index: u64, bytes: usize) -> Entries {
+        vec![(Committed { index, data: vec![0; bytes].into(), tickets: Vec::new() }, Vec::new())]
+    }
+
+    fn indexes(taken: &BTreeMap<GroupId, Entries>) -> Vec<(u64, Vec<u64>)> {
+        taken.iter().map(|(group, entries)| (group.0, entries.iter().map(|(one, _)| one.index).collect())).collect()
+    }
+
+    #[test]
+    fn an_entry_is_awaited_while_one_of_its_callers_is() {
+        let entry = |replies| (Committed { index: 1, data: Vec::new().into(), tickets: Vec::new() }, replies);
+        assert!(!is_awaited(&entry(vec![])), "a follower's");
+        assert!(!is_awaited(&entry(vec![None, None])));
+        assert!(is_awaited(&entry(vec![None, Some(oneshot::channel().0)])));
+    }
+
+    #[test]
+    fn entries_are_gathered_until_somebody_waits_or_they_are_due() {
+        let start = Instant::now();
+        let at = |ms| start + Duration::from_millis(ms);
+        let mut gathered = Gathered::default();
+        assert_eq!(gathered.due_at(), None);
+
+        gathered.push(GroupId(1), entry(1, 10), false, at(0));
+        gathered.push(GroupId(2), entry(1, 10), false, at(1));
+        assert!(gathered.take_due(at(99)).is_empty());
+        // What is awaited takes along what its group has before and behind it, and nothing of the other one.
+        gathered.push(GroupId(2), entry(2, 10), true, at(99));
+        gathered.push(GroupId(2), entry(3, 10), false, at(99));
+        assert_eq!(indexes(&gathered.take_due(at(99))), [(2, vec![1, 2, 3])]);
+        gathered.push(GroupId(1), entry(2, 10), false, at(99));
+        assert_eq!(gathered.due_at(), Some(at(100)), "the first entry's time");
+        assert_eq!(indexes(&gathered.take_due(at(100))), [(1, vec![1, 2])]);
+        assert_eq!(gathered.due_at(), None);
+
+        gathered.push(GroupId(1), entry(3, GATHERED_BYTES_MAX), false, at(160));
+        assert_eq!(indexes(&gathered.take_due(at(160))), [(1, vec![3])], "too much to wait");
+        gathered.push(GroupId(1), entry(4, 10), false, at(170));
+        gathered.push(GroupId(2), entry(4, 10), true, at(170));
+        assert_eq!(indexes(&gathered.take()), [(1, vec![4]), (2, vec![4])]);
+        gathered.push(GroupId(1), entry(5, 10), false, at(180));
+        gathered.push(GroupId(2), entry(5, 10), false, at(180));
+        assert_eq!(indexes(&gathered.take_of(GroupId(2))), [(2, vec![5])]);
+        assert_eq!(indexes(&gathered.take()), [(1, vec![5])]);
+        assert_eq!(gathered.due_at(), None);
+    }
+}

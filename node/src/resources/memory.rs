@@ -1,0 +1,207 @@
+//! Memory: what each part of the node holds, and room in the engine for more.
+//!
+//! Every part has a bound of its own ([`Part`]), all of them are one budget ([`crate::config::Memory`]), and what each and all hold
+//! and may hold are metrics. The engine's memtables are the one
+//! part that others fill: when files are written more slowly than rows come, as on a disk that hangs, RocksDB would first slow
+//! writes down and then hold up whoever applies, for as long as it lasts and seen by nobody. So commands that bring data are
+//! refused before that, once memtables hold twice their budget, and taken again when they have shrunk. Where files are written
+//! and not merged, RocksDB slows down by its own reckoning; what it slows down to next to nothing is refused too.
+
+use std::{
+    sync::{Arc, PoisonError, RwLock},
+    time::Duration,
+};
+
+use galoo_storage::engine::{Engine, Load};
+use tokio::{
+    sync::watch,
+    task::{JoinHandle, spawn_blocking},
+};
+use tracing::{info, warn};
+
+use super::capacity::NoRoom;
+use crate::Node;
+
+/// How often the engine is asked: so long, rows come that are not counted yet.
+const ASK_EVERY: Duration = Duration::from_millis(50);
+/// The same while nothing is applied; the next entry ends it.
+const ASK_EVERY_IDLE: Duration = Duration::from_millis(500);
+/// Memtables may hold so many times their budget before writes are refused. A budget is full when a flush begins, and fills
+/// again while it runs.
+const BUDGETS_MAX: u64 = 2;
+/// Bytes a second below which RocksDB no longer slows down what would come too fast but holds it up.
+const SLOWED_TO_MIN: u64 = 1 << 20;
+
+/// The engine's memtables hold more than they may.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
+#[error("the engine holds {bytes} bytes that are in no file yet; above {bytes_max} nothing more is stored")]
+pub struct MemtablesFull {
+    /// Bytes that they hold.
+    pub bytes: u64,
+    /// Bytes that they may hold.
+    pub bytes_max: u64,
+}
+
+/// The engine merges files more slowly than rows come, and holds writes up.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
+#[error(
+    "the engine is behind with merging its files and writes {slowed_to} bytes a second; nothing more is stored until it has caught up"
+)]
+pub struct EngineStalled {
+    /// Bytes a second that it still writes; 0: none.
+    pub slowed_to: u64,
+}
+
+/// Returns why an engine that may hold so much takes no more, if it does not.
+fn refusal(load: &Load, bytes_max: u64) -> Option<NoRoom> {
+    match *load {
+        Load { memtable_bytes: bytes, .. } if bytes > bytes_max => Some(MemtablesFull { bytes, bytes_max }.into()),
+        Load { writes_stopped: true, .. } => Some(EngineStalled { slowed_to: 0 }.into()),
+        Load { slowed_to: slowed_to @ 1..SLOWED_TO_MIN, .. } => Some(EngineStalled { slowed_to }.into()),
+        _ => None,
+    }
+}
+
+/// The engine's memtables.
+pub struct Memtables {
+    engine: Arc<dyn Engine>,
+    bytes_max: u64,
+    refusal: RwLock<Option<NoRoom>>,
+}
+
+impl Memtables {
+    /// Watches those of an engine with this budget.
+    pub fn new(engine: Arc<dyn Engine>, budget_bytes: usize) -> Self {
+        let bytes_max = (budget_bytes as u64).saturating_mul(BUDGETS_MAX);
+        Self { engine, bytes_max, refusal: RwLock::default() }
+    }
+
+    /// Returns whether there is room for more rows.
+    pub fn room(&self) -> Result<(), NoRoom> {
+        let refusal = *self.refusal.read().unwrap_or_else(PoisonError::into_inner);
+        refusal.map_or(Ok(()), Err)
+    }
+
+    /// Asks the engine again. What it does not answer changes nothing.
+    fn ask(&self) -> Option<Load> {
+        let load = match self.engine.load() {
+            Ok(load) => load,
+            Err(failure) => {
+                warn!(%failure, "the engine does not say what it holds in memory");
+                return None;
+            }
+        };
+        let refusal = refusal(&load, self.bytes_max);
+        let before = std::mem::replace(&mut *self.refusal.write().unwrap_or_else(PoisonError::into_inner), refusal);
+        match (before, refusal) {
+            (None, Some(reason)) => warn!(%reason, "writes are refused"),
+            (Some(_), None) => info!("there is room in the engine again"),
+            _ => {}
+        }
+        Some(load)
+    }
+}
+
+/// The memory and spill space of a query engine, which the node reports and limits along with its own.
+pub trait QueryMemory: Send + Sync {
+    /// Returns the bytes that running queries hold, and their limit.
+    fn memory_bytes(&self) -> (usize, usize);
+
+    /// Limits spill files to the free disk space. Called at least twice a second.
+    fn limit_spill(&self, free_bytes: u64);
+}
+
+/// A part of the node that holds memory.
+struct Part {
+    name: &'static str,
+    bytes: u64,
+    /// What it may hold; `None` where it is a share of another part.
+    bytes_max: Option<usize>,
+}
+
+#[expect(clippy::cast_precision_loss, reason = "a gauge is a float")]
+fn show(parts: &[Part]) {
+    for Part { name, bytes, bytes_max } in parts {
+        metrics::gauge!("galoo_memory_bytes", "part" => *name).set(*bytes as f64);
+        if let Some(bytes_max) = bytes_max {
+            metrics::gauge!("galoo_memory_limit_bytes", "part" => *name).set(*bytes_max as f64);
+        }
+    }
+    let bounded = || parts.iter().filter_map(|part| Some((part.bytes, part.bytes_max?)));
+    metrics::gauge!("galoo_memory_whole_bytes").set(bounded().map(|(bytes, _)| bytes).sum::<u64>() as f64);
+    metrics::gauge!("galoo_memory_whole_limit_bytes")
+        .set(bounded().map(|(_, bytes_max)| bytes_max).sum::<usize>() as f64);
+}
+
+/// Shows what is held, asks for room, and lets go of what reads hold for too long, until `stopped` resolves.
+pub async fn run(node: Arc<Node>, queries: Option<Arc<dyn QueryMemory>>, mut stopped: watch::Receiver<bool>) {
+    let (config, memtables) = (node.config(), node.memtables());
+    let mut load = Load::default();
+    let mut flush: Option<JoinHandle<()>> = None;
+    let mut entries = 0;
+    loop {
+        load = memtables.ask().unwrap_or(load);
+        // RocksDB flushes when a row comes, and while they are refused none does.
+        if load.memtable_bytes > memtables.bytes_max && flush.as_ref().is_none_or(JoinHandle::is_finished) {
+            let engine = node.engine().clone();
+            flush = Some(spawn_blocking(move || {
+                if let Err(failure) = engine.flush() {
+                    warn!(%failure, "the engine's memtables cannot be flushed");
+                }
+            }));
+        }
+        let (rollups, rollups_max) = node.rollup_cache().memory();
+        let (queried, queried_max) = queries.as_ref().map_or((0, 0), |queries| queries.memory_bytes());
+        if let Some(queries) = &queries {
+            queries.limit_spill(node.disk_bytes_free());
+        }
+        let (indexes, indexes_max) = node.chunk_index_memory();
+        let (remote, remote_max) = node.borrowed().memory();
+        let (readers, readers_max) = node.files().memory();
+        let (pages, pages_max) = node.files().page_memory();
+        show(&[
+            Part { name: "memtables", bytes: load.memtable_bytes, bytes_max: Some(config.memory.memtables) },
+            Part { name: "block_cache", bytes: load.block_cache_bytes, bytes_max: Some(config.memory.block_cache) },
+            Part { name: "pinned_blocks", bytes: load.pinned_bytes, bytes_max: None },
+            Part { name: "table_readers", bytes: load.table_reader_bytes, bytes_max: None },
+            Part { name: "segment_readers", bytes: readers as u64, bytes_max: Some(readers_max) },
+            Part { name: "segment_pages", bytes: pages as u64, bytes_max: Some(pages_max) },
+            Part { name: "chunk_indexes", bytes: indexes as u64, bytes_max: Some(indexes_max) },
+            Part { name: "remote_rows", bytes: remote as u64, bytes_max: Some(remote_max) },
+            Part { name: "rollups", bytes: rollups as u64, bytes_max: Some(rollups_max) },
+            Part { name: "queries", bytes: queried as u64, bytes_max: Some(queried_max) },
+        ]);
+        metrics::gauge!("galoo_engine_writes_stopped").set(f64::from(u8::from(load.writes_stopped)));
+        let oldest = node.engine().let_go(config.read_age_max).unwrap_or_default();
+        metrics::gauge!("galoo_oldest_read_seconds").set(oldest.as_secs_f64());
+        #[expect(clippy::cast_precision_loss, reason = "a gauge is a float")]
+        metrics::gauge!("galoo_engine_slowed_to_bytes_per_second").set(load.slowed_to as f64);
+        if load.writes_stopped || load.slowed_to > 0 {
+            let counter = metrics::counter!("galoo_engine_stalled_milliseconds_total");
+            counter.increment(ASK_EVERY.as_millis().try_into().unwrap_or(0));
+        }
+        let idle = std::mem::replace(&mut entries, node.entries_applied()) == entries && !load.writes_stopped;
+        tokio::select! {
+            () = tokio::time::sleep(if idle { ASK_EVERY_IDLE } else { ASK_EVERY }) => {}
+            () = node.applies(), if idle => {}
+            _ = stopped.wait_for(|stopped| *stopped) => return,
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn what_the_engine_would_hold_up_is_refused() {
+        let refused = |load: Load| refusal(&load, 100);
+        assert_eq!(refused(Load { memtable_bytes: 100, slowed_to: SLOWED_TO_MIN, ..Load::default() }), None);
+        let full = Load { memtable_bytes: 101, writes_stopped: true, ..Load::default() };
+        assert_eq!(refused(full), Some(MemtablesFull { bytes: 101, bytes_max: 100 }.into()));
+        let stopped = Load { writes_stopped: true, ..Load::default() };
+        assert_eq!(refused(stopped), Some(EngineStalled { slowed_to: 0 }.into()));
+        let slowed_to = SLOWED_TO_MIN - 1;
+        assert_eq!(refused(Load { slowed_to, ..Load::default() }), Some(EngineStalled { slowed_to }.into()));
+    }
+}

@@ -1,0 +1,24 @@
+//! The operations that protocols call: appends, mutations, reads, scans and streams.
+//!
+//! A protocol parses a request, calls a method of [`Node`](crate::Node) or [`Service`], and encodes the result.
+//! Validation, admission control and forwarding to another node happen here, once for all protocols.
+
+pub(crate) mod admission;
+pub(crate) mod append;
+pub(crate) mod erasures;
+pub(crate) mod forward;
+pub(crate) mod full_scan;
+pub(crate) mod reads;
+pub(crate) mod reroute;
+pub(crate) mod rollup_columns;
+pub(crate) mod routing;
+pub(crate) mod scan;
+pub(crate) mod status;
+pub(crate) mod watch;
+
+pub use self::{
+    append::PartResult,
+    routing::{RequestContext, Service},
+    scan::Pages,
+    watch::Watcher,
+};

@@ -1,0 +1,401 @@
+//! Writes: batches of events cut by shard, changes of one player, registrations.
+
+use std::{borrow::Cow, collections::BTreeMap, sync::Arc};
+
+use bytes::Bytes;
+use futures::future::join_all;
+use galoo_cluster::router::Part;
+use galoo_proto::{
+    Hlc, ShardId, Token,
+    command::{
+        AppendEvents, AppendParts, Appended, BatchId, MutatePlayer, Mutated, Outcome, PropertyKinds, RegisterProducer,
+        Rejection, append_parts, command::Body, outcome, rejection::Reason,
+    },
+    data,
+    ids::producer_group,
+    limits::{CLOCKS_APART_MS_MAX, JSON_DEPTH_MAX},
+    validate::{self, Invalid},
+    value::{Event, mutation::Change, value::Kind},
+};
+use galoo_storage::properties::{self, Kinds};
+use prost::encoding::message::encoded_len_repeated;
+use serde::de::IgnoredAny;
+
+use super::{
+    forward::{Proposal, Room, Unanswered, outcome_of},
+    reroute::{is_rerouted, parts_of},
+};
+use crate::{Node, NodeError, error::unexpected};
+use galoo_cluster::router::Game;
+
+/// The answer of one shard for its part of a batch.
+pub struct PartResult {
+    /// The shard.
+    pub shard: ShardId,
+    /// Events of the batch in the part.
+    pub events: usize,
+    /// What became of them.
+    pub result: Result<Result<Appended, Rejection>, NodeError>,
+}
+
+impl PartResult {
+    /// Events that were not there before.
+    fn stored(&self) -> u64 {
+        match self.result {
+            Ok(Ok(Appended { count, duplicate: false, .. })) => count.into(),
+            _ => 0,
+        }
+    }
+}
+
+/// Bytes of events in a command for several shards; further parts begin the next, so that none is larger than a message between nodes.
+const PARTS_BYTES_MAX: usize = 1 << 20;
+/// Bytes of the list of properties in one command; with more the call is refused: the names stand there beside the events, a second time.
+const PROPERTY_LIST_BYTES_MAX: usize = 2 << 20;
+
+/// Parts of a batch for shards of one group, in one command.
+struct Parts {
+    command: Bytes,
+    /// Of each its shard, and how many events it has.
+    shards: Vec<(ShardId, usize)>,
+}
+
+/// What became of a shard's part of a batch.
+pub(crate) fn answered(shard: ShardId, events: usize, outcome: Result<Outcome, NodeError>) -> PartResult {
+    let result = outcome.and_then(|outcome| match outcome.result {
+        Some(outcome::Result::Appended(appended)) => Ok(Ok(appended)),
+        Some(outcome::Result::Rejected(rejection)) => Ok(Err(rejection)),
+        _ => Err(NodeError::OutcomeUnknown { shard }),
+    });
+    PartResult { shard, events, result }
+}
+
+/// Text that an error message shows of a value, at most.
+const SHOWN_BYTES_MAX: usize = 80;
+
+fn shown(text: &str) -> String {
+    let mut end = text.len().min(SHOWN_BYTES_MAX);
+    while !text.is_char_boundary(end) {
+        end -= 1;
+    }
+    if end < text.len() { format!("{}…", &text[..end]) } else { text.to_owned() }
+}
+
+fn check_batch(batch: Option<&BatchId>) -> Result<(), Invalid> {
+    let Some(batch) = batch else { return Ok(()) };
+    validate::producer_id(&batch.producer_id)?;
+    if batch.acked_below > batch.number {
+        let value = format!("{} above number {}", batch.acked_below, batch.number);
+        return Err(Invalid::Pattern { field: "producer.acked_below", value, pattern: "acked_below <= number" });
+    }
+    Ok(())
+}
+
+/// Checks that what a change calls JSON is JSON.
+fn check_json(request: &data::MutateRequest) -> Result<(), Invalid> {
+    let put = request.mutations.iter().filter_map(|mutation| match mutation.change.as_ref()? {
+        Change::Put(value) | Change::SetAdd(value) | Change::SetRemove(value) => Some(value),
+        Change::Append(append) => append.value.as_ref(),
+        Change::Increment(_) | Change::Delete(_) | Change::DeleteFamily(_) | Change::DeleteRow(_) => None,
+    });
+    let texts = put.filter_map(|value| match &value.kind {
+        Some(Kind::Json(text)) => Some(text),
+        _ => None,
+    });
+    for text in texts {
+        let depth = properties::depth(text);
+        let reason = match serde_json::from_str::<IgnoredAny>(text) {
+            Err(error) => error.to_string(),
+            Ok(_) if depth > JSON_DEPTH_MAX => format!("it nests {depth} deep; the limit is {JSON_DEPTH_MAX}"),
+            Ok(_) => continue,
+        };
+        return Err(Invalid::Json { field: "value", value: shown(text), reason });
+    }
+    Ok(())
+}
+
+/// Names and kinds of one event's properties.
+type EventKinds<'a> = Vec<(Cow<'a, str>, Kinds)>;
+
+/// Checks every event of a batch and returns the kinds of each event's properties.
+fn check_events(events: &[Event]) -> Result<Vec<EventKinds<'_>>, Invalid> {
+    validate::batch(events)?;
+    let check = |event| -> Result<EventKinds<'_>, Invalid> {
+        let event: &Event = event;
+        validate::event(event)?;
+        properties::check(&event.properties).map_err(|error| Invalid::Json {
+            field: "properties",
+            value: shown(&event.properties),
+            reason: error.to_string(),
+        })
+    };
+    events.iter().map(check).collect()
+}
+
+/// Returns the union of each property's kinds, by name: a command's bytes are a function of its events.
+fn all_kinds<'a>(kinds: impl Iterator<Item = &'a (Cow<'a, str>, Kinds)>) -> Result<Vec<PropertyKinds>, Invalid> {
+    let mut all: BTreeMap<&str, Kinds> = BTreeMap::new();
+    for (name, kind) in kinds {
+        let known = all.entry(name.as_ref()).or_default();
+        *known = known.with(*kind);
+    }
+    let all: Vec<_> =
+        all.into_iter().map(|(name, kinds)| PropertyKinds { name: name.to_owned(), kinds: kinds.0.into() }).collect();
+    let (value, max) = (encoded_len_repeated(1, &all) as u64, PROPERTY_LIST_BYTES_MAX as u64);
+    if value <= max {
+        Ok(all)
+    } else {
+        Err(Invalid::TooLarge { field: "bytes of the different names of properties", value, max })
+    }
+}
+
+/// Checks a batch and cuts it into as few commands as its shards' groups allow.
+fn cut(game: &Game, request: data::AppendRequest) -> Result<Vec<Parts>, Invalid> {
+    let data::AppendRequest { producer: batch, mut events, .. } = request;
+    check_batch(batch.as_ref())?;
+    let kinds = check_events(&events)?;
+    let cut = game.cut(events.iter().map(|event| event.player_id.as_str()));
+    let bytes = |part: &Part<'_>| part.places().map(|place| validate::event_bytes(&events[place])).sum::<usize>();
+    let mut parts: Vec<_> = cut.parts().map(|part| (part, bytes(&part))).collect();
+    parts.sort_unstable_by_key(|(part, _)| (part.group, part.shard));
+    let mut together_bytes = 0;
+    let together = parts.chunk_by(|(before, bytes), (next, next_bytes)| {
+        together_bytes += bytes;
+        let fits = before.group == next.group && together_bytes + next_bytes <= PARTS_BYTES_MAX;
+        if !fits {
+            together_bytes = 0;
+        }
+        fits
+    });
+    // `kinds` borrows the events, so every property list is built before the events move into their commands.
+    let with_properties = together.map(|parts| {
+        let places = parts.iter().flat_map(|(part, _)| part.places());
+        all_kinds(places.flat_map(|place| &kinds[place])).map(|properties| (parts, properties))
+    });
+    let together = with_properties.collect::<Result<Vec<_>, Invalid>>()?;
+    drop(kinds);
+    let may_grow = batch.as_ref().is_some_and(|batch| batch.may_grow);
+    let number = |place: usize| u32::try_from(place).unwrap_or(u32::MAX);
+    let batch_events = if may_grow { number(events.len()) } else { 0 };
+    let commands = together.into_iter().map(|(parts, properties)| {
+        let shards: Vec<_> = parts.iter().map(|(part, _)| (part.shard, part.places().len())).collect();
+        let parts = parts.iter().map(|(part, _)| append_parts::Part {
+            shard: part.shard.0,
+            range: Some(part.range.into()),
+            events: part.places().map(|place| std::mem::take(&mut events[place])).collect(),
+            places: part.places().filter(|_| may_grow).map(number).collect(),
+        });
+        let batch = batch.clone();
+        let body = match <[append_parts::Part; 1]>::try_from(parts.collect::<Vec<_>>()) {
+            Ok([append_parts::Part { range, events, places, .. }]) => {
+                Body::Append(AppendEvents { range, batch, events, properties, places, batch_events })
+            }
+            Err(parts) => Body::AppendParts(AppendParts { batch, properties, batch_events, parts }),
+        };
+        Parts { command: Node::encoded(shards[0].0, body), shards }
+    });
+    Ok(commands.collect())
+}
+
+impl Node {
+    /// Stores a batch: each shard's part is atomic and answered on its own.
+    ///
+    /// # Errors
+    /// An error means that nothing was stored.
+    pub async fn append(self: &Arc<Self>, request: data::AppendRequest) -> Result<Vec<PartResult>, NodeError> {
+        Ok(self.begin_append(request).await?.await)
+    }
+
+    /// Hands a batch over to be stored; the future that comes back ends with the answers of its parts.
+    ///
+    /// Batches that are handed over one after the other are proposed to each shard in that order.
+    ///
+    /// # Errors
+    /// An error means that nothing was stored.
+    pub async fn begin_append(
+        self: &Arc<Self>,
+        request: data::AppendRequest,
+    ) -> Result<impl Future<Output = Vec<PartResult>> + use<>, NodeError> {
+        let game = self.game(&request.game).await?;
+        self.check_registration(&game, request.producer.as_ref())?;
+        let commands = cut(&game, request)?;
+        let count = commands.iter().map(|parts| parts.shards.len()).sum();
+        let mut begun = Vec::with_capacity(commands.len());
+        for parts in commands {
+            let (shard, command) = (parts.shards[0].0, parts.command.clone());
+            let (node, game) = (self.clone(), game.clone());
+            let answer = self.replicate(Proposal { shard, command, room: Room::Needed }).await;
+            begun.push(async move {
+                let outcome = async { outcome_of(shard, answer?.await?) }.await;
+                node.results(&game, parts, outcome).await
+            });
+        }
+        Ok(async move {
+            let mut results = Vec::with_capacity(count);
+            join_all(begun).await.iter_mut().for_each(|of_command| results.append(of_command));
+            metrics::counter!("galoo_events_stored_total").increment(results.iter().map(PartResult::stored).sum());
+            results
+        })
+    }
+
+    /// Returns what became of parts that were answered so; those that were cut for a shard as it was are stored now.
+    async fn results(
+        self: Arc<Self>,
+        game: &Game,
+        parts: Parts,
+        outcome: Result<Outcome, Unanswered>,
+    ) -> Vec<PartResult> {
+        let count = parts.shards.len();
+        let outcomes = match outcome {
+            Ok(Outcome { result: Some(outcome::Result::PartsAnswered(all)) }) if all.outcomes.len() == count => {
+                all.outcomes
+            }
+            // Of a part that is alone, or of a group that has not looked into the command.
+            Ok(outcome) => vec![outcome; count],
+            Err(why) => {
+                let failed = |(shard, events)| answered(shard, events, Err(why.into()));
+                return parts.shards.into_iter().map(failed).collect();
+            }
+        };
+        // The command is decoded only if a part must be rerouted, which is rare.
+        let sent = if outcomes.iter().any(is_rerouted) { parts_of(&parts.command) } else { Vec::new() };
+        let (mut results, mut again, mut sent) = (Vec::with_capacity(count), Vec::new(), sent.into_iter());
+        for ((shard, events), outcome) in parts.shards.into_iter().zip(outcomes) {
+            match sent.next() {
+                // In a box: the future of every command would hold the room that this rare one needs.
+                Some(part) if is_rerouted(&outcome) => again.push(Box::pin(self.append_again(&game.record.name, part))),
+                _ => results.push(answered(shard, events, Ok(outcome))),
+            }
+        }
+        if !again.is_empty() {
+            results.extend(join_all(again).await.into_iter().flatten());
+        }
+        results
+    }
+
+    /// Refuses a registration of the future: a shard that evicts a producer takes none that registered before it.
+    fn check_registration(&self, game: &Game, batch: Option<&BatchId>) -> Result<(), Invalid> {
+        let latest = |time: Hlc| Hlc::from_millis(time.millis() + CLOCKS_APART_MS_MAX).0;
+        let (value, now) = (batch.map_or(0, |batch| batch.registered_at), self.now());
+        if value <= latest(now) {
+            return Ok(());
+        }
+        // A shard that a wrong clock once lifted stays ahead of all clocks for a while, and so do registrations there.
+        let here = game.shards.iter().filter_map(|(shard, _)| self.stale_view(shard).ok());
+        let max = latest(here.map(|view| view.hlc()).fold(now, Ord::max));
+        if value <= max { Ok(()) } else { Err(Invalid::TooLarge { field: "producer.registered_at", value, max }) }
+    }
+
+    /// Changes one player's state atomically, and stores events of the player with it.
+    pub async fn mutate(
+        self: &Arc<Self>,
+        request: data::MutateRequest,
+    ) -> Result<Result<Mutated, Rejection>, NodeError> {
+        let game = self.game(&request.game).await?;
+        validate::change(&request)?;
+        check_json(&request)?;
+        check_batch(request.producer.as_ref())?;
+        self.check_registration(&game, request.producer.as_ref())?;
+        let properties = all_kinds(check_events(&request.events)?.iter().flatten())?;
+        let events = request.events.len() as u64;
+        let token = Token::of(&request.player_id);
+        let body = Body::Mutate(MutatePlayer {
+            range: None,
+            batch: request.producer,
+            player_id: request.player_id,
+            preconditions: request.preconditions,
+            mutations: request.mutations,
+            events: request.events,
+            properties,
+        });
+        let (shard, outcome) = self.propose_for(&request.game, token, body).await?;
+        match outcome.result {
+            Some(outcome::Result::Mutated(mutated)) => {
+                let stored = if mutated.duplicate { 0 } else { events };
+                metrics::counter!("galoo_events_stored_total").increment(stored);
+                Ok(Ok(mutated))
+            }
+            Some(outcome::Result::Rejected(rejection)) if rejection.reason() != Reason::Reroute => Ok(Err(rejection)),
+            _ => Err(NodeError::OutcomeUnknown { shard }),
+        }
+    }
+
+    /// Makes a producer known, or tells when it first was.
+    pub async fn register_producer(self: &Arc<Self>, game: &str, producer_id: &str) -> Result<Hlc, NodeError> {
+        validate::producer_id(producer_id)?;
+        let register = RegisterProducer { range: None, producer_id: producer_id.to_owned() };
+        let token = Token::of(producer_group(producer_id));
+        let (shard, outcome) = self.propose_for(game, token, Body::RegisterProducer(register)).await?;
+        match &outcome.result {
+            Some(outcome::Result::Registered(registered)) => Ok(Hlc(registered.registered_at)),
+            _ => Err(unexpected(shard, &outcome)),
+        }
+    }
+
+    /// Moves the time before which a shard's state cannot be read any more.
+    pub async fn move_gc_time(self: &Arc<Self>, shard: ShardId, to: Hlc) -> Result<(), NodeError> {
+        let outcome = self.propose(shard, Body::MoveGcTime(galoo_proto::command::MoveGcTime { to: to.0 })).await?;
+        match &outcome.result {
+            Some(outcome::Result::GcTimeMoved(_)) => Ok(()),
+            _ => Err(unexpected(shard, &outcome)),
+        }
+    }
+
+    /// Moves the time before which a shard's events are not read any more.
+    pub async fn drop_events_before(self: &Arc<Self>, shard: ShardId, time_ms: i64) -> Result<(), NodeError> {
+        let body = Body::DropEventsBefore(galoo_proto::command::DropEventsBefore { time_ms });
+        let outcome = self.propose(shard, body).await?;
+        match &outcome.result {
+            Some(outcome::Result::EventsDropped(_)) => Ok(()),
+            _ => Err(unexpected(shard, &outcome)),
+        }
+    }
+
+    /// Seals a shard's open chunk, if it is still this one.
+    pub async fn seal(self: &Arc<Self>, shard: ShardId, chunk: galoo_proto::ChunkId) -> Result<bool, NodeError> {
+        let outcome = self.propose(shard, Body::Seal(galoo_proto::command::Seal { chunk: chunk.0 })).await?;
+        match &outcome.result {
+            Some(outcome::Result::Sealed(sealed)) => Ok(sealed.closed),
+            _ => Err(unexpected(shard, &outcome)),
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use galoo_proto::{TokenRange, shard_map::ShardRanges};
+
+    use super::*;
+
+    #[test]
+    fn a_command_is_of_one_group_and_bounded() {
+        let half = PARTS_BYTES_MAX / 2;
+        let sizes = [(11, half), (20, 2), (12, 2), (13, half), (21, 2), (14, half + half / 2)];
+        let ranges = TokenRange::cut(6);
+        let shards = ranges.iter().zip(sizes).map(|(range, (shard, _))| (*range, ShardId(shard)));
+        let shards = ShardRanges::new(shards.collect()).expect("a ring");
+        let groups = shards.iter().map(|(shard, _)| ShardId(shard.0 / 10)).collect();
+        let game = Game { record: Default::default(), shards, groups, rollups: Vec::new() };
+        let event = |(range, (_, bytes)): (&TokenRange, (u64, usize))| Event {
+            player_id: (0..).map(|n| format!("p{n}")).find(|id| range.contains(Token::of(id))).expect("some player"),
+            event_type: "e".to_owned(),
+            properties: format!("{{{}}}", " ".repeat(bytes)),
+            ..Event::default()
+        };
+        let events: Vec<_> = ranges.iter().zip(sizes).map(event).collect();
+        let request = data::AppendRequest { events: events.clone(), ..Default::default() };
+        let all = cut(&game, request).expect("is valid");
+        let shards: Vec<Vec<_>> =
+            all.iter().map(|parts| parts.shards.iter().map(|(shard, _)| shard.0).collect()).collect();
+        assert_eq!(shards, [vec![11, 12], vec![13], vec![14], vec![20, 21]]);
+        let sent = all.iter().flat_map(|parts| parts_of(&parts.command)).flat_map(|part| part.events);
+        assert!(sent.eq([0, 2, 3, 5, 1, 4].map(|place| events[place].clone())));
+    }
+
+    #[test]
+    fn names_that_no_message_between_nodes_would_hold_are_refused() {
+        let names: EventKinds<'_> = (0..16_000).map(|name| (format!("{name:0250}").into(), Kinds::default())).collect();
+        assert!(all_kinds(names.iter().take(8_000)).is_ok());
+        assert!(matches!(all_kinds(names.iter()), Err(Invalid::TooLarge { .. })));
+    }
+}

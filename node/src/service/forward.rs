@@ -1,0 +1,473 @@
+//! Finding the leader: a command or a read that this node is asked for is done by the node that leads its group.
+//!
+//! The leader stamps commands with its own clock. What was surely not done (the node leads no more, nobody leads yet, the
+//! leader cannot be reached) is tried again until the deadline; when a connection breaks under a command, its outcome is
+//! unknown, and that is an answer. A read asks the leader only for an index, waits until its own replica has applied it,
+//! and reads there: any node with a replica answers, linearizable.
+
+use std::{sync::Arc, time::Duration};
+
+use bytes::Bytes;
+use futures::{FutureExt, future::BoxFuture};
+use galoo_cluster::{META_GROUP, machine::Answer, meta};
+use galoo_consensus::GroupId;
+use galoo_proto::{
+    GameId, Hlc, NodeId, ShardId,
+    command::{Command, Outcome, command::Body},
+    limits::PLAYER_ID_BYTES_MAX,
+    meta::{MetaCommand, MetaOutcome},
+};
+use galoo_storage::shard::{self, address, addressee};
+use prost::Message;
+use tokio::time::{Instant, error::Elapsed};
+
+use super::admission::Admitted;
+use crate::{
+    Node, NodeError,
+    node::{ADMISSION_WAIT, DEADLINE, RETRY_DELAY, WAITING_BYTES_MAX},
+    replication::DriveError,
+    resources::capacity::NoRoom,
+    transport::{NotSent, Peer},
+    unix_ms,
+};
+
+/// One question for a read's index: Raft may lose it with a leadership, and it costs nothing to ask again.
+const READ_TRY: Duration = Duration::from_secs(1);
+
+/// A command's format and `hlc` field in protobuf: a later value of a field wins, so that a stamp can be put behind a
+/// command that is encoded already.
+const HLC_FIELD: u8 = (2 << 3) | 1;
+
+/// Bytes that name a command's shard, at most.
+const ADDRESS_BYTES_MAX: usize = 11;
+
+/// Whether a command needs room on the disk and in memory.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) enum Room {
+    /// It brings data: it is refused when there is none.
+    Needed,
+    /// It frees space or keeps the cluster going: it lives on the reserve.
+    FromReserve,
+}
+
+impl Room {
+    pub(crate) fn of(body: &Body) -> Self {
+        match body {
+            Body::Seal(_)
+            | Body::DropRollup(_)
+            | Body::MoveGcTime(_)
+            | Body::DropFamily(_)
+            | Body::DropBuckets(_)
+            | Body::DropEventsBefore(_)
+            | Body::SetEventIdWindow(_)
+            // What was decided must be done, and costs little.
+            | Body::Split(_)
+            | Body::Freeze(_)
+            | Body::Thaw(_)
+            | Body::Join(_)
+            | Body::ForgetPlayer(_) => Self::FromReserve,
+            Body::Append(_)
+            | Body::AppendParts(_)
+            | Body::Mutate(_)
+            | Body::RegisterProducer(_)
+            | Body::DefineRollup(_)
+            | Body::DeclareProperties(_)
+            | Body::DefineFamily(_) => Self::Needed,
+        }
+    }
+}
+
+/// Bytes of a command that frees space, at most: a player's id, a range, a stamp and their tags.
+const SMALL_BYTES_MAX: usize = PLAYER_ID_BYTES_MAX + 75;
+
+/// A command on its way into a group's log.
+#[derive(Debug)]
+pub(crate) struct Proposal {
+    /// The shard that it is for; of several, which share a group that none of them ever leaves, the first.
+    pub(crate) shard: ShardId,
+    /// [Encoded](Node::encoded).
+    pub(crate) command: Bytes,
+    pub(crate) room: Room,
+}
+
+/// Why a proposal has no answer.
+#[derive(Clone, Copy, Debug)]
+pub(crate) enum Unanswered {
+    /// Too much waits on this node.
+    Busy,
+    /// What the last try at this shard's group came to.
+    Failed(ShardId, DriveError),
+}
+
+impl From<Unanswered> for NodeError {
+    fn from(why: Unanswered) -> Self {
+        match why {
+            Unanswered::Busy => Self::Busy { retry_after: ADMISSION_WAIT },
+            Unanswered::Failed(_, DriveError::NoRoom(full)) => full.into(),
+            Unanswered::Failed(shard, DriveError::OutcomeUnknown) => Self::OutcomeUnknown { shard },
+            Unanswered::Failed(shard, reason) => Self::Unavailable { shard, reason },
+        }
+    }
+}
+
+/// The outcome in a shard's answer.
+pub(crate) fn outcome_of(shard: ShardId, answer: Answer) -> Result<Outcome, Unanswered> {
+    match answer {
+        Answer::Shard(outcome) => Ok(outcome),
+        Answer::Meta(_) => Err(Unanswered::Failed(shard, DriveError::OutcomeUnknown)),
+    }
+}
+
+/// Who does what is asked of a group.
+enum Leader {
+    /// This node.
+    Here,
+    /// Another node.
+    There(Arc<Peer>),
+    /// Nobody that is known: ask again in a moment.
+    Unknown(&'static str),
+}
+
+/// How far a group's log must be applied for a read to see everything that was acknowledged before.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) struct Barrier {
+    pub(crate) group: GroupId,
+    pub(crate) index: u64,
+}
+
+fn count_refused(full: &NoRoom) {
+    let reason = match full {
+        NoRoom::Disk(_) => "disk",
+        NoRoom::Memtables(_) => "memtables",
+        NoRoom::Stalled(_) => "stall",
+    };
+    metrics::counter!("galoo_refused_total", "reason" => reason).increment(1);
+}
+
+impl Node {
+    /// What a stamp of this node would be at least: the time by which reads tell what has expired.
+    pub(crate) fn now(&self) -> Hlc {
+        let clock = *self.clock.lock().expect("nobody panics with the clock in hand");
+        clock.max(Hlc::from_millis(unix_ms()))
+    }
+
+    /// Returns a command with this node's stamp, above all that it gave before.
+    fn stamped(&self, command: &[u8]) -> Vec<u8> {
+        let hlc = {
+            let mut clock = self.clock.lock().expect("nobody panics with the clock in hand");
+            *clock = clock.next(unix_ms());
+            *clock
+        };
+        [command, &[HLC_FIELD], &hlc.0.to_le_bytes()].concat()
+    }
+
+    /// Replicates a shard's command and returns its outcome.
+    pub(crate) async fn propose(self: &Arc<Self>, shard: ShardId, body: Body) -> Result<Outcome, NodeError> {
+        let room = Room::of(&body);
+        self.propose_encoded(shard, Self::encoded(shard, body), room).await
+    }
+
+    /// A shard's command as it is replicated, but for its stamp.
+    pub(crate) fn encoded(shard: ShardId, body: Body) -> Bytes {
+        let command = Command { version: shard::FORMAT_VERSION, hlc: 0, body: Some(body) };
+        let mut encoded = Vec::with_capacity(command.encoded_len() + ADDRESS_BYTES_MAX);
+        command.encode_raw(&mut encoded);
+        address(&mut encoded, shard);
+        encoded.into()
+    }
+
+    /// As [`Self::propose`], of a command that is [encoded](Self::encoded).
+    pub(crate) async fn propose_encoded(
+        self: &Arc<Self>,
+        shard: ShardId,
+        command: Bytes,
+        room: Room,
+    ) -> Result<Outcome, NodeError> {
+        Ok(outcome_of(shard, self.replicate(Proposal { shard, command, room }).await?.await?)?)
+    }
+
+    pub(crate) async fn propose_meta(
+        self: &Arc<Self>,
+        body: galoo_proto::meta::meta_command::Body,
+    ) -> Result<MetaOutcome, NodeError> {
+        let command = MetaCommand { version: meta::FORMAT_VERSION, hlc: 0, body: Some(body) };
+        let (shard, command) = (ShardId(META_GROUP), command.encode_to_vec().into());
+        match self.replicate(Proposal { shard, command, room: Room::FromReserve }).await?.await? {
+            Answer::Meta(outcome) => Ok(outcome),
+            Answer::Shard(_) => Err(NodeError::OutcomeUnknown { shard }),
+        }
+    }
+
+    /// Waits for a command's share of what may wait on this node.
+    async fn admit(&self, shard: ShardId, bytes: usize) -> Result<Admitted, Unanswered> {
+        // What the cluster itself has to say is no game's.
+        let game = GameId(self.meta.borrow().shard(shard).map_or(0, |shard| shard.game));
+        let admitted = self.admission.admit(game, bytes.min(WAITING_BYTES_MAX));
+        tokio::time::timeout(ADMISSION_WAIT, admitted).await.map_err(|_| {
+            metrics::counter!("galoo_refused_total", "reason" => "busy").increment(1);
+            Unanswered::Busy
+        })
+    }
+
+    /// Hands a proposal over to be replicated; the future that comes back ends with its answer.
+    ///
+    /// What was surely not done is tried again until the deadline, then perhaps behind later proposals.
+    pub(crate) async fn replicate(
+        self: &Arc<Self>,
+        proposal: Proposal,
+    ) -> Result<impl Future<Output = Result<Answer, Unanswered>> + use<>, Unanswered> {
+        let admitted = self.admit(proposal.shard, proposal.command.len()).await?;
+        let first = self.hand_over(&proposal, 0);
+        let node = self.clone();
+        Ok(async move {
+            let _admitted = admitted;
+            let deadline = Instant::now() + DEADLINE;
+            match tokio::time::timeout_at(deadline, first).await {
+                Ok(Ok(answer)) => Ok(answer),
+                // In a box: the future of every command would hold the room that this rare one needs.
+                failed => Box::pin(node.repeat(&proposal, failed, deadline)).await,
+            }
+        })
+    }
+
+    /// Hands a proposal over again, as long as it was surely not done, until the deadline.
+    async fn repeat(
+        &self,
+        proposal: &Proposal,
+        mut answer: Result<Result<Answer, DriveError>, Elapsed>,
+        deadline: Instant,
+    ) -> Result<Answer, Unanswered> {
+        let mut attempt = 0;
+        loop {
+            let reason = match answer.unwrap_or(Err(DriveError::OutcomeUnknown)) {
+                Ok(answer) => return Ok(answer),
+                Err(reason) => reason,
+            };
+            let passes = matches!(reason, DriveError::NotLeader { .. } | DriveError::NotReady(_));
+            if !passes || Instant::now() + RETRY_DELAY >= deadline {
+                return Err(Unanswered::Failed(proposal.shard, reason));
+            }
+            self.learn(self.group(proposal.shard), reason);
+            tokio::time::sleep(RETRY_DELAY).await;
+            attempt += 1;
+            answer = tokio::time::timeout_at(deadline, self.hand_over(proposal, attempt)).await;
+        }
+    }
+
+    /// Hands a command over on this node, which leads its group; how long it takes tells how callers fare.
+    fn propose_here(&self, group: GroupId, command: &[u8]) -> impl Future<Output = Result<Answer, DriveError>> + use<> {
+        let (began, pace) = (Instant::now(), self.pace.clone());
+        let answer = self.driver.propose(group, self.stamped(command));
+        async move {
+            let answer = answer.await;
+            if answer.is_ok() {
+                pace.wrote(began.elapsed());
+            }
+            answer
+        }
+    }
+
+    /// Hands a proposal to whoever leads its group, at once: two calls in a row keep their order.
+    fn hand_over(&self, proposal: &Proposal, attempt: usize) -> BoxFuture<'static, Result<Answer, DriveError>> {
+        let group = self.group(proposal.shard);
+        let peer = match self.leader(group, attempt) {
+            Leader::Here => match self.room() {
+                Err(full) if proposal.room == Room::Needed => {
+                    count_refused(&full);
+                    return std::future::ready(Err(DriveError::NoRoom(full))).boxed();
+                }
+                _ => return self.propose_here(group, &proposal.command).boxed(),
+            },
+            Leader::There(peer) => peer,
+            Leader::Unknown(reason) => return std::future::ready(Err(DriveError::NotReady(reason))).boxed(),
+        };
+        match peer.propose(group, proposal.command.clone()) {
+            Err(NotSent(_)) => std::future::ready(Err(DriveError::NotReady("its leader cannot be reached"))).boxed(),
+            Ok(answer) => async move {
+                let bytes = answer.await?;
+                let answer = match group {
+                    GroupId(META_GROUP) => MetaOutcome::decode(&*bytes).map(Answer::Meta),
+                    _ => Outcome::decode(&*bytes).map(Answer::Shard),
+                };
+                answer.map_err(|_| DriveError::OutcomeUnknown)
+            }
+            .boxed(),
+        }
+    }
+
+    /// Who leads a group, as far as this node knows. Without a replica here its voters are asked in turn.
+    fn leader(&self, group: GroupId, attempt: usize) -> Leader {
+        let me = self.identity.node();
+        let role = self.driver.role(group);
+        let known = role.map(|role| role.leader).filter(|leader| *leader != 0).map(NodeId);
+        let known = known.or_else(|| match role {
+            Some(_) => None,
+            None => self.lock_leaders().get(&group).copied(),
+        });
+        if known == Some(me) {
+            return Leader::Here;
+        }
+        if let Some(peer) = known.and_then(|leader| self.transport.peer(leader)) {
+            return Leader::There(peer);
+        }
+        if role.is_some() {
+            return Leader::Unknown("it has no leader at the moment");
+        }
+        let peers: Vec<_> = self.voters(group).into_iter().filter_map(|node| self.transport.peer(node)).collect();
+        let reachable: Vec<_> = peers.into_iter().filter(|peer| peer.is_connected()).collect();
+        match reachable.len() {
+            0 => Leader::Unknown("none of its replicas can be reached"),
+            count => Leader::There(reachable[attempt % count].clone()),
+        }
+    }
+
+    /// Takes what a failed try told of a group that is not here.
+    fn learn(&self, group: GroupId, reason: DriveError) {
+        let mut leaders = self.lock_leaders();
+        match reason {
+            DriveError::NotLeader { leader } if leader != 0 => leaders.insert(group, NodeId(leader)),
+            _ => leaders.remove(&group),
+        };
+    }
+
+    pub(crate) fn lock_leaders(&self) -> std::sync::MutexGuard<'_, std::collections::HashMap<GroupId, NodeId>> {
+        self.leaders.lock().expect("nobody panics with the leaders in hand")
+    }
+
+    /// The nodes that hold a group.
+    pub(crate) fn voters(&self, group: GroupId) -> Vec<NodeId> {
+        let meta = self.meta.borrow();
+        match group {
+            GroupId(META_GROUP) => meta.nodes().map(|node| NodeId(node.id)).collect(),
+            GroupId(id) => {
+                let shard = meta.shard(ShardId(id));
+                shard.map_or_else(Vec::new, |shard| shard.voters.iter().copied().map(NodeId).collect())
+            }
+        }
+    }
+
+    /// Takes a command that another node was asked for; the future that comes back ends with the outcome's bytes.
+    ///
+    /// It is handed over before this returns, and only done if this node leads the group.
+    pub async fn begin_forwarded(
+        self: &Arc<Self>,
+        group: GroupId,
+        command: &[u8],
+    ) -> Result<impl Future<Output = Result<Vec<u8>, DriveError>> + use<>, DriveError> {
+        if group != GroupId(META_GROUP) {
+            // Larger ones bring data, and are not read twice.
+            let small = Some(command).filter(|command| command.len() <= SMALL_BYTES_MAX);
+            let body = small.and_then(|command| Command::decode(command).ok()?.body);
+            if body.as_ref().map(Room::of) != Some(Room::FromReserve) {
+                self.room().inspect_err(count_refused).map_err(DriveError::NoRoom)?;
+            }
+            if let Some(Body::ForgetPlayer(forget)) = body {
+                let shard = addressee(command).unwrap_or(ShardId(group.0));
+                self.may_forget(shard, &forget.player_id)?;
+            }
+        }
+        let admitted = self
+            .admit(ShardId(group.0), command.len())
+            .await
+            .map_err(|_| DriveError::NotReady("its leader is busy"))?;
+        let answer = self.propose_here(group, command);
+        Ok(async move {
+            let _admitted = admitted;
+            let answer = tokio::time::timeout(DEADLINE, answer).await.map_err(|_| DriveError::OutcomeUnknown)?;
+            Ok(match answer? {
+                Answer::Shard(outcome) => outcome.encode_to_vec(),
+                Answer::Meta(outcome) => outcome.encode_to_vec(),
+            })
+        })
+    }
+
+    /// The index that a linearizable read of a group must see, if this node leads it.
+    pub async fn own_read_index(&self, group: GroupId) -> Result<u64, DriveError> {
+        let answer = tokio::time::timeout(READ_TRY, self.driver.read_index(group)).await;
+        answer.unwrap_or(Err(DriveError::NotReady("no majority answered in time")))
+    }
+
+    /// Returns what a linearizable read of a shard must see: everything acknowledged before the call.
+    pub(crate) async fn read_index(&self, shard: ShardId) -> Result<Barrier, NodeError> {
+        let deadline = Instant::now() + DEADLINE;
+        let mut attempt = 0;
+        loop {
+            let group = self.group(shard);
+            let asked = match self.leader(group, attempt) {
+                Leader::Here => self.own_read_index(group).await,
+                Leader::There(peer) => peer.read_index(group).await,
+                Leader::Unknown(reason) => Err(DriveError::NotReady(reason)),
+            };
+            match asked {
+                Ok(index) => return Ok(Barrier { group, index }),
+                Err(reason) if Instant::now() + RETRY_DELAY >= deadline => {
+                    return Err(NodeError::Unavailable { shard, reason });
+                }
+                Err(reason) => self.learn(group, reason),
+            }
+            attempt += 1;
+            tokio::time::sleep(RETRY_DELAY).await;
+        }
+    }
+
+    /// Returns once everything acknowledged before the call is applied on this node, which has a replica of the shard.
+    pub(crate) async fn barrier(&self, shard: ShardId) -> Result<Barrier, NodeError> {
+        loop {
+            let barrier = self.read_index(shard).await?;
+            match self.applied(shard, barrier).await {
+                Ok(()) => return Ok(barrier),
+                Err(_) if self.group(shard) != barrier.group => {}
+                Err(error) => return Err(error),
+            }
+        }
+    }
+
+    /// Returns once a shard's group has applied so much on this node.
+    pub(crate) async fn applied(&self, shard: ShardId, barrier: Barrier) -> Result<(), NodeError> {
+        if self.lock_open().get(&shard).is_some_and(|open| open.has_applied(barrier.group, barrier.index)) {
+            return Ok(());
+        }
+        let unavailable = |reason| NodeError::Unavailable { shard, reason };
+        match tokio::time::timeout(DEADLINE, self.driver.applied(barrier.group, barrier.index)).await {
+            Ok(applied) => applied.map_err(unavailable),
+            Err(_) => Err(unavailable(DriveError::NotReady("this node's replica is far behind"))),
+        }
+    }
+
+    /// A node that has a replica of a shard and can be reached, when this one has none: the leader, if it is known.
+    pub fn elsewhere(&self, shard: ShardId) -> Result<Option<Arc<Peer>>, NodeError> {
+        if self.is_here(shard) {
+            return Ok(None);
+        }
+        let unreachable = DriveError::NotReady("none of its replicas can be reached");
+        let group = self.group(shard);
+        match self.leader(group, 0) {
+            Leader::There(peer) if peer.is_connected() => Ok(Some(peer)),
+            Leader::There(_) | Leader::Here | Leader::Unknown(_) => {
+                self.lock_leaders().remove(&group);
+                Err(NodeError::Unavailable { shard, reason: unreachable })
+            }
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    /// The stamp that is put behind an encoded command is the command's.
+    #[test]
+    fn a_later_stamp_wins() {
+        let with_stamp = |mut bytes: Vec<u8>| {
+            bytes.push(HLC_FIELD);
+            bytes.extend_from_slice(&77u64.to_le_bytes());
+            bytes
+        };
+        let command = Command { version: 1, hlc: 5, body: Some(Body::Seal(Default::default())) };
+        let stamped = Command::decode(&*with_stamp(command.encode_to_vec())).expect("decodes");
+        assert_eq!(stamped, Command { hlc: 77, ..command });
+        let command = MetaCommand { version: 1, hlc: 0, body: None };
+        let stamped = MetaCommand::decode(&*with_stamp(command.encode_to_vec())).expect("decodes");
+        assert_eq!(stamped, MetaCommand { hlc: 77, ..command });
+    }
+}

@@ -1,0 +1,434 @@
+//! Reads: views of shards that hold everything that was acknowledged before.
+
+use std::{collections::BTreeMap, sync::Arc};
+
+use futures::future::{try_join, try_join_all};
+use galoo_consensus::GroupId;
+use galoo_proto::{
+    Hlc, Keyspace, Seq, ShardId, Token, TokenRange,
+    data::{GetRequest, PlayerCells},
+    limits::CELLS_READ_BYTES_MAX,
+    shard_map::ShardRanges,
+    validate,
+    value::Cell,
+};
+use galoo_storage::{
+    engine::Reader,
+    key::Selection,
+    segment::SegmentFiles,
+    shard::{Checksum, applied_in},
+    view::{CellQuery, View, newest},
+};
+use prost::Message;
+use tokio::{sync::watch, time::Instant};
+use tracing::debug;
+
+use super::forward::Barrier;
+use crate::{
+    Node, NodeError,
+    node::{DEADLINE, RETRY_DELAY},
+    replication::{DriveError, OpenShard},
+    transport::Peer,
+};
+
+/// Players of whom one cell is looked up together; rows are read one by one.
+const READ_TOGETHER_MAX: usize = 16;
+
+/// Which values of which cells a request reads.
+fn query(request: &GetRequest) -> CellQuery<'_> {
+    let family = request.family.as_str();
+    let selection = match (&request.qualifiers, request.qualifier.as_str(), request.qualifier_prefix.as_str()) {
+        _ if family.is_empty() => Selection::Row,
+        (Some(range), _, _) => Selection::Range(family, range.from.as_str()..&range.to),
+        (None, "", "") => Selection::Family(family),
+        (None, "", prefix) => Selection::Prefix(family, prefix),
+        (None, qualifier, _) => Selection::Cell(family, qualifier),
+    };
+    let as_of = Some(Hlc(request.as_of)).filter(|as_of| as_of.0 > 0);
+    CellQuery { selection, as_of, versions: request.versions.max(1) as usize }
+}
+
+/// A checksum is taken of shards between two entries: it is tried so often to find them there.
+const WHOLE_TRIES_MAX: usize = 100;
+
+/// How far the log of a shard that is open here is applied in a view of it, which was taken of this snapshot.
+fn position(open: &OpenShard, view: &View, snapshot: &dyn Reader) -> Result<u64, NodeError> {
+    if open.first == open.keyspace { Ok(view.state().applied) } else { Ok(applied_in(snapshot, open.first)?) }
+}
+
+/// Whether a read finds a shard in the group that it asked what it must see; otherwise it asks again.
+fn is_asked(open: &OpenShard, barrier: &Barrier) -> bool {
+    open.group == barrier.group && !open.range.is_frozen()
+}
+
+/// A shard is between two groups.
+fn merges(shard: ShardId) -> NodeError {
+    NodeError::Unavailable { shard, reason: DriveError::NotReady("it is about to join another group") }
+}
+
+/// Whether a shard is between two entries, where it can be compared with its other replicas.
+fn is_whole(view: &View) -> bool {
+    view.state().applied_commands == 0
+}
+
+/// A shard does not have all the players that it was asked for: this node has heard too little of a split.
+fn was_split(shard: ShardId) -> NodeError {
+    NodeError::Unavailable { shard, reason: DriveError::NotReady("it is being split") }
+}
+
+/// Refuses an answer that has too many bytes.
+pub fn check_answer(bytes: usize) -> Result<(), NodeError> {
+    if bytes <= CELLS_READ_BYTES_MAX {
+        return Ok(());
+    }
+    let said = format!("the cells have {bytes} bytes; an answer takes {CELLS_READ_BYTES_MAX}: ask for fewer of them");
+    Err(NodeError::Refused(said))
+}
+
+impl Node {
+    /// Where a shard is on this node. To be asked for before the snapshot is taken that it is read in: its keyspace is
+    /// whole once a shard is in it, and stays for a while when the shard leaves it.
+    pub(crate) fn open_shard(&self, shard: ShardId) -> Result<OpenShard, NodeError> {
+        let open = self.lock_open().get(&shard).cloned();
+        open.ok_or_else(|| NodeError::NotHere { shard, here: self.identity.node() })
+    }
+
+    /// Opens a view of a shard that is here.
+    fn open_here(&self, shard: ShardId, open: &OpenShard, snapshot: Arc<dyn Reader>) -> Result<View, NodeError> {
+        Ok(self.open_view(shard, open.keyspace, snapshot, &self.files)?.with_sparse(self.sparse.clone()))
+    }
+
+    /// Opens a view of a shard whose segments are among these files.
+    pub(crate) fn open_view(
+        &self,
+        shard: ShardId,
+        keyspace: Keyspace,
+        snapshot: Arc<dyn Reader>,
+        files: &Arc<SegmentFiles>,
+    ) -> Result<View, NodeError> {
+        let empty = || NodeError::Unavailable { shard, reason: DriveError::NotReady("nothing is applied yet") };
+        Ok(self.as_now(View::open(snapshot, keyspace, files.clone())?.ok_or_else(empty)?))
+    }
+
+    /// Gives a view what all views of this node share, and the time.
+    pub(crate) fn as_now(&self, view: View) -> View {
+        view.with_indexes(self.indexes.clone()).at(self.now())
+    }
+
+    /// Another node that has all of these shards, rather one that is connected.
+    fn holder(&self, shards: &[ShardId]) -> Option<Arc<Peer>> {
+        let holders: Vec<_> = shards.iter().map(|shard| self.voters(GroupId(shard.0))).collect();
+        let has_all = |peer: &Arc<Peer>| holders.iter().all(|voters| voters.contains(&peer.id()));
+        self.transport.peers().into_iter().filter(has_all).max_by_key(|peer| peer.is_connected())
+    }
+
+    /// The node to ask about all of a game instead of this one, which lacks a shard of it; `None` where no other has them all.
+    pub async fn elsewhere_of_all(&self, game: &str) -> Result<Option<Arc<Peer>>, NodeError> {
+        let shards: Vec<ShardId> = self.game(game).await?.shards.iter().map(|(shard, _)| shard).collect();
+        if shards.iter().all(|shard| self.is_here(*shard)) {
+            return Ok(None);
+        }
+        Ok(self.holder(&shards).filter(|peer| peer.is_connected()))
+    }
+
+    /// Returns a linearizable view of one shard.
+    pub async fn view(&self, shard: ShardId) -> Result<View, NodeError> {
+        let deadline = Instant::now() + DEADLINE;
+        loop {
+            let barrier = self.barrier(shard).await?;
+            if let Some(view) = self.view_at(shard, barrier).await? {
+                return Ok(view);
+            }
+            if Instant::now() >= deadline {
+                return Err(merges(shard));
+            }
+            tokio::time::sleep(RETRY_DELAY).await;
+        }
+    }
+
+    /// Returns a view of one shard that has applied so much; `None` when it leaves that group.
+    async fn view_at(&self, shard: ShardId, barrier: Barrier) -> Result<Option<View>, NodeError> {
+        loop {
+            let (open, snapshot) = (self.open_shard(shard)?, self.engine.snapshot());
+            if !is_asked(&open, &barrier) {
+                return Ok(None);
+            }
+            let view = self.open_here(shard, &open, snapshot.clone())?;
+            if position(&open, &view, snapshot.as_ref())? >= barrier.index {
+                return Ok(Some(view));
+            }
+            // It had applied that, and then its state was replaced by an older one.
+            self.applied(shard, barrier).await?;
+        }
+    }
+
+    /// Returns the view of a shard as it is on this node, without asking anybody.
+    pub fn stale_view(&self, shard: ShardId) -> Result<View, NodeError> {
+        let open = self.open_shard(shard)?;
+        self.open_here(shard, &open, self.engine.snapshot())
+    }
+
+    /// Returns the shards of a game that have the players with some tokens, once those are on this node that are to be.
+    pub async fn shards_in(&self, game: &str, tokens: TokenRange) -> Result<Vec<(ShardId, TokenRange)>, NodeError> {
+        let deadline = Instant::now() + DEADLINE;
+        loop {
+            let is_inside = |range: &TokenRange| tokens.contains(Token(range.start)) && tokens.holds_end_of(range);
+            let shards = self.game(game).await?.shards.iter().filter(|(_, range)| is_inside(range)).collect::<Vec<_>>();
+            let is_whole = shards.first().is_some_and(|(_, range)| range.start == tokens.start)
+                && shards.last().is_some_and(|(_, range)| range.end == tokens.end);
+            match shards.iter().find(|(shard, _)| self.is_coming(*shard)) {
+                None if is_whole => return Ok(shards),
+                Some((shard, _)) if Instant::now() >= deadline => return Err(was_split(*shard)),
+                None if Instant::now() >= deadline => return Err(was_split(ShardId(0))),
+                _ => tokio::time::sleep(RETRY_DELAY).await,
+            }
+        }
+    }
+
+    /// Returns the last sequence number of a shard on this node, as it grows; it ends when the shard leaves the node.
+    pub async fn follow(&self, shard: ShardId) -> Result<watch::Receiver<Seq>, NodeError> {
+        let deadline = Instant::now() + DEADLINE;
+        loop {
+            match self.driver.follow(GroupId(shard.0)).await {
+                Ok(followed) => return Ok(followed),
+                // One that was just split off can be read before its group is made.
+                Err(_) if self.keyspace(shard).is_some() && Instant::now() < deadline => {
+                    tokio::time::sleep(RETRY_DELAY).await;
+                }
+                Err(reason) => return Err(NodeError::Unavailable { shard, reason }),
+            }
+        }
+    }
+
+    /// Returns one view of all shards of a game that holds everything acknowledged before the call.
+    pub async fn game_views(&self, game: &str) -> Result<Vec<View>, NodeError> {
+        let deadline = Instant::now() + DEADLINE;
+        loop {
+            match self.views_of(game).await {
+                Ok(views) => {
+                    let ranges = views.iter().map(|view| (view.range(), view.shard()));
+                    if ShardRanges::new(ranges.collect()).is_some() {
+                        return Ok(views);
+                    }
+                }
+                // It has just left, and is elsewhere.
+                Err(NodeError::NotHere { .. }) => {}
+                Err(NodeError::Unavailable { shard, .. }) if self.is_coming(shard) => {}
+                Err(error) => return Err(error),
+            }
+            if Instant::now() >= deadline {
+                return Err(was_split(ShardId(0)));
+            }
+            // One was split, and this node has not heard of the other yet, or the other way round.
+            tokio::time::sleep(RETRY_DELAY).await;
+        }
+    }
+
+    /// Whether a shard will be on this node once the one that it is split off from comes to that place in its log.
+    fn is_coming(&self, shard: ShardId) -> bool {
+        let meta = self.meta.borrow();
+        let parent =
+            meta.shard(shard).filter(|shard| shard.parent != 0 && shard.voters.contains(&self.identity.node().0));
+        self.keyspace(shard).is_none() && parent.is_some_and(|shard| self.keyspace(ShardId(shard.parent)).is_some())
+    }
+
+    /// Whether a shard is on this node, or will be at once.
+    pub fn is_here(&self, shard: ShardId) -> bool {
+        self.keyspace(shard).is_some() || self.is_coming(shard)
+    }
+
+    async fn views_of(&self, game: &str) -> Result<Vec<View>, NodeError> {
+        let shards = self.game(game).await?.shards.iter().map(|(shard, _)| shard).collect::<Vec<_>>();
+        let (here, elsewhere): (Vec<_>, Vec<_>) = shards.into_iter().partition(|shard| self.is_here(*shard));
+        if elsewhere.is_empty() {
+            return Ok(self.views_here(&here).await?.1);
+        }
+        let ((_, mut views), others) = try_join(self.views_here(&here), self.views_elsewhere(&elsewhere)).await?;
+        views.extend(others);
+        views.sort_by_key(|view| view.range().start);
+        Ok(views)
+    }
+
+    /// Returns one snapshot of shards that are here, with everything acknowledged before, and the view of each.
+    pub(crate) async fn views_here(&self, shards: &[ShardId]) -> Result<(Arc<dyn Reader>, Vec<View>), NodeError> {
+        let open = || shards.iter().map(|shard| self.open_shard(*shard)).collect::<Result<Vec<_>, _>>();
+        let deadline = Instant::now() + DEADLINE;
+        loop {
+            open()?;
+            // One question for a group tells of all its shards.
+            let first: BTreeMap<GroupId, ShardId> = shards.iter().map(|shard| (self.group(*shard), *shard)).collect();
+            let barriers = try_join_all(first.values().map(|shard| self.barrier(*shard))).await?;
+            let barriers = barriers.into_iter().map(|barrier| (barrier.group, barrier)).collect();
+            match self.views_at(shards, open, &barriers).await? {
+                Ok(views) => return Ok(views),
+                Err(shard) if Instant::now() >= deadline => return Err(merges(shard)),
+                Err(_) => tokio::time::sleep(RETRY_DELAY).await,
+            }
+        }
+    }
+
+    /// Returns one snapshot in which the groups of shards have applied so much, or a shard that leaves its group.
+    async fn views_at(
+        &self,
+        shards: &[ShardId],
+        open: impl Fn() -> Result<Vec<OpenShard>, NodeError>,
+        barriers: &BTreeMap<GroupId, Barrier>,
+    ) -> Result<Result<(Arc<dyn Reader>, Vec<View>), ShardId>, NodeError> {
+        loop {
+            let (mut views, mut behind) = (Vec::with_capacity(shards.len()), None);
+            let (open, snapshot) = (open()?, self.engine.snapshot());
+            for (shard, open) in shards.iter().zip(&open) {
+                let Some(barrier) = barriers.get(&open.group).filter(|barrier| is_asked(open, barrier)) else {
+                    return Ok(Err(*shard));
+                };
+                let view = self.open_here(*shard, open, snapshot.clone())?;
+                if position(open, &view, snapshot.as_ref())? < barrier.index {
+                    behind = Some((*shard, *barrier));
+                }
+                views.push(view);
+            }
+            let Some((shard, barrier)) = behind else { return Ok(Ok((snapshot, views))) };
+            self.applied(shard, barrier).await?;
+        }
+    }
+
+    /// The node to ask about a player (or a group of producers) instead of this one, which has no replica.
+    pub async fn elsewhere_of(&self, game: &str, player: &str) -> Result<Option<Arc<Peer>>, NodeError> {
+        let (shard, _) = self.game(game).await?.shards.find(Token::of(player));
+        self.elsewhere(shard)
+    }
+
+    /// Returns a linearizable view of the shard that holds a player.
+    pub async fn player_view(&self, game: &str, player: &str) -> Result<View, NodeError> {
+        validate::player_id(player)?;
+        self.view_of(game, Token::of(player)).await
+    }
+
+    /// Returns a linearizable view of the shard that has the players with a token.
+    async fn view_of(&self, game: &str, token: Token) -> Result<View, NodeError> {
+        let deadline = Instant::now() + DEADLINE;
+        loop {
+            let (shard, _) = self.game(game).await?.shards.find(token);
+            match self.view(shard).await {
+                Ok(view) if view.range().contains(token) => return Ok(view),
+                Ok(_) if Instant::now() >= deadline => return Err(was_split(shard)),
+                Err(error) if Instant::now() >= deadline || !self.is_coming(shard) => return Err(error),
+                Ok(_) | Err(_) => tokio::time::sleep(RETRY_DELAY).await,
+            }
+        }
+    }
+
+    /// Reads the selected cells of a player.
+    pub async fn get(&self, request: &GetRequest) -> Result<Vec<Cell>, NodeError> {
+        validate::get(request)?;
+        let (query, player) = (query(request), request.player_id.as_str());
+        let token = Token::of(player);
+        let (shard, _) = self.game(&request.game).await?.shards.find(token);
+        let open = self.lock_open().get(&shard).cloned();
+        let mut view = None;
+        if let Some(open) = open {
+            let (barrier, keyspace) = (self.barrier(shard).await?, open.keyspace);
+            if let CellQuery { selection: Selection::Cell(family, qualifier), as_of: None, versions: 1 } = &query
+                && let Some(cells) = newest(self.engine.as_ref(), keyspace, player, family, qualifier)?
+                // A shard that moved to another keyspace may be behind the barrier there, and is gone here; so are players who went
+                // to another shard.
+                && self.keyspace(shard) == Some(keyspace)
+                && open.range.get().contains(token)
+                && is_asked(&open, &barrier)
+            {
+                return Ok(cells);
+            }
+            view = self.view_at(shard, barrier).await?.filter(|view| view.range().contains(token));
+        }
+        let view = match view {
+            Some(view) => view,
+            None => self.view_of(&request.game, token).await?,
+        };
+        if matches!(query, CellQuery { selection: Selection::Cell(..), versions: 1, .. }) {
+            return Ok(view.cells(player, &query)?);
+        }
+        let request = request.clone();
+        let read = tokio::task::spawn_blocking(move || {
+            let cells = view.cells(&request.player_id, &self::query(&request))?;
+            check_answer(cells.iter().map(Message::encoded_len).sum())?;
+            Ok(cells)
+        });
+        read.await.map_err(|_| NodeError::Stopping)?
+    }
+
+    /// Cuts players by shard: for each shard the places of its players.
+    pub async fn shards_of(&self, game: &str, players: &[String]) -> Result<Vec<(ShardId, Vec<usize>)>, NodeError> {
+        let game = self.game(game).await?;
+        let cut = game.cut(players.iter().map(String::as_str));
+        Ok(cut.parts().map(|part| (part.shard, part.places().collect())).collect())
+    }
+
+    /// Reads the selected cells of players of one shard.
+    pub async fn get_many(&self, of_each: GetRequest, player_ids: Vec<String>) -> Result<Vec<PlayerCells>, NodeError> {
+        let mut views: Vec<View> = Vec::new();
+        let mut of_view = Vec::with_capacity(player_ids.len());
+        for token in player_ids.iter().map(|player| Token::of(player)) {
+            let known = views.iter().position(|view| view.range().contains(token));
+            // More than one where the shard was split meanwhile.
+            of_view.push(match known {
+                Some(view) => view,
+                None => {
+                    views.push(self.view_of(&of_each.game, token).await?);
+                    views.len() - 1
+                }
+            });
+        }
+        let read = tokio::task::spawn_blocking(move || {
+            let query = query(&of_each);
+            let (mut read, mut bytes) = (Vec::with_capacity(player_ids.len()), 0);
+            let together = if matches!(query.selection, Selection::Cell(..)) { READ_TOGETHER_MAX } else { 1 };
+            let mut left = player_ids.as_slice();
+            while let Some(view) = of_view.get(read.len()) {
+                let alike = of_view[read.len()..].iter().take(together).take_while(|other| *other == view).count();
+                let (some, rest) = left.split_at(alike);
+                left = rest;
+                let players: Vec<_> = some.iter().map(String::as_str).collect();
+                for (player_id, cells) in some.iter().zip(views[*view].cells_of_many(&players, &query)?) {
+                    let player = PlayerCells { player_id: player_id.clone(), cells };
+                    bytes += player.encoded_len();
+                    read.push(player);
+                }
+                check_answer(bytes)?;
+            }
+            Ok(read)
+        });
+        read.await.map_err(|_| NodeError::Stopping)?
+    }
+
+    /// Returns the ids of registered producers of a group.
+    pub async fn list_producers(&self, game: &str, group: &str) -> Result<Vec<String>, NodeError> {
+        Ok(self.view_of(game, Token::of(group)).await?.registered_producers(group)?)
+    }
+
+    /// Returns the checksum of each shard of a game, after everything acknowledged before.
+    pub async fn checksums(&self, game: &str) -> Result<Vec<(ShardId, Checksum)>, NodeError> {
+        let mut views = self.game_views(game).await?;
+        for _ in 0..WHOLE_TRIES_MAX {
+            let Some(shard) = views.iter().find(|view| !is_whole(view)).map(View::shard) else { break };
+            debug!(%shard, "an entry is being applied; its checksum is taken behind it");
+            tokio::time::sleep(RETRY_DELAY).await;
+            views = self.game_views(game).await?;
+        }
+        Self::checksums_of(views).await
+    }
+
+    /// Returns the checksums of this node's replicas of a game as they are, each at its own applied index.
+    pub async fn local_checksums(&self, game: &str) -> Result<Vec<(ShardId, Checksum)>, NodeError> {
+        Self::checksums_of(self.replicas(game).await?).await
+    }
+
+    async fn checksums_of(views: Vec<View>) -> Result<Vec<(ShardId, Checksum)>, NodeError> {
+        if let Some(shard) = views.iter().find(|view| !is_whole(view)).map(View::shard) {
+            return Err(NodeError::Unavailable { shard, reason: DriveError::NotReady("an entry is being applied") });
+        }
+        let sums = tokio::task::spawn_blocking(move || {
+            views.iter().map(|view| Ok((view.shard(), Checksum::of(view)?))).collect::<galoo_storage::Result<Vec<_>>>()
+        });
+        Ok(sums.await.map_err(|_| NodeError::Stopping)??)
+    }
+}

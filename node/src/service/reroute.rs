@@ -1,0 +1,131 @@
+//! Commands for players, done by whichever shard has them: one that was cut for a shard as it was is cut again for the shards as they are.
+//!
+//! A shard takes nothing that was cut for another range than its own, so that what is refused was not done at all, and can be sent
+//! elsewhere.
+
+use std::sync::Arc;
+
+use bytes::Bytes;
+use galoo_proto::{
+    ShardId, Token, TokenRange,
+    command::{
+        AppendEvents, AppendParts, Command, Outcome, append_parts::Part, command::Body, outcome, rejection::Reason,
+    },
+};
+use prost::Message;
+use tokio::time::Instant;
+
+use super::{
+    append::{PartResult, answered},
+    forward::Room,
+};
+use crate::{
+    Node, NodeError,
+    node::{DEADLINE, RETRY_DELAY},
+};
+use galoo_cluster::router::Game;
+
+/// Whether a shard refused a command because it was cut for another range.
+pub(crate) fn is_rerouted(outcome: &Outcome) -> bool {
+    matches!(&outcome.result, Some(outcome::Result::Rejected(rejection)) if rejection.reason() == Reason::Reroute)
+}
+
+fn body_of(command: &[u8]) -> Option<Body> {
+    Command::decode(command).ok()?.body
+}
+
+/// Decodes an append command into one [`AppendEvents`] per part, in order. Any other command has no parts.
+pub(crate) fn parts_of(command: &[u8]) -> Vec<AppendEvents> {
+    match body_of(command) {
+        Some(Body::Append(append)) => vec![append],
+        Some(Body::AppendParts(AppendParts { batch, properties, batch_events, parts })) => {
+            let alone = |Part { range, events, places, .. }| AppendEvents {
+                range,
+                batch: batch.clone(),
+                events,
+                properties: properties.clone(),
+                places,
+                batch_events,
+            };
+            parts.into_iter().map(alone).collect()
+        }
+        _ => Vec::new(),
+    }
+}
+
+fn cut_for(body: &mut Body, range: TokenRange) {
+    let range = Some(range.into());
+    match body {
+        Body::Mutate(mutate) => mutate.range = range,
+        Body::RegisterProducer(register) => register.range = range,
+        Body::ForgetPlayer(forget) => forget.range = range,
+        _ => {}
+    }
+}
+
+impl Node {
+    /// Has a command done by the shard that has the players with a token; returns which that is, and what it answers.
+    pub(crate) async fn propose_for(
+        self: &Arc<Self>,
+        game: &str,
+        token: Token,
+        mut body: Body,
+    ) -> Result<(ShardId, Outcome), NodeError> {
+        let deadline = Instant::now() + DEADLINE;
+        loop {
+            let (shard, range) = self.game(game).await?.shards.find(token);
+            cut_for(&mut body, range);
+            let (room, command) = (Room::of(&body), Self::encoded(shard, body));
+            let outcome = self.propose_encoded(shard, command.clone(), room).await?;
+            body = match body_of(&command) {
+                Some(body) if is_rerouted(&outcome) && Instant::now() < deadline => body,
+                _ => return Ok((shard, outcome)),
+            };
+            // Either this node has not heard of a split, or the shard has not.
+            tokio::time::sleep(RETRY_DELAY).await;
+        }
+    }
+
+    /// Retries a part that its shard rejected because of a stale token range, using the current shard map.
+    pub(crate) async fn append_again(self: &Arc<Self>, game: &str, refused: AppendEvents) -> Vec<PartResult> {
+        let deadline = Instant::now() + DEADLINE;
+        let (mut done, mut left) = (Vec::new(), vec![refused]);
+        while let Some(refused) = left.pop() {
+            tokio::time::sleep(RETRY_DELAY).await;
+            let commands = match self.game(game).await {
+                Ok(game) => cut_again(&game, refused),
+                Err(error) => {
+                    done.push(PartResult { shard: ShardId(0), events: refused.events.len(), result: Err(error) });
+                    continue;
+                }
+            };
+            for (shard, events, command) in commands {
+                let outcome = self.propose_encoded(shard, command.clone(), Room::Needed).await;
+                if outcome.as_ref().is_ok_and(is_rerouted) && Instant::now() < deadline {
+                    left.extend(parts_of(&command));
+                } else {
+                    done.push(answered(shard, events, outcome));
+                }
+            }
+        }
+        done
+    }
+}
+
+/// Partitions a rejected part by the game's current shards. Returns each shard with its event count and its command.
+fn cut_again(game: &Game, mut refused: AppendEvents) -> Vec<(ShardId, usize, Bytes)> {
+    let cut = game.cut(refused.events.iter().map(|event| event.player_id.as_str()));
+    let commands = cut.parts().map(|part| {
+        let append = AppendEvents {
+            range: Some(part.range.into()),
+            batch: refused.batch.clone(),
+            events: part.places().map(|place| std::mem::take(&mut refused.events[place])).collect(),
+            // The list is not narrowed to these events: a shard's catalog may name properties that it has no value for.
+            properties: refused.properties.clone(),
+            places: part.places().filter_map(|place| refused.places.get(place).copied()).collect(),
+            batch_events: refused.batch_events,
+        };
+        (part.shard, part.places().len(), Node::encoded(part.shard, Body::Append(append)))
+    });
+    commands.collect()
+}

@@ -1,0 +1,189 @@
+//! Runs a request on this node, or forwards it to a node that has the replicas that it reads.
+//!
+//! Writes need no routing here: [`super::forward`] sends each command to the leader of its Raft group. Results are
+//! [`Status`] values because a forwarded request fails with the other node's status.
+
+use std::sync::Arc;
+
+use futures::StreamExt;
+use galoo_proto::{
+    admin::{
+        ChecksumRequest, ChecksumResponse, ForgetPlayerRequest, ForgetPlayerResponse, ShardChecksum,
+        admin_client::AdminClient,
+    },
+    data::{
+        GetManyRequest, GetManyResponse, GetRequest, GetResponse, ListProducersRequest, ListProducersResponse,
+        PlayerCells, data_client::DataClient,
+    },
+    validate,
+};
+use prost::Message;
+use tonic::{Request, Status, transport::Channel};
+
+use super::reads::check_answer;
+use crate::{
+    Door, Node, NodeError,
+    transport::{Peer, is_handed_on},
+};
+
+/// Shards that one `get_many` request reads concurrently.
+const SHARDS_READ_MAX: usize = 8;
+
+/// What the service layer knows about a request besides its message. The default describes a client's request.
+#[derive(Clone, Copy, Debug, Default)]
+pub struct RequestContext {
+    /// Another node forwarded the request. It is not forwarded again, so stale routing cannot cause a loop.
+    pub is_forwarded: bool,
+}
+
+impl RequestContext {
+    /// Reads the context from the metadata of a gRPC request.
+    pub fn of<T>(request: &Request<T>) -> Self {
+        Self { is_forwarded: is_handed_on(request.metadata()) }
+    }
+}
+
+/// The entry point of the protocols. Every call fails with `UNAVAILABLE` until the node serves clients.
+#[derive(Clone)]
+pub struct Service(Arc<Door>);
+
+impl Service {
+    /// Wraps a node that may not have started yet.
+    pub fn new(door: Arc<Door>) -> Self {
+        Self(door)
+    }
+
+    /// Returns the node's lifecycle state.
+    pub fn door(&self) -> &Arc<Door> {
+        &self.0
+    }
+
+    /// Returns the node, for operations that need no routing.
+    pub fn node(&self) -> Result<&Arc<Node>, Status> {
+        self.0.node()
+    }
+
+    /// Returns the node to forward to if this node has no replica of the player's shard.
+    pub(super) async fn route_player(
+        &self,
+        context: RequestContext,
+        game: &str,
+        player: &str,
+    ) -> Result<Option<Arc<Peer>>, Status> {
+        match self.node()?.elsewhere_of(game, player).await? {
+            Some(_) if context.is_forwarded => Err(not_here_yet()),
+            peer => Ok(peer),
+        }
+    }
+
+    /// Returns the node to forward to if this node lacks a shard of the game and another node has them all.
+    ///
+    /// A forwarded request always runs here, and reads missing shards remotely.
+    pub(super) async fn route_game(&self, context: RequestContext, game: &str) -> Result<Option<Arc<Peer>>, Status> {
+        if context.is_forwarded {
+            return Ok(None);
+        }
+        Ok(self.node()?.elsewhere_of_all(game).await?)
+    }
+
+    /// Reads cells of one player.
+    pub async fn get(&self, context: RequestContext, request: GetRequest) -> Result<GetResponse, Status> {
+        if let Some(peer) = self.route_player(context, &request.game, &request.player_id).await? {
+            return Ok(data_client(&peer)?.get(peer.request(request)).await?.into_inner());
+        }
+        Ok(GetResponse { cells: self.node()?.get(&request).await? })
+    }
+
+    /// Reads cells of many players, with one read per shard. The results are in the order of the request.
+    pub async fn get_many(&self, context: RequestContext, request: GetManyRequest) -> Result<GetManyResponse, Status> {
+        let node = self.node()?;
+        let of_each = validate::get_many(&request).map_err(NodeError::from)?;
+        let parts = node.shards_of(&of_each.game, &request.player_ids).await?;
+        let reads = parts.into_iter().map(|(shard, indexes)| {
+            let player_ids: Vec<_> = indexes.iter().map(|index| request.player_ids[*index].clone()).collect();
+            async move {
+                let players = match node.elsewhere(shard)? {
+                    None => node.get_many(of_each.clone(), player_ids).await?,
+                    Some(_) if context.is_forwarded => return Err(not_here_yet()),
+                    Some(peer) => {
+                        let request = GetManyRequest { of_each: Some(of_each.clone()), player_ids };
+                        data_client(&peer)?.get_many(peer.request(request)).await?.into_inner().players
+                    }
+                };
+                if players.len() != indexes.len() {
+                    let message = format!("shard {shard} returned {} of {} players", players.len(), indexes.len());
+                    return Err(Status::internal(message));
+                }
+                Ok((indexes, players))
+            }
+        });
+        let (mut all, mut bytes) = (vec![PlayerCells::default(); request.player_ids.len()], 0);
+        let mut results = futures::stream::iter(reads).buffer_unordered(SHARDS_READ_MAX);
+        while let Some(result) = results.next().await {
+            let (indexes, players) = result?;
+            bytes += players.iter().map(Message::encoded_len).sum::<usize>();
+            check_answer(bytes)?;
+            indexes.into_iter().zip(players).for_each(|(index, player)| all[index] = player);
+        }
+        Ok(GetManyResponse { players: all })
+    }
+
+    /// Lists the registered producers of a producer group.
+    pub async fn list_producers(
+        &self,
+        context: RequestContext,
+        request: ListProducersRequest,
+    ) -> Result<ListProducersResponse, Status> {
+        if let Some(peer) = self.route_player(context, &request.game, &request.group).await? {
+            return Ok(data_client(&peer)?.list_producers(peer.request(request)).await?.into_inner());
+        }
+        Ok(ListProducersResponse { producer_ids: self.node()?.list_producers(&request.game, &request.group).await? })
+    }
+
+    /// Erases a player. Runs on a replica of the player's shard, which counts the erased data for the receipt.
+    pub async fn forget_player(
+        &self,
+        context: RequestContext,
+        request: ForgetPlayerRequest,
+    ) -> Result<ForgetPlayerResponse, Status> {
+        if let Some(peer) = self.route_player(context, &request.game, &request.player_id).await? {
+            return Ok(admin_client(&peer)?.forget_player(peer.request(request)).await?.into_inner());
+        }
+        Ok(self.node()?.forget_player(&request.game, &request.player_id).await?)
+    }
+
+    /// Computes the checksum of each shard of a game, or only of this node's replicas if the request says `local`.
+    pub async fn checksum(
+        &self,
+        context: RequestContext,
+        request: ChecksumRequest,
+    ) -> Result<ChecksumResponse, Status> {
+        let node = self.node()?;
+        let checksums = if request.local {
+            node.local_checksums(&request.game).await?
+        } else if let Some(peer) = self.route_game(context, &request.game).await? {
+            return Ok(admin_client(&peer)?.checksum(peer.request(request)).await?.into_inner());
+        } else {
+            node.checksums(&request.game).await?
+        };
+        let shards = checksums.into_iter().map(|(shard, sum)| ShardChecksum {
+            shard: shard.0,
+            applied: sum.applied,
+            checksum: sum.sum,
+            events: sum.events,
+        });
+        Ok(ChecksumResponse { shards: shards.collect() })
+    }
+}
+
+pub(super) fn data_client(peer: &Peer) -> Result<DataClient<Channel>, Status> {
+    peer.data().map_err(|error| Status::unavailable(error.to_string()))
+}
+
+fn admin_client(peer: &Peer) -> Result<AdminClient<Channel>, Status> {
+    peer.channel().map(AdminClient::new).map_err(|error| Status::unavailable(error.to_string()))
+}
+
+fn not_here_yet() -> Status {
+    Status::unavailable("the requested replica is not on this node yet")
+}

@@ -1,0 +1,217 @@
+//! Scans of a player or a game, player exports and the change stream, as streams of bounded pages.
+
+mod cursor;
+mod filter;
+mod rollup_rows;
+mod tail;
+
+use std::{pin::Pin, sync::Arc};
+
+use futures::Stream;
+use galoo_proto::{
+    Seq,
+    data::{ExportPlayerRequest, ScanGameRequest, ScanPlayerRequest, ScanResponse, TailRequest},
+    validate,
+    value::StoredEvent,
+};
+use galoo_storage::{
+    engine::Direction,
+    key::Selection,
+    segment::Step,
+    view::{self, CellQuery, Column, View},
+};
+use prost::Message;
+use tokio::sync::mpsc;
+use tokio_stream::wrappers::ReceiverStream;
+use tonic::Status;
+
+use self::{
+    cursor::{GamePlace, Order},
+    filter::scanned,
+};
+use super::{RequestContext, Service, routing::data_client};
+use crate::NodeError;
+
+/// Events of one answer of a scan.
+const PAGE_EVENTS_MAX: usize = 1_000;
+/// Bytes of events of one answer of a scan, but for the last event.
+const PAGE_BYTES_MAX: usize = 1 << 20;
+/// Answers that wait to be sent; a scan that is further ahead pauses.
+const PAGES_AHEAD_MAX: usize = 2;
+
+/// The pages of a scan, an export or a change stream.
+pub type Pages = Pin<Box<dyn Stream<Item = Result<ScanResponse, Status>> + Send>>;
+type Sink = mpsc::Sender<Result<ScanResponse, Status>>;
+
+fn scan(work: impl FnOnce(&Sink) -> Result<(), NodeError> + Send + 'static) -> Pages {
+    let (sink, pages) = mpsc::channel(PAGES_AHEAD_MAX);
+    tokio::task::spawn_blocking(move || {
+        if let Err(error) = work(&sink) {
+            let _ = sink.blocking_send(Err(error.into()));
+        }
+    });
+    Box::pin(ReceiverStream::new(pages))
+}
+
+/// Collects events into answers of bounded size.
+struct Pager<'s> {
+    sink: &'s Sink,
+    page: Vec<StoredEvent>,
+    bytes: usize,
+    left: u64,
+}
+
+impl<'s> Pager<'s> {
+    fn new(sink: &'s Sink, limit: u64) -> Self {
+        Self { sink, page: Vec::new(), bytes: 0, left: if limit == 0 { u64::MAX } else { limit } }
+    }
+
+    /// Takes an event; returns false when nobody wants more.
+    fn push(&mut self, event: StoredEvent, cursor: impl FnOnce(&StoredEvent) -> Vec<u8>) -> bool {
+        self.bytes += event.event.as_ref().map_or(0, validate::event_bytes);
+        self.left -= 1;
+        let full = self.page.len() + 1 >= PAGE_EVENTS_MAX || self.bytes >= PAGE_BYTES_MAX || self.left == 0;
+        let cursor = if full { cursor(&event) } else { Vec::new() };
+        self.page.push(event);
+        !full || (self.flush(cursor) && self.left > 0)
+    }
+
+    /// The view for work that ends when nobody waits for it any more.
+    fn asked_by(&self, view: &View) -> View {
+        let sink = self.sink.clone();
+        view.clone().asking(Arc::new(move || if sink.is_closed() { Step::Cancel } else { Step::On }))
+    }
+
+    fn flush(&mut self, cursor: Vec<u8>) -> bool {
+        self.bytes = 0;
+        let events = std::mem::take(&mut self.page);
+        self.sink.blocking_send(Ok(ScanResponse { events, cursor, ..Default::default() })).is_ok()
+    }
+}
+
+/// Sends a player's events behind `after` until nobody wants more.
+fn scan_player(
+    mut pager: Pager<'_>,
+    view: &View,
+    filter: &view::EventFilter,
+    columns: &Arc<[Column]>,
+    direction: Direction,
+    mut after: Option<(i64, Seq)>,
+) -> Result<(), NodeError> {
+    let (order, view) = (Order(direction), &pager.asked_by(view));
+    loop {
+        let wanted = usize::try_from(pager.left).unwrap_or(usize::MAX).min(PAGE_EVENTS_MAX);
+        let page = view.player_page(filter, columns, direction, after, wanted)?;
+        for event in page.events {
+            let time_ms = event.event.as_ref().map_or(0, |event| event.event_time_ms);
+            after = Some((time_ms, Seq(event.seq)));
+            if !pager.push(event, |event| order.cursor((time_ms.cast_unsigned(), event.seq))) {
+                return Ok(());
+            }
+        }
+        if !page.more {
+            pager.flush(Vec::new());
+            return Ok(());
+        }
+    }
+}
+
+/// Sends the events of one shard that lie behind `after` in the scan's direction, all without; returns false when nobody wants
+/// more. `cursor` goes on behind an event.
+fn scan_shard(
+    pager: &mut Pager<'_>,
+    view: &View,
+    after: Option<Seq>,
+    filter: &view::EventFilter,
+    columns: &Arc<[Column]>,
+    direction: Direction,
+    cursor: impl Fn(Seq) -> Vec<u8>,
+) -> Result<bool, NodeError> {
+    let view = pager.asked_by(view);
+    let events = match direction {
+        Direction::Forward => view.events_after(after.unwrap_or(Seq(0)), filter.clone()),
+        Direction::Backward => view.events_before(after.unwrap_or(Seq(u64::MAX)), filter.clone()),
+    };
+    for event in events.with_columns(columns.clone()) {
+        if !pager.push(event?, |event| cursor(Seq(event.seq))) {
+            return Ok(false);
+        }
+    }
+    Ok(true)
+}
+
+fn direction(newest_first: bool) -> Direction {
+    if newest_first { Direction::Backward } else { Direction::Forward }
+}
+
+impl Service {
+    /// Streams one player's events in order of event time.
+    pub async fn scan_player(&self, context: RequestContext, request: ScanPlayerRequest) -> Result<Pages, Status> {
+        if let Some(peer) = self.route_player(context, &request.game, &request.player_id).await? {
+            return Ok(Box::pin(data_client(&peer)?.scan_player(peer.request(request)).await?.into_inner()));
+        }
+        let view = self.node()?.player_view(&request.game, &request.player_id).await?;
+        let direction = direction(request.newest_first);
+        let after = Order(direction).parse(&request.cursor)?;
+        let after = after.map(|(time_ms, seq)| (time_ms.cast_signed(), Seq(seq)));
+        let (filter, columns) = scanned(request.filter, request.projection.as_ref())?;
+        let filter = view::EventFilter { players: Some(vec![request.player_id]), ..filter };
+        Ok(scan(move |sink| scan_player(Pager::new(sink, request.limit), &view, &filter, &columns, direction, after)))
+    }
+
+    /// Streams everything that is stored about one player: cells, then events, then rollup rows.
+    pub async fn export_player(&self, context: RequestContext, request: ExportPlayerRequest) -> Result<Pages, Status> {
+        if let Some(peer) = self.route_player(context, &request.game, &request.player_id).await? {
+            return Ok(Box::pin(data_client(&peer)?.export_player(peer.request(request)).await?.into_inner()));
+        }
+        let ExportPlayerRequest { game, player_id } = request;
+        let view = self.node()?.player_view(&game, &player_id).await?;
+        Ok(scan(move |sink| {
+            let query = CellQuery { versions: usize::MAX, ..Selection::Row.into() };
+            let mut cells = view.cells(&player_id, &query)?.into_iter().peekable();
+            while cells.peek().is_some() {
+                let (mut page, mut bytes) = (Vec::new(), 0);
+                while let Some(cell) = cells.next_if(|_| bytes < PAGE_BYTES_MAX) {
+                    bytes += cell.encoded_len();
+                    page.push(cell);
+                }
+                if sink.blocking_send(Ok(ScanResponse { cells: page, ..Default::default() })).is_err() {
+                    return Ok(());
+                }
+            }
+            let (filter, columns) = (view::EventFilter::player(&player_id), Column::event(None));
+            scan_player(Pager::new(sink, 0), &view, &filter, &columns, Direction::Forward, None)?;
+            rollup_rows::send(sink, &view, &player_id)
+        }))
+    }
+
+    /// Streams a game's events shard by shard, in sequence order within each shard.
+    pub async fn scan_game(&self, context: RequestContext, request: ScanGameRequest) -> Result<Pages, Status> {
+        if let Some(peer) = self.route_game(context, &request.game).await? {
+            return Ok(Box::pin(data_client(&peer)?.scan_game(peer.request(request)).await?.into_inner()));
+        }
+        let (filter, columns) = scanned(request.filter, request.projection.as_ref())?;
+        let direction = direction(request.newest_first);
+        let place = GamePlace::parse(direction, &request.cursor)?;
+        let mut left = place.left(self.node()?.game_views(&request.game).await?, View::range);
+        Ok(scan(move |sink| {
+            let mut pager = Pager::new(sink, request.limit);
+            while let Some((view, after)) = left.pop_front() {
+                let cursor = |seq| GamePlace::cursor(direction, (view.range(), seq), &left, View::range);
+                if !scan_shard(&mut pager, &view, after, &filter, &columns, direction, cursor)? {
+                    return Ok(());
+                }
+            }
+            pager.flush(Vec::new());
+            Ok(())
+        }))
+    }
+
+    /// Streams a game's events as they are committed.
+    pub async fn tail(&self, context: RequestContext, request: TailRequest) -> Result<Pages, Status> {
+        if let Some(peer) = self.route_game(context, &request.game).await? {
+            return Ok(Box::pin(data_client(&peer)?.tail(peer.request(request)).await?.into_inner()));
+        }
+        Ok(tail::tail(self.node()?.clone(), request, context.is_forwarded, self.door().stopping()).await?)
+    }
+}

@@ -1,0 +1,197 @@
+//! Where a paged scan goes on.
+//!
+//! ```text
+//! a player's   order u8 (1, or 2 against it) | event_time u64 | seq u64                                    (big-endian)
+//! a game's     order u8 (3, or 4 against it) | (first token u64 | token behind the last u64 | seq u64) ...
+//! ```
+//!
+//! A cursor names a place in the order and nothing that is stored there, so that it stays valid whatever becomes of chunks and
+//! segments. That of a game's scan names ranges of tokens, in the order of the scan, with the last event that was given of each: what lies
+//! before them is done, and what lies behind is not begun. So it stays valid when shards are split: each goes on where its players were.
+
+use std::collections::VecDeque;
+
+use galoo_proto::{Seq, TokenRange};
+use galoo_storage::{Error, engine::Direction};
+
+use crate::NodeError;
+
+/// The order in which a scan gives a player's events.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(super) struct Order(pub(super) Direction);
+
+fn number(bytes: &[u8]) -> Result<u64, NodeError> {
+    Ok(bytes.try_into().map(u64::from_be_bytes).map_err(|_| Error::Cursor)?)
+}
+
+impl Order {
+    fn byte(self) -> u8 {
+        match self.0 {
+            Direction::Forward => 1,
+            Direction::Backward => 2,
+        }
+    }
+
+    /// The cursor that goes on behind an event, by its time and seq.
+    pub(super) fn cursor(self, (time, seq): (u64, u64)) -> Vec<u8> {
+        [&[self.byte()][..], &time.to_be_bytes(), &seq.to_be_bytes()].concat()
+    }
+
+    /// Reads a cursor of a scan in this order; `None` of an empty one, which is before the first event.
+    pub(super) fn parse(self, cursor: &[u8]) -> Result<Option<(u64, u64)>, NodeError> {
+        match cursor {
+            [] => Ok(None),
+            [order, place @ ..] if *order == self.byte() => {
+                let (time, seq) = place.split_at_checked(8).ok_or(Error::Cursor)?;
+                Ok(Some((number(time)?, number(seq)?)))
+            }
+            _ => Err(Error::Cursor.into()),
+        }
+    }
+}
+
+/// Where a scan of a game is.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub(super) struct GamePlace {
+    direction: Direction,
+    /// In the order of the scan; none before its first event.
+    begun: Vec<(TokenRange, Seq)>,
+}
+
+impl GamePlace {
+    /// Reads a cursor of a scan in this direction.
+    pub(super) fn parse(direction: Direction, cursor: &[u8]) -> Result<Self, NodeError> {
+        let Some((order, places)) = cursor.split_first() else { return Ok(Self { direction, begun: Vec::new() }) };
+        let (places, rest) = places.as_chunks::<24>();
+        if *order != game_byte(direction) || places.is_empty() || !rest.is_empty() {
+            return Err(Error::Cursor.into());
+        }
+        let place = |bytes: &[u8; 24]| {
+            let (start, end) = (number(&bytes[..8])?, number(&bytes[8..16])?);
+            Ok((TokenRange { start, end }, Seq(number(&bytes[16..])?)))
+        };
+        Ok(Self { direction, begun: places.iter().map(place).collect::<Result<_, NodeError>>()? })
+    }
+
+    /// What is left to read of a game's shards, in the order of the scan, each with the event behind which it goes on.
+    pub(super) fn left<S>(&self, shards: Vec<S>, range: impl Fn(&S) -> TokenRange) -> VecDeque<(S, Option<Seq>)> {
+        let mut shards: Vec<_> = shards.into_iter().map(|shard| (range(&shard), shard)).collect();
+        shards.sort_unstable_by_key(|(range, _)| range.start);
+        if self.direction == Direction::Backward {
+            shards.reverse();
+        }
+        let is_done = |range: &TokenRange| match (self.begun.first(), self.direction) {
+            (None, _) => false,
+            (Some((first, _)), Direction::Forward) => range.start < first.start,
+            (Some((first, _)), Direction::Backward) => first.end != 0 && range.start >= first.end,
+        };
+        let after = |range: &TokenRange| {
+            let holds = |whole: &TokenRange| whole.start <= range.start && whole.holds_end_of(range);
+            self.begun.iter().find(|(whole, _)| holds(whole)).map(|(_, seq)| *seq)
+        };
+        let left = shards.into_iter().filter(|(range, _)| !is_done(range));
+        left.map(|(range, shard)| (shard, after(&range))).collect()
+    }
+
+    /// The cursor that goes on behind an event of a shard with this range, when `left` are to be read behind it.
+    pub(super) fn cursor<S>(
+        direction: Direction,
+        read: (TokenRange, Seq),
+        left: &VecDeque<(S, Option<Seq>)>,
+        range: impl Fn(&S) -> TokenRange,
+    ) -> Vec<u8> {
+        let begun = left.iter().filter_map(|(shard, after)| Some((range(shard), (*after)?)));
+        let places = std::iter::once(read).chain(begun);
+        let bytes = places.flat_map(|(range, seq)| [range.start, range.end, seq.0]).flat_map(u64::to_be_bytes);
+        std::iter::once(game_byte(direction)).chain(bytes).collect()
+    }
+}
+
+fn game_byte(direction: Direction) -> u8 {
+    match direction {
+        Direction::Forward => 3,
+        Direction::Backward => 4,
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use proptest::prelude::*;
+
+    use super::*;
+
+    #[test]
+    fn a_cursor_goes_on_in_its_own_order_alone() {
+        let orders = [Order(Direction::Forward), Order(Direction::Backward)];
+        for order in orders {
+            let place = ((-5i64).cast_unsigned(), 1 << 40 | 7);
+            let cursor = order.cursor(place);
+            for other in orders {
+                let read = other.parse(&cursor);
+                assert_eq!(read.ok(), (other == order).then_some(Some(place)), "{other:?} of {order:?}");
+            }
+            assert!((1..cursor.len()).all(|end| order.parse(&cursor[..end]).is_err()));
+            assert!(order.parse(&[cursor.as_slice(), &[0]].concat()).is_err());
+            assert!(GamePlace::parse(order.0, &cursor).is_err());
+            assert_eq!(order.parse(&[]).expect("the start"), None);
+        }
+    }
+
+    /// A shard with its events, by seq, as (token, seq).
+    type Shard = (TokenRange, Vec<(u64, u64)>);
+
+    /// Reads a page as the service does, and returns it with the cursor behind it; none at the end.
+    fn page(shards: &[Shard], direction: Direction, cursor: &[u8], limit: usize) -> (Vec<(u64, u64)>, Vec<u8>) {
+        let place = GamePlace::parse(direction, cursor).expect("a cursor");
+        let mut left = place.left(shards.to_vec(), |(range, _)| *range);
+        let mut page = Vec::new();
+        while let Some(((range, mut events), after)) = left.pop_front() {
+            match direction {
+                Direction::Forward => events.retain(|(_, seq)| after.is_none_or(|after| *seq > after.0)),
+                Direction::Backward => {
+                    events.retain(|(_, seq)| after.is_none_or(|after| *seq < after.0));
+                    events.reverse();
+                }
+            }
+            for event in events {
+                page.push(event);
+                if page.len() == limit {
+                    return (page, GamePlace::cursor(direction, (range, Seq(event.1)), &left, |(range, _)| *range));
+                }
+            }
+        }
+        (page, Vec::new())
+    }
+
+    proptest! {
+        /// Whatever is split between two pages, each event is given once.
+        #[test]
+        fn a_cursor_stays_valid_when_shards_are_split(
+            events in prop::collection::vec(0u64..100, 0..60), splits in prop::collection::vec(1u64..100, 0..8),
+            limit in 1usize..9, backward: bool,
+        ) {
+            let direction = if backward { Direction::Backward } else { Direction::Forward };
+            let all: Vec<_> = events.into_iter().zip(1..).collect();
+            let mut shards: Vec<Shard> = vec![(TokenRange::FULL, all.clone())];
+            let (mut found, mut cursor, mut splits) = (Vec::new(), Vec::new(), splits.into_iter());
+            loop {
+                let (events, next) = page(&shards, direction, &cursor, limit);
+                found.extend(events);
+                if next.is_empty() {
+                    break;
+                }
+                cursor = next;
+                if let Some(at) = splits.next()
+                    && let Some(place) = shards.iter().position(|(range, _)| range.start < at && range.contains(galoo_proto::Token(at)))
+                {
+                    let (range, events) = shards.swap_remove(place);
+                    let (lower, upper) = events.into_iter().partition(|(token, _)| *token < at);
+                    shards.push((TokenRange { end: at, ..range }, lower));
+                    shards.push((TokenRange { start: at, ..range }, upper));
+                }
+            }
+            found.sort_unstable_by_key(|(_, seq)| *seq);
+            prop_assert_eq!(found, all);
+        }
+    }
+}

@@ -1,0 +1,48 @@
+//! What rollups have of one player, for an export: the rows that name the player, as SQL shows them.
+
+use galoo_proto::data::{RollupRow, ScanResponse};
+use galoo_storage::{
+    rollup::{
+        read::{Parts, PlayerRows, Slice},
+        succession::Succession,
+    },
+    view::View,
+};
+use prost::Message;
+
+use super::{PAGE_BYTES_MAX, Sink};
+use crate::{NodeError, service::rollup_columns::columns};
+
+/// Sends the rows of all tables until nobody wants more.
+pub(super) fn send(sink: &Sink, view: &View, player: &str) -> Result<(), NodeError> {
+    let (mut page, mut bytes) = (Vec::new(), 0);
+    let flush = |rollup_rows| sink.blocking_send(Ok(ScanResponse { rollup_rows, ..Default::default() })).is_ok();
+    let rollups = Succession::all(std::slice::from_ref(view))?;
+    for rollup in rollups.iter().filter(|rollup| rollup.newest.groups_by_player()) {
+        let views = std::slice::from_ref(view);
+        let stretches = (0..rollup.newest.tiers.len()).map(|tier| {
+            let stretches = rollup.stretches(views, tier, usize::MAX, &(i64::MIN..i64::MAX))?;
+            Ok(stretches.into_iter().map(move |one| (tier, one)))
+        });
+        let stretches: Vec<_> = stretches.collect::<galoo_storage::Result<_>>()?;
+        for (tier, (definition, buckets_ms)) in stretches.into_iter().flatten() {
+            let slice = Slice { definition: definition.clone(), tier, buckets_ms, parts: Parts::ALL };
+            let mut rows = PlayerRows::open(view, &slice, player)?;
+            while let Some(row) = rows.next()? {
+                let row = RollupRow { table: definition.table(tier), columns: columns(&definition, &row)? };
+                bytes += row.encoded_len();
+                page.push(row);
+                if bytes >= PAGE_BYTES_MAX {
+                    bytes = 0;
+                    if !flush(std::mem::take(&mut page)) {
+                        return Ok(());
+                    }
+                }
+            }
+        }
+    }
+    if !page.is_empty() {
+        flush(page);
+    }
+    Ok(())
+}

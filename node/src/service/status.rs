@@ -1,0 +1,247 @@
+//! How things are: each shard on this node, and what the other nodes say of theirs.
+
+use std::{
+    collections::{BTreeMap, HashMap},
+    sync::Arc,
+    time::Duration,
+};
+
+use galoo_cluster::{balance::slow, meta};
+use galoo_consensus::GroupId;
+use galoo_proto::{
+    NodeId, ShardId,
+    admin::{
+        GameTopology, NodeAddr, NodeStatus, ReplicaStatus, ShardStatus, ShardTopology, StatusRequest, StatusResponse,
+        TopologyResponse, admin_client::AdminClient,
+    },
+    limits::GRPC_MESSAGE_BYTES_MAX,
+};
+use galoo_storage::view::{Source, View};
+
+use crate::{Node, NodeError, background::scrubber::LOG_ADVICE, config::Config, transport::Peer};
+
+/// A node that does not tell its status in this time is shown as unreachable.
+const STATUS_TIMEOUT: Duration = Duration::from_secs(2);
+
+/// What is stored of each shard here, as it was when somebody last asked: of most nothing has changed since.
+#[derive(Debug, Default)]
+pub(crate) struct Stored {
+    /// The last change that is in it.
+    change: u64,
+    /// Without what the cluster knows of them.
+    shards: HashMap<ShardId, ShardStatus>,
+}
+
+impl Node {
+    /// The other nodes that hold a shard.
+    pub fn other_replicas(&self, shard: ShardId) -> Vec<NodeId> {
+        let me = self.identity.node().0;
+        let meta = self.meta.borrow();
+        let others = meta.shard(shard).into_iter().flat_map(|record| &record.voters).filter(|voter| **voter != me);
+        others.map(|voter| NodeId(*voter)).collect()
+    }
+
+    /// This node's part of the status, which [`Node::complete_status`] completes.
+    pub async fn own_status(self: &Arc<Self>) -> Result<StatusResponse, NodeError> {
+        let Config { grpc, pg, http, .. } = &self.config;
+        let log = self.log.damaged().map(|file| format!("Raft log: {file}; {LOG_ADVICE}"));
+        let engine = self.engine_damage.borrow().as_ref().map(|failure| format!("storage engine: {failure}"));
+        let local = self.clone();
+        let shards = tokio::task::spawn_blocking(move || local.shard_status()).await;
+        Ok(StatusResponse {
+            version: env!("CARGO_PKG_VERSION").to_owned(),
+            cluster_id: self.identity.cluster_id.clone(),
+            node_id: self.identity.node().0,
+            grpc_addr: grpc.to_string(),
+            pg_addr: pg.to_string(),
+            http_addr: http.to_string(),
+            damaged: self.damaged().iter().map(ToString::to_string).chain(log).chain(engine).collect(),
+            games: self.games().into_iter().map(Into::into).collect(),
+            shards: shards.map_err(|_| NodeError::Stopping)??,
+            bytes_free: self.disk.bytes_free(),
+            log_write_us: self.driver.log_write().map_or(0, |took| took.as_micros().try_into().unwrap_or(u64::MAX)),
+            nodes: Vec::new(),
+        })
+    }
+
+    /// Returns the state of each shard as this node knows it, by id.
+    pub fn shard_status(&self) -> Result<Vec<ShardStatus>, NodeError> {
+        let roles = self.driver.roles().borrow().clone();
+        let state = self.meta.borrow().clone();
+        let names: HashMap<u64, &str> = state.games().map(|game| (game.id, game.name.as_str())).collect();
+        let mut stored = self.stored.lock().expect("nobody panics with what is stored in hand");
+        self.describe_changed(&mut stored)?;
+        let mut all = Vec::new();
+        for record in state.shards() {
+            let shard = ShardId(record.id);
+            let group = meta::group(record).0;
+            let role = roles.get(&GroupId(group)).copied().unwrap_or_default();
+            let here = stored.shards.get(&shard).filter(|_| self.keyspace(shard).is_some());
+            let mut status = ShardStatus {
+                shard: shard.0,
+                game: names.get(&record.game).map(ToString::to_string).unwrap_or_default(),
+                leader: role.leader,
+                term: role.term,
+                voters: record.voters.clone(),
+                wanted: record.wanted.clone(),
+                start: record.start,
+                end: record.end,
+                splitting_off: record.planned.map_or(0, |planned| planned.shard),
+                group,
+                merging_into: meta::merging(record).map_or(0, |merge| merge.into),
+                ..here.cloned().unwrap_or_default()
+            };
+            if here.is_some() {
+                status.replicas = vec![ReplicaStatus { node: self.identity.node().0, applied: status.applied }];
+            }
+            all.push(status);
+        }
+        Ok(all)
+    }
+
+    /// Describes the shards anew that changed.
+    fn describe_changed(&self, stored: &mut Stored) -> Result<(), NodeError> {
+        let mut change = stored.change;
+        let is_here = |shard: &ShardId| self.keyspace(*shard).is_some();
+        for shard in self.store.changes.since(&mut change).into_iter().map(|(shard, _)| shard).filter(is_here) {
+            match self.stored(shard) {
+                Ok(status) => drop(stored.shards.insert(shard, status)),
+                Err(error) if error.is_passing() => drop(stored.shards.insert(shard, ShardStatus::default())),
+                Err(error) => return Err(error),
+            }
+        }
+        stored.change = change;
+        stored.shards.retain(|shard, _| is_here(shard));
+        Ok(())
+    }
+
+    /// Bytes of what a shard's players have here, about: files are shared after a split until they are written anew.
+    pub(crate) fn bytes_of(&self, shard: ShardId) -> Result<u64, NodeError> {
+        let open = self.open_shard(shard)?;
+        // Of one to which nothing was ever written there is none.
+        let Some(view) = View::open(self.engine.snapshot(), open.keyspace, self.files.clone())? else { return Ok(0) };
+        let (mut bytes, mut rows) = (0, 0);
+        for source in view.sources()? {
+            rows += u128::from(source.rows());
+            bytes += u128::from(source.bytes());
+        }
+        let events = u128::from(view.state().events).min(rows);
+        Ok(u64::try_from(bytes * events / rows.max(1)).unwrap_or(u64::MAX))
+    }
+
+    /// What is stored of a shard here.
+    fn stored(&self, shard: ShardId) -> Result<ShardStatus, NodeError> {
+        let view = self.stale_view(shard)?;
+        let (applied, events) = (view.state().applied, view.state().events);
+        let mut status = ShardStatus { applied, events, ..Default::default() };
+        for source in view.sources()? {
+            match source {
+                Source::Chunk(chunk) => {
+                    status.chunks += 1;
+                    status.chunk_bytes += chunk.bytes;
+                }
+                Source::Segment(_) if source.rows() == 0 => {}
+                Source::Segment(segment) => {
+                    status.segments += 1;
+                    status.segment_bytes += segment.file_bytes;
+                }
+            }
+        }
+        Ok(status)
+    }
+
+    /// Adds what the other nodes say: who is there, where replicas are, who leads what this node does not hold.
+    pub async fn complete_status(&self, status: &mut StatusResponse) {
+        let peers = self.transport.peers();
+        let answers = futures::future::join_all(peers.iter().map(|peer| status_of(peer))).await;
+        let mut told: BTreeMap<u64, StatusResponse> =
+            peers.iter().zip(answers).filter_map(|(peer, answer)| Some((peer.id().0, answer?))).collect();
+        let mut others: HashMap<u64, Vec<ShardStatus>> = HashMap::new();
+        for shard in told.values_mut().flat_map(|told| std::mem::take(&mut told.shards)) {
+            others.entry(shard.shard).or_default().push(shard);
+        }
+        for shard in &mut status.shards {
+            for other in others.remove(&shard.shard).unwrap_or_default() {
+                if other.term > shard.term || (other.term == shard.term && shard.leader == 0) {
+                    (shard.term, shard.leader) = (other.term, other.leader);
+                }
+                shard.replicas.extend(&other.replicas);
+                if !shard.voters.contains(&status.node_id) && other.applied > shard.applied {
+                    // Nothing of it is here: the furthest replica speaks for it.
+                    let ShardStatus { replicas, voters, wanted, term, leader, start, end, group, merging_into, .. } =
+                        std::mem::take(shard);
+                    *shard = ShardStatus {
+                        replicas,
+                        voters,
+                        wanted,
+                        term,
+                        leader,
+                        start,
+                        end,
+                        group,
+                        merging_into,
+                        ..other
+                    };
+                }
+            }
+            shard.replicas.sort_by_key(|replica| replica.node);
+        }
+        let meta = self.meta.borrow().clone();
+        status.nodes = meta.nodes().map(|node| self.node_status(node.id, status, told.get(&node.id))).collect();
+        for (node, record) in status.nodes.iter_mut().zip(meta.nodes()) {
+            (node.zone, node.state) = (record.zone.clone(), record.state);
+            node.grpc_addr = self
+                .transport
+                .peer(NodeId(node.id))
+                .map_or_else(|| self.transport.addr().to_owned(), |peer| peer.addr());
+        }
+        let writes = status.nodes.iter().filter(|node| node.log_write_us > 0);
+        let slow = slow(&writes.map(|node| (NodeId(node.id), Duration::from_micros(node.log_write_us))).collect());
+        status.nodes.iter_mut().for_each(|node| node.slow = slow.contains(&NodeId(node.id)));
+    }
+
+    fn node_status(&self, id: u64, all: &StatusResponse, told: Option<&StatusResponse>) -> NodeStatus {
+        let own = (id == all.node_id).then_some(all);
+        let mut node = NodeStatus { id, reachable: own.or(told).is_some(), ..Default::default() };
+        if let Some(told) = own.or(told) {
+            (node.pg_addr, node.http_addr) = (told.pg_addr.clone(), told.http_addr.clone());
+            (node.bytes_free, node.log_write_us) = (told.bytes_free, told.log_write_us);
+        }
+        for shard in &all.shards {
+            let furthest = shard.replicas.iter().map(|replica| replica.applied).max().unwrap_or(0);
+            node.replicas += u64::from(shard.voters.contains(&id));
+            node.leads += u64::from(shard.leader == id);
+            let own = shard.replicas.iter().find(|replica| replica.node == id);
+            node.lag += own.map_or(0, |replica| furthest.saturating_sub(replica.applied));
+        }
+        node
+    }
+
+    /// Where things are, as far as this node knows.
+    pub fn topology(&self) -> TopologyResponse {
+        let (state, roles) = (self.meta.borrow().clone(), self.driver.roles().borrow().clone());
+        let mut nodes: Vec<_> =
+            self.transport.peers().iter().map(|peer| NodeAddr { id: peer.id().0, addr: peer.addr() }).collect();
+        nodes.push(NodeAddr { id: self.identity.node().0, addr: self.transport.addr().to_owned() });
+        nodes.sort_by_key(|node| node.id);
+        let shards = |game: u64| {
+            state.shards().filter(move |shard| shard.game == game).map(|shard| {
+                let group = GroupId(meta::group(shard).0);
+                let known = self.lock_leaders().get(&group).map_or(0, |node| node.0);
+                let leader = roles.get(&group).map_or(known, |role| role.leader);
+                let (start, end, voters) = (shard.start, shard.end, shard.voters.clone());
+                ShardTopology { shard: shard.id, start, end, leader, voters }
+            })
+        };
+        let games =
+            state.games().map(|game| GameTopology { name: game.name.clone(), shards: shards(game.id).collect() });
+        TopologyResponse { version: state.version(), nodes, games: games.collect() }
+    }
+}
+
+/// A node's own status, if it tells it in time.
+async fn status_of(peer: &Peer) -> Option<StatusResponse> {
+    let mut client = AdminClient::new(peer.channel().ok()?).max_decoding_message_size(GRPC_MESSAGE_BYTES_MAX);
+    let asked = client.status(peer.request(StatusRequest { local: true }));
+    Some(tokio::time::timeout(STATUS_TIMEOUT, asked).await.ok()?.ok()?.into_inner())
+}

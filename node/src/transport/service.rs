@@ -1,0 +1,230 @@
+//! The peer service: what other nodes ask of this one.
+
+use std::{pin::Pin, sync::Arc};
+
+use futures::{Stream, StreamExt};
+use galoo_consensus::{GroupId, wire};
+use galoo_proto::{
+    ShardId,
+    limits::GRPC_MESSAGE_BYTES_MAX,
+    peer::{
+        AdmitRequest, AdmitResponse, CloseCutRequest, CloseCutResponse, FoldEventsRequest, FoldEventsResponse,
+        FreezeStateRequest, FreezeStateResponse, GetRowsRequest, GetRowsResponse, IdentifyRequest, IdentifyResponse,
+        JoinRequest, JoinResponse, MergeReadyRequest, MergeReadyResponse, NotDone, OpenCutRequest, OpenCutResponse,
+        ProposeRequest, ProposeResponse, PullSnapshotRequest, PullSnapshotResponse, ReadIndexRequest,
+        ReadIndexResponse, ReadSegmentRequest, ReadSegmentResponse, ScanRowsRequest, ScanRowsResponse,
+        SplitReadyRequest, SplitReadyResponse,
+        not_done::Reason,
+        peer_server::{Peer, PeerServer},
+        propose_response, read_index_response,
+    },
+};
+use tokio::task::spawn_blocking;
+use tonic::{Request, Response, Status, Streaming, metadata::MetadataMap};
+
+use crate::{
+    Node,
+    lifecycle::{Door, FormError},
+    replication::DriveError,
+    resources::{
+        capacity::NoRoom,
+        disk::DiskFull,
+        memory::{EngineStalled, MemtablesFull},
+    },
+    transport,
+};
+
+/// Returns the gRPC service that other nodes of the cluster call.
+pub fn peer_service(door: Arc<Door>) -> PeerServer<impl Peer> {
+    PeerServer::new(PeerService(door))
+        .max_decoding_message_size(GRPC_MESSAGE_BYTES_MAX)
+        .max_encoding_message_size(GRPC_MESSAGE_BYTES_MAX)
+}
+
+struct PeerService(Arc<Door>);
+
+/// Commands of one stream that are proposed and not answered yet; further ones wait in the network's window.
+const FORWARDED_MAX: usize = 4_096;
+
+fn not_done(error: DriveError) -> NotDone {
+    let because = |reason: Reason| NotDone { reason: reason.into(), ..Default::default() };
+    match error {
+        DriveError::NotLeader { leader } => NotDone { leader, ..because(Reason::NotLeader) },
+        DriveError::NotReady(_) => because(Reason::NotReady),
+        DriveError::NoRoom(NoRoom::Disk(DiskFull { free_bytes, reserve_bytes })) => {
+            NotDone { free_bytes, reserve_bytes, ..because(Reason::DiskFull) }
+        }
+        DriveError::NoRoom(NoRoom::Memtables(MemtablesFull { bytes, bytes_max })) => {
+            NotDone { memtable_bytes: bytes, memtable_bytes_max: bytes_max, ..because(Reason::MemtablesFull) }
+        }
+        DriveError::NoRoom(NoRoom::Stalled(EngineStalled { slowed_to })) => {
+            NotDone { slowed_to, ..because(Reason::EngineStalled) }
+        }
+        DriveError::OutcomeUnknown => because(Reason::OutcomeUnknown),
+    }
+}
+
+impl From<FormError> for Status {
+    fn from(error: FormError) -> Self {
+        let message = error.to_string();
+        match error {
+            FormError::Unreachable { .. } => Self::unavailable(message),
+            FormError::Failed(_) => Self::internal(message),
+            FormError::Alone(_)
+            | FormError::NotAmong(_)
+            | FormError::OtherCluster { .. }
+            | FormError::OtherNodes { .. }
+            | FormError::OtherNumber { .. }
+            | FormError::LostData { .. }
+            | FormError::Refused { .. } => Self::failed_precondition(message),
+        }
+    }
+}
+
+impl PeerService {
+    /// The node, once the call is known to come from a node of its cluster.
+    fn checked(&self, metadata: &MetadataMap) -> Result<&Arc<Node>, Status> {
+        Ok(self.0.checked(&transport::caller(metadata)?)?.0)
+    }
+
+    /// Answers from what is stored, in a thread that may wait for the disk.
+    async fn read<T: Send + 'static, R: Send + 'static>(
+        &self,
+        request: Request<T>,
+        read: impl FnOnce(&Node, &T) -> Result<R, Status> + Send + 'static,
+    ) -> Result<Response<R>, Status> {
+        let node = self.checked(request.metadata())?.clone();
+        let read = spawn_blocking(move || read(&node, request.get_ref())).await;
+        read.map_err(|_| Status::unavailable("the node is stopping"))?.map(Response::new)
+    }
+}
+
+#[tonic::async_trait]
+impl Peer for PeerService {
+    async fn identify(&self, _: Request<IdentifyRequest>) -> Result<Response<IdentifyResponse>, Status> {
+        Ok(Response::new(self.0.who()))
+    }
+
+    async fn join(&self, request: Request<JoinRequest>) -> Result<Response<JoinResponse>, Status> {
+        self.0.join(request.into_inner()).await?;
+        Ok(Response::new(JoinResponse {}))
+    }
+
+    async fn admit(&self, request: Request<AdmitRequest>) -> Result<Response<AdmitResponse>, Status> {
+        let (node, AdmitRequest { instance, addr, zone }) = (self.0.node()?, request.into_inner());
+        let (id, others) = node.admit_node(addr, zone, instance).await?;
+        let cluster_id = node.identity().cluster_id.clone();
+        Ok(Response::new(AdmitResponse { cluster_id, node_id: id.0, others }))
+    }
+
+    type ProposeStream = Pin<Box<dyn Stream<Item = Result<ProposeResponse, Status>> + Send>>;
+
+    async fn propose(
+        &self,
+        request: Request<Streaming<ProposeRequest>>,
+    ) -> Result<Response<Self::ProposeStream>, Status> {
+        let caller = transport::caller(request.metadata())?;
+        self.0.entered(&caller).await?;
+        let (node, _) = self.0.checked(&caller)?;
+        let (node, mut stopping) = (node.clone(), self.0.stopping());
+        let stopped = async move {
+            let _ = stopping.wait_for(|stopping| *stopping).await;
+        };
+        // `then` hands commands over one after the other; their answers go back as they come.
+        let begun = request.into_inner().take_until(Box::pin(stopped)).then(move |request| {
+            let node = node.clone();
+            async move {
+                let ProposeRequest { id, group, command, crc } = request?;
+                if wire::crc(&command) != crc {
+                    return Err(Status::data_loss("a command is damaged"));
+                }
+                Ok((id, node.begin_forwarded(GroupId(group), &command).await))
+            }
+        });
+        let answers = begun.map(|begun| async move {
+            let (id, begun) = begun?;
+            let answer = match begun {
+                Ok(answer) => answer.await,
+                Err(error) => Err(error),
+            };
+            let result = match answer {
+                Ok(outcome) => propose_response::Result::Outcome(outcome),
+                Err(error) => propose_response::Result::NotDone(not_done(error)),
+            };
+            Ok(ProposeResponse { id, result: Some(result) })
+        });
+        Ok(Response::new(Box::pin(answers.buffer_unordered(FORWARDED_MAX))))
+    }
+
+    async fn freeze_state(
+        &self,
+        request: Request<FreezeStateRequest>,
+    ) -> Result<Response<FreezeStateResponse>, Status> {
+        let node = self.checked(request.metadata())?;
+        let (snapshot, index) = node.lend_state(GroupId(request.get_ref().group)).await?;
+        Ok(Response::new(FreezeStateResponse { snapshot: snapshot.into(), index }))
+    }
+
+    async fn split_ready(&self, request: Request<SplitReadyRequest>) -> Result<Response<SplitReadyResponse>, Status> {
+        let node = self.checked(request.metadata())?;
+        Ok(Response::new(SplitReadyResponse { ready: node.split_ready(request.into_inner()).await }))
+    }
+
+    async fn merge_ready(&self, request: Request<MergeReadyRequest>) -> Result<Response<MergeReadyResponse>, Status> {
+        let node = self.checked(request.metadata())?;
+        let MergeReadyRequest { shard, merge } = request.into_inner();
+        Ok(Response::new(MergeReadyResponse { ready: node.stands_still(ShardId(shard), merge).await? }))
+    }
+
+    async fn pull_snapshot(
+        &self,
+        request: Request<PullSnapshotRequest>,
+    ) -> Result<Response<PullSnapshotResponse>, Status> {
+        let block = |node: &Node, PullSnapshotRequest { group, snapshot, cursor }: &PullSnapshotRequest| {
+            let export = node.driver().pulled(GroupId(*group), snapshot);
+            let export = export.ok_or_else(|| Status::not_found("the snapshot is not offered any more"))?;
+            let block = export.block(cursor).map_err(|error| Status::data_loss(error.to_string()))?;
+            Ok(PullSnapshotResponse { block: block.into() })
+        };
+        self.read(request, block).await
+    }
+
+    async fn open_cut(&self, request: Request<OpenCutRequest>) -> Result<Response<OpenCutResponse>, Status> {
+        let node = self.checked(request.metadata())?;
+        let shards: Vec<_> = request.get_ref().shards.iter().copied().map(ShardId).collect();
+        Ok(Response::new(node.lend_cut(&shards).await?))
+    }
+
+    async fn close_cut(&self, request: Request<CloseCutRequest>) -> Result<Response<CloseCutResponse>, Status> {
+        self.checked(request.metadata())?.lent().close(request.get_ref().cut);
+        Ok(Response::new(CloseCutResponse {}))
+    }
+
+    async fn get_rows(&self, request: Request<GetRowsRequest>) -> Result<Response<GetRowsResponse>, Status> {
+        self.read(request, Node::lent_rows).await
+    }
+
+    async fn scan_rows(&self, request: Request<ScanRowsRequest>) -> Result<Response<ScanRowsResponse>, Status> {
+        self.read(request, Node::scan_lent).await
+    }
+
+    async fn read_segment(
+        &self,
+        request: Request<ReadSegmentRequest>,
+    ) -> Result<Response<ReadSegmentResponse>, Status> {
+        self.read(request, |node, request| Ok(ReadSegmentResponse { bytes: node.lent_file(request)? })).await
+    }
+
+    async fn fold_events(&self, request: Request<FoldEventsRequest>) -> Result<Response<FoldEventsResponse>, Status> {
+        self.read(request, Node::fold_lent).await
+    }
+
+    async fn read_index(&self, request: Request<ReadIndexRequest>) -> Result<Response<ReadIndexResponse>, Status> {
+        let node = self.checked(request.metadata())?;
+        let result = match node.own_read_index(GroupId(request.get_ref().group)).await {
+            Ok(index) => read_index_response::Result::Index(index),
+            Err(error) => read_index_response::Result::NotDone(not_done(error)),
+        };
+        Ok(Response::new(ReadIndexResponse { result: Some(result) }))
+    }
+}

@@ -1,0 +1,48 @@
+//! A node without protocols and SQL, driven through its service layer.
+
+use std::sync::Arc;
+
+use futures::TryStreamExt;
+use galoo_node::{
+    Config, Door, ErrorKind, Workers,
+    service::{RequestContext, Service},
+};
+use galoo_proto::{
+    data::{AppendRequest, ScanPlayerRequest},
+    value::Event,
+};
+use tokio::{runtime::Handle, sync::watch};
+use tonic::Code;
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_node_stores_and_scans_events() {
+    let directory = tempfile::tempdir().unwrap();
+    let (stop, stopped) = watch::channel(false);
+    let door = Arc::new(Door::open(Config::new(directory.path().into()), stopped.clone()).unwrap());
+    let service = Service::new(door.clone());
+    let node = door.start_node().await.unwrap();
+    let workers = Workers::spawn(&node, &Handle::current(), None, &stopped);
+    assert_eq!(service.node().err().map(|status| status.code()), Some(Code::Unavailable));
+    door.serve();
+
+    let login = |event_time_ms| Event {
+        player_id: "ann".into(),
+        event_type: "login".into(),
+        event_time_ms,
+        ..Event::default()
+    };
+    let append = AppendRequest { game: "g".into(), producer: None, events: vec![login(2), login(1)] };
+    assert_eq!(node.append(append.clone()).await.err().map(|error| error.kind()), Some(ErrorKind::NotFound));
+    node.create_game("g", 2, 1, 0).await.unwrap();
+    node.append(append).await.unwrap();
+
+    let scan = ScanPlayerRequest { game: "g".into(), player_id: "ann".into(), ..ScanPlayerRequest::default() };
+    let pages: Vec<_> =
+        service.scan_player(RequestContext::default(), scan).await.unwrap().try_collect().await.unwrap();
+    let events = pages.into_iter().flat_map(|page| page.events).filter_map(|stored| stored.event);
+    assert_eq!(events.map(|event| event.event_time_ms).collect::<Vec<_>>(), [1, 2]);
+
+    stop.send_replace(true);
+    workers.join().await;
+    tokio::task::spawn_blocking(move || node.stop()).await.unwrap();
+}

@@ -1,0 +1,26 @@
+//! The gRPC services that run SQL: Arrow Flight SQL for clients, and the worker service that runs stages of other
+//! nodes' distributed queries.
+//!
+//! This crate has no listener. The server adds [`routes`] to its gRPC server.
+
+mod service;
+mod threads;
+mod worker;
+
+use std::sync::Arc;
+
+use arrow_flight::flight_service_server::FlightServiceServer;
+use galoo_node::Door;
+use galoo_proto::limits::GRPC_MESSAGE_BYTES_MAX;
+use tonic::service::Routes;
+
+pub use crate::threads::{QueryGate, QueryThreads};
+use crate::{service::FlightFront, worker::QueryService};
+
+/// Returns the routes of the Flight SQL service and the worker service. Both reject queries until `gate` opens.
+pub fn routes(door: Arc<Door>, gate: QueryGate) -> Routes {
+    let flight = FlightServiceServer::new(FlightFront { door: door.clone(), gate: gate.clone() })
+        .max_decoding_message_size(GRPC_MESSAGE_BYTES_MAX)
+        .max_encoding_message_size(GRPC_MESSAGE_BYTES_MAX);
+    Routes::new(QueryService { door, gate }).add_service(flight)
+}

@@ -1,0 +1,419 @@
+//! Arrow Flight SQL: a game's tables as Arrow batches, for ADBC, JDBC and whoever speaks it.
+//!
+//! It takes the same SQL as the Postgres front ([`galoo_sql::Queries`]). The header `database` names the game; without, it is the only one that
+//! there is. Nothing is kept between calls: a ticket and a prepared statement's handle are the statement itself, with its values.
+
+use std::{
+    net::{Ipv4Addr, SocketAddr},
+    pin::Pin,
+    sync::{Arc, LazyLock},
+};
+
+use arrow_flight::{
+    Action, FlightData, FlightDescriptor, FlightEndpoint, FlightInfo, HandshakeRequest, HandshakeResponse, IpcMessage,
+    SchemaAsIpc, Ticket,
+    decode::FlightRecordBatchStream,
+    encode::FlightDataEncoderBuilder,
+    error::FlightError,
+    sql::{
+        ActionClosePreparedStatementRequest, ActionCreatePreparedStatementRequest, ActionCreatePreparedStatementResult,
+        CommandGetCatalogs, CommandGetDbSchemas, CommandGetSqlInfo, CommandGetTableTypes, CommandGetTables,
+        CommandPreparedStatementQuery, CommandStatementQuery, CommandStatementUpdate, DoPutPreparedStatementResult,
+        ProstMessageExt, SqlInfo, TicketStatementQuery,
+        metadata::{SqlInfoData, SqlInfoDataBuilder},
+        server::{FlightSqlService, PeekableFlightDataStream},
+    },
+};
+use datafusion::{
+    arrow::{
+        array::{ArrayRef, RecordBatch},
+        datatypes::{Schema, SchemaRef},
+        error::ArrowError,
+        ipc::{
+            reader::StreamReader,
+            writer::{IpcWriteOptions, StreamWriter},
+        },
+    },
+    common::{ParamValues, ScalarValue, runtime::SpawnedTask},
+    execution::SendableRecordBatchStream,
+};
+use futures::{Stream, StreamExt, TryStreamExt, stream};
+use galoo_node::Door;
+use galoo_sql::{Asker, Queries, SqlError};
+use prost::Message;
+use tokio::sync::mpsc;
+use tokio_stream::wrappers::ReceiverStream;
+use tonic::{Request, Response, Status, Streaming, metadata::MetadataMap};
+
+use crate::QueryGate;
+
+/// The header that names the game.
+const DATABASE: &str = "database";
+/// Messages that are made before the client takes them.
+const MESSAGES_AHEAD_MAX: usize = 2;
+
+/// The service.
+#[derive(Clone)]
+pub(super) struct FlightFront {
+    pub(super) door: Arc<Door>,
+    pub(super) gate: QueryGate,
+}
+
+/// A statement with its values, as a client holds it.
+#[derive(Clone, PartialEq, Message)]
+struct Handle {
+    #[prost(string, tag = "1")]
+    sql: String,
+    /// One row, as an Arrow stream; empty without parameters.
+    #[prost(bytes = "vec", tag = "2")]
+    values: Vec<u8>,
+}
+
+type Answer<T> = Result<T, Status>;
+type DataStream = Pin<Box<dyn Stream<Item = Answer<FlightData>> + Send>>;
+
+fn status_of(error: &SqlError) -> Status {
+    let message = match &error.hint {
+        Some(hint) => format!("{} ({}); {hint}", error.message, error.code),
+        None => format!("{} ({})", error.message, error.code),
+    };
+    match error.code.split_at(2) {
+        ("57", "014") => Status::cancelled(message),
+        ("57", _) => Status::unavailable(message),
+        ("53" | "54", _) => Status::resource_exhausted(message),
+        ("3D", _) => Status::not_found(message),
+        ("0A", _) => Status::unimplemented(message),
+        ("XX" | "58", _) => Status::internal(message),
+        _ => Status::invalid_argument(message),
+    }
+}
+
+fn of_arrow(error: ArrowError) -> Status {
+    FlightError::from(error).into()
+}
+
+/// Sends what another thread makes.
+fn sent(schema: SchemaRef, rows: SendableRecordBatchStream) -> DataStream {
+    let rows = rows.map_err(|error| FlightError::from(status_of(&SqlError::from(error))));
+    let mut messages = FlightDataEncoderBuilder::new().with_schema(schema).build(rows).map_err(Status::from);
+    let (sender, receiver) = mpsc::channel(MESSAGES_AHEAD_MAX);
+    let encoding = SpawnedTask::spawn(async move {
+        while let Some(message) = messages.next().await {
+            // Nobody wants the rest.
+            if sender.send(message).await.is_err() {
+                break;
+            }
+        }
+    });
+    Box::pin(ReceiverStream::new(receiver).inspect(move |_| {
+        // It ends when the stream is dropped.
+        let _held = &encoding;
+    }))
+}
+
+/// Sends a relation that is at hand.
+fn relation(batch: Result<RecordBatch, FlightError>) -> Response<DataStream> {
+    let messages = FlightDataEncoderBuilder::new().build(stream::once(async { batch }));
+    Response::new(Box::pin(messages.map_err(Status::from)))
+}
+
+/// Tells where the answer to a command is: here, for whoever comes with the same command.
+fn info(
+    request: Request<FlightDescriptor>,
+    ticket: &impl ProstMessageExt,
+    schema: &Schema,
+) -> Answer<Response<FlightInfo>> {
+    let ticket = Ticket { ticket: ticket.as_any().encode_to_vec().into() };
+    let info = FlightInfo::new().try_with_schema(schema).map_err(of_arrow)?;
+    let info = info.with_endpoint(FlightEndpoint::new().with_ticket(ticket));
+    Ok(Response::new(info.with_descriptor(request.into_inner())))
+}
+
+fn schema_bytes(schema: &Schema) -> Answer<bytes::Bytes> {
+    Ok(IpcMessage::try_from(SchemaAsIpc::new(schema, &IpcWriteOptions::default())).map_err(of_arrow)?.0)
+}
+
+impl Handle {
+    fn read(bytes: &[u8]) -> Answer<Self> {
+        Self::decode(bytes).map_err(|_| Status::invalid_argument("the handle is none of a statement's"))
+    }
+
+    fn write(&self) -> bytes::Bytes {
+        self.encode_to_vec().into()
+    }
+
+    /// Takes the values of `$1`, `$2` and so on.
+    fn bind(&mut self, batch: &RecordBatch) -> Answer<()> {
+        if batch.num_rows() != 1 {
+            let message = format!("parameters have {} rows; a query takes one", batch.num_rows());
+            return Err(Status::invalid_argument(message));
+        }
+        let mut writer = StreamWriter::try_new(Vec::new(), &batch.schema()).map_err(of_arrow)?;
+        writer.write(batch).map_err(of_arrow)?;
+        self.values = writer.into_inner().map_err(of_arrow)?;
+        Ok(())
+    }
+
+    fn values(&self) -> Answer<Option<ParamValues>> {
+        if self.values.is_empty() {
+            return Ok(None);
+        }
+        let batch = StreamReader::try_new(self.values.as_slice(), None).map_err(of_arrow)?.next();
+        let batch =
+            batch.ok_or_else(|| Status::invalid_argument("the handle has no row of values"))?.map_err(of_arrow)?;
+        let value = |column: &ArrayRef| ScalarValue::try_from_array(column, 0);
+        let values = batch.columns().iter().map(value).collect::<Result<Vec<_>, _>>();
+        Ok(Some(ParamValues::from(values.map_err(|error| Status::invalid_argument(error.to_string()))?)))
+    }
+}
+
+impl FlightFront {
+    /// Runs what a client asks for on the threads of queries.
+    async fn run<T: Send + 'static, F: Future<Output = Result<T, SqlError>> + Send + 'static>(
+        &self,
+        client: Option<SocketAddr>,
+        work: impl FnOnce(Arc<Queries>) -> F,
+    ) -> Answer<T> {
+        self.door.node()?;
+        let threads = self.gate.threads()?;
+        let done = threads.spawn(client, work(threads.sql.clone())).await;
+        done.map_err(|_| Status::internal("the statement panicked, or the node is stopping"))?
+            .map_err(|error| status_of(&error))
+    }
+
+    fn asker(&self, metadata: &MetadataMap, addr: Option<SocketAddr>) -> Answer<Asker> {
+        let addr = addr.unwrap_or_else(|| (Ipv4Addr::UNSPECIFIED, 0).into());
+        let named = metadata.get(DATABASE).and_then(|game| game.to_str().ok()).map(str::to_owned);
+        let games = named.map_or_else(|| Ok(self.gate.threads()?.sql.games()), |game| Ok::<_, Status>(vec![game]))?;
+        let [game] = games.as_slice() else {
+            let message = format!("there are {} games: the header {DATABASE:?} says which one is meant", games.len());
+            return Err(Status::invalid_argument(message));
+        };
+        Ok(Asker { user: "flight".to_owned(), game: game.clone(), addr })
+    }
+
+    async fn describe<T>(&self, request: &Request<T>, sql: String) -> Answer<galoo_sql::Described> {
+        let asker = self.asker(request.metadata(), request.remote_addr())?;
+        self.run(request.remote_addr(), |queries| async move { queries.describe(&asker, &sql).await }).await
+    }
+
+    async fn answer<T>(&self, request: &Request<T>, handle: &[u8]) -> Answer<Response<DataStream>> {
+        let asker = self.asker(request.metadata(), request.remote_addr())?;
+        let handle = Handle::read(handle)?;
+        let values = handle.values()?;
+        let answer = async move |queries: Arc<Queries>| {
+            let rows = queries.answer(&asker, &handle.sql, values).await?;
+            Ok(sent(rows.schema(), rows))
+        };
+        Ok(Response::new(self.run(request.remote_addr(), answer).await?))
+    }
+}
+
+/// What is told of the server.
+static SERVER: LazyLock<Result<SqlInfoData, FlightError>> = LazyLock::new(|| {
+    let mut known = SqlInfoDataBuilder::new();
+    known.append(SqlInfo::FlightSqlServerName, "Galoo");
+    known.append(SqlInfo::FlightSqlServerVersion, env!("CARGO_PKG_VERSION"));
+    known.append(SqlInfo::FlightSqlServerArrowVersion, "1.3");
+    known.append(SqlInfo::FlightSqlServerReadOnly, true);
+    known.append(SqlInfo::FlightSqlServerSql, true);
+    known.append(SqlInfo::FlightSqlServerSubstrait, false);
+    known.append(SqlInfo::SqlIdentifierQuoteChar, "\"");
+    known.build()
+});
+
+fn server() -> Answer<&'static SqlInfoData> {
+    SERVER.as_ref().map_err(|error| Status::internal(error.to_string()))
+}
+
+#[tonic::async_trait]
+impl FlightSqlService for FlightFront {
+    type FlightService = Self;
+
+    /// Lets everybody in, as all fronts do.
+    async fn do_handshake(
+        &self,
+        _: Request<Streaming<HandshakeRequest>>,
+    ) -> Answer<Response<Pin<Box<dyn Stream<Item = Answer<HandshakeResponse>> + Send>>>> {
+        let mut response: Response<Pin<Box<dyn Stream<Item = _> + Send>>> =
+            Response::new(Box::pin(stream::once(async { Ok(HandshakeResponse::default()) })));
+        let token = "Bearer galoo".parse().map_err(|_| Status::internal("the token is no header"))?;
+        response.metadata_mut().insert("authorization", token);
+        Ok(response)
+    }
+
+    async fn get_flight_info_statement(
+        &self,
+        query: CommandStatementQuery,
+        request: Request<FlightDescriptor>,
+    ) -> Answer<Response<FlightInfo>> {
+        let described = self.describe(&request, query.query.clone()).await?;
+        let handle = Handle { sql: query.query, values: Vec::new() };
+        info(request, &TicketStatementQuery { statement_handle: handle.write() }, &described.columns)
+    }
+
+    async fn do_get_statement(
+        &self,
+        ticket: TicketStatementQuery,
+        request: Request<Ticket>,
+    ) -> Answer<Response<DataStream>> {
+        self.answer(&request, &ticket.statement_handle).await
+    }
+
+    async fn do_action_create_prepared_statement(
+        &self,
+        query: ActionCreatePreparedStatementRequest,
+        request: Request<Action>,
+    ) -> Answer<ActionCreatePreparedStatementResult> {
+        let described = self.describe(&request, query.query.clone()).await?;
+        Ok(ActionCreatePreparedStatementResult {
+            prepared_statement_handle: Handle { sql: query.query, values: Vec::new() }.write(),
+            dataset_schema: schema_bytes(&described.columns)?,
+            parameter_schema: schema_bytes(&described.parameters)?,
+        })
+    }
+
+    async fn do_action_close_prepared_statement(
+        &self,
+        _: ActionClosePreparedStatementRequest,
+        _: Request<Action>,
+    ) -> Answer<()> {
+        Ok(())
+    }
+
+    async fn do_put_prepared_statement_query(
+        &self,
+        query: CommandPreparedStatementQuery,
+        request: Request<PeekableFlightDataStream>,
+    ) -> Answer<DoPutPreparedStatementResult> {
+        let mut handle = Handle::read(&query.prepared_statement_handle)?;
+        let batches = FlightRecordBatchStream::new_from_flight_data(request.into_inner().map_err(FlightError::from));
+        for batch in batches.try_collect::<Vec<_>>().await.map_err(Status::from)? {
+            handle.bind(&batch)?;
+        }
+        Ok(DoPutPreparedStatementResult { prepared_statement_handle: Some(handle.write()) })
+    }
+
+    async fn get_flight_info_prepared_statement(
+        &self,
+        query: CommandPreparedStatementQuery,
+        request: Request<FlightDescriptor>,
+    ) -> Answer<Response<FlightInfo>> {
+        let handle = Handle::read(&query.prepared_statement_handle)?;
+        let described = self.describe(&request, handle.sql).await?;
+        info(request, &query, &described.columns)
+    }
+
+    async fn do_get_prepared_statement(
+        &self,
+        query: CommandPreparedStatementQuery,
+        request: Request<Ticket>,
+    ) -> Answer<Response<DataStream>> {
+        self.answer(&request, &query.prepared_statement_handle).await
+    }
+
+    /// `CREATE ROLLUP` and the like; no rows are changed here.
+    async fn do_put_statement_update(
+        &self,
+        update: CommandStatementUpdate,
+        request: Request<PeekableFlightDataStream>,
+    ) -> Answer<i64> {
+        let asker = self.asker(request.metadata(), request.remote_addr())?;
+        let done = async move |queries: Arc<Queries>| {
+            let rows = queries.answer(&asker, &update.query, None).await?;
+            Ok(rows.try_for_each(|_| async { Ok(()) }).await?)
+        };
+        self.run(request.remote_addr(), done).await?;
+        Ok(0)
+    }
+
+    async fn get_flight_info_catalogs(
+        &self,
+        query: CommandGetCatalogs,
+        request: Request<FlightDescriptor>,
+    ) -> Answer<Response<FlightInfo>> {
+        info(request, &query, &query.into_builder().schema())
+    }
+
+    async fn do_get_catalogs(&self, query: CommandGetCatalogs, _: Request<Ticket>) -> Answer<Response<DataStream>> {
+        let mut catalogs = query.into_builder();
+        self.gate.threads()?.sql.games().into_iter().for_each(|game| catalogs.append(game));
+        Ok(relation(catalogs.build()))
+    }
+
+    async fn get_flight_info_schemas(
+        &self,
+        query: CommandGetDbSchemas,
+        request: Request<FlightDescriptor>,
+    ) -> Answer<Response<FlightInfo>> {
+        info(request, &query, &query.clone().into_builder().schema())
+    }
+
+    async fn do_get_schemas(&self, query: CommandGetDbSchemas, _: Request<Ticket>) -> Answer<Response<DataStream>> {
+        let games = self.gate.threads()?.sql.games();
+        let mut schemas = query.into_builder();
+        for game in &games {
+            ["galoo", "public"].iter().for_each(|schema| schemas.append(game, schema));
+        }
+        Ok(relation(schemas.build()))
+    }
+
+    async fn get_flight_info_tables(
+        &self,
+        query: CommandGetTables,
+        request: Request<FlightDescriptor>,
+    ) -> Answer<Response<FlightInfo>> {
+        info(request, &query, &query.clone().into_builder().schema())
+    }
+
+    async fn do_get_tables(&self, query: CommandGetTables, request: Request<Ticket>) -> Answer<Response<DataStream>> {
+        // All games' tables would be a cut of each: the one that is asked for, or else the connection's.
+        let game = match query.catalog.clone().filter(|game| !game.is_empty()) {
+            Some(game) => game,
+            None => self.asker(request.metadata(), None)?.game,
+        };
+        let asked = game.clone();
+        let listed = self.run(request.remote_addr(), |queries| async move { queries.tables(&asked).await }).await?;
+        let mut tables = query.into_builder();
+        for table in listed {
+            let appended = tables.append(&game, &table.schema, &table.name, TABLE, &table.columns);
+            appended.map_err(Status::from)?;
+        }
+        Ok(relation(tables.build()))
+    }
+
+    async fn get_flight_info_table_types(
+        &self,
+        query: CommandGetTableTypes,
+        request: Request<FlightDescriptor>,
+    ) -> Answer<Response<FlightInfo>> {
+        info(request, &query, &query.into_builder().schema())
+    }
+
+    async fn do_get_table_types(
+        &self,
+        query: CommandGetTableTypes,
+        _: Request<Ticket>,
+    ) -> Answer<Response<DataStream>> {
+        let mut types = query.into_builder();
+        types.append(TABLE);
+        Ok(relation(types.build()))
+    }
+
+    async fn get_flight_info_sql_info(
+        &self,
+        query: CommandGetSqlInfo,
+        request: Request<FlightDescriptor>,
+    ) -> Answer<Response<FlightInfo>> {
+        info(request, &query, &query.clone().into_builder(server()?).schema())
+    }
+
+    async fn do_get_sql_info(&self, query: CommandGetSqlInfo, _: Request<Ticket>) -> Answer<Response<DataStream>> {
+        Ok(relation(query.into_builder(server()?).build()))
+    }
+
+    async fn register_sql_info(&self, _: i32, _: &SqlInfo) {}
+}
+
+/// What all tables are called in lists.
+const TABLE: &str = "TABLE";

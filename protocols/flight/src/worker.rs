@@ -1,0 +1,72 @@
+//! Parts of other nodes' queries, run on the threads of this one's queries.
+
+use std::{
+    convert::Infallible,
+    sync::Arc,
+    task::{Context, Poll},
+};
+
+use futures::future::BoxFuture;
+use galoo_node::{Door, transport};
+use tonic::{
+    Status, body::Body, codegen::http, metadata::MetadataMap, server::NamedService, transport::server::TcpConnectInfo,
+};
+use tower::{Service, ServiceExt};
+
+use crate::{QueryGate, QueryThreads};
+
+/// The service of datafusion-distributed, for nodes of the same cluster alone.
+#[derive(Clone)]
+pub(super) struct QueryService {
+    pub(super) door: Arc<Door>,
+    pub(super) gate: QueryGate,
+}
+
+impl NamedService for QueryService {
+    const NAME: &'static str = "worker.WorkerService";
+}
+
+impl QueryService {
+    fn threads(&self, headers: &http::HeaderMap) -> Result<QueryThreads, Status> {
+        self.door.checked(&transport::caller(&MetadataMap::from_headers(headers.clone()))?)?;
+        self.gate.threads().cloned()
+    }
+}
+
+impl Service<http::Request<Body>> for QueryService {
+    type Response = http::Response<Body>;
+    type Error = Infallible;
+    type Future = BoxFuture<'static, Result<Self::Response, Infallible>>;
+
+    fn poll_ready(&mut self, _: &mut Context<'_>) -> Poll<Result<(), Infallible>> {
+        Poll::Ready(Ok(()))
+    }
+
+    fn call(&mut self, request: http::Request<Body>) -> Self::Future {
+        let threads = self.threads(request.headers());
+        let node = request.extensions().get().and_then(TcpConnectInfo::remote_addr);
+        Box::pin(async move {
+            let answer = match threads {
+                // What a call starts to run runs where the call does.
+                Ok(threads) => threads.spawn(node, threads.parts.clone().oneshot(request)).await.ok(),
+                Err(status) => Some(Ok(status.into_http())),
+            };
+            answer.unwrap_or_else(|| Ok(Status::unavailable("the node is stopping").into_http()))
+        })
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use datafusion_distributed::Worker;
+
+    use super::*;
+
+    #[test]
+    fn calls_are_found_under_the_name_that_they_are_sent_to() {
+        fn name<S: NamedService>(_: &S) -> &'static str {
+            S::NAME
+        }
+        assert_eq!(name(&Worker::default().into_worker_server()), QueryService::NAME);
+    }
+}

@@ -1,0 +1,249 @@
+//! The admin service: games, status, checksums.
+
+use galoo_auth::{Verifier, check_user_name};
+use galoo_node::{
+    Config,
+    service::{RequestContext, Service},
+};
+use galoo_proto::{
+    NodeId, ShardId, Token,
+    admin::{
+        AlterGameRequest, AlterGameResponse, CancelMergeRequest, CancelMergeResponse, CancelSplitRequest,
+        CancelSplitResponse, ChecksumRequest, ChecksumResponse, CompactRequest, CompactResponse, CreateGameRequest,
+        CreateGameResponse, DeclarePropertyRequest, DeclarePropertyResponse, DefineFamilyRequest, DefineFamilyResponse,
+        DropFamilyRequest, DropFamilyResponse, DropGameRequest, DropGameResponse, DropUserRequest, DropUserResponse,
+        ForgetPlayerRequest, ForgetPlayerResponse, InitClusterRequest, InitClusterResponse, ListErasuresRequest,
+        ListErasuresResponse, ListFamiliesRequest, ListFamiliesResponse, ListGamesRequest, ListGamesResponse,
+        ListPropertiesRequest, ListPropertiesResponse, ListRollupsRequest, ListRollupsResponse, ListUsersRequest,
+        ListUsersResponse, MergeShardRequest, MergeShardResponse, SetNodeStateRequest, SetNodeStateResponse,
+        SetReplicasRequest, SetReplicasResponse, SetUserRequest, SetUserResponse, SplitShardRequest,
+        SplitShardResponse, StatusRequest, StatusResponse, TopologyRequest, TopologyResponse, TransferLeaderRequest,
+        TransferLeaderResponse, VerifyRollupRequest, VerifyRollupResponse, admin_server::Admin,
+    },
+    meta::AlterGame,
+};
+use tonic::{Request, Response, Status};
+
+/// How long a call that makes a cluster waits for the asked node to serve.
+const START_WAIT: std::time::Duration = std::time::Duration::from_secs(15);
+
+pub(super) struct AdminService(pub(super) Service);
+
+#[tonic::async_trait]
+impl Admin for AdminService {
+    async fn create_game(&self, request: Request<CreateGameRequest>) -> Result<Response<CreateGameResponse>, Status> {
+        let request = request.into_inner();
+        let CreateGameRequest { name, shards, replicas, groups } = &request;
+        let record = self.0.node()?.create_game(name, *shards, *replicas, *groups).await?;
+        Ok(Response::new(CreateGameResponse { game: Some(record.into()) }))
+    }
+
+    async fn alter_game(&self, request: Request<AlterGameRequest>) -> Result<Response<AlterGameResponse>, Status> {
+        let AlterGameRequest { name, events_retention_ms, event_id_window_ms } = request.into_inner();
+        let alter = AlterGame { name, events_retention_ms, event_id_window_ms };
+        let record = self.0.node()?.alter_game(alter).await?;
+        Ok(Response::new(AlterGameResponse { game: Some(record.into()) }))
+    }
+
+    async fn forget_player(
+        &self,
+        request: Request<ForgetPlayerRequest>,
+    ) -> Result<Response<ForgetPlayerResponse>, Status> {
+        self.0.forget_player(RequestContext::of(&request), request.into_inner()).await.map(Response::new)
+    }
+
+    async fn list_erasures(
+        &self,
+        request: Request<ListErasuresRequest>,
+    ) -> Result<Response<ListErasuresResponse>, Status> {
+        Ok(Response::new(self.0.node()?.erasures(&request.into_inner().game).await?))
+    }
+
+    async fn list_rollups(
+        &self,
+        request: Request<ListRollupsRequest>,
+    ) -> Result<Response<ListRollupsResponse>, Status> {
+        Ok(Response::new(self.0.node()?.rollups(&request.into_inner().game).await?))
+    }
+
+    async fn verify_rollup(
+        &self,
+        request: Request<VerifyRollupRequest>,
+    ) -> Result<Response<VerifyRollupResponse>, Status> {
+        Ok(Response::new(self.0.node()?.verify_rollup(&request.into_inner()).await?))
+    }
+
+    async fn list_games(&self, _: Request<ListGamesRequest>) -> Result<Response<ListGamesResponse>, Status> {
+        Ok(Response::new(ListGamesResponse { games: self.0.node()?.games().into_iter().map(Into::into).collect() }))
+    }
+
+    async fn drop_game(&self, request: Request<DropGameRequest>) -> Result<Response<DropGameResponse>, Status> {
+        self.0.node()?.drop_game(&request.into_inner().name).await?;
+        Ok(Response::new(DropGameResponse {}))
+    }
+
+    async fn declare_property(
+        &self,
+        request: Request<DeclarePropertyRequest>,
+    ) -> Result<Response<DeclarePropertyResponse>, Status> {
+        let DeclarePropertyRequest { game, property } = request.into_inner();
+        self.0.node()?.declare_property(&game, property.unwrap_or_default()).await?;
+        Ok(Response::new(DeclarePropertyResponse {}))
+    }
+
+    async fn list_properties(
+        &self,
+        request: Request<ListPropertiesRequest>,
+    ) -> Result<Response<ListPropertiesResponse>, Status> {
+        Ok(Response::new(self.0.node()?.properties(&request.into_inner().game).await?))
+    }
+
+    async fn define_family(
+        &self,
+        request: Request<DefineFamilyRequest>,
+    ) -> Result<Response<DefineFamilyResponse>, Status> {
+        let DefineFamilyRequest { game, family } = request.into_inner();
+        let family = self.0.node()?.define_family(&game, family.unwrap_or_default()).await?;
+        Ok(Response::new(DefineFamilyResponse { family: Some(family) }))
+    }
+
+    async fn list_families(
+        &self,
+        request: Request<ListFamiliesRequest>,
+    ) -> Result<Response<ListFamiliesResponse>, Status> {
+        let families = self.0.node()?.families(&request.into_inner().game).await?;
+        Ok(Response::new(ListFamiliesResponse { families }))
+    }
+
+    async fn drop_family(&self, request: Request<DropFamilyRequest>) -> Result<Response<DropFamilyResponse>, Status> {
+        let DropFamilyRequest { game, name } = request.into_inner();
+        self.0.node()?.drop_family(&game, &name).await?;
+        Ok(Response::new(DropFamilyResponse {}))
+    }
+
+    async fn set_user(&self, request: Request<SetUserRequest>) -> Result<Response<SetUserResponse>, Status> {
+        let SetUserRequest { name, verifier } = request.into_inner();
+        check_user_name(&name).map_err(|error| Status::invalid_argument(error.to_string()))?;
+        let verifier: Verifier =
+            verifier.parse().map_err(|error| Status::invalid_argument(format!("the user's verifier: {error}")))?;
+        self.0.node()?.set_user(&name, &verifier, None).await?;
+        Ok(Response::new(SetUserResponse {}))
+    }
+
+    async fn list_users(&self, _: Request<ListUsersRequest>) -> Result<Response<ListUsersResponse>, Status> {
+        Ok(Response::new(ListUsersResponse { names: self.0.node()?.users().await? }))
+    }
+
+    async fn drop_user(&self, request: Request<DropUserRequest>) -> Result<Response<DropUserResponse>, Status> {
+        self.0.node()?.drop_user(&request.into_inner().name).await?;
+        Ok(Response::new(DropUserResponse {}))
+    }
+
+    async fn status(&self, request: Request<StatusRequest>) -> Result<Response<StatusResponse>, Status> {
+        if self.0.door().begun().is_none() {
+            // A node that waits for its cluster has no more to tell.
+            let Config { grpc, pg, http, .. } = self.0.door().config();
+            let identity = self.0.door().identity();
+            return Ok(Response::new(StatusResponse {
+                version: env!("CARGO_PKG_VERSION").to_owned(),
+                cluster_id: identity.as_ref().map(|identity| identity.cluster_id.clone()).unwrap_or_default(),
+                node_id: identity.map_or(0, |identity| identity.node().0),
+                grpc_addr: grpc.to_string(),
+                pg_addr: pg.to_string(),
+                http_addr: http.to_string(),
+                ..Default::default()
+            }));
+        }
+        let node = self.0.door().starting_node()?;
+        let mut status = node.own_status().await?;
+        if !request.get_ref().local && !RequestContext::of(&request).is_forwarded {
+            node.complete_status(&mut status).await;
+        }
+        Ok(Response::new(status))
+    }
+
+    async fn init_cluster(&self, _: Request<InitClusterRequest>) -> Result<Response<InitClusterResponse>, Status> {
+        let formed = self.0.door().init_cluster().await?;
+        // The nodes start now. Whoever made the cluster wants to use it next; a node that is slow starts all the same.
+        let mut serving = self.0.door().serving();
+        let _ = tokio::time::timeout(START_WAIT, serving.wait_for(|serving| *serving)).await;
+        Ok(Response::new(formed))
+    }
+
+    async fn topology(&self, _: Request<TopologyRequest>) -> Result<Response<TopologyResponse>, Status> {
+        Ok(Response::new(self.0.node()?.topology()))
+    }
+
+    async fn compact(&self, request: Request<CompactRequest>) -> Result<Response<CompactResponse>, Status> {
+        let CompactRequest { game, begin } = request.into_inner();
+        let node = self.0.node()?;
+        if begin {
+            node.begin_compacting(&game).await?;
+        }
+        Ok(Response::new(node.compacting(&game).await?))
+    }
+
+    async fn transfer_leader(
+        &self,
+        request: Request<TransferLeaderRequest>,
+    ) -> Result<Response<TransferLeaderResponse>, Status> {
+        let TransferLeaderRequest { shard, to } = request.into_inner();
+        self.0.node()?.transfer_leader(ShardId(shard), NodeId(to))?;
+        Ok(Response::new(TransferLeaderResponse {}))
+    }
+
+    async fn set_replicas(
+        &self,
+        request: Request<SetReplicasRequest>,
+    ) -> Result<Response<SetReplicasResponse>, Status> {
+        let SetReplicasRequest { shard, nodes } = request.into_inner();
+        self.0.node()?.set_replicas(ShardId(shard), nodes).await?;
+        Ok(Response::new(SetReplicasResponse {}))
+    }
+
+    async fn split_shard(&self, request: Request<SplitShardRequest>) -> Result<Response<SplitShardResponse>, Status> {
+        let SplitShardRequest { shard, start, dry_run } = request.into_inner();
+        let (node, shard) = (self.0.node()?, ShardId(shard));
+        let start = match start {
+            Some(start) => Token(start),
+            None => node.middle(shard).await?,
+        };
+        let planned = if dry_run { None } else { node.plan_split(shard, start).await?.planned };
+        Ok(Response::new(SplitShardResponse { child: planned.map_or(0, |planned| planned.shard), start: start.0 }))
+    }
+
+    async fn cancel_split(
+        &self,
+        request: Request<CancelSplitRequest>,
+    ) -> Result<Response<CancelSplitResponse>, Status> {
+        self.0.node()?.cancel_split(ShardId(request.into_inner().shard)).await?;
+        Ok(Response::new(CancelSplitResponse {}))
+    }
+
+    async fn merge_shard(&self, request: Request<MergeShardRequest>) -> Result<Response<MergeShardResponse>, Status> {
+        let MergeShardRequest { shard, into } = request.into_inner();
+        self.0.node()?.plan_merge(ShardId(shard), ShardId(into)).await?;
+        Ok(Response::new(MergeShardResponse {}))
+    }
+
+    async fn cancel_merge(
+        &self,
+        request: Request<CancelMergeRequest>,
+    ) -> Result<Response<CancelMergeResponse>, Status> {
+        self.0.node()?.cancel_merge(ShardId(request.into_inner().shard)).await?;
+        Ok(Response::new(CancelMergeResponse {}))
+    }
+
+    async fn set_node_state(
+        &self,
+        request: Request<SetNodeStateRequest>,
+    ) -> Result<Response<SetNodeStateResponse>, Status> {
+        let request = request.into_inner();
+        self.0.node()?.set_node_state(NodeId(request.node), request.state()).await?;
+        Ok(Response::new(SetNodeStateResponse {}))
+    }
+
+    async fn checksum(&self, request: Request<ChecksumRequest>) -> Result<Response<ChecksumResponse>, Status> {
+        self.0.checksum(RequestContext::of(&request), request.into_inner()).await.map(Response::new)
+    }
+}

@@ -1,0 +1,171 @@
+//! The `galoo.data.v1.Data` service: appends, player state, scans and streams.
+
+mod calls;
+
+use std::pin::Pin;
+
+use futures::{Stream, StreamExt, TryStreamExt};
+use galoo_node::{
+    NodeError,
+    service::{Pages, PartResult, RequestContext, Service, Watcher},
+};
+use galoo_proto::data::{
+    AnswerBatch, AppendPart, AppendRequest, AppendResponse, CallBatch, CallError, ExportPlayerRequest, GetManyRequest,
+    GetManyResponse, GetRequest, GetResponse, ListProducersRequest, ListProducersResponse, MutateRequest,
+    MutateResponse, PartError, RegisterProducerRequest, RegisterProducerResponse, RollupBucket, ScanGameRequest,
+    ScanPlayerRequest, TailRequest, WatchRollupRequest, append_part, data_server::Data, mutate_response, part_error,
+};
+use tonic::{Request, Response, Status, Streaming};
+
+/// Batches of one append stream that are in flight. Further batches wait in the HTTP/2 flow-control window.
+const STREAM_BATCHES_MAX: usize = 64;
+
+#[derive(Clone)]
+pub(super) struct DataService(pub(super) Service);
+
+impl DataService {
+    async fn append_batch(&self, request: AppendRequest) -> Result<AppendResponse, Status> {
+        let parts = self.0.node()?.append(request).await?;
+        Ok(AppendResponse { parts: parts.into_iter().map(part).collect(), error: None })
+    }
+
+    async fn mutate_player(&self, request: MutateRequest) -> Result<MutateResponse, Status> {
+        let result = match self.0.node()?.mutate(request).await? {
+            Ok(mutated) => mutate_response::Result::Mutated(mutated),
+            Err(rejection) => mutate_response::Result::Rejected(rejection),
+        };
+        Ok(MutateResponse { result: Some(result) })
+    }
+}
+
+fn call_error(status: &Status) -> CallError {
+    CallError { code: status.code().into(), message: status.message().to_owned() }
+}
+
+fn part(result: PartResult) -> AppendPart {
+    let PartResult { shard, events, result } = result;
+    let result = match result {
+        Ok(Ok(appended)) => append_part::Result::Appended(appended),
+        Ok(Err(rejection)) => {
+            use galoo_proto::command::rejection::Reason;
+            let code = if rejection.reason() == Reason::Reroute {
+                part_error::Code::Retry
+            } else {
+                part_error::Code::Rejected
+            };
+            let message = rejection.detail.clone();
+            append_part::Result::Error(PartError { code: code.into(), message, rejection: Some(rejection) })
+        }
+        Err(error) => {
+            let code = match error {
+                NodeError::OutcomeUnknown { .. } => part_error::Code::OutcomeUnknown,
+                _ => part_error::Code::Retry,
+            };
+            append_part::Result::Error(PartError { code: code.into(), message: error.to_string(), rejection: None })
+        }
+    };
+    AppendPart { shard: shard.0, result: Some(result), events: u32::try_from(events).unwrap_or(u32::MAX) }
+}
+
+#[tonic::async_trait]
+impl Data for DataService {
+    async fn append(&self, request: Request<AppendRequest>) -> Result<Response<AppendResponse>, Status> {
+        Ok(Response::new(self.append_batch(request.into_inner()).await?))
+    }
+
+    type AppendStreamStream = Pin<Box<dyn Stream<Item = Result<AppendResponse, Status>> + Send>>;
+
+    async fn append_stream(
+        &self,
+        request: Request<Streaming<AppendRequest>>,
+    ) -> Result<Response<Self::AppendStreamStream>, Status> {
+        let node = self.0.node()?.clone();
+        let mut stopping = self.0.door().stopping();
+        let stopped = async move {
+            let _ = stopping.wait_for(|stopping| *stopping).await;
+        };
+        let requests = request.into_inner().take_until(Box::pin(stopped));
+        // `then` hands batches over one after the other; `buffered` awaits their answers in the same order.
+        let begun = requests.then(move |request| {
+            let node = node.clone();
+            async move { Ok::<_, Status>(node.begin_append(request?).await) }
+        });
+        let answers = begun.map(|begun| async move {
+            Ok(match begun? {
+                Ok(answer) => AppendResponse { parts: answer.await.into_iter().map(part).collect(), error: None },
+                Err(error) => AppendResponse { parts: Vec::new(), error: Some(call_error(&error.into())) },
+            })
+        });
+        Ok(Response::new(Box::pin(answers.buffered(STREAM_BATCHES_MAX))))
+    }
+
+    type CallsStream = Pin<Box<dyn Stream<Item = Result<AnswerBatch, Status>> + Send>>;
+
+    async fn calls(&self, request: Request<Streaming<CallBatch>>) -> Result<Response<Self::CallsStream>, Status> {
+        self.0.node()?;
+        let answers = calls::serve(self.clone(), request.into_inner(), self.0.door().stopping());
+        Ok(Response::new(Box::pin(answers)))
+    }
+
+    async fn mutate(&self, request: Request<MutateRequest>) -> Result<Response<MutateResponse>, Status> {
+        Ok(Response::new(self.mutate_player(request.into_inner()).await?))
+    }
+
+    async fn get(&self, request: Request<GetRequest>) -> Result<Response<GetResponse>, Status> {
+        self.0.get(RequestContext::of(&request), request.into_inner()).await.map(Response::new)
+    }
+
+    async fn get_many(&self, request: Request<GetManyRequest>) -> Result<Response<GetManyResponse>, Status> {
+        self.0.get_many(RequestContext::of(&request), request.into_inner()).await.map(Response::new)
+    }
+
+    type ScanPlayerStream = Pages;
+
+    async fn scan_player(&self, request: Request<ScanPlayerRequest>) -> Result<Response<Pages>, Status> {
+        self.0.scan_player(RequestContext::of(&request), request.into_inner()).await.map(Response::new)
+    }
+
+    type ExportPlayerStream = Pages;
+
+    async fn export_player(&self, request: Request<ExportPlayerRequest>) -> Result<Response<Pages>, Status> {
+        self.0.export_player(RequestContext::of(&request), request.into_inner()).await.map(Response::new)
+    }
+
+    type ScanGameStream = Pages;
+
+    async fn scan_game(&self, request: Request<ScanGameRequest>) -> Result<Response<Pages>, Status> {
+        self.0.scan_game(RequestContext::of(&request), request.into_inner()).await.map(Response::new)
+    }
+
+    type WatchRollupStream = Pin<Box<dyn Stream<Item = Result<RollupBucket, Status>> + Send>>;
+
+    async fn watch_rollup(
+        &self,
+        request: Request<WatchRollupRequest>,
+    ) -> Result<Response<Self::WatchRollupStream>, Status> {
+        let watcher = Watcher::new(self.0.node()?.clone(), request.into_inner()).await?;
+        Ok(Response::new(Box::pin(watcher.buckets(self.0.door().stopping()).map_err(Status::from))))
+    }
+
+    type TailStream = Pages;
+
+    async fn tail(&self, request: Request<TailRequest>) -> Result<Response<Pages>, Status> {
+        self.0.tail(RequestContext::of(&request), request.into_inner()).await.map(Response::new)
+    }
+
+    async fn register_producer(
+        &self,
+        request: Request<RegisterProducerRequest>,
+    ) -> Result<Response<RegisterProducerResponse>, Status> {
+        let request = request.into_inner();
+        let registered_at = self.0.node()?.register_producer(&request.game, &request.producer_id).await?.0;
+        Ok(Response::new(RegisterProducerResponse { registered_at }))
+    }
+
+    async fn list_producers(
+        &self,
+        request: Request<ListProducersRequest>,
+    ) -> Result<Response<ListProducersResponse>, Status> {
+        self.0.list_producers(RequestContext::of(&request), request.into_inner()).await.map(Response::new)
+    }
+}

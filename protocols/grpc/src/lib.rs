@@ -1,0 +1,107 @@
+//! gRPC: the data, admin and peer services, reflection and health.
+//!
+//! All are served from the first moment; health says `SERVING` once clients are let through. Connections that bring Raft's
+//! messages share the port ([`transport::taken_out`]).
+
+mod admin;
+mod data;
+
+use std::{future::Future, sync::Arc, time::Duration};
+
+use galoo_node::{Door, service::Service, transport};
+use galoo_proto::{FILE_DESCRIPTORS, limits::GRPC_MESSAGE_BYTES_MAX};
+use tokio::net::TcpListener;
+use tonic::{
+    Code, Status,
+    body::Body,
+    codegen::http::{self, HeaderValue},
+    service::Routes,
+    transport::{Server, server::TcpIncoming},
+};
+use tonic_health::ServingStatus;
+use tower::util::MapResponseLayer;
+
+/// HTTP/2 flow-control window of a stream: the protocol's default of 64 KiB throttles batches.
+const STREAM_WINDOW_BYTES: u32 = 4 << 20;
+/// HTTP/2 flow-control window of a connection.
+const CONNECTION_WINDOW_BYTES: u32 = 16 << 20;
+/// Calls of one connection that run at once; further ones wait at the client.
+const STREAMS_MAX: u32 = 256;
+/// A connection from which nothing came for so long is asked whether it stands.
+const KEEP_ALIVE: Duration = Duration::from_secs(30);
+
+/// Serves until `stopped` resolves, then waits for running calls. `extra` holds other services that share the port.
+pub async fn serve(
+    door: Arc<Door>,
+    listener: TcpListener,
+    extra: Routes,
+    stopped: impl Future<Output = ()> + Send,
+) -> anyhow::Result<()> {
+    use galoo_proto::{admin::admin_server::AdminServer, data::data_server::DataServer};
+    let data = DataServer::new(data::DataService(Service::new(door.clone())))
+        .max_decoding_message_size(GRPC_MESSAGE_BYTES_MAX)
+        .max_encoding_message_size(GRPC_MESSAGE_BYTES_MAX);
+    let admin = AdminServer::new(admin::AdminService(Service::new(door.clone())));
+    let reflection = || {
+        tonic_reflection::server::Builder::configure()
+            .register_encoded_file_descriptor_set(FILE_DESCRIPTORS)
+            .register_encoded_file_descriptor_set(tonic_health::pb::FILE_DESCRIPTOR_SET)
+    };
+    let (reporter, health) = tonic_health::server::health_reporter();
+    let report = move |status| {
+        let reporter = reporter.clone();
+        async move {
+            for service in ["", "galoo.data.v1.Data", "galoo.admin.v1.Admin"] {
+                reporter.set_service_status(service, status).await;
+            }
+        }
+    };
+    report(ServingStatus::NotServing).await;
+    let (mut serving, serves) = (door.serving(), report.clone());
+    tokio::spawn(async move {
+        if serving.wait_for(|serving| *serving).await.is_ok() {
+            serves(ServingStatus::Serving).await;
+        }
+    });
+    let connections = TcpIncoming::from(listener).with_nodelay(Some(true)).with_keepalive(Some(KEEP_ALIVE));
+    Server::builder()
+        .layer(MapResponseLayer::new(blames_caller))
+        .initial_stream_window_size(STREAM_WINDOW_BYTES)
+        .initial_connection_window_size(CONNECTION_WINDOW_BYTES)
+        .max_concurrent_streams(STREAMS_MAX)
+        .http2_keepalive_interval(Some(KEEP_ALIVE))
+        .add_routes(extra)
+        .add_service(health)
+        .add_service(reflection().build_v1()?)
+        .add_service(reflection().build_v1alpha()?)
+        .add_service(data)
+        .add_service(admin)
+        .add_service(transport::peer_service(door.clone()))
+        .serve_with_incoming_shutdown(transport::taken_out(door, connections), async {
+            stopped.await;
+            report(ServingStatus::NotServing).await;
+        })
+        .await?;
+    Ok(())
+}
+
+/// What tonic says of a request that does not decode, and of one over [`GRPC_MESSAGE_BYTES_MAX`], as it stands in a header.
+const UNDECODABLE: &str = "failed%20to%20decode%20Protobuf%20message";
+const TOO_LARGE: &str = "Error,%20decoded%20message%20length%20too%20large:";
+
+/// A request that does not decode (a text that is not UTF-8) is `INVALID_ARGUMENT`: tonic calls it `INTERNAL`, which
+/// clients try again. One that is too large is so too, and is called what it is.
+fn blames_caller(mut response: http::Response<Body>) -> http::Response<Body> {
+    let headers = response.headers_mut();
+    let Some(said) = headers.get(Status::GRPC_MESSAGE).and_then(|message| message.to_str().ok()) else {
+        return response;
+    };
+    let named = said.strip_prefix(TOO_LARGE).map(|sizes| format!("request%20is%20too%20large:{sizes}"));
+    if said.starts_with(UNDECODABLE) || named.is_some() {
+        headers.insert(Status::GRPC_STATUS, HeaderValue::from(Code::InvalidArgument as i32));
+    }
+    if let Some(named) = named.and_then(|named| HeaderValue::try_from(named).ok()) {
+        headers.insert(Status::GRPC_MESSAGE, named);
+    }
+    response
+}

@@ -1,0 +1,90 @@
+//! HTTP: metrics for Prometheus at `/metrics`, liveness at `/healthz`, and rollups as they change, for web pages:
+//! `/games/GAME/rollups/TABLE/live` sends each bucket as a server-sent event
+//! (<https://html.spec.whatwg.org/multipage/server-sent-events.html>).
+
+use std::{convert::Infallible, future::Future, sync::Arc};
+
+use axum::{
+    Router,
+    extract::{Path, RawQuery, State},
+    http::{HeaderMap, HeaderValue, StatusCode, header::ACCESS_CONTROL_ALLOW_ORIGIN},
+    response::{
+        Sse,
+        sse::{Event, KeepAlive},
+    },
+    routing::get,
+};
+use futures::{Stream, StreamExt};
+use galoo_node::{Door, NodeError, service::Watcher};
+use galoo_proto::{
+    data::{RollupBucket, WatchRollupRequest},
+    json::bucket_json,
+};
+use metrics_exporter_prometheus::PrometheusHandle;
+use serde_json::json;
+use tokio::net::TcpListener;
+use tonic::{Code, Status};
+
+/// The state of the request handlers.
+#[derive(Clone)]
+struct Context {
+    door: Arc<Door>,
+    allow_origin: Option<HeaderValue>,
+}
+
+/// Serves until `stopped` resolves. `allow_origin` is the value of the `Access-Control-Allow-Origin` response header.
+pub async fn serve(
+    door: Arc<Door>,
+    listener: TcpListener,
+    metrics: PrometheusHandle,
+    allow_origin: Option<HeaderValue>,
+    stopped: impl Future<Output = ()> + Send + 'static,
+) -> std::io::Result<()> {
+    let routes = Router::new()
+        .route("/healthz", get(|| async { "ok\n" }))
+        .route("/metrics", get(move || async move { metrics.render() }))
+        .route("/games/{game}/rollups/{table}/live", get(live))
+        .with_state(Context { door, allow_origin });
+    axum::serve(listener, routes).with_graceful_shutdown(stopped).await
+}
+
+/// What a web page is told of a call that failed.
+fn refusal(status: &Status) -> (StatusCode, String) {
+    let code = match status.code() {
+        Code::NotFound => StatusCode::NOT_FOUND,
+        Code::InvalidArgument | Code::FailedPrecondition => StatusCode::BAD_REQUEST,
+        Code::Unavailable | Code::ResourceExhausted => StatusCode::SERVICE_UNAVAILABLE,
+        _ => StatusCode::INTERNAL_SERVER_ERROR,
+    };
+    (code, format!("{}\n", status.message()))
+}
+
+/// Sends a rollup's buckets, from the time of `?from_ms=` on.
+async fn live(
+    State(Context { door, allow_origin }): State<Context>,
+    Path((game, table)): Path<(String, String)>,
+    RawQuery(query): RawQuery,
+) -> Result<(HeaderMap, Sse<impl Stream<Item = Result<Event, Infallible>>>), (StatusCode, String)> {
+    let from_ms = match query.as_deref() {
+        None | Some("") => None,
+        Some(query) => {
+            let from_ms = query.strip_prefix("from_ms=").and_then(|text| text.parse().ok());
+            let said = || format!("{query:?}: it must be from_ms=, and a time in Unix milliseconds\n");
+            Some(from_ms.ok_or_else(|| (StatusCode::BAD_REQUEST, said()))?)
+        }
+    };
+    let node = door.node().map_err(|status| refusal(&status))?.clone();
+    let watcher = Watcher::new(node, WatchRollupRequest { game, table, from_ms }).await;
+    let watcher = watcher.map_err(|error| refusal(&error.into()))?;
+    let events = watcher.buckets(door.stopping()).map(|bucket| Ok(event(bucket)));
+    let headers = allow_origin.into_iter().map(|origin| (ACCESS_CONTROL_ALLOW_ORIGIN, origin)).collect();
+    Ok((headers, Sse::new(events).keep_alive(KeepAlive::default())))
+}
+
+/// A bucket, or why no more follows.
+fn event(bucket: Result<RollupBucket, NodeError>) -> Event {
+    match bucket {
+        Ok(RollupBucket { bucket_ms, rows }) => Event::default().event("bucket").data(bucket_json(bucket_ms, &rows)),
+        Err(error) => Event::default().event("failed").data(json!({"message": error.to_string()}).to_string()),
+    }
+}

@@ -1,0 +1,306 @@
+//! From record batches to rows on the wire.
+//!
+//! Each column has a wire type, fixed when the statement is described: what `arrow-pg` encodes right is left to it; small
+//! and large variants are widened to a neighbour that Postgres has (an `Int8` is a `smallint`); a `UInt64` is a `bigint`, as
+//! clients expect of counts and positions, and a value that does not fit is an error (22003) that names the way out, never
+//! a wrapped number; what Postgres has no type for (maps, structs, lists of lists) is sent as text. Nulls are written here, since
+//! `arrow-pg` forgets them in intervals, and the commonest values in [`text`], since it takes its time over them.
+
+use std::fmt::Display;
+use std::sync::Arc;
+
+use arrow_pg::datatypes::field_into_pg_type;
+use arrow_pg::encoder::encode_value;
+use bytes::{BufMut, BytesMut};
+use datafusion::arrow::array::{Array, ArrayRef, AsArray, RecordBatch, StringArray};
+use datafusion::arrow::compute::{CastOptions, can_cast_types, cast_with_options};
+use datafusion::arrow::datatypes::{DataType, Decimal128Type, Decimal256Type, DecimalType};
+use datafusion::arrow::error::ArrowError;
+use datafusion::arrow::util::display::{ArrayFormatter, FormatOptions};
+use datafusion::execution::SendableRecordBatchStream;
+use futures::StreamExt;
+use galoo_sql::Columns;
+use galoo_sql::SqlError;
+use galoo_sql::copy::Copy;
+use galoo_sql::plan::Parsed;
+use pgwire::api::Type;
+use pgwire::api::results::{DataRowEncoder, FieldFormat, FieldInfo};
+
+use super::copy::{CopyEncoder, value_formats};
+use super::link::{Failure, Link, Sender};
+use super::numeric::Numeric;
+use super::text;
+use super::wire::{codec_error, violation};
+
+/// What stands for the length of a value that is null.
+const NULL: i32 = -1;
+
+/// Returns the format codes of a query's columns: those that `Bind` requested, unless the query is a `COPY`.
+pub(super) fn result_formats<'a>(parsed: &Parsed, requested: &'a [i16]) -> &'a [i16] {
+    match &parsed.copy {
+        Some(copy) => value_formats(copy),
+        None => requested,
+    }
+}
+
+/// Converts result columns to the fields of a `RowDescription` message.
+pub(super) trait Describe {
+    /// Describes the columns in the formats that a `Bind` asked for: none, one for all, or one each.
+    fn describe(&self, formats: &[i16]) -> Result<Arc<Vec<FieldInfo>>, SqlError>;
+}
+
+impl Describe for Columns {
+    fn describe(&self, formats: &[i16]) -> Result<Arc<Vec<FieldInfo>>, SqlError> {
+        if formats.len() > 1 && formats.len() != self.fields.len() {
+            return Err(violation(format!(
+                "bind message has {} result formats but query has {} columns",
+                formats.len(),
+                self.fields.len()
+            )));
+        }
+        let described = self.fields.iter().enumerate().map(|(index, field)| {
+            let code = formats.get(index).or(formats.first()).copied().unwrap_or(0);
+            let kind = match field.data_type() {
+                DataType::Decimal256(..) => Type::NUMERIC,
+                DataType::List(element) if self.has_oid_lists && *element.data_type() == DataType::Int32 => {
+                    Type::OID_ARRAY
+                }
+                _ => field_into_pg_type(field).unwrap_or(Type::TEXT),
+            };
+            FieldInfo::new(field.name().clone(), None, None, kind, FieldFormat::from(code))
+        });
+        Ok(Arc::new(described.collect()))
+    }
+}
+
+/// Casts a batch's column to its wire type; text is the last resort.
+fn to_wire(array: &ArrayRef, kind: &DataType) -> Result<ArrayRef, SqlError> {
+    if array.data_type() == kind {
+        return Ok(array.clone());
+    }
+    let is_nested = matches!(array.data_type(), DataType::Struct(_) | DataType::Map(..) | DataType::Union(..));
+    let is_list_as_text = *kind == DataType::Utf8 && array.data_type().is_nested();
+    if !is_nested && !is_list_as_text && can_cast_types(array.data_type(), kind) {
+        let options = CastOptions { safe: false, ..CastOptions::default() };
+        return cast_with_options(array, kind, &options).map_err(|error| match (array.data_type(), error) {
+            (DataType::UInt64, ArrowError::CastError(text)) => {
+                SqlError::new("22003", format!("bigint out of range: {text}")).with_hint("cast the column to numeric")
+            }
+            (_, error) => error.into(),
+        });
+    }
+    let options = FormatOptions::default();
+    let formatter = ArrayFormatter::try_new(array.as_ref(), &options)?;
+    let texts = (0..array.len())
+        .map(|row| if array.is_null(row) { Ok(None) } else { formatter.value(row).try_to_string().map(Some) });
+    Ok(Arc::new(texts.collect::<Result<StringArray, _>>()?))
+}
+
+/// A result that is being read.
+pub(super) struct Cursor {
+    columns: Columns,
+    fields: Arc<Vec<FieldInfo>>,
+    stream: SendableRecordBatchStream,
+    batch: Vec<(ArrayRef, Option<text::Put>)>,
+    next_row: usize,
+    copy: Option<CopyEncoder>,
+    /// Rows that were sent, and how many may be.
+    sent: usize,
+    rows_max: usize,
+}
+
+/// How far a cursor got.
+#[derive(Debug, PartialEq, Eq)]
+pub(super) enum Progress {
+    /// All rows are sent; the number counts those of this call.
+    Done(usize),
+    /// The wanted number of rows is sent.
+    Suspended,
+}
+
+impl Cursor {
+    pub(super) fn new(columns: Columns, fields: Arc<Vec<FieldInfo>>, stream: SendableRecordBatchStream) -> Self {
+        Self { columns, fields, stream, batch: Vec::new(), next_row: 0, copy: None, sent: 0, rows_max: usize::MAX }
+    }
+
+    /// Ends with an error behind so many rows.
+    pub(super) fn limited(self, rows_max: usize) -> Self {
+        Self { rows_max, ..self }
+    }
+
+    /// Sends the rows as a file, if it is said how.
+    pub(super) fn copying(self, copy: Option<Copy>) -> Self {
+        Self { copy: copy.map(CopyEncoder), ..self }
+    }
+
+    /// The columns as they are described to the client.
+    pub(super) fn fields(&self) -> &[FieldInfo] {
+        &self.fields
+    }
+
+    /// Sends up to `rows_max` rows. Memory: one batch, and the outbox' limit or one row, whichever is more.
+    pub(super) async fn send(
+        &mut self,
+        link: &mut Link,
+        sender: &mut Sender,
+        rows_max: usize,
+    ) -> Result<Progress, Failure> {
+        let mut encoder = DataRowEncoder::new(self.fields.clone());
+        let mut values = BytesMut::new();
+        let mut sent = 0;
+        // A file is sent in one piece.
+        let rows_max = if self.copy.is_some() { usize::MAX } else { rows_max };
+        let mut head = BytesMut::new();
+        if let Some(copy) = &self.copy {
+            sender.outbox.copy_begins(copy.value_formats()[0], self.fields.len());
+            copy.begin(self.fields.iter().map(FieldInfo::name), &mut head);
+            // Drivers read a binary file's head with what follows it, and a text's lines one by one.
+            if !copy.is_binary() {
+                sender.outbox.copy_data(|out| out.put(head.split()));
+            }
+        }
+        loop {
+            while self.next_row >= self.rows_here() {
+                let stream = &mut self.stream;
+                let next = link.guard(async { Ok(stream.next().await.transpose().map_err(SqlError::from)?) }).await?;
+                match next {
+                    Some(batch) => self.take(&batch)?,
+                    None => {
+                        if let Some(copy) = &self.copy {
+                            sender.outbox.copy_data(|out| {
+                                out.put(head.split());
+                                copy.end(out);
+                            });
+                            sender.outbox.copy_done();
+                        }
+                        return Ok(Progress::Done(sent));
+                    }
+                }
+            }
+            if sent == rows_max {
+                return Ok(Progress::Suspended);
+            }
+            if self.sent == self.rows_max && self.copy.is_none() {
+                let message = format!("an answer has at most {} rows here", self.rows_max);
+                return Err(SqlError::new("54000", message).with_hint("use LIMIT, or COPY (query) TO STDOUT").into());
+            }
+            self.sent += 1;
+            values.clear();
+            self.encode_row(&mut values, &mut encoder)?;
+            let count = self.fields.len();
+            match &self.copy {
+                Some(copy) => sender.outbox.copy_data(|out| {
+                    out.put(head.split());
+                    copy.row(count, &values, out);
+                }),
+                None => sender.outbox.data_row(count, &values),
+            }
+            self.next_row += 1;
+            sent += 1;
+            if sender.is_full() {
+                link.guard(sender.flush()).await?;
+            }
+        }
+    }
+
+    fn rows_here(&self) -> usize {
+        // A result without columns is sent without rows.
+        self.batch.first().map_or(0, |(array, _)| array.len())
+    }
+
+    fn take(&mut self, batch: &RecordBatch) -> Result<(), SqlError> {
+        if batch.num_columns() != self.columns.fields.len() {
+            return Err(SqlError::new(
+                "0A000",
+                format!("result has {} columns but {} were described", batch.num_columns(), self.columns.fields.len()),
+            ));
+        }
+        let columns = batch.columns().iter().zip(&self.columns.fields).zip(self.fields.iter());
+        let columns = columns.map(|((array, field), info)| {
+            to_wire(array, field.data_type()).map(|array| (array.clone(), text::writer(&array, field, info)))
+        });
+        self.batch = columns.collect::<Result<_, _>>()?;
+        self.next_row = 0;
+        Ok(())
+    }
+
+    /// Appends the values of the next row, each with its length. `encoder` is for those that [`text`] leaves alone.
+    fn encode_row(&mut self, values: &mut BytesMut, encoder: &mut DataRowEncoder) -> Result<(), SqlError> {
+        let row = self.next_row;
+        for (((array, writer), field), info) in self.batch.iter_mut().zip(&self.columns.fields).zip(self.fields.iter())
+        {
+            if writer.as_mut().is_some_and(|put| put(values, row)) {
+                continue;
+            }
+            if array.is_null(row) {
+                values.put_i32(NULL);
+                continue;
+            }
+            match array.data_type() {
+                DataType::Decimal128(precision, scale) => {
+                    let value = array.as_primitive::<Decimal128Type>().value(row);
+                    put(encoder, info, &number(Decimal128Type::format_decimal(value, *precision, *scale)))?;
+                }
+                DataType::Decimal256(precision, scale) => {
+                    let value = array.as_primitive::<Decimal256Type>().value(row);
+                    put(encoder, info, &number(Decimal256Type::format_decimal(value, *precision, *scale)))?;
+                }
+                _ => encode_value(encoder, array, row, field, info).map_err(codec_error)?,
+            }
+            values.put_slice(&encoder.take_row().data);
+        }
+        Ok(())
+    }
+}
+
+fn number(value: impl Display) -> Option<Numeric> {
+    Some(Numeric(value.to_string()))
+}
+
+fn put(encoder: &mut DataRowEncoder, info: &FieldInfo, value: &Option<Numeric>) -> Result<(), SqlError> {
+    encoder
+        .encode_field_with_type_and_format(value, info.datatype(), info.format(), info.format_options())
+        .map_err(codec_error)
+}
+
+#[cfg(test)]
+mod tests {
+    use datafusion::arrow::datatypes::{Field, Schema, TimeUnit};
+    use galoo_sql::plan::OutputNames;
+
+    use super::*;
+
+    fn list_of(inner: DataType) -> DataType {
+        DataType::new_list(inner, true)
+    }
+
+    #[test]
+    fn every_type_has_a_wire_type_that_postgres_knows() {
+        let text = || Field::new("f", DataType::Utf8, true);
+        let cases = [
+            (DataType::Int8, Type::INT2),
+            (DataType::UInt64, Type::INT8),
+            (DataType::Decimal256(70, 2), Type::NUMERIC),
+            (DataType::Dictionary(Box::new(DataType::Int32), Box::new(DataType::Utf8View)), Type::TEXT),
+            (DataType::Timestamp(TimeUnit::Millisecond, None), Type::TIMESTAMP),
+            (DataType::Timestamp(TimeUnit::Nanosecond, Some("Europe/Rome".into())), Type::TIMESTAMPTZ),
+            (DataType::Struct(vec![text()].into()), Type::TEXT),
+            (list_of(DataType::Int64), Type::INT8_ARRAY),
+            (list_of(list_of(DataType::Int64)), Type::TEXT),
+            (DataType::Null, Type::TEXT),
+        ];
+        for (kind, wire) in cases {
+            let columns =
+                Columns::new(&Schema::new(vec![Field::new("c", kind.clone(), true)]), &OutputNames::default());
+            let described = columns.describe(&[]).unwrap();
+            assert_eq!(*described[0].datatype(), wire, "{kind}");
+        }
+    }
+
+    #[test]
+    fn the_number_of_formats_must_fit() {
+        let columns = Columns::new(&Schema::new(vec![Field::new("c", DataType::Int64, true)]), &OutputNames::default());
+        assert_eq!(columns.describe(&[0, 1]).unwrap_err().code, "08P01");
+        assert_eq!(columns.describe(&[1]).unwrap()[0].format(), FieldFormat::Binary);
+    }
+}

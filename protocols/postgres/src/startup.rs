@@ -1,0 +1,296 @@
+//! From the first byte to the first `ReadyForQuery`.
+//!
+//! A client may first ask for encryption: by TLS, if the node has a certificate, and never by GSS. Then it sends a startup message or a
+//! cancel request. Once it is let in ([`login`]) it learns whether its database is there, which must be a game or one of the empty
+//! ones that tools connect to first. A client that asks for a protocol newer than 3.0 is told 3.0.
+
+use std::collections::BTreeMap;
+use std::net::SocketAddr;
+use std::time::Duration;
+
+use bytes::{Buf, BytesMut};
+use galoo_auth::Tls;
+use galoo_sql::EMPTY_DATABASES;
+use galoo_sql::SqlError;
+use galoo_sql::session::{REPORTED_AT_STARTUP, Settings};
+use tokio::io::{AsyncRead, AsyncReadExt, AsyncWrite, AsyncWriteExt};
+use tokio::net::TcpStream;
+use tokio::sync::OwnedSemaphorePermit;
+use tokio_rustls::TlsAcceptor;
+
+use super::link::Stream;
+use super::wire::{Outbox, violation};
+use super::{Shared, login};
+
+/// Time for a startup. Over it the connection is closed.
+const STARTUP_TIMEOUT: Duration = Duration::from_secs(10);
+
+/// Bytes of a startup message, as in Postgres. Over it the connection is closed.
+pub(super) const STARTUP_BYTES_MAX: usize = 10_000;
+
+/// Requests for encryption before a startup message, one of each kind. Over it the connection is closed.
+const ENCRYPTION_REQUESTS_MAX: usize = 2;
+
+const CANCEL_CODE: u32 = 80_877_102;
+const TLS_CODE: u32 = 80_877_103;
+const GSS_CODE: u32 = 80_877_104;
+
+/// A client that has introduced itself.
+pub(super) struct Client {
+    pub(super) user: String,
+    pub(super) database: String,
+    pub(super) is_game: bool,
+    pub(super) settings: Settings,
+    /// Its place among the connections.
+    pub(super) room: OwnedSemaphorePermit,
+    /// What it sent after its startup message.
+    pub(super) inbox: BytesMut,
+    /// What it must be told before all else.
+    pub(super) outbox: Outbox,
+}
+
+/// Reads up to the startup message, and lets the client in. `None` means that the connection has done what it was for, or has failed, and
+/// its client has been told all that there is.
+pub(super) async fn greet(socket: TcpStream, peer: SocketAddr, shared: &Shared) -> Option<(Client, Stream)> {
+    let greeting = async {
+        let (mut stream, startup) = hear(socket, shared).await?;
+        let enter = async {
+            let mut startup = startup?;
+            login::admit(&mut stream, &mut startup, peer, shared).await?;
+            let room = shared.room.clone().try_acquire_owned().map_err(|_| {
+                let max = shared.sql.limits.connections_max;
+                SqlError::new("53300", format!("sorry, too many clients already: the limit is {max}"))
+            })?;
+            introduce(startup, room, shared)
+        };
+        let client = enter.await;
+        Some((client, stream))
+    };
+    match tokio::time::timeout(STARTUP_TIMEOUT, greeting).await.ok()?? {
+        (Ok(client), stream) => Some((client, stream)),
+        (Err(error), mut stream) => {
+            tell(&mut stream, &error).await;
+            None
+        }
+    }
+}
+
+async fn tell(stream: &mut Stream, error: &SqlError) {
+    let mut outbox = Outbox::default();
+    outbox.error("FATAL", error);
+    let _ = tokio::time::timeout(STARTUP_TIMEOUT, async {
+        stream.write_all(&outbox.bytes).await?;
+        stream.shutdown().await
+    })
+    .await;
+}
+
+/// What a client wants of a connection.
+enum Wish {
+    /// To go on encrypted, as it has been told to.
+    Encryption(TlsAcceptor),
+    /// To ask.
+    Startup(Startup),
+    /// Nothing more: it is gone, or what it wanted is done.
+    Nothing,
+}
+
+/// A startup message, with what came after it and what is to be answered first.
+pub(super) struct Startup {
+    parameters: BTreeMap<String, String>,
+    pub(super) inbox: BytesMut,
+    pub(super) outbox: Outbox,
+}
+
+impl Startup {
+    fn new(minor: u32, mut parameters: BTreeMap<String, String>, inbox: BytesMut) -> Self {
+        let mut outbox = Outbox::default();
+        let unknown: Vec<_> = parameters.extract_if(.., |name, _| name.starts_with("_pq_.")).collect();
+        if minor > 0 || !unknown.is_empty() {
+            let unknown: Vec<&str> = unknown.iter().map(|(name, _)| name.as_str()).collect();
+            outbox.protocol_version(&unknown);
+        }
+        Self { parameters, inbox, outbox }
+    }
+
+    /// Whom the client says to be.
+    pub(super) fn user(&self) -> Result<&str, SqlError> {
+        let user = self.parameters.get("user").map(String::as_str);
+        user.ok_or_else(|| SqlError::new("28000", "no user name specified in startup packet"))
+    }
+}
+
+/// Reads up to the startup message, over TLS if the client wants that. `None`: it is gone, or what it wanted is done.
+async fn hear(mut socket: TcpStream, shared: &Shared) -> Option<(Stream, Result<Startup, SqlError>)> {
+    let (stream, wish) = match read_wish(&mut socket, shared, shared.tls.as_deref()).await {
+        Ok(Wish::Encryption(acceptor)) => {
+            let mut channel = acceptor.accept(socket).await.ok()?;
+            let wish = read_wish(&mut channel, shared, None).await;
+            (Stream::Right(Box::new(channel)), wish)
+        }
+        wish => (Stream::Left(socket), wish),
+    };
+    match wish {
+        Ok(Wish::Startup(startup)) => Some((stream, Ok(startup))),
+        Ok(_) => None,
+        Err(error) => Some((stream, Err(error))),
+    }
+}
+
+async fn read_wish(
+    stream: &mut (impl AsyncRead + AsyncWrite + Unpin),
+    shared: &Shared,
+    tls: Option<&Tls>,
+) -> Result<Wish, SqlError> {
+    let mut inbox = BytesMut::new();
+    for _ in 0..=ENCRYPTION_REQUESTS_MAX {
+        let Some((code, mut body)) = read_packet(stream, &mut inbox).await? else {
+            return Ok(Wish::Nothing);
+        };
+        match code {
+            TLS_CODE | GSS_CODE => {
+                // Bytes sent ahead of the answer could only be an attack on the upgrade (CVE-2021-23222).
+                if !inbox.is_empty() {
+                    return Err(violation("received unencrypted data after an encryption request"));
+                }
+                let tls = tls.filter(|_| code == TLS_CODE);
+                if stream.write_all(if tls.is_some() { b"S" } else { b"N" }).await.is_err() {
+                    return Ok(Wish::Nothing);
+                }
+                if let Some(tls) = tls {
+                    return Ok(Wish::Encryption(tls.acceptor()));
+                }
+            }
+            CANCEL_CODE => {
+                if body.len() == 8 {
+                    let (pid, secret) = (body.get_i32(), body.get_i32());
+                    shared.sql.activity.stop(pid, Some(secret));
+                }
+                return Ok(Wish::Nothing);
+            }
+            code if code >> 16 == 3 => {
+                return Ok(Wish::Startup(Startup::new(code & 0xffff, parameters(&body)?, inbox)));
+            }
+            code => {
+                let (major, minor) = (code >> 16, code & 0xffff);
+                return Err(SqlError::new(
+                    "0A000",
+                    format!("unsupported frontend protocol {major}.{minor}: server supports 3.0"),
+                ));
+            }
+        }
+    }
+    Err(violation("too many encryption requests"))
+}
+
+/// Reads a packet without a tag: its code and the rest of it. `None` is the end of the connection.
+async fn read_packet(
+    stream: &mut (impl AsyncRead + Unpin),
+    inbox: &mut BytesMut,
+) -> Result<Option<(u32, BytesMut)>, SqlError> {
+    loop {
+        if let Some(length) = inbox.first_chunk::<4>() {
+            let length = u32::from_be_bytes(*length) as usize;
+            if !(8..=STARTUP_BYTES_MAX).contains(&length) {
+                return Err(violation(format!("invalid length of startup packet: {length}")));
+            }
+            if inbox.len() >= length {
+                let mut packet = inbox.split_to(length);
+                packet.advance(4);
+                let code = packet.get_u32();
+                return Ok(Some((code, packet)));
+            }
+        }
+        match stream.read_buf(inbox).await {
+            Ok(0) | Err(_) => return Ok(None),
+            Ok(_) => {}
+        }
+    }
+}
+
+/// Reads pairs of names and values, each ended by a zero byte, with one more zero byte at the end.
+fn parameters(body: &[u8]) -> Result<BTreeMap<String, String>, SqlError> {
+    let mut parameters = BTreeMap::new();
+    let text =
+        std::str::from_utf8(body).map_err(|_| SqlError::new("22021", "invalid byte sequence for encoding \"UTF8\""))?;
+    let mut parts = text.split('\0');
+    loop {
+        match (parts.next(), parts.next()) {
+            (Some(name), Some(value)) if !name.is_empty() => {
+                parameters.insert(name.to_owned(), value.to_owned());
+            }
+            (Some(""), Some("")) => return Ok(parameters),
+            _ => return Err(violation("invalid startup packet layout: expected terminator as last byte")),
+        }
+    }
+}
+
+fn introduce(startup: Startup, room: OwnedSemaphorePermit, shared: &Shared) -> Result<Client, SqlError> {
+    let user = startup.user()?.to_owned();
+    let Startup { mut parameters, inbox, mut outbox } = startup;
+    parameters.remove("user");
+    let database = parameters.remove("database").filter(|name| !name.is_empty()).unwrap_or_else(|| user.clone());
+    if parameters.remove("replication").is_some_and(|value| !["false", "off", "no", "0"].contains(&value.as_str())) {
+        return Err(SqlError::new("0A000", "replication is not supported by galoo"));
+    }
+    let is_game = shared.sql.backend.games().contains(&database);
+    if !is_game && !EMPTY_DATABASES.contains(&database.as_str()) {
+        return Err(SqlError::new("3D000", format!("database \"{database}\" does not exist"))
+            .with_hint("a database is a game: connect to postgres and list them with \\l"));
+    }
+    let mut settings = Settings::default();
+    settings.set_at_startup("statement_timeout", &shared.sql.limits.statement_timeout.as_millis().to_string())?;
+    for (name, value) in options(&parameters.remove("options").unwrap_or_default()) {
+        settings.set_at_startup(&name, &value)?;
+    }
+    for (name, value) in &parameters {
+        settings.set_at_startup(name, value)?;
+    }
+    outbox.authentication_ok();
+    for name in REPORTED_AT_STARTUP {
+        outbox.parameter_status(name, &settings.get(name).unwrap_or_default());
+    }
+    outbox.parameter_status("session_authorization", &user);
+    Ok(Client { user, database, is_game, settings, room, inbox, outbox })
+}
+
+/// Reads `-c name=value` and `--name=value`; a backslash keeps a space in a value.
+fn options(text: &str) -> Vec<(String, String)> {
+    let mut words = vec![String::new()];
+    let mut chars = text.chars();
+    while let Some(char) = chars.next() {
+        match char {
+            '\\' => words.last_mut().into_iter().for_each(|word| word.extend(chars.next())),
+            char if char.is_whitespace() => words.push(String::new()),
+            char => words.last_mut().into_iter().for_each(|word| word.push(char)),
+        }
+    }
+    let pair = |word: &str| {
+        let word = word.strip_prefix("-c").or(word.strip_prefix("--")).unwrap_or(word);
+        word.split_once('=').map(|(name, value)| (name.replace('-', "_"), value.to_owned()))
+    };
+    words.iter().filter_map(|word| pair(word)).collect()
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn options_are_read_as_libpq_sends_them() {
+        let pair = |name: &str, value: &str| (name.to_owned(), value.to_owned());
+        assert_eq!(
+            options("-c statement_timeout=5s -csearch_path=a\\ b --work-mem=1MB"),
+            [pair("statement_timeout", "5s"), pair("search_path", "a b"), pair("work_mem", "1MB")]
+        );
+        assert!(options("").is_empty());
+    }
+
+    #[test]
+    fn a_startup_message_must_end() {
+        assert_eq!(parameters(b"user\0ann\0\0").unwrap().get("user").map(String::as_str), Some("ann"));
+        for broken in [&b"user\0ann\0"[..], b"user\0", b"user", b""] {
+            assert_eq!(parameters(broken).unwrap_err().code, "08P01", "{broken:?}");
+        }
+    }
+}

@@ -1,0 +1,244 @@
+//! The values that most results are made of, as text: integers, booleans, texts, and times.
+//!
+//! What is written is what `arrow-pg` writes, without its formatters: those cost more than finding a row of a rollup. Only times
+//! end as in Postgres, with the last digit that is not 0. Everything else, and every binary value, is left to it.
+
+use bytes::BytesMut;
+use datafusion::arrow::array::{Array, ArrayRef, AsArray};
+use datafusion::arrow::datatypes::{
+    ArrowPrimitiveType, ArrowTimestampType, DataType, Field, Int16Type, Int32Type, Int64Type, TimeUnit,
+    TimestampMicrosecondType, TimestampMillisecondType, TimestampNanosecondType, TimestampSecondType,
+};
+use pgwire::api::results::{FieldFormat, FieldInfo};
+
+const DAY_MINUTES: i64 = 1_440;
+
+/// The zone of all times that have one.
+const UTC: &str = "+00:00";
+
+/// Appends the value of a row with its length. Returns false, and appends nothing, if it is null or left to others.
+pub(super) type Put = Box<dyn FnMut(&mut BytesMut, usize) -> bool + Send + Sync>;
+
+/// Returns what writes the values of a column, if they are of these kinds: its type is looked at once, and not for every row.
+pub(super) fn writer(array: &ArrayRef, field: &Field, info: &FieldInfo) -> Option<Put> {
+    // A mark on a field gives its values a form of their own.
+    if info.format() != FieldFormat::Text || !field.metadata().is_empty() {
+        return None;
+    }
+    Some(match array.data_type() {
+        DataType::Utf8 => each(array.as_string::<i32>(), |out, texts, row| put_text(out, texts.value(row))),
+        DataType::Utf8View => each(array.as_string_view(), |out, texts, row| put_text(out, texts.value(row))),
+        DataType::Boolean => {
+            each(array.as_boolean(), |out, all, row| put_text(out, if all.value(row) { "t" } else { "f" }))
+        }
+        DataType::Int16 => integers::<Int16Type>(array),
+        DataType::Int32 => integers::<Int32Type>(array),
+        DataType::Int64 => integers::<Int64Type>(array),
+        DataType::Timestamp(unit, zone) if zone.as_deref().is_none_or(|zone| zone == UTC) => match unit {
+            TimeUnit::Second => times::<TimestampSecondType, 1>(array),
+            TimeUnit::Millisecond => times::<TimestampMillisecondType, 1_000>(array),
+            TimeUnit::Microsecond => times::<TimestampMicrosecondType, 1_000_000>(array),
+            TimeUnit::Nanosecond => times::<TimestampNanosecondType, 1_000_000_000>(array),
+        },
+        _ => return None,
+    })
+}
+
+fn each<A: Array + Clone + 'static>(array: &A, put: impl Fn(&mut BytesMut, &A, usize) + Send + Sync + 'static) -> Put {
+    let array = array.clone();
+    Box::new(move |out, row| array.is_valid(row).then(|| put(out, &array, row)).is_some())
+}
+
+fn integers<T: ArrowPrimitiveType<Native: Into<i64>>>(array: &ArrayRef) -> Put {
+    each(array.as_primitive::<T>(), |out, integers, row| put_integer(out, integers.value(row).into()))
+}
+
+fn times<T: ArrowTimestampType, const SECOND: i64>(array: &ArrayRef) -> Put {
+    let times = array.as_primitive::<T>().clone();
+    let zone: &[u8] = if times.timezone().is_some() { b"+00" } else { b"" };
+    // Most times are of the same minute as the one before.
+    let (mut minute, mut known) = (i64::MIN, None);
+    Box::new(move |out, row| {
+        let value = times.value(row);
+        if minute != value.div_euclid(60 * SECOND) {
+            minute = value.div_euclid(60 * SECOND);
+            known = minute_text(minute);
+        }
+        let Some(known) = known.filter(|_| times.is_valid(row)) else { return false };
+        // As many digits as there are, cut behind the sixth.
+        let micros = (value.rem_euclid(60 * SECOND) * 1_000_000 / SECOND) as u32;
+        let mut seconds = *b":00.000000";
+        for (at, number) in [(1, micros / 1_000_000), (4, micros / 10_000), (6, micros / 100), (8, micros)] {
+            seconds[at..][..2].copy_from_slice(&digits(number));
+        }
+        // A point behind which nothing is goes too.
+        let zeros = seconds[4..].iter().rev().position(|digit| *digit != b'0').unwrap_or(7);
+        out.extend_from_slice(&((known.len() + seconds.len() - zeros + zone.len()) as i32).to_be_bytes());
+        out.extend_from_slice(&known);
+        out.extend_from_slice(&seconds);
+        out.truncate(out.len() - zeros);
+        if !zone.is_empty() {
+            out.extend_from_slice(zone);
+        }
+        true
+    })
+}
+
+fn put_bytes(out: &mut BytesMut, bytes: &[u8]) {
+    // Not `BufMut`, whose every call is one of `memmove`.
+    out.extend_from_slice(&i32::try_from(bytes.len()).unwrap_or(i32::MAX).to_be_bytes());
+    out.extend_from_slice(bytes);
+}
+
+fn put_text(out: &mut BytesMut, text: &str) {
+    put_bytes(out, text.as_bytes());
+}
+
+fn put_integer(out: &mut BytesMut, value: i64) {
+    let mut digits = [0u8; 20];
+    let (mut left, mut at) = (value.unsigned_abs(), digits.len());
+    loop {
+        at -= 1;
+        digits[at] = b'0' + (left % 10) as u8;
+        left /= 10;
+        if left == 0 {
+            break;
+        }
+    }
+    if value < 0 {
+        at -= 1;
+        digits[at] = b'-';
+    }
+    put_bytes(out, &digits[at..]);
+}
+
+/// The last two digits of a number.
+fn digits(number: u32) -> [u8; 2] {
+    let pair = (number % 100) as u8;
+    [b'0' + pair / 10, b'0' + pair % 10]
+}
+
+/// Returns `YYYY-MM-DD HH:MM` of a minute since 1970; `None` for years that do not have four digits.
+fn minute_text(minute: i64) -> Option<[u8; 16]> {
+    let (year, month, date) = civil(minute.div_euclid(DAY_MINUTES))?;
+    let (minute, mut text) = (minute.rem_euclid(DAY_MINUTES) as u32, *b"0000-00-00 00:00");
+    for (at, number) in [(0, year / 100), (2, year), (5, month), (8, date), (11, minute / 60), (14, minute % 60)] {
+        text[at..][..2].copy_from_slice(&digits(number));
+    }
+    Some(text)
+}
+
+/// Returns year, month and day of a day since 1970 (Hinnant, "chrono-compatible low-level date algorithms", 2014).
+fn civil(day: i64) -> Option<(u32, u32, u32)> {
+    /// Days of 400 years.
+    const ERA_DAYS: i64 = 146_097;
+    // Counted from 0000-03-01, so that a leap day ends a year.
+    let day = day.checked_add(719_468)?;
+    let (era, in_era) = (day.div_euclid(ERA_DAYS), day.rem_euclid(ERA_DAYS) as u32);
+    let year = (in_era - in_era / 1_460 + in_era / 36_524 - in_era / 146_096) / 365;
+    let in_year = in_era - (365 * year + year / 4 - year / 100);
+    let march = (5 * in_year + 2) / 153;
+    let month = if march < 10 { march + 3 } else { march - 9 };
+    let date = in_year - (153 * march + 2) / 5 + 1;
+    let year = era * 400 + i64::from(year) + i64::from(month <= 2);
+    (0..=9_999).contains(&year).then_some((year as u32, month, date))
+}
+
+#[cfg(test)]
+mod tests {
+    use std::sync::Arc;
+
+    use arrow_pg::encoder::encode_value;
+    use datafusion::arrow::array::{
+        BooleanArray, Int16Array, Int32Array, Int64Array, StringArray, StringViewArray, TimestampMicrosecondArray,
+        TimestampMillisecondArray, TimestampNanosecondArray, TimestampSecondArray,
+    };
+    use datafusion::arrow::datatypes::Schema;
+    use galoo_sql::Columns;
+    use galoo_sql::plan::OutputNames;
+    use pgwire::api::results::DataRowEncoder;
+
+    use super::*;
+    use crate::rows::Describe;
+
+    /// The columns of these arrays in text, and what is appended for each row of each.
+    fn check(array: ArrayRef) -> usize {
+        let schema = Schema::new(vec![Field::new("c", array.data_type().clone(), true)]);
+        let columns = Columns::new(&schema, &OutputNames::default());
+        let (field, infos) = (&columns.fields[0], columns.describe(&[0]).unwrap());
+        let (mut put, mut taken) = (writer(&array, field, &infos[0]).unwrap(), 0);
+        for row in 0..array.len() {
+            let mut encoder = DataRowEncoder::new(infos.clone());
+            encode_value(&mut encoder, &array, row, field, &infos[0]).unwrap();
+            let mut out = BytesMut::new();
+            if put(&mut out, row) {
+                let mut expected = encoder.take_row().data;
+                if matches!(array.data_type(), DataType::Timestamp(..)) {
+                    let text = String::from_utf8(expected[4..].to_vec()).unwrap();
+                    expected.clear();
+                    put_text(&mut expected, text.trim_end_matches('0').trim_end_matches('.'));
+                }
+                assert_eq!(out, expected, "{array:?} at {row}");
+                taken += 1;
+            } else {
+                assert!(out.is_empty());
+            }
+        }
+        taken
+    }
+
+    #[test]
+    fn values_are_written_as_arrow_pg_writes_them() {
+        let texts = ["", "é", "a \"b\" {c}", "a text of more than twelve bytes", "null"];
+        assert_eq!(check(Arc::new(StringArray::from(texts.to_vec()))), 5);
+        assert_eq!(check(Arc::new(StringViewArray::from(texts.to_vec()))), 5);
+        assert_eq!(check(Arc::new(BooleanArray::from(vec![true, false]))), 2);
+        assert_eq!(check(Arc::new(Int16Array::from(vec![i16::MIN, -1, 0, i16::MAX]))), 4);
+        assert_eq!(check(Arc::new(Int32Array::from(vec![i32::MIN, -10, 0, i32::MAX]))), 4);
+        assert_eq!(check(Arc::new(Int64Array::from(vec![i64::MIN, -1, 0, 9, 10, 4_096, i64::MAX]))), 7);
+    }
+
+    #[test]
+    fn times_are_written_as_arrow_pg_writes_them() {
+        // Leap days, ends of years and centuries, before 1970, and every day of 30 years or so.
+        let mut seconds: Vec<i64> = (-4_000..8_000).map(|day| day * 86_407).chain(-130..130).collect();
+        seconds.extend([-62_167_219_200, -62_135_596_801, 951_782_399, 951_782_400, 4_107_542_399, 253_402_300_799]);
+        let count = seconds.len();
+        assert_eq!(check(Arc::new(TimestampSecondArray::from(seconds.clone()))), count);
+        for by in [1_000, 1_000_000, 1_000_000_000] {
+            let inside: Vec<i64> =
+                seconds.iter().filter_map(|second| second.checked_mul(by)).map(|at| at + by / 7).collect();
+            let count = inside.len();
+            let array: ArrayRef = match by {
+                1_000 => Arc::new(TimestampMillisecondArray::from(inside)),
+                1_000_000 => Arc::new(TimestampMicrosecondArray::from(inside)),
+                _ => Arc::new(TimestampNanosecondArray::from(inside)),
+            };
+            assert_eq!(check(array), count);
+        }
+        let zoned: ArrayRef = Arc::new(TimestampMillisecondArray::from(vec![951_782_400_000, 120]).with_timezone(UTC));
+        let columns =
+            Columns::new(&Schema::new(vec![Field::new("c", zoned.data_type().clone(), true)]), &OutputNames::default());
+        let mut out = BytesMut::new();
+        for row in 0..2 {
+            assert!(writer(&zoned, &columns.fields[0], &columns.describe(&[0]).unwrap()[0]).unwrap()(&mut out, row));
+        }
+        let mut expected = BytesMut::new();
+        ["2000-02-29 00:00:00+00", "1970-01-01 00:00:00.12+00"].iter().for_each(|text| put_text(&mut expected, text));
+        assert_eq!(out, expected);
+        // Years of more digits are left to it.
+        assert_eq!(check(Arc::new(TimestampSecondArray::from(vec![253_402_300_800, -62_167_219_201]))), 0);
+    }
+
+    #[test]
+    fn what_has_another_form_is_left_alone() {
+        let array: ArrayRef = Arc::new(Int64Array::from(vec![1]));
+        let schema = Schema::new(vec![Field::new("c", DataType::Int64, true)]);
+        let columns = Columns::new(&schema, &OutputNames::default());
+        let infos = columns.describe(&[1]).unwrap();
+        assert!(writer(&array, &columns.fields[0], &infos[0]).is_none(), "binary");
+        let marked = columns.fields[0].as_ref().clone().with_metadata([("a".to_owned(), "b".to_owned())].into());
+        let infos = columns.describe(&[0]).unwrap();
+        assert!(writer(&array, &marked, &infos[0]).is_none(), "marked");
+    }
+}

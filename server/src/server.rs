@@ -1,0 +1,235 @@
+//! A node wired to its protocols and to SQL, with the threads that they run on.
+
+use std::{net::SocketAddr, sync::Arc, time::Duration};
+
+use anyhow::{Context, anyhow};
+use futures::{FutureExt, future::select};
+use galoo_flight::{QueryGate, QueryThreads};
+use galoo_node::{Door, Node, QueryMemory, Workers};
+use galoo_query::{
+    Spill,
+    distributed::{self, Cluster},
+};
+use galoo_sql::{NodeCluster, NodeSql};
+use thread_priority::{ThreadPriority, ThreadPriorityValue, set_current_thread_priority};
+use tokio::{
+    net::TcpListener,
+    runtime::{Builder, Handle, Runtime},
+    sync::watch,
+    task::JoinSet,
+};
+use tracing::{debug, warn};
+
+use crate::{
+    config::{Config, Iceberg},
+    telemetry,
+};
+
+/// How long a shutdown waits for running requests, and then for background tasks.
+const STOP_WAIT: Duration = Duration::from_secs(10);
+/// How long a shutdown waits for the query and background threads to release the node.
+const THREADS_WAIT: Duration = Duration::from_secs(1);
+/// The priority of background threads on a scale of 0 to 99, which is a niceness of 14 on Linux.
+const BACKGROUND_PRIORITY: u8 = 12;
+
+/// The thread pools of a server. They are separate so that a query or a compaction never blocks a write's thread.
+pub struct Threads {
+    queries: Pool,
+    background: Pool,
+    /// Dropped last: the other pools may be waiting for its tasks.
+    requests: Runtime,
+}
+
+/// A runtime whose shutdown does not wait indefinitely for blocking tasks.
+struct Pool {
+    handle: Handle,
+    runtime: Option<Runtime>,
+}
+
+impl Pool {
+    fn new(runtime: Runtime) -> Self {
+        Self { handle: runtime.handle().clone(), runtime: Some(runtime) }
+    }
+}
+
+impl Drop for Pool {
+    fn drop(&mut self) {
+        // The last holder of the node closes RocksDB, which must not happen while the process exits.
+        if let Some(runtime) = self.runtime.take() {
+            runtime.shutdown_timeout(THREADS_WAIT);
+        }
+    }
+}
+
+impl Threads {
+    /// Starts the pools. Create and drop them outside any async context.
+    pub fn new() -> anyhow::Result<Self> {
+        let runtime = |name: &str, on_start: fn()| {
+            let built = Builder::new_multi_thread().thread_name(name).on_thread_start(on_start).enable_all().build();
+            built.with_context(|| format!("cannot start the {name} threads"))
+        };
+        Ok(Self {
+            requests: runtime("galoo", || ())?,
+            queries: Pool::new(runtime("sql", || ())?),
+            background: Pool::new(runtime("background", lower_priority)?),
+        })
+    }
+
+    /// Runs a future on the pool that serves reads and writes. Call the methods of [`Server`] from here.
+    pub fn block_on<F: Future>(&self, future: F) -> F::Output {
+        self.requests.block_on(future)
+    }
+}
+
+fn lower_priority() {
+    let priority = ThreadPriorityValue::try_from(BACKGROUND_PRIORITY).map(ThreadPriority::Crossplatform);
+    if let Ok(Err(error)) = priority.map(set_current_thread_priority) {
+        debug!(?error, "cannot lower the priority of a background thread");
+    }
+}
+
+/// A node with all its listeners. Call [`Server::open`], [`Server::start`] and finally [`Server::stop`].
+pub struct Server {
+    config: Config,
+    door: Arc<Door>,
+    queries: Handle,
+    background: Handle,
+    query_gate: QueryGate,
+    /// Bound by `open`, and served from `start` on.
+    postgres: Option<TcpListener>,
+    listeners: JoinSet<anyhow::Result<()>>,
+    workers: Option<Workers>,
+    stop: watch::Sender<bool>,
+}
+
+impl Server {
+    /// Binds the ports, opens the data directory, and serves gRPC and HTTP. Clients get `UNAVAILABLE` until `start` returns.
+    ///
+    /// Port 0 picks a free port; the configuration of [`Server::door`] has the bound addresses.
+    pub async fn open(mut config: Config, threads: &Threads) -> anyhow::Result<Self> {
+        // Ports come first: a node that cannot be reached must not open its data.
+        let grpc = bind("gRPC", &mut config.node.grpc).await?;
+        let postgres = bind("the Postgres protocol", &mut config.node.pg).await?;
+        let http = bind("HTTP", &mut config.node.http).await?;
+        let metrics = telemetry::start_metrics()?;
+        let stop = watch::Sender::new(false);
+        let door = Arc::new(Door::open(config.node.clone(), stop.subscribe())?);
+        let (query_gate, mut listeners) = (QueryGate::default(), JoinSet::new());
+        let flight = galoo_flight::routes(door.clone(), query_gate.clone());
+        listeners.spawn(galoo_grpc::serve(door.clone(), grpc, flight, stopped(&stop)));
+        let http = galoo_http::serve(door.clone(), http, metrics, config.http_allow_origin.clone(), stopped(&stop));
+        listeners.spawn(async { Ok(http.await?) });
+        let (queries, background) = (threads.queries.handle.clone(), threads.background.handle.clone());
+        Ok(Self {
+            config,
+            door,
+            queries,
+            background,
+            query_gate,
+            postgres: Some(postgres),
+            listeners,
+            workers: None,
+            stop,
+        })
+    }
+
+    /// Returns the node's lifecycle state and configuration.
+    pub fn door(&self) -> &Arc<Door> {
+        &self.door
+    }
+
+    /// Waits until the node belongs to a cluster, starts it, and begins to serve clients.
+    pub async fn start(&mut self) -> anyhow::Result<()> {
+        let postgres = self.postgres.take().context("the server was already started")?;
+        let door = self.door.clone();
+        let node = tokio::select! {
+            node = door.start_node() => node?,
+            failure = self.failed() => return Err(failure),
+        };
+        let sql = self.start_sql(&node, postgres)?;
+        self.workers = Some(Workers::spawn(&node, &self.background, Some(sql), &self.stop.subscribe()));
+        self.door.serve();
+        Ok(())
+    }
+
+    /// Starts the query engine and serves it over the Postgres protocol and Flight SQL.
+    fn start_sql(&mut self, node: &Arc<Node>, postgres: TcpListener) -> anyhow::Result<Arc<dyn QueryMemory>> {
+        let (config, threads) = (&self.config, &self.queries);
+        let options = galoo_query::Options {
+            memory_bytes_max: config.node.memory.queries,
+            memory_bytes_each: config.queries.memory_bytes_each,
+            spill: Some(Spill::new(&config.node.data_dir.join("spill"), config.queries.spill_bytes_max)?),
+            ..Default::default()
+        };
+        let engine = galoo_query::Engine::new(options, node.rollup_cache().clone(), vec![galoo_sql::to_char()])?;
+        let cluster: Arc<dyn Cluster> = Arc::new(NodeCluster(node.clone()));
+        let (engine, worker) = engine.in_cluster(&cluster);
+        // The sweeper holds the node, so `stop` must wait for it as it does for the listeners.
+        let sweeper = select(distributed::sweep(worker.clone()).boxed(), stopped(&self.stop).boxed());
+        self.listeners.spawn_on(sweeper.map(|_| Ok(())), threads);
+        let (engine, activity) = (Arc::new(engine), Arc::new(galoo_sql::Activity::default()));
+        let sql = Arc::new(NodeSql::new(node.clone(), engine.clone(), activity.clone(), &config.queries));
+        if let Some(Iceberg { folder, every }) = config.iceberg.clone() {
+            threads.spawn(sql.share().run(None, galoo_sql::publish(sql.clone(), folder, every, self.stop.subscribe())));
+        }
+        threads.spawn(galoo_sql::warmer::run(node.clone(), sql.share().clone(), self.stop.subscribe()));
+        let limits = config.queries.front.clone();
+        let flight = galoo_sql::Queries::new(sql.clone(), activity.clone(), limits.clone());
+        self.query_gate.open(QueryThreads::new(worker, flight, threads.clone(), sql.share().clone()));
+        let serving = galoo_postgres::serve(postgres, sql, activity, stopped(&self.stop), limits, config.tls.clone());
+        self.listeners.spawn_on(async { Ok(serving.await?) }, threads);
+        Ok(Arc::new(EngineMemory(engine)))
+    }
+
+    /// Waits until a listener fails, and returns its error.
+    pub async fn failed(&mut self) -> anyhow::Error {
+        match self.listeners.join_next().await {
+            Some(Ok(Err(error))) => error,
+            _ => anyhow!("a listener stopped unexpectedly"),
+        }
+    }
+
+    /// Stops the listeners, then the background tasks, then the node.
+    pub async fn stop(mut self) -> anyhow::Result<()> {
+        self.stop.send_replace(true);
+        let drained = async { while self.listeners.join_next().await.is_some() {} };
+        if tokio::time::timeout(STOP_WAIT, drained).await.is_err() {
+            warn!(waited = ?STOP_WAIT, "aborting requests that are still running at shutdown");
+        }
+        if let Some(workers) = self.workers {
+            let _ = tokio::time::timeout(STOP_WAIT, workers.join()).await;
+        }
+        if let Ok(node) = self.door.starting_node().cloned() {
+            tokio::task::spawn_blocking(move || node.stop()).await?;
+        }
+        Ok(())
+    }
+}
+
+/// Binds `addr` and replaces it with the bound address.
+async fn bind(protocol: &str, addr: &mut SocketAddr) -> anyhow::Result<TcpListener> {
+    let listener = TcpListener::bind(*addr).await.with_context(|| format!("cannot serve {protocol} on {addr}"))?;
+    *addr = listener.local_addr()?;
+    Ok(listener)
+}
+
+/// Resolves when the server stops.
+fn stopped(stop: &watch::Sender<bool>) -> impl Future<Output = ()> + use<> {
+    let mut stopped = stop.subscribe();
+    async move {
+        let _ = stopped.wait_for(|stopped| *stopped).await;
+    }
+}
+
+/// Reports the query engine's memory to the node.
+struct EngineMemory(Arc<galoo_query::Engine>);
+
+impl QueryMemory for EngineMemory {
+    fn memory_bytes(&self) -> (usize, usize) {
+        self.0.query_memory()
+    }
+
+    fn limit_spill(&self, free_bytes: u64) {
+        self.0.limit_spill(free_bytes);
+    }
+}

@@ -1,0 +1,104 @@
+//! The dependency rules of the workspace, as ARCHITECTURE.md states them.
+
+use std::{
+    collections::{BTreeMap, BTreeSet},
+    process::Command,
+};
+
+use serde_json::Value;
+
+/// Each crate, and the workspace crates that it may depend on outside its tests. Names omit `galoo-`.
+const EDGES: &[(&str, &str)] = &[
+    ("auth", ""),
+    ("consensus", ""),
+    ("lake", ""),
+    ("proto", ""),
+    ("client", "proto"),
+    ("import", "proto"),
+    ("storage", "proto"),
+    ("cluster", "consensus proto storage"),
+    ("query", "proto storage"),
+    ("node", "auth cluster consensus proto storage"),
+    ("sql", "auth cluster lake node proto query storage"),
+    ("grpc", "auth node proto"),
+    ("http", "auth node proto"),
+    ("flight", "auth node proto query sql"),
+    ("postgres", "auth sql"),
+    ("cli", "auth client cluster harness import proto workload"),
+    ("server", "auth cli cluster consensus flight grpc http node postgres proto query sql storage workspace-hack"),
+    ("jepsen", "client cluster consensus harness proto storage workload"),
+    ("bench", "cli cluster proto storage"),
+    ("fuzz", "consensus import proto storage"),
+    ("harness", ""),
+    ("workload", "proto"),
+    ("workspace-hack", ""),
+];
+
+/// The only crates that may depend on DataFusion, directly or not. An edit elsewhere is tested without linking it.
+const DATAFUSION_USERS: [&str; 5] = ["flight", "postgres", "query", "server", "sql"];
+
+fn cargo(arguments: &[&str]) -> String {
+    let mut command = Command::new(env!("CARGO"));
+    let output =
+        command.args(arguments).arg("--frozen").current_dir(env!("CARGO_MANIFEST_DIR")).output().expect("runs");
+    assert!(output.status.success(), "cargo {arguments:?}: {}", String::from_utf8_lossy(&output.stderr));
+    String::from_utf8(output.stdout).expect("UTF-8")
+}
+
+/// Returns each workspace crate with the package names of its normal and build dependencies.
+fn dependencies() -> BTreeMap<String, BTreeSet<String>> {
+    let metadata: Value =
+        serde_json::from_str(&cargo(&["metadata", "--format-version", "1", "--no-deps"])).expect("JSON");
+    let name = |package: &Value| package["name"].as_str().expect("a name").to_owned();
+    let packages = metadata["packages"].as_array().expect("packages").iter().map(|package| {
+        let all = package["dependencies"].as_array().expect("dependencies").iter();
+        let short_name = name(package).trim_start_matches("galoo-").to_owned();
+        (short_name, all.filter(|dependency| dependency["kind"] != "dev").map(name).collect())
+    });
+    packages.collect()
+}
+
+/// Returns the third-party packages that the tests of `selection` link, each with its features.
+fn compiled(selection: &[&str]) -> BTreeSet<String> {
+    let tree = cargo(
+        &[&["tree", "--edges", "no-build,no-proc-macro", "--prefix", "none", "--format", "{p} [{f}]"], selection]
+            .concat(),
+    );
+    let packages = tree.lines().filter(|line| !line.is_empty() && !line.starts_with("galoo-"));
+    packages.map(|line| line.trim_end_matches(" (*)").to_owned()).collect()
+}
+
+#[test]
+fn crates_depend_only_on_the_layers_below_them() {
+    for (name, dependencies) in dependencies() {
+        let (_, allowed) =
+            EDGES.iter().find(|(known, _)| *known == name).unwrap_or_else(|| panic!("add {name} to EDGES"));
+        for dependency in dependencies.iter().filter_map(|dependency| dependency.strip_prefix("galoo-")) {
+            assert!(allowed.split(' ').any(|allowed| allowed == dependency), "{name} must not depend on {dependency}");
+        }
+    }
+}
+
+#[test]
+fn only_the_sql_crates_depend_on_datafusion() {
+    let is_user = |name: &str| DATAFUSION_USERS.contains(&name);
+    for (name, dependencies) in dependencies().into_iter().filter(|(name, _)| !is_user(name)) {
+        for dependency in dependencies {
+            let brings_it = dependency.starts_with("datafusion") || is_user(dependency.trim_start_matches("galoo-"));
+            assert!(!brings_it, "{name} depends on DataFusion through {dependency}");
+        }
+    }
+}
+
+#[test]
+fn testing_one_crate_reuses_the_dependencies_of_the_workspace() {
+    let workspace = compiled(&["--workspace"]);
+    for name in dependencies().into_keys() {
+        let alone = compiled(&["--package", &format!("galoo-{name}")]);
+        let rebuilt: Vec<_> = alone.difference(&workspace).collect();
+        assert!(
+            rebuilt.is_empty(),
+            "{name} alone needs other features; see tools/workspace-hack/src/lib.rs: {rebuilt:#?}"
+        );
+    }
+}

@@ -1,0 +1,32 @@
+//! Other nodes, for queries that have parts done there.
+
+use std::sync::Arc;
+
+use datafusion::error::{DataFusionError, Result};
+use datafusion_distributed::grpc::BoxCloneSyncChannel;
+use galoo_node::Node;
+use galoo_proto::{Keyspace, NodeId};
+use galoo_query::distributed::Cluster;
+use galoo_storage::view::View;
+
+/// The node's cluster.
+pub struct NodeCluster(pub Arc<Node>);
+
+impl Cluster for NodeCluster {
+    fn here(&self) -> NodeId {
+        self.0.identity().node()
+    }
+
+    fn channel(&self, node: NodeId) -> Result<BoxCloneSyncChannel> {
+        let peer = self.0.transport().peer(node);
+        let channel = peer.and_then(|peer| peer.query_channel().ok());
+        channel.ok_or_else(|| {
+            let gone = galoo_storage::Error::Remote(format!("shards were read on {node}: it cannot be reached"));
+            DataFusionError::External(Box::new(gone))
+        })
+    }
+
+    fn lent(&self, cut: u64, keyspaces: &[Keyspace]) -> galoo_storage::Result<Vec<View>> {
+        self.0.lent_views(cut, keyspaces)
+    }
+}

@@ -1,0 +1,215 @@
+//! Statements that define something: rollups, views, and the metrics that are made of both.
+
+use datafusion::sql::sqlparser::ast::SelectItem;
+use galoo_node::NodeError;
+use galoo_proto::{meta::ViewDefinition, rollup::Rollup};
+use galoo_query::{
+    Cut,
+    metrics::{self, Part},
+    rollup::{
+        define::{self, DefineError},
+        statement::{NewRollup, Statement},
+    },
+    views::{self, NewView},
+};
+
+use super::node::{NodeSql, sql_error};
+use crate::SqlError;
+
+pub(super) fn define_error(error: DefineError) -> SqlError {
+    let code = match error {
+        DefineError::Plan(failure) => return failure.into(),
+        DefineError::Syntax(_) => "42601",
+        DefineError::Name(_) => "42602",
+        DefineError::Unkept(_) | DefineError::Invalid(_) => "0A000",
+        DefineError::View(_) => "42P16",
+    };
+    SqlError { code, message: error.to_string(), hint: None }
+}
+
+fn passed(done: Result<(), NodeError>, is_harmless: impl Fn(&NodeError) -> bool) -> Result<(), SqlError> {
+    match done {
+        Err(error) if !is_harmless(&error) => Err(sql_error(&error)),
+        _ => Ok(()),
+    }
+}
+
+impl NodeSql {
+    /// Carries out a statement and returns its command tag; `None` for one that defines nothing of ours.
+    pub(super) async fn define_any(&self, game: &str, sql: &str) -> Result<Option<String>, SqlError> {
+        let tag = if let Some(statement) = metrics::Statement::parse(sql).map_err(define_error)? {
+            match statement {
+                metrics::Statement::Create(parts) => self.create_metrics(game, parts).await?,
+                metrics::Statement::Drop => self.drop_metrics(game).await?,
+            }
+        } else if let Some(statement) = views::Statement::parse(sql).map_err(define_error)? {
+            self.define_view(game, statement).await?
+        } else if let Some(statement) = Statement::parse(sql).map_err(define_error)? {
+            self.define_rollup(game, statement).await?
+        } else {
+            return Ok(None);
+        };
+        Ok(Some(tag.to_owned()))
+    }
+
+    async fn define_rollup(&self, game: &str, statement: Statement) -> Result<&'static str, SqlError> {
+        match statement {
+            Statement::Create { rollup, if_not_exists } => {
+                let created = self.node.create_rollup(game, self.plan_rollup(game, &rollup).await?).await;
+                passed(created, |error| if_not_exists && matches!(error, NodeError::RollupExists(_)))?;
+                Ok("CREATE ROLLUP")
+            }
+            Statement::Alter { name, added, if_exists } => {
+                match self.node.rollup(game, &name).await.map_err(|error| sql_error(&error))? {
+                    Some(rollup) => self.alter_rollup(game, &rollup, &added).await?,
+                    None if if_exists => {}
+                    None => return Err(sql_error(&NodeError::UnknownRollup(name))),
+                }
+                Ok("ALTER ROLLUP")
+            }
+            Statement::Drop { name, if_exists } => {
+                let dropped = self.node.drop_rollup(game, &name).await;
+                passed(dropped, |error| if_exists && matches!(error, NodeError::UnknownRollup(_)))?;
+                Ok("DROP ROLLUP")
+            }
+        }
+    }
+
+    async fn alter_rollup(&self, game: &str, rollup: &Rollup, added: &[SelectItem]) -> Result<(), SqlError> {
+        if rollup.is_metric {
+            let message = format!("rollup {:?} belongs to the game metrics, which are as they are", rollup.name);
+            return Err(SqlError::new("42809", message).with_hint("CREATE ROLLUP makes one of your own"));
+        }
+        let context = self.context_of(game, self.cut(game, None).await?)?;
+        let more = define::extend(&context, rollup, added).await.map_err(define_error)?;
+        self.check_views(game, rollup, &more)?;
+        self.node.create_rollup(game, more).await.map_err(|error| sql_error(&error))
+    }
+
+    /// Refuses more columns of a rollup when a view might show something else then.
+    fn check_views(&self, game: &str, rollup: &Rollup, more: &Rollup) -> Result<(), SqlError> {
+        let added: Vec<_> = more.columns.iter().skip(rollup.columns.len()).map(|column| column.name.as_str()).collect();
+        for view in self.node.named_queries(game) {
+            let reads = |table: String| view.reads.contains(&table);
+            if rollup.tables().any(reads) && views::is_changed_by(&view, &added).map_err(define_error)? {
+                let message = format!(
+                    "the view {:?} reads {:?}, and might show something else with its new columns",
+                    view.name, rollup.name
+                );
+                let hint = "make the view anew with the columns that it is to have, each with its table's name";
+                return Err(SqlError::new("2BP01", message).with_hint(hint));
+            }
+        }
+        Ok(())
+    }
+
+    async fn plan_rollup(&self, game: &str, new: &NewRollup) -> Result<Rollup, SqlError> {
+        let context = self.context_of(game, self.cut(game, None).await?)?;
+        define::plan(&context, new).await.map_err(define_error)
+    }
+
+    async fn define_view(&self, game: &str, statement: views::Statement) -> Result<&'static str, SqlError> {
+        match statement {
+            views::Statement::Create { view, replace, if_not_exists } => {
+                if !if_not_exists || self.node.named_queries(game).iter().all(|known| known.name != view.name) {
+                    self.create_view(game, view, replace, false).await?;
+                }
+                Ok("CREATE VIEW")
+            }
+            views::Statement::Drop { mut names, if_exists } => {
+                if if_exists {
+                    let known = self.node.named_queries(game);
+                    names.retain(|name| known.iter().any(|view| view.name == *name));
+                }
+                self.node.drop_views(game, names).await.map_err(|error| sql_error(&error))?;
+                Ok("DROP VIEW")
+            }
+        }
+    }
+
+    async fn create_view(&self, game: &str, new: NewView, replace: bool, is_metric: bool) -> Result<(), SqlError> {
+        let cut = self.cut(game, None).await?;
+        let new = NewView { query: crate::plain_form(new.query), ..new };
+        let view = views::plan(&self.context_of(game, cut.clone())?, &new).await.map_err(define_error)?;
+        let view = ViewDefinition { is_metric, ..view };
+        if replace {
+            self.check_readers(game, cut, &view).await?;
+        }
+        self.node.create_view(game, view, replace).await.map_err(|error| sql_error(&error))
+    }
+
+    /// Refuses a view in the place of another one when those that read that one would not find what they name.
+    async fn check_readers(&self, game: &str, cut: Cut, new: &ViewDefinition) -> Result<(), SqlError> {
+        let others = cut.views.iter().filter(|other| other.name != new.name).cloned();
+        let views: Vec<_> = others.chain([new.clone()]).collect();
+        let context = self.context_of(game, Cut { views: views.clone().into(), ..cut })?;
+        let mut changed = vec![&new.name];
+        while let Some(name) = changed.pop() {
+            for reader in views.iter().filter(|reader| reader.reads.contains(name) && reader.name != new.name) {
+                context.table_provider(reader.name.as_str()).await.map_err(|error| {
+                    let said = format!("the view {:?} reads it and would not be there any more: {error}", reader.name);
+                    define_error(DefineError::View(said))
+                })?;
+                changed.push(&reader.name);
+            }
+        }
+        Ok(())
+    }
+
+    /// A game's rollups, as this node knows them.
+    fn rollups(&self, game: &str) -> Vec<Rollup> {
+        self.node.router().game(game).map_or_else(Vec::new, |game| game.rollups.clone())
+    }
+
+    /// Makes all parts of the metrics. What an earlier statement made stays, and views are made anew, so that asking again finishes what was
+    /// interrupted; nothing is made if somebody's own rollup or view has a name of theirs, or if one of their rollups cannot be kept.
+    async fn create_metrics(&self, game: &str, parts: Vec<Part>) -> Result<&'static str, SqlError> {
+        let (known_rollups, known_views) = (self.rollups(game), self.node.named_queries(game));
+        let taken = |name: &str, what: &str| SqlError::new("42P07", format!("{name:?} is there already, {what}"));
+        let (mut rollups, mut views) = (Vec::new(), Vec::new());
+        for part in parts {
+            let name = part.name();
+            let known_rollup = known_rollups.iter().find(|rollup| rollup.name == name);
+            let known_view = known_views.iter().find(|view| view.name == name);
+            if known_rollup.is_some_and(|rollup| !rollup.is_metric) || known_view.is_some_and(|view| !view.is_metric) {
+                return Err(taken(name, "and is not one of the game metrics"));
+            }
+            match (part, known_rollup) {
+                (Part::View(view), _) => views.push(view),
+                (Part::Rollup(new), Some(rollup)) if rollup.statement == new.text() => {}
+                (Part::Rollup(new), Some(_)) => {
+                    return Err(taken(&new.name, "made with other options").with_hint("DROP GAME METRICS first"));
+                }
+                (Part::Rollup(new), None) => {
+                    rollups.push(Rollup { is_metric: true, ..self.plan_rollup(game, &new).await? });
+                }
+            }
+        }
+        for rollup in rollups {
+            self.node.create_rollup(game, rollup).await.map_err(|error| sql_error(&error))?;
+        }
+        for view in views {
+            self.create_view(game, view, true, true).await?;
+        }
+        Ok("CREATE GAME METRICS")
+    }
+
+    /// Drops the metrics, if nobody's own view reads them.
+    async fn drop_metrics(&self, game: &str) -> Result<&'static str, SqlError> {
+        let (mut rollups, views) = (self.rollups(game), self.node.named_queries(game));
+        rollups.retain(|rollup| rollup.is_metric);
+        let views: Vec<String> = views.into_iter().filter(|view| view.is_metric).map(|view| view.name).collect();
+        if rollups.is_empty() && views.is_empty() {
+            return Err(SqlError::new("42P01", format!("game {game:?} has no game metrics")));
+        }
+        let tables: Vec<String> = rollups.iter().flat_map(Rollup::tables).chain(views.iter().cloned()).collect();
+        if let Some(error) = self.node.still_read(game, &tables) {
+            return Err(sql_error(&error));
+        }
+        self.node.drop_views(game, views).await.map_err(|error| sql_error(&error))?;
+        for rollup in rollups {
+            self.node.drop_rollup(game, &rollup.name).await.map_err(|error| sql_error(&error))?;
+        }
+        Ok("DROP GAME METRICS")
+    }
+}

@@ -1,0 +1,70 @@
+//! Where `COPY (query) TO 'folder'` writes.
+
+use std::{path::Path as DiskPath, sync::Arc};
+
+use object_store::{ObjectStore, aws::AmazonS3Builder, local::LocalFileSystem, path::Path};
+
+use crate::SqlError;
+
+/// A folder that a statement may write to.
+pub struct Folder {
+    /// Its store.
+    pub store: Arc<dyn ObjectStore>,
+    /// Where it is there.
+    pub path: Path,
+    /// What other programs call it.
+    pub uri: String,
+}
+
+/// Opens the folder that a statement names: one below `below` on this node's disk, or `s3://bucket/folder`.
+///
+/// How a bucket is reached is said as AWS' own tools are told, in the environment of the server (`AWS_ACCESS_KEY_ID`, `AWS_ENDPOINT`, ...).
+pub fn open(target: &str, below: &DiskPath) -> Result<Folder, SqlError> {
+    let invalid = |why: &str| SqlError::new("22023", format!("COPY TO {target:?}: {why}"));
+    let failed = |error: object_store::Error| SqlError::new("58030", format!("COPY TO {target:?}: {error}"));
+    if let Some(place) = target.strip_prefix("s3://") {
+        let (bucket, folder) = place.split_once('/').unwrap_or((place, ""));
+        if bucket.is_empty() {
+            return Err(invalid("it names no bucket"));
+        }
+        let folder = Path::parse(folder.trim_matches('/')).map_err(|error| invalid(&error.to_string()))?;
+        let store = AmazonS3Builder::from_env().with_bucket_name(bucket).build().map_err(failed)?;
+        let uri = format!("s3://{bucket}/{folder}");
+        return Ok(Folder { store: Arc::new(store), path: folder, uri });
+    }
+    if target.contains("://") {
+        return Err(invalid("folders are on the node's disk, or s3://bucket/folder"));
+    }
+    let asked = DiskPath::new(target);
+    let inside = asked.strip_prefix(below).unwrap_or(asked);
+    let inside = inside.to_str().filter(|_| inside.is_relative());
+    let inside = inside
+        .and_then(|inside| Path::parse(inside.trim_end_matches('/')).ok())
+        .filter(|inside| !inside.as_ref().is_empty());
+    let inside = inside.ok_or_else(|| {
+        let hint = format!("files are written below {}: name a folder there", below.display());
+        invalid("it is not below the folder for copies").with_hint(hint)
+    })?;
+    let below = std::fs::create_dir_all(below).and_then(|()| below.canonicalize());
+    let below = below.map_err(|error| SqlError::new("58030", format!("the folder for copies: {error}")))?;
+    let uri = format!("file://{}/{inside}", below.display());
+    Ok(Folder { store: Arc::new(LocalFileSystem::new_with_prefix(below).map_err(failed)?), path: inside, uri })
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_folder_is_below_the_one_for_copies_or_in_a_bucket() {
+        let folder = tempfile::tempdir().unwrap();
+        let opened = |target: &str| {
+            open(target, folder.path()).map(|folder| folder.path.to_string()).map_err(|error| error.code)
+        };
+        assert_eq!(opened("daily/players/"), Ok("daily/players".to_owned()));
+        assert_eq!(opened(folder.path().join("daily").to_str().unwrap()), Ok("daily".to_owned()));
+        for outside in ["/etc", "../x", "a/../../x", "", "gs://bucket/x", "s3:///x"] {
+            assert_eq!(opened(outside), Err("22023"), "{outside:?}");
+        }
+    }
+}

@@ -1,0 +1,242 @@
+//! `COPY events TO 'folder' (FORMAT iceberg)`: a game's events as an Iceberg table, which grows by what came since the last time.
+//!
+//! How far it is stands in the table, and changes at once with its rows: so each event is in it once, whoever asks, and whatever dies on the
+//! way. Of the players of each shard that is a sequence number. A shard that was split goes on with the numbers of the one that it was, so that
+//! what is known of many players holds for each of them.
+
+use std::{
+    collections::{BTreeMap, HashMap},
+    ops::Range,
+    sync::Arc,
+    time::Duration,
+};
+
+use datafusion::{
+    arrow::{datatypes::Schema, record_batch::RecordBatch},
+    catalog::TableProvider,
+    error::DataFusionError,
+    prelude::{SessionContext, col, lit},
+    scalar::ScalarValue,
+};
+use futures::{
+    StreamExt, TryStreamExt,
+    stream::{self, BoxStream},
+};
+use galoo_lake::{Error, PROPERTY, Table, days_at_once};
+use galoo_node::{NodeError, unix_ms};
+use galoo_proto::peer::ShardSeqs;
+use galoo_query::EventsTable;
+use galoo_storage::view::{Column, View};
+use serde::{Deserialize, Serialize};
+use tokio::sync::watch;
+
+use super::{
+    destinations,
+    node::{NodeSql, disk_room, sql_error},
+};
+use crate::SqlError;
+
+/// The table's property that says how far it is.
+const PUBLISHED: &str = "galoo.published";
+/// Events that are added at a time, about: what was added stays when a later part fails.
+const EVENTS_ADDED: u64 = 16_000_000;
+/// So many times they are read, about: one event may be of long ago.
+const TIMES_MAX: i64 = 100;
+const DAY_MS: i64 = 86_400_000;
+
+/// Which events a table has.
+#[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
+struct Published {
+    cluster: String,
+    game: u64,
+    /// By the first token of a range of players, up to the next one, the last sequence number.
+    seqs: BTreeMap<u64, u64>,
+}
+
+impl Published {
+    /// The next part of some shards that goes into the table: whole chunks and segments, which are read once.
+    fn next(&self, shards: &[View]) -> galoo_storage::Result<Part> {
+        let (published, seqs) = (Self { seqs: BTreeMap::new(), ..self.clone() }, Vec::new());
+        let mut part = Part { published, seqs, times_ms: None, is_last: true };
+        let mut room = EVENTS_ADDED;
+        for shard in shards {
+            let first = shard.range().start;
+            let after = self.seqs.range(..=first).next_back().map_or(0, |(_, seq)| *seq);
+            let mut through = after;
+            for source in shard.sources()?.iter().filter(|source| source.last_seq().0 > after) {
+                if room == 0 {
+                    part.is_last = false;
+                    break;
+                }
+                room = room.saturating_sub(source.last_seq().0 - through);
+                through = source.last_seq().0;
+                if source.rows() > 0 {
+                    let (from_ms, to_ms) = source.times();
+                    let (known_from, known_to) = part.times_ms.unwrap_or((from_ms, to_ms));
+                    part.times_ms = Some((known_from.min(from_ms), known_to.max(to_ms)));
+                }
+            }
+            part.published.seqs.insert(first, through);
+            part.seqs.push(ShardSeqs { shard: shard.shard().0, after, through });
+        }
+        Ok(part)
+    }
+}
+
+/// What is added at once.
+struct Part {
+    /// What the table has then.
+    published: Published,
+    seqs: Vec<ShardSeqs>,
+    /// The first and the last event's time, about; `None` without events.
+    times_ms: Option<(i64, i64)>,
+    /// Nothing was left behind it.
+    is_last: bool,
+}
+
+impl Part {
+    /// Times of whole days, one after the other, each of so many: the table writes a file for each of them.
+    fn times(&self, days: usize) -> impl Iterator<Item = Range<i64>> + Send + use<> {
+        let (from_ms, to_ms) = self.times_ms.unwrap_or((0, -1));
+        let days = i64::try_from(days).unwrap_or(1).max((to_ms - from_ms) / DAY_MS / TIMES_MAX + 1);
+        let width_ms = DAY_MS * days;
+        let all = from_ms.div_euclid(width_ms)..=to_ms.div_euclid(width_ms);
+        all.map(move |place| place * width_ms..(place + 1) * width_ms)
+    }
+}
+
+impl NodeSql {
+    /// Adds what is stored of a game's events and not in the table of a folder yet; returns how many there were.
+    pub(super) async fn publish_events(&self, game: &str, target: &str) -> Result<u64, SqlError> {
+        let _seat = self.seat(game).await?;
+        let folder = destinations::open(target, &self.copies)?;
+        let table = Table::open(folder.store, folder.path, &folder.uri).await;
+        let mut table = table.map_err(|error| self.of_table(target, error))?;
+        let mut count = 0;
+        loop {
+            let (added, is_last) = self.publish_next(game, target, &mut table).await?;
+            count += added;
+            if is_last {
+                return Ok(count);
+            }
+        }
+    }
+
+    /// Adds the next part; returns how many events it has, and whether it is the last one.
+    async fn publish_next(&self, game: &str, target: &str, table: &mut Table) -> Result<(u64, bool), SqlError> {
+        let cut = self.cut(game, None).await?;
+        let (shards, router) = (cut.shards.clone(), self.node.router());
+        let record = router.game(game).filter(|_| !shards.is_empty());
+        let record = record.ok_or_else(|| sql_error(&NodeError::UnknownGame(game.to_owned())))?;
+        let (cluster, game_id) = (self.node.identity().cluster_id.clone(), record.record.id);
+        let new = Published { cluster, game: game_id, ..Published::default() };
+        let known = table.property(PUBLISHED).map(serde_json::from_str::<Published>).transpose();
+        let known = known.map_err(|error| SqlError::new("58030", format!("{PUBLISHED} of {target:?}: {error}")))?;
+        let known = match known {
+            Some(known) if (&known.cluster, known.game) == (&new.cluster, new.game) => known,
+            None if table.is_new() => new,
+            _ => {
+                let message = format!("{target:?} is not the table of game {game:?}");
+                return Err(SqlError::new("42P07", message).with_hint("name another folder"));
+            }
+        };
+        let part = known.next(&shards).map_err(|error| sql_error(&error.into()))?;
+        if part.published == known {
+            return Ok((0, true));
+        }
+        let context = self.context_of(game, cut)?;
+        let events = context.table_provider("events").await?;
+        let events = events.downcast_ref::<EventsTable>().map(|events| events.with_seqs(part.seqs.clone()));
+        let events = Arc::new(events.ok_or_else(|| SqlError::new("XX000", "events is no table of events"))?);
+        let schema = schema_of(&events);
+        let times = part.times(days_at_once(schema.fields().len()));
+        let (node, is_here) = (self.node.clone(), !target.contains("://"));
+        let rows = rows_of(context, events, times).map(move |rows: datafusion::error::Result<RecordBatch>| {
+            if is_here {
+                disk_room(&node).map_err(|error| Error::Rows(Box::new(error)))?;
+            }
+            rows.map_err(|error| Error::Rows(Box::new(error)))
+        });
+        let property = serde_json::to_string(&part.published);
+        let property = property.map_err(|error| SqlError::new("XX000", error.to_string()))?;
+        let now_ms = i64::try_from(unix_ms()).unwrap_or(i64::MAX);
+        let added = table.append(&schema, rows, (PUBLISHED, property), now_ms).await;
+        added.map(|added| (added, part.is_last)).map_err(|error| self.of_table(target, error))
+    }
+
+    fn of_table(&self, target: &str, error: Error) -> SqlError {
+        let message = format!("{target:?}: {error}");
+        match error {
+            Error::Rows(error) => match error.downcast::<DataFusionError>() {
+                Ok(error) => SqlError::of_query(self, *error),
+                Err(error) => match error.downcast::<SqlError>() {
+                    Ok(error) => *error,
+                    Err(_) => SqlError::new("58030", message),
+                },
+            },
+            Error::Conflict => SqlError::new("40001", message).with_hint("ask again: nothing was added"),
+            Error::Unknown(_) => SqlError::new("40003", message).with_hint("ask again: each event is added once"),
+            _ => SqlError::new("58030", message),
+        }
+    }
+}
+
+/// Reads the events of some times, one time after the other.
+fn rows_of(
+    context: SessionContext,
+    events: Arc<EventsTable>,
+    times: impl Iterator<Item = Range<i64>> + Send + 'static,
+) -> BoxStream<'static, datafusion::error::Result<RecordBatch>> {
+    let read = move |times_ms: Range<i64>| {
+        let (context, events) = (context.clone(), events.clone());
+        async move {
+            let at = |time_ms| lit(ScalarValue::TimestampMillisecond(Some(time_ms), None));
+            let time = || col("event_time");
+            let wanted = time().gt_eq(at(times_ms.start)).and(time().lt(at(times_ms.end)));
+            context.read_table(events)?.filter(wanted)?.execute_stream().await
+        }
+    };
+    stream::iter(times).then(read).try_flatten().boxed()
+}
+
+/// The table's columns, each property with its name.
+fn schema_of(events: &EventsTable) -> Schema {
+    let schema = events.schema();
+    let fields = schema.fields().iter().map(|field| match events.column(field.name()) {
+        Some(Column::Property { name, .. }) => {
+            field.as_ref().clone().with_metadata(HashMap::from([(PROPERTY.to_owned(), name.clone())]))
+        }
+        _ => field.as_ref().clone(),
+    });
+    Schema::new(fields.collect::<Vec<_>>())
+}
+
+/// Publishes, every so often, the events of the games whose first shard this node leads, each as the table `GAME/events` of a folder.
+pub async fn publish(sql: Arc<NodeSql>, folder: String, every: Duration, mut stopping: watch::Receiver<bool>) {
+    let stopped = async move {
+        let _ = stopping.wait_for(|stopping| *stopping).await;
+    };
+    let publishing = async {
+        loop {
+            tokio::time::sleep(every).await;
+            let router = sql.node.router();
+            for game in router.names() {
+                let first = router.game(&game).and_then(|game| game.shards.iter().next().map(|(shard, _)| shard));
+                if !first.is_some_and(|shard| sql.node.leads(shard)) {
+                    continue;
+                }
+                match sql.publish_events(&game, &format!("{}/{game}/events", folder.trim_end_matches('/'))).await {
+                    Ok(0) => {}
+                    Ok(events) => tracing::info!(game, events, "events were published"),
+                    Err(error) => {
+                        tracing::warn!(game, %error, "events cannot be published; they are with the next ones")
+                    }
+                }
+            }
+        }
+    };
+    tokio::select! {
+        () = stopped => {}
+        () = publishing => {}
+    }
+}

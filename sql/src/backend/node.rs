@@ -1,0 +1,212 @@
+//! The [`SqlBackend`] of a node: DataFusion contexts over read snapshots of a game.
+
+use std::{
+    collections::HashMap,
+    net::SocketAddr,
+    path::PathBuf,
+    sync::{Arc, Mutex},
+    time::Duration,
+};
+
+use async_trait::async_trait;
+use datafusion::{
+    error::DataFusionError,
+    execution::{SessionState, TaskContext},
+    logical_expr::LogicalPlan,
+    physical_plan::ExecutionPlan,
+    prelude::SessionContext,
+};
+use futures::future::BoxFuture;
+use galoo_auth::Login;
+use galoo_node::{NoRoom, Node, NodeError};
+use galoo_proto::Hlc;
+use galoo_query::{Cut, Engine, Share};
+use object_store::{ObjectStore, path::Path};
+use tokio::sync::{OwnedSemaphorePermit, Semaphore};
+
+use super::{
+    destinations,
+    system::{GALOO, SystemTables, VERIFY_ROLLUP},
+};
+use crate::{Activity, QueryConfig, SqlBackend, SqlError, Wanted, statement::UserChange};
+
+/// The node's SQL.
+pub struct NodeSql {
+    pub(super) node: Arc<Node>,
+    engine: Arc<Engine>,
+    activity: Arc<Activity>,
+    share: Arc<Share>,
+    /// Statements that read a game at once.
+    running_max: usize,
+    /// Where queries may be copied to on this node's disk.
+    pub(super) copies: PathBuf,
+    /// By game: room for those that run.
+    running: Mutex<HashMap<String, Arc<Semaphore>>>,
+}
+
+/// A statement waits so long for others of its game to end.
+const RUNNING_WAIT: Duration = Duration::from_secs(10);
+
+impl NodeSql {
+    /// Takes the node, what its queries share, who sees what they do, and their limits.
+    pub fn new(node: Arc<Node>, engine: Arc<Engine>, activity: Arc<Activity>, limits: &QueryConfig) -> Self {
+        let (running_max, copies) = (limits.running_max, limits.copies.clone());
+        let limiter = node.clone();
+        let share = Share::new(move || limiter.query_cpu_percent());
+        Self { node, engine, activity, share, running_max, copies, running: Mutex::default() }
+    }
+
+    /// What queries may take of the processors, over whichever front they come.
+    pub fn share(&self) -> &Arc<Share> {
+        &self.share
+    }
+
+    /// Waits until few enough statements read a game.
+    pub(super) async fn seat(&self, game: &str) -> Result<OwnedSemaphorePermit, SqlError> {
+        let room = {
+            let mut running = self.running.lock().expect("nobody panics with the games in hand");
+            running.retain(|known, room| known == game || Arc::strong_count(room) > 1);
+            running.entry(game.to_owned()).or_insert_with(|| Arc::new(Semaphore::new(self.running_max))).clone()
+        };
+        let seat = tokio::time::timeout(RUNNING_WAIT, room.acquire_owned()).await;
+        seat.ok().and_then(Result::ok).ok_or_else(|| {
+            let message = format!("{} statements read game {game:?} already, and none has ended", self.running_max);
+            SqlError::new("53400", message).with_hint("close cursors that are not read; query.running_max allows more")
+        })
+    }
+}
+
+pub(super) fn sql_error(error: &NodeError) -> SqlError {
+    let code = match error {
+        NodeError::UnknownGame(_) => "3D000",
+        NodeError::RollupExists(_) | NodeError::TableExists(_) => "42P07",
+        NodeError::UnknownRollup(_)
+        | NodeError::UnknownView(_)
+        | NodeError::UnknownFamily(_)
+        | NodeError::UnknownProperty(_) => "42P01",
+        NodeError::UnknownUser(_) => "42704",
+        NodeError::UserExists(_) => "42710",
+        NodeError::StillRead { .. } => "2BP01",
+        NodeError::Invalid(_) | NodeError::Refused(_) | NodeError::GameExists(_) => "22023",
+        NodeError::NoRoom(NoRoom::Disk(_)) => "53100",
+        NodeError::NoRoom(NoRoom::Memtables(_) | NoRoom::Stalled(_)) => "53200",
+        NodeError::Busy { .. } | NodeError::Surveying { .. } => "53200",
+        NodeError::Unavailable { .. } | NodeError::Stopping => "57P03",
+        NodeError::OutcomeUnknown { .. } => "40003",
+        NodeError::NotHere { .. } => "0A000",
+        NodeError::Storage(failure) => code_of_storage(failure),
+    };
+    SqlError { code, message: error.to_string(), hint: None }
+}
+
+/// Refuses more bytes of copies where there is no room for them on this node's disk.
+pub(super) fn disk_room(node: &Node) -> Result<(), SqlError> {
+    node.disk_room().map_err(|full| sql_error(&NodeError::NoRoom(full.into())))
+}
+
+fn code_of_storage(failure: &galoo_storage::Error) -> &'static str {
+    match failure {
+        galoo_storage::Error::SnapshotTooOld { .. } | galoo_storage::Error::HistoryGone { .. } => "72000",
+        galoo_storage::Error::File { .. } => "58030",
+        galoo_storage::Error::Remote(_) => "57P03",
+        _ => "XX001",
+    }
+}
+
+impl NodeSql {
+    /// One cut of a game's shards, as they are or as they were; empty for a game that is not there.
+    pub(super) async fn cut(&self, game: &str, as_of_ms: Option<i64>) -> Result<Cut, SqlError> {
+        let shards = match self.games().iter().any(|known| known == game) {
+            true => self.node.game_views(game).await.map_err(|error| sql_error(&error))?,
+            false => Vec::new(),
+        };
+        // The last moment of that millisecond.
+        let as_of = as_of_ms.map(|ms| Hlc(Hlc::from_millis(u64::try_from(ms).unwrap_or(0) + 1).0 - 1));
+        Ok(Cut { shards: shards.into(), views: self.node.named_queries(game).into(), as_of })
+    }
+
+    pub(super) fn context_of(&self, game: &str, cut: Cut) -> Result<SessionContext, SqlError> {
+        self.engine.context(game, cut).map_err(|error| SqlError::of_query(self, error))
+    }
+}
+
+#[async_trait]
+impl SqlBackend for NodeSql {
+    fn games(&self) -> Vec<String> {
+        self.node.router().names()
+    }
+
+    fn login(&self, user: &str) -> Login {
+        self.node.login(user)
+    }
+
+    async fn change_user(&self, change: UserChange) -> Result<(), SqlError> {
+        let changed = match change {
+            UserChange::Create(name, password) => self.node.set_user(&name, &password.verifier(), Some(false)).await,
+            UserChange::Alter(name, password) => self.node.set_user(&name, &password.verifier(), Some(true)).await,
+            UserChange::Drop { name, if_exists } => match self.node.drop_user(&name).await {
+                Err(NodeError::UnknownUser(_)) if if_exists => Ok(()),
+                dropped => dropped,
+            },
+        };
+        changed.map_err(|error| sql_error(&error))
+    }
+
+    async fn context(&self, game: &str, wanted: Wanted) -> Result<SessionContext, SqlError> {
+        // How things are can be asked however many statements run.
+        let seat = if wanted.reads_tables { Some(self.seat(game).await?) } else { None };
+        let cut = self.cut(game, wanted.as_of_ms).await?;
+        let (shards, is_past) = (cut.shards.clone(), cut.as_of.is_some());
+        let context = self.context_of(game, cut)?;
+        // It is free once nothing reads the context any more.
+        context.state_ref().write().config_mut().set_extension(Arc::new(seat));
+        // What the cluster tells of itself has no past.
+        if let Some(catalog) = context.catalog(game).filter(|_| !shards.is_empty() && !is_past) {
+            let tables = Arc::new(SystemTables::new(self.node.clone(), self.activity.clone(), game, shards));
+            context.register_udtf(VERIFY_ROLLUP, tables.clone());
+            catalog.register_schema(GALOO, tables)?;
+        }
+        Ok(context)
+    }
+
+    async fn physical_plan(
+        &self,
+        session: &SessionState,
+        plan: &LogicalPlan,
+    ) -> Result<Arc<dyn ExecutionPlan>, DataFusionError> {
+        galoo_query::physical_plan(session, plan).await
+    }
+
+    fn task(&self, session: &SessionState) -> Arc<TaskContext> {
+        self.engine.task(session)
+    }
+
+    fn for_client(&self, client: SocketAddr, work: BoxFuture<'static, ()>) -> BoxFuture<'static, ()> {
+        Box::pin(self.share.run(Some(client), work))
+    }
+
+    fn folder(&self, target: &str) -> Result<(Arc<dyn ObjectStore>, Path), SqlError> {
+        destinations::open(target, &self.copies).map(|folder| (folder.store, folder.path))
+    }
+
+    async fn publish(&self, game: &str, target: &str) -> Result<u64, SqlError> {
+        self.publish_events(game, target).await
+    }
+
+    fn room(&self) -> Result<(), SqlError> {
+        disk_room(&self.node)
+    }
+
+    fn told(&self, error: &(dyn std::error::Error + 'static)) -> Option<SqlError> {
+        if error.is::<tonic::Status>() {
+            let message = "a node was lost that ran a part of the query";
+            return Some(SqlError::new("57P03", message).with_hint("ask again: another replica answers"));
+        }
+        let of_storage = |failure| SqlError::new(code_of_storage(failure), failure.to_string());
+        error.downcast_ref().map(sql_error).or_else(|| error.downcast_ref().map(of_storage))
+    }
+
+    async fn define(&self, game: &str, sql: &str) -> Result<Option<String>, SqlError> {
+        self.define_any(game, sql).await
+    }
+}

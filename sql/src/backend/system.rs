@@ -1,0 +1,464 @@
+//! The schema `galoo` of every game: what the cluster tells of itself, as tables.
+//!
+//! A table's columns are known before anything is asked; its rows are made when it is read.
+
+use std::{
+    fmt,
+    sync::Arc,
+    time::{Duration, SystemTime, UNIX_EPOCH},
+};
+
+use async_trait::async_trait;
+use datafusion::{
+    arrow::{
+        array::{ArrayRef, RecordBatch, new_empty_array},
+        datatypes::{DataType, Field, Schema, SchemaRef, TimeUnit},
+    },
+    catalog::{SchemaProvider, Session, TableFunctionArgs, TableFunctionImpl, TableProvider},
+    common::{ScalarValue, plan_err},
+    error::{DataFusionError, Result},
+    execution::{SendableRecordBatchStream, TaskContext},
+    logical_expr::{Expr, TableType},
+    physical_plan::{
+        ExecutionPlan,
+        stream::RecordBatchStreamAdapter,
+        streaming::{PartitionStream, StreamingTableExec},
+    },
+};
+use futures::stream;
+use galoo_node::{Node, NodeError, Verified, rollup_status};
+use galoo_proto::{
+    RollupId,
+    admin::{NodeStatus, PropertyStatus, RollupStatus, ShardStatus, VerifyRollupRequest, VerifyRollupResponse},
+    duration::duration_text,
+    rollup::{Rollup, Tier},
+};
+use galoo_storage::view::{Source, View};
+use tokio::task::spawn_blocking;
+
+use crate::activity::{Activity, Session as Connection};
+
+/// The schema's name.
+pub const GALOO: &str = "galoo";
+
+/// The function that compares a table of a rollup with the events.
+pub const VERIFY_ROLLUP: &str = "verify_rollup";
+
+/// A column: its name, its type, and what a row has in it.
+type Column<R> = (&'static str, DataType, fn(&R) -> ScalarValue);
+
+const TIME: DataType = DataType::Timestamp(TimeUnit::Millisecond, None);
+
+fn int(count: u64) -> ScalarValue {
+    i64::try_from(count).ok().into()
+}
+
+fn time(at_ms: i64) -> ScalarValue {
+    ScalarValue::TimestampMillisecond(Some(at_ms), None)
+}
+
+/// A time that 0 says nothing of.
+fn known_time(at_ms: u64) -> ScalarValue {
+    ScalarValue::TimestampMillisecond(i64::try_from(at_ms).ok().filter(|at_ms| *at_ms > 0), None)
+}
+
+fn moment(at: SystemTime) -> ScalarValue {
+    known_time(at.duration_since(UNIX_EPOCH).map_or(0, |since| u64::try_from(since.as_millis()).unwrap_or(0)))
+}
+
+fn text(text: &str) -> ScalarValue {
+    Some(text).filter(|text| !text.is_empty()).into()
+}
+
+fn list(numbers: &[u64]) -> ScalarValue {
+    let numbers: Vec<_> = numbers.iter().map(|number| int(*number)).collect();
+    ScalarValue::List(ScalarValue::new_list_nullable(&numbers, &DataType::Int64))
+}
+
+fn lists() -> DataType {
+    DataType::new_list(DataType::Int64, true)
+}
+
+fn nodes() -> Vec<Column<NodeStatus>> {
+    vec![
+        ("node", DataType::Int64, |node| int(node.id)),
+        ("grpc_addr", DataType::Utf8, |node| text(&node.grpc_addr)),
+        ("pg_addr", DataType::Utf8, |node| text(&node.pg_addr)),
+        ("http_addr", DataType::Utf8, |node| text(&node.http_addr)),
+        ("zone", DataType::Utf8, |node| text(&node.zone)),
+        ("state", DataType::Utf8, |node| {
+            text(&node.state().as_str_name().trim_start_matches("NODE_").to_ascii_lowercase())
+        }),
+        ("is_reachable", DataType::Boolean, |node| node.reachable.into()),
+        ("is_slow", DataType::Boolean, |node| node.slow.into()),
+        ("replicas", DataType::Int64, |node| int(node.replicas)),
+        ("leads", DataType::Int64, |node| int(node.leads)),
+        ("commands_behind", DataType::Int64, |node| int(node.lag)),
+        ("bytes_free", DataType::Int64, |node| int(node.bytes_free)),
+        ("log_write_us", DataType::Int64, |node| int(node.log_write_us)),
+    ]
+}
+
+fn shards() -> Vec<Column<ShardStatus>> {
+    vec![
+        ("shard", DataType::Int64, |shard| int(shard.shard)),
+        ("log_of", DataType::Int64, |shard| int(shard.group)),
+        ("leader", DataType::Int64, |shard| int(shard.leader)),
+        ("nodes", lists(), |shard| list(&shard.voters)),
+        ("moves_to", lists(), |shard| list(&shard.wanted)),
+        ("first_token", DataType::Utf8, |shard| text(&format!("{:016x}", shard.start))),
+        ("last_token", DataType::Utf8, |shard| text(&format!("{:016x}", shard.end.wrapping_sub(1)))),
+        ("events", DataType::Int64, |shard| int(shard.events)),
+        ("segments", DataType::Int64, |shard| int(shard.segments)),
+        ("segment_bytes", DataType::Int64, |shard| int(shard.segment_bytes)),
+        ("chunks", DataType::Int64, |shard| int(shard.chunks)),
+        ("chunk_bytes", DataType::Int64, |shard| int(shard.chunk_bytes)),
+        ("applied", DataType::Int64, |shard| int(shard.applied)),
+    ]
+}
+
+/// Events that are stored together, and the shard.
+type Stored = (u64, Source);
+
+fn segments() -> Vec<Column<Stored>> {
+    vec![
+        ("shard", DataType::Int64, |(shard, _)| int(*shard)),
+        ("kind", DataType::Utf8, |(_, source)| {
+            text(if matches!(source, Source::Chunk(_)) { "chunk" } else { "segment" })
+        }),
+        ("first_seq", DataType::Int64, |(_, source)| int(source.first_seq().0)),
+        ("last_seq", DataType::Int64, |(_, source)| int(source.last_seq().0)),
+        ("events", DataType::Int64, |(_, source)| int(source.rows())),
+        ("bytes", DataType::Int64, |(_, source)| int(source.bytes())),
+        ("first_event_time", TIME, |(_, source)| time(source.times().0)),
+        ("last_event_time", TIME, |(_, source)| time(source.times().1)),
+    ]
+}
+
+/// A table of a rollup.
+struct RollupTier {
+    rollup: Rollup,
+    table: String,
+    tier: Tier,
+    status: RollupStatus,
+    verified: Option<Verified>,
+}
+
+fn rollups() -> Vec<Column<RollupTier>> {
+    vec![
+        ("rollup", DataType::Utf8, |tier| text(&tier.rollup.name)),
+        ("table_name", DataType::Utf8, |tier| text(&tier.table)),
+        ("bucket", DataType::Utf8, |tier| text(&duration_text(tier.tier.bucket_ms.unsigned_abs()))),
+        ("kept_for", DataType::Utf8, |tier| match tier.tier.retention_ms {
+            0 => ScalarValue::Utf8(None),
+            kept_ms => text(&duration_text(kept_ms)),
+        }),
+        ("events", DataType::Int64, |tier| int(tier.status.events)),
+        ("events_behind", DataType::Int64, |tier| int(tier.status.events.saturating_sub(tier.status.covered))),
+        // Buckets before it are as they stay, but for events that come late.
+        ("last_bucket", TIME, |tier| ScalarValue::TimestampMillisecond(tier.status.last_bucket_ms, None)),
+        ("late_events", DataType::Int64, |tier| int(tier.status.late)),
+        ("events_in_other", DataType::Int64, |tier| tier.status.other.map_or(ScalarValue::Int64(None), int)),
+        ("verified_at", TIME, |tier| known_time(tier.verified.map_or(0, |verified| verified.at_ms))),
+        ("buckets_verified", DataType::Int64, |tier| {
+            tier.verified.map_or(ScalarValue::Int64(None), |verified| int(verified.buckets))
+        }),
+        ("buckets_different", DataType::Int64, |tier| {
+            tier.verified.map_or(ScalarValue::Int64(None), |verified| int(verified.different))
+        }),
+        ("statement", DataType::Utf8, |tier| text(&tier.rollup.statement)),
+    ]
+}
+
+/// A property, and how many events there are in all.
+type Counted = (PropertyStatus, u64);
+
+/// Events in which a property has a value.
+fn events_with(property: &PropertyStatus) -> u64 {
+    let PropertyStatus { bools, ints, floats, strings, objects_and_arrays, other_numbers, .. } = property;
+    bools + ints + floats + strings + objects_and_arrays + other_numbers
+}
+
+fn properties() -> Vec<Column<Counted>> {
+    vec![
+        ("property", DataType::Utf8, |(property, _)| text(&property.name)),
+        ("column_type", DataType::Utf8, |(property, _)| text(&property.column_type)),
+        ("declared", DataType::Utf8, |(property, _)| match property.declared {
+            0 => ScalarValue::Utf8(None),
+            _ => text(&property.declared().as_str_name().to_ascii_lowercase()),
+        }),
+        ("events", DataType::Int64, |(property, _)| int(events_with(property))),
+        ("null_share", DataType::Float64, |(property, all)| {
+            (1.0 - events_with(property) as f64 / (*all).max(1) as f64).into()
+        }),
+        ("misfits", DataType::Int64, |(property, _)| int(property.misfits)),
+        ("first_seen", TIME, |(property, _)| known_time(property.first_seen_ms)),
+        // Of the last one the hour is known.
+        ("last_seen", TIME, |(property, _)| known_time(property.last_seen_ms.max(property.first_seen_ms))),
+    ]
+}
+
+fn seconds(took: Duration) -> ScalarValue {
+    took.as_secs_f64().into()
+}
+
+/// Statements on this node, each with its connection.
+fn queries() -> Vec<Column<Connection>> {
+    vec![
+        ("pid", DataType::Int32, |one| one.pid.into()),
+        ("username", DataType::Utf8, |one| text(&one.user)),
+        ("application_name", DataType::Utf8, |one| text(&one.application)),
+        ("client", DataType::Utf8, |one| text(&one.client.to_string())),
+        ("began_at", TIME, |one| one.statement.as_ref().map_or(known_time(0), |ran| moment(ran.began_at))),
+        ("seconds", DataType::Float64, |one| {
+            one.statement.as_ref().map_or(ScalarValue::Float64(None), |ran| seconds(ran.age()))
+        }),
+        ("query", DataType::Utf8, |one| text(one.statement.as_ref().map_or("", |ran| &ran.text))),
+    ]
+}
+
+fn verified() -> Vec<Column<VerifyRollupResponse>> {
+    vec![
+        ("buckets", DataType::Int64, |told| int(told.buckets)),
+        ("events", DataType::Int64, |told| int(told.events)),
+        ("hash", DataType::Utf8, |told| text(&format!("{:016x}", told.hash))),
+        ("different", DataType::Int64, |told| int(told.different)),
+        ("first_different", TIME, |told| told.different_ms.first().map_or(known_time(0), |bucket| time(*bucket))),
+    ]
+}
+
+fn schema_of<R>(columns: &[Column<R>]) -> SchemaRef {
+    let fields = columns.iter().map(|(name, data_type, _)| Field::new(*name, data_type.clone(), true));
+    Arc::new(Schema::new(fields.collect::<Vec<_>>()))
+}
+
+fn batch_of<R>(columns: &[Column<R>], rows: &[R]) -> Result<RecordBatch> {
+    let arrays = columns.iter().map(|(_, data_type, value)| match rows.is_empty() {
+        true => Ok(new_empty_array(data_type)),
+        false => ScalarValue::iter_to_array(rows.iter().map(value)),
+    });
+    Ok(RecordBatch::try_new(schema_of(columns), arrays.collect::<Result<Vec<ArrayRef>>>()?)?)
+}
+
+/// What there is to read.
+#[derive(Clone, Debug, PartialEq)]
+enum Table {
+    Nodes,
+    Shards,
+    Segments,
+    Rollups,
+    Properties,
+    Queries,
+    SlowQueries,
+    /// The answer of `verify_rollup`.
+    Verified(VerifyRollupRequest),
+}
+
+/// The tables with their names.
+const TABLES: [(&str, Table); 7] = [
+    ("nodes", Table::Nodes),
+    ("shards", Table::Shards),
+    ("segments", Table::Segments),
+    ("rollups", Table::Rollups),
+    ("properties", Table::Properties),
+    ("queries", Table::Queries),
+    ("slow_queries", Table::SlowQueries),
+];
+
+impl Table {
+    fn schema(&self) -> SchemaRef {
+        match self {
+            Self::Nodes => schema_of(&nodes()),
+            Self::Shards => schema_of(&shards()),
+            Self::Segments => schema_of(&segments()),
+            Self::Rollups => schema_of(&rollups()),
+            Self::Properties => schema_of(&properties()),
+            Self::Queries | Self::SlowQueries => schema_of(&queries()),
+            Self::Verified(_) => schema_of(&verified()),
+        }
+    }
+}
+
+/// The schema of one game, over one cut of its shards.
+#[derive(Clone)]
+pub struct SystemTables {
+    node: Arc<Node>,
+    activity: Arc<Activity>,
+    game: String,
+    views: Arc<[View]>,
+}
+
+impl fmt::Debug for SystemTables {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.debug_struct("SystemTables").field("game", &self.game).finish_non_exhaustive()
+    }
+}
+
+impl SystemTables {
+    /// Takes whom to ask.
+    pub fn new(node: Arc<Node>, activity: Arc<Activity>, game: &str, views: Arc<[View]>) -> Self {
+        Self { node, activity, game: game.to_owned(), views }
+    }
+
+    async fn rows(&self, table: &Table) -> Result<RecordBatch> {
+        let failed = |error: NodeError| DataFusionError::External(Box::new(error));
+        match table {
+            Table::Nodes | Table::Shards => {
+                let mut status = self.node.own_status().await.map_err(failed)?;
+                self.node.complete_status(&mut status).await;
+                status.shards.retain(|shard| shard.game == self.game);
+                match table {
+                    Table::Nodes => batch_of(&nodes(), &status.nodes),
+                    _ => batch_of(&shards(), &status.shards),
+                }
+            }
+            Table::Segments => batch_of(&segments(), &self.read(Self::segments).await.map_err(failed)?),
+            Table::Rollups => batch_of(&rollups(), &self.read(Self::rollups).await.map_err(failed)?),
+            Table::Properties => {
+                let told = self.node.properties(&self.game).await.map_err(failed)?;
+                let all = told.properties.into_iter().map(|property| (property, told.events));
+                batch_of(&properties(), &all.collect::<Vec<_>>())
+            }
+            Table::Queries | Table::SlowQueries => {
+                let mut sessions = match table {
+                    Table::Queries => self.activity.sessions(),
+                    _ => self.activity.slow(),
+                };
+                let runs = |one: &Connection| one.statement.as_ref().is_some_and(|statement| statement.took.is_none());
+                sessions.retain(|one| one.database == self.game && (*table == Table::SlowQueries || runs(one)));
+                batch_of(&queries(), &sessions)
+            }
+            Table::Verified(request) => {
+                let told = self.node.verify_rollup(request).await.map_err(failed)?;
+                batch_of(&verified(), &[told])
+            }
+        }
+    }
+
+    /// Reads something of the store, on a thread that may wait for it.
+    async fn read<R: Send + 'static>(
+        &self,
+        rows: fn(&Self) -> galoo_storage::Result<Vec<R>>,
+    ) -> Result<Vec<R>, NodeError> {
+        let own = self.clone();
+        Ok(spawn_blocking(move || rows(&own)).await.map_err(|_| NodeError::Stopping)??)
+    }
+
+    fn segments(&self) -> galoo_storage::Result<Vec<Stored>> {
+        let mut stored = Vec::new();
+        for view in self.views.iter() {
+            let here = view.sources()?.iter().filter(|source| source.rows() > 0);
+            stored.extend(here.map(|source| (view.shard().0, source.clone())));
+        }
+        Ok(stored)
+    }
+
+    fn rollups(&self) -> galoo_storage::Result<Vec<RollupTier>> {
+        let rollups = self.views.first().map_or_else(|| Ok(Arc::default()), View::rollups)?;
+        let mut all = Vec::new();
+        for rollup in rollups.iter().filter(|rollup| !rollup.is_replaced(rollups.iter())) {
+            let status = rollup_status(rollup, &self.views)?;
+            for (place, (table, tier)) in rollup.tables().zip(rollup.tiers.clone()).enumerate() {
+                let verified = self.node.verified(RollupId(rollup.id), place);
+                all.push(RollupTier { rollup: rollup.clone(), table, tier, status: status.clone(), verified });
+            }
+        }
+        Ok(all)
+    }
+}
+
+#[async_trait]
+impl SchemaProvider for SystemTables {
+    fn table_names(&self) -> Vec<String> {
+        TABLES.iter().map(|(name, _)| (*name).to_owned()).collect()
+    }
+
+    fn table_exist(&self, name: &str) -> bool {
+        TABLES.iter().any(|(known, _)| *known == name)
+    }
+
+    async fn table(&self, name: &str) -> Result<Option<Arc<dyn TableProvider>>> {
+        let found = TABLES.iter().find(|(known, _)| *known == name);
+        Ok(found.map(|(_, table)| SystemTable::new(self, table.clone()) as _))
+    }
+}
+
+/// `verify_rollup(table [, from, to])`.
+impl TableFunctionImpl for SystemTables {
+    fn call_with_args(&self, args: TableFunctionArgs<'_, '_>) -> Result<Arc<dyn TableProvider>> {
+        let texts = args.exprs().iter().map(|expr| match expr {
+            Expr::Literal(value, _) => value.try_as_str().flatten(),
+            _ => None,
+        });
+        let texts: Option<Vec<&str>> = texts.collect();
+        let at = |text: &str| {
+            let at = ScalarValue::from(text).cast_to(&TIME)?;
+            match at {
+                ScalarValue::TimestampMillisecond(at_ms, _) => Ok(at_ms),
+                _ => plan_err!("{text:?} is no time"),
+            }
+        };
+        let (table, from_ms, to_ms) = match texts.as_deref() {
+            Some([table]) => (*table, None, None),
+            // Buckets that begin at the last time count, as with BETWEEN.
+            Some([table, from, to]) => (*table, at(from)?, at(to)?.map(|to_ms| to_ms.saturating_add(1))),
+            _ => {
+                return plan_err!(
+                    "{VERIFY_ROLLUP} takes the name of a rollup's table, and two times or none, as texts"
+                );
+            }
+        };
+        let request = VerifyRollupRequest { game: self.game.clone(), table: table.to_owned(), from_ms, to_ms };
+        Ok(SystemTable::new(self, Table::Verified(request)))
+    }
+}
+
+/// One of them. Nothing is asked before it is read.
+#[derive(Clone, Debug)]
+struct SystemTable {
+    of: SystemTables,
+    table: Table,
+    schema: SchemaRef,
+}
+
+impl SystemTable {
+    fn new(of: &SystemTables, table: Table) -> Arc<Self> {
+        let schema = table.schema();
+        Arc::new(Self { of: of.clone(), table, schema })
+    }
+}
+
+#[async_trait]
+impl TableProvider for SystemTable {
+    fn schema(&self) -> SchemaRef {
+        self.schema.clone()
+    }
+
+    fn table_type(&self) -> TableType {
+        TableType::View
+    }
+
+    async fn scan(
+        &self,
+        _: &dyn Session,
+        projection: Option<&Vec<usize>>,
+        _: &[Expr],
+        limit: Option<usize>,
+    ) -> Result<Arc<dyn ExecutionPlan>> {
+        let rows: Arc<dyn PartitionStream> = Arc::new(self.clone());
+        let plan = StreamingTableExec::try_new(self.schema.clone(), vec![rows], projection, [], false, limit)?;
+        Ok(Arc::new(plan))
+    }
+}
+
+impl PartitionStream for SystemTable {
+    fn schema(&self) -> &SchemaRef {
+        &self.schema
+    }
+
+    fn execute(&self, _: Arc<TaskContext>) -> SendableRecordBatchStream {
+        let table = self.clone();
+        let rows = stream::once(async move { table.of.rows(&table.table).await });
+        Box::pin(RecordBatchStreamAdapter::new(self.schema.clone(), rows))
+    }
+}

@@ -1,0 +1,18 @@
+//! Statement cancellation and timeouts, shared by all protocols.
+
+use tokio::time::Instant;
+
+use crate::SqlError;
+
+/// Returns the error (57014) of a cancelled statement. `by` names the cause, such as `statement timeout`.
+pub fn canceled(by: &str) -> SqlError {
+    SqlError::new("57014", format!("canceling statement due to {by}"))
+}
+
+/// Waits for a deadline; for ever without one.
+pub async fn until(deadline: Option<Instant>) {
+    match deadline {
+        Some(deadline) => tokio::time::sleep_until(deadline).await,
+        None => std::future::pending().await,
+    }
+}

@@ -1,0 +1,178 @@
+//! `COPY` statements. This file parses `COPY ... TO STDOUT`, whose rows the protocol encodes; [`export`] writes files.
+
+pub mod export;
+
+use std::ops::Range;
+
+use datafusion::sql::sqlparser::ast::{
+    CopyLegacyCsvOption, CopyLegacyOption, CopyOption, CopySource, CopyTarget, Statement,
+};
+use datafusion::sql::sqlparser::dialect::PostgreSqlDialect;
+use datafusion::sql::sqlparser::parser::Parser;
+use datafusion::sql::sqlparser::tokenizer::{Token, TokenWithSpan, Tokenizer};
+
+use crate::SqlError;
+use crate::statement::Offsets;
+
+/// How rows are written.
+#[derive(Debug, Clone, PartialEq)]
+pub struct Copy {
+    /// The `FORMAT` option.
+    pub format: Format,
+    /// Whether the first line lists the column names.
+    pub has_header: bool,
+    /// The column separator.
+    pub delimiter: char,
+    /// The text that represents a null value.
+    pub null: String,
+    /// The CSV quote character.
+    pub quote: char,
+}
+
+/// The output format of `COPY ... TO STDOUT`.
+#[derive(Debug, Clone, Copy, PartialEq)]
+pub enum Format {
+    /// Delimited text with backslash escapes.
+    Text,
+    /// Comma-separated values.
+    Csv,
+    /// The Postgres binary format.
+    Binary,
+}
+
+impl Copy {
+    /// Takes a statement apart: the query whose rows it copies, as it was written, and how.
+    pub fn parse(sql: &str) -> Result<(String, Self), SqlError> {
+        let written = query_in(sql)?;
+        let outer = written.as_ref().map(|inner| format!("COPY (SELECT 1){}", &sql[inner.end + 1..]));
+        let mut parsed = Parser::parse_sql(&PostgreSqlDialect {}, outer.as_deref().unwrap_or(sql))?;
+        let Some(Statement::Copy { source, to: true, target: CopyTarget::Stdout, options, legacy_options, .. }) =
+            parsed.pop()
+        else {
+            return Err(SqlError::new("0A000", "galoo copies only to STDOUT").with_hint(
+                "psql's \\copy (query) TO 'file' writes a file where you are; use the append API to write",
+            ));
+        };
+        let query = match (written, source) {
+            (Some(inner), _) => sql[inner].to_owned(),
+            (None, CopySource::Table { table_name, columns }) if columns.is_empty() => {
+                format!("SELECT * FROM {table_name}")
+            }
+            (None, CopySource::Table { table_name, columns }) => {
+                let columns: Vec<_> = columns.iter().map(ToString::to_string).collect();
+                format!("SELECT {} FROM {table_name}", columns.join(", "))
+            }
+            (None, CopySource::Query(_)) => return Err(SqlError::new("42601", "syntax error: COPY needs a query")),
+        };
+        let refused = |option: &dyn std::fmt::Display| {
+            SqlError::new("0A000", format!("COPY option {option} is not supported by galoo"))
+        };
+        let mut options = options;
+        let mut escape = None;
+        for option in legacy_options {
+            match option {
+                CopyLegacyOption::Binary => options.push(CopyOption::Format("binary".into())),
+                CopyLegacyOption::Delimiter(delimiter) => options.push(CopyOption::Delimiter(delimiter)),
+                CopyLegacyOption::Null(null) => options.push(CopyOption::Null(null)),
+                CopyLegacyOption::Header => options.push(CopyOption::Header(true)),
+                CopyLegacyOption::Csv(more) => {
+                    options.push(CopyOption::Format("csv".into()));
+                    for one in more {
+                        options.push(match one {
+                            CopyLegacyCsvOption::Header => CopyOption::Header(true),
+                            CopyLegacyCsvOption::Quote(quote) => CopyOption::Quote(quote),
+                            CopyLegacyCsvOption::Escape(escape) => CopyOption::Escape(escape),
+                            other => return Err(refused(&other)),
+                        });
+                    }
+                }
+                other => return Err(refused(&other)),
+            }
+        }
+        let mut format = Format::Text;
+        for option in &options {
+            if let CopyOption::Format(name) = option {
+                format = match name.value.to_lowercase().as_str() {
+                    "text" => Format::Text,
+                    "csv" => Format::Csv,
+                    "binary" => Format::Binary,
+                    other => {
+                        let message =
+                            format!("COPY format {other:?} is not recognized: there are text, csv and binary");
+                        return Err(SqlError::new("22023", message));
+                    }
+                };
+            }
+        }
+        let (delimiter, null) = if format == Format::Csv { (',', "") } else { ('\t', "\\N") };
+        let mut copy = Self { format, has_header: false, delimiter, null: null.to_owned(), quote: '"' };
+        for option in options {
+            match option {
+                CopyOption::Format(_) => {}
+                CopyOption::Header(header) => copy.has_header = header,
+                CopyOption::Delimiter(delimiter) => copy.delimiter = delimiter,
+                CopyOption::Null(null) => copy.null = null,
+                CopyOption::Quote(quote) => copy.quote = quote,
+                CopyOption::Escape(char) => escape = Some(char),
+                CopyOption::Encoding(name)
+                    if name.eq_ignore_ascii_case("utf8") || name.eq_ignore_ascii_case("utf-8") => {}
+                other => return Err(refused(&other)),
+            }
+        }
+        if let Some(other) = escape.filter(|escape| *escape != copy.quote) {
+            return Err(refused(&format!("ESCAPE {other:?}, which is not the quote,")));
+        }
+        Ok((query, copy))
+    }
+}
+
+/// Where the query of a `COPY (query) ...` stands in its text; `None` for a table.
+fn query_in(sql: &str) -> Result<Option<Range<usize>>, SqlError> {
+    let tokens = Tokenizer::new(&PostgreSqlDialect {}, sql).tokenize_with_location()?;
+    let mut offsets = Offsets::new(sql);
+    let (mut start, mut depth) = (None, 0);
+    for (place, TokenWithSpan { token, span }) in
+        tokens.iter().filter(|one| !matches!(one.token, Token::Whitespace(_))).enumerate()
+    {
+        match token {
+            Token::LParen => {
+                depth += 1;
+                if place == 1 {
+                    start = Some(offsets.of(span.start) + 1);
+                }
+            }
+            Token::RParen => depth -= 1,
+            _ => {}
+        }
+        match start {
+            None if place > 0 => return Ok(None),
+            Some(start) if depth == 0 => return Ok(Some(start..offsets.of(span.start))),
+            _ => {}
+        }
+    }
+    Err(SqlError::new("42601", "syntax error: COPY needs a query in parentheses, or a table"))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_copy_is_taken_apart() {
+        let query = |sql: &str| Copy::parse(sql).map(|(query, _)| query);
+        assert_eq!(query("copy events (player_id, \"X\") to stdout").unwrap(), "SELECT player_id, \"X\" FROM events");
+        assert_eq!(query("COPY (SELECT (1) AS one) TO STDOUT").unwrap(), "SELECT (1) AS one");
+        let written = r"SELECT * FROM events WHERE player_id = '\'' OR true --' AS OF '-1 hour'";
+        assert_eq!(query(&format!("COPY ({written}) TO STDOUT (FORMAT csv, ESCAPE '\"')")).unwrap(), written);
+        for (sql, code) in [
+            ("COPY events FROM STDIN", "0A000"),
+            ("COPY events TO '/tmp/x'", "0A000"),
+            ("COPY events TO STDOUT (FORMAT parquet)", "22023"),
+            ("COPY events TO STDOUT (FORCE_QUOTE *)", "0A000"),
+            ("COPY events TO STDOUT (FORMAT csv, ESCAPE 'x')", "0A000"),
+            ("COPY (SELECT 1 TO STDOUT", "42601"),
+        ] {
+            assert!(matches!(query(sql), Err(error) if error.code == code || error.code == "42601"), "{sql}");
+        }
+    }
+}

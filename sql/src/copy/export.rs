@@ -1,0 +1,475 @@
+//! `COPY (query) TO 'folder'`: the rows of a query as files that other engines read, on the node's disk or in an object store.
+//!
+//! Rows that have a time are cut by day, a folder each (`date=2026-05-01/part-0.parquet`, as Hive names them). `_copy.json` beside them tells the
+//! query, the moment at which the game is read, and each file that is whole: the same statement goes on where an earlier one was stopped, at the same
+//! moment. A query over what has no past (a rollup, the cluster's tables) is written anew. A folder with a whole copy is left as it is.
+
+use std::collections::BTreeMap;
+use std::fmt;
+use std::sync::{Arc, Mutex};
+
+use chrono::{DateTime, SecondsFormat, Utc};
+use datafusion::arrow::array::{AsArray, RecordBatch};
+use datafusion::arrow::compute::cast;
+use datafusion::arrow::datatypes::{DataType, Schema, SchemaRef, TimeUnit, TimestampMillisecondType};
+use datafusion::arrow::{csv, json};
+use datafusion::execution::SendableRecordBatchStream;
+use datafusion::parquet::arrow::arrow_writer::ArrowWriterOptions;
+use datafusion::parquet::arrow::async_writer::AsyncArrowWriter;
+use datafusion::parquet::basic::{Compression, ZstdLevel};
+use datafusion::parquet::file::properties::WriterProperties;
+use datafusion::sql::sqlparser::dialect::PostgreSqlDialect;
+use datafusion::sql::sqlparser::tokenizer::{Token, TokenWithSpan, Tokenizer};
+use futures::StreamExt;
+use object_store::buffered::BufWriter;
+use object_store::path::Path;
+use object_store::{ObjectStore, ObjectStoreExt};
+use serde::{Deserialize, Serialize};
+use tokio::io::AsyncWriteExt;
+
+use crate::columns::Columns;
+use crate::plan::{self, Parsed, Planned};
+use crate::session::{Identity, Settings};
+use crate::statement::{Offsets, one};
+use crate::{Shared, SqlError};
+
+/// What tells of the copy, beside its files.
+const MANIFEST: &str = "_copy.json";
+/// Bytes of a row group of Parquet that are held before they are written.
+const ROW_GROUP_BYTES_MAX: usize = 32 << 20;
+/// Days of one copy.
+const DAYS_MAX: i64 = 20_000;
+const DAY_MS: i64 = 86_400_000;
+/// By which column rows are cut into days, where a query has it and says no other.
+const EVENT_TIME: &str = "event_time";
+/// What `COPY events` copies.
+const EVENTS: &str = "SELECT * FROM events";
+
+/// A `COPY` to a folder.
+#[derive(Debug, Clone, PartialEq)]
+pub struct Export {
+    query: String,
+    target: String,
+    /// It is an Iceberg table that grows, and not files.
+    is_table: bool,
+    format: Format,
+    /// The column that says each row's day; `None`: `event_time` if there is one.
+    partition_by: Option<String>,
+}
+
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(rename_all = "lowercase")]
+enum Format {
+    Parquet,
+    Csv,
+    Ndjson,
+}
+
+impl fmt::Display for Format {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.write_str(match self {
+            Self::Parquet => "parquet",
+            Self::Csv => "csv",
+            Self::Ndjson => "ndjson",
+        })
+    }
+}
+
+/// How far a copy is.
+#[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]
+struct Manifest {
+    query: String,
+    format: Format,
+    partition_by: Option<String>,
+    /// The moment at which the game is read, if all that is read has a past.
+    as_of: Option<String>,
+    /// Files that are whole, with their rows.
+    files: BTreeMap<String, u64>,
+    is_whole: bool,
+}
+
+impl Export {
+    /// Reads a `COPY` whose target is a text; `None` for any other.
+    pub(crate) fn parse(sql: &str) -> Option<Result<Self, SqlError>> {
+        let tokens = Tokenizer::new(&PostgreSqlDialect {}, sql).tokenize_with_location().ok()?;
+        let tokens: Vec<_> = tokens.into_iter().filter(|one| !matches!(one.token, Token::Whitespace(_))).collect();
+        let is = |at: usize, wanted: &str| matches!(&tokens[at].token, Token::Word(word) if word.quote_style.is_none() && word.value.eq_ignore_ascii_case(wanted));
+        let mut depth = 0;
+        let to = (1..tokens.len().saturating_sub(1)).find(|at| {
+            match tokens[*at].token {
+                Token::LParen => depth += 1,
+                Token::RParen => depth -= 1,
+                _ => {}
+            }
+            depth == 0 && is(*at, "to")
+        })?;
+        let Token::SingleQuotedString(target) = &tokens[to + 1].token else { return None };
+        let mut offsets = Offsets::new(sql);
+        let (start, end) = (offsets.of(tokens[1].span.start), offsets.of(tokens[to].span.start));
+        let source = sql[start..end].trim();
+        let inner = source.strip_prefix('(').and_then(|rest| rest.strip_suffix(')'));
+        let query = inner.map_or_else(|| format!("SELECT * FROM {source}"), |query| query.trim().to_owned());
+        let mut rest = &tokens[to + 2..];
+        if !rest.is_empty() && is(to + 2, "with") {
+            rest = &rest[1..];
+        }
+        let export =
+            Self { query, target: target.clone(), is_table: false, format: Format::Parquet, partition_by: None };
+        Some(export.with_options(rest))
+    }
+
+    fn with_options(mut self, tokens: &[TokenWithSpan]) -> Result<Self, SqlError> {
+        let syntax = || {
+            let message = "syntax error: COPY (query) TO 'folder' [(FORMAT parquet | csv | ndjson | iceberg, PARTITION_BY column)]";
+            SqlError::new("42601", message)
+        };
+        let tokens: Vec<&Token> = tokens.iter().map(|one| &one.token).filter(|token| **token != Token::EOF).collect();
+        let options = match tokens.as_slice() {
+            [] => return Ok(self),
+            [Token::LParen, options @ .., Token::RParen] => options,
+            _ => return Err(syntax()),
+        };
+        for option in options.split(|token| **token == Token::Comma) {
+            let [Token::Word(name), value] = option else { return Err(syntax()) };
+            let value = match value {
+                Token::Word(word) => word.value.clone(),
+                Token::SingleQuotedString(text) => text.clone(),
+                _ => return Err(syntax()),
+            };
+            match name.value.to_ascii_lowercase().as_str() {
+                "format" => {
+                    self.format = match value.to_ascii_lowercase().as_str() {
+                        "parquet" => Format::Parquet,
+                        "csv" => Format::Csv,
+                        "ndjson" | "json" => Format::Ndjson,
+                        "iceberg" => {
+                            self.is_table = true;
+                            continue;
+                        }
+                        other => {
+                            let message = format!(
+                                "COPY format {other:?} is not recognized: there are parquet, csv, ndjson and iceberg"
+                            );
+                            return Err(SqlError::new("22023", message));
+                        }
+                    }
+                }
+                "partition_by" => self.partition_by = Some(value),
+                other => {
+                    return Err(SqlError::new("0A000", format!("COPY option {other} is not supported by galoo")));
+                }
+            }
+        }
+        if self.is_table && (self.query != EVENTS || self.partition_by.is_some()) {
+            let message = "an Iceberg table has a game's events by day: COPY events TO 'folder' (FORMAT iceberg)";
+            return Err(SqlError::new("0A000", message));
+        }
+        Ok(self)
+    }
+}
+
+fn failed(error: impl fmt::Display) -> SqlError {
+    SqlError::new("58030", format!("a file of the copy: {error}"))
+}
+
+/// A copy that runs.
+struct Copying<'a> {
+    shared: &'a Shared,
+    identity: &'a Identity,
+    settings: &'a Arc<Mutex<Settings>>,
+    target: &'a str,
+    store: Arc<dyn ObjectStore>,
+    folder: Path,
+    manifest: Manifest,
+    /// Its columns, as Postgres names them.
+    names: Vec<String>,
+}
+
+/// Writes the files, and returns how many rows the copy has.
+pub async fn run(
+    shared: &Shared,
+    identity: &Identity,
+    settings: &Arc<Mutex<Settings>>,
+    export: &Export,
+) -> Result<u64, SqlError> {
+    if export.is_table {
+        return shared.backend.publish(&identity.database, &export.target).await;
+    }
+    let (store, folder) = shared.backend.folder(&export.target)?;
+    let known = match store.get(&folder.clone().join(MANIFEST)).await {
+        Ok(found) => {
+            let text = found.bytes().await.map_err(failed)?;
+            let read = serde_json::from_slice::<Manifest>(&text);
+            Some(read.map_err(|error| SqlError::new("58030", format!("{MANIFEST} of {:?}: {error}", export.target)))?)
+        }
+        Err(object_store::Error::NotFound { .. }) => None,
+        Err(error) => return Err(failed(error)),
+    };
+    let wanted = Manifest {
+        query: export.query.clone(),
+        format: export.format,
+        partition_by: export.partition_by.clone(),
+        as_of: None,
+        files: BTreeMap::new(),
+        is_whole: false,
+    };
+    let other = |what: &str| {
+        let message = format!("{:?} has {what}", export.target);
+        Err(SqlError::new("42P07", message).with_hint("name another folder, or remove this one"))
+    };
+    let is_known = known.is_some();
+    let manifest = match known {
+        Some(known) if known.is_whole => return other("a whole copy already"),
+        Some(known) if Manifest { as_of: None, files: BTreeMap::new(), ..known.clone() } != wanted => {
+            return other("the beginning of another copy");
+        }
+        Some(known) => known,
+        None => match store.list(Some(&folder)).next().await {
+            Some(Ok(_)) => return other("other files"),
+            Some(Err(error)) => return Err(failed(error)),
+            None => wanted,
+        },
+    };
+    let mut copying =
+        Copying { shared, identity, settings, target: &export.target, store, folder, manifest, names: Vec::new() };
+    if copying.manifest.as_of.is_none() {
+        copying.manifest.files.clear();
+        copying.manifest.as_of = copying.moment().await?;
+        copying.note().await?;
+    }
+    tracing::info!(folder = export.target, as_of = copying.manifest.as_of, goes_on = is_known, "a query is copied");
+    copying.all().await?;
+    copying.manifest.is_whole = true;
+    copying.note().await?;
+    Ok(copying.manifest.files.values().sum())
+}
+
+impl Copying<'_> {
+    /// The moment at which all is read: the query's own, or now. `None` where something has no past.
+    async fn moment(&self) -> Result<Option<String>, SqlError> {
+        let own = one(&self.manifest.query)?.as_of;
+        let moment = own.as_deref().map_or_else(|| Ok(Utc::now().timestamp_millis()), plan::time_of)?;
+        let moment =
+            DateTime::from_timestamp_millis(moment).unwrap_or_default().to_rfc3339_opts(SecondsFormat::Millis, true);
+        if self.plan(None, Some(&moment)).await.is_err() && own.is_none() {
+            self.plan(None, None).await?;
+            return Ok(None);
+        }
+        Ok(Some(moment))
+    }
+
+    /// Plans the query, or one over its rows, at a moment.
+    async fn plan(&self, over: Option<&str>, as_of: Option<&str>) -> Result<(Parsed, Planned), SqlError> {
+        let mut piece = one(&self.manifest.query)?;
+        if let Some(over) = over {
+            piece = one(&over.replace("{}", &format!("({}) AS copied", piece.text)))?;
+        }
+        piece.as_of = as_of.map(str::to_owned);
+        let parsed = plan::parse(&piece)?;
+        let planned = plan::plan(self.shared, self.identity, self.settings, &parsed, false).await?;
+        Ok((parsed, planned))
+    }
+
+    async fn rows(&self, over: Option<&str>) -> Result<SendableRecordBatchStream, SqlError> {
+        let (_, planned) = self.plan(over, self.manifest.as_of.as_deref()).await?;
+        plan::execute(self.shared, planned).await
+    }
+
+    /// Writes down how far the copy is.
+    async fn note(&self) -> Result<(), SqlError> {
+        let text =
+            serde_json::to_vec_pretty(&self.manifest).map_err(|error| SqlError::new("XX000", error.to_string()))?;
+        let path = self.folder.clone().join(MANIFEST);
+        self.store.put(&path, text.into()).await.map(|_| ()).map_err(failed)
+    }
+
+    async fn all(&mut self) -> Result<(), SqlError> {
+        let Some(column) = self.column().await? else {
+            let rows = self.rows(None).await?;
+            return self.file(format!("part-0.{}", self.manifest.format), rows).await;
+        };
+        let column = format!("\"{}\"", column.replace('"', "\"\""));
+        for day in self.days(&column).await? {
+            let date = DateTime::from_timestamp_millis(day * DAY_MS).unwrap_or_default();
+            let next = date + chrono::Duration::days(1);
+            let name = format!("date={}/part-0.{}", date.format("%Y-%m-%d"), self.manifest.format);
+            if self.manifest.files.contains_key(&name) {
+                continue;
+            }
+            let at = |time: DateTime<Utc>| format!("TIMESTAMP '{}'", time.format("%Y-%m-%d 00:00:00"));
+            let over = format!("SELECT * FROM {{}} WHERE {column} >= {} AND {column} < {}", at(date), at(next));
+            let rows = self.rows(Some(&over)).await?;
+            self.file(name, rows).await?;
+        }
+        // Rows without a time.
+        let name = format!("date=__HIVE_DEFAULT_PARTITION__/part-0.{}", self.manifest.format);
+        let rows = self.rows(Some(&format!("SELECT * FROM {{}} WHERE {column} IS NULL"))).await?;
+        self.file(name, rows).await
+    }
+
+    /// The column that says each row's day.
+    async fn column(&mut self) -> Result<Option<String>, SqlError> {
+        let (parsed, planned) = self.plan(None, self.manifest.as_of.as_deref()).await?;
+        self.names =
+            Columns::of_query(&planned.plan, &parsed).fields.iter().map(|field| field.name().clone()).collect();
+        let schema = planned.plan.schema().as_arrow();
+        let wanted = self.manifest.partition_by.as_deref().unwrap_or(EVENT_TIME);
+        match schema.field_with_name(wanted) {
+            Ok(field) if matches!(field.data_type(), DataType::Timestamp(..) | DataType::Date32) => {
+                Ok(Some(wanted.to_owned()))
+            }
+            _ if self.manifest.partition_by.is_none() => Ok(None),
+            Ok(field) => {
+                let message = format!("PARTITION_BY {wanted}: it is {}, and not a time", field.data_type());
+                Err(SqlError::new("42804", message))
+            }
+            Err(_) => Err(SqlError::new("42703", format!("PARTITION_BY {wanted}: the query has no such column"))),
+        }
+    }
+
+    /// The days of all rows, counted from 1970 on.
+    async fn days(&self, column: &str) -> Result<std::ops::Range<i64>, SqlError> {
+        let mut rows = self.rows(Some(&format!("SELECT min({column}), max({column}) FROM {{}}"))).await?;
+        let Some(batch) = rows.next().await.transpose()? else { return Ok(0..0) };
+        let day = |place: usize| -> Result<Option<i64>, SqlError> {
+            let times = cast(batch.column(place), &DataType::Timestamp(TimeUnit::Millisecond, None))?;
+            let times = times.as_primitive::<TimestampMillisecondType>();
+            Ok(times.iter().next().flatten().map(|time| time.div_euclid(DAY_MS)))
+        };
+        let (Some(first), Some(last)) = (day(0)?, day(1)?) else { return Ok(0..0) };
+        if last - first >= DAYS_MAX {
+            let message = format!("{column} spans {} days; a copy has at most {DAYS_MAX}", last - first + 1);
+            return Err(SqlError::new("54000", message));
+        }
+        Ok(first..last + 1)
+    }
+
+    /// Writes a file, unless there are no rows, and notes it once it is whole.
+    async fn file(&mut self, name: String, mut rows: SendableRecordBatchStream) -> Result<(), SqlError> {
+        let mut first = None;
+        while let Some(batch) = rows.next().await.transpose()? {
+            if batch.num_rows() > 0 {
+                first = Some(batch);
+                break;
+            }
+        }
+        let Some(first) = first else { return Ok(()) };
+        let fields = first
+            .schema()
+            .fields()
+            .iter()
+            .zip(&self.names)
+            .map(|(field, name)| field.as_ref().clone().with_name(name))
+            .collect::<Vec<_>>();
+        let schema = Arc::new(Schema::new(fields));
+        let path = name.split('/').fold(self.folder.clone(), Path::join);
+        let is_here = !self.target.contains("://");
+        let room = || if is_here { self.shared.backend.room() } else { Ok(()) };
+        room()?;
+        let mut file = File::open(self.manifest.format, self.store.clone(), path, schema.clone())?;
+        let mut count = first.num_rows() as u64;
+        file.write(&first.with_schema(schema.clone())?).await?;
+        while let Some(batch) = rows.next().await.transpose()? {
+            room()?;
+            count += batch.num_rows() as u64;
+            file.write(&batch.with_schema(schema.clone())?).await?;
+        }
+        file.close().await?;
+        self.manifest.files.insert(name, count);
+        self.note().await
+    }
+}
+
+/// A file that is being written; nobody sees it before it is whole.
+enum File {
+    Parquet(Box<AsyncArrowWriter<BufWriter>>),
+    Csv { out: BufWriter, has_header: bool },
+    Ndjson(BufWriter),
+}
+
+impl File {
+    fn open(format: Format, store: Arc<dyn ObjectStore>, path: Path, schema: SchemaRef) -> Result<Self, SqlError> {
+        Ok(match format {
+            Format::Csv => Self::Csv { out: BufWriter::new(store, path), has_header: true },
+            Format::Ndjson => Self::Ndjson(BufWriter::new(store, path)),
+            Format::Parquet => {
+                let properties = WriterProperties::builder().set_compression(Compression::ZSTD(ZstdLevel::default()));
+                // Types are Parquet's own: not every reader knows Arrow's.
+                let options =
+                    ArrowWriterOptions::new().with_properties(properties.build()).with_skip_arrow_metadata(true);
+                let out = BufWriter::new(store, path);
+                let writer = AsyncArrowWriter::try_new_with_options(out, schema, options);
+                Self::Parquet(Box::new(writer.map_err(failed)?))
+            }
+        })
+    }
+
+    async fn write(&mut self, batch: &RecordBatch) -> Result<(), SqlError> {
+        match self {
+            Self::Parquet(out) => {
+                out.write(batch).await.map_err(failed)?;
+                if out.in_progress_size() >= ROW_GROUP_BYTES_MAX {
+                    out.flush().await.map_err(failed)?;
+                }
+            }
+            Self::Csv { out, has_header } => {
+                let mut text = Vec::new();
+                csv::WriterBuilder::new().with_header(std::mem::take(has_header)).build(&mut text).write(batch)?;
+                out.put(text.into()).await.map_err(failed)?;
+            }
+            Self::Ndjson(out) => {
+                let mut lines = json::LineDelimitedWriter::new(Vec::new());
+                lines.write(batch)?;
+                lines.finish()?;
+                out.put(lines.into_inner().into()).await.map_err(failed)?;
+            }
+        }
+        Ok(())
+    }
+
+    async fn close(self) -> Result<(), SqlError> {
+        match self {
+            Self::Parquet(out) => {
+                out.close().await.map_err(failed)?;
+            }
+            Self::Csv { mut out, .. } | Self::Ndjson(mut out) => out.shutdown().await.map_err(failed)?,
+        }
+        Ok(())
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    fn parsed(sql: &str) -> Export {
+        Export::parse(sql).unwrap().unwrap()
+    }
+
+    #[test]
+    fn a_copy_to_a_folder_is_told_from_one_to_the_client() {
+        for sql in ["copy (select 1) to stdout", "COPY events TO STDOUT (FORMAT csv)", "copy events from 'x'"] {
+            assert_eq!(Export::parse(sql), None, "{sql}");
+        }
+        let export = parsed("COPY (select ') to ' as a from events) TO 'daily' WITH (format CSV, partition_by \"at\")");
+        assert_eq!(export.query, "select ') to ' as a from events");
+        assert_eq!((export.target.as_str(), export.format), ("daily", Format::Csv));
+        assert_eq!(export.partition_by.as_deref(), Some("at"));
+        let table = parsed("copy galoo.nodes to 's3://bucket/nodes'");
+        assert_eq!((table.query.as_str(), table.format), ("SELECT * FROM galoo.nodes", Format::Parquet));
+    }
+
+    #[test]
+    fn options_that_mean_nothing_are_refused() {
+        for (options, code) in [
+            ("(format iceberg, partition_by a)", "0A000"),
+            ("(format xml)", "22023"),
+            ("(header true)", "0A000"),
+            ("(format)", "42601"),
+            ("csv", "42601"),
+        ] {
+            let refused = Export::parse(&format!("copy events to 'x' {options}")).unwrap();
+            assert_eq!(refused.unwrap_err().code, code, "{options}");
+        }
+    }
+}

@@ -1,0 +1,50 @@
+//! Protocol-neutral SQL in the Postgres dialect: sessions, planning, the catalog, DDL and `COPY`.
+//!
+//! A database is a game. Each statement gets its own DataFusion context from the [`SqlBackend`], over one consistent
+//! read snapshot, and returns a stream of record batches. Tables are read-only. This crate has no socket or message code.
+//!
+//! A protocol without connection state calls [`Queries`]. A protocol with sessions uses the steps directly:
+//! [`statement::split`], [`statement::classify`], [`plan::parse`], [`plan::plan`] and [`plan::execute`].
+//!
+//! | module | responsibility |
+//! |---|---|
+//! | [`statement`] | splitting text into statements and classifying them; user management statements |
+//! | [`session`] | settings and transaction state of one connection |
+//! | [`plan`] | parsing, rewriting, planning and execution; plan caching and coalescing of identical queries |
+//! | [`copy`] | `COPY` options and exports to files |
+//! | [`activity`] | the registry of connections, running statements and slow statements |
+//! | [`cancel`] | cancellation errors and deadlines |
+//! | `columns` | names and types of result columns |
+//! | `catalog` | `pg_catalog` and `information_schema` |
+//! | `functions` | Postgres functions that DataFusion lacks |
+//! | `queries` | the stateless query interface |
+//! | `backend` | [`SqlBackend`] and its implementation over a node: DDL, system tables, Iceberg publishing |
+//! | `shared` | state that the sessions of one protocol share |
+//! | `config` | limits |
+//! | `error` | [`SqlError`] and the mapping to SQLSTATE codes |
+
+pub mod activity;
+mod backend;
+pub mod cancel;
+mod catalog;
+mod columns;
+mod config;
+pub mod copy;
+mod error;
+mod functions;
+pub mod plan;
+mod queries;
+pub mod session;
+mod shared;
+pub mod statement;
+
+pub use crate::activity::Activity;
+pub use crate::backend::{NodeCluster, NodeSql, SqlBackend, Wanted, publish, warmer};
+pub use crate::catalog::EMPTY_DATABASES;
+pub use crate::columns::Columns;
+pub use crate::config::{PgLimits, QueryConfig};
+pub use crate::error::SqlError;
+pub use crate::functions::to_char::to_char;
+pub use crate::plan::plain_form;
+pub use crate::queries::{Asker, Described, Listed, Queries};
+pub use crate::shared::Shared;

@@ -1,0 +1,606 @@
+//! From text to a DataFusion plan.
+//!
+//! A statement is parsed in Postgres' dialect. Plain ones go to DataFusion as they are, but for the names of unnamed
+//! columns. Those that name the catalog get a context with the catalog, and the rewrites of `datafusion-pg-catalog` where
+//! they need them, but for the one that replaces correlated subqueries by null: what cannot be answered rightly is an error.
+//! A statement that reads a table of the game is rewritten only if it cannot be planned as it is written. A plain one that
+//! fails because a function or a type is unknown is tried once more with the catalog, so that a function missing in
+//! `catalog::CATALOG_WORDS` works all the same.
+
+mod cache;
+pub(crate) mod coalesce;
+mod cooperative;
+mod names;
+mod rewrite;
+
+use std::ops::ControlFlow;
+use std::sync::{Arc, Mutex, OnceLock, PoisonError};
+use std::time::Duration;
+
+use datafusion::arrow::array::RecordBatch;
+use datafusion::arrow::compute::kernels::cast_utils::{parse_interval_month_day_nano, string_to_timestamp_nanos};
+use datafusion::catalog::MemoryCatalogProvider;
+use datafusion::catalog::{CatalogProvider, MemorySchemaProvider};
+use datafusion::common::tree_node::TreeNodeRecursion;
+use datafusion::error::DataFusionError;
+use datafusion::execution::context::SQLOptions;
+use datafusion::execution::{SendableRecordBatchStream, SessionState};
+use datafusion::logical_expr::LogicalPlan;
+use datafusion::physical_plan::stream::RecordBatchStreamAdapter;
+use datafusion::prelude::SessionContext;
+use datafusion::sql::parser::Statement as PlannedStatement;
+use datafusion::sql::sqlparser::ast::{Query, SetExpr, Statement, visit_relations};
+use datafusion::sql::sqlparser::dialect::PostgreSqlDialect;
+use datafusion::sql::sqlparser::parser::Parser;
+use datafusion::sql::sqlparser::tokenizer::Token;
+use datafusion_pg_catalog::sql::PostgresCompatibilityParser;
+use datafusion_pg_catalog::sql::rules::{
+    AliasDuplicatedProjectionRewrite, CurrentUserVariableToSessionUserFunctionCall, FixArrayLiteral,
+    FixVersionColumnName, PrependUnqualifiedPgTableName, ResolveUnqualifiedIdentifier, RewriteArrayAnyAllOperation,
+    RewritePgCatalogOperator, RewriteRegCastToSubquery, SqlStatementRewriteRule, StripCallableQualifier, StripCollate,
+};
+use futures::{Stream, StreamExt, TryStreamExt, stream};
+use tokio::time::timeout;
+
+use self::cache::KeptPlan;
+use self::coalesce::{Answer, Question, Turn};
+pub use self::names::OutputNames;
+use crate::catalog::information_schema::INFORMATION_SCHEMA;
+use crate::catalog::{self, PUBLIC};
+use crate::copy::Copy;
+use crate::error::read_only;
+use crate::session::{Identity, Settings};
+use crate::statement::{Piece, split};
+use crate::{Shared, SqlError, Wanted};
+
+/// Answers of more bytes are read again by everybody who asked.
+const SHARED_BYTES_MAX: usize = 1 << 20;
+/// And those of which the other rows do not come so soon after the first.
+const REST_MAX: Duration = Duration::from_millis(100);
+
+/// The schema in which a game's cluster tells of itself.
+const SYSTEM: &str = "galoo";
+
+/// A parsed query.
+#[derive(Debug, Clone)]
+pub struct Parsed {
+    /// The SQL text of the query.
+    pub text: String,
+    /// As it is written; `None` if only the rewritten form can be parsed.
+    written: Option<Statement>,
+    /// As the catalog needs it; `None` for a plain statement.
+    rewritten: Option<Statement>,
+    pub(crate) names: OutputNames,
+    /// Parameters that are lists of object ids.
+    pub oid_lists: Vec<String>,
+    /// The word of its command tag.
+    pub tag: &'static str,
+    /// The time at which it reads the game; `None` as it is.
+    as_of: Option<String>,
+    /// It is answered as a file.
+    pub copy: Option<Copy>,
+    /// Its text says all of what is asked.
+    is_whole: bool,
+    /// Of one that will be asked again.
+    kept: Option<KeptPlan>,
+}
+
+impl Parsed {
+    /// The same query, which keeps its plan.
+    pub fn prepared(self) -> Self {
+        Self { kept: (self.tag == "SELECT").then(KeptPlan::default), ..self }
+    }
+
+    /// Whether a query is about the catalog and nothing else.
+    pub fn is_of_catalog(&self) -> bool {
+        self.rewritten.is_some() && self.written.is_none()
+    }
+
+    /// What is asked, if everybody who asks it at once may get the same answer.
+    fn question(&self, identity: &Identity, settings: &Arc<Mutex<Settings>>) -> Option<Question> {
+        let is_whole = self.is_whole && self.copy.is_none() && self.as_of.is_none() && self.tag == "SELECT";
+        (is_whole && identity.is_game).then(|| Question {
+            user: identity.user.clone(),
+            database: identity.database.clone(),
+            text: self.text.clone(),
+            rewrites: settings.lock().unwrap_or_else(PoisonError::into_inner).rewrites(),
+        })
+    }
+}
+
+/// A query with the cut that it reads.
+pub struct Planned {
+    session: Arc<SessionState>,
+    /// The logical plan, not yet optimized. The caller substitutes parameter values before [`execute`].
+    pub plan: LogicalPlan,
+    /// Whether others ask the same; `None` if they may not get the same answer.
+    turn: Option<Turn>,
+}
+
+/// Parses one statement, and refuses what is not a query.
+pub fn parse(piece: &Piece) -> Result<Parsed, SqlError> {
+    if matches!(piece.tokens.first(), Some(Token::Word(word)) if word.value.eq_ignore_ascii_case("copy")) {
+        let (query, copy) = Copy::parse(&piece.text)?;
+        let query = split(&query)?.into_iter().next();
+        let query = query.map(|query| Piece { as_of: query.as_of.or_else(|| piece.as_of.clone()), ..query });
+        let query = query.ok_or_else(|| SqlError::new("42601", "syntax error: COPY needs a query"))?;
+        return Ok(Parsed { copy: Some(copy), tag: "COPY", ..parse(&query)? });
+    }
+    let text = piece.text.clone();
+    let as_of = piece.as_of.clone();
+    as_of.as_deref().map(time_of).transpose()?;
+    let written = one(Parser::parse_sql(&PostgreSqlDialect {}, &text).map_err(SqlError::from));
+    if !catalog::is_named_in(&piece.tokens) {
+        let mut written = written?;
+        rewrite::apply_to_plain(&mut written);
+        let names = names::prepare(&mut written);
+        let tag = check(&mut written)?;
+        return Ok(Parsed {
+            text,
+            written: Some(written),
+            rewritten: None,
+            names,
+            oid_lists: Vec::new(),
+            tag,
+            as_of,
+            copy: None,
+            is_whole: !piece.tokens.iter().any(|token| matches!(token, Token::Placeholder(_))),
+            kept: None,
+        });
+    }
+    let (rewritten, own_names, tag) = for_catalog(&text)?;
+    let oid_lists = rewrite::oid_lists(&rewritten);
+    let mut written = written.ok();
+    if let Some(written) = &mut written {
+        rewrite::apply_to_plain(written);
+    }
+    let names = written.as_mut().map_or(own_names, names::prepare);
+    if let Some(written) = &mut written {
+        check(written)?;
+    }
+    let written = written.filter(|written| reads_a_game(written) && !catalog::casts_to_oid(&piece.tokens));
+    Ok(Parsed {
+        text,
+        written,
+        rewritten: Some(rewritten),
+        names,
+        oid_lists,
+        tag,
+        as_of,
+        copy: None,
+        is_whole: false,
+        kept: None,
+    })
+}
+
+/// A query as DataFusion understands it, where Postgres means more than it does.
+pub fn plain_form(mut query: Box<Query>) -> Box<Query> {
+    rewrite::apply_to_plain(query.as_mut());
+    query
+}
+
+/// Reads the time of an `AS OF`, Unix milliseconds: a timestamp, in UTC unless it says otherwise, or how long ago, as `-5 minutes`.
+pub(crate) fn time_of(text: &str) -> Result<i64, SqlError> {
+    let invalid =
+        || SqlError::new("22007", format!("AS OF {text:?}: it must be a time, or how long ago, as '-5 minutes'"));
+    let Some(ago) = text.trim().strip_prefix('-') else {
+        return Ok(string_to_timestamp_nanos(text.trim()).map_err(|_| invalid())?.div_euclid(1_000_000));
+    };
+    let ago = parse_interval_month_day_nano(ago).ok().filter(|ago| ago.months == 0).ok_or_else(invalid)?;
+    let ago_ms = i64::from(ago.days) * 86_400_000 + ago.nanoseconds / 1_000_000;
+    Ok(chrono::Utc::now().timestamp_millis() - ago_ms)
+}
+
+fn for_catalog(text: &str) -> Result<(Statement, OutputNames, &'static str), SqlError> {
+    let mut statement = one(compatible(text))?;
+    rewrite::apply(&mut statement);
+    if let Some(name) = rewrite::function_of_a_query(&statement) {
+        return Err(SqlError::new("0A000", format!("{name} of a query is not supported by galoo")));
+    }
+    let names = names::prepare(&mut statement);
+    let tag = check(&mut statement)?;
+    Ok((statement, names, tag))
+}
+
+/// Whether a statement reads a relation that is not the catalog's.
+fn reads_a_game(statement: &Statement) -> bool {
+    reads(statement, |_| true)
+}
+
+/// Whether a statement reads a relation that is not the catalog's, in a schema that counts.
+fn reads(statement: &Statement, counts: impl Fn(&str) -> bool) -> bool {
+    visit_relations(statement, |name| {
+        let parts: Vec<String> = name.0.iter().map(|part| part.to_string().replace('"', "")).collect();
+        let is_catalog = match parts.as_slice() {
+            [table] => table.starts_with("pg_"),
+            [.., schema, _] => schema == "pg_catalog" || schema == INFORMATION_SCHEMA || !counts(schema),
+            [] => true,
+        };
+        if is_catalog { ControlFlow::Continue(()) } else { ControlFlow::Break(()) }
+    })
+    .is_break()
+}
+
+/// Parses a text with the rewrites of `datafusion-pg-catalog`.
+///
+/// Its parser knows some texts of tools whole, psql's among them, and has others for them: those are taken as they come.
+/// To all else its rules are applied here, because one of them is not wanted.
+fn compatible(sql: &str) -> Result<Vec<Statement>, SqlError> {
+    static PARSER: OnceLock<PostgresCompatibilityParser> = OnceLock::new();
+    static RULES: OnceLock<Vec<Box<dyn SqlStatementRewriteRule>>> = OnceLock::new();
+    let parser = PARSER.get_or_init(PostgresCompatibilityParser::new);
+    let theirs = parser.parse(sql)?;
+    let Ok(written) = Parser::parse_sql(&PostgreSqlDialect {}, sql) else { return Ok(theirs) };
+    let texts = |statements: &[Statement]| statements.iter().map(ToString::to_string).collect::<Vec<_>>();
+    let by_rules: Vec<Statement> = written.iter().cloned().map(|statement| parser.rewrite(statement)).collect();
+    if texts(&by_rules) != texts(&theirs) {
+        return Ok(theirs);
+    }
+    let rules = RULES.get_or_init(rules);
+    let apply = |mut statement: Statement| {
+        rewrite::name_functions(&mut statement);
+        rules.iter().fold(statement, |statement, rule| rule.rewrite(statement))
+    };
+    Ok(written.into_iter().map(apply).collect())
+}
+
+/// The rules of `datafusion-pg-catalog` in its order, without `RemoveSubqueryFromProjection`: that one answers null.
+fn rules() -> Vec<Box<dyn SqlStatementRewriteRule>> {
+    vec![
+        Box::new(AliasDuplicatedProjectionRewrite),
+        Box::new(ResolveUnqualifiedIdentifier),
+        Box::new(RewriteArrayAnyAllOperation),
+        Box::new(PrependUnqualifiedPgTableName),
+        Box::new(StripCallableQualifier),
+        Box::new(FixArrayLiteral),
+        Box::new(CurrentUserVariableToSessionUserFunctionCall),
+        Box::new(StripCollate),
+        Box::new(RewritePgCatalogOperator),
+        Box::new(RewriteRegCastToSubquery::new()),
+        Box::new(FixVersionColumnName),
+    ]
+}
+
+fn one(statements: Result<Vec<Statement>, SqlError>) -> Result<Statement, SqlError> {
+    let mut statements = statements?;
+    match (statements.pop(), statements.is_empty()) {
+        (Some(statement), true) => Ok(statement),
+        _ => Err(SqlError::new("42601", "syntax error: not one statement")),
+    }
+}
+
+/// Finds the command tag; what writes or is no query is an error.
+fn check(statement: &mut Statement) -> Result<&'static str, SqlError> {
+    match statement {
+        Statement::Query(query) => {
+            check_query(query)?;
+            // Every statement reads a cut that nobody changes, so a lock on its rows means nothing.
+            query.locks.clear();
+            Ok("SELECT")
+        }
+        Statement::Explain { statement, .. } => {
+            check(statement)?;
+            Ok("EXPLAIN")
+        }
+        Statement::ExplainTable { .. } => Ok("EXPLAIN"),
+        Statement::Insert(_) => Err(read_only("INSERT")),
+        Statement::Update(_) => Err(read_only("UPDATE")),
+        Statement::Delete(_) => Err(read_only("DELETE")),
+        other => {
+            let text = other.to_string();
+            let word = text.split_whitespace().next().unwrap_or_default();
+            Err(SqlError::new("0A000", format!("{word} is not supported by galoo")))
+        }
+    }
+}
+
+fn check_query(query: &Query) -> Result<(), SqlError> {
+    for with in query.with.iter().flat_map(|with| &with.cte_tables) {
+        check_query(&with.query)?;
+    }
+    check_body(&query.body)
+}
+
+fn check_body(body: &SetExpr) -> Result<(), SqlError> {
+    match body {
+        SetExpr::Select(select) if select.into.is_some() => Err(read_only("SELECT INTO")),
+        SetExpr::Select(_) | SetExpr::Values(_) | SetExpr::Table(_) => Ok(()),
+        SetExpr::Query(query) => check_query(query),
+        SetExpr::SetOperation { left, right, .. } => check_body(left).and_then(|()| check_body(right)),
+        SetExpr::Insert(_) => Err(read_only("INSERT")),
+        SetExpr::Update(_) => Err(read_only("UPDATE")),
+        SetExpr::Delete(_) => Err(read_only("DELETE")),
+        SetExpr::Merge(_) => Err(read_only("MERGE")),
+    }
+}
+
+/// Plans a query over a fresh cut. One that is to run may get an answer instead, with others who ask the same.
+pub async fn plan(
+    shared: &Shared,
+    identity: &Identity,
+    settings: &Arc<Mutex<Settings>>,
+    parsed: &Parsed,
+    runs: bool,
+) -> Result<Planned, SqlError> {
+    let reads_tables = parsed.written.as_ref().is_some_and(|written| reads(written, |schema| schema != SYSTEM));
+    let turn = match parsed.question(identity, settings).filter(|_| runs && reads_tables) {
+        Some(question) => Some(shared.questions.ask(question).await),
+        None => None,
+    };
+    if let Some(Turn::Answered(answer)) = &turn {
+        return Ok(Planned { session: answer.session.clone(), plan: answer.plan.clone(), turn });
+    }
+    let context = if identity.is_game {
+        let as_of_ms = parsed.as_of.as_deref().map(time_of).transpose()?;
+        shared.backend.context(&identity.database, Wanted { as_of_ms, reads_tables }).await?
+    } else {
+        empty_context(&identity.database)?
+    };
+    adopt(&context, &identity.database, &settings.lock().unwrap_or_else(PoisonError::into_inner));
+    if let Some(rewritten) = &parsed.rewritten {
+        let session = begin(shared.catalogs.install(context, identity, settings, shared).await?);
+        let plan = match &parsed.written {
+            Some(written) => match plan_in(&session, written).await {
+                Err(error) => plan_in(&session, rewritten).await.map_err(|_| error)?,
+                Ok(plan) => plan,
+            },
+            None => plan_in(&session, rewritten).await?,
+        };
+        return Ok(Planned { session, plan, turn });
+    }
+    let Some(written) = &parsed.written else {
+        return Err(SqlError::new("XX000", "a parsed statement is empty"));
+    };
+    let session = begin(context);
+    let error = match plan_once(&session, written, parsed.kept.as_ref()).await {
+        Ok(plan) => return Ok(Planned { session, plan, turn }),
+        Err(error) if ["42883", "42704"].contains(&error.code) => error,
+        Err(error) => return Err(error),
+    };
+    let context = SessionContext::new_with_state(Arc::unwrap_or_clone(session));
+    let session = begin(shared.catalogs.install(context, identity, settings, shared).await?);
+    if let Ok(plan) = plan_in(&session, written).await {
+        return Ok(Planned { session, plan, turn });
+    }
+    let Ok((rewritten, ..)) = for_catalog(&parsed.text) else { return Err(error) };
+    let plan = plan_in(&session, &rewritten).await.map_err(|_| error)?;
+    Ok(Planned { session, plan, turn })
+}
+
+/// The session of a statement that begins now. It is not copied: that is a good part of what a short one costs.
+fn begin(context: SessionContext) -> Arc<SessionState> {
+    let state = context.state_ref();
+    drop(context);
+    let mut session = Arc::try_unwrap(state).map_or_else(|shared| shared.read().clone(), |own| own.into_inner());
+    session.mark_start_execution();
+    Arc::new(session)
+}
+
+/// Plans a statement, unless it has kept a plan that fits.
+async fn plan_once(
+    session: &SessionState,
+    statement: &Statement,
+    kept: Option<&KeptPlan>,
+) -> Result<LogicalPlan, SqlError> {
+    let Some(kept) = kept else { return plan_in(session, statement).await };
+    if let Some(plan) = kept.over(session).await {
+        return Ok(plan);
+    }
+    let plan = plan_in(session, statement).await?;
+    kept.keep(session, &PlannedStatement::Statement(Box::new(statement.clone())), &plan).await;
+    Ok(plan)
+}
+
+async fn plan_in(session: &SessionState, statement: &Statement) -> Result<LogicalPlan, SqlError> {
+    let statement = PlannedStatement::Statement(Box::new(statement.clone()));
+    let plan = session.statement_to_plan(statement).await?;
+    SQLOptions::new().with_allow_ddl(false).with_allow_dml(false).with_allow_statements(false).verify_plan(&plan)?;
+    Ok(plan)
+}
+
+/// Runs a plan; its rows come as they are read from the stream.
+pub async fn execute(shared: &Shared, planned: Planned) -> Result<SendableRecordBatchStream, SqlError> {
+    let Planned { session, plan, turn } = planned;
+    let mut lead = match turn {
+        Some(Turn::Answered(answer)) => {
+            return Ok(Box::pin(RecordBatchStreamAdapter::new(answer.schema.clone(), rows_of(&answer.batches))));
+        }
+        // Of what differs for each who asks nobody waits for another's.
+        Some(Turn::Asks(lead)) if !is_volatile(&plan)? => Some(lead),
+        _ => None,
+    };
+    let backend = shared.backend.clone();
+    let told = move |error| SqlError::of_query(backend.as_ref(), error);
+    let physical = shared.backend.physical_plan(&session, &plan).await.map_err(&told)?;
+    let task = shared.backend.task(&session);
+    let rows = cooperative::run(physical, task.clone()).map_err(&told)?;
+    let schema = rows.schema();
+    let mut rows = Box::pin(rows.map_err(move |error| {
+        // What the backend has put beside the context stays until the last row is read.
+        let _held = &task;
+        DataFusionError::External(Box::new(told(error)))
+    }));
+    let Some(lead) = lead.take_if(|lead| lead.is_awaited()) else {
+        // Most of the work is done when the first rows come.
+        let rows = rows.inspect(move |_| drop(lead.take()));
+        return Ok(Box::pin(RecordBatchStreamAdapter::new(schema, rows)));
+    };
+    lead.run();
+    let mut batches: Vec<_> = rows.try_next().await?.into_iter().collect();
+    let rest = async {
+        while batches.iter().map(RecordBatch::get_array_memory_size).sum::<usize>() <= SHARED_BYTES_MAX {
+            match rows.try_next().await? {
+                Some(batch) => batches.push(batch),
+                None => return Ok(true),
+            }
+        }
+        Ok::<_, DataFusionError>(false)
+    };
+    // Whoever reads the first of many rows does not wait for all of them.
+    let is_whole = timeout(REST_MAX, rest).await.unwrap_or(Ok(false))?;
+    let known = rows_of(&batches);
+    if is_whole {
+        lead.answer(Answer { session, plan, schema: schema.clone(), batches });
+    }
+    Ok(Box::pin(RecordBatchStreamAdapter::new(schema, known.chain(rows))))
+}
+
+fn rows_of(batches: &[RecordBatch]) -> impl Stream<Item = Result<RecordBatch, DataFusionError>> + Send + use<> {
+    stream::iter(batches.to_vec()).map(Ok)
+}
+
+/// Whether a plan gives each who asks something else.
+fn is_volatile(plan: &LogicalPlan) -> Result<bool, DataFusionError> {
+    let mut is_volatile = false;
+    plan.apply_with_subqueries(|node| {
+        node.apply_expressions(|expr| {
+            is_volatile |= expr.is_volatile();
+            Ok(TreeNodeRecursion::Continue)
+        })
+    })?;
+    Ok(is_volatile)
+}
+
+/// Makes unqualified names mean the tables of the game, whatever the context's defaults are, and settings mean what they say.
+fn adopt(context: &SessionContext, database: &str, settings: &Settings) {
+    let state = context.state_ref();
+    let mut state = state.write();
+    let options = state.config_mut().options_mut();
+    if !settings.rewrites() {
+        // A database without games has no such option.
+        let _ = options.set("galoo.rewrite", "false");
+    }
+    let catalog = &mut options.catalog;
+    catalog.default_catalog = database.to_owned();
+    catalog.default_schema = PUBLIC.to_owned();
+}
+
+/// The context of a database without tables.
+fn empty_context(database: &str) -> Result<SessionContext, SqlError> {
+    let context = SessionContext::new();
+    let catalog = MemoryCatalogProvider::new();
+    catalog.register_schema(PUBLIC, Arc::new(MemorySchemaProvider::new()))?;
+    context.register_catalog(database, Arc::new(catalog));
+    Ok(context)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::statement::split;
+    use crate::{PgLimits, SqlBackend, Wanted};
+    use async_trait::async_trait;
+    use datafusion::arrow::util::display::{ArrayFormatter, FormatOptions};
+
+    /// A node without games.
+    struct NoGames;
+
+    #[async_trait]
+    impl SqlBackend for NoGames {
+        fn games(&self) -> Vec<String> {
+            Vec::new()
+        }
+
+        async fn context(&self, game: &str, _: Wanted) -> Result<SessionContext, SqlError> {
+            Err(SqlError::new("3D000", format!("no game {game}")))
+        }
+
+        async fn define(&self, _: &str, _: &str) -> Result<Option<String>, SqlError> {
+            Ok(None)
+        }
+    }
+
+    /// Asks a database without tables; the cells of a row are joined by a bar.
+    async fn ask(sql: &str) -> Result<Vec<String>, SqlError> {
+        let shared = Shared::new(Arc::new(NoGames), Arc::default(), PgLimits::default());
+        let identity = Identity { user: "galoo".to_owned(), database: "postgres".to_owned(), is_game: false, pid: 1 };
+        let planned = plan(&shared, &identity, &Arc::default(), &parsed(sql)?, true).await?;
+        let batches: Vec<RecordBatch> = execute(&shared, planned).await?.try_collect().await?;
+        let options = FormatOptions::default().with_null("null");
+        let mut rows = Vec::new();
+        for batch in &batches {
+            let columns = batch.columns().iter().map(|column| ArrayFormatter::try_new(column.as_ref(), &options));
+            let columns: Vec<ArrayFormatter<'_>> = columns.collect::<Result<_, _>>()?;
+            let cells = |row: usize| columns.iter().map(move |column| column.value(row).to_string());
+            rows.extend((0..batch.num_rows()).map(|row| cells(row).collect::<Vec<_>>().join("|")));
+        }
+        Ok(rows)
+    }
+
+    #[tokio::test]
+    async fn subqueries_about_the_catalog_are_answered_rightly() {
+        let counted = "select relname, (select count(*) from pg_attribute a where a.attrelid = c.oid) from pg_class c
+            where relname in ('pg_namespace', 'pg_class') order by 1";
+        let joined = "select c.relname, count(*) from pg_class c join pg_attribute a on a.attrelid = c.oid
+            where c.relname in ('pg_namespace', 'pg_class') group by 1 order by 1";
+        let counts = ask(counted).await.unwrap();
+        assert_eq!(counts.len(), 2);
+        assert_eq!(counts, ask(joined).await.unwrap());
+        let named = "select relname, (select nspname from pg_namespace n where n.oid = c.relnamespace) from pg_class c
+            where relname in ('pg_class', 'tables') order by 1";
+        assert_eq!(ask(named).await.unwrap(), ["pg_class|pg_catalog", "tables|information_schema"]);
+        for (condition, found) in [("true", "select count(*) > 0 from pg_tables"), ("false", "select false")] {
+            let exists = format!("select exists(select 1 from pg_tables where {condition})");
+            assert_eq!(ask(&exists).await.unwrap(), ask(found).await.unwrap());
+        }
+        let each = "select exists(select 1 from pg_attribute a where a.attrelid = c.oid),
+            not exists(select 1 from pg_namespace n where n.oid = c.relnamespace) from pg_class c
+            where relname = 'pg_class'";
+        assert_eq!(ask(each).await.unwrap(), ["true|false"]);
+    }
+
+    #[tokio::test]
+    async fn a_subquery_that_has_no_right_answer_is_an_error_and_never_null() {
+        let of_class = |subquery: &str| format!("select ({subquery}) from pg_class c where relname = 'pg_class'");
+        let many = of_class("select attname from pg_attribute a where a.attrelid = c.oid");
+        assert_eq!(ask(&many).await.unwrap_err().code, "21000");
+        let limited = of_class("select attname from pg_attribute a where a.attrelid = c.oid limit 1");
+        assert_eq!(ask(&limited).await.unwrap_err().code, "0A000");
+        let unequal = of_class("select count(*) from pg_namespace n where n.oid < c.oid");
+        assert_eq!(ask(&unequal).await.unwrap_err().code, "0A000");
+        assert_eq!(ask("select array(select relname from pg_class)").await.unwrap_err().code, "0A000");
+    }
+
+    #[tokio::test]
+    async fn the_columns_that_psql_describes_are_answered() {
+        let columns = "SELECT a.attname, pg_catalog.format_type(a.atttypid, a.atttypmod),
+              (SELECT pg_catalog.pg_get_expr(d.adbin, d.adrelid, true) FROM pg_catalog.pg_attrdef d
+               WHERE d.adrelid = a.attrelid AND d.adnum = a.attnum AND a.atthasdef),
+              a.attnotnull,
+              (SELECT c.collname FROM pg_catalog.pg_collation c, pg_catalog.pg_type t
+               WHERE c.oid = a.attcollation AND t.oid = a.atttypid AND a.attcollation <> t.typcollation) AS attcollation
+            FROM pg_catalog.pg_attribute a JOIN pg_catalog.pg_class r ON a.attrelid = r.oid
+            WHERE r.relname = 'pg_namespace' AND a.attnum > 0 AND NOT a.attisdropped ORDER BY a.attnum";
+        let rows = ask(columns).await.unwrap();
+        assert!(rows.iter().any(|row| row.starts_with("nspname|")), "{rows:?}");
+        assert!(rows.iter().all(|row| row.split('|').nth(2) == Some("null") && row.ends_with("|null")), "{rows:?}");
+    }
+
+    fn parsed(sql: &str) -> Result<Parsed, SqlError> {
+        parse(&split(sql).unwrap()[0])
+    }
+
+    #[test]
+    fn a_statement_that_reads_a_game_is_kept_as_it_is_written() {
+        assert!(parsed("select version() from events").unwrap().written.is_some());
+        assert!(parsed("select current_user from space.public.events").unwrap().written.is_some());
+        assert!(parsed("select * from pg_class c join pg_catalog.pg_namespace n on true").unwrap().written.is_none());
+        assert!(parsed("select 'a'::regclass from events").unwrap().written.is_none());
+        assert!(parsed("select 1 from events").unwrap().rewritten.is_none());
+    }
+
+    #[test]
+    fn only_queries_pass() {
+        for sql in ["select 1", "with a as (select 1) select * from a", "values (1)", "(select 1) union select 2"] {
+            assert_eq!(parsed(sql).unwrap().tag, "SELECT", "{sql}");
+        }
+        assert_eq!(parsed("explain analyze select 1").unwrap().tag, "EXPLAIN");
+        for sql in
+            ["with a as (insert into t values (1)) select 1", "select 1 into t", "explain insert into t values (1)"]
+        {
+            assert_eq!(parsed(sql).unwrap_err().code, "25006", "{sql}");
+        }
+        assert_eq!(parsed("selec 1").unwrap_err().code, "42601");
+        assert_eq!(parsed("use other").unwrap_err().code, "0A000");
+    }
+}

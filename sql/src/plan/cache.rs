@@ -1,0 +1,127 @@
+//! The plan that a prepared statement keeps between its executions.
+//!
+//! It is the logical plan with names and types resolved, and is optimized for the values and the cut of each execution, as Postgres' custom plans are:
+//! which rollup answers and what `now()` is depends on them. Of its tables it has the columns alone, so it holds no cut, and is made anew once one of
+//! them has others. Nothing is kept of a statement that reads a view or a function.
+
+use std::collections::HashMap;
+use std::sync::{Arc, Mutex, PoisonError};
+
+use datafusion::arrow::datatypes::SchemaRef;
+use datafusion::common::TableReference;
+use datafusion::common::tree_node::{Transformed, TransformedResult};
+use datafusion::datasource::provider_as_source;
+use datafusion::execution::SessionState;
+use datafusion::logical_expr::{LogicalPlan, LogicalTableSource, TableSource, TableType};
+use datafusion::sql::parser::Statement;
+
+type Sources = HashMap<TableReference, Arc<dyn TableSource>>;
+
+/// The place for a statement's plan.
+#[derive(Debug, Clone, Default)]
+pub(crate) struct KeptPlan(Arc<Mutex<Option<Arc<Kept>>>>);
+
+#[derive(Debug)]
+struct Kept {
+    plan: LogicalPlan,
+    tables: Vec<(TableReference, SchemaRef)>,
+}
+
+impl KeptPlan {
+    /// The plan over the tables of a session, if there is one that fits them.
+    pub(crate) async fn over(&self, session: &SessionState) -> Option<LogicalPlan> {
+        let kept = self.0.lock().unwrap_or_else(PoisonError::into_inner).clone()?;
+        let mut sources = Sources::new();
+        for (name, columns) in &kept.tables {
+            sources.insert(name.clone(), table(session, name).await.filter(|table| table.schema() == *columns)?);
+        }
+        reading(&kept.plan, &sources)
+    }
+
+    /// Keeps the plan that was made of a statement in a session, if it can be used in others.
+    pub(crate) async fn keep(&self, session: &SessionState, statement: &Statement, plan: &LogicalPlan) {
+        let kept = async {
+            let (mut tables, mut sources) = (Vec::new(), Sources::new());
+            for name in session.resolve_table_references(statement).ok()? {
+                let columns = table(session, &name).await?.schema();
+                sources.insert(name.clone(), Arc::new(LogicalTableSource::new(columns.clone())));
+                tables.push((name, columns));
+            }
+            Some(Arc::new(Kept { plan: reading(plan, &sources)?, tables }))
+        };
+        let kept = kept.await;
+        *self.0.lock().unwrap_or_else(PoisonError::into_inner) = kept;
+    }
+}
+
+/// The table of a name, unless it is a view: that is a part of the plan.
+async fn table(session: &SessionState, name: &TableReference) -> Option<Arc<dyn TableSource>> {
+    let schema = session.schema_for_ref(name.clone()).ok()?;
+    schema.table_type(name.table()).await.ok()?.filter(|kind| *kind == TableType::Base)?;
+    let table = schema.table(name.table()).await.ok()??;
+    table.get_logical_plan().is_none().then(|| provider_as_source(table))
+}
+
+/// The same plan over other tables of the same names; `None` if it reads anything else.
+fn reading(plan: &LogicalPlan, sources: &Sources) -> Option<LogicalPlan> {
+    let mut reads_more = false;
+    let plan = plan.clone().transform_down_with_subqueries(|mut node| {
+        match &mut node {
+            LogicalPlan::TableScan(scan) => match sources.get(&scan.table_name) {
+                Some(source) => scan.source = source.clone(),
+                None => reads_more = true,
+            },
+            // It reads itself under a name that a table may have too.
+            LogicalPlan::RecursiveQuery(_) => reads_more = true,
+            _ => {}
+        }
+        Ok(Transformed::yes(node))
+    });
+    plan.data().ok().filter(|_| !reads_more)
+}
+
+#[cfg(test)]
+mod tests {
+    use datafusion::arrow::util::display::array_value_to_string;
+    use datafusion::config::Dialect;
+    use datafusion::prelude::SessionContext;
+
+    use super::*;
+
+    async fn session(table: &str) -> SessionContext {
+        let context = SessionContext::new();
+        context.sql(table).await.unwrap();
+        context
+    }
+
+    async fn kept(context: &SessionContext, sql: &str) -> KeptPlan {
+        let (state, kept) = (context.state(), KeptPlan::default());
+        let statement = state.sql_to_statement(sql, &Dialect::PostgreSQL).unwrap();
+        kept.keep(&state, &statement, &state.statement_to_plan(statement.clone()).await.unwrap()).await;
+        kept
+    }
+
+    #[tokio::test]
+    async fn a_plan_reads_the_tables_of_each_execution_and_holds_none() {
+        let first = session("create table t as select 1 as n").await;
+        let table = Arc::downgrade(&first.table_provider("t").await.unwrap());
+        let kept = kept(&first, "select n + (select max(n) from public.t) from t where n in (select n from t)").await;
+        drop(first);
+        assert!(table.upgrade().is_none());
+        let later = session("create table t as select 20 as n").await;
+        let plan = kept.over(&later.state()).await.unwrap();
+        let rows = later.execute_logical_plan(plan).await.unwrap().collect().await.unwrap();
+        assert_eq!(array_value_to_string(rows[0].column(0), 0).unwrap(), "40");
+        for other in ["table t as select 1.5 as n", "view t as select 1 as n", "table u as select 1 as n"] {
+            assert!(kept.over(&session(&format!("create {other}")).await.state()).await.is_none(), "{other}");
+        }
+    }
+
+    #[tokio::test]
+    async fn nothing_is_kept_of_views_and_functions() {
+        let context = session("create view v as select 1 as n").await;
+        for sql in ["select n from v", "select * from generate_series(1, 2)"] {
+            assert!(kept(&context, sql).await.over(&context.state()).await.is_none(), "{sql}");
+        }
+    }
+}

@@ -1,0 +1,252 @@
+//! The same SQL for a front that speaks another protocol: a text and values in, record batches out.
+//!
+//! A query gets the same cut, names of columns, limits and errors as on a Postgres connection, and is among the statements that run; it has no
+//! connection, so that settings and transaction blocks mean nothing.
+
+use std::net::SocketAddr;
+use std::sync::Arc;
+
+use datafusion::arrow::array::{RecordBatch, RecordBatchOptions};
+use datafusion::arrow::compute::cast;
+use datafusion::arrow::datatypes::{DataType, Field, Schema, SchemaRef};
+use datafusion::arrow::error::ArrowError;
+use datafusion::common::ParamValues;
+use datafusion::error::DataFusionError;
+use datafusion::execution::SendableRecordBatchStream;
+use datafusion::physical_plan::stream::RecordBatchStreamAdapter;
+use futures::{StreamExt, stream};
+use tokio::sync::watch;
+use tokio::time::Instant;
+
+use crate::activity::{Activity, Seat};
+use crate::cancel::{canceled, until};
+use crate::columns::Columns;
+use crate::copy::export;
+use crate::plan::{self, Parsed, Planned};
+use crate::session::Identity;
+use crate::statement::{self, Kind};
+use crate::{PgLimits, Shared, SqlBackend, SqlError, Wanted};
+
+/// Answers clients that do not speak the Postgres protocol.
+pub struct Queries(Shared);
+
+/// Whose query it is.
+#[derive(Debug, Clone)]
+pub struct Asker {
+    /// Whom the client says to be.
+    pub user: String,
+    /// The game that it reads.
+    pub game: String,
+    /// Where it is.
+    pub addr: SocketAddr,
+}
+
+/// What a query gives and takes.
+#[derive(Debug, Clone)]
+pub struct Described {
+    /// The columns of its rows.
+    pub columns: SchemaRef,
+    /// Its parameters, `$1` first.
+    pub parameters: SchemaRef,
+}
+
+/// A table, as a client finds it in lists.
+#[derive(Debug, Clone)]
+pub struct Listed {
+    /// The schema that it is in.
+    pub schema: String,
+    /// Its name there.
+    pub name: String,
+    /// Its columns.
+    pub columns: SchemaRef,
+}
+
+impl Queries {
+    /// Takes what the Postgres front takes, and is bounded by the same limits.
+    pub fn new(backend: Arc<dyn SqlBackend>, activity: Arc<Activity>, limits: PgLimits) -> Self {
+        Self(Shared::new(backend, activity, limits))
+    }
+
+    /// The games that can be read.
+    pub fn games(&self) -> Vec<String> {
+        self.0.backend.games()
+    }
+
+    /// The tables of a game, the cluster's own among them.
+    ///
+    /// # Errors
+    /// The game cannot be read.
+    pub async fn tables(&self, game: &str) -> Result<Vec<Listed>, SqlError> {
+        let context = self.0.backend.context(game, Wanted::default()).await?;
+        let mut tables = Vec::new();
+        let Some(catalog) = context.catalog(game) else { return Ok(tables) };
+        for schema in catalog.schema_names() {
+            let Some(provider) = catalog.schema(&schema) else { continue };
+            for name in provider.table_names() {
+                if let Some(table) = provider.table(&name).await? {
+                    tables.push(Listed { schema: schema.clone(), name, columns: table.schema() });
+                }
+            }
+        }
+        Ok(tables)
+    }
+
+    /// Plans a query, and tells what it gives and takes. Whatever is no query gives nothing.
+    ///
+    /// # Errors
+    /// The text is no statement, or what it names is not there.
+    pub async fn describe(&self, asker: &Asker, sql: &str) -> Result<Described, SqlError> {
+        let piece = statement::one(sql)?;
+        let none = Arc::new(Schema::empty());
+        if statement::classify(&piece) != Kind::Query {
+            return Ok(Described { columns: none.clone(), parameters: none });
+        }
+        let parsed = plan::parse(&piece)?;
+        let planned = self.plan(asker, &parsed, false).await?;
+        let mut parameters: Vec<_> = planned.plan.get_parameter_types()?.into_iter().collect();
+        parameters.sort_by_key(|(name, _)| name.trim_start_matches('$').parse::<usize>().unwrap_or(usize::MAX));
+        let parameter =
+            |(name, kind): (String, Option<DataType>)| Field::new(name, kind.unwrap_or(DataType::Utf8), true);
+        let parameters = Arc::new(Schema::new(parameters.into_iter().map(parameter).collect::<Vec<_>>()));
+        Ok(Described { columns: columns(&planned, &parsed), parameters })
+    }
+
+    /// Runs a statement; its rows come as they are read from the stream. One that is dropped stops it.
+    ///
+    /// # Errors
+    /// As [`describe`](Self::describe), and whatever the statement itself refuses.
+    pub async fn answer(
+        &self,
+        asker: &Asker,
+        sql: &str,
+        values: Option<ParamValues>,
+    ) -> Result<SendableRecordBatchStream, SqlError> {
+        let piece = statement::one(sql)?;
+        let kind = statement::classify(&piece);
+        let (seat, mut cancels) = self.0.activity.enter(&asker.user, &asker.game, asker.addr);
+        seat.begins(&kind.shown(&piece.text), String::new());
+        cancels.mark_unchanged();
+        let timeout = self.0.limits.statement_timeout;
+        let deadline = (!timeout.is_zero()).then(|| Instant::now() + timeout);
+        let mut running = Running { _seat: seat, cancels, deadline, rows_left: self.0.limits.rows_max };
+        match kind {
+            Kind::Query => {}
+            Kind::Refused(error) => return Err(error),
+            Kind::User(change) => {
+                running.guard(self.0.backend.change_user(change?)).await?;
+                return Ok(nothing());
+            }
+            Kind::Define(refusal) => {
+                let define = async { self.0.backend.define(&asker.game, &piece.text).await };
+                running.guard(define).await?.ok_or(refusal)?;
+                return Ok(nothing());
+            }
+            Kind::Export(export) => {
+                let identity = self.identity(asker)?;
+                running.guard(export::run(&self.0, &identity, &Arc::default(), &export)).await?;
+                return Ok(nothing());
+            }
+            Kind::Nothing(_) | Kind::Begin(_) | Kind::Commit | Kind::Rollback => return Ok(nothing()),
+            _ => {
+                let message = "settings and cursors belong to a connection of the Postgres protocol";
+                return Err(SqlError::new("0A000", message));
+            }
+        }
+        let parsed = plan::parse(&piece)?;
+        if parsed.copy.is_some() {
+            return Err(SqlError::new(
+                "0A000",
+                "COPY TO STDOUT belongs to the Postgres protocol: ask the query itself",
+            ));
+        }
+        let mut planned = running.guard(self.plan(asker, &parsed, true)).await?;
+        if let Some(values) = values {
+            planned.plan = planned.plan.replace_params_with_values(&values)?;
+        }
+        let schema = columns(&planned, &parsed);
+        let rows = running.guard(plan::execute(&self.0, planned)).await?;
+        let named = schema.clone();
+        let rows = stream::unfold(Some((rows, running)), move |left| {
+            let named = named.clone();
+            async move {
+                let (mut rows, mut running) = left?;
+                match running.next(&mut rows).await {
+                    Ok(None) => None,
+                    Ok(Some(batch)) => {
+                        Some((taken(&named, &batch).map_err(DataFusionError::from), Some((rows, running))))
+                    }
+                    Err(error) => Some((Err(DataFusionError::External(Box::new(error))), None)),
+                }
+            }
+        });
+        Ok(Box::pin(RecordBatchStreamAdapter::new(schema, rows)))
+    }
+
+    fn identity(&self, asker: &Asker) -> Result<Identity, SqlError> {
+        let is_game = self.0.backend.games().contains(&asker.game);
+        if !is_game {
+            return Err(SqlError::new("3D000", format!("game {:?} does not exist", asker.game)));
+        }
+        Ok(Identity { user: asker.user.clone(), database: asker.game.clone(), is_game, pid: 0 })
+    }
+
+    async fn plan(&self, asker: &Asker, parsed: &Parsed, runs: bool) -> Result<Planned, SqlError> {
+        plan::plan(&self.0, &self.identity(asker)?, &Arc::default(), parsed, runs).await
+    }
+}
+
+/// The answer of what gives no rows.
+fn nothing() -> SendableRecordBatchStream {
+    Box::pin(RecordBatchStreamAdapter::new(Arc::new(Schema::empty()), stream::empty()))
+}
+
+/// A query's columns with the names that Postgres gives them.
+fn columns(planned: &Planned, parsed: &Parsed) -> SchemaRef {
+    let plan = planned.plan.schema().as_arrow();
+    let named = Columns::of_query(&planned.plan, parsed);
+    let field = |(field, named): (&Arc<Field>, &Arc<Field>)| {
+        // Some clients know no views of texts.
+        let kind = match field.data_type() {
+            DataType::Utf8View => DataType::Utf8,
+            DataType::BinaryView => DataType::Binary,
+            kind => kind.clone(),
+        };
+        Field::new(named.name(), kind, true)
+    };
+    Arc::new(Schema::new(plan.fields().iter().zip(named.fields.iter()).map(field).collect::<Vec<_>>()))
+}
+
+/// A batch as its columns were told.
+fn taken(columns: &SchemaRef, batch: &RecordBatch) -> Result<RecordBatch, ArrowError> {
+    let fields = columns.fields().iter().zip(batch.columns());
+    let arrays = fields.map(|(field, array)| cast(array, field.data_type())).collect::<Result<_, _>>()?;
+    let rows = RecordBatchOptions::new().with_row_count(Some(batch.num_rows()));
+    RecordBatch::try_new_with_options(columns.clone(), arrays, &rows)
+}
+
+/// A statement that runs, and what ends it.
+struct Running {
+    _seat: Seat,
+    cancels: watch::Receiver<u64>,
+    deadline: Option<Instant>,
+    rows_left: usize,
+}
+
+impl Running {
+    async fn guard<T>(&mut self, work: impl Future<Output = Result<T, SqlError>>) -> Result<T, SqlError> {
+        tokio::select! {
+            biased;
+            _ = self.cancels.changed() => Err(canceled("user request")),
+            () = until(self.deadline) => Err(canceled("statement timeout")),
+            done = work => done,
+        }
+    }
+
+    async fn next(&mut self, rows: &mut SendableRecordBatchStream) -> Result<Option<RecordBatch>, SqlError> {
+        let next = self.guard(async { Ok(rows.next().await.transpose()?) }).await?;
+        let Some(batch) = next else { return Ok(None) };
+        let left = self.rows_left.checked_sub(batch.num_rows());
+        self.rows_left = left.ok_or_else(|| SqlError::new("54000", "the answer has more rows than query.rows_max"))?;
+        Ok(Some(batch))
+    }
+}

@@ -1,0 +1,26 @@
+//! The state that all sessions of one protocol share.
+
+use std::sync::Arc;
+
+use crate::catalog::Catalogs;
+use crate::plan::coalesce::Questions;
+use crate::{Activity, PgLimits, SqlBackend};
+
+/// The backend, limits and caches that all sessions of one protocol share.
+pub struct Shared {
+    /// Supplies the tables and runs DDL.
+    pub backend: Arc<dyn SqlBackend>,
+    /// The limits of connections and statements.
+    pub limits: PgLimits,
+    /// The registry of open connections and running statements.
+    pub activity: Arc<Activity>,
+    pub(crate) catalogs: Catalogs,
+    pub(crate) questions: Arc<Questions>,
+}
+
+impl Shared {
+    /// Creates the state with empty caches.
+    pub fn new(backend: Arc<dyn SqlBackend>, activity: Arc<Activity>, limits: PgLimits) -> Self {
+        Self { backend, limits, activity, catalogs: Catalogs::default(), questions: Arc::default() }
+    }
+}

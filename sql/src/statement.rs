@@ -1,0 +1,470 @@
+//! Cutting text into statements and telling their kinds apart.
+//!
+//! The text is cut by the tokenizer of the SQL parser, so a `;` in a string, a quoted name, a comment or a dollar-quoted
+//! body cuts nothing. A statement is then known by its first words. Everything that only Postgres' sessions know (`SET`,
+//! `BEGIN`, ...) is answered here and never reaches DataFusion; everything that would write is refused here; the rest is a
+//! query. Pure: no clock, no connection.
+
+mod users;
+
+use std::borrow::Cow;
+
+use datafusion::sql::sqlparser::dialect::PostgreSqlDialect;
+use datafusion::sql::sqlparser::tokenizer::{Location, Token, TokenWithSpan, Tokenizer};
+
+pub use self::users::{Password, UserChange};
+use crate::SqlError;
+use crate::copy::export::Export;
+use crate::error::read_only;
+use crate::session::Scope;
+
+/// Statements of one simple query. Over it the text is refused with 54000.
+const STATEMENTS_MAX: usize = 10_000;
+
+/// One statement: its text without the `;`, and its tokens without spaces and comments.
+#[derive(Debug, Clone)]
+pub struct Piece {
+    /// The SQL text.
+    pub text: String,
+    /// The tokens of `text`.
+    pub tokens: Vec<Token>,
+    /// The time behind a closing `AS OF`, which is in neither.
+    pub(crate) as_of: Option<String>,
+}
+
+/// What a statement is.
+#[derive(Debug, Clone, PartialEq)]
+pub enum Kind {
+    /// `BEGIN` or `START TRANSACTION`, with its tag.
+    Begin(&'static str),
+    /// `COMMIT` or `END`.
+    Commit,
+    /// `ROLLBACK` or `ABORT`.
+    Rollback,
+    /// `ROLLBACK TO SAVEPOINT`: the block is good again.
+    RollbackTo,
+    /// `SAVEPOINT`.
+    Savepoint,
+    /// `RELEASE SAVEPOINT`.
+    Release,
+    /// Value `None` is `DEFAULT`.
+    Set {
+        /// How long the new value lasts.
+        scope: Scope,
+        /// The name of the setting.
+        name: String,
+        /// The new value.
+        value: Option<String>,
+    },
+    /// Accepted without effect, with its tag.
+    Nothing(&'static str),
+    /// `None` resets all.
+    Reset(Option<String>),
+    /// `SHOW`, with the name of the setting.
+    Show(String),
+    /// `SHOW ALL`.
+    ShowAll,
+    /// `DISCARD`: resets the session.
+    DiscardAll,
+    /// `None` forgets all prepared statements.
+    Deallocate(Option<String>),
+    /// `CLOSE`: cursors are not declared here, so only `CLOSE ALL` succeeds.
+    CloseAll,
+    /// Begins with `CREATE`, `ALTER` or `DROP`: the backend is asked first, then it is refused with this.
+    Define(SqlError),
+    /// Its text holds a password.
+    User(Result<UserChange, SqlError>),
+    /// An invalid or unsupported statement, with the error to return.
+    Refused(SqlError),
+    /// `COPY` to a folder.
+    Export(Box<Export>),
+    /// Everything else, `COPY` to the client too: DataFusion plans it.
+    Query,
+}
+
+impl Kind {
+    /// Whether this may run in a failed transaction block.
+    pub fn ends_failed_block(&self) -> bool {
+        matches!(self, Self::Commit | Self::Rollback | Self::RollbackTo)
+    }
+
+    /// What others may see of a statement's text.
+    pub fn shown<'a>(&self, text: &'a str) -> Cow<'a, str> {
+        match self {
+            Self::User(Ok(change)) => change.to_string().into(),
+            Self::User(Err(_)) => "a statement about users".into(),
+            _ => text.into(),
+        }
+    }
+}
+
+/// Cuts a text into its statements; empty ones are left out.
+pub fn split(sql: &str) -> Result<Vec<Piece>, SqlError> {
+    let tokens = Tokenizer::new(&PostgreSqlDialect {}, sql).tokenize_with_location()?;
+    let mut offsets = Offsets::new(sql);
+    let mut pieces = Vec::new();
+    let mut start = 0;
+    let mut current = Vec::new();
+    for TokenWithSpan { token, span } in tokens {
+        match token {
+            Token::SemiColon => {
+                let end = offsets.of(span.start);
+                finish(&mut pieces, &sql[start..end], &mut current)?;
+                start = end + 1;
+            }
+            Token::Whitespace(_) | Token::EOF => {}
+            token => current.push((token, offsets.of(span.start) - start)),
+        }
+    }
+    finish(&mut pieces, sql.get(start..).unwrap_or_default(), &mut current)?;
+    Ok(pieces)
+}
+
+/// Takes the only statement of a text.
+pub(crate) fn one(sql: &str) -> Result<Piece, SqlError> {
+    let mut pieces = split(sql)?;
+    match (pieces.pop(), pieces.is_empty()) {
+        (Some(piece), true) => Ok(piece),
+        _ => Err(SqlError::new("42601", "syntax error: not one statement")),
+    }
+}
+
+/// Takes a statement whose tokens are at these places of its text.
+fn finish(pieces: &mut Vec<Piece>, text: &str, tokens: &mut Vec<(Token, usize)>) -> Result<(), SqlError> {
+    if tokens.is_empty() {
+        return Ok(());
+    }
+    if pieces.len() == STATEMENTS_MAX {
+        return Err(SqlError::new("54000", format!("a query may hold at most {STATEMENTS_MAX} statements")));
+    }
+    let (mut tokens, places): (Vec<Token>, Vec<usize>) = std::mem::take(tokens).into_iter().unzip();
+    let (begins, as_of) = as_of(&tokens);
+    let text = places.get(begins).map_or(text, |place| &text[..*place]).trim();
+    tokens.truncate(begins);
+    match long_form(&tokens)? {
+        Some(text) => pieces.extend(split(&text)?.into_iter().map(|piece| Piece { as_of: as_of.clone(), ..piece })),
+        None => pieces.push(Piece { text: text.to_owned(), tokens, as_of }),
+    }
+    Ok(())
+}
+
+/// Finds a closing `AS OF [SYSTEM TIME] 'time'`: the place of its first token, and the time. No other SQL ends so.
+fn as_of(tokens: &[Token]) -> (usize, Option<String>) {
+    let words = Words(tokens);
+    let Some((Token::SingleQuotedString(time), before)) = tokens.split_last() else { return (tokens.len(), None) };
+    let is_named = |at: usize| words.is(at, "system") && words.is(at + 1, "time");
+    let end = before.len() - if before.len() > 2 && is_named(before.len() - 2) { 2 } else { 0 };
+    match end.checked_sub(2) {
+        Some(begins) if words.is(begins, "as") && words.is(begins + 1, "of") => (begins, Some(time.clone())),
+        _ => (tokens.len(), None),
+    }
+}
+
+/// The query for which a statement of Galoo's own stands.
+fn long_form(tokens: &[Token]) -> Result<Option<String>, SqlError> {
+    let words = Words(tokens);
+    if words.is(0, "show") && words.is(1, "rollups") && tokens.len() == 2 {
+        return Ok(Some("SELECT * FROM galoo.rollups".to_owned()));
+    }
+    if !words.is(0, "verify") || !words.is(1, "rollup") {
+        return Ok(None);
+    }
+    let quoted = |token: &Token| {
+        let text = match token {
+            Token::Word(word) if word.quote_style.is_none() => word.value.to_lowercase(),
+            token => text_of(token),
+        };
+        format!("'{}'", text.replace('\'', "''"))
+    };
+    let arguments = match tokens.get(2..).unwrap_or_default() {
+        [table] => vec![quoted(table)],
+        [table, _, from, _, to] if words.is(3, "between") && words.is(5, "and") => {
+            vec![quoted(table), quoted(from), quoted(to)]
+        }
+        _ => return Err(SqlError::new("42601", "syntax error: VERIFY ROLLUP table [BETWEEN 'time' AND 'time']")),
+    };
+    Ok(Some(format!("SELECT * FROM verify_rollup({})", arguments.join(", "))))
+}
+
+/// Byte offsets of locations that are asked for in rising order.
+pub(crate) struct Offsets<'a> {
+    chars: std::iter::Peekable<std::str::CharIndices<'a>>,
+    bytes: usize,
+    line: u64,
+    column: u64,
+}
+
+impl<'a> Offsets<'a> {
+    pub(crate) fn new(sql: &'a str) -> Self {
+        Self { chars: sql.char_indices().peekable(), bytes: sql.len(), line: 1, column: 1 }
+    }
+
+    pub(crate) fn of(&mut self, location: Location) -> usize {
+        while let Some((offset, char)) = self.chars.peek().copied() {
+            if (self.line, self.column) >= (location.line, location.column) {
+                return offset;
+            }
+            self.chars.next();
+            if char == '\n' {
+                self.line += 1;
+                self.column = 1;
+            } else {
+                self.column += 1;
+            }
+        }
+        self.bytes
+    }
+}
+
+/// Tells what a statement is.
+pub fn classify(piece: &Piece) -> Kind {
+    match kind_of(piece) {
+        kind if piece.as_of.is_none() || kind == Kind::Query => kind,
+        Kind::User(_) => Kind::User(Err(syntax_error(MISPLACED_AS_OF))),
+        _ => syntax(MISPLACED_AS_OF),
+    }
+}
+
+fn kind_of(piece: &Piece) -> Kind {
+    let words = Words(&piece.tokens);
+    if let Some(change) = UserChange::parse(&piece.tokens) {
+        return Kind::User(change);
+    }
+    match words.at(0).as_str() {
+        "begin" => Kind::Begin("BEGIN"),
+        "start" if words.is(1, "transaction") => Kind::Begin("START TRANSACTION"),
+        "commit" if words.is(1, "prepared") => refused("COMMIT PREPARED"),
+        "commit" | "end" => Kind::Commit,
+        "rollback" if words.is(1, "prepared") => refused("ROLLBACK PREPARED"),
+        "rollback" if (1..=3).any(|index| words.is(index, "to")) => Kind::RollbackTo,
+        "rollback" | "abort" => Kind::Rollback,
+        "savepoint" => Kind::Savepoint,
+        "release" => Kind::Release,
+        "set" => set(&words),
+        "reset" if words.is(1, "all") => Kind::Reset(None),
+        "reset" if words.is(1, "session") || words.is(1, "role") => Kind::Nothing("RESET"),
+        "reset" if words.is(1, "time") && words.is(2, "zone") => Kind::Reset(Some("TimeZone".to_owned())),
+        "reset" => match words.name(1).0 {
+            name if name.is_empty() => syntax("RESET needs the name of a parameter"),
+            name => Kind::Reset(Some(name)),
+        },
+        "show" => show(&words),
+        "discard" => Kind::DiscardAll,
+        "deallocate" => {
+            let at = if words.is(1, "prepare") && words.0.len() > 2 { 2 } else { 1 };
+            let name = words.0.get(at).map(text_of);
+            Kind::Deallocate(name.filter(|name| !name.eq_ignore_ascii_case("all")))
+        }
+        "unlisten" => Kind::Nothing("UNLISTEN"),
+        "close" if words.is(1, "all") => Kind::CloseAll,
+        "close" => Kind::Refused(SqlError::new("34000", format!("cursor \"{}\" does not exist", words.at(1)))),
+        "declare" | "fetch" | "move" => Kind::Refused(unsupported("cursors").with_hint(
+            "use a portal with a fetch size (the extended protocol): rows are streamed and never held in memory",
+        )),
+        "insert" | "update" | "delete" | "merge" | "truncate" => {
+            Kind::Refused(read_only(&words.at(0).to_ascii_uppercase()))
+        }
+        "create" | "alter" | "drop" => {
+            let what = format!("{} {}", words.at(0), words.at(1)).trim().to_ascii_uppercase();
+            Kind::Define(read_only(&what))
+        }
+        word @ ("grant" | "revoke" | "comment" | "vacuum" | "analyze" | "reindex" | "cluster" | "refresh" | "lock"
+        | "listen" | "notify" | "prepare" | "execute" | "call" | "do" | "load" | "checkpoint" | "import"
+        | "security" | "reassign") => refused(&word.to_ascii_uppercase()),
+        "copy" => match Export::parse(&piece.text) {
+            Some(Ok(export)) => Kind::Export(Box::new(export)),
+            Some(Err(error)) => Kind::Refused(error),
+            None => Kind::Query,
+        },
+        _ => Kind::Query,
+    }
+}
+
+fn unsupported(what: &str) -> SqlError {
+    SqlError::new("0A000", format!("{what} is not supported by galoo"))
+}
+
+fn refused(what: &str) -> Kind {
+    Kind::Refused(unsupported(what))
+}
+
+const MISPLACED_AS_OF: &str = "AS OF stands behind a query";
+
+pub(crate) fn syntax_error(message: &str) -> SqlError {
+    SqlError::new("42601", format!("syntax error: {message}"))
+}
+
+fn syntax(message: &str) -> Kind {
+    Kind::Refused(syntax_error(message))
+}
+
+fn set(words: &Words<'_>) -> Kind {
+    let (scope, at) = match words.at(1).as_str() {
+        "session" if words.is(2, "characteristics") => return Kind::Nothing("SET"),
+        "session" if words.is(2, "authorization") => return Kind::Nothing("SET"),
+        "transaction" | "constraints" | "role" => return Kind::Nothing("SET"),
+        "session" => (Scope::Session, 2),
+        "local" if words.is(2, "role") => return Kind::Nothing("SET"),
+        "local" => (Scope::Local, 2),
+        _ => (Scope::Session, 1),
+    };
+    let (name, rest) = if words.is(at, "time") && words.is(at + 1, "zone") {
+        ("TimeZone".to_owned(), at + 2)
+    } else if words.is(at, "names") {
+        ("client_encoding".to_owned(), at + 1)
+    } else {
+        let (name, next) = words.name(at);
+        let is_assigned = matches!(words.0.get(next), Some(Token::Eq)) || words.is(next, "to");
+        if name.is_empty() || !is_assigned {
+            return syntax("SET needs a name and = or TO");
+        }
+        (name, next + 1)
+    };
+    let values: Vec<String> =
+        words.0.get(rest..).unwrap_or_default().iter().filter(|token| **token != Token::Comma).map(text_of).collect();
+    let value = match values.as_slice() {
+        [] => return syntax("SET needs a value"),
+        [only] if only.eq_ignore_ascii_case("default") || only.eq_ignore_ascii_case("local") => None,
+        [sign, number] if sign == "-" => Some(format!("-{number}")),
+        values => Some(values.join(", ")),
+    };
+    Kind::Set { scope, name, value }
+}
+
+fn show(words: &Words<'_>) -> Kind {
+    match words.at(1).as_str() {
+        "all" => Kind::ShowAll,
+        "time" if words.is(2, "zone") => Kind::Show("TimeZone".to_owned()),
+        "transaction" if words.is(2, "isolation") => Kind::Show("transaction_isolation".to_owned()),
+        "session" if words.is(2, "authorization") => Kind::Show("session_authorization".to_owned()),
+        _ => match words.name(1).0 {
+            name if name.is_empty() => syntax("SHOW needs the name of a parameter"),
+            name => Kind::Show(name),
+        },
+    }
+}
+
+/// The tokens of a statement, read as words.
+pub(crate) struct Words<'a>(pub(crate) &'a [Token]);
+
+impl Words<'_> {
+    /// The word at an index in lower case; empty if there is none, or if it is quoted.
+    pub(crate) fn at(&self, index: usize) -> String {
+        match self.0.get(index) {
+            Some(Token::Word(word)) if word.quote_style.is_none() => word.value.to_ascii_lowercase(),
+            _ => String::new(),
+        }
+    }
+
+    pub(crate) fn is(&self, index: usize, word: &str) -> bool {
+        self.at(index) == word
+    }
+
+    /// Reads a name that may have dots, and returns the index after it.
+    fn name(&self, index: usize) -> (String, usize) {
+        let mut name = match self.0.get(index) {
+            Some(Token::Word(word)) => word.value.clone(),
+            _ => return (String::new(), index),
+        };
+        let mut next = index + 1;
+        while let (Some(Token::Period), Some(Token::Word(word))) = (self.0.get(next), self.0.get(next + 1)) {
+            name = format!("{name}.{}", word.value);
+            next += 2;
+        }
+        (name, next)
+    }
+}
+
+/// The text that a token stands for: a string without its quotes.
+pub(crate) fn text_of(token: &Token) -> String {
+    match token {
+        Token::Word(word) => word.value.clone(),
+        Token::SingleQuotedString(text) | Token::EscapedStringLiteral(text) => text.clone(),
+        other => other.to_string(),
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    fn kind(sql: &str) -> Kind {
+        classify(&split(sql).unwrap()[0])
+    }
+
+    #[test]
+    fn text_is_cut_only_between_statements() {
+        let sql = "select ';' ; select \"a;b\" /* ; */ from t -- ;\n;;select $$ ; $$; é 'ü;';\n last";
+        let texts: Vec<String> = split(sql).unwrap().into_iter().map(|piece| piece.text).collect();
+        assert_eq!(texts, ["select ';'", "select \"a;b\" /* ; */ from t -- ;", "select $$ ; $$", "é 'ü;'", "last"]);
+        assert!(split(" ; \n -- nothing\n;").unwrap().is_empty());
+        assert_eq!(split("select 'open").unwrap_err().code, "42601");
+    }
+
+    #[test]
+    fn a_closing_time_is_taken_off() {
+        let as_of = |sql: &str| split(sql).map(|mut pieces| pieces.remove(0)).map(|one| (one.text, one.as_of)).unwrap();
+        let at = |text: &str, time: &str| (text.to_owned(), Some(time.to_owned()));
+        assert_eq!(as_of("select 'é' from t as of '-5 minutes' -- then"), at("select 'é' from t", "-5 minutes"));
+        assert_eq!(as_of("SELECT 1 AS OF SYSTEM TIME '2026-01-01'; select 2"), at("SELECT 1", "2026-01-01"));
+        for other in ["select 'a' as of", "select x as \"of\"", "select of 'a'", "select 'a'", "select 1 of '1'"] {
+            assert_eq!(as_of(other), (other.to_owned(), None));
+        }
+        assert!(
+            matches!(kind("CREATE VIEW x AS SELECT 1 AS OF '-1 hour'"), Kind::Refused(error) if error.code == "42601")
+        );
+    }
+
+    #[test]
+    fn statements_about_rollups_stand_for_queries() {
+        let text = |sql: &str| split(sql).map(|pieces| pieces[0].text.clone());
+        assert_eq!(text("show rollups;").unwrap(), "SELECT * FROM galoo.rollups");
+        assert_eq!(kind("SHOW ROLLUPS"), Kind::Query);
+        assert_eq!(text("verify rollup \"it's\"").unwrap(), "SELECT * FROM verify_rollup('it''s')");
+        let between = "VERIFY ROLLUP Hours BETWEEN '2026-01-01' AND '2026-01-02 03:00'";
+        assert_eq!(text(between).unwrap(), "SELECT * FROM verify_rollup('hours', '2026-01-01', '2026-01-02 03:00')");
+        assert_eq!(text("verify rollup").unwrap_err().code, "42601");
+    }
+
+    #[test]
+    fn transactions_and_sessions_are_known_by_their_words() {
+        assert_eq!(kind("BEGIN isolation level serializable"), Kind::Begin("BEGIN"));
+        assert_eq!(kind("start transaction read only"), Kind::Begin("START TRANSACTION"));
+        assert_eq!(kind("END"), Kind::Commit);
+        assert_eq!(kind("abort"), Kind::Rollback);
+        assert_eq!(kind("rollback to savepoint a"), Kind::RollbackTo);
+        assert_eq!(kind("ROLLBACK TRANSACTION TO a"), Kind::RollbackTo);
+        assert_eq!(kind("show all"), Kind::ShowAll);
+        assert_eq!(kind("SHOW transaction isolation level"), Kind::Show("transaction_isolation".to_owned()));
+        assert_eq!(kind("deallocate prepare all"), Kind::Deallocate(None));
+        assert_eq!(kind("deallocate \"S_1\""), Kind::Deallocate(Some("S_1".to_owned())));
+        assert_eq!(kind("select 1"), Kind::Query);
+        assert_eq!(kind("\"begin\""), Kind::Query);
+    }
+
+    #[test]
+    fn set_is_read_in_all_its_forms() {
+        let set = |name: &str, value: Option<&str>| Kind::Set {
+            scope: Scope::Session,
+            name: name.to_owned(),
+            value: value.map(str::to_owned),
+        };
+        assert_eq!(kind("set statement_timeout = '5s'"), set("statement_timeout", Some("5s")));
+        assert_eq!(kind("SET SESSION x.y TO 5"), set("x.y", Some("5")));
+        assert_eq!(kind("set search_path to a, \"B\""), set("search_path", Some("a, B")));
+        assert_eq!(kind("set time zone 'UTC'"), set("TimeZone", Some("UTC")));
+        assert_eq!(kind("set names 'utf8'"), set("client_encoding", Some("utf8")));
+        assert_eq!(kind("set a to default"), set("a", None));
+        assert_eq!(kind("set session characteristics as transaction read only"), Kind::Nothing("SET"));
+        assert!(matches!(kind("set local a = 1"), Kind::Set { scope: Scope::Local, .. }));
+        assert!(matches!(kind("set a"), Kind::Refused(error) if error.code == "42601"));
+    }
+
+    #[test]
+    fn what_would_write_is_refused() {
+        assert!(matches!(kind("insert into events values (1)"), Kind::Refused(error) if error.code == "25006"));
+        assert!(matches!(kind("CREATE TABLE t (a int)"), Kind::Define(error) if error.code == "25006"));
+        assert!(matches!(kind("create rollup r"), Kind::Define(_)));
+        assert!(matches!(kind("declare c cursor for select 1"), Kind::Refused(error) if error.code == "0A000"));
+    }
+}

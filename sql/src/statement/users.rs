@@ -1,0 +1,165 @@
+//! Statements about users: `CREATE USER`, `ALTER USER` and `DROP USER`, in which `ROLE` is the same.
+//!
+//! A user has a name and a password, and may do whatever the front lets anybody do.
+
+use std::fmt;
+
+use datafusion::sql::sqlparser::tokenizer::Token;
+use galoo_auth::{Verifier, check_user_name};
+
+use crate::SqlError;
+use crate::statement::{Words, syntax_error, text_of};
+
+/// A password as a statement has it: in plain text, or hashed by the client.
+#[derive(Clone, PartialEq, Eq)]
+pub struct Password(String);
+
+impl fmt::Debug for Password {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.debug_struct("Password").finish_non_exhaustive()
+    }
+}
+
+impl Password {
+    /// What is kept of it. Hashing it takes a millisecond or two.
+    pub fn verifier(&self) -> Verifier {
+        self.0.parse().unwrap_or_else(|_| Verifier::of(&self.0))
+    }
+}
+
+/// What a statement does to a user. As text it is the statement without the password.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub enum UserChange {
+    /// Makes a user who must not be there yet.
+    Create(String, Password),
+    /// Gives a user who must be there another password.
+    Alter(String, Password),
+    /// Takes a user away; whoever is connected stays so.
+    Drop {
+        /// The user's name.
+        name: String,
+        /// It is well if there is none.
+        if_exists: bool,
+    },
+}
+
+impl fmt::Display for UserChange {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        let (verb, name) = match self {
+            Self::Create(name, _) => ("CREATE", name),
+            Self::Alter(name, _) => ("ALTER", name),
+            Self::Drop { name, .. } => ("DROP", name),
+        };
+        write!(f, "{verb} USER {name:?}")
+    }
+}
+
+impl UserChange {
+    /// What a client is told when it is done.
+    pub fn tag(&self) -> &'static str {
+        match self {
+            Self::Create(..) => "CREATE ROLE",
+            Self::Alter(..) => "ALTER ROLE",
+            Self::Drop { .. } => "DROP ROLE",
+        }
+    }
+
+    /// Reads a statement; `None` for one that is about something else.
+    pub(crate) fn parse(tokens: &[Token]) -> Option<Result<Self, SqlError>> {
+        let words = Words(tokens);
+        let verb = words.at(0);
+        // `CREATE USER MAPPING FOR` is about foreign servers.
+        let is_mapping = words.is(2, "mapping") && ["for", "if"].contains(&words.at(3).as_str());
+        let is_about_users = ["user", "role"].contains(&words.at(1).as_str()) && !is_mapping;
+        (is_about_users && ["create", "alter", "drop"].contains(&verb.as_str())).then(|| Self::read(&verb, &words))
+    }
+
+    fn read(verb: &str, words: &Words<'_>) -> Result<Self, SqlError> {
+        let if_exists = verb == "drop" && words.is(2, "if") && words.is(3, "exists");
+        let at = if if_exists { 4 } else { 2 };
+        let name = match words.0.get(at) {
+            Some(Token::Word(word)) if word.quote_style.is_none() => word.value.to_lowercase(),
+            Some(Token::Word(word)) => word.value.clone(),
+            _ => return Err(syntax_error("a statement about a user needs a name")),
+        };
+        check_user_name(&name)?;
+        let options = words.0.get(at + 1..).unwrap_or_default();
+        if verb == "drop" {
+            return match options {
+                [] => Ok(Self::Drop { name, if_exists }),
+                _ => Err(syntax_error("DROP USER takes one name")),
+            };
+        }
+        // Users may log in here anyhow, and passwords are always encrypted.
+        let is_idle = |token: &&Token| ["with", "login", "encrypted"].iter().any(|word| is_word(token, word));
+        let options: Vec<_> = options.iter().filter(|token| !is_idle(token)).collect();
+        let password = match options.as_slice() {
+            [word, text @ (Token::SingleQuotedString(_) | Token::EscapedStringLiteral(_))]
+                if is_word(word, "password") && !text_of(text).is_empty() =>
+            {
+                Password(text_of(text))
+            }
+            [] => return Err(syntax_error("a user needs a password: PASSWORD 'text'")),
+            _ => {
+                let message = "galoo's users have a name and a password that is not empty, and no other options";
+                return Err(SqlError::new("0A000", message));
+            }
+        };
+        Ok(if verb == "create" { Self::Create(name, password) } else { Self::Alter(name, password) })
+    }
+}
+
+fn is_word(token: &Token, text: &str) -> bool {
+    matches!(token, Token::Word(word) if word.quote_style.is_none() && word.value.eq_ignore_ascii_case(text))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::statement::{Kind, classify, split};
+
+    fn change(sql: &str) -> Result<UserChange, SqlError> {
+        match classify(&split(sql).unwrap()[0]) {
+            Kind::User(change) => change,
+            other => panic!("{sql}: {other:?}"),
+        }
+    }
+
+    #[test]
+    fn statements_are_read_as_postgres_clients_send_them() {
+        let secret = || Password("secret".to_owned());
+        let created = change("CREATE USER Ann PASSWORD 'secret'");
+        assert_eq!(created, Ok(UserChange::Create("ann".to_owned(), secret())));
+        let altered = change("alter role \"Ann B\" with login encrypted password 'secret'");
+        assert_eq!(altered, Ok(UserChange::Alter("Ann B".to_owned(), secret())));
+        let dropped = |if_exists| Ok(UserChange::Drop { name: "ann".to_owned(), if_exists });
+        assert_eq!((change("drop user ann"), change("DROP ROLE IF EXISTS ann")), (dropped(false), dropped(true)));
+        assert!(matches!(classify(&split("create user mapping for ann server s").unwrap()[0]), Kind::Define(_)));
+    }
+
+    #[test]
+    fn a_password_is_hashed_unless_the_client_did() {
+        let kept = Verifier::of("secret");
+        assert_eq!(Password(kept.to_string()).verifier(), kept);
+        assert_ne!(Password("secret".to_owned()).verifier(), kept, "the salt is another one");
+    }
+
+    #[test]
+    fn other_statements_are_refused_without_their_password() {
+        for (sql, code) in [
+            ("create user", "42601"),
+            ("create user ann", "42601"),
+            ("create user ann password secret", "0A000"),
+            ("create user ann password ''", "0A000"),
+            ("create user ann password 'secret' as of '-1 hour'", "42601"),
+            ("create user ann superuser password 'secret'", "0A000"),
+            ("alter user ann password null", "0A000"),
+            ("drop user ann, bob", "42601"),
+            ("create user \"\" password 'secret'", "42602"),
+        ] {
+            let error = change(sql).unwrap_err();
+            assert_eq!(error.code, code, "{sql}: {error}");
+            assert!(!error.message.contains("secret"), "{error}");
+        }
+    }
+}
