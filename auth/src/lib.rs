@@ -7,9 +7,11 @@ mod scram;
 mod tls;
 mod users;
 
-pub use crate::scram::{Exchange, MECHANISM, NoVerifier, Verifier};
-pub use crate::tls::{Tls, TlsError};
-pub use crate::users::{Login, USER_NAME_BYTES_MAX, check_user_name};
+pub use crate::{
+    scram::{Exchange, InvalidVerifier, MECHANISM, Verifier},
+    tls::{Tls, TlsError},
+    users::{Login, USER_NAME_BYTES_MAX, check_user_name},
+};
 
 /// Invalid input from a client. Retrying with the same input fails again.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]

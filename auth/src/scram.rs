@@ -10,11 +10,9 @@
 //! PostgreSQL, and not the exchange. The exchange is not bound to a TLS channel: who asks for that is refused. Pure but for the
 //! salt of a new password.
 
-use std::fmt;
-use std::str::FromStr;
+use std::{fmt, str::FromStr};
 
-use base64::Engine;
-use base64::engine::general_purpose::STANDARD as BASE64;
+use base64::{Engine, engine::general_purpose::STANDARD as BASE64};
 use ring::{digest, hmac};
 use subtle::ConstantTimeEq;
 
@@ -47,7 +45,7 @@ pub struct Verifier {
 /// A text is no [`Verifier`].
 #[derive(Debug, Clone, Copy, PartialEq, Eq, thiserror::Error)]
 #[error("it is not SCRAM-SHA-256$iterations:salt$StoredKey:ServerKey")]
-pub struct NoVerifier;
+pub struct InvalidVerifier;
 
 impl Verifier {
     /// Hashes a password with a new salt, which takes a millisecond or two.
@@ -57,16 +55,16 @@ impl Verifier {
     }
 
     /// Makes one up for a name that no user has, always the same for a name and a secret, so that who tries names learns nothing.
-    pub fn of_nobody(name: &str, secret: &str) -> Self {
+    pub fn mock_for_unknown_user(name: &str, secret: &str) -> Self {
         let hash = hash_of(secret.as_bytes(), name.as_bytes());
         Self { iterations: ITERATIONS, salt: hash[..SALT_BYTES].to_vec(), stored_key: hash, server_key: hash }
     }
 }
 
 impl FromStr for Verifier {
-    type Err = NoVerifier;
+    type Err = InvalidVerifier;
 
-    fn from_str(text: &str) -> Result<Self, NoVerifier> {
+    fn from_str(text: &str) -> Result<Self, InvalidVerifier> {
         let parts = || {
             let (how, keys) = text.strip_prefix(MECHANISM)?.strip_prefix('$')?.split_once('$')?;
             let ((iterations, salt), (stored, server)) = (how.split_once(':')?, keys.split_once(':')?);
@@ -75,7 +73,7 @@ impl FromStr for Verifier {
             let salt = BASE64.decode(salt).ok().filter(|salt| (1..=SALT_BYTES_MAX).contains(&salt.len()))?;
             Some(Self { iterations, salt, stored_key: key(stored)?, server_key: key(server)? })
         };
-        parts().ok_or(NoVerifier)
+        parts().ok_or(InvalidVerifier)
     }
 }
 
@@ -170,7 +168,7 @@ mod tests {
         assert!(knows(&verifier, "päss, w=rd", ChannelBinding::unsupported()));
         assert!(knows(&verifier, "päss, w=rd", ChannelBinding::unrequested()));
         assert!(!knows(&verifier, "pass, w=rd", ChannelBinding::unsupported()));
-        assert!(!knows(&Verifier::of_nobody("ann", "secret"), "", ChannelBinding::unsupported()));
+        assert!(!knows(&Verifier::mock_for_unknown_user("ann", "secret"), "", ChannelBinding::unsupported()));
     }
 
     /// The example of RFC 7677, section 3.
@@ -219,7 +217,7 @@ mod tests {
         assert_eq!(verifier.to_string().parse(), Ok(verifier.clone()));
         assert_eq!(format!("{verifier:?}"), "Verifier { .. }");
         for broken in ["", "secret", "SCRAM-SHA-256$0:YQ==$YQ==:YQ==", "SCRAM-SHA-256$4096:YQ==$YQ==:YQ=="] {
-            assert_eq!(broken.parse::<Verifier>(), Err(NoVerifier), "{broken:?}");
+            assert_eq!(broken.parse::<Verifier>(), Err(InvalidVerifier), "{broken:?}");
         }
     }
 }

@@ -3,32 +3,37 @@
 //! Certificates live for weeks; whoever renews one writes the files, and connections that come later get it. While the new files do
 //! not fit together, clients get the certificate from before.
 
-use std::fmt;
-use std::path::{Path, PathBuf};
-use std::sync::{Arc, Mutex, PoisonError};
-use std::time::SystemTime;
+use std::{
+    fmt,
+    path::{Path, PathBuf},
+    sync::{Arc, Mutex, PoisonError},
+    time::SystemTime,
+};
 
-use tokio_rustls::TlsAcceptor;
-use tokio_rustls::rustls::ServerConfig;
-use tokio_rustls::rustls::crypto::ring;
-use tokio_rustls::rustls::pki_types::pem::PemObject;
-use tokio_rustls::rustls::pki_types::{CertificateDer, PrivateKeyDer};
+use tokio_rustls::{
+    TlsAcceptor,
+    rustls::{
+        ServerConfig,
+        crypto::ring,
+        pki_types::{CertificateDer, PrivateKeyDer, pem::PemObject},
+    },
+};
 
 /// A certificate with its key, as files in PEM.
 pub struct Tls {
     certificate: PathBuf,
     key: PathBuf,
-    loaded: Mutex<Loaded>,
+    loaded: Mutex<LoadedCertificate>,
 }
 
-struct Loaded {
+struct LoadedCertificate {
     /// As the files were at the last try to read them.
-    written: [Written; 2],
+    written: [FileStamp; 2],
     acceptor: TlsAcceptor,
 }
 
 /// When a file was last written, and its bytes.
-type Written = Option<(SystemTime, u64)>;
+type FileStamp = Option<(SystemTime, u64)>;
 
 /// A certificate or its key cannot be used.
 #[derive(Debug, thiserror::Error)]
@@ -50,7 +55,7 @@ impl Tls {
     /// # Errors
     /// A file is not there or holds no PEM, or the two do not belong together.
     pub fn open(certificate: PathBuf, key: PathBuf) -> Result<Self, TlsError> {
-        let loaded = Loaded { written: written(&certificate, &key), acceptor: load(&certificate, &key)? };
+        let loaded = LoadedCertificate { written: written(&certificate, &key), acceptor: load(&certificate, &key)? };
         Ok(Self { certificate, key, loaded: Mutex::new(loaded) })
     }
 
@@ -69,7 +74,7 @@ impl Tls {
     }
 }
 
-fn written(certificate: &Path, key: &Path) -> [Written; 2] {
+fn written(certificate: &Path, key: &Path) -> [FileStamp; 2] {
     [certificate, key].map(|path| {
         let file = path.metadata().ok()?;
         Some((file.modified().ok()?, file.len()))

@@ -9,11 +9,11 @@ pub const USER_NAME_BYTES_MAX: usize = 63;
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum Login {
     /// There are no users, and nobody is asked for a password.
-    Anybody,
+    Trust,
     /// With the password that this was made of.
     Password(Verifier),
-    /// There is no such user. The client, which is not to learn that, is asked for the password of [`Verifier::of_nobody`].
-    Nobody(Verifier),
+    /// There is no such user. The client, which is not to learn that, is asked for the password of [`Verifier::mock_for_unknown_user`].
+    Reject(Verifier),
 }
 
 /// Validates a user name.

@@ -1,6 +1,5 @@
 //! `galoo bench`: Galoo's own load, through the harness that its peers are measured with.
 
-use crate::load_loop::{Load, Report, closed_loop};
 use clap::{Args, Subcommand};
 use galoo_client::{Client, Producer};
 use galoo_proto::{
@@ -9,6 +8,7 @@ use galoo_proto::{
 };
 
 use super::{Connection, Failure, output};
+use crate::load_loop::{Load, Report, closed_loop};
 
 #[derive(Subcommand)]
 pub enum BenchCommand {

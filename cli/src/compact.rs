@@ -10,7 +10,7 @@ use serde_json::json;
 use super::{Connection, Failure, output};
 
 /// Between two questions how far it is.
-const ASK_DELAY: Duration = Duration::from_millis(500);
+const POLL_INTERVAL: Duration = Duration::from_millis(500);
 
 #[derive(Args)]
 pub struct CompactArgs {
@@ -39,7 +39,7 @@ pub(super) async fn compact(args: CompactArgs) -> Result<(), Failure> {
             let segments: u64 = told.iter().map(|told| told.segments).sum();
             output::say(format_args!("{} replicas to go, {segments} segments", left(&told)));
         }
-        tokio::time::sleep(ASK_DELAY).await;
+        tokio::time::sleep(POLL_INTERVAL).await;
         for (client, told) in clients.iter().zip(&mut told) {
             *told = client.compact(&args.game, false).await?;
         }

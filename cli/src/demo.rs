@@ -32,7 +32,7 @@ use self::{
     cluster::Cluster,
     loader::{Loaded, Source},
     queries::Sql,
-    reporter::{Tell, grouped, seconds},
+    reporter::{Reporter, grouped, seconds},
 };
 use super::Failure;
 
@@ -73,25 +73,25 @@ const KILL_AT_PERMILLE: u64 = 400;
 /// A replica that is so long behind has failed to catch up.
 const CATCH_UP_MAX: Duration = Duration::from_secs(120);
 /// How often a node is asked how far it is.
-const ASK_EVERY: Duration = Duration::from_millis(100);
+const POLL_INTERVAL: Duration = Duration::from_millis(100);
 
 /// Runs the demo until it is over, until Ctrl-C, or until nobody reads what it says.
 pub(super) async fn run(args: DemoArgs) -> Result<(), Failure> {
     let mut signals = Signals::new()?;
     let mut builder = tempfile::Builder::new();
     builder.prefix("galoo-demo-");
-    let folder = match &args.dir {
+    let directory = match &args.dir {
         Some(dir) => builder.tempdir_in(dir).with_context(|| format!("cannot make a folder in {}", dir.display())),
         None => builder.tempdir().context("cannot make a temporary folder"),
     }?;
-    let mut cluster = Cluster::new(folder.path())?;
-    let mut tell = Tell::new(args.json);
+    let mut cluster = Cluster::new(directory.path())?;
+    let mut tell = Reporter::new(args.json);
     let done = tokio::select! {
         done = story(&args, &mut cluster, &mut tell) => Some(done),
         () = signals.any() => None,
     };
     // Who reads no further ends it as a signal does.
-    let done = done.filter(|done| !matches!(done, Err(Failure::Unread)));
+    let done = done.filter(|done| !matches!(done, Err(Failure::BrokenPipe)));
     if let Some(Ok(())) = &done
         && !args.once
         && tell.line("The cluster is up until Ctrl-C.").is_ok()
@@ -101,11 +101,11 @@ pub(super) async fn run(args: DemoArgs) -> Result<(), Failure> {
     tell.end();
     cluster.stop();
     if args.keep || matches!(done, Some(Err(_))) {
-        let kept = folder.keep();
+        let kept = directory.keep();
         // They are kept whether somebody reads it or not.
         let _ = tell.line(&format!("The nodes' folders and logs are kept in {}", kept.display()));
     } else {
-        folder.close().context("cannot remove the nodes' folders")?;
+        directory.close().context("cannot remove the nodes' folders")?;
     }
     done.unwrap_or_else(|| Err(anyhow::anyhow!("interrupted").into()))
 }
@@ -130,7 +130,7 @@ impl Signals {
     }
 }
 
-async fn story(args: &DemoArgs, cluster: &mut Cluster, tell: &mut Tell) -> Result<(), Failure> {
+async fn story(args: &DemoArgs, cluster: &mut Cluster, tell: &mut Reporter) -> Result<(), Failure> {
     let source = match &args.data {
         Some(file) => Source::File(file.clone()),
         None => Source::Game(Config::new(args.seed, args.events)),
@@ -140,9 +140,9 @@ async fn story(args: &DemoArgs, cluster: &mut Cluster, tell: &mut Tell) -> Resul
     let (meter, progress) = loader::meter(&source, tell)?;
     let started = Instant::now();
     let mut load = JoinSet::new();
-    load.spawn(loader::load(source, client, cluster.folder().to_owned(), meter));
+    load.spawn(loader::load(source, client, cluster.dir().to_owned(), meter));
     let disaster = disaster(cluster, tell, progress).await;
-    if let Err(Failure::Unread) = disaster {
+    if let Err(Failure::BrokenPipe) = disaster {
         return disaster;
     }
     let loaded = load.join_next().await.context("the load")?.context("the load")??;
@@ -161,7 +161,7 @@ async fn story(args: &DemoArgs, cluster: &mut Cluster, tell: &mut Tell) -> Resul
 }
 
 /// Starts the nodes, makes a cluster of them, a game and its rollup.
-async fn formed(cluster: &mut Cluster, tell: &mut Tell) -> Result<Client, Failure> {
+async fn formed(cluster: &mut Cluster, tell: &mut Reporter) -> Result<Client, Failure> {
     let started = Instant::now();
     cluster.start().await?;
     let client = Client::connect(&cluster.addresses()).await?;
@@ -181,7 +181,7 @@ async fn formed(cluster: &mut Cluster, tell: &mut Tell) -> Result<Client, Failur
 /// Kills the node that leads a shard, sees the load go on, starts the node again and sees it catch up.
 async fn disaster(
     cluster: &mut Cluster,
-    tell: &mut Tell,
+    tell: &mut Reporter,
     mut progress: watch::Receiver<loader::Progress>,
 ) -> Result<(), Failure> {
     // The load ends first where there is little of it: the node dies all the same.
@@ -205,7 +205,7 @@ async fn disaster(
         if back.elapsed() > CATCH_UP_MAX {
             return Err(anyhow::anyhow!("{} did not catch up within {CATCH_UP_MAX:?}", cluster.name(victim)).into());
         }
-        tokio::time::sleep(ASK_EVERY).await;
+        tokio::time::sleep(POLL_INTERVAL).await;
     }
     let index: u64 = target.values().sum();
     tell.fact(
@@ -233,7 +233,7 @@ async fn longest_pause(progress: &mut watch::Receiver<loader::Progress>, events:
 }
 
 /// Says what was loaded and how fast.
-fn told(loaded: &Loaded, started: Instant, tell: &mut Tell) -> Result<(), Failure> {
+fn told(loaded: &Loaded, started: Instant, tell: &mut Reporter) -> Result<(), Failure> {
     let elapsed = started.elapsed().as_secs_f64();
     #[expect(clippy::cast_precision_loss, clippy::cast_possible_truncation, clippy::cast_sign_loss, reason = "a rate")]
     let rate = (loaded.events as f64 / elapsed) as u64;
@@ -253,7 +253,7 @@ fn told(loaded: &Loaded, started: Instant, tell: &mut Tell) -> Result<(), Failur
 }
 
 /// Says how to reach the cluster.
-fn connect(cluster: &Cluster, tell: &mut Tell) -> Result<(), Failure> {
+fn connect(cluster: &Cluster, tell: &mut Reporter) -> Result<(), Failure> {
     let (grpc, pg) = (cluster.grpc(), cluster.pg());
     let galoo = cluster.binary().display();
     tell.heading("Connect")?;

@@ -20,10 +20,10 @@ use galoo_import::{
     detect::{Detection, MappingOptions, detect},
     fields::Fields,
     identity,
-    instant::TimeUnitOption,
     mapping::{EventTimes, Mapping},
     runs::{Run, RunReader},
     source::{Line, Source, SourceError},
+    timestamp::TimeUnitOption,
 };
 use galoo_proto::{command::rejection::Reason, value::Event};
 use indicatif::{ProgressBar, ProgressStyle};

@@ -147,7 +147,7 @@ pub enum Failure {
     Unreachable(String),
     /// Exit code 0, and nothing is said: whoever read the output wants no more.
     #[error("nobody reads the output")]
-    Unread,
+    BrokenPipe,
 }
 
 impl From<galoo_client::Error> for Failure {
@@ -182,7 +182,7 @@ impl Failure {
             Self::Failed(_) => 1,
             Self::Refused(_) => 3,
             Self::Unreachable(_) => 4,
-            Self::Unread => 0,
+            Self::BrokenPipe => 0,
         }
     }
 }

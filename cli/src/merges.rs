@@ -7,7 +7,7 @@ use serde_json::json;
 
 use super::{
     Failure, output,
-    shards::{Way, cost, id, named, shard_of},
+    shards::{OperationArgs, cost, id, named, shard_of},
 };
 
 /// Between two looks whether it is done.
@@ -25,11 +25,11 @@ pub struct MergeArgs {
     #[arg(long, conflicts_with = "into")]
     cancel: bool,
     #[command(flatten)]
-    way: Way,
+    way: OperationArgs,
 }
 
 pub(super) async fn merge(args: MergeArgs) -> Result<(), Failure> {
-    let MergeArgs { shard, into, way: Way { dry_run, detach, connection }, .. } = args;
+    let MergeArgs { shard, into, way: OperationArgs { dry_run, detach, connection }, .. } = args;
     let client = connection.connect().await?;
     let Some(into) = into else {
         client.cancel_merge(shard).await?;

@@ -17,7 +17,7 @@ use serde_json::{Value, json};
 
 use super::{
     Connection, Failure, output,
-    shards::{Way, cost, id},
+    shards::{OperationArgs, cost, id},
 };
 
 /// Between two looks how far it is.
@@ -49,7 +49,7 @@ pub struct AddArgs {
     #[arg(id = "node_addr", value_name = "ADDR")]
     addr: String,
     #[command(flatten)]
-    way: Way,
+    way: OperationArgs,
 }
 
 #[derive(Args)]
@@ -61,7 +61,7 @@ pub struct DrainArgs {
     #[arg(long)]
     cancel: bool,
     #[command(flatten)]
-    way: Way,
+    way: OperationArgs,
 }
 
 #[derive(Args)]
@@ -73,7 +73,7 @@ pub struct RemoveArgs {
     #[arg(long)]
     dead: bool,
     #[command(flatten)]
-    way: Way,
+    way: OperationArgs,
 }
 
 pub(super) async fn node(command: NodeCommand) -> Result<(), Failure> {
@@ -127,7 +127,7 @@ async fn wait(client: &Client, mut left: impl FnMut(&StatusResponse) -> Option<S
 }
 
 async fn add(args: AddArgs) -> Result<(), Failure> {
-    let AddArgs { addr, way: Way { dry_run, detach, connection } } = args;
+    let AddArgs { addr, way: OperationArgs { dry_run, detach, connection } } = args;
     let client = connection.connect().await?;
     if dry_run {
         let status = client.status().await?;
@@ -159,7 +159,7 @@ async fn add(args: AddArgs) -> Result<(), Failure> {
 }
 
 async fn drain(args: DrainArgs) -> Result<(), Failure> {
-    let DrainArgs { node, cancel, way: Way { dry_run, detach, connection } } = args;
+    let DrainArgs { node, cancel, way: OperationArgs { dry_run, detach, connection } } = args;
     let client = connection.connect().await?;
     let status = client.status().await?;
     node_of(&status, node)?;
@@ -191,7 +191,7 @@ fn held(status: &StatusResponse, node: u64) -> Option<String> {
 }
 
 async fn remove(args: RemoveArgs) -> Result<(), Failure> {
-    let RemoveArgs { node, dead, way: Way { dry_run, detach, connection } } = args;
+    let RemoveArgs { node, dead, way: OperationArgs { dry_run, detach, connection } } = args;
     let client = connection.connect().await?;
     let status = client.status().await?;
     let known = node_of(&status, node)?;

@@ -12,7 +12,7 @@ use serde_json::json;
 
 use super::Failure;
 
-/// Prints a line; fails with [`Failure::Unread`] when whoever read the output is gone.
+/// Prints a line; fails with [`Failure::BrokenPipe`] when whoever read the output is gone.
 pub fn line(text: impl Display) -> Result<(), Failure> {
     printed(writeln!(std::io::stdout(), "{text}"))
 }
@@ -20,7 +20,7 @@ pub fn line(text: impl Display) -> Result<(), Failure> {
 /// What writing to standard output came to.
 pub(crate) fn printed(written: std::io::Result<()>) -> Result<(), Failure> {
     written.map_err(|error| match error.kind() {
-        ErrorKind::BrokenPipe => Failure::Unread,
+        ErrorKind::BrokenPipe => Failure::BrokenPipe,
         _ => Failure::Failed(anyhow::Error::new(error).context("cannot write to standard output")),
     })
 }

@@ -10,7 +10,7 @@ use tokio_postgres::types::Type;
 
 use super::{
     Failure, output,
-    sql::{Asked, Session},
+    sql::{Session, SessionArgs},
 };
 
 /// Rows of an answer; a report is for people.
@@ -23,7 +23,7 @@ pub struct ReportArgs {
     #[arg(long, value_enum, default_value_t = Format::Md)]
     format: Format,
     #[command(flatten)]
-    asked: Asked,
+    asked: SessionArgs,
 }
 
 #[derive(Clone, Copy, ValueEnum)]
@@ -37,7 +37,7 @@ enum Format {
 }
 
 /// A query's answer.
-pub(super) struct Answer {
+pub(super) struct QueryResult {
     title: String,
     header: Vec<String>,
     types: Vec<Type>,
@@ -56,7 +56,7 @@ pub(super) async fn run(args: ReportArgs) -> Result<(), Failure> {
             continue;
         }
         let types = session.types(statement).await?;
-        answers.push(Answer { title: title(statement), header, types, rows });
+        answers.push(QueryResult { title: title(statement), header, types, rows });
     }
     let name = args.file.file_stem().map_or_else(String::new, |name| name.to_string_lossy().into_owned());
     let report = match args.format {
@@ -78,7 +78,7 @@ fn title(statement: &str) -> String {
     lines.collect::<Vec<_>>().join(" ")
 }
 
-fn csv(answer: &Answer) -> String {
+fn csv(answer: &QueryResult) -> String {
     let cell = |text: &str| {
         if text.contains(['"', ',', '\n', '\r']) {
             format!("\"{}\"", text.replace('"', "\"\""))
@@ -102,7 +102,7 @@ fn is_number(kind: &Type) -> bool {
     [Type::INT2, Type::INT4, Type::INT8, Type::FLOAT4, Type::FLOAT8, Type::NUMERIC].contains(kind)
 }
 
-fn markdown(answer: &Answer) -> String {
+fn markdown(answer: &QueryResult) -> String {
     let cell = |text: &str| text.replace('\\', "\\\\").replace('|', "\\|").replace(['\n', '\r'], " ");
     let line = |cells: Vec<String>| format!("| {} |\n", cells.join(" | "));
     let mut text = if answer.title.is_empty() { String::new() } else { format!("## {}\n\n", answer.title) };
@@ -131,7 +131,7 @@ details summary { cursor: pointer }";
 /// Rows that stand open below a chart.
 const ROWS_OPEN: usize = 20;
 
-fn page(title: &str, answers: &[Answer]) -> String {
+fn page(title: &str, answers: &[QueryResult]) -> String {
     let title = escaped(title);
     let mut page = format!(
         "<!doctype html>\n<html lang=\"en\"><head><meta charset=\"utf-8\"><title>{title}</title>\n\
@@ -167,9 +167,9 @@ fn page(title: &str, answers: &[Answer]) -> String {
 mod tests {
     use super::*;
 
-    fn answer(types: &[Type], rows: &[&[Option<&str>]]) -> Answer {
+    fn answer(types: &[Type], rows: &[&[Option<&str>]]) -> QueryResult {
         let rows = rows.iter().map(|row| row.iter().map(|cell| cell.map(str::to_owned)).collect()).collect();
-        Answer { title: "a < b".to_owned(), header: vec!["day".into(), "n|m".into()], types: types.to_vec(), rows }
+        QueryResult { title: "a < b".to_owned(), header: vec!["day".into(), "n|m".into()], types: types.to_vec(), rows }
     }
 
     #[test]

@@ -28,7 +28,7 @@ pub(super) fn cost(bytes: u64) -> String {
 
 /// How something that takes a while is done.
 #[derive(Args)]
-pub struct Way {
+pub struct OperationArgs {
     /// Only tell what would be done
     #[arg(long)]
     pub(super) dry_run: bool,
@@ -99,7 +99,7 @@ pub struct MoveArgs {
     #[arg(long, conflicts_with_all = ["from", "to"])]
     cancel: bool,
     #[command(flatten)]
-    way: Way,
+    way: OperationArgs,
 }
 
 /// Reads a number with or without its letter.
@@ -135,7 +135,7 @@ pub(super) async fn shard_of(client: &Client, shard: u64) -> Result<ShardStatus,
 }
 
 async fn move_replica(args: MoveArgs) -> Result<(), Failure> {
-    let MoveArgs { shard, from, to, cancel, way: Way { dry_run, detach, connection } } = args;
+    let MoveArgs { shard, from, to, cancel, way: OperationArgs { dry_run, detach, connection } } = args;
     let client = connection.connect().await?;
     let known = shard_of(&client, shard).await?;
     let now = if known.wanted.is_empty() { &known.voters } else { &known.wanted };

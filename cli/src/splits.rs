@@ -9,13 +9,13 @@ use serde_json::json;
 
 use super::{
     Failure, output,
-    shards::{Way, id, shard_of},
+    shards::{OperationArgs, id, shard_of},
 };
 
 /// Between two looks whether it is done.
 const LOOK_EVERY: Duration = Duration::from_millis(100);
 /// By then every node has heard of a plan, or it was given up.
-const HEARD_WAIT: Duration = Duration::from_secs(10);
+const PROPAGATION_WAIT: Duration = Duration::from_secs(10);
 
 #[derive(Args)]
 pub struct SplitArgs {
@@ -35,7 +35,7 @@ pub struct SplitArgs {
     #[arg(long, conflicts_with_all = ["at", "player"])]
     cancel: bool,
     #[command(flatten)]
-    way: Way,
+    way: OperationArgs,
 }
 
 fn token(text: &str) -> Result<u64, String> {
@@ -71,7 +71,12 @@ pub(super) async fn split(args: SplitArgs) -> Result<(), Failure> {
 }
 
 /// Splits a shard once; returns the new one, if there is one.
-async fn split_at(client: &Client, known: &ShardStatus, start: Option<u64>, way: &Way) -> Result<Option<u64>, Failure> {
+async fn split_at(
+    client: &Client,
+    known: &ShardStatus,
+    start: Option<u64>,
+    way: &OperationArgs,
+) -> Result<Option<u64>, Failure> {
     let shard = known.shard;
     // Whoever leads it knows what it holds.
     let leader = client.status().await?.nodes.into_iter().find(|node| node.id == known.leader);
@@ -91,7 +96,7 @@ async fn split_at(client: &Client, known: &ShardStatus, start: Option<u64>, way:
         let is_planned = shards.iter().any(|one| one.shard == shard && one.splitting_off == child);
         if is_planned || shards.iter().any(|one| one.shard == child) {
             missing_since = None;
-        } else if missing_since.get_or_insert_with(Instant::now).elapsed() >= HEARD_WAIT {
+        } else if missing_since.get_or_insert_with(Instant::now).elapsed() >= PROPAGATION_WAIT {
             // The nodes that answered have all heard of it by now.
             return Err(Failure::Refused(format!("the split of s{shard} was cancelled")));
         }

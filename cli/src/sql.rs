@@ -26,12 +26,12 @@ pub struct SqlArgs {
     #[arg(short, long)]
     command: Option<String>,
     #[command(flatten)]
-    asked: Asked,
+    asked: SessionArgs,
 }
 
 /// What is asked in SQL, and by whom.
 #[derive(Args)]
-pub struct Asked {
+pub struct SessionArgs {
     #[arg(long)]
     pub(super) game: String,
     /// Who asks, where the cluster has users; the password is taken from PGPASSWORD
@@ -93,7 +93,7 @@ type Rows = (Vec<String>, Vec<Vec<Option<String>>>);
 
 impl Session {
     /// Connects to the Postgres protocol of the node that is asked.
-    pub(super) async fn open(Asked { game, user, connection }: &Asked) -> Result<Self, Failure> {
+    pub(super) async fn open(SessionArgs { game, user, connection }: &SessionArgs) -> Result<Self, Failure> {
         let status = connection.connect().await?.status().await?;
         let address: SocketAddr =
             status.pg_addr.parse().with_context(|| format!("the node's Postgres address {:?}", status.pg_addr))?;
@@ -163,12 +163,12 @@ impl Session {
         // Reading blocks this thread; the connection runs on the others.
         while let Some(line) = block_in_place(|| lines.next()) {
             match entered(&mut text, &line.context("standard input")?) {
-                Entered::Part => {}
-                Entered::Whole => {
+                InputState::Incomplete => {}
+                InputState::Complete => {
                     self.run(&text).await?;
                     text.clear();
                 }
-                Entered::Quit => return Ok(()),
+                InputState::Quit => return Ok(()),
             }
         }
         self.run(&text).await
@@ -196,17 +196,17 @@ impl Session {
                 Err(error) => return Err(Failure::Failed(error.into())),
             };
             match entered(&mut text, &line) {
-                Entered::Part => {}
-                Entered::Whole => {
+                InputState::Incomplete => {}
+                InputState::Complete => {
                     let _ = editor.add_history_entry(text.trim());
                     match self.run(&text).await {
                         Ok(()) => {}
-                        Err(Failure::Unread) => return Err(Failure::Unread),
+                        Err(Failure::BrokenPipe) => return Err(Failure::BrokenPipe),
                         Err(error) => output::say(error),
                     }
                     text.clear();
                 }
-                Entered::Quit => break,
+                InputState::Quit => break,
             }
         }
         if let Some(history) = &history {
@@ -217,28 +217,28 @@ impl Session {
 }
 
 /// What a text is after a further line.
-enum Entered {
+enum InputState {
     /// More is to come.
-    Part,
+    Incomplete,
     /// It ends with `;`.
-    Whole,
+    Complete,
     Quit,
 }
 
 /// Adds a line to a text.
-fn entered(text: &mut String, line: &str) -> Entered {
+fn entered(text: &mut String, line: &str) -> InputState {
     text.push_str(line);
     text.push('\n');
     let typed = text.trim();
     if typed.is_empty() {
         text.clear();
-        Entered::Part
+        InputState::Incomplete
     } else if matches!(typed, "quit" | "exit" | "\\q") {
-        Entered::Quit
+        InputState::Quit
     } else if typed.ends_with(';') {
-        Entered::Whole
+        InputState::Complete
     } else {
-        Entered::Part
+        InputState::Incomplete
     }
 }
 
@@ -305,11 +305,11 @@ mod tests {
     #[test]
     fn lines_become_statements() {
         let mut text = String::new();
-        assert!(matches!(entered(&mut text, " "), Entered::Part) && text.is_empty());
-        assert!(matches!(entered(&mut text, "select"), Entered::Part));
-        assert!(matches!(entered(&mut text, "1; "), Entered::Whole));
+        assert!(matches!(entered(&mut text, " "), InputState::Incomplete) && text.is_empty());
+        assert!(matches!(entered(&mut text, "select"), InputState::Incomplete));
+        assert!(matches!(entered(&mut text, "1; "), InputState::Complete));
         assert_eq!(text, "select\n1; \n");
-        assert!(matches!(entered(&mut String::new(), "\\q"), Entered::Quit));
+        assert!(matches!(entered(&mut String::new(), "\\q"), InputState::Quit));
     }
 
     #[test]

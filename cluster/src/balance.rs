@@ -6,7 +6,7 @@
 //! 1. replicas on dead nodes, where the shard keeps a majority ([`without_majority`] names the others)
 //! 2. replicas on draining nodes
 //! 3. replicas of one shard in one zone
-//! 4. shards that their game's *home* lacks: the node that has the whole game, see `board::Game::home`
+//! 4. shards that their game's *home* lacks: the node that has the whole game, see `planner::Game::home`
 //! 5. the squares of what each live node has of all bytes and of all replicas
 //!
 //! Leaderships go the same way: off draining nodes and slow ones, then evenly by load and number. So no step makes a more important
@@ -19,20 +19,21 @@ use std::collections::BTreeMap;
 
 use galoo_proto::{GameId, NodeId, ShardId};
 
-mod board;
+mod auto_split;
 mod forecast;
-mod growth;
 mod merge;
+mod planner;
 mod slow;
 mod status;
 #[cfg(test)]
 mod tests;
 
-pub use self::status::view;
-pub use forecast::{Forecast, Refusal, drain, join};
-pub use growth::{Cut, Growth, cut};
+pub use auto_split::{ShardStats, SplitPoint, cut};
+pub use forecast::{DrainError, Forecast, drain, join};
 pub use merge::{Neighbour, merges};
 pub use slow::slow;
+
+pub use self::status::view;
 
 /// A cluster as the balancer sees it. Every node that a shard names is among the nodes.
 #[derive(Clone, Debug, Default)]
@@ -158,7 +159,7 @@ pub struct Step {
 ///
 /// Takes time in proportion to the replicas, and to the live nodes for each shard that has something to gain.
 pub fn balance(view: &View, limits: &Limits, hysteresis: &mut Hysteresis) -> Vec<Step> {
-    let mut board = board::Board::new(view, limits);
+    let mut board = planner::Planner::new(view, limits);
     let mut steps = board.move_replicas(&mut hysteresis.replicas);
     steps.extend(board.move_leaders(&mut hysteresis.leaders));
     steps

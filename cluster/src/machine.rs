@@ -14,7 +14,7 @@ use galoo_storage::{
 };
 use tokio::sync::watch;
 
-use crate::meta::{MetaState, RecordChange, Unreadable};
+use crate::meta::{MetaDecodeError, MetaState, RecordChange};
 
 /// The meta group's first keyspace; shards' start behind it. A snapshot moves the group to another one.
 pub const META_KEYSPACE: Keyspace = Keyspace(0);
@@ -29,7 +29,7 @@ pub enum Machine {
 
 /// What applying a command answers.
 #[derive(Clone, Debug)]
-pub enum Answer {
+pub enum ApplyOutcome {
     /// Of a shard.
     Shard(Outcome),
     /// Of the meta group.
@@ -44,7 +44,7 @@ pub enum MachineError {
     Storage(#[from] galoo_storage::Error),
     /// A meta command or record does not decode.
     #[error(transparent)]
-    Meta(#[from] Unreadable),
+    Meta(#[from] MetaDecodeError),
     /// A log entry does not decode.
     #[error("the entry is damaged or of a newer version")]
     Entry,
@@ -55,13 +55,13 @@ pub enum MachineError {
 
 impl MachineError {
     /// Whether what the engine stores is damaged.
-    pub fn is_damage(&self) -> bool {
+    pub fn is_corruption(&self) -> bool {
         matches!(self, Self::Storage(galoo_storage::Error::CorruptEngine(_)))
     }
 }
 
 impl StateMachine for Machine {
-    type Answer = Answer;
+    type Answer = ApplyOutcome;
     type Batch = WriteBatch;
     type Error = MachineError;
 
@@ -72,10 +72,10 @@ impl StateMachine for Machine {
         }
     }
 
-    fn stage(&mut self, entries: &[Entry<'_>], batch: &mut WriteBatch) -> Result<Vec<Answer>, MachineError> {
+    fn stage(&mut self, entries: &[Entry<'_>], batch: &mut WriteBatch) -> Result<Vec<ApplyOutcome>, MachineError> {
         Ok(match self {
-            Self::Shard(shard) => shard.stage(unpacked(entries), batch)?.into_iter().map(Answer::Shard).collect(),
-            Self::Meta(meta) => meta.stage(entries, batch)?.into_iter().map(Answer::Meta).collect(),
+            Self::Shard(shard) => shard.stage(unpacked(entries), batch)?.into_iter().map(ApplyOutcome::Shard).collect(),
+            Self::Meta(meta) => meta.stage(entries, batch)?.into_iter().map(ApplyOutcome::Meta).collect(),
         })
     }
 
@@ -109,15 +109,15 @@ impl Machine {
     }
 
     /// Whether it is a shard in the group of another one.
-    pub fn is_fellow(&self) -> bool {
-        matches!(self, Self::Shard(shard) if shard.is_fellow())
+    pub fn is_colocated(&self) -> bool {
+        matches!(self, Self::Shard(shard) if shard.is_colocated())
     }
 
     /// Freezes the state as it is between two commands.
     pub fn freeze(&self, engine: &dyn Engine, files: &SegmentFiles) -> Result<Export, MachineError> {
         Ok(match self {
-            Self::Shard(shard) => Export::of_shards(engine.snapshot_kept(), shard.keyspace(), files)?,
-            Self::Meta(meta) => Export::of_rows(engine.snapshot_kept(), meta.keyspace),
+            Self::Shard(shard) => Export::of_shards(engine.snapshot_pinned(), shard.keyspace(), files)?,
+            Self::Meta(meta) => Export::of_rows(engine.snapshot_pinned(), meta.keyspace),
         })
     }
 
@@ -137,9 +137,9 @@ fn unpacked<'e>(entries: &'e [Entry<'e>]) -> impl Iterator<Item = (u64, &'e [&'e
 /// Machines by number: each shard has its own, whatever group it is in.
 pub type Machines = BTreeMap<GroupId, Machine>;
 
-struct Open<'a>(&'a mut Machines);
+struct OpenShards<'a>(&'a mut Machines);
 
-impl Shards for Open<'_> {
+impl Shards for OpenShards<'_> {
     fn shard(&mut self, id: ShardId) -> Option<&mut Shard> {
         match self.0.get_mut(&GroupId(id.0))? {
             Machine::Shard(shard) => Some(&mut **shard),
@@ -155,12 +155,12 @@ pub fn stage(
     group: GroupId,
     entries: &[Entry<'_>],
     batch: &mut WriteBatch,
-) -> Result<(Vec<Answer>, Vec<GroupId>), MachineError> {
+) -> Result<(Vec<ApplyOutcome>, Vec<GroupId>), MachineError> {
     if let Some(meta @ Machine::Meta(_)) = machines.get_mut(&group) {
         return Ok((meta.stage(entries, batch)?, vec![group]));
     }
-    let (outcomes, shards) = Group::new(ShardId(group.0), Open(machines)).stage(unpacked(entries), batch)?;
-    let answers = outcomes.into_iter().map(Answer::Shard).collect();
+    let (outcomes, shards) = Group::new(ShardId(group.0), OpenShards(machines)).stage(unpacked(entries), batch)?;
+    let answers = outcomes.into_iter().map(ApplyOutcome::Shard).collect();
     Ok((answers, shards.into_iter().map(|shard| GroupId(shard.0)).collect()))
 }
 
@@ -279,24 +279,24 @@ mod tests {
     };
     use galoo_storage::{
         engine::memory::MemoryEngine,
-        shard::{Fellow, address},
+        shard::{ColocatedShard, address},
     };
     use prost::Message;
 
     use super::*;
 
     const FIRST: GroupId = GroupId(2);
-    const FELLOW: GroupId = GroupId(3);
-    const STRANGER: GroupId = GroupId(4);
+    const COLOCATED: GroupId = GroupId(3);
+    const UNRELATED: GroupId = GroupId(4);
 
     /// The machines of a group of two shards, as a node opens them.
     fn open(engine: &Arc<dyn Engine>, files: &Arc<SegmentFiles>) -> BTreeMap<GroupId, Machine> {
         let (keyspace, shard) = (Keyspace(100), ShardId(FIRST.0));
         let first = Shard::open(engine.clone(), files.clone(), keyspace, shard, GameId(1), TokenRange::FULL);
         let first = first.expect("opens");
-        let fellows = first.open_fellows(|_| false).expect("opens");
+        let colocated_shards = first.open_colocated(|_| false).expect("opens");
         let machine = |shard: Shard| (GroupId(shard.state().shard), Machine::Shard(Box::new(shard)));
-        fellows.into_iter().chain([first]).map(machine).collect()
+        colocated_shards.into_iter().chain([first]).map(machine).collect()
     }
 
     /// A command whose answer tells what the shard has applied so far: the highest of these times.
@@ -314,15 +314,17 @@ mod tests {
         index: u64,
         all: &[Vec<u8>],
         batch: &mut WriteBatch,
-    ) -> Vec<Answer> {
+    ) -> Vec<ApplyOutcome> {
         let entry = Entry { index, commands: all.iter().map(Vec::as_slice).collect() };
         super::stage(machines, FIRST, &[entry], batch).expect("stages").0
     }
 
-    fn dropped(answers: &[Answer]) -> Vec<Option<i64>> {
-        let time = |answer: &Answer| match answer {
-            Answer::Shard(Outcome { result: Some(outcome::Result::EventsDropped(dropped)) }) => Some(dropped.from_ms),
-            Answer::Shard(Outcome { result: Some(outcome::Result::Rejected(why)) }) => {
+    fn dropped(answers: &[ApplyOutcome]) -> Vec<Option<i64>> {
+        let time = |answer: &ApplyOutcome| match answer {
+            ApplyOutcome::Shard(Outcome { result: Some(outcome::Result::EventsDropped(dropped)) }) => {
+                Some(dropped.from_ms)
+            }
+            ApplyOutcome::Shard(Outcome { result: Some(outcome::Result::Rejected(why)) }) => {
                 assert_eq!(why.reason(), Reason::Reroute);
                 None
             }
@@ -334,39 +336,42 @@ mod tests {
     /// Each command reaches its shard, in order, and a shard that was written further than its group goes on from there.
     #[test]
     fn commands_of_a_group_reach_their_shards() {
-        let (engine, folder) = (MemoryEngine::default(), tempfile::tempdir().expect("folder"));
-        let files = Arc::new(SegmentFiles::new(folder.path()).expect("folder"));
+        let (engine, dir) = (MemoryEngine::default(), tempfile::tempdir().expect("folder"));
+        let files = Arc::new(SegmentFiles::new(dir.path()).expect("folder"));
         let engine: Arc<dyn Engine> = Arc::new(engine);
         let mut batch = WriteBatch::default();
-        let fellow = Fellow { shard: ShardId(FELLOW.0), keyspace: Keyspace(101), range: TokenRange::FULL };
-        fellow.put(Keyspace(100), &mut batch);
+        let colocated_shard =
+            ColocatedShard { shard: ShardId(COLOCATED.0), keyspace: Keyspace(101), range: TokenRange::FULL };
+        colocated_shard.put(Keyspace(100), &mut batch);
         engine.write(batch).expect("writes");
         let mut machines = open(&engine, &files);
 
         let mut batch = WriteBatch::default();
-        let all = [(7, FELLOW), (5, FIRST), (9, STRANGER), (3, FELLOW), (6, FIRST)].map(|(ms, to)| drop_before(ms, to));
+        let all = [(7, COLOCATED), (5, FIRST), (9, UNRELATED), (3, COLOCATED), (6, FIRST)]
+            .map(|(ms, to)| drop_before(ms, to));
         let answers = stage(&mut machines, 1, &all, &mut batch);
         assert_eq!(dropped(&answers), [Some(7), Some(5), None, Some(7), Some(6)]);
         // The next entry has nothing for the fellow.
         assert_eq!(dropped(&stage(&mut machines, 2, &[drop_before(8, FIRST)], &mut batch)), [Some(8)]);
         engine.write(batch).expect("writes");
-        let applied = |machines: &BTreeMap<GroupId, Machine>| [FIRST, FELLOW].map(|shard| machines[&shard].applied());
+        let applied =
+            |machines: &BTreeMap<GroupId, Machine>| [FIRST, COLOCATED].map(|shard| machines[&shard].applied());
         assert_eq!(applied(&machines), [2, 1]);
 
         // What the fellow has of the third entry is written, the rest is lost.
-        let third = [drop_before(20, FELLOW), drop_before(10, FIRST)];
+        let third = [drop_before(20, COLOCATED), drop_before(10, FIRST)];
         let mut lost = WriteBatch::default();
         stage(&mut machines, 3, &third, &mut lost);
         let mut machines = open(&engine, &files);
         let (mut written, entry) = (WriteBatch::default(), Entry { index: 3, commands: vec![&third[0]] });
-        machines.get_mut(&FELLOW).expect("open").stage(&[entry], &mut written).expect("stages");
+        machines.get_mut(&COLOCATED).expect("open").stage(&[entry], &mut written).expect("stages");
         engine.write(written).expect("writes");
         let mut machines = open(&engine, &files);
         assert_eq!(applied(&machines), [2, 3]);
         let mut batch = WriteBatch::default();
         let answers = stage(&mut machines, 3, &third, &mut batch);
-        assert!(matches!(&answers[0], Answer::Shard(Outcome { result: None })), "nobody waits for it any more");
+        assert!(matches!(&answers[0], ApplyOutcome::Shard(Outcome { result: None })), "nobody waits for it any more");
         assert_eq!(dropped(&answers[1..]), [Some(10)]);
-        assert_eq!(dropped(&stage(&mut machines, 4, &[drop_before(1, FELLOW)], &mut batch)), [Some(20)]);
+        assert_eq!(dropped(&stage(&mut machines, 4, &[drop_before(1, COLOCATED)], &mut batch)), [Some(20)]);
     }
 }

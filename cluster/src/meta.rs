@@ -60,7 +60,7 @@ pub type RecordChange = (Vec<u8>, Option<Vec<u8>>);
 
 /// Why a stored record or a command cannot be used.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
-pub enum Unreadable {
+pub enum MetaDecodeError {
     /// It does not decode.
     #[error("{what} does not decode: {reason}")]
     Malformed {
@@ -91,13 +91,13 @@ fn key(prefix: &[u8], id: &[u8]) -> Vec<u8> {
     [prefix, id].concat()
 }
 
-fn decode<M: Message + Default>(what: &'static str, bytes: &[u8]) -> Result<M, Unreadable> {
-    M::decode(bytes).map_err(|error| Unreadable::Malformed { what, reason: error.to_string() })
+fn decode<M: Message + Default>(what: &'static str, bytes: &[u8]) -> Result<M, MetaDecodeError> {
+    M::decode(bytes).map_err(|error| MetaDecodeError::Malformed { what, reason: error.to_string() })
 }
 
 impl MetaState {
     /// Rebuilds the state from its records, in any order.
-    pub fn load<'a>(records: impl IntoIterator<Item = (&'a [u8], &'a [u8])>) -> Result<Self, Unreadable> {
+    pub fn load<'a>(records: impl IntoIterator<Item = (&'a [u8], &'a [u8])>) -> Result<Self, MetaDecodeError> {
         let mut state = Self::default();
         for (key, value) in records {
             if key.starts_with(GAME) {
@@ -165,7 +165,7 @@ impl MetaState {
     }
 
     /// The other shards in the group that has a shard's number.
-    pub fn fellows(&self, first: ShardId) -> impl Iterator<Item = &ShardRecord> {
+    pub fn colocated_shards(&self, first: ShardId) -> impl Iterator<Item = &ShardRecord> {
         self.shards.values().filter(move |shard| shard.group == first.0)
     }
 
@@ -222,10 +222,10 @@ impl MetaState {
     }
 
     /// Applies a command and returns its outcome, equal on every replica, and the records that it changed.
-    pub fn apply(&mut self, command: &[u8]) -> Result<(MetaOutcome, Vec<RecordChange>), Unreadable> {
+    pub fn apply(&mut self, command: &[u8]) -> Result<(MetaOutcome, Vec<RecordChange>), MetaDecodeError> {
         let command: MetaCommand = decode("meta command", command)?;
         if command.version > FORMAT_VERSION {
-            return Err(Unreadable::Newer { found: command.version });
+            return Err(MetaDecodeError::Newer { found: command.version });
         }
         let (outcome, changes) = match command.body {
             None => (MetaOutcome::default(), Vec::new()),

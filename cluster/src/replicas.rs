@@ -20,7 +20,7 @@ use galoo_proto::{
 use galoo_storage::{
     compaction::keyspaces_but,
     engine::{Engine, Reader, WriteBatch},
-    shard::{Child, Fellow, children_in, fellows_in, keyspace_of_child, range_in},
+    shard::{Child, ColocatedShard, children_in, keyspace_of_child, range_in, read_colocated},
 };
 
 pub use crate::meta::members::{first, hosts, wanted};
@@ -32,11 +32,11 @@ use crate::{
 
 /// What a node does about its replica of a shard.
 #[derive(Clone, Debug, PartialEq)]
-pub enum Todo {
+pub enum ReplicaAction {
     /// It has one, which is to be open: here, as its log knows it.
     Open(GroupRecord),
     /// It is one of the shard's first members, who are these; learners to whom a snapshot must bring the state.
-    Begin(Members),
+    Create(Members),
     /// It joins those who hold the shard.
     Join,
     /// Nothing yet: it will have one when it comes to the place in the log at which the shard was split off.
@@ -44,7 +44,7 @@ pub enum Todo {
     /// It lets its replica go, which is here.
     Destroy(GroupRecord),
     /// It tells that it has let its replica go: until then it cannot hold one again.
-    TellGone,
+    ReportRemoved,
 }
 
 /// What `me` does about its replicas, whose `records` its log holds, and their states its engine.
@@ -59,12 +59,12 @@ pub fn todo(
     records: &BTreeMap<GroupId, GroupRecord>,
     engine: &dyn Reader,
     is_current: bool,
-) -> galoo_storage::Result<Vec<(ShardId, Todo)>> {
-    let here = Here { state, me, records, engine };
+) -> galoo_storage::Result<Vec<(ShardId, ReplicaAction)>> {
+    let here = LocalNode { state, me, records, engine };
     let mut todo = Vec::new();
     for shard in state.shards().filter(|shard| shard.group == 0 && hosts(shard).contains(&me.0)) {
         let of_shard = match records.get(&GroupId(shard.id)) {
-            Some(record) if !record.destroyed => Some(Todo::Open(record.clone())),
+            Some(record) if !record.destroyed => Some(ReplicaAction::Open(record.clone())),
             _ if !is_current => None,
             _ => Some(here.new_replica(shard)?),
         };
@@ -76,33 +76,33 @@ pub fn todo(
         // A state that lags does not know newer shards.
         let is_left = is_current && state.shard(shard).is_some_and(|shard| !hosts(shard).contains(&me.0));
         if is_left || state.was_dropped(shard) {
-            todo.push((shard, Todo::Destroy(record.clone())));
+            todo.push((shard, ReplicaAction::Destroy(record.clone())));
         }
     }
     let has_none = |shard: &&ShardRecord| records.get(&GroupId(shard.id)).is_none_or(|record| record.destroyed);
     let gone = state.shards().filter(|shard| is_current && shard.leaving.contains(&me.0)).filter(has_none);
-    todo.extend(gone.map(|shard| (ShardId(shard.id), Todo::TellGone)));
+    todo.extend(gone.map(|shard| (ShardId(shard.id), ReplicaAction::ReportRemoved)));
     Ok(todo)
 }
 
-struct Here<'a> {
+struct LocalNode<'a> {
     state: &'a MetaState,
     me: NodeId,
     records: &'a BTreeMap<GroupId, GroupRecord>,
     engine: &'a dyn Reader,
 }
 
-impl Here<'_> {
+impl LocalNode<'_> {
     /// How the node comes to a replica that it lacks.
-    fn new_replica(&self, shard: &ShardRecord) -> galoo_storage::Result<Todo> {
+    fn new_replica(&self, shard: &ShardRecord) -> galoo_storage::Result<ReplicaAction> {
         let first = first(shard).to_vec();
         let was_here = self.records.contains_key(&GroupId(shard.id));
         Ok(match shard.parent {
-            _ if was_here => Todo::Join,
-            parent if parent != 0 && self.will_split(ShardId(parent), shard)? => Todo::Wait,
-            _ if !first.contains(&self.me.0) => Todo::Join,
-            0 => Todo::Begin(Members::voting(first)),
-            _ => Todo::Begin(Members { learners: first, ..Members::default() }),
+            _ if was_here => ReplicaAction::Join,
+            parent if parent != 0 && self.will_split(ShardId(parent), shard)? => ReplicaAction::Wait,
+            _ if !first.contains(&self.me.0) => ReplicaAction::Join,
+            0 => ReplicaAction::Create(Members::voting(first)),
+            _ => ReplicaAction::Create(Members { learners: first, ..Members::default() }),
         })
     }
 
@@ -119,8 +119,8 @@ impl Here<'_> {
                 return Ok(false);
             };
             return Ok(match self.new_replica(parent)? {
-                Todo::Begin(members) => !members.voters.is_empty(),
-                todo => todo == Todo::Wait,
+                ReplicaAction::Create(members) => !members.voters.is_empty(),
+                todo => todo == ReplicaAction::Wait,
             });
         };
         if record.destroyed {
@@ -128,19 +128,19 @@ impl Here<'_> {
         }
         // The new shard's group is made once that is durable.
         let is_made = range_in(self.engine, keyspace_of_child(ShardId(child.id)))?.is_some();
-        Ok(match range_in(self.engine, Keyspace(record.place))? {
+        Ok(match range_in(self.engine, Keyspace(record.keyspace))? {
             Some(first) => {
                 let mut range = first;
-                for fellow in fellows_in(self.engine, Keyspace(record.place))? {
-                    if fellow.shard == parent {
+                for colocated_shard in read_colocated(self.engine, Keyspace(record.keyspace))? {
+                    if colocated_shard.shard == parent {
                         // One that was never opened has no state yet.
-                        range = range_in(self.engine, fellow.keyspace)?.unwrap_or(fellow.range);
+                        range = range_in(self.engine, colocated_shard.keyspace)?.unwrap_or(colocated_shard.range);
                     }
                 }
                 is_made || range.contains(Token(child.start))
             }
             // It begins with the whole log, or waits for a state that may be from before or from after.
-            None => record.cut_index == 0 && record.has_state(),
+            None => record.truncated_index == 0 && record.has_state(),
         })
     }
 }
@@ -150,17 +150,18 @@ impl Here<'_> {
 ///
 /// # Errors
 /// The engine's.
-pub fn name_fellows(
+pub fn record_colocated(
     state: &MetaState,
     first: ShardId,
     keyspace: Keyspace,
     engine: &dyn Engine,
 ) -> galoo_storage::Result<()> {
     if range_in(engine, keyspace)?.is_none() {
-        let (mut batch, beside) = (WriteBatch::default(), state.fellows(first).filter(|shard| shard.merge.is_none()));
+        let (mut batch, beside) =
+            (WriteBatch::default(), state.colocated_shards(first).filter(|shard| shard.merge.is_none()));
         for (keyspace_of_it, shard) in (keyspace.0 + 1..).map(Keyspace).zip(beside) {
             let (shard, range) = (ShardId(shard.id), first_range(shard));
-            Fellow { shard, keyspace: keyspace_of_it, range }.put(keyspace, &mut batch);
+            ColocatedShard { shard, keyspace: keyspace_of_it, range }.put(keyspace, &mut batch);
         }
         engine.write(batch)?;
     }
@@ -171,37 +172,40 @@ pub fn name_fellows(
 ///
 /// # Errors
 /// The engine's.
-pub fn strays(records: &[(GroupId, GroupRecord)], engine: &dyn Engine) -> galoo_storage::Result<BTreeSet<Keyspace>> {
+pub fn orphan_keyspaces(
+    records: &[(GroupId, GroupRecord)],
+    engine: &dyn Engine,
+) -> galoo_storage::Result<BTreeSet<Keyspace>> {
     let alive = records.iter().filter(|(_, record)| !record.destroyed);
-    let mut named: BTreeSet<Keyspace> = alive.map(|(_, record)| Keyspace(record.place)).collect();
+    let mut named: BTreeSet<Keyspace> = alive.map(|(_, record)| Keyspace(record.keyspace)).collect();
     for place in named.clone() {
-        named.extend(fellows_in(engine, place)?.iter().map(|fellow| fellow.keyspace));
+        named.extend(read_colocated(engine, place)?.iter().map(|colocated_shard| colocated_shard.keyspace));
     }
     // The meta group's first state may be older than its record.
     if !records.iter().any(|(group, _)| *group == GroupId(META_GROUP)) {
         named.insert(META_KEYSPACE);
     }
-    let mut strays = keyspaces_but(engine, &named)?;
+    let mut orphan_keyspaces = keyspaces_but(engine, &named)?;
     // The log may not know yet of shards that were split off.
     let is_new = |child: &Child| records.iter().all(|(group, _)| *group != GroupId(child.shard.0));
     for place in named {
-        if strays.is_empty() {
+        if orphan_keyspaces.is_empty() {
             break;
         }
         for child in children_in(engine, place)?.into_iter().filter(is_new) {
-            strays.remove(&child.keyspace);
+            orphan_keyspaces.remove(&child.keyspace);
         }
     }
-    Ok(strays)
+    Ok(orphan_keyspaces)
 }
 
 /// What the log knows of a shard that was split off: its own begins where that of the shard that it comes from was. All who made it say
 /// the same.
 pub fn record_of(child: &Child) -> GroupRecord {
     GroupRecord {
-        place: child.keyspace.0,
-        cut_index: child.index,
-        cut_term: 1,
+        keyspace: child.keyspace.0,
+        truncated_index: child.index,
+        truncated_term: 1,
         members: Members::voting(child.nodes.clone()),
         ..GroupRecord::default()
     }
@@ -265,39 +269,47 @@ mod tests {
         const SHARD: ShardId = ShardId(2);
         let mut state = of_nodes(4);
         apply(&mut state, Body::CreateGame(CreateGame { name: "g".to_owned(), shards: 1, replicas: 3, groups: 0 }));
-        let record = |destroyed| GroupRecord { place: 7, destroyed, ..GroupRecord::default() };
+        let record = |destroyed| GroupRecord { keyspace: 7, destroyed, ..GroupRecord::default() };
         let known = |record: GroupRecord| BTreeMap::from([(GroupId(SHARD.0), record)]);
         let (none, alive, tombstone) = (BTreeMap::new(), known(record(false)), known(record(true)));
         let one = |todo| vec![(SHARD, todo)];
         let first = Members::voting(vec![1, 2, 3]);
-        let (engine, folder) = (MemoryEngine::default(), tempfile::tempdir().expect("folder"));
+        let (engine, dir) = (MemoryEngine::default(), tempfile::tempdir().expect("folder"));
         let of = |state: &MetaState, me, records, is_current| {
             todo(state, NodeId(me), records, &engine, is_current).expect("reads")
         };
 
-        assert_eq!(of(&state, 1, &none, true), one(Todo::Begin(first.clone())));
+        assert_eq!(of(&state, 1, &none, true), one(ReplicaAction::Create(first.clone())));
         assert_eq!(of(&state, 1, &none, false), [], "it may have been moved since");
-        assert_eq!(of(&state, 1, &alive, false), one(Todo::Open(record(false))));
+        assert_eq!(of(&state, 1, &alive, false), one(ReplicaAction::Open(record(false))));
         assert_eq!(of(&state, 4, &none, true), []);
         assert_eq!(of(&state, 4, &alive, false), [], "it was let in since, perhaps");
 
         apply(&mut state, Body::SetReplicas(SetReplicas { shard: 2, nodes: vec![2, 3, 4], generation: 0 }));
-        assert_eq!(of(&state, 4, &none, true), one(Todo::Join));
-        assert_eq!(of(&state, 4, &tombstone, true), one(Todo::Join), "it was here before");
-        assert_eq!(of(&state, 2, &none, true), one(Todo::Begin(first)), "the others may wait for it to begin");
-        assert_eq!(of(&state, 2, &tombstone, true), one(Todo::Join));
-        assert_eq!(of(&state, 1, &alive, true), one(Todo::Open(record(false))), "until the others are settled");
+        assert_eq!(of(&state, 4, &none, true), one(ReplicaAction::Join));
+        assert_eq!(of(&state, 4, &tombstone, true), one(ReplicaAction::Join), "it was here before");
+        assert_eq!(
+            of(&state, 2, &none, true),
+            one(ReplicaAction::Create(first)),
+            "the others may wait for it to begin"
+        );
+        assert_eq!(of(&state, 2, &tombstone, true), one(ReplicaAction::Join));
+        assert_eq!(
+            of(&state, 1, &alive, true),
+            one(ReplicaAction::Open(record(false))),
+            "until the others are settled"
+        );
 
         apply(&mut state, Body::SettleReplicas(SettleReplicas { shard: 2, generation: 1 }));
-        assert_eq!(of(&state, 1, &alive, true), one(Todo::Destroy(record(false))));
+        assert_eq!(of(&state, 1, &alive, true), one(ReplicaAction::Destroy(record(false))));
         assert_eq!(of(&state, 1, &alive, false), [], "it may have come back since");
-        assert_eq!(of(&state, 1, &tombstone, true), one(Todo::TellGone));
+        assert_eq!(of(&state, 1, &tombstone, true), one(ReplicaAction::ReportRemoved));
         apply(&mut state, Body::ReplicaGone(ReplicaGone { shard: 2, node: 1, generation: 1 }));
         assert_eq!(of(&state, 1, &tombstone, true), []);
 
         let parent = Shard::open(
             Arc::new(engine.clone()),
-            Arc::new(SegmentFiles::new(folder.path()).expect("folder")),
+            Arc::new(SegmentFiles::new(dir.path()).expect("folder")),
             Keyspace(7),
             SHARD,
             GameId(1),
@@ -309,23 +321,23 @@ mod tests {
         let child = |todo| (ShardId(3), todo);
         assert_eq!(
             of(&state, 2, &alive, true),
-            [(SHARD, Todo::Open(record(false))), child(Todo::Wait)],
+            [(SHARD, ReplicaAction::Open(record(false))), child(ReplicaAction::Wait)],
             "its log will say so"
         );
         let learners = Members { learners: vec![2, 3, 4], ..Members::default() };
-        assert_eq!(of(&state, 2, &none, true)[1], child(Todo::Wait), "it begins with the whole log");
+        assert_eq!(of(&state, 2, &none, true)[1], child(ReplicaAction::Wait), "it begins with the whole log");
         assert_eq!(
             of(&state, 4, &none, true)[1],
-            child(Todo::Begin(learners)),
+            child(ReplicaAction::Create(learners)),
             "it may get a state from behind the split"
         );
         let left = BTreeMap::from([(GroupId(SHARD.0), record(false)), (GroupId(3), record(true))]);
-        assert_eq!(of(&state, 2, &left, true)[1], child(Todo::Join), "it was here before");
+        assert_eq!(of(&state, 2, &left, true)[1], child(ReplicaAction::Join), "it was here before");
 
         apply(&mut state, Body::DropGame(DropGame { name: "g".to_owned() }));
         assert_eq!(
             of(&state, 2, &alive, false),
-            one(Todo::Destroy(record(false))),
+            one(ReplicaAction::Destroy(record(false))),
             "what is dropped does not come back"
         );
     }

@@ -63,59 +63,59 @@ impl Router {
 
 /// A batch, cut by shard.
 #[derive(Debug)]
-pub struct Cut<'g> {
+pub struct PartitionedBatch<'g> {
     game: &'g Game,
     /// Of each element its shard's position and its own place, sorted.
-    sorted: Vec<Placed>,
+    sorted: Vec<PackedPosition>,
 }
 
 /// A shard's position in the upper half, an element's place in the lower: numbers are sorted faster than pairs.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
-struct Placed(u64);
+struct PackedPosition(u64);
 
-impl Placed {
+impl PackedPosition {
     fn position(self) -> usize {
         (self.0 >> 32) as usize
     }
 }
 
-/// One shard's part of a [`Cut`].
+/// One shard's part of a [`PartitionedBatch`].
 #[derive(Clone, Copy, Debug)]
-pub struct Part<'c> {
+pub struct ShardPart<'c> {
     /// The shard.
     pub shard: ShardId,
     /// Its group.
     pub group: ShardId,
     /// Its tokens.
     pub range: TokenRange,
-    placed: &'c [Placed],
+    placed: &'c [PackedPosition],
 }
 
-impl<'c> Part<'c> {
+impl<'c> ShardPart<'c> {
     /// The places of its elements in the batch, in order.
     pub fn places(&self) -> impl ExactSizeIterator<Item = usize> + use<'c> {
         self.placed.iter().map(|placed| placed.0 as u32 as usize)
     }
 }
 
-impl Cut<'_> {
+impl PartitionedBatch<'_> {
     /// The parts, in order of their shards' tokens.
-    pub fn parts(&self) -> impl Iterator<Item = Part<'_>> {
+    pub fn parts(&self) -> impl Iterator<Item = ShardPart<'_>> {
         self.sorted.chunk_by(|one, next| one.position() == next.position()).map(|placed| {
             let position = placed[0].position();
             let (shard, range) = self.game.shards.at(position);
-            Part { shard, group: self.game.groups[position], range, placed }
+            ShardPart { shard, group: self.game.groups[position], range, placed }
         })
     }
 }
 
 impl Game {
     /// Cuts a batch by shard, given the player of each of its elements: fewer than 2^32.
-    pub fn cut<'p>(&self, players: impl Iterator<Item = &'p str>) -> Cut<'_> {
+    pub fn partition<'p>(&self, players: impl Iterator<Item = &'p str>) -> PartitionedBatch<'_> {
         let position = |player| self.shards.position(Token::of(player)) as u64;
-        let placed = players.enumerate().map(|(place, player)| Placed(position(player) << 32 | place as u64));
+        let placed = players.enumerate().map(|(place, player)| PackedPosition(position(player) << 32 | place as u64));
         let mut sorted: Vec<_> = placed.collect();
         sorted.sort_unstable();
-        Cut { game: self, sorted }
+        PartitionedBatch { game: self, sorted }
     }
 }

@@ -6,7 +6,7 @@
 use std::{collections::BTreeSet, fs, path::Path, sync::Arc};
 
 use galoo_cluster::{
-    machine::{Answer, META_KEYSPACE, Machine, MetaMachine},
+    machine::{ApplyOutcome, META_KEYSPACE, Machine, MetaMachine},
     meta::{FORMAT_VERSION, MetaState},
 };
 use galoo_consensus::{Entry, StateMachine};
@@ -158,8 +158,8 @@ fn applied(commands: &[Vec<u8>]) -> (Arc<dyn Engine>, Vec<MetaOutcome>) {
     let answers = machine.stage(&entries, &mut batch).expect("applies");
     engine.write(batch).expect("writes");
     let outcome = |answer| match answer {
-        Answer::Meta(outcome) => outcome,
-        Answer::Shard(_) => panic!("no shard answers the meta group"),
+        ApplyOutcome::Meta(outcome) => outcome,
+        ApplyOutcome::Shard(_) => panic!("no shard answers the meta group"),
     };
     (engine, answers.into_iter().map(outcome).collect())
 }

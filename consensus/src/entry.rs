@@ -13,11 +13,11 @@ const LENGTH_BYTES: usize = 4;
 
 /// An entry while commands are added to it.
 #[derive(Debug, Default)]
-pub(crate) struct Packer {
+pub(crate) struct EntryBuilder {
     bytes: Vec<u8>,
 }
 
-impl Packer {
+impl EntryBuilder {
     /// Adds a command behind the others.
     pub(crate) fn push(&mut self, command: &[u8]) {
         if self.bytes.is_empty() {
@@ -65,7 +65,7 @@ mod tests {
         #[test]
         fn commands_come_back_and_cut_entries_do_not(all in prop::collection::vec(prop::collection::vec(any::<u8>(), 0..20), 1..8)) {
             let all: Vec<&[u8]> = all.iter().map(Vec::as_slice).collect();
-            let mut packer = Packer::default();
+            let mut packer = EntryBuilder::default();
             all.iter().for_each(|command| packer.push(command));
             let entry = packer.finish();
             prop_assert_eq!(commands(&entry), Some(all.clone()));

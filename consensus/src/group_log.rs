@@ -19,7 +19,7 @@ use raft::{
 use crate::{
     Error, GroupId,
     log_store::{GroupRecord, LogStore},
-    snapshot::Standing,
+    snapshot::ActiveOffer,
 };
 
 /// Bytes of one group's newest entries in memory; beyond it the oldest are read from the log.
@@ -30,15 +30,15 @@ pub(crate) struct GroupLog {
     group: GroupId,
     pub(crate) record: GroupRecord,
     hard_state: HardState,
-    pub(crate) standing: Option<Standing>,
+    pub(crate) standing: Option<ActiveOffer>,
     /// Nodes for which raft-rs asked for a snapshot while none was offered. It asks through a shared reference.
     pub(crate) wanted: RefCell<BTreeSet<u64>>,
-    recent: Recent,
+    recent: EntryCache,
 }
 
 /// The log's newest entries, without a gap up to the last one. May be empty.
 #[derive(Default)]
-struct Recent {
+struct EntryCache {
     entries: VecDeque<Entry>,
     bytes: usize,
     /// The index and the term of the entry before them, if it was here: whoever appends to it asks for its term.
@@ -47,7 +47,7 @@ struct Recent {
     applied: u64,
 }
 
-impl Recent {
+impl EntryCache {
     fn first(&self) -> Option<u64> {
         self.entries.front().map(|entry| entry.index)
     }
@@ -104,7 +104,15 @@ impl Recent {
 
 impl GroupLog {
     pub(crate) fn new(store: Arc<dyn LogStore>, group: GroupId, record: GroupRecord, hard_state: HardState) -> Self {
-        Self { store, group, record, hard_state, standing: None, wanted: RefCell::default(), recent: Recent::default() }
+        Self {
+            store,
+            group,
+            record,
+            hard_state,
+            standing: None,
+            wanted: RefCell::default(),
+            recent: EntryCache::default(),
+        }
     }
 
     /// Takes what is being written.
@@ -126,11 +134,11 @@ impl GroupLog {
 
     /// Forgets what is in memory: the log does not hold it any more.
     pub(crate) fn cleared(&mut self) {
-        self.recent = Recent::default();
+        self.recent = EntryCache::default();
     }
 
     fn first(&self) -> u64 {
-        self.record.cut_index + 1
+        self.record.truncated_index + 1
     }
 }
 
@@ -167,10 +175,10 @@ impl Storage for GroupLog {
     }
 
     fn term(&self, index: u64) -> raft::Result<u64> {
-        if index == self.record.cut_index {
-            return Ok(self.record.cut_term);
+        if index == self.record.truncated_index {
+            return Ok(self.record.truncated_term);
         }
-        if index < self.record.cut_index {
+        if index < self.record.truncated_index {
             return Err(raft::Error::Store(StorageError::Compacted));
         }
         if let Some(term) = self.recent.term(index) {
@@ -192,7 +200,7 @@ impl Storage for GroupLog {
             return Ok(last);
         }
         let bounds = self.store.bounds(self.group).map_err(other)?;
-        Ok(bounds.map_or(self.record.cut_index, |(_, last)| last.max(self.record.cut_index)))
+        Ok(bounds.map_or(self.record.truncated_index, |(_, last)| last.max(self.record.truncated_index)))
     }
 
     fn snapshot(&self, request_index: u64, to: u64) -> raft::Result<Snapshot> {
@@ -215,8 +223,8 @@ mod tests {
         let entries = |indexes: std::ops::Range<u64>, term| -> Vec<Entry> {
             indexes.map(|index| Entry { index, term, ..Default::default() }).collect()
         };
-        let mut recent = Recent::default();
-        let terms = |recent: &Recent| [1, 2, 3, 4, 5].map(|index| recent.term(index));
+        let mut recent = EntryCache::default();
+        let terms = |recent: &EntryCache| [1, 2, 3, 4, 5].map(|index| recent.term(index));
         recent.append(&entries(1..4, 1));
         recent.drop_through(3);
         assert_eq!(terms(&recent), [None, None, Some(1), None, None]);

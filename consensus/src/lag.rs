@@ -10,47 +10,47 @@ use std::collections::{BTreeMap, VecDeque};
 use crate::snapshot::Limits;
 
 /// Bytes of entries between two marks.
-const MARK_BYTES: u64 = 1 << 20;
+const SAMPLE_INTERVAL_BYTES: u64 = 1 << 20;
 
 #[derive(Default)]
-pub(crate) struct Lag {
-    /// Bytes that were appended since the process started, and how many up to which index, every [`MARK_BYTES`].
+pub(crate) struct LagTracker {
+    /// Bytes that were appended since the process started, and how many up to which index, every [`SAMPLE_INTERVAL_BYTES`].
     bytes: u64,
     marks: VecDeque<(u64, u64)>,
-    waited_for: BTreeMap<u64, Wait>,
+    waited_for: BTreeMap<u64, LaggingVoter>,
 }
 
-struct Wait {
+struct LaggingVoter {
     since: u64,
     matched: u64,
     moved_at: u64,
 }
 
-impl Lag {
+impl LagTracker {
     /// Counts entries that were appended, up to `index`.
     pub(crate) fn appended(&mut self, index: u64, bytes: u64) {
         self.bytes += bytes;
-        if self.marks.back().is_none_or(|(_, at)| self.bytes - at >= MARK_BYTES) {
+        if self.marks.back().is_none_or(|(_, at)| self.bytes - at >= SAMPLE_INTERVAL_BYTES) {
             self.marks.push_back((index, self.bytes));
         }
     }
 
     /// Forgets what was cut.
-    pub(crate) fn cut(&mut self, index: u64) {
+    pub(crate) fn truncate_log(&mut self, index: u64) {
         while self.marks.get(1).is_some_and(|(marked, _)| *marked <= index) {
             self.marks.pop_front();
         }
     }
 
-    /// Bytes behind an index, to within [`MARK_BYTES`].
-    fn bytes_behind(&self, index: u64) -> u64 {
+    /// Bytes behind an index, to within [`SAMPLE_INTERVAL_BYTES`].
+    fn bytes_after(&self, index: u64) -> u64 {
         let below = self.marks.partition_point(|(marked, _)| *marked <= index);
         self.bytes - below.checked_sub(1).map_or(0, |mark| self.marks[mark].1)
     }
 
     /// Waits for a voter, however far behind, as long as it moves.
     pub(crate) fn wait_for(&mut self, voter: u64, matched: u64, now: u64) {
-        self.waited_for.insert(voter, Wait { since: now, matched, moved_at: now });
+        self.waited_for.insert(voter, LaggingVoter { since: now, matched, moved_at: now });
     }
 
     /// Looks at the voters' progress once a tick.
@@ -75,8 +75,8 @@ impl Lag {
         let waited = matched.iter().filter(|(voter, matched)| {
             // A leader knows nothing of a voter that has not answered it; it is no further behind than the log goes.
             let matched = (*matched).max(start);
-            let near = last - matched.min(last) <= limits.lag_entries_max
-                && self.bytes_behind(matched) <= limits.lag_bytes_max;
+            let near =
+                last - matched.min(last) <= limits.lag_entries_max && self.bytes_after(matched) <= limits.lag_bytes_max;
             near || self.waited_for.contains_key(voter)
         });
         waited.map(|(_, matched)| *matched).min().unwrap_or(last)
@@ -93,12 +93,12 @@ mod tests {
         idle_ticks_max: 5,
         offer_ticks_max: 20,
         resend_ticks: 2,
-        sleep_ticks: u64::MAX,
+        hibernate_ticks: u64::MAX,
     };
 
     #[test]
     fn a_voter_is_waited_for_up_to_the_limits_of_entries_and_of_bytes() {
-        let mut lag = Lag::default();
+        let mut lag = LagTracker::default();
         assert_eq!(lag.held(&[(1, 100), (2, 90)], 50, 100, &LIMITS), 90);
         assert_eq!(lag.held(&[(1, 100), (2, 89)], 50, 100, &LIMITS), 100);
         for index in 91..=100 {
@@ -106,22 +106,22 @@ mod tests {
         }
         assert_eq!(lag.held(&[(1, 100), (2, 96)], 50, 100, &LIMITS), 96);
         assert_eq!(lag.held(&[(1, 100), (2, 95)], 50, 100, &LIMITS), 100);
-        lag.cut(95);
+        lag.truncate_log(95);
         assert_eq!(lag.held(&[(1, 100), (2, 96)], 95, 100, &LIMITS), 96);
     }
 
     #[test]
     fn a_voter_that_never_answered_is_as_far_behind_as_the_log_is_long() {
-        let lag = Lag::default();
+        let lag = LagTracker::default();
         assert_eq!(lag.held(&[(1, 100), (2, 0)], 90, 100, &LIMITS), 0, "nothing is cut");
         assert_eq!(lag.held(&[(1, 100), (2, 0)], 89, 100, &LIMITS), 100);
     }
 
     #[test]
     fn a_voter_that_catches_up_is_waited_for_while_it_moves_and_not_for_ever() {
-        let mut lag = Lag::default();
+        let mut lag = LagTracker::default();
         lag.wait_for(2, 10, 0);
-        let held = |lag: &Lag, matched| lag.held(&[(1, 1000), (2, matched)], 0, 1000, &LIMITS);
+        let held = |lag: &LagTracker, matched| lag.held(&[(1, 1000), (2, matched)], 0, 1000, &LIMITS);
         for now in 1..=20 {
             lag.observe(&[(1, 1000), (2, 10 + now)], 1000, now, &LIMITS);
             assert_eq!(held(&lag, 10 + now), 10 + now);

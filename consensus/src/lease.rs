@@ -53,14 +53,14 @@ impl BootTime {
 
 /// What a member has promised to whoever leads it.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) enum Promise {
+pub(crate) enum LeasePromise {
     /// It has heard its leader, and tells it so with its next turn: the promise begins then.
     Heard,
     /// It stays with it until then.
     Until(BootTime),
 }
 
-impl Promise {
+impl LeasePromise {
     pub(crate) fn holds(self, now: BootTime) -> bool {
         match self {
             Self::Heard => true,
@@ -91,7 +91,7 @@ pub(crate) struct Lease {
     /// When the newest heartbeat was sent that each member has answered.
     answered: BTreeMap<u64, BootTime>,
     /// Another was told to take over.
-    handed_over: bool,
+    is_transferring: bool,
 }
 
 impl Lease {
@@ -110,12 +110,12 @@ impl Lease {
 
     /// All are released from their promises for as long as the term lasts.
     pub(crate) fn hand_over(&mut self, term: u64) {
-        self.in_term(term).handed_over = true;
+        self.in_term(term).is_transferring = true;
     }
 
     /// Before which time nobody but `leader`, which leads in this term, can have been elected.
     pub(crate) fn end(&self, term: u64, leader: u64, members: &Members) -> BootTime {
-        if members.voters.is_empty() || (self.handed_over && self.term == term) {
+        if members.voters.is_empty() || (self.is_transferring && self.term == term) {
             return BootTime::START;
         }
         let of_member = |member: &u64| match self.answered.get(member) {
@@ -135,7 +135,7 @@ impl Lease {
 
 /// What a leader with a lease has committed, and until when it knows that this is all.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) struct Leased {
+pub(crate) struct LeaseState {
     pub(crate) term: u64,
     pub(crate) committed: u64,
     pub(crate) end: BootTime,
@@ -146,7 +146,7 @@ pub(crate) struct Leased {
 /// Each half of a turn brings them up to date before its messages and entries leave the loop. So whatever a leader has committed or given up since,
 /// nobody knows of it yet: it is as if the read had come before.
 #[derive(Clone, Debug, Default)]
-pub struct Leases(Arc<RwLock<BTreeMap<GroupId, Leased>>>);
+pub struct Leases(Arc<RwLock<BTreeMap<GroupId, LeaseState>>>);
 
 impl Leases {
     /// The index that a linearizable read of a group must see; `None` if [`RaftLoop::read`](crate::raft_loop::RaftLoop::read) must be asked,
@@ -158,7 +158,7 @@ impl Leases {
         (now < leased.end).then_some(leased.committed)
     }
 
-    pub(crate) fn set(&self, group: GroupId, leased: Option<Leased>) {
+    pub(crate) fn set(&self, group: GroupId, leased: Option<LeaseState>) {
         let mut all = self.0.write().unwrap_or_else(PoisonError::into_inner);
         match leased {
             Some(leased) => all.insert(group, leased),
@@ -200,7 +200,7 @@ mod tests {
 
     #[test]
     fn a_promise_begins_with_the_turn_that_tells_of_it() {
-        let mut promise = Promise::Heard;
+        let mut promise = LeasePromise::Heard;
         assert!(promise.holds(BootTime(u64::MAX)));
         promise.begin(BootTime(5_000));
         promise.begin(BootTime(6_000));

@@ -1,7 +1,7 @@
 //! Galoo's consensus: many Raft groups of one node over one shared log.
 //!
 //! [`raft_loop::RaftLoop`] is the driver's heart and takes time, messages and chance as values. A *turn* has two halves:
-//! [`RaftLoop::turn`](raft_loop::RaftLoop::turn) gathers what all groups with work want to send and to write; the caller
+//! [`RaftLoop::ready_batch`](raft_loop::RaftLoop::ready_batch) gathers what all groups with work want to send and to write; the caller
 //! sends the messages, serves the reads and applies the entries that need no disk, writes everything with **one** sync
 //! ([`log_store::LogStore::write`]), and calls [`RaftLoop::written`](raft_loop::RaftLoop::written), which gives the messages and the
 //! committed entries that had to wait. What must be durable before what:
@@ -10,7 +10,7 @@
 //! - an entry, before this node counts it as its own; a leader's appends to others go out *before* its own write returns;
 //! - a commit index, before nothing: it is written along with what must be, and learned again after a crash;
 //! - a group's record (it exists, or is destroyed), before anything else of the group;
-//! - a pulled state, in a place of its own, before the one write that switches the group to it ([`raft_loop::Fetch`]).
+//! - a pulled state, in a place of its own, before the one write that switches the group to it ([`raft_loop::SnapshotFetch`]).
 //!
 //! A group in which nothing happens sleeps: it sends nothing, and no time passes for it. Its nodes tell each other that they live
 //! ([`GroupId::NODES`]), once for all groups, and by that its leader keeps its lease.
@@ -22,9 +22,9 @@ pub mod entry;
 mod group_log;
 mod lag;
 mod lease;
+mod liveness;
 pub mod log_store;
 pub mod members;
-mod nodes;
 pub mod raft_loop;
 mod replica;
 mod snapshot;
@@ -108,10 +108,10 @@ pub enum Error {
     Log(String),
     /// A file of the shared log is not what was written.
     #[error("shared log: {0}")]
-    CorruptFile(#[from] log_store::shared::DamagedFile),
+    CorruptFile(#[from] log_store::shared::CorruptLogFile),
     /// What the shared log holds of a group contradicts itself or the state machine.
     #[error("{group} is damaged: {reason}")]
-    Damaged {
+    Corrupt {
         /// The group.
         group: GroupId,
         /// What is wrong.

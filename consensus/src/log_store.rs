@@ -23,17 +23,17 @@ pub struct GroupRecord {
     /// The group was removed from this node: it is never made here again (a tombstone).
     pub destroyed: bool,
     /// Where the node keeps the group's state; opaque to consensus.
-    pub place: u64,
+    pub keyspace: u64,
     /// Last index that was cut off the front of the log.
-    pub cut_index: u64,
+    pub truncated_index: u64,
     /// The term of that entry.
-    pub cut_term: u64,
+    pub truncated_term: u64,
     /// Who is in it.
     pub members: Members,
     /// The entry that made them the members; 0 for the first ones.
     pub members_index: u64,
     /// How often the group was removed from this node.
-    pub lives: u64,
+    pub incarnations: u64,
 }
 
 const RECORD_VERSION: u8 = 3;
@@ -47,7 +47,8 @@ impl GroupRecord {
     /// Encodes the record as above.
     pub fn encode(&self) -> Vec<u8> {
         let mut bytes = vec![RECORD_VERSION, u8::from(self.destroyed)];
-        for number in [self.place, self.cut_index, self.cut_term, self.members_index, self.lives] {
+        for number in [self.keyspace, self.truncated_index, self.truncated_term, self.members_index, self.incarnations]
+        {
             bytes.extend_from_slice(&number.to_le_bytes());
         }
         for nodes in [&self.members.voters, &self.members.outgoing, &self.members.learners] {
@@ -72,17 +73,26 @@ impl GroupRecord {
         let ([version, destroyed], rest) = bytes.split_first_chunk::<2>()?;
         let (version, destroyed) = (*version, *destroyed != 0);
         bytes = rest;
-        let (place, cut_index, cut_term) = (number(&mut bytes)?, number(&mut bytes)?, number(&mut bytes)?);
+        let (keyspace, truncated_index, truncated_term) =
+            (number(&mut bytes)?, number(&mut bytes)?, number(&mut bytes)?);
         if !(1..=RECORD_VERSION).contains(&version) {
             return None;
         }
         let members_index = if version >= 2 { number(&mut bytes)? } else { 0 };
-        let lives = if version >= 3 { number(&mut bytes)? } else { 0 };
+        let incarnations = if version >= 3 { number(&mut bytes)? } else { 0 };
         let mut members = Members { voters: nodes(&mut bytes)?, ..Members::default() };
         if version >= 2 {
             (members.outgoing, members.learners) = (nodes(&mut bytes)?, nodes(&mut bytes)?);
         }
-        bytes.is_empty().then_some(Self { destroyed, place, cut_index, cut_term, members, members_index, lives })
+        bytes.is_empty().then_some(Self {
+            destroyed,
+            keyspace,
+            truncated_index,
+            truncated_term,
+            members,
+            members_index,
+            incarnations,
+        })
     }
 }
 
@@ -96,7 +106,7 @@ pub struct GroupWrite {
     /// Entries to append; from the first one's index on, older entries are replaced.
     pub entries: Vec<Entry>,
     /// Entries at or below are dropped.
-    pub cut: Option<u64>,
+    pub truncate_to: Option<u64>,
     /// Everything of the group but its record is dropped, before anything else of this write is done.
     pub clear: bool,
 }
@@ -131,9 +141,9 @@ mod tests {
     proptest! {
         #[test]
         fn a_record_comes_back(destroyed: bool, numbers: [u64; 5], nodes: [Vec<u64>; 3]) {
-            let ([place, cut_index, cut_term, members_index, lives], [voters, outgoing, learners]) = (numbers, nodes);
+            let ([keyspace, truncated_index, truncated_term, members_index, incarnations], [voters, outgoing, learners]) = (numbers, nodes);
             let members = Members { voters, outgoing, learners };
-            let record = GroupRecord { destroyed, place, cut_index, cut_term, members, members_index, lives };
+            let record = GroupRecord { destroyed, keyspace, truncated_index, truncated_term, members, members_index, incarnations };
             let bytes = record.encode();
             prop_assert_eq!(GroupRecord::decode(&bytes), Some(record));
             prop_assert_eq!(GroupRecord::decode(&bytes[..bytes.len() - 1]), None);
@@ -147,7 +157,7 @@ mod tests {
         bytes.extend_from_slice(&2u32.to_le_bytes());
         [1u64, 3].iter().for_each(|voter| bytes.extend_from_slice(&voter.to_le_bytes()));
         let members = Members::voting(vec![1, 3]);
-        let record = GroupRecord { place: 7, cut_index: 5, cut_term: 2, members, ..Default::default() };
+        let record = GroupRecord { keyspace: 7, truncated_index: 5, truncated_term: 2, members, ..Default::default() };
         assert_eq!(GroupRecord::decode(&bytes), Some(record));
     }
 
@@ -164,16 +174,16 @@ mod tests {
     /// Appends, replaces, cuts, destroys: both stores hold the same afterwards, the shared log also after a reopening.
     #[test]
     fn stores_agree() {
-        let folder = tempfile::tempdir().expect("folder");
+        let dir = tempfile::tempdir().expect("folder");
         let memory = MemoryLog::default();
         let (a, b, c) = (GroupId(1), GroupId(2), GroupId(3));
-        let record = GroupRecord { place: 7, members: Members::voting(vec![1]), ..Default::default() };
-        let cut = GroupRecord { cut_index: 2, cut_term: 1, ..record.clone() };
+        let record = GroupRecord { keyspace: 7, members: Members::voting(vec![1]), ..Default::default() };
+        let cut = GroupRecord { truncated_index: 2, truncated_term: 1, ..record.clone() };
         let hard = HardState { term: 3, vote: 1, commit: 2, ..Default::default() };
         let gone = GroupRecord { destroyed: true, ..record.clone() };
         let made = GroupWrite { record: Some(record.clone()), ..Default::default() };
         let entries = |entries: Vec<Entry>| GroupWrite { entries, ..Default::default() };
-        let other = GroupRecord { place: 8, cut_index: 90, cut_term: 3, ..record.clone() };
+        let other = GroupRecord { keyspace: 8, truncated_index: 90, truncated_term: 3, ..record.clone() };
         let at_90 = HardState { commit: 90, ..hard.clone() };
         let switch = GroupWrite {
             record: Some(other.clone()),
@@ -185,7 +195,7 @@ mod tests {
             vec![(a, made.clone()), (b, made)],
             vec![(a, entries((1..=5).map(|i| entry(i, 1)).collect())), (b, entries(vec![entry(1, 1)]))],
             vec![(a, GroupWrite { hard_state: Some(hard.clone()), ..entries(vec![entry(4, 2)]) })],
-            vec![(a, GroupWrite { record: Some(cut.clone()), cut: Some(2), ..Default::default() })],
+            vec![(a, GroupWrite { record: Some(cut.clone()), truncate_to: Some(2), ..Default::default() })],
             vec![(b, GroupWrite { record: Some(gone.clone()), clear: true, ..Default::default() })],
             // A snapshot is switched to, and entries behind it come with it.
             vec![(c, GroupWrite { record: Some(record.clone()), ..entries(vec![entry(1, 1), entry(2, 1)]) })],
@@ -207,7 +217,7 @@ mod tests {
             assert_eq!(log.entries(a, 3, 5, Some(1)).expect("entries").len(), 1, "at least one");
         };
         {
-            let shared = SharedLog::open(folder.path(), 1 << 30).expect("open");
+            let shared = SharedLog::open(dir.path(), 1 << 30).expect("open");
             for writes in &rounds {
                 memory.write(writes).expect("write");
                 shared.write(writes).expect("write");
@@ -215,6 +225,6 @@ mod tests {
             check(&memory);
             check(&shared);
         }
-        check(&SharedLog::open(folder.path(), 1 << 30).expect("open again"));
+        check(&SharedLog::open(dir.path(), 1 << 30).expect("open again"));
     }
 }

@@ -58,28 +58,28 @@ impl Members {
     }
 
     /// What `leader` does next so that those are members that are wanted; `is_near` tells who has nearly all of its log.
-    pub(crate) fn next(&self, wanted: &Self, leader: u64, is_near: impl Fn(u64) -> bool) -> Next {
+    pub(crate) fn next(&self, wanted: &Self, leader: u64, is_near: impl Fn(u64) -> bool) -> MembershipStep {
         let without = |nodes: &[u64], others: &[u64]| -> Vec<u64> {
             nodes.iter().copied().filter(|node| !others.contains(node)).collect()
         };
         if !self.outgoing.is_empty() {
-            return Next::Change(ConfChangeV2::default());
+            return MembershipStep::Change(ConfChangeV2::default());
         }
         if let Some(unknown) = wanted.voters.iter().chain(&wanted.learners).find(|node| !self.contains(**node)) {
-            return Next::Change(change(&[(*unknown, ConfChangeType::AddLearnerNode)]));
+            return MembershipStep::Change(change(&[(*unknown, ConfChangeType::AddLearnerNode)]));
         }
         let (new, leaving) = (without(&wanted.voters, &self.voters), without(&self.voters, &wanted.voters));
         if !new.iter().all(|node| is_near(*node)) {
-            return Next::Wait;
+            return MembershipStep::Wait;
         }
         let joins = new.iter().map(|node| (*node, ConfChangeType::AddNode));
         if leaving.contains(&leader) {
             let heir = wanted.voters.iter().find(|node| self.voters.contains(node) && is_near(**node));
             return match heir {
-                Some(heir) => Next::HandOver(*heir),
-                None if new.is_empty() => Next::Wait,
+                Some(heir) => MembershipStep::TransferLeader(*heir),
+                None if new.is_empty() => MembershipStep::Wait,
                 // Nobody who votes stays: the new ones vote with those who leave first.
-                None => Next::Change(change(&joins.collect::<Vec<_>>())),
+                None => MembershipStep::Change(change(&joins.collect::<Vec<_>>())),
             };
         }
         let stays = |node| match wanted.learners.contains(node) {
@@ -89,19 +89,19 @@ impl Members {
         let gone = self.learners.iter().filter(|node| !wanted.contains(**node));
         let leaves = leaving.iter().chain(gone).map(|node| (*node, stays(node)));
         let changes: Vec<_> = joins.chain(leaves).collect();
-        if changes.is_empty() { Next::Settled } else { Next::Change(change(&changes)) }
+        if changes.is_empty() { MembershipStep::Converged } else { MembershipStep::Change(change(&changes)) }
     }
 }
 
 /// What a leader does about who is wanted.
 #[derive(Clone, Debug, PartialEq)]
-pub(crate) enum Next {
+pub(crate) enum MembershipStep {
     /// Nothing: they are the members.
-    Settled,
+    Converged,
     /// Nothing until somebody has caught up.
     Wait,
     /// It lets another lead.
-    HandOver(u64),
+    TransferLeader(u64),
     Change(ConfChangeV2),
 }
 
@@ -134,21 +134,27 @@ mod tests {
         };
         let three = members(&[1, 2, 3], &[], &[]);
         let with_learner = members(&[1, 2, 3], &[], &[4]);
-        let change = |changes: &[_]| Next::Change(change(changes));
+        let change = |changes: &[_]| MembershipStep::Change(change(changes));
         /// Members, who shall vote, who leads, who is near, and what comes next.
-        type Case<'a> = (&'a Members, &'a [u64], u64, &'a [u64], Next);
+        type Case<'a> = (&'a Members, &'a [u64], u64, &'a [u64], MembershipStep);
         let cases: [Case<'_>; 11] = [
-            (&three, &[1, 2, 3], 1, &[], Next::Settled),
+            (&three, &[1, 2, 3], 1, &[], MembershipStep::Converged),
             (&three, &[1, 2, 4], 1, &[], change(&[(4, AddLearnerNode)])),
-            (&with_learner, &[1, 2, 4], 1, &[2, 3], Next::Wait),
+            (&with_learner, &[1, 2, 4], 1, &[2, 3], MembershipStep::Wait),
             (&with_learner, &[1, 2, 4], 1, &[2, 4], change(&[(4, AddNode), (3, RemoveNode)])),
-            (&with_learner, &[1, 2, 4], 3, &[2, 4], Next::HandOver(2)),
+            (&with_learner, &[1, 2, 4], 3, &[2, 4], MembershipStep::TransferLeader(2)),
             (&with_learner, &[1, 2, 3], 1, &[], change(&[(4, RemoveNode)])),
-            (&members(&[1, 2, 4], &[1, 2, 3], &[]), &[1, 2, 4], 1, &[], Next::Change(ConfChangeV2::default())),
+            (
+                &members(&[1, 2, 4], &[1, 2, 3], &[]),
+                &[1, 2, 4],
+                1,
+                &[],
+                MembershipStep::Change(ConfChangeV2::default()),
+            ),
             (&three, &[1, 2], 1, &[2], change(&[(3, RemoveNode)])),
-            (&three, &[1, 2], 3, &[], Next::Wait),
+            (&three, &[1, 2], 3, &[], MembershipStep::Wait),
             (&members(&[1], &[], &[2]), &[2], 1, &[2], change(&[(2, AddNode)])),
-            (&members(&[1, 2], &[], &[]), &[2], 1, &[2], Next::HandOver(2)),
+            (&members(&[1, 2], &[], &[]), &[2], 1, &[2], MembershipStep::TransferLeader(2)),
         ];
         for (members, wanted, leader, near, expected) in cases {
             let next = members.next(&Members::voting(wanted.to_vec()), leader, |node| near.contains(&node));
@@ -158,6 +164,6 @@ mod tests {
         let next = |members: &Members| members.next(&wanted, 1, |_| false);
         assert_eq!(next(&three), change(&[(4, AddLearnerNode)]));
         assert_eq!(next(&with_learner), change(&[(3, AddLearnerNode)]), "it votes no more, and follows still");
-        assert_eq!(next(&wanted), Next::Settled);
+        assert_eq!(next(&wanted), MembershipStep::Converged);
     }
 }

@@ -9,14 +9,14 @@ use raft::eraftpb::{HardState, Message, MessageType};
 
 use crate::{
     BootTime, Committed, Error, GroupId, Leases, Result, Ticket,
+    liveness::{self, LivenessChange, NodeLiveness},
     log_store::{GroupRecord, GroupWrite, LogStore},
     members::Members,
-    nodes::{self, Fate, Nodes},
-    replica::{Replica, Stir, Written},
+    replica::{Replica, ReplicaEffects, WakeReason},
 };
 pub use crate::{
-    replica::{CutAbove, Refused, Role},
-    snapshot::{Fetch, Limits, NotOffered, Offer},
+    replica::{LogTruncated, Rejection, Role},
+    snapshot::{Limits, OfferRejected, SnapshotFetch, SnapshotOffer},
 };
 
 /// Questions for a vote that are kept for groups that are not here; beyond it the oldest goes, as if the network had lost it.
@@ -32,12 +32,12 @@ pub struct Timing {
     /// Draws election timeouts.
     pub seed: u64,
     /// Another number, far from all before, whenever the node's process starts: others learn by it that it did.
-    pub life: u64,
+    pub epoch: u64,
 }
 
 impl Default for Timing {
     fn default() -> Self {
-        Self { election_ticks: 10, heartbeat_ticks: 2, seed: 0, life: 0 }
+        Self { election_ticks: 10, heartbeat_ticks: 2, seed: 0, epoch: 0 }
     }
 }
 
@@ -61,7 +61,7 @@ pub(crate) fn splitmix64(state: &mut u64) -> u64 {
 
 /// First half of a turn.
 #[derive(Default)]
-pub struct Turn {
+pub struct ReadyBatch {
     /// Messages that may go out before anything is written: to node, of group.
     pub messages: Vec<(GroupId, Message)>,
     /// Reads that may be served now: what they must see is committed.
@@ -72,7 +72,7 @@ pub struct Turn {
     pub writes: Vec<(GroupId, GroupWrite)>,
 }
 
-impl Turn {
+impl ReadyBatch {
     /// Whether nobody had work.
     pub fn is_empty(&self) -> bool {
         self.messages.is_empty() && self.writes.is_empty()
@@ -89,16 +89,16 @@ pub struct Read {
     /// The index that must be applied before.
     pub index: u64,
     /// How the leader knew that it is the leader.
-    pub grant: Grant,
+    pub grant: ReadAuthority,
 }
 
 /// How a leader knows that nobody has taken its place.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Grant {
+pub enum ReadAuthority {
     /// By itself: a majority has promised to stay with it for a while.
     Lease,
     /// A majority answered that it leads still.
-    Majority,
+    Quorum,
 }
 
 /// Second half of a turn.
@@ -106,7 +106,7 @@ pub enum Grant {
 pub struct Effects {
     /// Messages that had to wait for the write.
     pub messages: Vec<(GroupId, Message)>,
-    /// Entries to apply behind those of [`Turn::committed`], in order, by group.
+    /// Entries to apply behind those of [`ReadyBatch::committed`], in order, by group.
     pub committed: Vec<(GroupId, Vec<Committed>)>,
     /// Reads whose leader is another now: to be asked for again.
     pub reads_lost: Vec<Ticket>,
@@ -120,9 +120,9 @@ pub struct Effects {
     /// again and again until then.
     pub snapshots_wanted: Vec<(GroupId, u64)>,
     /// Offers that ended: what was frozen for them can go. A group that is destroyed or opened anew tells none.
-    pub released: Vec<(GroupId, Offer)>,
+    pub released: Vec<(GroupId, SnapshotOffer)>,
     /// A state that this node's member needs: pull it, then [`RaftLoop::install`] or [`RaftLoop::abandon`].
-    pub fetch: Vec<(GroupId, Fetch)>,
+    pub fetch: Vec<(GroupId, SnapshotFetch)>,
     /// The group's state is the one at this place (the second) with this index applied (the third): swap the state
     /// machine before anything of `committed` is applied. What was at the old place can go.
     pub installed: Vec<(GroupId, u64, u64)>,
@@ -144,11 +144,11 @@ pub struct RaftLoop {
     awake: BTreeSet<GroupId>,
     /// Questions for a vote whose group is not here: nodes make a new one moments apart, and the first asks at once.
     early: VecDeque<(GroupId, Message)>,
-    nodes: Nodes,
+    nodes: NodeLiveness,
     leases: Leases,
     /// When the last turn began.
     clock: BootTime,
-    turning: Vec<(GroupId, Written)>,
+    turning: Vec<(GroupId, ReplicaEffects)>,
 }
 
 impl RaftLoop {
@@ -157,7 +157,7 @@ impl RaftLoop {
         let destroyed =
             log.groups()?.into_iter().filter(|(_, record)| record.destroyed).map(|(group, _)| group).collect();
         let (limits, replicas, busy, awake, early, leases, clock, turning) = Default::default();
-        let nodes = Nodes::new(node, &timing);
+        let nodes = NodeLiveness::new(node, &timing);
         Ok(Self { node, log, timing, limits, replicas, destroyed, busy, awake, early, nodes, leases, clock, turning })
     }
 
@@ -195,15 +195,15 @@ impl RaftLoop {
         asked.map_or(Ok(()), |(_, message)| self.step(group, message))
     }
 
-    /// Joins a group that exists elsewhere, with an empty state at `place`: waits for its leader, and for a snapshot. One that is
+    /// Joins a group that exists elsewhere, with an empty state at `keyspace`: waits for its leader, and for a snapshot. One that is
     /// open already stays.
-    pub fn join(&mut self, group: GroupId, place: u64) -> Result<()> {
+    pub fn join(&mut self, group: GroupId, keyspace: u64) -> Result<()> {
         if self.destroyed.remove(&group) {
-            let lives = self.log.record(group)?.unwrap_or_default().lives;
-            let record = GroupRecord { place, lives, ..Default::default() };
+            let incarnations = self.log.record(group)?.unwrap_or_default().incarnations;
+            let record = GroupRecord { keyspace, incarnations, ..Default::default() };
             self.log.write(&[(group, GroupWrite { record: Some(record), ..Default::default() })])?;
         }
-        self.open(group, GroupRecord { place, ..Default::default() }, 0)
+        self.open(group, GroupRecord { keyspace, ..Default::default() }, 0)
     }
 
     /// A group to which something is done.
@@ -219,7 +219,7 @@ impl RaftLoop {
     fn close(&mut self, group: GroupId) -> Option<(GroupRecord, Vec<Ticket>)> {
         let replica = self.replicas.remove(&group)?;
         self.leases.set(group, None);
-        if replica.sleeps() {
+        if replica.is_hibernating() {
             self.nodes.forget();
         }
         Some(replica.close())
@@ -231,7 +231,7 @@ impl RaftLoop {
         let tickets = self.close(group).map(|(_, tickets)| tickets);
         self.destroyed.insert(group);
         let known = self.log.record(group)?.unwrap_or_default();
-        let record = GroupRecord { destroyed: true, lives: known.lives + 1, ..known };
+        let record = GroupRecord { destroyed: true, incarnations: known.incarnations + 1, ..known };
         // Should it ever join again, it votes once in a term, and a leader of this one goes on.
         let hard_state = self.log.hard_state(group)?.map(|known| HardState { commit: 0, ..known });
         self.log
@@ -249,7 +249,7 @@ impl RaftLoop {
             if replica.has_work() {
                 self.busy.push(*group);
             }
-            !replica.sleeps()
+            !replica.is_hibernating()
         });
         for node in self.nodes.tick() {
             self.wake_under(node);
@@ -257,15 +257,15 @@ impl RaftLoop {
     }
 
     /// Whether a group sleeps, as far as this node's member knows: nothing happens in it, and nothing is sent for it.
-    pub fn sleeps(&self, group: GroupId) -> bool {
-        self.replicas.get(&group).is_some_and(Replica::sleeps)
+    pub fn is_hibernating(&self, group: GroupId) -> bool {
+        self.replicas.get(&group).is_some_and(Replica::is_hibernating)
     }
 
     /// Wakes the members whose leader is on a node that is silent, or has started anew.
     fn wake_under(&mut self, node: u64) {
         let promise = self.nodes.promise(node);
         for (group, replica) in &mut self.replicas {
-            if replica.sleeps_under() == Some(node) {
+            if replica.hibernating_leader() == Some(node) {
                 replica.clock = self.clock;
                 replica.wake(promise);
                 self.busy.push(*group);
@@ -275,15 +275,15 @@ impl RaftLoop {
     }
 
     /// Wakes what sleeps together with a node that may not know it any more.
-    fn meet(&mut self, node: u64, fate: Fate) {
-        if fate == Fate::Same {
+    fn meet(&mut self, node: u64, fate: LivenessChange) {
+        if fate == LivenessChange::Unchanged {
             return;
         }
         self.wake_under(node);
         for (group, replica) in &mut self.replicas {
-            if replica.leads_asleep(node) {
+            if replica.leads_hibernating(node) {
                 replica.clock = self.clock;
-                replica.stir();
+                replica.note_activity();
                 self.busy.push(*group);
             }
         }
@@ -296,7 +296,7 @@ impl RaftLoop {
             self.meet(message.from, fate);
             return Ok(());
         }
-        if nodes::speaks_of_sleep(&message) {
+        if liveness::is_hibernation_message(&message) {
             let fate = self.nodes.meet(message.from, message.log_term);
             self.meet(message.from, fate);
         }
@@ -307,23 +307,23 @@ impl RaftLoop {
             }
             return Ok(());
         };
-        let stir = replica.stirred_by(&message);
-        if stir == Stir::Dropped {
+        let note_activity = replica.wake_reason(&message);
+        if note_activity == WakeReason::Dropped {
             return Ok(());
         }
-        if stir == Stir::Taken {
+        if note_activity == WakeReason::Taken {
             return replica.step(message);
         }
-        self.wake(group, stir);
+        self.wake(group, note_activity);
         self.replica(group).map_or(Ok(()), |replica| replica.step(message))
     }
 
     /// Wakes a member to which somebody speaks who does not sleep.
-    fn wake(&mut self, group: GroupId, by: Stir) {
+    fn wake(&mut self, group: GroupId, by: WakeReason) {
         let Some(replica) = self.replicas.get_mut(&group) else { return };
-        let Some(leader) = replica.sleeps_under() else { return replica.stir() };
+        let Some(leader) = replica.hibernating_leader() else { return replica.note_activity() };
         replica.wake(self.nodes.promise(leader));
-        if by == Stir::Other {
+        if by == WakeReason::Other {
             self.nodes.withdraw(leader);
         }
     }
@@ -331,8 +331,8 @@ impl RaftLoop {
     /// Proposes a command; the ticket comes back with its entry, or among the lost.
     ///
     /// What a group is asked for between two turns becomes one entry.
-    pub fn propose(&mut self, group: GroupId, ticket: Ticket, data: &[u8]) -> Result<(), Refused> {
-        self.replica(group).ok_or(Refused::NotLeader { leader: 0 })?.propose(ticket, data)
+    pub fn propose(&mut self, group: GroupId, ticket: Ticket, data: &[u8]) -> Result<(), Rejection> {
+        self.replica(group).ok_or(Rejection::NotLeader { leader: 0 })?.propose(ticket, data)
     }
 
     /// The leases of the groups that are led here: most reads need nothing else.
@@ -345,8 +345,8 @@ impl RaftLoop {
     ///
     /// With the leadership it is lost, and comes back among [`Effects::reads_lost`]; a leader that reaches nobody finds that out
     /// late, so that the caller has a deadline.
-    pub fn read(&mut self, group: GroupId, ticket: Ticket) -> Result<(), Refused> {
-        self.replica(group).ok_or(Refused::NotLeader { leader: 0 })?.read(ticket)
+    pub fn read(&mut self, group: GroupId, ticket: Ticket) -> Result<(), Rejection> {
+        self.replica(group).ok_or(Rejection::NotLeader { leader: 0 })?.read(ticket)
     }
 
     /// Has a group's leader, if it is here, work towards these members, tick by tick, until it is told otherwise or leads in
@@ -367,15 +367,15 @@ impl RaftLoop {
 
     /// The members of a group that is led here and [wants](Self::want) no others, once a majority of them knows who they are. Whoever
     /// was one before can go then, whatever becomes of this node.
-    pub fn settled_members(&self, group: GroupId) -> Option<&Members> {
-        self.replicas.get(&group).and_then(Replica::settled_members)
+    pub fn converged_members(&self, group: GroupId) -> Option<&Members> {
+        self.replicas.get(&group).and_then(Replica::converged_members)
     }
 
     /// Has this node's member of a group campaign at once, and for a second whenever nobody leads: the others may not have the group
     /// yet.
     pub fn campaign(&mut self, group: GroupId) {
         if let Some(replica) = self.replica(group) {
-            replica.campaign_eagerly();
+            replica.campaign_fast();
         }
     }
 
@@ -403,9 +403,9 @@ impl RaftLoop {
     /// Lets a group's log go at or below `persisted`, if that is at least `entries_min` entries; written with the next turn.
     ///
     /// What a voter still needs stays, if it is not further behind than [`Limits`] say, and what lies above an offer.
-    pub fn cut(&mut self, group: GroupId, persisted: u64, entries_min: u64) -> Result<()> {
+    pub fn truncate_log(&mut self, group: GroupId, persisted: u64, entries_min: u64) -> Result<()> {
         let Some(replica) = self.replicas.get_mut(&group) else { return Ok(()) };
-        replica.cut(persisted, entries_min)?;
+        replica.truncate_log(persisted, entries_min)?;
         // All groups are asked to, again and again: most have nothing to cut.
         if replica.has_work() {
             self.busy.push(group);
@@ -419,8 +419,8 @@ impl RaftLoop {
     }
 
     /// Where the state of a group is.
-    pub fn place(&self, group: GroupId) -> Option<u64> {
-        self.replicas.get(&group).map(Replica::place)
+    pub fn keyspace(&self, group: GroupId) -> Option<u64> {
+        self.replicas.get(&group).map(Replica::keyspace)
     }
 
     /// Offers a frozen state to the followers that need one; it takes the place of an offer that stands.
@@ -428,9 +428,9 @@ impl RaftLoop {
     /// The state stays frozen until the offer comes back among [`Effects::released`].
     ///
     /// # Errors
-    /// [`NotOffered`] when the group is not led here or the log was cut above the offer: what was frozen can go.
-    pub fn offer(&mut self, group: GroupId, offer: Offer) -> Result<(), NotOffered> {
-        self.replica(group).ok_or(NotOffered)?.offer(offer)
+    /// [`OfferRejected`] when the group is not led here or the log was cut above the offer: what was frozen can go.
+    pub fn offer(&mut self, group: GroupId, offer: SnapshotOffer) -> Result<(), OfferRejected> {
+        self.replica(group).ok_or(OfferRejected)?.offer(offer)
     }
 
     /// Tells that somebody pulls from what a group offers: it is not given up for being idle.
@@ -450,8 +450,8 @@ impl RaftLoop {
     /// Tells that the state of [`Effects::fetch`] with this index is durable at a place of its own.
     ///
     /// The place comes back among [`Effects::installed`], once the switch to it is durable, or [`Effects::discarded`].
-    pub fn install(&mut self, group: GroupId, index: u64, place: u64) -> Result<()> {
-        self.replica(group).ok_or(Error::UnknownGroup(group))?.install(index, place);
+    pub fn install(&mut self, group: GroupId, index: u64, keyspace: u64) -> Result<()> {
+        self.replica(group).ok_or(Error::UnknownGroup(group))?.install(index, keyspace);
         Ok(())
     }
 
@@ -470,7 +470,7 @@ impl RaftLoop {
         }
     }
 
-    /// Puts the state at `place`, which has `index` applied and is durable, in the place of the one here, durably; it may be
+    /// Puts the state at `keyspace`, which has `index` applied and is durable, in the place of the one here, durably; it may be
     /// older or newer. To be called between two turns.
     ///
     /// The member rests until [`RaftLoop::open`] with `index`; it then hands out again what comes behind. Returns the
@@ -478,13 +478,13 @@ impl RaftLoop {
     /// or a snapshot is on its way: nothing is done then. An offer ends without being told.
     ///
     /// # Errors
-    /// [`CutAbove`], when the log does not lead on from there any more.
+    /// [`LogTruncated`], when the log does not lead on from there any more.
     pub fn relocate(
         &mut self,
         group: GroupId,
         index: u64,
-        place: u64,
-    ) -> Result<Result<Option<Vec<Ticket>>, CutAbove>> {
+        keyspace: u64,
+    ) -> Result<Result<Option<Vec<Ticket>>, LogTruncated>> {
         assert!(self.turning.is_empty(), "INV-C1: {group} is moved while a turn is written");
         let replica = self.replicas.get(&group).ok_or(Error::UnknownGroup(group))?;
         match replica.leads_on_from(index) {
@@ -493,7 +493,7 @@ impl RaftLoop {
             Ok(true) => {}
         }
         let (record, tickets) = self.close(group).ok_or(Error::UnknownGroup(group))?;
-        let record = GroupRecord { place, ..record };
+        let record = GroupRecord { keyspace, ..record };
         self.log.write(&[(group, GroupWrite { record: Some(record), ..Default::default() })])?;
         Ok(Ok(Some(tickets)))
     }
@@ -511,10 +511,10 @@ impl RaftLoop {
     /// Gathers the first half of all groups' turns. Empty when nobody has work.
     ///
     /// `now` is what the clock says after everything was handed in that this turn takes: leases go by it.
-    pub fn turn(&mut self, now: BootTime) -> Turn {
+    pub fn ready_batch(&mut self, now: BootTime) -> ReadyBatch {
         assert!(self.turning.is_empty(), "INV-C1: a turn begins before the last one was written");
         self.clock = now;
-        let mut turn = Turn::default();
+        let mut ready_batch = ReadyBatch::default();
         self.busy.sort_unstable();
         self.busy.dedup();
         for group in self.busy.drain(..) {
@@ -522,28 +522,28 @@ impl RaftLoop {
             replica.clock = now;
             replica.try_install();
             if replica.has_work() {
-                let (messages, write, mut first) = replica.turn();
-                turn.messages.extend(messages.into_iter().map(|message| (group, message)));
+                let (messages, write, mut first) = replica.ready_batch();
+                ready_batch.messages.extend(messages.into_iter().map(|message| (group, message)));
                 let read = |(ticket, index, grant)| Read { group, ticket, index, grant };
-                turn.reads.extend(std::mem::take(&mut first.reads).into_iter().map(read));
+                ready_batch.reads.extend(std::mem::take(&mut first.reads).into_iter().map(read));
                 // New members, or a new place, are durable before anything behind them is applied.
                 if write.record.is_none() && !first.committed.is_empty() {
-                    turn.committed.push((group, std::mem::take(&mut first.committed)));
+                    ready_batch.committed.push((group, std::mem::take(&mut first.committed)));
                 }
-                turn.writes.push((group, write));
+                ready_batch.writes.push((group, write));
                 self.turning.push((group, first));
             }
             replica.show_lease(&self.leases);
-            if replica.sleeps() {
+            if replica.is_hibernating() {
                 self.awake.remove(&group);
             } else {
                 self.awake.insert(group);
             }
         }
-        let word = self.nodes.turn(now).into_iter().map(|message| (GroupId::NODES, message));
-        self.nodes.sign(&mut turn.messages);
-        turn.messages.extend(word);
-        turn
+        let word = self.nodes.ready_batch(now).into_iter().map(|message| (GroupId::NODES, message));
+        self.nodes.sign(&mut ready_batch.messages);
+        ready_batch.messages.extend(word);
+        ready_batch
     }
 
     /// Ends the turn: its writes are durable.
@@ -560,8 +560,8 @@ impl RaftLoop {
             effects.snapshots_wanted.extend(written.wanted.into_iter().map(|to| (group, to)));
             effects.released.extend(written.released.into_iter().map(|offer| (group, offer)));
             effects.fetch.extend(written.fetch.map(|fetch| (group, fetch)));
-            effects.installed.extend(written.installed.map(|(place, index)| (group, place, index)));
-            effects.discarded.extend(written.discarded.into_iter().map(|place| (group, place)));
+            effects.installed.extend(written.installed.map(|(keyspace, index)| (group, keyspace, index)));
+            effects.discarded.extend(written.discarded.into_iter().map(|keyspace| (group, keyspace)));
             effects.roles.extend(written.role.map(|role| (group, role)));
             if !written.committed.is_empty() {
                 effects.committed.push((group, written.committed));

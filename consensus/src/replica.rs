@@ -1,9 +1,9 @@
 //! One group's member on this node: the Raft state and who waits for what.
 
+mod hibernation;
+mod incarnation;
 mod leases;
-mod lives;
 mod members;
-mod sleep;
 mod snapshots;
 
 use std::{
@@ -17,19 +17,19 @@ use raft::{
     storage::Storage,
 };
 
-pub(crate) use self::sleep::Stir;
-use self::sleep::{Call, Sleep, Word};
+pub(crate) use self::hibernation::WakeReason;
+use self::hibernation::{Hibernation, HibernationMessage, HibernationRound};
 use crate::{
     Committed, Error, GroupId, Result, Ticket,
-    entry::Packer,
+    entry::EntryBuilder,
     group_log::GroupLog,
-    lag::Lag,
-    lease::{BootTime, Lease, Leased, Promise},
+    lag::LagTracker,
+    lease::{BootTime, Lease, LeasePromise, LeaseState},
+    liveness::NodeLiveness,
     log_store::{GroupRecord, GroupWrite, LogStore},
     members::Members,
-    nodes::Nodes,
-    raft_loop::{Grant, Timing},
-    snapshot::{Fetch, Held, Limits, Offer},
+    raft_loop::{ReadAuthority, Timing},
+    snapshot::{Limits, PendingSnapshot, SnapshotFetch, SnapshotOffer},
 };
 
 /// Bytes of proposals of one group that are not committed; beyond it proposals are refused.
@@ -45,10 +45,10 @@ const COMMITTED_BYTES_MAX: u64 = 8 << 20;
 const ENTRY_BYTES_MAX: usize = 512 << 10;
 
 /// A member whose group is new elsewhere campaigns in so many ticks.
-const EAGER_TICKS: u32 = 10;
+const FAST_CAMPAIGN_TICKS: u32 = 10;
 
 /// Proposals on this node whose entry is not committed yet.
-struct Pending {
+struct PendingEntry {
     index: u64,
     term: u64,
     tickets: Vec<Ticket>,
@@ -56,8 +56,8 @@ struct Pending {
 
 /// Proposals that wait for the next turn, to become one entry.
 #[derive(Default)]
-struct Waiting {
-    entry: Packer,
+struct ProposalBatch {
+    entry: EntryBuilder,
     tickets: Vec<Ticket>,
 }
 
@@ -71,15 +71,15 @@ pub(crate) struct Replica {
     /// When the last turn of all groups began.
     pub(crate) clock: BootTime,
     /// To whoever leads this member.
-    promise: Promise,
+    promise: LeasePromise,
     /// To this member, while it leads.
     lease: Lease,
     /// What readers were last shown of that.
-    shown: Option<Leased>,
-    waiting: Waiting,
+    shown: Option<LeaseState>,
+    waiting: ProposalBatch,
     /// Proposals that raft-rs did not take, to be told with the next turn.
     dropped: Vec<Ticket>,
-    pending: VecDeque<Pending>,
+    pending: VecDeque<PendingEntry>,
     /// Reads that wait for the next turn, to ask the followers together.
     reads: Vec<Ticket>,
     /// Those that have asked, by the number of their round.
@@ -90,17 +90,17 @@ pub(crate) struct Replica {
     /// The state machine's last applied index, as far as it told.
     applied: u64,
     role: Role,
-    lag: Lag,
+    lag: LagTracker,
     /// The last commit that the followers were told in a message of its own, and when, in ticks.
     told: u64,
     told_at: u64,
     /// The log's new start, which is in the record and not written yet.
     cut: Option<u64>,
     /// Offers that ended and were not told yet.
-    released: Vec<Offer>,
+    released: Vec<SnapshotOffer>,
     /// Since when raft-rs waits for a follower to answer a snapshot.
     sent_at: BTreeMap<u64, u64>,
-    held: Option<Held>,
+    held: Option<PendingSnapshot>,
     /// Where the state of the snapshot is that raft-rs has taken.
     installing: Option<u64>,
     /// Places whose state raft-rs did not need any more, not told yet.
@@ -108,7 +108,7 @@ pub(crate) struct Replica {
     /// Who shall be the members, while this one leads in a term.
     wanted_members: Option<(u64, Members)>,
     /// The term, the last change of the members, and an entry that was proposed when that was committed.
-    members_told: (u64, u64, u64),
+    members_announced: (u64, u64, u64),
     /// The record has other members than what is written of it.
     members_changed: bool,
     /// The last entry that was handed out, or that the state held from the beginning.
@@ -118,13 +118,13 @@ pub(crate) struct Replica {
     /// Answers that raft-rs does not give.
     answers: Vec<Message>,
     /// How often members were let go, of those who were, as a leader has heard.
-    lives: BTreeMap<u64, i64>,
+    incarnations: BTreeMap<u64, i64>,
     /// What is behind this index stays in the log: a state with it applied is on its way.
     pub(crate) kept_from: Option<u64>,
     /// In so many ticks it campaigns whenever nobody leads.
-    eager_ticks: u32,
-    sleep: Sleep,
-    call: Call,
+    fast_campaign_ticks: u32,
+    sleep: Hibernation,
+    call: HibernationRound,
 }
 
 /// What a member is, for those who route to it.
@@ -140,17 +140,17 @@ pub struct Role {
 
 /// The second half of a replica's turn.
 #[derive(Default)]
-pub(crate) struct Written {
+pub(crate) struct ReplicaEffects {
     pub(crate) messages: Vec<Message>,
     pub(crate) committed: Vec<Committed>,
-    pub(crate) reads: Vec<(Ticket, u64, Grant)>,
+    pub(crate) reads: Vec<(Ticket, u64, ReadAuthority)>,
     pub(crate) reads_lost: Vec<Ticket>,
     pub(crate) lost: Vec<Ticket>,
     pub(crate) unknown: Vec<Ticket>,
     pub(crate) role: Option<Role>,
     pub(crate) wanted: Vec<u64>,
-    pub(crate) released: Vec<Offer>,
-    pub(crate) fetch: Option<Fetch>,
+    pub(crate) released: Vec<SnapshotOffer>,
+    pub(crate) fetch: Option<SnapshotFetch>,
     pub(crate) installed: Option<(u64, u64)>,
     pub(crate) discarded: Vec<u64>,
 }
@@ -166,20 +166,23 @@ impl Replica {
         timing: Timing,
         limits: Limits,
     ) -> Result<Self> {
-        let damaged = |reason: String| Error::Damaged { group, reason };
+        let damaged = |reason: String| Error::Corrupt { group, reason };
         // Term 0 is no member's: raft-rs panics there with pre-vote and priorities.
         let first = HardState { term: 1, ..Default::default() };
         let known = store.hard_state(group)?;
         // It does not know any more what it promised. One without a past has promised nothing.
-        let promise = if known.is_some() { Promise::Heard } else { Promise::Until(BootTime(0)) };
+        let promise = if known.is_some() { LeasePromise::Heard } else { LeasePromise::Until(BootTime(0)) };
         let mut hard_state = known.unwrap_or(first);
-        let last = store.bounds(group)?.map_or(record.cut_index, |(_, last)| last);
+        let last = store.bounds(group)?.map_or(record.truncated_index, |(_, last)| last);
         if last < applied || last < hard_state.commit {
             let commit = hard_state.commit;
             return Err(damaged(format!("the log ends at {last}, but {commit} is committed and {applied} applied")));
         }
-        if applied < record.cut_index {
-            return Err(damaged(format!("the log starts behind {}, but only {applied} is applied", record.cut_index)));
+        if applied < record.truncated_index {
+            return Err(damaged(format!(
+                "the log starts behind {}, but only {applied} is applied",
+                record.truncated_index
+            )));
         }
         // Who the members are is written once it is committed; the commit itself may not be. The members of before, who made it
         // so, may not be asked any more.
@@ -196,7 +199,7 @@ impl Replica {
             max_committed_size_per_ready: COMMITTED_BYTES_MAX,
             check_quorum: true,
             pre_vote: true,
-            // `tell_commit` does it.
+            // `broadcast_commit` does it.
             skip_bcast_commit: true,
             // Not `batch_append`: it appends to an earlier message although a probe has moved on between, and a follower
             // takes entries with a gap (found by the simulator). Proposals are packed before they come here.
@@ -215,7 +218,7 @@ impl Replica {
             promise,
             lease: Lease::default(),
             shown: None,
-            waiting: Waiting::default(),
+            waiting: ProposalBatch::default(),
             dropped: Vec::new(),
             pending: VecDeque::new(),
             reads: Vec::new(),
@@ -224,7 +227,7 @@ impl Replica {
             ready: None,
             applied,
             role: Role::default(),
-            lag: Lag::default(),
+            lag: LagTracker::default(),
             told: 0,
             told_at: 0,
             cut: None,
@@ -234,16 +237,16 @@ impl Replica {
             installing: None,
             discarded: Vec::new(),
             wanted_members: None,
-            members_told: (0, 0, 0),
+            members_announced: (0, 0, 0),
             members_changed: false,
             handed_out: applied,
             held_back: Vec::new(),
             answers: Vec::new(),
-            lives: BTreeMap::new(),
+            incarnations: BTreeMap::new(),
             kept_from: None,
-            eager_ticks: 0,
-            sleep: Sleep::Awake,
-            call: Call::default(),
+            fast_campaign_ticks: 0,
+            sleep: Hibernation::Awake,
+            call: HibernationRound::default(),
         };
         if sole {
             replica.node.campaign().map_err(|source| Error::Raft { group, source })?;
@@ -252,9 +255,9 @@ impl Replica {
     }
 
     /// Campaigns where nobody leads, and in some ticks to come.
-    pub(crate) fn campaign_eagerly(&mut self) {
+    pub(crate) fn campaign_fast(&mut self) {
         // Whoever sleeps has a leader.
-        self.eager_ticks = if self.sleeps() { 0 } else { EAGER_TICKS };
+        self.fast_campaign_ticks = if self.is_hibernating() { 0 } else { FAST_CAMPAIGN_TICKS };
         self.campaign();
     }
 
@@ -276,26 +279,26 @@ impl Replica {
         }
     }
 
-    pub(crate) fn tick(&mut self, nodes: &mut Nodes) {
+    pub(crate) fn tick(&mut self, nodes: &mut NodeLiveness) {
         self.now += 1;
         // raft-rs looks at it when it ticks, and only then.
         self.set_timeout();
         self.node.tick();
-        if self.eager_ticks > 0 {
-            self.eager_ticks -= 1;
+        if self.fast_campaign_ticks > 0 {
+            self.fast_campaign_ticks -= 1;
             self.campaign();
         }
-        self.tell_commit();
-        self.tend_offer();
-        self.tend_members();
+        self.broadcast_commit();
+        self.tick_offer();
+        self.reconcile_members();
         let applied = self.applied;
         self.node.mut_store().tick(applied);
-        self.ask_leader();
-        self.tend_sleep(nodes);
+        self.probe_leader();
+        self.tick_hibernation(nodes);
     }
 
     pub(crate) fn step(&mut self, mut message: Message) -> Result<()> {
-        if self.is_of_earlier_life(&message)
+        if self.is_stale_incarnation(&message)
             || self.is_stale_rejection(&message)
             || self.is_refused_vote(&message)
             || self.is_for_newcomer(&message)
@@ -303,16 +306,16 @@ impl Replica {
             return Ok(());
         }
         self.clip_commit(&mut message);
-        let word = Word::of(&message);
-        self.tend_lease(&mut message);
+        let word = HibernationMessage::of(&message);
+        self.update_lease(&mut message);
         if message.get_msg_type() == MessageType::MsgSnapshot && self.needs(&message) {
             // One at a time; the leader sends it again as long as it is needed.
-            self.held.get_or_insert_with(|| Held::new(message));
+            self.held.get_or_insert_with(|| PendingSnapshot::new(message));
             return Ok(());
         }
         let stepped = self.node.step(message);
-        self.tell_commit();
-        word.into_iter().for_each(|word| self.take_word(&word));
+        self.broadcast_commit();
+        word.into_iter().for_each(|word| self.handle_hibernation_message(&word));
         match stepped {
             // Messages of former members and out of turn are dropped, as a lossy network would.
             Ok(()) | Err(raft::Error::StepPeerNotFound | raft::Error::StepLocalMsg | raft::Error::ProposalDropped) => {
@@ -322,15 +325,15 @@ impl Replica {
         }
     }
 
-    pub(crate) fn propose(&mut self, ticket: Ticket, data: &[u8]) -> Result<(), Refused> {
+    pub(crate) fn propose(&mut self, ticket: Ticket, data: &[u8]) -> Result<(), Rejection> {
         if self.node.raft.state != StateRole::Leader {
-            return Err(Refused::NotLeader { leader: self.node.raft.leader_id });
+            return Err(Rejection::NotLeader { leader: self.node.raft.leader_id });
         }
         let uncommitted = self.node.raft.uncommitted_size() + self.waiting.entry.len() + data.len();
         if uncommitted as u64 > PROPOSAL_BYTES_MAX {
-            return Err(Refused::Full);
+            return Err(Rejection::Full);
         }
-        self.stir();
+        self.note_activity();
         self.waiting.entry.push(data);
         self.waiting.tickets.push(ticket);
         if self.waiting.entry.len() >= ENTRY_BYTES_MAX {
@@ -341,14 +344,14 @@ impl Replica {
 
     /// Hands what waits to raft-rs as one entry.
     fn propose_waiting(&mut self) {
-        let Waiting { entry, tickets } = std::mem::take(&mut self.waiting);
+        let ProposalBatch { entry, tickets } = std::mem::take(&mut self.waiting);
         if tickets.is_empty() {
             return;
         }
         let leads = self.node.raft.state == StateRole::Leader;
         if leads && self.node.propose(Vec::new(), entry.finish()).is_ok() {
             let (index, term) = (self.node.raft.raft_log.last_index(), self.node.raft.term);
-            self.pending.push_back(Pending { index, term, tickets });
+            self.pending.push_back(PendingEntry { index, term, tickets });
         } else {
             self.dropped.extend(tickets);
         }
@@ -356,7 +359,7 @@ impl Replica {
 
     /// Tells the followers what is committed, once a tick. What is committed close behind travels with the entries after
     /// it, or is told with the next tick, instead of in messages of its own.
-    fn tell_commit(&mut self) {
+    fn broadcast_commit(&mut self) {
         let raft = &mut self.node.raft;
         let committed = raft.raft_log.committed;
         if raft.state == StateRole::Leader && committed > self.told && self.told_at < self.now {
@@ -366,13 +369,13 @@ impl Replica {
     }
 
     /// Asks for the index that a linearizable read must see.
-    pub(crate) fn read(&mut self, ticket: Ticket) -> Result<(), Refused> {
+    pub(crate) fn read(&mut self, ticket: Ticket) -> Result<(), Rejection> {
         if self.node.raft.state != StateRole::Leader {
-            return Err(Refused::NotLeader { leader: self.node.raft.leader_id });
+            return Err(Rejection::NotLeader { leader: self.node.raft.leader_id });
         }
         // Until an entry of its own term is committed a leader does not know what is: raft-rs drops the read silently.
         if !self.node.raft.commit_to_current_term() {
-            return Err(Refused::NotReady);
+            return Err(Rejection::NotReady);
         }
         self.reads.push(ticket);
         Ok(())
@@ -380,15 +383,15 @@ impl Replica {
 
     /// Answers all reads that wait, under a lease, or asks the followers once for them whether this member leads still. They are
     /// lost with the leadership.
-    fn answer_reads(&mut self, first: &mut Written) {
+    fn answer_reads(&mut self, first: &mut ReplicaEffects) {
         let mut tickets = std::mem::take(&mut self.reads);
         if self.node.raft.state != StateRole::Leader {
             tickets.extend(self.rounds.drain(..).flat_map(|(_, tickets)| tickets));
             first.reads_lost = tickets;
-        } else if let Some(Leased { committed, .. }) = self.leased() {
-            first.reads.extend(tickets.into_iter().map(|ticket| (ticket, committed, Grant::Lease)));
+        } else if let Some(LeaseState { committed, .. }) = self.leased() {
+            first.reads.extend(tickets.into_iter().map(|ticket| (ticket, committed, ReadAuthority::Lease)));
         } else if !tickets.is_empty() {
-            self.stir();
+            self.note_activity();
             self.round += 1;
             self.rounds.push_back((self.round, tickets));
             self.node.read_index(self.round.to_le_bytes().to_vec());
@@ -396,7 +399,7 @@ impl Replica {
     }
 
     pub(crate) fn transfer_leader(&mut self, to: u64) {
-        self.stir();
+        self.note_activity();
         self.node.transfer_leader(to);
     }
 
@@ -414,7 +417,7 @@ impl Replica {
             || !self.discarded.is_empty()
             || !self.node.store().wanted.borrow().is_empty()
             || self.held.as_ref().is_some_and(|held| !held.told)
-            || self.promise == Promise::Heard
+            || self.promise == LeasePromise::Heard
             || !self.waiting.tickets.is_empty()
             || !self.reads.is_empty()
             || !self.answers.is_empty()
@@ -428,10 +431,10 @@ impl Replica {
     }
 
     /// First half of a turn: messages that need no disk, and what to write.
-    pub(crate) fn turn(&mut self) -> (Vec<Message>, GroupWrite, Written) {
+    pub(crate) fn ready_batch(&mut self) -> (Vec<Message>, GroupWrite, ReplicaEffects) {
         self.promise.begin(self.clock);
         self.propose_waiting();
-        let mut first = Written {
+        let mut first = ReplicaEffects {
             wanted: std::mem::take(self.node.mut_store().wanted.get_mut()).into_iter().collect(),
             released: std::mem::take(&mut self.released),
             discarded: std::mem::take(&mut self.discarded),
@@ -450,14 +453,14 @@ impl Replica {
         }
         let mut messages = std::mem::take(&mut self.answers);
         if !self.node.has_ready() {
-            return (messages, self.cut_write(), first);
+            return (messages, self.truncation_write(), first);
         }
         let mut ready = self.node.ready();
         messages.append(&mut self.outgoing(ready.take_messages()));
         for state in ready.take_read_states() {
             let answered = state.request_ctx.as_slice().try_into().map_or(0, u64::from_le_bytes);
             while let Some((_, tickets)) = self.rounds.pop_front_if(|(round, _)| *round <= answered) {
-                first.reads.extend(tickets.into_iter().map(|ticket| (ticket, state.index, Grant::Majority)));
+                first.reads.extend(tickets.into_iter().map(|ticket| (ticket, state.index, ReadAuthority::Quorum)));
             }
         }
         self.commit(ready.take_committed_entries(), &mut first);
@@ -468,7 +471,7 @@ impl Replica {
             self.node.mut_store().writing(&entries);
         }
         let mut write =
-            if ready.snapshot().is_empty() { self.cut_write() } else { self.install_write(&ready, &mut first) };
+            if ready.snapshot().is_empty() { self.truncation_write() } else { self.install_write(&ready, &mut first) };
         write.entries = entries;
         if ready.must_sync()
             && let Some(hard_state) = ready.hs()
@@ -480,49 +483,49 @@ impl Replica {
     }
 
     /// What makes the cut of the log durable, if there is one to write.
-    fn cut_write(&mut self) -> GroupWrite {
+    fn truncation_write(&mut self) -> GroupWrite {
         let cut = self.cut.take();
         let changed = std::mem::take(&mut self.members_changed) || cut.is_some();
         let record = changed.then(|| self.node.store().record.clone());
-        GroupWrite { record, cut, ..Default::default() }
+        GroupWrite { record, truncate_to: cut, ..Default::default() }
     }
 
     /// What switches the group to the state that was pulled: all of it or, after a crash, nothing.
-    fn install_write(&mut self, ready: &Ready, first: &mut Written) -> GroupWrite {
+    fn install_write(&mut self, ready: &Ready, first: &mut ReplicaEffects) -> GroupWrite {
         let metadata = ready.snapshot().get_metadata();
-        let place = self.installing.take();
-        assert!(place.is_some(), "INV-C2: {} takes a snapshot whose state is in no place", self.group);
-        let place = place.unwrap_or_default();
+        let keyspace = self.installing.take();
+        assert!(keyspace.is_some(), "INV-C2: {} takes a snapshot whose state is in no place", self.group);
+        let keyspace = keyspace.unwrap_or_default();
         let record = GroupRecord {
             destroyed: false,
-            place,
-            cut_index: metadata.index,
-            cut_term: metadata.term,
+            keyspace,
+            truncated_index: metadata.index,
+            truncated_term: metadata.term,
             members: Members::of(metadata.get_conf_state()),
             members_index: metadata.index,
-            lives: self.node.store().record.lives,
+            incarnations: self.node.store().record.incarnations,
         };
         (self.members_changed, self.handed_out) = (false, metadata.index);
         self.node.mut_store().record = record.clone();
         self.cut = None;
-        self.lag = Lag::default();
+        self.lag = LagTracker::default();
         // Whether what this node proposed is among what the snapshot jumps over is not known here.
         while let Some(pending) = self.pending.pop_front_if(|pending| pending.index <= metadata.index) {
             first.unknown.extend(pending.tickets);
         }
         self.node.mut_store().cleared();
-        first.installed = Some((place, metadata.index));
+        first.installed = Some((keyspace, metadata.index));
         // A clear takes the hard state with it.
         let hard_state = Some(self.node.raft.hard_state());
         GroupWrite { record: Some(record), hard_state, clear: true, ..Default::default() }
     }
 
     /// Second half, once everything is written: what had to wait for it.
-    pub(crate) fn written(&mut self, mut first: Written) -> Written {
+    pub(crate) fn written(&mut self, mut first: ReplicaEffects) -> ReplicaEffects {
         let Some(mut ready) = self.ready.take() else { return first };
         first.messages.append(&mut self.outgoing(ready.take_persisted_messages()));
         let mut light = self.node.advance_append(ready);
-        self.tell_commit();
+        self.broadcast_commit();
         first.messages.append(&mut self.outgoing(light.take_messages()));
         if let Some((_, index)) = first.installed {
             // The state is durable in its place. raft-rs campaigns over what lies above the applied index, and the log
@@ -547,7 +550,7 @@ impl Replica {
 
     /// Hands out committed entries with the tickets that wait for them; a ticket whose place went to another term's
     /// entry is lost: its command was never and will never be applied.
-    fn commit(&mut self, entries: Vec<Entry>, out: &mut Written) {
+    fn commit(&mut self, entries: Vec<Entry>, out: &mut ReplicaEffects) {
         for entry in entries {
             let mut tickets = Vec::new();
             while let Some(first) = self.pending.pop_front_if(|first| first.index <= entry.index) {
@@ -568,10 +571,10 @@ impl Replica {
     }
 
     /// Whether another state than the one here, with `index` applied, can take its place: the log leads on from there.
-    pub(crate) fn leads_on_from(&self, index: u64) -> Result<bool, CutAbove> {
-        let cut_index = self.node.store().record.cut_index;
-        if index < cut_index {
-            return Err(CutAbove { index, cut_index });
+    pub(crate) fn leads_on_from(&self, index: u64) -> Result<bool, LogTruncated> {
+        let truncated_index = self.node.store().record.truncated_index;
+        if index < truncated_index {
+            return Err(LogTruncated { index, truncated_index });
         }
         let is_idle = self.ready.is_none() && self.cut.is_none() && self.held.is_none() && self.installing.is_none();
         // What is committed and not handed out may change the members.
@@ -592,14 +595,14 @@ impl Replica {
     }
 
     /// Where its state is.
-    pub fn place(&self) -> u64 {
-        self.node.store().record.place
+    pub fn keyspace(&self) -> u64 {
+        self.node.store().record.keyspace
     }
 
     /// Cuts the log at or below `index`, which is applied durably, as far as nobody who is waited for needs it; not
     /// when that drops fewer than `entries_min`.
-    pub(crate) fn cut(&mut self, index: u64, entries_min: u64) -> Result<()> {
-        let (log, start) = (&self.node.raft.raft_log, self.node.store().record.cut_index);
+    pub(crate) fn truncate_log(&mut self, index: u64, entries_min: u64) -> Result<()> {
+        let (log, start) = (&self.node.raft.raft_log, self.node.store().record.truncated_index);
         let held = if self.node.raft.state == StateRole::Leader {
             self.lag.held(&self.voters(), start, log.last_index(), &self.limits)
         } else {
@@ -612,28 +615,28 @@ impl Replica {
         }
         assert!(index <= offered && index <= self.applied, "INV-C3: {} is cut at {index}", self.group);
         let group = self.group;
-        let cut_term = self.node.store().term(index).map_err(|source| Error::Raft { group, source })?;
+        let truncated_term = self.node.store().term(index).map_err(|source| Error::Raft { group, source })?;
         let record = &mut self.node.mut_store().record;
-        (record.cut_index, record.cut_term) = (index, cut_term);
+        (record.truncated_index, record.truncated_term) = (index, truncated_term);
         self.cut = Some(index);
-        self.lag.cut(index);
+        self.lag.truncate_log(index);
         Ok(())
     }
 }
 
 /// The log does not reach back to where a state ends.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
-#[error("the log was cut at {cut_index}, above the state's {index}")]
-pub struct CutAbove {
+#[error("the log was cut at {truncated_index}, above the state's {index}")]
+pub struct LogTruncated {
     /// What the state has applied.
     pub index: u64,
     /// Where the log begins.
-    pub cut_index: u64,
+    pub truncated_index: u64,
 }
 
 /// Why a proposal or read was not taken. Nothing was done.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
-pub enum Refused {
+pub enum Rejection {
     /// Another node leads; 0 when it is not known which.
     #[error("this node does not lead the group")]
     NotLeader {

@@ -43,20 +43,20 @@ pub struct Limits {
     /// A follower that was sent a snapshot is asked again after so many ticks: the message or the answer may be lost.
     pub resend_ticks: u64,
     /// A group in which nothing has happened for so many ticks goes to sleep.
-    pub sleep_ticks: u64,
+    pub hibernate_ticks: u64,
 }
 
 impl Default for Limits {
     fn default() -> Self {
         let (lag_entries_max, lag_bytes_max) = (100_000, 128 << 20);
-        let (idle_ticks_max, offer_ticks_max, resend_ticks, sleep_ticks) = (600, 36_000, 20, 50);
-        Self { lag_entries_max, lag_bytes_max, idle_ticks_max, offer_ticks_max, resend_ticks, sleep_ticks }
+        let (idle_ticks_max, offer_ticks_max, resend_ticks, hibernate_ticks) = (600, 36_000, 20, 50);
+        Self { lag_entries_max, lag_bytes_max, idle_ticks_max, offer_ticks_max, resend_ticks, hibernate_ticks }
     }
 }
 
 /// A frozen state that followers may pull.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub struct Offer {
+pub struct SnapshotOffer {
     /// The index that the state has applied.
     pub index: u64,
     /// Names the frozen state; opaque to consensus.
@@ -65,7 +65,7 @@ pub struct Offer {
 
 /// A state that this node's member needs and is to pull.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub struct Fetch {
+pub struct SnapshotFetch {
     /// The node that offers it.
     pub from: u64,
     /// The index that the state has applied.
@@ -79,11 +79,11 @@ pub struct Fetch {
 /// The offer was not taken: the group is not led here, or its log does not reach from what is offered onwards.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
 #[error("the snapshot is not offered: the group is not led here, or its log was cut above it")]
-pub struct NotOffered;
+pub struct OfferRejected;
 
 /// An offer while it stands.
-pub(crate) struct Standing {
-    pub(crate) offer: Offer,
+pub(crate) struct ActiveOffer {
+    pub(crate) offer: SnapshotOffer,
     term: u64,
     /// The members as of its index.
     members: Members,
@@ -93,8 +93,8 @@ pub(crate) struct Standing {
     sent: RefCell<BTreeSet<u64>>,
 }
 
-impl Standing {
-    pub(crate) fn new(offer: Offer, term: u64, members: Members, now: u64) -> Self {
+impl ActiveOffer {
+    pub(crate) fn new(offer: SnapshotOffer, term: u64, members: Members, now: u64) -> Self {
         Self { offer, term, members, made_at: now, used_at: now, sent: RefCell::default() }
     }
 
@@ -126,26 +126,31 @@ impl Standing {
 }
 
 /// A snapshot message that waits for its state to be pulled.
-pub(crate) struct Held {
+pub(crate) struct PendingSnapshot {
     pub(crate) message: Message,
     /// The caller was told to pull.
     pub(crate) told: bool,
     /// Where the state is, once it is durable there.
-    pub(crate) place: Option<u64>,
+    pub(crate) keyspace: Option<u64>,
 }
 
-impl Held {
+impl PendingSnapshot {
     pub(crate) fn new(message: Message) -> Self {
-        Self { message, told: false, place: None }
+        Self { message, told: false, keyspace: None }
     }
 
     pub(crate) fn index(&self) -> u64 {
         self.message.get_snapshot().get_metadata().index
     }
 
-    pub(crate) fn fetch(&self) -> Fetch {
+    pub(crate) fn fetch(&self) -> SnapshotFetch {
         let snapshot = self.message.get_snapshot();
         let metadata = snapshot.get_metadata();
-        Fetch { from: self.message.from, index: metadata.index, term: metadata.term, data: snapshot.data.clone() }
+        SnapshotFetch {
+            from: self.message.from,
+            index: metadata.index,
+            term: metadata.term,
+            data: snapshot.data.clone(),
+        }
     }
 }

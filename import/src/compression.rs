@@ -8,12 +8,16 @@
 //! read twice `verify` says beforehand how many of them are sure. And zstd needs the window that the writer chose, at
 //! most 128 MiB (the library refuses more); `zstd -19` and below choose 8 MiB or less.
 
-use std::fmt;
-use std::io::{self, BufRead, BufReader, Read};
-use std::sync::Arc;
-use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
+use std::{
+    fmt,
+    io::{self, BufRead, BufReader, Read},
+    sync::{
+        Arc,
+        atomic::{AtomicBool, AtomicU64, Ordering},
+    },
+};
 
-use crate::verify::Damage;
+use crate::verify::Corruption;
 
 /// Bytes of the file as it lies on the disk that are read at once.
 pub(super) const READ_BYTES: usize = 128 << 10;
@@ -105,7 +109,7 @@ pub struct Decoded {
     pub meter: Arc<Meter>,
     reader: Box<dyn Read + Send>,
     /// The damage before which reading ends, with the sure bytes that are left.
-    damage: Option<Damage>,
+    damage: Option<Corruption>,
 }
 
 impl Decoded {
@@ -131,13 +135,13 @@ impl Decoded {
     }
 
     /// Lets an input of which nothing was read end before a damage, with its error.
-    pub(super) fn end_before(&mut self, damage: Damage) {
+    pub(super) fn end_before(&mut self, damage: Corruption) {
         self.damage = Some(damage);
     }
 
     /// Reads decompressed bytes into `room`; 0 only at the end of the input.
     pub fn read(&mut self, room: &mut [u8]) -> io::Result<usize> {
-        let Some(Damage { sure_bytes, error }) = &mut self.damage else {
+        let Some(Corruption { sure_bytes, error }) = &mut self.damage else {
             return read_some(&mut self.reader, room);
         };
         if *sure_bytes == 0 {

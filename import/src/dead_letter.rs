@@ -12,10 +12,12 @@
 //! that is repeated does not double them, and one that fails leaves the old file alone. Without a bad line no file is
 //! made, and one that an earlier import left is removed. A file that no import wrote is never touched.
 
-use std::fmt::Display;
-use std::fs::{self, File};
-use std::io::{self, BufWriter, Read, Write};
-use std::path::{Path, PathBuf};
+use std::{
+    fmt::Display,
+    fs::{self, File},
+    io::{self, BufWriter, Read, Write},
+    path::{Path, PathBuf},
+};
 
 use serde::Serialize;
 
@@ -53,7 +55,7 @@ pub enum DeadLetterError {
 
 /// One bad line, as it stands in the file.
 #[derive(Serialize)]
-struct Letter<'a> {
+struct DeadLetter<'a> {
     line: u64,
     reason: &'a str,
     text: &'a str,
@@ -109,7 +111,7 @@ impl DeadLetters {
         };
         let reason = reason.to_string();
         let text = String::from_utf8_lossy(cut(text));
-        serde_json::to_writer(&mut *writer, &Letter { line, reason: &reason, text: &text })
+        serde_json::to_writer(&mut *writer, &DeadLetter { line, reason: &reason, text: &text })
             .map_err(io::Error::from)
             .and_then(|()| writer.write_all(b"\n"))
             .map_err(file_error("write", &self.temporary))?;
@@ -128,14 +130,14 @@ impl DeadLetters {
         let Some(writer) = self.writer.as_mut() else {
             if exists {
                 fs::remove_file(&self.path).map_err(file_error("remove", &self.path))?;
-                sync_folder(&self.path)?;
+                sync_dir(&self.path)?;
             }
             return Ok(None);
         };
         writer.flush().and_then(|()| writer.get_ref().sync_all()).map_err(file_error("write", &self.temporary))?;
         fs::rename(&self.temporary, &self.path).map_err(file_error("replace", &self.path))?;
         self.writer = None;
-        sync_folder(&self.path)?;
+        sync_dir(&self.path)?;
         Ok(Some(self.path.clone()))
     }
 }
@@ -167,12 +169,12 @@ fn is_ours(path: &Path) -> Result<bool, DeadLetterError> {
 }
 
 /// Makes the names in a file's folder durable.
-fn sync_folder(path: &Path) -> Result<(), DeadLetterError> {
-    let folder = match path.parent() {
-        Some(folder) if !folder.as_os_str().is_empty() => folder,
+fn sync_dir(path: &Path) -> Result<(), DeadLetterError> {
+    let dir = match path.parent() {
+        Some(dir) if !dir.as_os_str().is_empty() => dir,
         _ => Path::new("."),
     };
-    File::open(folder).and_then(|folder| folder.sync_all()).map_err(file_error("sync", folder))
+    File::open(dir).and_then(|dir| dir.sync_all()).map_err(file_error("sync", dir))
 }
 
 /// Says which step failed on which file.

@@ -2,21 +2,21 @@
 
 use super::*;
 
-fn folder_names(folder: &Path) -> Vec<String> {
+fn dir_names(dir: &Path) -> Vec<String> {
     let mut names: Vec<String> =
-        fs::read_dir(folder).unwrap().map(|entry| entry.unwrap().file_name().into_string().unwrap()).collect();
+        fs::read_dir(dir).unwrap().map(|entry| entry.unwrap().file_name().into_string().unwrap()).collect();
     names.sort();
     names
 }
 
 #[test]
 fn an_import_replaces_the_letters_of_the_one_before() {
-    let folder = tempfile::tempdir().unwrap();
-    let path = folder.path().join("e.rejected.ndjson");
+    let dir = tempfile::tempdir().unwrap();
+    let path = dir.path().join("e.rejected.ndjson");
 
     let letters = DeadLetters::new(&path).unwrap();
     assert_eq!(letters.finish().unwrap(), None);
-    assert_eq!(folder_names(folder.path()), [""; 0]);
+    assert_eq!(dir_names(dir.path()), [""; 0]);
 
     for _ in 0..2 {
         let mut letters = DeadLetters::new(&path).unwrap();
@@ -27,42 +27,42 @@ fn an_import_replaces_the_letters_of_the_one_before() {
         let expected = "{\"line\":17,\"reason\":\"no player\",\"text\":\"{\\\"a\\\":\\\"\\\\n\u{fffd}\\\"}\"}\n\
                         {\"line\":18,\"reason\":\"limit 3\",\"text\":\"x\"}\n";
         assert_eq!(fs::read_to_string(&path).unwrap(), expected);
-        assert_eq!(folder_names(folder.path()), ["e.rejected.ndjson"]);
+        assert_eq!(dir_names(dir.path()), ["e.rejected.ndjson"]);
     }
 
     let mut failing = DeadLetters::new(&path).unwrap();
     failing.add(1, &"x", b"").unwrap();
-    assert_eq!(folder_names(folder.path()).len(), 2, "gathered beside the file");
+    assert_eq!(dir_names(dir.path()).len(), 2, "gathered beside the file");
     drop(failing);
-    assert_eq!(folder_names(folder.path()), ["e.rejected.ndjson"]);
+    assert_eq!(dir_names(dir.path()), ["e.rejected.ndjson"]);
     assert_eq!(fs::read_to_string(&path).unwrap().lines().count(), 2, "an import that fails leaves the old file");
 
     assert_eq!(DeadLetters::new(&path).unwrap().finish().unwrap(), None);
-    assert_eq!(folder_names(folder.path()), [""; 0], "no bad line, no file");
+    assert_eq!(dir_names(dir.path()), [""; 0], "no bad line, no file");
 }
 
 #[test]
 fn a_file_that_no_import_wrote_is_never_touched() {
-    let folder = tempfile::tempdir().unwrap();
-    let path = folder.path().join("events.ndjson");
+    let dir = tempfile::tempdir().unwrap();
+    let path = dir.path().join("events.ndjson");
     fs::write(&path, "{\"player_id\":1}\n").unwrap();
     let error = DeadLetters::new(&path).err().unwrap();
     assert_eq!(
         error.to_string(),
         format!("{} holds no rejected lines of an import and is not replaced", path.display())
     );
-    assert!(matches!(DeadLetters::new(folder.path()), Err(DeadLetterError::NotOurs { .. })));
+    assert!(matches!(DeadLetters::new(dir.path()), Err(DeadLetterError::NotOurs { .. })));
     assert!(matches!(DeadLetters::new(Path::new("..")), Err(DeadLetterError::NotOurs { .. })));
 
-    let late = folder.path().join("late");
+    let late = dir.path().join("late");
     let mut letters = DeadLetters::new(&late).unwrap();
     letters.add(1, &"x", b"").unwrap();
     fs::write(&late, "diary").unwrap();
     assert!(matches!(letters.finish(), Err(DeadLetterError::NotOurs { .. })));
     assert_eq!(fs::read_to_string(&late).unwrap(), "diary");
-    assert_eq!(folder_names(folder.path()), ["events.ndjson", "late"]);
+    assert_eq!(dir_names(dir.path()), ["events.ndjson", "late"]);
 
-    let absent = folder.path().join("no").join("file");
+    let absent = dir.path().join("no").join("file");
     let mut letters = DeadLetters::new(&absent).unwrap();
     assert!(matches!(letters.add(1, &"x", b""), Err(DeadLetterError::File { what: "create", .. })));
 }

@@ -14,10 +14,12 @@
 
 use std::fmt;
 
-use crate::fields::{FieldNameError, FieldPath, Fields, Role};
-use crate::instant::{EVENT_TIME_MS, TimeUnit, TimeUnitOption};
-use crate::json::{Kind, Members, Value};
-use crate::mapping::{EVENT_TYPE_BYTES_MAX, PLAYER_ID_BYTES_MAX, shown, time_text};
+use crate::{
+    fields::{FieldNameError, FieldPath, Fields, Role},
+    json::{Kind, Members, Value},
+    mapping::{EVENT_TYPE_BYTES_MAX, PLAYER_ID_BYTES_MAX, shown, time_text},
+    timestamp::{EVENT_TIME_MS, TimeUnit, TimeUnitOption},
+};
 
 /// Lines that are looked at.
 pub const SAMPLE_LINES_MAX: usize = 1_000;
@@ -178,7 +180,7 @@ impl fmt::Display for FieldsSeen {
 
 /// Why a field was chosen.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub enum Why {
+pub enum FieldReason {
     /// An option names it.
     Given,
     /// The first line that has a known name with a value that fits has it.
@@ -190,18 +192,18 @@ pub enum Why {
     },
 }
 
-impl fmt::Display for Why {
+impl fmt::Display for FieldReason {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match self {
-            Why::Given => f.write_str("given"),
-            Why::Fits { lines, sampled } => write!(f, "fits in {lines} of the first {sampled} lines"),
+            FieldReason::Given => f.write_str("given"),
+            FieldReason::Fits { lines, sampled } => write!(f, "fits in {lines} of the first {sampled} lines"),
         }
     }
 }
 
 /// Why a unit was chosen.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub enum WhyUnit {
+pub enum UnitReason {
     /// An option names it.
     Given,
     /// The field's name ends with it.
@@ -212,13 +214,13 @@ pub enum WhyUnit {
     Text,
 }
 
-impl fmt::Display for WhyUnit {
+impl fmt::Display for UnitReason {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         f.write_str(match self {
-            WhyUnit::Given => "given",
-            WhyUnit::Suffix => "by the suffix of its name",
-            WhyUnit::Magnitude => "by the magnitude of its numbers",
-            WhyUnit::Text => "by its texts",
+            UnitReason::Given => "given",
+            UnitReason::Suffix => "by the suffix of its name",
+            UnitReason::Magnitude => "by the magnitude of its numbers",
+            UnitReason::Text => "by its texts",
         })
     }
 }
@@ -229,9 +231,9 @@ pub struct Detection {
     /// The fields.
     pub fields: Fields,
     /// Why each, in the order of [`Role::ALL`].
-    pub why: [Why; 3],
+    pub why: [FieldReason; 3],
     /// Why the time unit.
-    pub why_unit: WhyUnit,
+    pub why_unit: UnitReason,
 }
 
 impl fmt::Display for Detection {
@@ -247,7 +249,7 @@ impl fmt::Display for Detection {
 
 /// How often a name was met in the sample.
 #[derive(Debug)]
-struct Tally {
+struct FieldStats {
     path: FieldPath,
     present: usize,
     /// Lines in which the value fits the role; for a time, those in the unit of the first of them.
@@ -264,7 +266,7 @@ struct Tally {
 #[derive(Debug)]
 pub struct Detector {
     options: MappingOptions,
-    tallies: [Vec<Tally>; 3],
+    tallies: [Vec<FieldStats>; 3],
     sampled: usize,
     seen: Vec<String>,
     members: Members,
@@ -333,14 +335,14 @@ impl Detector {
         let (time, why_time) = self.choose(Role::Time, &[player])?;
         let (time_unit, why_unit) = self.choose_unit(time)?;
         let (event_type, why_type) = self.choose(Role::Type, &[player, time])?;
-        let name = |tally: &Tally| tally.path.name().to_owned();
+        let name = |tally: &FieldStats| tally.path.name().to_owned();
         let (player, time, event_type) = (name(player), name(time), name(event_type));
         let fields = Fields { player, time, time_unit, event_type, event_id: self.options.id_field.clone() };
         Ok(Detection { fields, why: [why_player, why_time, why_type], why_unit })
     }
 
     /// Chooses a role's field among those that no other role has.
-    fn choose(&self, role: Role, chosen: &[&Tally]) -> Result<(&Tally, Why), DetectError> {
+    fn choose(&self, role: Role, chosen: &[&FieldStats]) -> Result<(&FieldStats, FieldReason), DetectError> {
         let tallies = &self.tallies[role as usize];
         let (sampled, seen) = (self.sampled, || FieldsSeen(self.seen.clone()));
         if let Some(given) = self.options.given(role) {
@@ -348,12 +350,12 @@ impl Detector {
             if sampled > 0 && tally.present == 0 {
                 return Err(DetectError::Absent { role, field: given.to_owned(), sampled, seen: seen() });
             }
-            return Ok((tally, Why::Given));
+            return Ok((tally, FieldReason::Given));
         }
         if sampled == 0 {
             return Err(DetectError::NoLines { role });
         }
-        let free = |tally: &&Tally| {
+        let free = |tally: &&FieldStats| {
             let name = tally.path.name();
             chosen.iter().all(|other| other.path.name() != name)
                 && Role::ALL.into_iter().all(|role| self.options.given(role) != Some(name))
@@ -368,20 +370,20 @@ impl Detector {
             let field = tally.path.name().to_owned();
             return Err(DetectError::Rare { role, field, lines, sampled, seen: seen() });
         }
-        Ok((tally, Why::Fits { lines, sampled }))
+        Ok((tally, FieldReason::Fits { lines, sampled }))
     }
 
     /// Chooses the unit of the time field.
-    fn choose_unit(&self, time: &Tally) -> Result<(TimeUnit, WhyUnit), DetectError> {
+    fn choose_unit(&self, time: &FieldStats) -> Result<(TimeUnit, UnitReason), DetectError> {
         if let TimeUnitOption::Given(unit) = self.options.time_unit {
-            return Ok((unit, WhyUnit::Given));
+            return Ok((unit, UnitReason::Given));
         }
         match time.unit {
             Some(unit) if nearly_all(time.fits, time.present) => {
                 let why = match unit {
-                    TimeUnit::Rfc3339 => WhyUnit::Text,
-                    _ if TimeUnit::of_suffix(time.path.name()).is_some() => WhyUnit::Suffix,
-                    _ => WhyUnit::Magnitude,
+                    TimeUnit::Rfc3339 => UnitReason::Text,
+                    _ if TimeUnit::of_suffix(time.path.name()).is_some() => UnitReason::Suffix,
+                    _ => UnitReason::Magnitude,
                 };
                 Ok((unit, why))
             }
@@ -412,8 +414,8 @@ pub fn detect<'a>(
 }
 
 /// The names to count for a role: the one given, or all that are known.
-fn tallies(role: Role, options: &MappingOptions, known: &[&str]) -> Result<Vec<Tally>, DetectError> {
-    let tally = |path| Tally { path, present: 0, fits: 0, first_fit: None, unit: None, example: None };
+fn tallies(role: Role, options: &MappingOptions, known: &[&str]) -> Result<Vec<FieldStats>, DetectError> {
+    let tally = |path| FieldStats { path, present: 0, fits: 0, first_fit: None, unit: None, example: None };
     match options.given(role) {
         Some(name) => Ok(vec![tally(FieldPath::new(role, name)?)]),
         None => Ok(known.iter().map(|name| tally(FieldPath::known(name))).collect()),

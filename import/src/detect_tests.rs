@@ -72,7 +72,7 @@ fn a_field_must_fit_in_nearly_all_lines() {
     assert_eq!(fields(&[torn, lines(5)].concat()).0, "player_id");
     let mut many = vec![with; SAMPLE_LINES_MAX];
     many.extend(vec![without; 5000]);
-    assert_eq!(auto(&many).unwrap().why[0], Why::Fits { lines: SAMPLE_LINES_MAX, sampled: SAMPLE_LINES_MAX });
+    assert_eq!(auto(&many).unwrap().why[0], FieldReason::Fits { lines: SAMPLE_LINES_MAX, sampled: SAMPLE_LINES_MAX });
 }
 
 #[test]

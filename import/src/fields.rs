@@ -8,8 +8,10 @@ use std::fmt;
 
 use serde::{Deserialize, Serialize};
 
-use crate::instant::TimeUnit;
-use crate::json::{Members, Value};
+use crate::{
+    json::{Members, Value},
+    timestamp::TimeUnit,
+};
 
 /// Bytes of a field's name or path; an empty or longer one is refused.
 pub const FIELD_NAME_BYTES_MAX: usize = 1 << 10;
@@ -94,7 +96,7 @@ pub struct FieldNameError {
 
 /// A field's value in a line.
 #[derive(Debug, Clone, Copy)]
-pub struct Found<'a> {
+pub struct FieldValue<'a> {
     /// The value.
     pub value: Value<'a>,
     /// The place of its top-level member when it is a member itself, and not inside one.
@@ -133,15 +135,15 @@ impl FieldPath {
     }
 
     /// Returns the field's value in a line whose members are known.
-    pub fn find<'a>(&self, line: &'a str, members: &Members) -> Option<Found<'a>> {
+    pub fn find<'a>(&self, line: &'a str, members: &Members) -> Option<FieldValue<'a>> {
         if let Some(place) = members.position(line, &self.name) {
-            return Some(Found { value: members.list()[place].value(line), member: Some(place) });
+            return Some(FieldValue { value: members.list()[place].value(line), member: Some(place) });
         }
         let (first, inner) = self.parts.split_first()?;
         let place = members.position(line, first)?;
         let outer = members.list()[place].value(line);
         let value = inner.iter().try_fold(outer, |value, part| value.member(part))?;
-        Some(Found { value, member: None })
+        Some(FieldValue { value, member: None })
     }
 }
 

@@ -96,8 +96,9 @@ pub fn base_name(path: &Path) -> String {
 
 #[cfg(test)]
 mod tests {
-    use super::*;
     use proptest::prelude::*;
+
+    use super::*;
 
     #[test]
     fn a_grown_file_is_recognised_and_the_longest_earlier_identity_wins() {

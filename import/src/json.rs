@@ -7,8 +7,7 @@
 //!
 //! A key that stands twice counts once: at its first place, with its last value.
 
-use std::borrow::Cow;
-use std::fmt;
+use std::{borrow::Cow, fmt};
 
 use crate::scanner::Scanner;
 
@@ -20,14 +19,14 @@ pub const MEMBERS_MAX: usize = crate::mapping::PROPERTIES_MAX + 3;
 
 /// Why a line is no object that can be taken apart.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, thiserror::Error)]
-pub enum Flaw {
+pub enum JsonError {
     /// The line is no JSON.
     #[error("not JSON at byte {at}: {problem}")]
     Syntax {
         /// Offset of the byte in the line, from 0.
         at: usize,
         /// What is wrong there.
-        problem: Problem,
+        problem: SyntaxError,
     },
     /// The line nests too deep.
     #[error("nested deeper than {max} levels at byte {at}")]
@@ -53,10 +52,10 @@ pub enum Flaw {
 
 /// What is wrong at a byte of a line.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, thiserror::Error)]
-pub enum Problem {
+pub enum SyntaxError {
     /// The line ends inside a value.
     #[error("the line ends early")]
-    Ends,
+    UnexpectedEnd,
     /// Something else stands where a value must.
     #[error("expected a value")]
     Value,
@@ -71,7 +70,7 @@ pub enum Problem {
     Comma,
     /// Something stands behind the value.
     #[error("text behind the value")]
-    Behind,
+    TrailingData,
     /// A number that JSON does not know, `01` or `1.` for example.
     #[error("malformed number")]
     Number,
@@ -222,8 +221,8 @@ impl Members {
     /// Reads a line whole and notes its members. After an error the members are those before it, and mean nothing.
     ///
     /// # Errors
-    /// See [`Flaw`].
-    pub fn read(&mut self, line: &str) -> Result<(), Flaw> {
+    /// See [`JsonError`].
+    pub fn read(&mut self, line: &str) -> Result<(), JsonError> {
         assert!(u32::try_from(line.len()).is_ok(), "a line of {} bytes is above every limit", line.len());
         self.list.clear();
         let mut scanner = Scanner::new(line);
@@ -231,7 +230,7 @@ impl Members {
         if scanner.peek() != Some(b'{') {
             let kind = scanner.value(0)?;
             scanner.end()?;
-            return Err(Flaw::NotAnObject { kind });
+            return Err(JsonError::NotAnObject { kind });
         }
         let list = &mut self.list;
         scanner.object(1, |mut member| {
@@ -241,7 +240,7 @@ impl Members {
             });
             match same {
                 Some(place) => list[place] = member,
-                None if list.len() == MEMBERS_MAX => return Err(Flaw::Members { max: MEMBERS_MAX }),
+                None if list.len() == MEMBERS_MAX => return Err(JsonError::Members { max: MEMBERS_MAX }),
                 None => list.push(member),
             }
             Ok(())

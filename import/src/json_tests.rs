@@ -1,9 +1,10 @@
 //! Tests of [`super`]: what is accepted is what `serde_json` accepts, and members stand where it finds them.
 
-use super::*;
 use proptest::prelude::*;
 
-fn read(line: &str) -> Result<Members, Flaw> {
+use super::*;
+
+fn read(line: &str) -> Result<Members, JsonError> {
     let mut members = Members::default();
     members.read(line).map(|()| members)
 }
@@ -23,8 +24,8 @@ fn agrees(line: &str) -> Result<(), TestCaseError> {
                 prop_assert_eq!(members.position(line, &member.name(line)).is_some(), true);
             }
         }
-        (Err(Flaw::NotAnObject { .. }), Ok(other)) => prop_assert!(!other.is_object()),
-        (Err(Flaw::Nesting { .. } | Flaw::Syntax { .. }), Err(_)) => {}
+        (Err(JsonError::NotAnObject { .. }), Ok(other)) => prop_assert!(!other.is_object()),
+        (Err(JsonError::Nesting { .. } | JsonError::Syntax { .. }), Err(_)) => {}
         (ours, theirs) => prop_assert!(false, "{line:?}: {ours:?} and {theirs:?}"),
     }
     Ok(())
@@ -132,7 +133,7 @@ fn nesting_is_bounded_where_serde_json_bounds_it() {
         }
     }
     let line = "{\"a\":".to_owned() + &"[".repeat(1 << 20);
-    assert_eq!(read(&line).unwrap_err(), Flaw::Nesting { at: 131, max: 127 });
+    assert_eq!(read(&line).unwrap_err(), JsonError::Nesting { at: 131, max: 127 });
 }
 
 #[test]
@@ -153,7 +154,7 @@ fn a_line_of_too_many_keys_is_refused_at_once() {
         format!("{{{}}}", members.join(","))
     };
     assert_eq!(read(&line(MEMBERS_MAX)).unwrap().list().len(), MEMBERS_MAX);
-    assert_eq!(read(&line(MEMBERS_MAX + 1)).unwrap_err(), Flaw::Members { max: MEMBERS_MAX });
+    assert_eq!(read(&line(MEMBERS_MAX + 1)).unwrap_err(), JsonError::Members { max: MEMBERS_MAX });
     let repeated = format!("{{{}\"a\":1}}", "\"a\":0,".repeat(100_000));
     assert_eq!(read(&repeated).unwrap().list().len(), 1);
 }

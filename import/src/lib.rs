@@ -17,20 +17,20 @@ pub mod dead_letter;
 pub mod detect;
 pub mod fields;
 pub mod identity;
-pub mod instant;
 pub mod json;
 pub mod mapping;
 pub mod runs;
 mod scanner;
 pub mod source;
+pub mod timestamp;
 mod verify;
 
 /// Returns a file of the shared data (`GALOO_SHARED`, by default beside the clone); prints why a test is skipped without.
 #[cfg(test)]
 fn shared_data(name: &str) -> Option<std::path::PathBuf> {
     let beside = concat!(env!("CARGO_MANIFEST_DIR"), "/../../shared");
-    let folder = std::env::var_os("GALOO_SHARED").unwrap_or_else(|| beside.into());
-    let path = std::path::Path::new(&folder).join("data").join(name);
+    let dir = std::env::var_os("GALOO_SHARED").unwrap_or_else(|| beside.into());
+    let path = std::path::Path::new(&dir).join("data").join(name);
     if path.exists() {
         return Some(path);
     }

@@ -11,15 +11,17 @@
 
 use std::borrow::Cow;
 
-use crate::fields::{FieldNameError, FieldPath, Fields, Found, Role};
-use crate::instant::{EVENT_TIME_MS, TimeUnit};
-use crate::json::{Flaw, Kind, Members, Value};
-use crate::source::{LINE_BYTES_MAX, Line};
-
 /// The store's limits: a line beyond one is bad. Player id, event type and properties count towards an event's bytes.
 pub use galoo_proto::limits::{
     EVENT_BYTES_MAX, EVENT_ID_BYTES_MAX, EVENT_PROPERTIES_MAX as PROPERTIES_MAX, EVENT_TYPE_BYTES_MAX,
     PLAYER_ID_BYTES_MAX, PROPERTY_NAME_BYTES_MAX,
+};
+
+use crate::{
+    fields::{FieldNameError, FieldPath, FieldValue, Fields, Role},
+    json::{JsonError, Kind, Members, Value},
+    source::{LINE_BYTES_MAX, Line},
+    timestamp::{EVENT_TIME_MS, TimeUnit},
 };
 
 /// Characters of a value that a reason shows.
@@ -59,7 +61,7 @@ pub enum BadLine {
     },
     /// Not a JSON object.
     #[error(transparent)]
-    Json(Flaw),
+    Json(JsonError),
     /// A field is absent.
     #[error("no {role} field {field}")]
     Missing {
@@ -216,7 +218,7 @@ impl Mapping {
         }
         let line = std::str::from_utf8(line).map_err(|error| BadLine::NotUtf8 { at: error.valid_up_to() })?;
         self.members.read(line).map_err(|flaw| match flaw {
-            Flaw::Members { .. } => BadLine::Properties { max: PROPERTIES_MAX },
+            JsonError::Members { .. } => BadLine::Properties { max: PROPERTIES_MAX },
             other => BadLine::Json(other),
         })?;
         let player = find(Role::Player, &self.player, line, &self.members)?;
@@ -317,7 +319,7 @@ pub(super) fn time_text(value: Value<'_>) -> Option<Cow<'_, str>> {
 }
 
 /// Finds a field that must be there.
-fn find<'a>(role: Role, path: &FieldPath, line: &'a str, members: &Members) -> Result<Found<'a>, BadLine> {
+fn find<'a>(role: Role, path: &FieldPath, line: &'a str, members: &Members) -> Result<FieldValue<'a>, BadLine> {
     path.find(line, members).ok_or_else(|| BadLine::Missing { role, field: path.name().to_owned() })
 }
 

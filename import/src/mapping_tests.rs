@@ -1,10 +1,13 @@
 //! Tests of [`super`]: what is taken out, what stays as it came, and what is refused with which reason.
 
-use super::*;
-use crate::detect::{MappingOptions, detect};
-use crate::runs::RunReader;
-use crate::source::Source;
 use proptest::prelude::*;
+
+use super::*;
+use crate::{
+    detect::{MappingOptions, detect},
+    runs::RunReader,
+    source::Source,
+};
 
 fn mapping(player: &str, time: &str, time_unit: TimeUnit, event_type: &str) -> Mapping {
     let (player, time, event_type) = (player.to_owned(), time.to_owned(), event_type.to_owned());

@@ -105,16 +105,16 @@ impl Run {
 
 /// A run in the making.
 #[derive(Debug, Default)]
-struct Growing {
+struct RunBuilder {
     text: Vec<u8>,
     spans: Vec<Span>,
     bytes: u64,
 }
 
-impl Growing {
+impl RunBuilder {
     /// Makes an empty one with room for about as much text as the run before it had.
-    fn with_room(text_bytes: usize) -> Growing {
-        Growing { text: Vec::with_capacity(text_bytes), spans: Vec::with_capacity(RUN_LINES_MAX), bytes: 0 }
+    fn with_capacity_hint(text_bytes: usize) -> RunBuilder {
+        RunBuilder { text: Vec::with_capacity(text_bytes), spans: Vec::with_capacity(RUN_LINES_MAX), bytes: 0 }
     }
 
     /// Says whether a line of `bytes` belongs to this run and not to the next.
@@ -138,7 +138,7 @@ impl Growing {
 /// Reads a source run by run.
 pub struct RunReader {
     source: Source,
-    growing: Growing,
+    growing: RunBuilder,
     index_next: u64,
     line_next: u64,
 }
@@ -147,7 +147,7 @@ impl RunReader {
     /// Reads runs from a source of which no line has been read.
     pub fn new(source: Source) -> RunReader {
         assert!(source.line_last() == 0, "runs begin at line 1, not after line {}", source.line_last());
-        RunReader { source, growing: Growing::with_room(SLACK_BYTES), index_next: 0, line_next: 1 }
+        RunReader { source, growing: RunBuilder::with_capacity_hint(SLACK_BYTES), index_next: 0, line_next: 1 }
     }
 
     /// The source that is read.
@@ -161,20 +161,20 @@ impl RunReader {
     /// As [`Source::next_line`], once, after all whole runs before it.
     pub fn next_run(&mut self) -> Result<Option<Run>, SourceError> {
         loop {
-            let Some(line) = self.source.next_line().inspect_err(|_| self.growing = Growing::default())? else {
+            let Some(line) = self.source.next_line().inspect_err(|_| self.growing = RunBuilder::default())? else {
                 return Ok(self.last_run());
             };
             if !self.growing.fits(line.bytes()) {
                 let room = self.growing.text.len() + SLACK_BYTES;
-                let whole = std::mem::replace(&mut self.growing, Growing::with_room(room));
+                let whole = std::mem::replace(&mut self.growing, RunBuilder::with_capacity_hint(room));
                 self.growing.push(line);
-                return Ok(Some(self.give_out(whole)));
+                return Ok(Some(self.emit_run(whole)));
             }
             self.growing.push(line);
             if self.growing.spans.len() == RUN_LINES_MAX && self.source.ended() != End::InsideLine {
                 let room = self.growing.text.len() + SLACK_BYTES;
-                let whole = std::mem::replace(&mut self.growing, Growing::with_room(room));
-                return Ok(Some(self.give_out(whole)));
+                let whole = std::mem::replace(&mut self.growing, RunBuilder::with_capacity_hint(room));
+                return Ok(Some(self.emit_run(whole)));
             }
         }
     }
@@ -185,11 +185,11 @@ impl RunReader {
         if last.spans.is_empty() {
             return None;
         }
-        Some(Run { may_grow: true, ..self.give_out(last) })
+        Some(Run { may_grow: true, ..self.emit_run(last) })
     }
 
     /// Numbers a run that is whole.
-    fn give_out(&mut self, run: Growing) -> Run {
+    fn emit_run(&mut self, run: RunBuilder) -> Run {
         let (index, line_first) = (self.index_next, self.line_next);
         self.index_next += 1;
         self.line_next += run.spans.len() as u64;
@@ -200,9 +200,11 @@ impl RunReader {
 
 #[cfg(test)]
 mod tests {
-    use super::*;
-    use proptest::prelude::*;
     use std::io::Cursor;
+
+    use proptest::prelude::*;
+
+    use super::*;
 
     fn reader(content: Vec<u8>) -> RunReader {
         RunReader::new(Source::from_reader("e", Box::new(Cursor::new(content)), None, None).unwrap())
@@ -263,7 +265,7 @@ mod tests {
                 Err(error) => break error,
             }
         };
-        let SourceError::Damaged { line_last, .. } = error else { panic!("{error}") };
+        let SourceError::Corrupt { line_last, .. } = error else { panic!("{error}") };
         assert!(given.len() > 5 && given.len() as u64 == line_last / 1000, "{} runs, {line_last} lines", given.len());
         assert_eq!(shape(&given), shape(&whole)[..given.len()]);
         assert!(reader.next_run().unwrap().is_none());

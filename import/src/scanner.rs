@@ -4,7 +4,7 @@
 //! members of the outermost object. Nesting recurses, and is bounded by [`NESTING_MAX`]. That it accepts exactly what
 //! `serde_json` does is tested in [`crate::json`], its only user.
 
-use crate::json::{Flaw, Kind, Member, NESTING_MAX, Problem};
+use crate::json::{JsonError, Kind, Member, NESTING_MAX, SyntaxError};
 
 /// Digits of a number that is surely within the range of an `f64` when it has no exponent.
 const PLAIN_NUMBER_BYTES_MAX: usize = 308;
@@ -42,9 +42,9 @@ impl<'a> Scanner<'a> {
 
     /// Says what is wrong here, or that the line ends here.
     #[cold]
-    fn flaw(&self, problem: Problem) -> Flaw {
-        let problem = if self.at >= self.text.len() { Problem::Ends } else { problem };
-        Flaw::Syntax { at: self.at, problem }
+    fn flaw(&self, problem: SyntaxError) -> JsonError {
+        let problem = if self.at >= self.text.len() { SyntaxError::UnexpectedEnd } else { problem };
+        JsonError::Syntax { at: self.at, problem }
     }
 
     /// Passes white space.
@@ -57,7 +57,7 @@ impl<'a> Scanner<'a> {
 
     /// Passes one byte that must stand here.
     #[inline]
-    fn expect(&mut self, byte: u8, problem: Problem) -> Result<(), Flaw> {
+    fn expect(&mut self, byte: u8, problem: SyntaxError) -> Result<(), JsonError> {
         if self.peek() != Some(byte) {
             return Err(self.flaw(problem));
         }
@@ -66,13 +66,13 @@ impl<'a> Scanner<'a> {
     }
 
     /// Passes what may stand behind the outermost value.
-    pub(super) fn end(&mut self) -> Result<(), Flaw> {
+    pub(super) fn end(&mut self) -> Result<(), JsonError> {
         self.space();
-        if self.at < self.text.len() { Err(self.flaw(Problem::Behind)) } else { Ok(()) }
+        if self.at < self.text.len() { Err(self.flaw(SyntaxError::TrailingData)) } else { Ok(()) }
     }
 
     /// Passes a value inside `depth` levels.
-    pub(super) fn value(&mut self, depth: usize) -> Result<Kind, Flaw> {
+    pub(super) fn value(&mut self, depth: usize) -> Result<Kind, JsonError> {
         match self.peek() {
             Some(b'"') => self.string(),
             Some(b'-' | b'0'..=b'9') => self.number(),
@@ -81,23 +81,23 @@ impl<'a> Scanner<'a> {
             Some(b't') => self.word("true", Kind::Boolean),
             Some(b'f') => self.word("false", Kind::Boolean),
             Some(b'n') => self.word("null", Kind::Null),
-            _ => Err(self.flaw(Problem::Value)),
+            _ => Err(self.flaw(SyntaxError::Value)),
         }
     }
 
     /// Passes `true`, `false` or `null`.
-    fn word(&mut self, word: &str, kind: Kind) -> Result<Kind, Flaw> {
+    fn word(&mut self, word: &str, kind: Kind) -> Result<Kind, JsonError> {
         if !self.text.as_bytes()[self.at..].starts_with(word.as_bytes()) {
-            return Err(Flaw::Syntax { at: self.at, problem: Problem::Value });
+            return Err(JsonError::Syntax { at: self.at, problem: SyntaxError::Value });
         }
         self.at += word.len();
         Ok(kind)
     }
 
     /// Passes the opening bracket of level `depth`.
-    fn enter(&mut self, depth: usize) -> Result<(), Flaw> {
+    fn enter(&mut self, depth: usize) -> Result<(), JsonError> {
         if depth > NESTING_MAX {
-            return Err(Flaw::Nesting { at: self.at, max: NESTING_MAX });
+            return Err(JsonError::Nesting { at: self.at, max: NESTING_MAX });
         }
         self.at += 1;
         self.space();
@@ -108,8 +108,8 @@ impl<'a> Scanner<'a> {
     pub(super) fn object(
         &mut self,
         depth: usize,
-        mut each: impl FnMut(Member) -> Result<(), Flaw>,
-    ) -> Result<(), Flaw> {
+        mut each: impl FnMut(Member) -> Result<(), JsonError>,
+    ) -> Result<(), JsonError> {
         self.enter(depth)?;
         if self.peek() == Some(b'}') {
             self.at += 1;
@@ -117,13 +117,13 @@ impl<'a> Scanner<'a> {
         }
         loop {
             if self.peek() != Some(b'"') {
-                return Err(self.flaw(Problem::Key));
+                return Err(self.flaw(SyntaxError::Key));
             }
             let key_start = self.at;
             let key_escaped = self.string()? == Kind::EscapedString;
             let key_end = self.at;
             self.space();
-            self.expect(b':', Problem::Colon)?;
+            self.expect(b':', SyntaxError::Colon)?;
             self.space();
             let value_start = self.at;
             let kind = self.value(depth)?;
@@ -146,13 +146,13 @@ impl<'a> Scanner<'a> {
                     self.at += 1;
                     return Ok(());
                 }
-                _ => return Err(self.flaw(Problem::Comma)),
+                _ => return Err(self.flaw(SyntaxError::Comma)),
             }
         }
     }
 
     /// Passes an array that is level `depth`.
-    fn array(&mut self, depth: usize) -> Result<(), Flaw> {
+    fn array(&mut self, depth: usize) -> Result<(), JsonError> {
         self.enter(depth)?;
         if self.peek() == Some(b']') {
             self.at += 1;
@@ -170,14 +170,14 @@ impl<'a> Scanner<'a> {
                     self.at += 1;
                     return Ok(());
                 }
-                _ => return Err(self.flaw(Problem::Comma)),
+                _ => return Err(self.flaw(SyntaxError::Comma)),
             }
         }
     }
 
     /// Passes a string, from its opening quote.
     #[inline]
-    fn string(&mut self) -> Result<Kind, Flaw> {
+    fn string(&mut self) -> Result<Kind, JsonError> {
         let bytes = self.text.as_bytes();
         let mut kind = Kind::PlainString;
         self.at += 1;
@@ -193,13 +193,13 @@ impl<'a> Scanner<'a> {
                     kind = Kind::EscapedString;
                     self.escape()?;
                 }
-                _ => return Err(self.flaw(Problem::Control)),
+                _ => return Err(self.flaw(SyntaxError::Control)),
             }
         }
     }
 
     /// Passes an escape, or the two of a surrogate pair.
-    fn escape(&mut self) -> Result<(), Flaw> {
+    fn escape(&mut self) -> Result<(), JsonError> {
         self.at += 1;
         match self.peek() {
             Some(b'"' | b'\\' | b'/' | b'b' | b'f' | b'n' | b'r' | b't') => {
@@ -207,36 +207,36 @@ impl<'a> Scanner<'a> {
                 Ok(())
             }
             Some(b'u') => match self.hex()? {
-                0xdc00..=0xdfff => Err(self.flaw(Problem::Escape)),
+                0xdc00..=0xdfff => Err(self.flaw(SyntaxError::Escape)),
                 0xd800..=0xdbff => {
-                    self.expect(b'\\', Problem::Escape)?;
+                    self.expect(b'\\', SyntaxError::Escape)?;
                     if self.peek() != Some(b'u') || !matches!(self.hex()?, 0xdc00..=0xdfff) {
-                        return Err(self.flaw(Problem::Escape));
+                        return Err(self.flaw(SyntaxError::Escape));
                     }
                     Ok(())
                 }
                 _ => Ok(()),
             },
-            _ => Err(self.flaw(Problem::Escape)),
+            _ => Err(self.flaw(SyntaxError::Escape)),
         }
     }
 
     /// Passes a `u` and four hex digits, and returns their value.
-    fn hex(&mut self) -> Result<u32, Flaw> {
+    fn hex(&mut self) -> Result<u32, JsonError> {
         let mut value = 0;
         for _ in 0..4 {
             self.at += 1;
             let digit = self.peek().and_then(|byte| char::from(byte).to_digit(16));
-            value = value << 4 | digit.ok_or_else(|| self.flaw(Problem::Escape))?;
+            value = value << 4 | digit.ok_or_else(|| self.flaw(SyntaxError::Escape))?;
         }
         self.at += 1;
         Ok(value)
     }
 
     /// Passes one digit or more.
-    fn digits(&mut self) -> Result<(), Flaw> {
+    fn digits(&mut self) -> Result<(), JsonError> {
         if !matches!(self.peek(), Some(b'0'..=b'9')) {
-            return Err(self.flaw(Problem::Number));
+            return Err(self.flaw(SyntaxError::Number));
         }
         while let Some(b'0'..=b'9') = self.peek() {
             self.at += 1;
@@ -245,7 +245,7 @@ impl<'a> Scanner<'a> {
     }
 
     /// Passes a number that an `f64` comes near.
-    fn number(&mut self) -> Result<Kind, Flaw> {
+    fn number(&mut self) -> Result<Kind, JsonError> {
         let start = self.at;
         let (mut kind, mut exponent) = (Kind::Integer, false);
         if self.peek() == Some(b'-') {
@@ -254,7 +254,7 @@ impl<'a> Scanner<'a> {
         if self.peek() == Some(b'0') {
             self.at += 1;
             if let Some(b'0'..=b'9') = self.peek() {
-                return Err(self.flaw(Problem::Number));
+                return Err(self.flaw(SyntaxError::Number));
             }
         } else {
             self.digits()?;
@@ -274,13 +274,13 @@ impl<'a> Scanner<'a> {
         }
         let text = &self.text[start..self.at];
         if (exponent || text.len() > PLAIN_NUMBER_BYTES_MAX) && !text.parse().is_ok_and(f64::is_finite) {
-            return Err(Flaw::Syntax { at: start, problem: Problem::NumberRange });
+            return Err(JsonError::Syntax { at: start, problem: SyntaxError::NumberRange });
         }
         Ok(kind)
     }
 }
 
 /// Takes no note of a member.
-fn ignore(_: Member) -> Result<(), Flaw> {
+fn ignore(_: Member) -> Result<(), JsonError> {
     Ok(())
 }

@@ -16,18 +16,22 @@
 //!
 //! It does not know JSON.
 
-use std::fs::File;
-use std::io::{self, Read, Seek};
-use std::ops::Range;
-use std::path::{Path, PathBuf};
-use std::sync::Arc;
+use std::{
+    fs::File,
+    io::{self, Read, Seek},
+    ops::Range,
+    path::{Path, PathBuf},
+    sync::Arc,
+};
 
 use bytes::Bytes;
 use memchr::memchr;
 
-use crate::compression::{Compression, Decoded, Meter};
-use crate::identity::{Identity, PREFIX_BYTES_MAX, base_name};
-use crate::verify::{Damage, find_damage};
+use crate::{
+    compression::{Compression, Decoded, Meter},
+    identity::{Identity, PREFIX_BYTES_MAX, base_name},
+    verify::{Corruption, find_corruption},
+};
 
 /// Longest line that is read as a line. A longer one is a bad line: it is skipped, counted and reported.
 ///
@@ -83,7 +87,7 @@ pub enum SourceError {
     },
     /// The compressed content is cut short or corrupt. Get the file again.
     #[error("{name} is damaged after line {line_last}: {compression} says: {source}")]
-    Damaged {
+    Corrupt {
         /// The input's name.
         name: String,
         /// The format that is damaged.
@@ -100,7 +104,7 @@ pub enum SourceError {
          it is taken: {compression} says: {source}",
         PREFIX_BYTES_MAX
     )]
-    DamagedBeginning {
+    CorruptPrefix {
         /// The file's name.
         name: String,
         /// The format that is damaged.
@@ -181,7 +185,7 @@ impl Source {
     ///
     /// # Errors
     /// [`SourceError::Open`], [`SourceError::StdinNeedsName`], [`SourceError::SourceName`],
-    /// [`SourceError::DamagedBeginning`], or [`SourceError::Read`] when the file cannot be read. Other damage is told
+    /// [`SourceError::CorruptPrefix`], or [`SourceError::Read`] when the file cannot be read. Other damage is told
     /// later, after the lines before it.
     pub fn open(path: &Path, source_name: Option<&str>) -> Result<Source, SourceError> {
         if path.as_os_str() == "-" {
@@ -198,7 +202,7 @@ impl Source {
             return Source::from_reader(&name, Box::new(file), None, source_name);
         }
         let read = |source| SourceError::Read { name: name.clone(), line_last: 0, source };
-        let damage = find_damage(&mut file).map_err(read)?;
+        let damage = find_corruption(&mut file).map_err(read)?;
         file.rewind().map_err(read)?;
         Source::before(damage, &name, Box::new(file), Some(metadata.len()), source_name)
     }
@@ -218,7 +222,7 @@ impl Source {
 
     /// Reads the lines before a damage.
     fn before(
-        damage: Option<Damage>,
+        damage: Option<Corruption>,
         name: &str,
         input: Box<dyn Read + Send>,
         total_bytes: Option<u64>,
@@ -234,8 +238,8 @@ impl Source {
         if let Some(damage) = damage {
             if source_name.is_none() && damage.sure_bytes < PREFIX_BYTES_MAX as u64 {
                 let (name, compression) = (name.to_owned(), decoded.compression);
-                let Damage { sure_bytes, error } = damage;
-                return Err(SourceError::DamagedBeginning { name, compression, sure_bytes, source: error });
+                let Corruption { sure_bytes, error } = damage;
+                return Err(SourceError::CorruptPrefix { name, compression, sure_bytes, source: error });
             }
             decoded.end_before(damage);
         }
@@ -308,7 +312,7 @@ impl Source {
     /// Returns the next line, or `None` at the end, and for good after an error.
     ///
     /// # Errors
-    /// [`SourceError::Read`] or [`SourceError::Damaged`], once, after all whole lines before it.
+    /// [`SourceError::Read`] or [`SourceError::Corrupt`], once, after all whole lines before it.
     pub fn next_line(&mut self) -> Result<Option<Line<'_>>, SourceError> {
         if self.ended != End::NotYet {
             return Ok(None);
@@ -410,7 +414,7 @@ impl Source {
         if compression == Compression::Plain || self.decoded.meter.failed() {
             SourceError::Read { name, line_last, source }
         } else {
-            SourceError::Damaged { name, compression, line_last, source }
+            SourceError::Corrupt { name, compression, line_last, source }
         }
     }
 }

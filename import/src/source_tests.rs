@@ -1,37 +1,38 @@
 //! Tests of [`super`]: lines are the same however they are packed, and damage is told after what is whole.
 
-use super::*;
-use flate2::Compression as Level;
-use flate2::write::GzEncoder;
-use proptest::prelude::*;
 use std::io::Write;
+
+use flate2::{Compression as Level, write::GzEncoder};
+use proptest::prelude::*;
+
+use super::*;
 
 /// A line that owns what it holds.
 #[derive(Debug, Clone, PartialEq, Eq)]
-enum Kept {
+enum OwnedLine {
     Text(Vec<u8>),
     Blank(u64),
     TooLong(Vec<u8>, u64),
 }
 
-impl From<Line<'_>> for Kept {
-    fn from(line: Line<'_>) -> Kept {
+impl From<Line<'_>> for OwnedLine {
+    fn from(line: Line<'_>) -> OwnedLine {
         match line {
-            Line::Text(text) => Kept::Text(text.to_vec()),
-            Line::Blank { bytes } => Kept::Blank(bytes),
-            Line::TooLong { head, bytes } => Kept::TooLong(head.to_vec(), bytes),
+            Line::Text(text) => OwnedLine::Text(text.to_vec()),
+            Line::Blank { bytes } => OwnedLine::Blank(bytes),
+            Line::TooLong { head, bytes } => OwnedLine::TooLong(head.to_vec(), bytes),
         }
     }
 }
 
 /// Gives its content in pieces of a few bytes, then fails if it shall.
-struct Pieces {
+struct ChunkedReader {
     content: io::Cursor<Vec<u8>>,
     piece: usize,
     failure: Option<io::Error>,
 }
 
-impl Read for Pieces {
+impl Read for ChunkedReader {
     fn read(&mut self, room: &mut [u8]) -> io::Result<usize> {
         let piece = self.piece.min(room.len());
         match self.content.read(&mut room[..piece])? {
@@ -42,15 +43,15 @@ impl Read for Pieces {
 }
 
 fn source(content: Vec<u8>, piece: usize) -> Source {
-    let pieces = Pieces { content: io::Cursor::new(content), piece, failure: None };
+    let pieces = ChunkedReader { content: io::Cursor::new(content), piece, failure: None };
     Source::from_reader("e.ndjson", Box::new(pieces), None, None).unwrap()
 }
 
-fn read_all(mut source: Source) -> (Vec<Kept>, End, Option<SourceError>) {
+fn read_all(mut source: Source) -> (Vec<OwnedLine>, End, Option<SourceError>) {
     let mut lines = Vec::new();
     loop {
         match source.next_line() {
-            Ok(Some(line)) => lines.push(Kept::from(line)),
+            Ok(Some(line)) => lines.push(OwnedLine::from(line)),
             Ok(None) => return (lines, source.ended(), None),
             Err(error) => {
                 assert!(source.next_line().unwrap().is_none(), "an error is the end");
@@ -74,7 +75,7 @@ fn zstd_with_sum(content: &[u8]) -> Vec<u8> {
 }
 
 /// Lines by the plainest means.
-fn model(content: &[u8]) -> Vec<Kept> {
+fn model(content: &[u8]) -> Vec<OwnedLine> {
     let content = content.strip_prefix(BYTE_ORDER_MARK).unwrap_or(content);
     let mut pieces: Vec<&[u8]> = content.split(|byte| *byte == b'\n').collect();
     if pieces.last().is_some_and(|last| last.is_empty()) {
@@ -90,14 +91,18 @@ fn numbered(count: usize) -> Vec<u8> {
 
 #[test]
 fn line_ends_blank_lines_and_the_byte_order_mark() {
-    let text = |text: &str| Kept::Text(text.into());
-    let table: [(&[u8], Vec<Kept>, End); 9] = [
+    let text = |text: &str| OwnedLine::Text(text.into());
+    let table: [(&[u8], Vec<OwnedLine>, End); 9] = [
         (b"", vec![], End::AfterLineEnd),
         (b"\xef\xbb\xbf", vec![], End::AfterLineEnd),
         (b"\xef\xbb\xbfa\n", vec![text("a")], End::AfterLineEnd),
         (b"a\nb", vec![text("a"), text("b")], End::InsideLine),
         (b"a\r\nb\r\n", vec![text("a"), text("b")], End::AfterLineEnd),
-        (b"\n\r\n \t\na", vec![Kept::Blank(0), Kept::Blank(0), Kept::Blank(2), text("a")], End::InsideLine),
+        (
+            b"\n\r\n \t\na",
+            vec![OwnedLine::Blank(0), OwnedLine::Blank(0), OwnedLine::Blank(2), text("a")],
+            End::InsideLine,
+        ),
         (b"a\rb\r\r\n", vec![text("a\rb\r")], End::AfterLineEnd),
         (b"a\n\xef\xbb\xbfb\n", vec![text("a"), text("\u{feff}b")], End::AfterLineEnd),
         (b"a\r", vec![text("a")], End::InsideLine),
@@ -122,19 +127,21 @@ fn a_line_above_the_limit_is_skipped_with_its_length_and_the_next_one_is_whole()
             content.extend_from_slice(line_end.as_bytes());
             content.extend_from_slice(b"last");
             let expected = if long {
-                Kept::TooLong(vec![b'x'; LINE_HEAD_BYTES], length as u64)
+                OwnedLine::TooLong(vec![b'x'; LINE_HEAD_BYTES], length as u64)
             } else {
-                Kept::Text(vec![b'x'; length])
+                OwnedLine::Text(vec![b'x'; length])
             };
             for piece in [50_000, 1 << 20] {
                 let mut source = source(content.clone(), piece);
                 let mut lines = Vec::new();
                 while let Some(line) = source.next_line().unwrap() {
-                    lines.push(Kept::from(line));
+                    lines.push(OwnedLine::from(line));
                 }
                 assert!(source.buffer.len() <= LINE_BYTES_MAX + 2 * CHUNK_BYTES + 2, "{}", source.buffer.len());
                 assert_eq!(source.line_last(), 3);
-                assert!(lines == [Kept::Text(b"first".to_vec()), expected.clone(), Kept::Text(b"last".to_vec())]);
+                assert!(
+                    lines == [OwnedLine::Text(b"first".to_vec()), expected.clone(), OwnedLine::Text(b"last".to_vec())]
+                );
             }
         }
     }
@@ -174,7 +181,7 @@ fn a_cut_at_any_byte_is_told_after_the_whole_lines_before_it() {
             let (lines, ended, error) = read_all(source(packed[..cut].to_vec(), 1 << 16));
             assert!(whole.starts_with(&lines), "{compression} cut at {cut}");
             match error {
-                Some(SourceError::Damaged { name, compression: told, line_last, .. }) => {
+                Some(SourceError::Corrupt { name, compression: told, line_last, .. }) => {
                     assert_eq!((name.as_str(), told), ("e.ndjson", compression));
                     assert_eq!((line_last, ended), (lines.len() as u64, End::Failed));
                 }
@@ -205,10 +212,10 @@ fn a_flipped_bit_or_garbage_behind_the_end_is_damage() {
         let middle = flipped.len() / 2;
         flipped[middle] ^= 0x10;
         let (_, _, error) = read_all(source(flipped, 1 << 16));
-        assert!(matches!(error, Some(SourceError::Damaged { .. })), "{error:?}");
+        assert!(matches!(error, Some(SourceError::Corrupt { .. })), "{error:?}");
 
         let (lines, _, error) = read_all(source([packed, b"garbage".to_vec()].concat(), 1 << 16));
-        assert!(matches!(error, Some(SourceError::Damaged { line_last: 20_000, .. })), "{error:?}");
+        assert!(matches!(error, Some(SourceError::Corrupt { line_last: 20_000, .. })), "{error:?}");
         assert_eq!(lines.len(), 20_000);
     }
 }
@@ -217,22 +224,22 @@ fn a_flipped_bit_or_garbage_behind_the_end_is_damage() {
 fn a_file_that_breaks_off_is_no_damage() {
     for content in [b"a\nb\nc".to_vec(), gzip(b"a\nb\nc")] {
         let cut = content.len() - 1;
-        let pieces = Pieces {
+        let pieces = ChunkedReader {
             content: io::Cursor::new(content[..cut].to_vec()),
             piece: 5,
             failure: Some(io::Error::other("gone")),
         };
         let (lines, ended, error) = read_all(Source::from_reader("x", Box::new(pieces), None, None).unwrap());
         assert_eq!(ended, End::Failed);
-        assert_eq!(lines, [Kept::Text(b"a".to_vec()), Kept::Text(b"b".to_vec())]);
+        assert_eq!(lines, [OwnedLine::Text(b"a".to_vec()), OwnedLine::Text(b"b".to_vec())]);
         assert_eq!(error.unwrap().to_string(), "cannot read x after line 2: gone");
     }
 }
 
 #[test]
 fn keys_and_names_are_checked_before_anything_is_read() {
-    let folder = tempfile::tempdir().unwrap();
-    let path = folder.path().join("events.log");
+    let dir = tempfile::tempdir().unwrap();
+    let path = dir.path().join("events.log");
     std::fs::write(&path, "{}\n").unwrap();
     let by_content = Source::open(&path, None).unwrap();
     assert_eq!(by_content.source_key(), Identity::of("events.log", b"{}\n").source_key());
@@ -240,8 +247,8 @@ fn keys_and_names_are_checked_before_anything_is_read() {
     assert_eq!(Source::open(&path, Some("season 4")).unwrap().source_key(), "source:season 4");
     assert!(matches!(Source::open(Path::new("-"), None), Err(SourceError::StdinNeedsName)));
     assert!(matches!(Source::open(&path, Some("")), Err(SourceError::SourceName { bytes: 0, max: 256 })));
-    assert!(matches!(Source::open(&folder.path().join("no"), None), Err(SourceError::Open { .. })));
-    assert!(matches!(Source::open(folder.path(), None), Err(SourceError::Read { line_last: 0, .. })));
+    assert!(matches!(Source::open(&dir.path().join("no"), None), Err(SourceError::Open { .. })));
+    assert!(matches!(Source::open(dir.path(), None), Err(SourceError::Read { line_last: 0, .. })));
 }
 
 #[test]

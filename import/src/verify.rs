@@ -21,7 +21,7 @@ use zstd::{stream::read::Decoder, zstd_safe};
 use crate::compression::{Compression, READ_BYTES};
 
 /// Bytes of text that are decoded at once. What zstd has of them when it meets a bad block is lost with that block.
-const ROOM_BYTES: usize = 64 << 10;
+const DECODE_BUFFER_BYTES: usize = 64 << 10;
 
 /// Longest header of a zstd frame (RFC 8878, 3.1.1.1).
 const FRAME_HEADER_BYTES_MAX: u64 = 18;
@@ -34,7 +34,7 @@ const ZSTD_CHECKSUM_WRONG: usize = 22_usize.wrapping_neg();
 
 /// A damage that was found by decoding a file to its end.
 #[derive(Debug)]
-pub(super) struct Damage {
+pub(super) struct Corruption {
     /// Bytes of text before it that are as they were written.
     pub(super) sure_bytes: u64,
     /// What the decompressor said.
@@ -45,11 +45,11 @@ pub(super) struct Damage {
 ///
 /// # Errors
 /// What the system said when the file could not be read.
-pub(super) fn find_damage<R: Read + Seek>(file: R) -> io::Result<Option<Damage>> {
+pub(super) fn find_corruption<R: Read + Seek>(file: R) -> io::Result<Option<Corruption>> {
     let mut packed = BufReader::with_capacity(READ_BYTES, file);
     let compression = Compression::of(packed.fill_buf()?);
-    let mut room = vec![0; ROOM_BYTES];
-    let mut whole_bytes = 0;
+    let mut room = vec![0; DECODE_BUFFER_BYTES];
+    let mut valid_bytes = 0;
     while compression != Compression::Plain && !packed.fill_buf()?.is_empty() {
         let start = packed.stream_position()?;
         let (bytes, ended) = match compression {
@@ -57,7 +57,7 @@ pub(super) fn find_damage<R: Read + Seek>(file: R) -> io::Result<Option<Damage>>
             Compression::Gzip | Compression::Plain => decode(GzDecoder::new(&mut packed), &mut room),
         };
         let Err(error) = ended else {
-            whole_bytes += bytes;
+            valid_bytes += bytes;
             continue;
         };
         if error.raw_os_error().is_some() {
@@ -68,8 +68,8 @@ pub(super) fn find_damage<R: Read + Seek>(file: R) -> io::Result<Option<Damage>>
             Compression::Zstd => is_of_a_block(&error, bytes, frame_length(&mut packed, start)?),
             Compression::Gzip | Compression::Plain => false,
         };
-        let sure_bytes = if is_sure { whole_bytes + bytes } else { whole_bytes };
-        return Ok(Some(Damage { sure_bytes, error }));
+        let sure_bytes = if is_sure { valid_bytes + bytes } else { valid_bytes };
+        return Ok(Some(Corruption { sure_bytes, error }));
     }
     Ok(None)
 }

@@ -1,12 +1,15 @@
 //! Tests of [`super`]: no text that a damage changed is sure, and what stands before it is.
 
-use super::*;
-use crate::compression::Decoded;
-use crate::identity::PREFIX_BYTES_MAX;
-use crate::source::{Source, SourceError};
-use flate2::Compression as Level;
-use flate2::write::GzEncoder;
 use std::io::{Cursor, Write};
+
+use flate2::{Compression as Level, write::GzEncoder};
+
+use super::*;
+use crate::{
+    compression::Decoded,
+    identity::PREFIX_BYTES_MAX,
+    source::{Source, SourceError},
+};
 
 /// So many lines with matches and with digits, about 60 bytes each.
 fn lines(count: usize) -> Vec<u8> {
@@ -29,8 +32,8 @@ fn zstd_frame(text: &[u8]) -> Vec<u8> {
     encoder.finish().unwrap()
 }
 
-fn damage(packed: &[u8]) -> Option<Damage> {
-    find_damage(Cursor::new(packed)).unwrap()
+fn damage(packed: &[u8]) -> Option<Corruption> {
+    find_corruption(Cursor::new(packed)).unwrap()
 }
 
 fn flip(packed: &[u8], bit: usize) -> Vec<u8> {
@@ -67,7 +70,7 @@ fn a_wrong_sum_leaves_the_frames_before_it_sure_and_a_cut_all_that_was_decoded()
     let (first, second) = (lines(30_000), lines(40_000));
     for (first_packed, second_packed) in [(gzip(&first), gzip(&second)), (zstd_frame(&first), zstd_frame(&second))] {
         let whole = [&first_packed[..], &second_packed].concat();
-        let within = |found: Option<Damage>| found.expect("a damage").sure_bytes;
+        let within = |found: Option<Corruption>| found.expect("a damage").sure_bytes;
         assert_eq!(within(damage(&flip_unnoticed(&whole, first_packed.len() / 2))), 0);
         let middle = first_packed.len() + second_packed.len() / 2;
         assert_eq!(within(damage(&flip_unnoticed(&whole, middle))), first.len() as u64);
@@ -105,12 +108,12 @@ fn no_flipped_bit_makes_wrong_text_sure() {
 
 #[test]
 fn lines_before_the_damaged_frame_are_given_out_and_nothing_of_a_file_that_is_not_sure_of_its_first_mib() {
-    let folder = tempfile::tempdir().unwrap();
+    let dir = tempfile::tempdir().unwrap();
     let (first, second) = (lines(30_000), lines(40_000));
     assert!(first.len() > PREFIX_BYTES_MAX);
     let (members, frames) = ([gzip(&first), gzip(&second)], [zstd_frame(&first), zstd_frame(&second)]);
     for (name, packed) in [("e.gz", members), ("e.zst", frames)] {
-        let path = folder.path().join(name);
+        let path = dir.path().join(name);
         let [first_packed, second_packed] = &packed;
         let behind = first_packed.len() + second_packed.len() / 2;
         std::fs::write(&path, flip_unnoticed(&packed.concat(), behind)).unwrap();
@@ -126,11 +129,11 @@ fn lines_before_the_damaged_frame_are_given_out_and_nothing_of_a_file_that_is_no
 
         std::fs::write(&path, flip_unnoticed(&packed.concat(), first_packed.len() / 2)).unwrap();
         let error = Source::open(&path, None).err().expect("a damage");
-        assert!(matches!(&error, SourceError::DamagedBeginning { sure_bytes: 0, .. }), "{error}");
+        assert!(matches!(&error, SourceError::CorruptPrefix { sure_bytes: 0, .. }), "{error}");
         let cut = &first_packed[..first_packed.len() / 4];
         std::fs::write(&path, cut).unwrap();
         let error = Source::open(&path, None).err().expect("a damage");
-        assert!(matches!(&error, SourceError::DamagedBeginning { sure_bytes, .. } if *sure_bytes > 0), "{error}");
+        assert!(matches!(&error, SourceError::CorruptPrefix { sure_bytes, .. } if *sure_bytes > 0), "{error}");
         // A name that is given does not depend on the content.
         let mut named = Source::open(&path, Some("season 4")).unwrap();
         assert!(named.next_line().unwrap().is_some());

@@ -19,7 +19,7 @@ use std::{
     time::Duration,
 };
 
-use journal::{FOLDER_VARIABLE, HANG_VARIABLE, JOURNAL_VARIABLE, Kind, Record};
+use journal::{DIR_VARIABLE, HANG_VARIABLE, JOURNAL_VARIABLE, Kind, Record};
 use libc::{iovec, mode_t, off64_t, size_t, ssize_t, syscall};
 
 /// Paths are as long as this at most.
@@ -33,7 +33,7 @@ const HANG_STEP: Duration = Duration::from_millis(5);
 const HANGS_FOR: &str = ".sst";
 
 struct Recorder {
-    folder: PathBuf,
+    dir: PathBuf,
     hang: Option<PathBuf>,
     journal: c_int,
     /// Bytes of the journal.
@@ -42,7 +42,7 @@ struct Recorder {
 
 /// None when the process was not told what to record.
 static RECORDER: LazyLock<Option<Recorder>> = LazyLock::new(|| {
-    let (folder, journal) = (std::env::var_os(FOLDER_VARIABLE)?, std::env::var_os(JOURNAL_VARIABLE)?);
+    let (dir, journal) = (std::env::var_os(DIR_VARIABLE)?, std::env::var_os(JOURNAL_VARIABLE)?);
     let mut path = journal.into_vec();
     path.push(0);
     let flags = libc::O_CREAT | libc::O_APPEND | libc::O_WRONLY | libc::O_CLOEXEC;
@@ -53,7 +53,7 @@ static RECORDER: LazyLock<Option<Recorder>> = LazyLock::new(|| {
     let position = unsafe { syscall(libc::SYS_lseek, journal, 0, libc::SEEK_END) };
     let position = Mutex::new(u64::try_from(position).expect("a file's length"));
     let hang = std::env::var_os(HANG_VARIABLE).map(PathBuf::from);
-    Some(Recorder { folder: folder.into(), hang, journal: journal as c_int, position })
+    Some(Recorder { dir: dir.into(), hang, journal: journal as c_int, position })
 });
 
 impl Recorder {
@@ -71,7 +71,7 @@ impl Recorder {
 
     /// Where in the folder a path is, if it is.
     fn inside(&self, path: &Path) -> Option<String> {
-        Some(path.strip_prefix(&self.folder).ok()?.to_str()?.to_owned())
+        Some(path.strip_prefix(&self.dir).ok()?.to_str()?.to_owned())
     }
 
     fn append(&self, position: &mut u64, kind: Kind, number: u64, path: String, data: Vec<u8>) {
@@ -106,13 +106,13 @@ fn path_of(fd: c_int) -> Option<PathBuf> {
 }
 
 /// An absolute path without `.` and `..`; links are not followed, the folder has none.
-unsafe fn path_at(folder: c_int, path: *const c_char) -> Option<PathBuf> {
+unsafe fn path_at(dir: c_int, path: *const c_char) -> Option<PathBuf> {
     // SAFETY: as the caller of the C function says.
     let path = Path::new(OsStr::from_bytes(unsafe { CStr::from_ptr(path) }.to_bytes()));
-    let start = match (path.is_absolute(), folder) {
+    let start = match (path.is_absolute(), dir) {
         (true, _) => PathBuf::new(),
         (false, libc::AT_FDCWD) => std::env::current_dir().ok()?,
-        (false, folder) => path_of(folder)?,
+        (false, dir) => path_of(dir)?,
     };
     let mut found = PathBuf::from("/");
     for part in start.join(path).components() {
@@ -164,19 +164,19 @@ fn on_names(path: Option<PathBuf>, to: Option<PathBuf>, call: impl Fn() -> c_lon
     done as c_int
 }
 
-unsafe fn open_at(folder: c_int, name: *const c_char, flags: c_int, mode: mode_t) -> c_int {
+unsafe fn open_at(dir: c_int, name: *const c_char, flags: c_int, mode: mode_t) -> c_int {
     // SAFETY: as the caller of the C function says.
-    let call = || unsafe { syscall(libc::SYS_openat, folder, name, flags, mode) };
+    let call = || unsafe { syscall(libc::SYS_openat, dir, name, flags, mode) };
     let changes = flags & (libc::O_CREAT | libc::O_TRUNC) != 0;
     // SAFETY: as above.
-    let path = if changes { unsafe { path_at(folder, name) } } else { None };
+    let path = if changes { unsafe { path_at(dir, name) } } else { None };
     let inside = |recorder: &Recorder| recorder.inside(path.as_ref()?);
     let Some((recorder, path)) = RECORDER.as_ref().and_then(|recorder| Some((recorder, inside(recorder)?))) else {
         return call() as c_int;
     };
     let mut position = recorder.turn();
     // SAFETY: as above.
-    let existed = unsafe { syscall(libc::SYS_faccessat, folder, name, libc::F_OK) } == 0;
+    let existed = unsafe { syscall(libc::SYS_faccessat, dir, name, libc::F_OK) } == 0;
     let opened = call();
     if opened >= 0 {
         match (existed, flags & libc::O_TRUNC != 0) {
@@ -342,7 +342,7 @@ mod c {
         fn mkdir(path: *const c_char, mode: mode_t) -> c_int = mkdirat(libc::AT_FDCWD, path, mode);
         fn mkdirat(at: c_int, path: *const c_char, mode: mode_t) -> c_int = {
             let call = || syscall(libc::SYS_mkdirat, at, path, mode);
-            on_names(path_at(at, path), None, call, Kind::MakeFolder)
+            on_names(path_at(at, path), None, call, Kind::MakeDir)
         };
         // Whoever copies with these falls back to reading and writing.
         fn copy_file_range(_from: c_int, _at: *mut off64_t, _to: c_int, _to_at: *mut off64_t, _count: size_t, _flags: c_uint) -> ssize_t =

@@ -19,12 +19,11 @@ use std::{
 
 use anyhow::{Context, Result, bail};
 use galoo_workload::Rng;
-
-pub use journal::{FOLDER_VARIABLE, HANG_VARIABLE, JOURNAL_VARIABLE, Kind, Record};
+pub use journal::{DIR_VARIABLE, HANG_VARIABLE, JOURNAL_VARIABLE, Kind, Record};
 
 /// By the byte that a record has.
 const KINDS: [Kind; 8] =
-    [Kind::Create, Kind::MakeFolder, Kind::Write, Kind::Resize, Kind::Sync, Kind::Rename, Kind::Link, Kind::Remove];
+    [Kind::Create, Kind::MakeDir, Kind::Write, Kind::Resize, Kind::Sync, Kind::Rename, Kind::Link, Kind::Remove];
 
 /// Takes the first record off; none when it is not there to its end.
 fn decode(bytes: &mut &[u8]) -> Option<Record> {
@@ -100,7 +99,7 @@ impl Journal {
     }
 
     /// The same on a disk that says that files whose paths begin so are synced, and does not sync them.
-    pub fn with_lies_of(&self, path: &str) -> Self {
+    pub fn with_ignored_syncs(&self, path: &str) -> Self {
         let true_ones = |(record, _): &(&Record, &u64)| record.kind != Kind::Sync || !record.path.starts_with(path);
         let kept = self.records.iter().zip(&self.positions).filter(true_ones);
         let (records, mut positions): (Vec<_>, Vec<_>) =
@@ -113,13 +112,13 @@ impl Journal {
     ///
     /// # Errors
     /// When a record does not fit to those before it, or the folder cannot be written.
-    pub fn leave(&self, count: usize, mut loss: Loss, folder: &Path) -> Result<()> {
+    pub fn leave(&self, count: usize, mut loss: Loss, dir: &Path) -> Result<()> {
         let mut disk = Disk::default();
         for (record, position) in self.records[..count].iter().zip(&self.positions) {
             disk.take(record, *position)
                 .with_context(|| format!("record at {position}: {:?} {}", record.kind, record.path))?;
         }
-        disk.write(&mut loss, folder)
+        disk.write(&mut loss, dir)
     }
 }
 
@@ -127,15 +126,15 @@ impl Journal {
 ///
 /// # Errors
 /// When one cannot be read.
-pub fn files(folder: &Path) -> Result<BTreeMap<String, Vec<u8>>> {
-    let (mut found, mut waiting) = (BTreeMap::new(), vec![folder.to_owned()]);
+pub fn files(dir: &Path) -> Result<BTreeMap<String, Vec<u8>>> {
+    let (mut found, mut waiting) = (BTreeMap::new(), vec![dir.to_owned()]);
     while let Some(path) = waiting.pop() {
         for entry in fs::read_dir(&path).with_context(|| format!("the folder {}", path.display()))? {
             let path = entry?.path();
             if path.is_dir() {
                 waiting.push(path);
             } else {
-                let name = path.strip_prefix(folder)?.to_str().context("a name that is UTF-8")?.to_owned();
+                let name = path.strip_prefix(dir)?.to_str().context("a name that is UTF-8")?.to_owned();
                 found.insert(name, fs::read(&path)?);
             }
         }
@@ -149,8 +148,8 @@ type Id = usize;
 const ROOT: Id = 0;
 
 enum Content {
-    File(Vec<(u64, Piece)>),
-    Folder(Vec<(u64, Change)>),
+    File(Vec<(u64, FileChange)>),
+    Directory(Vec<(u64, DirChange)>),
 }
 
 /// A file or a folder, whatever its name.
@@ -161,13 +160,13 @@ struct Node {
     synced: u64,
 }
 
-enum Piece {
+enum FileChange {
     Bytes { offset: usize, bytes: Vec<u8> },
     Length(usize),
 }
 
 #[derive(Clone)]
-enum Change {
+enum DirChange {
     Add {
         name: String,
         node: Id,
@@ -191,14 +190,14 @@ struct Disk {
 
 impl Default for Disk {
     fn default() -> Self {
-        let root = Node { content: Content::Folder(Vec::new()), synced: 0 };
+        let root = Node { content: Content::Directory(Vec::new()), synced: 0 };
         Self { nodes: vec![root], names: BTreeMap::from([(String::new(), ROOT)]) }
     }
 }
 
 fn parent(path: &str) -> (&str, String) {
-    let (folder, name) = path.rsplit_once('/').unwrap_or(("", path));
-    (folder, name.to_owned())
+    let (dir, name) = path.rsplit_once('/').unwrap_or(("", path));
+    (dir, name.to_owned())
 }
 
 impl Disk {
@@ -206,10 +205,10 @@ impl Disk {
         self.names.get(path).copied().with_context(|| format!("there is no {path}"))
     }
 
-    fn change(&mut self, path: &str, position: u64, change: impl FnOnce(String) -> Change) -> Result<()> {
-        let (folder, name) = parent(path);
-        let folder = self.find(folder)?;
-        let Content::Folder(changes) = &mut self.nodes[folder].content else { bail!("{path} is in a file") };
+    fn change(&mut self, path: &str, position: u64, change: impl FnOnce(String) -> DirChange) -> Result<()> {
+        let (dir, name) = parent(path);
+        let dir = self.find(dir)?;
+        let Content::Directory(changes) = &mut self.nodes[dir].content else { bail!("{path} is in a file") };
         changes.push((position, change(name)));
         Ok(())
     }
@@ -218,7 +217,7 @@ impl Disk {
         let node = self.nodes.len();
         self.nodes.push(Node { content, synced: 0 });
         self.names.insert(path.to_owned(), node);
-        self.change(path, position, |name| Change::Add { name, node })
+        self.change(path, position, |name| DirChange::Add { name, node })
     }
 
     fn take(&mut self, record: &Record, position: u64) -> Result<()> {
@@ -227,13 +226,13 @@ impl Disk {
         let number = usize::try_from(record.number)?;
         match record.kind {
             Kind::Create => self.make(path, position, Content::File(Vec::new())),
-            Kind::MakeFolder => self.make(path, position, Content::Folder(Vec::new())),
+            Kind::MakeDir => self.make(path, position, Content::Directory(Vec::new())),
             Kind::Write | Kind::Resize | Kind::Sync if !self.names.contains_key(path) => {
                 // It goes on after its name is gone, and goes with whoever has it open.
                 if path.ends_with(" (deleted)") { Ok(()) } else { bail!("nobody made it") }
             }
-            Kind::Write => self.piece(path, position, Piece::Bytes { offset: number, bytes: record.data.clone() }),
-            Kind::Resize => self.piece(path, position, Piece::Length(number)),
+            Kind::Write => self.piece(path, position, FileChange::Bytes { offset: number, bytes: record.data.clone() }),
+            Kind::Resize => self.piece(path, position, FileChange::Length(number)),
             Kind::Sync => {
                 let node = self.find(path)?;
                 self.nodes[node].synced = self.nodes[node].synced.max(record.number);
@@ -241,8 +240,8 @@ impl Disk {
             }
             Kind::Rename => {
                 let (to, node) = (other()?, self.find(path)?);
-                let (folder, name) = parent(path);
-                let from = (self.find(folder)?, name);
+                let (dir, name) = parent(path);
+                let from = (self.find(dir)?, name);
                 let inside = format!("{path}/");
                 let moved: Vec<_> =
                     self.names.keys().filter(|name| *name == path || name.starts_with(&inside)).cloned().collect();
@@ -250,21 +249,21 @@ impl Disk {
                     let node = self.names.remove(&name).expect("it was just there");
                     self.names.insert(format!("{to}{}", &name[path.len()..]), node);
                 }
-                self.change(&to, position, |name| Change::Move { from, name, node })
+                self.change(&to, position, |name| DirChange::Move { from, name, node })
             }
             Kind::Link => {
                 let (to, node) = (other()?, self.find(path)?);
                 self.names.insert(to.clone(), node);
-                self.change(&to, position, |name| Change::Add { name, node })
+                self.change(&to, position, |name| DirChange::Add { name, node })
             }
             Kind::Remove => {
                 self.names.remove(path).context("there is none")?;
-                self.change(path, position, |name| Change::Remove { name })
+                self.change(path, position, |name| DirChange::Remove { name })
             }
         }
     }
 
-    fn piece(&mut self, path: &str, position: u64, piece: Piece) -> Result<()> {
+    fn piece(&mut self, path: &str, position: u64, piece: FileChange) -> Result<()> {
         let node = self.find(path)?;
         let Content::File(pieces) = &mut self.nodes[node].content else { bail!("{path} is a folder") };
         pieces.push((position, piece));
@@ -272,37 +271,37 @@ impl Disk {
     }
 
     /// Writes what is left of it.
-    fn write(&self, loss: &mut Loss, folder: &Path) -> Result<()> {
+    fn write(&self, loss: &mut Loss, dir: &Path) -> Result<()> {
         let mut changes = Vec::new();
         for (id, node) in self.nodes.iter().enumerate() {
-            if let Content::Folder(all) = &node.content {
+            if let Content::Directory(all) = &node.content {
                 let synced = all.partition_point(|(position, _)| *position < node.synced);
                 let kept = synced + loss.kept(all.len() - synced);
                 changes.extend(all[..kept].iter().map(|(position, change)| (*position, id, change)));
             }
         }
         changes.sort_by_key(|(position, ..)| *position);
-        let mut folders: Vec<BTreeMap<&str, Id>> = self.nodes.iter().map(|_| BTreeMap::new()).collect();
+        let mut dirs: Vec<BTreeMap<&str, Id>> = self.nodes.iter().map(|_| BTreeMap::new()).collect();
         for (_, id, change) in changes {
             match change {
-                Change::Add { name, node } => _ = folders[id].insert(name, *node),
-                Change::Remove { name } => _ = folders[id].remove(name.as_str()),
-                Change::Move { from, name, node } => {
+                DirChange::Add { name, node } => _ = dirs[id].insert(name, *node),
+                DirChange::Remove { name } => _ = dirs[id].remove(name.as_str()),
+                DirChange::Move { from, name, node } => {
                     // Where the old name's own folder never had it, the new one is there by itself.
-                    if folders[from.0].get(from.1.as_str()) == Some(node) {
-                        folders[from.0].remove(from.1.as_str());
+                    if dirs[from.0].get(from.1.as_str()) == Some(node) {
+                        dirs[from.0].remove(from.1.as_str());
                     }
-                    folders[id].insert(name, *node);
+                    dirs[id].insert(name, *node);
                 }
             }
         }
         let mut written: BTreeMap<Id, PathBuf> = BTreeMap::new();
-        let mut waiting = vec![(ROOT, folder.to_owned())];
+        let mut waiting = vec![(ROOT, dir.to_owned())];
         while let Some((id, path)) = waiting.pop() {
             match &self.nodes[id].content {
-                Content::Folder(_) => {
+                Content::Directory(_) => {
                     fs::create_dir_all(&path)?;
-                    waiting.extend(folders[id].iter().map(|(name, node)| (*node, path.join(name))));
+                    waiting.extend(dirs[id].iter().map(|(name, node)| (*node, path.join(name))));
                 }
                 Content::File(pieces) => match written.get(&id) {
                     Some(other) => fs::hard_link(other, &path)?,
@@ -318,7 +317,7 @@ impl Disk {
 }
 
 /// What is left of a file.
-fn content(pieces: &[(u64, Piece)], synced: u64, loss: &mut Loss) -> Vec<u8> {
+fn content(pieces: &[(u64, FileChange)], synced: u64, loss: &mut Loss) -> Vec<u8> {
     let unsynced = pieces.iter().filter(|(position, _)| *position >= synced).count();
     // How many of the unsynced changes each sector has seen: the system writes a sector as it is at some moment.
     let mut seen: HashMap<usize, usize> = HashMap::new();
@@ -328,9 +327,9 @@ fn content(pieces: &[(u64, Piece)], synced: u64, loss: &mut Loss) -> Vec<u8> {
         let is_synced = *position < synced;
         place += usize::from(!is_synced);
         match piece {
-            Piece::Length(length) if is_synced || loss.kept(1) == 1 => content.resize(*length, 0),
-            Piece::Length(_) => {}
-            Piece::Bytes { offset, bytes } => {
+            FileChange::Length(length) if is_synced || loss.kept(1) == 1 => content.resize(*length, 0),
+            FileChange::Length(_) => {}
+            FileChange::Bytes { offset, bytes } => {
                 let end = offset + bytes.len();
                 for sector in offset / SECTOR_BYTES..end.div_ceil(SECTOR_BYTES) {
                     let has_it = is_synced || place <= *seen.entry(sector).or_insert_with(|| loss.kept(unsynced));
@@ -373,9 +372,9 @@ mod tests {
 
     /// The files that are left, with what is in them.
     fn left(journal: &Journal, count: usize, loss: Loss) -> BTreeMap<String, Vec<u8>> {
-        let folder = tempfile::tempdir().expect("a folder");
-        journal.leave(count, loss, folder.path()).expect("leaves something");
-        files(folder.path()).expect("reads")
+        let dir = tempfile::tempdir().expect("a folder");
+        journal.leave(count, loss, dir.path()).expect("leaves something");
+        files(dir.path()).expect("reads")
     }
 
     fn of(files: &[(&str, &[u8])]) -> BTreeMap<String, Vec<u8>> {
@@ -403,7 +402,7 @@ mod tests {
     #[test]
     fn names_change_with_their_folder() {
         let journal = journal(&[
-            (Kind::MakeFolder, "d", 0, b""),
+            (Kind::MakeDir, "d", 0, b""),
             (Kind::Create, "d/new", 0, b""),
             (Kind::Write, "d/new", 0, b"x"),
             (Kind::Sync, "d/new", 3, b""),

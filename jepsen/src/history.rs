@@ -67,7 +67,7 @@ pub struct Counter {
 
 /// What was certain when an operation began: the counter was at least so high.
 #[derive(Clone, Copy, Debug)]
-pub struct Begun(u64);
+pub struct LowerBound(u64);
 
 impl Counter {
     /// The counter is at least so high: a client was told it, or so many increments are acknowledged.
@@ -84,18 +84,18 @@ impl Counter {
     }
 
     /// An increment is sent.
-    pub fn increment(&mut self) -> Begun {
+    pub fn increment(&mut self) -> LowerBound {
         self.sent += 1;
-        Begun(self.floor())
+        LowerBound(self.floor())
     }
 
     /// A read is sent.
-    pub fn read(&self) -> Begun {
-        Begun(self.floor())
+    pub fn read(&self) -> LowerBound {
+        LowerBound(self.floor())
     }
 
     /// An increment was acknowledged with the counter's new value.
-    pub fn incremented(&mut self, begun: Begun, value: u64) {
+    pub fn incremented(&mut self, begun: LowerBound, value: u64) {
         if value <= begun.0 {
             self.wrong.push(format!("an increment returned {value} after {} was known", begun.0));
         }
@@ -109,7 +109,7 @@ impl Counter {
     }
 
     /// A linearizable read was answered.
-    pub fn was_read(&mut self, begun: Begun, value: u64) {
+    pub fn was_read(&mut self, begun: LowerBound, value: u64) {
         if value < begun.0 {
             self.wrong.push(format!("a read returned {value} after {} was known", begun.0));
         }

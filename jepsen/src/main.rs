@@ -161,7 +161,7 @@ fn main() -> ExitCode {
     match Command::parse() {
         Command::Sim(args) => sim(&args),
         Command::List => {
-            SCENARIOS.iter().for_each(|scenario| println!("--scenario {:<4} {}", scenario.name, scenario.scar));
+            SCENARIOS.iter().for_each(|scenario| println!("--scenario {:<4} {}", scenario.name, scenario.known_bug));
             Bug::value_variants().iter().for_each(|bug| println!("--bug {}", bug_name(*bug)));
             ExitCode::SUCCESS
         }

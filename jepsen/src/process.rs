@@ -26,11 +26,11 @@ pub fn binary() -> Result<PathBuf> {
 }
 
 /// Starts `count` nodes in a folder with a configuration file of this text, and makes a cluster of them.
-pub async fn start(folder: &Path, count: usize, config: &str) -> Result<Cluster> {
-    let file = folder.join("galoo.toml");
+pub async fn start(dir: &Path, count: usize, config: &str) -> Result<Cluster> {
+    let file = dir.join("galoo.toml");
     std::fs::write(&file, config)?;
     let file = file.to_str().context("a folder whose name is UTF-8")?;
-    let mut cluster = Cluster::new(Galoo::new(binary()?), folder, count)?.with_arguments(&["--config", file]);
+    let mut cluster = Cluster::new(Galoo::new(binary()?), dir, count)?.with_arguments(&["--config", file]);
     cluster.form().await?;
     Ok(cluster)
 }

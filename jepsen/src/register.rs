@@ -88,7 +88,7 @@ pub enum Verdict {
 pub const OPEN_MAX: u32 = u128::BITS;
 
 /// An answer, and the calls that were under way when it came, each with its bit.
-struct Moment {
+struct Completion {
     call: usize,
     bit: u128,
     open: Vec<(usize, u128)>,
@@ -96,7 +96,7 @@ struct Moment {
 
 /// Where a search goes on: so many answers are explained, by these calls of those under way, and this is there.
 #[derive(Clone, Copy, PartialEq, Eq, Hash)]
-struct Way {
+struct SearchState {
     moment: usize,
     done: u128,
     value: Value,
@@ -105,11 +105,11 @@ struct Way {
 /// Looks for an order of the calls of a register that is absent at first, in so many steps at most.
 pub fn check(calls: &[Call], steps_max: usize) -> Verdict {
     let Some(moments) = moments(calls) else { return Verdict::Undecided };
-    let mut ways = vec![Way { moment: 0, done: 0, value: None }];
+    let mut ways = vec![SearchState { moment: 0, done: 0, value: None }];
     let (mut known, mut furthest) = (HashSet::new(), 0);
     while let Some(way) = ways.pop() {
-        let Way { moment, done, value } = way;
-        let Some(Moment { call, bit, open }) = moments.get(moment) else { return Verdict::Linearizable };
+        let SearchState { moment, done, value } = way;
+        let Some(Completion { call, bit, open }) = moments.get(moment) else { return Verdict::Linearizable };
         if known.len() == steps_max {
             return Verdict::Undecided;
         }
@@ -118,12 +118,12 @@ pub fn check(calls: &[Call], steps_max: usize) -> Verdict {
         }
         furthest = furthest.max(moment);
         if done & bit != 0 {
-            ways.push(Way { moment: moment + 1, done: done & !bit, value });
+            ways.push(SearchState { moment: moment + 1, done: done & !bit, value });
             continue;
         }
         let rest = open.iter().filter(|(_, bit)| done & bit == 0);
         let fits = |(call, bit): &(usize, u128)| {
-            calls[*call].access.take(value).map(|value| Way { moment, done: done | bit, value })
+            calls[*call].access.take(value).map(|value| SearchState { moment, done: done | bit, value })
         };
         // What only reads, and fits here, need not wait for another place.
         if let Some(read) = rest.clone().filter(|(call, _)| calls[*call].access.only_reads()).find_map(fits) {
@@ -137,7 +137,7 @@ pub fn check(calls: &[Call], steps_max: usize) -> Verdict {
 }
 
 /// The answers in order; `None` when too many calls are under way at once.
-fn moments(calls: &[Call]) -> Option<Vec<Moment>> {
+fn moments(calls: &[Call]) -> Option<Vec<Completion>> {
     let begins = calls.iter().enumerate().map(|(call, Call { began, .. })| (*began, call, true));
     let ends = calls.iter().enumerate().filter_map(|(call, Call { ended, .. })| Some(((*ended)?, call, false)));
     let mut times: Vec<_> = begins.chain(ends).collect();
@@ -149,7 +149,7 @@ fn moments(calls: &[Call]) -> Option<Vec<Moment>> {
             open.push((call, 1u128.checked_shl(u128::trailing_ones(taken))?));
         } else {
             let place = open.iter().position(|(other, _)| *other == call)?;
-            moments.push(Moment { call, bit: open[place].1, open: open.clone() });
+            moments.push(Completion { call, bit: open[place].1, open: open.clone() });
             open.remove(place);
         }
     }

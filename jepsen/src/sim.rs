@@ -15,18 +15,18 @@
 //! [`Bug`] is put into the simulator's wrappers to prove that the oracle sees it.
 
 mod bug;
-mod chance;
 mod clients;
 mod drive;
 mod log;
-mod lost;
 mod members;
 mod merges;
 mod network;
 mod node;
+mod node_loss;
 mod oracle;
-mod pull;
+mod rng;
 mod scenario;
+mod snapshot_transfer;
 mod splits;
 mod stream;
 
@@ -45,12 +45,12 @@ pub use self::{
     scenario::{SCENARIOS, Scenario},
 };
 use self::{
-    chance::Chance,
     clients::Client,
     network::Network,
     node::{Node, TICK_MS},
     oracle::Oracle,
-    scenario::Recall,
+    rng::SimRng,
+    scenario::ScenarioState,
 };
 
 /// How many nodes there may be, the usual number more often. They are numbered from 1.
@@ -83,7 +83,7 @@ pub struct Report {
     /// Reads that a leader allowed when a majority had answered.
     pub asked: u64,
     /// Times that a group fell asleep.
-    pub sleeps: u64,
+    pub is_hibernating: u64,
     /// Reads that a leader allowed by itself while its group slept.
     pub asleep: u64,
     /// Games that were made.
@@ -117,12 +117,12 @@ impl Report {
     pub fn add(&mut self, other: &Self) {
         let Self { trace: _, acknowledged, reads, leased, asked, games, terms, snapshots, rebuilds, crashes, .. } =
             other;
-        let Self { sleeps, asleep, lost, changes, splits, merges, sprung, undecided, simulated_ms, .. } = other;
+        let Self { is_hibernating, asleep, lost, changes, splits, merges, sprung, undecided, simulated_ms, .. } = other;
         self.acknowledged += acknowledged;
         self.reads += reads;
         self.leased += leased;
         self.asked += asked;
-        self.sleeps += sleeps;
+        self.is_hibernating += is_hibernating;
         self.asleep += asleep;
         self.games += games;
         self.terms += terms;
@@ -146,7 +146,7 @@ impl fmt::Display for Report {
             reads,
             leased,
             asked,
-            sleeps,
+            is_hibernating,
             asleep,
             games,
             terms,
@@ -164,7 +164,7 @@ impl fmt::Display for Report {
         write!(
             f,
             "{games} games, {acknowledged} commands, {reads} reads, {leased} allowed under a lease ({asleep} asleep), {asked} by a majority, \
-             {sleeps} sleeps, {terms} terms, \
+             {is_hibernating} sleeps, {terms} terms, \
              {snapshots} snapshots, {rebuilds} rebuilds, {crashes} crashes, {lost} nodes lost, {changes} changes of members, {splits} splits, {merges} merges, \
              {sprung} traps sprung, {undecided} registers undecided"
         )
@@ -181,14 +181,14 @@ pub struct Violation(pub String);
 pub enum Failure {
     /// The oracle saw it.
     #[error(transparent)]
-    Promise(#[from] Violation),
+    Invariant(#[from] Violation),
     /// The product found it itself.
     #[error("an assertion failed: {0}")]
     Assertion(String),
 }
 
 /// Is told what happens: the virtual time in milliseconds, and what.
-pub type Tell = Arc<dyn Fn(u64, &dyn Debug) + Send + Sync>;
+pub type TraceSink = Arc<dyn Fn(u64, &dyn Debug) + Send + Sync>;
 
 /// What a run is about, beside its seed.
 #[derive(Clone, Default)]
@@ -202,7 +202,7 @@ pub struct Settings {
     /// A trap beside what chance brings.
     pub scenario: Option<&'static Scenario>,
     /// Who listens.
-    pub tell: Option<Tell>,
+    pub tell: Option<TraceSink>,
 }
 
 /// What happens, as it happens: hashed for the comparison of two runs, and counted.
@@ -210,7 +210,7 @@ pub struct Settings {
 struct Trace {
     hash: Xxh3,
     report: Report,
-    tell: Option<Tell>,
+    tell: Option<TraceSink>,
 }
 
 impl Trace {
@@ -223,7 +223,7 @@ impl Trace {
 }
 
 struct World {
-    chance: Chance,
+    rng: SimRng,
     now: u64,
     nodes: Vec<Node>,
     clients: Vec<Client>,
@@ -232,7 +232,7 @@ struct World {
     trace: Trace,
     bug: Bug,
     scenario: Option<&'static Scenario>,
-    recall: Recall,
+    scenario_state: ScenarioState,
     /// What anybody has applied of the meta group.
     heard: u64,
     faults: bool,
@@ -256,23 +256,23 @@ pub fn run(seed: u64, settings: &Settings) -> Result<Report, Failure> {
 
 fn run_unguarded(seed: u64, settings: &Settings) -> Result<Report, Violation> {
     let Settings { bug, clients, calls, scenario, tell } = settings.clone();
-    let mut chance = Chance::new(seed);
+    let mut rng = SimRng::new(seed);
     // No chunk becomes a segment: the folder gets no file.
     let files = SegmentFiles::new(&std::env::temp_dir()).map_err(|error| Violation(format!("no folder: {error}")))?;
     let files = Arc::new(files);
     let losses = scenario.is_some_and(|scenario| scenario.loses_nodes);
-    let count = (*chance.of(&NODES)).max(if losses { LOSING_NODES_MIN } else { 0 });
-    let (some_clients, some_calls) = (*chance.of(&CLIENTS), *chance.of(&CALLS));
-    let nodes = (1..=count).map(|node| Node::new(node, count, chance.next(), files.clone(), bug)).collect();
+    let count = (*rng.of(&NODES)).max(if losses { LOSING_NODES_MIN } else { 0 });
+    let (some_clients, some_calls) = (*rng.of(&CLIENTS), *rng.of(&CALLS));
+    let nodes = (1..=count).map(|node| Node::new(node, count, rng.next(), files.clone(), bug)).collect();
     let (clients, calls) = (clients.unwrap_or(some_clients), calls.unwrap_or(some_calls));
     let players = usize::try_from((clients * calls).next_multiple_of(2)).unwrap_or(usize::MAX).max(PLAYERS_MIN);
     let calls = usize::try_from(calls).unwrap_or(usize::MAX);
     let clients = (0..clients).map(|client| Client::new(client, count, calls)).collect();
-    let network = Network::new(count, &mut chance);
+    let network = Network::new(count, &mut rng);
     let trace = Trace { tell, ..Trace::default() };
-    let hardship = 500 + chance.below(3_500);
+    let hardship = 500 + rng.below(3_500);
     let mut world = World {
-        chance,
+        rng,
         now: 0,
         nodes,
         clients,
@@ -281,7 +281,7 @@ fn run_unguarded(seed: u64, settings: &Settings) -> Result<Report, Violation> {
         trace,
         bug,
         scenario,
-        recall: Recall::default(),
+        scenario_state: ScenarioState::default(),
         heard: 0,
         faults: true,
         hardship,
@@ -300,7 +300,7 @@ impl World {
         self.end_writes()?;
         if self.faults {
             self.make_faults();
-            self.spring()?;
+            self.run_scenario()?;
         }
         self.operate();
         self.deliver()?;
@@ -315,35 +315,35 @@ impl World {
 
     fn make_faults(&mut self) {
         let now = self.now;
-        self.network.weather(now, &mut self.chance);
+        self.network.inject_partitions(now, &mut self.rng);
         for place in 0..self.nodes.len() {
             let node = &mut self.nodes[place];
             if node.is_lost {
                 continue;
             } else if !node.is_up() {
-                if self.chance.one_in(150) && now >= node.disk.full_until {
+                if self.rng.one_in(150) && now >= node.disk.full_until {
                     self.start(place);
                 }
-            } else if self.chance.one_in(self.hardship) {
+            } else if self.rng.one_in(self.hardship) {
                 self.crash(place);
-            } else if self.chance.one_in(self.hardship) {
-                let until = now + self.chance.below(4_000);
+            } else if self.rng.one_in(self.hardship) {
+                let until = now + self.rng.below(4_000);
                 self.trace.note(now, ("pause", place, until));
                 self.nodes[place].pause(until);
-            } else if self.chance.one_in(4 * self.hardship) {
+            } else if self.rng.one_in(4 * self.hardship) {
                 let node = &mut self.nodes[place];
-                let until = if self.chance.one_in(2) { &mut node.disk.slow_until } else { &mut node.disk.full_until };
-                *until = now + self.chance.below(6_000);
+                let until = if self.rng.one_in(2) { &mut node.disk.slow_until } else { &mut node.disk.full_until };
+                *until = now + self.rng.below(6_000);
             }
         }
-        if self.chance.one_in(5 * self.hardship) {
+        if self.rng.one_in(5 * self.hardship) {
             (0..self.nodes.len()).for_each(|place| self.crash(place));
         }
     }
 
     /// Any node's number.
     fn some_node(&mut self) -> u64 {
-        1 + self.chance.below(self.nodes.len() as u64)
+        1 + self.rng.below(self.nodes.len() as u64)
     }
 
     fn crash(&mut self, place: usize) {
@@ -355,7 +355,7 @@ impl World {
     /// Ends all faults and waits until every client has its answer and all replicas hold the same.
     fn heal(&mut self) -> Result<(), Violation> {
         self.faults = false;
-        self.network.calm();
+        self.network.stop_faults();
         for at in 0..self.nodes.len() {
             self.nodes[at].pause(0);
             if !self.nodes[at].is_up() && !self.nodes[at].is_lost {

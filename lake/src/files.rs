@@ -39,31 +39,31 @@ const HELD_BYTES_MAX: usize = 256 << 20;
 const DAY_MICROS: i64 = 86_400_000_000;
 
 /// Writes data files, one for each day at a time.
-pub(crate) struct Files<'a> {
+pub(crate) struct DataFileWriter<'a> {
     table: &'a Table,
     columns: &'a Columns,
     /// How they are cut.
     spec: i32,
     /// By day since 1970.
-    open: BTreeMap<i32, Open>,
+    open: BTreeMap<i32, OpenFile>,
     written: Vec<DataFile>,
     /// URIs of all that were begun.
     begun: &'a mut Vec<String>,
 }
 
-struct Open {
+struct OpenFile {
     uri: String,
     writer: AsyncArrowWriter<BufWriter>,
 }
 
-impl Open {
+impl OpenFile {
     /// Bytes that it holds, about.
     fn held(&self) -> usize {
         self.writer.memory_size() + self.writer.bytes_written().min(PART_BYTES)
     }
 }
 
-impl<'a> Files<'a> {
+impl<'a> DataFileWriter<'a> {
     /// Notes each file that it begins.
     pub(crate) fn new(table: &'a Table, columns: &'a Columns, begun: &'a mut Vec<String>) -> Result<Self> {
         let spec = table.days()?.map_or(0, |spec| spec.spec_id());
@@ -87,7 +87,7 @@ impl<'a> Files<'a> {
             self.write_day(day, &rows.slice(first, count)).await?;
             first += count;
         }
-        while self.open.values().map(Open::held).sum::<usize>() > HELD_BYTES_MAX {
+        while self.open.values().map(OpenFile::held).sum::<usize>() > HELD_BYTES_MAX {
             let largest = self.open.iter().max_by_key(|(_, open)| open.held()).map(|(day, _)| *day);
             self.end(largest.unwrap_or_default()).await?;
         }
@@ -110,7 +110,7 @@ impl<'a> Files<'a> {
         if open.writer.bytes_written() >= FILE_BYTES_MAX { self.end(day).await } else { Ok(()) }
     }
 
-    fn begin(&mut self, day: i32) -> Result<Open> {
+    fn begin(&mut self, day: i32) -> Result<OpenFile> {
         let uri = self.table.uri(&format!("data/{DAY}={}/{}.parquet", Datum::date(day), Uuid::new_v4()));
         let properties = WriterProperties::builder()
             .set_compression(Compression::ZSTD(ZstdLevel::default()))
@@ -121,12 +121,12 @@ impl<'a> Files<'a> {
         self.begun.push(uri.clone());
         let out = BufWriter::with_capacity(self.table.store.clone(), self.table.path(&uri)?, PART_BYTES);
         let writer = AsyncArrowWriter::try_new_with_options(out, self.columns.arrow.clone(), options)?;
-        Ok(Open { uri, writer })
+        Ok(OpenFile { uri, writer })
     }
 
     /// Ends the file of a day.
     async fn end(&mut self, day: i32) -> Result<()> {
-        let Some(Open { uri, mut writer }) = self.open.remove(&day) else { return Ok(()) };
+        let Some(OpenFile { uri, mut writer }) = self.open.remove(&day) else { return Ok(()) };
         let metadata = writer.finish().await?;
         let bytes = writer.bytes_written() as u64;
         self.written.push(self.describe(&metadata, day, uri, bytes)?);
@@ -144,7 +144,7 @@ impl<'a> Files<'a> {
 
     /// Gives up all files that are not whole.
     pub(crate) async fn abandon(&mut self) {
-        for Open { uri, writer } in std::mem::take(&mut self.open).into_values() {
+        for OpenFile { uri, writer } in std::mem::take(&mut self.open).into_values() {
             if let Err(error) = writer.into_inner().abort().await {
                 tracing::debug!(uri, %error, "a file of an Iceberg table is not given up");
             }

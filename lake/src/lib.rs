@@ -25,7 +25,7 @@ use object_store::{ObjectStore, ObjectStoreExt, path::Path};
 use parquet::errors::ParquetError;
 
 pub use crate::columns::PROPERTY;
-use crate::{columns::Columns, files::Files};
+use crate::{columns::Columns, files::DataFileWriter};
 
 /// Days of which rows may come at once. Each has a file that is being written, and each column of that takes some memory.
 pub fn days_at_once(columns: usize) -> usize {
@@ -87,7 +87,7 @@ pub type Result<T> = std::result::Result<T, Error>;
 /// An Iceberg table in a folder.
 pub struct Table {
     store: Arc<dyn ObjectStore>,
-    folder: Path,
+    dir: Path,
     /// The folder as readers name it.
     location: String,
     current: Option<Version>,
@@ -101,8 +101,8 @@ struct Version {
 
 impl Table {
     /// Opens the table of a folder, whose URI is `location`; there may be none yet.
-    pub async fn open(store: Arc<dyn ObjectStore>, folder: Path, location: &str) -> Result<Self> {
-        let mut table = Self { store, folder, location: location.trim_end_matches('/').to_owned(), current: None };
+    pub async fn open(store: Arc<dyn ObjectStore>, dir: Path, location: &str) -> Result<Self> {
+        let mut table = Self { store, dir, location: location.trim_end_matches('/').to_owned(), current: None };
         if let Some(number) = table.newest().await? {
             let text = table.store.get(&table.version_path(number)).await?.bytes().await?;
             let metadata = serde_json::from_slice(&text)?;
@@ -135,7 +135,7 @@ impl Table {
     {
         let columns = Columns::of(self.current.as_ref().map(|current| &current.metadata), schema)?;
         let (mut begun, mut count) = (Vec::new(), 0);
-        let mut files = Files::new(self, &columns, &mut begun)?;
+        let mut files = DataFileWriter::new(self, &columns, &mut begun)?;
         let written = async {
             let mut rows = std::pin::pin!(rows);
             while let Some(batch) = rows.next().await.transpose()? {
@@ -168,7 +168,7 @@ impl Table {
 
     /// The number of the newest version.
     async fn newest(&self) -> Result<Option<u64>> {
-        let names = self.store.list(Some(&self.folder.clone().join("metadata"))).map_ok(|found| found.location);
+        let names = self.store.list(Some(&self.dir.clone().join("metadata"))).map_ok(|found| found.location);
         let names: Vec<Path> = names.try_collect().await?;
         let mut newest = None;
         for path in &names {
@@ -185,14 +185,14 @@ impl Table {
 
     /// Says where readers look which version is the newest one. Whoever comes next does so, too.
     async fn hint(&self, number: u64) {
-        let hint = self.folder.clone().join("metadata").join("version-hint.text");
+        let hint = self.dir.clone().join("metadata").join("version-hint.text");
         if let Err(error) = self.store.put(&hint, number.to_string().into()).await {
             tracing::warn!(%hint, %error, "readers of an Iceberg table may not see its newest version");
         }
     }
 
     fn version_path(&self, number: u64) -> Path {
-        self.folder.clone().join("metadata").join(format!("v{number}.metadata.json"))
+        self.dir.clone().join("metadata").join(format!("v{number}.metadata.json"))
     }
 
     /// The URI of a file, by its place in the folder.
@@ -204,7 +204,7 @@ impl Table {
     fn path(&self, uri: &str) -> Result<Path> {
         let place = bare(uri).strip_prefix(bare(&self.location)).and_then(|place| place.strip_prefix('/'));
         let place = place.ok_or_else(|| Error::Outside(uri.to_owned()))?;
-        Ok(place.split('/').fold(self.folder.clone(), Path::join))
+        Ok(place.split('/').fold(self.dir.clone(), Path::join))
     }
 
     /// Deletes files that nothing names any more. What cannot be deleted stays in nobody's way.
@@ -237,14 +237,14 @@ mod tests {
 
     const DAY_MS: i64 = 86_400_000;
 
-    struct World {
-        folder: tempfile::TempDir,
+    struct Fixture {
+        dir: tempfile::TempDir,
         now_ms: i64,
     }
 
-    impl World {
+    impl Fixture {
         async fn open(&self) -> Table {
-            let store = LocalFileSystem::new_with_prefix(self.folder.path()).expect("a folder");
+            let store = LocalFileSystem::new_with_prefix(self.dir.path()).expect("a folder");
             Table::open(Arc::new(store), Path::from("game/events"), "file:///lake/game/events").await.expect("opens")
         }
 
@@ -289,12 +289,12 @@ mod tests {
 
         /// Files in the folder, of any kind.
         fn on_disk(&self, kind: &str) -> usize {
-            let mut folders = vec![self.folder.path().to_owned()];
+            let mut dirs = vec![self.dir.path().to_owned()];
             let mut found = Vec::new();
-            while let Some(folder) = folders.pop() {
-                for entry in std::fs::read_dir(folder).expect("a folder").map(|entry| entry.expect("an entry").path()) {
+            while let Some(dir) = dirs.pop() {
+                for entry in std::fs::read_dir(dir).expect("a folder").map(|entry| entry.expect("an entry").path()) {
                     match entry.is_dir() {
-                        true => folders.push(entry),
+                        true => dirs.push(entry),
                         false => found.push(entry),
                     }
                 }
@@ -305,7 +305,7 @@ mod tests {
 
     #[tokio::test]
     async fn types_widen_with_all_rows_and_old_files_go_after_days() {
-        let mut world = World { folder: tempfile::tempdir().expect("a folder"), now_ms: 100 * DAY_MS };
+        let mut world = Fixture { dir: tempfile::tempdir().expect("a folder"), now_ms: 100 * DAY_MS };
         assert_eq!(world.add(1..4, Int64Array::from_iter_values(1..4)).await.expect("added"), 3);
         assert_eq!(world.add(3..4, Int64Array::from_iter([None])).await.expect("added"), 1);
         assert_eq!(
@@ -338,7 +338,7 @@ mod tests {
 
     #[tokio::test]
     async fn a_table_that_grows_for_long_stays_small() {
-        let mut world = World { folder: tempfile::tempdir().expect("a folder"), now_ms: 100 * DAY_MS };
+        let mut world = Fixture { dir: tempfile::tempdir().expect("a folder"), now_ms: 100 * DAY_MS };
         for _ in 0..230 {
             world.now_ms += DAY_MS / 12;
             world.add(1..2, Int64Array::from(vec![1])).await.expect("added");
@@ -352,7 +352,7 @@ mod tests {
 
     #[tokio::test]
     async fn one_of_two_who_change_it_at_once_is_refused_and_leaves_nothing() {
-        let mut world = World { folder: tempfile::tempdir().expect("a folder"), now_ms: 100 * DAY_MS };
+        let mut world = Fixture { dir: tempfile::tempdir().expect("a folder"), now_ms: 100 * DAY_MS };
         world.add(1..2, Int64Array::from(vec![1])).await.expect("added");
         let mut late = world.open().await;
         world.add(1..2, Int64Array::from(vec![2])).await.expect("added");

@@ -5,11 +5,11 @@ use std::collections::HashSet;
 use iceberg::spec::DataFile;
 use parquet::arrow::arrow_reader::ParquetRecordBatchReaderBuilder;
 
-use crate::{Error, Result, Table, columns::Columns, files::Files};
+use crate::{Error, Result, Table, columns::Columns, files::DataFileWriter};
 
 impl Table {
     /// Writes the rows of such files into others; returns the URIs of those that are replaced.
-    pub(crate) async fn widen(&self, columns: &Columns, files: &mut Files<'_>) -> Result<HashSet<String>> {
+    pub(crate) async fn widen(&self, columns: &Columns, files: &mut DataFileWriter<'_>) -> Result<HashSet<String>> {
         let mut replaced = HashSet::new();
         let Some(name) = columns.widened.values().next().and_then(|id| columns.schema.name_by_field_id(*id)) else {
             return Ok(replaced);

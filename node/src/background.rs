@@ -58,7 +58,7 @@ impl Workers {
         });
         // These two wait for other nodes, so shutdown does not wait for them.
         tokio::spawn(cutover::run(node.clone(), stopped.clone()));
-        tokio::spawn(rejoin::forget_former(node.clone()));
+        tokio::spawn(rejoin::replace_former_node(node.clone()));
         Self { storage, control }
     }
 

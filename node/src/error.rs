@@ -9,7 +9,7 @@ use galoo_proto::{
 };
 use tonic::{Status, metadata::MetadataValue};
 
-use crate::{node::WAITING_BYTES_MAX, replication::DriveError, resources::capacity::NoRoom};
+use crate::{node::WAITING_BYTES_MAX, replication::DriverError, resources::capacity::CapacityError};
 
 /// gRPC metadata key of the delay before a rejected call may be retried, in milliseconds.
 const RETRY_AFTER: &str = "galoo-retry-after-ms";
@@ -46,7 +46,7 @@ pub enum NodeError {
     UnknownView(String),
     /// A view would be left without what it reads.
     #[error("{name:?} is read by the view {by:?}: drop that one first")]
-    StillRead {
+    HasDependents {
         /// What was to be dropped.
         name: String,
         /// The view.
@@ -69,7 +69,7 @@ pub enum NodeError {
     UnknownProperty(String),
     /// The node reads all events of a game for somebody already: try again after the delay.
     #[error("the node reads all events of a game already, for one caller at a time; try again in {} ms", .retry_after.as_millis())]
-    Surveying {
+    FullScanInProgress {
         /// When to try again.
         retry_after: Duration,
     },
@@ -81,14 +81,14 @@ pub enum NodeError {
     },
     /// The leader's disk or memory is full: try again when there is room.
     #[error(transparent)]
-    NoRoom(#[from] NoRoom),
+    ResourceExhausted(#[from] CapacityError),
     /// Not done; try again, perhaps elsewhere.
     #[error("{shard}: {reason}")]
     Unavailable {
         /// The shard.
         shard: ShardId,
         /// Why.
-        reason: DriveError,
+        reason: DriverError,
     },
     /// It may or may not be done.
     #[error("{shard}: the outcome is unknown")]
@@ -98,7 +98,7 @@ pub enum NodeError {
     },
     /// A read needs a shard that is on other nodes.
     #[error("{shard} has no replica on {here}")]
-    NotHere {
+    NotLocal {
         /// The shard.
         shard: ShardId,
         /// This node.
@@ -156,20 +156,22 @@ impl NodeError {
             Self::GameExists(_) | Self::RollupExists(_) | Self::TableExists(_) | Self::UserExists(_) => {
                 ErrorKind::AlreadyExists
             }
-            Self::Refused(_) | Self::StillRead { .. } | Self::NotHere { .. } => ErrorKind::FailedPrecondition,
-            Self::NoRoom(NoRoom::Disk(_)) => exhausted(DISK_RETRY_AFTER),
-            Self::NoRoom(NoRoom::Memtables(_) | NoRoom::Stalled(_)) => exhausted(ENGINE_RETRY_AFTER),
-            Self::Busy { retry_after } | Self::Surveying { retry_after } => exhausted(*retry_after),
+            Self::Refused(_) | Self::HasDependents { .. } | Self::NotLocal { .. } => ErrorKind::FailedPrecondition,
+            Self::ResourceExhausted(CapacityError::Disk(_)) => exhausted(DISK_RETRY_AFTER),
+            Self::ResourceExhausted(CapacityError::Memtables(_) | CapacityError::Stalled(_)) => {
+                exhausted(ENGINE_RETRY_AFTER)
+            }
+            Self::Busy { retry_after } | Self::FullScanInProgress { retry_after } => exhausted(*retry_after),
             Self::Unavailable { .. } | Self::Stopping | Self::Storage(Storage::Remote(_)) => ErrorKind::Unavailable,
             Self::OutcomeUnknown { .. } => ErrorKind::OutcomeUnknown,
-            Self::Storage(Storage::HistoryGone { .. } | Storage::TooManyCells { .. }) => ErrorKind::OutOfRange,
+            Self::Storage(Storage::HistoryExpired { .. } | Storage::TooManyCells { .. }) => ErrorKind::OutOfRange,
             Self::Storage(Storage::SnapshotTooOld { .. }) => ErrorKind::Aborted,
             Self::Storage(_) => ErrorKind::DataLoss,
         }
     }
 
     /// Whether it passes by itself: nothing was done, and nothing is wrong.
-    pub fn is_passing(&self) -> bool {
+    pub fn is_transient(&self) -> bool {
         matches!(self, Self::Unavailable { .. })
     }
 }

@@ -12,7 +12,7 @@
 //! | `background` | compaction, rollup materialization, scrubbing and repair |
 //! | `resources` | disk and memory limits |
 //!
-//! To run a node, call [`Door::open`] with a [`Config`], then [`Door::start_node`] and [`Workers::spawn`].
+//! To run a node, call [`NodeHandle::open`] with a [`Config`], then [`NodeHandle::start_node`] and [`Workers::spawn`].
 
 mod background;
 mod catalog;
@@ -32,7 +32,7 @@ pub use self::{
     catalog::rollups::{Verified, rollup_status, tier_of},
     config::Config,
     error::{ErrorKind, NodeError},
-    lifecycle::Door,
+    lifecycle::NodeHandle,
     node::{Node, unix_ms},
-    resources::{capacity::NoRoom, disk::DiskFull, memory::QueryMemory},
+    resources::{capacity::CapacityError, disk::DiskFull, memory::QueryMemory},
 };

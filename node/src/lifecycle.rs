@@ -32,18 +32,17 @@ use tokio::sync::watch;
 use tonic::Status;
 use tracing::{info, warn};
 
-use self::data_dir::{Anew, DataFolder, DataFolderError, Identity};
+pub use self::bootstrap::BootstrapError;
+use self::data_dir::{DataDir, DataDirError, Identity, RejoinMarker};
 use crate::{Node, config::Config};
-
-pub use self::bootstrap::FormError;
 
 /// A peer's stream waits so long for a node that opens its data.
 const ENTER_WAIT: Duration = Duration::from_secs(10);
 
 /// A node's data folder and engine, and the node itself once it runs.
-pub struct Door {
+pub struct NodeHandle {
     config: Config,
-    folder: DataFolder,
+    dir: DataDir,
     engine: Arc<dyn Engine>,
     /// Drawn at each start: tells this process from any other behind the same address.
     instance: u64,
@@ -57,19 +56,19 @@ pub struct Door {
     stopping: watch::Receiver<bool>,
 }
 
-impl Door {
+impl NodeHandle {
     /// Opens the data folder. One that is nobody's yet becomes a cluster of one, unless there are others to join.
     pub fn open(mut config: Config, stopping: watch::Receiver<bool>) -> anyhow::Result<Self> {
-        let folder = DataFolder::open(&config.data_dir)?;
-        if let Some(Anew { node, reason, addrs }) = folder.begin_anew()? {
+        let dir = DataDir::open(&config.data_dir)?;
+        if let Some(RejoinMarker { node, reason, addrs }) = dir.wipe_for_rejoin()? {
             warn!(was = %NodeId(node), reason, "what was stored here is damaged: the node joins its cluster as somebody new");
             config.join = addrs;
         }
-        let known = folder.identity()?;
-        let engine: Arc<dyn Engine> = Arc::new(RocksEngine::open(&folder.join("data"), &config.engine_options())?);
-        let door = Self {
+        let known = dir.identity()?;
+        let engine: Arc<dyn Engine> = Arc::new(RocksEngine::open(&dir.join("data"), &config.engine_options())?);
+        let node_handle = Self {
             config,
-            folder,
+            dir,
             engine,
             instance: rand::random(),
             identity: watch::channel(known).0,
@@ -80,11 +79,11 @@ impl Door {
             serving: watch::channel(false).0,
             stopping,
         };
-        if door.identity().is_none() && door.config.join.is_empty() {
-            door.write_first_records(&[door.config.grpc.to_string()])?;
-            door.write_identity(Identity::alone(new_cluster_id()))?;
+        if node_handle.identity().is_none() && node_handle.config.join.is_empty() {
+            node_handle.write_first_records(&[node_handle.config.grpc.to_string()])?;
+            node_handle.write_identity(Identity::alone(new_cluster_id()))?;
         }
-        Ok(door)
+        Ok(node_handle)
     }
 
     /// How the node was configured.
@@ -93,8 +92,8 @@ impl Door {
     }
 
     /// The locked data folder.
-    pub fn folder(&self) -> &DataFolder {
-        &self.folder
+    pub fn dir(&self) -> &DataDir {
+        &self.dir
     }
 
     /// The engine below everything.
@@ -124,7 +123,7 @@ impl Door {
         }
     }
 
-    /// Waits until the node belongs to a cluster, then starts it. Clients are rejected until [`Door::serve`] is called.
+    /// Waits until the node belongs to a cluster, then starts it. Clients are rejected until [`NodeHandle::serve`] is called.
     ///
     /// A node with peers needs their requests to start, so serve [`crate::transport::peer_service`] first.
     pub async fn start_node(&self) -> anyhow::Result<Arc<Node>> {
@@ -230,7 +229,7 @@ impl Door {
 
     /// Writes whose the node is, durably. Its records are there already: a crash leaves it nobody's, or whole.
     fn write_identity(&self, identity: Identity) -> Result<(), JoinFailure> {
-        self.folder.set_identity(&identity)?;
+        self.dir.set_identity(&identity)?;
         info!(cluster = identity.cluster_id, node = %identity.node(), begun = identity.has_begun(), "is part of a cluster");
         self.identity.send_replace(Some(identity));
         Ok(())
@@ -245,7 +244,7 @@ pub enum JoinFailure {
     Records(#[from] MachineError),
     /// The identity.
     #[error(transparent)]
-    Folder(#[from] DataFolderError),
+    DataDir(#[from] DataDirError),
 }
 
 /// A new cluster's id: 32 hex digits.

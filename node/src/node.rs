@@ -29,7 +29,7 @@ use galoo_proto::{Hlc, Keyspace, NodeId, RollupId, ShardId, TokenRange, limits::
 use galoo_storage::{
     chunk::index::ChunkIndexes,
     engine::Engine,
-    rollup::cache::{Limits, RollupCache},
+    rollup::read::cache::{Limits, RollupCache},
     segment::SegmentFiles,
     shard::keyspace_of_child,
     view::SparseRanges,
@@ -39,14 +39,16 @@ use tracing::{error, warn};
 
 use crate::{
     NodeError, Verified,
-    background::{manual_compaction::Eager, query_limit::QueryLimit, scheduler::Rounds, throttle::Pace},
+    background::{
+        manual_compaction::ManualCompactions, query_limit::QueryLimit, scheduler::ShardScheduler, throttle::Throttle,
+    },
     config::{Config, Memory},
-    lifecycle::{Door, data_dir::Identity},
+    lifecycle::{NodeHandle, data_dir::Identity},
     placement::location,
-    remote_read::{Borrowed, Lent},
-    replication::{Driver, Frozen, OpenShard, Options, Store, transfer},
+    remote_read::{RemoteCache, ServedSnapshots},
+    replication::{Driver, OpenShard, Options, SnapshotRegistry, Store, transfer},
     resources::{
-        capacity::NoRoom,
+        capacity::CapacityError,
         disk,
         disk::{Disk, DiskFull},
         memory::Memtables,
@@ -62,7 +64,7 @@ pub(crate) const RETRY_DELAY: Duration = Duration::from_millis(20);
 /// Bytes of commands that wait to be committed and applied on this node.
 pub(crate) const WAITING_BYTES_MAX: usize = 64 << 20;
 /// Keyspaces that a group takes: one for each of its shards.
-pub(crate) const PLACES: u64 = GROUP_SHARDS_MAX as u64;
+pub(crate) const KEYSPACES_PER_GROUP: u64 = GROUP_SHARDS_MAX as u64;
 /// A node that starts waits so long for a majority of the meta group before it serves what it can.
 const START_WAIT: Duration = Duration::from_secs(10);
 /// How long a caller waits for its share of these bytes before it is refused.
@@ -77,8 +79,8 @@ pub struct Node {
     pub(crate) files: Arc<SegmentFiles>,
     pub(crate) indexes: Arc<ChunkIndexes>,
     pub(crate) sparse: Arc<SparseRanges>,
-    pub(crate) eager: Eager,
-    pub(crate) pace: Arc<Pace>,
+    pub(crate) manual_compactions: ManualCompactions,
+    pub(crate) throttle: Arc<Throttle>,
     pub(crate) query_limit: QueryLimit,
     pub(crate) transport: Arc<Transport>,
     pub(crate) driver: Driver,
@@ -88,9 +90,9 @@ pub struct Node {
     /// The next keyspace that nothing was ever kept in by this process.
     pub(crate) next_place: AtomicU64,
     /// What is read of shards on other nodes.
-    pub(crate) borrowed: Borrowed,
+    pub(crate) remote_cache: RemoteCache,
     /// What other nodes read of shards here.
-    pub(crate) lent: Lent,
+    pub(crate) served: ServedSnapshots,
     /// What reads of rollups leave for the next ones.
     pub(crate) rollup_cache: Arc<RollupCache>,
     /// Who led groups that are not here when they were last asked.
@@ -103,13 +105,13 @@ pub struct Node {
     /// What was found when tables of rollups were last compared with the events, by rollup and tier.
     pub(crate) verified: Mutex<HashMap<(RollupId, usize), Verified>>,
     /// What is stored of each shard, for who asks how things are.
-    pub(crate) stored: Mutex<status::Stored>,
+    pub(crate) stored: Mutex<status::StorageStatsCache>,
     /// Shards that are to be split off and are ready here.
     pub(crate) split_ready: Mutex<HashSet<ShardId>>,
     pub(crate) disk: Disk,
     pub(crate) memtables: Memtables,
     /// What was found damaged of the engine.
-    pub(crate) engine_damage: watch::Sender<Option<String>>,
+    pub(crate) engine_corruption: watch::Sender<Option<String>>,
 }
 
 /// Unix milliseconds of the wall clock; 0 for a clock before 1970.
@@ -121,35 +123,39 @@ impl Node {
     /// Starts what the data folder holds, as a node of the cluster that it belongs to, and enters the door.
     ///
     /// `found` is where other nodes were found, which may have moved since the meta group was told.
-    pub async fn start(door: &Door, identity: Identity, found: Vec<(NodeId, String)>) -> anyhow::Result<Arc<Self>> {
-        let (config, engine) = (door.config().clone(), door.engine().clone());
+    pub async fn start(
+        node_handle: &NodeHandle,
+        identity: Identity,
+        found: Vec<(NodeId, String)>,
+    ) -> anyhow::Result<Arc<Self>> {
+        let (config, engine) = (node_handle.config().clone(), node_handle.engine().clone());
         let disk = Disk::new(&config.data_dir, config.disk_reserve_bytes);
         let memtables = Memtables::new(engine.clone(), config.memory.memtables);
-        let log = Arc::new(SharedLog::open(&door.folder().join("log"), config.log_bytes)?);
+        let log = Arc::new(SharedLog::open(&node_handle.dir().join("log"), config.log_bytes)?);
         let Memory { segment_pages, segment_readers, .. } = config.memory;
-        let files = SegmentFiles::new(&door.folder().join("segments"))?;
+        let files = SegmentFiles::new(&node_handle.dir().join("segments"))?;
         let files = Arc::new(files.with_pages(segment_pages).with_readers(segment_readers));
-        door.folder().sync()?;
+        node_handle.dir().sync()?;
         let records = log.groups()?;
-        let place = |(_, record): &(GroupId, GroupRecord)| record.place;
+        let place = |(_, record): &(GroupId, GroupRecord)| record.keyspace;
         // Shards that were split off have numbers of their own.
         let numbered = records.iter().map(place).filter(|place| *place < keyspace_of_child(ShardId(0)).0);
-        let next_place = AtomicU64::new(numbered.max().unwrap_or(META_KEYSPACE.0) + PLACES);
+        let next_place = AtomicU64::new(numbered.max().unwrap_or(META_KEYSPACE.0) + KEYSPACES_PER_GROUP);
         let meta_place = records.iter().find(|(group, _)| *group == GroupId(META_GROUP)).map(place);
         let meta_keyspace = meta_place.map_or(META_KEYSPACE, Keyspace);
         // Side by side: each takes the longer, the more shards there are.
         let of_meta = engine.clone();
         let opening = tokio::task::spawn_blocking(move || MetaMachine::open(of_meta, meta_keyspace));
-        transfer::remove_strays(&engine, &files, &records)?;
+        transfer::remove_orphans(&engine, &files, &records)?;
         let (machine, meta) = opening.await??;
         let me = identity.node();
         let addr = location::own_addr(&meta.borrow(), me, config.grpc).await;
         let transport = Arc::new(Transport::new(identity.cluster_id.clone(), me, addr));
         transport.set_nodes(location::addrs(&meta.borrow()));
         transport.found(found);
-        let pace = Arc::new(Pace::new(config.background_bytes_per_second));
+        let throttle = Arc::new(Throttle::new(config.background_bytes_per_second));
         let query_limit = QueryLimit::new(config.query_cpu_percent_min, config.write_p99_target);
-        let timing = Timing { seed: rand::random(), life: rand::random(), ..Timing::default() };
+        let timing = Timing { seed: rand::random(), epoch: rand::random(), ..Timing::default() };
         let (moves, to_move) = mpsc::unbounded_channel();
         let store = Store {
             engine: engine.clone(),
@@ -158,9 +164,9 @@ impl Node {
             changes: Arc::default(),
             entries: AtomicU64::new(0),
             applies: Notify::new(),
-            frozen: Frozen::default(),
+            frozen: SnapshotRegistry::default(),
             moves,
-            fellows: Mutex::default(),
+            colocated_shards: Mutex::default(),
         };
         let store = Arc::new(store);
         let options = Options { apply_threads: config.apply_threads, log_bytes: config.log_bytes };
@@ -168,11 +174,11 @@ impl Node {
         // Whoever was admitted is told of the others only, and joins them.
         let is_first = meta.borrow().node(me).is_some();
         let voters = meta.borrow().nodes().map(|node| node.id).filter(|_| is_first).collect();
-        let record = GroupRecord { place: meta_keyspace.0, members: Members::voting(voters), ..Default::default() };
+        let record = GroupRecord { keyspace: meta_keyspace.0, members: Members::voting(voters), ..Default::default() };
         driver.open(GroupId(META_GROUP), Some(record), Machine::Meta(Box::new(machine))).await?;
         let indexes = Arc::new(ChunkIndexes::new(config.memory.chunk_indexes));
         let rollup_cache = Arc::new(RollupCache::new(Limits::of(config.memory.rollups)));
-        let borrowed = Borrowed::new(&door.folder().join("borrowed"), config.memory.remote_rows)?;
+        let remote_cache = RemoteCache::new(&node_handle.dir().join("borrowed"), config.memory.remote_rows)?;
         let node = Arc::new(Self {
             identity,
             config,
@@ -181,8 +187,8 @@ impl Node {
             files,
             indexes,
             sparse: Arc::default(),
-            eager: Eager::default(),
-            pace,
+            manual_compactions: ManualCompactions::default(),
+            throttle,
             query_limit,
             transport,
             driver,
@@ -190,8 +196,8 @@ impl Node {
             router: watch::Sender::default(),
             store,
             next_place,
-            borrowed,
-            lent: Lent::default(),
+            remote_cache,
+            served: ServedSnapshots::default(),
             rollup_cache,
             leaders: Mutex::default(),
             clock: Mutex::default(),
@@ -202,11 +208,11 @@ impl Node {
             split_ready: Mutex::default(),
             disk,
             memtables,
-            engine_damage: watch::Sender::new(None),
+            engine_corruption: watch::Sender::new(None),
         });
         tokio::spawn(node.clone().follow_moves(to_move));
         node.reconcile(false).await?;
-        door.enter(node.clone());
+        node_handle.enter(node.clone());
         // What the meta group has committed may not be applied yet: games should be there when the node says that it
         // is ready. Without a majority the node is there all the same, so that nodes can be started one by one.
         match tokio::time::timeout(START_WAIT, node.barrier(ShardId(META_GROUP))).await {
@@ -217,9 +223,9 @@ impl Node {
             Err(_) => warn!("no majority of the meta group answered within {START_WAIT:?}: serving what can be served"),
         }
         tokio::spawn(node.clone().follow_meta());
-        tokio::spawn(node.clone().tend_members());
-        tokio::spawn(node.clone().tend_splits());
-        tokio::spawn(node.clone().tend_merges());
+        tokio::spawn(node.clone().reconcile_members());
+        tokio::spawn(node.clone().reconcile_splits());
+        tokio::spawn(node.clone().reconcile_merges());
         tokio::spawn(node.clone().split_grown());
         tokio::spawn(node.clone().announce());
         tokio::spawn(node.clone().watch_disk());
@@ -234,12 +240,12 @@ impl Node {
         if let Err(failure) = self.engine.flush() {
             error!(%failure, "the engine could not be flushed; the next start reads more of the log");
         }
-        self.engine.end_work();
+        self.engine.cancel_background_work();
     }
 
     /// Takes note that the engine is damaged; the first finding stays.
-    pub fn found_engine_damage(&self, failure: &dyn std::fmt::Display) {
-        self.engine_damage.send_if_modified(|known| {
+    pub fn report_engine_corruption(&self, failure: &dyn std::fmt::Display) {
+        self.engine_corruption.send_if_modified(|known| {
             let is_new = known.is_none();
             known.get_or_insert_with(|| failure.to_string());
             is_new
@@ -247,8 +253,8 @@ impl Node {
     }
 
     /// What was found damaged of the engine, as it changes.
-    pub fn engine_damage(&self) -> watch::Receiver<Option<String>> {
-        self.engine_damage.subscribe()
+    pub fn engine_corruption(&self) -> watch::Receiver<Option<String>> {
+        self.engine_corruption.subscribe()
     }
 
     /// The meta group's state as it is applied here.
@@ -284,9 +290,9 @@ impl Node {
     }
 
     /// Whether there is room for more than what is stored.
-    pub fn room(&self) -> Result<(), NoRoom> {
-        self.disk.room()?;
-        self.memtables.room()
+    pub fn check_capacity(&self) -> Result<(), CapacityError> {
+        self.disk.check_capacity()?;
+        self.memtables.check_capacity()
     }
 
     /// The engine's memtables.
@@ -300,8 +306,8 @@ impl Node {
     }
 
     /// Whether there is room on the disk for more than what is stored.
-    pub fn disk_room(&self) -> Result<(), DiskFull> {
-        self.disk.room()
+    pub fn disk_capacity(&self) -> Result<(), DiskFull> {
+        self.disk.check_capacity()
     }
 
     /// Bytes that can still be stored.
@@ -310,13 +316,13 @@ impl Node {
     }
 
     /// Shards that somebody asked to compact.
-    pub fn eager(&self) -> &Eager {
-        &self.eager
+    pub fn manual_compactions(&self) -> &ManualCompactions {
+        &self.manual_compactions
     }
 
     /// How work that nobody waits for gives way to callers.
-    pub fn pace(&self) -> &Arc<Pace> {
-        &self.pace
+    pub fn throttle(&self) -> &Arc<Throttle> {
+        &self.throttle
     }
 
     /// Returns the percentage of the node's CPUs that long queries may use together. 100 means no limit.
@@ -361,14 +367,14 @@ impl Node {
     }
 
     async fn watch_disk(self: Arc<Self>) {
-        let mut let_go = Instant::now();
+        let mut last_release = Instant::now();
         loop {
-            tokio::time::sleep(disk::ASK_EVERY).await;
+            tokio::time::sleep(disk::POLL_INTERVAL).await;
             self.disk.ask();
             // Nobody tells of players who were forgotten elsewhere since.
-            if self.disk.room().is_err() || let_go.elapsed() >= self.config.read_age_max {
-                self.borrowed.let_go();
-                let_go = Instant::now();
+            if self.disk.check_capacity().is_err() || last_release.elapsed() >= self.config.read_age_max {
+                self.remote_cache.clear();
+                last_release = Instant::now();
             }
         }
     }
@@ -409,7 +415,7 @@ impl Node {
 
     /// A keyspace that nothing was ever kept in, with as many behind it as a group has shards.
     pub(crate) fn next_place(&self) -> u64 {
-        self.next_place.fetch_add(PLACES, Ordering::Relaxed)
+        self.next_place.fetch_add(KEYSPACES_PER_GROUP, Ordering::Relaxed)
     }
 
     /// The group that a shard is in.
@@ -427,12 +433,12 @@ impl Node {
     }
 
     /// Begins to look at the shards that are open on this node, at each as often as that at most.
-    pub fn rounds(&self, every: Duration) -> Rounds {
-        Rounds::new(self.store.changes.clone(), every)
+    pub fn rounds(&self, every: Duration) -> ShardScheduler {
+        ShardScheduler::new(self.store.changes.clone(), every)
     }
 
     /// The shards that are to be looked at now.
-    pub fn due(&self, rounds: &mut Rounds) -> Vec<(ShardId, Keyspace)> {
+    pub fn due(&self, rounds: &mut ShardScheduler) -> Vec<(ShardId, Keyspace)> {
         let mut due = Vec::new();
         for shard in rounds.take_due(Instant::now()) {
             match self.keyspace(shard) {

@@ -23,12 +23,12 @@ use std::{
     time::{Duration, Instant},
 };
 
-use galoo_cluster::machine::{Answer, Machine};
+use galoo_cluster::machine::{ApplyOutcome, Machine};
 use galoo_consensus::{
     GroupId, Leases,
     log_store::{GroupRecord, shared::SharedLog},
     members::Members,
-    raft_loop::{Grant, Limits, Offer, RaftLoop, Refused, Role, Timing},
+    raft_loop::{Limits, RaftLoop, ReadAuthority, Rejection, Role, SnapshotOffer, Timing},
     wire,
 };
 use galoo_proto::Seq;
@@ -39,21 +39,21 @@ use galoo_storage::{
 use tokio::sync::{OwnedSemaphorePermit, oneshot, watch};
 use tracing::error;
 
-pub use self::snapshots::{Frozen, Move, OpenShard, Store};
+pub use self::snapshots::{OpenShard, SnapshotRegistry, StateEvent, Store};
 use self::{
     apply::{ApplyInput, ApplyWorker},
-    log_latency::LogWrites,
+    log_latency::LogWriteLatency,
     mailbox::{Sender, mailbox},
     raft::{RaftThread, boot_time, count_read},
 };
-use crate::{resources::capacity::NoRoom, transport::Transport};
+use crate::{resources::capacity::CapacityError, transport::Transport};
 
 /// A tick of Raft's clock.
 pub const TICK: Duration = Duration::from_millis(100);
 
 /// Why a proposal or a read was not done.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
-pub enum DriveError {
+pub enum DriverError {
     /// Another node must be asked; 0 when it is not known which.
     #[error("this node does not lead the shard (leader: n{leader})")]
     NotLeader {
@@ -65,25 +65,25 @@ pub enum DriveError {
     NotReady(&'static str),
     /// Not done: the leader has no room.
     #[error("its leader refuses: {0}")]
-    NoRoom(NoRoom),
+    ResourceExhausted(CapacityError),
     /// It may or may not be done.
     #[error("the outcome is unknown")]
     OutcomeUnknown,
 }
 
-impl From<Refused> for DriveError {
-    fn from(refused: Refused) -> Self {
+impl From<Rejection> for DriverError {
+    fn from(refused: Rejection) -> Self {
         match refused {
-            Refused::NotLeader { leader } => Self::NotLeader { leader },
-            Refused::NotReady => Self::NotReady("its leader has committed nothing in its term yet"),
-            Refused::Full => Self::NotReady("too many bytes wait to be committed"),
+            Rejection::NotLeader { leader } => Self::NotLeader { leader },
+            Rejection::NotReady => Self::NotReady("its leader has committed nothing in its term yet"),
+            Rejection::Full => Self::NotReady("too many bytes wait to be committed"),
         }
     }
 }
 
 /// What became of putting one state in the place of another.
 #[derive(Debug)]
-pub enum Relocated {
+pub enum RelocateOutcome {
     /// It is there, or will be after a crash.
     Done,
     /// It cannot be done at this moment.
@@ -92,9 +92,9 @@ pub enum Relocated {
     Never(String),
 }
 
-type Reply<T> = oneshot::Sender<Result<T, DriveError>>;
+type Reply<T> = oneshot::Sender<Result<T, DriverError>>;
 /// Who waits for the commands of an entry, in order; empty where they were not proposed here.
-type Replies = Vec<Option<Reply<Answer>>>;
+type Replies = Vec<Option<Reply<ApplyOutcome>>>;
 type Job = Box<dyn FnOnce(&mut Machine) + Send>;
 
 enum Input {
@@ -114,7 +114,7 @@ enum Input {
     Propose {
         group: GroupId,
         data: Vec<u8>,
-        reply: Reply<Answer>,
+        reply: Reply<ApplyOutcome>,
     },
     Read {
         group: GroupId,
@@ -125,19 +125,19 @@ enum Input {
         messages: Vec<(GroupId, wire::Message)>,
         _permit: OwnedSemaphorePermit,
     },
-    Cut {
+    TruncateLog {
         group: GroupId,
         place: u64,
         persisted: u64,
         entries_min: u64,
     },
     /// A state was frozen for followers; `None` when it could not be.
-    Frozen {
+    SnapshotCreated {
         group: GroupId,
-        offer: Option<Offer>,
+        offer: Option<SnapshotOffer>,
     },
     /// Somebody pulls from what the group offers.
-    Pulled {
+    SnapshotFetched {
         group: GroupId,
     },
     /// A pulled state is durable.
@@ -156,7 +156,7 @@ enum Input {
         reply: oneshot::Sender<(Members, bool)>,
     },
     /// Who shall be the members, while this node leads in a term.
-    Want {
+    SetTargetMembers {
         group: GroupId,
         term: u64,
         members: Members,
@@ -167,7 +167,7 @@ enum Input {
         to: u64,
     },
     /// What is behind an index stays in the log, or may go again.
-    Keep {
+    RetainLog {
         group: GroupId,
         from: Option<u64>,
     },
@@ -176,7 +176,7 @@ enum Input {
         group: GroupId,
         index: u64,
         place: u64,
-        done: oneshot::Sender<Relocated>,
+        done: oneshot::Sender<RelocateOutcome>,
     },
     /// It has.
     Reopen {
@@ -194,14 +194,14 @@ enum Input {
 
 /// What the apply threads tell the Raft thread, which looks when it turns: it need not wake for it.
 #[derive(Default)]
-struct Applied {
+struct ApplyProgress {
     /// Bytes of commands that were handed to apply threads and are not applied yet.
     backlog: AtomicUsize,
     /// How far groups are, as far as the Raft thread has not seen it.
     indexes: Mutex<HashMap<GroupId, u64>>,
 }
 
-impl Applied {
+impl ApplyProgress {
     fn lock(&self) -> std::sync::MutexGuard<'_, HashMap<GroupId, u64>> {
         self.indexes.lock().expect("nobody panics with the indexes in hand")
     }
@@ -232,7 +232,7 @@ pub struct Driver {
     roles: watch::Receiver<Arc<HashMap<GroupId, Role>>>,
     leases: Leases,
     store: Arc<Store>,
-    writes: Arc<LogWrites>,
+    writes: Arc<LogWriteLatency>,
     threads: Arc<std::sync::Mutex<Vec<JoinHandle<()>>>>,
 }
 
@@ -254,14 +254,14 @@ impl Driver {
         let (roles_sender, roles) = watch::channel(Arc::default());
         let mut threads = Vec::new();
         let mut apply = Vec::new();
-        let applied = Arc::new(Applied::default());
+        let applied = Arc::new(ApplyProgress::default());
         for place in 0..options.apply_threads.max(1) {
             let (sender, received) = mailbox();
             let worker = ApplyWorker::new(inputs.clone(), applied.clone(), store.clone(), log.clone());
             threads.push(spawn(format!("apply-{place}"), move || worker.run(received))?);
             apply.push(sender);
         }
-        let (apply, writes): (Arc<[_]>, Arc<LogWrites>) = (apply.into(), Arc::default());
+        let (apply, writes): (Arc<[_]>, Arc<LogWriteLatency>) = (apply.into(), Arc::default());
         let raft_thread = RaftThread {
             raft,
             log,
@@ -298,15 +298,15 @@ impl Driver {
 
     /// Removes a group from this node; its tombstone is durable on return.
     pub async fn destroy(&self, group: GroupId) -> anyhow::Result<()> {
-        self.let_go(group, false).await
+        self.remove_group(group, false).await
     }
 
     /// The same of a group whose shard goes on in another one on this node.
     pub async fn release(&self, group: GroupId) -> anyhow::Result<()> {
-        self.let_go(group, true).await
+        self.remove_group(group, true).await
     }
 
-    async fn let_go(&self, group: GroupId, joined: bool) -> anyhow::Result<()> {
+    async fn remove_group(&self, group: GroupId, joined: bool) -> anyhow::Result<()> {
         let (done, destroyed) = oneshot::channel();
         self.send(Input::Destroy { group, joined, done });
         Ok(destroyed.await??)
@@ -315,48 +315,52 @@ impl Driver {
     /// Replicates a command and returns what applying it answers.
     ///
     /// The command is handed over at once: two calls in a row are proposed in that order, whenever they are awaited.
-    pub fn propose(&self, group: GroupId, data: Vec<u8>) -> impl Future<Output = Result<Answer, DriveError>> + use<> {
+    pub fn propose(
+        &self,
+        group: GroupId,
+        data: Vec<u8>,
+    ) -> impl Future<Output = Result<ApplyOutcome, DriverError>> + use<> {
         let (reply, answer) = oneshot::channel();
-        self.inputs.send_patient(Input::Propose { group, data, reply });
-        async { answer.await.unwrap_or(Err(DriveError::OutcomeUnknown)) }
+        self.inputs.send_without_wake(Input::Propose { group, data, reply });
+        async { answer.await.unwrap_or(Err(DriverError::OutcomeUnknown)) }
     }
 
     /// Returns the index that a linearizable read on any replica must see: at once under a lease.
-    pub async fn read_index(&self, group: GroupId) -> Result<u64, DriveError> {
+    pub async fn read_index(&self, group: GroupId) -> Result<u64, DriverError> {
         if let Some(index) = self.leases.read_index(group, boot_time()) {
-            count_read(Grant::Lease);
+            count_read(ReadAuthority::Lease);
             return Ok(index);
         }
         let (reply, answer) = oneshot::channel();
         self.send(Input::Read { group, reply });
-        answer.await.unwrap_or(Err(DriveError::NotReady("it stopped")))
+        answer.await.unwrap_or(Err(DriverError::NotReady("it stopped")))
     }
 
     /// Returns once the group has applied `index` here.
-    pub async fn applied(&self, group: GroupId, index: u64) -> Result<(), DriveError> {
+    pub async fn applied(&self, group: GroupId, index: u64) -> Result<(), DriverError> {
         let (reply, answer) = oneshot::channel();
         apply_thread(&self.apply, group).send(ApplyInput::Await { group, index, reply });
-        answer.await.unwrap_or(Err(DriveError::NotReady("it is not on this node")))
+        answer.await.unwrap_or(Err(DriverError::NotReady("it is not on this node")))
     }
 
     /// Returns the last sequence number of a shard here, by its own number, as it grows. It ends when the shard leaves this node.
-    pub async fn follow(&self, group: GroupId) -> Result<watch::Receiver<Seq>, DriveError> {
+    pub async fn follow(&self, group: GroupId) -> Result<watch::Receiver<Seq>, DriverError> {
         let (reply, answer) = oneshot::channel();
         apply_thread(&self.apply, self.store.group_of(group)).send(ApplyInput::Follow { group, reply });
-        answer.await.unwrap_or(Err(DriveError::NotReady("it is not on this node")))
+        answer.await.unwrap_or(Err(DriverError::NotReady("it is not on this node")))
     }
 
     /// Takes messages of another node that came together; `permit` is their share of what may wait.
     pub fn step(&self, messages: Vec<(GroupId, wire::Message)>, permit: OwnedSemaphorePermit) {
         let is_patient = messages.iter().all(|(_, message)| wire::is_append(message));
         let input = Input::Step { messages, _permit: permit };
-        if is_patient { self.inputs.send_patient(input) } else { self.inputs.send(input) }
+        if is_patient { self.inputs.send_without_wake(input) } else { self.inputs.send(input) }
     }
 
     /// The frozen state of this name, while the group offers it; it is not given up for being idle.
     pub fn pulled(&self, group: GroupId, name: &[u8]) -> Option<Arc<Export>> {
         let export = self.store.frozen.get(group, name)?;
-        self.send(Input::Pulled { group });
+        self.send(Input::SnapshotFetched { group });
         Some(export)
     }
 
@@ -370,7 +374,7 @@ impl Driver {
         self.send(Input::Abandon { group });
     }
 
-    /// The members of a group, as its log here knows them, and whether they are [settled](RaftLoop::settled_members); none where
+    /// The members of a group, as its log here knows them, and whether they are [settled](RaftLoop::converged_members); none where
     /// it is not open.
     pub async fn members(&self, group: GroupId) -> Option<(Members, bool)> {
         let (reply, answer) = oneshot::channel();
@@ -380,7 +384,7 @@ impl Driver {
 
     /// Has the group's leader, if it is here and leads in this term, work towards these members; see [`RaftLoop::want`].
     pub fn want(&self, group: GroupId, term: u64, members: Members) {
-        self.send(Input::Want { group, term, members });
+        self.send(Input::SetTargetMembers { group, term, members });
     }
 
     /// Has the group's leader, if it is here, hand over to another node's member.
@@ -390,19 +394,19 @@ impl Driver {
 
     /// Keeps what is behind `from` in the group's log, or lets it go again.
     pub fn keep_from(&self, group: GroupId, from: Option<u64>) {
-        self.send(Input::Keep { group, from });
+        self.send(Input::RetainLog { group, from });
     }
 
     /// Puts a state that is durable in a keyspace of its own, with `index` applied, in the place of the one here.
-    pub async fn relocate(&self, group: GroupId, index: u64, place: u64) -> Relocated {
+    pub async fn relocate(&self, group: GroupId, index: u64, place: u64) -> RelocateOutcome {
         let (done, relocated) = oneshot::channel();
         self.send(Input::Relocate { group, index, place, done });
-        relocated.await.unwrap_or(Relocated::Never("the node stops".to_owned()))
+        relocated.await.unwrap_or(RelocateOutcome::Never("the node stops".to_owned()))
     }
 
     /// Lets the group's log go below what survives a crash of the state at a place, while it is the group's, and if so many entries go.
-    pub fn cut(&self, group: GroupId, place: u64, persisted: u64, entries_min: u64) {
-        self.send(Input::Cut { group, place, persisted, entries_min });
+    pub fn truncate_log(&self, group: GroupId, place: u64, persisted: u64, entries_min: u64) {
+        self.send(Input::TruncateLog { group, place, persisted, entries_min });
     }
 
     /// Runs a job on the thread that owns a state machine, once all is written that was handed to it. A shard's has its own number, whatever group it
@@ -464,9 +468,9 @@ fn end_process(what: &'static str, failure: &dyn std::fmt::Display) -> ! {
 }
 
 /// Ends the process when its thread panics.
-struct EndsWithPanic;
+struct AbortOnPanic;
 
-impl Drop for EndsWithPanic {
+impl Drop for AbortOnPanic {
     fn drop(&mut self) {
         if std::thread::panicking() {
             end_process("a thread of the driver panicked", &std::thread::current().name().unwrap_or_default());
@@ -476,19 +480,19 @@ impl Drop for EndsWithPanic {
 
 fn spawn(name: String, body: impl FnOnce() + Send + 'static) -> galoo_consensus::Result<JoinHandle<()>> {
     let spawned = std::thread::Builder::new().name(name).spawn(move || {
-        let _guard = EndsWithPanic;
+        let _guard = AbortOnPanic;
         body();
     });
     spawned.map_err(|error| galoo_consensus::Error::Log(format!("spawn a thread: {error}")))
 }
 
 fn apply_thread(apply: &[Sender<ApplyInput>], group: GroupId) -> &Sender<ApplyInput> {
-    &apply[apply_place(group, apply.len())]
+    &apply[apply_thread_index(group, apply.len())]
 }
 
 /// The thread that applies a group's entries, of so many. Groups of one game are numbered in steps, and any step is spread evenly by the
 /// golden ratio (Knuth, 6.4).
-fn apply_place(group: GroupId, threads: usize) -> usize {
+fn apply_thread_index(group: GroupId, threads: usize) -> usize {
     let part = group.0.wrapping_mul(0x9e37_79b9_7f4a_7c15);
     ((u128::from(part) * threads as u128) >> 64) as usize
 }
@@ -509,7 +513,7 @@ mod tests {
         for (step, threads) in [(1, 2), (2, 2), (16, 2), (16, 3), (15, 4), (1, 8)] {
             let mut groups = BTreeMap::new();
             for group in 0..64 {
-                *groups.entry(apply_place(GroupId(2 + group * step), threads)).or_insert(0) += 1;
+                *groups.entry(apply_thread_index(GroupId(2 + group * step), threads)).or_insert(0) += 1;
             }
             let even = 64 / threads;
             assert!(groups.len() == threads && groups.values().all(|count| count + 4 >= even), "{step}: {groups:?}");

@@ -56,20 +56,20 @@ const ADDR: &str = "galoo-addr";
 
 /// The connections to all other nodes.
 pub struct Transport {
-    stated: Arc<Stated>,
+    stated: Arc<CallerIdentity>,
     peers: RwLock<HashMap<NodeId, Arc<Peer>>>,
     tasks: Mutex<Vec<AbortHandle>>,
     incoming: Arc<Semaphore>,
 }
 
 /// What this node states in every call.
-pub(crate) struct Stated {
+pub(crate) struct CallerIdentity {
     cluster_id: String,
     node: NodeId,
     addr: String,
 }
 
-impl Stated {
+impl CallerIdentity {
     fn caller(&self, to: NodeId) -> Caller {
         let Self { cluster_id, node, addr } = self;
         Caller { cluster_id: cluster_id.clone(), from: node.0, to: to.0, addr: addr.clone() }
@@ -103,7 +103,7 @@ pub fn caller(metadata: &MetadataMap) -> Result<Caller, Status> {
 }
 
 /// Whether a call came from a node that handed it on: it is handed on only once.
-pub fn is_handed_on(metadata: &MetadataMap) -> bool {
+pub fn was_forwarded(metadata: &MetadataMap) -> bool {
     metadata.contains_key(FROM)
 }
 
@@ -130,7 +130,7 @@ pub async fn connect(addr: &str) -> Result<Channel, String> {
 impl Transport {
     /// Speaks as a node of a cluster that is reached at `addr`.
     pub fn new(cluster_id: String, node: NodeId, addr: String) -> Self {
-        let stated = Arc::new(Stated { cluster_id, node, addr });
+        let stated = Arc::new(CallerIdentity { cluster_id, node, addr });
         let incoming = Arc::new(Semaphore::new(INCOMING_BYTES_MAX));
         Self { stated, peers: RwLock::default(), tasks: Mutex::default(), incoming }
     }
@@ -204,7 +204,7 @@ impl Transport {
     pub fn check(&self, caller: &Caller) -> Result<NodeId, Status> {
         let Caller { cluster_id: cluster, from, to, addr } = caller;
         let (from, to) = (NodeId(*from), NodeId(*to));
-        let Stated { cluster_id, node, .. } = &*self.stated;
+        let CallerIdentity { cluster_id, node, .. } = &*self.stated;
         if cluster != cluster_id {
             let refused = format!("{from} is of cluster {cluster}; this is {node} of cluster {cluster_id}");
             return Err(Status::failed_precondition(refused));
@@ -258,7 +258,7 @@ mod tests {
         for (tried, next) in
             [("127.0.0.1:4", "127.0.0.1:3"), ("127.0.0.1:3", "127.0.0.1:4"), ("127.0.0.1:9", "127.0.0.1:4")]
         {
-            here.peer(NodeId(2)).expect("known").try_elsewhere(tried);
+            here.peer(NodeId(2)).expect("known").try_other_address(tried);
             assert_eq!(addr(), next, "after {tried}");
         }
         let refused = |result: Result<NodeId, Status>| result.expect_err("refused").message().to_owned();

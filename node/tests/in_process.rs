@@ -4,7 +4,7 @@ use std::sync::Arc;
 
 use futures::TryStreamExt;
 use galoo_node::{
-    Config, Door, ErrorKind, Workers,
+    Config, ErrorKind, NodeHandle, Workers,
     service::{RequestContext, Service},
 };
 use galoo_proto::{
@@ -18,12 +18,12 @@ use tonic::Code;
 async fn a_node_stores_and_scans_events() {
     let directory = tempfile::tempdir().unwrap();
     let (stop, stopped) = watch::channel(false);
-    let door = Arc::new(Door::open(Config::new(directory.path().into()), stopped.clone()).unwrap());
-    let service = Service::new(door.clone());
-    let node = door.start_node().await.unwrap();
+    let node_handle = Arc::new(NodeHandle::open(Config::new(directory.path().into()), stopped.clone()).unwrap());
+    let service = Service::new(node_handle.clone());
+    let node = node_handle.start_node().await.unwrap();
     let workers = Workers::spawn(&node, &Handle::current(), None, &stopped);
     assert_eq!(service.node().err().map(|status| status.code()), Some(Code::Unavailable));
-    door.serve();
+    node_handle.serve();
 
     let login = |event_time_ms| Event {
         player_id: "ann".into(),

@@ -17,7 +17,7 @@ use datafusion::{
         utils::format_state_name,
     },
 };
-use galoo_storage::rollup::quantiles::Quantiles;
+use galoo_storage::rollup::aggregate::quantiles::Quantiles;
 
 /// The function's name.
 pub(crate) const NAME: &str = "approx_quantile";

@@ -59,7 +59,7 @@ pub trait Cluster: Send + Sync + 'static {
     ///
     /// # Errors
     /// The cut is not kept any more.
-    fn lent(&self, cut: u64, keyspaces: &[Keyspace]) -> galoo_storage::Result<Vec<View>>;
+    fn served(&self, cut: u64, keyspaces: &[Keyspace]) -> galoo_storage::Result<Vec<View>>;
 }
 
 /// Makes the session that plans queries over several nodes, of what all queries of this one share; and what runs parts of others' queries here, each
@@ -77,7 +77,7 @@ pub(crate) fn open(
     let local = Arc::new(worker.to_local_worker_context(here.clone()));
     let route_here = here.clone();
     let mut distributed = SessionStateBuilder::new_from_existing(session.as_ref().clone())
-        .with_distributed_worker_resolver(Here(here))
+        .with_distributed_worker_resolver(LocalResolver(here))
         .with_distributed_channel_resolver(Channels(cluster.clone()))
         .with_distributed_user_codec(ScanCodec(cluster.clone()))
         .with_distributed_scale_up_leaf_node_handler(split)
@@ -139,9 +139,9 @@ fn node_of(url: &Url) -> Option<NodeId> {
 }
 
 /// All tasks are routed by where their shards are: no other node is asked for.
-struct Here(Url);
+struct LocalResolver(Url);
 
-impl WorkerResolver for Here {
+impl WorkerResolver for LocalResolver {
     fn get_urls(&self) -> Result<Vec<Url>> {
         Ok(vec![self.0.clone()])
     }
@@ -162,7 +162,7 @@ impl ChannelResolver for Channels {
 pub(crate) fn parts(shards: &Shards) -> Option<Vec<Arc<[View]>>> {
     let mut parts: Vec<(Option<u64>, Vec<View>)> = vec![(None, Vec::new())];
     for view in shards.views.iter() {
-        let cut = view.elsewhere().map(|elsewhere| elsewhere.cut);
+        let cut = view.remote_location().map(|remote_location| remote_location.cut);
         match parts.iter_mut().find(|(known, _)| *known == cut) {
             Some((_, views)) => views.push(view.clone()),
             None => parts.push((cut, vec![view.clone()])),
@@ -196,8 +196,8 @@ fn route(event: &RouteTasksEvent<'_>, here: &Url) -> Option<Result<RouteTasksEve
         let Some(leaf) = plan.downcast_ref::<DistributedLeafExec>() else { return Ok(TreeNodeRecursion::Continue) };
         let of_part = |variant: &Arc<dyn ExecutionPlan>| {
             let shards = variant.downcast_ref::<TableExec>().and_then(TableExec::shards);
-            let elsewhere = shards.and_then(|shards| shards.views.first()?.elsewhere());
-            elsewhere.map_or_else(|| here.clone(), |elsewhere| url(elsewhere.node))
+            let remote_location = shards.and_then(|shards| shards.views.first()?.remote_location());
+            remote_location.map_or_else(|| here.clone(), |remote_location| url(remote_location.node))
         };
         urls = Some(leaf.variants().iter().map(of_part).collect());
         Ok(TreeNodeRecursion::Stop)

@@ -27,17 +27,18 @@ use galoo_proto::{
 };
 use galoo_storage::{
     properties::ColumnType,
-    rollup::cache::RollupCache,
-    view::{Asked, Catalog, Column, EventFilter, Reads, Source, View},
+    rollup::read::cache::RollupCache,
+    scan::{Column, EventFilter, ReadStats},
+    view::{CancelCheck, Catalog, Source, View},
 };
 use moka::sync::Cache;
 
 use crate::{
     EVENT_COLUMNS, PROPERTY_PREFIX, external,
     game::Rollups,
-    newest,
+    latest_events,
     pushdown::{self, properties},
-    rollup::reading::Reading,
+    rollup::analyze::ExprAnalyzer,
     scan::{self, TableExec},
     stream::Partition,
 };
@@ -164,7 +165,7 @@ impl EventsTable {
 
     /// What shards can test of a filter on properties.
     fn predicates(&self, filter: &Expr) -> Vec<Predicate> {
-        let mut predicates = Reading(self).predicates(filter).unwrap_or_default();
+        let mut predicates = ExprAnalyzer(self).predicates(filter).unwrap_or_default();
         predicates.retain(|predicate| properties::condition(predicate).is_some());
         predicates
     }
@@ -264,17 +265,17 @@ fn column_of(message: &EventsColumn) -> Column {
 }
 
 /// A source of a shard, and which of its events are wanted.
-pub(crate) type Part = (View, Source, Arc<EventFilter>);
+pub(crate) type ScanSource = (View, Source, Arc<EventFilter>);
 
 /// Deals the sources of all shards out to the partitions, the largest first to the one with the fewest rows. What is read of them is
 /// counted.
 fn deal(
     shards: &[View],
     partitions: usize,
-    reads: &Arc<Reads>,
+    reads: &Arc<ReadStats>,
     filter_of: impl Fn(&View) -> Arc<EventFilter>,
-) -> Result<Vec<Vec<Part>>> {
-    let mut parts: Vec<Part> = Vec::new();
+) -> Result<Vec<Vec<ScanSource>>> {
+    let mut parts: Vec<ScanSource> = Vec::new();
     for view in shards {
         let (view, filter) = (view.clone().counting(reads.clone()), filter_of(view));
         let is_wanted = |source: &&Source| {
@@ -285,7 +286,7 @@ fn deal(
         parts.extend(sources.map(|source| (view.clone(), source.clone(), filter.clone())));
     }
     parts.sort_by_key(|(_, source, _)| std::cmp::Reverse(source.rows()));
-    let mut dealt: Vec<(u64, Vec<Part>)> = vec![(0, Vec::new()); partitions.max(1)];
+    let mut dealt: Vec<(u64, Vec<ScanSource>)> = vec![(0, Vec::new()); partitions.max(1)];
     for part in parts {
         if let Some(least) = dealt.iter_mut().min_by_key(|(rows, _)| *rows) {
             least.0 += part.1.rows();
@@ -318,7 +319,7 @@ pub(crate) fn read(
         page_conditions,
         ..EventFilter::default()
     });
-    let reads = Arc::new(Reads::default());
+    let reads = Arc::new(ReadStats::default());
     let filter_of = |view: &View| match scan.seqs.iter().find(|seqs| seqs.shard == view.shard().0) {
         Some(wanted) => {
             let seqs = wanted.after.saturating_add(1)..=wanted.through;
@@ -330,11 +331,11 @@ pub(crate) fn read(
     let rows = dealt.iter().flatten().map(|(_, source, _)| source.rows()).sum();
     let partitions = dealt.into_iter().enumerate().map(|(place, sources)| {
         let (columns, renamed, count) = (columns.clone(), schema.clone(), scan.newest);
-        let open = move |asked: &Asked| -> galoo_storage::Result<_> {
+        let open = move |asked: &CancelCheck| -> galoo_storage::Result<_> {
             let (columns, renamed, mut sources) = (columns.clone(), renamed.clone(), sources.clone());
-            sources.iter_mut().for_each(|(view, ..)| *view = view.clone().asking(asked.clone()));
+            sources.iter_mut().for_each(|(view, ..)| *view = view.clone().with_cancel_check(asked.clone()));
             if let Some(count) = count {
-                newest::narrow(&mut sources, count as usize)?;
+                latest_events::narrow(&mut sources, count as usize)?;
             }
             let batches = sources.into_iter().flat_map(move |(view, source, filter)| {
                 let batches: galoo_storage::view::Batches = match view.source_batches(&source, &columns, &filter) {

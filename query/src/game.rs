@@ -18,11 +18,11 @@ use datafusion::{
 };
 use galoo_proto::{limits::VIEW_PARTS_MAX, meta::ViewDefinition, rollup::Rollup};
 use galoo_storage::{
-    rollup::{cache::RollupCache, succession::Succession},
+    rollup::{definition::versions::RollupVersions, read::cache::RollupCache},
     view::View,
 };
 
-use crate::{Cut, EventsTable, RollupTable, StateTable, events::Layouts, external};
+use crate::{EventsTable, ReadSnapshot, RollupTable, StateTable, events::Layouts, external};
 
 const EVENTS: &str = "events";
 const STATE: &str = "state";
@@ -36,7 +36,7 @@ pub(crate) const OWN_TABLES: [&str; 4] = [EVENTS, STATE, STATE_VERSIONS, PLAYERS
 #[derive(Default)]
 pub(crate) struct Rollups {
     shards: Arc<[View]>,
-    known: OnceLock<Vec<Succession>>,
+    known: OnceLock<Vec<RollupVersions>>,
 }
 
 impl Rollups {
@@ -44,11 +44,11 @@ impl Rollups {
         Arc::new(Self { shards, known: OnceLock::new() })
     }
 
-    pub(crate) fn all(&self) -> Result<&[Succession]> {
+    pub(crate) fn all(&self) -> Result<&[RollupVersions]> {
         if let Some(known) = self.known.get() {
             return Ok(known);
         }
-        let read = Succession::all(&self.shards).map_err(external)?;
+        let read = RollupVersions::all(&self.shards).map_err(external)?;
         Ok(self.known.get_or_init(|| read))
     }
 }
@@ -57,7 +57,7 @@ impl Rollups {
 #[derive(Clone)]
 pub(crate) struct GameTables {
     pub(crate) game: Arc<str>,
-    pub(crate) cut: Cut,
+    pub(crate) cut: ReadSnapshot,
     pub(crate) rollups: Arc<Rollups>,
     /// A session without a catalog, of which others are made.
     pub(crate) session: Arc<SessionState>,
@@ -102,8 +102,8 @@ impl GameTables {
     }
 
     /// The rollup that has a table, and which of its tiers that is.
-    fn find_tier(&self, name: &str) -> Result<Option<(Succession, usize)>> {
-        Succession::of_table(&self.cut.shards, name).map_err(external)
+    fn find_tier(&self, name: &str) -> Result<Option<(RollupVersions, usize)>> {
+        RollupVersions::of_table(&self.cut.shards, name).map_err(external)
     }
 
     /// DataFusion's lists cannot fail, and leave out a rollup that cannot be read: who names it hears why.
@@ -171,12 +171,12 @@ mod tests {
     };
     use prost::Message;
 
-    use crate::world::{KEYSPACE, World, event};
+    use crate::fixture::{Fixture, KEYSPACE, event};
 
     /// Names that the store uses, and what would collide with how they are written.
     #[tokio::test]
     async fn every_property_has_a_column_of_its_own() {
-        let mut world = World::empty();
+        let mut world = Fixture::empty();
         let properties =
             r#"{"seq":7,"prop.seq":8,"prop.prop.seq":9,"prop.x":1,"x":2,"player_id":"other","properties":true}"#;
         world.append(vec![event("ann", 5, "login", properties), event("bob", 6, "login", "{}")]);
@@ -201,7 +201,7 @@ mod tests {
 
     #[tokio::test]
     async fn every_cell_has_a_column_of_its_own() {
-        let mut world = World::empty();
+        let mut world = Fixture::empty();
         world.put("ann", &[("f", "b", 1), ("g", "b", 2), ("h", "f:b", 3), ("f", "player_id", 4), ("f", "gold", 5)]);
         let rows = world.rows(r#"SELECT player_id, "f:b", "g:b", "h:f:b", "f:player_id", gold FROM players"#).await;
         assert_eq!(rows[0].split('|').map(str::trim).collect::<Vec<_>>(), ["", "ann", "1", "2", "3", "4", "5", ""]);
@@ -210,7 +210,7 @@ mod tests {
 
     #[tokio::test]
     async fn a_cell_shows_the_versions_that_its_family_keeps() {
-        let mut world = World::empty();
+        let mut world = Fixture::empty();
         let family = FamilyDefinition { name: "s".into(), versions_max: 3, revision: 1, ..Default::default() };
         world.apply(Body::DefineFamily(family));
         (1..=5).for_each(|gold| world.put("ann", &[("s", "gold", gold)]));
@@ -222,7 +222,7 @@ mod tests {
 
     #[tokio::test]
     async fn a_rollup_that_cannot_be_read_hides_no_other() {
-        let mut world = World::new();
+        let mut world = Fixture::new();
         let select = "SELECT time_bucket('1 week', event_time) AS week, count(*) AS n FROM events GROUP BY 1";
         world.define(1, "broken", select).await.expect("defined");
         world.define(2, "whole", select).await.expect("defined");
@@ -240,7 +240,7 @@ mod tests {
     /// A row that does not decode is in the way of whoever reads it, and of nobody else.
     #[tokio::test]
     async fn state_of_some_players_is_read_without_the_others() {
-        let mut world = World::empty();
+        let mut world = Fixture::empty();
         for player in ["ann", "bob", "cid"] {
             world.put(player, &[("s", "gold", 5)]);
         }

@@ -23,14 +23,14 @@ use serde_json::value::RawValue;
 
 /// Makes the functions and their operators known.
 pub(crate) fn register(session: &mut dyn FunctionRegistry) -> Result<()> {
-    for gives in [Gives::Json, Gives::Text] {
+    for gives in [ReturnKind::Json, ReturnKind::Text] {
         session.register_udf(Arc::new(function(gives)))?;
     }
-    session.register_expr_planner(Arc::new(Arrows))
+    session.register_expr_planner(Arc::new(ArrowOperatorPlanner))
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
-enum Gives {
+enum ReturnKind {
     Json,
     /// A string without its quotes, and null for JSON's.
     Text,
@@ -38,19 +38,19 @@ enum Gives {
 
 #[derive(Debug, PartialEq, Eq, Hash)]
 struct ExtractPath {
-    gives: Gives,
+    gives: ReturnKind,
     signature: Signature,
 }
 
-fn function(gives: Gives) -> ScalarUDF {
+fn function(gives: ReturnKind) -> ScalarUDF {
     ScalarUDF::new_from_impl(ExtractPath { gives, signature: Signature::user_defined(Volatility::Immutable) })
 }
 
 impl ScalarUDFImpl for ExtractPath {
     fn name(&self) -> &str {
         match self.gives {
-            Gives::Json => "json_extract_path",
-            Gives::Text => "json_extract_path_text",
+            ReturnKind::Json => "json_extract_path",
+            ReturnKind::Text => "json_extract_path_text",
         }
     }
 
@@ -78,8 +78,8 @@ impl ScalarUDFImpl for ExtractPath {
             let mut texts = columns.iter().map(|column| column.is_valid(row).then(|| column.value(row)));
             let json = texts.next()??;
             match (texts.try_fold(json, |json, step| within(json, step?))?, self.gives) {
-                ("null", Gives::Text) => None,
-                (value, Gives::Text) if value.starts_with('"') => serde_json::from_str(value).ok().map(Cow::Owned),
+                ("null", ReturnKind::Text) => None,
+                (value, ReturnKind::Text) if value.starts_with('"') => serde_json::from_str(value).ok().map(Cow::Owned),
                 (value, _) => Some(Cow::Borrowed(value)),
             }
         };
@@ -100,13 +100,13 @@ fn within<'a>(json: &'a str, step: &str) -> Option<&'a str> {
 
 /// Plans the operators as the functions.
 #[derive(Debug)]
-struct Arrows;
+struct ArrowOperatorPlanner;
 
-impl ExprPlanner for Arrows {
+impl ExprPlanner for ArrowOperatorPlanner {
     fn plan_binary_op(&self, expr: RawBinaryExpr, _: &DFSchema) -> Result<PlannerResult<RawBinaryExpr>> {
         let gives = match expr.op {
-            BinaryOperator::Arrow => Gives::Json,
-            BinaryOperator::LongArrow => Gives::Text,
+            BinaryOperator::Arrow => ReturnKind::Json,
+            BinaryOperator::LongArrow => ReturnKind::Text,
             _ => return Ok(PlannerResult::Original(expr)),
         };
         Ok(PlannerResult::Planned(function(gives).call(vec![expr.left, expr.right])))
@@ -115,11 +115,11 @@ impl ExprPlanner for Arrows {
 
 #[cfg(test)]
 mod tests {
-    use crate::world::{World, event};
+    use crate::fixture::{Fixture, event};
 
     #[tokio::test]
     async fn nested_values_are_found_in_chunks_and_segments() {
-        let mut world = World::empty();
+        let mut world = Fixture::empty();
         let nested =
             r#"{"bag":{"items":[{"name":"a\"xe"},{"name":"bow"}],"gold":12345678901234567890123,"pet":null,"n":4}}"#;
         world.append(vec![event("ann", 1, "save", nested), event("bob", 2, "save", r#"{"bag":"lost"}"#)]);

@@ -3,7 +3,7 @@
 //! [`Engine::context`] makes a DataFusion session over views of a game's shards: one consistent cut, taken by the caller after
 //! everything acknowledged was applied. Tables: `events` ([`events`]), `state`, `state_versions` and `players` ([`state`]), and each
 //! [`rollup`], made when they are named ([`game`]). Filters on player, time, type and properties are pushed down to the shards
-//! ([`pushdown`]); DataFusion checks them again. So is a wish for the [`newest`] events. Some queries need no plan ([`direct`]).
+//! ([`pushdown`]); DataFusion checks them again. So is a wish for the [`latest_events`] events. Some queries need no plan ([`fast_path`]).
 //! EXPLAIN says what a [`scan`] reads, and why no rollup answers.
 //!
 //! [`views`] are queries under a name, and [`metrics`] a set of rollups and views that every game team wants. Beside writes, long queries have a
@@ -13,14 +13,16 @@
 //! there ([`distributed`]).
 
 mod approx_quantile;
-mod direct;
 pub mod distributed;
 mod events;
+mod fast_path;
+#[cfg(test)]
+mod fixture;
 mod game;
 mod json;
+mod latest_events;
 mod memory;
 pub mod metrics;
-mod newest;
 mod number_bucket;
 mod pushdown;
 pub mod rollup;
@@ -31,8 +33,6 @@ mod stream;
 mod syntax;
 mod time_bucket;
 pub mod views;
-#[cfg(test)]
-mod world;
 
 use std::{
     num::NonZeroUsize,
@@ -55,16 +55,16 @@ use datafusion::{
 };
 use datafusion_distributed::Worker;
 use galoo_proto::{Hlc, meta::ViewDefinition};
-use galoo_storage::{rollup::cache::RollupCache, view::View};
+use galoo_storage::{rollup::read::cache::RollupCache, view::View};
 use url::Url;
 
-pub use crate::{direct::physical_plan, events::EventsTable, rollup::RollupTable, share::Share, state::StateTable};
 use crate::{
     distributed::Cluster,
     events::Layouts,
     game::{GameTables, Rollups},
-    rollup::answer::{AnswerFromRollups, QuerySettings},
+    rollup::rewrite::{QuerySettings, RollupRewriteRule},
 };
+pub use crate::{events::EventsTable, fast_path::physical_plan, rollup::RollupTable, share::Share, state::StateTable};
 
 /// Names of the columns that the store itself gives to `events`; a property of such a name is the column `prop.NAME`.
 pub const EVENT_COLUMNS: [&str; 6] = ["player_id", "event_time", "event_type", "seq", "ingest_time", "properties"];
@@ -94,15 +94,15 @@ pub struct Options {
 /// Room for what queries sort, join and aggregate beyond their memory.
 #[derive(Clone, Debug)]
 pub struct Spill {
-    folder: PathBuf,
+    dir: PathBuf,
     bytes_max: u64,
 }
 
 impl Spill {
     /// Empties the folder: what an earlier process left there is nobody's. It may be a disk of its own.
-    pub fn new(folder: &Path, bytes_max: u64) -> std::io::Result<Self> {
-        std::fs::create_dir_all(folder)?;
-        for left in std::fs::read_dir(folder)? {
+    pub fn new(dir: &Path, bytes_max: u64) -> std::io::Result<Self> {
+        std::fs::create_dir_all(dir)?;
+        for left in std::fs::read_dir(dir)? {
             let left = left?;
             if left.file_type()?.is_dir() {
                 std::fs::remove_dir_all(left.path())?;
@@ -110,7 +110,7 @@ impl Spill {
                 std::fs::remove_file(left.path())?;
             }
         }
-        Ok(Self { folder: folder.to_owned(), bytes_max })
+        Ok(Self { dir: dir.to_owned(), bytes_max })
     }
 }
 
@@ -122,7 +122,7 @@ impl Default for Options {
 
 /// One cut of a game's shards, and what is read over it.
 #[derive(Clone, Default)]
-pub struct Cut {
+pub struct ReadSnapshot {
     /// The shards; without any there are no tables.
     pub shards: Arc<[View]>,
     /// Queries under a name.
@@ -131,7 +131,7 @@ pub struct Cut {
     pub as_of: Option<Hlc>,
 }
 
-impl Cut {
+impl ReadSnapshot {
     /// The shards alone, as they are.
     pub fn of(shards: &[View]) -> Self {
         Self { shards: shards.into(), ..Self::default() }
@@ -158,8 +158,8 @@ impl Engine {
         let pool = TrackConsumersPool::new(FairSpillPool::new(options.memory_bytes_max), consumers);
         let mut runtime =
             RuntimeEnvBuilder::new().with_memory_pool(Arc::new(pool)).with_max_spill_merge_fan_in(MERGED_FILES_MAX);
-        if let Some(Spill { folder, bytes_max }) = &options.spill {
-            runtime = runtime.with_temp_file_path(folder).with_max_temp_directory_size(*bytes_max);
+        if let Some(Spill { dir, bytes_max }) = &options.spill {
+            runtime = runtime.with_temp_file_path(dir).with_max_temp_directory_size(*bytes_max);
         }
         let runtime = runtime.build_arc()?;
         // No plan reads or writes files, whoever sent it.
@@ -176,8 +176,8 @@ impl Engine {
             .with_option_extension(QuerySettings::default());
         let mut rules = Optimizer::new().rules;
         let constants = rules.iter().position(|rule| rule.name() == "simplify_expressions").unwrap_or_default();
-        rules.insert(constants + 1, Arc::new(AnswerFromRollups));
-        rules.push(Arc::new(newest::ReadNewest));
+        rules.insert(constants + 1, Arc::new(RollupRewriteRule));
+        rules.push(Arc::new(latest_events::LatestEventsRule));
         let session = SessionStateBuilder::new().with_config(config).with_runtime_env(runtime).with_default_features();
         let mut session = session.with_optimizer_rules(rules).build();
         session.register_udf(Arc::new(time_bucket::function()))?;
@@ -223,9 +223,9 @@ impl Engine {
     ///
     /// # Errors
     /// The rollups of other nodes' shards cannot be read.
-    pub fn context(&self, game: &str, cut: Cut) -> Result<SessionContext> {
+    pub fn context(&self, game: &str, cut: ReadSnapshot) -> Result<SessionContext> {
         let rollups = Rollups::of(cut.shards.clone());
-        let is_spread = cut.shards.iter().any(|view| view.elsewhere().is_some());
+        let is_spread = cut.shards.iter().any(|view| view.remote_location().is_some());
         if is_spread {
             // A node that is lost must not look like a game without rollups to who lists its tables.
             rollups.all()?;

@@ -18,7 +18,7 @@ use datafusion::{
 
 /// A part of a pool. What would go beyond it is refused, so that whoever asks spills to disk, or fails.
 #[derive(Debug)]
-struct Part {
+struct QueryMemoryPool {
     of: Arc<dyn MemoryPool>,
     bytes: AtomicUsize,
     bytes_max: usize,
@@ -26,17 +26,17 @@ struct Part {
 
 /// Gives a query a part of the memory, and everything else of the environment.
 pub(crate) fn part_of(all: &RuntimeEnv, bytes_max: usize) -> Arc<RuntimeEnv> {
-    let part = Part { of: all.memory_pool.clone(), bytes: AtomicUsize::new(0), bytes_max };
+    let part = QueryMemoryPool { of: all.memory_pool.clone(), bytes: AtomicUsize::new(0), bytes_max };
     Arc::new(RuntimeEnv { memory_pool: Arc::new(part), ..all.clone() })
 }
 
-impl fmt::Display for Part {
+impl fmt::Display for QueryMemoryPool {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         write!(f, "part({} of at most {} bytes)", self.bytes.load(Ordering::Relaxed), self.bytes_max)
     }
 }
 
-impl MemoryPool for Part {
+impl MemoryPool for QueryMemoryPool {
     fn name(&self) -> &'static str {
         "part"
     }

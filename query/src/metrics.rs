@@ -17,21 +17,21 @@ use crate::{
 #[derive(Clone, Debug, PartialEq)]
 pub enum Statement {
     /// `CREATE GAME METRICS [WITH (option = 'value', ...)]`
-    Create(Vec<Part>),
+    Create(Vec<MetricObject>),
     /// `DROP GAME METRICS`
     Drop,
 }
 
 /// A rollup or a view of the metrics; each reads only those before it.
 #[derive(Clone, Debug, PartialEq)]
-pub enum Part {
+pub enum MetricObject {
     /// A rollup.
     Rollup(NewRollup),
     /// A view.
     View(NewView),
 }
 
-impl Part {
+impl MetricObject {
     /// Its name.
     pub fn name(&self) -> &str {
         match self {
@@ -145,7 +145,7 @@ fn written(name: &str, kind: Kind, value: &str) -> Result<String, DefineError> {
 }
 
 /// The parts that these options make.
-fn parts(values: &BTreeMap<&str, String>) -> Result<Vec<Part>, DefineError> {
+fn parts(values: &BTreeMap<&str, String>) -> Result<Vec<MetricObject>, DefineError> {
     let wanted = PARTS.iter().filter(|(needs, _)| needs.iter().all(|option| values.contains_key(option)));
     let lines = wanted.flat_map(|(_, sql)| sql.lines()).filter(|line| !line.trim_start().starts_with("--"));
     let script = lines.collect::<Vec<_>>().join("\n");
@@ -167,12 +167,12 @@ fn filled(sql: &str, values: &BTreeMap<&str, String>) -> String {
     text + rest
 }
 
-fn part(sql: &str) -> Result<Part, DefineError> {
+fn part(sql: &str) -> Result<MetricObject, DefineError> {
     if let Some(rollup::statement::Statement::Create { rollup, .. }) = rollup::statement::Statement::parse(sql)? {
-        return Ok(Part::Rollup(rollup));
+        return Ok(MetricObject::Rollup(rollup));
     }
     match views::Statement::parse(sql)? {
-        Some(views::Statement::Create { view, .. }) => Ok(Part::View(view)),
+        Some(views::Statement::Create { view, .. }) => Ok(MetricObject::View(view)),
         _ => Err(DefineError::Syntax(format!("{sql} makes no part of the metrics"))),
     }
 }
@@ -203,18 +203,18 @@ mod tests {
     use proptest::prelude::*;
 
     use super::*;
-    use crate::world::{World, event};
+    use crate::fixture::{Fixture, event};
 
     const MINUTE_MS: i64 = 60_000;
     const DAY_MS: i64 = 86_400_000;
 
     /// Makes the metrics of a statement over what the shard holds.
-    async fn with_metrics(world: &mut World, sql: &str) {
+    async fn with_metrics(world: &mut Fixture, sql: &str) {
         let Some(Statement::Create(parts)) = Statement::parse(sql).expect("parses") else { panic!("{sql} makes none") };
         for (id, part) in (1..).zip(parts) {
             match part {
-                Part::Rollup(rollup) => world.create_rollup(id, &rollup).await.expect("a rollup"),
-                Part::View(view) => drop(world.create_view(&view).await.expect("a view")),
+                MetricObject::Rollup(rollup) => world.create_rollup(id, &rollup).await.expect("a rollup"),
+                MetricObject::View(view) => drop(world.create_view(&view).await.expect("a view")),
             }
         }
     }
@@ -226,7 +226,7 @@ mod tests {
     /// Players 0 to 999, of whom player p is active on each (1 + p % 10)th day of thirty.
     #[tokio::test]
     async fn days_and_retention_are_those_of_the_players() {
-        let mut world = World::empty();
+        let mut world = Fixture::empty();
         // A shard to which nothing was written is not open yet.
         world.put("p0", &[("s", "gold", 1)]);
         with_metrics(&mut world, "CREATE GAME METRICS").await;
@@ -251,14 +251,14 @@ mod tests {
             );
             let lapsed = "SELECT count(*), sum(active_days) FROM player_lifetimes WHERE last_event < '1970-01-24'";
             assert_eq!(cells(&world.rows(lapsed).await[0]), ["100", "300"]);
-            world.cover();
+            world.materialize();
         }
     }
 
     /// Player p logs in at minute p, and out an hour later.
     #[tokio::test]
     async fn concurrent_players_are_those_between_login_and_logout() {
-        let mut world = World::empty();
+        let mut world = Fixture::empty();
         let during =
             (0..1000).flat_map(|player| [(player, "in"), (player + 60, "out")].map(|(at, kind)| (player, at, kind)));
         world.append(during.map(|(player, at, kind)| event(&format!("p{player}"), at * MINUTE_MS, kind, "")).collect());
@@ -272,7 +272,7 @@ mod tests {
     /// What is bought, who joins which guild, what is scored, and how far players come.
     #[tokio::test]
     async fn money_levels_scores_and_funnels_are_counted() {
-        let mut world = World::empty();
+        let mut world = Fixture::empty();
         let bought = [
             ("user1.comcast.com", "sabre", 6, 2),
             ("user1.comcast.com", "mirror_shield", 42, 1),
@@ -395,7 +395,7 @@ mod tests {
                 events.push((player, now[player], kinds[kind]));
             }
             let runtime = tokio::runtime::Builder::new_current_thread().build().expect("a runtime");
-            let mut world = World::empty();
+            let mut world = Fixture::empty();
             let of = |(player, minute, kind): &(usize, i64, &str)| event(&format!("p{player}"), minute * MINUTE_MS, kind, "");
             world.append(events.iter().map(of).collect());
             runtime.block_on(with_metrics(&mut world, "CREATE GAME METRICS"));

@@ -11,7 +11,7 @@ use datafusion::{
     common::ScalarValue,
     logical_expr::{BinaryExpr, Expr, Operator, TableProviderFilterPushDown, expr::InList},
 };
-use galoo_storage::view::EventFilter;
+use galoo_storage::scan::EventFilter;
 
 const EVENT_TIME: &str = "event_time";
 

@@ -1,8 +1,8 @@
 //! A rollup as a table: a row a bucket and group, merged over all shards of one cut.
 
-pub(crate) mod answer;
+pub(crate) mod analyze;
 pub mod define;
-pub(crate) mod reading;
+pub(crate) mod rewrite;
 pub mod statement;
 
 use std::{ops::Range, sync::Arc};
@@ -27,14 +27,14 @@ use datafusion::{
 };
 use galoo_storage::{
     rollup::{
-        Aggregate, Definition, Operand, Shown,
-        cache::RollupCache,
-        cell::Value,
-        mark,
-        read::{Edges, Parts, RollupRows, Slice},
-        succession::Succession,
+        Aggregate, Definition, Operand, OutputColumn,
+        aggregate::cell::Value,
+        definition::versions::RollupVersions,
+        maintain::watermark,
+        read::{Edges, Parts, RollupRows, Slice, cache::RollupCache},
     },
-    view::{Asked, Reads, View},
+    scan::ReadStats,
+    view::{CancelCheck, View},
 };
 
 use crate::{pushdown, scan::TableExec, stream::Partition};
@@ -49,7 +49,7 @@ const BATCH_SKETCHES: usize = 128;
 pub struct RollupTable {
     views: Arc<[View]>,
     /// With those whose place it took: they may have buckets that it lacks.
-    rollup: Succession,
+    rollup: RollupVersions,
     tier: usize,
     cache: Arc<RollupCache>,
     schema: SchemaRef,
@@ -82,23 +82,23 @@ fn aggregate_type(aggregate: &Aggregate) -> DataType {
 
 impl RollupTable {
     /// Makes the table of a rollup's tier.
-    pub fn new(views: Arc<[View]>, rollup: Succession, tier: usize, cache: Arc<RollupCache>) -> Self {
+    pub fn new(views: Arc<[View]>, rollup: RollupVersions, tier: usize, cache: Arc<RollupCache>) -> Self {
         let definition = &rollup.newest;
         // Buckets of an earlier one have nothing of what was added.
         let added_from = rollup.earlier.iter().map(|one| one.aggregates.len()).min().unwrap_or(usize::MAX);
-        let field = |(name, shown): &(String, Shown)| match shown {
-            Shown::Bucket => Field::new(name, TIME, false),
-            Shown::Group(place) => {
+        let field = |(name, shown): &(String, OutputColumn)| match shown {
+            OutputColumn::Bucket => Field::new(name, TIME, false),
+            OutputColumn::Group(place) => {
                 let operand = &definition.groups[*place].operand;
                 let nullable = definition.groups_max.is_some() || matches!(operand, Operand::Property { .. });
                 Field::new(name, operand_type(operand), nullable)
             }
-            Shown::Aggregate(place) => {
+            OutputColumn::Aggregate(place) => {
                 let aggregate = &definition.aggregates[*place];
                 let counts = matches!(aggregate, Aggregate::Count(_) | Aggregate::DistinctPlayers);
                 Field::new(name, aggregate_type(aggregate), !counts || *place >= added_from)
             }
-            Shown::IsOther => Field::new(name, DataType::Boolean, false),
+            OutputColumn::IsOther => Field::new(name, DataType::Boolean, false),
         };
         let schema = Arc::new(Schema::new(definition.columns.iter().map(field).collect::<Vec<_>>()));
         Self { views, rollup, tier, cache, schema, is_past: false, time: None }
@@ -118,7 +118,7 @@ impl RollupTable {
     pub(crate) fn with_sketches(self) -> Self {
         let definition = &self.rollup.newest;
         let fields = self.schema.fields().iter().zip(&definition.columns).map(|(field, (name, shown))| match shown {
-            Shown::Aggregate(place) if definition.aggregates[*place].has_sketch() => {
+            OutputColumn::Aggregate(place) if definition.aggregates[*place].has_sketch() => {
                 Field::new(name, DataType::Binary, false).into()
             }
             _ => field.clone(),
@@ -128,16 +128,16 @@ impl RollupTable {
 
     /// By what rows come, ascending and nulls first: bucket and groups. If the player is one of the groups they come by player first, of
     /// which no column shows the order.
-    pub(crate) fn order(&self) -> impl Iterator<Item = Shown> {
+    pub(crate) fn order(&self) -> impl Iterator<Item = OutputColumn> {
         let definition = &self.rollup.newest;
         // Of a bucket, `other` comes last, and its groups are null.
         let groups = if definition.groups_max.is_some() { 0 } else { definition.groups.len() };
         let is_shown = !definition.groups_by_player();
-        std::iter::once(Shown::Bucket).chain((0..groups).map(Shown::Group)).filter(move |_| is_shown)
+        std::iter::once(OutputColumn::Bucket).chain((0..groups).map(OutputColumn::Group)).filter(move |_| is_shown)
     }
 
     /// That order, as far as the columns that are wanted show it.
-    fn ordering(&self, shown: &[Shown], schema: &Schema) -> Option<LexOrdering> {
+    fn ordering(&self, shown: &[OutputColumn], schema: &Schema) -> Option<LexOrdering> {
         let places = self.order().map_while(|wanted| shown.iter().position(|shown| *shown == wanted));
         let options = SortOptions { descending: false, nulls_first: true };
         let column = |place: usize| Arc::new(Column::new(schema.field(place).name(), place));
@@ -148,7 +148,7 @@ impl RollupTable {
     fn behind(&self, aggregates: usize, buckets_ms: &Range<i64>) -> galoo_storage::Result<u64> {
         let stretches = self.rollup.stretches(&self.views, self.tier, aggregates, buckets_ms)?;
         let Some((latest, _)) = stretches.last() else { return Ok(0) };
-        let behind = |view: &View| Ok(view.state().last_seq.saturating_sub(mark::of(view, latest.id)?.seq));
+        let behind = |view: &View| Ok(view.state().last_seq.saturating_sub(watermark::of(view, latest.id)?.seq));
         self.views.iter().map(behind).sum()
     }
 
@@ -164,7 +164,7 @@ impl RollupTable {
     /// Reads some columns of some buckets, and what lies around them; `schema` names the columns.
     pub(crate) fn read(
         &self,
-        shown: Vec<Shown>,
+        shown: Vec<OutputColumn>,
         schema: SchemaRef,
         buckets: Range<i64>,
         edges: Arc<Edges>,
@@ -174,19 +174,19 @@ impl RollupTable {
             return plan_err!("AS OF: the rollup {} has no past; ask events instead", self.rollup.newest.name);
         }
         let ordering = self.ordering(&shown, &schema);
-        let reads = Arc::new(Reads::default());
+        let reads = Arc::new(ReadStats::default());
         let views = self.views.iter().map(|view| view.clone().counting(reads.clone())).collect();
         let (table, wanted) = (Self { views, ..self.clone() }, schema.clone());
         let aggregates = shown.iter().filter_map(|shown| match shown {
-            Shown::Aggregate(place) => Some(*place),
+            OutputColumn::Aggregate(place) => Some(*place),
             _ => None,
         });
         let aggregates: Vec<usize> = aggregates.collect();
         let needed = aggregates.iter().max().map_or(0, |last| last + 1);
         let (of_all, all_buckets) = (self.clone(), buckets.clone());
         let details = move || of_all.details(needed, &all_buckets);
-        let open = move |asked: &Asked| -> galoo_storage::Result<_> {
-            let views: Vec<_> = table.views.iter().map(|view| view.clone().asking(asked.clone())).collect();
+        let open = move |asked: &CancelCheck| -> galoo_storage::Result<_> {
+            let views: Vec<_> = table.views.iter().map(|view| view.clone().with_cancel_check(asked.clone())).collect();
             let mut all = Vec::new();
             for (definition, buckets_ms) in table.rollup.stretches(&views, table.tier, needed, &buckets)? {
                 let known = aggregates.iter().copied().filter(|place| *place < definition.aggregates.len());
@@ -204,12 +204,12 @@ impl RollupTable {
     }
 
     /// What the column of a name shows.
-    pub(crate) fn shown(&self, column: &str) -> Option<Shown> {
+    pub(crate) fn shown(&self, column: &str) -> Option<OutputColumn> {
         self.rollup.newest.columns.iter().find(|(name, _)| name == column).map(|(_, shown)| *shown)
     }
 
     pub(crate) fn bucket_column(&self) -> &str {
-        let shown = self.rollup.newest.columns.iter().find(|(_, shown)| *shown == Shown::Bucket);
+        let shown = self.rollup.newest.columns.iter().find(|(_, shown)| *shown == OutputColumn::Bucket);
         shown.map_or("", |(name, _)| name)
     }
 }
@@ -218,7 +218,7 @@ impl RollupTable {
 struct Batches {
     definition: Arc<Definition>,
     /// The wanted columns.
-    shown: Vec<Shown>,
+    shown: Vec<OutputColumn>,
     schema: SchemaRef,
     rows: RollupRows,
 }
@@ -226,7 +226,7 @@ struct Batches {
 impl Batches {
     fn next_batch(&mut self) -> galoo_storage::Result<Option<RecordBatch>> {
         let mut columns: Vec<_> = self.schema.fields().iter().map(|field| Builder::new(field.data_type())).collect();
-        let needs_groups = self.shown.iter().any(|shown| matches!(shown, Shown::Group(_)));
+        let needs_groups = self.shown.iter().any(|shown| matches!(shown, OutputColumn::Group(_)));
         let mut count = 0;
         let has_sketches = columns.iter().any(|column| matches!(column, Builder::Sketch(_)));
         let rows_max = if has_sketches { BATCH_SKETCHES } else { BATCH_ROWS };
@@ -236,14 +236,14 @@ impl Batches {
             let groups = if needs_groups { row.groups()? } else { Vec::new() };
             for (column, shown) in columns.iter_mut().zip(&self.shown) {
                 match shown {
-                    Shown::Bucket => column.append_int(Some(row.bucket_ms()?)),
-                    Shown::Group(place) => column.append(&groups[*place]),
-                    Shown::IsOther => column.append(&Value::Bool(row.is_other())),
+                    OutputColumn::Bucket => column.append_int(Some(row.bucket_ms()?)),
+                    OutputColumn::Group(place) => column.append(&groups[*place]),
+                    OutputColumn::IsOther => column.append(&Value::Bool(row.is_other())),
                     // It was added later.
-                    Shown::Aggregate(place) if *place >= self.definition.aggregates.len() => {
+                    OutputColumn::Aggregate(place) if *place >= self.definition.aggregates.len() => {
                         column.append(&Value::Null)
                     }
-                    Shown::Aggregate(place) => match column {
+                    OutputColumn::Aggregate(place) => match column {
                         Builder::Sketch(column) => column.append_value(row.sketch(*place)),
                         _ => column.append(&row.value(*place).map_err(galoo_storage::Error::SumTooLarge)?),
                     },
@@ -353,7 +353,7 @@ impl TableProvider for RollupTable {
             Some((buckets_ms, edges)) => (buckets_ms.clone(), edges.clone()),
             None => (pushdown::time_range(filters, self.bucket_column()), Arc::default()),
         };
-        let mut shown: Vec<Shown> = self.rollup.newest.columns.iter().map(|(_, shown)| *shown).collect();
+        let mut shown: Vec<OutputColumn> = self.rollup.newest.columns.iter().map(|(_, shown)| *shown).collect();
         let mut schema = self.schema.clone();
         if let Some(places) = projection {
             shown = places.iter().map(|place| shown[*place]).collect();
@@ -365,21 +365,21 @@ impl TableProvider for RollupTable {
 
 #[cfg(test)]
 mod tests {
-    use galoo_storage::{Error, segment::Step};
+    use galoo_storage::{Error, scan::Step};
 
     use super::*;
-    use crate::world::World;
+    use crate::fixture::Fixture;
 
     /// It ends while it folds what is not covered, and leaves nothing behind that the next one would take for whole.
     #[tokio::test]
     async fn a_read_can_be_cancelled() {
-        let mut world = World::new();
+        let mut world = Fixture::new();
         let select = "SELECT time_bucket('1 week', event_time) AS week, count(*) AS n FROM events GROUP BY 1";
         world.define(1, "r", select).await.expect("defined");
         let (views, cache) = ([world.view()], RollupCache::default());
-        let definition = Succession::all(&views).expect("reads").remove(0).newest;
+        let definition = RollupVersions::all(&views).expect("reads").remove(0).newest;
         let slice = Slice { definition, tier: 0, buckets_ms: i64::MIN..i64::MAX, parts: Parts::ALL };
-        let cancelled = [world.view().asking(Arc::new(|| Step::Cancel))];
+        let cancelled = [world.view().with_cancel_check(Arc::new(|| Step::Cancel))];
         assert!(matches!(RollupRows::open(&cancelled, &slice, &cache), Err(Error::Cancelled)));
         let mut rows = RollupRows::open(&views, &slice, &cache).expect("opens");
         let row = rows.next().expect("reads").expect("a week");

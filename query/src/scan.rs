@@ -25,13 +25,13 @@ use galoo_proto::{
     Token,
     peer::{Texts, table_scan::Table},
 };
-use galoo_storage::view::{Reads, View};
+use galoo_storage::{scan::ReadStats, view::View};
 
 use crate::{events, state};
 
 /// A task that has taken a scan's batches for so long yields before the next one. Only then can it be cancelled, or its thread serve others; Tokio's
 /// own budget counts batches, however long each takes.
-const TURN_MAX: Duration = Duration::from_millis(10);
+const TIME_SLICE_MAX: Duration = Duration::from_millis(10);
 
 /// Tells more of a scan; asked only when somebody looks.
 pub(crate) type Details = Arc<dyn Fn() -> String + Send + Sync>;
@@ -41,7 +41,7 @@ pub(crate) type Details = Arc<dyn Fn() -> String + Send + Sync>;
 pub(crate) struct TableExec {
     streams: Arc<dyn ExecutionPlan>,
     details: Details,
-    reads: Arc<Reads>,
+    reads: Arc<ReadStats>,
     /// Rows that are looked at, if it is known.
     rows: Option<u64>,
     shards: Option<Shards>,
@@ -57,8 +57,8 @@ pub(crate) struct Shards {
 
 impl Shards {
     /// Whether any of them is on another node.
-    pub(crate) fn are_elsewhere(&self) -> bool {
-        self.views.iter().any(|view| view.elsewhere().is_some())
+    pub(crate) fn has_remote(&self) -> bool {
+        self.views.iter().any(|view| view.remote_location().is_some())
     }
 }
 
@@ -77,7 +77,7 @@ pub(crate) fn read(
     rows_max: Option<usize>,
 ) -> Result<TableExec> {
     // What has one partition would have one on each node, and whoever limits or sorts it as a whole would not know.
-    let is_spread = views.iter().any(|view| view.elsewhere().is_some());
+    let is_spread = views.iter().any(|view| view.remote_location().is_some());
     let partitions = if is_spread { partitions.max(2) } else { partitions };
     let scan = match table.as_ref() {
         Table::Events(scan) => events::read(scan, views, partitions, rows_max)?,
@@ -94,7 +94,7 @@ impl TableExec {
         ordering: Option<LexOrdering>,
         limit: Option<usize>,
         details: Details,
-        reads: Arc<Reads>,
+        reads: Arc<ReadStats>,
     ) -> Result<Self> {
         let streams = Arc::new(StreamingTableExec::try_new(schema, partitions, None, ordering, false, limit)?);
         Ok(Self { streams, details, reads, rows: None, shards: None })
@@ -175,7 +175,7 @@ impl ExecutionPlan for TableExec {
         let batches = self.streams.execute(partition, context)?;
         let (schema, mut turn) = (batches.schema(), Instant::now());
         let batches = batches.then(move |batch| {
-            let is_over = turn.elapsed() >= TURN_MAX;
+            let is_over = turn.elapsed() >= TIME_SLICE_MAX;
             if is_over {
                 turn = Instant::now();
             }
@@ -217,7 +217,7 @@ impl ExecutionPlan for TableExec {
 
     fn try_swapping_with_projection(&self, projection: &ProjectionExec) -> Result<Option<Arc<dyn ExecutionPlan>>> {
         // A scan that is done elsewhere reads what its shards' table says.
-        if self.shards.as_ref().is_some_and(Shards::are_elsewhere) {
+        if self.shards.as_ref().is_some_and(Shards::has_remote) {
             return Ok(None);
         }
         Ok(self.streams.try_swapping_with_projection(projection)?.map(|streams| self.with(streams)))

@@ -21,7 +21,7 @@ use std::{
 
 use datafusion::common::runtime::{JoinSetTracer, set_join_set_tracer};
 use futures::future::BoxFuture;
-use galoo_storage::{segment::Step, view::Asked};
+use galoo_storage::{scan::Step, view::CancelCheck};
 use moka::sync::Cache;
 use nix::time::{ClockId, clock_gettime};
 use tokio::time::{Sleep, sleep_until};
@@ -70,13 +70,13 @@ impl Share {
     }
 
     /// Does blocking work that statements may wait for, as a brief one of a new client. It asks between its pieces, and never rests.
-    pub async fn run_awaited(self: &Arc<Self>, work: impl FnOnce(&Asked) + Send + 'static) {
+    pub async fn run_awaited(self: &Arc<Self>, work: impl FnOnce(&CancelCheck) + Send + 'static) {
         let client = Client { share: self.clone(), allowance: Arc::new(Mutex::new(Instant::now())) };
         let work = move || {
             let pieces = client.pieces();
-            let asked: Asked = Arc::new(move || {
+            let asked: CancelCheck = Arc::new(move || {
                 pieces.count();
-                Step::On
+                Step::Continue
             });
             work(&asked);
         };
@@ -272,12 +272,12 @@ mod tests {
 
     #[test]
     fn a_long_query_sleeps_only_under_a_limit() {
-        for (percent, sleeps) in [(100, false), (1, true)] {
+        for (percent, is_hibernating) in [(100, false), (1, true)] {
             let exhausted = Arc::new(Mutex::new(Instant::now() + 100 * SAVED_MAX));
             let client = Client { share: Share::new(move || percent), allowance: exhausted };
             lock(&client.share.ledger).paid_at += 100 * REST_MAX;
             let until = client.count_since(thread_time());
-            assert_eq!(until > Instant::now(), sleeps, "{percent} %");
+            assert_eq!(until > Instant::now(), is_hibernating, "{percent} %");
         }
     }
 

@@ -24,7 +24,8 @@ use galoo_proto::{
 };
 use galoo_storage::{
     properties::{Kinds, float_text},
-    view::{Asked, Reads, RowCells, View},
+    scan::ReadStats,
+    view::{CancelCheck, RowCells, View},
 };
 
 use crate::{
@@ -145,7 +146,7 @@ pub(crate) fn read(scan: &StateScan, shards: &[View], partitions: usize, rows_ma
     let streams = (0..partitions).map(|part| {
         let shards: Vec<View> = shards.iter().skip(part).step_by(partitions).cloned().collect();
         let (scan, made) = (scan.clone(), schema.clone());
-        let open = move |_: &Asked| -> galoo_storage::Result<_> {
+        let open = move |_: &CancelCheck| -> galoo_storage::Result<_> {
             let (scan, schema) = (scan.clone(), made.clone());
             let players = scan.players.as_ref().map(|players| players.texts.as_slice());
             let versions = if scan.all_versions { usize::MAX } else { 1 };
@@ -159,7 +160,7 @@ pub(crate) fn read(scan: &StateScan, shards: &[View], partitions: usize, rows_ma
     let streams = streams.collect();
     let details = format!("{} of {} shards", if scan.by_player { "players" } else { "cells" }, shards.len());
     let details = Arc::new(move || details.clone());
-    TableExec::new(schema, streams, None, rows_max, details, Arc::new(Reads::default()))
+    TableExec::new(schema, streams, None, rows_max, details, Arc::new(ReadStats::default()))
 }
 
 fn batch(scan: &StateScan, schema: &SchemaRef, rows: &[RowCells]) -> galoo_storage::Result<RecordBatch> {

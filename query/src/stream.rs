@@ -9,8 +9,8 @@ use datafusion::{
     physical_plan::{stream::RecordBatchReceiverStreamBuilder, streaming::PartitionStream},
 };
 use galoo_storage::{
-    segment::Step,
-    view::{Asked, Batches},
+    scan::Step,
+    view::{Batches, CancelCheck},
 };
 
 use crate::{external, share::Client};
@@ -18,7 +18,7 @@ use crate::{external, share::Client};
 /// Batches that wait to be taken; a reader that is further ahead pauses.
 const BATCHES_AHEAD_MAX: usize = 4;
 
-type Open = Arc<dyn Fn(&Asked, &TaskContext) -> Result<Batches> + Send + Sync>;
+type Open = Arc<dyn Fn(&CancelCheck, &TaskContext) -> Result<Batches> + Send + Sync>;
 
 /// One partition of a table: opens its batches anew for every execution. Who works long without giving one asks meanwhile whether to go on.
 pub(crate) struct Partition {
@@ -26,14 +26,14 @@ pub(crate) struct Partition {
     name: String,
     open: Open,
     /// Whether it rests when it asks, and not only between its batches.
-    rests_within: bool,
+    pauses_within: bool,
 }
 
 impl Partition {
     pub(crate) fn new(
         schema: SchemaRef,
         name: String,
-        open: impl Fn(&Asked) -> galoo_storage::Result<Batches> + Send + Sync + 'static,
+        open: impl Fn(&CancelCheck) -> galoo_storage::Result<Batches> + Send + Sync + 'static,
     ) -> Self {
         Self::in_task(schema, name, move |asked, _| open(asked).map_err(external))
     }
@@ -42,14 +42,14 @@ impl Partition {
     pub(crate) fn in_task(
         schema: SchemaRef,
         name: String,
-        open: impl Fn(&Asked, &TaskContext) -> Result<Batches> + Send + Sync + 'static,
+        open: impl Fn(&CancelCheck, &TaskContext) -> Result<Batches> + Send + Sync + 'static,
     ) -> Self {
-        Self { schema, name, open: Arc::new(open), rests_within: true }
+        Self { schema, name, open: Arc::new(open), pauses_within: true }
     }
 
     /// The same of work that other queries may wait for.
     pub(crate) fn awaited_by_others(self) -> Self {
-        Self { rests_within: false, ..self }
+        Self { pauses_within: false, ..self }
     }
 }
 
@@ -67,22 +67,22 @@ impl PartitionStream for Partition {
     fn execute(&self, task: Arc<TaskContext>) -> SendableRecordBatchStream {
         let mut builder = RecordBatchReceiverStreamBuilder::new(self.schema.clone(), BATCHES_AHEAD_MAX);
         let (batches, open, client) = (builder.tx(), self.open.clone(), Client::current());
-        let rests_within = self.rests_within;
+        let pauses_within = self.pauses_within;
         let read = move || {
             let (pieces, taken) = (Arc::new(client.map(Client::pieces)), batches.clone());
-            let go_on = move |rests: bool| {
+            let proceed = move |rests: bool| {
                 match pieces.as_ref() {
                     Some(pieces) if rests => pieces.rest(),
                     Some(pieces) => _ = pieces.count(),
                     None => {}
                 }
-                if taken.is_closed() { Step::Cancel } else { Step::On }
+                if taken.is_closed() { Step::Cancel } else { Step::Continue }
             };
-            let within = go_on.clone();
-            let asked: Asked = Arc::new(move || within(rests_within));
+            let within = proceed.clone();
+            let asked: CancelCheck = Arc::new(move || within(pauses_within));
             for batch in open(&asked, &task)? {
                 // The query ended: nobody wants the rest.
-                if batches.blocking_send(Ok(batch.map_err(external)?)).is_err() || go_on(true) == Step::Cancel {
+                if batches.blocking_send(Ok(batch.map_err(external)?)).is_err() || proceed(true) == Step::Cancel {
                     break;
                 }
             }

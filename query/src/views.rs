@@ -223,7 +223,7 @@ fn reads(context: &SessionContext, query: &Query) -> Result<Vec<String>, DefineE
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::{rollup::define::DefineError, world::World};
+    use crate::{fixture::Fixture, rollup::define::DefineError};
 
     #[test]
     fn statements_are_told_apart() {
@@ -263,7 +263,7 @@ mod tests {
     /// A view shows what its query gives, also through other views, and with the columns that it names.
     #[tokio::test]
     async fn a_view_is_read_as_its_query() {
-        let mut world = World::new();
+        let mut world = Fixture::new();
         world
             .define(
                 1,

@@ -71,7 +71,7 @@ pub fn run() -> ExitCode {
     match done {
         Ok(()) => ExitCode::SUCCESS,
         Err(failure) => {
-            if !matches!(failure, Failure::Unread) {
+            if !matches!(failure, Failure::BrokenPipe) {
                 output::say(format_args!("galoo: {failure}"));
             }
             ExitCode::from(failure.exit_code())

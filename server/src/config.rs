@@ -128,7 +128,7 @@ struct IcebergFile {
 #[derive(Clone, Debug)]
 pub struct Iceberg {
     /// The table of a game is `GAME/events` there.
-    pub folder: String,
+    pub dir: String,
     /// Between two times.
     pub every: Duration,
 }
@@ -137,7 +137,7 @@ impl Iceberg {
     fn new(file: &IcebergFile) -> Result<Option<Self>, ConfigError> {
         let every_ms = within("iceberg.every_ms", file.every_ms, 600_000, 1_000, 1 << 40)?;
         let every = Duration::from_millis(every_ms);
-        Ok(file.folder.clone().map(|folder| Self { folder, every }))
+        Ok(file.folder.clone().map(|dir| Self { dir, every }))
     }
 }
 
@@ -171,7 +171,7 @@ fn queries(
 
 /// What the command line or the environment gave; it wins over the file.
 #[derive(Clone, Debug, Default)]
-pub struct Given {
+pub struct Overrides {
     /// `--data-dir`.
     pub data_dir: Option<PathBuf>,
     /// `--grpc`.
@@ -346,7 +346,7 @@ const GIB: u64 = 1 << 30;
 
 impl Config {
     /// Puts file, environment and flags together and checks every value.
-    pub fn new(file: File, given: Given) -> Result<Self, ConfigError> {
+    pub fn new(file: File, given: Overrides) -> Result<Self, ConfigError> {
         let data_dir = given.data_dir.clone().or(file.data_dir.clone()).ok_or(ConfigError::Missing("--data-dir"))?;
         let node = node(&file, &given, galoo_node::Config::new(data_dir))?;
         // The Postgres listener needs no such check: it rejects remote clients until a user exists.
@@ -371,7 +371,7 @@ impl Config {
 const VALUE_MAX: u64 = 1 << 40;
 
 /// Applies the file and the flags to the node's defaults.
-fn node(file: &File, given: &Given, default: galoo_node::Config) -> Result<galoo_node::Config, ConfigError> {
+fn node(file: &File, given: &Overrides, default: galoo_node::Config) -> Result<galoo_node::Config, ConfigError> {
     let File { cluster, storage, query, .. } = file;
     let millis = |field, value, default: Duration, min| {
         let default = u64::try_from(default.as_millis()).unwrap_or(VALUE_MAX);
@@ -457,15 +457,15 @@ fn compaction(file: &StorageFile, default: &Policy) -> Result<Policy, ConfigErro
 mod tests {
     use super::*;
 
-    fn given() -> Given {
-        Given { data_dir: Some("d".into()), ..Given::default() }
+    fn given() -> Overrides {
+        Overrides { data_dir: Some("d".into()), ..Overrides::default() }
     }
 
     #[test]
     fn flags_win_over_the_file_and_the_file_over_defaults() {
         let file: File = toml::from_str("grpc = \"127.0.0.1:1\"\npg = \"127.0.0.1:2\"\n[storage]\nseal_bytes = 2048")
             .expect("parses");
-        let flags = Given { pg: Some(([127, 0, 0, 1], 9).into()), ..given() };
+        let flags = Overrides { pg: Some(([127, 0, 0, 1], 9).into()), ..given() };
         let config = Config::new(file, flags).expect("valid").node;
         assert_eq!((config.grpc.port(), config.pg.port(), config.http.port()), (1, 9, 7480));
         assert_eq!(config.compaction.seal_bytes, 2048);
@@ -475,7 +475,7 @@ mod tests {
     fn addresses_to_join_are_checked() {
         let with = |addrs: &[&str]| {
             let join = Some(addrs.iter().map(|addr| (*addr).to_owned()).collect());
-            Config::new(File::default(), Given { join, ..given() }).map(|config| config.node.join)
+            Config::new(File::default(), Overrides { join, ..given() }).map(|config| config.node.join)
         };
         assert_eq!(with(&["127.0.0.1:1", "node2:7400"]).expect("valid").len(), 2);
         for wrong in [&["127.0.0.1"][..], &["127.0.0.1:0"], &[":1"], &["a:1", "a:1"], &["a:70000"]] {
@@ -488,7 +488,7 @@ mod tests {
 
     #[test]
     fn a_zone_is_a_short_name() {
-        let with = |zone: String| Config::new(File::default(), Given { zone: Some(zone), ..given() });
+        let with = |zone: String| Config::new(File::default(), Overrides { zone: Some(zone), ..given() });
         for right in [String::new(), "eu-west-1a".to_owned(), "z".repeat(ZONE_BYTES_MAX)] {
             assert_eq!(with(right.clone()).expect("valid").node.zone, right);
         }
@@ -521,12 +521,12 @@ mod tests {
         let low = file("[storage]\nseal_bytes = 1").expect("parses");
         let error = Config::new(low, given()).expect_err("too low").to_string();
         assert!(error.contains("storage.seal_bytes is 1; it must be 1024"), "{error}");
-        assert!(matches!(Config::new(File::default(), Given::default()), Err(ConfigError::Missing("--data-dir"))));
-        let open = Given { grpc: Some(([0, 0, 0, 0], 7400).into()), ..given() };
+        assert!(matches!(Config::new(File::default(), Overrides::default()), Err(ConfigError::Missing("--data-dir"))));
+        let open = Overrides { grpc: Some(([0, 0, 0, 0], 7400).into()), ..given() };
         assert!(matches!(
             Config::new(File::default(), open.clone()),
             Err(ConfigError::NotLoopback { field: "--grpc", .. })
         ));
-        assert!(Config::new(File::default(), Given { insecure: true, ..open }).is_ok());
+        assert!(Config::new(File::default(), Overrides { insecure: true, ..open }).is_ok());
     }
 }

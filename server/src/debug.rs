@@ -9,21 +9,22 @@ use std::{
 
 use anyhow::Context;
 use clap::{Args, Subcommand};
+use galoo_cli::{Failure, output};
 use galoo_cluster::machine::META_KEYSPACE;
 use galoo_consensus::log_store::{LogStore, shared::SharedLog};
+use galoo_node::lifecycle::data_dir::DataDir;
 use galoo_proto::{Keyspace, SegmentId, Seq, TokenRange, record::ShardState, value::StoredEvent};
 use galoo_storage::{
     compaction::keyspaces,
     engine::{Engine, Family, rocks::RocksEngine},
-    inspect::{self, Inspector},
+    inspect,
+    inspect::Inspector,
+    scan::EventFilter,
     segment::SegmentFiles,
     shard::Checksum,
-    view::{EventFilter, Source, View},
+    view::{Source, View},
 };
 use serde_json::json;
-
-use galoo_cli::{Failure, output};
-use galoo_node::lifecycle::data_dir::DataFolder;
 
 /// Rows and events that are shown when it is not said how many.
 const LIMIT: usize = 100;
@@ -32,7 +33,7 @@ const LIMIT: usize = 100;
 pub(super) enum DebugCommand {
     /// List the shards
     #[command(after_help = "Example: galoo debug shards /var/lib/galoo")]
-    Shards(FolderArgs),
+    Shards(DataDirArgs),
     /// List a shard's chunks and segments, in order of their events
     #[command(after_help = "Example: galoo debug sources /var/lib/galoo --shard 3")]
     Sources(ShardArgs),
@@ -65,17 +66,17 @@ pub(super) enum DebugCommand {
     },
     /// Show the checksum of each shard, as `galoo checksum` does
     #[command(after_help = "Example: galoo debug checksum /var/lib/galoo")]
-    Checksum(FolderArgs),
+    Checksum(DataDirArgs),
     /// List the Raft groups of the log: it is read in a copy, in the system's folder for temporary files
     #[command(after_help = "Example: galoo debug log /var/lib/galoo")]
-    Log(FolderArgs),
+    Log(DataDirArgs),
     /// Read everything and say what is wrong; exit code 1 if anything is
     #[command(after_help = "Example: galoo debug check /var/lib/galoo")]
-    Check(FolderArgs),
+    Check(DataDirArgs),
 }
 
 #[derive(Args)]
-pub(super) struct FolderArgs {
+pub(super) struct DataDirArgs {
     /// The node's data folder
     folder: PathBuf,
     /// Print JSON
@@ -86,7 +87,7 @@ pub(super) struct FolderArgs {
 #[derive(Args)]
 pub(super) struct ShardArgs {
     #[command(flatten)]
-    folder: FolderArgs,
+    folder: DataDirArgs,
     /// The shard's number
     #[arg(long)]
     shard: u64,
@@ -113,22 +114,22 @@ pub(super) fn run(command: DebugCommand) -> Result<(), Failure> {
 }
 
 /// A data folder that is looked into, and that no node can open meanwhile.
-struct Looked {
+struct OfflineStore {
     /// Locked as long as this lives.
-    _folder: DataFolder,
+    _dir: DataDir,
     engine: Arc<dyn Engine>,
     files: Arc<SegmentFiles>,
     inspector: Inspector,
 }
 
-impl Looked {
+impl OfflineStore {
     fn open(path: &Path) -> Result<Self, Failure> {
         let folder = locked(path)?;
         let engine: Arc<dyn Engine> = Arc::new(RocksEngine::open_read_only(&folder.join("data")).map_err(failed)?);
         let files = Arc::new(SegmentFiles::new(&folder.join("segments")).map_err(failed)?);
         let shards = keyspaces(engine.as_ref()).map_err(failed)?.into_iter().filter(|one| *one != META_KEYSPACE);
         let inspector = Inspector::open(engine.clone(), shards).map_err(failed)?;
-        Ok(Self { _folder: folder, engine, files, inspector })
+        Ok(Self { _dir: folder, engine, files, inspector })
     }
 
     fn view(&self, keyspace: Keyspace) -> Result<View, Failure> {
@@ -146,11 +147,11 @@ fn failed(error: impl Into<anyhow::Error>) -> Failure {
     Failure::Failed(error.into())
 }
 
-fn locked(path: &Path) -> Result<DataFolder, Failure> {
+fn locked(path: &Path) -> Result<DataDir, Failure> {
     if !path.join("node.json").is_file() {
         return Err(Failure::Refused(format!("{} is no data folder of a node: it has no node.json", path.display())));
     }
-    let folder = DataFolder::open(path).map_err(|error| Failure::Refused(error.to_string()))?;
+    let folder = DataDir::open(path).map_err(|error| Failure::Refused(error.to_string()))?;
     folder.identity().map_err(|error| Failure::Refused(error.to_string()))?;
     Ok(folder)
 }
@@ -159,8 +160,8 @@ fn range_text(state: &ShardState) -> String {
     TokenRange::from(state.range.unwrap_or_default()).to_string()
 }
 
-fn shards(args: &FolderArgs) -> Result<(), Failure> {
-    let looked = Looked::open(&args.folder)?;
+fn shards(args: &DataDirArgs) -> Result<(), Failure> {
+    let looked = OfflineStore::open(&args.folder)?;
     let shards = looked.inspector.shards();
     if args.json {
         return shards.iter().try_for_each(|(keyspace, state)| {
@@ -179,7 +180,7 @@ fn shards(args: &FolderArgs) -> Result<(), Failure> {
 }
 
 fn sources(args: &ShardArgs) -> Result<(), Failure> {
-    let looked = Looked::open(&args.folder.folder)?;
+    let looked = OfflineStore::open(&args.folder.folder)?;
     let keyspace = looked.keyspace(args.shard)?;
     let view = looked.view(keyspace)?;
     let mut rows = Vec::new();
@@ -208,7 +209,7 @@ fn sources(args: &ShardArgs) -> Result<(), Failure> {
 }
 
 fn rows(args: &ShardArgs, family: Family, limit: usize) -> Result<(), Failure> {
-    let looked = Looked::open(&args.folder.folder)?;
+    let looked = OfflineStore::open(&args.folder.folder)?;
     let keyspace = looked.keyspace(args.shard)?;
     let (mut shown, mut outcome) = (0, Ok(()));
     let read = looked.inspector.rows(keyspace, family, &mut |key, row| {
@@ -238,13 +239,13 @@ fn rows(args: &ShardArgs, family: Family, limit: usize) -> Result<(), Failure> {
 }
 
 fn events(args: &ShardArgs, after: u64, limit: usize) -> Result<(), Failure> {
-    let looked = Looked::open(&args.folder.folder)?;
+    let looked = OfflineStore::open(&args.folder.folder)?;
     let view = looked.view(looked.keyspace(args.shard)?)?;
     print_events(view.events_after(Seq(after), EventFilter::default()).take(limit))
 }
 
 fn segment_events(args: &ShardArgs, segment: SegmentId, limit: usize) -> Result<(), Failure> {
-    let looked = Looked::open(&args.folder.folder)?;
+    let looked = OfflineStore::open(&args.folder.folder)?;
     let view = looked.view(looked.keyspace(args.shard)?)?;
     let events = inspect::segment_events(&view, segment).map_err(failed)?;
     let unknown = || Failure::Refused(format!("s{} has no segment {}: see galoo debug sources", args.shard, segment.0));
@@ -258,8 +259,8 @@ fn print_events(events: impl Iterator<Item = galoo_storage::Result<StoredEvent>>
     Ok(())
 }
 
-fn checksum(args: &FolderArgs) -> Result<(), Failure> {
-    let looked = Looked::open(&args.folder)?;
+fn checksum(args: &DataDirArgs) -> Result<(), Failure> {
+    let looked = OfflineStore::open(&args.folder)?;
     let mut rows = Vec::new();
     for (keyspace, state) in looked.inspector.shards() {
         rows.push((state.shard, Checksum::of(&looked.view(*keyspace)?).map_err(failed)?));
@@ -277,7 +278,7 @@ fn checksum(args: &FolderArgs) -> Result<(), Failure> {
     output::table(&["shard", "applied", "events", "checksum"], rows)
 }
 
-fn log(args: &FolderArgs) -> Result<(), Failure> {
+fn log(args: &DataDirArgs) -> Result<(), Failure> {
     let folder = locked(&args.folder)?;
     // Opening a log changes it.
     let copy = tempfile::tempdir().context("cannot make a folder for the log's copy")?;
@@ -293,14 +294,14 @@ fn log(args: &FolderArgs) -> Result<(), Failure> {
     let mut rows = Vec::new();
     for (group, record) in log.groups().map_err(failed)? {
         let hard = log.hard_state(group).map_err(failed)?.unwrap_or_default();
-        let last = log.bounds(group).map_err(failed)?.map_or(record.cut_index, |(_, last)| last);
+        let last = log.bounds(group).map_err(failed)?.map_or(record.truncated_index, |(_, last)| last);
         rows.push((group, record, hard, last));
     }
     rows.sort_by_key(|(group, ..)| group.0);
     if args.json {
         return rows.into_iter().try_for_each(|(group, record, hard, last)| {
             output::line(json!({
-                "group": group.0, "keyspace": record.place, "cut_index": record.cut_index, "last_index": last,
+                "group": group.0, "keyspace": record.keyspace, "cut_index": record.truncated_index, "last_index": last,
                 "term": hard.term, "vote": hard.vote, "commit": hard.commit, "voters": record.members.voters,
                 "destroyed": record.destroyed,
             }))
@@ -308,14 +309,14 @@ fn log(args: &FolderArgs) -> Result<(), Failure> {
     }
     let rows = rows.into_iter().map(|(group, record, hard, last)| {
         let voters = record.members.voters.iter().map(|node| format!("n{node}")).collect::<Vec<_>>().join(" ");
-        let numbers = [record.place, record.cut_index, last, hard.term, hard.vote, hard.commit];
+        let numbers = [record.keyspace, record.truncated_index, last, hard.term, hard.vote, hard.commit];
         [vec![group.0.to_string()], numbers.map(|number| number.to_string()).to_vec(), vec![voters]].concat()
     });
     output::table(&["group", "keyspace", "cut", "last", "term", "vote", "commit", "voters"], rows)
 }
 
-fn check(args: &FolderArgs) -> Result<(), Failure> {
-    let looked = Looked::open(&args.folder)?;
+fn check(args: &DataDirArgs) -> Result<(), Failure> {
+    let looked = OfflineStore::open(&args.folder)?;
     let mut outcome = Ok(());
     let mut finding = |what: String| {
         if outcome.is_ok() {

@@ -7,14 +7,14 @@ use std::{net::SocketAddr, path::PathBuf};
 
 use clap::Args;
 use galoo_cli::Failure;
-use galoo_node::lifecycle::{FormError, data_dir::DataFolderError, rejoin};
+use galoo_node::lifecycle::{BootstrapError, data_dir::DataDirError, rejoin};
 use tokio::signal::unix::{SignalKind, signal};
 use tracing::{info, warn};
 use tracing_subscriber::filter::LevelFilter;
 
 use crate::{
     Server, Threads,
-    config::{Config, ConfigError, File, Given},
+    config::{Config, ConfigError, File, Overrides},
     telemetry,
 };
 
@@ -59,7 +59,7 @@ pub(super) fn run(args: ServerArgs) -> Result<(), Failure> {
     let served = threads.block_on(serve(config, &args, &threads));
     drop(threads);
     served.map_err(|error| {
-        if error.is::<DataFolderError>() || error.is::<FormError>() || error.is::<ConfigError>() {
+        if error.is::<DataDirError>() || error.is::<BootstrapError>() || error.is::<ConfigError>() {
             Failure::Refused(error.to_string())
         } else {
             Failure::Failed(error)
@@ -69,7 +69,7 @@ pub(super) fn run(args: ServerArgs) -> Result<(), Failure> {
 
 fn config(args: &ServerArgs) -> Result<Config, ConfigError> {
     let file = args.config.as_deref().map_or_else(|| Ok(File::default()), File::read)?;
-    let given = Given {
+    let given = Overrides {
         data_dir: args.data_dir.clone(),
         grpc: args.grpc,
         pg: args.pg,
@@ -109,14 +109,14 @@ async fn serve(config: Config, args: &ServerArgs, threads: &Threads) -> anyhow::
         }
     };
     let run = async {
-        if server.door().begun().is_none() {
-            announce("waiting", server.door().config(), args.json);
+        if server.node_handle().begun().is_none() {
+            announce("waiting", server.node_handle().config(), args.json);
         }
         if let Err(failure) = server.start().await {
-            rejoin::after(&failure, server.door().config()).await;
+            rejoin::after(&failure, server.node_handle().config()).await;
             return failure;
         }
-        announce("ready", server.door().config(), args.json);
+        announce("ready", server.node_handle().config(), args.json);
         server.failed().await
     };
     let result = tokio::select! {

@@ -5,7 +5,7 @@ use std::{net::SocketAddr, sync::Arc, time::Duration};
 use anyhow::{Context, anyhow};
 use futures::{FutureExt, future::select};
 use galoo_flight::{QueryGate, QueryThreads};
-use galoo_node::{Door, Node, QueryMemory, Workers};
+use galoo_node::{Node, NodeHandle, QueryMemory, Workers};
 use galoo_query::{
     Spill,
     distributed::{self, Cluster},
@@ -91,7 +91,7 @@ fn lower_priority() {
 /// A node with all its listeners. Call [`Server::open`], [`Server::start`] and finally [`Server::stop`].
 pub struct Server {
     config: Config,
-    door: Arc<Door>,
+    node_handle: Arc<NodeHandle>,
     queries: Handle,
     background: Handle,
     query_gate: QueryGate,
@@ -105,7 +105,7 @@ pub struct Server {
 impl Server {
     /// Binds the ports, opens the data directory, and serves gRPC and HTTP. Clients get `UNAVAILABLE` until `start` returns.
     ///
-    /// Port 0 picks a free port; the configuration of [`Server::door`] has the bound addresses.
+    /// Port 0 picks a free port; the configuration of [`Server::node_handle`] has the bound addresses.
     pub async fn open(mut config: Config, threads: &Threads) -> anyhow::Result<Self> {
         // Ports come first: a node that cannot be reached must not open its data.
         let grpc = bind("gRPC", &mut config.node.grpc).await?;
@@ -113,16 +113,17 @@ impl Server {
         let http = bind("HTTP", &mut config.node.http).await?;
         let metrics = telemetry::start_metrics()?;
         let stop = watch::Sender::new(false);
-        let door = Arc::new(Door::open(config.node.clone(), stop.subscribe())?);
+        let node_handle = Arc::new(NodeHandle::open(config.node.clone(), stop.subscribe())?);
         let (query_gate, mut listeners) = (QueryGate::default(), JoinSet::new());
-        let flight = galoo_flight::routes(door.clone(), query_gate.clone());
-        listeners.spawn(galoo_grpc::serve(door.clone(), grpc, flight, stopped(&stop)));
-        let http = galoo_http::serve(door.clone(), http, metrics, config.http_allow_origin.clone(), stopped(&stop));
+        let flight = galoo_flight::routes(node_handle.clone(), query_gate.clone());
+        listeners.spawn(galoo_grpc::serve(node_handle.clone(), grpc, flight, stopped(&stop)));
+        let http =
+            galoo_http::serve(node_handle.clone(), http, metrics, config.http_allow_origin.clone(), stopped(&stop));
         listeners.spawn(async { Ok(http.await?) });
         let (queries, background) = (threads.queries.handle.clone(), threads.background.handle.clone());
         Ok(Self {
             config,
-            door,
+            node_handle,
             queries,
             background,
             query_gate,
@@ -134,21 +135,21 @@ impl Server {
     }
 
     /// Returns the node's lifecycle state and configuration.
-    pub fn door(&self) -> &Arc<Door> {
-        &self.door
+    pub fn node_handle(&self) -> &Arc<NodeHandle> {
+        &self.node_handle
     }
 
     /// Waits until the node belongs to a cluster, starts it, and begins to serve clients.
     pub async fn start(&mut self) -> anyhow::Result<()> {
         let postgres = self.postgres.take().context("the server was already started")?;
-        let door = self.door.clone();
+        let node_handle = self.node_handle.clone();
         let node = tokio::select! {
-            node = door.start_node() => node?,
+            node = node_handle.start_node() => node?,
             failure = self.failed() => return Err(failure),
         };
         let sql = self.start_sql(&node, postgres)?;
         self.workers = Some(Workers::spawn(&node, &self.background, Some(sql), &self.stop.subscribe()));
-        self.door.serve();
+        self.node_handle.serve();
         Ok(())
     }
 
@@ -169,8 +170,8 @@ impl Server {
         self.listeners.spawn_on(sweeper.map(|_| Ok(())), threads);
         let (engine, activity) = (Arc::new(engine), Arc::new(galoo_sql::Activity::default()));
         let sql = Arc::new(NodeSql::new(node.clone(), engine.clone(), activity.clone(), &config.queries));
-        if let Some(Iceberg { folder, every }) = config.iceberg.clone() {
-            threads.spawn(sql.share().run(None, galoo_sql::publish(sql.clone(), folder, every, self.stop.subscribe())));
+        if let Some(Iceberg { dir, every }) = config.iceberg.clone() {
+            threads.spawn(sql.share().run(None, galoo_sql::publish(sql.clone(), dir, every, self.stop.subscribe())));
         }
         threads.spawn(galoo_sql::warmer::run(node.clone(), sql.share().clone(), self.stop.subscribe()));
         let limits = config.queries.front.clone();
@@ -199,7 +200,7 @@ impl Server {
         if let Some(workers) = self.workers {
             let _ = tokio::time::timeout(STOP_WAIT, workers.join()).await;
         }
-        if let Ok(node) = self.door.starting_node().cloned() {
+        if let Ok(node) = self.node_handle.starting_node().cloned() {
             tokio::task::spawn_blocking(move || node.stop()).await?;
         }
         Ok(())

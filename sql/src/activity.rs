@@ -5,14 +5,17 @@
 //! request that comes between two statements stops nothing: a statement looks only at moves after its own beginning. A
 //! wrong pair does nothing, and its sender cannot tell.
 
-use std::collections::hash_map::RandomState;
-use std::collections::{HashMap, VecDeque};
-use std::fmt;
-use std::hash::{BuildHasher, Hasher};
-use std::net::SocketAddr;
-use std::sync::atomic::{AtomicI32, Ordering};
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
-use std::time::{Duration, Instant, SystemTime};
+use std::{
+    collections::{HashMap, VecDeque, hash_map::RandomState},
+    fmt,
+    hash::{BuildHasher, Hasher},
+    net::SocketAddr,
+    sync::{
+        Arc, Mutex, MutexGuard, PoisonError,
+        atomic::{AtomicI32, Ordering},
+    },
+    time::{Duration, Instant, SystemTime},
+};
 
 use tokio::sync::watch;
 
@@ -29,7 +32,7 @@ const SLOW_MAX: usize = 1_000;
 #[derive(Default)]
 pub struct Activity {
     last_pid: AtomicI32,
-    seats: Mutex<HashMap<i32, Taken>>,
+    seats: Mutex<HashMap<i32, ConnectionEntry>>,
     slow: Mutex<VecDeque<Session>>,
 }
 
@@ -77,14 +80,14 @@ impl fmt::Debug for Activity {
     }
 }
 
-struct Taken {
+struct ConnectionEntry {
     secret: i32,
     requests: watch::Sender<u64>,
     session: Session,
 }
 
 /// A connection's own place among them. It is left when this is dropped.
-pub struct Seat {
+pub struct ConnectionSlot {
     /// The process id that identifies the connection.
     pub pid: i32,
     /// The key that a cancel request must present.
@@ -98,7 +101,12 @@ fn lock<T>(of: &Mutex<T>) -> MutexGuard<'_, T> {
 
 impl Activity {
     /// Lets a connection in, and returns the counter that its cancel requests move.
-    pub fn enter(self: &Arc<Self>, user: &str, database: &str, client: SocketAddr) -> (Seat, watch::Receiver<u64>) {
+    pub fn enter(
+        self: &Arc<Self>,
+        user: &str,
+        database: &str,
+        client: SocketAddr,
+    ) -> (ConnectionSlot, watch::Receiver<u64>) {
         // Positive and never 0; after 2^31 connections ids come again, long after their first holders are gone.
         let pid = self.last_pid.fetch_add(1, Ordering::Relaxed).rem_euclid(i32::MAX) + 1;
         let secret = random_secret();
@@ -112,8 +120,8 @@ impl Activity {
             application: String::new(),
             statement: None,
         };
-        lock(&self.seats).insert(pid, Taken { secret, requests, session });
-        (Seat { pid, secret, activity: self.clone() }, receiver)
+        lock(&self.seats).insert(pid, ConnectionEntry { secret, requests, session });
+        (ConnectionSlot { pid, secret, activity: self.clone() }, receiver)
     }
 
     /// Asks the connection with this process id to stop its statement; returns whether there is one. Without the right secret
@@ -137,13 +145,13 @@ impl Activity {
     }
 }
 
-impl Seat {
+impl ConnectionSlot {
     /// A statement begins, and whatever ran has ended.
     pub fn begins(&self, text: &str, application: String) {
         self.ends();
         let text = text[..text.floor_char_boundary(TEXT_BYTES_MAX)].to_owned();
         let statement = Statement { text, began_at: SystemTime::now(), took: None, began: Instant::now() };
-        if let Some(Taken { session, .. }) = lock(&self.activity.seats).get_mut(&self.pid) {
+        if let Some(ConnectionEntry { session, .. }) = lock(&self.activity.seats).get_mut(&self.pid) {
             (session.application, session.statement) = (application, Some(statement));
         }
     }
@@ -151,7 +159,7 @@ impl Seat {
     /// Whatever ran has ended.
     pub fn ends(&self) {
         let mut seats = lock(&self.activity.seats);
-        let Some(Taken { session, .. }) = seats.get_mut(&self.pid) else { return };
+        let Some(ConnectionEntry { session, .. }) = seats.get_mut(&self.pid) else { return };
         let Some(statement) = session.statement.as_mut().filter(|statement| statement.took.is_none()) else { return };
         let took = statement.began.elapsed();
         statement.took = Some(took);
@@ -165,7 +173,7 @@ impl Seat {
     }
 }
 
-impl Drop for Seat {
+impl Drop for ConnectionSlot {
     fn drop(&mut self) {
         self.ends();
         lock(&self.activity.seats).remove(&self.pid);
@@ -182,7 +190,7 @@ fn random_secret() -> i32 {
 mod tests {
     use super::*;
 
-    fn enter(activity: &Arc<Activity>) -> (Seat, watch::Receiver<u64>) {
+    fn enter(activity: &Arc<Activity>) -> (ConnectionSlot, watch::Receiver<u64>) {
         activity.enter("ann", "game", ([127, 0, 0, 1], 9).into())
     }
 

@@ -8,29 +8,26 @@ mod node;
 mod system;
 pub mod warmer;
 
-use std::net::SocketAddr;
-use std::sync::Arc;
+use std::{net::SocketAddr, sync::Arc};
 
 use async_trait::async_trait;
-use datafusion::error::DataFusionError;
-use datafusion::execution::{SessionState, TaskContext};
-use datafusion::logical_expr::LogicalPlan;
-use datafusion::physical_plan::ExecutionPlan;
-use datafusion::prelude::SessionContext;
+use datafusion::{
+    error::DataFusionError,
+    execution::{SessionState, TaskContext},
+    logical_expr::LogicalPlan,
+    physical_plan::ExecutionPlan,
+    prelude::SessionContext,
+};
 use futures::future::BoxFuture;
 use galoo_auth::Login;
-use object_store::ObjectStore;
-use object_store::path::Path;
+use object_store::{ObjectStore, path::Path};
 
-pub use self::cluster::NodeCluster;
-pub use self::lake::publish;
-pub use self::node::NodeSql;
-use crate::SqlError;
-use crate::statement::UserChange;
+pub use self::{cluster::NodeCluster, lake::publish, node::NodeSql};
+use crate::{SqlError, statement::UserChange};
 
 /// What a statement wants of a game.
 #[derive(Debug, Clone, Copy, Default)]
-pub struct Wanted {
+pub struct SessionRequest {
     /// The game as it was at this time, Unix milliseconds.
     pub as_of_ms: Option<i64>,
     /// It reads tables, or what a function makes, and not only what the cluster tells of itself.
@@ -45,7 +42,7 @@ pub trait SqlBackend: Send + Sync + 'static {
 
     /// Returns how a client that names a user is to come in.
     fn login(&self, _user: &str) -> Login {
-        Login::Anybody
+        Login::Trust
     }
 
     /// Makes, changes or drops a user.
@@ -57,7 +54,7 @@ pub trait SqlBackend: Send + Sync + 'static {
     ///
     /// Its catalog has the game's name and a schema `public` with the tables `events`, `state`, `players` and one a rollup.
     /// Called at most twice a statement (once to describe it, once to run it); a context that is dropped must free its cut.
-    async fn context(&self, game: &str, wanted: Wanted) -> Result<SessionContext, SqlError>;
+    async fn context(&self, game: &str, wanted: SessionRequest) -> Result<SessionContext, SqlError>;
 
     /// Carries out a statement that defines something (`CREATE ROLLUP`, `DROP VIEW`) and returns its command tag.
     ///
@@ -88,7 +85,7 @@ pub trait SqlBackend: Send + Sync + 'static {
     ///
     /// # Errors
     /// Nobody may write there.
-    fn folder(&self, target: &str) -> Result<(Arc<dyn ObjectStore>, Path), SqlError> {
+    fn dir(&self, target: &str) -> Result<(Arc<dyn ObjectStore>, Path), SqlError> {
         let message = format!("COPY TO {target:?}: galoo copies only to STDOUT here");
         Err(SqlError::new("0A000", message).with_hint("psql's \\copy (query) TO 'file' writes a file where you are"))
     }
@@ -100,7 +97,7 @@ pub trait SqlBackend: Send + Sync + 'static {
     }
 
     /// Refuses more bytes where there is no room for them on this node's disk: it is asked before each batch that is written there.
-    fn room(&self) -> Result<(), SqlError> {
+    fn check_capacity(&self) -> Result<(), SqlError> {
         Ok(())
     }
 

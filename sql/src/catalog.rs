@@ -10,28 +10,39 @@ pub(crate) mod information_schema;
 mod pg_views;
 mod relation;
 
-use std::collections::{BTreeMap, HashMap};
-use std::sync::{Arc, Mutex, OnceLock, PoisonError, RwLock};
+use std::{
+    collections::{BTreeMap, HashMap},
+    sync::{Arc, Mutex, OnceLock, PoisonError, RwLock},
+};
 
 use async_trait::async_trait;
-use datafusion::arrow::datatypes::{Schema, SchemaRef};
-use datafusion::catalog::{CatalogProvider, SchemaProvider};
-use datafusion::datasource::TableType;
-use datafusion::error::DataFusionError;
-use datafusion::execution::session_state::SessionStateBuilder;
-use datafusion::prelude::SessionContext;
-use datafusion::sql::sqlparser::tokenizer::Token;
-use datafusion_pg_catalog::pg_catalog::catalog_info::CatalogInfo;
-use datafusion_pg_catalog::pg_catalog::context::{PgCatalogContextProvider, Role};
-use datafusion_pg_catalog::pg_catalog::generate_series_arg_coercion::CoerceIntArgsToBigInt;
-use datafusion_pg_catalog::pg_catalog::oid_type_planner::PgOidTypePlanner;
-use datafusion_pg_catalog::pg_catalog::{PG_CATALOG_TABLES, PgCatalogSchemaProvider, PgCatalogStaticTables};
+use datafusion::{
+    arrow::datatypes::{Schema, SchemaRef},
+    catalog::{CatalogProvider, SchemaProvider},
+    datasource::TableType,
+    error::DataFusionError,
+    execution::session_state::SessionStateBuilder,
+    prelude::SessionContext,
+    sql::sqlparser::tokenizer::Token,
+};
+use datafusion_pg_catalog::pg_catalog::{
+    PG_CATALOG_TABLES, PgCatalogSchemaProvider, PgCatalogStaticTables,
+    catalog_info::CatalogInfo,
+    context::{PgCatalogContextProvider, Role},
+    generate_series_arg_coercion::CoerceIntArgsToBigInt,
+    oid_type_planner::PgOidTypePlanner,
+};
 
-use self::information_schema::{INFORMATION_SCHEMA, InformationSchema};
-use self::pg_views::{PgCatalog, Public};
-use crate::columns::wire_type;
-use crate::session::{Identity, Settings};
-use crate::{Shared, SqlError, functions};
+use self::{
+    information_schema::{INFORMATION_SCHEMA, InformationSchema},
+    pg_views::{PgCatalog, Public},
+};
+use crate::{
+    Shared, SqlError,
+    columns::wire_type,
+    functions,
+    session::{Identity, Settings},
+};
 
 /// The schema of a game's own tables.
 pub(crate) const PUBLIC: &str = "public";
@@ -47,12 +58,12 @@ const PROVIDERS_MAX: usize = 2_000;
 /// The user that owns everything.
 pub(crate) const OWNER: &str = "galoo";
 
-type Provider = PgCatalogSchemaProvider<Shelf, Roles>;
+type Provider = PgCatalogSchemaProvider<CatalogSnapshot, Roles>;
 
 /// The providers of all databases, made when first asked for.
 #[derive(Default)]
 pub(crate) struct Catalogs {
-    providers: Mutex<HashMap<String, (Arc<Provider>, Shelf)>>,
+    providers: Mutex<HashMap<String, (Arc<Provider>, CatalogSnapshot)>>,
 }
 
 /// Words that only statements about the catalog use, besides all that begin with `pg_`.
@@ -147,7 +158,7 @@ impl Catalogs {
         let settings_here = settings.lock().unwrap_or_else(PoisonError::into_inner).all();
         let pg_catalog =
             Arc::new(PgCatalog { tables: provider, settings: settings_here, activity: shared.activity.clone() });
-        let catalog = Arc::new(Layered { inner, pg_catalog, information });
+        let catalog = Arc::new(LayeredCatalog { inner, pg_catalog, information });
 
         let state = SessionStateBuilder::new_from_existing(context.state())
             .with_type_planner(Arc::new(PgOidTypePlanner))
@@ -162,7 +173,7 @@ impl Catalogs {
         Ok(context)
     }
 
-    fn provider(&self, database: &str) -> Result<(Arc<Provider>, Shelf), SqlError> {
+    fn provider(&self, database: &str) -> Result<(Arc<Provider>, CatalogSnapshot), SqlError> {
         let mut providers = self.providers.lock().unwrap_or_else(PoisonError::into_inner);
         if let Some((provider, shelf)) = providers.get(database) {
             return Ok((provider.clone(), shelf.clone()));
@@ -170,7 +181,7 @@ impl Catalogs {
         if providers.len() >= PROVIDERS_MAX {
             providers.clear();
         }
-        let shelf = Shelf::default();
+        let shelf = CatalogSnapshot::default();
         let provider = Arc::new(PgCatalogSchemaProvider::try_new(shelf.clone(), static_tables()?, Roles)?);
         providers.insert(database.to_owned(), (provider.clone(), shelf.clone()));
         Ok((provider, shelf))
@@ -222,7 +233,7 @@ async fn list(catalog: &Arc<dyn CatalogProvider>) -> Result<Schemas, SqlError> {
 
 /// What a provider lists. It holds names and schemas only, so that it pins no cut.
 #[derive(Debug, Clone, Default)]
-struct Shelf(Arc<RwLock<Contents>>);
+struct CatalogSnapshot(Arc<RwLock<Contents>>);
 
 #[derive(Debug, Default)]
 struct Contents {
@@ -231,7 +242,7 @@ struct Contents {
     schemas: Schemas,
 }
 
-impl Shelf {
+impl CatalogSnapshot {
     fn fill(&self, database: &str, games: Vec<String>, own: &Schemas, provider: &Provider) -> Result<(), SqlError> {
         let mut contents = self.0.write().unwrap_or_else(PoisonError::into_inner);
         contents.database = database.to_owned();
@@ -264,7 +275,7 @@ impl Shelf {
 }
 
 #[async_trait]
-impl CatalogInfo for Shelf {
+impl CatalogInfo for CatalogSnapshot {
     async fn catalog_names(&self) -> Result<Vec<String>, DataFusionError> {
         Ok(self.0.read().unwrap_or_else(PoisonError::into_inner).databases.clone())
     }
@@ -323,13 +334,13 @@ impl PgCatalogContextProvider for Roles {
 
 /// A game's catalog with the two schemas about itself.
 #[derive(Debug)]
-struct Layered {
+struct LayeredCatalog {
     inner: Arc<dyn CatalogProvider>,
     pg_catalog: Arc<PgCatalog>,
     information: Arc<InformationSchema>,
 }
 
-impl CatalogProvider for Layered {
+impl CatalogProvider for LayeredCatalog {
     fn schema_names(&self) -> Vec<String> {
         let mut names = self.inner.schema_names();
         names.retain(|name| name != PG_CATALOG && name != INFORMATION_SCHEMA);

@@ -5,8 +5,10 @@
 use std::sync::Arc;
 
 use arrow_pg::datatypes::PG_OID_ALIAS_KEY;
-use datafusion::arrow::datatypes::{DataType, Field, FieldRef, Schema, TimeUnit};
-use datafusion::logical_expr::LogicalPlan;
+use datafusion::{
+    arrow::datatypes::{DataType, Field, FieldRef, Schema, TimeUnit},
+    logical_expr::LogicalPlan,
+};
 
 use crate::plan::{OutputNames, Parsed};
 

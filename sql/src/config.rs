@@ -1,7 +1,6 @@
 //! The limits of queries and connections. The server parses and validates them.
 
-use std::path::PathBuf;
-use std::time::Duration;
+use std::{path::PathBuf, time::Duration};
 
 /// The resource limits of queries on one node.
 #[derive(Clone, Debug)]

@@ -4,15 +4,14 @@ pub mod export;
 
 use std::ops::Range;
 
-use datafusion::sql::sqlparser::ast::{
-    CopyLegacyCsvOption, CopyLegacyOption, CopyOption, CopySource, CopyTarget, Statement,
+use datafusion::sql::sqlparser::{
+    ast::{CopyLegacyCsvOption, CopyLegacyOption, CopyOption, CopySource, CopyTarget, Statement},
+    dialect::PostgreSqlDialect,
+    parser::Parser,
+    tokenizer::{Token, TokenWithSpan, Tokenizer},
 };
-use datafusion::sql::sqlparser::dialect::PostgreSqlDialect;
-use datafusion::sql::sqlparser::parser::Parser;
-use datafusion::sql::sqlparser::tokenizer::{Token, TokenWithSpan, Tokenizer};
 
-use crate::SqlError;
-use crate::statement::Offsets;
+use crate::{SqlError, statement::Offsets};
 
 /// How rows are written.
 #[derive(Debug, Clone, PartialEq)]

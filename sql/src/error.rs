@@ -3,11 +3,12 @@
 //! DataFusion tells many of its errors apart by text only, so this table reads text too. What it does not know is XX000
 //! with DataFusion's own words; a [`SqlError`] that a table provider raised keeps its code.
 
-use datafusion::arrow::error::ArrowError;
-use datafusion::common::SchemaError;
-use datafusion::error::DataFusionError;
-use datafusion::sql::sqlparser::parser::ParserError;
-use datafusion::sql::sqlparser::tokenizer::TokenizerError;
+use datafusion::{
+    arrow::error::ArrowError,
+    common::SchemaError,
+    error::DataFusionError,
+    sql::sqlparser::{parser::ParserError, tokenizer::TokenizerError},
+};
 use galoo_auth::AuthError;
 
 use crate::SqlBackend;

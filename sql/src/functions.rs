@@ -8,26 +8,31 @@ mod json;
 pub(crate) mod single_value;
 pub(crate) mod to_char;
 
-use std::hash::{Hash, Hasher};
-use std::sync::{Arc, Mutex, PoisonError};
-
-use datafusion::arrow::array::{Array, AsArray, BooleanArray, StringArray, StructArray};
-use datafusion::arrow::datatypes::{DataType, Field, Int64Type};
-use datafusion::common::ScalarValue;
-use datafusion::error::{DataFusionError, Result};
-use datafusion::logical_expr::{
-    AggregateUDF, ColumnarValue, ScalarFunctionArgs, ScalarUDF, ScalarUDFImpl, Signature, TypeSignature, Volatility,
+use std::{
+    hash::{Hash, Hasher},
+    sync::{Arc, Mutex, PoisonError},
 };
-use datafusion::prelude::SessionContext;
+
+use datafusion::{
+    arrow::{
+        array::{Array, AsArray, BooleanArray, StringArray, StructArray},
+        datatypes::{DataType, Field, Int64Type},
+    },
+    common::ScalarValue,
+    error::{DataFusionError, Result},
+    logical_expr::{
+        AggregateUDF, ColumnarValue, ScalarFunctionArgs, ScalarUDF, ScalarUDFImpl, Signature, TypeSignature, Volatility,
+    },
+    prelude::SessionContext,
+};
 use datafusion_pg_catalog::pg_catalog as pg;
 
-use self::format::Format;
-use self::json::JsonBuildObject;
-use self::single_value::SingleValue;
-use self::to_char::ToChar;
-use crate::activity::Activity;
-use crate::catalog::{OWNER, PUBLIC};
-use crate::session::{Identity, Scope, Settings, VERSION_TEXT};
+use self::{format::Format, json::JsonBuildObject, single_value::SingleValue, to_char::ToChar};
+use crate::{
+    activity::Activity,
+    catalog::{OWNER, PUBLIC},
+    session::{Identity, Scope, Settings, VERSION_TEXT},
+};
 
 /// Functions that are true of everything.
 const TRUE: &[&str] = &[
@@ -149,7 +154,7 @@ pub(crate) fn register(
     answers.extend(NULL_TEXT.iter().map(|name| (*name, ScalarValue::Utf8(None))));
     answers.extend(ZERO.iter().map(|name| (*name, ScalarValue::Int64(Some(0)))));
     for (name, answer) in answers {
-        context.register_udf(ScalarUDF::new_from_impl(Fixed { name, answer, signature: any() }));
+        context.register_udf(ScalarUDF::new_from_impl(ConstantFunction { name, answer, signature: any() }));
     }
     context.register_udaf(AggregateUDF::new_from_impl(SingleValue::new()));
     context.register_udf(ScalarUDF::new_from_impl(ToChar::new()));
@@ -176,13 +181,13 @@ fn any() -> Signature {
 
 /// A function with one answer.
 #[derive(Debug, PartialEq, Eq, Hash)]
-struct Fixed {
+struct ConstantFunction {
     name: &'static str,
     answer: ScalarValue,
     signature: Signature,
 }
 
-impl ScalarUDFImpl for Fixed {
+impl ScalarUDFImpl for ConstantFunction {
     fn name(&self) -> &str {
         self.name
     }

@@ -38,13 +38,15 @@ pub mod session;
 mod shared;
 pub mod statement;
 
-pub use crate::activity::Activity;
-pub use crate::backend::{NodeCluster, NodeSql, SqlBackend, Wanted, publish, warmer};
-pub use crate::catalog::EMPTY_DATABASES;
-pub use crate::columns::Columns;
-pub use crate::config::{PgLimits, QueryConfig};
-pub use crate::error::SqlError;
-pub use crate::functions::to_char::to_char;
-pub use crate::plan::plain_form;
-pub use crate::queries::{Asker, Described, Listed, Queries};
-pub use crate::shared::Shared;
+pub use crate::{
+    activity::Activity,
+    backend::{NodeCluster, NodeSql, SessionRequest, SqlBackend, publish, warmer},
+    catalog::EMPTY_DATABASES,
+    columns::Columns,
+    config::{PgLimits, QueryConfig},
+    error::SqlError,
+    functions::to_char::to_char,
+    plan::plain_form,
+    queries::{Queries, QueryCaller, QueryDescription, TableInfo},
+    shared::Shared,
+};

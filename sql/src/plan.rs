@@ -13,45 +13,59 @@ mod cooperative;
 mod names;
 mod rewrite;
 
-use std::ops::ControlFlow;
-use std::sync::{Arc, Mutex, OnceLock, PoisonError};
-use std::time::Duration;
+use std::{
+    ops::ControlFlow,
+    sync::{Arc, Mutex, OnceLock, PoisonError},
+    time::Duration,
+};
 
-use datafusion::arrow::array::RecordBatch;
-use datafusion::arrow::compute::kernels::cast_utils::{parse_interval_month_day_nano, string_to_timestamp_nanos};
-use datafusion::catalog::MemoryCatalogProvider;
-use datafusion::catalog::{CatalogProvider, MemorySchemaProvider};
-use datafusion::common::tree_node::TreeNodeRecursion;
-use datafusion::error::DataFusionError;
-use datafusion::execution::context::SQLOptions;
-use datafusion::execution::{SendableRecordBatchStream, SessionState};
-use datafusion::logical_expr::LogicalPlan;
-use datafusion::physical_plan::stream::RecordBatchStreamAdapter;
-use datafusion::prelude::SessionContext;
-use datafusion::sql::parser::Statement as PlannedStatement;
-use datafusion::sql::sqlparser::ast::{Query, SetExpr, Statement, visit_relations};
-use datafusion::sql::sqlparser::dialect::PostgreSqlDialect;
-use datafusion::sql::sqlparser::parser::Parser;
-use datafusion::sql::sqlparser::tokenizer::Token;
-use datafusion_pg_catalog::sql::PostgresCompatibilityParser;
-use datafusion_pg_catalog::sql::rules::{
-    AliasDuplicatedProjectionRewrite, CurrentUserVariableToSessionUserFunctionCall, FixArrayLiteral,
-    FixVersionColumnName, PrependUnqualifiedPgTableName, ResolveUnqualifiedIdentifier, RewriteArrayAnyAllOperation,
-    RewritePgCatalogOperator, RewriteRegCastToSubquery, SqlStatementRewriteRule, StripCallableQualifier, StripCollate,
+use datafusion::{
+    arrow::{
+        array::RecordBatch,
+        compute::kernels::cast_utils::{parse_interval_month_day_nano, string_to_timestamp_nanos},
+    },
+    catalog::{CatalogProvider, MemoryCatalogProvider, MemorySchemaProvider},
+    common::tree_node::TreeNodeRecursion,
+    error::DataFusionError,
+    execution::{SendableRecordBatchStream, SessionState, context::SQLOptions},
+    logical_expr::LogicalPlan,
+    physical_plan::stream::RecordBatchStreamAdapter,
+    prelude::SessionContext,
+    sql::{
+        parser::Statement as PlannedStatement,
+        sqlparser::{
+            ast::{Query, SetExpr, Statement, visit_relations},
+            dialect::PostgreSqlDialect,
+            parser::Parser,
+            tokenizer::Token,
+        },
+    },
+};
+use datafusion_pg_catalog::sql::{
+    PostgresCompatibilityParser,
+    rules::{
+        AliasDuplicatedProjectionRewrite, CurrentUserVariableToSessionUserFunctionCall, FixArrayLiteral,
+        FixVersionColumnName, PrependUnqualifiedPgTableName, ResolveUnqualifiedIdentifier, RewriteArrayAnyAllOperation,
+        RewritePgCatalogOperator, RewriteRegCastToSubquery, SqlStatementRewriteRule, StripCallableQualifier,
+        StripCollate,
+    },
 };
 use futures::{Stream, StreamExt, TryStreamExt, stream};
 use tokio::time::timeout;
 
-use self::cache::KeptPlan;
-use self::coalesce::{Answer, Question, Turn};
 pub use self::names::OutputNames;
-use crate::catalog::information_schema::INFORMATION_SCHEMA;
-use crate::catalog::{self, PUBLIC};
-use crate::copy::Copy;
-use crate::error::read_only;
-use crate::session::{Identity, Settings};
-use crate::statement::{Piece, split};
-use crate::{Shared, SqlError, Wanted};
+use self::{
+    cache::PlanCache,
+    coalesce::{CoalesceOutcome, QueryKey, SharedResult},
+};
+use crate::{
+    SessionRequest, Shared, SqlError,
+    catalog::{self, PUBLIC, information_schema::INFORMATION_SCHEMA},
+    copy::Copy,
+    error::read_only,
+    session::{Identity, Settings},
+    statement::{RawStatement, split},
+};
 
 /// Answers of more bytes are read again by everybody who asked.
 const SHARED_BYTES_MAX: usize = 1 << 20;
@@ -82,13 +96,13 @@ pub struct Parsed {
     /// Its text says all of what is asked.
     is_whole: bool,
     /// Of one that will be asked again.
-    kept: Option<KeptPlan>,
+    kept: Option<PlanCache>,
 }
 
 impl Parsed {
     /// The same query, which keeps its plan.
     pub fn prepared(self) -> Self {
-        Self { kept: (self.tag == "SELECT").then(KeptPlan::default), ..self }
+        Self { kept: (self.tag == "SELECT").then(PlanCache::default), ..self }
     }
 
     /// Whether a query is about the catalog and nothing else.
@@ -97,9 +111,9 @@ impl Parsed {
     }
 
     /// What is asked, if everybody who asks it at once may get the same answer.
-    fn question(&self, identity: &Identity, settings: &Arc<Mutex<Settings>>) -> Option<Question> {
+    fn question(&self, identity: &Identity, settings: &Arc<Mutex<Settings>>) -> Option<QueryKey> {
         let is_whole = self.is_whole && self.copy.is_none() && self.as_of.is_none() && self.tag == "SELECT";
-        (is_whole && identity.is_game).then(|| Question {
+        (is_whole && identity.is_game).then(|| QueryKey {
             user: identity.user.clone(),
             database: identity.database.clone(),
             text: self.text.clone(),
@@ -114,15 +128,15 @@ pub struct Planned {
     /// The logical plan, not yet optimized. The caller substitutes parameter values before [`execute`].
     pub plan: LogicalPlan,
     /// Whether others ask the same; `None` if they may not get the same answer.
-    turn: Option<Turn>,
+    turn: Option<CoalesceOutcome>,
 }
 
 /// Parses one statement, and refuses what is not a query.
-pub fn parse(piece: &Piece) -> Result<Parsed, SqlError> {
+pub fn parse(piece: &RawStatement) -> Result<Parsed, SqlError> {
     if matches!(piece.tokens.first(), Some(Token::Word(word)) if word.value.eq_ignore_ascii_case("copy")) {
         let (query, copy) = Copy::parse(&piece.text)?;
         let query = split(&query)?.into_iter().next();
-        let query = query.map(|query| Piece { as_of: query.as_of.or_else(|| piece.as_of.clone()), ..query });
+        let query = query.map(|query| RawStatement { as_of: query.as_of.or_else(|| piece.as_of.clone()), ..query });
         let query = query.ok_or_else(|| SqlError::new("42601", "syntax error: COPY needs a query"))?;
         return Ok(Parsed { copy: Some(copy), tag: "COPY", ..parse(&query)? });
     }
@@ -327,12 +341,12 @@ pub async fn plan(
         Some(question) => Some(shared.questions.ask(question).await),
         None => None,
     };
-    if let Some(Turn::Answered(answer)) = &turn {
+    if let Some(CoalesceOutcome::Shared(answer)) = &turn {
         return Ok(Planned { session: answer.session.clone(), plan: answer.plan.clone(), turn });
     }
     let context = if identity.is_game {
         let as_of_ms = parsed.as_of.as_deref().map(time_of).transpose()?;
-        shared.backend.context(&identity.database, Wanted { as_of_ms, reads_tables }).await?
+        shared.backend.context(&identity.database, SessionRequest { as_of_ms, reads_tables }).await?
     } else {
         empty_context(&identity.database)?
     };
@@ -380,7 +394,7 @@ fn begin(context: SessionContext) -> Arc<SessionState> {
 async fn plan_once(
     session: &SessionState,
     statement: &Statement,
-    kept: Option<&KeptPlan>,
+    kept: Option<&PlanCache>,
 ) -> Result<LogicalPlan, SqlError> {
     let Some(kept) = kept else { return plan_in(session, statement).await };
     if let Some(plan) = kept.over(session).await {
@@ -402,11 +416,11 @@ async fn plan_in(session: &SessionState, statement: &Statement) -> Result<Logica
 pub async fn execute(shared: &Shared, planned: Planned) -> Result<SendableRecordBatchStream, SqlError> {
     let Planned { session, plan, turn } = planned;
     let mut lead = match turn {
-        Some(Turn::Answered(answer)) => {
+        Some(CoalesceOutcome::Shared(answer)) => {
             return Ok(Box::pin(RecordBatchStreamAdapter::new(answer.schema.clone(), rows_of(&answer.batches))));
         }
         // Of what differs for each who asks nobody waits for another's.
-        Some(Turn::Asks(lead)) if !is_volatile(&plan)? => Some(lead),
+        Some(CoalesceOutcome::Execute(lead)) if !is_volatile(&plan)? => Some(lead),
         _ => None,
     };
     let backend = shared.backend.clone();
@@ -440,7 +454,7 @@ pub async fn execute(shared: &Shared, planned: Planned) -> Result<SendableRecord
     let is_whole = timeout(REST_MAX, rest).await.unwrap_or(Ok(false))?;
     let known = rows_of(&batches);
     if is_whole {
-        lead.answer(Answer { session, plan, schema: schema.clone(), batches });
+        lead.answer(SharedResult { session, plan, schema: schema.clone(), batches });
     }
     Ok(Box::pin(RecordBatchStreamAdapter::new(schema, known.chain(rows))))
 }
@@ -486,11 +500,11 @@ fn empty_context(database: &str) -> Result<SessionContext, SqlError> {
 
 #[cfg(test)]
 mod tests {
-    use super::*;
-    use crate::statement::split;
-    use crate::{PgLimits, SqlBackend, Wanted};
     use async_trait::async_trait;
     use datafusion::arrow::util::display::{ArrayFormatter, FormatOptions};
+
+    use super::*;
+    use crate::{PgLimits, SessionRequest, SqlBackend, statement::split};
 
     /// A node without games.
     struct NoGames;
@@ -501,7 +515,7 @@ mod tests {
             Vec::new()
         }
 
-        async fn context(&self, game: &str, _: Wanted) -> Result<SessionContext, SqlError> {
+        async fn context(&self, game: &str, _: SessionRequest) -> Result<SessionContext, SqlError> {
             Err(SqlError::new("3D000", format!("no game {game}")))
         }
 

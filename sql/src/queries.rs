@@ -3,36 +3,40 @@
 //! A query gets the same cut, names of columns, limits and errors as on a Postgres connection, and is among the statements that run; it has no
 //! connection, so that settings and transaction blocks mean nothing.
 
-use std::net::SocketAddr;
-use std::sync::Arc;
+use std::{net::SocketAddr, sync::Arc};
 
-use datafusion::arrow::array::{RecordBatch, RecordBatchOptions};
-use datafusion::arrow::compute::cast;
-use datafusion::arrow::datatypes::{DataType, Field, Schema, SchemaRef};
-use datafusion::arrow::error::ArrowError;
-use datafusion::common::ParamValues;
-use datafusion::error::DataFusionError;
-use datafusion::execution::SendableRecordBatchStream;
-use datafusion::physical_plan::stream::RecordBatchStreamAdapter;
+use datafusion::{
+    arrow::{
+        array::{RecordBatch, RecordBatchOptions},
+        compute::cast,
+        datatypes::{DataType, Field, Schema, SchemaRef},
+        error::ArrowError,
+    },
+    common::ParamValues,
+    error::DataFusionError,
+    execution::SendableRecordBatchStream,
+    physical_plan::stream::RecordBatchStreamAdapter,
+};
 use futures::{StreamExt, stream};
-use tokio::sync::watch;
-use tokio::time::Instant;
+use tokio::{sync::watch, time::Instant};
 
-use crate::activity::{Activity, Seat};
-use crate::cancel::{canceled, until};
-use crate::columns::Columns;
-use crate::copy::export;
-use crate::plan::{self, Parsed, Planned};
-use crate::session::Identity;
-use crate::statement::{self, Kind};
-use crate::{PgLimits, Shared, SqlBackend, SqlError, Wanted};
+use crate::{
+    PgLimits, SessionRequest, Shared, SqlBackend, SqlError,
+    activity::{Activity, ConnectionSlot},
+    cancel::{canceled, until},
+    columns::Columns,
+    copy::export,
+    plan::{self, Parsed, Planned},
+    session::Identity,
+    statement::{self, Kind},
+};
 
 /// Answers clients that do not speak the Postgres protocol.
 pub struct Queries(Shared);
 
 /// Whose query it is.
 #[derive(Debug, Clone)]
-pub struct Asker {
+pub struct QueryCaller {
     /// Whom the client says to be.
     pub user: String,
     /// The game that it reads.
@@ -43,7 +47,7 @@ pub struct Asker {
 
 /// What a query gives and takes.
 #[derive(Debug, Clone)]
-pub struct Described {
+pub struct QueryDescription {
     /// The columns of its rows.
     pub columns: SchemaRef,
     /// Its parameters, `$1` first.
@@ -52,7 +56,7 @@ pub struct Described {
 
 /// A table, as a client finds it in lists.
 #[derive(Debug, Clone)]
-pub struct Listed {
+pub struct TableInfo {
     /// The schema that it is in.
     pub schema: String,
     /// Its name there.
@@ -76,15 +80,15 @@ impl Queries {
     ///
     /// # Errors
     /// The game cannot be read.
-    pub async fn tables(&self, game: &str) -> Result<Vec<Listed>, SqlError> {
-        let context = self.0.backend.context(game, Wanted::default()).await?;
+    pub async fn tables(&self, game: &str) -> Result<Vec<TableInfo>, SqlError> {
+        let context = self.0.backend.context(game, SessionRequest::default()).await?;
         let mut tables = Vec::new();
         let Some(catalog) = context.catalog(game) else { return Ok(tables) };
         for schema in catalog.schema_names() {
             let Some(provider) = catalog.schema(&schema) else { continue };
             for name in provider.table_names() {
                 if let Some(table) = provider.table(&name).await? {
-                    tables.push(Listed { schema: schema.clone(), name, columns: table.schema() });
+                    tables.push(TableInfo { schema: schema.clone(), name, columns: table.schema() });
                 }
             }
         }
@@ -95,11 +99,11 @@ impl Queries {
     ///
     /// # Errors
     /// The text is no statement, or what it names is not there.
-    pub async fn describe(&self, asker: &Asker, sql: &str) -> Result<Described, SqlError> {
+    pub async fn describe(&self, asker: &QueryCaller, sql: &str) -> Result<QueryDescription, SqlError> {
         let piece = statement::one(sql)?;
         let none = Arc::new(Schema::empty());
         if statement::classify(&piece) != Kind::Query {
-            return Ok(Described { columns: none.clone(), parameters: none });
+            return Ok(QueryDescription { columns: none.clone(), parameters: none });
         }
         let parsed = plan::parse(&piece)?;
         let planned = self.plan(asker, &parsed, false).await?;
@@ -108,7 +112,7 @@ impl Queries {
         let parameter =
             |(name, kind): (String, Option<DataType>)| Field::new(name, kind.unwrap_or(DataType::Utf8), true);
         let parameters = Arc::new(Schema::new(parameters.into_iter().map(parameter).collect::<Vec<_>>()));
-        Ok(Described { columns: columns(&planned, &parsed), parameters })
+        Ok(QueryDescription { columns: columns(&planned, &parsed), parameters })
     }
 
     /// Runs a statement; its rows come as they are read from the stream. One that is dropped stops it.
@@ -117,7 +121,7 @@ impl Queries {
     /// As [`describe`](Self::describe), and whatever the statement itself refuses.
     pub async fn answer(
         &self,
-        asker: &Asker,
+        asker: &QueryCaller,
         sql: &str,
         values: Option<ParamValues>,
     ) -> Result<SendableRecordBatchStream, SqlError> {
@@ -128,7 +132,7 @@ impl Queries {
         cancels.mark_unchanged();
         let timeout = self.0.limits.statement_timeout;
         let deadline = (!timeout.is_zero()).then(|| Instant::now() + timeout);
-        let mut running = Running { _seat: seat, cancels, deadline, rows_left: self.0.limits.rows_max };
+        let mut running = RunningQuery { _seat: seat, cancels, deadline, rows_left: self.0.limits.rows_max };
         match kind {
             Kind::Query => {}
             Kind::Refused(error) => return Err(error),
@@ -182,7 +186,7 @@ impl Queries {
         Ok(Box::pin(RecordBatchStreamAdapter::new(schema, rows)))
     }
 
-    fn identity(&self, asker: &Asker) -> Result<Identity, SqlError> {
+    fn identity(&self, asker: &QueryCaller) -> Result<Identity, SqlError> {
         let is_game = self.0.backend.games().contains(&asker.game);
         if !is_game {
             return Err(SqlError::new("3D000", format!("game {:?} does not exist", asker.game)));
@@ -190,7 +194,7 @@ impl Queries {
         Ok(Identity { user: asker.user.clone(), database: asker.game.clone(), is_game, pid: 0 })
     }
 
-    async fn plan(&self, asker: &Asker, parsed: &Parsed, runs: bool) -> Result<Planned, SqlError> {
+    async fn plan(&self, asker: &QueryCaller, parsed: &Parsed, runs: bool) -> Result<Planned, SqlError> {
         plan::plan(&self.0, &self.identity(asker)?, &Arc::default(), parsed, runs).await
     }
 }
@@ -225,14 +229,14 @@ fn taken(columns: &SchemaRef, batch: &RecordBatch) -> Result<RecordBatch, ArrowE
 }
 
 /// A statement that runs, and what ends it.
-struct Running {
-    _seat: Seat,
+struct RunningQuery {
+    _seat: ConnectionSlot,
     cancels: watch::Receiver<u64>,
     deadline: Option<Instant>,
     rows_left: usize,
 }
 
-impl Running {
+impl RunningQuery {
     async fn guard<T>(&mut self, work: impl Future<Output = Result<T, SqlError>>) -> Result<T, SqlError> {
         tokio::select! {
             biased;

@@ -5,8 +5,7 @@
 //! cursors and say nothing, `client_encoding` must be UTF8, and the reported
 //! ones are told to the client at each change. `SET LOCAL` lasts until the block ends.
 
-use std::collections::BTreeMap;
-use std::time::Duration;
+use std::{collections::BTreeMap, time::Duration};
 
 use crate::SqlError;
 
@@ -27,7 +26,7 @@ pub(crate) const VERSION_TEXT: &str = concat!("PostgreSQL 16.0 (Galoo ", env!("C
 
 /// Where a connection stands in a transaction block.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub enum Block {
+pub enum TransactionState {
     /// Each statement stands for itself.
     None,
     /// After `BEGIN`.
@@ -59,7 +58,7 @@ pub enum Scope {
 }
 
 /// A setting that exists without being set.
-struct Known {
+struct BuiltinSetting {
     name: &'static str,
     value: &'static str,
     /// Whether its changes are told to the client.
@@ -73,19 +72,19 @@ enum Kind {
     Fixed,
 }
 
-const fn quiet(name: &'static str, value: &'static str) -> Known {
-    Known { name, value, kind: Kind::Quiet }
+const fn quiet(name: &'static str, value: &'static str) -> BuiltinSetting {
+    BuiltinSetting { name, value, kind: Kind::Quiet }
 }
 
-const fn reported(name: &'static str, value: &'static str) -> Known {
-    Known { name, value, kind: Kind::Reported }
+const fn reported(name: &'static str, value: &'static str) -> BuiltinSetting {
+    BuiltinSetting { name, value, kind: Kind::Reported }
 }
 
-const fn fixed(name: &'static str, value: &'static str) -> Known {
-    Known { name, value, kind: Kind::Fixed }
+const fn fixed(name: &'static str, value: &'static str) -> BuiltinSetting {
+    BuiltinSetting { name, value, kind: Kind::Fixed }
 }
 
-const KNOWN: &[Known] = &[
+const KNOWN: &[BuiltinSetting] = &[
     reported("application_name", ""),
     quiet("bytea_output", "hex"),
     reported("client_encoding", "UTF8"),
@@ -152,9 +151,9 @@ pub struct Settings {
 }
 
 /// A change that the client must be told: name and value.
-pub type Report = Option<(&'static str, String)>;
+pub type ParameterChange = Option<(&'static str, String)>;
 
-fn known(name: &str) -> Option<&'static Known> {
+fn known(name: &str) -> Option<&'static BuiltinSetting> {
     KNOWN.iter().find(|known| known.name.eq_ignore_ascii_case(name))
 }
 
@@ -171,7 +170,7 @@ impl Settings {
     }
 
     /// Sets a setting.
-    pub fn set(&mut self, scope: Scope, name: &str, value: &str) -> Result<Report, SqlError> {
+    pub fn set(&mut self, scope: Scope, name: &str, value: &str) -> Result<ParameterChange, SqlError> {
         let value = self.check(name, value)?;
         let key = name.to_ascii_lowercase();
         match scope {
@@ -187,7 +186,7 @@ impl Settings {
     }
 
     /// Sets a setting back to what it was at startup.
-    pub fn reset(&mut self, name: &str) -> Result<Report, SqlError> {
+    pub fn reset(&mut self, name: &str) -> Result<ParameterChange, SqlError> {
         let key = name.to_ascii_lowercase();
         self.local.remove(&key);
         if self.session.remove(&key).is_none() && known(name).is_none() && !self.startup.contains_key(&key) {

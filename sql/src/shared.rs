@@ -2,9 +2,7 @@
 
 use std::sync::Arc;
 
-use crate::catalog::Catalogs;
-use crate::plan::coalesce::Questions;
-use crate::{Activity, PgLimits, SqlBackend};
+use crate::{Activity, PgLimits, SqlBackend, catalog::Catalogs, plan::coalesce::QueryCoalescer};
 
 /// The backend, limits and caches that all sessions of one protocol share.
 pub struct Shared {
@@ -15,7 +13,7 @@ pub struct Shared {
     /// The registry of open connections and running statements.
     pub activity: Arc<Activity>,
     pub(crate) catalogs: Catalogs,
-    pub(crate) questions: Arc<Questions>,
+    pub(crate) questions: Arc<QueryCoalescer>,
 }
 
 impl Shared {

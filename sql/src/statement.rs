@@ -9,21 +9,20 @@ mod users;
 
 use std::borrow::Cow;
 
-use datafusion::sql::sqlparser::dialect::PostgreSqlDialect;
-use datafusion::sql::sqlparser::tokenizer::{Location, Token, TokenWithSpan, Tokenizer};
+use datafusion::sql::sqlparser::{
+    dialect::PostgreSqlDialect,
+    tokenizer::{Location, Token, TokenWithSpan, Tokenizer},
+};
 
 pub use self::users::{Password, UserChange};
-use crate::SqlError;
-use crate::copy::export::Export;
-use crate::error::read_only;
-use crate::session::Scope;
+use crate::{SqlError, copy::export::Export, error::read_only, session::Scope};
 
 /// Statements of one simple query. Over it the text is refused with 54000.
 const STATEMENTS_MAX: usize = 10_000;
 
 /// One statement: its text without the `;`, and its tokens without spaces and comments.
 #[derive(Debug, Clone)]
-pub struct Piece {
+pub struct RawStatement {
     /// The SQL text.
     pub text: String,
     /// The tokens of `text`.
@@ -99,7 +98,7 @@ impl Kind {
 }
 
 /// Cuts a text into its statements; empty ones are left out.
-pub fn split(sql: &str) -> Result<Vec<Piece>, SqlError> {
+pub fn split(sql: &str) -> Result<Vec<RawStatement>, SqlError> {
     let tokens = Tokenizer::new(&PostgreSqlDialect {}, sql).tokenize_with_location()?;
     let mut offsets = Offsets::new(sql);
     let mut pieces = Vec::new();
@@ -121,7 +120,7 @@ pub fn split(sql: &str) -> Result<Vec<Piece>, SqlError> {
 }
 
 /// Takes the only statement of a text.
-pub(crate) fn one(sql: &str) -> Result<Piece, SqlError> {
+pub(crate) fn one(sql: &str) -> Result<RawStatement, SqlError> {
     let mut pieces = split(sql)?;
     match (pieces.pop(), pieces.is_empty()) {
         (Some(piece), true) => Ok(piece),
@@ -130,7 +129,7 @@ pub(crate) fn one(sql: &str) -> Result<Piece, SqlError> {
 }
 
 /// Takes a statement whose tokens are at these places of its text.
-fn finish(pieces: &mut Vec<Piece>, text: &str, tokens: &mut Vec<(Token, usize)>) -> Result<(), SqlError> {
+fn finish(pieces: &mut Vec<RawStatement>, text: &str, tokens: &mut Vec<(Token, usize)>) -> Result<(), SqlError> {
     if tokens.is_empty() {
         return Ok(());
     }
@@ -142,15 +141,17 @@ fn finish(pieces: &mut Vec<Piece>, text: &str, tokens: &mut Vec<(Token, usize)>)
     let text = places.get(begins).map_or(text, |place| &text[..*place]).trim();
     tokens.truncate(begins);
     match long_form(&tokens)? {
-        Some(text) => pieces.extend(split(&text)?.into_iter().map(|piece| Piece { as_of: as_of.clone(), ..piece })),
-        None => pieces.push(Piece { text: text.to_owned(), tokens, as_of }),
+        Some(text) => {
+            pieces.extend(split(&text)?.into_iter().map(|piece| RawStatement { as_of: as_of.clone(), ..piece }))
+        }
+        None => pieces.push(RawStatement { text: text.to_owned(), tokens, as_of }),
     }
     Ok(())
 }
 
 /// Finds a closing `AS OF [SYSTEM TIME] 'time'`: the place of its first token, and the time. No other SQL ends so.
 fn as_of(tokens: &[Token]) -> (usize, Option<String>) {
-    let words = Words(tokens);
+    let words = Keywords(tokens);
     let Some((Token::SingleQuotedString(time), before)) = tokens.split_last() else { return (tokens.len(), None) };
     let is_named = |at: usize| words.is(at, "system") && words.is(at + 1, "time");
     let end = before.len() - if before.len() > 2 && is_named(before.len() - 2) { 2 } else { 0 };
@@ -162,7 +163,7 @@ fn as_of(tokens: &[Token]) -> (usize, Option<String>) {
 
 /// The query for which a statement of Galoo's own stands.
 fn long_form(tokens: &[Token]) -> Result<Option<String>, SqlError> {
-    let words = Words(tokens);
+    let words = Keywords(tokens);
     if words.is(0, "show") && words.is(1, "rollups") && tokens.len() == 2 {
         return Ok(Some("SELECT * FROM galoo.rollups".to_owned()));
     }
@@ -217,7 +218,7 @@ impl<'a> Offsets<'a> {
 }
 
 /// Tells what a statement is.
-pub fn classify(piece: &Piece) -> Kind {
+pub fn classify(piece: &RawStatement) -> Kind {
     match kind_of(piece) {
         kind if piece.as_of.is_none() || kind == Kind::Query => kind,
         Kind::User(_) => Kind::User(Err(syntax_error(MISPLACED_AS_OF))),
@@ -225,8 +226,8 @@ pub fn classify(piece: &Piece) -> Kind {
     }
 }
 
-fn kind_of(piece: &Piece) -> Kind {
-    let words = Words(&piece.tokens);
+fn kind_of(piece: &RawStatement) -> Kind {
+    let words = Keywords(&piece.tokens);
     if let Some(change) = UserChange::parse(&piece.tokens) {
         return Kind::User(change);
     }
@@ -298,7 +299,7 @@ fn syntax(message: &str) -> Kind {
     Kind::Refused(syntax_error(message))
 }
 
-fn set(words: &Words<'_>) -> Kind {
+fn set(words: &Keywords<'_>) -> Kind {
     let (scope, at) = match words.at(1).as_str() {
         "session" if words.is(2, "characteristics") => return Kind::Nothing("SET"),
         "session" if words.is(2, "authorization") => return Kind::Nothing("SET"),
@@ -331,7 +332,7 @@ fn set(words: &Words<'_>) -> Kind {
     Kind::Set { scope, name, value }
 }
 
-fn show(words: &Words<'_>) -> Kind {
+fn show(words: &Keywords<'_>) -> Kind {
     match words.at(1).as_str() {
         "all" => Kind::ShowAll,
         "time" if words.is(2, "zone") => Kind::Show("TimeZone".to_owned()),
@@ -345,9 +346,9 @@ fn show(words: &Words<'_>) -> Kind {
 }
 
 /// The tokens of a statement, read as words.
-pub(crate) struct Words<'a>(pub(crate) &'a [Token]);
+pub(crate) struct Keywords<'a>(pub(crate) &'a [Token]);
 
-impl Words<'_> {
+impl Keywords<'_> {
     /// The word at an index in lower case; empty if there is none, or if it is quoted.
     pub(crate) fn at(&self, index: usize) -> String {
         match self.0.get(index) {

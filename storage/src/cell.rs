@@ -108,14 +108,14 @@ pub struct Version {
 
 /// A cell as its row says: the last change, and the values that it left.
 #[derive(Clone, Debug, PartialEq)]
-pub struct Current {
+pub struct CurrentCell {
     /// The last change: the newest value's version, or when the cell was deleted.
     pub version: Hlc,
     /// The newest first; none: deleted.
     pub values: Vec<Version>,
 }
 
-impl Current {
+impl CurrentCell {
     /// Returns the cell as a row.
     pub fn encode(&self) -> Vec<u8> {
         match self.values.as_slice() {
@@ -168,14 +168,14 @@ impl Current {
 
 /// A value that a cell had.
 #[derive(Clone, Debug, PartialEq)]
-pub struct Past {
+pub struct PastVersion {
     /// Since when it is not read: it was deleted, or had expired, or newer ones took its place.
     pub until: Hlc,
     /// The value.
     pub value: Value,
 }
 
-impl Past {
+impl PastVersion {
     /// Returns the value as a row.
     pub fn encode(&self) -> Vec<u8> {
         with_value(self.until, &self.value)
@@ -264,19 +264,19 @@ mod tests {
         assert_eq!(header.encode(), [&[0][..], &stamp, &counted, &times].concat());
         assert_eq!(Header::decode(&header.encode()).expect("decodes"), header);
 
-        let one = Current { version: at, values: vec![version(at.0, NEVER, -1)] };
+        let one = CurrentCell { version: at, values: vec![version(at.0, NEVER, -1)] };
         assert_eq!(one.encode(), [&[1][..], &stamp, &[0x18, 1]].concat());
-        let past = Past { until: at, value: int(-1) };
+        let past = PastVersion { until: at, value: int(-1) };
         assert_eq!(past.encode(), one.encode());
-        assert_eq!(Past::decode(&past.encode()).expect("decodes"), past);
-        let deleted = Current { version: at, values: Vec::new() };
+        assert_eq!(PastVersion::decode(&past.encode()).expect("decodes"), past);
+        let deleted = CurrentCell { version: at, values: Vec::new() };
         assert_eq!(deleted.encode(), [&[2][..], &stamp].concat());
-        let several = Current { version: at, values: vec![version(at.0, Hlc(3), -1), version(1, NEVER, 1)] };
+        let several = CurrentCell { version: at, values: vec![version(at.0, Hlc(3), -1), version(1, NEVER, 1)] };
         let newest = [&stamp[..], &[0, 0, 0, 0, 0, 0, 0, 3], &[0, 0, 0, 2, 0x18, 1]].concat();
         let older = [&[0, 0, 0, 0, 0, 0, 0, 1][..], &never, &[0, 0, 0, 2, 0x18, 2]].concat();
         assert_eq!(several.encode(), [&[3][..], &newest, &older].concat());
         for row in [one, deleted, several] {
-            assert_eq!(Current::decode(&row.encode()).expect("decodes"), row);
+            assert_eq!(CurrentCell::decode(&row.encode()).expect("decodes"), row);
         }
         for row in [
             &[][..],
@@ -288,7 +288,7 @@ mod tests {
             &[4, 0, 0, 0, 0, 0, 0, 0, 0],
         ] {
             assert!(
-                Current::decode(row).is_err() && Past::decode(row).is_err() && Header::decode(row).is_err(),
+                CurrentCell::decode(row).is_err() && PastVersion::decode(row).is_err() && Header::decode(row).is_err(),
                 "{row:?}"
             );
         }
@@ -299,7 +299,7 @@ mod tests {
         for (gc, ended_later) in [(4, true), (5, false), (6, false)] {
             let readable = |family, row: Vec<u8>| is_readable(family, &row, Hlc(gc));
             let at = Hlc(5);
-            let cell = |version, values| readable(Family::Cells, Current { version, values }.encode());
+            let cell = |version, values| readable(Family::Cells, CurrentCell { version, values }.encode());
             assert_eq!(cell(at, vec![]), ended_later);
             assert_eq!(cell(Hlc(3), vec![version(3, at, 0), version(2, NEVER, 1)]), ended_later);
             assert!(cell(Hlc(3), vec![version(3, NEVER, 0), version(2, at, 1)]));
@@ -310,7 +310,7 @@ mod tests {
             assert!(readable(Family::Cells, header.encode()));
             header.remove(9);
             assert_eq!(readable(Family::Cells, header.encode()), ended_later);
-            assert_eq!(readable(Family::History, Past { until: at, value: int(0) }.encode()), ended_later);
+            assert_eq!(readable(Family::History, PastVersion { until: at, value: int(0) }.encode()), ended_later);
             assert!(readable(Family::Producers, vec![2, 0, 0, 0, 0, 0, 0, 0, 0]));
         }
     }

@@ -18,8 +18,8 @@ use prost::Message;
 pub(crate) use self::retention::step_ms;
 pub use self::{
     erasure::{choose_erasure, clean, commit_clean, rewrite_rows},
-    merge::{Eagerness, Retired, choose_merge, commit_merge, merge_segments},
-    retention::{Expired, choose_expired, commit_drop, covered_seq, events_from, kept},
+    merge::{MergeMode, RetiredFiles, choose_merge, commit_merge, merge_segments},
+    retention::{ExpiryAction, choose_expired, commit_drop, covered_seq, events_from, kept},
 };
 use crate::{
     Error, Result,
@@ -156,7 +156,7 @@ pub fn gc_time(policy: &Policy, state: &record::ShardState, now: Hlc) -> Option<
 /// Nothing names the file until [`commit_segment`].
 ///
 /// # Errors
-/// [`Error::Cancelled`]: the view [asks](View::asking) whether to go on, and was told not to.
+/// [`Error::Cancelled`]: the view [asks](View::with_cancel_check) whether to go on, and was told not to.
 pub fn build_segment(
     view: &View,
     files: &SegmentFiles,
@@ -244,8 +244,10 @@ pub fn commit_segment(engine: &Arc<dyn Engine>, keyspace: Keyspace, segment: &re
 /// Removes everything that a keyspace holds in the engine, and what it names of other shards in its group; returns the keyspaces that are
 /// empty now. Their files follow, for that is durable.
 pub fn destroy_keyspace(engine: &Arc<dyn Engine>, keyspace: Keyspace) -> Result<Vec<Keyspace>> {
-    let fellows = shard::fellows_in(engine.as_ref(), keyspace)?;
-    let all: Vec<_> = std::iter::once(keyspace).chain(fellows.iter().map(|fellow| fellow.keyspace)).collect();
+    let colocated_shards = shard::read_colocated(engine.as_ref(), keyspace)?;
+    let all: Vec<_> = std::iter::once(keyspace)
+        .chain(colocated_shards.iter().map(|colocated_shard| colocated_shard.keyspace))
+        .collect();
     let mut batch = WriteBatch::default();
     for keyspace in &all {
         Family::ALL.into_iter().for_each(|family| batch.delete_range(family, key::keyspace_range(*keyspace)));

@@ -14,7 +14,7 @@ use std::{ops::Range, sync::Arc, time::Duration};
 
 use galoo_proto::{Hlc, Keyspace};
 
-use crate::{Result, segment::Step};
+use crate::{Result, scan::Step};
 
 /// A column family: rows of one kind, with options of their own.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
@@ -188,11 +188,11 @@ pub trait Engine: Reader {
     /// Applies a batch atomically. It survives a crash only once flushed.
     fn write(&self, batch: WriteBatch) -> Result<()>;
 
-    /// Takes a view that later writes do not change, until it is [let go](Self::let_go).
+    /// Takes a view that later writes do not change, until it is [let go](Self::release_expired).
     fn snapshot(&self) -> Arc<dyn Reader>;
 
     /// Takes a view that is never let go: whoever takes it bounds how long it lives.
-    fn snapshot_kept(&self) -> Arc<dyn Reader> {
+    fn snapshot_pinned(&self) -> Arc<dyn Reader> {
         self.snapshot()
     }
 
@@ -203,17 +203,17 @@ pub trait Engine: Reader {
     /// take no space. Long: not for a thread that serves.
     ///
     /// # Errors
-    /// [`crate::Error::Cancelled`]: by [`Self::end_work`].
+    /// [`crate::Error::Cancelled`]: by [`Self::cancel_background_work`].
     fn compact(&self, family: Family, range: Option<Range<&[u8]>>) -> Result<()>;
 
     /// Cancels rewriting that is under way and returns when it has ended. For an engine that is not written any more: nothing
     /// becomes durable after it.
-    fn end_work(&self) {}
+    fn cancel_background_work(&self) {}
 
     /// Reads every row, so that what is damaged on disk is found; but not what is in a cache, which is compared with its checksum
-    /// once it is read from disk again. `pace` is asked now and then, with the bytes that were read, and may take its time;
+    /// once it is read from disk again. `throttle` is asked now and then, with the bytes that were read, and may take its time;
     /// returns false when it cancels.
-    fn scrub(&self, pace: &mut dyn FnMut(usize) -> Step) -> Result<bool>;
+    fn scrub(&self, throttle: &mut dyn FnMut(usize) -> Step) -> Result<bool>;
 
     /// Lets rows of a keyspace's state go that cannot be read at `gc` or later ([`crate::cell::is_readable`]): they are
     /// dropped whenever files are rewritten, for good. `gc` must be persisted as the shard's, so that no crash takes the
@@ -232,7 +232,7 @@ pub trait Engine: Reader {
     /// Lets snapshots go that are so old: whoever reads on in one is told [`crate::Error::SnapshotTooOld`], and files and
     /// memory that it held are free; but rows that it has begun to read are read to their end. Returns the age of the oldest
     /// that still holds something.
-    fn let_go(&self, _age_max: Duration) -> Option<Duration> {
+    fn release_expired(&self, _age_max: Duration) -> Option<Duration> {
         None
     }
 
@@ -266,8 +266,8 @@ mod tests {
         /// Both engines answer every read alike, from the live view and from a snapshot.
         #[test]
         fn engines_agree(batches in prop::collection::vec(prop::collection::vec(change(), 0..6), 1..12)) {
-            let folder = tempfile::tempdir().expect("folder");
-            let rocks = RocksEngine::open(folder.path(), &rocks::Options::default()).expect("open");
+            let dir = tempfile::tempdir().expect("folder");
+            let rocks = RocksEngine::open(dir.path(), &rocks::Options::default()).expect("open");
             let memory = MemoryEngine::default();
             let mut snapshots = Vec::new();
             for (round, changes) in batches.into_iter().enumerate() {
@@ -306,8 +306,8 @@ mod tests {
 
     #[test]
     fn only_flushed_rows_are_persisted() {
-        let folder = tempfile::tempdir().expect("folder");
-        let rocks = RocksEngine::open(folder.path(), &rocks::Options::default()).expect("open");
+        let dir = tempfile::tempdir().expect("folder");
+        let rocks = RocksEngine::open(dir.path(), &rocks::Options::default()).expect("open");
         let memory = MemoryEngine::default();
         for engine in [&rocks as &dyn Engine, &memory] {
             let mut batch = WriteBatch::default();
@@ -324,8 +324,8 @@ mod tests {
     /// A node that stops does not wait until files are rewritten, and nobody takes them for rewritten.
     #[test]
     fn rewriting_ends_when_it_is_cancelled() {
-        let folder = tempfile::tempdir().expect("folder");
-        let engine = RocksEngine::open(folder.path(), &rocks::Options::default()).expect("open");
+        let dir = tempfile::tempdir().expect("folder");
+        let engine = RocksEngine::open(dir.path(), &rocks::Options::default()).expect("open");
         let mut batch = WriteBatch::default();
         (0..1_000u16).for_each(|key| batch.put(Family::Cells, key.to_be_bytes().to_vec(), vec![0; 100]));
         engine.write(batch).expect("writes");
@@ -337,7 +337,7 @@ mod tests {
         };
         std::thread::scope(|scope| {
             let rewriting = scope.spawn(rewrite);
-            engine.end_work();
+            engine.cancel_background_work();
             let error = rewriting.join().expect("ends");
             assert!(matches!(error, crate::Error::Cancelled), "{error}");
         });
@@ -347,8 +347,8 @@ mod tests {
     /// A read that lasts too long is told so, and holds nothing back any more; what it has begun to read it reads on.
     #[test]
     fn a_snapshot_that_is_too_old_is_let_go() {
-        let folder = tempfile::tempdir().expect("folder");
-        let engine = RocksEngine::open(folder.path(), &rocks::Options::default()).expect("open");
+        let dir = tempfile::tempdir().expect("folder");
+        let engine = RocksEngine::open(dir.path(), &rocks::Options::default()).expect("open");
         let put = |key: &[u8]| {
             let mut batch = WriteBatch::default();
             batch.put(Family::Cells, key.to_vec(), b"1".to_vec());
@@ -360,15 +360,15 @@ mod tests {
         let mark = engine.snapshot_mark();
         let mut rows = old.rows(Family::Cells, b"a"..b"z", Direction::Forward).expect("begins");
         assert!(rows.next().expect("reads").is_some());
-        assert!(engine.let_go(Duration::from_secs(3_600)).is_some(), "it is young");
+        assert!(engine.release_expired(Duration::from_secs(3_600)).is_some(), "it is young");
         old.get(Family::Cells, b"a").expect("reads");
         put(b"c");
-        assert!(engine.let_go(Duration::ZERO).is_some(), "rows that are read hold it");
+        assert!(engine.release_expired(Duration::ZERO).is_some(), "rows that are read hold it");
         assert!(engine.has_snapshot_before(mark), "a read that has begun");
         assert_eq!(rows.next().expect("reads on").map(|(key, _)| key.to_vec()), Some(b"b".to_vec()));
         assert!(rows.next().expect("reads on").is_none(), "what came later");
         drop(rows);
-        assert_eq!(engine.let_go(Duration::ZERO), None);
+        assert_eq!(engine.release_expired(Duration::ZERO), None);
         assert!(!engine.has_snapshot_before(mark));
         let told = [
             old.pin().map(drop),
@@ -377,13 +377,13 @@ mod tests {
             old.rows(Family::Cells, b"a"..b"z", Direction::Forward).map(drop),
         ];
         assert!(told.iter().all(|told| matches!(told, Err(crate::Error::SnapshotTooOld { .. }))), "{told:?}");
-        let (young, kept) = (engine.snapshot(), engine.snapshot_kept());
+        let (young, kept) = (engine.snapshot(), engine.snapshot_pinned());
         let pin = young.pin().expect("is young");
-        assert!(engine.let_go(Duration::ZERO).is_some(), "the pin holds it");
+        assert!(engine.release_expired(Duration::ZERO).is_some(), "the pin holds it");
         assert!(engine.has_snapshot_before(engine.snapshot_mark()));
         assert!(young.pin().is_err());
         drop(pin);
-        assert_eq!(engine.let_go(Duration::ZERO), None);
+        assert_eq!(engine.release_expired(Duration::ZERO), None);
         assert!(kept.get(Family::Cells, b"c").expect("reads").is_some());
     }
 }

@@ -2,7 +2,7 @@
 //!
 //! Forgetting is a command: it removes the player's state and the cells of rollups that name the player, and leaves an
 //! [`Erasures`] entry that hides the player's events up to the command's place in the log. What else rollups hold names nobody,
-//! and each declares what becomes of it ([`crate::rollup::settle`]): it is taken out, or it stays, and then the rollup still
+//! and each declares what becomes of it ([`crate::rollup::maintain::pending_erasure`]): it is taken out, or it stays, and then the rollup still
 //! counts what it has not covered yet. So what a rollup lacks or owes stays stored until it has settled it; a rollup that was
 //! made later counts none of it.
 //!
@@ -91,7 +91,7 @@ impl Erasures {
     }
 
     /// The first command behind a stamp, with the player that it forgot.
-    pub(crate) fn first_behind(&self, hlc: Hlc) -> Option<(&str, Time)> {
+    pub(crate) fn first_after(&self, hlc: Hlc) -> Option<(&str, Time)> {
         let all = self.players.values().flat_map(|player| {
             let erasure = &player.erasure;
             erasure.times.iter().map(|time| (erasure.player_id.as_str(), *time))
@@ -189,7 +189,7 @@ mod tests {
     #[test]
     fn commands_are_found_in_their_order() {
         let all = of([erasure("a", &[(10, 5), (20, 9)]), erasure("b", &[(15, 7)])]);
-        let behind = |hlc| all.first_behind(Hlc(hlc)).map(|(player, time)| (player, time.hlc));
+        let behind = |hlc| all.first_after(Hlc(hlc)).map(|(player, time)| (player, time.hlc));
         assert_eq!(
             [behind(0), behind(10), behind(15), behind(20)],
             [Some(("a", 10)), Some(("b", 15)), Some(("a", 20)), None]

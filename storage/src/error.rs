@@ -38,7 +38,7 @@ pub enum Error {
     },
     /// The same of a segment: it is not read any more, and whoever asks for its events is told so.
     #[error(transparent)]
-    CorruptSegment(Box<crate::segment::DamagedSegment>),
+    CorruptSegment(Box<crate::segment::QuarantinedSegment>),
     /// A row of the engine does not decode.
     #[error("corrupt {what}: {reason}")]
     CorruptRow {
@@ -75,7 +75,7 @@ pub enum Error {
     },
     /// The data folder is of another kind or in use.
     #[error("data folder {path}: {reason}", path = path.display())]
-    DataFolder {
+    DataDir {
         /// The folder.
         path: PathBuf,
         /// What is wrong with it.
@@ -86,7 +86,7 @@ pub enum Error {
     Rollup(#[from] crate::rollup::InvalidRollup),
     /// A rollup's sum does not fit its column.
     #[error("rollup: {0}")]
-    SumTooLarge(#[from] crate::rollup::accumulator::SumTooLarge),
+    SumTooLarge(#[from] crate::rollup::aggregate::accumulator::SumTooLarge),
     /// A part of a rollup that is too large to be looked at as a whole.
     #[error("the rollup's cells there take more than {bytes_max} bytes in memory; ask for a shorter time")]
     TooManyCells {
@@ -95,7 +95,7 @@ pub enum Error {
     },
     /// The state as it was at a time is not kept any more.
     #[error("as_of is {as_of}; the state is kept from {oldest} on")]
-    HistoryGone {
+    HistoryExpired {
         /// The time that was asked for.
         as_of: galoo_proto::Hlc,
         /// The earliest that can be read.

@@ -17,15 +17,20 @@ use prost::Message;
 
 use crate::{
     Error, Result,
-    cell::{Current, Header, Past},
+    cell::{CurrentCell, Header, PastVersion},
     chunk::Run,
     engine::{Direction, Engine, Family},
-    key::{self, take_text, take_u64},
+    key,
+    key::{take_text, take_u64},
     properties::Kinds,
-    rollup::{Definition, cell, packed},
-    segment::{SegmentFiles, Step, has_file},
+    rollup::{
+        Definition,
+        aggregate::{cell, packed},
+    },
+    scan::{Column, EventFilter, Step},
+    segment::{SegmentFiles, has_file},
     shard,
-    view::{Column, EventFilter, Source, View, read_chunks, read_segments, stored_events},
+    view::{Source, View, read_chunks, read_segments, stored_events},
 };
 
 /// A row as people read it.
@@ -52,7 +57,7 @@ pub struct Inspector {
 
 /// What was read.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
-pub struct Checked {
+pub struct CheckReport {
     /// Rows of the engine.
     pub rows: u64,
     /// Files of segments.
@@ -126,10 +131,10 @@ impl Inspector {
         Ok(Row { keyspace, kind, key: fields, value })
     }
 
-    fn rollups(&self, keyspace: Keyspace, rest: &mut &[u8], value: &[u8]) -> Result<Said> {
+    fn rollups(&self, keyspace: Keyspace, rest: &mut &[u8], value: &[u8]) -> Result<RowDescription> {
         let (tag, id) = (tag(rest)?, number(rest)?);
         let rollup = ("rollup", id.to_string());
-        if tag == key::MARK {
+        if tag == key::WATERMARK {
             return Ok(("rollup mark", vec![rollup], message::<record::RollupMark>(value)?));
         }
         let known = self.rollups.get(&(keyspace, RollupId(id)));
@@ -161,8 +166,8 @@ impl Inspector {
     ///
     /// # Errors
     /// What keeps it from reading on.
-    pub fn check(&self, files: &SegmentFiles, finding: &mut dyn FnMut(String)) -> Result<Checked> {
-        let mut checked = Checked::default();
+    pub fn check(&self, files: &SegmentFiles, finding: &mut dyn FnMut(String)) -> Result<CheckReport> {
+        let mut checked = CheckReport::default();
         let mut findings = 0;
         let mut found = |keyspace: Keyspace, what: String| {
             findings += 1;
@@ -194,12 +199,12 @@ impl Inspector {
                 read_segments(self.engine.as_ref(), *keyspace).unwrap_or_default().iter().filter(|one| has_file(one))
             {
                 checked.files += 1;
-                if let Err(error) = files.scrub(ShardId(state.shard), *keyspace, segment, &mut |_| Step::On) {
+                if let Err(error) = files.scrub(ShardId(state.shard), *keyspace, segment, &mut |_| Step::Continue) {
                     found(*keyspace, format!("segment {}: {error}", SegmentId(segment.id)));
                 }
             }
         }
-        Ok(Checked { findings, ..checked })
+        Ok(CheckReport { findings, ..checked })
     }
 
     /// Whether a shard's chunks and segments hold each of its sequence numbers once.
@@ -243,7 +248,7 @@ pub fn segment_events(
 }
 
 /// What a row is, what its key names, and what it holds.
-type Said = (&'static str, Vec<(&'static str, String)>, String);
+type RowDescription = (&'static str, Vec<(&'static str, String)>, String);
 
 fn tag(rest: &mut &[u8]) -> Result<u8> {
     rest.split_off_first().copied().ok_or_else(|| Error::row("key", "too short"))
@@ -275,7 +280,7 @@ fn kinds(value: &[u8]) -> Result<String> {
     }
 }
 
-fn meta(rest: &mut &[u8], value: &[u8]) -> Result<Said> {
+fn meta(rest: &mut &[u8], value: &[u8]) -> Result<RowDescription> {
     Ok(match tag(rest)? {
         key::STATE => ("shard state", vec![], message::<record::ShardState>(value)?),
         key::CHUNK => ("chunk", vec![("chunk", number(rest)?.to_string())], message::<record::Chunk>(value)?),
@@ -296,22 +301,22 @@ fn meta(rest: &mut &[u8], value: &[u8]) -> Result<Said> {
         key::DECLARED => ("declared properties", vec![], message::<PropertyDeclarations>(value)?),
         key::ERASURE => ("erasure", vec![("player", text(rest)?)], message::<record::Erasure>(value)?),
         key::CHILD => ("child", vec![("shard", number(rest)?.to_string())], message::<record::Child>(value)?),
-        key::FELLOW => ("fellow", vec![("shard", number(rest)?.to_string())], message::<record::Fellow>(value)?),
+        key::COLOCATED => ("fellow", vec![("shard", number(rest)?.to_string())], message::<record::Fellow>(value)?),
         other => return Err(Error::row("meta key", format!("tag {other}"))),
     })
 }
 
-fn cells(rest: &mut &[u8], value: &[u8]) -> Result<Said> {
+fn cells(rest: &mut &[u8], value: &[u8]) -> Result<RowDescription> {
     let (token, player) = (number(rest)?, text(rest)?);
     let mut fields = vec![("token", format!("{token:016x}")), ("player", player)];
     if tag(rest)? == key::ROW {
         return Ok(("row", fields, format!("{:?}", Header::decode(value)?)));
     }
     fields.extend([("family", text(rest)?), ("qualifier", text(rest)?)]);
-    Ok(("cell", fields, format!("{:?}", Current::decode(value)?)))
+    Ok(("cell", fields, format!("{:?}", CurrentCell::decode(value)?)))
 }
 
-fn history(rest: &mut &[u8], value: &[u8]) -> Result<Said> {
+fn history(rest: &mut &[u8], value: &[u8]) -> Result<RowDescription> {
     let (token, player) = (number(rest)?, text(rest)?);
     tag(rest)?;
     let (family, qualifier, version) = (text(rest)?, text(rest)?, !number(rest)?);
@@ -322,10 +327,10 @@ fn history(rest: &mut &[u8], value: &[u8]) -> Result<Said> {
         ("qualifier", qualifier),
         ("version", version.to_string()),
     ];
-    Ok(("past value", fields, format!("{:?}", Past::decode(value)?)))
+    Ok(("past value", fields, format!("{:?}", PastVersion::decode(value)?)))
 }
 
-fn run(key: &[u8], rest: &mut &[u8], value: &[u8]) -> Result<Said> {
+fn run(key: &[u8], rest: &mut &[u8], value: &[u8]) -> Result<RowDescription> {
     let (chunk, first) = (number(rest)?, number(rest)?);
     let mut run = Run::of(key, value)?;
     let mut events = Vec::new();
@@ -336,7 +341,7 @@ fn run(key: &[u8], rest: &mut &[u8], value: &[u8]) -> Result<Said> {
     Ok(("run", vec![("chunk", chunk.to_string()), ("first seq", first.to_string())], events.join(", ")))
 }
 
-fn producers(rest: &mut &[u8], value: &[u8]) -> Result<Said> {
+fn producers(rest: &mut &[u8], value: &[u8]) -> Result<RowDescription> {
     let empty = |value: &[u8]| value.is_empty().then(String::new).ok_or_else(|| Error::row("eviction", "not empty"));
     Ok(match tag(rest)? {
         key::PRODUCER => ("producer", vec![("producer", text(rest)?)], message::<record::Producer>(value)?),

@@ -52,7 +52,7 @@ pub(crate) const FAMILY: u8 = 7;
 pub(crate) const ERASURE: u8 = 8;
 pub(crate) const DECLARED: u8 = 9;
 pub(crate) const CHILD: u8 = 10;
-pub(crate) const FELLOW: u8 = 11;
+pub(crate) const COLOCATED: u8 = 11;
 
 pub(crate) const ROW: u8 = 0;
 const CELL: u8 = 1;
@@ -65,7 +65,7 @@ pub(crate) const EVENT_ID: u8 = 5;
 pub(crate) const OUTCOME_RUN: u8 = 6;
 pub(crate) const PACKED_PRODUCERS: u8 = 7;
 
-pub(crate) const MARK: u8 = 1;
+pub(crate) const WATERMARK: u8 = 1;
 pub(crate) const ROLLUP_CELL: u8 = 2;
 pub(crate) const PACKED: u8 = 3;
 
@@ -291,26 +291,26 @@ pub fn children(keyspace: Keyspace) -> Range<Vec<u8>> {
 }
 
 /// A shard in the group of this one.
-pub fn fellow(keyspace: Keyspace, shard: ShardId) -> Vec<u8> {
-    let mut key = tagged(keyspace, FELLOW);
+pub fn colocated_shard(keyspace: Keyspace, shard: ShardId) -> Vec<u8> {
+    let mut key = tagged(keyspace, COLOCATED);
     key.extend_from_slice(&shard.0.to_be_bytes());
     key
 }
 
 /// All shards in the group of this one.
-pub fn fellows(keyspace: Keyspace) -> Range<Vec<u8>> {
-    prefix_range(tagged(keyspace, FELLOW))
+pub fn colocated_shards(keyspace: Keyspace) -> Range<Vec<u8>> {
+    prefix_range(tagged(keyspace, COLOCATED))
 }
 
-/// Returns the shard in a key of [`child`] or [`fellow`].
+/// Returns the shard in a key of [`child`] or [`colocated_shard`].
 pub fn named_shard(key: &[u8]) -> Result<ShardId> {
     let shard = key.get(9..).and_then(|shard| shard.try_into().ok());
     shard.map(|shard| ShardId(u64::from_be_bytes(shard))).ok_or_else(|| Error::row("key of a shard", "malformed"))
 }
 
 /// How far a rollup covers the shard's events.
-pub fn rollup_mark(keyspace: Keyspace, rollup: RollupId) -> Vec<u8> {
-    let mut key = tagged(keyspace, MARK);
+pub fn rollup_watermark(keyspace: Keyspace, rollup: RollupId) -> Vec<u8> {
+    let mut key = tagged(keyspace, WATERMARK);
     key.extend_from_slice(&rollup.0.to_be_bytes());
     key
 }

@@ -19,6 +19,7 @@ pub mod key;
 mod lru;
 pub mod properties;
 pub mod rollup;
+pub mod scan;
 pub mod segment;
 pub mod shard;
 pub mod snapshot;

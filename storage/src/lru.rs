@@ -70,7 +70,7 @@ impl<K: Clone + Eq + Hash, V> Lru<K, V> {
 ///
 /// One is kept when it is wanted for the second time within a while (2Q: Johnson and Shasha, VLDB 1994), so that reads that come to each once do not
 /// push out what others use. Where there is no room for all, those that are there stay while they are used: taking turns would cost more than none.
-pub(crate) struct Regulars<K, V> {
+pub(crate) struct SecondHitCache<K, V> {
     values: Lru<K, V>,
     once: Lru<K, ()>,
 }
@@ -82,35 +82,36 @@ const TURNS_MAX: u64 = 32;
 
 /// What is known of a value that is wanted.
 #[derive(Debug, PartialEq)]
-pub(crate) enum Found<V> {
+pub(crate) enum Lookup<V> {
     /// It is there.
-    Kept(V),
+    Hit(V),
     /// It is worth keeping, and there is room.
-    Wanted,
+    Admit,
     /// Whoever wants it does without.
-    Passing,
+    Bypass,
 }
 
-impl<K: Clone + Eq + Hash, V: Clone> Regulars<K, V> {
+impl<K: Clone + Eq + Hash, V: Clone> SecondHitCache<K, V> {
     /// Holds nothing, and at most `size_max`.
     pub(crate) fn new(size_max: usize) -> Self {
         Self { values: Lru::new(size_max), once: Lru::new(ONCE_MAX) }
     }
 
     /// Looks for a value, which would take about `size`; if it is not known, as much as the others.
-    pub(crate) fn find(&mut self, key: &K, size: Option<usize>) -> Found<V> {
+    pub(crate) fn find(&mut self, key: &K, size: Option<usize>) -> Lookup<V> {
         if let Some(value) = self.values.get(key) {
-            return Found::Kept(value.clone());
+            return Lookup::Hit(value.clone());
         }
         if self.once.get(key).is_none() {
             self.once.put(key.clone(), (), 1);
-            return Found::Passing;
+            return Lookup::Bypass;
         }
         let Lru { entries, uses, size: all, size_max } = &self.values;
         let size = size.unwrap_or(all / entries.len().max(1));
         let is_unused = |used: &u64| *used < uses.saturating_sub(TURNS_MAX * entries.len() as u64);
-        let has_room = all + size <= *size_max || entries.peek_lru().is_some_and(|(_, oldest)| is_unused(&oldest.used));
-        if has_room && size <= *size_max { Found::Wanted } else { Found::Passing }
+        let has_capacity =
+            all + size <= *size_max || entries.peek_lru().is_some_and(|(_, oldest)| is_unused(&oldest.used));
+        if has_capacity && size <= *size_max { Lookup::Admit } else { Lookup::Bypass }
     }
 
     /// Keeps a value; others go that were used longest ago.
@@ -152,13 +153,13 @@ mod tests {
 
     #[test]
     fn what_has_room_keeps_it_while_it_is_used() {
-        let mut regulars = Regulars::new(5);
+        let mut regulars = SecondHitCache::new(5);
         let mut ask = |key: u64| {
             let found = regulars.find(&key, Some(2));
-            if found == Found::Wanted {
+            if found == Lookup::Admit {
                 regulars.keep(key, key, 2);
             }
-            matches!(found, Found::Kept(_))
+            matches!(found, Lookup::Hit(_))
         };
         assert_eq!(
             [1, 1, 1, 2, 2, 2, 3, 3, 3, 1].map(&mut ask),
@@ -171,10 +172,10 @@ mod tests {
         (10..10 + ONCE_MAX as u64).for_each(|key| assert!(!ask(key)));
         assert!(ask(1) && !ask(2) && ask(3));
         regulars.retain(|key| *key != 1);
-        assert_eq!((regulars.find(&3, None), regulars.sizes()), (Found::Kept(3), (2, 5)));
+        assert_eq!((regulars.find(&3, None), regulars.sizes()), (Lookup::Hit(3), (2, 5)));
         assert_eq!(
             [regulars.find(&9, Some(6)), regulars.find(&9, Some(6))],
-            [Found::Passing, Found::Passing],
+            [Lookup::Bypass, Lookup::Bypass],
             "too large"
         );
     }

@@ -12,10 +12,9 @@ use galoo_proto::{
     limits::{EVENT_PROPERTIES_MAX, JSON_DEPTH_MAX, PROPERTY_NAME_BYTES_MAX},
     value::ValueKind,
 };
+pub use members::{Members, members};
 use serde::de::{DeserializeSeed, Deserializer, MapAccess, Visitor};
 use serde_json::value::RawValue;
-
-pub use members::{Members, members};
 
 /// A union of kinds of values, one bit each.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Hash)]
@@ -375,6 +374,17 @@ fn decimal(text: &str) -> (bool, String, i64) {
     let digits = digits.trim_matches('0').to_owned();
     let point = if digits.is_empty() { 0 } else { point };
     (negative, digits, point)
+}
+
+/// Counts the values of an event's properties.
+pub(crate) fn count_members(json: &str, add: &mut dyn FnMut(&str, Kinds, u64)) -> crate::Result<()> {
+    for member in members(json) {
+        let (name, raw) = member?;
+        if let Some(value) = Property::parse(raw) {
+            add(&name, value.kind(), 1);
+        }
+    }
+    Ok(())
 }
 
 #[cfg(test)]

@@ -1,7 +1,7 @@
 //! Rollups: aggregates over a shard's events by time bucket and groups, kept as events are compacted.
 //!
 //! A rollup's **mark** is the seq up to which its cells hold the shard's events: exactly those at or below it (INV-S6), but for
-//! players who were forgotten and taken out again ([`settle`]). [`cover`] moves it: it folds one sealed chunk or segment into a [`partial::Partial`] off the thread that applies, adds
+//! players who were forgotten and taken out again ([`pending_erasure`]). [`materialize`] moves it: it folds one sealed chunk or segment into a [`partial::Partial`] off the thread that applies, adds
 //! the cells that are there, and writes cells and mark in one batch. Sources are covered in order of seq, so that one
 //! number says all; a new rollup starts at 0 and is filled from the oldest segment on, and answers rightly meanwhile.
 //!
@@ -11,37 +11,16 @@
 //! A read ([`read`]) adds the cells of one snapshot and the partials of what lies behind the mark *in that snapshot*. It is
 //! exact and fresh at any moment, however late an event comes (P4); how far covering is decides only what it costs. Cells that
 //! were read once stay merged in memory ([`merged`]) with marks of their own, within a bound in bytes ([`cache`]).
-//! Everything here merges without regard to order, also where a bucket keeps no more than so many groups ([`bound`]). Old cells
-//! stand many in a row ([`packed`]). One with more aggregates is another rollup, which takes the place of the one before ([`succession`]). Cells are each replica's own and no part of the shard's checksum; [`verify`] compares them with the events.
+//! Everything here merges without regard to order, also where a bucket keeps no more than so many groups ([`group_limit`]). Old cells
+//! stand many in a row ([`packed`]). One with more aggregates is another rollup, which takes the place of the one before ([`versions`]). Cells are each replica's own and no part of the shard's checksum; [`verify`] compares them with the events.
 
-pub mod accumulator;
-mod bound;
-pub mod cache;
-pub mod cell;
-mod counted;
-pub mod cover;
+pub mod aggregate;
 pub mod definition;
-mod distinct;
-mod exact_sum;
-pub mod expiry;
-mod fold;
-pub mod mark;
-mod merged;
-pub mod other;
-pub mod packed;
-pub mod partial;
-mod predicate;
-pub mod quantiles;
+pub mod maintain;
 pub mod read;
-pub mod remote;
-pub mod settle;
-pub mod sketch;
-pub mod succession;
-pub mod verify;
-pub mod warm;
 
 pub use self::definition::{
-    Aggregate, BUCKET_MS_MAX, Definition, Group, InvalidRollup, Nulls, Operand, Shown, Tier, Width,
+    Aggregate, BUCKET_MS_MAX, Definition, Group, InvalidRollup, Nulls, Operand, OutputColumn, Tier, Width,
 };
 
 /// The newest format of a [`galoo_proto::rollup::Rollup`] that this version knows: of one that takes another's place, or ends.

@@ -6,22 +6,22 @@
 //! the log is applied are one atomic write (INV-S2), so that a command takes effect once however often the node crashes.
 //! A command that does not fit the state is *rejected*, equally everywhere; anything else that goes wrong stops the shard.
 
+mod apply_batch;
+mod cell_ops;
 mod cells;
-mod change;
 mod checksum;
+mod colocated;
 mod erasure;
 mod event_ids;
 mod events;
 mod families;
-mod fellows;
 mod group;
 mod merge;
 mod producers;
 mod properties;
-mod recent;
 mod rollups;
 mod split;
-mod turn;
+mod write_stats;
 
 use std::sync::{
     Arc,
@@ -35,23 +35,23 @@ use galoo_proto::{
 };
 use prost::Message;
 
+use self::{
+    apply_batch::{ApplyBatch, ApplyItem, StagedWrite},
+    merge::JoiningShards,
+    split::SplitCopy,
+};
 pub use self::{
     checksum::Checksum,
-    fellows::{Fellow, address, addressee, fellows_in},
+    colocated::{ColocatedShard, address, addressee, read_colocated},
     group::{Group, Shards},
-    merge::{joiner, may_replace, stands_still},
-    recent::Recent,
+    merge::{is_frozen_for_merge, joiner, may_replace},
     split::{Child, keyspace_of_child, read_children as children_in},
+    write_stats::WriteStats,
 };
 pub(crate) use self::{
     families::read_families,
     producers::{unfold as outcomes_of_run, unpack as unpack_producers},
     properties::{read_declared, read_properties},
-};
-use self::{
-    merge::Invited,
-    split::Copying,
-    turn::{Order, Turn, Written},
 };
 use crate::{
     Error, Result,
@@ -81,19 +81,19 @@ pub struct Shard {
     /// What it begins with where its keyspace is empty.
     first_range: TokenRange,
     /// There is none until the log has something for it.
-    turn: Option<Box<Turn>>,
+    pending_batch: Option<Box<ApplyBatch>>,
     staged_bytes_max: usize,
     shared_range: Arc<SharedRange>,
-    published: Published,
-    recent: Arc<Recent>,
+    published: PublishedIndex,
+    recent: Arc<WriteStats>,
     files: Arc<SegmentFiles>,
     /// A shard that is to be split off.
-    copying: Option<Copying>,
+    copying: Option<SplitCopy>,
     /// Shards that were, and of which nobody was told.
     children: Vec<Child>,
     /// The first shard of its group, where that is another one: it is handed only what is for it.
     first: Option<ShardId>,
-    invited: Invited,
+    invited: JoiningShards,
 }
 
 /// The tokens of a shard's players, for who reads beside the thread that applies: what is read is the shard's if it had the player
@@ -119,9 +119,9 @@ impl SharedRange {
 
 /// An applied index that is shown to other threads for as long as its shard is open.
 #[derive(Default)]
-struct Published(Arc<AtomicU64>);
+struct PublishedIndex(Arc<AtomicU64>);
 
-impl Drop for Published {
+impl Drop for PublishedIndex {
     fn drop(&mut self) {
         self.0.store(0, Ordering::Release);
     }
@@ -138,14 +138,14 @@ impl Shard {
         range: TokenRange,
     ) -> Result<Self> {
         let known = read_state(engine.as_ref(), keyspace)?;
-        Self::of_state(engine, files, Fellow { shard, keyspace, range }, game, known)
+        Self::of_state(engine, files, ColocatedShard { shard, keyspace, range }, game, known)
     }
 
     /// As [`Shard::open`], with the state that was read in its keyspace.
     fn of_state(
         engine: Arc<dyn Engine>,
         files: Arc<SegmentFiles>,
-        Fellow { shard, keyspace, range }: Fellow,
+        ColocatedShard { shard, keyspace, range }: ColocatedShard,
         game: galoo_proto::GameId,
         known: Option<record::ShardState>,
     ) -> Result<Self> {
@@ -174,16 +174,16 @@ impl Shard {
             keyspace,
             state,
             first_range: range,
-            turn: None,
+            pending_batch: None,
             staged_bytes_max: STAGED_BYTES_MAX,
             shared_range,
-            published: Published::default(),
+            published: PublishedIndex::default(),
             recent: Arc::default(),
             files,
             copying: None,
             children,
             first: None,
-            invited: Invited::default(),
+            invited: JoiningShards::default(),
         })
     }
 
@@ -235,7 +235,7 @@ impl Shard {
     }
 
     /// What is written to it, as it grows.
-    pub fn recent(&self) -> &Arc<Recent> {
+    pub fn recent(&self) -> &Arc<WriteStats> {
         &self.recent
     }
 
@@ -250,8 +250,10 @@ impl Shard {
             self.engine.set_gc_time(self.keyspace, may_go);
         }
         let mut persisted = state.applied;
-        let fellows = fellows_in(self.engine.as_ref(), self.keyspace)?.into_iter().map(|fellow| fellow.keyspace);
-        for keyspace in fellows.chain([self.keyspace]) {
+        let colocated_shards = read_colocated(self.engine.as_ref(), self.keyspace)?
+            .into_iter()
+            .map(|colocated_shard| colocated_shard.keyspace);
+        for keyspace in colocated_shards.chain([self.keyspace]) {
             let kept = split::kept_before(self.engine.as_ref(), keyspace)?;
             persisted = kept.map_or(persisted, |index| index.min(persisted));
         }
@@ -289,25 +291,27 @@ impl Shard {
         batch: &mut WriteBatch,
     ) -> Result<Vec<Outcome>> {
         let staged = Group::new(ShardId(self.state.shard), &mut *self).stage(entries, batch);
-        staged.map(|(outcomes, _)| outcomes).inspect_err(|_| self.turn = None)
+        staged.map(|(outcomes, _)| outcomes).inspect_err(|_| self.pending_batch = None)
     }
 
-    fn turn(&mut self) -> Result<&mut Turn> {
-        if self.turn.is_none() {
-            self.turn = Some(Box::new(Turn::first(self)?));
+    fn pending_batch(&mut self) -> Result<&mut ApplyBatch> {
+        if self.pending_batch.is_none() {
+            self.pending_batch = Some(Box::new(ApplyBatch::first(self)?));
         }
-        Ok(self.turn.as_mut().expect("it was just made"))
+        Ok(self.pending_batch.as_mut().expect("it was just made"))
     }
 
     /// Works out the next command of the entry that its turn has entered.
-    fn take(&mut self, hlc: Hlc, order: Order<'_>) -> Result<Outcome> {
-        self.turn.as_mut().expect("it has entered an entry").take(hlc, order, &self.invited)
+    fn take(&mut self, hlc: Hlc, order: ApplyItem<'_>) -> Result<Outcome> {
+        self.pending_batch.as_mut().expect("it has entered an entry").take(hlc, order, &self.invited)
     }
 
     /// Goes on from what its turn leaves, and puts that behind what is in the batch.
-    fn end_turn(&mut self, within: Option<u64>, batch: &mut WriteBatch) -> Result<()> {
-        let Some(written) = self.turn.as_mut().and_then(|turn| turn.end(within)) else { return Ok(()) };
-        let Written { state, batch: mut changes, split } = written;
+    fn finish_batch(&mut self, within: Option<u64>, batch: &mut WriteBatch) -> Result<()> {
+        let Some(written) = self.pending_batch.as_mut().and_then(|pending_batch| pending_batch.end(within)) else {
+            return Ok(());
+        };
+        let StagedWrite { state, batch: mut changes, split } = written;
         if let Some((split, index)) = split {
             self.split_off(&split, index, &state, &mut changes)?;
         } else if let Some(copying) = &self.copying {
@@ -362,7 +366,7 @@ fn rejected(reason: Reason, limit: u64, detail: String) -> Outcome {
 }
 
 /// What a command is answered whose shard is not where it came: it is to be asked for again.
-pub fn elsewhere(detail: String) -> Outcome {
+pub fn wrong_shard(detail: String) -> Outcome {
     rejected(Reason::Reroute, 0, detail)
 }
 

@@ -46,7 +46,7 @@ const FILE: u8 = 2;
 
 const AT_FILE: u8 = 1;
 const AT_ROWS: u8 = 2;
-const AT_FELLOW: u8 = 3;
+const AT_COLOCATED: u8 = 3;
 
 /// Bytes of a block at which it ends; it is larger by one row at most.
 pub const BLOCK_BYTES_TARGET: usize = 1 << 20;
@@ -82,11 +82,11 @@ fn take_u64(bytes: &mut &[u8]) -> Result<u64> {
 struct Cursor {
     /// Which of the group's shards it is in; 0: the first.
     place: u16,
-    at: At,
+    at: CursorPosition,
 }
 
 #[derive(Clone, Debug, PartialEq, Eq)]
-enum At {
+enum CursorPosition {
     File { segment: u64, offset: u64 },
     Rows { family: Family, key: Vec<u8> },
 }
@@ -95,7 +95,7 @@ impl Cursor {
     fn encode(&self) -> Vec<u8> {
         let mut bytes = Vec::new();
         if self.place > 0 {
-            bytes.push(AT_FELLOW);
+            bytes.push(AT_COLOCATED);
             bytes.extend_from_slice(&self.place.to_le_bytes());
         }
         self.at.encode(&mut bytes);
@@ -104,17 +104,17 @@ impl Cursor {
 
     fn decode(bytes: &[u8]) -> Option<Self> {
         let (place, at) = match bytes.split_first()? {
-            (&AT_FELLOW, rest) => {
+            (&AT_COLOCATED, rest) => {
                 let (place, at) = rest.split_first_chunk::<2>()?;
                 (u16::from_le_bytes(*place), at)
             }
             _ => (0, bytes),
         };
-        Some(Self { place, at: At::decode(at)? })
+        Some(Self { place, at: CursorPosition::decode(at)? })
     }
 }
 
-impl At {
+impl CursorPosition {
     fn encode(&self, bytes: &mut Vec<u8>) {
         match self {
             Self::File { segment, offset } => {
@@ -153,21 +153,21 @@ fn after(family: Family) -> Option<Family> {
 pub struct Export {
     reader: Arc<dyn Reader>,
     /// One behind the other.
-    keyspaces: Vec<Frozen>,
+    keyspaces: Vec<ExportedKeyspace>,
     block_bytes: usize,
 }
 
 /// A frozen keyspace with its files.
-struct Frozen {
+struct ExportedKeyspace {
     keyspace: Keyspace,
     files: Vec<(record::Segment, Arc<SegmentFile>)>,
 }
 
-impl Frozen {
-    fn start(&self) -> At {
+impl ExportedKeyspace {
+    fn start(&self) -> CursorPosition {
         match self.files.first() {
-            Some((record, _)) => At::File { segment: record.id, offset: 0 },
-            None => At::Rows { family: Family::ALL[0], key: Vec::new() },
+            Some((record, _)) => CursorPosition::File { segment: record.id, offset: 0 },
+            None => CursorPosition::Rows { family: Family::ALL[0], key: Vec::new() },
         }
     }
 }
@@ -175,19 +175,25 @@ impl Frozen {
 impl Export {
     /// Freezes a keyspace that has no files. The reader is one that is never let go.
     pub fn of_rows(reader: Arc<dyn Reader>, keyspace: Keyspace) -> Self {
-        Self { reader, keyspaces: vec![Frozen { keyspace, files: Vec::new() }], block_bytes: BLOCK_BYTES_TARGET }
+        Self {
+            reader,
+            keyspaces: vec![ExportedKeyspace { keyspace, files: Vec::new() }],
+            block_bytes: BLOCK_BYTES_TARGET,
+        }
     }
 
     /// Freezes the keyspaces of a group's shards with their segments; `first` is that of the first shard. Opens every segment.
     pub fn of_shards(reader: Arc<dyn Reader>, first: Keyspace, files: &SegmentFiles) -> Result<Self> {
-        let fellows = shard::fellows_in(reader.as_ref(), first)?;
-        let mut keyspaces = Vec::with_capacity(1 + fellows.len());
-        for keyspace in std::iter::once(first).chain(fellows.iter().map(|fellow| fellow.keyspace)) {
+        let colocated_shards = shard::read_colocated(reader.as_ref(), first)?;
+        let mut keyspaces = Vec::with_capacity(1 + colocated_shards.len());
+        for keyspace in
+            std::iter::once(first).chain(colocated_shards.iter().map(|colocated_shard| colocated_shard.keyspace))
+        {
             let records = read_segments(reader.as_ref(), keyspace)?;
             let shard = ShardId(shard::read_state(reader.as_ref(), keyspace)?.unwrap_or_default().shard);
             let open = |record: record::Segment| files.open(shard, keyspace, &record).map(|file| (record, file));
             let files = records.into_iter().filter(has_file).map(open).collect::<Result<_>>()?;
-            keyspaces.push(Frozen { keyspace, files });
+            keyspaces.push(ExportedKeyspace { keyspace, files });
         }
         Ok(Self { reader, keyspaces, block_bytes: BLOCK_BYTES_TARGET })
     }
@@ -207,8 +213,8 @@ impl Export {
             if cursor.is_empty() { start(0) } else { Cursor::decode(cursor) }.ok_or(Error::Cursor)?;
         let frozen = self.keyspaces.get(usize::from(place)).ok_or(Error::Cursor)?;
         let (kind, next, body) = match &at {
-            At::File { segment, offset } => Self::piece(frozen, *segment, *offset)?,
-            At::Rows { family, key } => self.rows(frozen.keyspace, *family, key)?,
+            CursorPosition::File { segment, offset } => Self::piece(frozen, *segment, *offset)?,
+            CursorPosition::Rows { family, key } => self.rows(frozen.keyspace, *family, key)?,
         };
         let next = next.map(|at| Cursor { place, at }).or_else(|| start(place + 1));
         let mut block = vec![VERSION, kind];
@@ -220,7 +226,7 @@ impl Export {
         Ok(block.into())
     }
 
-    fn piece(frozen: &Frozen, segment: u64, offset: u64) -> Result<(u8, Option<At>, Vec<u8>)> {
+    fn piece(frozen: &ExportedKeyspace, segment: u64, offset: u64) -> Result<(u8, Option<CursorPosition>, Vec<u8>)> {
         let place = frozen.files.iter().position(|(record, _)| record.id == segment).ok_or(Error::Cursor)?;
         let (record, file) = &frozen.files[place];
         let left = record.file_bytes.checked_sub(offset).ok_or(Error::Cursor)?;
@@ -232,16 +238,16 @@ impl Export {
         body.extend_from_slice(&bytes);
         let end = offset + length as u64;
         let next = if end < record.file_bytes {
-            At::File { segment, offset: end }
+            CursorPosition::File { segment, offset: end }
         } else if let Some((record, _)) = frozen.files.get(place + 1) {
-            At::File { segment: record.id, offset: 0 }
+            CursorPosition::File { segment: record.id, offset: 0 }
         } else {
-            At::Rows { family: Family::ALL[0], key: Vec::new() }
+            CursorPosition::Rows { family: Family::ALL[0], key: Vec::new() }
         };
         Ok((FILE, Some(next), body))
     }
 
-    fn rows(&self, keyspace: Keyspace, first: Family, from: &[u8]) -> Result<(u8, Option<At>, Vec<u8>)> {
+    fn rows(&self, keyspace: Keyspace, first: Family, from: &[u8]) -> Result<(u8, Option<CursorPosition>, Vec<u8>)> {
         let range = key::keyspace_range(keyspace);
         let prefix = range.start.len();
         let mut start = range.start.clone();
@@ -252,7 +258,7 @@ impl Export {
             let mut rows = self.reader.rows(family, &start..&range.end, Direction::Forward)?;
             while let Some((key, value)) = rows.next()? {
                 if body.len() >= self.block_bytes {
-                    return Ok((ROWS, Some(At::Rows { family, key: key[prefix..].to_vec() }), body));
+                    return Ok((ROWS, Some(CursorPosition::Rows { family, key: key[prefix..].to_vec() }), body));
                 }
                 body.push(family.number());
                 push_text(&mut body, &key[prefix..]);

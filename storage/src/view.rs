@@ -7,18 +7,15 @@
 
 mod batches;
 mod catalog;
-mod columns;
-mod condition;
 mod events;
-mod middle;
 mod player;
-mod reads;
 mod sparse;
+mod split_point;
 mod state;
 
 use std::{
     collections::BTreeMap,
-    ops::{Range, RangeInclusive},
+    ops::Range,
     sync::{Arc, OnceLock},
 };
 
@@ -29,23 +26,14 @@ use galoo_proto::{
 };
 use prost::Message;
 
+pub(crate) use self::events::stored_events;
 pub use self::{
     batches::{BATCH_ROWS_MAX, Batches},
     catalog::{Catalog, CatalogEntry, KindCounts},
-    columns::Column,
-    condition::{Condition, Scalar, Test},
     events::Events,
     player::PlayerPage,
-    reads::Reads,
     sparse::SparseRanges,
     state::{CellQuery, RowCells, StateScan, newest},
-};
-pub(crate) use self::{
-    catalog::count_members,
-    columns::{Shredded, extra_members, from_segment, with_own_texts},
-    condition::all_hold,
-    events::stored_events,
-    reads::ReadKind,
 };
 use crate::{
     Error, Result,
@@ -53,63 +41,11 @@ use crate::{
     engine::{Direction, Family, Reader},
     erasure::Erasures,
     key,
-    rollup::remote::RemoteFolds,
-    segment::{SegmentFile, SegmentFiles, Step},
+    rollup::read::remote::RemoteFolds,
+    scan::{EventFilter, ReadKind, ReadStats, Step},
+    segment::{SegmentFile, SegmentFiles},
     shard,
 };
-
-/// Which events a scan lets through.
-#[derive(Clone, Debug, PartialEq)]
-pub struct EventFilter {
-    /// Event times, Unix milliseconds.
-    pub time_ms: Range<i64>,
-    /// Only these players; `None`: all.
-    pub players: Option<Vec<String>>,
-    /// Only players with these tokens.
-    pub tokens: TokenRange,
-    /// Only these types; `None`: all.
-    pub event_types: Option<Vec<String>>,
-    /// Only these sequence numbers.
-    pub seqs: RangeInclusive<u64>,
-    /// Only events of which all these hold.
-    pub conditions: Vec<Condition>,
-    /// Pages are passed over in which one of these holds of no event. Single events are not tested.
-    pub page_conditions: Vec<Condition>,
-}
-
-impl Default for EventFilter {
-    fn default() -> Self {
-        Self {
-            time_ms: i64::MIN..i64::MAX,
-            players: None,
-            tokens: TokenRange::FULL,
-            event_types: None,
-            seqs: 0..=u64::MAX,
-            conditions: Vec::new(),
-            page_conditions: Vec::new(),
-        }
-    }
-}
-
-impl EventFilter {
-    /// Lets a player's events through.
-    pub fn player(player: &str) -> Self {
-        Self { players: Some(vec![player.to_owned()]), ..Self::default() }
-    }
-
-    fn overlaps(&self, time_min_ms: i64, time_max_ms: i64) -> bool {
-        self.time_ms.start <= time_max_ms && time_min_ms < self.time_ms.end
-    }
-
-    pub(crate) fn takes_player(&self, player: &str) -> bool {
-        self.players.as_ref().is_none_or(|players| players.iter().any(|wanted| wanted == player))
-            && (self.tokens == TokenRange::FULL || self.tokens.contains(Token::of(player)))
-    }
-
-    pub(crate) fn takes_type(&self, event_type: &str) -> bool {
-        self.event_types.as_ref().is_none_or(|types| types.iter().any(|wanted| wanted == event_type))
-    }
-}
 
 /// A part of the shard's events, contiguous in seq: a chunk or a segment.
 #[derive(Clone, Debug, PartialEq)]
@@ -199,7 +135,7 @@ impl Source {
 
 /// Where a shard really is that is read in a cut of another node.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub struct Elsewhere {
+pub struct RemoteLocation {
     /// The node that keeps the cut.
     pub node: NodeId,
     /// The cut's name there.
@@ -209,11 +145,11 @@ pub struct Elsewhere {
 }
 
 /// Says whether long work goes on, and may take its time.
-pub type Asked = Arc<dyn Fn() -> Step + Send + Sync>;
+pub type CancelCheck = Arc<dyn Fn() -> Step + Send + Sync>;
 
 /// What was read of a shard's definitions of rollups.
 #[derive(Default)]
-struct KnownRollups {
+struct CachedRollups {
     all: OnceLock<Arc<[Rollup]>>,
     /// The first that was asked for alone: most reads are of one rollup, however many there are.
     first: OnceLock<Box<Rollup>>,
@@ -236,13 +172,13 @@ pub struct View {
     erasures: Arc<OnceLock<Arc<Erasures>>>,
     /// Read when they are first asked for: a cell needs none of them.
     sources: Arc<OnceLock<Vec<Source>>>,
-    rollups: Arc<KnownRollups>,
+    rollups: Arc<CachedRollups>,
     files: Arc<SegmentFiles>,
     indexes: Arc<ChunkIndexes>,
     sparse: Arc<SparseRanges>,
-    asked: Option<Asked>,
-    reads: Option<Arc<Reads>>,
-    elsewhere: Option<Elsewhere>,
+    asked: Option<CancelCheck>,
+    reads: Option<Arc<ReadStats>>,
+    remote_location: Option<RemoteLocation>,
     remote_folds: Option<Arc<dyn RemoteFolds>>,
 }
 
@@ -255,7 +191,7 @@ impl View {
         let (now, tokens) = (Hlc(state.hlc), state.range.unwrap_or_default().into());
         let times_ms = state.events_from_ms..i64::MAX;
         let state = Arc::new(state);
-        let (hidden, erasures, sources, rollups, indexes, sparse, asked, reads, elsewhere) = Default::default();
+        let (hidden, erasures, sources, rollups, indexes, sparse, asked, reads, remote_location) = Default::default();
         Ok(Some(Self {
             reader,
             keyspace,
@@ -272,7 +208,7 @@ impl View {
             sparse,
             asked,
             reads,
-            elsewhere,
+            remote_location,
             remote_folds: None,
         }))
     }
@@ -280,13 +216,13 @@ impl View {
     /// Asks before each source and each batch of events whether to go on: whatever reads them through this view or a clone fails with
     /// [`Error::Cancelled`] once it is told not to.
     #[must_use]
-    pub fn asking(self, asked: Asked) -> Self {
+    pub fn with_cancel_check(self, asked: CancelCheck) -> Self {
         Self { asked: Some(asked), ..self }
     }
 
     /// Counts there what is read of events through this view or a clone.
     #[must_use]
-    pub fn counting(self, reads: Arc<Reads>) -> Self {
+    pub fn counting(self, reads: Arc<ReadStats>) -> Self {
         Self { reads: Some(reads), ..self }
     }
 
@@ -317,13 +253,13 @@ impl View {
 
     /// Says where the shard really is, for whoever would rather work there.
     #[must_use]
-    pub fn of(self, elsewhere: Elsewhere) -> Self {
-        Self { elsewhere: Some(elsewhere), ..self }
+    pub fn of(self, remote_location: RemoteLocation) -> Self {
+        Self { remote_location: Some(remote_location), ..self }
     }
 
     /// Where the shard really is; `None` if it is on this node.
-    pub fn elsewhere(&self) -> Option<Elsewhere> {
-        self.elsewhere
+    pub fn remote_location(&self) -> Option<RemoteLocation> {
+        self.remote_location
     }
 
     /// Has events folded for reads of rollups by the node that has the shard.
@@ -464,7 +400,7 @@ impl View {
     }
 
     /// Sources with events behind a sequence number, in order of seq.
-    pub(crate) fn sources_behind(&self, seq: Seq) -> Result<Vec<Source>> {
+    pub(crate) fn sources_after(&self, seq: Seq) -> Result<Vec<Source>> {
         match self.state.open {
             _ if self.state.last_seq <= seq.0 => Ok(Vec::new()),
             // The records of all other chunks need not be read.
@@ -482,7 +418,7 @@ impl View {
     /// The definition of a rollup, as the shard was told.
     pub fn rollup(&self, id: RollupId) -> Result<Option<Rollup>> {
         // Another node is asked once, for all.
-        if self.rollups.all.get().is_some() || self.elsewhere.is_some() {
+        if self.rollups.all.get().is_some() || self.remote_location.is_some() {
             return Ok(self.rollups()?.iter().find(|rollup| rollup.id == id.0).cloned());
         }
         if let Some(known) = self.rollups.first.get().filter(|known| known.id == id.0) {

@@ -3,26 +3,26 @@
 //! Guards P3 (a batch takes effect once), P5 (the same content on every engine and in every tier) and the recovery rule
 //! (after a crash the log is applied again from what was flushed, to the same outcomes).
 
-#[path = "model/answers.rs"]
-mod answers;
 #[path = "model/catalog.rs"]
 mod catalog;
-#[path = "model/elsewhere.rs"]
-mod elsewhere;
 #[path = "model/formats.rs"]
 mod formats;
 #[path = "model/groups.rs"]
 mod groups;
 #[path = "model/merges.rs"]
 mod merges;
-#[path = "model/parts.rs"]
-mod parts;
+#[path = "model/partial_apply.rs"]
+mod partial_apply;
 #[path = "model/privacy.rs"]
 mod privacy;
+#[path = "model/producer_outcomes.rs"]
+mod producer_outcomes;
 #[path = "model/producers.rs"]
 mod producers;
 #[path = "model/readers.rs"]
 mod readers;
+#[path = "model/remote.rs"]
+mod remote;
 #[path = "model/retention.rs"]
 mod retention;
 #[path = "model/rollups.rs"]
@@ -64,14 +64,17 @@ use galoo_proto::{
 };
 use galoo_storage::{
     chunk::index::ChunkIndexes,
-    compaction::{Retired, build_segment, commit_segment, known_segments},
+    compaction::{RetiredFiles, build_segment, commit_segment, known_segments},
     engine::{Direction, Engine, Family, memory::MemoryEngine, rocks, rocks::RocksEngine},
-    key::{self, Selection},
+    key,
+    key::Selection,
     properties,
-    rollup::cover::{First, Piece},
-    segment::{self, SegmentFiles},
+    rollup::maintain::materialize::{Priority, StepLimits},
+    scan::{Column, EventFilter},
+    segment,
+    segment::SegmentFiles,
     shard::{Checksum, Shard},
-    view::{Column, EventFilter, Source, View},
+    view::{Source, View},
 };
 use proptest::{prelude::*, test_runner::TestRunner};
 use prost::Message;
@@ -114,7 +117,7 @@ enum Step {
     /// Drops buckets of a tier of a rollup.
     DropBuckets { place: usize, tier: u32, before_ms: i64 },
     /// Does what is next for every rollup.
-    Cover,
+    Materialize,
     /// Packs what every rollup has of buckets that end before a time.
     Pack(i64),
     /// Flushes the engine.
@@ -145,7 +148,7 @@ fn step() -> impl Strategy<Value = Step> {
         1 => any::<u8>().prop_map(Step::Declare),
         2 => (0..rollups::KINDS).prop_map(Step::Define),
         1 => (0usize..3).prop_map(Step::Drop),
-        3 => Just(Step::Cover),
+        3 => Just(Step::Materialize),
         2 => (0i64..60).prop_map(Step::Pack),
         1 => (0usize..3, 0u32..4, 0i64..40).prop_map(|(place, tier, before_ms)| Step::DropBuckets { place, tier, before_ms }),
         1 => Just(Step::Flush),
@@ -252,14 +255,14 @@ struct World {
     keyspace: Keyspace,
     engine: Arc<dyn Engine>,
     disk: Disk,
-    folder: PathBuf,
+    dir: PathBuf,
     files: Arc<SegmentFiles>,
     indexes: Arc<ChunkIndexes>,
     shard: Shard,
     log: Vec<Vec<u8>>,
     outcomes: Vec<Outcome>,
     caches: rollups::Caches,
-    retired: Retired,
+    retired: RetiredFiles,
 }
 
 fn open(engine: &Arc<dyn Engine>, files: &Arc<SegmentFiles>, keyspace: Keyspace) -> Shard {
@@ -267,36 +270,36 @@ fn open(engine: &Arc<dyn Engine>, files: &Arc<SegmentFiles>, keyspace: Keyspace)
 }
 
 /// Opens the RocksDB of a folder.
-fn open_rocks(folder: &Path) -> Arc<dyn Engine> {
-    Arc::new(RocksEngine::open(&folder.join("rocks"), &rocks::Options::default()).expect("opens"))
+fn open_rocks(dir: &Path) -> Arc<dyn Engine> {
+    Arc::new(RocksEngine::open(&dir.join("rocks"), &rocks::Options::default()).expect("opens"))
 }
 
 impl World {
-    fn new(folder: &Path, engine: Arc<dyn Engine>, memory: Option<MemoryEngine>) -> Self {
-        Self::in_keyspace(folder, engine, memory, KEYSPACE)
+    fn new(dir: &Path, engine: Arc<dyn Engine>, memory: Option<MemoryEngine>) -> Self {
+        Self::in_keyspace(dir, engine, memory, KEYSPACE)
     }
 
     /// A world on a folder's RocksDB, that loses on a crash what a process does.
-    fn on_rocks(folder: &Path, engine: Arc<dyn Engine>, keyspace: Keyspace) -> Self {
-        let world = Self::in_keyspace(&folder.join("segments"), engine, None, keyspace);
-        Self { disk: Disk::Rocks(folder.to_owned()), ..world }
+    fn on_rocks(dir: &Path, engine: Arc<dyn Engine>, keyspace: Keyspace) -> Self {
+        let world = Self::in_keyspace(&dir.join("segments"), engine, None, keyspace);
+        Self { disk: Disk::Rocks(dir.to_owned()), ..world }
     }
 
-    fn in_keyspace(folder: &Path, engine: Arc<dyn Engine>, memory: Option<MemoryEngine>, keyspace: Keyspace) -> Self {
-        let files = Arc::new(SegmentFiles::new(folder).expect("folder"));
+    fn in_keyspace(dir: &Path, engine: Arc<dyn Engine>, memory: Option<MemoryEngine>, keyspace: Keyspace) -> Self {
+        let files = Arc::new(SegmentFiles::new(dir).expect("folder"));
         let shard = open(&engine, &files, keyspace);
         Self {
             keyspace,
             engine,
             disk: memory.map_or(Disk::None, Disk::Memory),
-            folder: folder.to_owned(),
+            dir: dir.to_owned(),
             files,
             indexes: Arc::default(),
             shard,
             log: vec![],
             outcomes: vec![],
             caches: rollups::Caches::default(),
-            retired: Retired::default(),
+            retired: RetiredFiles::default(),
         }
     }
 
@@ -366,18 +369,18 @@ impl World {
     fn crash(&mut self) {
         match &self.disk {
             Disk::Memory(memory) => memory.crash(),
-            Disk::Rocks(folder) => {
+            Disk::Rocks(dir) => {
                 self.engine = Arc::new(MemoryEngine::default());
                 // It holds the engine too.
                 self.shard = open(&self.engine, &self.files, self.keyspace);
-                self.engine = open_rocks(folder);
+                self.engine = open_rocks(dir);
             }
             Disk::None => panic!("a world that never crashes"),
         }
-        self.retired = Retired::default();
+        self.retired = RetiredFiles::default();
         // A restarted process has no index and no file open, and removes those that no row names.
         self.indexes = Arc::default();
-        self.files = Arc::new(SegmentFiles::new(&self.folder).expect("folder"));
+        self.files = Arc::new(SegmentFiles::new(&self.dir).expect("folder"));
         let known = known_segments(self.engine.as_ref(), self.files.keyspaces().expect("lists")).expect("reads");
         self.files.remove_unknown(&known).expect("removes");
         self.shard = open(&self.engine, &self.files, self.keyspace);
@@ -492,9 +495,10 @@ fn forget(world: &mut World, model: &mut Model, player: &str) {
 
 fn define(world: &mut World, model: &mut Model, id: u64) {
     world.apply(Body::DefineRollup(rollups::definition(id)));
-    model
-        .rollups
-        .insert(id, rollups::Counts { from_ms: model.from_ms, forgotten: model.forgotten.len(), ..Default::default() });
+    model.rollups.insert(
+        id,
+        rollups::ModelScope { from_ms: model.from_ms, forgotten: model.forgotten.len(), ..Default::default() },
+    );
 }
 
 fn run(steps: &[Step], world: &mut World) -> Model {
@@ -660,16 +664,16 @@ fn run_on(mut model: Model, steps: &[Step], world: &mut World) -> Model {
                     *known = from_ms;
                 }
             }
-            Step::Cover if world.log.is_empty() => {}
-            Step::Cover => {
+            Step::Materialize if world.log.is_empty() => {}
+            Step::Materialize => {
                 // Also parts of a chunk or segment.
-                let piece = Piece {
+                let piece = StepLimits {
                     cells: if at % 3 == 0 { 100 } else { 3 },
                     bytes: if at % 2 == 0 { 1_500 } else { 1 << 20 },
                     awaited: if at % 5 == 0 { 0..1_000 } else { 0..0 },
                 };
-                let first = if at % 4 < 2 { First::Covering } else { First::TakingOut };
-                rollups::cover_pieces(&world.view(), &world.engine, &model.rollups, first, &piece);
+                let first = if at % 4 < 2 { Priority::Materialize } else { Priority::Erase };
+                rollups::materialize_steps(&world.view(), &world.engine, &model.rollups, first, &piece);
             }
             Step::Pack(_) if world.log.is_empty() => {}
             Step::Pack(before_ms) => {
@@ -706,8 +710,8 @@ fn content(view: &View) -> (Vec<StoredEvent>, Vec<Vec<Cell>>) {
 }
 
 /// Applies a world's log elsewhere, in one tier and several commands a write: the same outcomes and the same content.
-fn apply_elsewhere(world: &World, folder: &Path) {
-    let mut other = World::new(&folder.join("one-tier"), Arc::new(MemoryEngine::default()), None);
+fn replay_on_replica(world: &World, dir: &Path) {
+    let mut other = World::new(&dir.join("one-tier"), Arc::new(MemoryEngine::default()), None);
     for (at, command) in world.log.iter().enumerate() {
         let outcome = one(other.shard.apply(at as u64 + 1, &[command]).expect("applies"));
         assert_eq!(outcome, world.outcomes[at]);
@@ -715,7 +719,7 @@ fn apply_elsewhere(world: &World, folder: &Path) {
     assert_eq!(Checksum::of(&other.view()).expect("sums"), Checksum::of(&world.view()).expect("sums"));
 
     // Each command sees what those before it did.
-    let mut packed = World::new(&folder.join("packed"), Arc::new(MemoryEngine::default()), None);
+    let mut packed = World::new(&dir.join("packed"), Arc::new(MemoryEngine::default()), None);
     let mut outcomes = Vec::new();
     let mut rest = world.log.as_slice();
     for (round, size) in [3, 1, 5, 2].into_iter().cycle().enumerate() {
@@ -739,12 +743,12 @@ proptest! {
     #![proptest_config(ProptestConfig::with_cases(tier::pick(200, 10_000)))]
     #[test]
     fn any_run_leaves_what_the_model_holds(steps in steps()) {
-        let folder = tempfile::tempdir().expect("folder");
+        let dir = tempfile::tempdir().expect("folder");
         let memory = MemoryEngine::default();
-        let mut world = World::new(&folder.path().join("segments"), Arc::new(memory.clone()), Some(memory));
+        let mut world = World::new(&dir.path().join("segments"), Arc::new(memory.clone()), Some(memory));
         run(&steps, &mut world);
         if !world.log.is_empty() && steps.len().is_multiple_of(7) {
-            apply_elsewhere(&world, folder.path());
+            replay_on_replica(&world, dir.path());
         }
     }
 }
@@ -753,17 +757,17 @@ proptest! {
 /// folder and open it again where it was flushed. What both engines hold in the end is the same (P5).
 #[test]
 fn any_run_on_rocksdb_leaves_what_the_model_holds() {
-    let folder = tempfile::tempdir().expect("folder");
+    let dir = tempfile::tempdir().expect("folder");
     // Making a RocksDB takes longer than a run: each takes over the one that the last run left, in a keyspace of its own.
     let (left, runs) = (RefCell::new(None), AtomicU64::new(1));
     let config = ProptestConfig { source_file: Some(file!()), ..ProptestConfig::with_cases(tier::pick(20, 1_000)) };
     let ran = TestRunner::new(config).run(&steps(), |steps| {
-        let engine = left.take().unwrap_or_else(|| open_rocks(folder.path()));
+        let engine = left.take().unwrap_or_else(|| open_rocks(dir.path()));
         let keyspace = Keyspace(runs.fetch_add(1, Ordering::Relaxed));
-        let mut world = World::on_rocks(folder.path(), engine, keyspace);
+        let mut world = World::on_rocks(dir.path(), engine, keyspace);
         run(&steps, &mut world);
         if !world.log.is_empty() {
-            apply_elsewhere(&world, &folder.path().join(keyspace.to_string()));
+            replay_on_replica(&world, &dir.path().join(keyspace.to_string()));
         }
         *left.borrow_mut() = Some(world.engine);
         Ok(())
@@ -774,9 +778,9 @@ fn any_run_on_rocksdb_leaves_what_the_model_holds() {
 /// A bit that flips in a segment is reported with file and offset and never returned as data (P7).
 #[test]
 fn a_flipped_bit_is_an_error_wherever_it_is() {
-    let folder = tempfile::tempdir().expect("folder");
+    let dir = tempfile::tempdir().expect("folder");
     let memory = MemoryEngine::default();
-    let mut world = World::new(folder.path(), Arc::new(memory.clone()), Some(memory));
+    let mut world = World::new(dir.path(), Arc::new(memory.clone()), Some(memory));
     let events: Vec<_> = (0..200u8).map(|i| event((i % 4, i64::from(i), i % 6))).collect();
     world.apply(append(None, events));
     world.apply(Body::Seal(Seal { chunk: 1 }));
@@ -790,7 +794,7 @@ fn a_flipped_bit_is_an_error_wherever_it_is() {
         bad[at] ^= 0x10;
         std::fs::write(&path, &bad).expect("writes");
         // A fresh set of files: nothing is open or verified yet.
-        let files = Arc::new(SegmentFiles::new(folder.path()).expect("folder"));
+        let files = Arc::new(SegmentFiles::new(dir.path()).expect("folder"));
         let view = View::open(world.engine.snapshot(), KEYSPACE, files.clone()).expect("opens").expect("there");
         let error = Checksum::of(&view).expect_err("a flipped bit").to_string();
         assert!(error.contains("corrupt segment at offset 0 of") && error.contains(".parquet"), "{error}");
@@ -803,9 +807,9 @@ fn a_flipped_bit_is_an_error_wherever_it_is() {
     let mut bad = good.clone();
     bad[70] ^= 1;
     std::fs::write(&path, &good).expect("writes");
-    let files = Arc::new(SegmentFiles::new(folder.path()).expect("folder"));
+    let files = Arc::new(SegmentFiles::new(dir.path()).expect("folder"));
     let view = View::open(world.engine.snapshot(), KEYSPACE, files.clone()).expect("opens").expect("there");
-    let scrub = || files.scrub(SHARD, KEYSPACE, &record, &mut |_| segment::Step::On);
+    let scrub = || files.scrub(SHARD, KEYSPACE, &record, &mut |_| galoo_storage::scan::Step::Continue);
     assert_eq!(Checksum::of(&view).expect("sums"), before);
     assert!(scrub().expect("is whole") && files.damaged().is_empty());
     std::fs::write(&path, &bad).expect("writes");
@@ -815,11 +819,11 @@ fn a_flipped_bit_is_an_error_wherever_it_is() {
     assert_eq!(files.damaged().len(), 1);
 
     std::fs::write(&path, &good[..good.len() - 1]).expect("writes");
-    let files = Arc::new(SegmentFiles::new(folder.path()).expect("folder"));
+    let files = Arc::new(SegmentFiles::new(dir.path()).expect("folder"));
     let view = View::open(world.engine.snapshot(), KEYSPACE, files).expect("opens").expect("there");
     assert!(Checksum::of(&view).is_err(), "a file cut short");
     std::fs::write(&path, &good).expect("writes");
-    let files = Arc::new(SegmentFiles::new(folder.path()).expect("folder"));
+    let files = Arc::new(SegmentFiles::new(dir.path()).expect("folder"));
     let view = View::open(world.engine.snapshot(), KEYSPACE, files).expect("opens").expect("there");
     assert_eq!(Checksum::of(&view).expect("sums"), before);
 }
@@ -827,9 +831,9 @@ fn a_flipped_bit_is_an_error_wherever_it_is() {
 /// A segment of covered and uncovered chunks lies across a rollup's mark: only what is behind it is added (INV-S6).
 #[test]
 fn a_segment_across_the_mark_counts_every_event_once() {
-    let folder = tempfile::tempdir().expect("folder");
+    let dir = tempfile::tempdir().expect("folder");
     let memory = MemoryEngine::default();
-    let mut world = World::new(folder.path(), Arc::new(memory.clone()), Some(memory));
+    let mut world = World::new(dir.path(), Arc::new(memory.clone()), Some(memory));
     let live = rollups::Live::from([(1, Default::default()), (2, Default::default())]);
     live.keys().for_each(|id| drop(world.apply(Body::DefineRollup(rollups::definition(*id)))));
     let mut model = Model { rollups: live.clone(), ..Model::default() };
@@ -839,11 +843,11 @@ fn a_segment_across_the_mark_counts_every_event_once() {
         world.apply(append(None, events));
         world.apply(Body::Seal(Seal { chunk: chunk.into() }));
         if chunk == 1 {
-            rollups::cover_all(&world.view(), &world.engine, &live);
+            rollups::materialize_all(&world.view(), &world.engine, &live);
         }
     }
     world.build();
     check(&world, &model);
-    rollups::cover_all(&world.view(), &world.engine, &live);
+    rollups::materialize_all(&world.view(), &world.engine, &live);
     check(&world, &model);
 }

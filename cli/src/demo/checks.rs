@@ -7,16 +7,16 @@ use galoo_proto::value::{Value, value::Kind};
 use galoo_workload::{StateTally, Tally};
 
 use super::{
-    ASK_EVERY, CATCH_UP_MAX, ROLLUP, ROLLUP_SELECT,
+    CATCH_UP_MAX, POLL_INTERVAL, ROLLUP, ROLLUP_SELECT,
     cluster::Cluster,
     loader::Loaded,
     queries::{BY_TYPE, DAILY_ACTIVE, MOST_ACTIVE, Sql},
-    reporter::{Tell, grouped, seconds},
+    reporter::{Reporter, grouped, seconds},
 };
 use crate::{Failure, output};
 
 /// Proves that the rollup says what the same aggregate over the raw events says.
-pub(super) async fn rollup_is_raw(sql: &mut Sql, tell: &mut Tell) -> Result<(), Failure> {
+pub(super) async fn rollup_is_raw(sql: &mut Sql, tell: &mut Reporter) -> Result<(), Failure> {
     let asked = Instant::now();
     let kept = sql.rows(&format!("SELECT bucket, event_type, events, players FROM {ROLLUP} ORDER BY 1, 2")).await?;
     let kept_in = asked.elapsed();
@@ -40,7 +40,7 @@ pub(super) async fn rollup_is_raw(sql: &mut Sql, tell: &mut Tell) -> Result<(), 
 }
 
 /// Proves that everything acknowledged is there, once, and nothing else.
-pub(super) async fn acknowledged_is_stored(sql: &mut Sql, loaded: &Loaded, tell: &mut Tell) -> Result<(), Failure> {
+pub(super) async fn acknowledged_is_stored(sql: &mut Sql, loaded: &Loaded, tell: &mut Reporter) -> Result<(), Failure> {
     let mut differences = Vec::new();
     let mut compare = |what: &str, expected: String, stored: String| {
         if expected != stored {
@@ -105,7 +105,7 @@ fn differing_cells(state: &StateTally, stored: &[Vec<String>]) -> u64 {
 }
 
 /// Proves that every node holds the same: the replicas of each shard have applied the same commands to the same content.
-pub(super) async fn same_everywhere(cluster: &Cluster, loaded: &Loaded, tell: &mut Tell) -> Result<(), Failure> {
+pub(super) async fn same_everywhere(cluster: &Cluster, loaded: &Loaded, tell: &mut Reporter) -> Result<(), Failure> {
     let since = Instant::now();
     loop {
         let nodes = cluster.checksums().await?;
@@ -128,7 +128,7 @@ pub(super) async fn same_everywhere(cluster: &Cluster, loaded: &Loaded, tell: &m
             };
             return tell.proof("same everywhere", false, &found);
         }
-        tokio::time::sleep(ASK_EVERY).await;
+        tokio::time::sleep(POLL_INTERVAL).await;
     }
 }
 
@@ -151,7 +151,10 @@ mod tests {
         key,
         rollup::{
             Definition,
-            cover::{self, First, Piece},
+            maintain::{
+                materialize,
+                materialize::{Priority, StepLimits},
+            },
         },
         segment::SegmentFiles,
         shard::Shard,
@@ -174,8 +177,8 @@ mod tests {
     }
 
     impl OneShard {
-        fn new(folder: &Path) -> Self {
-            let files = Arc::new(SegmentFiles::new(folder).expect("a folder"));
+        fn new(dir: &Path) -> Self {
+            let files = Arc::new(SegmentFiles::new(dir).expect("a folder"));
             Self { engine: Arc::new(MemoryEngine::default()), files, queries: queries() }
         }
 
@@ -184,7 +187,7 @@ mod tests {
         }
 
         fn game(&self) -> SessionContext {
-            self.queries.context(GAME, galoo_query::Cut::of(&[self.view()])).expect("a context")
+            self.queries.context(GAME, galoo_query::ReadSnapshot::of(&[self.view()])).expect("a context")
         }
     }
 
@@ -200,7 +203,7 @@ mod tests {
             vec![GAME.to_owned()]
         }
 
-        async fn context(&self, _: &str, _: galoo_sql::Wanted) -> Result<SessionContext, SqlError> {
+        async fn context(&self, _: &str, _: galoo_sql::SessionRequest) -> Result<SessionContext, SqlError> {
             Ok(self.game())
         }
 
@@ -237,9 +240,10 @@ mod tests {
         apply(&mut shard, Body::DefineRollup(rollup));
         let chunk = shard.state().open.unwrap_or_default().id;
         apply(&mut shard, Body::Seal(Seal { chunk }));
-        let covered = cover::prepare_one(&game.view(), &definition, First::Covering, &Piece::default());
+        let covered =
+            materialize::prepare_one(&game.view(), &definition, Priority::Materialize, &StepLimits::default());
         let covered = covered.expect("prepares").expect("something to cover");
-        assert!(cover::commit(&game.engine, KEYSPACE, covered).expect("commits"));
+        assert!(materialize::commit(&game.engine, KEYSPACE, covered).expect("commits"));
     }
 
     /// Changes one bit of one stored cell of the rollup: its count of events.
@@ -262,7 +266,7 @@ mod tests {
         let (game, never) = (Arc::new(game.clone()), std::future::pending());
         let front = galoo_postgres::serve(listener, game, Arc::default(), never, PgLimits::default(), None);
         let front = tokio::spawn(front);
-        let mut tell = Tell::new(true);
+        let mut tell = Reporter::new(true);
         let mut sql = Sql::connect(address).await.expect("connects");
         rollup_is_raw(&mut sql, &mut tell).await.expect("answers");
         front.abort();
@@ -271,8 +275,8 @@ mod tests {
 
     #[tokio::test]
     async fn one_wrong_bit_in_a_rollup_fails_the_proof() {
-        let folder = tempfile::tempdir().expect("a folder");
-        let mut game = OneShard::new(folder.path());
+        let dir = tempfile::tempdir().expect("a folder");
+        let mut game = OneShard::new(dir.path());
         load(&game).await;
         assert_eq!(failed(&game).await, [""; 0]);
         corrupt(&game);

@@ -18,7 +18,7 @@ const NODES: usize = 3;
 
 /// The demo's nodes, by their place from 0: a node's number in the cluster is one more.
 pub(super) struct Cluster {
-    folder: PathBuf,
+    dir: PathBuf,
     nodes: galoo_harness::Cluster,
     last_started: usize,
 }
@@ -30,10 +30,10 @@ fn id(node: usize) -> u64 {
 
 impl Cluster {
     /// Chooses folders and ports; starts nothing.
-    pub(super) fn new(folder: &Path) -> anyhow::Result<Self> {
+    pub(super) fn new(dir: &Path) -> anyhow::Result<Self> {
         let galoo = Galoo::new(std::env::current_exe().context("where this binary is")?);
-        let nodes = galoo_harness::Cluster::new(galoo, folder, NODES)?.in_groups_of_their_own();
-        Ok(Self { folder: folder.to_owned(), nodes, last_started: 0 })
+        let nodes = galoo_harness::Cluster::new(galoo, dir, NODES)?.in_groups_of_their_own();
+        Ok(Self { dir: dir.to_owned(), nodes, last_started: 0 })
     }
 
     /// Starts all nodes and makes a cluster of them.
@@ -149,7 +149,7 @@ impl Cluster {
         self.nodes.galoo().binary()
     }
 
-    pub(super) fn folder(&self) -> &Path {
-        &self.folder
+    pub(super) fn dir(&self) -> &Path {
+        &self.dir
     }
 }

@@ -26,7 +26,7 @@ use tokio::{
 
 use super::{
     GAME,
-    reporter::{Tell, grouped},
+    reporter::{Reporter, grouped},
 };
 use crate::{
     Connection, Failure,
@@ -104,12 +104,12 @@ impl Meter {
 }
 
 /// Makes the meter of a load, with a bar where people watch a terminal.
-pub(super) fn meter(source: &Source, tell: &mut Tell) -> anyhow::Result<(Meter, watch::Receiver<Progress>)> {
+pub(super) fn meter(source: &Source, tell: &mut Reporter) -> anyhow::Result<(Meter, watch::Receiver<Progress>)> {
     let total = match source {
         Source::Game(config) => config.events,
         Source::File(file) => std::fs::metadata(file).with_context(|| format!("cannot read {}", file.display()))?.len(),
     };
-    let bar = if tell.to_people() && std::io::stderr().is_terminal() {
+    let bar = if tell.is_human_output() && std::io::stderr().is_terminal() {
         let style = ProgressStyle::with_template("{bar:40} {percent}% {msg}, {eta} left");
         let bar = ProgressBar::new(total);
         if let Ok(style) = style { bar.with_style(style) } else { bar }
@@ -131,13 +131,13 @@ pub(super) struct Loaded {
 }
 
 /// Loads everything; `folder` takes the bad lines of a file.
-pub(super) async fn load(source: Source, client: Client, folder: PathBuf, meter: Meter) -> Result<Loaded, Failure> {
+pub(super) async fn load(source: Source, client: Client, dir: PathBuf, meter: Meter) -> Result<Loaded, Failure> {
     match source {
         Source::Game(config) => simulated(config, client, meter).await,
         Source::File(file) => {
             // The connection is the client's; only the options are asked of it.
             let connection = Connection { addr: String::new(), json: true };
-            let args = ImportArgs::detecting(file, GAME.to_owned(), folder.join("rejected.ndjson"), connection);
+            let args = ImportArgs::detecting(file, GAME.to_owned(), dir.join("rejected.ndjson"), connection);
             let import = tokio::task::spawn_blocking(|| Import::open(args)).await.context("the file")??;
             let imported = import.send(&client, |progress| meter.reached(progress.events, progress.bytes)).await?;
             let report = imported.whole()?;
@@ -147,23 +147,23 @@ pub(super) async fn load(source: Source, client: Client, folder: PathBuf, meter:
 }
 
 /// What the simulation's thread hands over.
-enum Piece {
+enum LoadItem {
     Events(Vec<Event>),
     State(StateChange),
 }
 
 /// Plays the game on a thread of its own.
-fn play(config: Config, pieces: &mpsc::Sender<Piece>) -> anyhow::Result<()> {
+fn play(config: Config, pieces: &mpsc::Sender<LoadItem>) -> anyhow::Result<()> {
     let mut events = Vec::with_capacity(BATCH_EVENTS);
     for step in Simulation::new(config)? {
         let piece = match step {
-            Step::State(change) => Piece::State(change),
+            Step::State(change) => LoadItem::State(change),
             Step::Event(event) => {
                 events.push(event);
                 if events.len() < BATCH_EVENTS {
                     continue;
                 }
-                Piece::Events(std::mem::replace(&mut events, Vec::with_capacity(BATCH_EVENTS)))
+                LoadItem::Events(std::mem::replace(&mut events, Vec::with_capacity(BATCH_EVENTS)))
             }
         };
         if pieces.blocking_send(piece).is_err() {
@@ -172,7 +172,7 @@ fn play(config: Config, pieces: &mpsc::Sender<Piece>) -> anyhow::Result<()> {
     }
     if !events.is_empty() {
         // Nobody takes it only when the load has failed already.
-        let _ = pieces.blocking_send(Piece::Events(events));
+        let _ = pieces.blocking_send(LoadItem::Events(events));
     }
     Ok(())
 }
@@ -255,8 +255,8 @@ async fn simulated(config: Config, client: Client, meter: Meter) -> Result<Loade
     }
     while let Some(piece) = pieces.recv().await {
         match piece {
-            Piece::Events(events) => batches.send(&mut stream, events).await?,
-            Piece::State(change) => {
+            LoadItem::Events(events) => batches.send(&mut stream, events).await?,
+            LoadItem::State(change) => {
                 let mut hash = DefaultHasher::new();
                 change.player_id.hash(&mut hash);
                 let lane = usize::try_from(hash.finish() % LANES as u64).unwrap_or(0);

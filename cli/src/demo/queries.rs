@@ -8,7 +8,7 @@ use tokio_postgres::{NoTls, SimpleQueryMessage};
 
 use super::{
     GAME, ROLLUP,
-    reporter::{Tell, grouped},
+    reporter::{Reporter, grouped},
 };
 use crate::Failure;
 
@@ -72,7 +72,7 @@ fn cut(text: &str, characters: usize) -> String {
 }
 
 /// Asks everything and shows the answers.
-pub(super) async fn all(sql: &mut Sql, tell: &mut Tell) -> Result<(), Failure> {
+pub(super) async fn all(sql: &mut Sql, tell: &mut Reporter) -> Result<(), Failure> {
     let events = sql.number("SELECT count(*) FROM events").await?;
     tell.fact("events", json!(events), &format!("events in all: {}\n", grouped(events)))?;
     let by_type = sql.rows(&format!("{BY_TYPE} LIMIT 20")).await?;

@@ -11,19 +11,19 @@ use crate::{Failure, output};
 const COUNTS: [&str; 2] = ["events", "players"];
 
 /// The demo's voice.
-pub(crate) struct Tell {
+pub(crate) struct Reporter {
     /// With `--json`: what is printed in the end.
     object: Option<Map<String, Value>>,
     bar: ProgressBar,
     proofs: Vec<(&'static str, bool)>,
 }
 
-impl Tell {
+impl Reporter {
     pub(super) fn new(json: bool) -> Self {
         Self { object: json.then(Map::new), bar: ProgressBar::hidden(), proofs: Vec::new() }
     }
 
-    /// Shows this bar below everything that is said, until [`Tell::end`].
+    /// Shows this bar below everything that is said, until [`Reporter::end`].
     pub(super) fn show(&mut self, bar: &ProgressBar) {
         self.bar = bar.clone();
     }
@@ -35,13 +35,13 @@ impl Tell {
     }
 
     /// Whether people read along.
-    pub(super) fn to_people(&self) -> bool {
+    pub(super) fn is_human_output(&self) -> bool {
         self.object.is_none()
     }
 
-    /// Says a line to people. Fails with [`Failure::Unread`] when nobody reads any more, as all that follows does.
+    /// Says a line to people. Fails with [`Failure::BrokenPipe`] when nobody reads any more, as all that follows does.
     pub(super) fn line(&self, text: &str) -> Result<(), Failure> {
-        if self.to_people() { self.bar.suspend(|| output::line(text)) } else { Ok(()) }
+        if self.is_human_output() { self.bar.suspend(|| output::line(text)) } else { Ok(()) }
     }
 
     pub(super) fn heading(&self, text: &str) -> Result<(), Failure> {

@@ -5,7 +5,7 @@ use std::fmt::Write;
 use chrono::NaiveDateTime;
 use tokio_postgres::types::Type;
 
-use super::{Answer, escaped, is_number};
+use super::{QueryResult, escaped, is_number};
 
 const WIDTH: f64 = 900.0;
 const HEIGHT: f64 = 260.0;
@@ -25,7 +25,7 @@ fn number(cell: &Option<String>) -> Option<f64> {
 }
 
 /// Draws an answer whose first column is a time or a name, and that has numbers.
-pub(super) fn draw(answer: &Answer) -> Option<String> {
+pub(super) fn draw(answer: &QueryResult) -> Option<String> {
     let numbers: Vec<usize> = (1..answer.types.len()).filter(|place| is_number(&answer.types[*place])).collect();
     let numbers = &numbers[..numbers.len().min(COLORS.len())];
     if numbers.is_empty() || answer.rows.is_empty() {
@@ -53,7 +53,7 @@ fn range(numbers: impl Iterator<Item = f64>) -> (f64, f64) {
     if low < high { (low, high) } else { (low, low + 1.0) }
 }
 
-fn lines(answer: &Answer, numbers: &[usize]) -> Option<String> {
+fn lines(answer: &QueryResult, numbers: &[usize]) -> Option<String> {
     let timed = answer.rows.iter().filter_map(|row| Some((seconds(row[0].as_ref()?)?, row)));
     let mut timed: Vec<_> = timed.collect();
     timed.sort_by(|one, other| one.0.total_cmp(&other.0));
@@ -98,7 +98,7 @@ fn lines(answer: &Answer, numbers: &[usize]) -> Option<String> {
     Some(svg + "</svg>\n")
 }
 
-fn bars(answer: &Answer, place: usize) -> Option<String> {
+fn bars(answer: &QueryResult, place: usize) -> Option<String> {
     let rows = &answer.rows[..answer.rows.len().min(BARS_MAX)];
     let (_, high) = range(rows.iter().filter_map(|row| number(&row[place])).chain([0.0]));
     let (names, step) = (200.0, 20.0);

@@ -18,7 +18,7 @@ pub struct Forecast {
 
 /// Why a node cannot be drained.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
-pub enum Refusal {
+pub enum DrainError {
     /// There is no such node.
     #[error("there is no node {0}")]
     Unknown(NodeId),
@@ -34,7 +34,7 @@ pub enum Refusal {
     },
     /// A shard cannot change its members.
     #[error("{shard} has lost its majority and cannot leave {node}")]
-    NoMajority {
+    NoQuorum {
         /// The shard.
         shard: ShardId,
         /// The node.
@@ -44,7 +44,7 @@ pub enum Refusal {
     #[error(
         "{replicas} replicas with {bytes} bytes would stay on {node}; the other nodes have {bytes_free} bytes free"
     )]
-    NoRoom {
+    InsufficientCapacity {
         /// The node.
         node: NodeId,
         /// Replicas that would stay.
@@ -57,9 +57,9 @@ pub enum Refusal {
 }
 
 /// What draining a node would do, or why it cannot be drained.
-pub fn drain(view: &View, node: NodeId, limits: &Limits) -> Result<Forecast, Refusal> {
+pub fn drain(view: &View, node: NodeId, limits: &Limits) -> Result<Forecast, DrainError> {
     let mut view = view.clone();
-    view.nodes.get_mut(&node).ok_or(Refusal::Unknown(node))?.state = NodeState::Draining;
+    view.nodes.get_mut(&node).ok_or(DrainError::Unknown(node))?.state = NodeState::Draining;
     let live = || view.nodes.values().filter(|node| node.state == NodeState::Live);
     let nodes = live().count();
     let here = |view: &View| -> Vec<ShardId> {
@@ -67,11 +67,11 @@ pub fn drain(view: &View, node: NodeId, limits: &Limits) -> Result<Forecast, Ref
     };
     for shard in here(&view).iter().map(|shard| &view.shards[shard]) {
         if shard.wanted.len() > nodes {
-            return Err(Refusal::TooFewNodes { game: shard.game, replicas: shard.wanted.len(), nodes });
+            return Err(DrainError::TooFewNodes { game: shard.game, replicas: shard.wanted.len(), nodes });
         }
     }
     if let Some(shard) = without_majority(&view).find(|shard| view.shards[shard].wanted.contains(&node)) {
-        return Err(Refusal::NoMajority { shard, node });
+        return Err(DrainError::NoQuorum { shard, node });
     }
     let forecast = run(&mut view, limits);
     let left = here(&view);
@@ -79,7 +79,7 @@ pub fn drain(view: &View, node: NodeId, limits: &Limits) -> Result<Forecast, Ref
         let bytes = left.iter().map(|shard| view.shards[shard].bytes).sum();
         let bytes_free =
             view.nodes.values().filter(|node| node.state == NodeState::Live).map(|node| node.bytes_free).sum();
-        return Err(Refusal::NoRoom { node, replicas: left.len(), bytes, bytes_free });
+        return Err(DrainError::InsufficientCapacity { node, replicas: left.len(), bytes, bytes_free });
     }
     Ok(forecast)
 }

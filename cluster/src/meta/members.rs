@@ -124,7 +124,7 @@ impl MetaState {
             }
         }
         let id = ShardId(set.shard);
-        let splits = self.fellows(id).find(|shard| shard.planned.is_some()).map(|shard| shard.id);
+        let splits = self.colocated_shards(id).find(|shard| shard.planned.is_some()).map(|shard| shard.id);
         let busy = splits.or_else(|| self.joins(id));
         let Some(shard) = self.shards.get_mut(&id) else {
             return refused(Reason::ShardUnknown, 0, set.shard);
@@ -153,11 +153,11 @@ impl MetaState {
         (shard.wanted, shard.hosts) = (nodes, hosts.into_iter().collect());
         shard.generation += 1;
         let outcome = shard_outcome(shard.clone());
-        (outcome, self.place_fellows(id))
+        (outcome, self.sync_colocated_placement(id))
     }
 
     /// Has a group's other shards be where the first one is, which has changed.
-    fn place_fellows(&mut self, first: ShardId) -> Vec<RecordChange> {
+    fn sync_colocated_placement(&mut self, first: ShardId) -> Vec<RecordChange> {
         let Some(ShardRecord { voters, wanted, hosts, .. }) = self.shards.get(&first).cloned() else {
             return Vec::new();
         };
@@ -193,7 +193,7 @@ impl MetaState {
         let is_here = |node: &u64| nodes.get(&NodeId(*node)).is_some_and(|node| node.state() != NodeState::NodeRemoved);
         shard.leaving.retain(|node| !shard.voters.contains(node) && is_here(node));
         let outcome = shard_outcome(shard.clone());
-        let mut changes = self.place_fellows(ShardId(settle.shard));
+        let mut changes = self.sync_colocated_placement(ShardId(settle.shard));
         changes.extend(self.forget_removed());
         (outcome, changes)
     }

@@ -68,8 +68,8 @@ impl MetaState {
         if shard.group != 0 {
             return refused(Reason::ShardIsFellow, 0, shard.group);
         }
-        let (limit, count) = (u64::from(GROUP_SHARDS_MAX), self.fellows(into).count() as u64 + 2);
-        if id == into || shard.game != first.game || count > limit || self.fellows(id).next().is_some() {
+        let (limit, count) = (u64::from(GROUP_SHARDS_MAX), self.colocated_shards(into).count() as u64 + 2);
+        if id == into || shard.game != first.game || count > limit || self.colocated_shards(id).next().is_some() {
             return refused(Reason::MergeInvalid, limit, count);
         }
         let planned = shard.planned.map(|_| shard.id);

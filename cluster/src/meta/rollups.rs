@@ -42,7 +42,7 @@ impl MetaState {
         let game = game.id;
         let mut rollup = create.rollup.unwrap_or_default();
         if rollup.replaces != 0 {
-            if let Some(reason) = self.unfit_for_place(GameId(game), &rollup) {
+            if let Some(reason) = self.replacement_error(GameId(game), &rollup) {
                 return refused(reason, 0, 0);
             }
         } else if self.rollups(GameId(game)).any(|known| known.name == rollup.name) {
@@ -72,7 +72,7 @@ impl MetaState {
     }
 
     /// Why a rollup cannot take the place that it wants, if it cannot.
-    fn unfit_for_place(&self, game: GameId, rollup: &Rollup) -> Option<Reason> {
+    fn replacement_error(&self, game: GameId, rollup: &Rollup) -> Option<Reason> {
         let mut all = self.rollups(game);
         let Some(known) = all.find(|known| known.id == rollup.replaces && known.name == rollup.name) else {
             return Some(Reason::RollupUnknown);

@@ -65,7 +65,7 @@ impl LogStore for MemoryLog {
                 state.entries.split_off(&first.index);
                 state.entries.extend(write.entries.iter().map(|entry| (entry.index, entry.clone())));
             }
-            if let Some(cut) = write.cut {
+            if let Some(cut) = write.truncate_to {
                 state.entries = state.entries.split_off(&(cut + 1));
             }
         }

@@ -3,10 +3,10 @@
 //! All groups append to the same files; a write is one record and one `fdatasync`. Records larger than a threshold are
 //! LZ4-compressed by the engine, and each has a CRC. The engine drops a bad record at the end of the last file as a torn
 //! tail; that it was the last one is checked before ([`check`]), and whether it was synced against the state machines when
-//! groups are opened ([`crate::Error::Damaged`]).
+//! groups are opened ([`crate::Error::Corrupt`]).
 
 mod check;
-mod synced;
+mod sync_marker;
 
 use std::{fs::File, ops::ControlFlow, path::Path, sync::Mutex};
 
@@ -14,8 +14,8 @@ use raft::eraftpb::{Entry, HardState};
 use raft_engine::{Command, Config, Engine, LogBatch, MessageExt, ReadableSize, RecoveryMode};
 use tracing::warn;
 
-pub use self::check::DamagedFile;
-use self::synced::Synced;
+pub use self::check::CorruptLogFile;
+use self::sync_marker::SyncMarker;
 use super::{GroupRecord, GroupWrite, LogStore};
 use crate::{Error, GroupId, Result};
 
@@ -51,19 +51,19 @@ pub struct SharedLog {
     engine: Engine,
     /// Empty between two writes; its memory is used again.
     batch: Mutex<LogBatch>,
-    synced: Mutex<Synced>,
+    synced: Mutex<SyncMarker>,
     /// What the last scrub found.
-    damaged: Mutex<Option<DamagedFile>>,
+    damaged: Mutex<Option<CorruptLogFile>>,
 }
 
 impl SharedLog {
     /// Opens the log in a folder, and makes it when the folder is empty.
     ///
     /// Above half of `bytes`, [`SharedLog::purge`] rewrites what is still needed of the oldest files and removes them.
-    pub fn open(folder: &Path, bytes: u64) -> Result<Self> {
-        std::fs::create_dir_all(folder).map_err(|error| Error::Log(format!("create {}: {error}", folder.display())))?;
+    pub fn open(dir: &Path, bytes: u64) -> Result<Self> {
+        std::fs::create_dir_all(dir).map_err(|error| Error::Log(format!("create {}: {error}", dir.display())))?;
         let config = Config {
-            dir: folder.to_string_lossy().into_owned(),
+            dir: dir.to_string_lossy().into_owned(),
             recovery_mode: RecoveryMode::TolerateTailCorruption,
             recovery_threads: 2,
             target_file_size: ReadableSize((bytes / 8).clamp(1, FILE_BYTES_MAX)),
@@ -71,13 +71,13 @@ impl SharedLog {
             purge_threshold: ReadableSize((bytes / 2).max(1)),
             ..Config::default()
         };
-        let synced = Synced::read(folder)?;
-        check::check(folder, synced.mark())?;
+        let synced = SyncMarker::read(dir)?;
+        check::check(dir, synced.mark())?;
         let engine = Engine::open(config)?;
         let log = Self { engine, batch: Mutex::default(), synced: Mutex::new(synced), damaged: Mutex::default() };
         // The engine syncs the folder after each file but the first.
-        let synced = File::open(folder).and_then(|folder| folder.sync_all());
-        synced.map_err(|error| Error::Log(format!("sync {}: {error}", folder.display())))?;
+        let synced = File::open(dir).and_then(|dir| dir.sync_all());
+        synced.map_err(|error| Error::Log(format!("sync {}: {error}", dir.display())))?;
         log.cut_again()?;
         Ok(log)
     }
@@ -87,8 +87,8 @@ impl SharedLog {
     fn cut_again(&self) -> Result<()> {
         let mut batch = self.batch.lock().expect("nobody else has the log yet");
         for (group, record) in self.groups()? {
-            if self.engine.first_index(group.0).is_some_and(|first| first <= record.cut_index) {
-                batch.add_command(group.0, Command::Compact { index: record.cut_index + 1 });
+            if self.engine.first_index(group.0).is_some_and(|first| first <= record.truncated_index) {
+                batch.add_command(group.0, Command::Compact { index: record.truncated_index + 1 });
             }
         }
         if !batch.is_empty() {
@@ -108,13 +108,13 @@ impl SharedLog {
         Ok(groups.into_iter().map(GroupId).collect())
     }
 
-    /// Reads the files that are not written any more, and checks them as [`SharedLog::open`] would. `pace` is asked after each
+    /// Reads the files that are not written any more, and checks them as [`SharedLog::open`] would. `throttle` is asked after each
     /// piece, with its bytes, and may take its time, or break it off.
     ///
     /// # Errors
     /// [`Error::CorruptFile`] for the first record that is not what was written.
-    pub fn scrub(&self, pace: &mut dyn FnMut(usize) -> ControlFlow<()>) -> Result<ControlFlow<()>> {
-        let scrubbed = check::scrub(Path::new(self.engine.path()), pace);
+    pub fn scrub(&self, throttle: &mut dyn FnMut(usize) -> ControlFlow<()>) -> Result<ControlFlow<()>> {
+        let scrubbed = check::scrub(Path::new(self.engine.path()), throttle);
         let damaged = match &scrubbed {
             Ok(ControlFlow::Continue(())) => None,
             Err(Error::CorruptFile(damaged)) => Some(damaged.clone()),
@@ -126,7 +126,7 @@ impl SharedLog {
     }
 
     /// What the last scrub found damaged, as long as its file is there: the log does not open with it.
-    pub fn damaged(&self) -> Option<DamagedFile> {
+    pub fn damaged(&self) -> Option<CorruptLogFile> {
         let damaged = self.damaged.lock().expect("nobody panics with the damaged file in hand").clone();
         damaged.filter(|damaged| damaged.path.exists())
     }
@@ -142,7 +142,7 @@ impl LogStore for SharedLog {
         let mut groups = Vec::new();
         for group in self.engine.raft_groups().into_iter().map(GroupId) {
             let reason = "the log holds entries and no record of it".to_owned();
-            let record = self.record(group)?.ok_or(Error::Damaged { group, reason })?;
+            let record = self.record(group)?.ok_or(Error::Corrupt { group, reason })?;
             groups.push((group, record));
         }
         Ok(groups)
@@ -151,7 +151,7 @@ impl LogStore for SharedLog {
     fn record(&self, group: GroupId) -> Result<Option<GroupRecord>> {
         let Some(bytes) = self.engine.get(group.0, RECORD) else { return Ok(None) };
         let reason = || "its record does not decode".to_owned();
-        GroupRecord::decode(&bytes).map(Some).ok_or_else(|| Error::Damaged { group, reason: reason() })
+        GroupRecord::decode(&bytes).map(Some).ok_or_else(|| Error::Corrupt { group, reason: reason() })
     }
 
     fn hard_state(&self, group: GroupId) -> Result<Option<HardState>> {
@@ -171,7 +171,7 @@ impl LogStore for SharedLog {
                 batch.put_message(group.0, HARD_STATE.to_vec(), hard_state)?;
             }
             batch.add_entries::<RaftEntry>(group.0, &write.entries)?;
-            if let Some(cut) = write.cut {
+            if let Some(cut) = write.truncate_to {
                 batch.add_command(group.0, Command::Compact { index: cut + 1 });
             }
         }

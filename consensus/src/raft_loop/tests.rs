@@ -1,6 +1,6 @@
+mod hibernation;
 mod leases;
 mod members;
-mod sleep;
 mod snapshots;
 
 use super::*;
@@ -14,11 +14,11 @@ const LIMITS: Limits = Limits {
     idle_ticks_max: 15,
     offer_ticks_max: 100,
     resend_ticks: 5,
-    sleep_ticks: 50,
+    hibernate_ticks: 50,
 };
 
 /// Nodes without a network between them but the test's hands.
-struct Nodes {
+struct TestCluster {
     loops: Vec<RaftLoop>,
     applied: Vec<Vec<(u64, Vec<u8>)>>,
     /// The last entry that each has applied, commands or not.
@@ -27,7 +27,7 @@ struct Nodes {
     reads_lost: Vec<Ticket>,
     lost: Vec<Ticket>,
     cut_off: BTreeSet<u64>,
-    told: Told,
+    told: SnapshotEvents,
     /// What all clocks show.
     now: BootTime,
     /// The groups of all messages, but for those of nodes that are cut off.
@@ -39,27 +39,27 @@ const TICK_MS: u64 = 100;
 
 /// What the callers were told of snapshots: where, and what.
 #[derive(Default)]
-struct Told {
+struct SnapshotEvents {
     wanted: Vec<(usize, u64)>,
-    released: Vec<(usize, Offer)>,
-    fetch: Vec<(usize, Fetch)>,
+    released: Vec<(usize, SnapshotOffer)>,
+    fetch: Vec<(usize, SnapshotFetch)>,
     installed: Vec<(usize, u64, u64)>,
     discarded: Vec<(usize, u64)>,
     unknown: Vec<Ticket>,
 }
 
-impl Told {
+impl SnapshotEvents {
     fn take(&mut self, at: usize, effects: &mut Effects) {
         self.wanted.extend(effects.snapshots_wanted.drain(..).map(|(_, to)| (at, to)));
         self.released.extend(effects.released.drain(..).map(|(_, offer)| (at, offer)));
         self.fetch.extend(effects.fetch.drain(..).map(|(_, fetch)| (at, fetch)));
-        self.installed.extend(effects.installed.drain(..).map(|(_, place, index)| (at, place, index)));
-        self.discarded.extend(effects.discarded.drain(..).map(|(_, place)| (at, place)));
+        self.installed.extend(effects.installed.drain(..).map(|(_, keyspace, index)| (at, keyspace, index)));
+        self.discarded.extend(effects.discarded.drain(..).map(|(_, keyspace)| (at, keyspace)));
         self.unknown.append(&mut effects.unknown);
     }
 }
 
-impl Nodes {
+impl TestCluster {
     fn new(count: u64) -> Self {
         Self::with_limits(count, Limits::default())
     }
@@ -82,8 +82,8 @@ impl Nodes {
     }
 
     /// The first half of one node's turn.
-    fn turn(&mut self, at: usize) -> Turn {
-        self.loops[at].turn(self.now)
+    fn ready_batch(&mut self, at: usize) -> ReadyBatch {
+        self.loops[at].ready_batch(self.now)
     }
 
     fn tick(&mut self) {
@@ -97,17 +97,17 @@ impl Nodes {
             let mut messages = Vec::new();
             let mut moved = false;
             for (at, raft) in self.loops.iter_mut().enumerate() {
-                let turn = raft.turn(self.now);
-                moved |= !turn.writes.is_empty();
-                self.reads.extend(turn.reads.into_iter().map(|read| (at, read)));
-                messages.extend(turn.messages);
-                raft.log.write(&turn.writes).expect("write");
+                let ready_batch = raft.ready_batch(self.now);
+                moved |= !ready_batch.writes.is_empty();
+                self.reads.extend(ready_batch.reads.into_iter().map(|read| (at, read)));
+                messages.extend(ready_batch.messages);
+                raft.log.write(&ready_batch.writes).expect("write");
                 let mut effects = raft.written();
                 self.told.take(at, &mut effects);
                 messages.extend(effects.messages);
                 self.lost.extend(effects.lost);
                 self.reads_lost.extend(effects.reads_lost);
-                for (group, entries) in turn.committed.into_iter().chain(effects.committed) {
+                for (group, entries) in ready_batch.committed.into_iter().chain(effects.committed) {
                     self.through[at] = entries.last().map_or(0, |entry| entry.index);
                     raft.applied(group, self.through[at]);
                     for entry in entries {
@@ -132,15 +132,15 @@ impl Nodes {
     }
 
     /// Asks a node to read; returns how it was answered in the same turn, if it was.
-    fn ask(&mut self, at: usize) -> Option<Grant> {
+    fn ask(&mut self, at: usize) -> Option<ReadAuthority> {
         let shown = self.loops[at].leases().read_index(GROUP, self.now);
         self.loops[at].read(GROUP, Ticket(77)).expect("it believes that it leads");
-        let turn = self.turn(at);
-        self.loops[at].log.write(&turn.writes).expect("write");
+        let ready_batch = self.ready_batch(at);
+        self.loops[at].log.write(&ready_batch.writes).expect("write");
         self.loops[at].written();
-        let leased = turn.reads.first().filter(|read| read.grant == Grant::Lease).map(|read| read.index);
+        let leased = ready_batch.reads.first().filter(|read| read.grant == ReadAuthority::Lease).map(|read| read.index);
         assert!(shown.is_none() || shown == leased, "readers are shown {shown:?}, and the loop says {leased:?}");
-        turn.reads.first().map(|read| read.grant)
+        ready_batch.reads.first().map(|read| read.grant)
     }
 
     fn leader(&mut self) -> usize {
@@ -159,7 +159,7 @@ impl Nodes {
 
 #[test]
 fn a_sole_voter_leads_at_once_and_serves_reads() {
-    let mut nodes = Nodes::new(1);
+    let mut nodes = TestCluster::new(1);
     nodes.settle();
     assert!(nodes.loops[0].role(GROUP).expect("here").leads);
     nodes.loops[0].propose(GROUP, Ticket(1), b"a").expect("proposed");
@@ -167,12 +167,12 @@ fn a_sole_voter_leads_at_once_and_serves_reads() {
     assert_eq!(nodes.applied[0], vec![(2, b"a".to_vec())]);
     nodes.loops[0].read(GROUP, Ticket(2)).expect("read");
     nodes.settle();
-    assert_eq!(nodes.reads, vec![(0, Read { group: GROUP, ticket: Ticket(2), index: 2, grant: Grant::Lease })]);
+    assert_eq!(nodes.reads, vec![(0, Read { group: GROUP, ticket: Ticket(2), index: 2, grant: ReadAuthority::Lease })]);
 }
 
 #[test]
 fn a_new_group_has_a_leader_as_soon_as_a_majority_has_made_it() {
-    let (mut nodes, new) = (Nodes::new(3), GroupId(2));
+    let (mut nodes, new) = (TestCluster::new(3), GroupId(2));
     let record = GroupRecord { members: Members::voting(vec![1, 2, 3]), ..Default::default() };
     nodes.loops[0].open(new, record.clone(), 0).expect("open");
     nodes.loops[0].campaign(new);
@@ -185,7 +185,7 @@ fn a_new_group_has_a_leader_as_soon_as_a_majority_has_made_it() {
 
 #[test]
 fn a_leader_cut_off_commits_nothing_and_its_proposal_is_lost_after_healing() {
-    let mut nodes = Nodes::new(3);
+    let mut nodes = TestCluster::new(3);
     let old = nodes.leader();
     nodes.loops[old].propose(GROUP, Ticket(1), b"kept").expect("proposed");
     nodes.settle();
@@ -209,7 +209,7 @@ fn a_leader_cut_off_commits_nothing_and_its_proposal_is_lost_after_healing() {
 
 #[test]
 fn followers_are_told_of_commits_once_a_tick() {
-    let mut nodes = Nodes::new(3);
+    let mut nodes = TestCluster::new(3);
     let leader = nodes.leader();
     let follower = (leader + 1) % 3;
     // Twice, an odd number of ticks apart: in every other one a heartbeat tells it too.
@@ -219,8 +219,8 @@ fn followers_are_told_of_commits_once_a_tick() {
             nodes.settle();
         }
         let mut seen = Vec::new();
-        for place in 0..3 {
-            nodes.loops[leader].propose(GROUP, Ticket(10 * round + place), b"word").expect("proposed");
+        for offset in 0..3 {
+            nodes.loops[leader].propose(GROUP, Ticket(10 * round + offset), b"word").expect("proposed");
             nodes.settle();
             seen.push((nodes.applied[leader].len(), nodes.applied[follower].len()));
         }
@@ -236,17 +236,17 @@ fn followers_are_told_of_commits_once_a_tick() {
 /// Whoever reads between two turns is answered by one round of questions.
 #[test]
 fn reads_of_a_turn_ask_together() {
-    let mut nodes = Nodes::new(3);
+    let mut nodes = TestCluster::new(3);
     let leader = nodes.leader();
     nodes.settle();
     for ticket in 1..=50 {
         nodes.loops[leader].read(GROUP, Ticket(ticket)).expect("a leader");
     }
-    let turn = nodes.turn(leader);
-    assert_eq!(turn.messages.len(), 2, "one to each follower: {:?}", turn.messages);
-    nodes.loops[leader].log.write(&turn.writes).expect("write");
+    let ready_batch = nodes.ready_batch(leader);
+    assert_eq!(ready_batch.messages.len(), 2, "one to each follower: {:?}", ready_batch.messages);
+    nodes.loops[leader].log.write(&ready_batch.writes).expect("write");
     nodes.loops[leader].written();
-    for (group, message) in turn.messages {
+    for (group, message) in ready_batch.messages {
         nodes.loops[usize::try_from(message.to - 1).expect("small")].step(group, message).expect("step");
     }
     nodes.settle();
@@ -266,7 +266,7 @@ fn reads_of_a_turn_ask_together() {
 
 #[test]
 fn a_destroyed_group_does_not_come_back() {
-    let mut nodes = Nodes::new(1);
+    let mut nodes = TestCluster::new(1);
     nodes.settle();
     nodes.loops[0].propose(GROUP, Ticket(9), b"waits").expect("proposed");
     assert_eq!(nodes.loops[0].destroy(GROUP).expect("destroyed"), [Ticket(9)]);
@@ -279,7 +279,7 @@ fn a_log_that_ends_below_what_was_applied_is_damage() {
     let log = Arc::new(MemoryLog::default());
     let mut raft = RaftLoop::new(1, log, Timing::default()).expect("new");
     let record = GroupRecord { members: Members::voting(vec![1]), ..Default::default() };
-    assert!(matches!(raft.open(GROUP, record, 5), Err(Error::Damaged { .. })));
+    assert!(matches!(raft.open(GROUP, record, 5), Err(Error::Corrupt { .. })));
 }
 
 #[test]
@@ -289,12 +289,12 @@ fn a_cut_log_opens_again_behind_the_cut() {
     let mut raft = RaftLoop::new(1, log.clone(), Timing::default()).expect("new");
     raft.open(GROUP, record.clone(), 0).expect("open");
     let run = |raft: &mut RaftLoop| loop {
-        let turn = raft.turn(BootTime(0));
-        if turn.writes.is_empty() {
+        let ready_batch = raft.ready_batch(BootTime(0));
+        if ready_batch.writes.is_empty() {
             break;
         }
-        log.write(&turn.writes).expect("write");
-        for (group, entries) in turn.committed.into_iter().chain(raft.written().committed) {
+        log.write(&ready_batch.writes).expect("write");
+        for (group, entries) in ready_batch.committed.into_iter().chain(raft.written().committed) {
             raft.applied(group, entries.last().map_or(0, |entry| entry.index));
         }
     };
@@ -303,11 +303,11 @@ fn a_cut_log_opens_again_behind_the_cut() {
         raft.propose(GROUP, Ticket(i), &[1]).expect("proposed");
         run(&mut raft);
     }
-    raft.cut(GROUP, 8, 1).expect("cut");
+    raft.truncate_log(GROUP, 8, 1).expect("cut");
     run(&mut raft);
     assert_eq!(log.bounds(GROUP).expect("bounds"), Some((9, 11)));
     let mut raft = RaftLoop::new(1, log.clone(), Timing::default()).expect("new");
-    assert!(matches!(raft.open(GROUP, record.clone(), 7), Err(Error::Damaged { .. })), "entry 8 is gone");
+    assert!(matches!(raft.open(GROUP, record.clone(), 7), Err(Error::Corrupt { .. })), "entry 8 is gone");
     raft.open(GROUP, record, 8).expect("open");
     run(&mut raft);
     assert!(raft.role(GROUP).expect("here").leads);

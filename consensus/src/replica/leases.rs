@@ -8,7 +8,7 @@ use raft::{
 };
 
 use super::Replica;
-use crate::lease::{BootTime, Leased, Leases, Promise};
+use crate::lease::{BootTime, LeasePromise, LeaseState, Leases};
 
 impl Replica {
     /// Whether a candidate asks for a vote that is promised to the leader. One that the leader itself has told to take over
@@ -20,10 +20,10 @@ impl Replica {
     }
 
     /// Takes from a message what it says of leases.
-    pub(super) fn tend_lease(&mut self, message: &mut Message) {
+    pub(super) fn update_lease(&mut self, message: &mut Message) {
         let (term, leads) = (self.node.raft.term, self.node.raft.state == StateRole::Leader);
         match message.get_msg_type() {
-            MessageType::MsgHeartbeat if message.term >= term => self.promise = Promise::Heard,
+            MessageType::MsgHeartbeat if message.term >= term => self.promise = LeasePromise::Heard,
             MessageType::MsgHeartbeatResponse => {
                 let Some((context, sent_at)) = message.context.split_last_chunk::<8>() else { return };
                 let sent_at = BootTime(u64::from_le_bytes(*sent_at));
@@ -39,15 +39,15 @@ impl Replica {
 
     /// Puts into messages that leave what leases need to know of them, and whose answers they are.
     pub(super) fn outgoing(&mut self, mut messages: Vec<Message>) -> Vec<Message> {
-        let life = self.life();
+        let incarnation = self.incarnation();
         for message in &mut messages {
             match message.get_msg_type() {
                 MessageType::MsgHeartbeat => {
-                    self.call_to_sleep(message);
+                    self.request_hibernation(message);
                     message.context = [&message.context[..], &self.clock.0.to_le_bytes()].concat().into();
                 }
-                MessageType::MsgHeartbeatResponse => self.tell_asleep(message),
-                MessageType::MsgAppendResponse => message.priority = life,
+                MessageType::MsgHeartbeatResponse => self.report_hibernating(message),
+                MessageType::MsgAppendResponse => message.priority = incarnation,
                 MessageType::MsgTimeoutNow => self.lease.hand_over(message.term),
                 _ => {}
             }
@@ -56,13 +56,13 @@ impl Replica {
     }
 
     /// Its lease, if it knows by itself that it is the only leader, and what is committed.
-    pub(super) fn leased(&self) -> Option<Leased> {
+    pub(super) fn leased(&self) -> Option<LeaseState> {
         let raft = Some(&self.node.raft).filter(|raft| raft.state == StateRole::Leader)?;
         let (term, committed) = (raft.term, raft.raft_log.committed);
         let end = self.lease.end(term, raft.id, self.members());
         // It stays so for the term, and to ask may mean to read the log.
         let knows_commit = || self.shown.is_some_and(|shown| shown.term == term) || raft.commit_to_current_term();
-        (self.clock < end && knows_commit()).then_some(Leased { term, committed, end })
+        (self.clock < end && knows_commit()).then_some(LeaseState { term, committed, end })
     }
 
     /// Shows readers its lease as it is now, or that it has none.

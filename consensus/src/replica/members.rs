@@ -7,7 +7,7 @@ use raft::{
 };
 
 use super::Replica;
-use crate::members::{Members, Next};
+use crate::members::{Members, MembershipStep};
 
 /// A newcomer votes once it lacks no more entries than so many.
 const NEAR_ENTRIES: u64 = 1_000;
@@ -42,7 +42,7 @@ impl Replica {
         let wanted = Some((term, members));
         if self.wanted_members != wanted {
             self.wanted_members = wanted;
-            self.stir();
+            self.note_activity();
         }
     }
 
@@ -52,25 +52,25 @@ impl Replica {
 
     /// The members, once this member leads and a majority of them knows that they are the members: should it die then, the others
     /// do not ask whoever was one before.
-    pub(crate) fn settled_members(&self) -> Option<&Members> {
-        let (raft, (term, change, told)) = (&self.node.raft, self.members_told);
+    pub(crate) fn converged_members(&self) -> Option<&Members> {
+        let (raft, (term, change, told)) = (&self.node.raft, self.members_announced);
         let is_told = (term, change) == (raft.term, self.node.store().record.members_index);
         (raft.state == StateRole::Leader && is_told && raft.raft_log.committed >= told).then(|| self.members())
     }
 
     /// Tells the members who they are, once in a term: whoever has the entry that is proposed here knows that what is before it is
     /// committed.
-    fn tell_members(&mut self) {
+    fn broadcast_members(&mut self) {
         let (term, change) = (self.node.raft.term, self.node.store().record.members_index);
-        if (self.members_told.0, self.members_told.1) != (term, change)
+        if (self.members_announced.0, self.members_announced.1) != (term, change)
             && self.node.propose(Vec::new(), Vec::new()).is_ok()
         {
-            self.members_told = (term, change, self.node.raft.raft_log.last_index());
+            self.members_announced = (term, change, self.node.raft.raft_log.last_index());
         }
     }
 
     /// Takes the next step towards the members that are wanted, once a tick.
-    pub(super) fn tend_members(&mut self) {
+    pub(super) fn reconcile_members(&mut self) {
         let (raft, members) = (&self.node.raft, self.members());
         // What it was told in an earlier term may be older than what another leader was told since.
         let wanted = self.wanted_members.as_ref().filter(|(term, _)| *term == raft.term).map(|(_, members)| members);
@@ -88,11 +88,11 @@ impl Replica {
             })
         };
         match members.next(wanted, raft.id, is_near) {
-            Next::Wait => {}
-            Next::Settled => self.tell_members(),
-            Next::HandOver(to) => self.node.transfer_leader(to),
+            MembershipStep::Wait => {}
+            MembershipStep::Converged => self.broadcast_members(),
+            MembershipStep::TransferLeader(to) => self.node.transfer_leader(to),
             // One that is not taken is asked for again with the next tick.
-            Next::Change(change) => drop(self.node.propose_conf_change(Vec::new(), change)),
+            MembershipStep::Change(change) => drop(self.node.propose_conf_change(Vec::new(), change)),
         }
     }
 }

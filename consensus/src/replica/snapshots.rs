@@ -7,21 +7,21 @@ use raft::{
 };
 
 use super::Replica;
-use crate::snapshot::{NotOffered, Offer, Standing};
+use crate::snapshot::{ActiveOffer, OfferRejected, SnapshotOffer};
 
 /// Snapshots: what a leader offers.
 impl Replica {
-    pub(crate) fn offer(&mut self, offer: Offer) -> Result<(), NotOffered> {
+    pub(crate) fn offer(&mut self, offer: SnapshotOffer) -> Result<(), OfferRejected> {
         let log = self.node.store();
         // A state from before the last change of the members would go with the wrong ones.
-        let first = log.record.cut_index.max(log.record.members_index);
+        let first = log.record.truncated_index.max(log.record.members_index);
         if self.node.raft.state != StateRole::Leader || offer.index < first {
-            return Err(NotOffered);
+            return Err(OfferRejected);
         }
-        let (term, members) = (log.term(offer.index).map_err(|_| NotOffered)?, log.record.members.clone());
+        let (term, members) = (log.term(offer.index).map_err(|_| OfferRejected)?, log.record.members.clone());
         self.withdraw();
-        self.stir();
-        self.node.mut_store().standing = Some(Standing::new(offer, term, members, self.now));
+        self.note_activity();
+        self.node.mut_store().standing = Some(ActiveOffer::new(offer, term, members, self.now));
         self.node.mut_store().wanted.get_mut().clear();
         Ok(())
     }
@@ -40,7 +40,7 @@ impl Replica {
     }
 
     /// Looks after the offer and those who wait for it, once a tick.
-    pub(super) fn tend_offer(&mut self) {
+    pub(super) fn tick_offer(&mut self) {
         let (now, limits) = (self.now, self.limits);
         let leads = self.node.raft.state == StateRole::Leader;
         if leads {
@@ -124,7 +124,7 @@ impl Replica {
                     index: message.index,
                     reject: true,
                     request_snapshot: 1,
-                    priority: self.life(),
+                    priority: self.incarnation(),
                     ..Default::default()
                 };
                 answer.set_msg_type(MessageType::MsgAppendResponse);
@@ -145,16 +145,16 @@ impl Replica {
             && !raft.raft_log.match_term(metadata.index, metadata.term)
     }
 
-    pub(crate) fn install(&mut self, index: u64, place: u64) {
+    pub(crate) fn install(&mut self, index: u64, keyspace: u64) {
         match &mut self.held {
-            Some(held) if held.index() == index && held.place.is_none() => held.place = Some(place),
-            _ => self.discarded.push(place),
+            Some(held) if held.index() == index && held.keyspace.is_none() => held.keyspace = Some(keyspace),
+            _ => self.discarded.push(keyspace),
         }
         self.try_install();
     }
 
     pub(crate) fn abandon(&mut self) {
-        if self.held.as_ref().is_some_and(|held| held.place.is_none()) {
+        if self.held.as_ref().is_some_and(|held| held.keyspace.is_none()) {
             self.held = None;
         }
     }
@@ -162,7 +162,7 @@ impl Replica {
     /// Hands a snapshot whose state is durable to raft-rs, unless the group is between two leaders.
     pub(crate) fn try_install(&mut self) {
         let raft = &self.node.raft;
-        let Some(place) = self.held.as_ref().and_then(|held| held.place) else { return };
+        let Some(keyspace) = self.held.as_ref().and_then(|held| held.keyspace) else { return };
         let Some(mut held) = self.held.take_if(|held| held.message.term >= raft.term || raft.leader_id != 0) else {
             return;
         };
@@ -172,9 +172,9 @@ impl Replica {
         }
         let taken = raft.leader_id != raft.id && self.node.step(held.message).is_ok();
         if taken && self.node.snap().is_some() {
-            self.installing = Some(place);
+            self.installing = Some(keyspace);
         } else {
-            self.discarded.push(place);
+            self.discarded.push(keyspace);
         }
     }
 }

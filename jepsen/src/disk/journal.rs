@@ -7,7 +7,7 @@ pub enum Kind {
     /// An empty file was made.
     Create,
     /// A folder was made.
-    MakeFolder,
+    MakeDir,
     /// `data` was written at offset `number`.
     Write,
     /// The file is `number` bytes long now: cut off, or longer with zeros.
@@ -57,7 +57,7 @@ impl Record {
 const HEAD_BYTES: usize = 1 + 4 * 8;
 
 /// Names the folder whose changes are recorded, an absolute path without links.
-pub const FOLDER_VARIABLE: &str = "GALOO_DISK_FOLDER";
+pub const DIR_VARIABLE: &str = "GALOO_DISK_FOLDER";
 /// Names the file that records are appended to, outside of the folder.
 pub const JOURNAL_VARIABLE: &str = "GALOO_DISK_JOURNAL";
 /// Names a file: while it is there, writes to the engine's sorted files hang.

@@ -16,22 +16,21 @@ use galoo_proto::{
 };
 use prost::Message;
 
-use crate::register::Access;
-
 use super::{
     Bug, Violation, World,
-    network::{Packet, Place},
-    node::{Answer, COUNTER, EPOCH_MS, FAMILY, GAME_SHARDS, REGISTER, game_name, game_of, node_record, player},
-    oracle::{Began, ShardPlace},
+    network::{Endpoint, Packet},
+    node::{COUNTER, EPOCH_MS, FAMILY, GAME_SHARDS, REGISTER, Response, game_name, game_of, node_record, player},
+    oracle::{OperationStart, ShardKey},
     stream::{event_time_ms, rollup},
 };
+use crate::register::Access;
 
 /// Players of a further game come each time so much has passed.
 const GAME_EVERY_MS: u64 = 10_000;
 /// What a client may do, by chance: half of it reads, as a game's backend does.
 const KINDS: u64 = 17;
 /// Whoever has no answer gives up once in so many times, and does not learn whether a register was changed.
-const GIVES_UP_ONE_IN: u64 = 20;
+const ABANDON_ONE_IN: u64 = 20;
 
 /// What a client asks of a node.
 #[derive(Clone, Debug)]
@@ -169,17 +168,17 @@ pub(crate) fn as_part(command: Vec<u8>, shard: GroupId) -> Vec<u8> {
 }
 
 /// What is answered to the part that [`as_part`] made.
-pub(crate) fn of_part(answer: machine::Answer) -> machine::Answer {
+pub(crate) fn of_part(answer: machine::ApplyOutcome) -> machine::ApplyOutcome {
     match answer {
-        machine::Answer::Shard(Outcome { result: Some(outcome::Result::PartsAnswered(mut all)) }) => {
-            machine::Answer::Shard(all.outcomes.pop().unwrap_or_default())
+        machine::ApplyOutcome::Shard(Outcome { result: Some(outcome::Result::PartsAnswered(mut all)) }) => {
+            machine::ApplyOutcome::Shard(all.outcomes.pop().unwrap_or_default())
         }
         other => other,
     }
 }
 
-fn is_rerouted(answer: &machine::Answer) -> bool {
-    let machine::Answer::Shard(Outcome { result: Some(outcome::Result::Rejected(rejection)) }) = answer else {
+fn is_rerouted(answer: &machine::ApplyOutcome) -> bool {
+    let machine::ApplyOutcome::Shard(Outcome { result: Some(outcome::Result::Rejected(rejection)) }) = answer else {
         return false;
     };
     rejection.reason() == Reason::Reroute
@@ -203,7 +202,7 @@ pub(crate) struct Client {
     /// The node that is asked for a shard whose leader it does not know.
     node: u64,
     /// Who is known to lead each shard, and the meta group.
-    leaders: BTreeMap<Option<ShardPlace>, u64>,
+    leaders: BTreeMap<Option<ShardKey>, u64>,
     next_number: u64,
     next_event: u64,
     /// What has no answer yet, each for another player, and how many there may be.
@@ -217,8 +216,8 @@ struct Call {
     operation: Operation,
     /// Its producer's number.
     number: u64,
-    began: Began,
-    shard: Option<ShardPlace>,
+    began: OperationStart,
+    shard: Option<ShardKey>,
     /// The number of the last attempt; 0: the next one goes to whoever is known to lead.
     attempt: u64,
     retry_at: u64,
@@ -262,7 +261,7 @@ impl World {
             let client = &self.clients[place];
             let free = if client.finishing { 0 } else { client.calls_max - client.calls.len() };
             for _ in 0..free {
-                if self.chance.one_in(4) {
+                if self.rng.one_in(4) {
                     self.begin(place);
                 }
             }
@@ -282,9 +281,9 @@ impl World {
                 operation.renumber(client.next_number);
                 client.next_number += 1;
             }
-            client.leaders.insert(*shard, 1 + self.chance.below(self.nodes.len() as u64));
+            client.leaders.insert(*shard, 1 + self.rng.below(self.nodes.len() as u64));
             if let Operation::Access { player, access, .. } = *operation
-                && self.chance.one_in(GIVES_UP_ONE_IN)
+                && self.rng.one_in(ABANDON_ONE_IN)
             {
                 self.trace.note(self.now, ("gives up", client.id));
                 self.oracle.accessed(player, *began, access, None);
@@ -294,23 +293,23 @@ impl World {
         }
         client.attempts += 1;
         *attempt = client.attempts;
-        *retry_at = self.now + 300 + self.chance.below(700);
+        *retry_at = self.now + 300 + self.rng.below(700);
         let request = Request { number: *attempt, operation: operation.clone() };
         let known = client.leaders.get(shard).copied().unwrap_or(client.node);
-        let node = match self.recall.lure.filter(|(_, until)| self.now < *until) {
-            Some((lure, _)) if matches!(operation, Operation::Read { .. }) && self.chance.one_in(2) => lure,
+        let node = match self.scenario_state.lure.filter(|(_, until)| self.now < *until) {
+            Some((lure, _)) if matches!(operation, Operation::Read { .. }) && self.rng.one_in(2) => lure,
             Some((lure, _)) if known == lure => 1 + lure % self.nodes.len() as u64,
             _ => known,
         };
-        let (from, to) = (Place::Client(client.id), Place::Node(node));
-        self.network.send(self.now, from, to, Packet::Request(request), &mut self.chance);
+        let (from, to) = (Endpoint::Client(client.id), Endpoint::Node(node));
+        self.network.send(self.now, from, to, Packet::Request(request), &mut self.rng);
         true
     }
 
     fn begin(&mut self, place: usize) {
         // Some are met more often.
-        let some = 1 + self.chance.below(self.oracle.players() as u64);
-        let player = usize::try_from(self.chance.below(some)).unwrap_or_default();
+        let some = 1 + self.rng.below(self.oracle.players() as u64);
+        let player = usize::try_from(self.rng.below(some)).unwrap_or_default();
         let game = game_of(player);
         let client = &self.clients[place];
         if self.now < game as u64 * GAME_EVERY_MS
@@ -318,7 +317,7 @@ impl World {
         {
             return;
         }
-        let (kind, some_node) = (self.chance.below(KINDS), self.some_node());
+        let (kind, some_node) = (self.rng.below(KINDS), self.some_node());
         let replicas = u32::try_from(self.nodes.len()).unwrap_or(u32::MAX);
         let client = &mut self.clients[place];
         let (producer, number) = (client.id, client.next_number);
@@ -331,7 +330,7 @@ impl World {
             _ if !self.oracle.has_rollup(player) => Operation::DefineRollup { player },
             0..=2 => {
                 let first = client.id * 1_000_000 + client.next_event;
-                let count = 1 + self.chance.below(4);
+                let count = 1 + self.rng.below(4);
                 client.next_event += count;
                 let events = (first..first + count).collect();
                 Operation::Append { producer, number, acked_below, player, events }
@@ -339,7 +338,7 @@ impl World {
             3 | 4 => Operation::Increment { producer, number, acked_below, player },
             5..=7 => {
                 let to = i64::try_from(producer * 1_000_000 + number * 10).unwrap_or_default();
-                let access = match self.chance.below(5) {
+                let access = match self.rng.below(5) {
                     0 => Access::Delete,
                     1 => Access::Add { by: 1, answer: None },
                     2 | 3 => Access::CompareAndSet { from: self.oracle.register(player), to, answer: None },
@@ -347,9 +346,9 @@ impl World {
                 };
                 Operation::Access { producer, number, acked_below, player, access }
             }
-            8 if self.chance.one_in(2) => Operation::Seal { player, chunk: self.oracle.chunks_sealed(player) + 1 },
-            8 if self.chance.one_in(4) => Operation::MoveGcTime { player, to_ms: EPOCH_MS + self.now },
-            9 if self.chance.one_in(4) => Operation::UpdateNode { node: some_node, port: self.now },
+            8 if self.rng.one_in(2) => Operation::Seal { player, chunk: self.oracle.chunks_sealed(player) + 1 },
+            8 if self.rng.one_in(4) => Operation::MoveGcTime { player, to_ms: EPOCH_MS + self.now },
+            9 if self.rng.one_in(4) => Operation::UpdateNode { node: some_node, port: self.now },
             _ => Operation::Read { player },
         };
         client.next_number += 1;
@@ -359,19 +358,19 @@ impl World {
         client.calls.push(Call { operation, number, began, shard, attempt: 0, retry_at: 0 });
     }
 
-    pub(crate) fn answered(&mut self, client: u64, number: u64, answer: Answer) -> Result<(), Violation> {
+    pub(crate) fn answered(&mut self, client: u64, number: u64, answer: Response) -> Result<(), Violation> {
         let client = &mut self.clients[usize::try_from(client).unwrap_or(usize::MAX)];
         let Some(place) = client.calls.iter().position(|call| call.attempt == number) else { return Ok(()) };
         let leader = match &answer {
-            Answer::Refused { leader } => Some(*leader),
+            Response::Refused { leader } => Some(*leader),
             // It was cut for a shard that was split since: nothing was done.
-            Answer::Done(answer) if is_rerouted(answer) => Some(0),
-            Answer::Done(_) | Answer::Read(_) => None,
+            Response::Done(answer) if is_rerouted(answer) => Some(0),
+            Response::Done(_) | Response::Read(_) => None,
         };
         if let Some(leader) = leader {
             let call = &mut client.calls[place];
             if leader == 0 {
-                call.retry_at = self.now + 100 + self.chance.below(300);
+                call.retry_at = self.now + 100 + self.rng.below(300);
             } else {
                 // The hint is followed at once.
                 (call.attempt, call.retry_at) = (0, self.now);
@@ -381,21 +380,21 @@ impl World {
         }
         let (client, Call { operation, began, .. }) = (client.id, client.calls.remove(place));
         match answer {
-            Answer::Refused { .. } => Ok(()),
-            Answer::Done(answer) => {
+            Response::Refused { .. } => Ok(()),
+            Response::Done(answer) => {
                 self.trace.report.acknowledged += 1;
                 match *answer {
-                    machine::Answer::Shard(outcome) => {
+                    machine::ApplyOutcome::Shard(outcome) => {
                         self.trace.note(self.now, ("done", client, number, outcome.encode_to_vec()));
                         self.oracle.acknowledged(&operation, began, &outcome)
                     }
-                    machine::Answer::Meta(outcome) => {
+                    machine::ApplyOutcome::Meta(outcome) => {
                         self.trace.note(self.now, ("meta", client, number, outcome.encode_to_vec()));
                         self.oracle.decided(&operation, outcome)
                     }
                 }
             }
-            Answer::Read(seen) => {
+            Response::Read(seen) => {
                 self.trace.report.reads += 1;
                 self.trace.note(self.now, ("read", client, seen));
                 let Operation::Read { player } = operation else { return Ok(()) };

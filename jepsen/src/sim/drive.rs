@@ -6,7 +6,7 @@ use galoo_cluster::machine::{self, Machine};
 use galoo_consensus::{
     Committed, Entry, GroupId, StateMachine,
     log_store::{GroupWrite, LogStore},
-    raft_loop::{Effects, Grant, Read, Refused},
+    raft_loop::{Effects, Read, ReadAuthority, Rejection},
 };
 use galoo_proto::{Keyspace, ShardId};
 use galoo_storage::{
@@ -21,8 +21,8 @@ use xxhash_rust::xxh3::{xxh3_64, xxh3_64_with_seed};
 use super::{
     Bug, Violation, World,
     clients::{Operation, Request, as_part, of_part},
-    network::{Packet, Place},
-    node::{Answer, Asker, META, Node, Process, TICK_MS},
+    network::{Endpoint, Packet},
+    node::{META, Node, Process, Requester, Response, TICK_MS},
 };
 
 /// Replicas are compared at each power of two, as an index, from here on; and whenever a state is pulled.
@@ -39,7 +39,7 @@ fn hash_of(batch: &WriteBatch, keyspaces: &[Keyspace]) -> Option<u64> {
     };
     let begins = |key: &[u8]| keyspaces.iter().any(|keyspace| key.starts_with(&keyspace.0.to_be_bytes()));
     // Where a shard is that has joined the group is the node's own, too.
-    let is_place = |key: &Vec<u8>| keyspaces.iter().any(|keyspace| key::fellows(*keyspace).contains(key));
+    let is_place = |key: &Vec<u8>| keyspaces.iter().any(|keyspace| key::colocated_shards(*keyspace).contains(key));
     let is_here = |change: &&Change| match change {
         Change::Put(_, key, _) | Change::Delete(_, key) => begins(key) && !is_place(key),
         Change::DeleteRange(_, range) => begins(&range.start),
@@ -72,7 +72,7 @@ pub(crate) fn addressed(command: &mut Vec<u8>, shard: GroupId, group: GroupId) -
 /// Whether anything is to be written to the log.
 fn needs_disk(writes: &[(GroupId, GroupWrite)]) -> bool {
     writes.iter().any(|(_, write)| {
-        write.record.is_some() || write.hard_state.is_some() || !write.entries.is_empty() || write.cut.is_some()
+        write.record.is_some() || write.hard_state.is_some() || !write.entries.is_empty() || write.truncate_to.is_some()
     })
 }
 
@@ -81,13 +81,13 @@ impl World {
     pub(crate) fn deliver(&mut self) -> Result<(), Violation> {
         while let Some((from, to, packet)) = self.network.arrived(self.now) {
             let node = match to {
-                Place::Client(client) => {
-                    if let Packet::Answer { number, answer } = packet {
+                Endpoint::Client(client) => {
+                    if let Packet::Response { number, answer } = packet {
                         self.answered(client, number, answer)?;
                     }
                     continue;
                 }
-                Place::Node(node) => node,
+                Endpoint::Node(node) => node,
             };
             let at = usize::try_from(node - 1).unwrap_or_default();
             // One that was given its number a moment ago may not be there yet.
@@ -116,21 +116,21 @@ impl World {
                     }
                 }
                 Packet::Request(request) => self.requested(at, from, &request),
-                Packet::Pull { group, offer, cursor } => self.serve_block(at, from, group, offer, cursor),
-                Packet::Pulled { group, offer, cursor, block } => {
+                Packet::SnapshotRequest { group, offer, cursor } => self.serve_block(at, from, group, offer, cursor),
+                Packet::SnapshotBlock { group, offer, cursor, block } => {
                     self.take_block(at, from, (group, offer), &cursor, block)
                 }
-                Packet::Answer { .. } => {}
+                Packet::Response { .. } => {}
             }
         }
         Ok(())
     }
 
-    fn requested(&mut self, at: usize, from: Place, request: &Request) {
-        let Place::Client(client) = from else { return };
+    fn requested(&mut self, at: usize, from: Endpoint, request: &Request) {
+        let Endpoint::Client(client) = from else { return };
         let (asker, now, node) = ((client, request.number), self.now, &mut self.nodes[at]);
         let Some((group, range)) = node.route(&request.operation) else {
-            self.answer(at, asker, Answer::Refused { leader: 0 });
+            self.answer(at, asker, Response::Refused { leader: 0 });
             return;
         };
         let (hlc, boot_time) = (node.clock(now), node.boot_time(now));
@@ -138,7 +138,7 @@ impl World {
         let (shard, group) = (group, process.group_of(group));
         // Most that is asked of the wrong node: its command is not worth making.
         if let Some(role) = process.raft.role(group).filter(|role| !role.leads) {
-            self.answer(at, asker, Answer::Refused { leader: role.leader });
+            self.answer(at, asker, Response::Refused { leader: role.leader });
             return;
         }
         let ticket = process.ticket();
@@ -146,10 +146,10 @@ impl World {
             (Operation::Read { player }, _) if self.bug == Bug::ReadWithoutAsking => {
                 if process.raft.role(group).is_some_and(|role| role.leads) {
                     let seen = node.read(shard, *player);
-                    self.answer(at, asker, Answer::Read(seen));
+                    self.answer(at, asker, Response::Read(seen));
                     return;
                 }
-                Err(Refused::NotReady)
+                Err(Rejection::NotReady)
             }
             (Operation::Read { player }, _) => {
                 let leased = process.raft.leases().read_index(group, boot_time);
@@ -157,7 +157,7 @@ impl World {
                 if asked.is_ok() {
                     process.reads.insert(ticket, (shard, asker, *player));
                 }
-                self.allow(at, leased.map(|index| Read { group, ticket, index, grant: Grant::Lease }));
+                self.allow(at, leased.map(|index| Read { group, ticket, index, grant: ReadAuthority::Lease }));
                 asked
             }
             (_, Some(command)) => {
@@ -170,20 +170,20 @@ impl World {
             (_, None) => Ok(()),
         };
         if let Err(refused) = refused {
-            let leader = if let Refused::NotLeader { leader } = refused { leader } else { 0 };
-            self.answer(at, asker, Answer::Refused { leader });
+            let leader = if let Rejection::NotLeader { leader } = refused { leader } else { 0 };
+            self.answer(at, asker, Response::Refused { leader });
         }
     }
 
-    fn answer(&mut self, at: usize, (client, number): Asker, answer: Answer) {
-        let (from, to) = (Place::Node(self.nodes[at].id), Place::Client(client));
-        self.network.send(self.now, from, to, Packet::Answer { number, answer }, &mut self.chance);
+    fn answer(&mut self, at: usize, (client, number): Requester, answer: Response) {
+        let (from, to) = (Endpoint::Node(self.nodes[at].id), Endpoint::Client(client));
+        self.network.send(self.now, from, to, Packet::Response { number, answer }, &mut self.rng);
     }
 
     fn send(&mut self, messages: Vec<(GroupId, Message)>) {
         for (group, message) in messages {
-            let (from, to) = (Place::Node(message.from), Place::Node(message.to));
-            self.network.send(self.now, from, to, Packet::Raft(group, Box::new(message)), &mut self.chance);
+            let (from, to) = (Endpoint::Node(message.from), Endpoint::Node(message.to));
+            self.network.send(self.now, from, to, Packet::Raft(group, Box::new(message)), &mut self.rng);
         }
     }
 
@@ -202,41 +202,41 @@ impl World {
             if !std::mem::take(&mut process.is_woken) && !process.raft.is_busy() {
                 break;
             }
-            let turn = process.raft.turn(boot_time);
-            if turn.is_empty() {
+            let ready_batch = process.raft.ready_batch(boot_time);
+            if ready_batch.is_empty() {
                 break;
             }
-            self.send(turn.messages);
-            self.allow(at, turn.reads);
-            self.hand_out(at, turn.committed)?;
-            if self.is_held_up(at, &turn.writes) {
+            self.send(ready_batch.messages);
+            self.allow(at, ready_batch.reads);
+            self.hand_out(at, ready_batch.committed)?;
+            if self.is_held_up(at, &ready_batch.writes) {
                 return Ok(());
             }
-            self.end_turn(at, &turn.writes)?;
+            self.finish_ready_batch(at, &ready_batch.writes)?;
         }
         if now.is_multiple_of(TICK_MS) {
-            self.watch_sleep(at);
-            self.tend_members(at);
-            self.tend_splits(at);
-            self.tend_merges(at);
+            self.count_hibernations(at);
+            self.reconcile_members(at);
+            self.reconcile_splits(at);
+            self.reconcile_merges(at);
         }
         self.apply(at)?;
         self.pull_on(at);
         self.relocate(at);
-        self.tend(at);
+        self.maintain(at);
         Ok(())
     }
 
     /// Counts the groups that fall asleep.
-    fn watch_sleep(&mut self, at: usize) {
+    fn count_hibernations(&mut self, at: usize) {
         let Some(Process { raft, machines, asleep, .. }) = &mut self.nodes[at].process else { return };
         for group in machines.keys() {
-            if !raft.sleeps(*group) {
+            if !raft.is_hibernating(*group) {
                 asleep.remove(group);
             } else if asleep.insert(*group) {
                 let leads = raft.role(*group).is_some_and(|role| role.leads);
                 self.trace.note(self.now, ("sleeps", at, group.0, leads));
-                self.trace.report.sleeps += u64::from(leads);
+                self.trace.report.is_hibernating += u64::from(leads);
             }
         }
     }
@@ -251,17 +251,17 @@ impl World {
                 }
                 _ => continue,
             };
-            self.end_turn(at, &writes)?;
+            self.finish_ready_batch(at, &writes)?;
         }
         Ok(())
     }
 
     /// Writes what a turn of the loop has to write, and does what comes behind it.
-    fn end_turn(&mut self, at: usize, writes: &[(GroupId, GroupWrite)]) -> Result<(), Violation> {
+    fn finish_ready_batch(&mut self, at: usize, writes: &[(GroupId, GroupWrite)]) -> Result<(), Violation> {
         if needs_disk(writes) {
             self.nodes[at].disk.log.write(writes).expect("the log in memory writes");
         }
-        if self.faults && self.chance.one_in(2 * self.hardship) {
+        if self.faults && self.rng.one_in(2 * self.hardship) {
             self.crash(at);
             return Ok(());
         }
@@ -277,7 +277,7 @@ impl World {
         if !self.faults {
             return false;
         }
-        if self.chance.one_in(2 * self.hardship) {
+        if self.rng.one_in(2 * self.hardship) {
             node.disk.log.tear(writes);
             self.crash(at);
             return true;
@@ -294,7 +294,7 @@ impl World {
             && let Some(process) = &mut node.process
         {
             process.writing = writes.to_vec();
-            node.pause(now + 20 + self.chance.below(300));
+            node.pause(now + 20 + self.rng.below(300));
             return true;
         }
         false
@@ -306,11 +306,11 @@ impl World {
         let mut settled = Vec::new();
         for Read { group, ticket, index, grant } in reads {
             match grant {
-                Grant::Lease => {
+                ReadAuthority::Lease => {
                     self.trace.report.leased += 1;
-                    self.trace.report.asleep += u64::from(process.raft.sleeps(group));
+                    self.trace.report.asleep += u64::from(process.raft.is_hibernating(group));
                 }
-                Grant::Majority => self.trace.report.asked += 1,
+                ReadAuthority::Quorum => self.trace.report.asked += 1,
             }
             settled.extend(process.tended.asked.remove(&ticket));
             let index = if self.bug == Bug::ReadBeforeApplied { 0 } else { index };
@@ -347,8 +347,8 @@ impl World {
             let old = std::mem::replace(machine, moved).keyspace();
             // What the snapshot jumps over is not applied any more; its proposers learn nothing.
             process.queue.retain(|(of, entry)| *of != group || entry.index > index);
-            process.close_fellows(group);
-            node.open_fellows(group);
+            process.close_colocated(group);
+            node.open_colocated(group);
             destroy_keyspace(&node.disk.engine, old).expect("the engine writes");
             self.trace.report.snapshots += 1;
             self.trace.note(now, ("installed", at, group.0, index));
@@ -373,12 +373,12 @@ impl World {
             process.proposals.remove(ticket);
         }
         let lost = effects.lost.iter().filter_map(|ticket| process.proposals.remove(ticket));
-        let mut lost: Vec<Asker> = lost.collect();
+        let mut lost: Vec<Requester> = lost.collect();
         lost.extend(
             effects.reads_lost.iter().filter_map(|ticket| process.reads.remove(ticket)).map(|(_, asker, _)| asker),
         );
         for asker in lost {
-            self.answer(at, asker, Answer::Refused { leader: 0 });
+            self.answer(at, asker, Response::Refused { leader: 0 });
         }
         for (group, role) in effects.roles {
             self.trace.note(now, ("role", at, group.0, role.term, role.leader, role.leads));
@@ -405,7 +405,7 @@ impl World {
         let count = if lags {
             0
         } else if self.faults {
-            self.chance.below(7 + waiting).saturating_sub(2)
+            self.rng.below(7 + waiting).saturating_sub(2)
         } else {
             u64::MAX
         };
@@ -437,12 +437,12 @@ impl World {
             let entries: Vec<_> = entries.collect();
             let Some(Process { raft, machines, .. }) = &mut node.process else { return Ok(()) };
             // What was proposed to a shard's own group comes to nothing once it has joined another one.
-            let Some(machine) = machines.get_mut(&group).filter(|machine| !machine.is_fellow()) else { continue };
+            let Some(machine) = machines.get_mut(&group).filter(|machine| !machine.is_colocated()) else { continue };
             let mut joins = false;
             if let Machine::Shard(first) = machine {
                 for shard in entries.iter().flat_map(|entry| &entry.commands).filter_map(|command| joiner(command)) {
                     let record = node.disk.log.record(GroupId(shard.0)).expect("the log reads");
-                    record.into_iter().for_each(|record| first.invite(shard, Keyspace(record.place)));
+                    record.into_iter().for_each(|record| first.invite(shard, Keyspace(record.keyspace)));
                     joins = true;
                 }
             }
@@ -468,7 +468,7 @@ impl World {
             }
             node.disk.engine.write(batch).expect("the engine writes");
             touched.iter().for_each(|(shard, _)| node.open_children(*shard));
-            let refused = if joins { node.open_fellows(group) } else { Vec::new() };
+            let refused = if joins { node.open_colocated(group) } else { Vec::new() };
             let Some(process) = &mut node.process else { return Ok(()) };
             let askers = entry.tickets.iter().map(|ticket| process.proposals.remove(ticket));
             let answers: Vec<_> = askers.zip(outcomes).collect();
@@ -480,15 +480,15 @@ impl World {
             }
             for (asker, outcome) in answers {
                 if let Some(asker) = asker {
-                    self.answer(at, asker, Answer::Done(Box::new(outcome)));
+                    self.answer(at, asker, Response::Done(Box::new(outcome)));
                 }
             }
-            refused.into_iter().for_each(|asker| self.answer(at, asker, Answer::Refused { leader: 0 }));
+            refused.into_iter().for_each(|asker| self.answer(at, asker, Response::Refused { leader: 0 }));
         }
         let Some(process) = &mut self.nodes[at].process else { return Ok(()) };
-        let Process { machines, fellows, waiting, .. } = process;
+        let Process { machines, colocated_shards, waiting, .. } = process;
         let has_applied = |shard: GroupId, index: u64| {
-            let group = fellows.get(&shard).unwrap_or(&shard);
+            let group = colocated_shards.get(&shard).unwrap_or(&shard);
             // One that stands still has applied all that it will.
             machines.get(group).is_some_and(|machine| machine.applied() >= index || machine.is_frozen())
         };
@@ -497,9 +497,9 @@ impl World {
             let node = &self.nodes[at];
             // It went to another shard meanwhile, perhaps.
             let answer = if node.has(group, player) && (self.bug == Bug::FrozenIsRead || !node.is_frozen(group)) {
-                Answer::Read(node.read(group, player))
+                Response::Read(node.read(group, player))
             } else {
-                Answer::Refused { leader: 0 }
+                Response::Refused { leader: 0 }
             };
             self.answer(at, asker, answer);
         }
@@ -514,14 +514,14 @@ impl World {
     }
 
     /// Flushes, drops what nobody can read, cuts the logs, hands over leaderships, and replaces states, by chance.
-    fn tend(&mut self, at: usize) {
-        let (flush, compact) = (self.chance.one_in(40), self.chance.one_in(400));
-        let cover = self.chance.one_in(100);
-        let hand_over = self.faults && self.chance.one_in(1_500);
-        let damaged = self.faults && self.chance.one_in(600);
+    fn maintain(&mut self, at: usize) {
+        let (flush, compact) = (self.rng.one_in(40), self.rng.one_in(400));
+        let cover = self.rng.one_in(100);
+        let hand_over = self.faults && self.rng.one_in(1_500);
+        let damaged = self.faults && self.rng.one_in(600);
         let to = self.some_node();
         if cover {
-            self.cover(at);
+            self.materialize(at);
         }
         if hand_over {
             self.hand_over(at, to);
@@ -532,7 +532,7 @@ impl World {
             node.disk.engine.flush().expect("the engine in memory flushes");
             for (group, machine) in &process.machines {
                 let persisted = machine.persisted().expect("the engine reads");
-                process.raft.cut(*group, persisted, 1).expect("the log cuts");
+                process.raft.truncate_log(*group, persisted, 1).expect("the log cuts");
             }
         }
         if compact {
@@ -555,7 +555,7 @@ impl World {
         } else {
             process.machines.keys().for_each(|group| process.raft.transfer_leader(*group, to));
         }
-        if self.chance.one_in(2) {
+        if self.rng.one_in(2) {
             // It does not hear what becomes of it.
             self.network.part(&BTreeSet::from([from]), now + 1_000, false, true);
         }

@@ -26,7 +26,7 @@ pub(crate) struct SimLog {
     durable: MemoryLog,
     last: Mutex<Vec<(GroupId, GroupWrite)>>,
     /// A record cannot be read any more.
-    is_damaged: AtomicBool,
+    is_corrupt: AtomicBool,
 }
 
 impl SimLog {
@@ -36,7 +36,7 @@ impl SimLog {
             live: Mutex::default(),
             durable: MemoryLog::default(),
             last: Mutex::default(),
-            is_damaged: AtomicBool::new(false),
+            is_corrupt: AtomicBool::new(false),
         }
     }
 
@@ -46,12 +46,12 @@ impl SimLog {
 
     /// A sector with a record on it goes bad.
     pub(crate) fn damage(&self) {
-        self.is_damaged.store(true, Ordering::Relaxed);
+        self.is_corrupt.store(true, Ordering::Relaxed);
     }
 
     /// Reads every record, as a node does before it begins: it starts on a whole log, or not at all.
     pub(crate) fn is_whole(&self) -> bool {
-        !self.is_damaged.load(Ordering::Relaxed)
+        !self.is_corrupt.load(Ordering::Relaxed)
     }
 
     pub(crate) fn crash(&self) {

@@ -21,7 +21,7 @@ use super::{
 
 /// What a node remembers of the groups that it leads.
 #[derive(Default)]
-pub(crate) struct Tended {
+pub(crate) struct ReconcileState {
     /// The term, and the index of the meta group that it must have applied before it goes by what is wanted.
     since: BTreeMap<GroupId, (u64, u64)>,
     /// It asks whether it leads still, to tell that the shard's replicas are where they are wanted.
@@ -63,7 +63,7 @@ impl World {
         self.plan_merges(&state, PLANNED_ONE_IN);
         for shard in state.shards() {
             let is_left = wanted(shard).iter().any(|node| self.is_lost(*node));
-            if is_left || !self.faults || self.chance.one_in(self.hardship / 4) {
+            if is_left || !self.faults || self.rng.one_in(self.hardship / 4) {
                 self.move_replicas(&state, shard);
             }
         }
@@ -72,14 +72,14 @@ impl World {
         }
         // Games are made for all nodes.
         for node in state.nodes().filter(|_| state.games().count() == GAME_SHARDS.len()) {
-            let to = match (node.state(), self.faults && self.chance.one_in(self.hardship)) {
+            let to = match (node.state(), self.faults && self.rng.one_in(self.hardship)) {
                 (NodeState::NodeActive, true) => NodeState::NodeDraining,
                 (NodeState::NodeDraining, true) => NodeState::NodeActive,
                 (NodeState::NodeDraining, false) if !self.faults => NodeState::NodeActive,
                 _ => continue,
             };
             self.trace.note(self.now, ("state", node.id, to.as_str_name()));
-            self.ask_meta_group(&Body::SetNodeState(SetNodeState { node: node.id, state: to.into() }));
+            self.propose_to_meta(&Body::SetNodeState(SetNodeState { node: node.id, state: to.into() }));
         }
     }
 
@@ -88,7 +88,7 @@ impl World {
         let takes_part = |node: &&NodeRecord| node.state() != NodeState::NodeRemoved && !self.is_lost(node.id);
         let mut nodes: Vec<u64> = state.nodes().filter(takes_part).map(|node| node.id).collect();
         if self.faults {
-            nodes.retain(|_| !self.chance.one_in(3));
+            nodes.retain(|_| !self.rng.one_in(3));
         }
         let (now, least) = (wanted(shard), if self.loses_nodes() { 3 } else { 2 });
         if shard.planned.is_none()
@@ -99,9 +99,9 @@ impl World {
         {
             self.trace.note(self.now, ("wanted", shard.id, &nodes));
             self.trace.report.changes += 1;
-            self.recall.asked.insert(shard.id, shard.generation);
+            self.scenario_state.asked.insert(shard.id, shard.generation);
             let set = SetReplicas { shard: shard.id, nodes, generation: shard.generation };
-            self.ask_meta_group(&Body::SetReplicas(set));
+            self.propose_to_meta(&Body::SetReplicas(set));
         }
     }
 
@@ -110,17 +110,17 @@ impl World {
         let nodes: Vec<u64> = wanted(shard).iter().copied().filter(|node| *node != self.nodes[at].id).collect();
         if nodes.len() >= 2 {
             let set = SetReplicas { shard: shard.id, nodes, generation: shard.generation };
-            self.ask_meta_group(&Body::SetReplicas(set));
+            self.propose_to_meta(&Body::SetReplicas(set));
         }
     }
 
     /// Has whoever believes to lead the meta group propose something; it may be lost.
-    pub(crate) fn ask_meta_group(&mut self, body: &Body) {
+    pub(crate) fn propose_to_meta(&mut self, body: &Body) {
         let now = self.now;
         for at in 0..self.nodes.len() {
             let node = &mut self.nodes[at];
             let hlc = node.clock(now).0;
-            if !node.runs(now) || (self.faults && self.chance.one_in(4)) {
+            if !node.runs(now) || (self.faults && self.rng.one_in(4)) {
                 continue;
             }
             let Some(process) = &mut node.process else { continue };
@@ -132,7 +132,7 @@ impl World {
     }
 
     /// Has the groups that a node leads work towards what is wanted of them, once a tick.
-    pub(crate) fn tend_members(&mut self, at: usize) {
+    pub(crate) fn reconcile_members(&mut self, at: usize) {
         let heard = self.heard;
         let Some(process) = &mut self.nodes[at].process else { return };
         let (state, applied) = (process.meta.borrow().clone(), process.machines[&META].applied());
@@ -154,7 +154,7 @@ impl World {
             let (group, wanted) = (GroupId(shard.id), Members::voting(shard.wanted.clone()));
             let Some(term) = goes_by_current(&process.raft, group) else { continue };
             process.raft.want(group, term, &wanted);
-            if process.raft.settled_members(group) == Some(&wanted) {
+            if process.raft.converged_members(group) == Some(&wanted) {
                 process.tickets += 1;
                 let ticket = Ticket(process.tickets);
                 if process.raft.read(group, ticket).is_ok() {
@@ -165,16 +165,16 @@ impl World {
         let gone = process.gone.clone();
         let node = self.nodes[at].id;
         for (shard, generation) in gone {
-            self.ask_meta_group(&Body::ReplicaGone(ReplicaGone { shard, node, generation }));
+            self.propose_to_meta(&Body::ReplicaGone(ReplicaGone { shard, node, generation }));
         }
     }
 
     /// A node leads a shard still: if its replicas are where they are wanted, that is told.
     pub(crate) fn settle(&mut self, at: usize, shard: &ShardRecord) {
         let Some(process) = &self.nodes[at].process else { return };
-        if process.raft.settled_members(GroupId(shard.id)) == Some(&Members::voting(shard.wanted.clone())) {
+        if process.raft.converged_members(GroupId(shard.id)) == Some(&Members::voting(shard.wanted.clone())) {
             let (shard, generation) = (shard.id, shard.generation);
-            self.ask_meta_group(&Body::SettleReplicas(SettleReplicas { shard, generation }));
+            self.propose_to_meta(&Body::SettleReplicas(SettleReplicas { shard, generation }));
         }
     }
 }

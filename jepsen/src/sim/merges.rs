@@ -13,18 +13,18 @@ use galoo_proto::{
     command::{Command, Freeze, Join, Thaw, command},
     meta::{CancelMerge, DecideMerge, MergeStep, PlanMerge, SettleMerge, ShardRecord, meta_command::Body},
 };
-use galoo_storage::{compaction::destroy_keyspace, shard::stands_still};
+use galoo_storage::{compaction::destroy_keyspace, shard::is_frozen_for_merge};
 use prost::Message;
 
 use super::{
     World,
-    node::{Asker, Node},
+    node::{Node, Requester},
 };
 
 /// Once in so many ticks a shard is to join another one's group.
 pub(crate) const PLANNED_ONE_IN: u64 = 150;
 /// Once in so many ticks that is given up.
-const GIVEN_UP_ONE_IN: u64 = 100;
+const CANCEL_ONE_IN: u64 = 100;
 
 impl World {
     /// Plans merges, one in so many ticks for each shard, and gives some up.
@@ -32,32 +32,33 @@ impl World {
         let shards: Vec<&ShardRecord> = state.shards().collect();
         for shard in &shards {
             let body = match merging(shard).map(|merge| merge.step()) {
-                Some(MergeStep::MergePlanned) if self.chance.one_in(GIVEN_UP_ONE_IN) => {
+                Some(MergeStep::MergePlanned) if self.rng.one_in(CANCEL_ONE_IN) => {
                     Body::CancelMerge(CancelMerge { shard: shard.id })
                 }
-                None if self.faults && shard.group == 0 && self.chance.one_in(one_in) => {
-                    let into = self.chance.of(&shards).id;
+                None if self.faults && shard.group == 0 && self.rng.one_in(one_in) => {
+                    let into = self.rng.of(&shards).id;
                     Body::PlanMerge(PlanMerge { shard: shard.id, into })
                 }
                 _ => continue,
             };
             self.trace.note(self.now, ("merge", shard.id, format!("{body:?}")));
-            self.ask_meta_group(&body);
+            self.propose_to_meta(&body);
         }
     }
 
     /// Has shards stand still, sees whether they do, has the merge decided, and tells the logs, once a tick.
-    pub(crate) fn tend_merges(&mut self, at: usize) {
+    pub(crate) fn reconcile_merges(&mut self, at: usize) {
         let Some(process) = &self.nodes[at].process else { return };
         let state = process.meta.borrow().clone();
         for shard in state.shards() {
             let Some(merge) = merging(shard) else { continue };
             let (id, into, number) = (GroupId(shard.id), GroupId(merge.into), merge.number);
-            let is_still = || shard.voters.iter().all(|node| self.nodes[*node as usize - 1].stands_still(id, number));
+            let is_still =
+                || shard.voters.iter().all(|node| self.nodes[*node as usize - 1].is_frozen_for_merge(id, number));
             match merge.step() {
                 MergeStep::MergePlanned if !state.are_together(shard, merge.into) => {}
                 MergeStep::MergePlanned if is_still() => {
-                    self.ask_meta_group(&Body::DecideMerge(DecideMerge { shard: shard.id, merge: number }));
+                    self.propose_to_meta(&Body::DecideMerge(DecideMerge { shard: shard.id, merge: number }));
                 }
                 // Its log is to know first what was split off from it.
                 MergeStep::MergePlanned
@@ -69,14 +70,14 @@ impl World {
                 MergeStep::MergeDecided => {
                     self.tell(at, into, command::Body::Join(Join { shard: shard.id, merge: number }));
                     let process = self.nodes[at].process.as_ref();
-                    if process.is_some_and(|process| process.fellows.get(&id) == Some(&into)) {
-                        self.ask_meta_group(&Body::SettleMerge(SettleMerge { shard: shard.id, merge: number }));
+                    if process.is_some_and(|process| process.colocated_shards.get(&id) == Some(&into)) {
+                        self.propose_to_meta(&Body::SettleMerge(SettleMerge { shard: shard.id, merge: number }));
                     }
                 }
                 MergeStep::MergeCancelled => {
                     self.tell(at, id, command::Body::Thaw(Thaw { merge: number }));
                     if self.nodes[at].goes_on(id, number) {
-                        self.ask_meta_group(&Body::SettleMerge(SettleMerge { shard: shard.id, merge: number }));
+                        self.propose_to_meta(&Body::SettleMerge(SettleMerge { shard: shard.id, merge: number }));
                     }
                 }
                 MergeStep::MergeDone => {}
@@ -105,10 +106,10 @@ impl Node {
     }
 
     /// Whether a shard stands still here for a merge, also after a crash.
-    fn stands_still(&self, group: GroupId, merge: u64) -> bool {
+    fn is_frozen_for_merge(&self, group: GroupId, merge: u64) -> bool {
         let Some(shard) = self.shard(group).filter(|_| self.is_frozen(group)) else { return false };
         self.disk.engine.flush().expect("the engine in memory flushes");
-        stands_still(self.disk.engine.as_ref(), shard.keyspace(), merge).expect("the engine reads")
+        is_frozen_for_merge(self.disk.engine.as_ref(), shard.keyspace(), merge).expect("the engine reads")
     }
 
     /// Whether a shard was told here that a merge was given up.
@@ -124,12 +125,12 @@ impl Node {
 
     /// Opens the shards of a group that are not open yet, and lets the groups go that they were in. Returns who waits for those: nothing of
     /// what they asked for is done.
-    pub(crate) fn open_fellows(&mut self, group: GroupId) -> Vec<Asker> {
+    pub(crate) fn open_colocated(&mut self, group: GroupId) -> Vec<Requester> {
         let Some(process) = &mut self.process else { return Vec::new() };
         let mut refused = Vec::new();
-        for shard in process.open_fellows(group) {
+        for shard in process.open_colocated(group) {
             let record = self.disk.log.record(GroupId(shard.0)).expect("the log reads");
-            let Some(GroupRecord { place, .. }) = record.filter(|record| !record.destroyed) else { continue };
+            let Some(GroupRecord { keyspace: place, .. }) = record.filter(|record| !record.destroyed) else { continue };
             let own = GroupId(shard.0);
             self.disk.engine.flush().expect("the engine in memory flushes");
             let tickets = process.raft.destroy(own).expect("the log writes");

@@ -6,11 +6,11 @@ use bytes::Bytes;
 use galoo_consensus::GroupId;
 use raft::eraftpb::{Message, MessageType};
 
-use super::{chance::Chance, clients::Request, node::Answer};
+use super::{clients::Request, node::Response, rng::SimRng};
 
 /// Who sends or receives.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
-pub(crate) enum Place {
+pub(crate) enum Endpoint {
     Node(u64),
     Client(u64),
 }
@@ -20,18 +20,18 @@ pub(crate) enum Place {
 pub(crate) enum Packet {
     Raft(GroupId, Box<Message>),
     Request(Request),
-    Answer {
+    Response {
         number: u64,
-        answer: Answer,
+        answer: Response,
     },
     /// Asks for a block of an offered state.
-    Pull {
+    SnapshotRequest {
         group: GroupId,
         offer: u64,
         cursor: Vec<u8>,
     },
     /// The block, or nothing when the offer has ended.
-    Pulled {
+    SnapshotBlock {
         group: GroupId,
         offer: u64,
         cursor: Vec<u8>,
@@ -42,9 +42,9 @@ pub(crate) enum Packet {
 pub(crate) struct Network {
     nodes: u64,
     /// By time of arrival, in order of sending.
-    packets: BTreeMap<u64, VecDeque<(Place, Place, Packet)>>,
+    packets: BTreeMap<u64, VecDeque<(Endpoint, Endpoint, Packet)>>,
     /// Queues that are empty, to be used again.
-    spare: Vec<VecDeque<(Place, Place, Packet)>>,
+    spare: Vec<VecDeque<(Endpoint, Endpoint, Packet)>>,
     /// One packet in so many is lost, and doubled.
     loss: u64,
     double: u64,
@@ -60,8 +60,8 @@ pub(crate) struct Network {
 }
 
 impl Network {
-    pub(crate) fn new(nodes: u64, chance: &mut Chance) -> Self {
-        let (loss, double, delay_ms_max) = (10 + chance.below(400), 10 + chance.below(400), 5 + chance.below(100));
+    pub(crate) fn new(nodes: u64, rng: &mut SimRng) -> Self {
+        let (loss, double, delay_ms_max) = (10 + rng.below(400), 10 + rng.below(400), 5 + rng.below(100));
         let (packets, spare, cuts, kept_from, votes, late_answers) = Default::default();
         Self { nodes, packets, spare, loss, double, delay_ms_max, cuts, kept_from, votes, late_answers }
     }
@@ -72,16 +72,16 @@ impl Network {
     }
 
     /// Cuts links between nodes, both ways or one, for a while.
-    pub(crate) fn weather(&mut self, now: u64, chance: &mut Chance) {
+    pub(crate) fn inject_partitions(&mut self, now: u64, rng: &mut SimRng) {
         self.cuts.retain(|(_, _, until)| *until > now);
-        if chance.one_in(500) {
-            let apart = BTreeSet::from([1 + chance.below(self.nodes)]);
-            let until = now + chance.below(6_000);
-            self.part(&apart, until, chance.one_in(4), chance.one_in(4));
+        if rng.one_in(500) {
+            let apart = BTreeSet::from([1 + rng.below(self.nodes)]);
+            let until = now + rng.below(6_000);
+            self.part(&apart, until, rng.one_in(4), rng.one_in(4));
         }
-        if chance.one_in(2_000) {
-            let apart = (1..=self.nodes).filter(|_| chance.one_in(2)).collect();
-            let until = now + chance.below(4_000);
+        if rng.one_in(2_000) {
+            let apart = (1..=self.nodes).filter(|_| rng.one_in(2)).collect();
+            let until = now + rng.below(4_000);
             self.part(&apart, until, false, false);
         }
     }
@@ -111,14 +111,14 @@ impl Network {
         })
     }
 
-    pub(crate) fn calm(&mut self) {
+    pub(crate) fn stop_faults(&mut self) {
         (self.loss, self.double, self.delay_ms_max) = (u64::MAX, u64::MAX, 5);
         self.cuts.clear();
         (self.kept_from, self.votes, self.late_answers) = (None, None, None);
     }
 
-    pub(crate) fn send(&mut self, now: u64, from: Place, to: Place, packet: Packet, chance: &mut Chance) {
-        if let (Place::Node(from), Place::Node(to)) = (from, to)
+    pub(crate) fn send(&mut self, now: u64, from: Endpoint, to: Endpoint, packet: Packet, rng: &mut SimRng) {
+        if let (Endpoint::Node(from), Endpoint::Node(to)) = (from, to)
             && self.cuts.iter().any(|(cut_from, cut_to, _)| (*cut_from, *cut_to) == (from, to))
         {
             return;
@@ -139,13 +139,13 @@ impl Network {
             && let Some(rejections) = &mut self.late_answers
         {
             *rejections += u64::from(message.reject);
-            self.hold(now + 200 + chance.below(3_000), from, to, packet.clone());
+            self.hold(now + 200 + rng.below(3_000), from, to, packet.clone());
         }
-        let copies = u64::from(!chance.one_in(self.loss)) + u64::from(chance.one_in(self.double));
+        let copies = u64::from(!rng.one_in(self.loss)) + u64::from(rng.one_in(self.double));
         let mut arrivals = (0..copies).map(|_| {
             // Most arrive soon; a few are late by seconds.
-            let late = if chance.one_in(500) { chance.below(5_000) } else { 0 };
-            now + 1 + chance.below(self.delay_ms_max) + if self.loss == u64::MAX { 0 } else { late }
+            let late = if rng.one_in(500) { rng.below(5_000) } else { 0 };
+            now + 1 + rng.below(self.delay_ms_max) + if self.loss == u64::MAX { 0 } else { late }
         });
         let (first, second) = (arrivals.next(), arrivals.next());
         if let Some(at) = second {
@@ -157,13 +157,13 @@ impl Network {
     }
 
     /// Lets a packet arrive at a time.
-    pub(crate) fn hold(&mut self, until: u64, from: Place, to: Place, packet: Packet) {
+    pub(crate) fn hold(&mut self, until: u64, from: Endpoint, to: Endpoint, packet: Packet) {
         let queue = self.packets.entry(until).or_insert_with(|| self.spare.pop().unwrap_or_default());
         queue.push_back((from, to, packet));
     }
 
     /// Takes the next packet that has arrived.
-    pub(crate) fn arrived(&mut self, now: u64) -> Option<(Place, Place, Packet)> {
+    pub(crate) fn arrived(&mut self, now: u64) -> Option<(Endpoint, Endpoint, Packet)> {
         let mut first = self.packets.first_entry().filter(|first| *first.key() <= now)?;
         let packet = first.get_mut().pop_front();
         if first.get().is_empty() {

@@ -10,7 +10,7 @@ use galoo_cluster::{
     META_GROUP,
     machine::{self, META_KEYSPACE, Machine, Machines, MetaMachine},
     meta::{MetaState, first_range},
-    replicas::{self, Todo},
+    replicas::{self, ReplicaAction},
     router::Router,
 };
 use galoo_consensus::{
@@ -30,12 +30,14 @@ use galoo_proto::{
 use galoo_storage::{
     compaction::destroy_keyspace,
     engine::{Direction, Engine, Family, Reader, WriteBatch, memory::MemoryEngine},
-    key::{self, Selection},
-    rollup::cache::RollupCache,
+    key,
+    key::Selection,
+    rollup::read::cache::RollupCache,
+    scan::EventFilter,
     segment::SegmentFiles,
     shard::{Checksum, Shard, address, addressee},
     snapshot::Export,
-    view::{EventFilter, View},
+    view::View,
 };
 use prost::Message;
 use tokio::sync::watch;
@@ -44,10 +46,10 @@ use super::{
     Bug, Violation,
     clients::Operation,
     log::SimLog,
-    members::Tended,
-    oracle::Seen,
-    pull::{Pull, Rebuild},
-    stream::Covering,
+    members::ReconcileState,
+    oracle::Observation,
+    snapshot_transfer::{Rebuild, SnapshotTransfer},
+    stream::PendingMaterialization,
 };
 
 pub(crate) const META: GroupId = GroupId(META_GROUP);
@@ -62,7 +64,7 @@ pub(crate) const TICK_MS: u64 = 100;
 pub(crate) const EPOCH_MS: u64 = 1_800_000_000_000;
 
 /// Keyspaces that a group takes.
-const PLACES: u64 = GROUP_SHARDS_MAX as u64;
+const KEYSPACES_PER_GROUP: u64 = GROUP_SHARDS_MAX as u64;
 /// No two clocks show the same.
 const SKEW_MS_MAX: u64 = 500;
 
@@ -73,7 +75,7 @@ const LIMITS: Limits = Limits {
     idle_ticks_max: 15,
     offer_ticks_max: 100,
     resend_ticks: 8,
-    sleep_ticks: 2,
+    hibernate_ticks: 2,
 };
 
 pub(crate) fn player(player: usize) -> String {
@@ -96,17 +98,17 @@ pub(crate) fn node_record(node: u64, port: u64) -> NodeRecord {
 
 /// What a node answers to a client.
 #[derive(Clone, Debug)]
-pub(crate) enum Answer {
+pub(crate) enum Response {
     /// Nothing was done by this attempt; 0 when the leader is not known.
     Refused {
         leader: u64,
     },
-    Done(Box<machine::Answer>),
-    Read(Seen),
+    Done(Box<machine::ApplyOutcome>),
+    Read(Observation),
 }
 
 /// Who asked, and the number of the attempt.
-pub(crate) type Asker = (u64, u64);
+pub(crate) type Requester = (u64, u64);
 
 pub(crate) struct Node {
     pub(crate) id: u64,
@@ -139,13 +141,14 @@ pub(crate) struct Disk {
 impl Disk {
     /// The next one, with as many behind it as a group has shards.
     pub(crate) fn number(&mut self) -> u64 {
-        self.numbers += PLACES;
+        self.numbers += KEYSPACES_PER_GROUP;
         self.numbers
     }
 
     /// Brings some families back to what they were, as a disk that had them flushed by themselves.
     fn restore(&self, before: &dyn Reader, families: &[Family]) {
-        let all = key::keyspace_range(Keyspace(0)).start..key::keyspace_range(Keyspace(self.numbers + PLACES)).end;
+        let all = key::keyspace_range(Keyspace(0)).start
+            ..key::keyspace_range(Keyspace(self.numbers + KEYSPACES_PER_GROUP)).end;
         let mut batch = WriteBatch::default();
         for family in families {
             batch.delete_range(*family, all.clone());
@@ -171,11 +174,11 @@ pub(crate) struct Process {
     pub(crate) raft: RaftLoop,
     pub(crate) machines: Machines,
     /// The groups of shards that are in that of another.
-    pub(crate) fellows: BTreeMap<GroupId, GroupId>,
+    pub(crate) colocated_shards: BTreeMap<GroupId, GroupId>,
     pub(crate) meta: watch::Receiver<Arc<MetaState>>,
     /// What the meta group must have applied here until its state is known to be no older than the start.
     pub(crate) current_from: u64,
-    pub(crate) tended: Tended,
+    pub(crate) tended: ReconcileState,
     /// Shards that are to be split, each with the one that is being filled.
     pub(crate) splitting: BTreeMap<GroupId, ShardId>,
     /// Something is to be done about its replicas, also if the meta group's state does not change.
@@ -186,15 +189,15 @@ pub(crate) struct Process {
     /// Committed and not applied yet.
     pub(crate) queue: VecDeque<(GroupId, Committed)>,
     pub(crate) tickets: u64,
-    pub(crate) proposals: BTreeMap<Ticket, Asker>,
-    pub(crate) reads: BTreeMap<Ticket, (GroupId, Asker, usize)>,
+    pub(crate) proposals: BTreeMap<Ticket, Requester>,
+    pub(crate) reads: BTreeMap<Ticket, (GroupId, Requester, usize)>,
     /// Reads of players that wait for an index of their shard's group.
-    pub(crate) waiting: Vec<(GroupId, u64, Asker, usize)>,
+    pub(crate) waiting: Vec<(GroupId, u64, Requester, usize)>,
     pub(crate) exports: BTreeMap<u64, (GroupId, Export)>,
-    pub(crate) pulls: BTreeMap<GroupId, Pull>,
+    pub(crate) pulls: BTreeMap<GroupId, SnapshotTransfer>,
     pub(crate) rebuilds: Vec<Rebuild>,
     pub(crate) rollups: RollupCache,
-    pub(crate) covering: Vec<Covering>,
+    pub(crate) covering: Vec<PendingMaterialization>,
     /// How often cells of rollups were written.
     pub(crate) covered: u64,
     /// Where each shard is, and the chunk before which all is covered.
@@ -213,25 +216,25 @@ pub(crate) struct Process {
 impl Process {
     /// The group that a shard is in, as far as it is here.
     pub(crate) fn group_of(&self, shard: GroupId) -> GroupId {
-        self.fellows.get(&shard).copied().unwrap_or(shard)
+        self.colocated_shards.get(&shard).copied().unwrap_or(shard)
     }
 
     /// Opens the shards of a group beside its first that are not open yet; returns those that were in another one before.
-    pub(crate) fn open_fellows(&mut self, group: GroupId) -> Vec<ShardId> {
+    pub(crate) fn open_colocated(&mut self, group: GroupId) -> Vec<ShardId> {
         let Some(Machine::Shard(first)) = self.machines.get(&group) else { return Vec::new() };
-        let opened = first.open_fellows(|shard| self.fellows.contains_key(&GroupId(shard.0)));
+        let opened = first.open_colocated(|shard| self.colocated_shards.contains_key(&GroupId(shard.0)));
         let mut joined = Vec::new();
-        for fellow in opened.expect("the shards open") {
-            let shard = GroupId(fellow.state().shard);
-            joined.extend(fellow.has_joined().then_some(ShardId(shard.0)));
-            self.machines.insert(shard, Machine::Shard(Box::new(fellow)));
-            self.fellows.insert(shard, group);
+        for colocated_shard in opened.expect("the shards open") {
+            let shard = GroupId(colocated_shard.state().shard);
+            joined.extend(colocated_shard.has_joined().then_some(ShardId(shard.0)));
+            self.machines.insert(shard, Machine::Shard(Box::new(colocated_shard)));
+            self.colocated_shards.insert(shard, group);
         }
         joined
     }
 
-    pub(crate) fn close_fellows(&mut self, group: GroupId) {
-        for (shard, _) in self.fellows.extract_if(.., |_, of| *of == group) {
+    pub(crate) fn close_colocated(&mut self, group: GroupId) {
+        for (shard, _) in self.colocated_shards.extract_if(.., |_, of| *of == group) {
             if let Some(Machine::Shard(mut shard)) = self.machines.remove(&shard) {
                 shard.stop_copying().expect("the engine writes");
             }
@@ -274,28 +277,28 @@ impl Node {
     /// `heard` is what anybody has applied of the meta group by now.
     pub(crate) fn start(&mut self, heard: u64) {
         let records = self.disk.log.groups().expect("the log reads");
-        let meta_place = records.iter().find(|(group, _)| *group == META).map(|(_, record)| record.place);
+        let meta_place = records.iter().find(|(group, _)| *group == META).map(|(_, record)| record.keyspace);
         let meta_place = meta_place.unwrap_or(META_KEYSPACE.0);
-        for place in replicas::strays(&records, self.disk.engine.as_ref()).expect("the engine reads") {
+        for place in replicas::orphan_keyspaces(&records, self.disk.engine.as_ref()).expect("the engine reads") {
             destroy_keyspace(&self.disk.engine, place).expect("the engine writes");
         }
-        let life = self.disk.number() << 32;
-        let timing = Timing { seed: self.seed, life, ..Timing::default() };
+        let epoch = self.disk.number() << 32;
+        let timing = Timing { seed: self.seed, epoch, ..Timing::default() };
         let raft = RaftLoop::new(self.id, self.disk.log.clone(), timing).expect("the log reads");
         let mut raft = raft.with_limits(LIMITS);
         let opened = MetaMachine::open(self.disk.engine.clone(), Keyspace(meta_place));
         let (machine, meta) = opened.expect("the meta group's state opens");
         let machine = Machine::Meta(Box::new(machine));
         let voters = meta.borrow().nodes().map(|node| node.id).collect();
-        let record = GroupRecord { place: meta_place, members: Members::voting(voters), ..Default::default() };
+        let record = GroupRecord { keyspace: meta_place, members: Members::voting(voters), ..Default::default() };
         raft.open(META, record, machine.applied()).expect("the group opens");
         self.process = Some(Process {
             raft,
             machines: BTreeMap::from([(META, machine)]),
-            fellows: BTreeMap::new(),
+            colocated_shards: BTreeMap::new(),
             meta,
             current_from: heard,
-            tended: Tended::default(),
+            tended: ReconcileState::default(),
             splitting: BTreeMap::new(),
             goes_on: false,
             gone: Vec::new(),
@@ -329,13 +332,13 @@ impl Node {
         let records = self.disk.log.groups().expect("the log reads").into_iter().collect();
         let todo = replicas::todo(&state, NodeId(self.id), &records, self.disk.engine.as_ref(), is_current);
         let todo = todo.expect("the engine reads");
-        let goes_on = todo.iter().any(|(_, todo)| matches!(todo, Todo::Wait | Todo::Destroy(_)));
+        let goes_on = todo.iter().any(|(_, todo)| matches!(todo, ReplicaAction::Wait | ReplicaAction::Destroy(_)));
         let mut gone = Vec::new();
         for (shard, todo) in todo {
             match todo {
-                Todo::Wait => {}
-                Todo::TellGone => gone.extend(state.shard(shard).map(|of| (of.id, of.generation))),
-                Todo::Destroy(_) => self.destroy(GroupId(shard.0)),
+                ReplicaAction::Wait => {}
+                ReplicaAction::ReportRemoved => gone.extend(state.shard(shard).map(|of| (of.id, of.generation))),
+                ReplicaAction::Destroy(_) => self.destroy(GroupId(shard.0)),
                 todo => self.open(state.shard(shard).expect("it is this node's"), todo),
             }
         }
@@ -360,7 +363,7 @@ impl Node {
             let machine = Shard::open_child(self.disk.engine.clone(), self.disk.files.clone(), &child);
             let Some(machine) = machine.expect("the shard opens") else { continue };
             let group = GroupId(child.shard.0);
-            let is_mine = match process.raft.place(group) {
+            let is_mine = match process.raft.keyspace(group) {
                 // It is open, or moved: a state that took the place of a newer one has led here again then.
                 Some(place) if place == child.keyspace.0 => continue,
                 Some(_) => false,
@@ -378,32 +381,36 @@ impl Node {
             }
         }
         for group in opened {
-            self.open_fellows(group);
+            self.open_colocated(group);
         }
     }
 
-    fn open(&mut self, shard: &ShardRecord, todo: Todo) {
+    fn open(&mut self, shard: &ShardRecord, todo: ReplicaAction) {
         let group = GroupId(shard.id);
         let Some(process) = self.process.as_mut().filter(|process| !process.machines.contains_key(&group)) else {
             return;
         };
         let record = match todo {
-            Todo::Open(record) => Some(record),
-            Todo::Begin(members) => Some(GroupRecord { place: self.disk.number(), members, ..Default::default() }),
-            Todo::Join | Todo::Destroy(_) | Todo::Wait | Todo::TellGone => None,
+            ReplicaAction::Open(record) => Some(record),
+            ReplicaAction::Create(members) => {
+                Some(GroupRecord { keyspace: self.disk.number(), members, ..Default::default() })
+            }
+            ReplicaAction::Join | ReplicaAction::Destroy(_) | ReplicaAction::Wait | ReplicaAction::ReportRemoved => {
+                None
+            }
         };
         let range = match self.bug {
             Bug::FirstShardTakesAll => TokenRange::FULL,
             _ => first_range(shard),
         };
-        let place = record.as_ref().map_or_else(|| self.disk.number(), |record| record.place);
+        let place = record.as_ref().map_or_else(|| self.disk.number(), |record| record.keyspace);
         let (engine, keyspace) = (self.disk.engine.clone(), Keyspace(place));
         if self.bug == Bug::OutcomesAreForgotten {
             self.disk.forget_outcomes(keyspace);
         }
         if record.as_ref().is_some_and(GroupRecord::has_state) {
             let (state, first) = (process.meta.borrow(), ShardId(shard.id));
-            replicas::name_fellows(&state, first, keyspace, engine.as_ref()).expect("the engine writes");
+            replicas::record_colocated(&state, first, keyspace, engine.as_ref()).expect("the engine writes");
         }
         let machine =
             Shard::open(engine, self.disk.files.clone(), keyspace, ShardId(shard.id), GameId(shard.game), range);
@@ -417,15 +424,15 @@ impl Node {
         };
         opened.expect("the group opens");
         process.machines.insert(group, Machine::Shard(Box::new(machine)));
-        self.open_fellows(group);
+        self.open_colocated(group);
         self.open_children_of(group);
     }
 
     /// The same for all shards of a group.
     fn open_children_of(&mut self, group: GroupId) {
-        let all = self.process.iter().flat_map(|process| &process.fellows);
-        let fellows: Vec<_> = all.filter(|(_, of)| **of == group).map(|(shard, _)| *shard).collect();
-        fellows.into_iter().chain([group]).for_each(|shard| self.open_children(shard));
+        let all = self.process.iter().flat_map(|process| &process.colocated_shards);
+        let colocated_shards: Vec<_> = all.filter(|(_, of)| **of == group).map(|(shard, _)| *shard).collect();
+        colocated_shards.into_iter().chain([group]).for_each(|shard| self.open_children(shard));
     }
 
     /// Lets a replica go, with all that was stored.
@@ -436,7 +443,7 @@ impl Node {
         process.queue.retain(|(of, _)| *of != group);
         process.waiting.retain(|(of, ..)| *of != group);
         process.exports.retain(|_, (of, _)| *of != group);
-        process.close_fellows(group);
+        process.close_colocated(group);
         let mut machine = process.machines.remove(&group);
         if let Some(Machine::Shard(shard)) = &mut machine {
             shard.stop_copying().expect("the engine writes");
@@ -512,25 +519,25 @@ impl Node {
         let Some(process) = &self.process else { return false };
         let is_whole = |(group, machine): (&GroupId, &Machine)| {
             let bounds = self.disk.log.bounds(*group).expect("the log reads");
-            process.raft.sleeps(*group)
+            process.raft.is_hibernating(*group)
                 && process.raft.role(*group).is_some_and(|role| role.leader != 0)
                 && bounds.is_none_or(|(_, last)| last <= machine.applied())
         };
         process.writing.is_empty()
             && process.queue.is_empty()
             && process.pulls.is_empty()
-            && process.machines.iter().filter(|(group, _)| !process.fellows.contains_key(group)).all(is_whole)
+            && process.machines.iter().filter(|(group, _)| !process.colocated_shards.contains_key(group)).all(is_whole)
     }
 
     pub(crate) fn describe(&self) -> String {
         let Some(process) = &self.process else { return format!("node {} is down", self.id) };
         let of = |(group, machine): (&GroupId, &Machine)| {
             let (role, bounds) = (process.raft.role(*group), self.disk.log.bounds(*group));
-            let sleeps = process.raft.sleeps(*group);
+            let is_hibernating = process.raft.is_hibernating(*group);
             let record = self.disk.log.record(*group);
             let range = if let Machine::Shard(shard) = machine { Some(shard.range()) } else { None };
             format!(
-                "\n    {group} {range:?} applied {}, log {bounds:?}, sleeps {sleeps}, {role:?}, {record:?}",
+                "\n    {group} {range:?} applied {}, log {bounds:?}, sleeps {is_hibernating}, {role:?}, {record:?}",
                 machine.applied()
             )
         };
@@ -572,15 +579,15 @@ impl Node {
     }
 
     /// Reads a player from what a shard has applied here.
-    pub(crate) fn read(&self, group: GroupId, of: usize) -> Seen {
-        let Some(view) = self.view(group) else { return Seen::default() };
+    pub(crate) fn read(&self, group: GroupId, of: usize) -> Observation {
+        let Some(view) = self.view(group) else { return Observation::default() };
         let player = player(of);
         let cell = |name| {
             let cells = view.cells(&player, &Selection::Cell(FAMILY, name).into()).expect("cells read");
             int(cells.first().and_then(|cell| cell.value.as_ref()))
         };
         let counter = cell(COUNTER).unwrap_or_default().cast_unsigned();
-        Seen { counter, register: cell(REGISTER), last_seq: view.state().last_seq }
+        Observation { counter, register: cell(REGISTER), last_seq: view.state().last_seq }
     }
 
     /// All events of a shard, in order of seq.

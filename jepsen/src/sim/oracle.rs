@@ -17,18 +17,17 @@ use galoo_proto::{
 use galoo_storage::{rollup::bucket_start, shard::Checksum, view::View};
 use prost::Message;
 
-use crate::register::{self, Access, Call, Verdict};
-
 use super::{
     Violation,
     clients::Operation,
     node::{self, GAME_SHARDS, Node, game_name, game_of, int, node_record},
-    stream::{BUCKET_MS, Counted, event_time_ms, identity},
+    stream::{BUCKET_MS, BucketTotals, event_time_ms, identity},
 };
+use crate::register::{self, Access, Call, Verdict};
 
 /// What is seen of a player, and of the shard that holds it.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Hash)]
-pub(crate) struct Seen {
+pub(crate) struct Observation {
     /// It only grows.
     pub(crate) counter: u64,
     pub(crate) register: register::Value,
@@ -38,7 +37,7 @@ pub(crate) struct Seen {
 
 /// When an operation began, and what was known of its player and shard: it must see at least that.
 #[derive(Clone, Copy, Default)]
-pub(crate) struct Began {
+pub(crate) struct OperationStart {
     time: u64,
     counter: u64,
     last_seq: u64,
@@ -46,21 +45,21 @@ pub(crate) struct Began {
 
 /// Something of which there can only be more.
 #[derive(Clone, Copy, Default)]
-struct Growing {
+struct MonotonicBounds {
     /// How much was sent, acknowledged or not.
     sent: u64,
     /// The most that anybody was told.
     told: u64,
 }
 
-impl Growing {
+impl MonotonicBounds {
     fn tell(&mut self, seen: u64) {
         self.told = seen.max(self.told);
     }
 }
 
 /// A shard by its game and its range when the game was made: what clients know it by, also when it was split since.
-pub(crate) type ShardPlace = (usize, TokenRange);
+pub(crate) type ShardKey = (usize, TokenRange);
 
 struct Player {
     game: usize,
@@ -71,7 +70,7 @@ struct Player {
     events: BTreeMap<u64, u64>,
     /// The most that anybody was told of its shard's last event.
     last_seq: u64,
-    counter: Growing,
+    counter: MonotonicBounds,
     /// Values that increments returned.
     counters: BTreeSet<u64>,
     /// What was done to its register.
@@ -92,9 +91,9 @@ struct Shard {
 
 /// What is the same on every node that has it: a hash at each index of each group, from 0 on; 0 where none is known.
 #[derive(Default)]
-struct Agreed(BTreeMap<GroupId, Vec<u64>>);
+struct AgreedHashes(BTreeMap<GroupId, Vec<u64>>);
 
-impl Agreed {
+impl AgreedHashes {
     /// Keeps the first hash at an index; returns whether this one is the same.
     fn is(&mut self, group: GroupId, index: u64, hash: u64) -> bool {
         let (known, place) = (self.0.entry(group).or_default(), usize::try_from(index).unwrap_or_default());
@@ -114,7 +113,7 @@ impl Agreed {
 }
 
 /// An event that was sent.
-struct Sent {
+struct SentEvent {
     player: usize,
     /// Where it is in its shard; 0 while nobody was told.
     seq: u64,
@@ -128,7 +127,7 @@ struct Stream {
     /// The last that anybody who follows it has seen, and when that was committed.
     followed: (u64, u64),
     /// What a rollup must say of them, whoever has their players by now.
-    counted: BTreeMap<i64, Counted>,
+    counted: BTreeMap<i64, BucketTotals>,
 }
 
 /// Steps in which it must be found out whether a register is linearizable.
@@ -137,17 +136,17 @@ const STEPS_MAX: usize = 200_000;
 #[derive(Default)]
 pub(crate) struct Oracle {
     /// Hashes of the entries, and of what they changed.
-    entries: Agreed,
-    effects: Agreed,
+    entries: AgreedHashes,
+    effects: AgreedHashes,
     /// Checksums of shards at some indexes.
     checksums: BTreeMap<(GroupId, u64), Checksum>,
     leaders: BTreeMap<(GroupId, u64), u64>,
     players: Vec<Player>,
     /// Begins and answers so far.
     time: u64,
-    shards: BTreeMap<ShardPlace, Shard>,
+    shards: BTreeMap<ShardKey, Shard>,
     /// Events that were sent.
-    events: BTreeMap<u64, Sent>,
+    events: BTreeMap<u64, SentEvent>,
     streams: BTreeMap<GroupId, Stream>,
     /// Games that are known to be there, with the record that whoever made one was told.
     games: BTreeMap<usize, Option<GameRecord>>,
@@ -155,7 +154,7 @@ pub(crate) struct Oracle {
     addrs: Vec<NodeRecord>,
 }
 
-impl Sent {
+impl SentEvent {
     /// Somebody was told where it is.
     fn is_at(&mut self, event: u64, seq: u64) -> Result<(), Violation> {
         if self.seq != 0 && self.seq != seq {
@@ -177,7 +176,7 @@ impl Player {
             range,
             events: BTreeMap::new(),
             last_seq: 0,
-            counter: Growing::default(),
+            counter: MonotonicBounds::default(),
             counters: BTreeSet::new(),
             calls: Vec::new(),
             register: None,
@@ -237,7 +236,7 @@ impl Oracle {
     }
 
     /// The shard that must hold a player.
-    pub(crate) fn shard_of(&self, player: usize) -> ShardPlace {
+    pub(crate) fn shard_of(&self, player: usize) -> ShardKey {
         let Player { game, range, .. } = self.players[player];
         (game, range)
     }
@@ -279,9 +278,9 @@ impl Oracle {
         &mut self,
         group: GroupId,
         command: &[u8],
-        answer: &machine::Answer,
+        answer: &machine::ApplyOutcome,
     ) -> Result<(), Violation> {
-        let machine::Answer::Shard(Outcome { result: Some(outcome::Result::Appended(appended)) }) = answer else {
+        let machine::ApplyOutcome::Shard(Outcome { result: Some(outcome::Result::Appended(appended)) }) = answer else {
             return Ok(());
         };
         let events = match Command::decode(command).ok().and_then(|command| command.body) {
@@ -395,7 +394,7 @@ impl Oracle {
     }
 
     /// A rollup says this of all events of a shard that were seen.
-    pub(crate) fn rolled_up(&self, group: GroupId, found: &BTreeMap<i64, Counted>) -> Result<(), Violation> {
+    pub(crate) fn rolled_up(&self, group: GroupId, found: &BTreeMap<i64, BucketTotals>) -> Result<(), Violation> {
         let expected = self.streams.get(&group).map(|stream| &stream.counted);
         if expected.unwrap_or(&BTreeMap::new()) != found {
             return broken(format!("P4: the rollup of {group} says {found:?}, its events {expected:?}"));
@@ -418,11 +417,11 @@ impl Oracle {
         self.players[player].register
     }
 
-    pub(crate) fn began(&mut self, operation: &Operation) -> Began {
+    pub(crate) fn began(&mut self, operation: &Operation) -> OperationStart {
         match operation {
             Operation::Append { player, events, .. } => {
                 self.shard(*player).sent += events.len() as u64;
-                self.events.extend(events.iter().map(|event| (*event, Sent { player: *player, seq: 0 })));
+                self.events.extend(events.iter().map(|event| (*event, SentEvent { player: *player, seq: 0 })));
             }
             Operation::Increment { player, .. } => self.players[*player].counter.sent += 1,
             Operation::UpdateNode { node, port } => self.addrs.push(node_record(*node, *port)),
@@ -434,13 +433,19 @@ impl Oracle {
             | Operation::CreateGame { .. } => {}
         }
         self.time += 1;
-        let Some(player) = operation.player() else { return Began::default() };
+        let Some(player) = operation.player() else { return OperationStart::default() };
         let Player { counter, last_seq, .. } = &self.players[player];
-        Began { time: self.time, counter: counter.told, last_seq: *last_seq }
+        OperationStart { time: self.time, counter: counter.told, last_seq: *last_seq }
     }
 
     /// Something was done to a player's register; or nobody knows, when `told` is not there: what it holds then.
-    pub(crate) fn accessed(&mut self, player: usize, began: Began, access: Access, told: Option<register::Value>) {
+    pub(crate) fn accessed(
+        &mut self,
+        player: usize,
+        began: OperationStart,
+        access: Access,
+        told: Option<register::Value>,
+    ) {
         self.time += 1;
         let player = &mut self.players[player];
         player.register = told.unwrap_or(player.register);
@@ -450,7 +455,7 @@ impl Oracle {
     pub(crate) fn acknowledged(
         &mut self,
         operation: &Operation,
-        began: Began,
+        began: OperationStart,
         outcome: &Outcome,
     ) -> Result<(), Violation> {
         match (operation, &outcome.result) {
@@ -532,7 +537,7 @@ impl Oracle {
         }
     }
 
-    pub(crate) fn read(&mut self, of: usize, began: Began, seen: Seen) -> Result<(), Violation> {
+    pub(crate) fn read(&mut self, of: usize, began: OperationStart, seen: Observation) -> Result<(), Violation> {
         let counters = began.counter..=self.players[of].counter.sent;
         let seqs = began.last_seq..=self.shard(of).sent;
         if !counters.contains(&seen.counter) || !seqs.contains(&seen.last_seq) {
@@ -624,7 +629,7 @@ impl Oracle {
             for (place, player) in self.players.iter().enumerate() {
                 let is_owner = player.game == game && range(shard).contains(player.token);
                 let sent = if is_owner { player.counter.sent } else { 0 };
-                let Seen { counter, register, .. } = node.read(group, place);
+                let Observation { counter, register, .. } = node.read(group, place);
                 if counter != sent || (register.is_some() && !is_owner) {
                     return broken(format!(
                         "P3: {sent} increments of p{place} were acknowledged by {group}, the counter says {counter}, the register \
@@ -641,7 +646,7 @@ impl Oracle {
         }
         for (player, register) in last {
             self.time += 1;
-            let began = Began { time: self.time, ..Began::default() };
+            let began = OperationStart { time: self.time, ..OperationStart::default() };
             self.accessed(player, began, Access::Read(register), Some(register));
         }
         Ok(())

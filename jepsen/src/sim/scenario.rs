@@ -20,25 +20,25 @@ pub struct Scenario {
     /// Its number among the scars that every store must survive.
     pub name: &'static str,
     /// What went wrong elsewhere.
-    pub scar: &'static str,
+    pub known_bug: &'static str,
     /// Nodes are lost for good, and others come in their place.
     pub(crate) loses_nodes: bool,
-    trap: Trap,
+    trigger: ScenarioFn,
 }
 
-type Trap = fn(&mut World) -> Result<(), Violation>;
+type ScenarioFn = fn(&mut World) -> Result<(), Violation>;
 
-const fn trap(name: &'static str, scar: &'static str, trap: Trap) -> Scenario {
-    Scenario { name, scar, loses_nodes: false, trap }
+const fn trigger(name: &'static str, known_bug: &'static str, trigger: ScenarioFn) -> Scenario {
+    Scenario { name, known_bug, loses_nodes: false, trigger }
 }
 
-const fn loss(name: &'static str, scar: &'static str, trap: Trap) -> Scenario {
-    Scenario { name, scar, loses_nodes: true, trap }
+const fn loss(name: &'static str, known_bug: &'static str, trigger: ScenarioFn) -> Scenario {
+    Scenario { name, known_bug, loses_nodes: true, trigger }
 }
 
 /// What a trap remembers from step to step.
 #[derive(Default)]
-pub(crate) struct Recall {
+pub(crate) struct ScenarioState {
     /// The term in which each group was last seen to have a leader.
     terms: BTreeMap<GroupId, u64>,
     acknowledged: u64,
@@ -58,17 +58,17 @@ pub(crate) struct Recall {
 
 /// All scenarios.
 pub const SCENARIOS: &[Scenario] = &[
-    trap("R1", "members change again while the last change is not applied", |world| {
-        world.each_by_chance(300, Node::leads_any, |world, at| {
-            world.nodes[at].lags_until = world.now + 500 + world.chance.below(2_000);
+    trigger("R1", "members change again while the last change is not applied", |world| {
+        world.each_at_random(300, Node::leads_any, |world, at| {
+            world.nodes[at].lags_until = world.now + 500 + world.rng.below(2_000);
             let Some(state) = world.newest_state() else { return };
             state.shards().for_each(|shard| world.move_replicas(&state, shard));
         })
     }),
-    trap("R2", "a node that crashes has forgotten for whom it just voted, and another asks it", ask_two_for_votes),
-    trap("R3", "a replica that is let go before it got its state brings an old one back", |world| {
+    trigger("R2", "a node that crashes has forgotten for whom it just voted, and another asks it", ask_two_for_votes),
+    trigger("R3", "a replica that is let go before it got its state brings an old one back", |world| {
         world.move_some(200);
-        world.each_by_chance(10, Node::lacks_state, |world, at| {
+        world.each_at_random(10, Node::lacks_state, |world, at| {
             let Some(state) = world.newest_state() else { return };
             for group in world.nodes[at].groups_without_state() {
                 if let Some(shard) = state.shard(ShardId(group.0)) {
@@ -78,47 +78,47 @@ pub const SCENARIOS: &[Scenario] = &[
             world.crash(at);
         })
     }),
-    trap("R4", "a node whose replica was removed goes on answering reads", |world| {
+    trigger("R4", "a node whose replica was removed goes on answering reads", |world| {
         let Some(state) = world.newest_state() else { return Ok(()) };
         let leaves = |node: &Node| {
             state.shards().any(|shard| hosts(shard).contains(&node.id) && !wanted(shard).contains(&node.id))
         };
-        world.each_by_chance(50, leaves, |world, at| {
+        world.each_at_random(50, leaves, |world, at| {
             world.cut_off(at, 4_000);
             let node = world.nodes[at].id;
             world.clients.iter_mut().for_each(|client| client.turn_to(node));
         })
     }),
-    trap("R6", "a pause between the question whether a node leads and the read serves an old value", |world| {
+    trigger("R6", "a pause between the question whether a node leads and the read serves an old value", |world| {
         // All ask it as soon as it goes on, and it does not hear of others yet.
         let now = world.now;
-        for (at, _) in world.recall.paused.extract_if(.., |(_, until)| *until <= now) {
+        for (at, _) in world.scenario_state.paused.extract_if(.., |(_, until)| *until <= now) {
             let node = world.nodes[at].id;
             world.clients.iter_mut().for_each(|client| client.turn_to(node));
         }
-        world.each_by_chance(100, Node::has_reads, |world, at| {
-            let until = world.now + 1_500 + world.chance.below(4_000);
+        world.each_at_random(100, Node::has_reads, |world, at| {
+            let until = world.now + 1_500 + world.rng.below(4_000);
             world.nodes[at].pause(until);
             world.network.part(&BTreeSet::from([world.nodes[at].id]), until + 1_000, false, false);
-            world.recall.paused.push((at, until));
+            world.scenario_state.paused.push((at, until));
         })
     }),
-    trap(
+    trigger(
         "asleep",
         "a leader whose group sleeps does not learn that another took its place, and answers reads",
         |world| {
-            if world.recall.lure.is_some_and(|(_, until)| world.now < until) {
+            if world.scenario_state.lure.is_some_and(|(_, until)| world.now < until) {
                 return Ok(());
             }
-            world.each_by_chance(20, Node::leads_asleep, |world, at| {
-                let (node, until) = (world.nodes[at].id, world.now + 4_000 + world.chance.below(4_000));
+            world.each_at_random(20, Node::leads_hibernating, |world, at| {
+                let (node, until) = (world.nodes[at].id, world.now + 4_000 + world.rng.below(4_000));
                 world.network.part(&BTreeSet::from([node]), until, false, false);
-                world.recall.lure = Some((node, until));
+                world.scenario_state.lure = Some((node, until));
             })
         },
     ),
-    trap("R7", "a node that hands its leadership over goes on answering reads", |world| {
-        world.each_by_chance(
+    trigger("R7", "a node that hands its leadership over goes on answering reads", |world| {
+        world.each_at_random(
             10,
             |node| node.has_reads() && node.leads_any(),
             |world, at| {
@@ -127,16 +127,16 @@ pub const SCENARIOS: &[Scenario] = &[
             },
         )
     }),
-    trap("R9", "a node that is cut off and started anew goes its own way", |world| {
-        world.each_by_chance(2_500, Node::is_up, |world, at| {
+    trigger("R9", "a node that is cut off and started anew goes its own way", |world| {
+        world.each_at_random(2_500, Node::is_up, |world, at| {
             world.cut_off(at, 6_000);
             world.crash(at);
         })
     }),
-    trap("R10", "a new leader is trusted before it has committed anything itself", |world| {
+    trigger("R10", "a new leader is trusted before it has committed anything itself", |world| {
         for at in 0..world.nodes.len() {
             for (group, term) in world.nodes[at].terms_led() {
-                let known = world.recall.terms.insert(group, term);
+                let known = world.scenario_state.terms.insert(group, term);
                 if known.is_none_or(|known| known < term) {
                     let node = world.nodes[at].id;
                     world.clients.iter_mut().for_each(|client| client.turn_to(node));
@@ -146,8 +146,8 @@ pub const SCENARIOS: &[Scenario] = &[
         }
         Ok(())
     }),
-    trap("R12", "readers see what no majority has", |world| {
-        world.each_by_chance(
+    trigger("R12", "readers see what no majority has", |world| {
+        world.each_at_random(
             40,
             |node| node.leads_any() && node.has_proposals(),
             |world, at| {
@@ -157,22 +157,24 @@ pub const SCENARIOS: &[Scenario] = &[
             },
         )
     }),
-    trap("R15", "how far the log is applied is not written together with what it did", |world| {
-        world.each_by_chance(100, Node::applies, |world, at| {
+    trigger("R15", "how far the log is applied is not written together with what it did", |world| {
+        world.each_at_random(100, Node::applies, |world, at| {
             world.nodes[at].disk.engine.flush().expect("the engine in memory flushes");
             world.crash(at);
         })
     }),
-    trap("R17", "acknowledged before the disk had it, then the power is lost everywhere", |world| {
+    trigger("R17", "acknowledged before the disk had it, then the power is lost everywhere", |world| {
         let acknowledged = world.trace.report.acknowledged;
-        if std::mem::replace(&mut world.recall.acknowledged, acknowledged) < acknowledged && world.chance.one_in(60) {
+        if std::mem::replace(&mut world.scenario_state.acknowledged, acknowledged) < acknowledged
+            && world.rng.one_in(60)
+        {
             (0..world.nodes.len()).for_each(|at| world.crash(at));
             world.sprung(0);
         }
         Ok(())
     }),
     loss("R18", "a record of the log cannot be read any more, and its node goes on with the rest", |world| {
-        world.lose_by_chance(400, |world, at| {
+        world.lose_at_random(400, |world, at| {
             world.crash(at);
             world.nodes[at].disk.log.damage();
             world.start(at);
@@ -188,53 +190,53 @@ pub const SCENARIOS: &[Scenario] = &[
         }
         Ok(())
     }),
-    trap(
+    trigger(
         "R22",
         "a node that hung for long never catches up: by the time it has a snapshot the log behind it is cut again",
         |world| come_back_late(world, |node, until| node.pause(until)),
     ),
-    trap("R24", "one full disk stops the whole cluster", |world| {
-        world.each_by_chance(600, Node::leads_any, |world, at| {
-            world.nodes[at].disk.full_until = world.now + 1_000 + world.chance.below(8_000);
+    trigger("R24", "one full disk stops the whole cluster", |world| {
+        world.each_at_random(600, Node::leads_any, |world, at| {
+            world.nodes[at].disk.full_until = world.now + 1_000 + world.rng.below(8_000);
         })
     }),
-    trap("R26", "a disk that has become slow keeps its leaders", |world| {
-        world.each_by_chance(600, Node::leads_any, |world, at| {
-            world.nodes[at].disk.slow_until = world.now + 1_000 + world.chance.below(8_000);
+    trigger("R26", "a disk that has become slow keeps its leaders", |world| {
+        world.each_at_random(600, Node::leads_any, |world, at| {
+            world.nodes[at].disk.slow_until = world.now + 1_000 + world.rng.below(8_000);
         })
     }),
-    trap("R28", "a replica that lags never catches up while clients write", |world| {
+    trigger("R28", "a replica that lags never catches up while clients write", |world| {
         come_back_late(world, |node, until| node.lags_until = until)
     }),
-    trap("R30", "a state is taken from a leader that was replaced long ago", take_stale_state),
-    trap("R31", "a late rejection takes a follower's next entry back to what it has", |world| {
+    trigger("R30", "a state is taken from a leader that was replaced long ago", take_stale_state),
+    trigger("R31", "a late rejection takes a follower's next entry back to what it has", |world| {
         world.trace.report.sprung = *world.network.late_answers.get_or_insert_default();
         Ok(())
     }),
-    trap("R32", "a node that starts again leaves a joint configuration that was not committed", |world| {
-        world.each_by_chance(20, Node::is_between_members, |world, at| {
+    trigger("R32", "a node that starts again leaves a joint configuration that was not committed", |world| {
+        world.each_at_random(20, Node::is_between_members, |world, at| {
             world.crash(at);
             world.start(at);
         })
     }),
-    trap("R37", "clocks jump by an hour, forwards and backwards", |world| {
-        world.each_by_chance(400, Node::is_up, |world, at| {
-            world.nodes[at].ahead_ms = world.chance.below(7_200_000).cast_signed() - 3_600_000;
+    trigger("R37", "clocks jump by an hour, forwards and backwards", |world| {
+        world.each_at_random(400, Node::is_up, |world, at| {
+            world.nodes[at].ahead_ms = world.rng.below(7_200_000).cast_signed() - 3_600_000;
         })
     }),
-    trap("back", "what a replica said before it was let go counts when it comes back empty", |world| {
+    trigger("back", "what a replica said before it was let go counts when it comes back empty", |world| {
         world.network.late_answers.get_or_insert_default();
         world.move_some(100);
-        world.each_by_chance(20, Node::lacks_state, |_, _| {})
+        world.each_at_random(20, Node::lacks_state, |_, _| {})
     }),
-    trap("merged", "a shard is read as the group left it from which it has gone", |world| {
+    trigger("merged", "a shard is read as the group left it from which it has gone", |world| {
         if let Some(state) = world.newest_state().filter(|_| world.now.is_multiple_of(TICK_MS)) {
             world.plan_merges(&state, 20);
         }
         // It does not hear for a while that others go on with it, and is asked for reads.
-        world.each_by_chance(5, Node::leads_frozen, |world, at| {
+        world.each_at_random(5, Node::leads_frozen, |world, at| {
             world.nodes[at].lags_until = world.now + 1_500;
-            world.recall.lure = Some((world.nodes[at].id, world.now + 1_500));
+            world.scenario_state.lure = Some((world.nodes[at].id, world.now + 1_500));
         })
     }),
     loss("moved", "a leader is lost for good right after it has told that a replica has moved", lose_mover),
@@ -248,7 +250,7 @@ fn ask_two_for_votes(world: &mut World) -> Result<(), Violation> {
         world.start(at);
         world.sprung(at);
     }
-    world.each_by_chance(300, Node::leads_any, |world, at| {
+    world.each_at_random(300, Node::leads_any, |world, at| {
         let two = [world.some_node(), world.some_node()];
         if let Some(Process { raft, machines, .. }) = &mut world.nodes[at].process {
             machines.keys().for_each(|group| two.iter().for_each(|to| raft.transfer_leader(*group, *to)));
@@ -258,9 +260,9 @@ fn ask_two_for_votes(world: &mut World) -> Result<(), Violation> {
 
 /// A leader is cut off, and a while later others replace their state by what it holds.
 fn take_stale_state(world: &mut World) -> Result<(), Violation> {
-    match world.recall.stale {
+    match world.scenario_state.stale {
         Some((from, at)) if world.now >= at => {
-            world.recall.stale = None;
+            world.scenario_state.stale = None;
             for to in (0..world.nodes.len()).filter(|to| *to != from) {
                 if world.nodes[to].runs(world.now) {
                     world.rebuild(to, from);
@@ -270,10 +272,10 @@ fn take_stale_state(world: &mut World) -> Result<(), Violation> {
             Ok(())
         }
         Some(_) => Ok(()),
-        None => world.each_by_chance(100, Node::leads_any, |world, at| {
+        None => world.each_at_random(100, Node::leads_any, |world, at| {
             let until = world.now + 2_000;
             world.network.part(&BTreeSet::from([world.nodes[at].id]), until, false, false);
-            world.recall.stale = Some((at, until - 100));
+            world.scenario_state.stale = Some((at, until - 100));
         }),
     }
 }
@@ -283,10 +285,10 @@ fn take_stale_state(world: &mut World) -> Result<(), Violation> {
 fn lose_mover(world: &mut World) -> Result<(), Violation> {
     let Some(state) = world.newest_state() else { return Ok(()) };
     // One at a time: the others can do without another member then.
-    if state.shards().all(|shard| shard.wanted.is_empty()) && world.chance.one_in(10) {
+    if state.shards().all(|shard| shard.wanted.is_empty()) && world.rng.one_in(10) {
         let shards: Vec<_> = state.shards().collect();
         if !shards.is_empty() {
-            let shard = *world.chance.of(&shards);
+            let shard = *world.rng.of(&shards);
             world.move_replicas(&state, shard);
         }
     }
@@ -294,18 +296,18 @@ fn lose_mover(world: &mut World) -> Result<(), Violation> {
         let group = GroupId(shard.id);
         let leads = |node: &Node| node.terms_led().into_iter().find(|(of, _)| *of == group).map(|(_, term)| term);
         let leader = (0..world.nodes.len()).filter_map(|at| Some((leads(&world.nodes[at])?, at))).max();
-        let known = world.recall.moved.get(&shard.id).copied();
+        let known = world.scenario_state.moved.get(&shard.id).copied();
         match (known, leader) {
             (Some(Some(mover)), _) if shard.wanted.is_empty() => {
-                world.recall.moved.remove(&shard.id);
+                world.scenario_state.moved.remove(&shard.id);
                 if world.can_lose(mover) {
                     world.lose(mover);
                     world.sprung(mover);
                 }
             }
-            (_, _) if shard.wanted.is_empty() => drop(world.recall.moved.remove(&shard.id)),
+            (_, _) if shard.wanted.is_empty() => drop(world.scenario_state.moved.remove(&shard.id)),
             (Some(None), Some((_, at))) if !world.nodes[at].changes_members(group) => {
-                world.recall.moved.insert(shard.id, Some(at));
+                world.scenario_state.moved.insert(shard.id, Some(at));
                 let node = world.nodes[at].id;
                 let knows = |other: &&Node| shard.wanted.contains(&other.id) && other.id != node;
                 let next =
@@ -313,7 +315,7 @@ fn lose_mover(world: &mut World) -> Result<(), Violation> {
                 world.network.keep_from(node, next, world.now + 1_500);
             }
             (None, Some((_, at))) if world.nodes[at].changes_members(group) => {
-                world.recall.moved.insert(shard.id, None);
+                world.scenario_state.moved.insert(shard.id, None);
             }
             _ => {}
         }
@@ -328,14 +330,14 @@ fn come_back_late(world: &mut World, harm: fn(&mut Node, u64)) -> Result<(), Vio
     const CATCHES_UP_MS: u64 = 10_000;
     // Nobody catches up with a cluster that falls apart all the time.
     world.hardship = u64::MAX >> 4;
-    world.network.calm();
+    world.network.stop_faults();
     if world.now == HANGS_AT_MS {
-        let at = usize::try_from(world.chance.below(world.nodes.len() as u64)).unwrap_or_default();
+        let at = usize::try_from(world.rng.below(world.nodes.len() as u64)).unwrap_or_default();
         harm(&mut world.nodes[at], world.now + HANGS_MS);
-        world.recall.late = Some((at, world.now + HANGS_MS + CATCHES_UP_MS, BTreeMap::new()));
+        world.scenario_state.late = Some((at, world.now + HANGS_MS + CATCHES_UP_MS, BTreeMap::new()));
         world.sprung(at);
     }
-    let Some((at, until, elsewhere)) = &mut world.recall.late else { return Ok(()) };
+    let Some((at, until, elsewhere)) = &mut world.scenario_state.late else { return Ok(()) };
     if world.now + CATCHES_UP_MS < *until {
         return Ok(());
     }
@@ -348,7 +350,7 @@ fn come_back_late(world: &mut World, harm: fn(&mut Node, u64)) -> Result<(), Vio
     let (node, applied) = (&world.nodes[*at], world.nodes[*at].applied());
     let behind = elsewhere.iter().find(|(group, index)| applied.get(*group).is_none_or(|applied| applied < *index));
     match behind {
-        None => world.recall.late = None,
+        None => world.scenario_state.late = None,
         Some((group, index)) if world.now >= *until => {
             let node = node.describe();
             return Err(Violation(format!(
@@ -369,15 +371,15 @@ impl Scenario {
 
 impl World {
     /// Looks whether it is the moment of the run's trap.
-    pub(crate) fn spring(&mut self) -> Result<(), Violation> {
-        self.scenario.map_or(Ok(()), |scenario| (scenario.trap)(self))
+    pub(crate) fn run_scenario(&mut self) -> Result<(), Violation> {
+        self.scenario.map_or(Ok(()), |scenario| (scenario.trigger)(self))
     }
 
     /// Moves one in so many of the shards that rest.
     fn move_some(&mut self, one_in: u64) {
         let Some(state) = self.newest_state() else { return };
         for shard in state.shards().filter(|shard| shard.wanted.is_empty()) {
-            if self.chance.one_in(one_in) {
+            if self.rng.one_in(one_in) {
                 self.move_replicas(&state, shard);
             }
         }
@@ -389,9 +391,9 @@ impl World {
     }
 
     /// Does something to one in so many of the nodes, but only where the cluster goes on without it.
-    fn lose_by_chance(&mut self, one_in: u64, harm: fn(&mut Self, usize)) -> Result<(), Violation> {
+    fn lose_at_random(&mut self, one_in: u64, harm: fn(&mut Self, usize)) -> Result<(), Violation> {
         for at in 0..self.nodes.len() {
-            if self.chance.one_in(one_in) && !self.nodes[at].is_lost && self.can_lose(at) {
+            if self.rng.one_in(one_in) && !self.nodes[at].is_lost && self.can_lose(at) {
                 self.sprung(at);
                 harm(self, at);
             }
@@ -405,14 +407,14 @@ impl World {
     }
 
     /// Does something to one in so many of the nodes that run and of which something holds.
-    fn each_by_chance(
+    fn each_at_random(
         &mut self,
         one_in: u64,
         holds: impl Fn(&Node) -> bool,
         mut harm: impl FnMut(&mut Self, usize),
     ) -> Result<(), Violation> {
         for at in 0..self.nodes.len() {
-            if self.nodes[at].runs(self.now) && holds(&self.nodes[at]) && self.chance.one_in(one_in) {
+            if self.nodes[at].runs(self.now) && holds(&self.nodes[at]) && self.rng.one_in(one_in) {
                 self.sprung(at);
                 harm(self, at);
             }
@@ -422,7 +424,7 @@ impl World {
 
     /// Cuts all links of a node for a while.
     fn cut_off(&mut self, at: usize, ms_max: u64) {
-        let until = self.now + 500 + self.chance.below(ms_max);
+        let until = self.now + 500 + self.rng.below(ms_max);
         self.network.part(&BTreeSet::from([self.nodes[at].id]), until, false, false);
     }
 }
@@ -434,9 +436,10 @@ impl Node {
     }
 
     /// Whether it leads a shard that sleeps.
-    fn leads_asleep(&self) -> bool {
-        let sleeps = |group: GroupId| self.process.as_ref().is_some_and(|process| process.raft.sleeps(group));
-        self.terms_led().iter().any(|(group, _)| *group != META && sleeps(*group))
+    fn leads_hibernating(&self) -> bool {
+        let is_hibernating =
+            |group: GroupId| self.process.as_ref().is_some_and(|process| process.raft.is_hibernating(group));
+        self.terms_led().iter().any(|(group, _)| *group != META && is_hibernating(*group))
     }
 
     /// Whether it leads a shard that stands still.

@@ -19,7 +19,7 @@ const SHARDS_MAX: usize = 7;
 /// Once in so many ticks a shard's split is planned.
 const PLANNED_ONE_IN: u64 = 150;
 /// Once in so many ticks one is given up.
-const GIVEN_UP_ONE_IN: u64 = 200;
+const CANCEL_ONE_IN: u64 = 200;
 /// Bytes that are copied at once: few or many pieces for a shard of the simulation.
 const PIECE_BYTES: [usize; 3] = [100, 1_000, 100_000];
 
@@ -32,15 +32,15 @@ impl World {
         let count = state.shards().count();
         for shard in state.shards() {
             let body = if shard.planned.is_some() {
-                if !self.chance.one_in(GIVEN_UP_ONE_IN) {
+                if !self.rng.one_in(CANCEL_ONE_IN) {
                     continue;
                 }
                 Body::CancelSplit(CancelSplit { shard: shard.id })
             } else {
-                if count >= SHARDS_MAX || !self.chance.one_in(PLANNED_ONE_IN) {
+                if count >= SHARDS_MAX || !self.rng.one_in(PLANNED_ONE_IN) {
                     continue;
                 }
-                let some = self.chance.below(self.oracle.players() as u64);
+                let some = self.rng.below(self.oracle.players() as u64);
                 let start = Token::of(&player(usize::try_from(some).unwrap_or_default()));
                 // A rollup that a new shard is told of later counts what its players had before, too; the oracle counts where it came.
                 let is_counted = |game| self.oracle.counts(game, range(shard));
@@ -53,13 +53,13 @@ impl World {
                 Body::PlanSplit(PlanSplit { shard: shard.id, start: start.0 })
             };
             self.trace.note(self.now, ("split", shard.id, format!("{body:?}")));
-            self.ask_meta_group(&body);
+            self.propose_to_meta(&body);
         }
     }
 
     /// Makes ready what is to be split off, has it decided, and tells the logs, once a tick. Nobody waits for anybody: whoever is not
     /// ready does the rest when its log says so.
-    pub(crate) fn tend_splits(&mut self, at: usize) {
+    pub(crate) fn reconcile_splits(&mut self, at: usize) {
         let (now, node) = (self.now, &mut self.nodes[at]);
         node.reconcile_again();
         let hlc = node.clock(now).0;
@@ -84,10 +84,10 @@ impl World {
             };
             let (child, start) = (ShardId(planned.shard), Token(planned.start));
             process.splitting.insert(group, child);
-            let is_ready = !shard.copy_on(child, start, *self.chance.of(&PIECE_BYTES)).expect("the engine writes");
+            let is_ready = !shard.copy_on(child, start, *self.rng.of(&PIECE_BYTES)).expect("the engine writes");
             if is_ready
                 && process.raft.role(process.group_of(group)).is_some_and(|role| role.leads)
-                && self.chance.one_in(3)
+                && self.rng.one_in(3)
             {
                 decided.push(Body::SplitShard(SplitShard { shard: record.id, child: child.0 }));
             }
@@ -107,6 +107,6 @@ impl World {
             let group = process.group_of(parent);
             let _ = process.raft.propose(group, ticket, addressed(&mut command, parent, group));
         }
-        decided.iter().for_each(|body| self.ask_meta_group(body));
+        decided.iter().for_each(|body| self.propose_to_meta(body));
     }
 }

@@ -17,12 +17,15 @@ use galoo_storage::{
     key,
     rollup::{
         Definition,
-        cache::RollupCache,
-        cell::Value,
-        cover::{self, Cover, First, Piece},
-        read::{Parts, RollupRows, Slice},
+        aggregate::cell::Value,
+        maintain::{
+            materialize,
+            materialize::{Materialization, Priority, StepLimits},
+        },
+        read::{Parts, RollupRows, Slice, cache::RollupCache},
     },
-    view::{EventFilter, View},
+    scan::EventFilter,
+    view::View,
 };
 
 use super::{Bug, Violation, World, oracle::game_of_shard};
@@ -37,7 +40,7 @@ pub(crate) const BUCKET_MS: i64 = 1_000;
 const BUCKETS: u64 = 10;
 
 /// Events of a bucket, and the sum of their identities.
-pub(crate) type Counted = (i64, i64);
+pub(crate) type BucketTotals = (i64, i64);
 
 /// When an event happened, by its identity.
 pub(crate) fn event_time_ms(event: u64) -> i64 {
@@ -78,7 +81,7 @@ fn definitions(view: &View) -> Vec<Definition> {
 }
 
 /// What a shard's rollup says of each bucket.
-fn counted(view: &View, definition: Definition, cache: &RollupCache) -> BTreeMap<i64, Counted> {
+fn counted(view: &View, definition: Definition, cache: &RollupCache) -> BTreeMap<i64, BucketTotals> {
     let slice = Slice { definition: Arc::new(definition), tier: 0, buckets_ms: i64::MIN..i64::MAX, parts: Parts::ALL };
     let mut rows = RollupRows::open(std::slice::from_ref(view), &slice, cache).expect("a rollup opens");
     let mut counted = BTreeMap::new();
@@ -93,10 +96,10 @@ fn counted(view: &View, definition: Definition, cache: &RollupCache) -> BTreeMap
 }
 
 /// Cells that a replica has made and not written yet.
-pub(crate) struct Covering {
+pub(crate) struct PendingMaterialization {
     group: GroupId,
     keyspace: Keyspace,
-    cover: Cover,
+    cover: Materialization,
 }
 
 impl World {
@@ -105,7 +108,7 @@ impl World {
         if !self.now.is_multiple_of(FOLLOW_EVERY_MS) {
             return Ok(());
         }
-        let (at, again) = (self.chance.below(self.nodes.len() as u64), self.chance.below(4));
+        let (at, again) = (self.rng.below(self.nodes.len() as u64), self.rng.below(4));
         let at = usize::try_from(at).unwrap_or_default();
         let node = &self.nodes[at];
         let Some(process) = node.process.as_ref().filter(|_| node.runs(self.now)) else { return Ok(()) };
@@ -146,16 +149,16 @@ impl World {
     }
 
     /// Writes the cells that were made before, and makes others.
-    pub(crate) fn cover(&mut self, at: usize) {
+    pub(crate) fn materialize(&mut self, at: usize) {
         let node = &mut self.nodes[at];
         let Some(process) = &mut node.process else { return };
-        for Covering { group, keyspace, cover } in std::mem::take(&mut process.covering) {
+        for PendingMaterialization { group, keyspace, cover } in std::mem::take(&mut process.covering) {
             let is_here = process.machines.get(&group).is_some_and(|machine| machine.keyspace() == keyspace);
             if is_here {
                 process.covered += 1;
-                let (engine, mark) = (&node.disk.engine, key::rollup_mark(keyspace, cover.rollup()));
+                let (engine, mark) = (&node.disk.engine, key::rollup_watermark(keyspace, cover.rollup()));
                 let before = engine.get(Family::Rollups, &mark).expect("the engine reads");
-                cover::commit(engine, keyspace, cover).expect("the engine writes");
+                materialize::commit(engine, keyspace, cover).expect("the engine writes");
                 if self.bug == Bug::ChunkIsCoveredTwice {
                     let mut batch = WriteBatch::default();
                     batch.put(Family::Rollups, mark, before.unwrap_or_default());
@@ -173,10 +176,20 @@ impl World {
             }
             let Some(view) = node.view(*group) else { continue };
             let (definitions, before) = (definitions(&view), made.len());
-            cover::prepare(&view, &definitions, First::Covering, &Piece::default(), &mut |_, cover| {
-                made.push(Covering { group: *group, keyspace, cover: cover.expect("a source is covered") });
-                ControlFlow::Continue(())
-            });
+            materialize::prepare(
+                &view,
+                &definitions,
+                Priority::Materialize,
+                &StepLimits::default(),
+                &mut |_, cover| {
+                    made.push(PendingMaterialization {
+                        group: *group,
+                        keyspace,
+                        cover: cover.expect("a source is covered"),
+                    });
+                    ControlFlow::Continue(())
+                },
+            );
             if made.len() == before && !definitions.is_empty() {
                 uncovered.insert(*group, (keyspace, open));
             }

@@ -5,17 +5,17 @@
 //! is lost or doubled (P1, P3), the rollup equals the raw events (P4), a forgotten player stays forgotten, what was dropped
 //! does not return, nothing is reported damaged, and what is there is the same after another start (P5).
 //!
-//! At each step ([`steps`]) it is killed once, and `GALOO_DISK_CUTS` says how often its power is cut there (1); `all` cuts it
+//! At each step ([`crash_points`]) it is killed once, and `GALOO_DISK_CUTS` says how often its power is cut there (1); `all` cuts it
 //! at every sync. After `GALOO_DISK_SECONDS` (600) no other end is tried. `GALOO_DISK_SEED` chooses where. What the node
 //! does between is not seeded: a failure keeps what the disk held, and prints where.
 //!
 //! The gate tries only a sample of these kills and power cuts, unless `GALOO_DISK_CUTS` is set.
 
+mod crash_points;
 mod hang;
-mod season;
+mod retention;
 mod slow;
-mod steps;
-mod story;
+mod workload;
 
 use std::{
     collections::BTreeSet,
@@ -30,14 +30,14 @@ use galoo_client::{Client, Producer};
 use galoo_harness::{Cluster, Galoo, tier};
 use galoo_jepsen::{
     calls,
-    disk::{self, FOLDER_VARIABLE, JOURNAL_VARIABLE, Journal, Loss},
+    disk::{self, DIR_VARIABLE, JOURNAL_VARIABLE, Journal, Loss},
     history::Appends,
     process,
 };
 use galoo_proto::data::AppendRequest;
 use galoo_workload::Rng;
-use season::Season;
-use story::Story;
+use retention::RetentionWorkload;
+use workload::Workload;
 
 const GAME: &str = "power";
 const SHARDS: u32 = 2;
@@ -59,7 +59,7 @@ const FORGET_EVERY: u64 = 35;
 const PLAYERS: u64 = 24;
 const COUNTER: &str = "counter";
 /// Ids of players' events who are forgotten end so.
-const GONE: &str = "-gone";
+const FORGOTTEN_SUFFIX: &str = "-gone";
 /// A node that has nothing to do but compact a megabyte is done after this, or never.
 const COMPACT_MAX: Duration = Duration::from_secs(60);
 const PAUSE: Duration = Duration::from_millis(20);
@@ -90,15 +90,15 @@ async fn compact(client: &Client, game: &str) -> Result<()> {
 
 /// One node on what is left, compared with what was told while the journal was so long.
 async fn cut(
-    folder: &Path,
-    recorded: &Recorded,
+    dir: &Path,
+    recorded: &Recording,
     journal: &Journal,
     count: usize,
     loss: Loss,
     position: u64,
 ) -> Result<()> {
-    fs::create_dir(folder)?;
-    let mut cluster = nodes(folder, CUT, 1)?;
+    fs::create_dir(dir)?;
+    let mut cluster = nodes(dir, CUT, 1)?;
     let data = cluster.nodes()[0].data.clone();
     fs::create_dir(&data)?;
     journal.leave(count, loss.clone(), &data)?;
@@ -110,13 +110,13 @@ async fn cut(
             cluster.launch(0)?;
             cluster.ready(0).await?;
             let client = Client::connect(&cluster.grpc(0)).await?;
-            recorded.story.check(&client, position).await?;
-            let stored = recorded.season.check(&cluster, &client, position).await?;
+            recorded.workload.check(&client, position).await?;
+            let stored = recorded.retention.check(&cluster, &client, position).await?;
             // Its events may go on getting too old.
             ensure!(left.is_none_or(|left| stored.is_subset(&left)), "events of the season came back");
             left = Some(stored);
             if start == 1 {
-                recorded.season.begin_again(&client, position).await?;
+                recorded.retention.begin_again(&client, position).await?;
             }
             let replicas: Vec<_> =
                 cluster.replicas(0, GAME).await?.into_values().map(|shard| (shard.events, shard.checksum)).collect();
@@ -128,21 +128,21 @@ async fn cut(
     };
     let tried = tried.await;
     if tried.is_err() {
-        let left = folder.join("left");
+        let left = dir.join("left");
         fs::create_dir(&left)?;
         journal.leave(count, loss, &left)?;
     } else {
-        fs::remove_dir_all(folder)?;
+        fs::remove_dir_all(dir)?;
     }
     tried
 }
 
 /// Nodes that are to be started in a folder.
-fn nodes(folder: &Path, then: &str, count: usize) -> Result<Cluster> {
-    let file = folder.join("galoo.toml");
+fn nodes(dir: &Path, then: &str, count: usize) -> Result<Cluster> {
+    let file = dir.join("galoo.toml");
     fs::write(&file, format!("{CONFIG}{then}"))?;
     let file = file.to_str().context("a folder whose name is UTF-8")?;
-    Ok(Cluster::new(Galoo::new(process::binary()?), folder, count)?.with_arguments(&["--config", file]))
+    Ok(Cluster::new(Galoo::new(process::binary()?), dir, count)?.with_arguments(&["--config", file]))
 }
 
 /// A library to load into a node, which Cargo built beside this test.
@@ -156,12 +156,12 @@ fn library(name: &str) -> Result<PathBuf> {
 }
 
 /// Nodes of which the last one's writes are recorded, from before its first start on.
-fn recorded(folder: &Path, then: &str, journal: &Path, count: usize) -> Result<Cluster> {
-    let cluster = nodes(folder, then, count)?;
+fn recorded(dir: &Path, then: &str, journal: &Path, count: usize) -> Result<Cluster> {
+    let cluster = nodes(dir, then, count)?;
     let data = cluster.nodes()[count - 1].data.clone();
     fs::create_dir(&data)?;
     let cluster = cluster.with_variable("LD_PRELOAD", library("libgaloo_disk_recorder.so")?);
-    let cluster = cluster.with_variable(FOLDER_VARIABLE, data);
+    let cluster = cluster.with_variable(DIR_VARIABLE, data);
     Ok(cluster.with_variable(JOURNAL_VARIABLE, journal))
 }
 
@@ -176,9 +176,9 @@ async fn make_game(cluster: &Cluster, client: &Client, name: &str, shards: u32) 
 }
 
 /// What is there to cut: a node that was started, stopped in order, started again and killed.
-struct Recorded {
-    story: Story,
-    season: Season,
+struct Recording {
+    workload: Workload,
+    retention: RetentionWorkload,
     journal: Journal,
     /// How long the journal was when both games were there.
     begin: u64,
@@ -186,23 +186,23 @@ struct Recorded {
     stopped: usize,
 }
 
-async fn record(root: &Path, rng: &mut Rng) -> Result<Recorded> {
-    let mut story = Story::of(root.join("journal"));
-    let mut cluster = recorded(root, RECORDED, &story.journal, 1)?;
+async fn record(root: &Path, rng: &mut Rng) -> Result<Recording> {
+    let mut workload = Workload::of(root.join("journal"));
+    let mut cluster = recorded(root, RECORDED, &workload.journal, 1)?;
     let data = cluster.nodes()[0].data.clone();
     cluster.form().await?;
     let client = Client::connect(&cluster.grpc(0)).await?;
     make_game(&cluster, &client, GAME, SHARDS).await?;
-    let mut season = Season::begin(&cluster, &client).await?;
-    let begin = fs::metadata(&story.journal)?.len();
-    season.expire(&client, &story.journal).await?;
-    story.go_on(&client, rng, 0..BATCHES / 2).await?;
-    season.end(&client, &story.journal, &data).await?;
-    story.go_on(&client, rng, BATCHES / 2..BATCHES).await?;
+    let mut retention = RetentionWorkload::begin(&cluster, &client).await?;
+    let begin = fs::metadata(&workload.journal)?.len();
+    retention.expire(&client, &workload.journal).await?;
+    workload.proceed(&client, rng, 0..BATCHES / 2).await?;
+    retention.end(&client, &workload.journal, &data).await?;
+    workload.proceed(&client, rng, BATCHES / 2..BATCHES).await?;
     ensure!(cluster.stop(0).await?.success(), "the node does not stop in order");
 
     // All of the journal makes what is there.
-    let (journal, whole) = (Journal::read(&story.journal)?, root.join("whole"));
+    let (journal, whole) = (Journal::read(&workload.journal)?, root.join("whole"));
     let stopped = journal.records().len();
     journal.leave(stopped, Loss::Nothing, &whole)?;
     let (left, real) = (disk::files(&whole)?, disk::files(&data)?);
@@ -212,15 +212,15 @@ async fn record(root: &Path, rng: &mut Rng) -> Result<Recorded> {
 
     cluster.start_again(&[0]).await?;
     let client = Client::connect(&cluster.grpc(0)).await?;
-    story.go_on(&client, rng, BATCHES..BATCHES + COMPACT_EVERY).await?;
-    story.check(&client, u64::MAX).await.context("before any cut")?;
+    workload.proceed(&client, rng, BATCHES..BATCHES + COMPACT_EVERY).await?;
+    workload.check(&client, u64::MAX).await.context("before any cut")?;
     cluster.kill(&[0]).await?;
-    Ok(Recorded { journal: Journal::read(&story.journal)?, story, season, begin, stopped })
+    Ok(Recording { journal: Journal::read(&workload.journal)?, workload, retention, begin, stopped })
 }
 
 /// How many ends are tried.
 #[derive(Debug)]
-enum Cuts {
+enum CrashCoverage {
     /// This many kills and as many power cuts, at randomly chosen steps.
     Sample(usize),
     /// At each step a kill, and so many power cuts.
@@ -229,7 +229,7 @@ enum Cuts {
     AtEverySync,
 }
 
-impl Cuts {
+impl CrashCoverage {
     fn wanted() -> Self {
         match std::env::var("GALOO_DISK_CUTS").as_deref() {
             Ok("all") => Self::AtEverySync,
@@ -241,19 +241,20 @@ impl Cuts {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn nothing_acknowledged_is_lost_wherever_the_power_is_cut() {
-    let folder = tempfile::tempdir().expect("a folder");
-    let root = &fs::canonicalize(folder.path()).expect("a folder without links");
-    let (seed, wanted) = (tier::number("GALOO_DISK_SEED").unwrap_or_else(|| tier::seed(1)), Cuts::wanted());
+    let dir = tempfile::tempdir().expect("a folder");
+    let root = &fs::canonicalize(dir.path()).expect("a folder without links");
+    let (seed, wanted) = (tier::number("GALOO_DISK_SEED").unwrap_or_else(|| tier::seed(1)), CrashCoverage::wanted());
     let tried_max = Duration::from_secs(tier::number("GALOO_DISK_SECONDS").unwrap_or(600));
     let mut rng = Rng::new(seed);
     let recorded = &record(root, &mut rng).await.expect("a recording");
-    let Recorded { journal, stopped, .. } = recorded;
-    let steps = steps::of(journal, recorded.begin, &recorded.season.stretches());
+    let Recording { journal, stopped, .. } = recorded;
+    let steps = crash_points::of(journal, recorded.begin, &recorded.retention.stretches());
     let cuts = match wanted {
-        Cuts::Sample(count) => steps::sample(&steps, count, &mut rng),
-        Cuts::AtEachStep(power_cuts) => steps::at_each(&steps, power_cuts, &mut rng),
-        Cuts::AtEverySync => {
-            [steps::at_each(&steps, 0, &mut rng), steps::at_every_sync(journal, recorded.begin, &mut rng)].concat()
+        CrashCoverage::Sample(count) => crash_points::sample(&steps, count, &mut rng),
+        CrashCoverage::AtEachStep(power_cuts) => crash_points::at_each(&steps, power_cuts, &mut rng),
+        CrashCoverage::AtEverySync => {
+            [crash_points::at_each(&steps, 0, &mut rng), crash_points::at_every_sync(journal, recorded.begin, &mut rng)]
+                .concat()
         }
     };
     println!("GALOO_DISK_SEED={seed}, {wanted:?}: {} records, {} steps", journal.records().len(), steps.len());
@@ -264,20 +265,20 @@ async fn nothing_acknowledged_is_lost_wherever_the_power_is_cut() {
     let early = cut(&root.join("early"), recorded, journal, half, Loss::Nothing, told(*stopped)).await;
     let early = format!("{:#}", early.expect_err("what came later is missing"));
     assert!(early.contains("events are wrong"), "{early}");
-    let lying = journal.with_lies_of("log/0");
+    let lying = journal.with_ignored_syncs("log/0");
     let lies = cut(&root.join("lies"), recorded, &lying, half, Loss::Unsynced, told(half)).await;
     println!("a disk that lies: {:#}", lies.expect_err("what was acknowledged is lost"));
 
     let since = Instant::now();
     let in_time = cuts.iter().enumerate().take_while(|_| since.elapsed() < tried_max);
     let tries = in_time.map(|(place, one)| async move {
-        let folder = root.join(format!("{place}-{}", one.end()));
-        let tried = cut(&folder, recorded, journal, one.before, one.loss.clone(), told(one.before)).await;
-        let what = || format!("before record {}, {}, {}: {}", one.before, one.step, one.end(), folder.display());
+        let dir = root.join(format!("{place}-{}", one.end()));
+        let tried = cut(&dir, recorded, journal, one.before, one.loss.clone(), told(one.before)).await;
+        let what = || format!("before record {}, {}, {}: {}", one.before, one.step, one.end(), dir.display());
         (one, tried.with_context(what))
     });
     let tried: Vec<_> = stream::iter(tries).buffer_unordered(AT_ONCE).collect().await;
-    for (step, steps::Step { records, .. }) in &steps {
+    for (step, crash_points::Step { records, .. }) in &steps {
         let of = |end: &str| tried.iter().filter(|(one, _)| one.step == *step && one.end().starts_with(end)).count();
         let failed = tried.iter().filter(|(one, tried)| one.step == *step && tried.is_err()).count();
         let (times, kills, power_cuts) = (records.len(), of("killed"), of("with"));
@@ -287,7 +288,7 @@ async fn nothing_acknowledged_is_lost_wherever_the_power_is_cut() {
     let failed: Vec<_> =
         tried.into_iter().filter_map(|(_, tried)| tried.err()).map(|error| format!("{error:#}")).collect();
     if !failed.is_empty() {
-        let kept = folder.keep();
+        let kept = dir.keep();
         panic!("{} ends failed; what is left is in {}: {failed:#?}", failed.len(), kept.display());
     }
 }

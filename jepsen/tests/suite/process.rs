@@ -390,8 +390,8 @@ async fn nothing_acknowledged_is_lost_or_doubled_whoever_is_killed() {
     // Shown when the test fails.
     println!("GALOO_CHAOS_SEED={seed} GALOO_CHAOS_SECONDS={seconds}");
     let mut rng = Rng::new(seed);
-    let folder = tempfile::tempdir().expect("a folder");
-    let mut cluster = process::start(folder.path(), NODES, CONFIG).await.expect("three nodes");
+    let dir = tempfile::tempdir().expect("a folder");
+    let mut cluster = process::start(dir.path(), NODES, CONFIG).await.expect("three nodes");
     let nodes: Vec<_> = (0..NODES).map(|node| cluster.grpc(node)).collect();
     let client = Client::connect(&nodes[0]).await.expect("connects");
     client.create_game(GAME, SHARDS, 3).await.expect("a game");

@@ -75,7 +75,7 @@ fn seeds_keep_all_promises() {
     // A simulation in which nothing happens proves nothing.
     assert!(all.acknowledged > 50 * count && all.reads > 10 * count && all.crashes > 3 * count, "too little happens");
     assert!(all.leased > 10 * count && all.asked > count, "too few reads under a lease, or without one");
-    assert!(all.sleeps > 10 * count && all.asleep > count, "too few groups sleep, or are read while they do");
+    assert!(all.is_hibernating > 10 * count && all.asleep > count, "too few groups sleep, or are read while they do");
     assert!(all.games > count, "too few games");
     assert!(all.terms > 3 * count && all.snapshots > count, "too few leaders or snapshots");
     assert!(all.rebuilds > count, "too few states are replaced");
@@ -121,15 +121,15 @@ fn a_seed_is_a_run() {
 /// The oracle finds each deliberate bug, by a promise that is broken and not by an assertion beside it.
 #[test]
 fn bugs_are_found() {
-    let missed: Vec<_> = BUGS.iter().filter(|(bug, trap)| !is_found(*bug, *trap)).collect();
+    let missed: Vec<_> = BUGS.iter().filter(|(bug, trigger)| !is_found(*bug, *trigger)).collect();
     assert!(missed.is_empty(), "not found in {SEEDS_TO_FIND_MAX} seeds: {missed:?}");
 }
 
-fn is_found(bug: Bug, trap: Option<&str>) -> bool {
-    let scenario = trap.map(|name| Scenario::named(name).expect("a scenario of this name"));
+fn is_found(bug: Bug, trigger: Option<&str>) -> bool {
+    let scenario = trigger.map(|name| Scenario::named(name).expect("a scenario of this name"));
     let settings = Settings { bug, scenario, ..Settings::default() };
     let broken = |seed| match run(seed, &settings) {
-        Err(Failure::Promise(violation)) => Some((seed, violation)),
+        Err(Failure::Invariant(violation)) => Some((seed, violation)),
         Err(Failure::Assertion(_)) | Ok(_) => None,
     };
     let found = (0..SEEDS_TO_FIND_MAX).find_map(broken);

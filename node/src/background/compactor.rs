@@ -13,15 +13,16 @@ use galoo_cluster::{
 use galoo_consensus::{GroupId, StateMachine};
 use galoo_proto::{GameId, Hlc, Keyspace, SegmentId, ShardId, command::command::Body};
 use galoo_storage::{
-    compaction::{self, Choice, Policy},
+    compaction,
+    compaction::{Choice, Policy},
     engine::Family,
-    rollup::expiry,
+    rollup::maintain::expiry,
     view::Source,
 };
 use tokio::{sync::watch, task::spawn_blocking};
 use tracing::{debug, warn};
 
-use super::{scheduler::Rounds, throttle, throttle::Worker};
+use super::{scheduler::ShardScheduler, throttle, throttle::ThrottledWorker};
 use crate::{Node, NodeError, unix_ms};
 
 /// Between two rounds over the shards.
@@ -37,19 +38,19 @@ const SPARSE_DELAY: Duration = Duration::from_secs(5);
 const SPARSE_AGAIN: Duration = Duration::from_secs(600);
 
 /// After a segment was built while callers write, building rests for so many times as long as it took: a fiftieth of a core.
-const REST: u32 = 50;
+const PAUSE_FACTOR: u32 = 50;
 /// Log entries a second that are callers who write.
 const BUSY_ENTRIES: u128 = 400;
 
 /// Whether callers write, by what the node's shards apply from round to round.
-struct Callers {
+struct WriteActivity {
     /// Log entries that were applied when the round before began.
     applied: u64,
     began: Instant,
     write: bool,
 }
 
-impl Callers {
+impl WriteActivity {
     fn new(now: Instant) -> Self {
         Self { applied: 0, began: now, write: true }
     }
@@ -70,10 +71,10 @@ fn sweeps(dead_bytes: u64, since: Duration, callers_write: bool) -> bool {
 }
 
 /// What is known from one shard, and one round, to the next.
-struct Work {
-    rounds: Rounds,
-    callers: Callers,
-    builder: Worker,
+struct CompactorState {
+    rounds: ShardScheduler,
+    callers: WriteActivity,
+    builder: ThrottledWorker,
     /// A segment was built in this round: whether callers write is looked at again before the next one.
     built: bool,
     stopped: watch::Receiver<bool>,
@@ -83,13 +84,15 @@ struct Work {
 pub async fn run(node: Arc<Node>, mut stopped: watch::Receiver<bool>) {
     let (mut dead_bytes, mut dropped_at) = (0, Instant::now());
     let mut swept = Vec::new();
-    let (callers, builder) = (Callers::new(Instant::now()), Worker::new(node.pace().clone(), REST));
-    let mut work = Work { rounds: node.rounds(ROUND), callers, builder, built: false, stopped: stopped.clone() };
-    let mut cuts = Cuts { rounds: node.rounds(ROUND), bytes: 0, flushed_at_bytes: 0 };
+    let (callers, builder) =
+        (WriteActivity::new(Instant::now()), ThrottledWorker::new(node.throttle().clone(), PAUSE_FACTOR));
+    let mut work =
+        CompactorState { rounds: node.rounds(ROUND), callers, builder, built: false, stopped: stopped.clone() };
+    let mut cuts = LogTruncator { rounds: node.rounds(ROUND), bytes: 0, flushed_at_bytes: 0 };
     loop {
         work.callers.round(Instant::now(), node.entries_applied());
         work.built = false;
-        node.pace().set_busy(work.callers.write);
+        node.throttle().set_busy(work.callers.write);
         for (shard, keyspace) in node.due(&mut work.rounds) {
             let compacted = compact(&node, shard, keyspace, &mut work).await;
             if *stopped.borrow() {
@@ -140,12 +143,17 @@ async fn sweep(node: &Node, family: Family, range: Option<Range<Vec<u8>>>, stopp
 }
 
 /// Does what is chosen for a shard; returns the bytes of chunks whose rows were dropped.
-async fn compact(node: &Arc<Node>, shard: ShardId, keyspace: Keyspace, work: &mut Work) -> anyhow::Result<u64> {
+async fn compact(
+    node: &Arc<Node>,
+    shard: ShardId,
+    keyspace: Keyspace,
+    work: &mut CompactorState,
+) -> anyhow::Result<u64> {
     let mut dropped_bytes = 0;
     let view = match node.stale_view(shard) {
         // Nothing is applied here yet.
-        Err(error) if error.is_passing() => return Ok(0),
-        view => view?.asking(throttle::until(&work.stopped)),
+        Err(error) if error.is_transient() => return Ok(0),
+        view => view?.with_cancel_check(throttle::until(&work.stopped)),
     };
     let mut chunks: Vec<_> = Vec::new();
     let open = view.state().open.unwrap_or_default();
@@ -157,7 +165,7 @@ async fn compact(node: &Arc<Node>, shard: ShardId, keyspace: Keyspace, work: &mu
         }
     }
     let mut policy = node.config().compaction.clone();
-    if let Some(through) = node.eager().through(shard)
+    if let Some(through) = node.manual_compactions().through(shard)
         && chunks.iter().chain([&open]).any(|chunk| chunk.first_seq <= through.0)
     {
         policy = Policy { seal_age_ms: 0, segment_age_ms: 0, ..policy };
@@ -211,17 +219,17 @@ async fn compact(node: &Arc<Node>, shard: ShardId, keyspace: Keyspace, work: &mu
             settled &= passing(node.drop_events_before(shard, from_ms).await)?;
         }
         for drop in expiry::cuts(&view, now)? {
-            settled &= passing(node.tell_shard(shard, Body::DropBuckets(drop)).await)?;
+            settled &= passing(node.propagate_to_shard(shard, Body::DropBuckets(drop)).await)?;
         }
         let mut missing = node.missing_families(game, &view.families()?);
         missing.extend(node.missing_rollups(game, &view.rollups()?));
         match node.missing_event_id_window(game, view.state().event_ids).await {
-            Err(failure) if failure.is_passing() => settled = false,
+            Err(failure) if failure.is_transient() => settled = false,
             window => missing.extend(window?),
         }
         missing.extend(node.missing_declarations(game, &view)?);
         for body in missing {
-            node.tell_shard(shard, body).await?;
+            node.propagate_to_shard(shard, body).await?;
         }
     }
     if settled {
@@ -232,22 +240,22 @@ async fn compact(node: &Arc<Node>, shard: ShardId, keyspace: Keyspace, work: &mu
 
 /// Returns whether it was done; what passes by itself is no failure, and is tried again in the next round.
 fn passing(done: Result<(), NodeError>) -> Result<bool, NodeError> {
-    done.map(|()| true).or_else(|failure| if failure.is_passing() { Ok(false) } else { Err(failure) })
+    done.map(|()| true).or_else(|failure| if failure.is_transient() { Ok(false) } else { Err(failure) })
 }
 
 /// Entries that a cut must drop to be worth a write, as long as nothing presses.
-const CUT_ENTRIES_MIN: u64 = 1_024;
+const TRUNCATE_ENTRIES_MIN: u64 = 1_024;
 
 /// Cuts logs below what survives a crash, and removes files once the log is larger than it should be.
-struct Cuts {
-    rounds: Rounds,
+struct LogTruncator {
+    rounds: ShardScheduler,
     /// Bytes of the log after the last cut.
     bytes: u64,
     /// Bytes that it had when the engine was flushed for it last.
     flushed_at_bytes: u64,
 }
 
-impl Cuts {
+impl LogTruncator {
     /// Cuts what can be cut; flushes the engine first where [`compaction::choose_flush`] says so.
     async fn next(&mut self, node: &Arc<Node>) -> anyhow::Result<()> {
         let (mut shards, bytes) = (node.due(&mut self.rounds), node.log().bytes());
@@ -268,8 +276,8 @@ impl Cuts {
             let group = GroupId(shard.0);
             let read_persisted = |machine: &mut Machine| (machine.keyspace(), machine.persisted());
             if let Some((keyspace, persisted)) = node.driver().with_machine(group, read_persisted).await {
-                let entries_min = if is_too_large { 1 } else { CUT_ENTRIES_MIN };
-                node.driver().cut(group, keyspace.0, persisted?, entries_min);
+                let entries_min = if is_too_large { 1 } else { TRUNCATE_ENTRIES_MIN };
+                node.driver().truncate_log(group, keyspace.0, persisted?, entries_min);
             }
             if !is_too_large {
                 // What survives a crash only later is cut after the next flush for the log's sake.
@@ -295,7 +303,7 @@ mod tests {
     #[test]
     fn callers_are_known_by_what_is_applied() {
         let start = Instant::now();
-        let mut callers = Callers::new(start);
+        let mut callers = WriteActivity::new(start);
         let mut rounds = 0;
         for (applied, writes, why) in [
             (1_000, true, "1,000 entries"),

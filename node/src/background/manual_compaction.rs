@@ -13,7 +13,7 @@ use crate::{Node, NodeError};
 
 /// The shards of this node that are at it.
 #[derive(Debug, Default)]
-pub struct Eager(Mutex<BTreeMap<ShardId, State>>);
+pub struct ManualCompactions(Mutex<BTreeMap<ShardId, State>>);
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 enum State {
@@ -23,7 +23,7 @@ enum State {
     Failed,
 }
 
-impl Eager {
+impl ManualCompactions {
     fn lock(&self) -> MutexGuard<'_, BTreeMap<ShardId, State>> {
         self.0.lock().expect("nobody panics with the shards in hand")
     }
@@ -69,7 +69,7 @@ impl Node {
     /// This node's replicas of a game as they are.
     pub(crate) async fn replicas(&self, game: &str) -> Result<Vec<View>, NodeError> {
         let views = self.shards_here(game).await?.into_iter().map(|shard| self.stale_view(shard));
-        views.filter(|view| !matches!(view, Err(error) if error.is_passing())).collect()
+        views.filter(|view| !matches!(view, Err(error) if error.is_transient())).collect()
     }
 
     /// Compacts this node's replicas of a game, up to what they hold.
@@ -79,7 +79,7 @@ impl Node {
             self.driver.with_machine(GroupId(shard.0), |_| ()).await;
         }
         for view in self.replicas(game).await? {
-            self.eager.begin(view.shard(), Seq(view.state().last_seq));
+            self.manual_compactions.begin(view.shard(), Seq(view.state().last_seq));
             self.store.changes.tell(view.shard());
         }
         Ok(())
@@ -89,8 +89,8 @@ impl Node {
     pub async fn compacting(&self, game: &str) -> Result<CompactResponse, NodeError> {
         let mut told = CompactResponse::default();
         for view in self.replicas(game).await? {
-            told.shards_failed += u64::from(self.eager.has_failed(view.shard()));
-            told.shards_left += u64::from(self.eager.through(view.shard()).is_some());
+            told.shards_failed += u64::from(self.manual_compactions.has_failed(view.shard()));
+            told.shards_left += u64::from(self.manual_compactions.through(view.shard()).is_some());
             for source in view.sources()? {
                 if let Source::Segment(segment) = source
                     && source.rows() > 0

@@ -1,4 +1,4 @@
-//! Keeps rollups: what [`cover::prepare`] finds next is committed, one shard after the other; beside the compactor, so that
+//! Keeps rollups: what [`materialize::prepare`] finds next is committed, one shard after the other; beside the compactor, so that
 //! rollups wait for no segment, and segments for no rollup.
 
 use std::{
@@ -14,8 +14,11 @@ use galoo_storage::{
     compaction::covered_seq,
     rollup::{
         Definition,
-        cover::{self, AWAITED_BYTES_MAX, First, Piece},
-        packed::{self, Packing},
+        aggregate::{packed, packed::Packing},
+        maintain::{
+            materialize,
+            materialize::{AWAITED_BYTES_MAX, Priority, StepLimits},
+        },
     },
 };
 use tokio::{sync::watch, task::spawn_blocking};
@@ -32,21 +35,21 @@ const PACK_ROUND: Duration = Duration::from_secs(60);
 
 /// Works until `stopped` resolves.
 pub async fn run(node: Arc<Node>, mut stopped: watch::Receiver<bool>) {
-    let mut first = First::Covering;
+    let mut first = Priority::Materialize;
     // When old cells of each shard were last looked for.
     let mut packed: HashMap<ShardId, Instant> = HashMap::new();
     let mut rounds = node.rounds(ROUND);
     loop {
         let mut covered = false;
         for (shard, keyspace) in node.due(&mut rounds) {
-            let done = match cover_next(&node, shard, keyspace, first, &stopped).await {
+            let done = match materialize_next(&node, shard, keyspace, first, &stopped).await {
                 // Nothing waits that is read.
                 Ok(false) if packed.get(&shard).is_none_or(|packed| packed.elapsed() >= PACK_ROUND) => {
                     let more = pack_next(&node, shard, keyspace).await;
                     if !matches!(more, Ok(true)) {
                         packed.insert(shard, Instant::now());
                     }
-                    if matches!(more, Ok(false)) && is_covered(&node, shard) {
+                    if matches!(more, Ok(false)) && is_materialized(&node, shard) {
                         rounds.settled(shard, Instant::now());
                     }
                     more
@@ -62,7 +65,7 @@ pub async fn run(node: Arc<Node>, mut stopped: watch::Receiver<bool>) {
             }
         }
         // Neither keeps the other waiting.
-        first = if first == First::Covering { First::TakingOut } else { First::Covering };
+        first = if first == Priority::Materialize { Priority::Erase } else { Priority::Materialize };
         tokio::select! {
             () = tokio::time::sleep(if covered { Duration::ZERO } else { ROUND }) => {}
             _ = stopped.wait_for(|stopped| *stopped) => return,
@@ -71,23 +74,23 @@ pub async fn run(node: Arc<Node>, mut stopped: watch::Receiver<bool>) {
 }
 
 /// Whether every rollup of a shard holds all of its events: only a change brings something to do.
-fn is_covered(node: &Node, shard: ShardId) -> bool {
+fn is_materialized(node: &Node, shard: ShardId) -> bool {
     let Ok(view) = node.stale_view(shard) else { return false };
     covered_seq(&view).is_ok_and(|covered| covered >= view.state().last_seq)
 }
 
 /// Does what is next for each of a shard's rollups; returns whether anything was.
-async fn cover_next(
+async fn materialize_next(
     node: &Arc<Node>,
     shard: ShardId,
     keyspace: Keyspace,
-    first: First,
+    first: Priority,
     stopped: &watch::Receiver<bool>,
 ) -> anyhow::Result<bool> {
     let view = match node.stale_view(shard) {
         // Nothing is applied here yet.
-        Err(error) if error.is_passing() => return Ok(false),
-        view => view?.asking(throttle::until(stopped)),
+        Err(error) if error.is_transient() => return Ok(false),
+        view => view?.with_cancel_check(throttle::until(stopped)),
     };
     let rollups = view.rollups()?;
     if rollups.is_empty() {
@@ -96,15 +99,15 @@ async fn cover_next(
     let definitions = rollups.iter().map(Definition::parse).collect::<Result<Vec<_>, _>>()?;
     // Where there is no room, no chunk becomes a segment.
     let awaited_max =
-        if node.disk_room().is_ok() { AWAITED_BYTES_MAX / node.open_shard_count().max(1) as u64 } else { 0 };
+        if node.disk_capacity().is_ok() { AWAITED_BYTES_MAX / node.open_shard_count().max(1) as u64 } else { 0 };
     let awaited = node.config().compaction.segment_bytes_min..awaited_max;
-    let (node, stopped, piece) = (node.clone(), stopped.clone(), Piece { awaited, ..Piece::default() });
+    let (node, stopped, piece) = (node.clone(), stopped.clone(), StepLimits { awaited, ..StepLimits::default() });
     spawn_blocking(move || {
         let (mut more, mut failed) = (false, None);
         let runtime = tokio::runtime::Handle::current();
         let name = |id: RollupId| rollups.iter().find(|rollup| rollup.id == id.0).map_or("", |rollup| &rollup.name);
         let mut started = Instant::now();
-        cover::prepare(&view, &definitions, first, &piece, &mut |id, cover| {
+        materialize::prepare(&view, &definitions, first, &piece, &mut |id, cover| {
             let cover = match cover {
                 Ok(cover) => cover,
                 Err(Error::Cancelled) => return ControlFlow::Break(()),
@@ -115,7 +118,7 @@ async fn cover_next(
                 }
             };
             let (engine, through, cells, other) = (node.engine().clone(), cover.to.seq, cover.rows(), cover.other);
-            let commit = node.commit(shard, keyspace, move || cover::commit(&engine, keyspace, cover));
+            let commit = node.commit(shard, keyspace, move || materialize::commit(&engine, keyspace, cover));
             let committed = match runtime.block_on(commit) {
                 Ok(committed) => committed,
                 Err(failure) => {
@@ -142,7 +145,7 @@ async fn cover_next(
 /// Packs some of the old cells of each of a shard's rollups; returns whether there were any.
 async fn pack_next(node: &Arc<Node>, shard: ShardId, keyspace: Keyspace) -> anyhow::Result<bool> {
     let view = match node.stale_view(shard) {
-        Err(error) if error.is_passing() => return Ok(false),
+        Err(error) if error.is_transient() => return Ok(false),
         view => view?,
     };
     let mut more = false;
@@ -151,7 +154,7 @@ async fn pack_next(node: &Arc<Node>, shard: ShardId, keyspace: Keyspace) -> anyh
         let work = move || packed::prepare(&view, &Definition::parse(&rollup)?, &packing).map_err(anyhow::Error::from);
         let Some(cover) = spawn_blocking(work).await?? else { continue };
         let (engine, rows) = (node.engine().clone(), cover.rows());
-        let committed = node.commit(shard, keyspace, move || cover::commit(&engine, keyspace, cover)).await?;
+        let committed = node.commit(shard, keyspace, move || materialize::commit(&engine, keyspace, cover)).await?;
         debug!(%shard, rows, committed, "packed old cells of a rollup");
         more |= committed;
     }

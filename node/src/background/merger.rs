@@ -11,18 +11,18 @@ use std::{
 use galoo_proto::{Hlc, Keyspace, SegmentId, Seq, ShardId, record};
 use galoo_storage::{
     compaction::{
-        Eagerness, Expired, Retired, choose_erasure, choose_expired, choose_merge, clean, commit_clean, commit_drop,
-        commit_merge, covered_seq, kept, merge_segments, rewrite_rows,
+        ExpiryAction, MergeMode, RetiredFiles, choose_erasure, choose_expired, choose_merge, clean, commit_clean,
+        commit_drop, commit_merge, covered_seq, kept, merge_segments, rewrite_rows,
     },
     engine::Family,
     key,
-    segment::Kept,
+    segment::RetainFilter,
     view::{Source, View},
 };
 use tokio::{sync::watch, task::spawn_blocking};
 use tracing::{debug, warn};
 
-use super::throttle::Worker;
+use super::throttle::ThrottledWorker;
 use crate::Node;
 
 /// Between two rounds over the shards in which nothing was merged.
@@ -35,18 +35,18 @@ const ERASURE_ROUND: Duration = Duration::from_secs(5);
 const FAILED_DELAY: Duration = Duration::from_secs(60);
 
 /// While callers write, a merge rests for so many times as long as it works: a twentieth of a core.
-const REST: u32 = 19;
+const PAUSE_FACTOR: u32 = 19;
 /// The same for a merge that somebody asked for, or of a shard that has more segments than [`SEGMENTS_MANY`]: a quarter.
-const REST_EAGER: u32 = 3;
+const PAUSE_FACTOR_URGENT: u32 = 3;
 /// A shard with more segments is written to faster than merges come along that give way.
 const SEGMENTS_MANY: usize = 128;
 
 /// Works until `stopped` resolves.
 pub async fn run(node: Arc<Node>, mut stopped: watch::Receiver<bool>) {
-    let mut retired = Retired::default();
+    let mut retired = RetiredFiles::default();
     // When it was last looked for what is hidden of each shard.
     let mut looked: HashMap<ShardId, Instant> = HashMap::new();
-    let mut known: HashMap<ShardId, Known> = HashMap::new();
+    let mut known: HashMap<ShardId, ShardMergeState> = HashMap::new();
     // Shards whose merge failed, with when it is tried again.
     let mut failed: HashMap<ShardId, Instant> = HashMap::new();
     let mut rounds = node.rounds(ROUND);
@@ -59,10 +59,19 @@ pub async fn run(node: Arc<Node>, mut stopped: watch::Receiver<bool>) {
                 continue;
             }
             // What is merged is there twice until its old files go.
-            let has_room = retired.bytes() <= RETIRED_BYTES_MAX && node.disk_room().is_ok();
+            let has_capacity = retired.bytes() <= RETIRED_BYTES_MAX && node.disk_capacity().is_ok();
             let looks = looked.get(&shard).is_none_or(|looked| looked.elapsed() >= ERASURE_ROUND);
-            let known = known.entry(shard).or_insert(Known { last: 0, since: now, clean: None, settled: false });
-            let work = Work { node: &node, shard, keyspace, has_room, looks, is_first: !merged, stopped: &stopped };
+            let known =
+                known.entry(shard).or_insert(ShardMergeState { last: 0, since: now, clean: None, settled: false });
+            let work = MergeContext {
+                node: &node,
+                shard,
+                keyspace,
+                has_capacity,
+                looks,
+                is_first: !merged,
+                stopped: &stopped,
+            };
             let done = work.next(known).await;
             if *stopped.borrow() {
                 return;
@@ -85,7 +94,7 @@ pub async fn run(node: Arc<Node>, mut stopped: watch::Receiver<bool>) {
                 }
                 Err(failure) => {
                     warn!(%shard, %failure, again_in = ?FAILED_DELAY, "segments could not be merged; it is tried again");
-                    node.eager().failed(shard);
+                    node.manual_compactions().failed(shard);
                     failed.insert(shard, Instant::now() + FAILED_DELAY);
                 }
             }
@@ -101,7 +110,7 @@ pub async fn run(node: Arc<Node>, mut stopped: watch::Receiver<bool>) {
 }
 
 /// What is remembered of a shard between two looks at it.
-struct Known {
+struct ShardMergeState {
     /// Its last event, and since when that is the last.
     last: u64,
     since: Instant,
@@ -122,12 +131,12 @@ fn all_clean(view: &View) -> galoo_storage::Result<HashSet<Forgotten>> {
 }
 
 /// A shard as a worker sees it, beside which nothing of its content is written anew.
-struct Work<'w> {
+struct MergeContext<'w> {
     node: &'w Arc<Node>,
     shard: ShardId,
     keyspace: Keyspace,
     /// Whether files may be written; others are dropped also where there is no room.
-    has_room: bool,
+    has_capacity: bool,
     /// Whether it is looked for what is hidden.
     looks: bool,
     /// Whether nothing was written in this round: what can wait holds up the other shards once at most.
@@ -135,13 +144,13 @@ struct Work<'w> {
     stopped: &'w watch::Receiver<bool>,
 }
 
-impl Work<'_> {
+impl MergeContext<'_> {
     /// Does what is chosen of a shard; returns the segments that are not there any more.
-    async fn next(&self, known: &mut Known) -> anyhow::Result<Option<Vec<record::Segment>>> {
+    async fn next(&self, known: &mut ShardMergeState) -> anyhow::Result<Option<Vec<record::Segment>>> {
         known.settled = false;
         let view = match self.node.stale_view(self.shard) {
             // Nothing is applied here yet.
-            Err(error) if error.is_passing() => return Ok(None),
+            Err(error) if error.is_transient() => return Ok(None),
             view => view?,
         };
         let (from_ms, open) = (view.state().events_from_ms, view.state().open.unwrap_or_default().id);
@@ -150,9 +159,9 @@ impl Work<'_> {
         let covered = covered_seq(&view)?;
         let now_ms = view.hlc().millis().cast_signed();
         let segment = match choose_expired(&sources, from_ms, covered, now_ms) {
-            Some(Expired::Drop(range)) => return self.drop_sources(view, sources[range].to_vec()).await,
-            _ if !self.has_room => return Ok(None),
-            Some(Expired::Rewrite(segment)) => Some(segment),
+            Some(ExpiryAction::Drop(range)) => return self.drop_sources(view, sources[range].to_vec()).await,
+            _ if !self.has_capacity => return Ok(None),
+            Some(ExpiryAction::Rewrite(segment)) => Some(segment),
             None if self.looks => choose_erasure(&view, covered)?,
             None => None,
         };
@@ -160,7 +169,7 @@ impl Work<'_> {
             let kept = kept(&view, Seq(segment.last_seq))?;
             // A view keeps the files of what was merged before.
             drop(view);
-            return self.rewrite(vec![record::Segment::clone(&segment)], kept, REST).await;
+            return self.rewrite(vec![record::Segment::clone(&segment)], kept, PAUSE_FACTOR).await;
         }
         if self.looks && !view.erasures()?.is_empty() {
             return self.clean(view, known).await.map(|()| None);
@@ -179,7 +188,7 @@ impl Work<'_> {
 
     /// Has the engine rewrite what it holds of forgotten players of whom nothing else is left, and forgets that they were
     /// forgotten. The engine keeps what any snapshot sees: those from before go first.
-    async fn clean(&self, view: View, known: &mut Known) -> anyhow::Result<()> {
+    async fn clean(&self, view: View, known: &mut ShardMergeState) -> anyhow::Result<()> {
         let (engine, shard, keyspace) = (self.node.engine().clone(), self.shard, self.keyspace);
         if known.clean.as_ref().is_some_and(|(mark, _)| engine.has_snapshot_before(*mark)) {
             return Ok(());
@@ -232,7 +241,7 @@ impl Work<'_> {
 
     /// Merges segments, also few if the shard `rests`.
     async fn merge(&self, view: View, rests: bool) -> anyhow::Result<Option<Vec<record::Segment>>> {
-        let eager_through = self.node.eager().through(self.shard);
+        let eager_through = self.node.manual_compactions().through(self.shard);
         let (mut segments, mut is_built) = (Vec::new(), true);
         for source in view.sources()? {
             match source {
@@ -245,16 +254,16 @@ impl Work<'_> {
             }
         }
         let eagerness = match eager_through {
-            Some(_) => Eagerness::Always,
+            Some(_) => MergeMode::Always,
             // What is in chunks becomes a segment first.
             None if rests && view.sources()?.iter().all(|source| matches!(source, Source::Segment(_))) => {
-                Eagerness::AtRest
+                MergeMode::WhenIdle
             }
-            None => Eagerness::WhenMany,
+            None => MergeMode::WhenMany,
         };
         let Some(chosen) = choose_merge(&self.node.config().compaction, &segments, eagerness) else {
             if let Some(through) = eager_through.filter(|_| is_built) {
-                self.node.eager().done(self.shard, through);
+                self.node.manual_compactions().done(self.shard, through);
             }
             return Ok(None);
         };
@@ -262,22 +271,22 @@ impl Work<'_> {
         let segments = segments[chosen].to_vec();
         let kept = kept(&view, Seq(segments.last().map_or(0, |last| last.last_seq)))?;
         drop(view);
-        let is_urgent = eagerness == Eagerness::Always || count > SEGMENTS_MANY;
-        self.rewrite(segments, kept, if is_urgent { REST_EAGER } else { REST }).await
+        let is_urgent = eagerness == MergeMode::Always || count > SEGMENTS_MANY;
+        self.rewrite(segments, kept, if is_urgent { PAUSE_FACTOR_URGENT } else { PAUSE_FACTOR }).await
     }
 
     /// Writes what is kept of segments anew as one.
     async fn rewrite(
         &self,
         segments: Vec<record::Segment>,
-        kept: Kept,
+        kept: RetainFilter,
         rest: u32,
     ) -> anyhow::Result<Option<Vec<record::Segment>>> {
         let (shard, keyspace, files, inputs) = (self.shard, self.keyspace, self.node.files().clone(), segments.clone());
-        let (stopping, pace) = (self.stopped.clone(), self.node.pace().clone());
+        let (stopping, throttle) = (self.stopped.clone(), self.node.throttle().clone());
         let started = Instant::now();
         let work = move || {
-            let mut worker = Worker::new(pace, rest);
+            let mut worker = ThrottledWorker::new(throttle, rest);
             merge_segments(&files, shard, keyspace, &inputs, &kept, &mut |bytes| worker.pause(bytes, &stopping))
         };
         let Some(merged) = spawn_blocking(work).await?? else { return Ok(None) };
@@ -293,7 +302,7 @@ impl Work<'_> {
     }
 }
 
-async fn sweep(node: &Arc<Node>, retired: &mut Retired) -> anyhow::Result<()> {
+async fn sweep(node: &Arc<Node>, retired: &mut RetiredFiles) -> anyhow::Result<()> {
     if retired.is_empty() {
         return Ok(());
     }

@@ -8,7 +8,7 @@ use std::{
 };
 
 use galoo_proto::ShardId;
-use galoo_storage::{segment::DamagedSegment, view::Source};
+use galoo_storage::{segment::QuarantinedSegment, view::Source};
 use tokio::sync::watch;
 use tracing::{error, info, warn};
 
@@ -28,7 +28,7 @@ pub async fn run(node: Arc<Node>, mut stopped: watch::Receiver<bool>) {
             () = tokio::time::sleep(ROUND) => {}
             _ = stopped.wait_for(|stopped| *stopped) => return,
         }
-        node.give_up_lent_states();
+        node.release_served_states();
         let damaged = node.damaged();
         for failure in &damaged {
             if told.insert((failure.keyspace, failure.segment)) {
@@ -73,13 +73,13 @@ async fn rebuild(node: &Arc<Node>, shard: ShardId) {
 
 impl Node {
     /// What is damaged in the shards that are open here. What was merged, dropped or left since it was found is forgotten.
-    pub fn damaged(&self) -> Vec<DamagedSegment> {
+    pub fn damaged(&self) -> Vec<QuarantinedSegment> {
         let mut damaged = self.files().damaged();
         if damaged.is_empty() {
             return Vec::new();
         }
         let shards = self.open_shards();
-        let is_named = |one: &DamagedSegment| {
+        let is_named = |one: &QuarantinedSegment| {
             let Ok(view) = self.stale_view(one.shard) else { return true };
             let names = |source: &Source| {
                 matches!(source, Source::Segment(segment) if segment.id == one.segment.0) && source.rows() > 0

@@ -5,7 +5,7 @@
 //! is due at an age. Where a worker waits for no age, it comes back after [`LOOK_EVERY_MAX`]. Thousands of shards that nobody uses
 //! cost next to nothing.
 //!
-//! Nor do thousands that each get a trickle: shards that are only older, or have [changed little](Change::Slight), take turns, at
+//! Nor do thousands that each get a trickle: shards that are only older, or have [changed little](Change::Minor), take turns, at
 //! [`LOOKS_PER_SECOND_MAX`].
 
 use std::{
@@ -17,7 +17,7 @@ use std::{
 use galoo_proto::ShardId;
 
 /// A shard is looked at again after its rest divided by this.
-const PART_OF_REST: u32 = 8;
+const IDLE_TIME_DIVISOR: u32 = 8;
 /// A shard is looked at so often, however long it has been at rest.
 const LOOK_EVERY_MAX: Duration = Duration::from_secs(15 * 60);
 
@@ -28,17 +28,17 @@ const LOOKS_PER_SECOND_MAX: u128 = 128;
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Change {
     /// Callers wrote a little to it, it was opened, or has another leader: that happens to thousands at once.
-    Slight,
+    Minor,
     /// There may be something to do.
-    Notable,
+    Major,
 }
 
 /// The shards of a node in the order in which they changed last.
 #[derive(Debug, Default)]
-pub struct Changes(Mutex<Known>);
+pub struct ChangeTracker(Mutex<TrackerState>);
 
 #[derive(Debug, Default)]
-struct Known {
+struct TrackerState {
     last: u64,
     /// The last change when somebody last asked.
     asked: u64,
@@ -47,21 +47,21 @@ struct Known {
     changes: HashMap<ShardId, u64>,
 }
 
-impl Changes {
-    fn lock(&self) -> MutexGuard<'_, Known> {
+impl ChangeTracker {
+    fn lock(&self) -> MutexGuard<'_, TrackerState> {
         self.0.lock().expect("nobody panics with the changes in hand")
     }
 
     /// A shard has changed notably, or somebody wants it to be looked at.
     pub fn tell(&self, shard: ShardId) {
-        self.tell_of(shard, Change::Notable);
+        self.notify_change(shard, Change::Major);
     }
 
     /// A shard has changed so.
-    pub fn tell_of(&self, shard: ShardId, change: Change) {
+    pub fn notify_change(&self, shard: ShardId, change: Change) {
         let mut known = self.lock();
         let before = known.changes.get(&shard).copied();
-        if change == Change::Slight && before.is_some_and(|before| before > known.asked) {
+        if change == Change::Minor && before.is_some_and(|before| before > known.asked) {
             // Whoever asks next learns of it anyway.
             return;
         }
@@ -69,7 +69,7 @@ impl Changes {
         let last = known.last;
         let notable = before.and_then(|before| known.shards.remove(&before)).map_or(0, |(_, notable)| notable);
         known.changes.insert(shard, last);
-        known.shards.insert(last, (shard, if change == Change::Notable { last } else { notable }));
+        known.shards.insert(last, (shard, if change == Change::Major { last } else { notable }));
     }
 
     /// A shard is not here any more.
@@ -83,7 +83,7 @@ impl Changes {
     /// The shards that changed after a change, which becomes the last one.
     pub fn since(&self, change: &mut u64) -> Vec<(ShardId, Change)> {
         let mut known = self.lock();
-        let how = |notable: u64| if notable > *change { Change::Notable } else { Change::Slight };
+        let how = |notable: u64| if notable > *change { Change::Major } else { Change::Minor };
         let shards = known.shards.range(*change + 1..).map(|(_, (shard, notable))| (*shard, how(*notable))).collect();
         known.asked = known.last;
         *change = known.last;
@@ -93,8 +93,8 @@ impl Changes {
 
 /// What one worker looks at, and when.
 #[derive(Debug)]
-pub struct Rounds {
-    changes: Arc<Changes>,
+pub struct ShardScheduler {
+    changes: Arc<ChangeTracker>,
     /// The last change that it knows of.
     known: u64,
     /// Between two looks at a shard, at least.
@@ -104,9 +104,9 @@ pub struct Rounds {
     shards: HashMap<ShardId, (Instant, Instant)>,
 }
 
-impl Rounds {
+impl ShardScheduler {
     /// Begins with all shards.
-    pub fn new(changes: Arc<Changes>, every: Duration) -> Self {
+    pub fn new(changes: Arc<ChangeTracker>, every: Duration) -> Self {
         Self { changes, known: 0, every, due: BTreeSet::new(), shards: HashMap::new() }
     }
 
@@ -119,7 +119,7 @@ impl Rounds {
                 Some((changed, at)) if *at <= now => *changed = now,
                 _ => self.put(shard, now, now),
             }
-            pressing.extend((change == Change::Notable).then_some(shard));
+            pressing.extend((change == Change::Major).then_some(shard));
         }
         let looks =
             usize::try_from((self.every.as_millis() * LOOKS_PER_SECOND_MAX).div_ceil(1_000)).unwrap_or(usize::MAX);
@@ -128,7 +128,7 @@ impl Rounds {
         let taken: Vec<_> = waiting.chain(&pressing).copied().collect();
         for shard in &taken {
             let changed = self.shards.get(shard).map_or(now, |(changed, _)| *changed);
-            let rest = (now - changed) / PART_OF_REST;
+            let rest = (now - changed) / IDLE_TIME_DIVISOR;
             self.put(*shard, changed, now + rest.clamp(self.every, LOOK_EVERY_MAX));
         }
         taken
@@ -173,7 +173,7 @@ mod tests {
 
     #[test]
     fn everybody_learns_of_every_change() {
-        let changes = Changes::default();
+        let changes = ChangeTracker::default();
         let since = |known: &mut u64| changes.since(known).into_iter().map(|(shard, _)| shard).collect::<Vec<_>>();
         let (mut quick, mut slow) = (0, 0);
         changes.tell(ONE);
@@ -194,11 +194,11 @@ mod tests {
 
     #[test]
     fn a_shard_at_rest_is_looked_at_less_and_less() {
-        let changes = Arc::new(Changes::default());
-        let mut rounds = Rounds::new(changes.clone(), EVERY);
+        let changes = Arc::new(ChangeTracker::default());
+        let mut rounds = ShardScheduler::new(changes.clone(), EVERY);
         changes.tell(ONE);
         let start = Instant::now();
-        let looks = |rounds: &mut Rounds, from: u64, to: u64| {
+        let looks = |rounds: &mut ShardScheduler, from: u64, to: u64| {
             let at = |quarter: u64| start + EVERY * u32::try_from(quarter).expect("small");
             (from..to).filter(|quarter| !rounds.take_due(at(*quarter)).is_empty()).count()
         };
@@ -213,14 +213,14 @@ mod tests {
 
     #[test]
     fn shards_with_a_trickle_take_turns_and_a_notable_change_does_not_wait() {
-        let changes = Arc::new(Changes::default());
-        let mut rounds = Rounds::new(changes.clone(), EVERY);
+        let changes = Arc::new(ChangeTracker::default());
+        let mut rounds = ShardScheduler::new(changes.clone(), EVERY);
         let (start, busy, mut seen) = (Instant::now(), ShardId(320), BTreeSet::new());
         for round in 0..10 {
             changes.tell(busy);
             // Another worker asks in between.
             changes.since(&mut 0);
-            (0..=320).for_each(|shard| changes.tell_of(ShardId(shard), Change::Slight));
+            (0..=320).for_each(|shard| changes.notify_change(ShardId(shard), Change::Minor));
             let due = rounds.take_due(start + EVERY * round);
             assert!(due.len() == 33 && due.contains(&busy), "{due:?}");
             seen.extend(due);
@@ -230,8 +230,8 @@ mod tests {
 
     #[test]
     fn what_is_settled_waits_for_a_change() {
-        let changes = Arc::new(Changes::default());
-        let mut rounds = Rounds::new(changes.clone(), EVERY);
+        let changes = Arc::new(ChangeTracker::default());
+        let mut rounds = ShardScheduler::new(changes.clone(), EVERY);
         changes.tell(ONE);
         let now = Instant::now();
         assert_eq!(rounds.take_due(now), [ONE]);
@@ -245,8 +245,8 @@ mod tests {
 
     #[test]
     fn what_is_left_to_do_is_due_in_the_next_round() {
-        let changes = Arc::new(Changes::default());
-        let mut rounds = Rounds::new(changes.clone(), EVERY);
+        let changes = Arc::new(ChangeTracker::default());
+        let mut rounds = ShardScheduler::new(changes.clone(), EVERY);
         [ONE, TWO].into_iter().for_each(|shard| changes.tell(shard));
         let now = Instant::now();
         assert_eq!(rounds.take_due(now), [ONE, TWO]);

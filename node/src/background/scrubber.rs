@@ -11,11 +11,11 @@ use std::{
 };
 
 use galoo_proto::{Keyspace, ShardId};
-use galoo_storage::{Error, segment::Step, view::Source};
+use galoo_storage::{Error, scan::Step, view::Source};
 use tokio::{sync::watch, task::spawn_blocking};
 use tracing::{debug, error, warn};
 
-use super::throttle::Worker;
+use super::throttle::ThrottledWorker;
 use crate::Node;
 
 /// Between the beginnings of two passes.
@@ -42,7 +42,7 @@ pub async fn run(node: Arc<Node>, mut stopped: watch::Receiver<bool>) {
         }
         let began = Instant::now();
         let (node, stopping) = (node.clone(), stopped.clone());
-        let reader = Worker::new(node.pace().clone(), REST).with_rate(rate);
+        let reader = ThrottledWorker::new(node.throttle().clone(), REST).with_rate(rate);
         let pass = spawn_blocking(move || pass(&node, reader, &stopping)).await;
         match pass {
             Ok(bytes) => debug!(bytes, took = ?began.elapsed(), "scrubbed everything that is stored"),
@@ -53,7 +53,7 @@ pub async fn run(node: Arc<Node>, mut stopped: watch::Receiver<bool>) {
 }
 
 /// Reads all segments, the log and the engine once; returns the bytes.
-fn pass(node: &Arc<Node>, mut reader: Worker, stopping: &watch::Receiver<bool>) -> u64 {
+fn pass(node: &Arc<Node>, mut reader: ThrottledWorker, stopping: &watch::Receiver<bool>) -> u64 {
     let mut total = 0;
     let mut take = |bytes: usize| {
         total += bytes as u64;
@@ -66,7 +66,7 @@ fn pass(node: &Arc<Node>, mut reader: Worker, stopping: &watch::Receiver<bool>) 
         }
     }
     let scrubbed = node.log().scrub(&mut |bytes| match take(bytes) {
-        Step::On => ControlFlow::Continue(()),
+        Step::Continue => ControlFlow::Continue(()),
         Step::Cancel => ControlFlow::Break(()),
     });
     match scrubbed {
@@ -82,7 +82,7 @@ fn pass(node: &Arc<Node>, mut reader: Worker, stopping: &watch::Receiver<bool>) 
         Ok(_) => {}
         Err(failure @ Error::CorruptEngine(_)) => {
             metrics::counter!("galoo_damage_found_total").increment(1);
-            node.found_engine_damage(&failure);
+            node.report_engine_corruption(&failure);
         }
         Err(failure) => warn!(%failure, "the engine could not be scrubbed"),
     }

@@ -1,11 +1,11 @@
 //! How work that nobody waits for gives way to callers.
 //!
-//! Whoever builds, merges, rewrites or scrubs is a [`Worker`], and owes for what it did, in two ways:
+//! Whoever builds, merges, rewrites or scrubs is a [`ThrottledWorker`], and owes for what it did, in two ways:
 //!
 //! - **Time.** While callers write it rests for so many times as long as it worked: on a machine whose cores share their
 //!   caches and units, a thread that only uses what is left slows the others down too.
 //! - **Bytes.** All workers of a node together move so many a second at most. It is less while callers' writes take longer than
-//!   they do when it is quiet ([`Rate`]), and never less than [`BYTES_PER_SECOND_MIN`], so that the work gets done.
+//!   they do when it is quiet ([`AdaptiveRate`]), and never less than [`BYTES_PER_SECOND_MIN`], so that the work gets done.
 //!
 //! What cannot wait is counted and does not rest. RocksDB's own flushes and compactions are not paced: its limiter takes both
 //! from one rate, and a flush that waits for a compaction ends in writes that are refused.
@@ -21,7 +21,7 @@ use std::{
     time::{Duration, Instant},
 };
 
-use galoo_storage::{segment::Step, view::Asked};
+use galoo_storage::{scan::Step, view::CancelCheck};
 use tokio::sync::watch;
 
 use self::latencies::Latencies;
@@ -30,11 +30,11 @@ use crate::Node;
 /// What all workers may always move.
 pub const BYTES_PER_SECOND_MIN: u64 = 8 << 20;
 /// What was moved is paid for after so long at the latest: what did not rest for it keeps the others waiting no longer.
-const OWED_MAX: Duration = Duration::from_secs(10);
+const DEBT_MAX: Duration = Duration::from_secs(10);
 /// Between two looks at how long writes took.
 const ROUND: Duration = Duration::from_secs(1);
 /// The longest nap: it is looked again whether callers write, and whether the node stops.
-const NAP_MAX: Duration = Duration::from_millis(250);
+const SLEEP_MAX: Duration = Duration::from_millis(250);
 
 /// Of a hundred writes 99 take at most so long when it is quiet, whatever they took before: a write waits for the sync that is
 /// under way and for its own, and there are disks that take 4 ms for one at some moments and 0.1 ms at others.
@@ -47,14 +47,14 @@ const STEPS: u64 = 16;
 /// Bytes a second that all workers may move, by how callers fare: it is halved when they are held up, and comes back step by
 /// step.
 #[derive(Debug)]
-struct Rate {
+struct AdaptiveRate {
     now: u64,
     most: u64,
     /// What 99 of 100 writes took at most when it was quiet, if any came.
     quiet: Option<Duration>,
 }
 
-impl Rate {
+impl AdaptiveRate {
     fn new(most: u64) -> Self {
         Self { now: most, most, quiet: None }
     }
@@ -79,7 +79,7 @@ impl Rate {
 }
 
 /// What workers and callers of a node know of each other.
-pub struct Pace {
+pub struct Throttle {
     /// Callers write.
     is_busy: AtomicBool,
     writes: Latencies,
@@ -89,7 +89,7 @@ pub struct Pace {
     paid_at: Mutex<Instant>,
 }
 
-impl Pace {
+impl Throttle {
     /// Lets all workers move so many bytes a second at most.
     pub fn new(bytes_per_second_max: u64) -> Self {
         Self {
@@ -116,7 +116,7 @@ impl Pace {
         let mut paid_at = self.paid_at.lock().unwrap_or_else(PoisonError::into_inner);
         let takes = time_for(bytes, self.bytes_per_second.load(Ordering::Relaxed));
         // What others owe stays, also if it is more than a piece that was begun long ago can add to.
-        let latest = paid_at.max(since + OWED_MAX);
+        let latest = paid_at.max(since + DEBT_MAX);
         *paid_at = (paid_at.max(since) + takes).min(latest);
         *paid_at
     }
@@ -127,23 +127,23 @@ fn time_for(bytes: u64, bytes_per_second: u64) -> Duration {
 }
 
 /// Lets work on a view go on until the node stops.
-pub fn until(stopped: &watch::Receiver<bool>) -> Asked {
+pub fn until(stopped: &watch::Receiver<bool>) -> CancelCheck {
     let stopped = stopped.clone();
-    Arc::new(move || if *stopped.borrow() { Step::Cancel } else { Step::On })
+    Arc::new(move || if *stopped.borrow() { Step::Cancel } else { Step::Continue })
 }
 
 /// Follows how long writes take, until `stopped` resolves.
 pub async fn run(node: Arc<Node>, mut stopped: watch::Receiver<bool>) {
-    let pace = node.pace();
-    let mut rate = Rate::new(pace.bytes_per_second_max);
+    let throttle = node.throttle();
+    let mut rate = AdaptiveRate::new(throttle.bytes_per_second_max);
     loop {
         tokio::select! {
             () = tokio::time::sleep(ROUND) => {}
             _ = stopped.wait_for(|stopped| *stopped) => return,
         }
-        let p99 = pace.writes.take_p99();
+        let p99 = throttle.writes.take_p99();
         let bytes_per_second = rate.next(p99);
-        pace.bytes_per_second.store(bytes_per_second, Ordering::Relaxed);
+        throttle.bytes_per_second.store(bytes_per_second, Ordering::Relaxed);
         node.query_limit.update(p99);
         metrics::gauge!("galoo_query_cpu_limit_percent").set(node.query_limit.percent());
         metrics::gauge!("galoo_write_p99_seconds").set(p99.unwrap_or_default().as_secs_f64());
@@ -152,23 +152,23 @@ pub async fn run(node: Arc<Node>, mut stopped: watch::Receiver<bool>) {
 }
 
 /// One kind of work, and what it owes.
-pub struct Worker {
-    pace: Arc<Pace>,
+pub struct ThrottledWorker {
+    throttle: Arc<Throttle>,
     /// While callers write, it rests for so many times as long as it worked.
     rest: u32,
     /// Bytes a second that it moves at most by itself.
     bytes_per_second_max: u64,
     /// When the piece that is under way was begun.
     began: Instant,
-    rests_until: Instant,
+    paused_until: Instant,
     paid_at: Instant,
 }
 
-impl Worker {
+impl ThrottledWorker {
     /// Begins, and owes nothing.
-    pub fn new(pace: Arc<Pace>, rest: u32) -> Self {
+    pub fn new(throttle: Arc<Throttle>, rest: u32) -> Self {
         let now = Instant::now();
-        Self { pace, rest, bytes_per_second_max: u64::MAX, began: now, rests_until: now, paid_at: now }
+        Self { throttle, rest, bytes_per_second_max: u64::MAX, began: now, paused_until: now, paid_at: now }
     }
 
     /// Moves so many bytes a second at most, also when all others rest.
@@ -188,15 +188,15 @@ impl Worker {
     }
 
     fn count(&mut self, bytes: u64, now: Instant) {
-        self.rests_until = now + (now - self.began) * self.rest;
+        self.paused_until = now + (now - self.began) * self.rest;
         let own = self.paid_at.max(self.began) + time_for(bytes, self.bytes_per_second_max);
-        self.paid_at = own.max(self.pace.pay(bytes, self.began));
+        self.paid_at = own.max(self.throttle.pay(bytes, self.began));
     }
 
     /// Returns how long it rests from `now` on.
     fn owes(&self, now: Instant) -> Duration {
-        let is_busy = self.pace.is_busy.load(Ordering::Relaxed);
-        let until = if is_busy { self.rests_until.max(self.paid_at) } else { self.paid_at };
+        let is_busy = self.throttle.is_busy.load(Ordering::Relaxed);
+        let until = if is_busy { self.paused_until.max(self.paid_at) } else { self.paid_at };
         until.saturating_duration_since(now)
     }
 
@@ -213,9 +213,9 @@ impl Worker {
             let left = self.owes(Instant::now());
             if left.is_zero() {
                 self.begin();
-                return Step::On;
+                return Step::Continue;
             }
-            thread::sleep(left.min(NAP_MAX));
+            thread::sleep(left.min(SLEEP_MAX));
         }
         Step::Cancel
     }
@@ -229,7 +229,7 @@ mod tests {
 
     #[test]
     fn the_rate_gives_way_to_callers_who_are_held_up_and_comes_back() {
-        let mut rate = Rate::new(128 * MIB);
+        let mut rate = AdaptiveRate::new(128 * MIB);
         for (p99_ms, expected_mib, why) in [
             (None, 128, "nobody writes"),
             (Some(1), 128, "quiet"),
@@ -250,7 +250,7 @@ mod tests {
     /// Where writes are slow by themselves, workers do not crawl for ever.
     #[test]
     fn what_is_slow_without_workers_is_usual() {
-        let mut rate = Rate::new(128 * MIB);
+        let mut rate = AdaptiveRate::new(128 * MIB);
         let (quick, slow) = (Some(Duration::from_millis(1)), Some(Duration::from_millis(100)));
         rate.next(quick);
         let rates: Vec<_> = (0..60).map(|_| rate.next(slow)).collect();
@@ -262,22 +262,22 @@ mod tests {
 
     #[test]
     fn a_worker_rests_by_time_while_callers_write_and_by_bytes_always() {
-        let pace = Arc::new(Pace::new(100 * MIB));
-        let mut worker = Worker::new(pace.clone(), 50);
+        let throttle = Arc::new(Throttle::new(100 * MIB));
+        let mut worker = ThrottledWorker::new(throttle.clone(), 50);
         let start = worker.began;
         let at = |ms| start + Duration::from_millis(ms);
-        let owes = |worker: &Worker, ms| worker.owes(at(ms)).as_millis();
+        let owes = |worker: &ThrottledWorker, ms| worker.owes(at(ms)).as_millis();
         // 20 ms of work that moved what may be moved in 10.
         worker.count(MIB, at(20));
         assert_eq!((owes(&worker, 20), owes(&worker, 1_019), owes(&worker, 1_020)), (1_000, 1, 0));
-        pace.set_busy(false);
+        throttle.set_busy(false);
         assert_eq!(owes(&worker, 20), 0);
         // What may be moved in a second.
         worker.began = at(2_000);
         worker.count(100 * MIB, at(2_020));
         assert_eq!((owes(&worker, 2_020), owes(&worker, 3_000)), (980, 0));
         // All share it.
-        let mut other = Worker::new(pace, 0);
+        let mut other = ThrottledWorker::new(throttle, 0);
         other.began = at(2_000);
         other.count(50 * MIB, at(2_020));
         assert_eq!(owes(&other, 2_020), 1_480);
@@ -289,8 +289,8 @@ mod tests {
 
     #[test]
     fn a_worker_with_a_rate_of_its_own_keeps_to_it() {
-        let pace = Arc::new(Pace::new(u64::MAX));
-        let mut worker = Worker::new(pace, 0).with_rate(MIB);
+        let throttle = Arc::new(Throttle::new(u64::MAX));
+        let mut worker = ThrottledWorker::new(throttle, 0).with_rate(MIB);
         let start = worker.began;
         worker.count(MIB / 2, start + Duration::from_millis(1));
         worker.count(MIB / 2, start + Duration::from_millis(1));
@@ -300,8 +300,8 @@ mod tests {
     #[test]
     fn a_worker_that_owes_ends_when_the_node_stops() {
         let (stop, stopping) = watch::channel(false);
-        let mut worker = Worker::new(Arc::new(Pace::new(MIB)), 0);
-        assert_eq!(worker.pause(0, &stopping), Step::On);
+        let mut worker = ThrottledWorker::new(Arc::new(Throttle::new(MIB)), 0);
+        assert_eq!(worker.pause(0, &stopping), Step::Continue);
         stop.send_replace(true);
         assert_eq!(worker.pause(usize::MAX, &stopping), Step::Cancel);
     }

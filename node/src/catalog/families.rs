@@ -24,7 +24,7 @@ impl Node {
         let define = DefineFamily { game: game.to_owned(), family: Some(family) };
         let outcome = self.propose_meta(meta_command::Body::DefineFamily(define)).await?;
         let family = declared(game, &name, outcome)?;
-        self.tell_shards(game, &command::command::Body::DefineFamily(family.clone())).await?;
+        self.propagate_to_shards(game, &command::command::Body::DefineFamily(family.clone())).await?;
         Ok(family)
     }
 
@@ -33,7 +33,7 @@ impl Node {
         let drop = DropFamily { game: game.to_owned(), name: name.to_owned() };
         let outcome = self.propose_meta(meta_command::Body::DropFamily(drop)).await?;
         let gone = declared(game, name, outcome)?;
-        self.tell_shards(game, &command::command::Body::DropFamily(dropped(&gone))).await
+        self.propagate_to_shards(game, &command::command::Body::DropFamily(dropped(&gone))).await
     }
 
     /// A game's declared families, by name.

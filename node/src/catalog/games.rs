@@ -24,7 +24,7 @@ const DEFAULT_REPLICAS: u32 = 3;
 /// Groups of a game that is made without a number of them, at most: more shards share groups.
 const DEFAULT_GROUPS_MAX: u32 = 64;
 /// Leaders of a new game's shards that are asked at once whether they are there.
-const ASKED_MAX: usize = 64;
+const CONCURRENT_PROBES_MAX: usize = 64;
 
 impl Node {
     /// Makes a game; returns when its shards can be written.
@@ -70,7 +70,7 @@ impl Node {
         window_ms.map_or(Ok(()), validate::event_id_window)?;
         let game = game(&name, self.propose_meta(Body::AlterGame(alter)).await?)?;
         if let Some(window_ms) = window_ms {
-            self.tell_shards(&name, &command::Body::SetEventIdWindow(SetEventIdWindow { window_ms })).await?;
+            self.propagate_to_shards(&name, &command::Body::SetEventIdWindow(SetEventIdWindow { window_ms })).await?;
         }
         Ok(game)
     }
@@ -130,7 +130,10 @@ impl Node {
         // A leader that answers for a read has committed an entry of its own term: it takes writes.
         let groups: BTreeSet<_> = game.shards.iter().map(|(shard, _)| self.group(shard)).collect();
         let led = groups.into_iter().map(|group| self.read_index(ShardId(group.0)));
-        futures::stream::iter(led).buffer_unordered(ASKED_MAX).try_for_each(|_| std::future::ready(Ok(()))).await
+        futures::stream::iter(led)
+            .buffer_unordered(CONCURRENT_PROBES_MAX)
+            .try_for_each(|_| std::future::ready(Ok(())))
+            .await
     }
 }
 

@@ -44,7 +44,7 @@ impl Node {
             }
             _ => return Err(NodeError::OutcomeUnknown { shard: ShardId(META_GROUP) }),
         };
-        self.tell_shards(game, &Body::DeclareProperties(declared)).await
+        self.propagate_to_shards(game, &Body::DeclareProperties(declared)).await
     }
 
     /// What a shard must still be told of its game's declarations. Of a game without any nothing is read.
@@ -57,7 +57,7 @@ impl Node {
     /// The properties of a game's events, counted over one cut of its shards.
     pub async fn properties(&self, game: &str) -> Result<ListPropertiesResponse, NodeError> {
         let views = self.game_views(game).await?;
-        self.survey(views, count).await
+        self.full_scan(views, count).await
     }
 }
 

@@ -20,13 +20,13 @@ use galoo_proto::{
     },
     rollup::Rollup,
 };
-
 use galoo_storage::{
     rollup::{
-        Definition, mark, other,
-        read::{Parts, Slice},
-        succession::Succession,
-        verify::verify,
+        Definition,
+        aggregate::overflow,
+        definition::versions::RollupVersions,
+        maintain::watermark,
+        read::{Parts, Slice, verify::verify},
     },
     view::View,
 };
@@ -52,7 +52,7 @@ impl Node {
         let create = CreateRollup { game: game.to_owned(), rollup: Some(rollup) };
         let outcome = self.propose_meta(meta_command::Body::CreateRollup(create)).await?;
         let rollup = self.rollup_record(game, &name, outcome)?.rollup.unwrap_or_default();
-        self.tell_shards(game, &command::command::Body::DefineRollup(rollup)).await
+        self.propagate_to_shards(game, &command::command::Body::DefineRollup(rollup)).await
     }
 
     /// Drops a rollup with its cells, and those whose place it took.
@@ -64,7 +64,7 @@ impl Node {
         let earlier = meta.rollups(known).filter(|one| one.name == name && one.id != newest).map(|one| one.id);
         // The newest goes last: without it the one before would be shown again.
         for id in earlier.chain([newest]) {
-            self.tell_shards(game, &command::command::Body::DropRollup(command::DropRollup { id })).await?;
+            self.propagate_to_shards(game, &command::command::Body::DropRollup(command::DropRollup { id })).await?;
         }
         Ok(())
     }
@@ -81,7 +81,7 @@ impl Node {
         let views = self.game_views(game).await?;
         let endings = spawn_blocking(move || -> galoo_storage::Result<_> {
             let mut endings = Vec::new();
-            for rollup in Succession::all(&views)? {
+            for rollup in RollupVersions::all(&views)? {
                 let ended = rollup.endings(&views)?.into_iter();
                 endings.extend(ended.map(|(id, ends_ms)| (rollup.newest.name.clone(), id, ends_ms)));
             }
@@ -95,7 +95,7 @@ impl Node {
                 Some(_) => command::command::Body::DefineRollup(record),
                 None => command::command::Body::DropRollup(command::DropRollup { id: id.0 }),
             };
-            self.tell_shards(game, &told).await?;
+            self.propagate_to_shards(game, &told).await?;
         }
         Ok(())
     }
@@ -115,18 +115,22 @@ impl Node {
     }
 
     /// Tells every shard of a game of a rollup or family that is new or gone.
-    pub(crate) async fn tell_shards(
+    pub(crate) async fn propagate_to_shards(
         self: &Arc<Self>,
         game: &str,
         body: &command::command::Body,
     ) -> Result<(), NodeError> {
         let shards: Vec<ShardId> = self.game(game).await?.shards.iter().map(|(shard, _)| shard).collect();
-        try_join_all(shards.into_iter().map(|shard| self.tell_shard(shard, body.clone()))).await?;
+        try_join_all(shards.into_iter().map(|shard| self.propagate_to_shard(shard, body.clone()))).await?;
         Ok(())
     }
 
     /// Tells one shard of what its game declares, or does no more; once more does no harm.
-    pub async fn tell_shard(self: &Arc<Self>, shard: ShardId, body: command::command::Body) -> Result<(), NodeError> {
+    pub async fn propagate_to_shard(
+        self: &Arc<Self>,
+        shard: ShardId,
+        body: command::command::Body,
+    ) -> Result<(), NodeError> {
         let outcome = self.propose(shard, body).await?;
         match &outcome.result {
             Some(
@@ -156,7 +160,7 @@ impl Node {
                     let tables: Vec<_> =
                         rollups.filter(|rollup| rollup.name == name).flat_map(Rollup::tables).collect();
                     let unknown = || NodeError::Refused(format!("rollup {name:?} is read by a view"));
-                    self.still_read(game, &tables).unwrap_or_else(unknown)
+                    self.dependent_view(game, &tables).unwrap_or_else(unknown)
                 }
                 _ => NodeError::Refused(format!(
                     "rollups: game {game:?} has {}; the limit is {}",
@@ -178,10 +182,10 @@ impl Node {
     /// Compares a rollup's table with what the events give, over one cut of the game's shards.
     pub async fn verify_rollup(&self, request: &VerifyRollupRequest) -> Result<VerifyRollupResponse, NodeError> {
         let views = self.game_views(&request.game).await?;
-        let (Succession { newest: definition, .. }, tier) = tier_of(&views, &request.table)?;
+        let (RollupVersions { newest: definition, .. }, tier) = tier_of(&views, &request.table)?;
         let buckets_ms = request.from_ms.unwrap_or(i64::MIN)..request.to_ms.unwrap_or(i64::MAX);
         let slice = Slice { definition: definition.clone(), tier, buckets_ms, parts: Parts::ALL };
-        let verified = self.survey(views, move |views| verify(views, &slice)).await?;
+        let verified = self.full_scan(views, move |views| verify(views, &slice)).await?;
         let (buckets, different) = (verified.buckets, verified.different);
         let meta = self.meta.borrow().clone();
         let mut known = self.lock_verified();
@@ -224,8 +228,8 @@ impl Node {
 /// The rollup that has a table, and which of its tiers that is.
 ///
 /// The shards know of a rollup once it is made; this node may hear of it later.
-pub fn tier_of(shards: &[View], table: &str) -> Result<(Succession, usize), NodeError> {
-    Succession::of_table(shards, table)?.ok_or_else(|| NodeError::UnknownRollup(table.to_owned()))
+pub fn tier_of(shards: &[View], table: &str) -> Result<(RollupVersions, usize), NodeError> {
+    RollupVersions::of_table(shards, table)?.ok_or_else(|| NodeError::UnknownRollup(table.to_owned()))
 }
 
 /// How far the cells of a rollup are in some shards.
@@ -240,13 +244,13 @@ pub fn rollup_status(rollup: &Rollup, views: &[View]) -> galoo_storage::Result<R
     };
     for view in views {
         status.events += view.state().last_seq;
-        let mark = mark::of(view, definition.id)?;
+        let mark = watermark::of(view, definition.id)?;
         status.covered += mark.seq;
         status.late += mark.late;
         // All shards are that far.
         status.last_bucket_ms = status.last_bucket_ms.into_iter().chain(mark.last_bucket_ms).min();
         if let Some(other) = &mut status.other {
-            *other += other::count(view, &definition)?;
+            *other += overflow::count(view, &definition)?;
         }
     }
     Ok(status)

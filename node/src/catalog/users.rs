@@ -42,11 +42,11 @@ impl Node {
     pub fn login(&self, name: &str) -> Login {
         let meta = self.meta.borrow();
         if meta.users().len() == 0 {
-            return Login::Anybody;
+            return Login::Trust;
         }
         match meta.user(name).and_then(|user| user.verifier.parse().ok()) {
             Some(verifier) => Login::Password(verifier),
-            None => Login::Nobody(Verifier::of_nobody(name, &self.identity.cluster_id)),
+            None => Login::Reject(Verifier::mock_for_unknown_user(name, &self.identity.cluster_id)),
         }
     }
 

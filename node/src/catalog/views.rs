@@ -46,10 +46,10 @@ impl Node {
     }
 
     /// Says which other view keeps some tables from being dropped.
-    pub fn still_read(&self, game: &str, tables: &[String]) -> Option<NodeError> {
+    pub fn dependent_view(&self, game: &str, tables: &[String]) -> Option<NodeError> {
         let meta = self.meta.borrow();
         let (name, by) = meta.reader_of(GameId(meta.game(game)?.id), tables)?;
-        Some(NodeError::StillRead { name: name.to_owned(), by: by.to_owned() })
+        Some(NodeError::HasDependents { name: name.to_owned(), by: by.to_owned() })
     }
 
     async fn views_changed(&self, game: &str, names: &[String], outcome: MetaOutcome) -> Result<(), NodeError> {
@@ -70,7 +70,7 @@ impl Node {
             }
             Reason::TableIsRead => {
                 let unknown = || NodeError::Refused(format!("{listed:?} is read by a view"));
-                self.still_read(game, names).unwrap_or_else(unknown)
+                self.dependent_view(game, names).unwrap_or_else(unknown)
             }
             Reason::ViewInvalid => NodeError::Refused(format!(
                 "view {listed:?}: what it reads is gone, or a view would be made of more than {limit} views, as one is that reads itself"

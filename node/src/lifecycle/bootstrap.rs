@@ -20,7 +20,7 @@ use galoo_proto::{
 use tonic::Code;
 use tracing::{info, warn};
 
-use super::{Door, JoinFailure, data_dir::Identity, new_cluster_id};
+use super::{JoinFailure, NodeHandle, data_dir::Identity, new_cluster_id};
 use crate::transport;
 
 /// A node that says nothing for so long is not there.
@@ -28,7 +28,7 @@ pub(super) const ANSWER_TIMEOUT: Duration = Duration::from_secs(5);
 
 /// Why a cluster was not formed.
 #[derive(Debug, thiserror::Error)]
-pub enum FormError {
+pub enum BootstrapError {
     /// A node was first started alone.
     #[error("this node's data folder was made without --join: it is cluster {0} by itself")]
     Alone(String),
@@ -42,7 +42,7 @@ pub enum FormError {
     },
     /// No address leads to this node.
     #[error("--join names {0}, and none of them leads to this node")]
-    NotAmong(String),
+    NotListed(String),
     /// A node belongs to another cluster than the rest.
     #[error("{addr} belongs to cluster {found}, {other} to cluster {expected}")]
     OtherCluster {
@@ -67,7 +67,7 @@ pub enum FormError {
     },
     /// A node has another number than its place in the list.
     #[error("{addr} is {found} of its cluster, and not {expected}")]
-    OtherNumber {
+    OtherNodeId {
         /// Its address.
         addr: String,
         /// Its number.
@@ -101,8 +101,8 @@ pub enum FormError {
 }
 
 /// Asks who is behind an address.
-pub(super) async fn identify(addr: &str) -> Result<IdentifyResponse, FormError> {
-    let unreachable = |reason: String| FormError::Unreachable { addr: addr.to_owned(), reason };
+pub(super) async fn identify(addr: &str) -> Result<IdentifyResponse, BootstrapError> {
+    let unreachable = |reason: String| BootstrapError::Unreachable { addr: addr.to_owned(), reason };
     let asked = async {
         let channel = transport::connect(addr).await?;
         let answer = PeerClient::new(channel).identify(IdentifyRequest {}).await;
@@ -115,7 +115,7 @@ pub(super) async fn identify(addr: &str) -> Result<IdentifyResponse, FormError> 
 /// Who is behind each address, checked against each other.
 ///
 /// Returns the cluster that some of them belong to already.
-fn cluster_of(addrs: &[String], who: &[IdentifyResponse]) -> Result<Option<String>, FormError> {
+fn cluster_of(addrs: &[String], who: &[IdentifyResponse]) -> Result<Option<String>, BootstrapError> {
     let mut known: Option<(&str, &str)> = None;
     for (place, (addr, node)) in addrs.iter().zip(who).enumerate() {
         let formed = !node.cluster_id.is_empty();
@@ -124,7 +124,7 @@ fn cluster_of(addrs: &[String], who: &[IdentifyResponse]) -> Result<Option<Strin
             None => known = Some((addr, &node.cluster_id)),
             Some((_, cluster)) if cluster == node.cluster_id => {}
             Some((other, expected)) => {
-                return Err(FormError::OtherCluster {
+                return Err(BootstrapError::OtherCluster {
                     addr: addr.clone(),
                     found: node.cluster_id.clone(),
                     other: other.to_owned(),
@@ -137,17 +137,17 @@ fn cluster_of(addrs: &[String], who: &[IdentifyResponse]) -> Result<Option<Strin
                 true => format!("(none: it is cluster {} by itself)", node.cluster_id),
                 false => node.addrs.join(","),
             };
-            return Err(FormError::OtherNodes { addr: addr.clone(), found, expected: addrs.join(",") });
+            return Err(BootstrapError::OtherNodes { addr: addr.clone(), found, expected: addrs.join(",") });
         }
         let expected = NodeId(place as u64 + 1);
         if formed && node.node_id != expected.0 {
-            return Err(FormError::OtherNumber { addr: addr.clone(), found: NodeId(node.node_id), expected });
+            return Err(BootstrapError::OtherNodeId { addr: addr.clone(), found: NodeId(node.node_id), expected });
         }
     }
     let lost = who.iter().position(|node| node.cluster_id.is_empty());
     if let (Some((_, cluster)), Some(place), true) = (known, lost, who.iter().any(|node| node.begun)) {
         let (addr, node) = (addrs[place].clone(), NodeId(place as u64 + 1));
-        return Err(FormError::LostData { addr, node, cluster: cluster.to_owned() });
+        return Err(BootstrapError::LostData { addr, node, cluster: cluster.to_owned() });
     }
     Ok(known.map(|(_, cluster)| cluster.to_owned()))
 }
@@ -155,23 +155,23 @@ fn cluster_of(addrs: &[String], who: &[IdentifyResponse]) -> Result<Option<Strin
 /// How often forming begins anew when another node that was asked at the same time was quicker.
 const ATTEMPTS_MAX: u32 = 3;
 
-impl Door {
+impl NodeHandle {
     /// Makes a cluster of this node and those that it was started to join, or finishes making it.
-    pub async fn init_cluster(&self) -> Result<InitClusterResponse, FormError> {
+    pub async fn init_cluster(&self) -> Result<InitClusterResponse, BootstrapError> {
         let _one = self.initiating.lock().await;
         for _ in 1..ATTEMPTS_MAX {
             match self.form_cluster().await {
                 // The first node belongs to whoever was quicker: that cluster is found now.
-                Err(FormError::Refused { addr, reason }) => info!(addr, reason, "forming the cluster begins anew"),
+                Err(BootstrapError::Refused { addr, reason }) => info!(addr, reason, "forming the cluster begins anew"),
                 done => return done,
             }
         }
         self.form_cluster().await
     }
 
-    async fn form_cluster(&self) -> Result<InitClusterResponse, FormError> {
+    async fn form_cluster(&self) -> Result<InitClusterResponse, BootstrapError> {
         let addrs = match self.identity() {
-            Some(identity) if identity.addrs.is_empty() => return Err(FormError::Alone(identity.cluster_id)),
+            Some(identity) if identity.addrs.is_empty() => return Err(BootstrapError::Alone(identity.cluster_id)),
             // The others have joined; one that does not know that the cluster has begun hears it from this node.
             Some(identity) if identity.has_begun() => return Ok(self.formed_already(identity)),
             Some(identity) => identity.addrs,
@@ -179,7 +179,7 @@ impl Door {
         };
         let who = try_join_all(addrs.iter().map(|addr| identify(addr))).await?;
         if !who.iter().any(|node| node.instance == self.instance) {
-            return Err(FormError::NotAmong(addrs.join(",")));
+            return Err(BootstrapError::NotListed(addrs.join(",")));
         }
         let cluster_id = cluster_of(&addrs, &who)?.unwrap_or_else(new_cluster_id);
         for begin in [false, true] {
@@ -201,7 +201,7 @@ impl Door {
         InitClusterResponse { cluster_id: identity.cluster_id, nodes, formed: false }
     }
 
-    async fn make_member(&self, addr: &str, request: JoinRequest) -> Result<(), FormError> {
+    async fn make_member(&self, addr: &str, request: JoinRequest) -> Result<(), BootstrapError> {
         let addr = addr.to_owned();
         let asked = async {
             let channel = transport::connect(&addr).await.map_err(tonic::Status::unavailable)?;
@@ -210,39 +210,39 @@ impl Door {
         match tokio::time::timeout(ANSWER_TIMEOUT, asked).await {
             Ok(Ok(_)) => Ok(()),
             Ok(Err(status)) if status.code() == Code::FailedPrecondition => {
-                Err(FormError::Refused { addr, reason: status.message().to_owned() })
+                Err(BootstrapError::Refused { addr, reason: status.message().to_owned() })
             }
-            Ok(Err(status)) => Err(FormError::Unreachable { addr, reason: status.message().to_owned() }),
-            Err(_) => Err(FormError::Unreachable { addr, reason: format!("nothing within {ANSWER_TIMEOUT:?}") }),
+            Ok(Err(status)) => Err(BootstrapError::Unreachable { addr, reason: status.message().to_owned() }),
+            Err(_) => Err(BootstrapError::Unreachable { addr, reason: format!("nothing within {ANSWER_TIMEOUT:?}") }),
         }
     }
 
     /// Becomes the member of a cluster that the asking node makes, or begins to be one; a repetition changes nothing.
-    pub async fn join(&self, request: JoinRequest) -> Result<(), FormError> {
+    pub async fn join(&self, request: JoinRequest) -> Result<(), BootstrapError> {
         let me = usize::try_from(request.node_id).ok().and_then(|id| request.addrs.get(id.checked_sub(1)?));
-        let Some(addr) = me.cloned() else { return Err(FormError::NotAmong(request.addrs.join(","))) };
+        let Some(addr) = me.cloned() else { return Err(BootstrapError::NotListed(request.addrs.join(","))) };
         let node = NodeId(request.node_id);
         {
             let _one = self.joining.lock().await;
             match self.identity() {
                 Some(known) if known.cluster_id != request.cluster_id => {
                     let (found, expected) = (known.cluster_id, request.cluster_id);
-                    return Err(FormError::OtherCluster { addr, found, other: "the asker".into(), expected });
+                    return Err(BootstrapError::OtherCluster { addr, found, other: "the asker".into(), expected });
                 }
                 Some(known) if known.node() != node => {
-                    return Err(FormError::OtherNumber { addr, found: known.node(), expected: node });
+                    return Err(BootstrapError::OtherNodeId { addr, found: known.node(), expected: node });
                 }
                 Some(known) if known.addrs != request.addrs => {
                     let (found, expected) = (known.addrs.join(","), request.addrs.join(","));
-                    return Err(FormError::OtherNodes { addr, found, expected });
+                    return Err(BootstrapError::OtherNodes { addr, found, expected });
                 }
                 // What it was started for is its operator's word.
                 None if self.config.join != request.addrs => {
                     let (found, expected) = (self.config.join.join(","), request.addrs.join(","));
-                    return Err(FormError::OtherNodes { addr, found, expected });
+                    return Err(BootstrapError::OtherNodes { addr, found, expected });
                 }
                 None if request.begin => {
-                    return Err(FormError::LostData { addr, node, cluster: request.cluster_id });
+                    return Err(BootstrapError::LostData { addr, node, cluster: request.cluster_id });
                 }
                 None => {
                     self.write_first_records(&request.addrs)?;
@@ -255,7 +255,7 @@ impl Door {
     }
 
     /// Starts to take part in the cluster: all its members have joined.
-    pub(super) async fn begin(&self) -> Result<(), FormError> {
+    pub(super) async fn begin(&self) -> Result<(), BootstrapError> {
         let _one = self.joining.lock().await;
         match self.identity() {
             Some(identity) if !identity.has_begun() => Ok(self.write_identity(identity.begun())?),
@@ -269,7 +269,7 @@ impl Door {
     ///
     /// # Errors
     /// A node of one cluster does not start among the nodes of another.
-    pub async fn find_peers(&self) -> Result<Vec<(NodeId, String)>, FormError> {
+    pub async fn find_peers(&self) -> Result<Vec<(NodeId, String)>, BootstrapError> {
         let Some(identity) = self.identity() else { return Ok(Vec::new()) };
         if identity.addrs.is_empty() && !self.config.join.is_empty() {
             warn!(cluster = identity.cluster_id, "the data folder was made without --join: the node stays by itself");
@@ -282,7 +282,7 @@ impl Door {
                 Ok(who) if !who.cluster_id.is_empty() => {
                     let other = format!("data folder {}", self.config.data_dir.display());
                     let (found, expected) = (who.cluster_id, identity.cluster_id);
-                    return Err(FormError::OtherCluster { addr: addr.clone(), found, other, expected });
+                    return Err(BootstrapError::OtherCluster { addr: addr.clone(), found, other, expected });
                 }
                 Ok(_) | Err(_) => {}
             }

@@ -45,7 +45,7 @@ pub struct Identity {
 
 /// Why a node begins anew, and among whom.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
-pub struct Anew {
+pub struct RejoinMarker {
     /// Whom it was.
     pub node: u64,
     /// What is damaged.
@@ -56,7 +56,7 @@ pub struct Anew {
 
 /// What a node stores, in the order in which it is put aside: whose it is last.
 const STORED: [&str; 4] = ["data", "log", "segments", "node.json"];
-const ASIDE: &str = "damaged-";
+const SET_ASIDE: &str = "damaged-";
 
 /// What `node.json` says of itself.
 #[derive(Deserialize)]
@@ -99,18 +99,18 @@ impl Identity {
     /// What `node.json` holds.
     fn encode(&self) -> serde_json::Result<Vec<u8>> {
         #[derive(Serialize)]
-        struct Sealed<'a> {
+        struct ChecksummedIdentity<'a> {
             #[serde(flatten)]
             identity: &'a Identity,
             crc: u32,
         }
-        serde_json::to_vec(&Sealed { identity: self, crc: self.crc()? })
+        serde_json::to_vec(&ChecksummedIdentity { identity: self, crc: self.crc()? })
     }
 }
 
 /// Why a data folder cannot be used.
 #[derive(Debug, thiserror::Error)]
-pub enum DataFolderError {
+pub enum DataDirError {
     /// The system refused.
     #[error("data folder: cannot {action} {path}: {source}", path = path.display())]
     Io {
@@ -142,83 +142,83 @@ pub enum DataFolderError {
     },
 }
 
-fn sync(folder: &Path) -> std::io::Result<()> {
-    File::open(folder)?.sync_all()
+fn sync(dir: &Path) -> std::io::Result<()> {
+    File::open(dir)?.sync_all()
 }
 
 /// Writes a file whole or not at all, durably.
-fn write(folder: &Path, name: &str, bytes: &[u8]) -> Result<(), DataFolderError> {
-    let path = folder.join(name);
+fn write(dir: &Path, name: &str, bytes: &[u8]) -> Result<(), DataDirError> {
+    let path = dir.join(name);
     let write = || -> std::io::Result<()> {
-        let draft = folder.join(format!("{name}.draft"));
+        let draft = dir.join(format!("{name}.draft"));
         let mut file = File::create(&draft)?;
         file.write_all(bytes)?;
         file.sync_all()?;
         fs::rename(&draft, &path)?;
-        sync(folder)
+        sync(dir)
     };
-    write().map_err(|source| DataFolderError::Io { action: "write", path: path.clone(), source })
+    write().map_err(|source| DataDirError::Io { action: "write", path: path.clone(), source })
 }
 
 /// Reads whose the folder is; `None` when it is nobody's yet.
-pub fn identity(folder: &Path) -> Result<Option<Identity>, DataFolderError> {
-    let path = folder.join("node.json");
+pub fn identity(dir: &Path) -> Result<Option<Identity>, DataDirError> {
+    let path = dir.join("node.json");
     let bytes = match fs::read(&path) {
         Ok(bytes) => bytes,
         Err(error) if error.kind() == std::io::ErrorKind::NotFound => return Ok(None),
-        Err(source) => return Err(DataFolderError::Io { action: "read", path, source }),
+        Err(source) => return Err(DataDirError::Io { action: "read", path, source }),
     };
     let unreadable = |error: serde_json::Error| unreadable(&path, &error);
     let Envelope { format, crc } = serde_json::from_slice(&bytes).map_err(unreadable)?;
     if format > FORMAT {
-        return Err(DataFolderError::Newer { path: folder.to_owned(), found: format });
+        return Err(DataDirError::Newer { path: dir.to_owned(), found: format });
     }
     let identity: Identity = serde_json::from_slice(&bytes).map_err(unreadable)?;
     let found = identity.crc().map_err(unreadable)?;
     match crc {
         Some(recorded) if recorded != found => {
             let reason = format!("CRC {found:08x}, recorded {recorded:08x}");
-            Err(DataFolderError::Identity { path, reason })
+            Err(DataDirError::Identity { path, reason })
         }
         _ => Ok(Some(identity)),
     }
 }
 
 /// Has a node begin anew when it is started next.
-pub fn set_anew(folder: &Path, anew: &Anew) -> Result<(), DataFolderError> {
-    let encoded = serde_json::to_vec(anew).map_err(|error| unreadable(&folder.join("anew.json"), &error))?;
-    write(folder, "anew.json", &encoded)
+pub fn mark_for_rejoin(dir: &Path, rejoin: &RejoinMarker) -> Result<(), DataDirError> {
+    let encoded = serde_json::to_vec(rejoin).map_err(|error| unreadable(&dir.join("anew.json"), &error))?;
+    write(dir, "anew.json", &encoded)
 }
 
 /// Whom a node was before it began anew, with what each had stored.
-pub fn put_aside(folder: &Path) -> std::io::Result<Vec<(NodeId, PathBuf)>> {
+pub fn former_identities(dir: &Path) -> std::io::Result<Vec<(NodeId, PathBuf)>> {
     let mut found = Vec::new();
-    for entry in fs::read_dir(folder)? {
+    for entry in fs::read_dir(dir)? {
         let path = entry?.path();
-        let name = path.file_name().and_then(|name| name.to_str()?.strip_prefix(ASIDE)?.strip_prefix('n'));
+        let name = path.file_name().and_then(|name| name.to_str()?.strip_prefix(SET_ASIDE)?.strip_prefix('n'));
         found.extend(name.and_then(|id| id.parse().ok()).map(|id| (NodeId(id), path.clone())));
     }
     Ok(found)
 }
 
-fn unreadable(path: &Path, error: &serde_json::Error) -> DataFolderError {
-    DataFolderError::Identity { path: path.to_owned(), reason: error.to_string() }
+fn unreadable(path: &Path, error: &serde_json::Error) -> DataDirError {
+    DataDirError::Identity { path: path.to_owned(), reason: error.to_string() }
 }
 
 /// A locked data folder.
-pub struct DataFolder {
+pub struct DataDir {
     path: PathBuf,
     _lock: File,
 }
 
-impl DataFolder {
+impl DataDir {
     /// Makes the folder if it is missing and locks it.
-    pub fn open(path: &Path) -> Result<Self, DataFolderError> {
+    pub fn open(path: &Path) -> Result<Self, DataDirError> {
         let failed = |action, path: &Path| {
             let path = path.to_owned();
-            move |source| DataFolderError::Io { action, path, source }
+            move |source| DataDirError::Io { action, path, source }
         };
-        let missing = path.ancestors().take_while(|folder| !folder.exists()).count();
+        let missing = path.ancestors().take_while(|dir| !dir.exists()).count();
         fs::create_dir_all(path).map_err(failed("create", path))?;
         // The folder's own name also when somebody else made it: a start that a crash cut short, or an operator.
         for made in path.ancestors().take(missing.max(1)) {
@@ -234,7 +234,7 @@ impl DataFolder {
         let lock = lock.map_err(failed("open", &lock_path))?;
         match lock.try_lock() {
             Ok(()) => Ok(Self { path: path.to_owned(), _lock: lock }),
-            Err(TryLockError::WouldBlock) => Err(DataFolderError::InUse(path.to_owned())),
+            Err(TryLockError::WouldBlock) => Err(DataDirError::InUse(path.to_owned())),
             Err(TryLockError::Error(source)) => Err(failed("lock", &lock_path)(source)),
         }
     }
@@ -245,36 +245,36 @@ impl DataFolder {
     }
 
     /// Makes the names in it durable: what is synced below a name that is lost is lost.
-    pub fn sync(&self) -> Result<(), DataFolderError> {
-        sync(&self.path).map_err(|source| DataFolderError::Io { action: "sync", path: self.path.clone(), source })
+    pub fn sync(&self) -> Result<(), DataDirError> {
+        sync(&self.path).map_err(|source| DataDirError::Io { action: "sync", path: self.path.clone(), source })
     }
 
     /// Reads whose the folder is; `None` when it is nobody's yet.
-    pub fn identity(&self) -> Result<Option<Identity>, DataFolderError> {
+    pub fn identity(&self) -> Result<Option<Identity>, DataDirError> {
         identity(&self.path)
     }
 
     /// Writes whose the folder is, durably.
-    pub fn set_identity(&self, identity: &Identity) -> Result<(), DataFolderError> {
+    pub fn set_identity(&self, identity: &Identity) -> Result<(), DataDirError> {
         let path = self.path.join("node.json");
         let encoded = identity.encode().map_err(|error| unreadable(&path, &error))?;
         write(&self.path, "node.json", &encoded)
     }
 
     /// Puts aside what is stored by a node that begins anew; returns why and among whom it does, until it is somebody new.
-    pub fn begin_anew(&self) -> Result<Option<Anew>, DataFolderError> {
+    pub fn wipe_for_rejoin(&self) -> Result<Option<RejoinMarker>, DataDirError> {
         let path = self.path.join("anew.json");
         let failed = |action| {
             let path = path.clone();
-            move |source| DataFolderError::Io { action, path, source }
+            move |source| DataDirError::Io { action, path, source }
         };
-        let anew: Anew = match fs::read(&path) {
+        let rejoin: RejoinMarker = match fs::read(&path) {
             Ok(bytes) => serde_json::from_slice(&bytes).map_err(|error| unreadable(&path, &error))?,
             Err(error) if error.kind() == std::io::ErrorKind::NotFound => return Ok(None),
             Err(source) => return Err(failed("read")(source)),
         };
-        let aside = self.path.join(format!("{ASIDE}{}", NodeId(anew.node)));
-        let put_aside = || -> std::io::Result<()> {
+        let aside = self.path.join(format!("{SET_ASIDE}{}", NodeId(rejoin.node)));
+        let former_identities = || -> std::io::Result<()> {
             fs::create_dir_all(&aside)?;
             for name in STORED.iter().filter(|name| self.path.join(name).exists()) {
                 fs::rename(self.path.join(name), aside.join(name))?;
@@ -285,13 +285,15 @@ impl DataFolder {
         match self.identity()? {
             // It is nobody yet.
             None => {}
-            Some(identity) if identity.node_id == anew.node => put_aside().map_err(failed("put aside what is with"))?,
+            Some(identity) if identity.node_id == rejoin.node => {
+                former_identities().map_err(failed("put aside what is with"))?
+            }
             Some(_) => {
                 fs::remove_file(&path).map_err(failed("remove"))?;
                 return Ok(None);
             }
         }
-        Ok(Some(anew))
+        Ok(Some(rejoin))
     }
 }
 
@@ -301,9 +303,9 @@ mod tests {
 
     #[test]
     fn a_folder_is_opened_once_and_keeps_its_identity() {
-        let folder = tempfile::tempdir().expect("folder");
-        let open = DataFolder::open(folder.path()).expect("opens");
-        assert!(matches!(DataFolder::open(folder.path()), Err(DataFolderError::InUse(_))));
+        let dir = tempfile::tempdir().expect("folder");
+        let open = DataDir::open(dir.path()).expect("opens");
+        assert!(matches!(DataDir::open(dir.path()), Err(DataDirError::InUse(_))));
         assert_eq!(open.identity().expect("reads"), None);
         let joining = Identity::joining("ab".repeat(16), NodeId(3), vec!["a:1".into(), "a:2".into(), "a:3".into()]);
         for identity in [joining.clone(), joining.begun(), Identity::alone("cd".repeat(16))] {
@@ -311,16 +313,16 @@ mod tests {
             assert_eq!(open.identity().expect("reads"), Some(identity));
         }
         drop(open);
-        let open = DataFolder::open(folder.path()).expect("opens again");
+        let open = DataDir::open(dir.path()).expect("opens again");
         assert_eq!(open.identity().expect("reads"), Some(Identity::alone("cd".repeat(16))));
     }
 
     /// A flipped bit is refused, or changes nothing that is read: a node never takes itself for another one (P7).
     #[test]
     fn a_flipped_bit_makes_no_other_identity() {
-        let folder = tempfile::tempdir().expect("folder");
-        let open = DataFolder::open(folder.path()).expect("opens");
-        let path = folder.path().join("node.json");
+        let dir = tempfile::tempdir().expect("folder");
+        let open = DataDir::open(dir.path()).expect("opens");
+        let path = dir.path().join("node.json");
         let joining = Identity::joining("0af9".repeat(8), NodeId(10), vec!["a:1".into(), "b:20".into()]);
         for identity in [joining.clone(), joining.begun(), Identity::alone("cd".repeat(16))] {
             open.set_identity(&identity).expect("writes");
@@ -333,7 +335,7 @@ mod tests {
                 match open.identity() {
                     Ok(found) => assert_eq!(found.as_ref(), Some(&identity), "{}", String::from_utf8_lossy(&bad)),
                     Err(error) => {
-                        let named = error.to_string().contains(folder.path().to_str().expect("UTF-8"));
+                        let named = error.to_string().contains(dir.path().to_str().expect("UTF-8"));
                         assert!(named, "{error}");
                         refused += 1;
                     }
@@ -347,35 +349,35 @@ mod tests {
     /// What a damaged node stored is put aside once, and stays there however often it starts until it is somebody new.
     #[test]
     fn a_node_begins_anew() {
-        let folder = tempfile::tempdir().expect("folder");
+        let dir = tempfile::tempdir().expect("folder");
         let identity = |node| Identity::joining("ab".repeat(16), NodeId(node), vec!["a:1".into()]).begun();
-        let open = DataFolder::open(folder.path()).expect("opens");
+        let open = DataDir::open(dir.path()).expect("opens");
         open.set_identity(&identity(3)).expect("writes");
-        fs::create_dir(folder.path().join("data")).expect("makes");
-        fs::write(folder.path().join("data/rows"), "old").expect("writes");
-        assert_eq!(open.begin_anew().expect("reads"), None);
-        let anew = Anew { node: 3, reason: "a block".into(), addrs: vec!["a:1".into(), "b:1".into()] };
-        set_anew(folder.path(), &anew).expect("writes");
+        fs::create_dir(dir.path().join("data")).expect("makes");
+        fs::write(dir.path().join("data/rows"), "old").expect("writes");
+        assert_eq!(open.wipe_for_rejoin().expect("reads"), None);
+        let rejoin = RejoinMarker { node: 3, reason: "a block".into(), addrs: vec!["a:1".into(), "b:1".into()] };
+        mark_for_rejoin(dir.path(), &rejoin).expect("writes");
         for _ in 0..2 {
-            assert_eq!(open.begin_anew().expect("put aside"), Some(anew.clone()));
+            assert_eq!(open.wipe_for_rejoin().expect("put aside"), Some(rejoin.clone()));
             assert_eq!(open.identity().expect("reads"), None);
-            fs::create_dir_all(folder.path().join("data")).expect("makes");
+            fs::create_dir_all(dir.path().join("data")).expect("makes");
         }
         open.set_identity(&identity(4)).expect("writes");
-        assert_eq!(open.begin_anew().expect("reads"), None);
+        assert_eq!(open.wipe_for_rejoin().expect("reads"), None);
         assert_eq!(open.identity().expect("reads"), Some(identity(4)));
-        let aside = folder.path().join("damaged-n3");
+        let aside = dir.path().join("damaged-n3");
         assert_eq!(fs::read_to_string(aside.join("data/rows")).expect("reads"), "old");
-        assert_eq!(put_aside(folder.path()).expect("lists"), [(NodeId(3), aside)]);
-        assert!(!folder.path().join("anew.json").exists());
+        assert_eq!(former_identities(dir.path()).expect("lists"), [(NodeId(3), aside)]);
+        assert!(!dir.path().join("anew.json").exists());
     }
 
     /// The file is byte for byte as it was, and those that earlier versions wrote, without a checksum, are read.
     #[test]
     fn an_identity_is_as_it_was() {
-        let folder = tempfile::tempdir().expect("folder");
-        let open = DataFolder::open(folder.path()).expect("opens");
-        let path = folder.path().join("node.json");
+        let dir = tempfile::tempdir().expect("folder");
+        let open = DataDir::open(dir.path()).expect("opens");
+        let path = dir.path().join("node.json");
         let addrs = vec!["10.0.0.1:7400".to_owned(), "10.0.0.2:7400".to_owned()];
         for (identity, golden, crc) in [
             (
@@ -394,11 +396,11 @@ mod tests {
 
     #[test]
     fn a_newer_or_broken_identity_is_refused() {
-        let folder = tempfile::tempdir().expect("folder");
-        let open = DataFolder::open(folder.path()).expect("opens");
-        fs::write(folder.path().join("node.json"), r#"{"format":99,"other":true}"#).expect("writes");
-        assert!(matches!(open.identity(), Err(DataFolderError::Newer { found: 99, .. })));
-        fs::write(folder.path().join("node.json"), "rubbish").expect("writes");
-        assert!(matches!(open.identity(), Err(DataFolderError::Identity { .. })));
+        let dir = tempfile::tempdir().expect("folder");
+        let open = DataDir::open(dir.path()).expect("opens");
+        fs::write(dir.path().join("node.json"), r#"{"format":99,"other":true}"#).expect("writes");
+        assert!(matches!(open.identity(), Err(DataDirError::Newer { found: 99, .. })));
+        fs::write(dir.path().join("node.json"), "rubbish").expect("writes");
+        assert!(matches!(open.identity(), Err(DataDirError::Identity { .. })));
     }
 }

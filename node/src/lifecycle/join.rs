@@ -12,8 +12,8 @@ use galoo_proto::{
 use tracing::info;
 
 use super::{
-    Door,
-    bootstrap::{ANSWER_TIMEOUT, FormError, identify},
+    NodeHandle,
+    bootstrap::{ANSWER_TIMEOUT, BootstrapError, identify},
     data_dir::Identity,
 };
 use crate::transport;
@@ -21,25 +21,25 @@ use crate::transport;
 /// Between two looks whether there is a cluster behind `--join`.
 const LOOK_EVERY: Duration = Duration::from_secs(1);
 
-impl Door {
+impl NodeHandle {
     /// Waits until the node is part of a cluster that has begun: formed of it and others, or there before, and letting it in.
     ///
     /// # Errors
     /// Nodes behind `--join` belong to different clusters, or the node's disk failed.
-    pub async fn joined(&self) -> Result<Identity, FormError> {
+    pub async fn joined(&self) -> Result<Identity, BootstrapError> {
         loop {
             tokio::select! {
                 identity = self.formed() => return Ok(identity),
                 () = tokio::time::sleep(LOOK_EVERY) => {}
             }
             if self.identity().is_none() {
-                self.ask_to_join().await?;
+                self.request_join().await?;
             }
         }
     }
 
     /// Asks a cluster that is behind `--join` to let this node in, if there is one.
-    async fn ask_to_join(&self) -> Result<(), FormError> {
+    async fn request_join(&self) -> Result<(), BootstrapError> {
         let mut found: Option<(String, String)> = None;
         for addr in &self.config.join {
             let Ok(who) = identify(addr).await else { continue };
@@ -49,7 +49,12 @@ impl Door {
                 Some((_, cluster)) if *cluster == who.cluster_id => {}
                 Some((other, cluster)) => {
                     let (other, expected) = (other.clone(), cluster.clone());
-                    return Err(FormError::OtherCluster { addr: addr.clone(), found: who.cluster_id, other, expected });
+                    return Err(BootstrapError::OtherCluster {
+                        addr: addr.clone(),
+                        found: who.cluster_id,
+                        other,
+                        expected,
+                    });
                 }
             }
         }

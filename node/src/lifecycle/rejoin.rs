@@ -17,7 +17,7 @@ use galoo_proto::{
 use tokio::{sync::watch, task::spawn_blocking};
 use tracing::{error, info, warn};
 
-use super::{data_dir, data_dir::Anew};
+use super::{data_dir, data_dir::RejoinMarker};
 use crate::{Node, config::Config, transport};
 
 /// Between two looks whether the node can be spared, or whom it was is forgotten.
@@ -27,7 +27,7 @@ const ANSWER_TIMEOUT: Duration = Duration::from_secs(5);
 
 /// Waits until a running node's engine is found damaged, and begins anew then.
 pub async fn run(node: Arc<Node>, mut stopped: watch::Receiver<bool>) {
-    let mut damage = node.engine_damage();
+    let mut damage = node.engine_corruption();
     let reason = tokio::select! {
         found = damage.wait_for(Option::is_some) => found.ok().and_then(|found| found.clone()).unwrap_or_default(),
         _ = stopped.wait_for(|stopped| *stopped) => return,
@@ -51,12 +51,12 @@ pub async fn run(node: Arc<Node>, mut stopped: watch::Receiver<bool>) {
 
 /// Begins anew where a damaged engine is why the node does not start; returns when it is not, or the node cannot be spared.
 pub async fn after(failure: &anyhow::Error, config: &Config) {
-    let is_damage = |cause: &(dyn std::error::Error + 'static)| {
+    let is_corruption = |cause: &(dyn std::error::Error + 'static)| {
         matches!(cause.downcast_ref(), Some(galoo_storage::Error::CorruptEngine(_)))
-            || cause.downcast_ref().is_some_and(MachineError::is_damage)
+            || cause.downcast_ref().is_some_and(MachineError::is_corruption)
     };
     let Ok(Some(identity)) = data_dir::identity(&config.data_dir) else { return };
-    if failure.chain().any(is_damage) {
+    if failure.chain().any(is_corruption) {
         let own = config.grpc.to_string();
         let others = config.join.iter().chain(&identity.addrs).filter(|addr| **addr != own).cloned().collect();
         let why = begin(config, identity.node(), others, &failure.to_string()).await;
@@ -71,8 +71,8 @@ async fn begin(config: &Config, me: NodeId, others: Vec<String>, reason: &str) -
         return why;
     }
     let addrs = status.nodes.iter().filter(|other| other.id != me.0).map(|other| other.grpc_addr.clone()).collect();
-    let anew = Anew { node: me.0, reason: reason.to_owned(), addrs };
-    if let Err(failure) = data_dir::set_anew(&config.data_dir, &anew) {
+    let rejoin = RejoinMarker { node: me.0, reason: reason.to_owned(), addrs };
+    if let Err(failure) = data_dir::mark_for_rejoin(&config.data_dir, &rejoin) {
         return failure.to_string();
     }
     error!(reason, "the engine is damaged: the node begins anew");
@@ -118,9 +118,9 @@ fn spared(status: &StatusResponse, me: NodeId) -> Result<(), String> {
 }
 
 /// Has the cluster replace whom this node was, and removes what that one stored once it is forgotten.
-pub async fn forget_former(node: Arc<Node>) {
-    let folder = node.config().data_dir.clone();
-    let formers = match data_dir::put_aside(&folder) {
+pub async fn replace_former_node(node: Arc<Node>) {
+    let dir = node.config().data_dir.clone();
+    let formers = match data_dir::former_identities(&dir) {
         Ok(formers) => formers,
         Err(failure) => return warn!(%failure, "what was put aside cannot be listed"),
     };

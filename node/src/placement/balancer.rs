@@ -25,9 +25,9 @@ use crate::{Node, NodeError};
 
 /// Between two looks at the cluster, at least.
 const LOOK_EVERY: Duration = Duration::from_secs(5);
-/// After a look it rests for so many times as long as that took, but not for longer than [`REST_MAX`]: a tenth of a percent of a core.
-const REST: u32 = 1_000;
-const REST_MAX: Duration = Duration::from_secs(60);
+/// After a look it rests for so many times as long as that took, but not for longer than [`PAUSE_MAX`]: a tenth of a percent of a core.
+const PAUSE_FACTOR: u32 = 1_000;
+const PAUSE_MAX: Duration = Duration::from_secs(60);
 /// A slow node leads nothing for so long after it was last seen to be slow.
 const SLOW_FOR: Duration = Duration::from_secs(60);
 /// Two groups become one if they hold at most this part of what a shard is split for.
@@ -37,7 +37,7 @@ const NEW_PERCENT: u64 = 30;
 
 /// What whoever leads the meta group remembers between two looks.
 #[derive(Default)]
-struct Watch {
+struct BalancerState {
     /// When each node was last reached.
     reached: BTreeMap<u64, Instant>,
     /// When each node was last seen to be slow.
@@ -50,7 +50,7 @@ struct Watch {
     cold: BTreeMap<(ShardId, ShardId), Instant>,
 }
 
-impl Watch {
+impl BalancerState {
     fn view(&mut self, status: &StatusResponse, replace_after: Duration) -> View {
         let now = Instant::now();
         for node in &status.nodes {
@@ -82,7 +82,7 @@ impl Watch {
     }
 }
 
-impl Watch {
+impl BalancerState {
     /// The next merge, if one is due.
     fn merge(&mut self, status: &StatusResponse, node: &Node) -> Option<(ShardId, ShardId)> {
         let state = node.meta();
@@ -115,15 +115,15 @@ impl Watch {
 
 /// Balances the cluster while this node leads the meta group, until it is told to stop.
 pub async fn run(node: Arc<Node>, mut stopped: watch::Receiver<bool>) {
-    let mut watch = Watch::default();
+    let mut watch = BalancerState::default();
     let mut worked = Duration::ZERO;
     while node.config().balance {
         tokio::select! {
-            () = tokio::time::sleep((worked * REST).clamp(LOOK_EVERY, REST_MAX)) => {}
+            () = tokio::time::sleep((worked * PAUSE_FACTOR).clamp(LOOK_EVERY, PAUSE_MAX)) => {}
             _ = stopped.wait_for(|stopped| *stopped) => return,
         }
         if !node.leads(ShardId(META_GROUP)) {
-            watch = Watch::default();
+            watch = BalancerState::default();
             continue;
         }
         let began = Instant::now();

@@ -6,7 +6,7 @@ use std::{
     time::{Duration, Instant},
 };
 
-use galoo_cluster::balance::{Cut, Growth, cut};
+use galoo_cluster::balance::{ShardStats, SplitPoint, cut};
 use galoo_proto::{ShardId, meta::ShardRecord};
 use tokio::task::spawn_blocking;
 use tracing::{info, warn};
@@ -20,7 +20,7 @@ const BUSY_LOOKS: u32 = 6;
 
 /// What was seen of a shard at the last look.
 #[derive(Default)]
-struct Seen {
+struct GrowthSample {
     at: Option<Instant>,
     writes: u64,
     /// In so many looks, one after the other, too much was written.
@@ -30,7 +30,7 @@ struct Seen {
 }
 
 /// Whether a shard has grown since it was last looked at.
-enum Grown {
+enum GrowthCheck {
     /// Nothing was written, and it was not to be split before.
     Nothing,
     Perhaps,
@@ -42,7 +42,7 @@ impl Node {
         if !self.config.balance {
             return;
         }
-        let mut seen: HashMap<ShardId, Seen> = HashMap::new();
+        let mut seen: HashMap<ShardId, GrowthSample> = HashMap::new();
         let mut rounds = self.rounds(LOOK_EVERY);
         loop {
             tokio::time::sleep(LOOK_EVERY).await;
@@ -57,18 +57,22 @@ impl Node {
                     continue;
                 }
                 match self.split_if_grown(shard, seen.entry(id).or_default()).await {
-                    Ok(Grown::Nothing) => rounds.settled(id, Instant::now()),
-                    Ok(Grown::Perhaps) => {}
+                    Ok(GrowthCheck::Nothing) => rounds.settled(id, Instant::now()),
+                    Ok(GrowthCheck::Perhaps) => {}
                     Err(failure) => warn!(shard = %id, %failure, "a shard that has grown is not split yet"),
                 }
             }
         }
     }
 
-    async fn split_if_grown(self: &Arc<Self>, shard: &ShardRecord, seen: &mut Seen) -> Result<Grown, NodeError> {
+    async fn split_if_grown(
+        self: &Arc<Self>,
+        shard: &ShardRecord,
+        seen: &mut GrowthSample,
+    ) -> Result<GrowthCheck, NodeError> {
         let id = ShardId(shard.id);
         let Some(OpenShard { range, recent, .. }) = self.lock_open().get(&id).cloned() else {
-            return Ok(Grown::Perhaps);
+            return Ok(GrowthCheck::Perhaps);
         };
         let written = recent.writes().saturating_sub(seen.writes);
         let since = seen.at.replace(Instant::now()).map(|at| at.elapsed()).unwrap_or_default();
@@ -76,24 +80,24 @@ impl Node {
         seen.writes = recent.writes();
         seen.busy = if writes > self.config.split_writes { seen.busy + 1 } else { 0 };
         if written == 0 && seen.fits {
-            return Ok(Grown::Nothing);
+            return Ok(GrowthCheck::Nothing);
         }
         if shard.planned.is_some() || !shard.wanted.is_empty() {
-            return Ok(Grown::Perhaps);
+            return Ok(GrowthCheck::Perhaps);
         }
         let node = self.clone();
         let bytes = spawn_blocking(move || node.bytes_of(id)).await.map_err(|_| NodeError::Stopping)??;
         let writes = if seen.busy >= BUSY_LOOKS { writes } else { 0 };
-        let growth = Growth { range: range.get(), bytes, writes, tokens: recent.tokens() };
+        let growth = ShardStats { range: range.get(), bytes, writes, tokens: recent.tokens() };
         let cut = cut(&growth, self.config.split_bytes, self.config.split_writes);
         seen.fits = cut.is_none();
         let start = match cut {
-            None => return Ok(Grown::Perhaps),
-            Some(Cut::Middle) => self.middle(id).await?,
-            Some(Cut::At(start)) => start,
+            None => return Ok(GrowthCheck::Perhaps),
+            Some(SplitPoint::Middle) => self.middle(id).await?,
+            Some(SplitPoint::At(start)) => start,
         };
         info!(shard = %id, bytes, writes, start = format!("{:016x}", start.0), "has grown and is split");
         self.plan_split(id, start).await?;
-        Ok(Grown::Perhaps)
+        Ok(GrowthCheck::Perhaps)
     }
 }

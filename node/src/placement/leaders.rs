@@ -2,7 +2,7 @@
 
 use galoo_proto::{NodeId, ShardId};
 
-use crate::{Node, NodeError, replication::DriveError};
+use crate::{Node, NodeError, replication::DriverError};
 
 impl Node {
     /// Has this node, which leads a shard, hand its leadership over to another one; returns at once.
@@ -19,7 +19,7 @@ impl Node {
         }
         if !self.leads(shard) {
             let leader = self.driver.role(group).map_or(0, |role| role.leader);
-            return Err(NodeError::Unavailable { shard, reason: DriveError::NotLeader { leader } });
+            return Err(NodeError::Unavailable { shard, reason: DriverError::NotLeader { leader } });
         }
         self.driver.transfer_leader(group, to.0);
         Ok(())

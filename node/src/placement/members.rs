@@ -21,7 +21,7 @@ use tracing::{info, warn};
 use crate::{Node, NodeError};
 
 /// Between two looks whether members are those that are wanted.
-const TEND_EVERY: Duration = Duration::from_millis(250);
+const RECONCILE_INTERVAL: Duration = Duration::from_millis(250);
 
 /// The shard or node that an outcome holds, or in words why nothing was changed.
 pub(crate) fn refusal(outcome: &MetaOutcome) -> NodeError {
@@ -72,19 +72,19 @@ impl AnyShard {
 
 impl Node {
     /// Has leaders on this node work towards the members that are wanted, for as long as the node runs.
-    pub(crate) async fn tend_members(self: Arc<Self>) {
+    pub(crate) async fn reconcile_members(self: Arc<Self>) {
         let mut moving = AnyShard::default();
         // The state in which the meta group has the members that it is to have, and the term.
         let mut fits = None;
         loop {
-            tokio::time::sleep(TEND_EVERY).await;
+            tokio::time::sleep(RECONCILE_INTERVAL).await;
             let now = (self.meta(), self.leads_in(GroupId(META_GROUP)));
             let is_known = |(state, term): &(Arc<MetaState>, _)| Arc::ptr_eq(state, &now.0) && *term == now.1;
-            if !fits.as_ref().is_some_and(is_known) && self.tend_meta_group().await {
+            if !fits.as_ref().is_some_and(is_known) && self.reconcile_meta_group().await {
                 fits = Some(now);
             }
             if moving.is(&self.meta(), |shard| !shard.wanted.is_empty()) {
-                self.tend_shards().await;
+                self.reconcile_shard_members().await;
             }
         }
     }
@@ -95,7 +95,7 @@ impl Node {
     }
 
     /// Has the meta group's leader, if it is here, work towards the members that are wanted; returns whether nothing is to be done.
-    async fn tend_meta_group(&self) -> bool {
+    async fn reconcile_meta_group(&self) -> bool {
         let group = GroupId(META_GROUP);
         let Some(term) = self.leads_in(group) else { return true };
         let Some((members, _)) = self.driver.members(group).await else { return false };
@@ -109,7 +109,7 @@ impl Node {
         false
     }
 
-    async fn tend_shards(self: &Arc<Self>) {
+    async fn reconcile_shard_members(self: &Arc<Self>) {
         let led = {
             let meta = self.meta.borrow();
             let moving = meta.shards().filter(|shard| !shard.wanted.is_empty()).map(|shard| ShardId(shard.id));
@@ -143,7 +143,7 @@ impl Node {
     }
 
     /// Tells the cluster that this node has let its replica of a shard go.
-    pub(crate) async fn tell_gone(self: &Arc<Self>, shard: Option<&ShardRecord>) -> Result<(), NodeError> {
+    pub(crate) async fn report_replica_removed(self: &Arc<Self>, shard: Option<&ShardRecord>) -> Result<(), NodeError> {
         let Some(ShardRecord { id, generation, .. }) = shard else { return Ok(()) };
         let gone = ReplicaGone { shard: *id, node: self.identity.node().0, generation: *generation };
         self.propose_meta(Body::ReplicaGone(gone)).await.map(drop)

@@ -24,18 +24,18 @@ use super::members::AnyShard;
 use crate::{Node, NodeError, error::unexpected};
 
 /// Between two looks whether any shard is to join another group.
-const TEND_EVERY: Duration = Duration::from_millis(250);
+const RECONCILE_INTERVAL: Duration = Duration::from_millis(250);
 /// Between two questions whether it stands still everywhere.
 const ASK_EVERY: Duration = Duration::from_millis(50);
 /// So long it stands still at most until that is decided.
-const STILL_MAX: Duration = Duration::from_secs(5);
+const FROZEN_TIME_MAX: Duration = Duration::from_secs(5);
 
 impl Node {
     /// Sees to merges for as long as the node runs.
-    pub(crate) async fn tend_merges(self: Arc<Self>) {
+    pub(crate) async fn reconcile_merges(self: Arc<Self>) {
         let mut any = AnyShard::default();
         loop {
-            tokio::time::sleep(TEND_EVERY).await;
+            tokio::time::sleep(RECONCILE_INTERVAL).await;
             let state = self.meta();
             if !any.is(&state, |shard| merging(shard).is_some()) {
                 continue;
@@ -43,14 +43,14 @@ impl Node {
             for (shard, merge) in state.shards().filter_map(|shard| Some((shard, merging(shard)?))) {
                 let (id, into) = (ShardId(shard.id), ShardId(merge.into));
                 let is_mine = self.leads(if merge.step() == MergeStep::MergeCancelled { id } else { into });
-                if is_mine && let Err(failure) = self.go_on_merging(shard, merge).await {
+                if is_mine && let Err(failure) = self.advance_merge(shard, merge).await {
                     warn!(shard = %id, %into, %failure, "a merge is not done yet; it is gone on with");
                 }
             }
         }
     }
 
-    async fn go_on_merging(self: &Arc<Self>, shard: &ShardRecord, merge: &Merge) -> Result<(), NodeError> {
+    async fn advance_merge(self: &Arc<Self>, shard: &ShardRecord, merge: &Merge) -> Result<(), NodeError> {
         let (id, into, number) = (ShardId(shard.id), ShardId(merge.into), merge.number);
         match merge.step() {
             MergeStep::MergePlanned => {
@@ -72,12 +72,12 @@ impl Node {
                 }
                 // What is durable by now need not become so while it stands still; the second time it is what came during the first.
                 for _ in 0..2 {
-                    self.stands_still_everywhere(shard, number).await;
+                    self.is_frozen_everywhere(shard, number).await;
                 }
                 let began = Instant::now();
                 self.propose(id, command::Body::Freeze(Freeze { merge: number })).await?;
-                while !self.stands_still_everywhere(shard, number).await {
-                    if began.elapsed() >= STILL_MAX {
+                while !self.is_frozen_everywhere(shard, number).await {
+                    if began.elapsed() >= FROZEN_TIME_MAX {
                         warn!(shard = %id, %into, "a merge is given up: a node that holds the shard does not answer");
                         return self.cancel_merge(id).await.map(drop);
                     }
@@ -108,11 +108,11 @@ impl Node {
     }
 
     /// Whether a shard stands still for a merge on every node that holds it.
-    async fn stands_still_everywhere(&self, shard: &ShardRecord, merge: u64) -> bool {
+    async fn is_frozen_everywhere(&self, shard: &ShardRecord, merge: u64) -> bool {
         let id = ShardId(shard.id);
         let asked = shard.voters.iter().copied().map(NodeId).map(async |node| {
             if node == self.identity.node() {
-                return self.stands_still(id, merge).await.unwrap_or(false);
+                return self.is_frozen_for_merge(id, merge).await.unwrap_or(false);
             }
             match self.transport.peer(node) {
                 Some(peer) => peer.merge_ready(id, merge).await.unwrap_or(false),
@@ -123,14 +123,14 @@ impl Node {
     }
 
     /// Whether a shard stands still here for a merge, also after a crash.
-    pub async fn stands_still(&self, shard: ShardId, merge: u64) -> Result<bool, NodeError> {
+    pub async fn is_frozen_for_merge(&self, shard: ShardId, merge: u64) -> Result<bool, NodeError> {
         // What its leader has committed is applied here at once.
         self.barrier(shard).await?;
         let Some(keyspace) = self.keyspace(shard) else { return Ok(false) };
         let engine = self.engine.clone();
         let asked = spawn_blocking(move || {
             engine.flush()?;
-            shard::stands_still(engine.as_ref(), keyspace, merge)
+            shard::is_frozen_for_merge(engine.as_ref(), keyspace, merge)
         });
         Ok(asked.await.map_err(|_| NodeError::Stopping)??)
     }

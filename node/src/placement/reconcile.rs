@@ -7,7 +7,7 @@ use galoo_cluster::{
     META_GROUP,
     machine::Machine,
     meta::first_range,
-    replicas::{self, Todo},
+    replicas::{self, ReplicaAction},
     router::Router,
 };
 use galoo_consensus::{
@@ -19,7 +19,7 @@ use galoo_storage::shard::Shard;
 use tracing::{error, info};
 
 use super::location;
-use crate::{Node, node::RETRY_DELAY, replication::Move};
+use crate::{Node, node::RETRY_DELAY, replication::StateEvent};
 
 /// Between two tries to open and destroy shards as the cluster wants it.
 const RECONCILE_RETRY_DELAY: Duration = Duration::from_secs(5);
@@ -68,8 +68,10 @@ impl Node {
         let state = self.meta.borrow().clone();
         let records = self.log.groups()?.into_iter().collect();
         let todo = replicas::todo(&state, self.identity.node(), &records, self.engine.as_ref(), is_current)?;
-        let goes_on = todo.iter().any(|(_, todo)| matches!(todo, Todo::Wait | Todo::Destroy(_)));
-        let is_new = |todo: &Todo| matches!(todo, Todo::Open(_) | Todo::Begin(_) | Todo::Join);
+        let goes_on = todo.iter().any(|(_, todo)| matches!(todo, ReplicaAction::Wait | ReplicaAction::Destroy(_)));
+        let is_new = |todo: &ReplicaAction| {
+            matches!(todo, ReplicaAction::Open(_) | ReplicaAction::Create(_) | ReplicaAction::Join)
+        };
         let (mine, left): (Vec<_>, Vec<_>) = todo.into_iter().partition(|(_, todo)| is_new(todo));
         let closed = mine.into_iter().filter(|(shard, _)| self.keyspace(*shard).is_none());
         let opening = closed.filter_map(|(shard, todo)| {
@@ -83,25 +85,31 @@ impl Node {
         self.router.send_replace(Arc::new(Router::new(&state)));
         for (shard, todo) in left {
             match todo {
-                Todo::Destroy(record) => self.destroy_replica(shard, &record, state.was_dropped(shard)).await?,
-                Todo::TellGone => self.tell_gone(state.shard(shard)).await?,
-                Todo::Open(_) | Todo::Begin(_) | Todo::Join | Todo::Wait => {}
+                ReplicaAction::Destroy(record) => {
+                    self.destroy_replica(shard, &record, state.was_dropped(shard)).await?
+                }
+                ReplicaAction::ReportRemoved => self.report_replica_removed(state.shard(shard)).await?,
+                ReplicaAction::Open(_) | ReplicaAction::Create(_) | ReplicaAction::Join | ReplicaAction::Wait => {}
             }
         }
         Ok(goes_on)
     }
 
-    async fn open_replica(&self, shard: &ShardRecord, todo: Todo) -> anyhow::Result<()> {
+    async fn open_replica(&self, shard: &ShardRecord, todo: ReplicaAction) -> anyhow::Result<()> {
         let (id, group) = (ShardId(shard.id), GroupId(shard.id));
         let record = match todo {
-            Todo::Open(record) => Some(record),
-            Todo::Begin(members) => Some(GroupRecord { place: self.next_place(), members, ..Default::default() }),
-            Todo::Join | Todo::Destroy(_) | Todo::Wait | Todo::TellGone => None,
+            ReplicaAction::Open(record) => Some(record),
+            ReplicaAction::Create(members) => {
+                Some(GroupRecord { keyspace: self.next_place(), members, ..Default::default() })
+            }
+            ReplicaAction::Join | ReplicaAction::Destroy(_) | ReplicaAction::Wait | ReplicaAction::ReportRemoved => {
+                None
+            }
         };
-        let keyspace = Keyspace(record.as_ref().map_or_else(|| self.next_place(), |record| record.place));
+        let keyspace = Keyspace(record.as_ref().map_or_else(|| self.next_place(), |record| record.keyspace));
         // Whoever waits for a snapshot gets them with it.
         if record.as_ref().is_some_and(GroupRecord::has_state) {
-            replicas::name_fellows(&self.meta.borrow(), id, keyspace, self.engine.as_ref())?;
+            replicas::record_colocated(&self.meta.borrow(), id, keyspace, self.engine.as_ref())?;
         }
         let (engine, files, range) = (self.engine.clone(), self.files.clone(), first_range(shard));
         let machine = Shard::open(engine, files, keyspace, id, GameId(shard.game), range)?;
@@ -122,7 +130,7 @@ impl Node {
         was_dropped: bool,
     ) -> anyhow::Result<()> {
         let group = GroupId(shard.0);
-        let mut keyspaces = BTreeSet::from([Keyspace(record.place)]);
+        let mut keyspaces = BTreeSet::from([Keyspace(record.keyspace)]);
         keyspaces.extend(self.keyspace(shard));
         self.driver.destroy(group).await?;
         // Behind all that waited to be applied, which may be a state in the place of this one.
@@ -134,7 +142,7 @@ impl Node {
                 self.remove_keyspace(keyspace);
             } else {
                 // The shard lives elsewhere, and reads of it may run here still.
-                let _ = self.store.moves.send(Move::Left(keyspace));
+                let _ = self.store.moves.send(StateEvent::Left(keyspace));
             }
         }
         Ok(())

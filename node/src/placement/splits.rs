@@ -26,7 +26,7 @@ use super::members::AnyShard;
 use crate::{Node, NodeError};
 
 /// Between two looks whether any shard is to be split.
-const TEND_EVERY: Duration = Duration::from_millis(250);
+const RECONCILE_INTERVAL: Duration = Duration::from_millis(250);
 /// Bytes that are copied between two commands.
 const PIECE_BYTES: usize = 256 << 10;
 /// Between two pieces it rests for so many times as long as one took.
@@ -36,12 +36,12 @@ const READY_WAIT: Duration = Duration::from_secs(30);
 
 impl Node {
     /// Sees to splits for as long as the node runs.
-    pub(crate) async fn tend_splits(self: Arc<Self>) {
+    pub(crate) async fn reconcile_splits(self: Arc<Self>) {
         // Shards that are to be split, with since when the new one is ready here.
         let mut ready: HashMap<ShardId, (ShardId, Instant)> = HashMap::new();
         let mut splitting = AnyShard::default();
         loop {
-            tokio::time::sleep(TEND_EVERY).await;
+            tokio::time::sleep(RECONCILE_INTERVAL).await;
             let state = self.meta();
             if !splitting.is(&state, |shard| shard.planned.is_some() || shard.parent != 0) && ready.is_empty() {
                 continue;
@@ -69,7 +69,7 @@ impl Node {
                     self.decide_split(id, child).await;
                 }
             }
-            self.tell_logs().await;
+            self.record_splits().await;
         }
     }
 
@@ -158,7 +158,7 @@ impl Node {
     async fn decide_split(self: &Arc<Self>, shard: ShardId, child: ShardId) {
         let split = SplitShard { shard: shard.0, child: child.0 };
         match self.propose_meta(meta::meta_command::Body::SplitShard(split)).await.map(|outcome| outcome.result) {
-            Ok(Some(meta_outcome::Result::Shard(child))) => self.tell_log(shard, split_off(&child)).await,
+            Ok(Some(meta_outcome::Result::Shard(child))) => self.record_split(shard, split_off(&child)).await,
             // It was given up, or whoever led before has done it.
             Ok(_) => {}
             Err(failure) => warn!(%shard, %failure, "a split is not decided yet; it is tried again"),
@@ -166,15 +166,15 @@ impl Node {
     }
 
     /// Tells the logs of shards that are led here what was split off from them, if they do not know.
-    async fn tell_logs(self: &Arc<Self>) {
+    async fn record_splits(self: &Arc<Self>) {
         let state = self.meta.borrow().clone();
         let has = |shard, token| self.leads(shard) && self.range(shard).is_some_and(|range| range.contains(token));
         for (parent, split) in state.splits_due(has) {
-            self.tell_log(parent, split).await;
+            self.record_split(parent, split).await;
         }
     }
 
-    async fn tell_log(self: &Arc<Self>, parent: ShardId, split: Split) {
+    async fn record_split(self: &Arc<Self>, parent: ShardId, split: Split) {
         let child = ShardId(split.shard);
         match self.propose(parent, Body::Split(split)).await {
             Ok(_) => info!(%parent, %child, "was split"),

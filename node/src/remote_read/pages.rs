@@ -7,20 +7,20 @@ use std::{collections::BTreeMap, sync::Arc};
 use galoo_proto::peer::Row;
 
 /// Rows that follow each other, without a gap from a key on: by that key. Beyond a bound of bytes those go that were used longest ago.
-pub(super) struct Pages {
-    kept: BTreeMap<Vec<u8>, Kept>,
+pub(super) struct RemotePageCache {
+    kept: BTreeMap<Vec<u8>, CachedPage>,
     bytes: usize,
     bytes_max: usize,
     uses: u64,
 }
 
-struct Kept {
+struct CachedPage {
     rows: Arc<Vec<Row>>,
     bytes: usize,
     used: u64,
 }
 
-impl Pages {
+impl RemotePageCache {
     pub(super) fn new(bytes_max: usize) -> Self {
         Self { kept: BTreeMap::new(), bytes: 0, bytes_max, uses: 0 }
     }
@@ -54,7 +54,7 @@ impl Pages {
         let bytes = rows.iter().map(|row| size_of::<Row>() + row.key.len() + row.value.len()).sum();
         self.uses += 1;
         self.bytes += bytes;
-        let replaced = self.kept.insert(from, Kept { rows: rows.clone(), bytes, used: self.uses });
+        let replaced = self.kept.insert(from, CachedPage { rows: rows.clone(), bytes, used: self.uses });
         self.bytes -= replaced.map_or(0, |old| old.bytes);
         while self.bytes > self.bytes_max {
             // A page has a MiB: there are few.
@@ -75,7 +75,7 @@ mod tests {
 
     #[test]
     fn rows_are_found_where_none_is_left_out() {
-        let mut pages = Pages::new(8_000);
+        let mut pages = RemotePageCache::new(8_000);
         pages.keep(vec![2], &page(&[3, 5]));
         pages.keep(vec![6], &page(&[7, 9]));
         let mut at = |key: u8| pages.find(&[key]).map(|(rows, at)| rows[at].key[0]);
@@ -88,7 +88,7 @@ mod tests {
         assert!(pages.memory().0 <= 8_000);
         pages.clear();
         assert_eq!((pages.find(&[20]), pages.memory()), (None, (0, 8_000)));
-        let mut none = Pages::new(0);
+        let mut none = RemotePageCache::new(0);
         none.keep(vec![2], &page(&[3]));
         assert_eq!((none.find(&[2]), none.memory()), (None, (0, 0)));
     }

@@ -19,7 +19,7 @@ use galoo_storage::{
     Error, Result,
     engine::{Direction, Family, Reader, Rows},
     key::{keyspace_of, moved},
-    rollup::remote::RemoteFolds,
+    rollup::read::remote::RemoteFolds,
     segment::{RemoteFiles, SegmentFiles},
 };
 use prost::Message;
@@ -27,20 +27,20 @@ use tokio::{runtime::Handle, task::block_in_place};
 use tonic::Status;
 use tracing::debug;
 
-use super::{PAGE_BYTES, pages::Pages};
+use super::{PAGE_BYTES, pages::RemotePageCache};
 use crate::transport::Peer;
 
 /// Bytes of other nodes' files that are kept on disk beside those in use; those go first that were used longest ago.
 const FILES_BYTES_MAX: usize = 4 << 30;
 
 /// What this node reads of others, and keeps for the next read: a keyspace of a process there has a number of its own here.
-pub struct Borrowed {
+pub struct RemoteCache {
     files: Arc<SegmentFiles>,
-    places: Arc<Places>,
-    pages: Arc<Mutex<Pages>>,
+    places: Arc<KeyspaceMap>,
+    pages: Arc<Mutex<RemotePageCache>>,
 }
 
-struct Places {
+struct KeyspaceMap {
     runtime: Handle,
     /// Where a keyspace is, by its number here.
     there: RwLock<HashMap<Keyspace, (Arc<Peer>, Keyspace)>>,
@@ -58,7 +58,7 @@ fn count(of: &'static str, bytes: usize) {
     metrics::counter!("galoo_remote_read_bytes_total", "of" => of).increment(bytes as u64);
 }
 
-impl RemoteFiles for Places {
+impl RemoteFiles for KeyspaceMap {
     fn fetch(&self, keyspace: Keyspace, segment: SegmentId, offset: u64, length: usize) -> Result<Bytes> {
         let there = self.there.read().expect("nobody panics with the places in hand").get(&keyspace).cloned();
         let (peer, keyspace) = there.ok_or_else(|| Error::Remote(format!("{keyspace} is on no other node")))?;
@@ -69,13 +69,13 @@ impl RemoteFiles for Places {
     }
 }
 
-impl Borrowed {
+impl RemoteCache {
     /// Keeps what comes of files in a folder, and rows of so many bytes. Runs in the runtime that speaks to other nodes.
-    pub fn new(folder: &Path, row_bytes_max: usize) -> Result<Self> {
-        let places = Places { runtime: Handle::current(), there: RwLock::default(), here: Mutex::default() };
+    pub fn new(dir: &Path, row_bytes_max: usize) -> Result<Self> {
+        let places = KeyspaceMap { runtime: Handle::current(), there: RwLock::default(), here: Mutex::default() };
         let places = Arc::new(places);
-        let files = Arc::new(SegmentFiles::remote(folder, places.clone(), FILES_BYTES_MAX)?);
-        Ok(Self { files, places, pages: Arc::new(Mutex::new(Pages::new(row_bytes_max))) })
+        let files = Arc::new(SegmentFiles::remote(dir, places.clone(), FILES_BYTES_MAX)?);
+        Ok(Self { files, places, pages: Arc::new(Mutex::new(RemotePageCache::new(row_bytes_max))) })
     }
 
     /// Bytes that rows take, about, and may take.
@@ -89,7 +89,7 @@ impl Borrowed {
     }
 
     /// Lets go of all that was kept; reads that use it go on.
-    pub fn let_go(&self) {
+    pub fn clear(&self) {
         self.files.close();
         lock(&self.pages).clear();
     }
@@ -111,7 +111,7 @@ impl Borrowed {
         peer: &Arc<Peer>,
         opened: OpenCutResponse,
         new: impl Fn() -> Keyspace,
-    ) -> (Arc<RemoteCut>, Vec<Keyspace>) {
+    ) -> (Arc<RemoteSnapshot>, Vec<Keyspace>) {
         let OpenCutResponse { cut, keyspaces, meta, life } = opened;
         let here: Vec<_> = keyspaces.iter().map(|there| self.keyspace(peer, life, Keyspace(*there), &new)).collect();
         let there = || keyspaces.iter().copied().map(Keyspace);
@@ -120,7 +120,7 @@ impl Borrowed {
             let there = keyspace_of(&key)?;
             Some((moved(&key, there, *back.get(&there)?), value))
         };
-        let cut = RemoteCut {
+        let cut = RemoteSnapshot {
             runtime: self.places.runtime.clone(),
             peer: peer.clone(),
             cut,
@@ -133,12 +133,12 @@ impl Borrowed {
     }
 }
 
-fn lock(pages: &Mutex<Pages>) -> MutexGuard<'_, Pages> {
+fn lock(pages: &Mutex<RemotePageCache>) -> MutexGuard<'_, RemotePageCache> {
     pages.lock().expect("nobody panics with the pages in hand")
 }
 
 /// A cut on another node, which keeps it while this lives.
-pub(super) struct RemoteCut {
+pub(super) struct RemoteSnapshot {
     runtime: Handle,
     peer: Arc<Peer>,
     cut: u64,
@@ -146,10 +146,10 @@ pub(super) struct RemoteCut {
     keyspaces: HashMap<Keyspace, Keyspace>,
     /// All rows of the family `meta`, with keys as they are here; `None` where they are many.
     meta: Option<BTreeMap<Vec<u8>, Bytes>>,
-    pages: Arc<Mutex<Pages>>,
+    pages: Arc<Mutex<RemotePageCache>>,
 }
 
-impl Drop for RemoteCut {
+impl Drop for RemoteSnapshot {
     fn drop(&mut self) {
         let (peer, cut) = (self.peer.clone(), self.cut);
         // One that is not heard of is let go when it is too old.
@@ -157,7 +157,7 @@ impl Drop for RemoteCut {
     }
 }
 
-impl RemoteCut {
+impl RemoteSnapshot {
     /// The keyspace of a key, here and there.
     fn places(&self, key: &[u8]) -> Result<(Keyspace, Keyspace)> {
         let known = keyspace_of(key).and_then(|here| Some((here, *self.keyspaces.get(&here)?)));
@@ -165,7 +165,7 @@ impl RemoteCut {
     }
 }
 
-impl RemoteFolds for RemoteCut {
+impl RemoteFolds for RemoteSnapshot {
     fn fold(&self, keyspace: Keyspace, rollup: RollupId, seqs: RangeInclusive<u64>) -> Option<FoldedCells> {
         let there = self.keyspaces.get(&keyspace)?;
         let (first_seq, last_seq) = seqs.into_inner();
@@ -178,7 +178,7 @@ impl RemoteFolds for RemoteCut {
     }
 }
 
-impl Reader for RemoteCut {
+impl Reader for RemoteSnapshot {
     fn get(&self, family: Family, key: &[u8]) -> Result<Option<Vec<u8>>> {
         match &self.meta {
             Some(meta) if family == Family::Meta => Ok(meta.get(key).map(|value| value.to_vec())),
@@ -224,7 +224,7 @@ impl Reader for RemoteCut {
 
 /// Rows of a range of a cut, as they come.
 struct RemoteRows<'c> {
-    cut: &'c RemoteCut,
+    cut: &'c RemoteSnapshot,
     family: Family,
     direction: Direction,
     /// The keyspace, here and there.
@@ -264,7 +264,7 @@ impl RemoteRows<'_> {
 
     /// Has the next rows come.
     fn ask(&mut self) -> Result<Vec<Row>> {
-        let (RemoteCut { runtime, peer, cut, .. }, (here, there)) = (self.cut, self.places);
+        let (RemoteSnapshot { runtime, peer, cut, .. }, (here, there)) = (self.cut, self.places);
         let Range { start, end } = &self.left;
         let request = ScanRowsRequest {
             cut: *cut,

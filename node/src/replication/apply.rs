@@ -14,7 +14,7 @@ use std::{
 
 use galoo_cluster::{
     META_GROUP,
-    machine::{self, Answer, Machine, MachineError, Machines},
+    machine::{self, ApplyOutcome, Machine, MachineError, Machines},
 };
 use galoo_consensus::{
     Entry, GroupId, StateMachine, entry,
@@ -26,13 +26,13 @@ use galoo_proto::{
 };
 use galoo_storage::{
     engine::WriteBatch,
-    shard::{STAGED_BYTES_MAX, addressee, elsewhere, joiner},
+    shard::{STAGED_BYTES_MAX, addressee, joiner, wrong_shard},
 };
 use tokio::sync::watch;
 
 use super::{
-    Applied, Input, Job, Move, Reply, Store,
-    batching::{Entries, Gathered, bytes_of, is_awaited},
+    ApplyProgress, Input, Job, Reply, StateEvent, Store,
+    batching::{ApplyQueue, Entries, bytes_of, is_awaited},
     end_process,
     mailbox::{Receiver, Sender, Wake},
 };
@@ -97,25 +97,30 @@ pub(super) struct ApplyWorker {
     /// How far shards had grown when that was last told, in steps that are notable; but for those that had not.
     steps: HashMap<GroupId, (u64, u64)>,
     /// The shards of a group beside its first, where there are any.
-    fellows: HashMap<GroupId, Vec<GroupId>>,
+    colocated_shards: HashMap<GroupId, Vec<GroupId>>,
     /// Reads that wait for an index.
     waiting: HashMap<GroupId, Vec<(u64, Reply<()>)>>,
     /// The last sequence number of each shard that has subscribers. A subscription does not bypass follower batching.
     followed: HashMap<GroupId, watch::Sender<Seq>>,
     inputs: Sender<Input>,
-    applied: Arc<Applied>,
+    applied: Arc<ApplyProgress>,
     store: Arc<Store>,
     log: Arc<SharedLog>,
 }
 
 impl ApplyWorker {
-    pub(super) fn new(inputs: Sender<Input>, applied: Arc<Applied>, store: Arc<Store>, log: Arc<SharedLog>) -> Self {
-        let (machines, steps, fellows, waiting, followed) = Default::default();
-        Self { machines, steps, fellows, waiting, followed, inputs, applied, store, log }
+    pub(super) fn new(
+        inputs: Sender<Input>,
+        applied: Arc<ApplyProgress>,
+        store: Arc<Store>,
+        log: Arc<SharedLog>,
+    ) -> Self {
+        let (machines, steps, colocated_shards, waiting, followed) = Default::default();
+        Self { machines, steps, colocated_shards, waiting, followed, inputs, applied, store, log }
     }
 
     pub(super) fn run(mut self, mut received: Receiver<ApplyInput>) {
-        let mut gathered = Gathered::default();
+        let mut gathered = ApplyQueue::default();
         loop {
             received.wait(Wake::Any, gathered.due_at());
             let mut next = received.try_next();
@@ -159,19 +164,19 @@ impl ApplyWorker {
     }
 
     /// Whether a shard is in the group of another one here: that it had one of its own may not be known everywhere yet.
-    fn is_fellow(&self, shard: GroupId) -> bool {
-        self.machines.get(&shard).is_some_and(Machine::is_fellow)
+    fn is_colocated(&self, shard: GroupId) -> bool {
+        self.machines.get(&shard).is_some_and(Machine::is_colocated)
     }
 
     fn take(&mut self, input: ApplyInput) {
         match input {
             ApplyInput::Open { group, .. } | ApplyInput::Destroy { group } | ApplyInput::Await { group, .. }
-                if self.is_fellow(group) => {}
+                if self.is_colocated(group) => {}
             ApplyInput::Open { group, machine } => {
                 self.machines.insert(group, *machine);
-                self.tell_children(group);
-                self.close_fellows(group);
-                self.open_fellows(group);
+                self.open_split_children(group);
+                self.close_colocated(group);
+                self.open_colocated(group);
             }
             ApplyInput::Destroy { group } => drop(self.remove(group)),
             ApplyInput::Swap { group, keyspace, index } => self.swap(group, keyspace, index),
@@ -181,7 +186,7 @@ impl ApplyWorker {
             }
             ApplyInput::Freeze { group } => {
                 let offer = self.freeze(group);
-                self.inputs.send(Input::Frozen { group, offer });
+                self.inputs.send(Input::SnapshotCreated { group, offer });
             }
             ApplyInput::Await { group, index, reply } => match self.machines.get(&group) {
                 Some(machine) if machine.applied() >= index || machine.is_frozen() => {
@@ -213,18 +218,18 @@ impl ApplyWorker {
 
     /// Applies what came for all groups, in one write as long as that is not too large.
     fn apply_together(&mut self, together: BTreeMap<GroupId, Entries>) {
-        let mut round = Round::default();
+        let mut round = ApplyRound::default();
         for (group, mut left) in together {
             round.bytes += bytes_of(&left);
             while !left.is_empty() {
-                if self.is_fellow(group) {
+                if self.is_colocated(group) {
                     refuse(left);
                     break;
                 }
                 if !self.machines.contains_key(&group) {
                     break;
                 }
-                if let Err(failure) = self.work_out(group, &mut left, &mut round) {
+                if let Err(failure) = self.evaluate(group, &mut left, &mut round) {
                     self.fail(group, &failure);
                 }
                 if round.batch.bytes() > STAGED_BYTES_MAX || round.joined.is_some() {
@@ -236,7 +241,7 @@ impl ApplyWorker {
     }
 
     /// Removes entries from the front of `entries` and stages them, stopping after one that adds a shard to the group.
-    fn work_out(&mut self, group: GroupId, entries: &mut Entries, round: &mut Round) -> Result<(), MachineError> {
+    fn evaluate(&mut self, group: GroupId, entries: &mut Entries, round: &mut ApplyRound) -> Result<(), MachineError> {
         let (mut unpacked, mut joiners) = (Vec::with_capacity(entries.len()), Vec::new());
         for (committed, _) in entries.iter() {
             let commands = entry::commands(&committed.data).ok_or(MachineError::Entry)?;
@@ -252,7 +257,7 @@ impl ApplyWorker {
             // The log names the place of its own group until that is let go of, and after.
             let record = self.log.record(GroupId(shard.0))?;
             if let (Some(record), Some(Machine::Shard(first))) = (record, self.machines.get_mut(&group)) {
-                first.invite(*shard, Keyspace(record.place));
+                first.invite(*shard, Keyspace(record.keyspace));
             }
         }
         let (answers, staged) = machine::stage(&mut self.machines, group, &unpacked, &mut round.batch)?;
@@ -272,25 +277,25 @@ impl ApplyWorker {
     }
 
     fn fail(&mut self, group: GroupId, failure: &MachineError) {
-        if failure.is_damage() {
-            let _ = self.store.moves.send(Move::Damaged(failure.to_string()));
+        if failure.is_corruption() {
+            let _ = self.store.moves.send(StateEvent::Corrupt(failure.to_string()));
         }
         self.stop(group, failure);
     }
 
     /// Writes what was staged, and answers.
-    fn write(&mut self, Round { batch, bytes, answers, staged, notable, joined }: Round) {
+    fn write(&mut self, ApplyRound { batch, bytes, answers, staged, notable, joined }: ApplyRound) {
         let written = if batch.is_empty() { Ok(()) } else { self.store.engine.write(batch) };
         self.applied.backlog.fetch_sub(bytes, Ordering::Relaxed);
         if let Err(failure) = written {
             end_process("the engine failed", &failure);
         }
         for shard in staged {
-            self.tell(shard, if notable.contains(&shard) { Change::Notable } else { Change::Slight });
-            self.tell_children(shard);
+            self.tell(shard, if notable.contains(&shard) { Change::Major } else { Change::Minor });
+            self.open_split_children(shard);
         }
         if let Some(group) = joined {
-            self.open_fellows(group);
+            self.open_colocated(group);
         }
         self.store.applies.notify_waiters();
         // At once: a connection whose calls went to several groups is woken once, and their answers travel together.
@@ -312,11 +317,11 @@ impl ApplyWorker {
         }
         if let Some(steps) = notable_steps(machine) {
             let before = if steps == (0, 0) { self.steps.remove(&group) } else { self.steps.insert(group, steps) };
-            let change = if before.unwrap_or_default() == steps { change } else { Change::Notable };
-            self.store.changes.tell_of(ShardId(group.0), change);
+            let change = if before.unwrap_or_default() == steps { change } else { Change::Major };
+            self.store.changes.notify_change(ShardId(group.0), change);
         }
         // Its group's first shard tells how far the log is applied.
-        if machine.is_fellow() {
+        if machine.is_colocated() {
             return;
         }
         let (index, is_frozen) = (machine.applied(), machine.is_frozen());
@@ -344,18 +349,18 @@ fn notable_steps(machine: &Machine) -> Option<(u64, u64)> {
 }
 
 /// Whether it answers events, or a change of a player.
-fn is_of_write(answer: &Answer) -> bool {
+fn is_of_write(answer: &ApplyOutcome) -> bool {
     use outcome::Result::{Appended, Mutated, PartsAnswered};
-    matches!(answer, Answer::Shard(Outcome { result: Some(Appended(_) | PartsAnswered(_) | Mutated(_)) }))
+    matches!(answer, ApplyOutcome::Shard(Outcome { result: Some(Appended(_) | PartsAnswered(_) | Mutated(_)) }))
 }
 
 /// What is written at once, and told behind that.
 #[derive(Default)]
-struct Round {
+struct ApplyRound {
     batch: WriteBatch,
     /// Bytes of the entries that were worked out.
     bytes: usize,
-    answers: Vec<(Reply<Answer>, Answer)>,
+    answers: Vec<(Reply<ApplyOutcome>, ApplyOutcome)>,
     /// Machines whose changes are in the batch.
     staged: Vec<GroupId>,
     /// Those that were told something else than what callers write.
@@ -367,6 +372,6 @@ struct Round {
 /// Answers commands that were proposed to a shard's own group, and came to nothing: the shard has joined another one.
 fn refuse(entries: Entries) {
     for reply in entries.into_iter().flat_map(|(_, replies)| replies).flatten() {
-        let _ = reply.send(Ok(Answer::Shard(elsewhere("the shard has joined another group".to_owned()))));
+        let _ = reply.send(Ok(ApplyOutcome::Shard(wrong_shard("the shard has joined another group".to_owned()))));
     }
 }

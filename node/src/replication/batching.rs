@@ -19,7 +19,7 @@ pub(super) type Entries = Vec<(Committed, Replies)>;
 
 /// Entries that are to be applied, by group: groups do not know of each other's order.
 #[derive(Default)]
-pub(super) struct Gathered {
+pub(super) struct ApplyQueue {
     /// Somebody waits for an answer, or a read for the state.
     awaited: BTreeMap<GroupId, Entries>,
     /// Nobody does.
@@ -29,7 +29,7 @@ pub(super) struct Gathered {
     since: Option<Instant>,
 }
 
-impl Gathered {
+impl ApplyQueue {
     pub(super) fn push(&mut self, group: GroupId, entries: Entries, awaited: bool, now: Instant) {
         if let Some(before) = self.awaited.get_mut(&group) {
             before.extend(entries);
@@ -108,7 +108,7 @@ mod tests {
     fn entries_are_gathered_until_somebody_waits_or_they_are_due() {
         let start = Instant::now();
         let at = |ms| start + Duration::from_millis(ms);
-        let mut gathered = Gathered::default();
+        let mut gathered = ApplyQueue::default();
         assert_eq!(gathered.due_at(), None);
 
         gathered.push(GroupId(1), entry(1, 10), false, at(0));

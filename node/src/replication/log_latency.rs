@@ -13,17 +13,17 @@ const WRITES_MIN: usize = 5;
 
 /// The writes of the last seconds, and the one under way.
 #[derive(Debug, Default)]
-pub struct LogWrites(Mutex<Known>);
+pub struct LogWriteLatency(Mutex<WriteTimes>);
 
 #[derive(Debug, Default)]
-struct Known {
+struct WriteTimes {
     began: Option<Instant>,
     /// When each ended, and how long it took.
     ended: VecDeque<(Instant, Duration)>,
 }
 
-impl LogWrites {
-    fn lock(&self) -> MutexGuard<'_, Known> {
+impl LogWriteLatency {
+    fn lock(&self) -> MutexGuard<'_, WriteTimes> {
         self.0.lock().expect("nobody panics with the times in hand")
     }
 
@@ -53,7 +53,7 @@ impl LogWrites {
     }
 }
 
-impl Known {
+impl WriteTimes {
     fn forget(&mut self, now: Instant) {
         while self.ended.front().is_some_and(|(ended, _)| *ended + WINDOW < now) {
             self.ended.pop_front();
@@ -67,7 +67,7 @@ mod tests {
 
     #[test]
     fn the_last_writes_are_known_and_one_that_hangs() {
-        let (writes, start) = (LogWrites::default(), Instant::now());
+        let (writes, start) = (LogWriteLatency::default(), Instant::now());
         let at = |ms| start + Duration::from_millis(ms);
         assert_eq!(writes.mean(at(0)), None);
         for write in 1..=4 {

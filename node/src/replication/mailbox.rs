@@ -67,7 +67,7 @@ impl<T> Sender<T> {
     }
 
     /// Does the same, and leaves a receiver asleep that waits for what is urgent.
-    pub(super) fn send_patient(&self, input: T) {
+    pub(super) fn send_without_wake(&self, input: T) {
         self.put(input, false);
     }
 
@@ -158,7 +158,7 @@ mod tests {
         assert!(Instant::now() >= soon);
         assert_eq!(receiver.try_next(), None);
         sender.send(1);
-        sender.clone().send_patient(2);
+        sender.clone().send_without_wake(2);
         receiver.wait(Wake::Any, far());
         assert_eq!(receiver.try_next(), Some(1));
         sender.send(3);
@@ -169,15 +169,15 @@ mod tests {
     #[test]
     fn only_what_is_urgent_wakes_a_receiver_that_waits_for_it() {
         let (sender, mut receiver) = mailbox();
-        sender.send_patient(1);
+        sender.send_without_wake(1);
         let soon = Instant::now() + Duration::from_millis(1);
         receiver.wait(Wake::Urgent, Some(soon));
         assert!(Instant::now() >= soon);
         sender.send(2);
-        sender.send_patient(3);
+        sender.send_without_wake(3);
         receiver.wait(Wake::Urgent, far());
         assert_eq!([receiver.try_next(), receiver.try_next(), receiver.try_next()], [Some(1), Some(2), Some(3)]);
-        sender.send_patient(4);
+        sender.send_without_wake(4);
         let soon = Instant::now() + Duration::from_millis(1);
         receiver.wait(Wake::Urgent, Some(soon));
         assert!(Instant::now() >= soon, "the urgent one was taken");
@@ -195,7 +195,7 @@ mod tests {
         });
         for turn in 0..10_000 {
             if turn % 2 == 0 {
-                sender.send_patient(turn)
+                sender.send_without_wake(turn)
             } else {
                 sender.send(turn)
             }

@@ -15,13 +15,13 @@ use std::{
 
 use galoo_cluster::{
     META_GROUP,
-    machine::{Answer, Machine},
+    machine::{ApplyOutcome, Machine},
     replicas::record_of,
 };
 use galoo_consensus::{
     BootTime, Committed, GroupId, StateMachine, Ticket,
     log_store::{GroupRecord, LogStore, shared::SharedLog},
-    raft_loop::{Grant, RaftLoop, Role},
+    raft_loop::{RaftLoop, ReadAuthority, Role},
     wire,
 };
 use galoo_proto::{Keyspace, ShardId};
@@ -31,15 +31,15 @@ use tokio::sync::watch;
 use tracing::{debug, error, info, warn};
 
 use super::{
-    Applied, ApplyInput, DriveError, Input, Move, OpenShard, Relocated, Replies, Reply, Store, TICK, apply_thread,
-    end_process,
-    log_latency::LogWrites,
+    ApplyInput, ApplyProgress, DriverError, Input, OpenShard, RelocateOutcome, Replies, Reply, StateEvent, Store, TICK,
+    apply_thread, end_process,
+    log_latency::LogWriteLatency,
     mailbox::{Receiver, Sender, Wake},
 };
 use crate::{background::scheduler::Change, transport::Transport};
 
 /// Inputs that one turn takes at most: more wait for the next one.
-const TURN_INPUTS_MAX: usize = 1_024;
+const READY_INPUTS_MAX: usize = 1_024;
 /// Time between the beginnings of two writes of the log. A turn costs the same for one entry as for many, here and on
 /// the followers; without a pause a fast disk would have every entry written alone.
 const SPACING: Duration = Duration::from_millis(1);
@@ -56,14 +56,14 @@ pub(super) struct RaftThread {
     pub(super) store: Arc<Store>,
     /// Groups whose state is being frozen.
     pub(super) freezing: HashSet<GroupId>,
-    pub(super) applied: Arc<Applied>,
+    pub(super) applied: Arc<ApplyProgress>,
     pub(super) apply: Arc<[Sender<ApplyInput>]>,
     pub(super) roles: watch::Sender<Arc<HashMap<GroupId, Role>>>,
-    pub(super) proposals: HashMap<Ticket, Reply<Answer>>,
+    pub(super) proposals: HashMap<Ticket, Reply<ApplyOutcome>>,
     pub(super) reads: HashMap<Ticket, Reply<u64>>,
     pub(super) tickets: u64,
     /// How long writes of the log take.
-    pub(super) writes: Arc<LogWrites>,
+    pub(super) writes: Arc<LogWriteLatency>,
     /// When the last write of the log began.
     pub(super) wrote_at: Option<Instant>,
     /// What came and has to be written, in order.
@@ -112,7 +112,7 @@ impl RaftThread {
 
     /// Takes what waits, and keeps of it what has to be written; false when the thread is to end.
     fn take_all(&mut self, inputs: &mut Receiver<Input>) -> bool {
-        for _ in 0..TURN_INPUTS_MAX {
+        for _ in 0..READY_INPUTS_MAX {
             match inputs.try_next() {
                 None => break,
                 Some(Input::Stop) => return false,
@@ -163,7 +163,7 @@ impl RaftThread {
     fn take(&mut self, input: Input) {
         match input {
             // What it has applied since is in the machine that has it.
-            Input::Open { group, done, .. } if self.raft.place(group).is_some() => drop(done.send(Ok(()))),
+            Input::Open { group, done, .. } if self.raft.keyspace(group).is_some() => drop(done.send(Ok(()))),
             Input::Open { group, record, machine, done } => {
                 let has_state = record.as_ref().is_some_and(GroupRecord::has_state);
                 let opened = match record {
@@ -187,9 +187,9 @@ impl RaftThread {
                 });
                 let destroyed = self.raft.destroy(group);
                 let why = if joined {
-                    DriveError::NotReady("it has joined another group")
+                    DriverError::NotReady("it has joined another group")
                 } else {
-                    DriveError::OutcomeUnknown
+                    DriverError::OutcomeUnknown
                 };
                 let _ = done.send(destroyed.map(|tickets| self.give_up(tickets, why)));
             }
@@ -224,13 +224,13 @@ impl RaftThread {
                 }
             }
             // The state that took its place may have less on disk.
-            Input::Cut { group, place, .. } if self.raft.place(group) != Some(place) => {}
-            Input::Cut { group, persisted, entries_min, .. } => {
-                if let Err(failure) = self.raft.cut(group, persisted, entries_min) {
+            Input::TruncateLog { group, place, .. } if self.raft.keyspace(group) != Some(place) => {}
+            Input::TruncateLog { group, persisted, entries_min, .. } => {
+                if let Err(failure) = self.raft.truncate_log(group, persisted, entries_min) {
                     error!(%failure, "the log could not be cut");
                 }
             }
-            Input::Frozen { group, offer } => {
+            Input::SnapshotCreated { group, offer } => {
                 self.freezing.remove(&group);
                 if let Some(offer) = offer {
                     info!(%group, index = offer.index, "offers a snapshot");
@@ -240,21 +240,21 @@ impl RaftThread {
                     }
                 }
             }
-            Input::Pulled { group } => self.raft.renew(group),
+            Input::SnapshotFetched { group } => self.raft.renew(group),
             Input::Install { group, index, place } => {
                 if self.raft.install(group, index, place).is_err() {
-                    self.ask(Move::Discard(Keyspace(place)));
+                    self.ask(StateEvent::Discard(Keyspace(place)));
                 }
             }
             Input::Abandon { group } => self.raft.abandon(group),
             Input::Members { group, reply } => {
                 if let Some(members) = self.raft.members(group) {
-                    let _ = reply.send((members.clone(), self.raft.settled_members(group).is_some()));
+                    let _ = reply.send((members.clone(), self.raft.converged_members(group).is_some()));
                 }
             }
-            Input::Want { group, term, members } => self.raft.want(group, term, &members),
+            Input::SetTargetMembers { group, term, members } => self.raft.want(group, term, &members),
             Input::Transfer { group, to } => self.raft.transfer_leader(group, to),
-            Input::Keep { group, from } => self.raft.keep_from(group, from),
+            Input::RetainLog { group, from } => self.raft.keep_from(group, from),
             Input::Relocate { group, index, place, done } => {
                 let _ = done.send(self.relocate(group, index, place));
             }
@@ -272,10 +272,10 @@ impl RaftThread {
     /// Makes the group of a shard that was split off here, unless it was made before.
     fn split_off(&mut self, parent: GroupId, child: Child, machine: Box<Machine>) {
         let (group, place) = (GroupId(child.shard.0), child.keyspace.0);
-        if let Some(known) = self.raft.place(group) {
+        if let Some(known) = self.raft.keyspace(group) {
             if known != place {
                 // A state that took the place of a newer one has led here again.
-                self.ask(Move::Discard(child.keyspace));
+                self.ask(StateEvent::Discard(child.keyspace));
             }
             return;
         }
@@ -283,7 +283,7 @@ impl RaftThread {
         let open = OpenShard::of(shard);
         let record = record_of(&child);
         if !record.members.contains(self.raft.node()) {
-            return self.ask(Move::Discard(child.keyspace));
+            return self.ask(StateEvent::Discard(child.keyspace));
         }
         self.store.opened(child.shard, open);
         match self.raft.open(group, record, machine.applied()) {
@@ -296,7 +296,7 @@ impl RaftThread {
             }
             Err(failure) => {
                 self.store.closed(group);
-                self.ask(Move::Discard(child.keyspace));
+                self.ask(StateEvent::Discard(child.keyspace));
                 if !matches!(failure, galoo_consensus::Error::Destroyed(_)) {
                     error!(%parent, child = %child.shard, %failure, "a shard that was split off cannot be gone on with");
                 }
@@ -304,32 +304,34 @@ impl RaftThread {
         }
     }
 
-    fn relocate(&mut self, group: GroupId, index: u64, place: u64) -> Relocated {
-        if let Some(here) = self.raft.place(group).filter(|_| group != GroupId(META_GROUP)) {
+    fn relocate(&mut self, group: GroupId, index: u64, place: u64) -> RelocateOutcome {
+        if let Some(here) = self.raft.keyspace(group).filter(|_| group != GroupId(META_GROUP)) {
             match may_replace(self.store.engine.as_ref(), Keyspace(place), Keyspace(here)) {
                 Ok(true) => {}
                 Ok(false) => {
-                    return Relocated::Never("a shard has joined the group since, or this one is about to".to_owned());
+                    return RelocateOutcome::Never(
+                        "a shard has joined the group since, or this one is about to".to_owned(),
+                    );
                 }
-                Err(failure) => return Relocated::Never(failure.to_string()),
+                Err(failure) => return RelocateOutcome::Never(failure.to_string()),
             }
         }
         match self.raft.relocate(group, index, place) {
             Ok(Ok(Some(unknown))) => {
-                self.give_up(unknown, DriveError::OutcomeUnknown);
+                self.give_up(unknown, DriverError::OutcomeUnknown);
                 self.store.frozen.release_group(group);
                 self.hand_on(group, ApplyInput::Relocate { group, keyspace: Keyspace(place), index });
-                Relocated::Done
+                RelocateOutcome::Done
             }
-            Ok(Ok(None)) => Relocated::NotYet,
-            Ok(Err(cut)) => Relocated::Never(cut.to_string()),
-            Err(galoo_consensus::Error::UnknownGroup(_)) => Relocated::Never("the group is not here".to_owned()),
+            Ok(Ok(None)) => RelocateOutcome::NotYet,
+            Ok(Err(cut)) => RelocateOutcome::Never(cut.to_string()),
+            Err(galoo_consensus::Error::UnknownGroup(_)) => RelocateOutcome::Never("the group is not here".to_owned()),
             Err(failure) => end_process("the shared log failed", &failure),
         }
     }
 
     /// Tells those who proposed that nobody will learn here what became of it, or what is known.
-    fn give_up(&mut self, tickets: Vec<Ticket>, why: DriveError) {
+    fn give_up(&mut self, tickets: Vec<Ticket>, why: DriverError) {
         for ticket in tickets {
             if let Some(reply) = self.proposals.remove(&ticket) {
                 let _ = reply.send(Err(why));
@@ -337,7 +339,7 @@ impl RaftThread {
         }
     }
 
-    fn ask(&self, wanted: Move) {
+    fn ask(&self, wanted: StateEvent) {
         // After the node's end nobody moves states: what is left is removed at the next start.
         let _ = self.store.moves.send(wanted);
     }
@@ -352,32 +354,35 @@ impl RaftThread {
     /// Turns the loop until no group has work.
     fn turns(&mut self) -> galoo_consensus::Result<()> {
         loop {
-            let turn = self.raft.turn(boot_time());
-            if turn.is_empty() {
+            let ready_batch = self.raft.ready_batch(boot_time());
+            if ready_batch.is_empty() {
                 return Ok(());
             }
             // Whoever reads does not wait for the disk.
-            for read in turn.reads {
+            for read in ready_batch.reads {
                 count_read(read.grant);
                 if let Some(reply) = self.reads.remove(&read.ticket) {
                     let _ = reply.send(Ok(read.index));
                 }
             }
-            self.send(turn.messages);
-            self.apply(turn.committed);
-            let changed = turn.writes.iter().any(|(_, write)| {
-                write.record.is_some() || write.hard_state.is_some() || !write.entries.is_empty() || write.cut.is_some()
+            self.send(ready_batch.messages);
+            self.apply(ready_batch.committed);
+            let changed = ready_batch.writes.iter().any(|(_, write)| {
+                write.record.is_some()
+                    || write.hard_state.is_some()
+                    || !write.entries.is_empty()
+                    || write.truncate_to.is_some()
             });
             if changed {
                 let started = Instant::now();
                 self.wrote_at = Some(started);
                 self.writes.begin(started);
-                self.log.write(&turn.writes)?;
+                self.log.write(&ready_batch.writes)?;
                 let took = self.writes.end(Instant::now());
                 metrics::histogram!("galoo_log_write_seconds").record(took.as_secs_f64());
-                for (group, write) in &turn.writes {
-                    if let Some(index) = write.cut {
-                        show_cut(*group, index);
+                for (group, write) in &ready_batch.writes {
+                    if let Some(index) = write.truncate_to {
+                        publish_truncation(*group, index);
                     }
                 }
             }
@@ -387,39 +392,39 @@ impl RaftThread {
                 self.hand_on(group, ApplyInput::Swap { group, keyspace: Keyspace(place), index });
             }
             for (group, fetch) in effects.fetch {
-                self.ask(Move::Fetch(group, fetch));
+                self.ask(StateEvent::Fetch(group, fetch));
             }
             for (_, place) in effects.discarded {
-                self.ask(Move::Discard(Keyspace(place)));
+                self.ask(StateEvent::Discard(Keyspace(place)));
             }
             for (_, offer) in effects.released {
                 self.store.frozen.release(&offer.data);
             }
             for (group, _) in effects.snapshots_wanted {
-                if self.store.frozen.has_room() && self.freezing.insert(group) {
+                if self.store.frozen.has_capacity() && self.freezing.insert(group) {
                     self.hand_on(group, ApplyInput::Freeze { group });
                 }
             }
             self.apply(effects.committed);
             for ticket in effects.reads_lost {
                 if let Some(reply) = self.reads.remove(&ticket) {
-                    let _ = reply.send(Err(DriveError::NotReady("its leader changed")));
+                    let _ = reply.send(Err(DriverError::NotReady("its leader changed")));
                 }
             }
             for ticket in effects.lost {
                 if let Some(reply) = self.proposals.remove(&ticket) {
-                    let _ = reply.send(Err(DriveError::NotReady("its leader changed")));
+                    let _ = reply.send(Err(DriverError::NotReady("its leader changed")));
                 }
             }
-            self.give_up(effects.unknown, DriveError::OutcomeUnknown);
+            self.give_up(effects.unknown, DriverError::OutcomeUnknown);
             if !effects.roles.is_empty() {
                 self.roles.send_modify(|roles| {
                     for (group, role) in &effects.roles {
                         debug!(%group, leader = role.leader, term = role.term, leads = role.leads, "role");
                         Arc::make_mut(roles).insert(*group, *role);
                         // What only a leader does is looked for, by whoever can see that it leads.
-                        let shards = self.store.fellows_of(*group).into_iter().chain([ShardId(group.0)]);
-                        shards.for_each(|shard| self.store.changes.tell_of(shard, Change::Slight));
+                        let shards = self.store.colocated_of(*group).into_iter().chain([ShardId(group.0)]);
+                        shards.for_each(|shard| self.store.changes.notify_change(shard, Change::Minor));
                     }
                 });
             }
@@ -446,11 +451,11 @@ impl RaftThread {
 }
 
 /// Counts a read that a leader here has allowed.
-pub(super) fn count_read(grant: Grant) {
+pub(super) fn count_read(grant: ReadAuthority) {
     // Labels that are literals cost no allocation.
     match grant {
-        Grant::Lease => metrics::counter!("galoo_reads_granted_total", "by" => "lease").increment(1),
-        Grant::Majority => metrics::counter!("galoo_reads_granted_total", "by" => "majority").increment(1),
+        ReadAuthority::Lease => metrics::counter!("galoo_reads_granted_total", "by" => "lease").increment(1),
+        ReadAuthority::Quorum => metrics::counter!("galoo_reads_granted_total", "by" => "majority").increment(1),
     }
 }
 
@@ -461,7 +466,7 @@ pub(super) fn boot_time() -> BootTime {
 }
 
 /// Shows up to where a group's log was cut.
-fn show_cut(group: GroupId, index: u64) {
+fn publish_truncation(group: GroupId, index: u64) {
     #[expect(clippy::cast_precision_loss, reason = "a gauge is a float")]
     let gauge = index as f64;
     metrics::gauge!("galoo_log_cut_index", "group" => group.0.to_string()).set(gauge);

@@ -13,17 +13,17 @@ use std::{
 };
 
 use bytes::Bytes;
-use galoo_consensus::{GroupId, raft_loop::Fetch};
+use galoo_consensus::{GroupId, raft_loop::SnapshotFetch};
 use galoo_proto::{Keyspace, ShardId};
 use galoo_storage::{
     engine::Engine,
     segment::SegmentFiles,
-    shard::{Child, Recent, Shard, SharedRange},
+    shard::{Child, Shard, SharedRange, WriteStats},
     snapshot::Export,
 };
 use tokio::sync::{Notify, mpsc};
 
-use crate::background::scheduler::{Change, Changes};
+use crate::background::scheduler::{Change, ChangeTracker};
 
 /// States that are frozen at once; a follower that needs a further one waits.
 const FROZEN_MAX: usize = 4;
@@ -37,22 +37,22 @@ pub struct Store {
     /// The shards that are open on the node.
     pub open: Mutex<HashMap<ShardId, OpenShard>>,
     /// Which of them changed.
-    pub changes: Arc<Changes>,
+    pub changes: Arc<ChangeTracker>,
     /// Log entries that were applied since the node started.
     pub entries: AtomicU64,
     /// Told when some were.
     pub applies: Notify,
     /// States that followers pull.
-    pub frozen: Frozen,
+    pub frozen: SnapshotRegistry,
     /// Who moves states between nodes.
-    pub moves: mpsc::UnboundedSender<Move>,
+    pub moves: mpsc::UnboundedSender<StateEvent>,
     /// The open shards of each group beside its first, where there are any.
-    pub fellows: Mutex<HashMap<GroupId, BTreeSet<ShardId>>>,
+    pub colocated_shards: Mutex<HashMap<GroupId, BTreeSet<ShardId>>>,
 }
 
 impl Store {
-    fn lock_fellows(&self) -> MutexGuard<'_, HashMap<GroupId, BTreeSet<ShardId>>> {
-        self.fellows.lock().expect("nobody panics with the groups' shards in hand")
+    fn lock_colocated(&self) -> MutexGuard<'_, HashMap<GroupId, BTreeSet<ShardId>>> {
+        self.colocated_shards.lock().expect("nobody panics with the groups' shards in hand")
     }
 
     /// The group that an open shard is in; one that is not open here counts as alone.
@@ -61,8 +61,8 @@ impl Store {
     }
 
     /// The open shards of a group beside its first.
-    pub fn fellows_of(&self, group: GroupId) -> BTreeSet<ShardId> {
-        self.lock_fellows().get(&group).cloned().unwrap_or_default()
+    pub fn colocated_of(&self, group: GroupId) -> BTreeSet<ShardId> {
+        self.lock_colocated().get(&group).cloned().unwrap_or_default()
     }
 
     /// The shards that are open on the node.
@@ -74,7 +74,7 @@ impl Store {
     pub fn opened(&self, shard: ShardId, open: OpenShard) {
         let own = GroupId(shard.0);
         if open.group != own {
-            self.lock_fellows().entry(open.group).or_default().insert(shard);
+            self.lock_colocated().entry(open.group).or_default().insert(shard);
         }
         // In one hand: another thread may have it join a group at this moment.
         let mut all = self.lock_open();
@@ -83,14 +83,14 @@ impl Store {
         }
         all.insert(shard, open);
         drop(all);
-        self.changes.tell_of(shard, Change::Slight);
+        self.changes.notify_change(shard, Change::Minor);
     }
 
     /// A group's shards are not open any more; returns where the first one was.
     pub fn closed(&self, group: GroupId) -> Option<OpenShard> {
-        let fellows = self.lock_fellows().remove(&group).unwrap_or_default();
+        let colocated_shards = self.lock_colocated().remove(&group).unwrap_or_default();
         let mut open = self.lock_open();
-        for shard in fellows {
+        for shard in colocated_shards {
             self.changes.forget(shard);
             open.remove(&shard);
         }
@@ -107,7 +107,7 @@ pub struct OpenShard {
     /// Whose players it has.
     pub range: Arc<SharedRange>,
     /// What is written to it.
-    pub recent: Arc<Recent>,
+    pub recent: Arc<WriteStats>,
     /// The group that it is in.
     pub group: GroupId,
     /// Where the group's first shard is, which knows how far the log is applied.
@@ -143,9 +143,9 @@ impl OpenShard {
 
 /// What is to be done with a state that moves between nodes.
 #[derive(Debug)]
-pub enum Move {
+pub enum StateEvent {
     /// Pull it from another node.
-    Fetch(GroupId, Fetch),
+    Fetch(GroupId, SnapshotFetch),
     /// What is in the keyspace is not used any more: running reads end, then it goes.
     Left(Keyspace),
     /// What is in the keyspace was never used.
@@ -155,37 +155,37 @@ pub enum Move {
     /// It was split off from a group's, and is opened once it is durable.
     SplitOff(GroupId, Child),
     /// The engine itself is damaged.
-    Damaged(String),
+    Corrupt(String),
 }
 
 /// One that was lent, and not offered, is given up when nobody has pulled from it for so long.
-const LENT_IDLE_MAX: Duration = Duration::from_secs(60);
+const SERVED_IDLE_MAX: Duration = Duration::from_secs(60);
 
 /// Frozen states, by their names.
 #[derive(Default)]
-pub struct Frozen(Mutex<HashMap<Bytes, FrozenState>>);
+pub struct SnapshotRegistry(Mutex<HashMap<Bytes, ExportedSnapshot>>);
 
-struct FrozenState {
+struct ExportedSnapshot {
     group: GroupId,
     export: Arc<Export>,
     /// When somebody last pulled from it; `None`: it stays as long as its offer.
-    lent: Option<Instant>,
+    served: Option<Instant>,
 }
 
-impl Frozen {
-    fn lock(&self) -> MutexGuard<'_, HashMap<Bytes, FrozenState>> {
+impl SnapshotRegistry {
+    fn lock(&self) -> MutexGuard<'_, HashMap<Bytes, ExportedSnapshot>> {
         self.0.lock().expect("nobody panics with the frozen states in hand")
     }
 
     /// Whether one more may be frozen.
-    pub fn has_room(&self) -> bool {
-        self.give_up_idle();
+    pub fn has_capacity(&self) -> bool {
+        self.release_idle();
         self.lock().len() < FROZEN_MAX
     }
 
     /// Gives up what was lent and nobody pulls from: it holds on to an engine snapshot and to files.
-    pub fn give_up_idle(&self) {
-        self.lock().retain(|_, state| state.lent.is_none_or(|used| used.elapsed() < LENT_IDLE_MAX));
+    pub fn release_idle(&self) {
+        self.lock().retain(|_, state| state.served.is_none_or(|used| used.elapsed() < SERVED_IDLE_MAX));
     }
 
     /// Keeps a state and returns its name, which no other has, also after a restart.
@@ -198,9 +198,9 @@ impl Frozen {
         self.insert(group, export, Some(Instant::now()))
     }
 
-    fn insert(&self, group: GroupId, export: Export, lent: Option<Instant>) -> Bytes {
+    fn insert(&self, group: GroupId, export: Export, served: Option<Instant>) -> Bytes {
         let name = Bytes::copy_from_slice(&rand::random::<u128>().to_le_bytes());
-        self.lock().insert(name.clone(), FrozenState { group, export: Arc::new(export), lent });
+        self.lock().insert(name.clone(), ExportedSnapshot { group, export: Arc::new(export), served });
         name
     }
 
@@ -216,7 +216,7 @@ impl Frozen {
     pub fn get(&self, group: GroupId, name: &[u8]) -> Option<Arc<Export>> {
         let mut states = self.lock();
         let state = states.get_mut(name).filter(|state| state.group == group)?;
-        state.lent = state.lent.map(|_| Instant::now());
+        state.served = state.served.map(|_| Instant::now());
         Some(state.export.clone())
     }
 }

@@ -16,7 +16,7 @@ use galoo_cluster::{
 use galoo_consensus::{
     GroupId, StateMachine,
     log_store::{GroupRecord, LogStore},
-    raft_loop::Fetch,
+    raft_loop::SnapshotFetch,
 };
 use galoo_proto::{Keyspace, NodeId, ShardId};
 use galoo_storage::{
@@ -34,7 +34,7 @@ use tokio::{
 };
 use tracing::{error, info, warn};
 
-use super::{DriveError, Move, Relocated};
+use super::{DriverError, RelocateOutcome, StateEvent};
 use crate::{Node, NodeError};
 
 /// States that are pulled at once; further ones wait.
@@ -46,32 +46,32 @@ const BLOCK_TRIES_MAX: u32 = 5;
 /// Delay before a block is asked for again.
 const BLOCK_RETRY_DELAY: Duration = Duration::from_millis(500);
 /// Reads that began on a state before it was left get so long to end.
-const LEFT_STATE_KEPT: Duration = Duration::from_secs(60);
+const OLD_STATE_GRACE: Duration = Duration::from_secs(60);
 
 /// Removes what no record names: states that were left or not pulled to their end before a crash, and files of segments.
 ///
 /// # Errors
 /// Where the log or the engine does not belong to the other, nothing is removed: somebody may still find the right one.
-pub(crate) fn remove_strays(
+pub(crate) fn remove_orphans(
     engine: &Arc<dyn Engine>,
     files: &SegmentFiles,
     records: &[(GroupId, GroupRecord)],
 ) -> anyhow::Result<()> {
-    let strays = replicas::strays(records, engine.as_ref())?;
+    let orphan_keyspaces = replicas::orphan_keyspaces(records, engine.as_ref())?;
     let alive = || records.iter().filter(|(_, record)| !record.destroyed);
-    if records.is_empty() && !strays.is_empty() {
+    if records.is_empty() && !orphan_keyspaces.is_empty() {
         anyhow::bail!(
             "data folder: its log knows no group, and there is state of groups: its folder `log` is another's or lost"
         );
     }
     let end = keyspace_range(Keyspace(u64::MAX)).end;
     let has_state = engine.rows(Family::Meta, &[]..&end, Direction::Forward)?.next()?.is_some();
-    if !has_state && alive().any(|(_, record)| record.cut_index > 0) {
+    if !has_state && alive().any(|(_, record)| record.truncated_index > 0) {
         anyhow::bail!(
             "data folder: its log begins behind entries, and there is no state of them: its folder `data` is another's or lost"
         );
     }
-    for keyspace in strays {
+    for keyspace in orphan_keyspaces {
         for keyspace in compaction::destroy_keyspace(engine, keyspace)? {
             files.remove_keyspace(keyspace)?;
             info!(%keyspace, "removed what no group refers to");
@@ -96,14 +96,14 @@ const REMOVE_RETRY_DELAY: Duration = Duration::from_secs(10);
 
 impl Node {
     /// Freezes a group's state here for a node that rebuilds its own; returns its name and what it has applied.
-    pub async fn lend_state(&self, group: GroupId) -> Result<(Bytes, u64), NodeError> {
+    pub async fn serve_state(&self, group: GroupId) -> Result<(Bytes, u64), NodeError> {
         let unavailable = |reason| NodeError::Unavailable { shard: ShardId(group.0), reason };
-        if !self.store.frozen.has_room() {
-            return Err(unavailable(DriveError::NotReady("too many states are frozen for other nodes")));
+        if !self.store.frozen.has_capacity() {
+            return Err(unavailable(DriverError::NotReady("too many states are frozen for other nodes")));
         }
         let store = self.store.clone();
         let freeze = move |machine: &mut Machine| {
-            if machine.is_fellow() {
+            if machine.is_colocated() {
                 // Its own group is gone.
                 return Ok(None);
             }
@@ -111,15 +111,15 @@ impl Node {
             Ok(Some((store.frozen.lend(group, export), machine.applied())))
         };
         match self.driver.with_machine(group, freeze).await {
-            Some(Ok(Some(lent))) => Ok(lent),
+            Some(Ok(Some(served))) => Ok(served),
             Some(Err(MachineError::Storage(failure))) => Err(failure.into()),
-            Some(Ok(None) | Err(_)) | None => Err(unavailable(DriveError::NotReady("it is not on this node"))),
+            Some(Ok(None) | Err(_)) | None => Err(unavailable(DriverError::NotReady("it is not on this node"))),
         }
     }
 
     /// Gives up states that were lent to nodes and that nobody pulls from any more.
-    pub fn give_up_lent_states(&self) {
-        self.store.frozen.give_up_idle();
+    pub fn release_served_states(&self) {
+        self.store.frozen.release_idle();
     }
 
     /// Replaces a shard's state here by that of another node, which may be older: the log leads on from there. Returns the
@@ -131,7 +131,7 @@ impl Node {
         let (name, index) = frozen.map_err(|status| anyhow::anyhow!("{from}: {}", status.message()))?;
         self.driver.keep_from(group, Some(index));
         let keyspace = Keyspace(self.next_place());
-        let fetch = Fetch { from: from.0, index, term: 0, data: name.into() };
+        let fetch = SnapshotFetch { from: from.0, index, term: 0, data: name.into() };
         let rebuilt = self.fill_and_relocate(group, &fetch, keyspace).await;
         self.driver.keep_from(group, None);
         if rebuilt.is_err() {
@@ -140,37 +140,42 @@ impl Node {
         rebuilt
     }
 
-    async fn fill_and_relocate(&self, group: GroupId, fetch: &Fetch, keyspace: Keyspace) -> anyhow::Result<u64> {
+    async fn fill_and_relocate(
+        &self,
+        group: GroupId,
+        fetch: &SnapshotFetch,
+        keyspace: Keyspace,
+    ) -> anyhow::Result<u64> {
         let bytes = self.fill(group, fetch, keyspace).await?;
         for _ in 0..RELOCATE_TRIES_MAX {
             match self.driver.relocate(group, fetch.index, keyspace.0).await {
-                Relocated::Done => return Ok(bytes),
-                Relocated::NotYet => tokio::time::sleep(RELOCATE_RETRY_DELAY).await,
-                Relocated::Never(reason) => anyhow::bail!(reason),
+                RelocateOutcome::Done => return Ok(bytes),
+                RelocateOutcome::NotYet => tokio::time::sleep(RELOCATE_RETRY_DELAY).await,
+                RelocateOutcome::Never(reason) => anyhow::bail!(reason),
             }
         }
         anyhow::bail!("what it has applied is not committed here yet")
     }
 
     /// Carries out what the driver asks for.
-    pub(crate) async fn follow_moves(self: Arc<Self>, mut moves: mpsc::UnboundedReceiver<Move>) {
+    pub(crate) async fn follow_moves(self: Arc<Self>, mut moves: mpsc::UnboundedReceiver<StateEvent>) {
         let pulls = Arc::new(Semaphore::new(PULLS_MAX));
         while let Some(wanted) = moves.recv().await {
             let (node, pulls) = (self.clone(), pulls.clone());
             tokio::spawn(async move {
                 match wanted {
-                    Move::Fetch(group, fetch) => {
+                    StateEvent::Fetch(group, fetch) => {
                         let Ok(_turn) = pulls.acquire().await else { return };
                         node.pull(group, fetch).await;
                     }
-                    Move::Left(keyspace) => {
-                        tokio::time::sleep(LEFT_STATE_KEPT).await;
+                    StateEvent::Left(keyspace) => {
+                        tokio::time::sleep(OLD_STATE_GRACE).await;
                         node.remove_keyspace(keyspace);
                     }
-                    Move::Discard(keyspace) => node.remove_keyspace(keyspace),
-                    Move::SplitOff(parent, child) => node.open_child(parent, child).await,
-                    Move::Joined(shard) => node.release(shard).await,
-                    Move::Damaged(failure) => node.found_engine_damage(&failure),
+                    StateEvent::Discard(keyspace) => node.remove_keyspace(keyspace),
+                    StateEvent::SplitOff(parent, child) => node.open_child(parent, child).await,
+                    StateEvent::Joined(shard) => node.release(shard).await,
+                    StateEvent::Corrupt(failure) => node.report_engine_corruption(&failure),
                 }
             });
         }
@@ -199,12 +204,12 @@ impl Node {
             // Until the other group's state survives a crash only this record names the shard's keyspace.
             let engine = self.engine.clone();
             spawn_blocking(move || engine.flush()).await??;
-            if record.place == keyspace.0 {
+            if record.keyspace == keyspace.0 {
                 return self.driver.release(group).await;
             }
             // A snapshot of the other group has brought it.
             self.driver.destroy(group).await?;
-            self.remove_keyspace(Keyspace(record.place));
+            self.remove_keyspace(Keyspace(record.keyspace));
             anyhow::Ok(())
         };
         if let Err(failure) = released.await {
@@ -242,7 +247,7 @@ impl Node {
         }
     }
 
-    async fn pull(self: &Arc<Self>, group: GroupId, fetch: Fetch) {
+    async fn pull(self: &Arc<Self>, group: GroupId, fetch: SnapshotFetch) {
         let keyspace = Keyspace(self.next_place());
         let started = Instant::now();
         match self.fill(group, &fetch, keyspace).await {
@@ -261,7 +266,7 @@ impl Node {
     }
 
     /// Fills a fresh keyspace; returns how many bytes came.
-    async fn fill(&self, group: GroupId, fetch: &Fetch, keyspace: Keyspace) -> anyhow::Result<u64> {
+    async fn fill(&self, group: GroupId, fetch: &SnapshotFetch, keyspace: Keyspace) -> anyhow::Result<u64> {
         let is_shard = group != GroupId(META_GROUP);
         let (engine, files) = (self.engine.clone(), is_shard.then(|| self.files.clone()));
         let mut import = spawn_blocking(move || Import::new(engine, keyspace, files)).await??;
@@ -269,7 +274,7 @@ impl Node {
         let mut bytes = 0u64;
         while let Some(cursor) = import.cursor().map(<[u8]>::to_vec) {
             // A second copy is written beside what is there.
-            self.disk_room()?;
+            self.disk_capacity()?;
             let block = self.block(group, fetch, cursor).await?;
             bytes += block.len() as u64;
             import = spawn_blocking(move || import.take(&block).map(|()| import)).await??;
@@ -283,7 +288,7 @@ impl Node {
         Ok(bytes)
     }
 
-    async fn block(&self, group: GroupId, fetch: &Fetch, cursor: Vec<u8>) -> anyhow::Result<Vec<u8>> {
+    async fn block(&self, group: GroupId, fetch: &SnapshotFetch, cursor: Vec<u8>) -> anyhow::Result<Vec<u8>> {
         let mut tries = 0;
         loop {
             let from = NodeId(fetch.from);

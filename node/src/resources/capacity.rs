@@ -7,7 +7,7 @@ use super::{
 
 /// Why nothing more is stored at the moment. Whatever frees space is done.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
-pub enum NoRoom {
+pub enum CapacityError {
     /// On the disk.
     #[error(transparent)]
     Disk(#[from] DiskFull),

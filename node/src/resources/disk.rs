@@ -13,7 +13,7 @@ use std::{
 use tracing::{info, warn};
 
 /// How often the file system is asked.
-pub const ASK_EVERY: Duration = Duration::from_millis(200);
+pub const POLL_INTERVAL: Duration = Duration::from_millis(200);
 
 /// Less is free than the reserve.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
@@ -27,22 +27,22 @@ pub struct DiskFull {
 
 /// The file system of the data folder.
 pub struct Disk {
-    folder: PathBuf,
+    dir: PathBuf,
     reserve_bytes: u64,
     free_bytes: AtomicU64,
 }
 
 impl Disk {
     /// Looks at the file system of a folder.
-    pub fn new(folder: &Path, reserve_bytes: u64) -> Self {
-        let disk = Self { folder: folder.to_owned(), reserve_bytes, free_bytes: AtomicU64::new(u64::MAX) };
+    pub fn new(dir: &Path, reserve_bytes: u64) -> Self {
+        let disk = Self { dir: dir.to_owned(), reserve_bytes, free_bytes: AtomicU64::new(u64::MAX) };
         disk.ask();
         disk
     }
 
     /// Asks the file system again. What it does not answer changes nothing: a write will tell.
     pub fn ask(&self) {
-        let Ok(found) = rustix::fs::statvfs(&self.folder) else { return };
+        let Ok(found) = rustix::fs::statvfs(&self.dir) else { return };
         let free_bytes = found.f_bavail.saturating_mul(found.f_frsize);
         let before = self.free_bytes.swap(free_bytes, Ordering::Relaxed);
         #[expect(clippy::cast_precision_loss, reason = "a gauge is a float")]
@@ -62,7 +62,7 @@ impl Disk {
     }
 
     /// Returns whether there is room for more data.
-    pub fn room(&self) -> Result<(), DiskFull> {
+    pub fn check_capacity(&self) -> Result<(), DiskFull> {
         let (free_bytes, reserve_bytes) = (self.free_bytes.load(Ordering::Relaxed), self.reserve_bytes);
         if free_bytes < reserve_bytes { Err(DiskFull { free_bytes, reserve_bytes }) } else { Ok(()) }
     }
@@ -74,9 +74,9 @@ mod tests {
 
     #[test]
     fn there_is_room_until_the_reserve_is_touched() {
-        let folder = tempfile::tempdir().expect("folder");
-        Disk::new(folder.path(), 0).room().expect("nothing is kept in reserve");
-        let refused = Disk::new(folder.path(), u64::MAX).room().expect_err("everything is");
+        let dir = tempfile::tempdir().expect("folder");
+        Disk::new(dir.path(), 0).check_capacity().expect("nothing is kept in reserve");
+        let refused = Disk::new(dir.path(), u64::MAX).check_capacity().expect_err("everything is");
         assert!(refused.free_bytes > 0 && refused.to_string().contains("bytes free"), "{refused}");
     }
 }

@@ -1,6 +1,6 @@
 //! Memory: what each part of the node holds, and room in the engine for more.
 //!
-//! Every part has a bound of its own ([`Part`]), all of them are one budget ([`crate::config::Memory`]), and what each and all hold
+//! Every part has a bound of its own ([`MemoryComponent`]), all of them are one budget ([`crate::config::Memory`]), and what each and all hold
 //! and may hold are metrics. The engine's memtables are the one
 //! part that others fill: when files are written more slowly than rows come, as on a disk that hangs, RocksDB would first slow
 //! writes down and then hold up whoever applies, for as long as it lasts and seen by nobody. So commands that bring data are
@@ -19,13 +19,13 @@ use tokio::{
 };
 use tracing::{info, warn};
 
-use super::capacity::NoRoom;
+use super::capacity::CapacityError;
 use crate::Node;
 
 /// How often the engine is asked: so long, rows come that are not counted yet.
-const ASK_EVERY: Duration = Duration::from_millis(50);
+const POLL_INTERVAL: Duration = Duration::from_millis(50);
 /// The same while nothing is applied; the next entry ends it.
-const ASK_EVERY_IDLE: Duration = Duration::from_millis(500);
+const POLL_INTERVAL_IDLE: Duration = Duration::from_millis(500);
 /// Memtables may hold so many times their budget before writes are refused. A budget is full when a flush begins, and fills
 /// again while it runs.
 const BUDGETS_MAX: u64 = 2;
@@ -53,7 +53,7 @@ pub struct EngineStalled {
 }
 
 /// Returns why an engine that may hold so much takes no more, if it does not.
-fn refusal(load: &Load, bytes_max: u64) -> Option<NoRoom> {
+fn refusal(load: &Load, bytes_max: u64) -> Option<CapacityError> {
     match *load {
         Load { memtable_bytes: bytes, .. } if bytes > bytes_max => Some(MemtablesFull { bytes, bytes_max }.into()),
         Load { writes_stopped: true, .. } => Some(EngineStalled { slowed_to: 0 }.into()),
@@ -66,7 +66,7 @@ fn refusal(load: &Load, bytes_max: u64) -> Option<NoRoom> {
 pub struct Memtables {
     engine: Arc<dyn Engine>,
     bytes_max: u64,
-    refusal: RwLock<Option<NoRoom>>,
+    refusal: RwLock<Option<CapacityError>>,
 }
 
 impl Memtables {
@@ -77,7 +77,7 @@ impl Memtables {
     }
 
     /// Returns whether there is room for more rows.
-    pub fn room(&self) -> Result<(), NoRoom> {
+    pub fn check_capacity(&self) -> Result<(), CapacityError> {
         let refusal = *self.refusal.read().unwrap_or_else(PoisonError::into_inner);
         refusal.map_or(Ok(()), Err)
     }
@@ -112,7 +112,7 @@ pub trait QueryMemory: Send + Sync {
 }
 
 /// A part of the node that holds memory.
-struct Part {
+struct MemoryComponent {
     name: &'static str,
     bytes: u64,
     /// What it may hold; `None` where it is a share of another part.
@@ -120,8 +120,8 @@ struct Part {
 }
 
 #[expect(clippy::cast_precision_loss, reason = "a gauge is a float")]
-fn show(parts: &[Part]) {
-    for Part { name, bytes, bytes_max } in parts {
+fn show(parts: &[MemoryComponent]) {
+    for MemoryComponent { name, bytes, bytes_max } in parts {
         metrics::gauge!("galoo_memory_bytes", "part" => *name).set(*bytes as f64);
         if let Some(bytes_max) = bytes_max {
             metrics::gauge!("galoo_memory_limit_bytes", "part" => *name).set(*bytes_max as f64);
@@ -156,33 +156,37 @@ pub async fn run(node: Arc<Node>, queries: Option<Arc<dyn QueryMemory>>, mut sto
             queries.limit_spill(node.disk_bytes_free());
         }
         let (indexes, indexes_max) = node.chunk_index_memory();
-        let (remote, remote_max) = node.borrowed().memory();
+        let (remote, remote_max) = node.remote_cache().memory();
         let (readers, readers_max) = node.files().memory();
         let (pages, pages_max) = node.files().page_memory();
         show(&[
-            Part { name: "memtables", bytes: load.memtable_bytes, bytes_max: Some(config.memory.memtables) },
-            Part { name: "block_cache", bytes: load.block_cache_bytes, bytes_max: Some(config.memory.block_cache) },
-            Part { name: "pinned_blocks", bytes: load.pinned_bytes, bytes_max: None },
-            Part { name: "table_readers", bytes: load.table_reader_bytes, bytes_max: None },
-            Part { name: "segment_readers", bytes: readers as u64, bytes_max: Some(readers_max) },
-            Part { name: "segment_pages", bytes: pages as u64, bytes_max: Some(pages_max) },
-            Part { name: "chunk_indexes", bytes: indexes as u64, bytes_max: Some(indexes_max) },
-            Part { name: "remote_rows", bytes: remote as u64, bytes_max: Some(remote_max) },
-            Part { name: "rollups", bytes: rollups as u64, bytes_max: Some(rollups_max) },
-            Part { name: "queries", bytes: queried as u64, bytes_max: Some(queried_max) },
+            MemoryComponent { name: "memtables", bytes: load.memtable_bytes, bytes_max: Some(config.memory.memtables) },
+            MemoryComponent {
+                name: "block_cache",
+                bytes: load.block_cache_bytes,
+                bytes_max: Some(config.memory.block_cache),
+            },
+            MemoryComponent { name: "pinned_blocks", bytes: load.pinned_bytes, bytes_max: None },
+            MemoryComponent { name: "table_readers", bytes: load.table_reader_bytes, bytes_max: None },
+            MemoryComponent { name: "segment_readers", bytes: readers as u64, bytes_max: Some(readers_max) },
+            MemoryComponent { name: "segment_pages", bytes: pages as u64, bytes_max: Some(pages_max) },
+            MemoryComponent { name: "chunk_indexes", bytes: indexes as u64, bytes_max: Some(indexes_max) },
+            MemoryComponent { name: "remote_rows", bytes: remote as u64, bytes_max: Some(remote_max) },
+            MemoryComponent { name: "rollups", bytes: rollups as u64, bytes_max: Some(rollups_max) },
+            MemoryComponent { name: "queries", bytes: queried as u64, bytes_max: Some(queried_max) },
         ]);
         metrics::gauge!("galoo_engine_writes_stopped").set(f64::from(u8::from(load.writes_stopped)));
-        let oldest = node.engine().let_go(config.read_age_max).unwrap_or_default();
+        let oldest = node.engine().release_expired(config.read_age_max).unwrap_or_default();
         metrics::gauge!("galoo_oldest_read_seconds").set(oldest.as_secs_f64());
         #[expect(clippy::cast_precision_loss, reason = "a gauge is a float")]
         metrics::gauge!("galoo_engine_slowed_to_bytes_per_second").set(load.slowed_to as f64);
         if load.writes_stopped || load.slowed_to > 0 {
             let counter = metrics::counter!("galoo_engine_stalled_milliseconds_total");
-            counter.increment(ASK_EVERY.as_millis().try_into().unwrap_or(0));
+            counter.increment(POLL_INTERVAL.as_millis().try_into().unwrap_or(0));
         }
         let idle = std::mem::replace(&mut entries, node.entries_applied()) == entries && !load.writes_stopped;
         tokio::select! {
-            () = tokio::time::sleep(if idle { ASK_EVERY_IDLE } else { ASK_EVERY }) => {}
+            () = tokio::time::sleep(if idle { POLL_INTERVAL_IDLE } else { POLL_INTERVAL }) => {}
             () = node.applies(), if idle => {}
             _ = stopped.wait_for(|stopped| *stopped) => return,
         }

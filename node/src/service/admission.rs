@@ -25,18 +25,18 @@ struct Shares {
 #[derive(Debug, Default)]
 struct Share {
     held: usize,
-    waiting: VecDeque<(usize, oneshot::Sender<Admitted>)>,
+    waiting: VecDeque<(usize, oneshot::Sender<AdmissionPermit>)>,
 }
 
 /// A command's bytes, until it is dropped.
 #[derive(Debug)]
-pub struct Admitted {
+pub struct AdmissionPermit {
     admission: Admission,
     game: GameId,
     bytes: usize,
 }
 
-impl Drop for Admitted {
+impl Drop for AdmissionPermit {
     fn drop(&mut self) {
         let mut shares = self.admission.lock();
         shares.free += self.bytes;
@@ -62,7 +62,7 @@ impl Admission {
     }
 
     /// Returns when a game's command is admitted. A caller that waits no longer gives up its place.
-    pub async fn admit(&self, game: GameId, bytes: usize) -> Admitted {
+    pub async fn admit(&self, game: GameId, bytes: usize) -> AdmissionPermit {
         let admitted = {
             let mut shares = self.lock();
             let is_awaited = shares.games.values().any(|share| !share.waiting.is_empty());
@@ -83,7 +83,7 @@ impl Admission {
         loop {
             let (admit, admitted) = {
                 let mut shares = self.lock();
-                shares.forget_who_gave_up();
+                shares.drop_abandoned_waiters();
                 let awaited = shares.games.iter().filter(|(_, share)| !share.waiting.is_empty());
                 let Some((game, _)) = awaited.min_by_key(|(_, share)| share.held) else { return };
                 let (game, free) = (*game, shares.free);
@@ -103,14 +103,14 @@ impl Admission {
 }
 
 impl Shares {
-    fn take(&mut self, admission: &Admission, game: GameId, bytes: usize) -> Admitted {
+    fn take(&mut self, admission: &Admission, game: GameId, bytes: usize) -> AdmissionPermit {
         self.free -= bytes;
         self.games.entry(game).or_default().held += bytes;
-        Admitted { admission: admission.clone(), game, bytes }
+        AdmissionPermit { admission: admission.clone(), game, bytes }
     }
 
     /// All wait equally long: those who gave up came first.
-    fn forget_who_gave_up(&mut self) {
+    fn drop_abandoned_waiters(&mut self) {
         self.games.retain(|_, share| {
             while share.waiting.pop_front_if(|(_, admit)| admit.is_closed()).is_some() {}
             share.held > 0 || !share.waiting.is_empty()
@@ -127,7 +127,11 @@ mod tests {
     const LOUD: GameId = GameId(1);
     const QUIET: GameId = GameId(2);
 
-    fn ask(admission: &Admission, game: GameId, bytes: usize) -> (BoxFuture<'static, Admitted>, Option<Admitted>) {
+    fn ask(
+        admission: &Admission,
+        game: GameId,
+        bytes: usize,
+    ) -> (BoxFuture<'static, AdmissionPermit>, Option<AdmissionPermit>) {
         let admission = admission.clone();
         let mut asked = async move { admission.admit(game, bytes).await }.boxed();
         let admitted = (&mut asked).now_or_never();

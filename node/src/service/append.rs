@@ -4,7 +4,7 @@ use std::{borrow::Cow, collections::BTreeMap, sync::Arc};
 
 use bytes::Bytes;
 use futures::future::join_all;
-use galoo_cluster::router::Part;
+use galoo_cluster::router::{Game, ShardPart};
 use galoo_proto::{
     Hlc, ShardId, Token,
     command::{
@@ -22,11 +22,10 @@ use prost::encoding::message::encoded_len_repeated;
 use serde::de::IgnoredAny;
 
 use super::{
-    forward::{Proposal, Room, Unanswered, outcome_of},
+    forward::{CapacityCheck, Proposal, ProposeFailure, outcome_of},
     reroute::{is_rerouted, parts_of},
 };
 use crate::{Node, NodeError, error::unexpected};
-use galoo_cluster::router::Game;
 
 /// The answer of one shard for its part of a batch.
 pub struct PartResult {
@@ -154,8 +153,8 @@ fn cut(game: &Game, request: data::AppendRequest) -> Result<Vec<Parts>, Invalid>
     let data::AppendRequest { producer: batch, mut events, .. } = request;
     check_batch(batch.as_ref())?;
     let kinds = check_events(&events)?;
-    let cut = game.cut(events.iter().map(|event| event.player_id.as_str()));
-    let bytes = |part: &Part<'_>| part.places().map(|place| validate::event_bytes(&events[place])).sum::<usize>();
+    let cut = game.partition(events.iter().map(|event| event.player_id.as_str()));
+    let bytes = |part: &ShardPart<'_>| part.places().map(|place| validate::event_bytes(&events[place])).sum::<usize>();
     let mut parts: Vec<_> = cut.parts().map(|part| (part, bytes(&part))).collect();
     parts.sort_unstable_by_key(|(part, _)| (part.group, part.shard));
     let mut together_bytes = 0;
@@ -224,7 +223,7 @@ impl Node {
         for parts in commands {
             let (shard, command) = (parts.shards[0].0, parts.command.clone());
             let (node, game) = (self.clone(), game.clone());
-            let answer = self.replicate(Proposal { shard, command, room: Room::Needed }).await;
+            let answer = self.replicate(Proposal { shard, command, room: CapacityCheck::Required }).await;
             begun.push(async move {
                 let outcome = async { outcome_of(shard, answer?.await?) }.await;
                 node.results(&game, parts, outcome).await
@@ -243,7 +242,7 @@ impl Node {
         self: Arc<Self>,
         game: &Game,
         parts: Parts,
-        outcome: Result<Outcome, Unanswered>,
+        outcome: Result<Outcome, ProposeFailure>,
     ) -> Vec<PartResult> {
         let count = parts.shards.len();
         let outcomes = match outcome {

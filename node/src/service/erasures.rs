@@ -21,20 +21,20 @@ use galoo_storage::{
 use tokio::task::spawn_blocking;
 use tracing::warn;
 
-use crate::{Node, NodeError, error::unexpected, replication::DriveError};
+use crate::{Node, NodeError, error::unexpected, replication::DriverError};
 
 /// When what a node keeps in its files is gone.
 const CLEAN_FILES: &str = "on each node, a minute after it has stopped listing the player as pending";
 
 /// What can be read of a player beside the state.
 #[derive(Default)]
-struct Held {
+struct PlayerFootprint {
     events: u64,
     /// Rows of the tables of each rollup that names players, by the rollup's number.
     rollup_rows: HashMap<u64, u64>,
 }
 
-impl Held {
+impl PlayerFootprint {
     fn count(view: &View, player: &str) -> galoo_storage::Result<Self> {
         let mut held = Self { events: view.count_events(player)?, ..Self::default() };
         for rollup in view.rollups()?.iter() {
@@ -61,7 +61,7 @@ fn place(place: impl Into<String>, count: Option<u64>, done: &str, clean: impl I
 }
 
 /// What becomes of a forgotten player's part in a rollup.
-fn place_of_rollup(rollup: &Rollup, held: Option<&Held>) -> ErasedPlace {
+fn rollup_erasure_status(rollup: &Rollup, held: Option<&PlayerFootprint>) -> ErasedPlace {
     let names_players = Definition::parse(rollup).is_ok_and(|definition| definition.groups_by_player());
     let rows = held.and_then(|held| held.rollup_rows.get(&rollup.id)).copied();
     let (done, clean) = match rollup.erasure() {
@@ -94,7 +94,7 @@ impl Node {
         let meta = self.meta.borrow().clone();
         let record = meta.game(game);
         let id = record.map_or(GameId(0), |game| GameId(game.id));
-        places.extend(meta.rollups(id).map(|rollup| place_of_rollup(rollup, held.as_ref())));
+        places.extend(meta.rollups(id).map(|rollup| rollup_erasure_status(rollup, held.as_ref())));
         let window_ms = record.map(|game| game.event_id_window_ms).filter(|window_ms| *window_ms > 0);
         let window = Duration::from_millis(window_ms.unwrap_or(EVENT_ID_WINDOW_MS_DEFAULT));
         let log_mib = self.config.log_bytes >> 20;
@@ -117,9 +117,10 @@ impl Node {
     }
 
     /// Counts what can be read of a player; nothing where that fails, which keeps nobody from being forgotten.
-    async fn held(&self, shard: ShardId, player: &str) -> Result<Option<Held>, NodeError> {
+    async fn held(&self, shard: ShardId, player: &str) -> Result<Option<PlayerFootprint>, NodeError> {
         let (view, player) = (self.view(shard).await?, player.to_owned());
-        let counted = spawn_blocking(move || Held::count(&view, &player)).await.map_err(|_| NodeError::Stopping)?;
+        let counted =
+            spawn_blocking(move || PlayerFootprint::count(&view, &player)).await.map_err(|_| NodeError::Stopping)?;
         if let Err(failure) = &counted {
             warn!(%shard, %failure, "what is there of a player who is forgotten could not be counted");
         }
@@ -127,11 +128,11 @@ impl Node {
     }
 
     /// Whether a shard's replica here has room for one more player to forget; whoever leads the shard has one.
-    pub(crate) fn may_forget(&self, shard: ShardId, player: &str) -> Result<(), DriveError> {
+    pub(crate) fn may_forget(&self, shard: ShardId, player: &str) -> Result<(), DriverError> {
         let Ok(erasures) = self.stale_view(shard).and_then(|view| Ok(view.erasures()?)) else { return Ok(()) };
         match (erasures.len() >= ERASURES_MAX, erasures.times(player) >= ERASURE_TIMES_MAX) {
-            (true, _) => Err(DriveError::NotReady("it still removes the events of too many players")),
-            (_, true) => Err(DriveError::NotReady("it still removes what it was told to forget of the player before")),
+            (true, _) => Err(DriverError::NotReady("it still removes the events of too many players")),
+            (_, true) => Err(DriverError::NotReady("it still removes what it was told to forget of the player before")),
             _ => Ok(()),
         }
     }

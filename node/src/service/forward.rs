@@ -9,7 +9,7 @@ use std::{sync::Arc, time::Duration};
 
 use bytes::Bytes;
 use futures::{FutureExt, future::BoxFuture};
-use galoo_cluster::{META_GROUP, machine::Answer, meta};
+use galoo_cluster::{META_GROUP, machine::ApplyOutcome, meta};
 use galoo_consensus::GroupId;
 use galoo_proto::{
     GameId, Hlc, NodeId, ShardId,
@@ -21,12 +21,12 @@ use galoo_storage::shard::{self, address, addressee};
 use prost::Message;
 use tokio::time::{Instant, error::Elapsed};
 
-use super::admission::Admitted;
+use super::admission::AdmissionPermit;
 use crate::{
     Node, NodeError,
     node::{ADMISSION_WAIT, DEADLINE, RETRY_DELAY, WAITING_BYTES_MAX},
-    replication::DriveError,
-    resources::capacity::NoRoom,
+    replication::DriverError,
+    resources::capacity::CapacityError,
     transport::{NotSent, Peer},
     unix_ms,
 };
@@ -43,14 +43,14 @@ const ADDRESS_BYTES_MAX: usize = 11;
 
 /// Whether a command needs room on the disk and in memory.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) enum Room {
+pub(crate) enum CapacityCheck {
     /// It brings data: it is refused when there is none.
-    Needed,
+    Required,
     /// It frees space or keeps the cluster going: it lives on the reserve.
     FromReserve,
 }
 
-impl Room {
+impl CapacityCheck {
     pub(crate) fn of(body: &Body) -> Self {
         match body {
             Body::Seal(_)
@@ -72,7 +72,7 @@ impl Room {
             | Body::RegisterProducer(_)
             | Body::DefineRollup(_)
             | Body::DeclareProperties(_)
-            | Body::DefineFamily(_) => Self::Needed,
+            | Body::DefineFamily(_) => Self::Required,
         }
     }
 }
@@ -87,43 +87,43 @@ pub(crate) struct Proposal {
     pub(crate) shard: ShardId,
     /// [Encoded](Node::encoded).
     pub(crate) command: Bytes,
-    pub(crate) room: Room,
+    pub(crate) room: CapacityCheck,
 }
 
 /// Why a proposal has no answer.
 #[derive(Clone, Copy, Debug)]
-pub(crate) enum Unanswered {
+pub(crate) enum ProposeFailure {
     /// Too much waits on this node.
     Busy,
     /// What the last try at this shard's group came to.
-    Failed(ShardId, DriveError),
+    Failed(ShardId, DriverError),
 }
 
-impl From<Unanswered> for NodeError {
-    fn from(why: Unanswered) -> Self {
+impl From<ProposeFailure> for NodeError {
+    fn from(why: ProposeFailure) -> Self {
         match why {
-            Unanswered::Busy => Self::Busy { retry_after: ADMISSION_WAIT },
-            Unanswered::Failed(_, DriveError::NoRoom(full)) => full.into(),
-            Unanswered::Failed(shard, DriveError::OutcomeUnknown) => Self::OutcomeUnknown { shard },
-            Unanswered::Failed(shard, reason) => Self::Unavailable { shard, reason },
+            ProposeFailure::Busy => Self::Busy { retry_after: ADMISSION_WAIT },
+            ProposeFailure::Failed(_, DriverError::ResourceExhausted(full)) => full.into(),
+            ProposeFailure::Failed(shard, DriverError::OutcomeUnknown) => Self::OutcomeUnknown { shard },
+            ProposeFailure::Failed(shard, reason) => Self::Unavailable { shard, reason },
         }
     }
 }
 
 /// The outcome in a shard's answer.
-pub(crate) fn outcome_of(shard: ShardId, answer: Answer) -> Result<Outcome, Unanswered> {
+pub(crate) fn outcome_of(shard: ShardId, answer: ApplyOutcome) -> Result<Outcome, ProposeFailure> {
     match answer {
-        Answer::Shard(outcome) => Ok(outcome),
-        Answer::Meta(_) => Err(Unanswered::Failed(shard, DriveError::OutcomeUnknown)),
+        ApplyOutcome::Shard(outcome) => Ok(outcome),
+        ApplyOutcome::Meta(_) => Err(ProposeFailure::Failed(shard, DriverError::OutcomeUnknown)),
     }
 }
 
 /// Who does what is asked of a group.
 enum Leader {
     /// This node.
-    Here,
+    Local,
     /// Another node.
-    There(Arc<Peer>),
+    Remote(Arc<Peer>),
     /// Nobody that is known: ask again in a moment.
     Unknown(&'static str),
 }
@@ -135,11 +135,11 @@ pub(crate) struct Barrier {
     pub(crate) index: u64,
 }
 
-fn count_refused(full: &NoRoom) {
+fn count_refused(full: &CapacityError) {
     let reason = match full {
-        NoRoom::Disk(_) => "disk",
-        NoRoom::Memtables(_) => "memtables",
-        NoRoom::Stalled(_) => "stall",
+        CapacityError::Disk(_) => "disk",
+        CapacityError::Memtables(_) => "memtables",
+        CapacityError::Stalled(_) => "stall",
     };
     metrics::counter!("galoo_refused_total", "reason" => reason).increment(1);
 }
@@ -163,7 +163,7 @@ impl Node {
 
     /// Replicates a shard's command and returns its outcome.
     pub(crate) async fn propose(self: &Arc<Self>, shard: ShardId, body: Body) -> Result<Outcome, NodeError> {
-        let room = Room::of(&body);
+        let room = CapacityCheck::of(&body);
         self.propose_encoded(shard, Self::encoded(shard, body), room).await
     }
 
@@ -181,7 +181,7 @@ impl Node {
         self: &Arc<Self>,
         shard: ShardId,
         command: Bytes,
-        room: Room,
+        room: CapacityCheck,
     ) -> Result<Outcome, NodeError> {
         Ok(outcome_of(shard, self.replicate(Proposal { shard, command, room }).await?.await?)?)
     }
@@ -192,20 +192,20 @@ impl Node {
     ) -> Result<MetaOutcome, NodeError> {
         let command = MetaCommand { version: meta::FORMAT_VERSION, hlc: 0, body: Some(body) };
         let (shard, command) = (ShardId(META_GROUP), command.encode_to_vec().into());
-        match self.replicate(Proposal { shard, command, room: Room::FromReserve }).await?.await? {
-            Answer::Meta(outcome) => Ok(outcome),
-            Answer::Shard(_) => Err(NodeError::OutcomeUnknown { shard }),
+        match self.replicate(Proposal { shard, command, room: CapacityCheck::FromReserve }).await?.await? {
+            ApplyOutcome::Meta(outcome) => Ok(outcome),
+            ApplyOutcome::Shard(_) => Err(NodeError::OutcomeUnknown { shard }),
         }
     }
 
     /// Waits for a command's share of what may wait on this node.
-    async fn admit(&self, shard: ShardId, bytes: usize) -> Result<Admitted, Unanswered> {
+    async fn admit(&self, shard: ShardId, bytes: usize) -> Result<AdmissionPermit, ProposeFailure> {
         // What the cluster itself has to say is no game's.
         let game = GameId(self.meta.borrow().shard(shard).map_or(0, |shard| shard.game));
         let admitted = self.admission.admit(game, bytes.min(WAITING_BYTES_MAX));
         tokio::time::timeout(ADMISSION_WAIT, admitted).await.map_err(|_| {
             metrics::counter!("galoo_refused_total", "reason" => "busy").increment(1);
-            Unanswered::Busy
+            ProposeFailure::Busy
         })
     }
 
@@ -215,7 +215,7 @@ impl Node {
     pub(crate) async fn replicate(
         self: &Arc<Self>,
         proposal: Proposal,
-    ) -> Result<impl Future<Output = Result<Answer, Unanswered>> + use<>, Unanswered> {
+    ) -> Result<impl Future<Output = Result<ApplyOutcome, ProposeFailure>> + use<>, ProposeFailure> {
         let admitted = self.admit(proposal.shard, proposal.command.len()).await?;
         let first = self.hand_over(&proposal, 0);
         let node = self.clone();
@@ -234,18 +234,18 @@ impl Node {
     async fn repeat(
         &self,
         proposal: &Proposal,
-        mut answer: Result<Result<Answer, DriveError>, Elapsed>,
+        mut answer: Result<Result<ApplyOutcome, DriverError>, Elapsed>,
         deadline: Instant,
-    ) -> Result<Answer, Unanswered> {
+    ) -> Result<ApplyOutcome, ProposeFailure> {
         let mut attempt = 0;
         loop {
-            let reason = match answer.unwrap_or(Err(DriveError::OutcomeUnknown)) {
+            let reason = match answer.unwrap_or(Err(DriverError::OutcomeUnknown)) {
                 Ok(answer) => return Ok(answer),
                 Err(reason) => reason,
             };
-            let passes = matches!(reason, DriveError::NotLeader { .. } | DriveError::NotReady(_));
+            let passes = matches!(reason, DriverError::NotLeader { .. } | DriverError::NotReady(_));
             if !passes || Instant::now() + RETRY_DELAY >= deadline {
-                return Err(Unanswered::Failed(proposal.shard, reason));
+                return Err(ProposeFailure::Failed(proposal.shard, reason));
             }
             self.learn(self.group(proposal.shard), reason);
             tokio::time::sleep(RETRY_DELAY).await;
@@ -255,41 +255,45 @@ impl Node {
     }
 
     /// Hands a command over on this node, which leads its group; how long it takes tells how callers fare.
-    fn propose_here(&self, group: GroupId, command: &[u8]) -> impl Future<Output = Result<Answer, DriveError>> + use<> {
-        let (began, pace) = (Instant::now(), self.pace.clone());
+    fn propose_here(
+        &self,
+        group: GroupId,
+        command: &[u8],
+    ) -> impl Future<Output = Result<ApplyOutcome, DriverError>> + use<> {
+        let (began, throttle) = (Instant::now(), self.throttle.clone());
         let answer = self.driver.propose(group, self.stamped(command));
         async move {
             let answer = answer.await;
             if answer.is_ok() {
-                pace.wrote(began.elapsed());
+                throttle.wrote(began.elapsed());
             }
             answer
         }
     }
 
     /// Hands a proposal to whoever leads its group, at once: two calls in a row keep their order.
-    fn hand_over(&self, proposal: &Proposal, attempt: usize) -> BoxFuture<'static, Result<Answer, DriveError>> {
+    fn hand_over(&self, proposal: &Proposal, attempt: usize) -> BoxFuture<'static, Result<ApplyOutcome, DriverError>> {
         let group = self.group(proposal.shard);
         let peer = match self.leader(group, attempt) {
-            Leader::Here => match self.room() {
-                Err(full) if proposal.room == Room::Needed => {
+            Leader::Local => match self.check_capacity() {
+                Err(full) if proposal.room == CapacityCheck::Required => {
                     count_refused(&full);
-                    return std::future::ready(Err(DriveError::NoRoom(full))).boxed();
+                    return std::future::ready(Err(DriverError::ResourceExhausted(full))).boxed();
                 }
                 _ => return self.propose_here(group, &proposal.command).boxed(),
             },
-            Leader::There(peer) => peer,
-            Leader::Unknown(reason) => return std::future::ready(Err(DriveError::NotReady(reason))).boxed(),
+            Leader::Remote(peer) => peer,
+            Leader::Unknown(reason) => return std::future::ready(Err(DriverError::NotReady(reason))).boxed(),
         };
         match peer.propose(group, proposal.command.clone()) {
-            Err(NotSent(_)) => std::future::ready(Err(DriveError::NotReady("its leader cannot be reached"))).boxed(),
+            Err(NotSent(_)) => std::future::ready(Err(DriverError::NotReady("its leader cannot be reached"))).boxed(),
             Ok(answer) => async move {
                 let bytes = answer.await?;
                 let answer = match group {
-                    GroupId(META_GROUP) => MetaOutcome::decode(&*bytes).map(Answer::Meta),
-                    _ => Outcome::decode(&*bytes).map(Answer::Shard),
+                    GroupId(META_GROUP) => MetaOutcome::decode(&*bytes).map(ApplyOutcome::Meta),
+                    _ => Outcome::decode(&*bytes).map(ApplyOutcome::Shard),
                 };
-                answer.map_err(|_| DriveError::OutcomeUnknown)
+                answer.map_err(|_| DriverError::OutcomeUnknown)
             }
             .boxed(),
         }
@@ -305,10 +309,10 @@ impl Node {
             None => self.lock_leaders().get(&group).copied(),
         });
         if known == Some(me) {
-            return Leader::Here;
+            return Leader::Local;
         }
         if let Some(peer) = known.and_then(|leader| self.transport.peer(leader)) {
-            return Leader::There(peer);
+            return Leader::Remote(peer);
         }
         if role.is_some() {
             return Leader::Unknown("it has no leader at the moment");
@@ -317,15 +321,15 @@ impl Node {
         let reachable: Vec<_> = peers.into_iter().filter(|peer| peer.is_connected()).collect();
         match reachable.len() {
             0 => Leader::Unknown("none of its replicas can be reached"),
-            count => Leader::There(reachable[attempt % count].clone()),
+            count => Leader::Remote(reachable[attempt % count].clone()),
         }
     }
 
     /// Takes what a failed try told of a group that is not here.
-    fn learn(&self, group: GroupId, reason: DriveError) {
+    fn learn(&self, group: GroupId, reason: DriverError) {
         let mut leaders = self.lock_leaders();
         match reason {
-            DriveError::NotLeader { leader } if leader != 0 => leaders.insert(group, NodeId(leader)),
+            DriverError::NotLeader { leader } if leader != 0 => leaders.insert(group, NodeId(leader)),
             _ => leaders.remove(&group),
         };
     }
@@ -353,13 +357,13 @@ impl Node {
         self: &Arc<Self>,
         group: GroupId,
         command: &[u8],
-    ) -> Result<impl Future<Output = Result<Vec<u8>, DriveError>> + use<>, DriveError> {
+    ) -> Result<impl Future<Output = Result<Vec<u8>, DriverError>> + use<>, DriverError> {
         if group != GroupId(META_GROUP) {
             // Larger ones bring data, and are not read twice.
             let small = Some(command).filter(|command| command.len() <= SMALL_BYTES_MAX);
             let body = small.and_then(|command| Command::decode(command).ok()?.body);
-            if body.as_ref().map(Room::of) != Some(Room::FromReserve) {
-                self.room().inspect_err(count_refused).map_err(DriveError::NoRoom)?;
+            if body.as_ref().map(CapacityCheck::of) != Some(CapacityCheck::FromReserve) {
+                self.check_capacity().inspect_err(count_refused).map_err(DriverError::ResourceExhausted)?;
             }
             if let Some(Body::ForgetPlayer(forget)) = body {
                 let shard = addressee(command).unwrap_or(ShardId(group.0));
@@ -369,22 +373,22 @@ impl Node {
         let admitted = self
             .admit(ShardId(group.0), command.len())
             .await
-            .map_err(|_| DriveError::NotReady("its leader is busy"))?;
+            .map_err(|_| DriverError::NotReady("its leader is busy"))?;
         let answer = self.propose_here(group, command);
         Ok(async move {
             let _admitted = admitted;
-            let answer = tokio::time::timeout(DEADLINE, answer).await.map_err(|_| DriveError::OutcomeUnknown)?;
+            let answer = tokio::time::timeout(DEADLINE, answer).await.map_err(|_| DriverError::OutcomeUnknown)?;
             Ok(match answer? {
-                Answer::Shard(outcome) => outcome.encode_to_vec(),
-                Answer::Meta(outcome) => outcome.encode_to_vec(),
+                ApplyOutcome::Shard(outcome) => outcome.encode_to_vec(),
+                ApplyOutcome::Meta(outcome) => outcome.encode_to_vec(),
             })
         })
     }
 
     /// The index that a linearizable read of a group must see, if this node leads it.
-    pub async fn own_read_index(&self, group: GroupId) -> Result<u64, DriveError> {
+    pub async fn own_read_index(&self, group: GroupId) -> Result<u64, DriverError> {
         let answer = tokio::time::timeout(READ_TRY, self.driver.read_index(group)).await;
-        answer.unwrap_or(Err(DriveError::NotReady("no majority answered in time")))
+        answer.unwrap_or(Err(DriverError::NotReady("no majority answered in time")))
     }
 
     /// Returns what a linearizable read of a shard must see: everything acknowledged before the call.
@@ -394,9 +398,9 @@ impl Node {
         loop {
             let group = self.group(shard);
             let asked = match self.leader(group, attempt) {
-                Leader::Here => self.own_read_index(group).await,
-                Leader::There(peer) => peer.read_index(group).await,
-                Leader::Unknown(reason) => Err(DriveError::NotReady(reason)),
+                Leader::Local => self.own_read_index(group).await,
+                Leader::Remote(peer) => peer.read_index(group).await,
+                Leader::Unknown(reason) => Err(DriverError::NotReady(reason)),
             };
             match asked {
                 Ok(index) => return Ok(Barrier { group, index }),
@@ -430,20 +434,20 @@ impl Node {
         let unavailable = |reason| NodeError::Unavailable { shard, reason };
         match tokio::time::timeout(DEADLINE, self.driver.applied(barrier.group, barrier.index)).await {
             Ok(applied) => applied.map_err(unavailable),
-            Err(_) => Err(unavailable(DriveError::NotReady("this node's replica is far behind"))),
+            Err(_) => Err(unavailable(DriverError::NotReady("this node's replica is far behind"))),
         }
     }
 
     /// A node that has a replica of a shard and can be reached, when this one has none: the leader, if it is known.
-    pub fn elsewhere(&self, shard: ShardId) -> Result<Option<Arc<Peer>>, NodeError> {
+    pub fn forward_target(&self, shard: ShardId) -> Result<Option<Arc<Peer>>, NodeError> {
         if self.is_here(shard) {
             return Ok(None);
         }
-        let unreachable = DriveError::NotReady("none of its replicas can be reached");
+        let unreachable = DriverError::NotReady("none of its replicas can be reached");
         let group = self.group(shard);
         match self.leader(group, 0) {
-            Leader::There(peer) if peer.is_connected() => Ok(Some(peer)),
-            Leader::There(_) | Leader::Here | Leader::Unknown(_) => {
+            Leader::Remote(peer) if peer.is_connected() => Ok(Some(peer)),
+            Leader::Remote(_) | Leader::Local | Leader::Unknown(_) => {
                 self.lock_leaders().remove(&group);
                 Err(NodeError::Unavailable { shard, reason: unreachable })
             }

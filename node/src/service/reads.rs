@@ -27,7 +27,7 @@ use super::forward::Barrier;
 use crate::{
     Node, NodeError,
     node::{DEADLINE, RETRY_DELAY},
-    replication::{DriveError, OpenShard},
+    replication::{DriverError, OpenShard},
     transport::Peer,
 };
 
@@ -63,7 +63,7 @@ fn is_asked(open: &OpenShard, barrier: &Barrier) -> bool {
 
 /// A shard is between two groups.
 fn merges(shard: ShardId) -> NodeError {
-    NodeError::Unavailable { shard, reason: DriveError::NotReady("it is about to join another group") }
+    NodeError::Unavailable { shard, reason: DriverError::NotReady("it is about to join another group") }
 }
 
 /// Whether a shard is between two entries, where it can be compared with its other replicas.
@@ -73,7 +73,7 @@ fn is_whole(view: &View) -> bool {
 
 /// A shard does not have all the players that it was asked for: this node has heard too little of a split.
 fn was_split(shard: ShardId) -> NodeError {
-    NodeError::Unavailable { shard, reason: DriveError::NotReady("it is being split") }
+    NodeError::Unavailable { shard, reason: DriverError::NotReady("it is being split") }
 }
 
 /// Refuses an answer that has too many bytes.
@@ -90,7 +90,7 @@ impl Node {
     /// whole once a shard is in it, and stays for a while when the shard leaves it.
     pub(crate) fn open_shard(&self, shard: ShardId) -> Result<OpenShard, NodeError> {
         let open = self.lock_open().get(&shard).cloned();
-        open.ok_or_else(|| NodeError::NotHere { shard, here: self.identity.node() })
+        open.ok_or_else(|| NodeError::NotLocal { shard, here: self.identity.node() })
     }
 
     /// Opens a view of a shard that is here.
@@ -106,7 +106,7 @@ impl Node {
         snapshot: Arc<dyn Reader>,
         files: &Arc<SegmentFiles>,
     ) -> Result<View, NodeError> {
-        let empty = || NodeError::Unavailable { shard, reason: DriveError::NotReady("nothing is applied yet") };
+        let empty = || NodeError::Unavailable { shard, reason: DriverError::NotReady("nothing is applied yet") };
         Ok(self.as_now(View::open(snapshot, keyspace, files.clone())?.ok_or_else(empty)?))
     }
 
@@ -123,7 +123,7 @@ impl Node {
     }
 
     /// The node to ask about all of a game instead of this one, which lacks a shard of it; `None` where no other has them all.
-    pub async fn elsewhere_of_all(&self, game: &str) -> Result<Option<Arc<Peer>>, NodeError> {
+    pub async fn forward_target_of_game(&self, game: &str) -> Result<Option<Arc<Peer>>, NodeError> {
         let shards: Vec<ShardId> = self.game(game).await?.shards.iter().map(|(shard, _)| shard).collect();
         if shards.iter().all(|shard| self.is_here(*shard)) {
             return Ok(None);
@@ -212,7 +212,7 @@ impl Node {
                     }
                 }
                 // It has just left, and is elsewhere.
-                Err(NodeError::NotHere { .. }) => {}
+                Err(NodeError::NotLocal { .. }) => {}
                 Err(NodeError::Unavailable { shard, .. }) if self.is_coming(shard) => {}
                 Err(error) => return Err(error),
             }
@@ -241,16 +241,16 @@ impl Node {
         let shards = self.game(game).await?.shards.iter().map(|(shard, _)| shard).collect::<Vec<_>>();
         let (here, elsewhere): (Vec<_>, Vec<_>) = shards.into_iter().partition(|shard| self.is_here(*shard));
         if elsewhere.is_empty() {
-            return Ok(self.views_here(&here).await?.1);
+            return Ok(self.local_views(&here).await?.1);
         }
-        let ((_, mut views), others) = try_join(self.views_here(&here), self.views_elsewhere(&elsewhere)).await?;
+        let ((_, mut views), others) = try_join(self.local_views(&here), self.remote_views(&elsewhere)).await?;
         views.extend(others);
         views.sort_by_key(|view| view.range().start);
         Ok(views)
     }
 
     /// Returns one snapshot of shards that are here, with everything acknowledged before, and the view of each.
-    pub(crate) async fn views_here(&self, shards: &[ShardId]) -> Result<(Arc<dyn Reader>, Vec<View>), NodeError> {
+    pub(crate) async fn local_views(&self, shards: &[ShardId]) -> Result<(Arc<dyn Reader>, Vec<View>), NodeError> {
         let open = || shards.iter().map(|shard| self.open_shard(*shard)).collect::<Result<Vec<_>, _>>();
         let deadline = Instant::now() + DEADLINE;
         loop {
@@ -293,9 +293,9 @@ impl Node {
     }
 
     /// The node to ask about a player (or a group of producers) instead of this one, which has no replica.
-    pub async fn elsewhere_of(&self, game: &str, player: &str) -> Result<Option<Arc<Peer>>, NodeError> {
+    pub async fn forward_target_of(&self, game: &str, player: &str) -> Result<Option<Arc<Peer>>, NodeError> {
         let (shard, _) = self.game(game).await?.shards.find(Token::of(player));
-        self.elsewhere(shard)
+        self.forward_target(shard)
     }
 
     /// Returns a linearizable view of the shard that holds a player.
@@ -359,7 +359,7 @@ impl Node {
     /// Cuts players by shard: for each shard the places of its players.
     pub async fn shards_of(&self, game: &str, players: &[String]) -> Result<Vec<(ShardId, Vec<usize>)>, NodeError> {
         let game = self.game(game).await?;
-        let cut = game.cut(players.iter().map(String::as_str));
+        let cut = game.partition(players.iter().map(String::as_str));
         Ok(cut.parts().map(|part| (part.shard, part.places().collect())).collect())
     }
 
@@ -424,7 +424,7 @@ impl Node {
 
     async fn checksums_of(views: Vec<View>) -> Result<Vec<(ShardId, Checksum)>, NodeError> {
         if let Some(shard) = views.iter().find(|view| !is_whole(view)).map(View::shard) {
-            return Err(NodeError::Unavailable { shard, reason: DriveError::NotReady("an entry is being applied") });
+            return Err(NodeError::Unavailable { shard, reason: DriverError::NotReady("an entry is being applied") });
         }
         let sums = tokio::task::spawn_blocking(move || {
             views.iter().map(|view| Ok((view.shard(), Checksum::of(view)?))).collect::<galoo_storage::Result<Vec<_>>>()

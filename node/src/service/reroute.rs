@@ -6,6 +6,7 @@
 use std::sync::Arc;
 
 use bytes::Bytes;
+use galoo_cluster::router::Game;
 use galoo_proto::{
     ShardId, Token, TokenRange,
     command::{
@@ -17,13 +18,12 @@ use tokio::time::Instant;
 
 use super::{
     append::{PartResult, answered},
-    forward::Room,
+    forward::CapacityCheck,
 };
 use crate::{
     Node, NodeError,
     node::{DEADLINE, RETRY_DELAY},
 };
-use galoo_cluster::router::Game;
 
 /// Whether a shard refused a command because it was cut for another range.
 pub(crate) fn is_rerouted(outcome: &Outcome) -> bool {
@@ -75,7 +75,7 @@ impl Node {
         loop {
             let (shard, range) = self.game(game).await?.shards.find(token);
             cut_for(&mut body, range);
-            let (room, command) = (Room::of(&body), Self::encoded(shard, body));
+            let (room, command) = (CapacityCheck::of(&body), Self::encoded(shard, body));
             let outcome = self.propose_encoded(shard, command.clone(), room).await?;
             body = match body_of(&command) {
                 Some(body) if is_rerouted(&outcome) && Instant::now() < deadline => body,
@@ -100,7 +100,7 @@ impl Node {
                 }
             };
             for (shard, events, command) in commands {
-                let outcome = self.propose_encoded(shard, command.clone(), Room::Needed).await;
+                let outcome = self.propose_encoded(shard, command.clone(), CapacityCheck::Required).await;
                 if outcome.as_ref().is_ok_and(is_rerouted) && Instant::now() < deadline {
                     left.extend(parts_of(&command));
                 } else {
@@ -114,7 +114,7 @@ impl Node {
 
 /// Partitions a rejected part by the game's current shards. Returns each shard with its event count and its command.
 fn cut_again(game: &Game, mut refused: AppendEvents) -> Vec<(ShardId, usize, Bytes)> {
-    let cut = game.cut(refused.events.iter().map(|event| event.player_id.as_str()));
+    let cut = game.partition(refused.events.iter().map(|event| event.player_id.as_str()));
     let commands = cut.parts().map(|part| {
         let append = AppendEvents {
             range: Some(part.range.into()),

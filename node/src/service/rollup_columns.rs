@@ -4,17 +4,21 @@ use galoo_proto::{
     data::RollupColumn,
     value::{self, Null, value::Kind},
 };
-use galoo_storage::rollup::{Definition, Shown, accumulator::SumTooLarge, cell::Value, read::RollupRow};
+use galoo_storage::rollup::{
+    Definition, OutputColumn,
+    aggregate::{accumulator::SumTooLarge, cell::Value},
+    read::RollupRow,
+};
 
 /// Returns the columns of a row, in the order of the table.
 pub fn columns(definition: &Definition, row: &RollupRow<'_>) -> galoo_storage::Result<Vec<RollupColumn>> {
     let groups = row.groups()?;
-    let column = |(name, shown): &(String, Shown)| -> galoo_storage::Result<_> {
+    let column = |(name, shown): &(String, OutputColumn)| -> galoo_storage::Result<_> {
         let kind = match shown {
-            Shown::Bucket => Kind::Int(row.bucket_ms()?),
-            Shown::Group(place) => kind(&groups[*place]),
-            Shown::IsOther => Kind::Bool(row.is_other()),
-            Shown::Aggregate(place) => match row.value(*place) {
+            OutputColumn::Bucket => Kind::Int(row.bucket_ms()?),
+            OutputColumn::Group(place) => kind(&groups[*place]),
+            OutputColumn::IsOther => Kind::Bool(row.is_other()),
+            OutputColumn::Aggregate(place) => match row.value(*place) {
                 Ok(value) => kind(&value),
                 Err(SumTooLarge(sum)) => Kind::String(sum.to_string()),
             },

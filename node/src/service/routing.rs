@@ -22,8 +22,8 @@ use tonic::{Request, Status, transport::Channel};
 
 use super::reads::check_answer;
 use crate::{
-    Door, Node, NodeError,
-    transport::{Peer, is_handed_on},
+    Node, NodeError, NodeHandle,
+    transport::{Peer, was_forwarded},
 };
 
 /// Shards that one `get_many` request reads concurrently.
@@ -39,22 +39,22 @@ pub struct RequestContext {
 impl RequestContext {
     /// Reads the context from the metadata of a gRPC request.
     pub fn of<T>(request: &Request<T>) -> Self {
-        Self { is_forwarded: is_handed_on(request.metadata()) }
+        Self { is_forwarded: was_forwarded(request.metadata()) }
     }
 }
 
 /// The entry point of the protocols. Every call fails with `UNAVAILABLE` until the node serves clients.
 #[derive(Clone)]
-pub struct Service(Arc<Door>);
+pub struct Service(Arc<NodeHandle>);
 
 impl Service {
     /// Wraps a node that may not have started yet.
-    pub fn new(door: Arc<Door>) -> Self {
-        Self(door)
+    pub fn new(node_handle: Arc<NodeHandle>) -> Self {
+        Self(node_handle)
     }
 
     /// Returns the node's lifecycle state.
-    pub fn door(&self) -> &Arc<Door> {
+    pub fn node_handle(&self) -> &Arc<NodeHandle> {
         &self.0
     }
 
@@ -70,7 +70,7 @@ impl Service {
         game: &str,
         player: &str,
     ) -> Result<Option<Arc<Peer>>, Status> {
-        match self.node()?.elsewhere_of(game, player).await? {
+        match self.node()?.forward_target_of(game, player).await? {
             Some(_) if context.is_forwarded => Err(not_here_yet()),
             peer => Ok(peer),
         }
@@ -83,7 +83,7 @@ impl Service {
         if context.is_forwarded {
             return Ok(None);
         }
-        Ok(self.node()?.elsewhere_of_all(game).await?)
+        Ok(self.node()?.forward_target_of_game(game).await?)
     }
 
     /// Reads cells of one player.
@@ -102,7 +102,7 @@ impl Service {
         let reads = parts.into_iter().map(|(shard, indexes)| {
             let player_ids: Vec<_> = indexes.iter().map(|index| request.player_ids[*index].clone()).collect();
             async move {
-                let players = match node.elsewhere(shard)? {
+                let players = match node.forward_target(shard)? {
                     None => node.get_many(of_each.clone(), player_ids).await?,
                     Some(_) if context.is_forwarded => return Err(not_here_yet()),
                     Some(peer) => {

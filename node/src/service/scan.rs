@@ -17,8 +17,9 @@ use galoo_proto::{
 use galoo_storage::{
     engine::Direction,
     key::Selection,
-    segment::Step,
-    view::{self, CellQuery, Column, View},
+    scan,
+    scan::{Column, Step},
+    view::{CellQuery, View},
 };
 use prost::Message;
 use tokio::sync::mpsc;
@@ -26,7 +27,7 @@ use tokio_stream::wrappers::ReceiverStream;
 use tonic::Status;
 
 use self::{
-    cursor::{GamePlace, Order},
+    cursor::{GameScanPosition, Order},
     filter::scanned,
 };
 use super::{RequestContext, Service, routing::data_client};
@@ -77,9 +78,9 @@ impl<'s> Pager<'s> {
     }
 
     /// The view for work that ends when nobody waits for it any more.
-    fn asked_by(&self, view: &View) -> View {
+    fn cancellable_by(&self, view: &View) -> View {
         let sink = self.sink.clone();
-        view.clone().asking(Arc::new(move || if sink.is_closed() { Step::Cancel } else { Step::On }))
+        view.clone().with_cancel_check(Arc::new(move || if sink.is_closed() { Step::Cancel } else { Step::Continue }))
     }
 
     fn flush(&mut self, cursor: Vec<u8>) -> bool {
@@ -93,12 +94,12 @@ impl<'s> Pager<'s> {
 fn scan_player(
     mut pager: Pager<'_>,
     view: &View,
-    filter: &view::EventFilter,
+    filter: &scan::EventFilter,
     columns: &Arc<[Column]>,
     direction: Direction,
     mut after: Option<(i64, Seq)>,
 ) -> Result<(), NodeError> {
-    let (order, view) = (Order(direction), &pager.asked_by(view));
+    let (order, view) = (Order(direction), &pager.cancellable_by(view));
     loop {
         let wanted = usize::try_from(pager.left).unwrap_or(usize::MAX).min(PAGE_EVENTS_MAX);
         let page = view.player_page(filter, columns, direction, after, wanted)?;
@@ -122,12 +123,12 @@ fn scan_shard(
     pager: &mut Pager<'_>,
     view: &View,
     after: Option<Seq>,
-    filter: &view::EventFilter,
+    filter: &scan::EventFilter,
     columns: &Arc<[Column]>,
     direction: Direction,
     cursor: impl Fn(Seq) -> Vec<u8>,
 ) -> Result<bool, NodeError> {
-    let view = pager.asked_by(view);
+    let view = pager.cancellable_by(view);
     let events = match direction {
         Direction::Forward => view.events_after(after.unwrap_or(Seq(0)), filter.clone()),
         Direction::Backward => view.events_before(after.unwrap_or(Seq(u64::MAX)), filter.clone()),
@@ -155,7 +156,7 @@ impl Service {
         let after = Order(direction).parse(&request.cursor)?;
         let after = after.map(|(time_ms, seq)| (time_ms.cast_signed(), Seq(seq)));
         let (filter, columns) = scanned(request.filter, request.projection.as_ref())?;
-        let filter = view::EventFilter { players: Some(vec![request.player_id]), ..filter };
+        let filter = scan::EventFilter { players: Some(vec![request.player_id]), ..filter };
         Ok(scan(move |sink| scan_player(Pager::new(sink, request.limit), &view, &filter, &columns, direction, after)))
     }
 
@@ -179,7 +180,7 @@ impl Service {
                     return Ok(());
                 }
             }
-            let (filter, columns) = (view::EventFilter::player(&player_id), Column::event(None));
+            let (filter, columns) = (scan::EventFilter::player(&player_id), Column::event(None));
             scan_player(Pager::new(sink, 0), &view, &filter, &columns, Direction::Forward, None)?;
             rollup_rows::send(sink, &view, &player_id)
         }))
@@ -192,12 +193,12 @@ impl Service {
         }
         let (filter, columns) = scanned(request.filter, request.projection.as_ref())?;
         let direction = direction(request.newest_first);
-        let place = GamePlace::parse(direction, &request.cursor)?;
+        let place = GameScanPosition::parse(direction, &request.cursor)?;
         let mut left = place.left(self.node()?.game_views(&request.game).await?, View::range);
         Ok(scan(move |sink| {
             let mut pager = Pager::new(sink, request.limit);
             while let Some((view, after)) = left.pop_front() {
-                let cursor = |seq| GamePlace::cursor(direction, (view.range(), seq), &left, View::range);
+                let cursor = |seq| GameScanPosition::cursor(direction, (view.range(), seq), &left, View::range);
                 if !scan_shard(&mut pager, &view, after, &filter, &columns, direction, cursor)? {
                     return Ok(());
                 }
@@ -212,6 +213,6 @@ impl Service {
         if let Some(peer) = self.route_game(context, &request.game).await? {
             return Ok(Box::pin(data_client(&peer)?.tail(peer.request(request)).await?.into_inner()));
         }
-        Ok(tail::tail(self.node()?.clone(), request, context.is_forwarded, self.door().stopping()).await?)
+        Ok(tail::tail(self.node()?.clone(), request, context.is_forwarded, self.node_handle().stopping()).await?)
     }
 }

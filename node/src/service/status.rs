@@ -25,7 +25,7 @@ const STATUS_TIMEOUT: Duration = Duration::from_secs(2);
 
 /// What is stored of each shard here, as it was when somebody last asked: of most nothing has changed since.
 #[derive(Debug, Default)]
-pub(crate) struct Stored {
+pub(crate) struct StorageStatsCache {
     /// The last change that is in it.
     change: u64,
     /// Without what the cluster knows of them.
@@ -45,7 +45,7 @@ impl Node {
     pub async fn own_status(self: &Arc<Self>) -> Result<StatusResponse, NodeError> {
         let Config { grpc, pg, http, .. } = &self.config;
         let log = self.log.damaged().map(|file| format!("Raft log: {file}; {LOG_ADVICE}"));
-        let engine = self.engine_damage.borrow().as_ref().map(|failure| format!("storage engine: {failure}"));
+        let engine = self.engine_corruption.borrow().as_ref().map(|failure| format!("storage engine: {failure}"));
         let local = self.clone();
         let shards = tokio::task::spawn_blocking(move || local.shard_status()).await;
         Ok(StatusResponse {
@@ -100,13 +100,13 @@ impl Node {
     }
 
     /// Describes the shards anew that changed.
-    fn describe_changed(&self, stored: &mut Stored) -> Result<(), NodeError> {
+    fn describe_changed(&self, stored: &mut StorageStatsCache) -> Result<(), NodeError> {
         let mut change = stored.change;
         let is_here = |shard: &ShardId| self.keyspace(*shard).is_some();
         for shard in self.store.changes.since(&mut change).into_iter().map(|(shard, _)| shard).filter(is_here) {
             match self.stored(shard) {
                 Ok(status) => drop(stored.shards.insert(shard, status)),
-                Err(error) if error.is_passing() => drop(stored.shards.insert(shard, ShardStatus::default())),
+                Err(error) if error.is_transient() => drop(stored.shards.insert(shard, ShardStatus::default())),
                 Err(error) => return Err(error),
             }
         }

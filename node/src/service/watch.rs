@@ -18,9 +18,8 @@ use galoo_proto::{
 };
 use galoo_storage::{
     rollup::{
-        cache::RollupCache,
-        read::{Parts, RollupRows, Slice},
-        succession::Succession,
+        definition::versions::RollupVersions,
+        read::{Parts, RollupRows, Slice, cache::RollupCache},
     },
     view::View,
 };
@@ -37,7 +36,7 @@ use crate::{Node, NodeError, catalog::rollups::tier_of, unix_ms};
 /// Between two looks at whether a game has changed.
 const LOOK_EVERY: Duration = Duration::from_millis(500);
 /// A watcher rests at most so many times as long as a read takes.
-const RESTS_MAX: usize = 9;
+const PAUSE_FACTOR_MAX: usize = 9;
 /// Buckets before now that are watched if nothing is said.
 const BUCKETS_BEFORE: i64 = 100;
 /// Rows that are watched at most; whoever wants more watches wider buckets, or from a later time on.
@@ -45,7 +44,7 @@ const ROWS_MAX: usize = 10_000;
 /// Watchers of a node; one more is refused.
 const WATCHERS_MAX: usize = 100;
 
-static SEATS: Semaphore = Semaphore::const_new(WATCHERS_MAX);
+static WATCHER_SLOTS: Semaphore = Semaphore::const_new(WATCHERS_MAX);
 
 /// One who watches a table.
 pub struct Watcher {
@@ -68,7 +67,7 @@ impl Watcher {
     /// There is no such table, or too many watch already.
     pub async fn new(node: Arc<Node>, request: WatchRollupRequest) -> Result<Self, NodeError> {
         let full = |_| NodeError::Refused(format!("{WATCHERS_MAX} watch rollups on this node already"));
-        let seat = SEATS.try_acquire().map_err(full)?;
+        let seat = WATCHER_SLOTS.try_acquire().map_err(full)?;
         watched(&node.game_views(&request.game).await?, &request)?;
         let (sent, seen, took, rest) = Default::default();
         Ok(Self { node, request, sent, seen, took, rest, _seat: seat })
@@ -106,7 +105,7 @@ impl Watcher {
             let buckets = read.await.map_err(|_| NodeError::Stopping)??;
             let before = std::mem::replace(&mut self.took, began.elapsed());
             // The first read, or one that was held up, says little of the next.
-            self.rest = rest(self.took.min(before), WATCHERS_MAX - SEATS.available_permits());
+            self.rest = rest(self.took.min(before), WATCHERS_MAX - WATCHER_SLOTS.available_permits());
             self.seen = seen;
             let changed = self.compare(from_ms, buckets);
             if !changed.is_empty() {
@@ -141,11 +140,11 @@ impl Watcher {
 /// A change waits for a read that has just begun, a rest and another read. That is within a second where a read takes up to 250 ms for
 /// one watcher, and up to 90 ms for any number.
 fn rest(took: Duration, watchers: usize) -> Duration {
-    LOOK_EVERY.max(took * (2 * watchers).min(RESTS_MAX) as u32)
+    LOOK_EVERY.max(took * (2 * watchers).min(PAUSE_FACTOR_MAX) as u32)
 }
 
 /// What is watched of a table at this moment: a rollup's tier, and its buckets from a time on.
-type Watched = (Succession, usize, Range<i64>);
+type Watched = (RollupVersions, usize, Range<i64>);
 
 fn watched(shards: &[View], request: &WatchRollupRequest) -> Result<Watched, NodeError> {
     let (rollup, tier) = tier_of(shards, &request.table)?;

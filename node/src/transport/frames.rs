@@ -35,7 +35,7 @@ const HEAD_BYTES: usize = size_of::<u32>();
 const IDLE_MAX: Duration = Duration::from_secs(5);
 /// A connection's first byte, and the other side's part of getting acquainted, come in this time. A node that starts
 /// takes a while to answer.
-const ACQUAINTED_WITHIN: Duration = Duration::from_secs(20);
+const HANDSHAKE_TIMEOUT: Duration = Duration::from_secs(20);
 
 /// A message as a frame.
 pub(super) fn frame(message: &impl Message) -> Bytes {
@@ -70,7 +70,7 @@ fn late(_: tokio::time::error::Elapsed) -> io::Error {
 /// Whether a connection that somebody made begins with these frames; nothing is taken from it.
 pub async fn begins(stream: &TcpStream) -> io::Result<bool> {
     let mut first = [0];
-    let bytes = timeout(ACQUAINTED_WITHIN, stream.peek(&mut first)).await.map_err(late)??;
+    let bytes = timeout(HANDSHAKE_TIMEOUT, stream.peek(&mut first)).await.map_err(late)??;
     Ok(bytes == first.len() && PREFACE.starts_with(&first))
 }
 
@@ -80,7 +80,7 @@ pub(super) async fn connect(addr: &str, caller: &Caller) -> Result<TcpStream, St
     keep_alive(&stream)?;
     stream.write_all(&[PREFACE, &frame(caller)].concat()).await?;
     let mut frames = FramedRead::new(stream, codec());
-    let welcome = timeout(ACQUAINTED_WITHIN, next(&mut frames)).await.map_err(late)??;
+    let welcome = timeout(HANDSHAKE_TIMEOUT, next(&mut frames)).await.map_err(late)??;
     let Welcome { refused } = welcome.ok_or_else(|| Status::unavailable("the other node hung up"))?;
     // Behind it nothing comes.
     if refused.is_empty() { Ok(frames.into_inner()) } else { Err(Status::failed_precondition(refused)) }
@@ -128,7 +128,7 @@ impl Incoming {
             let caller = next(&mut frames).await?.ok_or(io::ErrorKind::UnexpectedEof)?;
             Ok((Self(frames), caller))
         };
-        timeout(ACQUAINTED_WITHIN, begin).await.map_err(late)?
+        timeout(HANDSHAKE_TIMEOUT, begin).await.map_err(late)?
     }
 
     /// Lets the other node in, or tells why not.

@@ -14,23 +14,26 @@ use tonic::{Status, transport::server::TcpIncoming};
 use tracing::{debug, warn};
 
 use super::{INCOMING_BYTES_MAX, frames};
-use crate::{Node, lifecycle::Door};
+use crate::{Node, lifecycle::NodeHandle};
 
 /// Connections that wait for gRPC to take them; further ones wait in the listener's queue.
 const CONNECTIONS_AHEAD_MAX: usize = 16;
 
 /// Serves the connections of other nodes' Raft messages until the node stops, and returns all others.
-pub fn taken_out(door: Arc<Door>, mut connections: TcpIncoming) -> impl Stream<Item = io::Result<TcpStream>> {
+pub fn taken_out(
+    node_handle: Arc<NodeHandle>,
+    mut connections: TcpIncoming,
+) -> impl Stream<Item = io::Result<TcpStream>> {
     let (others, rest) = mpsc::channel(CONNECTIONS_AHEAD_MAX);
     tokio::spawn(async move {
-        let mut stopping = door.stopping();
+        let mut stopping = node_handle.stopping();
         loop {
             let next = tokio::select! {
                 next = connections.next() => next,
                 _ = stopping.wait_for(|stopping| *stopping) => None,
             };
             match next {
-                Some(Ok(stream)) => drop(tokio::spawn(sort(door.clone(), stream, others.clone()))),
+                Some(Ok(stream)) => drop(tokio::spawn(sort(node_handle.clone(), stream, others.clone()))),
                 // gRPC's server tells which errors of a listener end it.
                 Some(error) => drop(others.send(error).await),
                 None => break,
@@ -40,9 +43,9 @@ pub fn taken_out(door: Arc<Door>, mut connections: TcpIncoming) -> impl Stream<I
     ReceiverStream::new(rest)
 }
 
-async fn sort(door: Arc<Door>, stream: TcpStream, others: mpsc::Sender<io::Result<TcpStream>>) {
+async fn sort(node_handle: Arc<NodeHandle>, stream: TcpStream, others: mpsc::Sender<io::Result<TcpStream>>) {
     match frames::begins(&stream).await {
-        Ok(true) => match serve(&door, stream).await {
+        Ok(true) => match serve(&node_handle, stream).await {
             Ok(()) => {}
             Err(status) => warn!(ended = status.message(), "a connection of Raft's messages"),
         },
@@ -52,15 +55,15 @@ async fn sort(door: Arc<Door>, stream: TcpStream, others: mpsc::Sender<io::Resul
 }
 
 /// Hands messages on to Raft until either side ends the connection.
-async fn serve(door: &Door, stream: TcpStream) -> Result<(), Status> {
+async fn serve(node_handle: &NodeHandle, stream: TcpStream) -> Result<(), Status> {
     let (mut incoming, caller) = frames::Incoming::accept(stream).await?;
-    let entered = door.entered(&caller).await;
-    let (node, from) = match entered.and_then(|()| door.checked(&caller)) {
+    let entered = node_handle.entered(&caller).await;
+    let (node, from) = match entered.and_then(|()| node_handle.checked(&caller)) {
         Ok(checked) => checked,
         Err(status) => return Ok(incoming.answer(status.message().to_owned()).await?),
     };
     incoming.answer(String::new()).await?;
-    let mut stopping = door.stopping();
+    let mut stopping = node_handle.stopping();
     loop {
         let batch = tokio::select! {
             batch = incoming.batch() => batch?,

@@ -24,12 +24,12 @@ const BATCH_BYTES_MAX: usize = 1 << 20;
 /// What waits to be sent. Closed while there is no connection and none is being made.
 #[derive(Default)]
 pub(super) struct Outbox {
-    waiting: Mutex<Waiting>,
+    waiting: Mutex<OutboxState>,
     filled: Notify,
 }
 
 #[derive(Default)]
-struct Waiting {
+struct OutboxState {
     /// The first one may be sent in part.
     frames: VecDeque<Bytes>,
     bytes: usize,
@@ -37,7 +37,7 @@ struct Waiting {
     closed: bool,
 }
 
-impl Waiting {
+impl OutboxState {
     fn put(&mut self, messages: Vec<RaftMessage>) {
         let frame = frame(&RaftBatch { messages });
         self.bytes += frame.len();
@@ -60,7 +60,7 @@ impl Waiting {
 }
 
 impl Outbox {
-    fn lock(&self) -> MutexGuard<'_, Waiting> {
+    fn lock(&self) -> MutexGuard<'_, OutboxState> {
         self.waiting.lock().expect("nobody panics with the outbox in hand")
     }
 
@@ -95,7 +95,7 @@ impl Outbox {
 
     /// Drops what waits, and what comes until it is opened again.
     pub(super) fn close(&self) {
-        *self.lock() = Waiting { closed: true, ..Waiting::default() };
+        *self.lock() = OutboxState { closed: true, ..OutboxState::default() };
     }
 
     pub(super) fn open(&self) {

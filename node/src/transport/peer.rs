@@ -28,9 +28,9 @@ use tonic::{Request, Response, Status, body::Body, codegen::http, transport::Cha
 use tower::{ServiceExt, util::BoxCloneSyncService};
 use tracing::{info, warn};
 
-use super::{Stated, connect, frames, outbox::Outbox};
+use super::{CallerIdentity, connect, frames, outbox::Outbox};
 use crate::{
-    replication::DriveError,
+    replication::DriverError,
     resources::{
         disk::DiskFull,
         memory::{EngineStalled, MemtablesFull},
@@ -47,7 +47,7 @@ const READ_INDEX_TIMEOUT: Duration = Duration::from_secs(2);
 /// One block of a snapshot, or one part of what is read in a cut.
 const PULL_TIMEOUT: Duration = Duration::from_secs(10);
 /// A cut waits until its shards have applied what was acknowledged.
-const CUT_TIMEOUT: Duration = Duration::from_secs(5);
+const OPEN_SNAPSHOT_TIMEOUT: Duration = Duration::from_secs(5);
 /// One question whether a node is ready for a split; it is asked again.
 const READY_TIMEOUT: Duration = Duration::from_secs(1);
 
@@ -66,8 +66,8 @@ pub struct NotSent(pub NodeId);
 pub struct Peer {
     id: NodeId,
     addr: watch::Sender<String>,
-    places: Mutex<Places>,
-    stated: Arc<Stated>,
+    places: Mutex<PeerAddresses>,
+    stated: Arc<CallerIdentity>,
     outbox: Outbox,
     commands: mpsc::UnboundedSender<Forward>,
     channel: watch::Sender<Option<Channel>>,
@@ -76,7 +76,7 @@ pub struct Peer {
 }
 
 /// Where another node may be.
-struct Places {
+struct PeerAddresses {
     /// Where the cluster said last that it is.
     told: String,
     /// Where it said last itself that it is.
@@ -87,34 +87,34 @@ struct Places {
 struct Forward {
     group: GroupId,
     command: Bytes,
-    reply: oneshot::Sender<Result<Vec<u8>, DriveError>>,
+    reply: oneshot::Sender<Result<Vec<u8>, DriverError>>,
 }
 
 /// What another node answered instead of doing it.
-fn not_done(answer: NotDone) -> DriveError {
+fn not_done(answer: NotDone) -> DriverError {
     match answer.reason() {
-        Reason::NotLeader => DriveError::NotLeader { leader: answer.leader },
-        Reason::NotReady => DriveError::NotReady("its leader cannot take it at the moment"),
+        Reason::NotLeader => DriverError::NotLeader { leader: answer.leader },
+        Reason::NotReady => DriverError::NotReady("its leader cannot take it at the moment"),
         Reason::DiskFull => {
             let full = DiskFull { free_bytes: answer.free_bytes, reserve_bytes: answer.reserve_bytes };
-            DriveError::NoRoom(full.into())
+            DriverError::ResourceExhausted(full.into())
         }
         Reason::MemtablesFull => {
             let full = MemtablesFull { bytes: answer.memtable_bytes, bytes_max: answer.memtable_bytes_max };
-            DriveError::NoRoom(full.into())
+            DriverError::ResourceExhausted(full.into())
         }
-        Reason::EngineStalled => DriveError::NoRoom(EngineStalled { slowed_to: answer.slowed_to }.into()),
-        Reason::OutcomeUnknown | Reason::Unspecified => DriveError::OutcomeUnknown,
+        Reason::EngineStalled => DriverError::ResourceExhausted(EngineStalled { slowed_to: answer.slowed_to }.into()),
+        Reason::OutcomeUnknown | Reason::Unspecified => DriverError::OutcomeUnknown,
     }
 }
 
 impl Peer {
-    pub(super) fn start(id: NodeId, addr: String, stated: Arc<Stated>) -> (Arc<Self>, AbortHandle) {
+    pub(super) fn start(id: NodeId, addr: String, stated: Arc<CallerIdentity>) -> (Arc<Self>, AbortHandle) {
         let (commands, waiting) = mpsc::unbounded_channel();
         let peer = Arc::new(Self {
             id,
             addr: watch::channel(addr.clone()).0,
-            places: Mutex::new(Places { told: addr, seen: None }),
+            places: Mutex::new(PeerAddresses { told: addr, seen: None }),
             stated,
             outbox: Outbox::default(),
             commands,
@@ -152,7 +152,7 @@ impl Peer {
         }
     }
 
-    fn places(&self) -> std::sync::MutexGuard<'_, Places> {
+    fn places(&self) -> std::sync::MutexGuard<'_, PeerAddresses> {
         self.places.lock().expect("nobody panics with the places in hand")
     }
 
@@ -171,7 +171,7 @@ impl Peer {
     }
 
     /// Goes over to the other place where the node may be: it is not known whether the cluster or the node spoke last.
-    pub(super) fn try_elsewhere(&self, tried: &str) {
+    pub(super) fn try_other_address(&self, tried: &str) {
         let places = self.places();
         if self.addr() == tried
             && let Some(other) =
@@ -198,7 +198,7 @@ impl Peer {
         &self,
         group: GroupId,
         command: Bytes,
-    ) -> Result<impl Future<Output = Result<Vec<u8>, DriveError>> + use<>, NotSent> {
+    ) -> Result<impl Future<Output = Result<Vec<u8>, DriverError>> + use<>, NotSent> {
         if !self.is_connected() {
             return Err(NotSent(self.id));
         }
@@ -206,12 +206,12 @@ impl Peer {
         let sent = self.commands.send(Forward { group, command, reply });
         sent.map_err(|_| NotSent(self.id))?;
         // What was handed to a connection and not answered was perhaps done.
-        Ok(async { answer.await.unwrap_or(Err(DriveError::OutcomeUnknown)) })
+        Ok(async { answer.await.unwrap_or(Err(DriverError::OutcomeUnknown)) })
     }
 
     /// Asks the other node, which leads a group, for the index that a linearizable read must see.
-    pub async fn read_index(&self, group: GroupId) -> Result<u64, DriveError> {
-        let unreachable = DriveError::NotReady("its leader cannot be reached");
+    pub async fn read_index(&self, group: GroupId) -> Result<u64, DriverError> {
+        let unreachable = DriverError::NotReady("its leader cannot be reached");
         let request = ReadIndexRequest { group: group.0 };
         let answer = self.call(READ_INDEX_TIMEOUT, request, async |client, request| client.read_index(request).await);
         match answer.await.map_err(|_| unreachable)?.result {
@@ -275,7 +275,7 @@ impl Peer {
     /// Asks for a cut of shards that the node has.
     pub async fn open_cut(&self, shards: &[ShardId]) -> Result<OpenCutResponse, Status> {
         let request = OpenCutRequest { shards: shards.iter().map(|shard| shard.0).collect() };
-        self.call(CUT_TIMEOUT, request, async |client, request| client.open_cut(request).await).await
+        self.call(OPEN_SNAPSHOT_TIMEOUT, request, async |client, request| client.open_cut(request).await).await
     }
 
     /// Lets a cut go.
@@ -355,14 +355,14 @@ impl Peer {
             }
             self.outbox.close();
             while let Ok(Forward { reply, .. }) = commands.try_recv() {
-                let _ = reply.send(Err(DriveError::NotReady("its leader cannot be reached")));
+                let _ = reply.send(Err(DriverError::NotReady("its leader cannot be reached")));
             }
             tokio::select! {
                 () = tokio::time::sleep(backoff) => {}
                 () = self.heard.notified() => {}
                 _ = moved.changed() => {}
             }
-            self.try_elsewhere(&addr);
+            self.try_other_address(&addr);
             backoff = (backoff * 2).min(BACKOFF_MAX);
         }
     }
@@ -421,7 +421,7 @@ impl Peer {
                     let _ = reply.send(match answer.result {
                         Some(propose_response::Result::Outcome(outcome)) => Ok(outcome),
                         Some(propose_response::Result::NotDone(answer)) => Err(not_done(answer)),
-                        None => Err(DriveError::OutcomeUnknown),
+                        None => Err(DriverError::OutcomeUnknown),
                     });
                 }
             }

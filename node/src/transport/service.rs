@@ -24,10 +24,10 @@ use tonic::{Request, Response, Status, Streaming, metadata::MetadataMap};
 
 use crate::{
     Node,
-    lifecycle::{Door, FormError},
-    replication::DriveError,
+    lifecycle::{BootstrapError, NodeHandle},
+    replication::DriverError,
     resources::{
-        capacity::NoRoom,
+        capacity::CapacityError,
         disk::DiskFull,
         memory::{EngineStalled, MemtablesFull},
     },
@@ -35,48 +35,48 @@ use crate::{
 };
 
 /// Returns the gRPC service that other nodes of the cluster call.
-pub fn peer_service(door: Arc<Door>) -> PeerServer<impl Peer> {
-    PeerServer::new(PeerService(door))
+pub fn peer_service(node_handle: Arc<NodeHandle>) -> PeerServer<impl Peer> {
+    PeerServer::new(PeerService(node_handle))
         .max_decoding_message_size(GRPC_MESSAGE_BYTES_MAX)
         .max_encoding_message_size(GRPC_MESSAGE_BYTES_MAX)
 }
 
-struct PeerService(Arc<Door>);
+struct PeerService(Arc<NodeHandle>);
 
 /// Commands of one stream that are proposed and not answered yet; further ones wait in the network's window.
 const FORWARDED_MAX: usize = 4_096;
 
-fn not_done(error: DriveError) -> NotDone {
+fn not_done(error: DriverError) -> NotDone {
     let because = |reason: Reason| NotDone { reason: reason.into(), ..Default::default() };
     match error {
-        DriveError::NotLeader { leader } => NotDone { leader, ..because(Reason::NotLeader) },
-        DriveError::NotReady(_) => because(Reason::NotReady),
-        DriveError::NoRoom(NoRoom::Disk(DiskFull { free_bytes, reserve_bytes })) => {
+        DriverError::NotLeader { leader } => NotDone { leader, ..because(Reason::NotLeader) },
+        DriverError::NotReady(_) => because(Reason::NotReady),
+        DriverError::ResourceExhausted(CapacityError::Disk(DiskFull { free_bytes, reserve_bytes })) => {
             NotDone { free_bytes, reserve_bytes, ..because(Reason::DiskFull) }
         }
-        DriveError::NoRoom(NoRoom::Memtables(MemtablesFull { bytes, bytes_max })) => {
+        DriverError::ResourceExhausted(CapacityError::Memtables(MemtablesFull { bytes, bytes_max })) => {
             NotDone { memtable_bytes: bytes, memtable_bytes_max: bytes_max, ..because(Reason::MemtablesFull) }
         }
-        DriveError::NoRoom(NoRoom::Stalled(EngineStalled { slowed_to })) => {
+        DriverError::ResourceExhausted(CapacityError::Stalled(EngineStalled { slowed_to })) => {
             NotDone { slowed_to, ..because(Reason::EngineStalled) }
         }
-        DriveError::OutcomeUnknown => because(Reason::OutcomeUnknown),
+        DriverError::OutcomeUnknown => because(Reason::OutcomeUnknown),
     }
 }
 
-impl From<FormError> for Status {
-    fn from(error: FormError) -> Self {
+impl From<BootstrapError> for Status {
+    fn from(error: BootstrapError) -> Self {
         let message = error.to_string();
         match error {
-            FormError::Unreachable { .. } => Self::unavailable(message),
-            FormError::Failed(_) => Self::internal(message),
-            FormError::Alone(_)
-            | FormError::NotAmong(_)
-            | FormError::OtherCluster { .. }
-            | FormError::OtherNodes { .. }
-            | FormError::OtherNumber { .. }
-            | FormError::LostData { .. }
-            | FormError::Refused { .. } => Self::failed_precondition(message),
+            BootstrapError::Unreachable { .. } => Self::unavailable(message),
+            BootstrapError::Failed(_) => Self::internal(message),
+            BootstrapError::Alone(_)
+            | BootstrapError::NotListed(_)
+            | BootstrapError::OtherCluster { .. }
+            | BootstrapError::OtherNodes { .. }
+            | BootstrapError::OtherNodeId { .. }
+            | BootstrapError::LostData { .. }
+            | BootstrapError::Refused { .. } => Self::failed_precondition(message),
         }
     }
 }
@@ -161,7 +161,7 @@ impl Peer for PeerService {
         request: Request<FreezeStateRequest>,
     ) -> Result<Response<FreezeStateResponse>, Status> {
         let node = self.checked(request.metadata())?;
-        let (snapshot, index) = node.lend_state(GroupId(request.get_ref().group)).await?;
+        let (snapshot, index) = node.serve_state(GroupId(request.get_ref().group)).await?;
         Ok(Response::new(FreezeStateResponse { snapshot: snapshot.into(), index }))
     }
 
@@ -173,7 +173,7 @@ impl Peer for PeerService {
     async fn merge_ready(&self, request: Request<MergeReadyRequest>) -> Result<Response<MergeReadyResponse>, Status> {
         let node = self.checked(request.metadata())?;
         let MergeReadyRequest { shard, merge } = request.into_inner();
-        Ok(Response::new(MergeReadyResponse { ready: node.stands_still(ShardId(shard), merge).await? }))
+        Ok(Response::new(MergeReadyResponse { ready: node.is_frozen_for_merge(ShardId(shard), merge).await? }))
     }
 
     async fn pull_snapshot(
@@ -192,31 +192,31 @@ impl Peer for PeerService {
     async fn open_cut(&self, request: Request<OpenCutRequest>) -> Result<Response<OpenCutResponse>, Status> {
         let node = self.checked(request.metadata())?;
         let shards: Vec<_> = request.get_ref().shards.iter().copied().map(ShardId).collect();
-        Ok(Response::new(node.lend_cut(&shards).await?))
+        Ok(Response::new(node.serve_snapshot(&shards).await?))
     }
 
     async fn close_cut(&self, request: Request<CloseCutRequest>) -> Result<Response<CloseCutResponse>, Status> {
-        self.checked(request.metadata())?.lent().close(request.get_ref().cut);
+        self.checked(request.metadata())?.served().close(request.get_ref().cut);
         Ok(Response::new(CloseCutResponse {}))
     }
 
     async fn get_rows(&self, request: Request<GetRowsRequest>) -> Result<Response<GetRowsResponse>, Status> {
-        self.read(request, Node::lent_rows).await
+        self.read(request, Node::served_rows).await
     }
 
     async fn scan_rows(&self, request: Request<ScanRowsRequest>) -> Result<Response<ScanRowsResponse>, Status> {
-        self.read(request, Node::scan_lent).await
+        self.read(request, Node::scan_served).await
     }
 
     async fn read_segment(
         &self,
         request: Request<ReadSegmentRequest>,
     ) -> Result<Response<ReadSegmentResponse>, Status> {
-        self.read(request, |node, request| Ok(ReadSegmentResponse { bytes: node.lent_file(request)? })).await
+        self.read(request, |node, request| Ok(ReadSegmentResponse { bytes: node.served_file(request)? })).await
     }
 
     async fn fold_events(&self, request: Request<FoldEventsRequest>) -> Result<Response<FoldEventsResponse>, Status> {
-        self.read(request, Node::fold_lent).await
+        self.read(request, Node::fold_served).await
     }
 
     async fn read_index(&self, request: Request<ReadIndexRequest>) -> Result<Response<ReadIndexResponse>, Status> {

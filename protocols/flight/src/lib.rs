@@ -10,17 +10,17 @@ mod worker;
 use std::sync::Arc;
 
 use arrow_flight::flight_service_server::FlightServiceServer;
-use galoo_node::Door;
+use galoo_node::NodeHandle;
 use galoo_proto::limits::GRPC_MESSAGE_BYTES_MAX;
 use tonic::service::Routes;
 
 pub use crate::threads::{QueryGate, QueryThreads};
-use crate::{service::FlightFront, worker::QueryService};
+use crate::{service::FlightSqlServer, worker::QueryService};
 
 /// Returns the routes of the Flight SQL service and the worker service. Both reject queries until `gate` opens.
-pub fn routes(door: Arc<Door>, gate: QueryGate) -> Routes {
-    let flight = FlightServiceServer::new(FlightFront { door: door.clone(), gate: gate.clone() })
+pub fn routes(node_handle: Arc<NodeHandle>, gate: QueryGate) -> Routes {
+    let flight = FlightServiceServer::new(FlightSqlServer { node_handle: node_handle.clone(), gate: gate.clone() })
         .max_decoding_message_size(GRPC_MESSAGE_BYTES_MAX)
         .max_encoding_message_size(GRPC_MESSAGE_BYTES_MAX);
-    Routes::new(QueryService { door, gate }).add_service(flight)
+    Routes::new(QueryService { node_handle, gate }).add_service(flight)
 }

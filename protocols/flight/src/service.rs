@@ -38,8 +38,8 @@ use datafusion::{
     execution::SendableRecordBatchStream,
 };
 use futures::{Stream, StreamExt, TryStreamExt, stream};
-use galoo_node::Door;
-use galoo_sql::{Asker, Queries, SqlError};
+use galoo_node::NodeHandle;
+use galoo_sql::{Queries, QueryCaller, SqlError};
 use prost::Message;
 use tokio::sync::mpsc;
 use tokio_stream::wrappers::ReceiverStream;
@@ -54,8 +54,8 @@ const MESSAGES_AHEAD_MAX: usize = 2;
 
 /// The service.
 #[derive(Clone)]
-pub(super) struct FlightFront {
-    pub(super) door: Arc<Door>,
+pub(super) struct FlightSqlServer {
+    pub(super) node_handle: Arc<NodeHandle>,
     pub(super) gate: QueryGate,
 }
 
@@ -69,8 +69,8 @@ struct Handle {
     values: Vec<u8>,
 }
 
-type Answer<T> = Result<T, Status>;
-type DataStream = Pin<Box<dyn Stream<Item = Answer<FlightData>> + Send>>;
+type RpcResult<T> = Result<T, Status>;
+type DataStream = Pin<Box<dyn Stream<Item = RpcResult<FlightData>> + Send>>;
 
 fn status_of(error: &SqlError) -> Status {
     let message = match &error.hint {
@@ -122,19 +122,19 @@ fn info(
     request: Request<FlightDescriptor>,
     ticket: &impl ProstMessageExt,
     schema: &Schema,
-) -> Answer<Response<FlightInfo>> {
+) -> RpcResult<Response<FlightInfo>> {
     let ticket = Ticket { ticket: ticket.as_any().encode_to_vec().into() };
     let info = FlightInfo::new().try_with_schema(schema).map_err(of_arrow)?;
     let info = info.with_endpoint(FlightEndpoint::new().with_ticket(ticket));
     Ok(Response::new(info.with_descriptor(request.into_inner())))
 }
 
-fn schema_bytes(schema: &Schema) -> Answer<bytes::Bytes> {
+fn schema_bytes(schema: &Schema) -> RpcResult<bytes::Bytes> {
     Ok(IpcMessage::try_from(SchemaAsIpc::new(schema, &IpcWriteOptions::default())).map_err(of_arrow)?.0)
 }
 
 impl Handle {
-    fn read(bytes: &[u8]) -> Answer<Self> {
+    fn read(bytes: &[u8]) -> RpcResult<Self> {
         Self::decode(bytes).map_err(|_| Status::invalid_argument("the handle is none of a statement's"))
     }
 
@@ -143,7 +143,7 @@ impl Handle {
     }
 
     /// Takes the values of `$1`, `$2` and so on.
-    fn bind(&mut self, batch: &RecordBatch) -> Answer<()> {
+    fn bind(&mut self, batch: &RecordBatch) -> RpcResult<()> {
         if batch.num_rows() != 1 {
             let message = format!("parameters have {} rows; a query takes one", batch.num_rows());
             return Err(Status::invalid_argument(message));
@@ -154,7 +154,7 @@ impl Handle {
         Ok(())
     }
 
-    fn values(&self) -> Answer<Option<ParamValues>> {
+    fn values(&self) -> RpcResult<Option<ParamValues>> {
         if self.values.is_empty() {
             return Ok(None);
         }
@@ -167,21 +167,21 @@ impl Handle {
     }
 }
 
-impl FlightFront {
+impl FlightSqlServer {
     /// Runs what a client asks for on the threads of queries.
     async fn run<T: Send + 'static, F: Future<Output = Result<T, SqlError>> + Send + 'static>(
         &self,
         client: Option<SocketAddr>,
         work: impl FnOnce(Arc<Queries>) -> F,
-    ) -> Answer<T> {
-        self.door.node()?;
+    ) -> RpcResult<T> {
+        self.node_handle.node()?;
         let threads = self.gate.threads()?;
         let done = threads.spawn(client, work(threads.sql.clone())).await;
         done.map_err(|_| Status::internal("the statement panicked, or the node is stopping"))?
             .map_err(|error| status_of(&error))
     }
 
-    fn asker(&self, metadata: &MetadataMap, addr: Option<SocketAddr>) -> Answer<Asker> {
+    fn asker(&self, metadata: &MetadataMap, addr: Option<SocketAddr>) -> RpcResult<QueryCaller> {
         let addr = addr.unwrap_or_else(|| (Ipv4Addr::UNSPECIFIED, 0).into());
         let named = metadata.get(DATABASE).and_then(|game| game.to_str().ok()).map(str::to_owned);
         let games = named.map_or_else(|| Ok(self.gate.threads()?.sql.games()), |game| Ok::<_, Status>(vec![game]))?;
@@ -189,15 +189,15 @@ impl FlightFront {
             let message = format!("there are {} games: the header {DATABASE:?} says which one is meant", games.len());
             return Err(Status::invalid_argument(message));
         };
-        Ok(Asker { user: "flight".to_owned(), game: game.clone(), addr })
+        Ok(QueryCaller { user: "flight".to_owned(), game: game.clone(), addr })
     }
 
-    async fn describe<T>(&self, request: &Request<T>, sql: String) -> Answer<galoo_sql::Described> {
+    async fn describe<T>(&self, request: &Request<T>, sql: String) -> RpcResult<galoo_sql::QueryDescription> {
         let asker = self.asker(request.metadata(), request.remote_addr())?;
         self.run(request.remote_addr(), |queries| async move { queries.describe(&asker, &sql).await }).await
     }
 
-    async fn answer<T>(&self, request: &Request<T>, handle: &[u8]) -> Answer<Response<DataStream>> {
+    async fn answer<T>(&self, request: &Request<T>, handle: &[u8]) -> RpcResult<Response<DataStream>> {
         let asker = self.asker(request.metadata(), request.remote_addr())?;
         let handle = Handle::read(handle)?;
         let values = handle.values()?;
@@ -222,19 +222,19 @@ static SERVER: LazyLock<Result<SqlInfoData, FlightError>> = LazyLock::new(|| {
     known.build()
 });
 
-fn server() -> Answer<&'static SqlInfoData> {
+fn server() -> RpcResult<&'static SqlInfoData> {
     SERVER.as_ref().map_err(|error| Status::internal(error.to_string()))
 }
 
 #[tonic::async_trait]
-impl FlightSqlService for FlightFront {
+impl FlightSqlService for FlightSqlServer {
     type FlightService = Self;
 
     /// Lets everybody in, as all fronts do.
     async fn do_handshake(
         &self,
         _: Request<Streaming<HandshakeRequest>>,
-    ) -> Answer<Response<Pin<Box<dyn Stream<Item = Answer<HandshakeResponse>> + Send>>>> {
+    ) -> RpcResult<Response<Pin<Box<dyn Stream<Item = RpcResult<HandshakeResponse>> + Send>>>> {
         let mut response: Response<Pin<Box<dyn Stream<Item = _> + Send>>> =
             Response::new(Box::pin(stream::once(async { Ok(HandshakeResponse::default()) })));
         let token = "Bearer galoo".parse().map_err(|_| Status::internal("the token is no header"))?;
@@ -246,7 +246,7 @@ impl FlightSqlService for FlightFront {
         &self,
         query: CommandStatementQuery,
         request: Request<FlightDescriptor>,
-    ) -> Answer<Response<FlightInfo>> {
+    ) -> RpcResult<Response<FlightInfo>> {
         let described = self.describe(&request, query.query.clone()).await?;
         let handle = Handle { sql: query.query, values: Vec::new() };
         info(request, &TicketStatementQuery { statement_handle: handle.write() }, &described.columns)
@@ -256,7 +256,7 @@ impl FlightSqlService for FlightFront {
         &self,
         ticket: TicketStatementQuery,
         request: Request<Ticket>,
-    ) -> Answer<Response<DataStream>> {
+    ) -> RpcResult<Response<DataStream>> {
         self.answer(&request, &ticket.statement_handle).await
     }
 
@@ -264,7 +264,7 @@ impl FlightSqlService for FlightFront {
         &self,
         query: ActionCreatePreparedStatementRequest,
         request: Request<Action>,
-    ) -> Answer<ActionCreatePreparedStatementResult> {
+    ) -> RpcResult<ActionCreatePreparedStatementResult> {
         let described = self.describe(&request, query.query.clone()).await?;
         Ok(ActionCreatePreparedStatementResult {
             prepared_statement_handle: Handle { sql: query.query, values: Vec::new() }.write(),
@@ -277,7 +277,7 @@ impl FlightSqlService for FlightFront {
         &self,
         _: ActionClosePreparedStatementRequest,
         _: Request<Action>,
-    ) -> Answer<()> {
+    ) -> RpcResult<()> {
         Ok(())
     }
 
@@ -285,7 +285,7 @@ impl FlightSqlService for FlightFront {
         &self,
         query: CommandPreparedStatementQuery,
         request: Request<PeekableFlightDataStream>,
-    ) -> Answer<DoPutPreparedStatementResult> {
+    ) -> RpcResult<DoPutPreparedStatementResult> {
         let mut handle = Handle::read(&query.prepared_statement_handle)?;
         let batches = FlightRecordBatchStream::new_from_flight_data(request.into_inner().map_err(FlightError::from));
         for batch in batches.try_collect::<Vec<_>>().await.map_err(Status::from)? {
@@ -298,7 +298,7 @@ impl FlightSqlService for FlightFront {
         &self,
         query: CommandPreparedStatementQuery,
         request: Request<FlightDescriptor>,
-    ) -> Answer<Response<FlightInfo>> {
+    ) -> RpcResult<Response<FlightInfo>> {
         let handle = Handle::read(&query.prepared_statement_handle)?;
         let described = self.describe(&request, handle.sql).await?;
         info(request, &query, &described.columns)
@@ -308,7 +308,7 @@ impl FlightSqlService for FlightFront {
         &self,
         query: CommandPreparedStatementQuery,
         request: Request<Ticket>,
-    ) -> Answer<Response<DataStream>> {
+    ) -> RpcResult<Response<DataStream>> {
         self.answer(&request, &query.prepared_statement_handle).await
     }
 
@@ -317,7 +317,7 @@ impl FlightSqlService for FlightFront {
         &self,
         update: CommandStatementUpdate,
         request: Request<PeekableFlightDataStream>,
-    ) -> Answer<i64> {
+    ) -> RpcResult<i64> {
         let asker = self.asker(request.metadata(), request.remote_addr())?;
         let done = async move |queries: Arc<Queries>| {
             let rows = queries.answer(&asker, &update.query, None).await?;
@@ -331,11 +331,11 @@ impl FlightSqlService for FlightFront {
         &self,
         query: CommandGetCatalogs,
         request: Request<FlightDescriptor>,
-    ) -> Answer<Response<FlightInfo>> {
+    ) -> RpcResult<Response<FlightInfo>> {
         info(request, &query, &query.into_builder().schema())
     }
 
-    async fn do_get_catalogs(&self, query: CommandGetCatalogs, _: Request<Ticket>) -> Answer<Response<DataStream>> {
+    async fn do_get_catalogs(&self, query: CommandGetCatalogs, _: Request<Ticket>) -> RpcResult<Response<DataStream>> {
         let mut catalogs = query.into_builder();
         self.gate.threads()?.sql.games().into_iter().for_each(|game| catalogs.append(game));
         Ok(relation(catalogs.build()))
@@ -345,11 +345,11 @@ impl FlightSqlService for FlightFront {
         &self,
         query: CommandGetDbSchemas,
         request: Request<FlightDescriptor>,
-    ) -> Answer<Response<FlightInfo>> {
+    ) -> RpcResult<Response<FlightInfo>> {
         info(request, &query, &query.clone().into_builder().schema())
     }
 
-    async fn do_get_schemas(&self, query: CommandGetDbSchemas, _: Request<Ticket>) -> Answer<Response<DataStream>> {
+    async fn do_get_schemas(&self, query: CommandGetDbSchemas, _: Request<Ticket>) -> RpcResult<Response<DataStream>> {
         let games = self.gate.threads()?.sql.games();
         let mut schemas = query.into_builder();
         for game in &games {
@@ -362,11 +362,15 @@ impl FlightSqlService for FlightFront {
         &self,
         query: CommandGetTables,
         request: Request<FlightDescriptor>,
-    ) -> Answer<Response<FlightInfo>> {
+    ) -> RpcResult<Response<FlightInfo>> {
         info(request, &query, &query.clone().into_builder().schema())
     }
 
-    async fn do_get_tables(&self, query: CommandGetTables, request: Request<Ticket>) -> Answer<Response<DataStream>> {
+    async fn do_get_tables(
+        &self,
+        query: CommandGetTables,
+        request: Request<Ticket>,
+    ) -> RpcResult<Response<DataStream>> {
         // All games' tables would be a cut of each: the one that is asked for, or else the connection's.
         let game = match query.catalog.clone().filter(|game| !game.is_empty()) {
             Some(game) => game,
@@ -386,7 +390,7 @@ impl FlightSqlService for FlightFront {
         &self,
         query: CommandGetTableTypes,
         request: Request<FlightDescriptor>,
-    ) -> Answer<Response<FlightInfo>> {
+    ) -> RpcResult<Response<FlightInfo>> {
         info(request, &query, &query.into_builder().schema())
     }
 
@@ -394,7 +398,7 @@ impl FlightSqlService for FlightFront {
         &self,
         query: CommandGetTableTypes,
         _: Request<Ticket>,
-    ) -> Answer<Response<DataStream>> {
+    ) -> RpcResult<Response<DataStream>> {
         let mut types = query.into_builder();
         types.append(TABLE);
         Ok(relation(types.build()))
@@ -404,11 +408,11 @@ impl FlightSqlService for FlightFront {
         &self,
         query: CommandGetSqlInfo,
         request: Request<FlightDescriptor>,
-    ) -> Answer<Response<FlightInfo>> {
+    ) -> RpcResult<Response<FlightInfo>> {
         info(request, &query, &query.clone().into_builder(server()?).schema())
     }
 
-    async fn do_get_sql_info(&self, query: CommandGetSqlInfo, _: Request<Ticket>) -> Answer<Response<DataStream>> {
+    async fn do_get_sql_info(&self, query: CommandGetSqlInfo, _: Request<Ticket>) -> RpcResult<Response<DataStream>> {
         Ok(relation(query.into_builder(server()?).build()))
     }
 

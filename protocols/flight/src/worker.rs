@@ -7,7 +7,7 @@ use std::{
 };
 
 use futures::future::BoxFuture;
-use galoo_node::{Door, transport};
+use galoo_node::{NodeHandle, transport};
 use tonic::{
     Status, body::Body, codegen::http, metadata::MetadataMap, server::NamedService, transport::server::TcpConnectInfo,
 };
@@ -18,7 +18,7 @@ use crate::{QueryGate, QueryThreads};
 /// The service of datafusion-distributed, for nodes of the same cluster alone.
 #[derive(Clone)]
 pub(super) struct QueryService {
-    pub(super) door: Arc<Door>,
+    pub(super) node_handle: Arc<NodeHandle>,
     pub(super) gate: QueryGate,
 }
 
@@ -28,7 +28,7 @@ impl NamedService for QueryService {
 
 impl QueryService {
     fn threads(&self, headers: &http::HeaderMap) -> Result<QueryThreads, Status> {
-        self.door.checked(&transport::caller(&MetadataMap::from_headers(headers.clone()))?)?;
+        self.node_handle.checked(&transport::caller(&MetadataMap::from_headers(headers.clone()))?)?;
         self.gate.threads().cloned()
     }
 }

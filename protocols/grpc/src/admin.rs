@@ -140,10 +140,10 @@ impl Admin for AdminService {
     }
 
     async fn status(&self, request: Request<StatusRequest>) -> Result<Response<StatusResponse>, Status> {
-        if self.0.door().begun().is_none() {
+        if self.0.node_handle().begun().is_none() {
             // A node that waits for its cluster has no more to tell.
-            let Config { grpc, pg, http, .. } = self.0.door().config();
-            let identity = self.0.door().identity();
+            let Config { grpc, pg, http, .. } = self.0.node_handle().config();
+            let identity = self.0.node_handle().identity();
             return Ok(Response::new(StatusResponse {
                 version: env!("CARGO_PKG_VERSION").to_owned(),
                 cluster_id: identity.as_ref().map(|identity| identity.cluster_id.clone()).unwrap_or_default(),
@@ -154,7 +154,7 @@ impl Admin for AdminService {
                 ..Default::default()
             }));
         }
-        let node = self.0.door().starting_node()?;
+        let node = self.0.node_handle().starting_node()?;
         let mut status = node.own_status().await?;
         if !request.get_ref().local && !RequestContext::of(&request).is_forwarded {
             node.complete_status(&mut status).await;
@@ -163,9 +163,9 @@ impl Admin for AdminService {
     }
 
     async fn init_cluster(&self, _: Request<InitClusterRequest>) -> Result<Response<InitClusterResponse>, Status> {
-        let formed = self.0.door().init_cluster().await?;
+        let formed = self.0.node_handle().init_cluster().await?;
         // The nodes start now. Whoever made the cluster wants to use it next; a node that is slow starts all the same.
-        let mut serving = self.0.door().serving();
+        let mut serving = self.0.node_handle().serving();
         let _ = tokio::time::timeout(START_WAIT, serving.wait_for(|serving| *serving)).await;
         Ok(Response::new(formed))
     }

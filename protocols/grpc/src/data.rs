@@ -80,7 +80,7 @@ impl Data for DataService {
         request: Request<Streaming<AppendRequest>>,
     ) -> Result<Response<Self::AppendStreamStream>, Status> {
         let node = self.0.node()?.clone();
-        let mut stopping = self.0.door().stopping();
+        let mut stopping = self.0.node_handle().stopping();
         let stopped = async move {
             let _ = stopping.wait_for(|stopping| *stopping).await;
         };
@@ -103,7 +103,7 @@ impl Data for DataService {
 
     async fn calls(&self, request: Request<Streaming<CallBatch>>) -> Result<Response<Self::CallsStream>, Status> {
         self.0.node()?;
-        let answers = calls::serve(self.clone(), request.into_inner(), self.0.door().stopping());
+        let answers = calls::serve(self.clone(), request.into_inner(), self.0.node_handle().stopping());
         Ok(Response::new(Box::pin(answers)))
     }
 
@@ -144,7 +144,7 @@ impl Data for DataService {
         request: Request<WatchRollupRequest>,
     ) -> Result<Response<Self::WatchRollupStream>, Status> {
         let watcher = Watcher::new(self.0.node()?.clone(), request.into_inner()).await?;
-        Ok(Response::new(Box::pin(watcher.buckets(self.0.door().stopping()).map_err(Status::from))))
+        Ok(Response::new(Box::pin(watcher.buckets(self.0.node_handle().stopping()).map_err(Status::from))))
     }
 
     type TailStream = Pages;

@@ -8,7 +8,7 @@ mod data;
 
 use std::{future::Future, sync::Arc, time::Duration};
 
-use galoo_node::{Door, service::Service, transport};
+use galoo_node::{NodeHandle, service::Service, transport};
 use galoo_proto::{FILE_DESCRIPTORS, limits::GRPC_MESSAGE_BYTES_MAX};
 use tokio::net::TcpListener;
 use tonic::{
@@ -32,16 +32,16 @@ const KEEP_ALIVE: Duration = Duration::from_secs(30);
 
 /// Serves until `stopped` resolves, then waits for running calls. `extra` holds other services that share the port.
 pub async fn serve(
-    door: Arc<Door>,
+    node_handle: Arc<NodeHandle>,
     listener: TcpListener,
     extra: Routes,
     stopped: impl Future<Output = ()> + Send,
 ) -> anyhow::Result<()> {
     use galoo_proto::{admin::admin_server::AdminServer, data::data_server::DataServer};
-    let data = DataServer::new(data::DataService(Service::new(door.clone())))
+    let data = DataServer::new(data::DataService(Service::new(node_handle.clone())))
         .max_decoding_message_size(GRPC_MESSAGE_BYTES_MAX)
         .max_encoding_message_size(GRPC_MESSAGE_BYTES_MAX);
-    let admin = AdminServer::new(admin::AdminService(Service::new(door.clone())));
+    let admin = AdminServer::new(admin::AdminService(Service::new(node_handle.clone())));
     let reflection = || {
         tonic_reflection::server::Builder::configure()
             .register_encoded_file_descriptor_set(FILE_DESCRIPTORS)
@@ -57,7 +57,7 @@ pub async fn serve(
         }
     };
     report(ServingStatus::NotServing).await;
-    let (mut serving, serves) = (door.serving(), report.clone());
+    let (mut serving, serves) = (node_handle.serving(), report.clone());
     tokio::spawn(async move {
         if serving.wait_for(|serving| *serving).await.is_ok() {
             serves(ServingStatus::Serving).await;
@@ -76,8 +76,8 @@ pub async fn serve(
         .add_service(reflection().build_v1alpha()?)
         .add_service(data)
         .add_service(admin)
-        .add_service(transport::peer_service(door.clone()))
-        .serve_with_incoming_shutdown(transport::taken_out(door, connections), async {
+        .add_service(transport::peer_service(node_handle.clone()))
+        .serve_with_incoming_shutdown(transport::taken_out(node_handle, connections), async {
             stopped.await;
             report(ServingStatus::NotServing).await;
         })

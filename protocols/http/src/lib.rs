@@ -15,7 +15,7 @@ use axum::{
     routing::get,
 };
 use futures::{Stream, StreamExt};
-use galoo_node::{Door, NodeError, service::Watcher};
+use galoo_node::{NodeError, NodeHandle, service::Watcher};
 use galoo_proto::{
     data::{RollupBucket, WatchRollupRequest},
     json::bucket_json,
@@ -28,13 +28,13 @@ use tonic::{Code, Status};
 /// The state of the request handlers.
 #[derive(Clone)]
 struct Context {
-    door: Arc<Door>,
+    node_handle: Arc<NodeHandle>,
     allow_origin: Option<HeaderValue>,
 }
 
 /// Serves until `stopped` resolves. `allow_origin` is the value of the `Access-Control-Allow-Origin` response header.
 pub async fn serve(
-    door: Arc<Door>,
+    node_handle: Arc<NodeHandle>,
     listener: TcpListener,
     metrics: PrometheusHandle,
     allow_origin: Option<HeaderValue>,
@@ -44,7 +44,7 @@ pub async fn serve(
         .route("/healthz", get(|| async { "ok\n" }))
         .route("/metrics", get(move || async move { metrics.render() }))
         .route("/games/{game}/rollups/{table}/live", get(live))
-        .with_state(Context { door, allow_origin });
+        .with_state(Context { node_handle, allow_origin });
     axum::serve(listener, routes).with_graceful_shutdown(stopped).await
 }
 
@@ -61,7 +61,7 @@ fn refusal(status: &Status) -> (StatusCode, String) {
 
 /// Sends a rollup's buckets, from the time of `?from_ms=` on.
 async fn live(
-    State(Context { door, allow_origin }): State<Context>,
+    State(Context { node_handle, allow_origin }): State<Context>,
     Path((game, table)): Path<(String, String)>,
     RawQuery(query): RawQuery,
 ) -> Result<(HeaderMap, Sse<impl Stream<Item = Result<Event, Infallible>>>), (StatusCode, String)> {
@@ -73,10 +73,10 @@ async fn live(
             Some(from_ms.ok_or_else(|| (StatusCode::BAD_REQUEST, said()))?)
         }
     };
-    let node = door.node().map_err(|status| refusal(&status))?.clone();
+    let node = node_handle.node().map_err(|status| refusal(&status))?.clone();
     let watcher = Watcher::new(node, WatchRollupRequest { game, table, from_ms }).await;
     let watcher = watcher.map_err(|error| refusal(&error.into()))?;
-    let events = watcher.buckets(door.stopping()).map(|bucket| Ok(event(bucket)));
+    let events = watcher.buckets(node_handle.stopping()).map(|bucket| Ok(event(bucket)));
     let headers = allow_origin.into_iter().map(|origin| (ACCESS_CONTROL_ALLOW_ORIGIN, origin)).collect();
     Ok((headers, Sse::new(events).keep_alive(KeepAlive::default())))
 }

@@ -3,44 +3,53 @@
 //! A text of the simple protocol is parsed whole before its first statement runs, and an error stops the rest. What
 //! Postgres' sessions know (`SET`, `BEGIN`, ...) is carried out here, for both protocols.
 
-use std::collections::HashMap;
-use std::net::SocketAddr;
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
-use std::time::Duration;
+use std::{
+    collections::HashMap,
+    net::SocketAddr,
+    sync::{Arc, Mutex, MutexGuard, PoisonError},
+    time::Duration,
+};
 
-use datafusion::arrow::array::{ArrayRef, RecordBatch, StringArray};
-use datafusion::execution::SendableRecordBatchStream;
-use datafusion::physical_plan::stream::RecordBatchStreamAdapter;
-use galoo_sql::Columns;
-use galoo_sql::SqlError;
-use galoo_sql::activity::Seat;
-use galoo_sql::copy::export;
-use galoo_sql::plan::OutputNames;
-use galoo_sql::plan::{self, Parsed};
-use galoo_sql::session::{Block, Identity, Report, Settings};
-use galoo_sql::statement::{self, Kind};
+use datafusion::{
+    arrow::array::{ArrayRef, RecordBatch, StringArray},
+    execution::SendableRecordBatchStream,
+    physical_plan::stream::RecordBatchStreamAdapter,
+};
+use galoo_sql::{
+    Columns, SqlError,
+    activity::ConnectionSlot,
+    copy::export,
+    plan::{self, OutputNames, Parsed},
+    session::{Identity, ParameterChange, Settings, TransactionState},
+    statement::{self, Kind},
+};
 use pgwire::api::results::FieldInfo;
-use tokio::net::TcpStream;
-use tokio::sync::{OwnedSemaphorePermit, watch};
+use tokio::{
+    net::TcpStream,
+    sync::{OwnedSemaphorePermit, watch},
+};
 
-use super::extended::{Portal, Prepared};
-use super::link::{self, Failure, Link, Sender};
-use super::rows::{Cursor, Describe, Progress, result_formats};
-use super::wire::{self, Frontend};
-use super::{Shared, startup};
+use super::{
+    Shared,
+    extended::{Portal, Prepared},
+    link::{self, ConnectionReader, ConnectionWriter, Failure},
+    rows::{Cursor, Describe, Progress, result_formats},
+    startup,
+    wire::{self, Frontend},
+};
 
 /// Time for the last words to a client whose connection ends.
-const FAREWELL_TIMEOUT: Duration = Duration::from_secs(2);
+const CLOSE_TIMEOUT: Duration = Duration::from_secs(2);
 
 /// One client's connection.
 pub(super) struct Connection {
     pub(super) shared: Arc<Shared>,
     pub(super) identity: Identity,
-    seat: Seat,
+    seat: ConnectionSlot,
     pub(super) settings: Arc<Mutex<Settings>>,
-    pub(super) block: Block,
-    pub(super) link: Link,
-    pub(super) sender: Sender,
+    pub(super) block: TransactionState,
+    pub(super) link: ConnectionReader,
+    pub(super) sender: ConnectionWriter,
     pub(super) statements: HashMap<String, Arc<Prepared>>,
     pub(super) portals: HashMap<String, Portal>,
     /// After an error in the extended protocol all messages up to `Sync` are passed over.
@@ -48,7 +57,7 @@ pub(super) struct Connection {
 }
 
 /// What a statement that is no query answers.
-pub(super) enum Answer {
+pub(super) enum CommandResult {
     Tag(String),
     Rows(Box<RecordBatch>, &'static str),
 }
@@ -76,14 +85,14 @@ pub(super) async fn run(
     let (link, mut sender) = link::split(stream, client.inbox, bytes_max, cancels, stopped);
     sender.outbox = client.outbox;
     sender.outbox.backend_key(seat.pid, seat.secret);
-    sender.outbox.ready(Block::None);
+    sender.outbox.ready(TransactionState::None);
     tracing::debug!(%peer, user = client.user, database = client.database, "postgres client connected");
     let mut connection = Connection {
         shared,
         identity: Identity { user: client.user, database: client.database, is_game: client.is_game, pid: seat.pid },
         seat,
         settings: Arc::new(Mutex::new(client.settings)),
-        block: Block::None,
+        block: TransactionState::None,
         link,
         sender,
         statements: HashMap::new(),
@@ -92,7 +101,7 @@ pub(super) async fn run(
     };
     if let Err(Failure::Fatal(error)) = connection.serve().await {
         connection.sender.outbox.error("FATAL", &error);
-        let _ = tokio::time::timeout(FAREWELL_TIMEOUT, connection.sender.finish()).await;
+        let _ = tokio::time::timeout(CLOSE_TIMEOUT, connection.sender.finish()).await;
     }
 }
 
@@ -103,7 +112,7 @@ impl Connection {
                 self.sender.flush().await?;
             }
             // Cursors of an open block hold what they read, and their places among the statements that run.
-            let idle = if self.block == Block::None { None } else { self.settings().idle_timeout() };
+            let idle = if self.block == TransactionState::None { None } else { self.settings().idle_timeout() };
             let frame = self.link.next_frame();
             let (tag, body) = match idle {
                 None => frame.await?,
@@ -169,14 +178,14 @@ impl Connection {
     /// Tells the client of an error; in a transaction block, the block has failed.
     fn fail(&mut self, error: &SqlError) {
         self.sender.outbox.error("ERROR", error);
-        if self.block == Block::Open {
-            self.block = Block::Failed;
+        if self.block == TransactionState::Open {
+            self.block = TransactionState::Failed;
         }
     }
 
     /// Ends a query of the simple protocol or a `Sync`. Outside a block that ends a transaction, and so all portals.
     fn end_of_request(&mut self) {
-        if self.block == Block::None {
+        if self.block == TransactionState::None {
             self.portals.clear();
             self.settings().end_block();
         }
@@ -211,8 +220,8 @@ impl Connection {
             match parsed {
                 Some(parsed) => self.run_query(&parsed).await?,
                 None => match self.run_other(&kind, &text).await? {
-                    Answer::Tag(tag) => self.sender.outbox.command_complete(&tag),
-                    Answer::Rows(batch, tag) => {
+                    CommandResult::Tag(tag) => self.sender.outbox.command_complete(&tag),
+                    CommandResult::Rows(batch, tag) => {
                         let mut cursor = self.cursor_of(*batch, &[])?;
                         self.sender.outbox.row_description(cursor.fields());
                         cursor.send(&mut self.link, &mut self.sender, usize::MAX).await?;
@@ -248,7 +257,7 @@ impl Connection {
         };
         self.seat.begins(&kind.shown(text), application);
         self.link.begin_statement(timeout);
-        if self.block == Block::Failed && !kind.ends_failed_block() {
+        if self.block == TransactionState::Failed && !kind.ends_failed_block() {
             return Err(SqlError::new(
                 "25P02",
                 "current transaction is aborted, commands ignored until end of transaction block",
@@ -258,21 +267,22 @@ impl Connection {
     }
 
     /// Carries out a statement that is no query.
-    pub(super) async fn run_other(&mut self, kind: &Kind, text: &str) -> Result<Answer, Failure> {
+    pub(super) async fn run_other(&mut self, kind: &Kind, text: &str) -> Result<CommandResult, Failure> {
         let tag = match kind {
             Kind::Begin(tag) => {
-                if self.block != Block::None {
+                if self.block != TransactionState::None {
                     self.warn("25001", "there is already a transaction in progress");
                 }
-                self.block = Block::Open;
+                self.block = TransactionState::Open;
                 (*tag).to_owned()
             }
             Kind::Commit | Kind::Rollback => {
-                let tag = if *kind == Kind::Commit && self.block != Block::Failed { "COMMIT" } else { "ROLLBACK" };
-                if self.block == Block::None {
+                let tag =
+                    if *kind == Kind::Commit && self.block != TransactionState::Failed { "COMMIT" } else { "ROLLBACK" };
+                if self.block == TransactionState::None {
                     self.warn("25P01", "there is no transaction in progress");
                 }
-                self.block = Block::None;
+                self.block = TransactionState::None;
                 self.portals.clear();
                 self.settings().end_block();
                 tag.to_owned()
@@ -283,11 +293,11 @@ impl Connection {
                     Kind::Release => "RELEASE",
                     _ => "ROLLBACK",
                 };
-                if self.block == Block::None {
+                if self.block == TransactionState::None {
                     let what = if tag == "RELEASE" { "RELEASE SAVEPOINT" } else { "a savepoint" };
                     return Err(SqlError::new("25P01", format!("{what} can only be used in transaction blocks")).into());
                 }
-                self.block = Block::Open;
+                self.block = TransactionState::Open;
                 tag.to_owned()
             }
             Kind::Nothing(tag) => (*tag).to_owned(),
@@ -309,20 +319,20 @@ impl Connection {
                 "RESET".to_owned()
             }
             Kind::Show(name) if name == "session_authorization" => {
-                return Ok(Answer::Rows(table(&[(name, vec![self.identity.user.clone()])])?, "SHOW"));
+                return Ok(CommandResult::Rows(table(&[(name, vec![self.identity.user.clone()])])?, "SHOW"));
             }
             Kind::Show(name) => {
                 let value = self.settings().show(name)?;
-                return Ok(Answer::Rows(table(&[(name, vec![value])])?, "SHOW"));
+                return Ok(CommandResult::Rows(table(&[(name, vec![value])])?, "SHOW"));
             }
             Kind::ShowAll => {
                 let (names, values): (Vec<_>, Vec<_>) = self.settings().all().into_iter().unzip();
                 let empty = vec![String::new(); names.len()];
                 let columns = [("name", names), ("setting", values), ("description", empty)];
-                return Ok(Answer::Rows(table(&columns)?, "SHOW"));
+                return Ok(CommandResult::Rows(table(&columns)?, "SHOW"));
             }
             Kind::DiscardAll => {
-                if self.block != Block::None {
+                if self.block != TransactionState::None {
                     let message = "DISCARD ALL cannot run inside a transaction block";
                     return Err(SqlError::new("25001", message).into());
                 }
@@ -365,7 +375,7 @@ impl Connection {
             Kind::Refused(error) => return Err(error.clone().into()),
             Kind::Query => return Err(SqlError::new("XX000", "a query was taken for something else").into()),
         };
-        Ok(Answer::Tag(tag))
+        Ok(CommandResult::Tag(tag))
     }
 
     /// A cursor over the rows of a query, as it wants them sent.
@@ -401,7 +411,7 @@ impl Connection {
         }
     }
 
-    fn report(&mut self, report: Report) {
+    fn report(&mut self, report: ParameterChange) {
         if let Some((name, value)) = report {
             self.sender.outbox.parameter_status(name, &value);
         }

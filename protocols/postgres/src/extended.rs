@@ -7,24 +7,26 @@
 
 use std::sync::{Arc, Mutex, PoisonError};
 
-use datafusion::common::ParamValues;
-use datafusion::sql::sqlparser::tokenizer::Token;
-use galoo_sql::Columns;
-use galoo_sql::SqlError;
-use galoo_sql::plan::{self, Parsed, Planned};
-use galoo_sql::session::Block;
-use galoo_sql::statement::{self, Kind};
+use datafusion::{common::ParamValues, sql::sqlparser::tokenizer::Token};
+use galoo_sql::{
+    Columns, SqlError,
+    plan::{self, Parsed, Planned},
+    session::TransactionState,
+    statement::{self, Kind},
+};
 use pgwire::api::results::FieldInfo;
 
-use super::connection::{Answer, Connection, no_statement, tag_of};
-use super::link::Failure;
-use super::params::{self, Parameter};
-use super::rows::{Cursor, Describe, Progress, result_formats};
-use super::wire::{Bind, violation};
+use super::{
+    connection::{CommandResult, Connection, no_statement, tag_of},
+    link::Failure,
+    params::{self, Parameter},
+    rows::{Cursor, Describe, Progress, result_formats},
+    wire::{Bind, violation},
+};
 
 /// A prepared statement.
 pub(super) struct Prepared {
-    what: What,
+    what: PreparedKind,
     /// The types of parameters that the client named; 0 is none.
     oids: Vec<u32>,
     /// The highest `$n` in its text.
@@ -33,7 +35,7 @@ pub(super) struct Prepared {
     described: Mutex<Option<(Vec<Parameter>, Columns)>>,
 }
 
-enum What {
+enum PreparedKind {
     Empty,
     Other(Kind, String),
     Query(Box<Parsed>),
@@ -61,16 +63,16 @@ impl Prepared {
 
     fn text(&self) -> &str {
         match &self.what {
-            What::Empty => "",
-            What::Other(_, text) => text,
-            What::Query(parsed) => &parsed.text,
+            PreparedKind::Empty => "",
+            PreparedKind::Other(_, text) => text,
+            PreparedKind::Query(parsed) => &parsed.text,
         }
     }
 
     fn kind(&self) -> Kind {
         match &self.what {
-            What::Other(kind, _) => kind.clone(),
-            What::Empty | What::Query(_) => Kind::Query,
+            PreparedKind::Other(kind, _) => kind.clone(),
+            PreparedKind::Empty | PreparedKind::Query(_) => Kind::Query,
         }
     }
 }
@@ -84,7 +86,7 @@ impl Connection {
         }
         let mut parameter_count = 0;
         let what = match piece {
-            None => What::Empty,
+            None => PreparedKind::Empty,
             Some(piece) => {
                 let numbers = piece.tokens.iter().filter_map(|token| match token {
                     Token::Placeholder(name) => name.strip_prefix('$')?.parse::<u16>().ok(),
@@ -94,9 +96,9 @@ impl Connection {
                 let kind = statement::classify(&piece);
                 self.begin_statement(&kind, &piece.text)?;
                 match kind {
-                    Kind::Query if name.is_empty() => What::Query(Box::new(plan::parse(&piece)?)),
-                    Kind::Query => What::Query(Box::new(plan::parse(&piece)?.prepared())),
-                    kind => What::Other(kind, piece.text),
+                    Kind::Query if name.is_empty() => PreparedKind::Query(Box::new(plan::parse(&piece)?)),
+                    Kind::Query => PreparedKind::Query(Box::new(plan::parse(&piece)?.prepared())),
+                    kind => PreparedKind::Other(kind, piece.text),
                 }
             }
         };
@@ -141,7 +143,7 @@ impl Connection {
             params::named(&prepared.oids)
         } else if let Some((parameters, _)) = prepared.described() {
             parameters
-        } else if let What::Query(parsed) = &prepared.what {
+        } else if let PreparedKind::Query(parsed) = &prepared.what {
             let fresh = self.plan(parsed, true).await?;
             let parameters = params::of_plan(&fresh.plan, &prepared.oids, &parsed.oid_lists)?;
             planned = Some(fresh);
@@ -153,7 +155,7 @@ impl Connection {
         if !parameters.is_empty() {
             portal.values = Some(values);
         }
-        if let (Some(planned), What::Query(parsed)) = (planned, &prepared.what) {
+        if let (Some(planned), PreparedKind::Query(parsed)) = (planned, &prepared.what) {
             portal.ready(planned, parsed)?;
         }
         self.portals.insert(bind.portal, portal);
@@ -165,15 +167,15 @@ impl Connection {
         let prepared = self.statements.get(name).cloned().ok_or_else(|| no_statement(name))?;
         self.begin_statement(&prepared.kind(), prepared.text())?;
         match &prepared.what {
-            What::Empty => {
+            PreparedKind::Empty => {
                 self.sender.outbox.parameter_description(&[]);
                 self.sender.outbox.no_data();
             }
-            What::Other(kind, _) => {
+            PreparedKind::Other(kind, _) => {
                 self.sender.outbox.parameter_description(&[]);
                 self.describe_other(kind, &[])?;
             }
-            What::Query(parsed) => {
+            PreparedKind::Query(parsed) => {
                 let planned = self.plan(parsed, false).await?;
                 let parameters = params::of_plan(&planned.plan, &prepared.oids, &parsed.oid_lists)?;
                 let columns = Columns::of_query(&planned.plan, parsed);
@@ -194,9 +196,9 @@ impl Connection {
         let prepared = portal.prepared.clone();
         self.begin_statement(&prepared.kind(), prepared.text())?;
         match &prepared.what {
-            What::Empty => self.sender.outbox.no_data(),
-            What::Other(kind, _) => self.describe_other(kind, &portal.formats)?,
-            What::Query(parsed) => {
+            PreparedKind::Empty => self.sender.outbox.no_data(),
+            PreparedKind::Other(kind, _) => self.describe_other(kind, &portal.formats)?,
+            PreparedKind::Query(parsed) => {
                 if matches!(portal.state, State::Bound) {
                     let planned = self.plan(parsed, true).await?;
                     portal.ready(planned, parsed)?;
@@ -236,18 +238,18 @@ impl Connection {
         let kind = prepared.kind();
         self.begin_statement(&kind, prepared.text())?;
         match &prepared.what {
-            What::Empty => self.sender.outbox.empty_query(),
-            What::Other(kind, text) => match self.run_other(kind, text).await? {
-                Answer::Tag(tag) => self.sender.outbox.command_complete(&tag),
-                Answer::Rows(batch, tag) => {
+            PreparedKind::Empty => self.sender.outbox.empty_query(),
+            PreparedKind::Other(kind, text) => match self.run_other(kind, text).await? {
+                CommandResult::Tag(tag) => self.sender.outbox.command_complete(&tag),
+                CommandResult::Rows(batch, tag) => {
                     let mut cursor = self.cursor_of(*batch, &portal.formats)?;
                     cursor.send(&mut self.link, &mut self.sender, usize::MAX).await?;
                     self.sender.outbox.command_complete(tag);
                 }
             },
-            What::Query(parsed) => self.execute_query(&mut portal, parsed, rows_max).await?,
+            PreparedKind::Query(parsed) => self.execute_query(&mut portal, parsed, rows_max).await?,
         }
-        if self.block != Block::None || !matches!(kind, Kind::Commit | Kind::Rollback) {
+        if self.block != TransactionState::None || !matches!(kind, Kind::Commit | Kind::Rollback) {
             self.portals.insert(name.to_owned(), portal);
         }
         Ok(())

@@ -38,15 +38,15 @@ mod startup;
 mod text;
 mod wire;
 
-use std::future::Future;
-use std::sync::Arc;
-use std::time::Duration;
+use std::{future::Future, sync::Arc, time::Duration};
 
 use galoo_auth::Tls;
 use galoo_sql::{Activity, PgLimits, SqlBackend};
-use tokio::net::TcpListener;
-use tokio::sync::{Semaphore, watch};
-use tokio::task::JoinSet;
+use tokio::{
+    net::TcpListener,
+    sync::{Semaphore, watch},
+    task::JoinSet,
+};
 
 /// Clients that are not let in yet, or asked for something else than that. Over it a connection is closed without a word.
 const WAITING_MAX: usize = 1_000;

@@ -6,19 +6,20 @@
 //! (pipelined messages) are kept, up to [`AHEAD_BYTES_MAX`]; over it the client's next bytes wait in the kernel, and a
 //! hang-up behind them is seen only after the statement.
 
-use std::future::Future;
-use std::panic::AssertUnwindSafe;
-use std::pin::pin;
-use std::time::Duration;
+use std::{future::Future, panic::AssertUnwindSafe, pin::pin, time::Duration};
 
 use bytes::{Bytes, BytesMut};
 use futures::FutureExt;
-use galoo_sql::SqlError;
-use galoo_sql::cancel::{canceled, until};
-use tokio::io::{AsyncReadExt, AsyncWriteExt, ReadHalf, WriteHalf};
-use tokio::net::TcpStream;
-use tokio::sync::watch;
-use tokio::time::Instant;
+use galoo_sql::{
+    SqlError,
+    cancel::{canceled, until},
+};
+use tokio::{
+    io::{AsyncReadExt, AsyncWriteExt, ReadHalf, WriteHalf},
+    net::TcpStream,
+    sync::watch,
+    time::Instant,
+};
 use tokio_rustls::server::TlsStream;
 use tokio_util::either::Either;
 
@@ -41,7 +42,7 @@ pub(super) enum Failure {
     /// The connection cannot go on; its client is told why.
     Fatal(SqlError),
     /// The client is gone.
-    Gone,
+    Disconnected,
 }
 
 impl From<SqlError> for Failure {
@@ -52,12 +53,12 @@ impl From<SqlError> for Failure {
 
 impl From<std::io::Error> for Failure {
     fn from(_: std::io::Error) -> Self {
-        Self::Gone
+        Self::Disconnected
     }
 }
 
 /// The reading half of a connection, and what may interrupt it.
-pub(super) struct Link {
+pub(super) struct ConnectionReader {
     reader: ReadHalf<Stream>,
     inbox: BytesMut,
     message_bytes_max: usize,
@@ -67,7 +68,7 @@ pub(super) struct Link {
 }
 
 /// The writing half of a connection.
-pub(super) struct Sender {
+pub(super) struct ConnectionWriter {
     pub(super) outbox: Outbox,
     writer: WriteHalf<Stream>,
 }
@@ -79,15 +80,15 @@ pub(super) fn split(
     message_bytes_max: usize,
     cancels: watch::Receiver<u64>,
     shutdown: watch::Receiver<bool>,
-) -> (Link, Sender) {
+) -> (ConnectionReader, ConnectionWriter) {
     let (reader, writer) = tokio::io::split(stream);
     (
-        Link { reader, inbox, message_bytes_max, cancels, shutdown, deadline: None },
-        Sender { outbox: Outbox::default(), writer },
+        ConnectionReader { reader, inbox, message_bytes_max, cancels, shutdown, deadline: None },
+        ConnectionWriter { outbox: Outbox::default(), writer },
     )
 }
 
-impl Link {
+impl ConnectionReader {
     /// Returns the next frame, and ends at shutdown.
     ///
     /// Cancel-safe: a frame is taken only when it is whole.
@@ -102,8 +103,8 @@ impl Link {
                 Err(error) => return Err(Failure::Fatal(error)),
             }
             tokio::select! {
-                changed = self.shutdown.changed() => if changed.is_err() { return Err(Failure::Gone) },
-                read = self.reader.read_buf(&mut self.inbox) => if read? == 0 { return Err(Failure::Gone) },
+                changed = self.shutdown.changed() => if changed.is_err() { return Err(Failure::Disconnected) },
+                read = self.reader.read_buf(&mut self.inbox) => if read? == 0 { return Err(Failure::Disconnected) },
             }
         }
     }
@@ -128,16 +129,16 @@ impl Link {
             tokio::select! {
                 biased;
                 changed = self.cancels.changed() => {
-                    return Err(if changed.is_ok() { canceled("user request").into() } else { Failure::Gone });
+                    return Err(if changed.is_ok() { canceled("user request").into() } else { Failure::Disconnected });
                 }
                 stop = self.shutdown.wait_for(|stop| *stop) => {
-                    return Err(if stop.is_ok() { terminated() } else { Failure::Gone });
+                    return Err(if stop.is_ok() { terminated() } else { Failure::Disconnected });
                 }
                 () = until(self.deadline) => return Err(canceled("statement timeout").into()),
                 done = &mut work => return done.unwrap_or_else(|panic| Err(panicked(&*panic))),
                 read = self.reader.read_buf(&mut self.inbox), if self.inbox.len() < AHEAD_BYTES_MAX => {
                     if read? == 0 {
-                        return Err(Failure::Gone);
+                        return Err(Failure::Disconnected);
                     }
                 }
             }
@@ -145,7 +146,7 @@ impl Link {
     }
 }
 
-impl Sender {
+impl ConnectionWriter {
     /// Whether rows should wait for the socket.
     pub(super) fn is_full(&self) -> bool {
         self.outbox.bytes.len() >= OUTBOX_BYTES_MAX
@@ -155,7 +156,7 @@ impl Sender {
     pub(super) async fn flush(&mut self) -> Result<(), Failure> {
         while !self.outbox.bytes.is_empty() {
             if self.writer.write_buf(&mut self.outbox.bytes).await? == 0 {
-                return Err(Failure::Gone);
+                return Err(Failure::Disconnected);
             }
         }
         // An encrypted channel may still hold some of it.

@@ -2,17 +2,18 @@
 
 use std::net::{IpAddr, SocketAddr};
 
-use base64::Engine;
-use base64::engine::general_purpose::STANDARD;
+use base64::{Engine, engine::general_purpose::STANDARD};
 use bytes::Bytes;
 use galoo_auth::{Exchange, Login, MECHANISM, USER_NAME_BYTES_MAX};
 use galoo_sql::SqlError;
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 
-use super::Shared;
-use super::link::Stream;
-use super::startup::{STARTUP_BYTES_MAX, Startup};
-use super::wire::{self, violation};
+use super::{
+    Shared,
+    link::Stream,
+    startup::{STARTUP_BYTES_MAX, Startup},
+    wire::{self, violation},
+};
 
 /// Lets a client in, or says why not.
 pub(super) async fn admit(
@@ -23,9 +24,9 @@ pub(super) async fn admit(
 ) -> Result<(), SqlError> {
     let user = startup.user()?.to_owned();
     let (verifier, is_user) = match shared.sql.backend.login(&user) {
-        Login::Anybody => return trust(peer.ip(), shared.sql.limits.open_to_others),
+        Login::Trust => return trust(peer.ip(), shared.sql.limits.open_to_others),
         Login::Password(verifier) => (verifier, true),
-        Login::Nobody(verifier) => (verifier, false),
+        Login::Reject(verifier) => (verifier, false),
     };
     startup.outbox.authentication_sasl(MECHANISM);
     let (mechanism, first) = wire::sasl_first(answer(stream, startup).await?)?;

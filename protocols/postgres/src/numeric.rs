@@ -9,8 +9,7 @@
 use std::error::Error;
 
 use bytes::{BufMut, BytesMut};
-use pgwire::types::ToSqlText;
-use pgwire::types::format::FormatOptions;
+use pgwire::types::{ToSqlText, format::FormatOptions};
 use tokio_postgres::types::{IsNull, ToSql, Type, to_sql_checked};
 
 const MINUS: u16 = 0x4000;

@@ -4,23 +4,27 @@
 //! types that the client named are taken as they are and coerced by DataFusion like a literal of that type; a value
 //! without a named type is read as the inferred one. Text is read by Arrow's casts, binary by `arrow-pg`.
 
-use std::collections::HashMap;
-use std::sync::Arc;
+use std::{collections::HashMap, sync::Arc};
 
 use arrow_pg::datatypes::{PG_OID_ALIAS_KEY, df::deserialize_parameters, into_pg_type};
 use bytes::Bytes;
-use datafusion::arrow::array::{ArrayRef, StringArray};
-use datafusion::arrow::compute::{CastOptions, cast_with_options};
-use datafusion::arrow::datatypes::{DataType, Field, FieldRef, TimeUnit};
-use datafusion::common::tree_node::{TreeNode, TreeNodeRecursion};
-use datafusion::common::{ParamValues, ScalarValue};
-use datafusion::logical_expr::utils::merge_schema;
-use datafusion::logical_expr::{Expr, ExprSchemable, LogicalPlan};
+use datafusion::{
+    arrow::{
+        array::{ArrayRef, StringArray},
+        compute::{CastOptions, cast_with_options},
+        datatypes::{DataType, Field, FieldRef, TimeUnit},
+    },
+    common::{
+        ParamValues, ScalarValue,
+        tree_node::{TreeNode, TreeNodeRecursion},
+    },
+    logical_expr::{Expr, ExprSchemable, LogicalPlan, utils::merge_schema},
+};
 use galoo_sql::SqlError;
-use pgwire::api::Type;
-use pgwire::api::portal::Portal;
-use pgwire::api::stmt::StoredStatement;
-use pgwire::messages::extendedquery;
+use pgwire::{
+    api::{Type, portal::Portal, stmt::StoredStatement},
+    messages::extendedquery,
+};
 
 use super::wire::{Bind, codec_error, violation};
 

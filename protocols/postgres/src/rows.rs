@@ -6,31 +6,34 @@
 //! a wrapped number; what Postgres has no type for (maps, structs, lists of lists) is sent as text. Nulls are written here, since
 //! `arrow-pg` forgets them in intervals, and the commonest values in [`text`], since it takes its time over them.
 
-use std::fmt::Display;
-use std::sync::Arc;
+use std::{fmt::Display, sync::Arc};
 
-use arrow_pg::datatypes::field_into_pg_type;
-use arrow_pg::encoder::encode_value;
+use arrow_pg::{datatypes::field_into_pg_type, encoder::encode_value};
 use bytes::{BufMut, BytesMut};
-use datafusion::arrow::array::{Array, ArrayRef, AsArray, RecordBatch, StringArray};
-use datafusion::arrow::compute::{CastOptions, can_cast_types, cast_with_options};
-use datafusion::arrow::datatypes::{DataType, Decimal128Type, Decimal256Type, DecimalType};
-use datafusion::arrow::error::ArrowError;
-use datafusion::arrow::util::display::{ArrayFormatter, FormatOptions};
-use datafusion::execution::SendableRecordBatchStream;
+use datafusion::{
+    arrow::{
+        array::{Array, ArrayRef, AsArray, RecordBatch, StringArray},
+        compute::{CastOptions, can_cast_types, cast_with_options},
+        datatypes::{DataType, Decimal128Type, Decimal256Type, DecimalType},
+        error::ArrowError,
+        util::display::{ArrayFormatter, FormatOptions},
+    },
+    execution::SendableRecordBatchStream,
+};
 use futures::StreamExt;
-use galoo_sql::Columns;
-use galoo_sql::SqlError;
-use galoo_sql::copy::Copy;
-use galoo_sql::plan::Parsed;
-use pgwire::api::Type;
-use pgwire::api::results::{DataRowEncoder, FieldFormat, FieldInfo};
+use galoo_sql::{Columns, SqlError, copy::Copy, plan::Parsed};
+use pgwire::api::{
+    Type,
+    results::{DataRowEncoder, FieldFormat, FieldInfo},
+};
 
-use super::copy::{CopyEncoder, value_formats};
-use super::link::{Failure, Link, Sender};
-use super::numeric::Numeric;
-use super::text;
-use super::wire::{codec_error, violation};
+use super::{
+    copy::{CopyEncoder, value_formats},
+    link::{ConnectionReader, ConnectionWriter, Failure},
+    numeric::Numeric,
+    text,
+    wire::{codec_error, violation},
+};
 
 /// What stands for the length of a value that is null.
 const NULL: i32 = -1;
@@ -101,7 +104,7 @@ pub(super) struct Cursor {
     columns: Columns,
     fields: Arc<Vec<FieldInfo>>,
     stream: SendableRecordBatchStream,
-    batch: Vec<(ArrayRef, Option<text::Put>)>,
+    batch: Vec<(ArrayRef, Option<text::TextEncoder>)>,
     next_row: usize,
     copy: Option<CopyEncoder>,
     /// Rows that were sent, and how many may be.
@@ -141,8 +144,8 @@ impl Cursor {
     /// Sends up to `rows_max` rows. Memory: one batch, and the outbox' limit or one row, whichever is more.
     pub(super) async fn send(
         &mut self,
-        link: &mut Link,
-        sender: &mut Sender,
+        link: &mut ConnectionReader,
+        sender: &mut ConnectionWriter,
         rows_max: usize,
     ) -> Result<Progress, Failure> {
         let mut encoder = DataRowEncoder::new(self.fields.clone());

@@ -4,23 +4,27 @@
 //! cancel request. Once it is let in ([`login`]) it learns whether its database is there, which must be a game or one of the empty
 //! ones that tools connect to first. A client that asks for a protocol newer than 3.0 is told 3.0.
 
-use std::collections::BTreeMap;
-use std::net::SocketAddr;
-use std::time::Duration;
+use std::{collections::BTreeMap, net::SocketAddr, time::Duration};
 
 use bytes::{Buf, BytesMut};
 use galoo_auth::Tls;
-use galoo_sql::EMPTY_DATABASES;
-use galoo_sql::SqlError;
-use galoo_sql::session::{REPORTED_AT_STARTUP, Settings};
-use tokio::io::{AsyncRead, AsyncReadExt, AsyncWrite, AsyncWriteExt};
-use tokio::net::TcpStream;
-use tokio::sync::OwnedSemaphorePermit;
+use galoo_sql::{
+    EMPTY_DATABASES, SqlError,
+    session::{REPORTED_AT_STARTUP, Settings},
+};
+use tokio::{
+    io::{AsyncRead, AsyncReadExt, AsyncWrite, AsyncWriteExt},
+    net::TcpStream,
+    sync::OwnedSemaphorePermit,
+};
 use tokio_rustls::TlsAcceptor;
 
-use super::link::Stream;
-use super::wire::{Outbox, violation};
-use super::{Shared, login};
+use super::{
+    Shared,
+    link::Stream,
+    login,
+    wire::{Outbox, violation},
+};
 
 /// Time for a startup. Over it the connection is closed.
 const STARTUP_TIMEOUT: Duration = Duration::from_secs(10);
@@ -86,7 +90,7 @@ async fn tell(stream: &mut Stream, error: &SqlError) {
 }
 
 /// What a client wants of a connection.
-enum Wish {
+enum StartupRequest {
     /// To go on encrypted, as it has been told to.
     Encryption(TlsAcceptor),
     /// To ask.
@@ -123,7 +127,7 @@ impl Startup {
 /// Reads up to the startup message, over TLS if the client wants that. `None`: it is gone, or what it wanted is done.
 async fn hear(mut socket: TcpStream, shared: &Shared) -> Option<(Stream, Result<Startup, SqlError>)> {
     let (stream, wish) = match read_wish(&mut socket, shared, shared.tls.as_deref()).await {
-        Ok(Wish::Encryption(acceptor)) => {
+        Ok(StartupRequest::Encryption(acceptor)) => {
             let mut channel = acceptor.accept(socket).await.ok()?;
             let wish = read_wish(&mut channel, shared, None).await;
             (Stream::Right(Box::new(channel)), wish)
@@ -131,7 +135,7 @@ async fn hear(mut socket: TcpStream, shared: &Shared) -> Option<(Stream, Result<
         wish => (Stream::Left(socket), wish),
     };
     match wish {
-        Ok(Wish::Startup(startup)) => Some((stream, Ok(startup))),
+        Ok(StartupRequest::Startup(startup)) => Some((stream, Ok(startup))),
         Ok(_) => None,
         Err(error) => Some((stream, Err(error))),
     }
@@ -141,11 +145,11 @@ async fn read_wish(
     stream: &mut (impl AsyncRead + AsyncWrite + Unpin),
     shared: &Shared,
     tls: Option<&Tls>,
-) -> Result<Wish, SqlError> {
+) -> Result<StartupRequest, SqlError> {
     let mut inbox = BytesMut::new();
     for _ in 0..=ENCRYPTION_REQUESTS_MAX {
         let Some((code, mut body)) = read_packet(stream, &mut inbox).await? else {
-            return Ok(Wish::Nothing);
+            return Ok(StartupRequest::Nothing);
         };
         match code {
             TLS_CODE | GSS_CODE => {
@@ -155,10 +159,10 @@ async fn read_wish(
                 }
                 let tls = tls.filter(|_| code == TLS_CODE);
                 if stream.write_all(if tls.is_some() { b"S" } else { b"N" }).await.is_err() {
-                    return Ok(Wish::Nothing);
+                    return Ok(StartupRequest::Nothing);
                 }
                 if let Some(tls) = tls {
-                    return Ok(Wish::Encryption(tls.acceptor()));
+                    return Ok(StartupRequest::Encryption(tls.acceptor()));
                 }
             }
             CANCEL_CODE => {
@@ -166,10 +170,10 @@ async fn read_wish(
                     let (pid, secret) = (body.get_i32(), body.get_i32());
                     shared.sql.activity.stop(pid, Some(secret));
                 }
-                return Ok(Wish::Nothing);
+                return Ok(StartupRequest::Nothing);
             }
             code if code >> 16 == 3 => {
-                return Ok(Wish::Startup(Startup::new(code & 0xffff, parameters(&body)?, inbox)));
+                return Ok(StartupRequest::Startup(Startup::new(code & 0xffff, parameters(&body)?, inbox)));
             }
             code => {
                 let (major, minor) = (code >> 16, code & 0xffff);

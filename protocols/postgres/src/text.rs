@@ -4,10 +4,12 @@
 //! end as in Postgres, with the last digit that is not 0. Everything else, and every binary value, is left to it.
 
 use bytes::BytesMut;
-use datafusion::arrow::array::{Array, ArrayRef, AsArray};
-use datafusion::arrow::datatypes::{
-    ArrowPrimitiveType, ArrowTimestampType, DataType, Field, Int16Type, Int32Type, Int64Type, TimeUnit,
-    TimestampMicrosecondType, TimestampMillisecondType, TimestampNanosecondType, TimestampSecondType,
+use datafusion::arrow::{
+    array::{Array, ArrayRef, AsArray},
+    datatypes::{
+        ArrowPrimitiveType, ArrowTimestampType, DataType, Field, Int16Type, Int32Type, Int64Type, TimeUnit,
+        TimestampMicrosecondType, TimestampMillisecondType, TimestampNanosecondType, TimestampSecondType,
+    },
 };
 use pgwire::api::results::{FieldFormat, FieldInfo};
 
@@ -17,10 +19,10 @@ const DAY_MINUTES: i64 = 1_440;
 const UTC: &str = "+00:00";
 
 /// Appends the value of a row with its length. Returns false, and appends nothing, if it is null or left to others.
-pub(super) type Put = Box<dyn FnMut(&mut BytesMut, usize) -> bool + Send + Sync>;
+pub(super) type TextEncoder = Box<dyn FnMut(&mut BytesMut, usize) -> bool + Send + Sync>;
 
 /// Returns what writes the values of a column, if they are of these kinds: its type is looked at once, and not for every row.
-pub(super) fn writer(array: &ArrayRef, field: &Field, info: &FieldInfo) -> Option<Put> {
+pub(super) fn writer(array: &ArrayRef, field: &Field, info: &FieldInfo) -> Option<TextEncoder> {
     // A mark on a field gives its values a form of their own.
     if info.format() != FieldFormat::Text || !field.metadata().is_empty() {
         return None;
@@ -44,16 +46,19 @@ pub(super) fn writer(array: &ArrayRef, field: &Field, info: &FieldInfo) -> Optio
     })
 }
 
-fn each<A: Array + Clone + 'static>(array: &A, put: impl Fn(&mut BytesMut, &A, usize) + Send + Sync + 'static) -> Put {
+fn each<A: Array + Clone + 'static>(
+    array: &A,
+    put: impl Fn(&mut BytesMut, &A, usize) + Send + Sync + 'static,
+) -> TextEncoder {
     let array = array.clone();
     Box::new(move |out, row| array.is_valid(row).then(|| put(out, &array, row)).is_some())
 }
 
-fn integers<T: ArrowPrimitiveType<Native: Into<i64>>>(array: &ArrayRef) -> Put {
+fn integers<T: ArrowPrimitiveType<Native: Into<i64>>>(array: &ArrayRef) -> TextEncoder {
     each(array.as_primitive::<T>(), |out, integers, row| put_integer(out, integers.value(row).into()))
 }
 
-fn times<T: ArrowTimestampType, const SECOND: i64>(array: &ArrayRef) -> Put {
+fn times<T: ArrowTimestampType, const SECOND: i64>(array: &ArrayRef) -> TextEncoder {
     let times = array.as_primitive::<T>().clone();
     let zone: &[u8] = if times.timezone().is_some() { b"+00" } else { b"" };
     // Most times are of the same minute as the one before.
@@ -149,13 +154,14 @@ mod tests {
     use std::sync::Arc;
 
     use arrow_pg::encoder::encode_value;
-    use datafusion::arrow::array::{
-        BooleanArray, Int16Array, Int32Array, Int64Array, StringArray, StringViewArray, TimestampMicrosecondArray,
-        TimestampMillisecondArray, TimestampNanosecondArray, TimestampSecondArray,
+    use datafusion::arrow::{
+        array::{
+            BooleanArray, Int16Array, Int32Array, Int64Array, StringArray, StringViewArray, TimestampMicrosecondArray,
+            TimestampMillisecondArray, TimestampNanosecondArray, TimestampSecondArray,
+        },
+        datatypes::Schema,
     };
-    use datafusion::arrow::datatypes::Schema;
-    use galoo_sql::Columns;
-    use galoo_sql::plan::OutputNames;
+    use galoo_sql::{Columns, plan::OutputNames};
     use pgwire::api::results::DataRowEncoder;
 
     use super::*;

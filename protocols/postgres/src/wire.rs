@@ -8,10 +8,8 @@
 //! UTF-8 is 22021. Nothing here waits.
 
 use bytes::{Buf, BufMut, Bytes, BytesMut};
-use galoo_sql::SqlError;
-use galoo_sql::session::Block;
-use pgwire::api::results::FieldInfo;
-use pgwire::error::PgWireError;
+use galoo_sql::{SqlError, session::TransactionState};
+use pgwire::{api::results::FieldInfo, error::PgWireError};
 
 /// Bytes of a tag and a length.
 const HEADER_BYTES: usize = 5;
@@ -170,11 +168,11 @@ pub(super) fn codec_error(error: PgWireError) -> SqlError {
 }
 
 /// Returns the transaction status indicator of `ReadyForQuery`.
-fn status_letter(block: Block) -> u8 {
+fn status_letter(block: TransactionState) -> u8 {
     match block {
-        Block::None => b'I',
-        Block::Open => b'T',
-        Block::Failed => b'E',
+        TransactionState::None => b'I',
+        TransactionState::Open => b'T',
+        TransactionState::Failed => b'E',
     }
 }
 
@@ -291,7 +289,7 @@ impl Outbox {
         });
     }
 
-    pub(super) fn ready(&mut self, block: Block) {
+    pub(super) fn ready(&mut self, block: TransactionState) {
         self.message(b'Z', |out| out.put_u8(status_letter(block)));
     }
 

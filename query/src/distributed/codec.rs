@@ -41,7 +41,7 @@ impl PhysicalExtensionCodec for ScanCodec {
         let scan = TableScan::decode(bytes).map_err(|error| DataFusionError::External(Box::new(error)))?;
         let table = scan.table.ok_or_else(|| DataFusionError::Plan("a scan of no table".to_owned()))?;
         let keyspaces: Vec<_> = scan.keyspaces.iter().copied().map(Keyspace).collect();
-        let views = self.0.lent(scan.cut, &keyspaces).map_err(external)?;
+        let views = self.0.served(scan.cut, &keyspaces).map_err(external)?;
         let partitions = scan.partitions.min(PARTITIONS_MAX) as usize;
         let rows_max = scan.rows_max.and_then(|rows| usize::try_from(rows).ok());
         Ok(Arc::new(scan::read(&Arc::new(table), &views.into(), partitions, rows_max)?))
@@ -58,13 +58,13 @@ impl PhysicalExtensionCodec for ScanCodec {
         let Some((table, shards)) = of_one_cut else {
             return Err(DataFusionError::Internal(format!("{} is no scan of shards", plan.name())));
         };
-        let elsewhere: Vec<_> = shards.views.iter().filter_map(View::elsewhere).collect();
-        let Some(first) = elsewhere.first().filter(|_| elsewhere.len() == shards.views.len()) else {
+        let remote_location: Vec<_> = shards.views.iter().filter_map(View::remote_location).collect();
+        let Some(first) = remote_location.first().filter(|_| remote_location.len() == shards.views.len()) else {
             return Err(DataFusionError::Internal("a scan of shards that are here was sent".to_owned()));
         };
         let scan = TableScan {
             cut: first.cut,
-            keyspaces: elsewhere.iter().map(|shard| shard.keyspace.0).collect(),
+            keyspaces: remote_location.iter().map(|shard| shard.keyspace.0).collect(),
             partitions: u32::try_from(shards.partitions).unwrap_or(PARTITIONS_MAX),
             rows_max: table.fetch().map(|rows| rows as u64),
             table: Some(shards.table.as_ref().clone()),

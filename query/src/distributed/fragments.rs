@@ -32,7 +32,7 @@ use crate::scan::TableExec;
 pub(super) struct SendFragments(pub(super) SharedSession);
 
 /// A plan, and on how many nodes it can run as it is: one that is sent is done.
-type Placed = (Arc<dyn ExecutionPlan>, Option<usize>);
+type PlacedPlan = (Arc<dyn ExecutionPlan>, Option<usize>);
 
 impl PhysicalOptimizerRule for SendFragments {
     fn optimize(&self, plan: Arc<dyn ExecutionPlan>, _: &ConfigOptions) -> Result<Arc<dyn ExecutionPlan>> {
@@ -62,7 +62,7 @@ impl SendFragments {
         Ok(if is_one { plan } else { Arc::new(CoalescePartitionsExec::new(plan)) })
     }
 
-    fn place(&self, plan: Arc<dyn ExecutionPlan>) -> Result<Placed> {
+    fn place(&self, plan: Arc<dyn ExecutionPlan>) -> Result<PlacedPlan> {
         if let Some(table) = plan.downcast_ref::<TableExec>() {
             let nodes = table.shards().and_then(parts).map(|parts| parts.len());
             return Ok((plan, nodes));
@@ -70,7 +70,7 @@ impl SendFragments {
         let before: Vec<_> = plan.children().into_iter().cloned().collect();
         let placed = before.iter().cloned().map(|child| self.place(child)).collect::<Result<Vec<_>>>()?;
         if let [(child, Some(nodes))] = placed.as_slice()
-            && self.goes_along(&plan)?
+            && self.is_distributable(&plan)?
         {
             let nodes = *nodes;
             let child = child.clone();
@@ -82,7 +82,7 @@ impl SendFragments {
     }
 
     /// Whether a plan can run on each node over that node's rows alone, and gives no more than it gets.
-    fn goes_along(&self, plan: &Arc<dyn ExecutionPlan>) -> Result<bool> {
+    fn is_distributable(&self, plan: &Arc<dyn ExecutionPlan>) -> Result<bool> {
         let by_kind = plan.is::<FilterExec>()
             || plan.is::<ProjectionExec>()
             || plan.is::<CooperativeExec>()
@@ -119,7 +119,7 @@ fn with_children(
 }
 
 /// Has a plan run on its nodes, and takes what comes back.
-fn sent((plan, nodes): Placed) -> Result<Arc<dyn ExecutionPlan>> {
+fn sent((plan, nodes): PlacedPlan) -> Result<Arc<dyn ExecutionPlan>> {
     let Some(nodes) = nodes else { return Ok(plan) };
     Ok(Arc::new(NetworkCoalesceExec::try_new(plan, nodes, 1)?))
 }

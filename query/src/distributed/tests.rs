@@ -14,26 +14,26 @@ use datafusion::{
 use datafusion_distributed::{Worker, grpc::BoxCloneSyncChannel};
 use galoo_proto::{Keyspace, NodeId, RollupId};
 use galoo_storage::{
-    rollup::remote::fold_for_another,
-    segment::Step,
-    view::{Elsewhere, View},
+    rollup::read::remote::fold_for_peer,
+    scan::Step,
+    view::{RemoteLocation, View},
 };
 use tokio::{net::TcpListener, sync::oneshot, time::timeout};
 use tonic::transport::{Channel, Endpoint, Server, server::TcpIncoming};
 
 use super::{Cluster, sweep};
 use crate::{
-    Cut, Engine, Options,
-    world::{KEYSPACE, World, event},
+    Engine, Options, ReadSnapshot,
+    fixture::{Fixture, KEYSPACE, event},
 };
 
-const CUT: u64 = 7;
+const SNAPSHOT: u64 = 7;
 
 /// A node that is reached at a port, if at any, and lends a shard, if it has one.
 struct Node {
     number: u64,
     other: Option<Channel>,
-    lent: Mutex<Vec<View>>,
+    served: Mutex<Vec<View>>,
 }
 
 impl Cluster for Node {
@@ -46,9 +46,9 @@ impl Cluster for Node {
         other.map(BoxCloneSyncChannel::new).ok_or_else(|| DataFusionError::Internal(format!("no way to {node}")))
     }
 
-    fn lent(&self, cut: u64, keyspaces: &[Keyspace]) -> galoo_storage::Result<Vec<View>> {
-        assert_eq!((cut, keyspaces), (CUT, [KEYSPACE].as_slice()));
-        Ok(self.lent.lock().expect("nobody panics").clone())
+    fn served(&self, cut: u64, keyspaces: &[Keyspace]) -> galoo_storage::Result<Vec<View>> {
+        assert_eq!((cut, keyspaces), (SNAPSHOT, [KEYSPACE].as_slice()));
+        Ok(self.served.lock().expect("nobody panics").clone())
     }
 }
 
@@ -61,16 +61,16 @@ fn engine(node: Node, partitions: usize) -> (Engine, Worker) {
 }
 
 /// A game with two shards, asked on one node and on two.
-struct Two {
+struct TwoNodeFixture {
     one: SessionContext,
     two: SessionContext,
     engines: [Engine; 2],
 }
 
-impl Two {
+impl TwoNodeFixture {
     /// Each query works on so many partitions at once.
     async fn new(partitions: usize) -> Self {
-        let (here, mut there) = (World::new(), World::empty());
+        let (here, mut there) = (Fixture::new(), Fixture::empty());
         let events = (0..500i64).map(|i| {
             let properties = format!(r#"{{"item":"{}","price":{}.5}}"#, ["axe", "bow"][i as usize % 2], i % 9);
             event(&format!("q{}", i % 11), i * 73_000, ["login", "buy"][i as usize % 2], &properties)
@@ -79,15 +79,16 @@ impl Two {
         there.put("q1", &[("s", "gold", 5)]);
         let listener = TcpListener::bind("127.0.0.1:0").await.expect("a port");
         let address = format!("http://{}", listener.local_addr().expect("an address"));
-        let (asked, worker) = engine(Node { number: 2, other: None, lent: Mutex::new(vec![there.view()]) }, partitions);
+        let (asked, worker) =
+            engine(Node { number: 2, other: None, served: Mutex::new(vec![there.view()]) }, partitions);
         let service = worker.into_worker_server();
         tokio::spawn(Server::builder().add_service(service).serve_with_incoming(TcpIncoming::from(listener)));
         let other = Some(Endpoint::from_shared(address).expect("an address").connect_lazy());
-        let (asks, _) = engine(Node { number: 1, other, lent: Mutex::default() }, partitions);
-        let elsewhere = Elsewhere { node: NodeId(2), cut: CUT, keyspace: KEYSPACE };
-        let spread = [here.view(), there.view().of(elsewhere)];
-        let two = asks.context("g", Cut::of(&spread)).expect("context");
-        let one = asks.context("g", Cut::of(&[here.view(), there.view()])).expect("context");
+        let (asks, _) = engine(Node { number: 1, other, served: Mutex::default() }, partitions);
+        let remote_location = RemoteLocation { node: NodeId(2), cut: SNAPSHOT, keyspace: KEYSPACE };
+        let spread = [here.view(), there.view().of(remote_location)];
+        let two = asks.context("g", ReadSnapshot::of(&spread)).expect("context");
+        let one = asks.context("g", ReadSnapshot::of(&[here.view(), there.view()])).expect("context");
         Self { one, two, engines: [asks, asked] }
     }
 }
@@ -108,23 +109,24 @@ async fn ask(context: &SessionContext, sql: &str) -> Vec<String> {
 #[tokio::test]
 async fn two_nodes_answer_as_one() {
     for partitions in [1, 2, 3] {
-        answer_as_one(Two::new(partitions).await).await;
+        answer_as_one(TwoNodeFixture::new(partitions).await).await;
     }
 }
 
 #[tokio::test(flavor = "multi_thread")]
 async fn a_query_that_has_ended_holds_no_view() {
-    let (two, world) = (Two::new(2).await, World::new());
-    let (held, let_go) = oneshot::channel::<()>();
-    let here = world.view().asking(Arc::new(move || if held.is_closed() { Step::Cancel } else { Step::On }));
-    let there = world.view().of(Elsewhere { node: NodeId(2), cut: CUT, keyspace: KEYSPACE });
-    let context = two.engines[0].context("g", Cut::of(&[here, there])).expect("context");
+    let (two, world) = (TwoNodeFixture::new(2).await, Fixture::new());
+    let (held, released) = oneshot::channel::<()>();
+    let here =
+        world.view().with_cancel_check(Arc::new(move || if held.is_closed() { Step::Cancel } else { Step::Continue }));
+    let there = world.view().of(RemoteLocation { node: NodeId(2), cut: SNAPSHOT, keyspace: KEYSPACE });
+    let context = two.engines[0].context("g", ReadSnapshot::of(&[here, there])).expect("context");
     ask(&context, "SELECT sum(seq) FROM events").await;
     drop(context);
-    assert!(timeout(Duration::from_secs(60), let_go).await.is_ok());
+    assert!(timeout(Duration::from_secs(60), released).await.is_ok());
 }
 
-async fn answer_as_one(Two { one, two, engines: _engines }: Two) {
+async fn answer_as_one(TwoNodeFixture { one, two, engines: _engines }: TwoNodeFixture) {
     for sql in [
         "SELECT count(*) FROM events",
         "SELECT event_type, count(*), sum(price), avg(price), min(event_time) FROM events GROUP BY event_type",
@@ -152,7 +154,7 @@ async fn answer_as_one(Two { one, two, engines: _engines }: Two) {
 /// A plan that came from elsewhere could name any file.
 #[tokio::test]
 async fn no_plan_reads_files() {
-    let (engine, _) = engine(Node { number: 1, other: None, lent: Mutex::default() }, 2);
+    let (engine, _) = engine(Node { number: 1, other: None, served: Mutex::default() }, 2);
     let files = ObjectStoreUrl::parse("file://").expect("a url");
     assert!(engine.session.runtime_env().object_store(files).is_err());
 }
@@ -160,7 +162,7 @@ async fn no_plan_reads_files() {
 /// What travels are groups, and not the events that they are made of.
 #[tokio::test]
 async fn aggregates_are_made_where_the_events_are() {
-    let Two { one, two, engines: _engines } = Two::new(2).await;
+    let TwoNodeFixture { one, two, engines: _engines } = TwoNodeFixture::new(2).await;
     let counts = "SELECT event_type, count(*) FROM events WHERE price > 1 GROUP BY event_type";
     let plan = ask(&two, &format!("EXPLAIN {counts}")).await.join("\n");
     let (above, below) = plan.split_once("NetworkCoalesceExec").expect("a part is sent");
@@ -180,12 +182,11 @@ async fn aggregates_are_made_where_the_events_are() {
 
 #[tokio::test]
 async fn events_that_make_too_many_cells_are_left_to_who_asks() {
-    let mut world = World::empty();
+    let mut world = Fixture::empty();
     world.append((0..60_000).map(|minute| event("ann", minute * 60_000, "login", "{}")).collect());
     let by_minute = "SELECT time_bucket('1 minute', event_time) AS minute, count(*) AS n FROM events GROUP BY 1";
     world.define(1, "r", by_minute).await.expect("defined");
-    let cells =
-        |seqs| fold_for_another(&world.view(), RollupId(1), seqs).expect("folds").map(|folded| folded.cells.len());
+    let cells = |seqs| fold_for_peer(&world.view(), RollupId(1), seqs).expect("folds").map(|folded| folded.cells.len());
     // Each bucket has a cell for its checksum too.
     assert_eq!([cells(11..=20), cells(1..=60_000)], [Some(2 * 10), None]);
 }

@@ -7,15 +7,16 @@ use proptest::{prelude::*, sample::subsequence};
 use tokio::runtime::Runtime;
 
 use crate::{
-    Cut, Engine, Options, physical_plan,
-    world::{World, event},
+    Engine, Options, ReadSnapshot,
+    fixture::{Fixture, event},
+    physical_plan,
 };
 
 const EVENTS: i64 = 20_000;
 
 /// Three segments of several pages and a chunk, one after the other in time. One player alone wins, and has much gold.
-static WORLD: LazyLock<(Runtime, World)> = LazyLock::new(|| {
-    let mut world = World::empty();
+static WORLD: LazyLock<(Runtime, Fixture)> = LazyLock::new(|| {
+    let mut world = Fixture::empty();
     let mixed = ["5", "\"5\"", "\"axe\"", "true", "[1]", "null", "2.5", "\"\""];
     for part in 0..4 {
         let events = (0..if part < 3 { EVENTS } else { 300 }).map(|number| {
@@ -122,12 +123,12 @@ fn a_players_events_need_no_sort() {
 
 #[tokio::test]
 async fn a_players_events_count_towards_the_memory_of_their_query() {
-    let mut world = World::empty();
+    let mut world = Fixture::empty();
     let replay = format!(r#"{{"replay":"{}"}}"#, "x".repeat(100_000));
     world.append((0..20).map(|time| event("ann", time, "save", &replay)).collect());
     let options = Options { memory_bytes_each: 1 << 20, ..Options::default() };
     let engine = Engine::new(options, Default::default(), Vec::new()).expect("engine");
-    let session = engine.context("g", Cut::of(&[world.view()])).expect("context").state();
+    let session = engine.context("g", ReadSnapshot::of(&[world.view()])).expect("context").state();
     for (column, fits) in [("seq", true), ("properties", false)] {
         let sql = format!("SELECT {column} FROM events WHERE player_id = 'ann' ORDER BY event_time LIMIT 20");
         let plan = physical_plan(&session, &session.create_logical_plan(&sql).await.expect("plans")).await;

@@ -3,7 +3,7 @@
 //! SQL sees a property as a column of one type; a shard tests each value as what it is. Where the two differ more is let through.
 
 use galoo_proto::rollup::{self, Predicate, literal::Kind, operand};
-use galoo_storage::view::{Condition, Scalar, Test};
+use galoo_storage::scan::{Condition, Scalar, Test};
 
 /// What holds of every event that passes a predicate, if that is about a property and needs it to be there.
 pub(crate) fn condition(predicate: &Predicate) -> Option<Condition> {

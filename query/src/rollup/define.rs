@@ -16,7 +16,7 @@ use galoo_proto::{
 use galoo_storage::rollup::{Definition, FORMAT_VERSION, InvalidRollup, PLAIN_VERSION};
 
 use super::{
-    reading::{Grouped, Reading, unaliased},
+    analyze::{ExprAnalyzer, GroupExpr, unaliased},
     statement::{NewRollup, Options},
 };
 use crate::{EventsTable, game::OWN_TABLES, pushdown, time_bucket};
@@ -40,7 +40,7 @@ pub enum DefineError {
     Plan(#[from] DataFusionError),
     /// The SELECT cannot be kept incrementally.
     #[error("a rollup cannot be kept for this SELECT: {0}")]
-    Unkept(String),
+    Unsupported(String),
     /// Nor can the definition that it makes.
     #[error("a rollup cannot be kept for this SELECT: {0}")]
     Invalid(#[from] InvalidRollup),
@@ -53,7 +53,7 @@ impl From<ParserError> for DefineError {
 }
 
 pub(super) fn unkept(reason: impl Into<String>) -> DefineError {
-    DefineError::Unkept(reason.into())
+    DefineError::Unsupported(reason.into())
 }
 
 pub(crate) fn check_name(name: &str) -> Result<(), DefineError> {
@@ -95,7 +95,7 @@ pub async fn plan(context: &SessionContext, new: &NewRollup) -> Result<Rollup, D
     }
     let provider = context.table_provider(scan.table_name.clone()).await?;
     let events = provider.downcast_ref::<EventsTable>().ok_or_else(|| unkept("it must read events"))?;
-    let reading = Reading(events);
+    let reading = ExprAnalyzer(events);
     let (mut event_types, mut predicates) = (Vec::new(), Vec::new());
     for one in predicate.map_or_else(Vec::new, split_conjunction) {
         match pushdown::alternatives(one) {
@@ -183,7 +183,7 @@ fn tiers(bucket_ms: i64, options: &Options) -> Result<Vec<Tier>, DefineError> {
 
 /// Returns what a column shows, and the place of its group if it is one.
 fn kind(
-    reading: &Reading<'_>,
+    reading: &ExprAnalyzer<'_>,
     aggregate: &AggregatePlan,
     expr: &Expr,
     bucket_ms: &mut i64,
@@ -197,11 +197,11 @@ fn kind(
         return Ok((Kind::Aggregate(reading.function(function)?), None));
     };
     let kind = match reading.group(group)? {
-        Grouped::Bucket(width_ms) => {
+        GroupExpr::Bucket(width_ms) => {
             *bucket_ms = width_ms;
             Kind::Bucket(Bucket {})
         }
-        Grouped::Group(group) => Kind::Group(group),
+        GroupExpr::Group(group) => Kind::Group(group),
     };
     Ok((kind, Some(place)))
 }
@@ -224,12 +224,12 @@ mod tests {
     use super::*;
     use crate::{
         Engine, Options,
-        world::{KEYSPACE, World, event},
+        fixture::{Fixture, KEYSPACE, event},
     };
 
     #[tokio::test]
     async fn aggregates_need_no_names_and_retention_may_be_years() {
-        let mut world = World::new();
+        let mut world = Fixture::new();
         let select = "SELECT time_bucket('1 minute', event_time) AS bucket, event_type, item, count(*), sum(price), \
             count(distinct player_id), approx_quantile(weight, 0.95) FROM events WHERE price > 0 GROUP BY 1, 2, 3 \
             WITH (tiers = '1 minute, 1 hour, 1 day', retention = '90 days, 2 years, forever', erasure = 'subtract', max_groups = 100000)";
@@ -247,7 +247,7 @@ mod tests {
             ("count(distinct player_id)", "", Erasure::Recompute),
             ("count(*)", ", max_groups = 5", Erasure::Recompute),
         ] {
-            let mut world = World::new();
+            let mut world = Fixture::new();
             let select = format!(
                 "SELECT time_bucket('1 hour', event_time) AS b, event_type, {aggregate} FROM events GROUP BY 1, 2 WITH (erasure = 'subtract'{options})"
             );
@@ -278,7 +278,7 @@ mod tests {
     /// P4: a rollup shows what its SELECT gives, before, between and after covering, and not once a cell is wrong.
     #[tokio::test]
     async fn a_rollup_shows_what_its_select_gives() {
-        let mut world = World::new();
+        let mut world = Fixture::new();
         for (id, select) in (1..).zip(SELECTS) {
             world.define(id, &format!("r{id}"), select).await.expect("defined");
         }
@@ -289,7 +289,7 @@ mod tests {
                 assert!(raw.len() > 1 || id == 4, "{raw:?}");
                 assert_eq!(kept, raw, "r{id} at step {step}");
             }
-            world.cover();
+            world.materialize();
             world.append(vec![more.clone()]);
         }
         let part = world
@@ -322,9 +322,9 @@ mod tests {
             )
         };
         for dropped_ms in [0, 5 * HOUR_MS + 1] {
-            let mut world = World::new();
+            let mut world = Fixture::new();
             world.define(1, "r", &select("")).await.expect("defined");
-            world.cover();
+            world.materialize();
             let kept_ms = (dropped_ms + HOUR_MS - 1) / HOUR_MS * HOUR_MS;
             let of_time = |is: &str| format!("hour {is} to_timestamp_millis({kept_ms})");
             let old = format!("SELECT hour, event_type, n FROM r WHERE {}", of_time("<"));
@@ -349,7 +349,7 @@ mod tests {
                     assert_eq!(world.rows(&old).await, gone, "{column}, step {step}");
                     match step {
                         0 => world.append(vec![event("late", 9 * HOUR_MS, "buy", r#"{"price":7}"#)]),
-                        1 => world.cover(),
+                        1 => world.materialize(),
                         2 => assert_eq!(world.end_rollups(), [Some(kept_ms).filter(|_| dropped_ms > 0)]),
                         _ => {}
                     }
@@ -369,7 +369,7 @@ mod tests {
     /// right too.
     #[tokio::test]
     async fn rows_come_in_the_order_that_is_asked_for() {
-        let mut world = World::new();
+        let mut world = Fixture::new();
         for (id, select) in (1..).zip(SELECTS) {
             world.define(id, &format!("r{id}"), select).await.expect("defined");
         }
@@ -396,14 +396,14 @@ mod tests {
                     "{all} at step {step}"
                 );
             }
-            world.cover();
+            world.materialize();
         }
     }
 
     /// Each tier is a table; of its rows those of too many groups are one, and nothing is lost.
     #[tokio::test]
     async fn tiers_are_tables_and_groups_are_bounded() {
-        let mut world = World::new();
+        let mut world = Fixture::new();
         let select = |width: &str| {
             format!(
                 "SELECT time_bucket('{width}', event_time) AS b, event_type, count(*) AS n, sum(price) AS s FROM events GROUP BY 1, 2"
@@ -434,13 +434,13 @@ mod tests {
             assert_eq!(types.len(), 2, "{types:?}");
             let ordered = world.ordered("SELECT b, is_other FROM bound_1h ORDER BY b, is_other").await;
             assert_eq!(ordered.len(), world.rows("SELECT * FROM bound_1h").await.len());
-            world.cover();
+            world.materialize();
         }
     }
 
     #[tokio::test]
     async fn what_cannot_be_kept_is_refused_with_the_reason() {
-        let mut world = World::new();
+        let mut world = Fixture::new();
         for (select, reason) in [
             ("SELECT count(*) AS n FROM events", "time_bucket"),
             ("SELECT event_type, count(*) AS n FROM events GROUP BY 1", "time_bucket"),

@@ -8,7 +8,6 @@ use datafusion::sql::sqlparser::{
     parser::{Parser, ParserError},
     tokenizer::Token,
 };
-
 use galoo_proto::rollup::{Erasure, Rollup};
 
 use super::define::{DefineError, unkept};

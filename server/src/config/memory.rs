@@ -9,7 +9,7 @@ use galoo_node::config::Memory;
 use super::{ConfigError, GIB, MIB, QueryFile, StorageFile, within};
 
 /// A part as it is configured.
-struct Part {
+struct BudgetItem {
     field: &'static str,
     set: Option<u64>,
     /// It does not work with less.
@@ -18,7 +18,7 @@ struct Part {
     usual: u64,
 }
 
-impl Part {
+impl BudgetItem {
     /// What it surely takes.
     fn needs(&self) -> u64 {
         self.set.unwrap_or(self.least)
@@ -36,7 +36,7 @@ const BYTES_MAX: u64 = 1_024 * GIB;
 /// Shares out the whole, if it is given.
 pub(super) fn divide(whole: Option<u64>, storage: &StorageFile, query: &QueryFile) -> Result<Memory, ConfigError> {
     let default = Memory::default();
-    let part = |field, set, least, usual: usize| Part { field, set, least, usual: usual as u64 };
+    let part = |field, set, least, usual: usize| BudgetItem { field, set, least, usual: usual as u64 };
     let parts = [
         part("storage.memtable_bytes", storage.memtable_bytes, 8 * MIB, default.memtables),
         part("storage.block_cache_bytes", storage.block_cache_bytes, MIB, default.block_cache),
@@ -47,11 +47,11 @@ pub(super) fn divide(whole: Option<u64>, storage: &StorageFile, query: &QueryFil
         part("query.rollup_cache_bytes", query.rollup_cache_bytes, MIB, default.rollups),
         part("query.memory_bytes", query.memory_bytes, 16 * MIB, default.queries),
     ];
-    for Part { field, set, least, usual } in &parts {
+    for BudgetItem { field, set, least, usual } in &parts {
         within(field, *set, *usual, *least, BYTES_MAX)?;
     }
-    let needed: u64 = parts.iter().map(Part::needs).sum();
-    let shares: u64 = parts.iter().map(Part::share).sum();
+    let needed: u64 = parts.iter().map(BudgetItem::needs).sum();
+    let shares: u64 = parts.iter().map(BudgetItem::share).sum();
     let left = match whole {
         None => shares,
         Some(whole) => {

@@ -6,12 +6,7 @@
 //! - `GALOO_SHARED` names the folder shared/ (see [`support::shared_data`]).
 //! - `GALOO_PYTHON` names a Python that has duckdb; `GALOO_SEED` makes another generated set.
 
-use std::collections::BTreeMap;
-use std::env;
-use std::fs;
-use std::path::Path;
-use std::process::Command;
-use std::time::Duration;
+use std::{collections::BTreeMap, env, fs, path::Path, process::Command, time::Duration};
 
 use galoo_harness::tier;
 use serde_json::{Map, Value};
@@ -52,13 +47,13 @@ fn generated_answers() {
     let python = env::var("GALOO_PYTHON").unwrap_or_else(|_| "python3".to_owned());
     let (seed, count) = (tier::seed(20_240_229), tier::pick(10_000, 60_000));
     if Command::new(&python).args(["-c", "import duckdb"]).output().is_ok_and(|output| output.status.success()) {
-        let folder = tempfile::tempdir().expect("a temporary folder");
+        let dir = tempfile::tempdir().expect("a temporary folder");
         let mut command = Command::new(&python);
-        command.arg(GENERATOR).arg(folder.path()).arg(seed.to_string()).arg(count.to_string());
+        command.arg(GENERATOR).arg(dir.path()).arg(seed.to_string()).arg(count.to_string());
         let output = support::output(command.into(), GENERATOR_WAIT_MAX);
         assert!(output.status.success(), "{GENERATOR}: {}", String::from_utf8_lossy(&output.stderr));
         eprintln!("the same data again: GALOO_SEED={seed}");
-        let (events, answers) = (folder.path().join("generated.ndjson"), folder.path().join("generated.answers.json"));
+        let (events, answers) = (dir.path().join("generated.ndjson"), dir.path().join("generated.answers.json"));
         check("generated", &events, &answers, 1);
         check("generated", &events, &answers, 3);
     } else {
@@ -85,8 +80,8 @@ fn check(game: &str, events: &Path, answers: &Path, nodes: usize) {
     let text = fs::read_to_string(answers).unwrap_or_else(|error| panic!("cannot read {}: {error}", answers.display()));
     let answers: Map<String, Value> = serde_json::from_str(&text).expect("the answers are a JSON object");
     let count = answers["events"]["rows"][0][0].as_u64().expect("the entry 'events' holds their count");
-    let folder = tempfile::tempdir().expect("a temporary folder");
-    let mut cluster = support::cluster(folder.path(), nodes);
+    let dir = tempfile::tempdir().expect("a temporary folder");
+    let mut cluster = support::cluster(dir.path(), nodes);
     done(cluster.form());
     let (loaded, asked) = (cluster.grpc(0), cluster.nodes()[nodes - 1].pg.port());
 
@@ -137,7 +132,7 @@ fn translations(text: &str) -> BTreeMap<&str, &str> {
 }
 
 /// One query and the rows that answer it.
-struct Question<'a> {
+struct QueryCase<'a> {
     /// The name of its translation.
     name: String,
     /// What stands in the translation for `$NAME`, as SQL.
@@ -146,7 +141,7 @@ struct Question<'a> {
 }
 
 /// Returns the queries that an entry of the answers stands for: one, or two for a player's time range.
-fn questions<'a>(name: &str, entry: &'a Value) -> Vec<Question<'a>> {
+fn questions<'a>(name: &str, entry: &'a Value) -> Vec<QueryCase<'a>> {
     let rows = |key: &str| -> Vec<&'a [Value]> {
         let rows = entry[key].as_array().unwrap_or_else(|| panic!("entry '{name}' has no {key}"));
         rows.iter()
@@ -155,7 +150,7 @@ fn questions<'a>(name: &str, entry: &'a Value) -> Vec<Question<'a>> {
             .collect()
     };
     let Some(player) = entry["player_id"].as_str() else {
-        return vec![Question { name: name.to_owned(), parameters: Vec::new(), rows: rows("rows") }];
+        return vec![QueryCase { name: name.to_owned(), parameters: Vec::new(), rows: rows("rows") }];
     };
     // The player comes last, so that nothing is put into its name.
     let parameters = vec![
@@ -164,16 +159,16 @@ fn questions<'a>(name: &str, entry: &'a Value) -> Vec<Question<'a>> {
         ("$player", format!("'{}'", player.replace('\'', "''"))),
     ];
     vec![
-        Question {
+        QueryCase {
             name: format!("{name}.count"),
             parameters: parameters.clone(),
             rows: vec![std::slice::from_ref(&entry["count"])],
         },
-        Question { name: format!("{name}.by_type"), parameters, rows: rows("by_type") },
+        QueryCase { name: format!("{name}.by_type"), parameters, rows: rows("by_type") },
     ]
 }
 
-impl Question<'_> {
+impl QueryCase<'_> {
     /// Asks the query and says what is wrong with the answer.
     fn check(
         &self,

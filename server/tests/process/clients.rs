@@ -38,7 +38,7 @@ fn python_that_can(test: &str, needed: &str) -> Option<String> {
 }
 
 /// Says that a test goes without a program. In CI that is a failure, unless the setup has said that it could not get it.
-fn go_without(test: &str, program: &str, variable: &str) {
+fn skip_without(test: &str, program: &str, variable: &str) {
     let unavailable = env::var("GALOO_UNAVAILABLE").unwrap_or_default();
     let is_excused = unavailable.split_whitespace().any(|name| name == program);
     assert!(is_excused || env::var("CI").as_deref() != Ok("true"), "{program} was set up, but is not at {variable}");
@@ -57,9 +57,9 @@ fn run(command: Command) {
 fn clients_work_as_with_the_servers_that_they_are_made_for() {
     let needed = "import adbc_driver_flightsql, duckdb, pandas, psycopg, pyarrow, sqlalchemy";
     let Some(python) = python_that_can("clients", needed) else { return };
-    let folder = tempfile::tempdir().expect("a temporary folder");
-    let server = support::Server::start(&folder.path().join("data"), &[]);
-    let events = folder.path().join("events.ndjson");
+    let dir = tempfile::tempdir().expect("a temporary folder");
+    let server = support::Server::start(&dir.path().join("data"), &[]);
+    let events = dir.path().join("events.ndjson");
     let lines = (0..200).fold(String::new(), |mut lines, i| {
         // 2026-05-01 and on, ten minutes apart.
         let (time, player) = (1_777_593_600_000_i64 + i * 600_000, i / 2 % 10);
@@ -82,8 +82,8 @@ fn clients_work_as_with_the_servers_that_they_are_made_for() {
 fn copies_go_to_a_folder_and_are_resumed() {
     let test = "copies_go_to_a_folder_and_are_resumed";
     let Some(python) = python_that_can(test, "import duckdb, psycopg") else { return };
-    let folder = tempfile::tempdir().expect("a temporary folder");
-    let (data, events) = (folder.path().join("data"), folder.path().join("events.ndjson"));
+    let dir = tempfile::tempdir().expect("a temporary folder");
+    let (data, events) = (dir.path().join("data"), dir.path().join("events.ndjson"));
     let server = support::Server::start(&data, &[]);
     let lines = (0..60_i64).fold(String::new(), |mut lines, i| {
         // 2026-05-01 and on, an hour apart.
@@ -109,10 +109,10 @@ fn copies_and_tables_go_to_an_object_store() {
     let test = "copies_and_tables_go_to_an_object_store";
     let weed = env::var_os("GALOO_WEED").unwrap_or_else(|| "weed".into());
     if !Command::new(&weed).arg("version").output().is_ok_and(|output| output.status.success()) {
-        return go_without(test, "seaweedfs", "GALOO_WEED");
+        return skip_without(test, "seaweedfs", "GALOO_WEED");
     }
-    let folder = tempfile::tempdir().expect("a temporary folder");
-    let (data, keys) = (folder.path().join("objects"), folder.path().join("s3.json"));
+    let dir = tempfile::tempdir().expect("a temporary folder");
+    let (data, keys) = (dir.path().join("objects"), dir.path().join("s3.json"));
     fs::create_dir(&data).expect("made");
     let identity =
         r#"{"identities":[{"name":"g","credentials":[{"accessKey":"key","secretKey":"secret"}],"actions":["Admin"]}]}"#;
@@ -125,7 +125,7 @@ fn copies_and_tables_go_to_an_object_store() {
     for (flag, address) in flags.iter().chain(&["s3.port", "s3.port.grpc"]).zip(&ports) {
         command.arg(format!("-{flag}={}", address.port()));
     }
-    let log = folder.path().join("weed.log");
+    let log = dir.path().join("weed.log");
     let store = support::done(async { galoo_harness::Process::start(command, &log) });
     let (files, objects) = (ports[4], ports[6]);
     // A folder there is a bucket.
@@ -141,9 +141,9 @@ fn copies_and_tables_go_to_an_object_store() {
         assert!(since.elapsed() < WAIT_MAX, "the store does not start: {}", store.end_of_log());
         thread::sleep(Duration::from_millis(50));
     }
-    let config = folder.path().join("galoo.toml");
+    let config = dir.path().join("galoo.toml");
     fs::write(&config, "[iceberg]\nfolder = \"s3://games/lake\"\nevery_ms = 1000\n").expect("written");
-    let mut nodes = support::cluster(folder.path(), 1)
+    let mut nodes = support::cluster(dir.path(), 1)
         .with_arguments(&["--config", config.to_str().expect("a path")])
         .with_variable("AWS_ENDPOINT", format!("http://{objects}"))
         .with_variable("AWS_ALLOW_HTTP", "true")
@@ -188,15 +188,15 @@ fn spark_reads_a_published_iceberg_table() {
     let test = "spark_reads_a_published_iceberg_table";
     match env::var("GALOO_ICEBERG_JAR").ok().filter(|jar| fs::exists(jar).is_ok_and(|is_there| is_there)) {
         Some(jar) => publish_iceberg_table(test, Some(&jar)),
-        None => go_without(test, "spark", "GALOO_ICEBERG_JAR"),
+        None => skip_without(test, "spark", "GALOO_ICEBERG_JAR"),
     }
 }
 
 /// Publishes a table three times and checks each version with pyiceberg. With `jar`, Spark also checks the last one.
 fn publish_iceberg_table(test: &str, jar: Option<&str>) {
     let Some(python) = python_that_can(test, "import psycopg, pyiceberg") else { return };
-    let folder = tempfile::tempdir().expect("a temporary folder");
-    let data = folder.path().join("data");
+    let dir = tempfile::tempdir().expect("a temporary folder");
+    let data = dir.path().join("data");
     let server = support::Server::start(&data, &[]);
     let (grpc, pg) = (server.grpc().to_string(), server.pg().port());
     let galoo = |arguments: &[&str]| {
@@ -205,7 +205,7 @@ fn publish_iceberg_table(test: &str, jar: Option<&str>) {
     };
     galoo(&["game", "create", "lake", "--shards", "2"]);
     let import = |name: &str, events: std::ops::Range<i64>, properties: &dyn Fn(i64) -> String| {
-        let path = folder.path().join(name);
+        let path = dir.path().join(name);
         let lines = events.fold(String::new(), |mut lines, i| {
             // 2026-05-01 and on, an hour apart.
             let (time, player, properties) = (1_777_593_600_000 + i * 3_600_000, i % 7, properties(i));

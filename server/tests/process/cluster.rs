@@ -1,16 +1,16 @@
-//! Real nodes: a cluster is formed whoever crashes meanwhile ([`forming`]), survives `kill -9` of any of its nodes under
-//! load without loss or double and answers the same from every node ([`survival`]), finds what is elsewhere: nodes
-//! that move, and games that not every node holds ([`places`]); nodes come and go ([`members`]), as shards do ([`splits`]),
-//! one that is damaged is replaced ([`damage`]), and what is asked of several is answered whole or not at all ([`queries`]).
+//! Real nodes: a cluster is formed whoever crashes meanwhile ([`bootstrap`]), survives `kill -9` of any of its nodes under
+//! load without loss or double and answers the same from every node ([`durability`]), finds what is elsewhere: nodes
+//! that move, and games that not every node holds ([`routing`]); nodes come and go ([`members`]), as shards do ([`splits`]),
+//! one that is damaged is replaced ([`corruption`]), and what is asked of several is answered whole or not at all ([`queries`]).
 
-mod damage;
-mod forming;
+mod bootstrap;
+mod corruption;
+mod durability;
 mod members;
 mod merges;
-mod places;
 mod queries;
+mod routing;
 mod splits;
-mod survival;
 
 use std::{
     fs,
@@ -31,13 +31,13 @@ const CONFIG: &str = "[cluster]\nbalance = false\n[storage]\nseal_bytes = 65536\
                       segment_bytes_max = 262144\nlog_bytes = 1048576\nhistory_ms = 1000\n";
 
 /// What a command line printed as JSON; the error is its exit code and what it said.
-type Said = Result<Value, (Option<i32>, String)>;
+type CliResult = Result<Value, (Option<i32>, String)>;
 
 /// A test's nodes, by their places from 0.
 struct Nodes {
     cluster: Cluster,
     /// Last, so that it goes after the processes.
-    folder: tempfile::TempDir,
+    dir: tempfile::TempDir,
 }
 
 impl Deref for Nodes {
@@ -61,11 +61,11 @@ impl Nodes {
     }
 
     fn with_config(count: usize, text: &str) -> Self {
-        let folder = tempfile::tempdir().expect("folder");
-        let config = folder.path().join("galoo.toml");
+        let dir = tempfile::tempdir().expect("folder");
+        let config = dir.path().join("galoo.toml");
         fs::write(&config, text).expect("writes");
         let arguments = ["--config", config.to_str().expect("UTF-8")];
-        Self { cluster: support::cluster(folder.path(), count).with_arguments(&arguments), folder }
+        Self { cluster: support::cluster(dir.path(), count).with_arguments(&arguments), dir }
     }
 
     /// Starts nodes and makes them a cluster.
@@ -140,7 +140,7 @@ fn wait_until<T>(what: &str, mut done: impl FnMut() -> Option<T>) -> T {
 }
 
 /// Runs the command line.
-fn galoo(arguments: &[&str]) -> Said {
+fn galoo(arguments: &[&str]) -> CliResult {
     let output = support::galoo(&[arguments, &["--json"]].concat());
     if !output.status.success() {
         return Err((output.status.code(), String::from_utf8_lossy(&output.stderr).into_owned()));
@@ -148,7 +148,7 @@ fn galoo(arguments: &[&str]) -> Said {
     Ok(serde_json::from_slice(&output.stdout).unwrap_or_default())
 }
 
-fn init(addr: &str) -> Said {
+fn init(addr: &str) -> CliResult {
     galoo(&["cluster", "init", "--addr", addr])
 }
 

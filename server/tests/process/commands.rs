@@ -26,8 +26,8 @@ fn unread() -> PipeWriter {
 }
 
 /// Starts a server with a game `g` that has an event and a cell.
-fn served(folder: &tempfile::TempDir) -> Server {
-    let server = Server::start(&folder.path().join("data"), &[]);
+fn served(dir: &tempfile::TempDir) -> Server {
+    let server = Server::start(&dir.path().join("data"), &[]);
     for arguments in [
         ["game", "create", "g", "--shards", "1"].as_slice(),
         &["append", "--game", "g", "ann", "login"],
@@ -41,8 +41,8 @@ fn served(folder: &tempfile::TempDir) -> Server {
 
 #[test]
 fn a_command_whose_reader_is_gone_ends_quietly() {
-    let folder = tempfile::tempdir().expect("folder");
-    let server = served(&folder);
+    let dir = tempfile::tempdir().expect("folder");
+    let server = served(&dir);
     for arguments in [
         ["status"].as_slice(),
         &["status", "--json"],
@@ -84,8 +84,8 @@ fn script(server: &Server, arguments: &[&str], text: &str) -> (Option<i32>, Stri
 
 #[test]
 fn a_script_runs_to_its_end_or_to_its_first_error() {
-    let folder = tempfile::tempdir().expect("folder");
-    let server = served(&folder);
+    let dir = tempfile::tempdir().expect("folder");
+    let server = served(&dir);
     let (code, printed, said) = script(&server, &[], "select 40 + 1 as a;\nselect 40\n + 2 as b");
     assert_eq!(code, Some(0), "{said}");
     assert!(printed.contains("41") && printed.contains("42"), "{printed}");
@@ -101,8 +101,8 @@ fn a_script_runs_to_its_end_or_to_its_first_error() {
 
 #[test]
 fn json_rows_hold_numbers_booleans_and_nulls_in_the_order_of_their_columns() {
-    let folder = tempfile::tempdir().expect("folder");
-    let server = served(&folder);
+    let dir = tempfile::tempdir().expect("folder");
+    let server = served(&dir);
     let text = "select 9007199254740993 as z, cast('1.5' as double precision) as f, true as b, null as n, ';' as a, \
                 cast('NaN' as double precision) as nan, cast('2.50' as numeric(10, 2)) as m;\n\
                 set timezone = 'UTC'; show timezone; select event_type as t, count(*) as c from events group by 1";
@@ -119,12 +119,12 @@ fn json_rows_hold_numbers_booleans_and_nulls_in_the_order_of_their_columns() {
 
 #[test]
 fn a_server_says_in_json_where_it_serves() {
-    let folder = tempfile::tempdir().expect("folder");
+    let dir = tempfile::tempdir().expect("folder");
     let any = "127.0.0.1:0";
     let mut command = support::binary().command(&["server", "--json", "--grpc", any, "--pg", any, "--http", any]);
-    command.arg("--data-dir").arg(folder.path().join("data"));
+    command.arg("--data-dir").arg(dir.path().join("data"));
     support::done(async {
-        let mut server = Process::start(command, &folder.path().join("stderr"))?;
+        let mut server = Process::start(command, &dir.path().join("stderr"))?;
         let said: serde_json::Value = serde_json::from_str(&server.says("{").await?)?;
         assert_eq!(said["state"], "ready", "{said}");
         for front in ["grpc", "pg", "http"] {
@@ -145,8 +145,8 @@ fn printed(server: &Server, arguments: &[&str]) -> String {
 
 #[test]
 fn state_is_changed_under_conditions_and_read_as_it_was() {
-    let folder = tempfile::tempdir().expect("folder");
-    let server = served(&folder);
+    let dir = tempfile::tempdir().expect("folder");
+    let server = served(&dir);
     let put = |rest: &[&str]| printed(&server, &[&["put", "--game", "g", "bob"], rest].concat()).trim().to_owned();
     let refused = |rest: &[&str], words: &str| {
         let output = galoo(&server, &[&["put", "--game", "g", "bob"], rest].concat()).output().expect("runs");
@@ -195,9 +195,9 @@ fn state_is_changed_under_conditions_and_read_as_it_was() {
 }
 
 /// Every file below a folder with its bytes, by name.
-fn files(folder: &Path) -> BTreeMap<PathBuf, Vec<u8>> {
+fn files(dir: &Path) -> BTreeMap<PathBuf, Vec<u8>> {
     let mut all = BTreeMap::new();
-    for entry in fs::read_dir(folder).expect("lists") {
+    for entry in fs::read_dir(dir).expect("lists") {
         let path = entry.expect("lists").path();
         if path.is_dir() {
             all.append(&mut files(&path));
@@ -210,8 +210,8 @@ fn files(folder: &Path) -> BTreeMap<PathBuf, Vec<u8>> {
 
 #[test]
 fn the_folder_of_a_stopped_node_is_looked_into_and_left_alone() {
-    let folder = tempfile::tempdir().expect("folder");
-    let data = folder.path().join("data");
+    let dir = tempfile::tempdir().expect("folder");
+    let data = dir.path().join("data");
     let debug = |arguments: &[&str]| {
         let mut command = Command::new(env!("CARGO_BIN_EXE_galoo"));
         command.arg("debug").args(arguments).arg(&data).stdin(Stdio::null());
@@ -222,7 +222,7 @@ fn the_folder_of_a_stopped_node_is_looked_into_and_left_alone() {
     let (code, _, said) = debug(&["shards"]);
     assert!(code == Some(3) && said.contains("no data folder of a node"), "{said}");
 
-    let server = served(&folder);
+    let server = served(&dir);
     let rollup =
         "create rollup r as select time_bucket('1 day', event_time) as day, count(*) as n from events group by 1";
     printed(&server, &["sql", "--game", "g", "-c", rollup]);
@@ -282,8 +282,8 @@ fn the_folder_of_a_stopped_node_is_looked_into_and_left_alone() {
 /// An event's id stands for it, whichever command, file or client brings it, also after a crash; for the game's window.
 #[test]
 fn an_event_with_an_id_is_stored_once() {
-    let folder = tempfile::tempdir().expect("folder");
-    let data = folder.path().join("data");
+    let dir = tempfile::tempdir().expect("folder");
+    let data = dir.path().join("data");
     let server = Server::start(&data, &[]);
     printed(&server, &["game", "create", "g", "--shards", "3"]);
     let append = |server: &Server, player: &str, id: &str| {
@@ -297,7 +297,7 @@ fn an_event_with_an_id_is_stored_once() {
     let line =
         |at: u64| format!("{{\"player\":\"p{}\",\"ts\":{},\"type\":\"buy\",\"id\":\"i{at}\"}}\n", at % 7, 1_000 + at);
     let import = |server: &Server, name: &str, lines: std::ops::Range<u64>| {
-        let file = folder.path().join(name);
+        let file = dir.path().join(name);
         fs::write(&file, lines.map(line).collect::<String>()).expect("writes");
         let file = file.to_str().expect("UTF-8");
         let arguments = ["import", "--game", "g", file, "--time-unit", "s", "--id-field", "id", "--json"];
@@ -340,8 +340,8 @@ fn an_event_with_an_id_is_stored_once() {
 /// its event, and is counted.
 #[test]
 fn properties_are_listed_and_declared() {
-    let folder = tempfile::tempdir().expect("folder");
-    let server = Server::start(&folder.path().join("data"), &[]);
+    let dir = tempfile::tempdir().expect("folder");
+    let server = Server::start(&dir.path().join("data"), &[]);
     printed(&server, &["game", "create", "g", "--shards", "2"]);
     let append = |player: &str, properties: &str| {
         printed(&server, &["append", "--game", "g", player, "t", "--properties", properties]);
@@ -393,8 +393,8 @@ fn properties_are_listed_and_declared() {
 /// A family's kind says how `galoo put` takes what people type.
 #[test]
 fn a_familys_kind_says_how_its_values_are_typed() {
-    let folder = tempfile::tempdir().expect("folder");
-    let server = served(&folder);
+    let dir = tempfile::tempdir().expect("folder");
+    let server = served(&dir);
     for (kind, typed, value, wrong) in [
         ("any", "5", "5", None),
         ("bool", "true", "true", Some("1")),

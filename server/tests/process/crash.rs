@@ -69,9 +69,9 @@ fn counts(server: &Server) -> Vec<support::Row> {
 
 #[test]
 fn an_import_survives_the_death_of_either_side() {
-    let folder = tempfile::tempdir().expect("folder");
+    let dir = tempfile::tempdir().expect("folder");
     let (data, events, config) =
-        (folder.path().join("data"), folder.path().join("events.ndjson"), folder.path().join("galoo.toml"));
+        (dir.path().join("data"), dir.path().join("events.ndjson"), dir.path().join("galoo.toml"));
     write_events(&events, LINES);
     fs::write(&config, CONFIG).expect("writes");
     let config = ["--config", config.to_str().expect("UTF-8")];
@@ -120,7 +120,7 @@ fn an_import_survives_the_death_of_either_side() {
 
     // A log without its state, and a state without its log, are refused, and nothing of the other is removed.
     for (lost, words) in [("log", "its folder `log` is another's or lost"), ("data", "its folder `data`")] {
-        let elsewhere = folder.path().join("elsewhere");
+        let elsewhere = dir.path().join("elsewhere");
         fs::rename(data.join(lost), &elsewhere).expect("moves");
         let mut command = support::binary().command(&["server", "--grpc", &addr, "--pg", "127.0.0.1:0"]);
         command.args(["--http", "127.0.0.1:0", "--data-dir"]).arg(&data).args(config);

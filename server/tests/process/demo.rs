@@ -15,8 +15,8 @@ use crate::support;
 
 const EVENTS: u64 = 60_000;
 
-fn demo(folder: &Path, arguments: &[&str]) -> Value {
-    let dir = folder.to_str().expect("UTF-8");
+fn demo(directory: &Path, arguments: &[&str]) -> Value {
+    let dir = directory.to_str().expect("UTF-8");
     let output = support::galoo(&[&["demo", "--once", "--json", "--dir", dir], arguments].concat());
     let (printed, said) = (String::from_utf8_lossy(&output.stdout), String::from_utf8_lossy(&output.stderr));
     assert!(output.status.success(), "{}: {printed}\n{said}", output.status);
@@ -36,17 +36,17 @@ fn demo(folder: &Path, arguments: &[&str]) -> Value {
 
 #[test]
 fn a_simulated_game_is_loaded_through_an_outage_and_proved() {
-    let folder = tempfile::tempdir().expect("folder");
-    let report = demo(folder.path(), &["--events", &EVENTS.to_string()]);
+    let directory = tempfile::tempdir().expect("folder");
+    let report = demo(directory.path(), &["--events", &EVENTS.to_string()]);
     assert_eq!((&report["events"], &report["load"]["events"]), (&EVENTS.into(), &EVENTS.into()));
     assert!(report["state"].as_array().is_some_and(|cells| !cells.is_empty()));
-    assert_eq!(fs::read_dir(folder.path()).expect("lists").count(), 0, "folders are left");
+    assert_eq!(fs::read_dir(directory.path()).expect("lists").count(), 0, "folders are left");
 }
 
 #[test]
 fn a_file_is_imported_through_an_outage_and_proved() {
-    let folder = tempfile::tempdir().expect("folder");
-    let (nodes, file) = (folder.path().join("nodes"), folder.path().join("game.ndjson"));
+    let directory = tempfile::tempdir().expect("folder");
+    let (nodes, file) = (directory.path().join("nodes"), directory.path().join("game.ndjson"));
     fs::create_dir(&nodes).expect("creates");
     let mut text = String::new();
     for step in Simulation::new(Config::new(2, EVENTS)).expect("a simulation") {
@@ -63,10 +63,10 @@ fn a_file_is_imported_through_an_outage_and_proved() {
 /// As `galoo demo 2>&1 | head` does, a reader goes away while the nodes run.
 #[test]
 fn a_demo_that_nobody_reads_any_more_leaves_nothing_behind() {
-    let folder = tempfile::tempdir().expect("folder");
+    let directory = tempfile::tempdir().expect("folder");
     let (reader, writer) = std::io::pipe().expect("a pipe");
     let mut command = Command::new(env!("CARGO_BIN_EXE_galoo"));
-    command.args(["demo", "--once", "--events", &EVENTS.to_string(), "--dir"]).arg(folder.path());
+    command.args(["demo", "--once", "--events", &EVENTS.to_string(), "--dir"]).arg(directory.path());
     command.stdout(writer.try_clone().expect("a second end")).stderr(writer);
     let mut demo = command.spawn().expect("starts");
     // It holds ends of the pipe, which must not keep this test reading.
@@ -89,5 +89,5 @@ fn a_demo_that_nobody_reads_any_more_leaves_nothing_behind() {
     for process in processes {
         assert!(!Path::new("/proc").join(&process).exists(), "process {process} still runs");
     }
-    assert_eq!(fs::read_dir(folder.path()).expect("lists").count(), 0, "folders are left");
+    assert_eq!(fs::read_dir(directory.path()).expect("lists").count(), 0, "folders are left");
 }

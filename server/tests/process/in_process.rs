@@ -6,7 +6,7 @@ use galoo_client::Client;
 use galoo_proto::{data::AppendRequest, value::Event};
 use galoo_server::{
     Server, Threads,
-    config::{Config, File, Given},
+    config::{Config, File, Overrides},
 };
 
 use crate::support::psql;
@@ -14,13 +14,18 @@ use crate::support::psql;
 /// Starts a server on free ports, runs `test` with its gRPC and Postgres addresses, and stops it.
 fn with_server(data_dir: &Path, test: impl FnOnce(&Threads, SocketAddr, SocketAddr)) {
     let any_port = Some(SocketAddr::from(([127, 0, 0, 1], 0)));
-    let given =
-        Given { data_dir: Some(data_dir.into()), grpc: any_port, pg: any_port, http: any_port, ..Given::default() };
+    let given = Overrides {
+        data_dir: Some(data_dir.into()),
+        grpc: any_port,
+        pg: any_port,
+        http: any_port,
+        ..Overrides::default()
+    };
     let config = Config::new(File::default(), given).expect("a valid configuration");
     let threads = Threads::new().expect("thread pools");
     let mut server = threads.block_on(Server::open(config, &threads)).expect("opens");
     threads.block_on(server.start()).expect("starts");
-    let bound = server.door().config();
+    let bound = server.node_handle().config();
     test(&threads, bound.grpc, bound.pg);
     threads.block_on(server.stop()).expect("stops");
 }

@@ -3,6 +3,7 @@
 //! All modules share one executable, so the server's dependencies are linked once. [`support`] starts the processes.
 //! The scripts, queries and fixtures that the tests read are in the sibling directories of this one.
 
+mod analytics;
 mod answers;
 mod clients;
 mod cluster;
@@ -11,9 +12,8 @@ mod compat;
 mod crash;
 mod crate_edges;
 mod demo;
-mod fronts;
 mod in_process;
+mod invalid_input;
 mod privacy;
-mod questions;
-mod refusals;
+mod protocols;
 mod support;

@@ -29,8 +29,8 @@ fn json(server: &Server, arguments: &[&str]) -> Value {
 /// an export would have shown.
 #[test]
 fn what_rollups_have_of_a_player_is_exported_and_goes() {
-    let folder = tempfile::tempdir().expect("folder");
-    let server = Server::start(&folder.path().join("data"), &[]);
+    let dir = tempfile::tempdir().expect("folder");
+    let server = Server::start(&dir.path().join("data"), &[]);
     let created = support::galoo(&["game", "create", "g", "--shards", "2", "--addr", &server.grpc().to_string()]);
     assert!(created.status.success(), "{created:?}");
     let rollup = |name: &str, group: &str, options: &str| {
@@ -103,8 +103,8 @@ fn what_rollups_have_of_a_player_is_exported_and_goes() {
 fn a_player_is_not_called_clean_while_somebody_reads_what_was() {
     /// Longer than a node waits between two looks at who is clean.
     const LOOKS: Duration = Duration::from_secs(12);
-    let folder = tempfile::tempdir().expect("folder");
-    let server = Server::start(&folder.path().join("data"), &[]);
+    let dir = tempfile::tempdir().expect("folder");
+    let server = Server::start(&dir.path().join("data"), &[]);
     let address = server.grpc().to_string();
     let created = support::galoo(&["game", "create", "g", "--shards", "1", "--addr", &address]);
     assert!(created.status.success(), "{created:?}");

@@ -121,8 +121,8 @@ fn address_of(line: &str, key: &str) -> Option<SocketAddr> {
 }
 
 /// Chooses the folders and ports of so many nodes below `folder`; starts nothing.
-pub fn cluster(folder: &Path, nodes: usize) -> Cluster {
-    Cluster::new(binary(), folder, nodes).expect("free ports")
+pub fn cluster(dir: &Path, nodes: usize) -> Cluster {
+    Cluster::new(binary(), dir, nodes).expect("free ports")
 }
 
 /// Runs the `galoo` command line to its end.

@@ -26,7 +26,7 @@ impl Cluster for NodeCluster {
         })
     }
 
-    fn lent(&self, cut: u64, keyspaces: &[Keyspace]) -> galoo_storage::Result<Vec<View>> {
-        self.0.lent_views(cut, keyspaces)
+    fn served(&self, cut: u64, keyspaces: &[Keyspace]) -> galoo_storage::Result<Vec<View>> {
+        self.0.served_views(cut, keyspaces)
     }
 }

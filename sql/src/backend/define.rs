@@ -4,8 +4,8 @@ use datafusion::sql::sqlparser::ast::SelectItem;
 use galoo_node::NodeError;
 use galoo_proto::{meta::ViewDefinition, rollup::Rollup};
 use galoo_query::{
-    Cut,
-    metrics::{self, Part},
+    ReadSnapshot,
+    metrics::{self, MetricObject},
     rollup::{
         define::{self, DefineError},
         statement::{NewRollup, Statement},
@@ -21,7 +21,7 @@ pub(super) fn define_error(error: DefineError) -> SqlError {
         DefineError::Plan(failure) => return failure.into(),
         DefineError::Syntax(_) => "42601",
         DefineError::Name(_) => "42602",
-        DefineError::Unkept(_) | DefineError::Invalid(_) => "0A000",
+        DefineError::Unsupported(_) | DefineError::Invalid(_) => "0A000",
         DefineError::View(_) => "42P16",
     };
     SqlError { code, message: error.to_string(), hint: None }
@@ -80,7 +80,7 @@ impl NodeSql {
             let message = format!("rollup {:?} belongs to the game metrics, which are as they are", rollup.name);
             return Err(SqlError::new("42809", message).with_hint("CREATE ROLLUP makes one of your own"));
         }
-        let context = self.context_of(game, self.cut(game, None).await?)?;
+        let context = self.context_of(game, self.read_snapshot(game, None).await?)?;
         let more = define::extend(&context, rollup, added).await.map_err(define_error)?;
         self.check_views(game, rollup, &more)?;
         self.node.create_rollup(game, more).await.map_err(|error| sql_error(&error))
@@ -104,7 +104,7 @@ impl NodeSql {
     }
 
     async fn plan_rollup(&self, game: &str, new: &NewRollup) -> Result<Rollup, SqlError> {
-        let context = self.context_of(game, self.cut(game, None).await?)?;
+        let context = self.context_of(game, self.read_snapshot(game, None).await?)?;
         define::plan(&context, new).await.map_err(define_error)
     }
 
@@ -128,7 +128,7 @@ impl NodeSql {
     }
 
     async fn create_view(&self, game: &str, new: NewView, replace: bool, is_metric: bool) -> Result<(), SqlError> {
-        let cut = self.cut(game, None).await?;
+        let cut = self.read_snapshot(game, None).await?;
         let new = NewView { query: crate::plain_form(new.query), ..new };
         let view = views::plan(&self.context_of(game, cut.clone())?, &new).await.map_err(define_error)?;
         let view = ViewDefinition { is_metric, ..view };
@@ -139,10 +139,10 @@ impl NodeSql {
     }
 
     /// Refuses a view in the place of another one when those that read that one would not find what they name.
-    async fn check_readers(&self, game: &str, cut: Cut, new: &ViewDefinition) -> Result<(), SqlError> {
+    async fn check_readers(&self, game: &str, cut: ReadSnapshot, new: &ViewDefinition) -> Result<(), SqlError> {
         let others = cut.views.iter().filter(|other| other.name != new.name).cloned();
         let views: Vec<_> = others.chain([new.clone()]).collect();
-        let context = self.context_of(game, Cut { views: views.clone().into(), ..cut })?;
+        let context = self.context_of(game, ReadSnapshot { views: views.clone().into(), ..cut })?;
         let mut changed = vec![&new.name];
         while let Some(name) = changed.pop() {
             for reader in views.iter().filter(|reader| reader.reads.contains(name) && reader.name != new.name) {
@@ -163,7 +163,7 @@ impl NodeSql {
 
     /// Makes all parts of the metrics. What an earlier statement made stays, and views are made anew, so that asking again finishes what was
     /// interrupted; nothing is made if somebody's own rollup or view has a name of theirs, or if one of their rollups cannot be kept.
-    async fn create_metrics(&self, game: &str, parts: Vec<Part>) -> Result<&'static str, SqlError> {
+    async fn create_metrics(&self, game: &str, parts: Vec<MetricObject>) -> Result<&'static str, SqlError> {
         let (known_rollups, known_views) = (self.rollups(game), self.node.named_queries(game));
         let taken = |name: &str, what: &str| SqlError::new("42P07", format!("{name:?} is there already, {what}"));
         let (mut rollups, mut views) = (Vec::new(), Vec::new());
@@ -175,12 +175,12 @@ impl NodeSql {
                 return Err(taken(name, "and is not one of the game metrics"));
             }
             match (part, known_rollup) {
-                (Part::View(view), _) => views.push(view),
-                (Part::Rollup(new), Some(rollup)) if rollup.statement == new.text() => {}
-                (Part::Rollup(new), Some(_)) => {
+                (MetricObject::View(view), _) => views.push(view),
+                (MetricObject::Rollup(new), Some(rollup)) if rollup.statement == new.text() => {}
+                (MetricObject::Rollup(new), Some(_)) => {
                     return Err(taken(&new.name, "made with other options").with_hint("DROP GAME METRICS first"));
                 }
-                (Part::Rollup(new), None) => {
+                (MetricObject::Rollup(new), None) => {
                     rollups.push(Rollup { is_metric: true, ..self.plan_rollup(game, &new).await? });
                 }
             }
@@ -203,7 +203,7 @@ impl NodeSql {
             return Err(SqlError::new("42P01", format!("game {game:?} has no game metrics")));
         }
         let tables: Vec<String> = rollups.iter().flat_map(Rollup::tables).chain(views.iter().cloned()).collect();
-        if let Some(error) = self.node.still_read(game, &tables) {
+        if let Some(error) = self.node.dependent_view(game, &tables) {
             return Err(sql_error(&error));
         }
         self.node.drop_views(game, views).await.map_err(|error| sql_error(&error))?;

@@ -7,7 +7,7 @@ use object_store::{ObjectStore, aws::AmazonS3Builder, local::LocalFileSystem, pa
 use crate::SqlError;
 
 /// A folder that a statement may write to.
-pub struct Folder {
+pub struct ExportDir {
     /// Its store.
     pub store: Arc<dyn ObjectStore>,
     /// Where it is there.
@@ -19,18 +19,18 @@ pub struct Folder {
 /// Opens the folder that a statement names: one below `below` on this node's disk, or `s3://bucket/folder`.
 ///
 /// How a bucket is reached is said as AWS' own tools are told, in the environment of the server (`AWS_ACCESS_KEY_ID`, `AWS_ENDPOINT`, ...).
-pub fn open(target: &str, below: &DiskPath) -> Result<Folder, SqlError> {
+pub fn open(target: &str, below: &DiskPath) -> Result<ExportDir, SqlError> {
     let invalid = |why: &str| SqlError::new("22023", format!("COPY TO {target:?}: {why}"));
     let failed = |error: object_store::Error| SqlError::new("58030", format!("COPY TO {target:?}: {error}"));
     if let Some(place) = target.strip_prefix("s3://") {
-        let (bucket, folder) = place.split_once('/').unwrap_or((place, ""));
+        let (bucket, dir) = place.split_once('/').unwrap_or((place, ""));
         if bucket.is_empty() {
             return Err(invalid("it names no bucket"));
         }
-        let folder = Path::parse(folder.trim_matches('/')).map_err(|error| invalid(&error.to_string()))?;
+        let dir = Path::parse(dir.trim_matches('/')).map_err(|error| invalid(&error.to_string()))?;
         let store = AmazonS3Builder::from_env().with_bucket_name(bucket).build().map_err(failed)?;
-        let uri = format!("s3://{bucket}/{folder}");
-        return Ok(Folder { store: Arc::new(store), path: folder, uri });
+        let uri = format!("s3://{bucket}/{dir}");
+        return Ok(ExportDir { store: Arc::new(store), path: dir, uri });
     }
     if target.contains("://") {
         return Err(invalid("folders are on the node's disk, or s3://bucket/folder"));
@@ -48,7 +48,7 @@ pub fn open(target: &str, below: &DiskPath) -> Result<Folder, SqlError> {
     let below = std::fs::create_dir_all(below).and_then(|()| below.canonicalize());
     let below = below.map_err(|error| SqlError::new("58030", format!("the folder for copies: {error}")))?;
     let uri = format!("file://{}/{inside}", below.display());
-    Ok(Folder { store: Arc::new(LocalFileSystem::new_with_prefix(below).map_err(failed)?), path: inside, uri })
+    Ok(ExportDir { store: Arc::new(LocalFileSystem::new_with_prefix(below).map_err(failed)?), path: inside, uri })
 }
 
 #[cfg(test)]
@@ -57,12 +57,11 @@ mod tests {
 
     #[test]
     fn a_folder_is_below_the_one_for_copies_or_in_a_bucket() {
-        let folder = tempfile::tempdir().unwrap();
-        let opened = |target: &str| {
-            open(target, folder.path()).map(|folder| folder.path.to_string()).map_err(|error| error.code)
-        };
+        let dir = tempfile::tempdir().unwrap();
+        let opened =
+            |target: &str| open(target, dir.path()).map(|dir| dir.path.to_string()).map_err(|error| error.code);
         assert_eq!(opened("daily/players/"), Ok("daily/players".to_owned()));
-        assert_eq!(opened(folder.path().join("daily").to_str().unwrap()), Ok("daily".to_owned()));
+        assert_eq!(opened(dir.path().join("daily").to_str().unwrap()), Ok("daily".to_owned()));
         for outside in ["/etc", "../x", "a/../../x", "", "gs://bucket/x", "s3:///x"] {
             assert_eq!(opened(outside), Err("22023"), "{outside:?}");
         }

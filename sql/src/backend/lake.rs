@@ -26,13 +26,13 @@ use galoo_lake::{Error, PROPERTY, Table, days_at_once};
 use galoo_node::{NodeError, unix_ms};
 use galoo_proto::peer::ShardSeqs;
 use galoo_query::EventsTable;
-use galoo_storage::view::{Column, View};
+use galoo_storage::{scan::Column, view::View};
 use serde::{Deserialize, Serialize};
 use tokio::sync::watch;
 
 use super::{
     destinations,
-    node::{NodeSql, disk_room, sql_error},
+    node::{NodeSql, disk_capacity, sql_error},
 };
 use crate::SqlError;
 
@@ -55,9 +55,9 @@ struct Published {
 
 impl Published {
     /// The next part of some shards that goes into the table: whole chunks and segments, which are read once.
-    fn next(&self, shards: &[View]) -> galoo_storage::Result<Part> {
+    fn next(&self, shards: &[View]) -> galoo_storage::Result<PublishBatch> {
         let (published, seqs) = (Self { seqs: BTreeMap::new(), ..self.clone() }, Vec::new());
-        let mut part = Part { published, seqs, times_ms: None, is_last: true };
+        let mut part = PublishBatch { published, seqs, times_ms: None, is_last: true };
         let mut room = EVENTS_ADDED;
         for shard in shards {
             let first = shard.range().start;
@@ -84,7 +84,7 @@ impl Published {
 }
 
 /// What is added at once.
-struct Part {
+struct PublishBatch {
     /// What the table has then.
     published: Published,
     seqs: Vec<ShardSeqs>,
@@ -94,7 +94,7 @@ struct Part {
     is_last: bool,
 }
 
-impl Part {
+impl PublishBatch {
     /// Times of whole days, one after the other, each of so many: the table writes a file for each of them.
     fn times(&self, days: usize) -> impl Iterator<Item = Range<i64>> + Send + use<> {
         let (from_ms, to_ms) = self.times_ms.unwrap_or((0, -1));
@@ -109,8 +109,8 @@ impl NodeSql {
     /// Adds what is stored of a game's events and not in the table of a folder yet; returns how many there were.
     pub(super) async fn publish_events(&self, game: &str, target: &str) -> Result<u64, SqlError> {
         let _seat = self.seat(game).await?;
-        let folder = destinations::open(target, &self.copies)?;
-        let table = Table::open(folder.store, folder.path, &folder.uri).await;
+        let dir = destinations::open(target, &self.copies)?;
+        let table = Table::open(dir.store, dir.path, &dir.uri).await;
         let mut table = table.map_err(|error| self.of_table(target, error))?;
         let mut count = 0;
         loop {
@@ -124,7 +124,7 @@ impl NodeSql {
 
     /// Adds the next part; returns how many events it has, and whether it is the last one.
     async fn publish_next(&self, game: &str, target: &str, table: &mut Table) -> Result<(u64, bool), SqlError> {
-        let cut = self.cut(game, None).await?;
+        let cut = self.read_snapshot(game, None).await?;
         let (shards, router) = (cut.shards.clone(), self.node.router());
         let record = router.game(game).filter(|_| !shards.is_empty());
         let record = record.ok_or_else(|| sql_error(&NodeError::UnknownGame(game.to_owned())))?;
@@ -153,7 +153,7 @@ impl NodeSql {
         let (node, is_here) = (self.node.clone(), !target.contains("://"));
         let rows = rows_of(context, events, times).map(move |rows: datafusion::error::Result<RecordBatch>| {
             if is_here {
-                disk_room(&node).map_err(|error| Error::Rows(Box::new(error)))?;
+                disk_capacity(&node).map_err(|error| Error::Rows(Box::new(error)))?;
             }
             rows.map_err(|error| Error::Rows(Box::new(error)))
         });
@@ -212,7 +212,7 @@ fn schema_of(events: &EventsTable) -> Schema {
 }
 
 /// Publishes, every so often, the events of the games whose first shard this node leads, each as the table `GAME/events` of a folder.
-pub async fn publish(sql: Arc<NodeSql>, folder: String, every: Duration, mut stopping: watch::Receiver<bool>) {
+pub async fn publish(sql: Arc<NodeSql>, dir: String, every: Duration, mut stopping: watch::Receiver<bool>) {
     let stopped = async move {
         let _ = stopping.wait_for(|stopping| *stopping).await;
     };
@@ -225,7 +225,7 @@ pub async fn publish(sql: Arc<NodeSql>, folder: String, every: Duration, mut sto
                 if !first.is_some_and(|shard| sql.node.leads(shard)) {
                     continue;
                 }
-                match sql.publish_events(&game, &format!("{}/{game}/events", folder.trim_end_matches('/'))).await {
+                match sql.publish_events(&game, &format!("{}/{game}/events", dir.trim_end_matches('/'))).await {
                     Ok(0) => {}
                     Ok(events) => tracing::info!(game, events, "events were published"),
                     Err(error) => {

@@ -18,9 +18,9 @@ use datafusion::{
 };
 use futures::future::BoxFuture;
 use galoo_auth::Login;
-use galoo_node::{NoRoom, Node, NodeError};
+use galoo_node::{CapacityError, Node, NodeError};
 use galoo_proto::Hlc;
-use galoo_query::{Cut, Engine, Share};
+use galoo_query::{Engine, ReadSnapshot, Share};
 use object_store::{ObjectStore, path::Path};
 use tokio::sync::{OwnedSemaphorePermit, Semaphore};
 
@@ -28,7 +28,7 @@ use super::{
     destinations,
     system::{GALOO, SystemTables, VERIFY_ROLLUP},
 };
-use crate::{Activity, QueryConfig, SqlBackend, SqlError, Wanted, statement::UserChange};
+use crate::{Activity, QueryConfig, SessionRequest, SqlBackend, SqlError, statement::UserChange};
 
 /// The node's SQL.
 pub struct NodeSql {
@@ -86,27 +86,27 @@ pub(super) fn sql_error(error: &NodeError) -> SqlError {
         | NodeError::UnknownProperty(_) => "42P01",
         NodeError::UnknownUser(_) => "42704",
         NodeError::UserExists(_) => "42710",
-        NodeError::StillRead { .. } => "2BP01",
+        NodeError::HasDependents { .. } => "2BP01",
         NodeError::Invalid(_) | NodeError::Refused(_) | NodeError::GameExists(_) => "22023",
-        NodeError::NoRoom(NoRoom::Disk(_)) => "53100",
-        NodeError::NoRoom(NoRoom::Memtables(_) | NoRoom::Stalled(_)) => "53200",
-        NodeError::Busy { .. } | NodeError::Surveying { .. } => "53200",
+        NodeError::ResourceExhausted(CapacityError::Disk(_)) => "53100",
+        NodeError::ResourceExhausted(CapacityError::Memtables(_) | CapacityError::Stalled(_)) => "53200",
+        NodeError::Busy { .. } | NodeError::FullScanInProgress { .. } => "53200",
         NodeError::Unavailable { .. } | NodeError::Stopping => "57P03",
         NodeError::OutcomeUnknown { .. } => "40003",
-        NodeError::NotHere { .. } => "0A000",
+        NodeError::NotLocal { .. } => "0A000",
         NodeError::Storage(failure) => code_of_storage(failure),
     };
     SqlError { code, message: error.to_string(), hint: None }
 }
 
 /// Refuses more bytes of copies where there is no room for them on this node's disk.
-pub(super) fn disk_room(node: &Node) -> Result<(), SqlError> {
-    node.disk_room().map_err(|full| sql_error(&NodeError::NoRoom(full.into())))
+pub(super) fn disk_capacity(node: &Node) -> Result<(), SqlError> {
+    node.disk_capacity().map_err(|full| sql_error(&NodeError::ResourceExhausted(full.into())))
 }
 
 fn code_of_storage(failure: &galoo_storage::Error) -> &'static str {
     match failure {
-        galoo_storage::Error::SnapshotTooOld { .. } | galoo_storage::Error::HistoryGone { .. } => "72000",
+        galoo_storage::Error::SnapshotTooOld { .. } | galoo_storage::Error::HistoryExpired { .. } => "72000",
         galoo_storage::Error::File { .. } => "58030",
         galoo_storage::Error::Remote(_) => "57P03",
         _ => "XX001",
@@ -115,17 +115,17 @@ fn code_of_storage(failure: &galoo_storage::Error) -> &'static str {
 
 impl NodeSql {
     /// One cut of a game's shards, as they are or as they were; empty for a game that is not there.
-    pub(super) async fn cut(&self, game: &str, as_of_ms: Option<i64>) -> Result<Cut, SqlError> {
+    pub(super) async fn read_snapshot(&self, game: &str, as_of_ms: Option<i64>) -> Result<ReadSnapshot, SqlError> {
         let shards = match self.games().iter().any(|known| known == game) {
             true => self.node.game_views(game).await.map_err(|error| sql_error(&error))?,
             false => Vec::new(),
         };
         // The last moment of that millisecond.
         let as_of = as_of_ms.map(|ms| Hlc(Hlc::from_millis(u64::try_from(ms).unwrap_or(0) + 1).0 - 1));
-        Ok(Cut { shards: shards.into(), views: self.node.named_queries(game).into(), as_of })
+        Ok(ReadSnapshot { shards: shards.into(), views: self.node.named_queries(game).into(), as_of })
     }
 
-    pub(super) fn context_of(&self, game: &str, cut: Cut) -> Result<SessionContext, SqlError> {
+    pub(super) fn context_of(&self, game: &str, cut: ReadSnapshot) -> Result<SessionContext, SqlError> {
         self.engine.context(game, cut).map_err(|error| SqlError::of_query(self, error))
     }
 }
@@ -152,10 +152,10 @@ impl SqlBackend for NodeSql {
         changed.map_err(|error| sql_error(&error))
     }
 
-    async fn context(&self, game: &str, wanted: Wanted) -> Result<SessionContext, SqlError> {
+    async fn context(&self, game: &str, wanted: SessionRequest) -> Result<SessionContext, SqlError> {
         // How things are can be asked however many statements run.
         let seat = if wanted.reads_tables { Some(self.seat(game).await?) } else { None };
-        let cut = self.cut(game, wanted.as_of_ms).await?;
+        let cut = self.read_snapshot(game, wanted.as_of_ms).await?;
         let (shards, is_past) = (cut.shards.clone(), cut.as_of.is_some());
         let context = self.context_of(game, cut)?;
         // It is free once nothing reads the context any more.
@@ -185,16 +185,16 @@ impl SqlBackend for NodeSql {
         Box::pin(self.share.run(Some(client), work))
     }
 
-    fn folder(&self, target: &str) -> Result<(Arc<dyn ObjectStore>, Path), SqlError> {
-        destinations::open(target, &self.copies).map(|folder| (folder.store, folder.path))
+    fn dir(&self, target: &str) -> Result<(Arc<dyn ObjectStore>, Path), SqlError> {
+        destinations::open(target, &self.copies).map(|dir| (dir.store, dir.path))
     }
 
     async fn publish(&self, game: &str, target: &str) -> Result<u64, SqlError> {
         self.publish_events(game, target).await
     }
 
-    fn room(&self) -> Result<(), SqlError> {
-        disk_room(&self.node)
+    fn check_capacity(&self) -> Result<(), SqlError> {
+        disk_capacity(&self.node)
     }
 
     fn told(&self, error: &(dyn std::error::Error + 'static)) -> Option<SqlError> {

@@ -118,9 +118,9 @@ fn shards() -> Vec<Column<ShardStatus>> {
 }
 
 /// Events that are stored together, and the shard.
-type Stored = (u64, Source);
+type StoredSource = (u64, Source);
 
-fn segments() -> Vec<Column<Stored>> {
+fn segments() -> Vec<Column<StoredSource>> {
     vec![
         ("shard", DataType::Int64, |(shard, _)| int(*shard)),
         ("kind", DataType::Utf8, |(_, source)| {
@@ -171,7 +171,7 @@ fn rollups() -> Vec<Column<RollupTier>> {
 }
 
 /// A property, and how many events there are in all.
-type Counted = (PropertyStatus, u64);
+type PropertyCount = (PropertyStatus, u64);
 
 /// Events in which a property has a value.
 fn events_with(property: &PropertyStatus) -> u64 {
@@ -179,7 +179,7 @@ fn events_with(property: &PropertyStatus) -> u64 {
     bools + ints + floats + strings + objects_and_arrays + other_numbers
 }
 
-fn properties() -> Vec<Column<Counted>> {
+fn properties() -> Vec<Column<PropertyCount>> {
     vec![
         ("property", DataType::Utf8, |(property, _)| text(&property.name)),
         ("column_type", DataType::Utf8, |(property, _)| text(&property.column_type)),
@@ -344,7 +344,7 @@ impl SystemTables {
         Ok(spawn_blocking(move || rows(&own)).await.map_err(|_| NodeError::Stopping)??)
     }
 
-    fn segments(&self) -> galoo_storage::Result<Vec<Stored>> {
+    fn segments(&self) -> galoo_storage::Result<Vec<StoredSource>> {
         let mut stored = Vec::new();
         for view in self.views.iter() {
             let here = view.sources()?.iter().filter(|source| source.rows() > 0);

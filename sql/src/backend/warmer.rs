@@ -1,4 +1,4 @@
-//! Keeps the rollups that dashboards read [warm](galoo_storage::rollup::warm) while events come.
+//! Keeps the rollups that dashboards read [warm](galoo_storage::rollup::read::warm) while events come.
 
 use std::{
     sync::Arc,
@@ -7,7 +7,7 @@ use std::{
 
 use galoo_node::{Node, NodeError};
 use galoo_query::Share;
-use galoo_storage::{rollup::warm::Read, view::Asked};
+use galoo_storage::{rollup::read::warm::RecentRead, view::CancelCheck};
 use tokio::{sync::watch, time::sleep};
 use tracing::debug;
 
@@ -35,12 +35,15 @@ pub async fn run(node: Arc<Node>, share: Arc<Share>, mut stopped: watch::Receive
     }
 }
 
-fn round(node: &Node, mut reads: Vec<Read>, asked: &Asked) {
+fn round(node: &Node, mut reads: Vec<RecentRead>, asked: &CancelCheck) {
     let cache = node.rollup_cache();
     reads.sort_by(|one, other| one.shards.cmp(&other.shards));
     for of_game in reads.chunk_by(|one, other| one.shards == other.shards) {
-        let views: Result<Vec<_>, NodeError> =
-            of_game[0].shards.iter().map(|shard| Ok(node.stale_view(*shard)?.asking(asked.clone()))).collect();
+        let views: Result<Vec<_>, NodeError> = of_game[0]
+            .shards
+            .iter()
+            .map(|shard| Ok(node.stale_view(*shard)?.with_cancel_check(asked.clone())))
+            .collect();
         let warmed = views.and_then(|views| Ok(of_game.iter().try_for_each(|read| read.warm(&views, cache))?));
         if let Err(failure) = warmed {
             // A shard has left. Of anything worse the next reader is told.

@@ -7,14 +7,18 @@ use std::sync::Arc;
 
 use arrow_pg::datatypes::into_pg_type;
 use async_trait::async_trait;
-use datafusion::arrow::datatypes::SchemaRef;
-use datafusion::catalog::{SchemaProvider, TableProvider};
-use datafusion::datasource::TableType;
-use datafusion::error::Result;
+use datafusion::{
+    arrow::datatypes::SchemaRef,
+    catalog::{SchemaProvider, TableProvider},
+    datasource::TableType,
+    error::Result,
+};
 use pgwire::api::Type;
 
-use crate::catalog::relation::{Relation, Row, schema_of, table_of};
-use crate::catalog::{OWNER, Schemas, Tables};
+use crate::catalog::{
+    OWNER, Schemas, Tables,
+    relation::{Relation, Row, schema_of, table_of},
+};
 
 pub(crate) const INFORMATION_SCHEMA: &str = "information_schema";
 

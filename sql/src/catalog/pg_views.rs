@@ -3,20 +3,28 @@
 //! Those views are about a running server: its settings, locks, sessions. Tools join them without need, so most are there
 //! and empty. `public` is wrapped too: as in Postgres, a name that a game has no table for is looked up in `pg_catalog`.
 
-use std::sync::Arc;
-use std::time::{SystemTime, UNIX_EPOCH};
+use std::{
+    sync::Arc,
+    time::{SystemTime, UNIX_EPOCH},
+};
 
 use async_trait::async_trait;
-use datafusion::arrow::datatypes::DataType;
-use datafusion::catalog::{SchemaProvider, TableProvider};
-use datafusion::common::ScalarValue;
-use datafusion::datasource::{ViewTable, provider_as_source};
-use datafusion::error::Result;
-use datafusion::logical_expr::{Expr, LogicalPlanBuilder, ident, lit};
+use datafusion::{
+    arrow::datatypes::DataType,
+    catalog::{SchemaProvider, TableProvider},
+    common::ScalarValue,
+    datasource::{ViewTable, provider_as_source},
+    error::Result,
+    logical_expr::{Expr, LogicalPlanBuilder, ident, lit},
+};
 
-use crate::activity::{Activity, Session};
-use crate::catalog::OWNER;
-use crate::catalog::relation::{Relation, Row, table_of};
+use crate::{
+    activity::{Activity, Session},
+    catalog::{
+        OWNER,
+        relation::{Relation, Row, table_of},
+    },
+};
 
 /// Views and their columns (`relation` says what `#` means).
 const VIEWS: &[Relation] = &[

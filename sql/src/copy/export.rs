@@ -4,34 +4,44 @@
 //! query, the moment at which the game is read, and each file that is whole: the same statement goes on where an earlier one was stopped, at the same
 //! moment. A query over what has no past (a rollup, the cluster's tables) is written anew. A folder with a whole copy is left as it is.
 
-use std::collections::BTreeMap;
-use std::fmt;
-use std::sync::{Arc, Mutex};
+use std::{
+    collections::BTreeMap,
+    fmt,
+    sync::{Arc, Mutex},
+};
 
 use chrono::{DateTime, SecondsFormat, Utc};
-use datafusion::arrow::array::{AsArray, RecordBatch};
-use datafusion::arrow::compute::cast;
-use datafusion::arrow::datatypes::{DataType, Schema, SchemaRef, TimeUnit, TimestampMillisecondType};
-use datafusion::arrow::{csv, json};
-use datafusion::execution::SendableRecordBatchStream;
-use datafusion::parquet::arrow::arrow_writer::ArrowWriterOptions;
-use datafusion::parquet::arrow::async_writer::AsyncArrowWriter;
-use datafusion::parquet::basic::{Compression, ZstdLevel};
-use datafusion::parquet::file::properties::WriterProperties;
-use datafusion::sql::sqlparser::dialect::PostgreSqlDialect;
-use datafusion::sql::sqlparser::tokenizer::{Token, TokenWithSpan, Tokenizer};
+use datafusion::{
+    arrow::{
+        array::{AsArray, RecordBatch},
+        compute::cast,
+        csv,
+        datatypes::{DataType, Schema, SchemaRef, TimeUnit, TimestampMillisecondType},
+        json,
+    },
+    execution::SendableRecordBatchStream,
+    parquet::{
+        arrow::{arrow_writer::ArrowWriterOptions, async_writer::AsyncArrowWriter},
+        basic::{Compression, ZstdLevel},
+        file::properties::WriterProperties,
+    },
+    sql::sqlparser::{
+        dialect::PostgreSqlDialect,
+        tokenizer::{Token, TokenWithSpan, Tokenizer},
+    },
+};
 use futures::StreamExt;
-use object_store::buffered::BufWriter;
-use object_store::path::Path;
-use object_store::{ObjectStore, ObjectStoreExt};
+use object_store::{ObjectStore, ObjectStoreExt, buffered::BufWriter, path::Path};
 use serde::{Deserialize, Serialize};
 use tokio::io::AsyncWriteExt;
 
-use crate::columns::Columns;
-use crate::plan::{self, Parsed, Planned};
-use crate::session::{Identity, Settings};
-use crate::statement::{Offsets, one};
-use crate::{Shared, SqlError};
+use crate::{
+    Shared, SqlError,
+    columns::Columns,
+    plan::{self, Parsed, Planned},
+    session::{Identity, Settings},
+    statement::{Offsets, one},
+};
 
 /// What tells of the copy, beside its files.
 const MANIFEST: &str = "_copy.json";
@@ -173,13 +183,13 @@ fn failed(error: impl fmt::Display) -> SqlError {
 }
 
 /// A copy that runs.
-struct Copying<'a> {
+struct ExportJob<'a> {
     shared: &'a Shared,
     identity: &'a Identity,
     settings: &'a Arc<Mutex<Settings>>,
     target: &'a str,
     store: Arc<dyn ObjectStore>,
-    folder: Path,
+    dir: Path,
     manifest: Manifest,
     /// Its columns, as Postgres names them.
     names: Vec<String>,
@@ -195,8 +205,8 @@ pub async fn run(
     if export.is_table {
         return shared.backend.publish(&identity.database, &export.target).await;
     }
-    let (store, folder) = shared.backend.folder(&export.target)?;
-    let known = match store.get(&folder.clone().join(MANIFEST)).await {
+    let (store, dir) = shared.backend.dir(&export.target)?;
+    let known = match store.get(&dir.clone().join(MANIFEST)).await {
         Ok(found) => {
             let text = found.bytes().await.map_err(failed)?;
             let read = serde_json::from_slice::<Manifest>(&text);
@@ -224,14 +234,14 @@ pub async fn run(
             return other("the beginning of another copy");
         }
         Some(known) => known,
-        None => match store.list(Some(&folder)).next().await {
+        None => match store.list(Some(&dir)).next().await {
             Some(Ok(_)) => return other("other files"),
             Some(Err(error)) => return Err(failed(error)),
             None => wanted,
         },
     };
     let mut copying =
-        Copying { shared, identity, settings, target: &export.target, store, folder, manifest, names: Vec::new() };
+        ExportJob { shared, identity, settings, target: &export.target, store, dir, manifest, names: Vec::new() };
     if copying.manifest.as_of.is_none() {
         copying.manifest.files.clear();
         copying.manifest.as_of = copying.moment().await?;
@@ -244,7 +254,7 @@ pub async fn run(
     Ok(copying.manifest.files.values().sum())
 }
 
-impl Copying<'_> {
+impl ExportJob<'_> {
     /// The moment at which all is read: the query's own, or now. `None` where something has no past.
     async fn moment(&self) -> Result<Option<String>, SqlError> {
         let own = one(&self.manifest.query)?.as_of;
@@ -279,7 +289,7 @@ impl Copying<'_> {
     async fn note(&self) -> Result<(), SqlError> {
         let text =
             serde_json::to_vec_pretty(&self.manifest).map_err(|error| SqlError::new("XX000", error.to_string()))?;
-        let path = self.folder.clone().join(MANIFEST);
+        let path = self.dir.clone().join(MANIFEST);
         self.store.put(&path, text.into()).await.map(|_| ()).map_err(failed)
     }
 
@@ -362,9 +372,9 @@ impl Copying<'_> {
             .map(|(field, name)| field.as_ref().clone().with_name(name))
             .collect::<Vec<_>>();
         let schema = Arc::new(Schema::new(fields));
-        let path = name.split('/').fold(self.folder.clone(), Path::join);
+        let path = name.split('/').fold(self.dir.clone(), Path::join);
         let is_here = !self.target.contains("://");
-        let room = || if is_here { self.shared.backend.room() } else { Ok(()) };
+        let room = || if is_here { self.shared.backend.check_capacity() } else { Ok(()) };
         room()?;
         let mut file = File::open(self.manifest.format, self.store.clone(), path, schema.clone())?;
         let mut count = first.num_rows() as u64;

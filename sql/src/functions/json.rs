@@ -5,12 +5,14 @@
 
 use std::sync::Arc;
 
-use datafusion::arrow::array::{Array, ArrayRef, StringArray};
-use datafusion::arrow::datatypes::DataType;
-use datafusion::arrow::util::display::{ArrayFormatter, FormatOptions};
-use datafusion::error::{DataFusionError, Result};
-use datafusion::logical_expr::{
-    ColumnarValue, ScalarFunctionArgs, ScalarUDFImpl, Signature, TypeSignature, Volatility,
+use datafusion::{
+    arrow::{
+        array::{Array, ArrayRef, StringArray},
+        datatypes::DataType,
+        util::display::{ArrayFormatter, FormatOptions},
+    },
+    error::{DataFusionError, Result},
+    logical_expr::{ColumnarValue, ScalarFunctionArgs, ScalarUDFImpl, Signature, TypeSignature, Volatility},
 };
 
 /// The function.

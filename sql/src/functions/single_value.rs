@@ -5,13 +5,19 @@
 
 use std::sync::Arc;
 
-use datafusion::arrow::array::{Array, ArrayRef, AsArray};
-use datafusion::arrow::datatypes::{DataType, Field, FieldRef};
-use datafusion::common::ScalarValue;
-use datafusion::error::{DataFusionError, Result};
-use datafusion::logical_expr::function::{AccumulatorArgs, StateFieldsArgs};
-use datafusion::logical_expr::utils::format_state_name;
-use datafusion::logical_expr::{Accumulator, AggregateUDFImpl, Signature, Volatility};
+use datafusion::{
+    arrow::{
+        array::{Array, ArrayRef, AsArray},
+        datatypes::{DataType, Field, FieldRef},
+    },
+    common::ScalarValue,
+    error::{DataFusionError, Result},
+    logical_expr::{
+        Accumulator, AggregateUDFImpl, Signature, Volatility,
+        function::{AccumulatorArgs, StateFieldsArgs},
+        utils::format_state_name,
+    },
+};
 
 use crate::SqlError;
 
@@ -51,7 +57,7 @@ impl AggregateUDFImpl for SingleValue {
     }
 
     fn accumulator(&self, args: AccumulatorArgs) -> Result<Box<dyn Accumulator>> {
-        Ok(Box::new(Seen { kind: args.return_field.data_type().clone(), value: None }))
+        Ok(Box::new(SingleValueAccumulator { kind: args.return_field.data_type().clone(), value: None }))
     }
 
     fn state_fields(&self, args: StateFieldsArgs) -> Result<Vec<FieldRef>> {
@@ -63,12 +69,12 @@ impl AggregateUDFImpl for SingleValue {
 
 /// The row that was seen.
 #[derive(Debug)]
-struct Seen {
+struct SingleValueAccumulator {
     kind: DataType,
     value: Option<ScalarValue>,
 }
 
-impl Seen {
+impl SingleValueAccumulator {
     fn see(&mut self, values: &ArrayRef, row: usize) -> Result<()> {
         if self.value.is_some() {
             let error = SqlError::new("21000", "more than one row returned by a subquery used as an expression");
@@ -79,7 +85,7 @@ impl Seen {
     }
 }
 
-impl Accumulator for Seen {
+impl Accumulator for SingleValueAccumulator {
     fn update_batch(&mut self, values: &[ArrayRef]) -> Result<()> {
         let Some(values) = values.first() else { return Ok(()) };
         (0..values.len()).try_for_each(|row| self.see(values, row))
@@ -115,8 +121,8 @@ mod tests {
 
     use super::*;
 
-    fn seen(values: Vec<Option<i32>>) -> Result<Seen> {
-        let mut seen = Seen { kind: DataType::Int32, value: None };
+    fn seen(values: Vec<Option<i32>>) -> Result<SingleValueAccumulator> {
+        let mut seen = SingleValueAccumulator { kind: DataType::Int32, value: None };
         let values: ArrayRef = Arc::new(Int32Array::from(values));
         seen.update_batch(&[values]).map(|()| seen)
     }

@@ -4,30 +4,36 @@
 //! which rollup answers and what `now()` is depends on them. Of its tables it has the columns alone, so it holds no cut, and is made anew once one of
 //! them has others. Nothing is kept of a statement that reads a view or a function.
 
-use std::collections::HashMap;
-use std::sync::{Arc, Mutex, PoisonError};
+use std::{
+    collections::HashMap,
+    sync::{Arc, Mutex, PoisonError},
+};
 
-use datafusion::arrow::datatypes::SchemaRef;
-use datafusion::common::TableReference;
-use datafusion::common::tree_node::{Transformed, TransformedResult};
-use datafusion::datasource::provider_as_source;
-use datafusion::execution::SessionState;
-use datafusion::logical_expr::{LogicalPlan, LogicalTableSource, TableSource, TableType};
-use datafusion::sql::parser::Statement;
+use datafusion::{
+    arrow::datatypes::SchemaRef,
+    common::{
+        TableReference,
+        tree_node::{Transformed, TransformedResult},
+    },
+    datasource::provider_as_source,
+    execution::SessionState,
+    logical_expr::{LogicalPlan, LogicalTableSource, TableSource, TableType},
+    sql::parser::Statement,
+};
 
 type Sources = HashMap<TableReference, Arc<dyn TableSource>>;
 
 /// The place for a statement's plan.
 #[derive(Debug, Clone, Default)]
-pub(crate) struct KeptPlan(Arc<Mutex<Option<Arc<Kept>>>>);
+pub(crate) struct PlanCache(Arc<Mutex<Option<Arc<CachedPlan>>>>);
 
 #[derive(Debug)]
-struct Kept {
+struct CachedPlan {
     plan: LogicalPlan,
     tables: Vec<(TableReference, SchemaRef)>,
 }
 
-impl KeptPlan {
+impl PlanCache {
     /// The plan over the tables of a session, if there is one that fits them.
     pub(crate) async fn over(&self, session: &SessionState) -> Option<LogicalPlan> {
         let kept = self.0.lock().unwrap_or_else(PoisonError::into_inner).clone()?;
@@ -47,7 +53,7 @@ impl KeptPlan {
                 sources.insert(name.clone(), Arc::new(LogicalTableSource::new(columns.clone())));
                 tables.push((name, columns));
             }
-            Some(Arc::new(Kept { plan: reading(plan, &sources)?, tables }))
+            Some(Arc::new(CachedPlan { plan: reading(plan, &sources)?, tables }))
         };
         let kept = kept.await;
         *self.0.lock().unwrap_or_else(PoisonError::into_inner) = kept;
@@ -82,9 +88,7 @@ fn reading(plan: &LogicalPlan, sources: &Sources) -> Option<LogicalPlan> {
 
 #[cfg(test)]
 mod tests {
-    use datafusion::arrow::util::display::array_value_to_string;
-    use datafusion::config::Dialect;
-    use datafusion::prelude::SessionContext;
+    use datafusion::{arrow::util::display::array_value_to_string, config::Dialect, prelude::SessionContext};
 
     use super::*;
 
@@ -94,8 +98,8 @@ mod tests {
         context
     }
 
-    async fn kept(context: &SessionContext, sql: &str) -> KeptPlan {
-        let (state, kept) = (context.state(), KeptPlan::default());
+    async fn kept(context: &SessionContext, sql: &str) -> PlanCache {
+        let (state, kept) = (context.state(), PlanCache::default());
         let statement = state.sql_to_statement(sql, &Dialect::PostgreSQL).unwrap();
         kept.keep(&state, &statement, &state.statement_to_plan(statement.clone()).await.unwrap()).await;
         kept

@@ -4,17 +4,19 @@
 //! somebody else waits for that to end, and then one asks for all who waited. So an answer was begun after everybody who gets it had asked: each sees all that
 //! was acknowledged before.
 
-use std::collections::HashMap;
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
-use std::thread;
-use std::time::{Duration, Instant};
+use std::{
+    collections::HashMap,
+    sync::{Arc, Mutex, MutexGuard, PoisonError},
+    thread,
+    time::{Duration, Instant},
+};
 
-use datafusion::arrow::array::RecordBatch;
-use datafusion::arrow::datatypes::SchemaRef;
-use datafusion::execution::SessionState;
-use datafusion::logical_expr::LogicalPlan;
-use tokio::sync::watch;
-use tokio::time::timeout;
+use datafusion::{
+    arrow::{array::RecordBatch, datatypes::SchemaRef},
+    execution::SessionState,
+    logical_expr::LogicalPlan,
+};
+use tokio::{sync::watch, time::timeout};
 
 /// Nobody waits longer for somebody else's answer to end before one for themselves is begun.
 const WAIT_MAX: Duration = Duration::from_millis(250);
@@ -25,7 +27,7 @@ const TRIES: usize = 2;
 
 /// What is asked. The same text may mean another thing in another game, to another user, or with another setting.
 #[derive(Debug, Clone, PartialEq, Eq, Hash)]
-pub(crate) struct Question {
+pub(crate) struct QueryKey {
     pub(crate) user: String,
     pub(crate) database: String,
     pub(crate) text: String,
@@ -33,7 +35,7 @@ pub(crate) struct Question {
 }
 
 /// An answer for all who asked.
-pub(crate) struct Answer {
+pub(crate) struct SharedResult {
     pub(crate) session: Arc<SessionState>,
     pub(crate) plan: LogicalPlan,
     pub(crate) schema: SchemaRef,
@@ -41,24 +43,24 @@ pub(crate) struct Answer {
 }
 
 /// What connections of a front are being answered.
-pub(crate) struct Questions {
-    asked: Mutex<HashMap<Question, Asked>>,
+pub(crate) struct QueryCoalescer {
+    asked: Mutex<HashMap<QueryKey, InFlightQuery>>,
     /// So many are answered beside each other before anybody waits.
     at_once: usize,
 }
 
 /// A question that is being answered.
-struct Asked {
+struct InFlightQuery {
     /// To so many, each for themselves.
     running: usize,
     /// When the last of them began.
     began: Instant,
     /// Those who wait for them to end.
-    next: Option<Arc<Round>>,
+    next: Option<Arc<Flight>>,
 }
 
 /// Some who get one answer.
-struct Round(watch::Sender<State>);
+struct Flight(watch::Sender<State>);
 
 #[derive(Clone)]
 enum State {
@@ -68,92 +70,93 @@ enum State {
     /// It is being answered.
     Runs,
     /// Without an answer everybody asks alone.
-    Ended(Option<Arc<Answer>>),
+    Ended(Option<Arc<SharedResult>>),
 }
 
 /// What somebody who asks is to do.
-pub(crate) enum Turn {
-    Answered(Arc<Answer>),
-    Asks(Lead),
+pub(crate) enum CoalesceOutcome {
+    Shared(Arc<SharedResult>),
+    Execute(FlightLeader),
 }
 
 /// Asks, perhaps for others too. They ask alone when it is dropped without an answer.
-pub(crate) struct Lead {
-    questions: Arc<Questions>,
-    question: Question,
-    round: Arc<Round>,
+pub(crate) struct FlightLeader {
+    questions: Arc<QueryCoalescer>,
+    question: QueryKey,
+    round: Arc<Flight>,
     has_begun: bool,
 }
 
 /// How somebody comes to a question.
-enum Place {
+enum FlightRole {
     First,
-    Next(Arc<Round>),
+    Next(Arc<Flight>),
     Joins(watch::Receiver<State>),
 }
 
-impl Default for Questions {
+impl Default for QueryCoalescer {
     fn default() -> Self {
         let at_once = thread::available_parallelism().map_or(1, usize::from);
         Self { asked: Mutex::default(), at_once }
     }
 }
 
-impl Questions {
-    fn lock(&self) -> MutexGuard<'_, HashMap<Question, Asked>> {
+impl QueryCoalescer {
+    fn lock(&self) -> MutexGuard<'_, HashMap<QueryKey, InFlightQuery>> {
         self.asked.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
-    fn place(&self, question: &Question) -> Place {
+    fn place(&self, question: &QueryKey) -> FlightRole {
         let mut all = self.lock();
         let is_busy = all.values().map(|asked| asked.running).sum::<usize>() >= self.at_once;
         let asked = all.get_mut(question).filter(|asked| asked.running > 0 && asked.began.elapsed() < WAIT_MAX);
-        let Some(asked) = asked.filter(|_| is_busy) else { return Place::First };
+        let Some(asked) = asked.filter(|_| is_busy) else { return FlightRole::First };
         match &asked.next {
-            Some(next) => Place::Joins(next.0.subscribe()),
+            Some(next) => FlightRole::Joins(next.0.subscribe()),
             None => {
-                let next = Arc::new(Round(watch::Sender::new(State::Waits)));
+                let next = Arc::new(Flight(watch::Sender::new(State::Waits)));
                 asked.next = Some(next.clone());
-                Place::Next(next)
+                FlightRole::Next(next)
             }
         }
     }
 
     /// Waits for whoever is being answered the same, if as many questions are being answered as there are processors.
-    pub(crate) async fn ask(self: &Arc<Self>, question: Question) -> Turn {
-        let lead = |round| Lead { questions: self.clone(), question: question.clone(), round, has_begun: false };
+    pub(crate) async fn ask(self: &Arc<Self>, question: QueryKey) -> CoalesceOutcome {
+        let lead =
+            |round| FlightLeader { questions: self.clone(), question: question.clone(), round, has_begun: false };
         for _ in 0..TRIES {
             match self.place(&question) {
-                Place::First => break,
-                Place::Next(round) => {
+                FlightRole::First => break,
+                FlightRole::Next(round) => {
                     let (mut state, lead) = (round.0.subscribe(), lead(round));
                     let _late = timeout(WAIT_MAX, state.wait_for(|state| !matches!(state, State::Waits))).await;
                     return lead.begin();
                 }
-                Place::Joins(mut state) => {
+                FlightRole::Joins(mut state) => {
                     let runs = state.wait_for(|state| matches!(state, State::Runs | State::Ended(_)));
                     if timeout(JOINED_MAX, runs).await.is_ok() {
                         let _closed = state.wait_for(|state| matches!(state, State::Ended(_))).await;
                     }
                     if let State::Ended(Some(answer)) = &*state.borrow() {
-                        return Turn::Answered(answer.clone());
+                        return CoalesceOutcome::Shared(answer.clone());
                     }
                 }
             }
         }
-        lead(Arc::new(Round(watch::Sender::new(State::Begins)))).begin()
+        lead(Arc::new(Flight(watch::Sender::new(State::Begins)))).begin()
     }
 }
 
-impl Lead {
-    fn begin(mut self) -> Turn {
+impl FlightLeader {
+    fn begin(mut self) -> CoalesceOutcome {
         let mut all = self.questions.lock();
         let now = Instant::now();
-        let asked = all.entry(self.question.clone()).or_insert(Asked { running: 0, began: now, next: None });
+        let asked = all.entry(self.question.clone()).or_insert(InFlightQuery { running: 0, began: now, next: None });
         asked.leave(&self.round);
         (asked.running, asked.began, self.has_begun) = (asked.running + 1, now, true);
         drop(all);
-        Turn::Asks(self)
+        CoalesceOutcome::Execute(self)
     }
 
     /// Says to those who wait that it is being answered.
@@ -166,19 +169,19 @@ impl Lead {
         self.round.0.receiver_count() > 0
     }
 
-    pub(crate) fn answer(self, answer: Answer) {
+    pub(crate) fn answer(self, answer: SharedResult) {
         self.round.0.send_replace(State::Ended(Some(Arc::new(answer))));
     }
 }
 
-impl Asked {
+impl InFlightQuery {
     /// Lets nobody join a round any more.
-    fn leave(&mut self, round: &Arc<Round>) {
+    fn leave(&mut self, round: &Arc<Flight>) {
         self.next.take_if(|next| Arc::ptr_eq(next, round));
     }
 }
 
-impl Drop for Lead {
+impl Drop for FlightLeader {
     fn drop(&mut self) {
         let end = |state: &mut State| {
             let is_open = !matches!(state, State::Ended(_));
@@ -204,21 +207,19 @@ impl Drop for Lead {
 
 #[cfg(test)]
 mod tests {
-    use datafusion::arrow::datatypes::Schema;
-    use datafusion::common::DFSchema;
-    use datafusion::logical_expr::EmptyRelation;
+    use datafusion::{arrow::datatypes::Schema, common::DFSchema, logical_expr::EmptyRelation};
     use futures::FutureExt;
 
     use super::*;
 
-    fn question(text: &str) -> Question {
-        Question { user: "u".to_owned(), database: "g".to_owned(), text: text.to_owned(), rewrites: true }
+    fn question(text: &str) -> QueryKey {
+        QueryKey { user: "u".to_owned(), database: "g".to_owned(), text: text.to_owned(), rewrites: true }
     }
 
-    fn answer() -> Answer {
+    fn answer() -> SharedResult {
         let plan =
             LogicalPlan::EmptyRelation(EmptyRelation { produce_one_row: false, schema: Arc::new(DFSchema::empty()) });
-        Answer {
+        SharedResult {
             session: datafusion::prelude::SessionContext::new().state().into(),
             plan,
             schema: Arc::new(Schema::empty()),
@@ -226,16 +227,16 @@ mod tests {
         }
     }
 
-    async fn asks(questions: &Arc<Questions>, text: &str) -> Lead {
+    async fn asks(questions: &Arc<QueryCoalescer>, text: &str) -> FlightLeader {
         match questions.ask(question(text)).await {
-            Turn::Asks(lead) => lead,
-            Turn::Answered(_) => panic!("nobody asked {text}"),
+            CoalesceOutcome::Execute(lead) => lead,
+            CoalesceOutcome::Shared(_) => panic!("nobody asked {text}"),
         }
     }
 
     #[tokio::test]
     async fn those_who_wait_get_one_answer_that_was_begun_behind_them() {
-        let questions = Arc::new(Questions { at_once: 1, ..Questions::default() });
+        let questions = Arc::new(QueryCoalescer { at_once: 1, ..QueryCoalescer::default() });
         let first = asks(&questions, "a").await;
         let other = asks(&questions, "b").await;
         let spawn = || {
@@ -248,29 +249,31 @@ mod tests {
         tokio::task::yield_now().await;
         assert!(!second.is_finished() && !third.is_finished() && !first.is_awaited());
         first.answer(answer());
-        let Ok(Turn::Asks(second)) = second.await else { panic!("what was begun before it is no answer") };
+        let Ok(CoalesceOutcome::Execute(second)) = second.await else {
+            panic!("what was begun before it is no answer")
+        };
         assert!(second.is_awaited());
         second.run();
         // Whoever comes now waits for the next one.
         let fourth = spawn();
         tokio::task::yield_now().await;
         second.answer(answer());
-        assert!(matches!(third.await, Ok(Turn::Answered(_))));
-        let Ok(Turn::Asks(fourth)) = fourth.await else { panic!("nobody asked behind it") };
+        assert!(matches!(third.await, Ok(CoalesceOutcome::Shared(_))));
+        let Ok(CoalesceOutcome::Execute(fourth)) = fourth.await else { panic!("nobody asked behind it") };
         let fifth = spawn();
         tokio::task::yield_now().await;
         let sixth = spawn();
         tokio::task::yield_now().await;
         // One that gives up leaves the others alone.
         fifth.abort();
-        assert!(matches!(sixth.await, Ok(Turn::Asks(_))));
+        assert!(matches!(sixth.await, Ok(CoalesceOutcome::Execute(_))));
         drop((fourth, other));
         assert!(questions.lock().is_empty());
     }
 
     #[tokio::test]
     async fn nobody_waits_where_there_is_room_or_for_long() {
-        let questions = Arc::new(Questions { at_once: 2, ..Questions::default() });
+        let questions = Arc::new(QueryCoalescer { at_once: 2, ..QueryCoalescer::default() });
         let at_once = || asks(&questions, "a").now_or_never().expect("nobody waits");
         let (_first, _second) = (at_once(), at_once());
         let began = Instant::now();

@@ -6,18 +6,20 @@
 //! joins that compare all pairs get their input in small slices with a yield after each. What is more than a scan runs in a task of
 //! its own, so that the connection hears a cancel request at once, whatever the plan does.
 
-use std::fmt;
-use std::sync::Arc;
+use std::{fmt, sync::Arc};
 
-use datafusion::arrow::array::RecordBatch;
-use datafusion::common::tree_node::{Transformed, TransformedResult, TreeNode, TreeNodeRecursion};
-use datafusion::error::{DataFusionError, Result};
-use datafusion::execution::{SendableRecordBatchStream, TaskContext};
-use datafusion::physical_plan::coop::CooperativeExec;
-use datafusion::physical_plan::execution_plan::{ChildrenPropertiesMode, ReplaceChildrenOptions};
-use datafusion::physical_plan::stream::{RecordBatchReceiverStream, RecordBatchStreamAdapter};
-use datafusion::physical_plan::{
-    DisplayAs, DisplayFormatType, ExecutionPlan, PhysicalExpr, PlanProperties, execute_stream,
+use datafusion::{
+    arrow::array::RecordBatch,
+    common::tree_node::{Transformed, TransformedResult, TreeNode, TreeNodeRecursion},
+    error::{DataFusionError, Result},
+    execution::{SendableRecordBatchStream, TaskContext},
+    physical_plan::{
+        DisplayAs, DisplayFormatType, ExecutionPlan, PhysicalExpr, PlanProperties,
+        coop::CooperativeExec,
+        execute_stream,
+        execution_plan::{ChildrenPropertiesMode, ReplaceChildrenOptions},
+        stream::{RecordBatchReceiverStream, RecordBatchStreamAdapter},
+    },
 };
 use futures::{StreamExt, stream};
 
@@ -57,7 +59,7 @@ fn with_pauses(plan: Arc<dyn ExecutionPlan>) -> Result<Arc<dyn ExecutionPlan>> {
         }
         let node = match node.children().as_slice() {
             [left, right] if is_all_pairs => {
-                let right = Arc::new(Paced { input: Arc::clone(right) });
+                let right = Arc::new(YieldingExec { input: Arc::clone(right) });
                 let children: Vec<Arc<dyn ExecutionPlan>> = vec![Arc::clone(left), right];
                 node.replace_children(children, ReplaceChildrenOptions::new(ChildrenPropertiesMode::Recompute))?
             }
@@ -70,17 +72,17 @@ fn with_pauses(plan: Arc<dyn ExecutionPlan>) -> Result<Arc<dyn ExecutionPlan>> {
 
 /// Hands its input on in slices, with a yield after each.
 #[derive(Debug)]
-struct Paced {
+struct YieldingExec {
     input: Arc<dyn ExecutionPlan>,
 }
 
-impl DisplayAs for Paced {
+impl DisplayAs for YieldingExec {
     fn fmt_as(&self, _: DisplayFormatType, out: &mut fmt::Formatter<'_>) -> fmt::Result {
         write!(out, "Paced: rows={SLICE_ROWS}")
     }
 }
 
-impl ExecutionPlan for Paced {
+impl ExecutionPlan for YieldingExec {
     fn name(&self) -> &str {
         "Paced"
     }

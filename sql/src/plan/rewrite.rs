@@ -5,13 +5,15 @@
 
 use std::ops::ControlFlow;
 
-use datafusion::sql::sqlparser::ast::{
-    AccessExpr, ArrayElemTypeDef, CastKind, DataType, Expr, Function, FunctionArguments, GroupByExpr, Query, Select,
-    SelectItem, SetExpr, Statement, Value, ValueWithSpan, VisitMut, VisitorMut, visit_expressions,
-    visit_expressions_mut,
+use datafusion::sql::sqlparser::{
+    ast::{
+        AccessExpr, ArrayElemTypeDef, CastKind, DataType, Expr, Function, FunctionArguments, GroupByExpr, Query,
+        Select, SelectItem, SetExpr, Statement, Value, ValueWithSpan, VisitMut, VisitorMut, visit_expressions,
+        visit_expressions_mut,
+    },
+    dialect::PostgreSqlDialect,
+    parser::Parser,
 };
-use datafusion::sql::sqlparser::dialect::PostgreSqlDialect;
-use datafusion::sql::sqlparser::parser::Parser;
 
 use crate::functions::single_value;
 
@@ -120,7 +122,7 @@ impl VisitorMut for Rewrites {
     fn pre_visit_select(&mut self, select: &mut Select) -> ControlFlow<()> {
         for item in &mut select.projection {
             if let SelectItem::UnnamedExpr(expr) | SelectItem::ExprWithAlias { expr, .. } = item {
-                let _ = VisitMut::visit(expr, &mut Existences { depth: 0 });
+                let _ = VisitMut::visit(expr, &mut ExistsRewriter { depth: 0 });
             }
         }
         ControlFlow::Continue(())
@@ -152,12 +154,12 @@ impl VisitorMut for Rewrites {
 }
 
 /// `EXISTS` as a value, which DataFusion plans only as a condition.
-struct Existences {
+struct ExistsRewriter {
     /// How many queries the expression is in: conditions of those are left alone.
     depth: usize,
 }
 
-impl VisitorMut for Existences {
+impl VisitorMut for ExistsRewriter {
     type Break = ();
 
     fn pre_visit_query(&mut self, _: &mut Query) -> ControlFlow<()> {

@@ -7,8 +7,10 @@ use std::fmt;
 use datafusion::sql::sqlparser::tokenizer::Token;
 use galoo_auth::{Verifier, check_user_name};
 
-use crate::SqlError;
-use crate::statement::{Words, syntax_error, text_of};
+use crate::{
+    SqlError,
+    statement::{Keywords, syntax_error, text_of},
+};
 
 /// A password as a statement has it: in plain text, or hashed by the client.
 #[derive(Clone, PartialEq, Eq)]
@@ -66,7 +68,7 @@ impl UserChange {
 
     /// Reads a statement; `None` for one that is about something else.
     pub(crate) fn parse(tokens: &[Token]) -> Option<Result<Self, SqlError>> {
-        let words = Words(tokens);
+        let words = Keywords(tokens);
         let verb = words.at(0);
         // `CREATE USER MAPPING FOR` is about foreign servers.
         let is_mapping = words.is(2, "mapping") && ["for", "if"].contains(&words.at(3).as_str());
@@ -74,7 +76,7 @@ impl UserChange {
         (is_about_users && ["create", "alter", "drop"].contains(&verb.as_str())).then(|| Self::read(&verb, &words))
     }
 
-    fn read(verb: &str, words: &Words<'_>) -> Result<Self, SqlError> {
+    fn read(verb: &str, words: &Keywords<'_>) -> Result<Self, SqlError> {
         let if_exists = verb == "drop" && words.is(2, "if") && words.is(3, "exists");
         let at = if if_exists { 4 } else { 2 };
         let name = match words.0.get(at) {

@@ -30,7 +30,7 @@ const TOKEN_BYTES: usize = 24;
 
 /// An event that may be of a player that was looked for.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
-pub(crate) struct Place {
+pub(crate) struct EventLocation {
     /// The event.
     pub(crate) seq: Seq,
     /// The first event of its run.
@@ -38,7 +38,7 @@ pub(crate) struct Place {
 }
 
 /// An event as the index knows it.
-struct Indexed {
+struct IndexEntry {
     time_ms: i64,
     /// The token's event before it, as its place and one more; 0 for its first.
     before: u32,
@@ -47,7 +47,7 @@ struct Indexed {
 #[derive(Default)]
 struct ChunkIndex {
     /// By seq, from the chunk's first one on.
-    events: Vec<Indexed>,
+    events: Vec<IndexEntry>,
     /// Places of the events that begin a run.
     runs: Vec<u32>,
     /// A token's last event, as its place and one more.
@@ -77,7 +77,7 @@ impl ChunkIndex {
             for event in events {
                 let this = place(self.events.len() + 1)?;
                 let before = self.last.insert(Token::of(event.player), this).unwrap_or(0);
-                self.events.push(Indexed { time_ms: event.time_ms, before });
+                self.events.push(IndexEntry { time_ms: event.time_ms, before });
             }
         }
         let next = chunk.first_seq + self.events.len() as u64;
@@ -85,14 +85,14 @@ impl ChunkIndex {
     }
 
     /// A token's events of a chunk, as a view holds it, against the order of seq.
-    fn find(&self, chunk: &record::Chunk, token: Token, time_ms: &Range<i64>, found: &mut Vec<Place>) {
+    fn find(&self, chunk: &record::Chunk, token: Token, time_ms: &Range<i64>, found: &mut Vec<EventLocation>) {
         let mut at = self.last.get(&token).copied().unwrap_or(0);
         while let Some(place) = at.checked_sub(1) {
             let Some(event) = self.events.get(place as usize) else { return };
             let seq = chunk.first_seq + u64::from(place);
             if seq <= chunk.last_seq && time_ms.contains(&event.time_ms) {
                 let run = self.runs[..self.runs.partition_point(|first| *first <= place)].last().copied();
-                found.push(Place { seq: Seq(seq), run: Seq(chunk.first_seq + u64::from(run.unwrap_or(0))) });
+                found.push(EventLocation { seq: Seq(seq), run: Seq(chunk.first_seq + u64::from(run.unwrap_or(0))) });
             }
             at = event.before;
         }
@@ -100,7 +100,7 @@ impl ChunkIndex {
 
     fn bytes(&self) -> usize {
         INDEX_BYTES
-            + self.events.len() * size_of::<Indexed>()
+            + self.events.len() * size_of::<IndexEntry>()
             + self.runs.len() * size_of::<u32>()
             + self.last.len() * TOKEN_BYTES
     }
@@ -157,7 +157,7 @@ impl ChunkIndexes {
         chunk: &record::Chunk,
         players: &[String],
         time_ms: &Range<i64>,
-    ) -> Result<Vec<Place>> {
+    ) -> Result<Vec<EventLocation>> {
         let key = (keyspace, ChunkId(chunk.id));
         let index = self.open(key);
         let (mut found, bytes) = {

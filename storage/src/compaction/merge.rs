@@ -1,6 +1,6 @@
 //! Adjacent segments become one: chosen by size, made beside everything else, put in their place in one write.
 //!
-//! The files of what was merged stay until no crash and no living snapshot can lead back to them ([`Retired`]).
+//! The files of what was merged stay until no crash and no living snapshot can lead back to them ([`RetiredFiles`]).
 
 use std::{
     ops::Range,
@@ -16,7 +16,8 @@ use crate::{
     Result,
     engine::{Engine, Family, WriteBatch},
     key,
-    segment::{Kept, SegmentFiles, Step, has_file, merge},
+    scan::Step,
+    segment::{RetainFilter, SegmentFiles, has_file, merge},
 };
 
 /// So many adjacent segments of a size are merged, so that an event is written again once for each eightfold growth.
@@ -28,18 +29,18 @@ const CHUNK_BITS: u32 = 48;
 
 /// Which segments a merge takes.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Eagerness {
+pub enum MergeMode {
     /// Those of which there are many.
     WhenMany,
     /// Also few, where the one that they make is twice as large as each of them: a shard that nobody writes to is read from
     /// few files, and no event is written again more often than segments double.
-    AtRest,
+    WhenIdle,
     /// All that make a larger one.
     Always,
 }
 
 /// Returns the places of the segments to merge next, if any. `segments` are a shard's, in order of seq.
-pub fn choose_merge(policy: &Policy, segments: &[record::Segment], eagerness: Eagerness) -> Option<Range<usize>> {
+pub fn choose_merge(policy: &Policy, segments: &[record::Segment], eagerness: MergeMode) -> Option<Range<usize>> {
     let most = policy.merged_bytes_max;
     // From `start` on, as many as fit together and are each smaller than `below`. Those without a file come along.
     let run = |start: usize, below: u64| {
@@ -57,14 +58,14 @@ pub fn choose_merge(policy: &Policy, segments: &[record::Segment], eagerness: Ea
         bytes().sum::<u64>() >= bytes().max().unwrap_or_default().saturating_mul(2)
     };
     match eagerness {
-        Eagerness::Always => runs(most).find(|run| files(run) >= 2),
-        Eagerness::WhenMany => {
+        MergeMode::Always => runs(most).find(|run| files(run) >= 2),
+        MergeMode::WhenMany => {
             let smaller = |size: &u64| Some(size / FAN_IN as u64).filter(|size| *size >= policy.segment_bytes_min);
             let mut sizes: Vec<_> = std::iter::successors(Some(most), smaller).collect();
             sizes.reverse();
             sizes.into_iter().flat_map(runs).find(|run| files(run) >= FAN_IN)
         }
-        Eagerness::AtRest => {
+        MergeMode::WhenIdle => {
             let parts = |run: Range<usize>| (run.start..run.end).rev().map(move |last| run.start..last + 1);
             runs(most).flat_map(parts).find(|run| files(run) >= 2 && doubles(run))
         }
@@ -78,7 +79,7 @@ fn merged_id(segments: &[record::Segment]) -> Option<SegmentId> {
     (merges < 1 << (u64::BITS - CHUNK_BITS)).then_some(SegmentId(merges << CHUNK_BITS | first))
 }
 
-/// Writes the file of a segment that holds what is kept of adjacent segments, and returns its record; `None` when `pace`,
+/// Writes the file of a segment that holds what is kept of adjacent segments, and returns its record; `None` when `throttle`,
 /// which is asked before each batch with the bytes that its events had in chunks, cancels it.
 ///
 /// Nothing names the file until [`commit_merge`]. There is none when no event is left.
@@ -87,17 +88,17 @@ pub fn merge_segments(
     shard: ShardId,
     keyspace: Keyspace,
     segments: &[record::Segment],
-    kept: &Kept,
-    pace: &mut dyn FnMut(usize) -> Step,
+    kept: &RetainFilter,
+    throttle: &mut dyn FnMut(usize) -> Step,
 ) -> Result<Option<record::Segment>> {
     let Some(id) = merged_id(segments) else { return Ok(None) };
     let mut inputs = Vec::with_capacity(segments.len());
     for segment in segments {
         // Opened anew: what was checked long ago is checked again before its file goes.
-        let file = has_file(segment).then(|| files.open_anew(shard, keyspace, segment)).transpose()?;
+        let file = has_file(segment).then(|| files.open_uncached(shard, keyspace, segment)).transpose()?;
         inputs.push((segment.clone(), file));
     }
-    merge(&inputs, &files.path(keyspace, id), id, kept, pace)
+    merge(&inputs, &files.path(keyspace, id), id, kept, throttle)
 }
 
 /// Puts a segment in the place of those that it was merged from, in one write.
@@ -135,7 +136,7 @@ const FLUSH_DELAY: Duration = Duration::from_secs(60);
 
 /// Files that no row names any more.
 #[derive(Debug, Default)]
-pub struct Retired {
+pub struct RetiredFiles {
     files: Vec<RetiredFile>,
 }
 
@@ -151,7 +152,7 @@ struct RetiredFile {
     flushed: bool,
 }
 
-impl Retired {
+impl RetiredFiles {
     /// Takes the files of segments whose rows were just removed.
     pub fn add(&mut self, engine: &dyn Engine, keyspace: Keyspace, segments: &[record::Segment], now: Instant) {
         let mark = engine.snapshot_mark();
@@ -215,7 +216,7 @@ impl Retired {
 mod tests {
     use super::*;
 
-    fn chosen(bytes: &[u64], eagerness: Eagerness) -> Option<Range<usize>> {
+    fn chosen(bytes: &[u64], eagerness: MergeMode) -> Option<Range<usize>> {
         let policy = Policy { segment_bytes_min: 4, merged_bytes_max: 256, ..Policy::default() };
         let segments: Vec<_> = bytes
             .iter()
@@ -226,7 +227,7 @@ mod tests {
 
     #[test]
     fn eight_neighbours_of_a_size_are_merged() {
-        let when_many = |bytes: &[u64]| chosen(bytes, Eagerness::WhenMany);
+        let when_many = |bytes: &[u64]| chosen(bytes, MergeMode::WhenMany);
         assert_eq!(when_many(&[]), None);
         assert_eq!(when_many(&[1; 7]), None);
         assert_eq!(when_many(&[1; 8]), Some(0..8));
@@ -241,7 +242,7 @@ mod tests {
 
     #[test]
     fn at_rest_segments_double() {
-        let at_rest = |bytes: &[u64]| chosen(bytes, Eagerness::AtRest);
+        let at_rest = |bytes: &[u64]| chosen(bytes, MergeMode::WhenIdle);
         assert_eq!(at_rest(&[40; 5]), Some(0..5));
         assert_eq!(at_rest(&[100, 50, 49]), None, "the large one would be written again for little");
         assert_eq!(at_rest(&[100, 50, 50]), Some(0..3));
@@ -265,7 +266,7 @@ mod tests {
 
     #[test]
     fn always_merges_whatever_fits_together() {
-        let always = |bytes: &[u64]| chosen(bytes, Eagerness::Always);
+        let always = |bytes: &[u64]| chosen(bytes, MergeMode::Always);
         assert_eq!(always(&[100]), None);
         assert_eq!(always(&[100, 156]), Some(0..2));
         assert_eq!(always(&[100, 157, 99, 100]), Some(1..3));

@@ -15,8 +15,8 @@ use crate::{
     Result,
     engine::{Engine, Family, WriteBatch},
     key,
-    rollup::{mark, settle},
-    segment::{FORMAT_VERSION, Kept},
+    rollup::maintain::{pending_erasure, watermark},
+    segment::{FORMAT_VERSION, RetainFilter},
     view::{Source, View},
 };
 
@@ -48,28 +48,28 @@ fn next_from(retention_ms: u64, from_ms: i64, oldest_ms: Option<i64>, now: Hlc) 
 /// Returns the seq up to which every rollup of the shard holds its events in cells; 0 while one owes that a forgotten player
 /// is taken out, for which the events are needed.
 pub fn covered_seq(view: &View) -> Result<u64> {
-    if settle::is_owed(view)? {
+    if pending_erasure::has_pending_erasures(view)? {
         return Ok(0);
     }
     let mut covered = u64::MAX;
     for one in view.rollups()?.iter() {
-        covered = covered.min(mark::of(view, RollupId(one.id))?.seq);
+        covered = covered.min(watermark::of(view, RollupId(one.id))?.seq);
     }
     Ok(covered)
 }
 
 /// Returns what of a shard's segments up to a seq is to be written anew: everything that is read, or that a rollup lacks.
-pub fn kept(view: &View, through: Seq) -> Result<Kept> {
+pub fn kept(view: &View, through: Seq) -> Result<RetainFilter> {
     if through.0 > covered_seq(view)? {
-        return Ok(Kept::ALL);
+        return Ok(RetainFilter::ALL);
     }
     let hidden = Some((view.erased(), view.erasures()?));
-    Ok(Kept { from_ms: view.state().events_from_ms, tokens: view.range(), hidden })
+    Ok(RetainFilter { from_ms: view.state().events_from_ms, tokens: view.range(), hidden })
 }
 
 /// What to do about events that are not read any more.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub enum Expired {
+pub enum ExpiryAction {
     /// Drop these sources: none of their events is read.
     Drop(Range<usize>),
     /// Write this segment anew: much of it is not read.
@@ -82,7 +82,7 @@ pub enum Expired {
 ///
 /// A chunk behind one that is read waits until they are a segment: segments are built of adjacent chunks, and merged with
 /// adjacent segments, so that nothing that went may come between chunks.
-pub fn choose_expired(sources: &[Source], from_ms: i64, covered_seq: u64, now_ms: i64) -> Option<Expired> {
+pub fn choose_expired(sources: &[Source], from_ms: i64, covered_seq: u64, now_ms: i64) -> Option<ExpiryAction> {
     let is_read = |source: &Source| source.last_seq().0 > covered_seq || source.times().1 >= from_ms;
     let first_read = sources.iter().position(|source| matches!(source, Source::Chunk(_)) && is_read(source));
     let sources = &sources[..first_read.unwrap_or(sources.len())];
@@ -97,7 +97,7 @@ pub fn choose_expired(sources: &[Source], from_ms: i64, covered_seq: u64, now_ms
         while sources.get(taken.end).is_some_and(|source| is_gone(source) || is_old(source)) {
             taken.end += 1;
         }
-        return Some(Expired::Drop(taken));
+        return Some(ExpiryAction::Drop(taken));
     }
     let half_old = |source: &Source| {
         let Source::Segment(segment) = source else { return None };
@@ -105,7 +105,7 @@ pub fn choose_expired(sources: &[Source], from_ms: i64, covered_seq: u64, now_ms
         // As if events were spread evenly over its time.
         let half = first.saturating_add(last.min(now_ms).saturating_sub(first) / 2);
         let is_half_old = !is_gone(source) && is_counted(source) && first < from_ms && half < from_ms;
-        is_half_old.then(|| Expired::Rewrite(segment.clone()))
+        is_half_old.then(|| ExpiryAction::Rewrite(segment.clone()))
     };
     sources.iter().find_map(half_old)
 }
@@ -185,17 +185,17 @@ mod tests {
         let sources = [gone.clone(), segment(5..7, 2, 3, 9), segment(7..9, 2, 0, 8), segment(9..11, 2, 5, 20), gone];
         let choose = |from_ms, covered| choose_expired(&sources, from_ms, covered, i64::MAX);
         let rewrite = |place: usize| match &sources[place] {
-            Source::Segment(segment) => Some(Expired::Rewrite(segment.clone())),
+            Source::Segment(segment) => Some(ExpiryAction::Rewrite(segment.clone())),
             Source::Chunk(_) => None,
         };
         assert_eq!(choose(8, u64::MAX), rewrite(1), "most of it is too old");
         assert_eq!(choose(6, u64::MAX), rewrite(2), "half of another's time is not over");
-        assert_eq!(choose(9, u64::MAX), Some(Expired::Drop(2..3)));
-        assert_eq!(choose(10, u64::MAX), Some(Expired::Drop(0..3)), "with those that went before");
-        assert_eq!(choose(10, 7), Some(Expired::Drop(0..2)), "a rollup lacks the others");
+        assert_eq!(choose(9, u64::MAX), Some(ExpiryAction::Drop(2..3)));
+        assert_eq!(choose(10, u64::MAX), Some(ExpiryAction::Drop(0..3)), "with those that went before");
+        assert_eq!(choose(10, 7), Some(ExpiryAction::Drop(0..2)), "a rollup lacks the others");
         assert_eq!(choose(10, 5), None);
         assert_eq!(choose(0, u64::MAX), None);
-        assert_eq!(choose(21, u64::MAX), Some(Expired::Drop(0..5)));
+        assert_eq!(choose(21, u64::MAX), Some(ExpiryAction::Drop(0..5)));
         assert_eq!(choose_expired(&sources[..1], 100, u64::MAX, i64::MAX), None, "nothing is left to drop");
     }
 
@@ -204,7 +204,7 @@ mod tests {
     fn an_event_of_the_future_makes_nothing_younger() {
         let sources = [segment(1..9, 8, 0, 1_000_000)];
         assert_eq!(choose_expired(&sources, 50, u64::MAX, i64::MAX), None);
-        assert!(matches!(choose_expired(&sources, 51, u64::MAX, 100), Some(Expired::Rewrite(_))));
+        assert!(matches!(choose_expired(&sources, 51, u64::MAX, 100), Some(ExpiryAction::Rewrite(_))));
         assert_eq!(choose_expired(&sources, 50, u64::MAX, 100), None, "half of its time is not over");
     }
 
@@ -216,9 +216,9 @@ mod tests {
         };
         let old = segment(1..2, 1, 0, 5);
         let sources = [old, chunk(2, 5), chunk(3, 20), chunk(4, 5)];
-        assert_eq!(choose_expired(&sources, 10, u64::MAX, 100), Some(Expired::Drop(0..2)));
+        assert_eq!(choose_expired(&sources, 10, u64::MAX, 100), Some(ExpiryAction::Drop(0..2)));
         assert_eq!(choose_expired(&sources[2..], 10, u64::MAX, 100), None);
         assert_eq!(choose_expired(&sources[1..], 10, 1, 100), None, "a rollup lacks the first");
-        assert_eq!(choose_expired(&sources, 30, u64::MAX, 100), Some(Expired::Drop(0..4)));
+        assert_eq!(choose_expired(&sources, 30, u64::MAX, 100), Some(ExpiryAction::Drop(0..4)));
     }
 }

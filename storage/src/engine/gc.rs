@@ -27,12 +27,12 @@ struct Inner {
 
 /// A living snapshot's hold on times that are set after it.
 #[derive(Debug)]
-pub(super) struct Held {
+pub(super) struct GcGuard {
     times: Arc<GcTimes>,
     generation: u64,
 }
 
-impl Drop for Held {
+impl Drop for GcGuard {
     fn drop(&mut self) {
         let mut inner = self.times.lock();
         if let Some(count) = inner.snapshots.get_mut(&self.generation) {
@@ -78,11 +78,11 @@ impl GcTimes {
     }
 
     /// Holds back what is set from now on. To be called before the snapshot is taken.
-    pub(super) fn hold(self: &Arc<Self>) -> Held {
+    pub(super) fn hold(self: &Arc<Self>) -> GcGuard {
         let mut inner = self.lock();
         let generation = inner.generation;
         *inner.snapshots.entry(generation).or_default() += 1;
-        Held { times: self.clone(), generation }
+        GcGuard { times: self.clone(), generation }
     }
 
     /// Returns the times that count: whatever cannot be read at them or later may be dropped.

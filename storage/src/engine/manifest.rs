@@ -30,13 +30,13 @@ const WRITE_BYTES_MAX: usize = FILES_MAX * 2 * (PLAYER_ID_BYTES_MAX + QUALIFIER_
 const FILES_MAX: usize = 32;
 
 /// A manifest whose last write is not whole, since the power was cut before it was synced: nothing relied on it.
-pub(super) struct Torn {
+pub(super) struct TornManifest {
     path: PathBuf,
     /// Where the first record is that is not whole.
     at: usize,
 }
 
-impl Torn {
+impl TornManifest {
     /// Cuts the write off. RocksDB leaves a record out that is cut short, and refuses one in whose middle a sector is lost.
     pub(super) fn cut(self) -> Result<()> {
         let file = fs::File::options().write(true).open(&self.path);
@@ -56,10 +56,10 @@ impl Torn {
 ///
 /// # Errors
 /// [`Error::CorruptFile`] with the offset of the first record that is not what was written.
-pub(super) fn check(folder: &Path) -> Result<Option<Torn>> {
+pub(super) fn check(dir: &Path) -> Result<Option<TornManifest>> {
     let read =
         |path: &Path| fs::read(path).map_err(|source| Error::File { action: "read", path: path.to_owned(), source });
-    let current = folder.join("CURRENT");
+    let current = dir.join("CURRENT");
     let name = match read(&current) {
         Err(Error::File { source, .. }) if source.kind() == ErrorKind::NotFound => return Ok(None),
         name => name?,
@@ -72,13 +72,13 @@ pub(super) fn check(folder: &Path) -> Result<Option<Torn>> {
     };
     let named = std::str::from_utf8(&name).ok().and_then(|name| name.strip_suffix('\n'));
     let named = named.filter(|name| name.starts_with("MANIFEST-") && !name.contains('/'));
-    let path: PathBuf = folder.join(named.ok_or_else(|| corrupt(&current, 0, "it names no manifest"))?);
+    let path: PathBuf = dir.join(named.ok_or_else(|| corrupt(&current, 0, "it names no manifest"))?);
     let bytes = read(&path)?;
     let (at, reason) = whole(&bytes);
     match reason {
         _ if at == bytes.len() => Ok(None),
         Some(reason) if !is_torn(&bytes, at) => Err(corrupt(&path, at, reason)),
-        _ => Ok(Some(Torn { path, at })),
+        _ => Ok(Some(TornManifest { path, at })),
     }
 }
 
@@ -162,23 +162,23 @@ mod tests {
 
     /// A database of a few flushes, and its manifest.
     fn database() -> (tempfile::TempDir, PathBuf) {
-        let folder = tempfile::tempdir().expect("folder");
+        let dir = tempfile::tempdir().expect("folder");
         for round in 0..3u8 {
-            let engine = RocksEngine::open(folder.path(), &rocks::Options::default()).expect("opens");
+            let engine = RocksEngine::open(dir.path(), &rocks::Options::default()).expect("opens");
             let mut batch = WriteBatch::default();
             batch.put(Family::Meta, vec![round; 8], vec![round]);
             engine.write(batch).expect("writes");
             engine.flush().expect("flushes");
         }
-        let current = fs::read_to_string(folder.path().join("CURRENT")).expect("reads");
-        let path = folder.path().join(current.trim_end());
-        (folder, path)
+        let current = fs::read_to_string(dir.path().join("CURRENT")).expect("reads");
+        let path = dir.path().join(current.trim_end());
+        (dir, path)
     }
 
     #[test]
     fn every_flipped_bit_of_a_manifest_is_found() {
-        let (folder, path) = database();
-        assert!(check(folder.path()).expect("is whole").is_none());
+        let (dir, path) = database();
+        assert!(check(dir.path()).expect("is whole").is_none());
         let good = fs::read(&path).expect("reads");
         assert_eq!(damage(&good), None);
         for at in 0..good.len() {
@@ -190,10 +190,10 @@ mod tests {
             assert_eq!(damage(&good[..at]), None, "cut at {at}");
         }
         fs::write(&path, [&good[..40], &[good[40] ^ 1], &good[41..]].concat()).expect("writes");
-        let error = RocksEngine::open(folder.path(), &rocks::Options::default()).err().expect("is refused").to_string();
+        let error = RocksEngine::open(dir.path(), &rocks::Options::default()).err().expect("is refused").to_string();
         assert!(error.contains("corrupt manifest at offset 0 of") && error.contains("MANIFEST-"), "{error}");
-        fs::write(folder.path().join("CURRENT"), "MANIFEST-\u{0}").expect("writes");
-        assert!(RocksEngine::open_read_only(folder.path()).is_err());
+        fs::write(dir.path().join("CURRENT"), "MANIFEST-\u{0}").expect("writes");
+        assert!(RocksEngine::open_read_only(dir.path()).is_err());
     }
 
     /// Wherever in a sector the last write begins, and whichever of its sectors the disk has not: the database opens with what
@@ -203,7 +203,7 @@ mod tests {
         let last = [filling(600), filling(900)].concat();
         let mut refused = 0;
         for before_end in 0..=HEADER_BYTES + 1 {
-            let (folder, path) = database();
+            let (dir, path) = database();
             let good = fs::read(&path).expect("reads");
             let begin = good.len().next_multiple_of(SECTOR_BYTES) + SECTOR_BYTES - before_end;
             let synced = [&good[..], &filling(begin - good.len())].concat();
@@ -218,14 +218,14 @@ mod tests {
                     continue;
                 }
                 fs::write(&path, &torn).expect("writes");
-                let found = check(folder.path()).unwrap_or_else(|error| panic!("{before_end}, {lost:b}: {error}"));
-                if let Err(error) = RocksEngine::open_read_only(folder.path()) {
+                let found = check(dir.path()).unwrap_or_else(|error| panic!("{before_end}, {lost:b}: {error}"));
+                if let Err(error) = RocksEngine::open_read_only(dir.path()) {
                     assert!(error.to_string().contains("last write is torn"), "{error}");
                     refused += 1;
                 }
                 assert!(found.is_some_and(|torn| torn.at >= begin), "{before_end}, {lost:b}");
             }
-            let engine = RocksEngine::open(folder.path(), &rocks::Options::default()).expect("opens");
+            let engine = RocksEngine::open(dir.path(), &rocks::Options::default()).expect("opens");
             assert_eq!(engine.get(Family::Meta, &[2; 8]).expect("reads"), Some(vec![2]));
         }
         assert!(refused > 0, "who only reads cuts nothing off");

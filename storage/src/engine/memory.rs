@@ -10,9 +10,9 @@ use galoo_proto::{Hlc, Keyspace};
 
 use super::{
     Change, Direction, Engine, Family, Reader, Rows, WriteBatch,
-    gc::{GcTimes, Held},
+    gc::{GcGuard, GcTimes},
 };
-use crate::{Result, cell, key, segment::Step};
+use crate::{Result, cell, key, scan::Step};
 
 type Table = BTreeMap<Vec<u8>, Vec<u8>>;
 
@@ -67,7 +67,7 @@ impl MemoryEngine {
 
 struct View {
     tables: [Arc<Table>; FAMILIES],
-    _held: Held,
+    _held: GcGuard,
 }
 
 /// Rows of a view.

@@ -32,10 +32,10 @@ use self_cell::self_cell;
 
 use super::{
     Change, Direction, Engine, Family, Load, Pin, Reader, Rows, WriteBatch,
-    gc::{GcTimes, Held},
+    gc::{GcGuard, GcTimes},
     manifest,
 };
-use crate::{Error, Result, cell, key::keyspace_of, segment::Step};
+use crate::{Error, Result, cell, key::keyspace_of, scan::Step};
 
 type Db = DBWithThreadMode<MultiThreaded>;
 
@@ -91,16 +91,16 @@ const SCRUB_BYTES: usize = 1 << 20;
 const REWRITE_SECONDS: u64 = 24 * 60 * 60;
 
 /// Drops a family's rows that cannot be read any more, in each compaction as far as snapshots allow when it begins.
-struct Collector {
+struct GcFilterFactory {
     family: Family,
     times: Arc<GcTimes>,
 }
 
-impl CompactionFilterFactory for Collector {
-    type Filter = Collection;
+impl CompactionFilterFactory for GcFilterFactory {
+    type Filter = GcFilter;
 
-    fn create(&mut self, _: CompactionFilterContext) -> Collection {
-        Collection { family: self.family, allowed: self.times.allowed() }
+    fn create(&mut self, _: CompactionFilterContext) -> GcFilter {
+        GcFilter { family: self.family, allowed: self.times.allowed() }
     }
 
     fn name(&self) -> &CStr {
@@ -109,12 +109,12 @@ impl CompactionFilterFactory for Collector {
 }
 
 /// One compaction.
-struct Collection {
+struct GcFilter {
     family: Family,
     allowed: HashMap<Keyspace, Hlc>,
 }
 
-impl CompactionFilter for Collection {
+impl CompactionFilter for GcFilter {
     fn filter(&mut self, _: u32, key: &[u8], value: &[u8]) -> CompactionDecision {
         match keyspace_of(key).and_then(|keyspace| self.allowed.get(&keyspace)) {
             Some(gc) if !cell::is_readable(self.family, value, *gc) => CompactionDecision::Remove,
@@ -146,7 +146,7 @@ fn family_options(
     match family {
         Family::Cells | Family::History => {
             filter(&mut table);
-            options.set_compaction_filter_factory(Collector { family, times: gc_times.clone() });
+            options.set_compaction_filter_factory(GcFilterFactory { family, times: gc_times.clone() });
             options.set_periodic_compaction_seconds(REWRITE_SECONDS);
         }
         Family::Producers => filter(&mut table),
@@ -188,8 +188,8 @@ impl RocksEngine {
     /// Opens the database in a folder, and makes it when the folder is empty.
     ///
     /// Dropping it flushes nothing: what is there afterwards is what a crash leaves.
-    pub fn open(folder: &Path, options: &Options) -> Result<Self> {
-        if let Some(torn) = manifest::check(folder)? {
+    pub fn open(dir: &Path, options: &Options) -> Result<Self> {
+        if let Some(torn) = manifest::check(dir)? {
             torn.cut()?;
         }
         let mut database = rocksdb::Options::default().get_options_from_string("avoid_flush_during_shutdown=true")?;
@@ -205,27 +205,28 @@ impl RocksEngine {
         database.set_manifest_preallocation_size(256 << 10);
         database.set_paranoid_checks(true);
         let (cache, gc_times) = (Cache::new_lru_cache(options.block_cache_bytes_max), Arc::default());
-        let db = Db::open_cf_descriptors(&database, folder, families(options, &cache, &gc_times))?;
+        let db = Db::open_cf_descriptors(&database, dir, families(options, &cache, &gc_times))?;
         Ok(Self { db: Arc::new(db), cache, gc_times, snapshots: Arc::default(), ended: Arc::default() })
     }
 
     /// Opens the database in a folder to look into it: nothing there is changed, and writing fails.
-    pub fn open_read_only(folder: &Path) -> Result<Self> {
-        let torn = manifest::check(folder)?;
+    pub fn open_read_only(dir: &Path) -> Result<Self> {
+        let torn = manifest::check(dir)?;
         let options = Options::default();
         let (cache, gc_times) = (Cache::new_lru_cache(options.block_cache_bytes_max), Arc::default());
         let families = families(&options, &cache, &gc_times);
-        let opened = Db::open_cf_descriptors_read_only(&rocksdb::Options::default(), folder, families, false);
-        let db = opened.map_err(|error| torn.map_or_else(|| error.into(), manifest::Torn::refused))?;
+        let opened = Db::open_cf_descriptors_read_only(&rocksdb::Options::default(), dir, families, false);
+        let db = opened.map_err(|error| torn.map_or_else(|| error.into(), manifest::TornManifest::refused))?;
         Ok(Self { db: Arc::new(db), cache, gc_times, snapshots: Arc::default(), ended: Arc::default() })
     }
 }
 
 impl RocksEngine {
-    fn see(&self) -> Kept {
+    fn see(&self) -> SnapshotSlot {
         let held = self.gc_times.hold();
-        let seen = Arc::new(Seen { snapshot: OwnedSnapshot::new(self.db.clone(), |db| db.snapshot()), _held: held });
-        Kept { taken: Instant::now(), holds: Arc::downgrade(&seen), seen: RwLock::new(Some(seen)) }
+        let seen =
+            Arc::new(PinnedSnapshot { snapshot: OwnedSnapshot::new(self.db.clone(), |db| db.snapshot()), _held: held });
+        SnapshotSlot { taken: Instant::now(), holds: Arc::downgrade(&seen), seen: RwLock::new(Some(seen)) }
     }
 }
 
@@ -328,14 +329,14 @@ impl Engine for RocksEngine {
         let number = all.next;
         all.next += 1;
         all.living.insert(number, Arc::downgrade(&kept));
-        Arc::new(HeldSnapshot { kept, listed: Some((number, self.snapshots.clone())) })
+        Arc::new(SnapshotReader { kept, listed: Some((number, self.snapshots.clone())) })
     }
 
-    fn snapshot_kept(&self) -> Arc<dyn Reader> {
-        Arc::new(HeldSnapshot { kept: Arc::new(self.see()), listed: None })
+    fn snapshot_pinned(&self) -> Arc<dyn Reader> {
+        Arc::new(SnapshotReader { kept: Arc::new(self.see()), listed: None })
     }
 
-    fn let_go(&self, age_max: Duration) -> Option<Duration> {
+    fn release_expired(&self, age_max: Duration) -> Option<Duration> {
         // Whatever goes is dropped when nobody holds the list.
         let living: Vec<_> = lock(&self.snapshots).living.values().filter_map(Weak::upgrade).collect();
         for old in living.iter().filter(|kept| kept.taken.elapsed() >= age_max) {
@@ -362,13 +363,13 @@ impl Engine for RocksEngine {
         if self.ended.load(Ordering::Acquire) { Err(Error::Cancelled) } else { Ok(()) }
     }
 
-    fn end_work(&self) {
+    fn cancel_background_work(&self) {
         self.ended.store(true, Ordering::Release);
         let waits = true;
         self.db.cancel_all_background_work(waits);
     }
 
-    fn scrub(&self, pace: &mut dyn FnMut(usize) -> Step) -> Result<bool> {
+    fn scrub(&self, throttle: &mut dyn FnMut(usize) -> Step) -> Result<bool> {
         for family in Family::ALL {
             let mut from = Some(Vec::new());
             // An iterator keeps the files that it reads: each is for a moment.
@@ -392,7 +393,7 @@ impl Engine for RocksEngine {
                 }
                 iterator.status()?;
                 drop(iterator);
-                if pace(bytes) == Step::Cancel {
+                if throttle(bytes) == Step::Cancel {
                     return Ok(false);
                 }
             }
@@ -448,7 +449,7 @@ self_cell!(
 #[derive(Default)]
 struct Snapshots {
     next: u64,
-    living: HashMap<u64, Weak<Kept>>,
+    living: HashMap<u64, Weak<SnapshotSlot>>,
 }
 
 fn lock(snapshots: &Mutex<Snapshots>) -> MutexGuard<'_, Snapshots> {
@@ -456,27 +457,27 @@ fn lock(snapshots: &Mutex<Snapshots>) -> MutexGuard<'_, Snapshots> {
 }
 
 /// A snapshot, with what it holds back.
-struct Seen {
+struct PinnedSnapshot {
     snapshot: OwnedSnapshot,
-    _held: Held,
+    _held: GcGuard,
 }
 
 /// A snapshot until it is let go; reads that have begun go on.
-struct Kept {
+struct SnapshotSlot {
     taken: Instant,
-    seen: RwLock<Option<Arc<Seen>>>,
+    seen: RwLock<Option<Arc<PinnedSnapshot>>>,
     /// Alive as long as anybody reads in it.
-    holds: Weak<Seen>,
+    holds: Weak<PinnedSnapshot>,
 }
 
 /// A snapshot that keeps what it sees.
-struct HeldSnapshot {
-    kept: Arc<Kept>,
+struct SnapshotReader {
+    kept: Arc<SnapshotSlot>,
     /// Its number in the list of those that may be let go.
     listed: Option<(u64, Arc<Mutex<Snapshots>>)>,
 }
 
-impl Drop for HeldSnapshot {
+impl Drop for SnapshotReader {
     fn drop(&mut self) {
         if let Some((number, all)) = &self.listed {
             lock(all).living.remove(number);
@@ -484,8 +485,8 @@ impl Drop for HeldSnapshot {
     }
 }
 
-impl HeldSnapshot {
-    fn seen(&self) -> Result<Arc<Seen>> {
+impl SnapshotReader {
+    fn seen(&self) -> Result<Arc<PinnedSnapshot>> {
         let seen = self.kept.seen.read().unwrap_or_else(PoisonError::into_inner);
         seen.clone().ok_or_else(|| Error::SnapshotTooOld { age: self.kept.taken.elapsed() })
     }
@@ -494,20 +495,20 @@ impl HeldSnapshot {
 type BoxedRows<'a> = Box<dyn Rows + 'a>;
 
 self_cell!(
-    struct SeenRows {
-        owner: Arc<Seen>,
+    struct SnapshotRows {
+        owner: Arc<PinnedSnapshot>,
         #[not_covariant]
         dependent: BoxedRows,
     }
 );
 
-impl Rows for SeenRows {
+impl Rows for SnapshotRows {
     fn next(&mut self) -> Result<Option<(&[u8], &[u8])>> {
         self.with_dependent_mut(|_, rows| rows.next())
     }
 }
 
-impl Reader for HeldSnapshot {
+impl Reader for SnapshotReader {
     fn pin(&self) -> Result<Pin> {
         Ok(self.seen()?)
     }
@@ -529,7 +530,7 @@ impl Reader for HeldSnapshot {
             return Ok(Box::new(NoRows));
         }
         let range = range.start.to_vec()..range.end.to_vec();
-        let rows = SeenRows::new(self.seen()?, |seen| {
+        let rows = SnapshotRows::new(self.seen()?, |seen| {
             seen.snapshot.with_dependent(|db, snapshot| {
                 let iterator = snapshot.raw_iterator_cf_opt(&handle(db, family), read_options(&range));
                 Box::new(IteratorRows { iterator, range: range.clone(), direction, started: false }) as BoxedRows<'_>
@@ -553,8 +554,8 @@ mod tests {
     #[test]
     fn scans_do_not_pass_what_went_one_by_one_for_ever() {
         const ROWS: u32 = 20_000;
-        let folder = tempfile::tempdir().expect("folder");
-        let engine = RocksEngine::open(folder.path(), &Options::default()).expect("opens");
+        let dir = tempfile::tempdir().expect("folder");
+        let engine = RocksEngine::open(dir.path(), &Options::default()).expect("opens");
         let write = |change: &dyn Fn(&mut WriteBatch, u32)| {
             let mut batch = WriteBatch::default();
             (0..ROWS).for_each(|row| change(&mut batch, row));

@@ -1,6 +1,8 @@
 //! What a rollup is: checked once, where its definition is read.
 
 mod parse;
+pub(super) mod predicate;
+pub mod versions;
 
 use std::ops::Range;
 
@@ -12,8 +14,8 @@ use galoo_proto::{
     tables::table_name,
 };
 
-use super::cell;
-use crate::{Error, key, properties::ColumnType, view::Column};
+use super::aggregate::cell;
+use crate::{Error, key, properties::ColumnType, scan::Column};
 
 /// What of an event a rollup looks at.
 #[derive(Clone, Debug, PartialEq, Eq, Hash)]
@@ -76,7 +78,7 @@ pub struct Group {
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Nulls {
     /// Takes them.
-    Taken,
+    Included,
     /// Passes them over.
     Skipped,
 }
@@ -96,9 +98,9 @@ pub enum Aggregate {
     Max(Operand),
     /// Sum by count.
     Avg(Operand),
-    /// Players: exact up to a bound a cell, then a sketch ([`super::distinct`]).
+    /// Players: exact up to a bound a cell, then a sketch ([`crate::rollup::aggregate::distinct`]).
     DistinctPlayers,
-    /// The value below which this share of the integers or floats lies, within 1 % ([`super::quantiles`]).
+    /// The value below which this share of the integers or floats lies, within 1 % ([`crate::rollup::aggregate::quantiles`]).
     Quantile(Operand, f64),
     /// The operand of the earliest event.
     First(Operand, Nulls),
@@ -142,7 +144,7 @@ pub enum Part {
     First(Operand, Nulls),
     /// The latest event's.
     Last(Operand, Nulls),
-    /// A sum over all events that does not depend on their order ([`super::verify`]).
+    /// A sum over all events that does not depend on their order ([`crate::rollup::read::verify`]).
     Hash,
 }
 
@@ -189,7 +191,7 @@ impl PartialEq for Predicate {
 
 /// What a column of a rollup's table shows.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Shown {
+pub enum OutputColumn {
     /// The bucket's start.
     Bucket,
     /// A group, by its place.
@@ -235,11 +237,11 @@ pub struct Definition {
     /// What is shown of a group.
     pub aggregates: Vec<Aggregate>,
     /// The table's columns in order.
-    pub columns: Vec<(String, Shown)>,
+    pub columns: Vec<(String, OutputColumn)>,
     /// What is stored of a group.
     pub(super) parts: Vec<Part>,
     /// For each aggregate the part that it is read from.
-    pub(super) part_places: Vec<Option<usize>>,
+    pub(super) part_indexes: Vec<Option<usize>>,
 }
 
 /// Why a definition cannot be kept.
@@ -323,18 +325,18 @@ impl Definition {
     /// Says why it cannot be kept; the same everywhere.
     pub fn parse(rollup: &Rollup) -> Result<Self, InvalidRollup> {
         let tiers = parse::tiers(&rollup.tiers)?;
-        let (mut groups, mut aggregates, mut columns) = (Vec::new(), Vec::new(), Vec::<(String, Shown)>::new());
+        let (mut groups, mut aggregates, mut columns) = (Vec::new(), Vec::new(), Vec::<(String, OutputColumn)>::new());
         for column in &rollup.columns {
             let shown = match &column.kind {
-                None | Some(column::Kind::Bucket(_)) => Shown::Bucket,
+                None | Some(column::Kind::Bucket(_)) => OutputColumn::Bucket,
                 Some(column::Kind::Group(found)) => {
                     groups.push(Group::parse(&column.name, found)?);
-                    Shown::Group(groups.len() - 1)
+                    OutputColumn::Group(groups.len() - 1)
                 }
                 Some(column::Kind::Aggregate(found)) => {
                     let refused = |reason| InvalidRollup::Aggregate { column: column.name.clone(), reason };
                     aggregates.push(Aggregate::parse(found).map_err(refused)?);
-                    Shown::Aggregate(aggregates.len() - 1)
+                    OutputColumn::Aggregate(aggregates.len() - 1)
                 }
             };
             columns.push((column.name.clone(), shown));
@@ -346,13 +348,13 @@ impl Definition {
         if aggregates.is_empty() {
             return Err(InvalidRollup::NoAggregate);
         }
-        let buckets = columns.iter().filter(|(_, shown)| *shown == Shown::Bucket).count();
+        let buckets = columns.iter().filter(|(_, shown)| *shown == OutputColumn::Bucket).count();
         if buckets != 1 {
             return Err(InvalidRollup::Buckets(buckets));
         }
         let groups_max = parse::groups_max(rollup.groups_max, &groups)?;
         if groups_max.is_some() {
-            columns.push((IS_OTHER.to_owned(), Shown::IsOther));
+            columns.push((IS_OTHER.to_owned(), OutputColumn::IsOther));
         }
         for (place, (name, _)) in columns.iter().enumerate() {
             if columns[..place].iter().any(|(before, _)| before == name) {
@@ -371,7 +373,7 @@ impl Definition {
                 parts.len() - 1
             })
         };
-        let part_places = aggregates.iter().map(|aggregate| aggregate.part().map(&mut place)).collect();
+        let part_indexes = aggregates.iter().map(|aggregate| aggregate.part().map(&mut place)).collect();
         let (id, name, erasure) = (RollupId(rollup.id), rollup.name.clone(), rollup.erasure());
         let (replaces, ends_ms) = (Some(rollup.replaces).filter(|id| *id > 0).map(RollupId), rollup.ends_ms);
         let definition = Self {
@@ -388,7 +390,7 @@ impl Definition {
             aggregates,
             columns,
             parts,
-            part_places,
+            part_indexes,
         };
         definition.check_erasure()?;
         Ok(definition)
@@ -409,8 +411,8 @@ impl Definition {
         if self.groups_max.is_some() {
             return Err(InvalidRollup::Subtract("what was folded into others, as max_groups does,".to_owned()));
         }
-        let stays = |shown: &Shown| match shown {
-            Shown::Aggregate(place) => self.aggregates[*place].part().is_some_and(|part| !part.subtracts()),
+        let stays = |shown: &OutputColumn| match shown {
+            OutputColumn::Aggregate(place) => self.aggregates[*place].part().is_some_and(|part| !part.subtracts()),
             _ => false,
         };
         match self.columns.iter().find(|(_, shown)| stays(shown)) {
@@ -456,15 +458,15 @@ impl Definition {
     }
 
     /// The same rollup with other aggregates, and with columns that show them; `None` where it does not keep what they need.
-    pub fn showing(&self, aggregates: Vec<Aggregate>, columns: Vec<(String, Shown)>) -> Option<Self> {
+    pub fn showing(&self, aggregates: Vec<Aggregate>, columns: Vec<(String, OutputColumn)>) -> Option<Self> {
         let place = |aggregate: &Aggregate| {
             let Some(part) = aggregate.part() else { return Some(None) };
             // Whoever sums values counts them.
             let sums = if let Part::Count(operand) = &part { Some(Part::Sum(operand.clone())) } else { None };
             self.parts.iter().position(|known| *known == part || Some(known) == sums.as_ref()).map(Some)
         };
-        let part_places = aggregates.iter().map(place).collect::<Option<_>>()?;
-        Some(Self { aggregates, columns, part_places, ..self.clone() })
+        let part_indexes = aggregates.iter().map(place).collect::<Option<_>>()?;
+        Some(Self { aggregates, columns, part_indexes, ..self.clone() })
     }
 
     /// The name of a tier's table.
@@ -589,7 +591,7 @@ mod tests {
             named("e", of(Function::Quantile, x())),
         ];
         let definition = Definition::parse(&rollup(&[1_000], columns)).expect("valid");
-        assert_eq!(definition.part_places, [None, Some(0), Some(0), Some(1), Some(1)]);
+        assert_eq!(definition.part_indexes, [None, Some(0), Some(0), Some(1), Some(1)]);
     }
 
     #[test]

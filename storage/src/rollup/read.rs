@@ -1,11 +1,16 @@
 //! Reading a rollup: the cells of all shards and what lies behind their marks, merged, in order of place.
 //!
-//! Two ways lead to the same rows. As a rule the cells of all shards are kept merged in memory ([`super::merged`]), and only
+//! Two ways lead to the same rows. As a rule the cells of all shards are kept merged in memory ([`crate::rollup::read::merged`]), and only
 //! what lies behind *their* marks is added: the open chunks. A rollup with too many cells for that, and a view that is older
 //! than what is kept, is streamed from the store, shard by shard and page by page, with what lies behind the store's marks.
 
+pub mod cache;
 mod edges;
+pub(super) mod merged;
 mod player;
+pub mod remote;
+pub mod verify;
+pub mod warm;
 
 use std::{
     borrow::Cow,
@@ -19,22 +24,22 @@ use std::{
 
 use galoo_proto::limits::ROLLUP_COLUMNS_MAX;
 
+use self::{cache::RollupCache, merged::Merged, verify::equal_from};
 pub use self::{
-    edges::{Edges, whole_buckets, without_bounds},
+    edges::{Edges, full_buckets, without_bounds},
     player::PlayerRows,
 };
 use super::{
     Definition,
-    accumulator::{Accumulator, SumTooLarge},
-    bound::add,
-    cache::RollupCache,
-    cell::{Cell, Value, bucket_key, bucket_of, groups_of, is_other, is_sum, widened},
-    counted::Counted,
+    aggregate::{
+        accumulator::{Accumulator, SumTooLarge},
+        cell::{Cell, Value, bucket_key, bucket_of, groups_of, is_other, is_sum, widened},
+        group_limit::add,
+        packed::PackedCells,
+        partial::Partial,
+    },
     definition::Part,
-    merged::Merged,
-    packed::PackedCells,
-    partial::Partial,
-    verify::equal_from,
+    maintain::scope::ScopedView,
 };
 use crate::{
     Error, Result,
@@ -65,13 +70,13 @@ impl Parts {
         let is_small =
             |part: &Part| matches!(part, Part::Count(_) | Part::Sum(_) | Part::Min(_) | Part::Max(_) | Part::Hash);
         let small = definition.parts.iter().enumerate().filter(|(_, part)| is_small(part)).map(|(place, _)| place);
-        let wanted = aggregates.filter_map(|place| definition.part_places[place]);
+        let wanted = aggregates.filter_map(|place| definition.part_indexes[place]);
         Self::at(small.chain(wanted))
     }
 
     /// What the aggregates of a definition need and nothing else.
     fn needed(definition: &Definition) -> Self {
-        Self::at(definition.part_places.iter().flatten().copied())
+        Self::at(definition.part_indexes.iter().flatten().copied())
     }
 
     fn at(places: impl Iterator<Item = usize>) -> Self {
@@ -109,7 +114,7 @@ pub struct Slice {
 
 impl Slice {
     /// What all shards keep of it.
-    pub(super) fn kept(&self, shards: &[Counted]) -> Self {
+    pub(super) fn kept(&self, shards: &[ScopedView]) -> Self {
         let kept_from = shards.iter().filter_map(|shard| shard.kept_from[self.tier]).max().unwrap_or(i64::MIN);
         let start_ms = self.buckets_ms.start.max(kept_from);
         Self { buckets_ms: start_ms..self.buckets_ms.end.max(start_ms), ..self.clone() }
@@ -150,8 +155,14 @@ impl Slice {
     }
 
     /// Adds what lies behind a shard's mark to `folded`.
-    fn fold_behind(&self, folded: &mut Partial, shard: &Counted, mark: u64, cache: &RollupCache) -> Result<()> {
-        cache.partials_behind(&self.definition, shard, mark, |partial| {
+    fn fold_unmaterialized(
+        &self,
+        folded: &mut Partial,
+        shard: &ScopedView,
+        watermark: u64,
+        cache: &RollupCache,
+    ) -> Result<()> {
+        cache.partials_after(&self.definition, shard, watermark, |partial| {
             self.add(folded, partial);
             folded.bound(&self.definition);
         })
@@ -160,10 +171,10 @@ impl Slice {
 
 /// Why a rollup does not answer for events at the moment.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
-pub enum Unready {
+pub enum NotReady {
     /// To fold what it has not covered is more work than to read the events that are asked for.
     #[error("too many events are not in it yet")]
-    Behind,
+    Lagging,
     /// It still has to take some out.
     #[error("it counts players who were forgotten")]
     Erased,
@@ -177,8 +188,8 @@ pub fn answers_from(
     definition: &Definition,
     time_ms: &Range<i64>,
     cache: &RollupCache,
-) -> Result<Result<Vec<i64>, Unready>> {
-    let shards = Counted::all(views, definition)?;
+) -> Result<Result<Vec<i64>, NotReady>> {
+    let shards = ScopedView::all(views, definition)?;
     let (mut asked, mut behind) = (0, 0);
     for shard in &shards {
         for source in shard.view.sources()?.iter() {
@@ -187,12 +198,12 @@ pub fn answers_from(
                 asked += source.rows();
             }
         }
-        behind += cache.behind(definition, shard, shard.mark.seq)?;
+        behind += cache.behind(definition, shard, shard.watermark.seq)?;
     }
     if behind > asked / 2 {
-        return Ok(Err(Unready::Behind));
+        return Ok(Err(NotReady::Lagging));
     }
-    Ok(equal_from(&shards, definition)?.ok_or(Unready::Erased))
+    Ok(equal_from(&shards, definition)?.ok_or(NotReady::Erased))
 }
 
 /// A row of a rollup.
@@ -222,10 +233,10 @@ impl<'a> RollupRow<'a> {
         self.cell.value(self.definition, aggregate)
     }
 
-    /// The [sketch](super::sketch) of an aggregate that has one, encoded.
+    /// The [sketch](crate::rollup::aggregate::sketch) of an aggregate that has one, encoded.
     pub fn sketch(&self, aggregate: usize) -> Vec<u8> {
         let mut encoded = Vec::new();
-        if let Some(part) = self.definition.part_places[aggregate] {
+        if let Some(part) = self.definition.part_indexes[aggregate] {
             self.cell.parts[part].encode(&mut encoded);
         }
         encoded
@@ -291,26 +302,26 @@ impl RollupRows {
 /// Cells of a slice over one cut of its shards, by place.
 pub(super) enum CellRows {
     /// From what is kept in memory.
-    Kept(Kept),
+    Cached(CachedCells),
     /// From the store.
-    Streamed(Streamed),
+    Streamed(StreamedCells),
 }
 
 impl CellRows {
     /// Opens the cells of a slice, and `more` with them.
     pub(super) fn open(views: &[View], slice: &Slice, more: Partial, cache: &RollupCache) -> Result<Self> {
-        let shards = Counted::all(views, &slice.definition)?;
+        let shards = ScopedView::all(views, &slice.definition)?;
         let slice = &slice.kept(&shards);
         Ok(match cache.merged(slice, &shards)? {
-            Some(merged) => Self::Kept(Kept::open(merged, &shards, slice, more, cache)?),
-            None => Self::Streamed(Streamed::open(&shards, slice, more, cache)?),
+            Some(merged) => Self::Cached(CachedCells::open(merged, &shards, slice, more, cache)?),
+            None => Self::Streamed(StreamedCells::open(&shards, slice, more, cache)?),
         })
     }
 
     /// Returns the next cell; it is in `made` unless it is kept.
     pub(super) fn next<'a>(&'a mut self, made: &'a mut (Vec<u8>, Cell)) -> Result<Option<(&'a [u8], &'a Cell)>> {
         match self {
-            Self::Kept(kept) => Ok(kept.next(made)),
+            Self::Cached(kept) => Ok(kept.next(made)),
             Self::Streamed(streamed) => {
                 let Some(next) = streamed.next()? else { return Ok(None) };
                 *made = next;
@@ -322,7 +333,7 @@ impl CellRows {
     /// Returns the next cell that is no bucket's sum.
     fn next_group<'a>(&'a mut self, made: &'a mut (Vec<u8>, Cell)) -> Result<Option<(&'a [u8], &'a Cell)>> {
         match self {
-            Self::Kept(kept) => Ok(kept.next_group(made)),
+            Self::Cached(kept) => Ok(kept.next_group(made)),
             Self::Streamed(streamed) => {
                 while let Some(next) = streamed.next()? {
                     if !is_sum(&next.0) {
@@ -356,24 +367,24 @@ impl CellRows {
 type Folded = vec::IntoIter<(Vec<u8>, Cell)>;
 
 /// Cells that are kept merged, and what lies behind their marks.
-pub(super) struct Kept {
+pub(super) struct CachedCells {
     merged: Arc<Merged>,
     positions: Range<usize>,
     slice: Slice,
     behind: std::iter::Peekable<Folded>,
 }
 
-impl Kept {
+impl CachedCells {
     fn open(
         merged: Arc<Merged>,
-        shards: &[Counted],
+        shards: &[ScopedView],
         slice: &Slice,
         more: Partial,
         cache: &RollupCache,
     ) -> Result<Self> {
         let mut behind = more;
-        for (mark, shard) in merged.marks().iter().zip(shards) {
-            slice.fold_behind(&mut behind, shard, *mark, cache)?;
+        for (watermark, shard) in merged.watermarks().iter().zip(shards) {
+            slice.fold_unmaterialized(&mut behind, shard, *watermark, cache)?;
         }
         let positions = merged.positions(slice);
         let behind = behind.into_sorted().into_iter().peekable();
@@ -428,22 +439,22 @@ impl Kept {
 }
 
 /// Cells of each shard as they are read, and what lies behind its mark.
-pub(super) struct Streamed {
+pub(super) struct StreamedCells {
     slice: Slice,
     inputs: Vec<Input>,
     /// The next place of each input.
     heads: BinaryHeap<Reverse<(Vec<u8>, usize)>>,
 }
 
-impl Streamed {
-    fn open(shards: &[Counted], slice: &Slice, more: Partial, cache: &RollupCache) -> Result<Self> {
+impl StreamedCells {
+    fn open(shards: &[ScopedView], slice: &Slice, more: Partial, cache: &RollupCache) -> Result<Self> {
         let mut streamed = Self { slice: slice.clone(), inputs: Vec::new(), heads: BinaryHeap::new() };
         streamed.add(InputCells::Folded(more.into_sorted().into_iter()))?;
         for shard in shards {
             streamed.add(InputCells::Stored(CellPages::new(&shard.view, slice)))?;
             streamed.add(InputCells::Packed(PackedCells::new(&shard.view, slice)))?;
             let mut behind = Partial::default();
-            slice.fold_behind(&mut behind, shard, shard.mark.seq, cache)?;
+            slice.fold_unmaterialized(&mut behind, shard, shard.watermark.seq, cache)?;
             streamed.add(InputCells::Folded(behind.into_sorted().into_iter()))?;
         }
         Ok(streamed)

@@ -25,13 +25,12 @@ use parquet::{
 };
 
 use super::{
-    Step,
     files::failed,
-    quarantine::{DamagedSegment, Quarantine},
+    quarantine::{Quarantine, QuarantinedSegment},
 };
 use crate::{
     Error, Result,
-    view::{ReadKind, Reads},
+    scan::{ReadKind, ReadStats, Step},
 };
 
 /// Bytes that one CRC covers.
@@ -86,9 +85,9 @@ impl Origin {
         failed("read", &self.path, source)
     }
 
-    fn damaged(&self, offset: u64, reason: String) -> DamagedSegment {
+    fn damaged(&self, offset: u64, reason: String) -> QuarantinedSegment {
         let Self { path, shard, keyspace, segment, seqs, .. } = self.clone();
-        DamagedSegment { shard, keyspace, segment, seqs, path, offset, reason }
+        QuarantinedSegment { shard, keyspace, segment, seqs, path, offset, reason }
     }
 
     /// Quarantines the file.
@@ -135,15 +134,19 @@ impl Origin {
 }
 
 /// Reads a file that a segment's record describes from disk, whatever was checked before, and compares every block with its
-/// CRC. `pace` is asked before each block, with its bytes, and may take its time; returns false when it cancels.
-pub(super) fn scrub(origin: &Origin, record: &record::Segment, pace: &mut dyn FnMut(usize) -> Step) -> Result<bool> {
+/// CRC. `throttle` is asked before each block, with its bytes, and may take its time; returns false when it cancels.
+pub(super) fn scrub(
+    origin: &Origin,
+    record: &record::Segment,
+    throttle: &mut dyn FnMut(usize) -> Step,
+) -> Result<bool> {
     let file = origin.open(record)?;
     let length = record.file_bytes;
     let mut block = vec![0; BLOCK_BYTES];
     for (at, recorded) in (0u64..).zip(&record.block_crcs) {
         let offset = at * BLOCK_BYTES as u64;
         let bytes = BLOCK_BYTES.min(usize::try_from(length.saturating_sub(offset)).unwrap_or(BLOCK_BYTES));
-        if pace(bytes) == Step::Cancel {
+        if throttle(bytes) == Step::Cancel {
             return Ok(false);
         }
         origin.verify(&file, &mut block[..bytes], offset, *recorded)?;
@@ -153,7 +156,7 @@ pub(super) fn scrub(origin: &Origin, record: &record::Segment, pace: &mut dyn Fn
 
 /// An open file whose bytes are checked on first touch, and who counts them when they are read. Cheap to clone.
 #[derive(Clone)]
-pub(super) struct Blocks(Arc<Inner>, Option<Arc<Reads>>);
+pub(super) struct Blocks(Arc<Inner>, Option<Arc<ReadStats>>);
 
 struct Inner {
     origin: Origin,
@@ -184,7 +187,7 @@ impl Blocks {
     }
 
     /// Counts the bytes that are read through it.
-    pub(super) fn counting(&self, reads: Option<&Arc<Reads>>) -> Self {
+    pub(super) fn counting(&self, reads: Option<&Arc<ReadStats>>) -> Self {
         Self(self.0.clone(), reads.cloned())
     }
 

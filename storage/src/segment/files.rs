@@ -12,18 +12,17 @@ use galoo_proto::{Keyspace, SegmentId, ShardId, record};
 use prost::Message;
 
 use super::{
-    Step,
     blocks::{OnRead, Origin, RemoteFiles, scrub},
     has_file,
-    quarantine::{DamagedSegment, Quarantine},
-    read::Decoded,
-    read::SegmentFile,
+    quarantine::{Quarantine, QuarantinedSegment},
+    read::{Decoded, SegmentFile},
 };
 use crate::{
     Error, Result,
     engine::{Family, Reader},
     key,
     lru::Lru,
+    scan::Step,
     shard,
 };
 
@@ -37,7 +36,7 @@ const PAGES_BYTES_MAX: usize = 128 << 20;
 
 /// All segments of a node, in `FOLDER/k<keyspace>/<segment>.parquet`; or those that it reads of others.
 pub struct SegmentFiles {
-    folder: PathBuf,
+    dir: PathBuf,
     open: Mutex<OpenFiles>,
     decoded: Decoded,
     quarantine: Arc<Quarantine>,
@@ -50,10 +49,10 @@ type OpenFiles = Lru<(Keyspace, SegmentId), Arc<SegmentFile>>;
 
 impl SegmentFiles {
     /// Takes the folder, which is made when it is missing.
-    pub fn new(folder: &Path) -> Result<Self> {
-        fs::create_dir_all(folder).map_err(|source| failed("create", folder, source))?;
+    pub fn new(dir: &Path) -> Result<Self> {
+        fs::create_dir_all(dir).map_err(|source| failed("create", dir, source))?;
         Ok(Self {
-            folder: folder.to_owned(),
+            dir: dir.to_owned(),
             open: Mutex::new(Lru::new(OPEN_BYTES_MAX)),
             decoded: Decoded::new(PAGES_BYTES_MAX),
             quarantine: Arc::default(),
@@ -64,8 +63,8 @@ impl SegmentFiles {
 
     /// Reads files that are elsewhere. What comes of them is kept in the folder while it is in use, in files without names, and beyond
     /// that of files of so many bytes.
-    pub fn remote(folder: &Path, remote: Arc<dyn RemoteFiles>, bytes_max: usize) -> Result<Self> {
-        Ok(Self { remote: Some(remote), ..Self::new(folder)?.with_readers(bytes_max).with_pages(0) })
+    pub fn remote(dir: &Path, remote: Arc<dyn RemoteFiles>, bytes_max: usize) -> Result<Self> {
+        Ok(Self { remote: Some(remote), ..Self::new(dir)?.with_readers(bytes_max).with_pages(0) })
     }
 
     /// Closes all files; a reader that holds one goes on.
@@ -120,7 +119,7 @@ impl SegmentFiles {
 
     /// Returns a segment's path.
     pub fn path(&self, keyspace: Keyspace, segment: SegmentId) -> PathBuf {
-        self.folder.join(keyspace.to_string()).join(format!("{:010}.parquet", segment.0))
+        self.dir.join(keyspace.to_string()).join(format!("{:010}.parquet", segment.0))
     }
 
     /// Opens the file of a shard's record, or returns it when it is open.
@@ -134,14 +133,14 @@ impl SegmentFiles {
         if let Some(file) = self.lock().get(&(keyspace, id)) {
             return Ok(file.clone());
         }
-        let file = self.open_anew(shard, keyspace, record)?;
+        let file = self.open_uncached(shard, keyspace, record)?;
         let copied = self.remote.as_ref().map_or(0, |_| usize::try_from(record.file_bytes).unwrap_or(usize::MAX / 2));
         self.lock().put((keyspace, id), file.clone(), OPEN_BYTES + file.memory_bytes() + copied);
         Ok(file)
     }
 
     /// Opens the file of a shard's record, of which nothing counts as checked.
-    pub(crate) fn open_anew(
+    pub(crate) fn open_uncached(
         &self,
         shard: ShardId,
         keyspace: Keyspace,
@@ -156,7 +155,7 @@ impl SegmentFiles {
 
     /// Reads a segment's file from disk and compares every block with its CRC; one that is damaged is read no more.
     ///
-    /// `pace` is asked before each block, with its bytes, and may take its time. Returns false when it cancels.
+    /// `throttle` is asked before each block, with its bytes, and may take its time. Returns false when it cancels.
     ///
     /// # Errors
     /// [`Error::CorruptSegment`] names the file and the offset of the first block that is not what was written.
@@ -165,9 +164,9 @@ impl SegmentFiles {
         shard: ShardId,
         keyspace: Keyspace,
         record: &record::Segment,
-        pace: &mut dyn FnMut(usize) -> Step,
+        throttle: &mut dyn FnMut(usize) -> Step,
     ) -> Result<bool> {
-        let scrubbed = scrub(&self.origin(shard, keyspace, record), record, pace);
+        let scrubbed = scrub(&self.origin(shard, keyspace, record), record, throttle);
         if scrubbed.is_err() && self.quarantine.error(keyspace, SegmentId(record.id)).is_some() {
             self.lock().retain(|open| *open != (keyspace, SegmentId(record.id)));
         }
@@ -175,7 +174,7 @@ impl SegmentFiles {
     }
 
     /// The segments that were found damaged, by a read or by scrubbing.
-    pub fn damaged(&self) -> Vec<DamagedSegment> {
+    pub fn damaged(&self) -> Vec<QuarantinedSegment> {
         self.quarantine.all()
     }
 
@@ -187,15 +186,15 @@ impl SegmentFiles {
     fn origin(&self, shard: ShardId, keyspace: Keyspace, record: &record::Segment) -> Origin {
         let segment = SegmentId(record.id);
         let seqs = record.first_seq..=record.last_seq;
-        let path = if self.remote.is_some() { self.folder.clone() } else { self.path(keyspace, segment) };
+        let path = if self.remote.is_some() { self.dir.clone() } else { self.path(keyspace, segment) };
         let (quarantine, remote) = (self.quarantine.clone(), self.remote.clone());
         Origin { path, shard, keyspace, segment, seqs, quarantine, remote }
     }
 
     /// The keyspaces that have a folder: no other has a file.
     pub fn keyspaces(&self) -> Result<Vec<Keyspace>> {
-        let number = |folder: &PathBuf| folder.file_name()?.to_str()?.strip_prefix('k')?.parse().ok();
-        Ok(list(&self.folder)?.iter().filter_map(number).map(Keyspace).collect())
+        let number = |dir: &PathBuf| dir.file_name()?.to_str()?.strip_prefix('k')?.parse().ok();
+        Ok(list(&self.dir)?.iter().filter_map(number).map(Keyspace).collect())
     }
 
     /// Removes the files that `known` does not name: left by a crash before their record was durable.
@@ -204,7 +203,7 @@ impl SegmentFiles {
     pub fn remove_unknown(&self, known: &HashSet<(Keyspace, SegmentId)>) -> Result<usize> {
         let known: HashSet<PathBuf> = known.iter().map(|(keyspace, segment)| self.path(*keyspace, *segment)).collect();
         let mut removed = 0;
-        for keyspace in list(&self.folder)?.into_iter().filter(|path| path.is_dir()) {
+        for keyspace in list(&self.dir)?.into_iter().filter(|path| path.is_dir()) {
             for path in list(&keyspace)? {
                 if !known.contains(&path) {
                     fs::remove_file(&path).map_err(|source| failed("remove", &path, source))?;
@@ -233,14 +232,14 @@ impl SegmentFiles {
         let mut last = None;
         for segment in segments.iter().filter(|segment| has_file(segment)).map(|segment| SegmentId(segment.id)) {
             let (file, name) = (self.path(from, segment), self.path(to, segment));
-            if let Some(folder) = name.parent().filter(|_| last.is_none()) {
-                fs::create_dir_all(folder).map_err(|source| failed("create", folder, source))?;
+            if let Some(dir) = name.parent().filter(|_| last.is_none()) {
+                fs::create_dir_all(dir).map_err(|source| failed("create", dir, source))?;
             }
             let copy = |_| fs::copy(&file, &name).and_then(|_| fs::File::open(&name)?.sync_all());
             fs::hard_link(&file, &name).or_else(copy).map_err(|source| failed("link", &name, source))?;
             last = Some(name);
         }
-        last.map_or(Ok(()), |last| sync_folders(&last))
+        last.map_or(Ok(()), |last| sync_dirs(&last))
     }
 
     /// Removes all files of a keyspace whose records are gone for good.
@@ -248,9 +247,9 @@ impl SegmentFiles {
         self.lock().retain(|(of, _)| *of != keyspace);
         self.decoded.retain(|of, _| of != keyspace);
         self.quarantine.retain(|of, _| of != keyspace);
-        let folder = self.folder.join(keyspace.to_string());
-        match fs::remove_dir_all(&folder) {
-            Err(source) if source.kind() != io::ErrorKind::NotFound => Err(failed("remove", &folder, source)),
+        let dir = self.dir.join(keyspace.to_string());
+        match fs::remove_dir_all(&dir) {
+            Err(source) if source.kind() != io::ErrorKind::NotFound => Err(failed("remove", &dir, source)),
             _ => Ok(()),
         }
     }
@@ -261,10 +260,10 @@ impl SegmentFiles {
 }
 
 /// Makes the name of a segment's file durable, and that of its folder.
-pub(crate) fn sync_folders(path: &Path) -> Result<()> {
-    for folder in path.ancestors().skip(1).take(2) {
-        let synced = fs::File::open(folder).and_then(|folder| folder.sync_all());
-        synced.map_err(|source| failed("sync", folder, source))?;
+pub(crate) fn sync_dirs(path: &Path) -> Result<()> {
+    for dir in path.ancestors().skip(1).take(2) {
+        let synced = fs::File::open(dir).and_then(|dir| dir.sync_all());
+        synced.map_err(|source| failed("sync", dir, source))?;
     }
     Ok(())
 }
@@ -273,8 +272,8 @@ pub(crate) fn failed(action: &'static str, path: &Path, source: io::Error) -> Er
     Error::File { action, path: path.to_owned(), source }
 }
 
-fn list(folder: &Path) -> Result<Vec<PathBuf>> {
-    let entries = fs::read_dir(folder).map_err(|source| failed("list", folder, source))?;
+fn list(dir: &Path) -> Result<Vec<PathBuf>> {
+    let entries = fs::read_dir(dir).map_err(|source| failed("list", dir, source))?;
     let paths = entries.map(|entry| entry.map(|entry| entry.path()));
-    paths.collect::<io::Result<_>>().map_err(|source| failed("list", folder, source))
+    paths.collect::<io::Result<_>>().map_err(|source| failed("list", dir, source))
 }

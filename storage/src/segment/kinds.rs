@@ -15,8 +15,7 @@ use parquet::{
 use super::{PropertyTag, names, read::SegmentFile};
 use crate::{
     Result,
-    properties::{Kinds, Property, exact_float},
-    view::count_members,
+    properties::{Kinds, Property, count_members, exact_float},
 };
 
 impl SegmentFile {

@@ -12,11 +12,15 @@ use galoo_proto::{Hlc, SegmentId, Token, TokenRange, limits::PROPERTIES_MAX, rec
 use parquet::arrow::arrow_reader::{ParquetRecordBatchReader, ParquetRecordBatchReaderBuilder};
 
 use super::{
-    FORMAT_VERSION, PropertyTag, Step, has_file, names,
+    FORMAT_VERSION, PropertyTag, has_file, names,
     read::{SegmentFile, visible},
     write::{FileWriter, Packing},
 };
-use crate::{Error, Result, erasure::Erasures, view::extra_members};
+use crate::{
+    Error, Result,
+    erasure::Erasures,
+    scan::{Step, extra_members},
+};
 
 /// Rows that are read of an input, and written, at a time, at most.
 const BATCH_ROWS_MAX: usize = 8_192;
@@ -107,7 +111,7 @@ impl Order {
 
 /// What of segments is written anew.
 #[derive(Clone, Debug)]
-pub struct Kept {
+pub struct RetainFilter {
     /// Events from this time on.
     pub from_ms: i64,
     /// Of players with these tokens.
@@ -116,7 +120,7 @@ pub struct Kept {
     pub hidden: Option<(Hlc, Arc<Erasures>)>,
 }
 
-impl Kept {
+impl RetainFilter {
     /// Everything.
     pub const ALL: Self = Self { from_ms: i64::MIN, tokens: TokenRange::FULL, hidden: None };
 
@@ -149,11 +153,11 @@ impl Kept {
 /// The rows of a segment that are kept, a batch at a time.
 struct Batches<'k> {
     batches: ParquetRecordBatchReader,
-    kept: &'k Kept,
+    kept: &'k RetainFilter,
 }
 
 impl<'k> Batches<'k> {
-    fn open(file: &SegmentFile, rows: usize, kept: &'k Kept) -> Result<Self> {
+    fn open(file: &SegmentFile, rows: usize, kept: &'k RetainFilter) -> Result<Self> {
         let (blocks, metadata) = file.reader();
         let builder = ParquetRecordBatchReaderBuilder::new_with_metadata(blocks, metadata);
         Ok(Self { batches: builder.with_batch_size(rows).build()?, kept })
@@ -203,13 +207,13 @@ impl<'k> Input<'k> {
 
 /// Writes the segment that holds what is kept of adjacent segments, and returns its record; `None` when it was cancelled. There is no file when no event is left.
 ///
-/// `pace` is asked before each batch is written, with the bytes that its events had in chunks, about, and may take its time.
+/// `throttle` is asked before each batch is written, with the bytes that its events had in chunks, about, and may take its time.
 pub(crate) fn merge(
     inputs: &[(record::Segment, Option<Arc<SegmentFile>>)],
     path: &Path,
     id: SegmentId,
-    kept: &Kept,
-    pace: &mut dyn FnMut(usize) -> Step,
+    kept: &RetainFilter,
+    throttle: &mut dyn FnMut(usize) -> Step,
 ) -> Result<Option<record::Segment>> {
     let files: Vec<_> = inputs.iter().filter_map(|(_, file)| file.clone()).collect();
     let columns = Columns::of(&files);
@@ -220,8 +224,8 @@ pub(crate) fn merge(
     let before: u64 = records().map(|record| record.rows).sum();
     let event_bytes: u64 = records().map(|record| record.event_bytes).sum();
     let event_bytes_mean = usize::try_from(event_bytes / before.max(1)).unwrap_or(usize::MAX);
-    let mut pace = |rows: usize| pace(rows.saturating_mul(event_bytes_mean));
-    let rows = match write_all(&mut writer, &files, &columns, kept, &mut pace) {
+    let mut throttle = |rows: usize| throttle(rows.saturating_mul(event_bytes_mean));
+    let rows = match write_all(&mut writer, &files, &columns, kept, &mut throttle) {
         Ok(Some(rows)) => rows,
         ended => {
             writer.cancel()?;
@@ -257,13 +261,13 @@ pub(crate) fn merge(
     }))
 }
 
-/// Writes all rows in order and returns how many they are; `None` when `pace`, which is asked with each batch's rows, cancels.
+/// Writes all rows in order and returns how many they are; `None` when `throttle`, which is asked with each batch's rows, cancels.
 fn write_all(
     writer: &mut FileWriter,
     files: &[Arc<SegmentFile>],
     columns: &Columns,
-    kept: &Kept,
-    pace: &mut dyn FnMut(usize) -> Step,
+    kept: &RetainFilter,
+    throttle: &mut dyn FnMut(usize) -> Step,
 ) -> Result<Option<u64>> {
     let values = columns.schema.fields().len() * files.len();
     let batch_rows = (BATCH_VALUES_MAX / values.max(1)).clamp(1, BATCH_ROWS_MAX);
@@ -274,7 +278,7 @@ fn write_all(
     let mut rows = 0;
     while !open.is_empty() {
         let batch = next_batch(&mut open, batch_rows)?;
-        if pace(batch.num_rows()) == Step::Cancel {
+        if throttle(batch.num_rows()) == Step::Cancel {
             return Ok(None);
         }
         rows += batch.num_rows() as u64;

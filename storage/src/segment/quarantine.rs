@@ -13,7 +13,7 @@ use crate::Error;
 
 /// The damaged segments of a node.
 #[derive(Debug, Default)]
-pub(super) struct Quarantine(Mutex<BTreeMap<(Keyspace, SegmentId), DamagedSegment>>);
+pub(super) struct Quarantine(Mutex<BTreeMap<(Keyspace, SegmentId), QuarantinedSegment>>);
 
 /// A segment that is not read any more, and why.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
@@ -23,7 +23,7 @@ pub(super) struct Quarantine(Mutex<BTreeMap<(Keyspace, SegmentId), DamagedSegmen
     first = seqs.start(),
     last = seqs.end(),
 )]
-pub struct DamagedSegment {
+pub struct QuarantinedSegment {
     /// The shard that it belongs to.
     pub shard: ShardId,
     /// The keyspace that holds the shard.
@@ -40,19 +40,19 @@ pub struct DamagedSegment {
     pub reason: String,
 }
 
-impl From<DamagedSegment> for Error {
-    fn from(damaged: DamagedSegment) -> Self {
+impl From<QuarantinedSegment> for Error {
+    fn from(damaged: QuarantinedSegment) -> Self {
         Self::CorruptSegment(Box::new(damaged))
     }
 }
 
 impl Quarantine {
-    fn lock(&self) -> MutexGuard<'_, BTreeMap<(Keyspace, SegmentId), DamagedSegment>> {
+    fn lock(&self) -> MutexGuard<'_, BTreeMap<(Keyspace, SegmentId), QuarantinedSegment>> {
         self.0.lock().expect("nobody panics with the damaged segments in hand")
     }
 
     /// Takes a segment in and returns the error that says why; of one that is in already the first.
-    pub(super) fn put(&self, damaged: DamagedSegment) -> Error {
+    pub(super) fn put(&self, damaged: QuarantinedSegment) -> Error {
         self.lock().entry((damaged.keyspace, damaged.segment)).or_insert(damaged).clone().into()
     }
 
@@ -62,7 +62,7 @@ impl Quarantine {
     }
 
     /// All that are in.
-    pub(super) fn all(&self) -> Vec<DamagedSegment> {
+    pub(super) fn all(&self) -> Vec<QuarantinedSegment> {
         self.lock().values().cloned().collect()
     }
 

@@ -40,7 +40,7 @@ use crate::{
     Error, Result,
     erasure::Erasures,
     properties::ColumnType,
-    view::{Column, Condition, EventFilter, ReadKind, Reads, Shredded, all_hold},
+    scan::{Column, Condition, EventFilter, ReadKind, ReadStats, Shredded, all_hold},
 };
 
 /// Rows that a scan decodes at a time.
@@ -343,15 +343,15 @@ pub(super) fn visible(hidden: &Erasures, found: &RecordBatch) -> Result<BooleanA
 }
 
 /// Tells which rows of a batch pass.
-type Takes = Box<dyn Fn(&RecordBatch) -> Result<BooleanArray> + Send>;
+type RowPredicate = Box<dyn Fn(&RecordBatch) -> Result<BooleanArray> + Send>;
 
 /// A test of rows, with the columns that it looks at.
-struct Rule {
+struct ColumnPredicate {
     columns: Vec<String>,
-    takes: Takes,
+    takes: RowPredicate,
 }
 
-impl Rule {
+impl ColumnPredicate {
     fn of_ints(name: &'static str, takes: impl Fn(i64) -> bool + Send + 'static) -> Self {
         let takes = move |found: &RecordBatch| {
             let found = column(found, name)?.as_primitive::<Int64Type>();
@@ -384,24 +384,24 @@ impl Rule {
 }
 
 /// What a filter asks of a segment's rows, but for the players; `None` where none of them passes.
-fn rules(file: &SegmentFile, filter: &Arc<EventFilter>, hidden: Option<Arc<Erasures>>) -> Option<Vec<Rule>> {
+fn rules(file: &SegmentFile, filter: &Arc<EventFilter>, hidden: Option<Arc<Erasures>>) -> Option<Vec<ColumnPredicate>> {
     let mut rules = Vec::new();
     if filter.tokens != TokenRange::FULL {
         let tokens = filter.tokens;
-        rules.push(Rule::of_ints(names::TOKEN, move |token| tokens.contains(Token(token.cast_unsigned()))));
+        rules.push(ColumnPredicate::of_ints(names::TOKEN, move |token| tokens.contains(Token(token.cast_unsigned()))));
     }
     if !spans(&filter.time_ms, file.times_ms) {
         let times = filter.time_ms.clone();
-        rules.push(Rule::of_ints(names::EVENT_TIME, move |time| times.contains(&time)));
+        rules.push(ColumnPredicate::of_ints(names::EVENT_TIME, move |time| times.contains(&time)));
     }
     if !spans(&filter.seqs, file.seqs) {
         let seqs = filter.seqs.clone();
-        rules.push(Rule::of_ints(names::SEQ, move |seq| seqs.contains(&seq.cast_unsigned())));
+        rules.push(ColumnPredicate::of_ints(names::SEQ, move |seq| seqs.contains(&seq.cast_unsigned())));
     }
     if filter.event_types.is_some() {
-        rules.push(Rule::of_types(filter.clone()));
+        rules.push(ColumnPredicate::of_types(filter.clone()));
     }
-    rules.extend(hidden.map(Rule::of_hidden));
+    rules.extend(hidden.map(ColumnPredicate::of_hidden));
     for condition in &filter.conditions {
         let mut wanted = property_columns(&condition.property).to_vec();
         wanted.push(names::EXTRA.to_owned());
@@ -410,7 +410,7 @@ fn rules(file: &SegmentFile, filter: &Arc<EventFilter>, hidden: Option<Arc<Erasu
             // No event of the file has the property.
             true if condition.holds(None) => {}
             true => return None,
-            false => rules.push(Rule::of_condition(condition.clone(), wanted)),
+            false => rules.push(ColumnPredicate::of_condition(condition.clone(), wanted)),
         }
     }
     Some(rules)
@@ -436,7 +436,7 @@ impl SegmentScan {
         columns: &[Column],
         filter: &Arc<EventFilter>,
         hidden: Option<Arc<Erasures>>,
-        reads: Option<&Arc<Reads>>,
+        reads: Option<&Arc<ReadStats>>,
     ) -> Result<Self> {
         let count = |pages: usize| {
             if let Some(reads) = reads {
@@ -467,7 +467,7 @@ impl SegmentScan {
             narrow(file.select(&file.tokens, |page| tokens.iter().any(|token| page.contains(token))));
             // Numbers are compared faster than names, which are looked at in what is found.
             let is_wanted = move |found: i64| tokens.iter().any(|token| token.cast_signed() == found);
-            rules.insert(0, Rule::of_ints(names::TOKEN, is_wanted));
+            rules.insert(0, ColumnPredicate::of_ints(names::TOKEN, is_wanted));
             stored.push(names::PLAYER_ID.to_owned());
         }
         if filter.tokens != TokenRange::FULL {

@@ -27,7 +27,7 @@ use parquet::{
 use super::{
     FORMAT_VERSION, PropertyTag,
     blocks::block_crcs,
-    files::{failed, sync_folders},
+    files::{failed, sync_dirs},
     names,
 };
 use crate::{
@@ -315,8 +315,8 @@ pub(super) struct FileWriter {
 impl FileWriter {
     /// Makes the file, or empties the one that a crash left.
     pub(super) fn create(path: &Path, schema: &SchemaRef, packing: Packing) -> Result<Self> {
-        let folder = path.parent().unwrap_or(Path::new("."));
-        fs::create_dir_all(folder).map_err(|source| failed("create", folder, source))?;
+        let dir = path.parent().unwrap_or(Path::new("."));
+        fs::create_dir_all(dir).map_err(|source| failed("create", dir, source))?;
         let file = File::options().create(true).truncate(true).read(true).write(true).open(path);
         let file = file.map_err(|source| failed("create", path, source))?;
         let buffered = BufWriter::new(file.try_clone().map_err(|source| failed("create", path, source))?);
@@ -333,7 +333,7 @@ impl FileWriter {
         let Self { path, file, writer } = self;
         writer.into_inner()?.into_inner().map_err(|error| failed("write", &path, error.into_error()))?;
         file.sync_all().map_err(|source| failed("sync", &path, source))?;
-        sync_folders(&path)?;
+        sync_dirs(&path)?;
         block_crcs(&path, &file)
     }
 

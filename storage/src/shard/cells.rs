@@ -15,10 +15,10 @@ use galoo_proto::{
 use prost::Message;
 use xxhash_rust::xxh3::xxh3_64;
 
-use super::{change, families::Keeping, rejected, turn::Turn};
+use super::{apply_batch::ApplyBatch, cell_ops, families::CellRetention, rejected};
 use crate::{
     Result,
-    cell::{Current, Header, NEVER, Past, Version},
+    cell::{CurrentCell, Header, NEVER, PastVersion, Version},
     engine::Family,
     key::{self, Selection},
 };
@@ -34,13 +34,13 @@ struct Draft {
     /// What the command makes of it.
     value: Option<Value>,
     /// How; `None` while the command has not touched it.
-    keeping: Option<Keeping>,
+    keeping: Option<CellRetention>,
     /// The command has deleted it, whatever it wrote behind that.
     deleted: bool,
 }
 
 /// A cell that a command changed.
-struct Changed {
+struct ChangedCell {
     cell: Vec<u8>,
     row: Vec<u8>,
     /// When it expires; `None` where it was deleted.
@@ -48,13 +48,13 @@ struct Changed {
     /// Bytes that it counted for before; 0 where it was not there.
     stored_bytes: u64,
     /// Versions that are not in the row any more.
-    fallen: Vec<(Hlc, Past)>,
+    fallen: Vec<(Hlc, PastVersion)>,
 }
 
 impl Draft {
     fn new(cell: &[u8], row: Option<&[u8]>, now: Hlc) -> Result<Self> {
         let Some(row) = row else { return Ok(Self::default()) };
-        let Current { values: stored, .. } = Current::decode(row)?;
+        let CurrentCell { values: stored, .. } = CurrentCell::decode(row)?;
         let newest = stored.first().filter(|newest| newest.expires > now);
         let stored_bytes = newest.map_or(0, |_| (cell.len() + row.len()) as u64);
         let value = newest.map(|newest| newest.value.clone());
@@ -70,19 +70,19 @@ impl Draft {
         self.stored.first().filter(|_| self.is_there()).map_or(0, |newest| newest.at.0)
     }
 
-    fn set(&mut self, value: Option<Value>, keeping: Keeping) {
+    fn set(&mut self, value: Option<Value>, keeping: CellRetention) {
         self.deleted |= value.is_none();
         self.value = value;
         self.keeping = Some(keeping);
     }
 
     /// Returns what to write, if anything: what is not there and is deleted stays as it is.
-    fn changed(self, cell: Vec<u8>, now: Hlc) -> Option<Changed> {
-        let Keeping { versions_max, expires } = self.keeping?;
+    fn changed(self, cell: Vec<u8>, now: Hlc) -> Option<ChangedCell> {
+        let CellRetention { versions_max, expires } = self.keeping?;
         if self.value.is_none() && !self.is_there() {
             return None;
         }
-        let mut row = Current { version: now, values: Vec::new() };
+        let mut row = CurrentCell { version: now, values: Vec::new() };
         row.values.extend(self.value.map(|value| Version { at: now, expires, value }));
         let mut fallen = Vec::new();
         let mut ends = NEVER;
@@ -91,18 +91,18 @@ impl Draft {
             if !self.deleted && row.values.len() < versions_max && ends > now {
                 row.values.push(older);
             } else {
-                fallen.push((older.at, Past { until: ends.min(now), value: older.value }));
+                fallen.push((older.at, PastVersion { until: ends.min(now), value: older.value }));
             }
         }
         let expires = row.values.first().map(|newest| newest.expires);
-        Some(Changed { cell, row: row.encode(), expires, stored_bytes: self.stored_bytes, fallen })
+        Some(ChangedCell { cell, row: row.encode(), expires, stored_bytes: self.stored_bytes, fallen })
     }
 }
 
 /// The cells that a command meets, by key.
 type Drafts = BTreeMap<Vec<u8>, Draft>;
 
-impl Turn {
+impl ApplyBatch {
     pub(super) fn mutate(&mut self, mut mutate: MutatePlayer) -> Result<Outcome> {
         if !self.owns(Token::of(&mutate.player_id)) {
             let detail = format!("player {:?} is not in the shard's range", mutate.player_id);
@@ -204,7 +204,7 @@ impl Turn {
         player: &str,
         header: Header,
         condition: &Precondition,
-    ) -> Result<Option<Misfit>> {
+    ) -> Result<Option<ConflictDetail>> {
         let (name, version, value) = if is_of_row(condition) {
             // A row without cells is as good as none: whether its header is still there is each replica's own.
             ("the row".to_owned(), if header.cells == 0 { 0 } else { header.version.0 }, None)
@@ -220,10 +220,10 @@ impl Turn {
                 (version == *expected, format!("has version {}, not {}", Hlc(version), Hlc(*expected)))
             }
             Some(Test::Within(range)) => {
-                (change::is_within(value.as_ref(), range), "is no integer in the range".to_owned())
+                (cell_ops::is_within(value.as_ref(), range), "is no integer in the range".to_owned())
             }
         };
-        Ok((!holds).then(|| Misfit { found: value, version, detail: format!("{name} {said}") }))
+        Ok((!holds).then(|| ConflictDetail { found: value, version, detail: format!("{name} {said}") }))
     }
 
     /// Drafts a change, and returns the value that it leaves; or how it does not fit.
@@ -232,19 +232,19 @@ impl Turn {
         drafts: &mut Drafts,
         player: &str,
         mutation: &Mutation,
-    ) -> Result<Result<Option<Value>, Misfit>> {
+    ) -> Result<Result<Option<Value>, ConflictDetail>> {
         let keeping = self.keeping(&mutation.family, mutation.ttl_ms);
         let selection = match &mutation.change {
             Some(Change::DeleteRow(_)) => Selection::Row,
             Some(Change::DeleteFamily(_)) => Selection::Family(&mutation.family),
             _ => {
                 let draft = self.draft(drafts, player, &mutation.family, &mutation.qualifier)?;
-                return Ok(match change::changed(draft.value.as_ref(), mutation) {
+                return Ok(match cell_ops::changed(draft.value.as_ref(), mutation) {
                     Ok(value) => {
                         draft.set(value.clone(), keeping);
                         Ok(value)
                     }
-                    Err(said) => Err(Misfit {
+                    Err(said) => Err(ConflictDetail {
                         found: draft.value.clone(),
                         version: draft.version(),
                         detail: format!("{}:{} {said}", mutation.family, mutation.qualifier),
@@ -294,7 +294,7 @@ impl Turn {
         }
         let (mut counted, mut expired) = (Header { version: header.version, ..Header::default() }, Hlc(0));
         for (cell, row) in self.rows_of(Family::Cells, &key::cells(self.keyspace, player, &Selection::Row))? {
-            let expires = Current::decode(&row)?.expires();
+            let expires = CurrentCell::decode(&row)?.expires();
             if expires > self.hlc {
                 counted.add((cell.len() + row.len()) as u64, expires);
             } else {
@@ -309,7 +309,7 @@ impl Turn {
     }
 
     /// Writes a cell that was changed, and what it was.
-    fn store_cell(&mut self, Changed { cell, row, expires, fallen, .. }: Changed) {
+    fn store_cell(&mut self, ChangedCell { cell, row, expires, fallen, .. }: ChangedCell) {
         for (version, past) in fallen {
             self.put(Family::History, key::past(&cell, version), past.encode());
         }
@@ -333,12 +333,12 @@ impl Turn {
 
 /// Returns a row's header after a change, or the refusal of one that makes a row too large; one that makes a row smaller
 /// is never refused.
-fn grown(header: Header, changed: &[Changed], now: Hlc) -> Result<Header, Outcome> {
+fn grown(header: Header, changed: &[ChangedCell], now: Hlc) -> Result<Header, Outcome> {
     let mut grown = header;
     for gone in changed.iter().filter(|changed| changed.stored_bytes > 0) {
         grown.remove(gone.stored_bytes);
     }
-    for Changed { cell, row, expires, .. } in changed {
+    for ChangedCell { cell, row, expires, .. } in changed {
         if let Some(expires) = expires {
             grown.add((cell.len() + row.len()) as u64, *expires);
         }
@@ -361,13 +361,13 @@ fn is_of_row(condition: &Precondition) -> bool {
 }
 
 /// What a refused command met.
-struct Misfit {
+struct ConflictDetail {
     found: Option<Value>,
     version: u64,
     detail: String,
 }
 
-fn refused(reason: Reason, index: usize, misfit: Misfit) -> Outcome {
+fn refused(reason: Reason, index: usize, misfit: ConflictDetail) -> Outcome {
     let rejection = Rejection {
         reason: reason.into(),
         index: u32::try_from(index).unwrap_or(u32::MAX),

@@ -17,9 +17,10 @@ use super::unpack_producers;
 use crate::{
     Result, cell,
     engine::{Direction, Family},
-    key,
-    properties::{self, Property},
-    view::{Column, EventFilter, View},
+    key, properties,
+    properties::Property,
+    scan::{Column, EventFilter},
+    view::View,
 };
 
 /// A shard's checksum at one applied index.

@@ -8,7 +8,7 @@ use galoo_proto::{
 };
 use prost::Message;
 
-use super::{rejected, turn::Turn};
+use super::{apply_batch::ApplyBatch, rejected};
 use crate::{
     Error, Result,
     engine::{Direction, Family},
@@ -16,7 +16,7 @@ use crate::{
     rollup::{self, Definition},
 };
 
-impl Turn {
+impl ApplyBatch {
     pub(super) fn forget(&mut self, forget: &ForgetPlayer) -> Result<Outcome> {
         let (keyspace, player) = (self.keyspace, forget.player_id.as_str());
         if !self.owns(Token::of(player)) {
@@ -63,7 +63,7 @@ impl Turn {
                 let range = definition.cells_of(keyspace, tier, Token::of(player));
                 let mut rows = engine.rows(Family::Rollups, &range.start..&range.end, Direction::Forward)?;
                 while let Some((key, _)) = rows.next()? {
-                    if rollup::cell::names(definition, &key[key::ROLLUP_CELL_PREFIX_BYTES..], player)? {
+                    if rollup::aggregate::cell::names(definition, &key[key::ROLLUP_CELL_PREFIX_BYTES..], player)? {
                         cells.push(key.to_vec());
                     }
                 }

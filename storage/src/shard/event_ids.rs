@@ -16,7 +16,7 @@ use galoo_proto::{
 };
 use xxhash_rust::xxh3::Xxh3;
 
-use super::turn::Turn;
+use super::apply_batch::ApplyBatch;
 use crate::{Error, Result, engine::Family, key};
 
 /// For how long an id is known, in milliseconds.
@@ -33,7 +33,7 @@ fn hash(event: &Event) -> u128 {
     hash.digest128()
 }
 
-impl Turn {
+impl ApplyBatch {
     /// Finds the events of a batch whose ids are known, or stand further in front in the batch, and keeps the other ids:
     /// true in an event's place when it is not to be stored. Empty when no event has an id.
     pub(super) fn repeated(&mut self, events: &[Event]) -> Result<Vec<bool>> {

@@ -12,9 +12,9 @@ use galoo_proto::{
 use xxhash_rust::xxh3::Xxh3Default;
 
 use super::{
-    producers::Repeat,
+    apply_batch::{ApplyBatch, Run},
+    producers::DedupStatus,
     rejected,
-    turn::{Run, Turn},
 };
 use crate::{Result, chunk};
 
@@ -41,7 +41,7 @@ impl<'a> Append<'a> {
     }
 }
 
-impl Turn {
+impl ApplyBatch {
     pub(super) fn append(&mut self, append: Append<'_>) -> Result<Outcome> {
         if let Some(rejected) = self.reroute(append.range) {
             return Ok(rejected);
@@ -56,9 +56,9 @@ impl Turn {
         let stored_before = match append.batch {
             None => 0,
             Some(batch) => match self.repeat_of_events(batch, append)? {
-                Repeat::New => 0,
-                Repeat::Grown { count } => count,
-                Repeat::Answered(outcome) => return Ok(outcome),
+                DedupStatus::New => 0,
+                DedupStatus::Extended { count } => count,
+                DedupStatus::Duplicate(outcome) => return Ok(outcome),
             },
         };
         self.learn_properties(append.properties);
@@ -107,7 +107,7 @@ impl Turn {
         open.bytes += (event_bytes(event) - event.event_id.len()) as u64;
         open.time_min_ms = open.time_min_ms.min(event.event_time_ms);
         open.time_max_ms = open.time_max_ms.max(event.event_time_ms);
-        let (chunk, room) = (ChunkId(open.id), self.run_room);
+        let (chunk, room) = (ChunkId(open.id), self.run_capacity);
         let run = self.run.get_or_insert_with(|| Run { chunk, first: seq, bytes: Vec::with_capacity(room) });
         chunk::push(&mut run.bytes, self.hlc, event);
     }

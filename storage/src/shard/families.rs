@@ -10,7 +10,7 @@ use galoo_proto::{
 };
 use prost::Message;
 
-use super::turn::Turn;
+use super::apply_batch::ApplyBatch;
 use crate::{
     Error, Result,
     cell::NEVER,
@@ -35,14 +35,14 @@ pub(crate) fn read_families(reader: &dyn Reader, keyspace: Keyspace) -> Result<F
 
 /// How the values of a cell that is written are kept.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(super) struct Keeping {
+pub(super) struct CellRetention {
     /// So many values, with the new one.
     pub(super) versions_max: usize,
     /// When the new one expires.
     pub(super) expires: Hlc,
 }
 
-impl Turn {
+impl ApplyBatch {
     pub(super) fn define_family(&mut self, family: FamilyDefinition) -> Outcome {
         let known = self.families.get(&family.name).map_or(0, |known| known.revision);
         let changed = known < family.revision;
@@ -63,12 +63,12 @@ impl Turn {
     }
 
     /// How a value that the command writes is kept: for its own time, or for its family's.
-    pub(super) fn keeping(&self, family: &str, ttl_ms: Option<u64>) -> Keeping {
+    pub(super) fn keeping(&self, family: &str, ttl_ms: Option<u64>) -> CellRetention {
         let declared = self.families.get(family);
         let ttl_ms = ttl_ms.or(declared.map(|declared| declared.ttl_ms)).filter(|ttl_ms| *ttl_ms > 0);
         let expires = ttl_ms.map_or(NEVER, |ttl_ms| Hlc::from_millis(self.hlc.millis().saturating_add(ttl_ms)));
         let versions_max = declared.map_or(1, |declared| declared.versions_max.max(1) as usize);
-        Keeping { versions_max, expires }
+        CellRetention { versions_max, expires }
     }
 }
 

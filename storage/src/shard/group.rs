@@ -13,7 +13,7 @@ use galoo_proto::{
 };
 use prost::Message;
 
-use super::{FORMAT_VERSION, Shard, addressee, elsewhere, events::Append, turn::Order};
+use super::{FORMAT_VERSION, Shard, addressee, apply_batch::ApplyItem, events::Append, wrong_shard};
 use crate::{Error, Result, engine::WriteBatch};
 
 /// Where shards are open, of whichever groups.
@@ -62,7 +62,7 @@ impl<S: Shards> Group<S> {
         self.touched.clear();
         let mut outcomes = Vec::new();
         for (index, commands) in entries {
-            self.open(self.first).turn()?.enter(index);
+            self.open(self.first).pending_batch()?.enter(index);
             for command in commands {
                 outcomes.push(self.take(index, command, batch)?);
             }
@@ -79,7 +79,7 @@ impl<S: Shards> Group<S> {
     /// `within` is the index of the current entry if only some of its commands have been evaluated.
     fn end_turns(&mut self, within: Option<u64>, batch: &mut WriteBatch) -> Result<Vec<ShardId>> {
         let all: Vec<_> = self.touched.iter().copied().chain([self.first]).collect();
-        all.iter().try_for_each(|shard| self.open(*shard).end_turn(within, batch))?;
+        all.iter().try_for_each(|shard| self.open(*shard).finish_batch(within, batch))?;
         Ok(all)
     }
 
@@ -87,11 +87,11 @@ impl<S: Shards> Group<S> {
         let Command { hlc, body, .. } = decode(command)?;
         let Some(Body::AppendParts(all)) = body else {
             let to = addressee(command).unwrap_or(self.first);
-            return self.hand_to(to, index, Hlc(hlc), Order::Command(body), batch);
+            return self.hand_to(to, index, Hlc(hlc), ApplyItem::Command(body), batch);
         };
         let mut outcomes = Vec::with_capacity(all.parts.len());
         for part in &all.parts {
-            let order = Order::Part(Append::part(&all, part));
+            let order = ApplyItem::Part(Append::part(&all, part));
             outcomes.push(self.hand_to(ShardId(part.shard), index, Hlc(hlc), order, batch)?);
         }
         Ok(Outcome { result: Some(outcome::Result::PartsAnswered(PartsAnswered { outcomes })) })
@@ -102,22 +102,22 @@ impl<S: Shards> Group<S> {
         to: ShardId,
         index: u64,
         hlc: Hlc,
-        order: Order<'_>,
+        order: ApplyItem<'_>,
         batch: &mut WriteBatch,
     ) -> Result<Outcome> {
         let first = self.first;
         let Some(shard) = self.shards.shard(to).filter(|shard| to == first || shard.first == Some(first)) else {
-            return Ok(elsewhere(format!("{to} is not in the group of {first}")));
+            return Ok(wrong_shard(format!("{to} is not in the group of {first}")));
         };
         if to != first {
             self.touched.insert(to);
         }
         let bytes_max = shard.staged_bytes_max;
-        let turn = shard.turn()?;
-        if turn.entered() != index {
-            turn.enter(index);
+        let pending_batch = shard.pending_batch()?;
+        if pending_batch.entered() != index {
+            pending_batch.enter(index);
         }
-        if turn.is_to_be_written_before(&order, bytes_max) {
+        if pending_batch.is_to_be_written_before(&order, bytes_max) {
             self.end_turns(Some(index), batch)?;
             self.open(first).engine.write(std::mem::take(batch))?;
             return self.open(to).take(hlc, order);

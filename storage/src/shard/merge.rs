@@ -23,10 +23,10 @@ use galoo_proto::{
 use prost::Message;
 
 use super::{
-    Fellow, HashMap, Shard, decode_state, elsewhere,
-    fellows::{fellows_in, last},
-    read_state, split,
-    turn::{Order, Turn},
+    ColocatedShard, HashMap, Shard,
+    apply_batch::{ApplyBatch, ApplyItem},
+    colocated::{last, read_colocated},
+    decode_state, read_state, split, wrong_shard,
 };
 use crate::{
     Error, Result,
@@ -35,7 +35,7 @@ use crate::{
 };
 
 /// Where shards are that are about to join a group.
-pub(super) type Invited = HashMap<ShardId, Keyspace>;
+pub(super) type JoiningShards = HashMap<ShardId, Keyspace>;
 
 /// [`Body::Join`] in a command.
 const JOIN_FIELD: u32 = 27;
@@ -43,13 +43,13 @@ const JOIN_FIELD: u32 = 27;
 /// The shard that a command takes into the group, if it does.
 ///
 /// Before it is applied the group's first shard is [told](Shard::invite) where that one is; behind it the group's shards are
-/// [opened](Shard::open_fellows) anew, before anything else is applied.
+/// [opened](Shard::open_colocated) anew, before anything else is applied.
 pub fn joiner(command: &[u8]) -> Option<ShardId> {
     Join::decode_length_delimited(last(command, JOIN_FIELD)?).ok().map(|join| ShardId(join.shard))
 }
 
 /// Whether the shard in a keyspace stands still for a merge, also after a crash, and nobody needs its log any more.
-pub fn stands_still(engine: &dyn Engine, keyspace: Keyspace, merge: u64) -> Result<bool> {
+pub fn is_frozen_for_merge(engine: &dyn Engine, keyspace: Keyspace, merge: u64) -> Result<bool> {
     let state = decode_state(engine.get_persisted(Family::Meta, &key::state(keyspace))?.as_deref())?;
     let known = state.and_then(|state| state.merge).unwrap_or_default();
     Ok(known.frozen && known.number == merge && split::kept_before(engine, keyspace)?.is_none())
@@ -58,10 +58,10 @@ pub fn stands_still(engine: &dyn Engine, keyspace: Keyspace, merge: u64) -> Resu
 /// Whether the state in one keyspace may take the place of a shard's in another, which may be further: what has joined the group since is not
 /// brought by its log again, and whoever stands still stays as it is.
 pub fn may_replace(reader: &dyn Reader, keyspace: Keyspace, here: Keyspace) -> Result<bool> {
-    let theirs = fellows_in(reader, keyspace)?;
-    let is_there = |fellow: Fellow| theirs.iter().any(|other| other.shard == fellow.shard);
+    let theirs = read_colocated(reader, keyspace)?;
+    let is_there = |colocated_shard: ColocatedShard| theirs.iter().any(|other| other.shard == colocated_shard.shard);
     let is_frozen = read_state(reader, here)?.is_some_and(|state| merge_of(&state).frozen);
-    Ok(!is_frozen && fellows_in(reader, here)?.into_iter().all(is_there))
+    Ok(!is_frozen && read_colocated(reader, here)?.into_iter().all(is_there))
 }
 
 fn merge_of(state: &ShardState) -> Merge {
@@ -79,7 +79,7 @@ fn stepped(changed: bool) -> Outcome {
 
 /// What a shard answers that stands still.
 pub(super) fn frozen() -> Outcome {
-    elsewhere("the shard is about to join another group".to_owned())
+    wrong_shard("the shard is about to join another group".to_owned())
 }
 
 impl Shard {
@@ -94,7 +94,7 @@ impl Shard {
     }
 
     /// Whether it is in the group of another one.
-    pub fn is_fellow(&self) -> bool {
+    pub fn is_colocated(&self) -> bool {
         self.first.is_some()
     }
 
@@ -109,14 +109,14 @@ impl Shard {
     }
 }
 
-impl Turn {
+impl ApplyBatch {
     pub(super) fn is_frozen(&self) -> bool {
         merge_of(&self.state).frozen
     }
 
     /// Whether a command ends it that the shard stands still.
-    pub(super) fn is_thawed_by(&self, order: &Order<'_>) -> bool {
-        matches!(order, Order::Command(Some(Body::Thaw(thaw))) if thaw.merge >= merge_of(&self.state).number)
+    pub(super) fn is_thawed_by(&self, order: &ApplyItem<'_>) -> bool {
+        matches!(order, ApplyItem::Command(Some(Body::Thaw(thaw))) if thaw.merge >= merge_of(&self.state).number)
     }
 
     pub(super) fn freeze(&mut self, merge: u64) -> Outcome {
@@ -136,10 +136,10 @@ impl Turn {
     }
 
     /// Takes another shard into the group.
-    pub(super) fn join(&mut self, join: &Join, invited: &Invited) -> Result<Outcome> {
+    pub(super) fn join(&mut self, join: &Join, invited: &JoiningShards) -> Result<Outcome> {
         let (shard, first) = (ShardId(join.shard), self.keyspace);
-        let fellow = key::fellow(first, shard);
-        if self.get(Family::Meta, &fellow)?.is_some() {
+        let colocated_shard = key::colocated_shard(first, shard);
+        if self.get(Family::Meta, &colocated_shard)?.is_some() {
             return Ok(stepped(false));
         }
         let missing =
@@ -153,8 +153,8 @@ impl Turn {
         let merge = Some(Merge { frozen: false, joined: self.state.shard, ..merge });
         let entries_before = state.entries_before + state.applied;
         let theirs = ShardState { applied: self.index, applied_commands: 0, merge, entries_before, ..state };
-        let row = Fellow { shard, keyspace, range: state.range.unwrap_or_default().into() }.row();
-        self.set(Family::Meta, fellow, row);
+        let row = ColocatedShard { shard, keyspace, range: state.range.unwrap_or_default().into() }.row();
+        self.set(Family::Meta, colocated_shard, row);
         self.put(Family::Meta, key::state(keyspace), theirs.encode_to_vec());
         // Their places are in the log that it leaves.
         self.delete_range(Family::Meta, key::children(keyspace));
@@ -180,14 +180,14 @@ mod tests {
     struct Disk {
         engine: Arc<dyn Engine>,
         files: Arc<SegmentFiles>,
-        _folder: tempfile::TempDir,
+        _dir: tempfile::TempDir,
     }
 
     impl Disk {
         fn new() -> Self {
-            let folder = tempfile::tempdir().expect("folder");
-            let files = Arc::new(SegmentFiles::new(folder.path()).expect("folder"));
-            Self { engine: Arc::new(MemoryEngine::default()), files, _folder: folder }
+            let dir = tempfile::tempdir().expect("folder");
+            let files = Arc::new(SegmentFiles::new(dir.path()).expect("folder"));
+            Self { engine: Arc::new(MemoryEngine::default()), files, _dir: dir }
         }
 
         fn open(&self, (shard, keyspace): (ShardId, Keyspace)) -> Shard {
@@ -261,11 +261,11 @@ mod tests {
         let disk = Disk::new();
         let (mut first, mut other) = (disk.open(FIRST), disk.open(OTHER));
         apply(&mut other, &[(1, &[write(1)]), (2, &[write(10)])]);
-        assert!(!stands_still(disk.engine.as_ref(), OTHER.1, 7).expect("reads"));
+        assert!(!is_frozen_for_merge(disk.engine.as_ref(), OTHER.1, 7).expect("reads"));
         apply(&mut other, &[(3, &[encoded(Body::Freeze(Freeze { merge: 7 }))])]);
-        assert!(!stands_still(disk.engine.as_ref(), OTHER.1, 7).expect("reads"), "a crash would thaw it");
+        assert!(!is_frozen_for_merge(disk.engine.as_ref(), OTHER.1, 7).expect("reads"), "a crash would thaw it");
         disk.engine.flush().expect("flushes");
-        assert!(stands_still(disk.engine.as_ref(), OTHER.1, 7).expect("reads"));
+        assert!(is_frozen_for_merge(disk.engine.as_ref(), OTHER.1, 7).expect("reads"));
 
         let join = encoded(Body::Join(Join { shard: OTHER.0.0, merge: 7 }));
         assert_eq!([joiner(&join), joiner(&write(1))], [Some(OTHER.0), None]);
@@ -277,10 +277,10 @@ mod tests {
         assert!(disk.open(OTHER).has_joined());
         // Whoever looked after it before does nothing to it any more.
         assert_eq!(apply(&mut other, &[(4, &[write(99)])]), [None]);
-        let mut fellows = first.open_fellows(|_| false).expect("opens");
-        let [fellow] = fellows.as_mut_slice() else { panic!("{} fellows", fellows.len()) };
-        assert_eq!((fellow.state().events_from_ms, fellow.applied()), (10, 2));
-        assert_eq!(apply(fellow, &[(5, &[write(20)])]), [Some(true)]);
+        let mut colocated_shards = first.open_colocated(|_| false).expect("opens");
+        let [colocated_shard] = colocated_shards.as_mut_slice() else { panic!("{} fellows", colocated_shards.len()) };
+        assert_eq!((colocated_shard.state().events_from_ms, colocated_shard.applied()), (10, 2));
+        assert_eq!(apply(colocated_shard, &[(5, &[write(20)])]), [Some(true)]);
         assert_eq!(apply(&mut first, &[(3, &[join])]), [Some(false)], "told again");
     }
 }

@@ -25,13 +25,13 @@ use galoo_proto::{
     record,
 };
 
-use self::table::Place;
+use self::table::ProducerSlot;
 pub(super) use self::table::Table;
 pub(crate) use self::{outcomes::unfold, table::unpack};
 use super::{
+    apply_batch::ApplyBatch,
     events::{Append, content_hash},
     registered, rejected,
-    turn::Turn,
 };
 use crate::{
     Error, Result,
@@ -43,49 +43,51 @@ use crate::{
 const USED_INDEX_SLACK: u64 = 1_024;
 
 /// What the table knows of a batch's number.
-pub(super) enum Repeat {
+pub(super) enum DedupStatus {
     /// Nothing: store all of it.
     New,
     /// Its first `count` events: store the rest.
-    Grown {
+    Extended {
         /// Events stored before.
         count: usize,
     },
     /// It needs no storing; this is the answer.
-    Answered(Outcome),
+    Duplicate(Outcome),
 }
 
-impl Turn {
-    pub(super) fn repeat_of_events(&mut self, batch: &BatchId, append: Append<'_>) -> Result<Repeat> {
+impl ApplyBatch {
+    pub(super) fn repeat_of_events(&mut self, batch: &BatchId, append: Append<'_>) -> Result<DedupStatus> {
         let events = append.events;
         let first = match self.admit(batch)? {
-            Admission::Refused(outcome) => return Ok(Repeat::Answered(outcome)),
+            Admission::Refused(outcome) => return Ok(DedupStatus::Duplicate(outcome)),
             Admission::BelowFloor => {
-                return Ok(Repeat::Answered(duplicate(Outcome {
+                return Ok(DedupStatus::Duplicate(duplicate(Outcome {
                     result: Some(outcome::Result::Appended(Appended::default())),
                 })));
             }
-            Admission::New => return Ok(Repeat::New),
+            Admission::New => return Ok(DedupStatus::New),
             Admission::Known(first) => first,
         };
         let (grows, outcome) = (first.may_grow, first.outcome.unwrap_or_default());
         let count = first.count as usize;
         let same = count <= events.len() && content_hash(&events[..count]) == first.content_hash;
         if same && count == events.len() {
-            return Ok(Repeat::Answered(duplicate(outcome)));
+            return Ok(DedupStatus::Duplicate(duplicate(outcome)));
         }
         if self.is_from_before_split(&outcome) {
             return Ok(match stored_of_batch(append, first.batch_events) {
-                _ if !grows => Repeat::Answered(duplicate(stored_before_split(&outcome))),
-                Some(count) if count == events.len() => Repeat::Answered(duplicate(stored_before_split(&outcome))),
-                Some(count) => Repeat::Grown { count },
-                None => Repeat::Answered(conflict(batch)),
+                _ if !grows => DedupStatus::Duplicate(duplicate(stored_before_split(&outcome))),
+                Some(count) if count == events.len() => {
+                    DedupStatus::Duplicate(duplicate(stored_before_split(&outcome)))
+                }
+                Some(count) => DedupStatus::Extended { count },
+                None => DedupStatus::Duplicate(conflict(batch)),
             });
         }
         if same && grows {
-            return Ok(Repeat::Grown { count });
+            return Ok(DedupStatus::Extended { count });
         }
-        Ok(Repeat::Answered(conflict(batch)))
+        Ok(DedupStatus::Duplicate(conflict(batch)))
     }
 
     /// Whether a part of a batch was stored before the shard was split: what is sent again may be another part of it now, so that its
@@ -161,7 +163,7 @@ impl Turn {
     }
 
     /// Finds a producer as the commands before this one left it.
-    fn producer(&mut self, id: &str) -> Result<Place> {
+    fn producer(&mut self, id: &str) -> Result<ProducerSlot> {
         self.producers.find(self.engine.as_ref(), self.keyspace, id)
     }
 

@@ -12,7 +12,7 @@ use galoo_proto::{
 };
 use prost::Message;
 
-use super::{HashMap, turn::Turn};
+use super::{HashMap, apply_batch::ApplyBatch};
 use crate::{
     Error, Result,
     engine::{Direction, Family, Reader},
@@ -23,7 +23,7 @@ use crate::{
 /// How exactly it is kept when a property was last seen.
 const SEEN_MS: u64 = 3_600_000;
 
-impl Turn {
+impl ApplyBatch {
     /// Adds new names and kinds to the catalog. Beyond its limit a name gets no column; its values are kept all the same.
     pub(super) fn learn_properties(&mut self, properties: &[PropertyKinds]) {
         let now_ms = self.hlc.millis();

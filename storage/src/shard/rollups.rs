@@ -10,10 +10,10 @@ use galoo_proto::{
 };
 use prost::Message;
 
-use super::{rejected, turn::Turn};
+use super::{apply_batch::ApplyBatch, rejected};
 use crate::{Error, Result, engine::Family, key, rollup};
 
-impl Turn {
+impl ApplyBatch {
     pub(super) fn define_rollup(&mut self, rollup: &Rollup) -> Result<Outcome> {
         if rollup.version > rollup::FORMAT_VERSION {
             let known = rollup::FORMAT_VERSION;
@@ -36,7 +36,7 @@ impl Turn {
             let (events_from_ms, defined_hlc) = (self.state.events_from_ms, self.hlc.0);
             let mut kept = Rollup { events_from_ms, defined_hlc, ..rollup.clone() };
             for tier in kept.tiers.iter_mut().filter(|tier| tier.retention_ms > 0) {
-                tier.from_ms = rollup::expiry::kept_from(self.hlc, tier.retention_ms, tier.bucket_ms);
+                tier.from_ms = rollup::maintain::expiry::kept_from(self.hlc, tier.retention_ms, tier.bucket_ms);
             }
             self.set(Family::Meta, key, kept.encode_to_vec());
         }
@@ -50,7 +50,8 @@ impl Turn {
         }
         let id = RollupId(rollup.id);
         for tier in 0..rollup.tiers.len() {
-            let cells = rollup::expiry::cells_from(self.engine.as_ref(), self.keyspace, id, tier as u8, ends_ms)?;
+            let cells =
+                rollup::maintain::expiry::cells_from(self.engine.as_ref(), self.keyspace, id, tier as u8, ends_ms)?;
             cells.into_iter().for_each(|cells| self.delete_range(Family::Rollups, cells));
         }
         self.set(Family::Meta, key, Rollup { ends_ms: Some(ends_ms), ..rollup }.encode_to_vec());
@@ -71,7 +72,7 @@ impl Turn {
         if changed {
             tier.from_ms = Some(from_ms);
             // Cells that follow players are swept later.
-            for cells in rollup::expiry::cells_before(keyspace, id, drop.tier, from_ms) {
+            for cells in rollup::maintain::expiry::cells_before(keyspace, id, drop.tier, from_ms) {
                 self.delete_range(Family::Rollups, cells);
             }
             self.set(Family::Meta, key, rollup.encode_to_vec());
@@ -85,7 +86,7 @@ impl Turn {
         let changed = self.get(Family::Meta, &key)?.is_some();
         if changed {
             self.unset(Family::Meta, key);
-            self.delete(Family::Rollups, key::rollup_mark(keyspace, id));
+            self.delete(Family::Rollups, key::rollup_watermark(keyspace, id));
             self.delete_range(Family::Rollups, key::rollup_cells(keyspace, id));
             self.delete_range(Family::Rollups, key::rollup_packed(keyspace, id));
         }

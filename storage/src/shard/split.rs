@@ -8,7 +8,7 @@
 //! ```text
 //! state, its history, ids of events     go with their players
 //! cells of rollups that name players    go with them
-//! other cells of rollups                stay, and with them the count of what was stored before (`crate::rollup::counted`)
+//! other cells of rollups                stay, and with them the count of what was stored before (`crate::rollup::maintain::scope`)
 //! producers, declarations, catalogs     are in both: either may be sent again what was stored before
 //! chunks, segments                      are in both: each reads its own players' events, and writes them anew without the others
 //! ```
@@ -27,12 +27,13 @@ use galoo_proto::{
 };
 use prost::Message;
 
-use super::{STAGED_BYTES_MAX, Shard, merge, rejected, turn::Turn};
+use super::{STAGED_BYTES_MAX, Shard, apply_batch::ApplyBatch, merge, rejected};
 use crate::{
     Error, Result,
     engine::{Change, Direction, Engine, Family, Reader, WriteBatch},
-    key::{self, keyspace_range, moved},
-    rollup::{Definition, mark},
+    key,
+    key::{keyspace_range, moved},
+    rollup::{Definition, maintain::watermark},
     segment::SegmentFiles,
     view::{read_chunks, read_segments},
 };
@@ -60,7 +61,7 @@ const COPIED: [Family; 6] =
     [Family::Cells, Family::History, Family::Producers, Family::Rollups, Family::Meta, Family::Chunks];
 
 /// A new shard that is being filled.
-pub(super) struct Copying {
+pub(super) struct SplitCopy {
     shard: ShardId,
     start: Token,
     to: Keyspace,
@@ -78,7 +79,7 @@ fn share(events: u64, whole: TokenRange, start: Token) -> u64 {
     u64::try_from(u128::from(events) * length(start.0) / length(whole.start)).unwrap_or(events)
 }
 
-impl Copying {
+impl SplitCopy {
     /// Whether a row goes along, or is in both shards.
     fn takes(&self, family: Family, key: &[u8]) -> bool {
         let token = |at: usize| {
@@ -92,9 +93,10 @@ impl Copying {
             // All that does not name players has token 0, and no shard that is split off begins there.
             (Family::Rollups, Some(&key::ROLLUP_CELL)) => token(18),
             (Family::Rollups, _) => false,
-            (Family::Meta, tag) => {
-                !matches!(tag, Some(&(key::STATE | key::CHUNK | key::SEGMENT | key::ROLLUP | key::CHILD | key::FELLOW)))
-            }
+            (Family::Meta, tag) => !matches!(
+                tag,
+                Some(&(key::STATE | key::CHUNK | key::SEGMENT | key::ROLLUP | key::CHILD | key::COLOCATED))
+            ),
         }
     }
 
@@ -136,7 +138,7 @@ impl Shard {
             let next = Some((COPIED[0], key::players_from(self.keyspace, start).start));
             let open = ChunkId(self.state.open.unwrap_or_default().id);
             let runs_end = key::run(self.keyspace, open, Seq(self.state.last_seq + 1));
-            self.copying = Some(Copying { shard: child, start, to, next, runs_end, marks });
+            self.copying = Some(SplitCopy { shard: child, start, to, next, runs_end, marks });
         }
         let (keyspace, engine) = (self.keyspace, self.engine.clone());
         let Some(copying) = &mut self.copying else { return Ok(false) };
@@ -190,7 +192,7 @@ impl Shard {
     /// The marks of all rollups that name players.
     fn marks(&self) -> Result<Vec<(RollupId, RollupMark)>> {
         let named = self.rollups()?.into_iter().filter(|(definition, _)| definition.groups_by_player());
-        named.map(|(one, _)| Ok((one.id, mark::read(self.engine.as_ref(), self.keyspace, one.id)?))).collect()
+        named.map(|(one, _)| Ok((one.id, watermark::read(self.engine.as_ref(), self.keyspace, one.id)?))).collect()
     }
 
     fn rollups(&self) -> Result<Vec<(Definition, rollup::Rollup)>> {
@@ -289,13 +291,13 @@ impl Shard {
     /// Gives the new shard its part of a rollup: what it has of players who go, or what comes from here on.
     fn make_rollup(
         &self,
-        copying: &Copying,
+        copying: &SplitCopy,
         definition: &Definition,
         rollup: &rollup::Rollup,
         batch: &mut WriteBatch,
     ) -> Result<()> {
         let (from, to, id, start) = (self.keyspace, copying.to, definition.id, copying.start);
-        let (mut rollup, mut mark) = (rollup.clone(), mark::read(self.engine.as_ref(), from, id)?);
+        let (mut rollup, mut mark) = (rollup.clone(), watermark::read(self.engine.as_ref(), from, id)?);
         if !definition.groups_by_player() {
             let (range, seq) = (self.range(), self.state.last_seq);
             let counts = rollup::Split { start: start.0, end: range.end, from_seq: seq + 1, ..Default::default() };
@@ -309,7 +311,7 @@ impl Shard {
             }
         }
         batch.put(Family::Meta, key::rollup(to, id), rollup.encode_to_vec());
-        batch.put(Family::Rollups, key::rollup_mark(to, id), mark.encode_to_vec());
+        batch.put(Family::Rollups, key::rollup_watermark(to, id), mark.encode_to_vec());
         Ok(())
     }
 
@@ -401,7 +403,7 @@ pub(super) fn kept_before(reader: &dyn Reader, keyspace: Keyspace) -> Result<Opt
     Ok(states.iter().filter(|(child, applied)| *applied == child.index).map(|(child, _)| child.index - 1).min())
 }
 
-impl Turn {
+impl ApplyBatch {
     /// Makes the shard smaller. The rest is done when the turn is written.
     pub(super) fn split(&mut self, split: Split) -> Result<Outcome> {
         let done = |changed| Outcome { result: Some(outcome::Result::SplitDone(SplitDone { changed })) };

@@ -15,7 +15,7 @@ use crate::{
     Error, Result,
     engine::{Direction, Engine, Family, WriteBatch},
     key,
-    segment::{BLOCK_BYTES, SegmentFiles, failed, has_file, sync_folders},
+    segment::{BLOCK_BYTES, SegmentFiles, failed, has_file, sync_dirs},
     shard,
     view::read_segments,
 };
@@ -27,16 +27,16 @@ pub struct Import {
     /// Which of them is being filled.
     place: u16,
     /// Shards that the first one's rows have named so far.
-    fellows: u16,
+    colocated_shards: u16,
     files: Option<Arc<SegmentFiles>>,
     /// The cursor of the block that comes next; `None` when there is none.
     next: Option<Vec<u8>>,
-    file: Option<Filling>,
+    file: Option<PartialFile>,
     segments: Vec<record::Segment>,
 }
 
 /// A file that is not complete yet.
-struct Filling {
+struct PartialFile {
     record: record::Segment,
     path: PathBuf,
     file: File,
@@ -53,7 +53,7 @@ impl Import {
             engine,
             first: keyspace,
             place: 0,
-            fellows: 0,
+            colocated_shards: 0,
             files,
             next: Some(Vec::new()),
             file: None,
@@ -127,11 +127,11 @@ impl Import {
             let family = Family::numbered(byte).ok_or_else(|| corrupt(format!("family {byte} is not known")))?;
             let key = [prefix.as_slice(), take_text(&mut body)?].concat();
             let mut value = take_text(&mut body)?.to_vec();
-            if self.files.is_some() && family == Family::Meta && key.get(8) == Some(&key::FELLOW) {
-                self.fellows += 1;
-                let fellow = record::Fellow::decode(value.as_slice()).map_err(corrupt)?;
-                let keyspace = self.first.0 + u64::from(self.fellows);
-                value = record::Fellow { keyspace, ..fellow }.encode_to_vec();
+            if self.files.is_some() && family == Family::Meta && key.get(8) == Some(&key::COLOCATED) {
+                self.colocated_shards += 1;
+                let colocated_shard = record::Fellow::decode(value.as_slice()).map_err(corrupt)?;
+                let keyspace = self.first.0 + u64::from(self.colocated_shards);
+                value = record::Fellow { keyspace, ..colocated_shard }.encode_to_vec();
             }
             batch.put(family, key, value);
         }
@@ -146,10 +146,10 @@ impl Import {
             None => {
                 let record = record::Segment::decode(record).map_err(corrupt)?;
                 let path = files.path(self.keyspace(), SegmentId(record.id));
-                let folder = path.parent().unwrap_or(&path);
-                fs::create_dir_all(folder).map_err(|source| failed("create", folder, source))?;
+                let dir = path.parent().unwrap_or(&path);
+                fs::create_dir_all(dir).map_err(|source| failed("create", dir, source))?;
                 let file = File::create(&path).map_err(|source| failed("create", &path, source))?;
-                Filling { record, path, file, bytes: 0 }
+                PartialFile { record, path, file, bytes: 0 }
             }
         };
         if let Err(reason) = filling.fits(offset, body) {
@@ -165,7 +165,7 @@ impl Import {
             return Ok(());
         }
         filling.file.sync_all().map_err(|source| failed("sync", &filling.path, source))?;
-        sync_folders(&filling.path)?;
+        sync_dirs(&filling.path)?;
         self.segments.push(filling.record);
         Ok(())
     }
@@ -191,7 +191,7 @@ impl Import {
     /// # Errors
     /// Blocks are missing, or the rows name other segments than there are files.
     pub fn finish(mut self) -> Result<()> {
-        if self.next.is_some() || self.place < self.fellows {
+        if self.next.is_some() || self.place < self.colocated_shards {
             return Err(corrupt("it is missing: not all blocks are here"));
         }
         self.expect_files()?;
@@ -212,7 +212,7 @@ impl Import {
     }
 }
 
-impl Filling {
+impl PartialFile {
     /// Whether bytes continue the file and match the record's CRCs.
     fn fits(&self, offset: u64, bytes: &[u8]) -> Result<(), String> {
         let end = offset.saturating_add(bytes.len() as u64);

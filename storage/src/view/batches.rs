@@ -5,17 +5,18 @@ use std::{iter::Peekable, sync::Arc};
 use arrow::record_batch::RecordBatch;
 use galoo_proto::{ChunkId, Seq, record};
 
-use super::{
-    Column, EventFilter, ReadKind, Source, View,
-    columns::{RowColumns, from_segment},
-    condition::all_hold,
-};
+use super::{Source, View};
 use crate::{
     Result,
-    chunk::{EventRow, Run, index::Place, missing},
+    chunk::{EventRow, Run, index::EventLocation, missing},
     engine::{Direction, Family},
     erasure::Erasures,
     key,
+    scan::{
+        Column, EventFilter, ReadKind,
+        columns::{RowColumns, from_segment},
+        condition::all_hold,
+    },
     segment::SegmentScan,
 };
 
@@ -73,7 +74,7 @@ impl View {
             Source::Segment(record) => {
                 let file = self.file(record)?;
                 let (columns, hidden, reads) = (columns.clone(), self.hidden_in(source)?, self.reads.as_ref());
-                if let Some(events) = file.kept_events(&columns, filter, hidden.as_deref(), reads)? {
+                if let Some(events) = file.cached_events(&columns, filter, hidden.as_deref(), reads)? {
                     Box::new(Some(events).filter(|events| events.num_rows() > 0).map(Ok).into_iter())
                 } else {
                     let scan = SegmentScan::open(&file, &columns, filter, hidden, reads)?;
@@ -96,28 +97,28 @@ struct ChunkBatches {
     filter: Arc<EventFilter>,
     hidden: Option<Arc<Erasures>>,
     chunk: ChunkId,
-    left: Left,
+    left: Remaining,
 }
 
 /// What is left to read of a chunk.
-enum Left {
+enum Remaining {
     /// Events that follow each other.
-    All(Stretch),
+    All(SeqRange),
     /// The same behind some that are not wanted, in a run that is not known yet.
-    Tail(Stretch),
+    Tail(SeqRange),
     /// Events that the index named.
-    Places(Peekable<std::vec::IntoIter<Place>>),
+    Locations(Peekable<std::vec::IntoIter<EventLocation>>),
 }
 
 /// The events from `next` through `last`; `run` begins the run that holds `next`.
 #[derive(Clone, Copy)]
-struct Stretch {
+struct SeqRange {
     run: Seq,
     next: Seq,
     last: Seq,
 }
 
-impl Stretch {
+impl SeqRange {
     fn has_more_for(&self, page: &Page<'_>) -> bool {
         self.next <= self.last && !page.is_full()
     }
@@ -183,13 +184,13 @@ impl ChunkBatches {
         let left = match &filter.players {
             Some(players) => {
                 let places = view.indexes.find(view.reader(), view.keyspace, chunk, players, &filter.time_ms)?;
-                Left::Places(places.into_iter().peekable())
+                Remaining::Locations(places.into_iter().peekable())
             }
             None => {
                 let next = Seq(chunk.first_seq.max(*filter.seqs.start()));
                 let last = Seq(chunk.last_seq.min(*filter.seqs.end()));
-                let stretch = Stretch { run: next, next, last };
-                if next.0 > chunk.first_seq { Left::Tail(stretch) } else { Left::All(stretch) }
+                let stretch = SeqRange { run: next, next, last };
+                if next.0 > chunk.first_seq { Remaining::Tail(stretch) } else { Remaining::All(stretch) }
             }
         };
         Ok(Self { view, columns: columns.clone(), filter: filter.clone(), hidden, chunk: id, left })
@@ -200,14 +201,14 @@ impl ChunkBatches {
         let (filter, hidden) = (&*self.filter, self.hidden.as_deref());
         let mut page = Page { filter, hidden, columns: RowColumns::new(&self.columns), bytes: 0 };
         match &mut self.left {
-            Left::All(stretch) => view.read_runs(chunk, stretch, &mut page)?,
-            Left::Tail(stretch) => {
+            Remaining::All(stretch) => view.read_runs(chunk, stretch, &mut page)?,
+            Remaining::Tail(stretch) => {
                 view.read_tail(chunk, stretch, &mut page)?;
                 view.read_runs(chunk, stretch, &mut page)?;
-                self.left = Left::All(*stretch);
+                self.left = Remaining::All(*stretch);
             }
-            Left::Places(places) => {
-                while let Some(Place { run: begin, seq }) = places.peek().copied()
+            Remaining::Locations(places) => {
+                while let Some(EventLocation { run: begin, seq }) = places.peek().copied()
                     && !page.is_full()
                 {
                     let key = key::run(view.keyspace, chunk, begin);
@@ -234,7 +235,7 @@ impl ChunkBatches {
 
 impl View {
     /// Fills a page from the run that a stretch is in.
-    fn read_runs(&self, chunk: ChunkId, stretch: &mut Stretch, page: &mut Page<'_>) -> Result<()> {
+    fn read_runs(&self, chunk: ChunkId, stretch: &mut SeqRange, page: &mut Page<'_>) -> Result<()> {
         if !stretch.has_more_for(page) {
             return Ok(());
         }
@@ -252,9 +253,9 @@ impl View {
     ///
     /// Whoever follows the newest events goes on with a few runs that came since. By their keys they are found in memory; an iterator takes a block of
     /// each file first.
-    fn read_tail(&self, chunk: ChunkId, stretch: &mut Stretch, page: &mut Page<'_>) -> Result<()> {
+    fn read_tail(&self, chunk: ChunkId, stretch: &mut SeqRange, page: &mut Page<'_>) -> Result<()> {
         // Of another node each costs a call.
-        for _ in 0..if self.elsewhere.is_some() { 1 } else { TAIL_RUNS_MAX } {
+        for _ in 0..if self.remote_location.is_some() { 1 } else { TAIL_RUNS_MAX } {
             if !stretch.has_more_for(page) {
                 break;
             }

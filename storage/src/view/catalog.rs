@@ -14,7 +14,7 @@ use crate::{
     chunk::Run,
     engine::{Direction, Family},
     key,
-    properties::{self, ColumnType, Kinds, Property},
+    properties::{ColumnType, Kinds, count_members},
 };
 
 /// The properties of a game's events that have a column, by name.
@@ -33,7 +33,7 @@ pub struct CatalogEntry {
 }
 
 /// A property, as some shards list it.
-struct Listed {
+struct ListedProperty {
     property: record::Property,
     /// So many of the shards that list it list no further name.
     in_full: usize,
@@ -45,14 +45,15 @@ impl Catalog {
     /// A game has [`PROPERTIES_MAX`] columns at most: those of declared properties, then of those that came first. What has none
     /// is read out of the events' JSON.
     pub fn of(views: &[View]) -> Result<Self> {
-        let mut all: BTreeMap<String, Listed> = BTreeMap::new();
+        let mut all: BTreeMap<String, ListedProperty> = BTreeMap::new();
         let mut declared = PropertyDeclarations::default();
         let mut full = 0;
         for view in views {
             let is_full = view.state().properties >= PROPERTIES_MAX;
             full += usize::from(is_full);
             for (name, property) in view.properties()? {
-                let Listed { property: known, in_full } = all.entry(name).or_insert(Listed { property, in_full: 0 });
+                let ListedProperty { property: known, in_full } =
+                    all.entry(name).or_insert(ListedProperty { property, in_full: 0 });
                 known.kinds |= property.kinds;
                 known.first_seen_ms = known.first_seen_ms.min(property.first_seen_ms);
                 known.last_seen_ms = known.last_seen_ms.max(property.last_seen_ms);
@@ -74,7 +75,7 @@ impl Catalog {
         // Of those that came together the first by name.
         others.sort_by_key(|(_, listed)| listed.property.first_seen_ms);
         others.truncate(usize::try_from(PROPERTIES_MAX).unwrap_or(usize::MAX).saturating_sub(entries.len()));
-        entries.extend(others.into_iter().map(|(name, Listed { mut property, in_full })| {
+        entries.extend(others.into_iter().map(|(name, ListedProperty { mut property, in_full })| {
             // A full shard that does not list it may hold anything of it.
             if in_full < full {
                 property.kinds = Kinds::ALL.0.into();
@@ -137,15 +138,4 @@ impl View {
         }
         Ok(())
     }
-}
-
-/// Counts the values of an event's properties.
-pub(crate) fn count_members(json: &str, add: &mut dyn FnMut(&str, Kinds, u64)) -> Result<()> {
-    for member in properties::members(json) {
-        let (name, raw) = member?;
-        if let Some(value) = Property::parse(raw) {
-            add(&name, value.kind(), 1);
-        }
-    }
-    Ok(())
 }

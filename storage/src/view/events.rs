@@ -12,8 +12,12 @@ use galoo_proto::{
     value::{Event, StoredEvent},
 };
 
-use super::{Column, EventFilter, Source, View};
-use crate::{Result, engine::Direction};
+use super::{Source, View};
+use crate::{
+    Result,
+    engine::Direction,
+    scan::{Column, EventFilter},
+};
 
 impl View {
     /// Returns the events with a seq above `after` that pass the filter, in order of seq.
@@ -73,7 +77,7 @@ impl Events {
             return Ok(None);
         }
         if self.sources.is_none() {
-            self.sources = Some(self.view.sources_behind(Seq(self.left.start - 1))?.into());
+            self.sources = Some(self.view.sources_after(Seq(self.left.start - 1))?.into());
         }
         let Some(sources) = &mut self.sources else { return Ok(None) };
         loop {

@@ -14,8 +14,12 @@ use arrow::{
 };
 use galoo_proto::{Seq, value::StoredEvent};
 
-use super::{Batches, Column, EventFilter, Source, View, events::stored_event, with_own_texts};
-use crate::{Result, engine::Direction};
+use super::{Batches, Source, View, events::stored_event};
+use crate::{
+    Result,
+    engine::Direction,
+    scan::{Column, EventFilter, with_own_texts},
+};
 
 /// A page of one player's events.
 #[derive(Clone, Debug, PartialEq)]
@@ -30,7 +34,7 @@ pub struct PlayerPage<Events = Vec<StoredEvent>> {
 type Position = (i64, Seq);
 
 /// A page that is being filled.
-struct Filling {
+struct PageBuilder {
     direction: Direction,
     after: Option<Position>,
     limit: usize,
@@ -42,7 +46,7 @@ struct Filling {
     more: bool,
 }
 
-impl Filling {
+impl PageBuilder {
     fn take(&mut self, found: RecordBatch) -> Result<()> {
         let held: usize = self.batches.iter().map(RecordBatch::num_rows).sum();
         if held > self.limit.saturating_mul(2).max(1_024) {
@@ -149,7 +153,7 @@ impl View {
         after: Option<Position>,
         limit: usize,
         mut hold: impl FnMut(usize) -> Result<()>,
-    ) -> Result<Filling> {
+    ) -> Result<PageBuilder> {
         let end_ms = filter.time_ms.end.min(self.times_ms.end);
         let mut times = filter.time_ms.start.max(self.times_ms.start)..=end_ms.saturating_sub(1);
         match (after, direction) {
@@ -160,7 +164,7 @@ impl View {
         let stretch_of = |source| {
             let (first, last) = Source::times(source);
             let (first, last) = (first.max(*times.start()), last.min(*times.end()));
-            Stretch { view: self, source, filter, direction, first, last }
+            UnreadRange { view: self, source, filter, direction, first, last }
         };
         let mut left: Vec<_> = self.sources()?.iter().filter(|source| source.rows() > 0).map(stretch_of).collect();
         let mut read = columns.to_vec();
@@ -172,7 +176,7 @@ impl View {
         });
         let read = Arc::from(read);
         let mut filling =
-            Filling { direction, after, limit, position, batches: Vec::new(), events: Vec::new(), more: false };
+            PageBuilder { direction, after, limit, position, batches: Vec::new(), events: Vec::new(), more: false };
         loop {
             left.retain(|stretch| !stretch.is_empty());
             let next = match direction {
@@ -204,7 +208,7 @@ impl View {
 
 /// Times of a source that a scan has not read yet.
 #[derive(Clone)]
-struct Stretch<'v> {
+struct UnreadRange<'v> {
     view: &'v View,
     source: &'v Source,
     filter: &'v EventFilter,
@@ -213,7 +217,7 @@ struct Stretch<'v> {
     last: i64,
 }
 
-impl Stretch<'_> {
+impl UnreadRange<'_> {
     fn is_empty(&self) -> bool {
         self.last < self.first
     }

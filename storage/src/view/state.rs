@@ -7,7 +7,7 @@ use galoo_proto::{Hlc, Keyspace, Token, value::Cell};
 use super::{View, sparse::SPARSE_ROWS_MIN};
 use crate::{
     Error, Result,
-    cell::{Current, NEVER, Past, Version, is_readable},
+    cell::{CurrentCell, NEVER, PastVersion, Version, is_readable},
     engine::{Direction, Family, Reader},
     key::{self, CellKey, Selection},
 };
@@ -44,7 +44,7 @@ impl<'a> From<Selection<'a>> for CellQuery<'a> {
 
 /// A [`CellQuery`] at work.
 #[derive(Clone, Copy)]
-struct When {
+struct VersionSelector {
     time: Hlc,
     versions: usize,
 }
@@ -63,7 +63,7 @@ pub fn newest(
     let Some(row) = reader.get(Family::Cells, &key::cell(keyspace, player, family, qualifier))? else {
         return Ok(Some(Vec::new()));
     };
-    let newest = Current::decode(&row)?.values.into_iter().next();
+    let newest = CurrentCell::decode(&row)?.values.into_iter().next();
     if newest.as_ref().is_some_and(|newest| newest.expires != NEVER) {
         return Ok(None);
     }
@@ -75,7 +75,7 @@ impl View {
     /// Returns what is asked for of a player's cells; of a cell with several values the newest comes first.
     ///
     /// # Errors
-    /// [`Error::HistoryGone`] for a time before the shard's garbage collection time.
+    /// [`Error::HistoryExpired`] for a time before the shard's garbage collection time.
     pub fn cells(&self, player: &str, query: &CellQuery<'_>) -> Result<Vec<Cell>> {
         let when = self.when(query)?;
         match &query.selection {
@@ -102,20 +102,29 @@ impl View {
         keys.iter().zip(rows).map(|(key, row)| self.one(family, qualifier, key, row, when)).collect()
     }
 
-    fn when(&self, query: &CellQuery<'_>) -> Result<When> {
+    fn when(&self, query: &CellQuery<'_>) -> Result<VersionSelector> {
         let oldest = Hlc(self.state.gc_hlc);
         match query.as_of.filter(|as_of| *as_of < oldest) {
-            Some(as_of) => Err(Error::HistoryGone { as_of, oldest }),
-            None => Ok(When { time: query.as_of.unwrap_or(self.now).min(self.now), versions: query.versions }),
+            Some(as_of) => Err(Error::HistoryExpired { as_of, oldest }),
+            None => {
+                Ok(VersionSelector { time: query.as_of.unwrap_or(self.now).min(self.now), versions: query.versions })
+            }
         }
     }
 
-    fn one(&self, family: &str, qualifier: &str, key: &[u8], row: Option<Vec<u8>>, when: When) -> Result<Vec<Cell>> {
+    fn one(
+        &self,
+        family: &str,
+        qualifier: &str,
+        key: &[u8],
+        row: Option<Vec<u8>>,
+        when: VersionSelector,
+    ) -> Result<Vec<Cell>> {
         let found = row.map_or(Ok(Vec::new()), |row| self.values(key, &row, when))?;
         Ok(found.into_iter().map(|value| cell(family.to_owned(), qualifier.to_owned(), value)).collect())
     }
 
-    fn several(&self, player: &str, selection: &Selection<'_>, when: When) -> Result<Vec<Cell>> {
+    fn several(&self, player: &str, selection: &Selection<'_>, when: VersionSelector) -> Result<Vec<Cell>> {
         let range = key::cells(self.keyspace, player, selection);
         let mut rows = self.reader.rows(Family::Cells, &range.start..&range.end, Direction::Forward)?;
         let mut cells = Vec::new();
@@ -135,8 +144,13 @@ impl View {
     }
 
     /// Returns the values that a cell had at a time, the newest first.
-    fn values(&self, cell: &[u8], row: &[u8], When { time, versions }: When) -> Result<Vec<Version>> {
-        let Current { version, values } = Current::decode(row)?;
+    fn values(
+        &self,
+        cell: &[u8],
+        row: &[u8],
+        VersionSelector { time, versions }: VersionSelector,
+    ) -> Result<Vec<Version>> {
+        let CurrentCell { version, values } = CurrentCell::decode(row)?;
         let mut left = values.into_iter().skip_while(|value| value.at > time).peekable();
         let mut found = Vec::new();
         while let Some(value) = left.next_if(|value| found.len() < versions && value.expires > time) {
@@ -147,7 +161,7 @@ impl View {
             let range = key::pasts(cell, time);
             let mut pasts = self.reader.rows(Family::History, &range.start..&range.end, Direction::Forward)?;
             while let Some((key, row)) = pasts.next()? {
-                let past = Past::decode(row)?;
+                let past = PastVersion::decode(row)?;
                 // None that is older was there longer.
                 if past.until <= time || found.len() == versions {
                     break;
@@ -196,7 +210,7 @@ fn cell(family: String, qualifier: String, Version { at, expires, value }: Versi
 /// Players' rows, a page of whole rows at a time.
 pub struct StateScan {
     view: View,
-    when: When,
+    when: VersionSelector,
     /// What is to be read, the last one first.
     ranges: Vec<Range<Vec<u8>>>,
 }

@@ -107,9 +107,9 @@ pub(super) fn check(view: &View, model: &Model, readable: &[(u64, Event)]) {
 /// beside the columns of new segments.
 #[test]
 fn what_does_not_fit_its_declaration_is_kept_and_counted() {
-    let folder = tempfile::tempdir().expect("folder");
+    let dir = tempfile::tempdir().expect("folder");
     let memory = MemoryEngine::default();
-    let mut world = World::new(folder.path(), Arc::new(memory.clone()), Some(memory));
+    let mut world = World::new(dir.path(), Arc::new(memory.clone()), Some(memory));
     let seal = |world: &mut World| {
         world.seal();
         world.build();
@@ -187,10 +187,10 @@ fn what_does_not_fit_its_declaration_is_kept_and_counted() {
 /// knows as an integer: no value is read as null for that (P7). A game has no more columns than a shard has names.
 #[test]
 fn a_full_catalog_hides_no_value() {
-    let folder = tempfile::tempdir().expect("folder");
+    let dir = tempfile::tempdir().expect("folder");
     let shard = |name: &str| {
         let memory = MemoryEngine::default();
-        World::new(&folder.path().join(name), Arc::new(memory.clone()), Some(memory))
+        World::new(&dir.path().join(name), Arc::new(memory.clone()), Some(memory))
     };
     let (mut small, mut full) = (shard("small"), shard("full"));
     let with = |properties: String| append(None, vec![Event { properties, ..event((0, 1, 0)) }]);

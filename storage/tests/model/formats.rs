@@ -17,7 +17,6 @@ use galoo_storage::{
     inspect::Inspector,
     shard::FORMAT_VERSION,
 };
-
 use proptest::{
     strategy::ValueTree,
     test_runner::{Config, RngAlgorithm, TestRng, TestRunner},
@@ -28,8 +27,8 @@ use super::*;
 const GOLDEN: &str = concat!(env!("CARGO_MANIFEST_DIR"), "/tests/golden");
 
 /// A shard with rows of every kind: state with versions and history, producers, chunks, segments, rollups, a forgotten player.
-fn populated(folder: &Path, engine: Arc<dyn Engine>) -> World {
-    let mut world = World::new(folder, engine, None);
+fn populated(dir: &Path, engine: Arc<dyn Engine>) -> World {
+    let mut world = World::new(dir, engine, None);
     let range = Some(TokenRange::FULL.into());
     let live: rollups::Live = (0..rollups::KINDS).map(|id| (id, Default::default())).collect();
     live.keys().for_each(|id| drop(world.apply(Body::DefineRollup(rollups::definition(*id)))));
@@ -65,7 +64,7 @@ fn populated(folder: &Path, engine: Arc<dyn Engine>) -> World {
             world.build();
         }
         if batch % 2 == 0 {
-            rollups::cover_all(&world.view(), &world.engine, &live);
+            rollups::materialize_all(&world.view(), &world.engine, &live);
         }
     }
     // So many answers that are not acknowledged that they become a run.
@@ -171,8 +170,8 @@ pub fn expect_lines(name: &str, found: &[String]) {
 /// older ones wrote is read.
 #[test]
 fn every_format_is_as_it_was() {
-    let folder = tempfile::tempdir().expect("folder");
-    let world = populated(folder.path(), Arc::new(MemoryEngine::default()));
+    let dir = tempfile::tempdir().expect("folder");
+    let world = populated(dir.path(), Arc::new(MemoryEngine::default()));
     let found: Vec<_> = rows(world.engine.as_ref())
         .iter()
         .map(|(family, key, value)| format!("{} {} {}", family.name(), hex(key), hex(value)))
@@ -194,8 +193,8 @@ fn every_format_is_as_it_was() {
     let now = content(&world.engine, &world.files).expect("reads");
     for version in fs::read_dir(GOLDEN).expect("lists") {
         let golden = version.expect("lists").path();
-        let (engine, folder) = (engine_of(&golden), tempfile::tempdir().expect("folder"));
-        let files = Arc::new(SegmentFiles::new(folder.path()).expect("folder"));
+        let (engine, dir) = (engine_of(&golden), tempfile::tempdir().expect("folder"));
+        let files = Arc::new(SegmentFiles::new(dir.path()).expect("folder"));
         segments.iter().for_each(|segment| place_segment(&golden, &files, segment));
         assert_eq!(content(&engine, &files).expect("reads"), now, "{}", golden.display());
         // The log of then leads to the answers of then.
@@ -212,8 +211,8 @@ fn every_format_is_as_it_was() {
 /// was; what older versions merged is read.
 #[test]
 fn a_merged_segment_is_as_it_was() {
-    let folder = tempfile::tempdir().expect("folder");
-    let mut world = populated(folder.path(), Arc::new(MemoryEngine::default()));
+    let dir = tempfile::tempdir().expect("folder");
+    let mut world = populated(dir.path(), Arc::new(MemoryEngine::default()));
     let events = |view: &View| -> Vec<_> {
         let all = view.events_after(Seq(0), EventFilter::default()).map(|event| event.expect("reads"));
         // Merged, an event's properties may stand in another order.
@@ -235,8 +234,8 @@ fn a_merged_segment_is_as_it_was() {
     let versions = fs::read_dir(GOLDEN).expect("lists").map(|version| version.expect("lists").path());
     // The first versions kept none.
     for golden in versions.filter(|golden| golden.join("merged.txt").exists()) {
-        let (engine, folder) = (engine_of(&golden), tempfile::tempdir().expect("folder"));
-        let files = Arc::new(SegmentFiles::new(folder.path()).expect("folder"));
+        let (engine, dir) = (engine_of(&golden), tempfile::tempdir().expect("folder"));
+        let files = Arc::new(SegmentFiles::new(dir.path()).expect("folder"));
         let record = bytes(fs::read_to_string(golden.join("merged.txt")).expect("reads").trim_end());
         let merged = record::Segment::decode(record.as_slice()).expect("decodes");
         place_segment(&golden, &files, &merged);
@@ -249,8 +248,8 @@ fn a_merged_segment_is_as_it_was() {
 /// No flipped, cut or lengthened key or value makes a decoder panic; what they say is behind CRCs.
 #[test]
 fn decoders_survive_any_byte() {
-    let folder = tempfile::tempdir().expect("folder");
-    let world = populated(folder.path(), Arc::new(MemoryEngine::default()));
+    let dir = tempfile::tempdir().expect("folder");
+    let world = populated(dir.path(), Arc::new(MemoryEngine::default()));
     let inspector = Inspector::open(world.engine.clone(), [KEYSPACE]).expect("opens");
     let (mut decoded, mut refused, mut kinds) = (0u64, 0u64, std::collections::BTreeSet::new());
     for (family, key, value) in rows(world.engine.as_ref()) {
@@ -286,8 +285,8 @@ fn decoders_survive_any_byte() {
 /// or everything is as it was. `GALOO_FLIPS` says how many are tried, `GALOO_FLIPS_SEED` chooses them.
 #[test]
 fn a_flipped_byte_of_a_folder_is_found_or_harmless() {
-    let folder = tempfile::tempdir().expect("folder");
-    let (data, segments) = (folder.path().join("data"), folder.path().join("segments"));
+    let dir = tempfile::tempdir().expect("folder");
+    let (data, segments) = (dir.path().join("data"), dir.path().join("segments"));
     let engine = RocksEngine::open(&data, &rocks::Options::default()).expect("opens");
     let world = populated(&segments, Arc::new(engine));
     world.engine.flush().expect("flushes");
@@ -299,7 +298,7 @@ fn a_flipped_byte_of_a_folder_is_found_or_harmless() {
     let whole = read().expect("reads");
     let mut files: Vec<_> = [data.clone(), segments.join(KEYSPACE.to_string())]
         .iter()
-        .flat_map(|folder| fs::read_dir(folder).expect("lists"))
+        .flat_map(|dir| fs::read_dir(dir).expect("lists"))
         .map(|file| file.expect("lists").path())
         .filter(|path| path.is_file())
         .collect();

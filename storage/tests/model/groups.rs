@@ -8,22 +8,22 @@ use galoo_proto::{
 use galoo_storage::{
     engine::{Reader, WriteBatch},
     inspect::Inspector,
-    shard::{FORMAT_VERSION, Fellow, Group, STAGED_BYTES_MAX, Shards, address, keyspace_of_child},
+    shard::{ColocatedShard, FORMAT_VERSION, Group, STAGED_BYTES_MAX, Shards, address, keyspace_of_child},
 };
 
-use super::{parts::Flushing, *};
+use super::{partial_apply::FlushingEngine, *};
 
 const SHARDS: usize = 3;
 const PRODUCERS: u8 = 24;
 
 /// The first shard, and the others.
-fn places() -> Vec<Fellow> {
-    let place = |(n, range): (u64, _)| Fellow { shard: ShardId(2 + n), keyspace: Keyspace(100 + n), range };
+fn places() -> Vec<ColocatedShard> {
+    let place = |(n, range): (u64, _)| ColocatedShard { shard: ShardId(2 + n), keyspace: Keyspace(100 + n), range };
     (0u64..).zip(TokenRange::cut(SHARDS as u32)).map(place).collect()
 }
 
 #[derive(Clone, Debug)]
-enum Told {
+enum Operation {
     /// A producer's batch: its number says which players it has, unless it is `odd` and names other events than before.
     Batch { producer: u8, number: u8, acked: bool, odd: bool },
     /// Every producer's batch of a number.
@@ -36,14 +36,14 @@ enum Told {
     Split(usize),
 }
 
-fn told() -> impl Strategy<Value = Told> {
+fn told() -> impl Strategy<Value = Operation> {
     let batch = (0..PRODUCERS, 0u8..6, any::<bool>(), prop::bool::weighted(0.1));
     prop_oneof![
-        12 => batch.prop_map(|(producer, number, acked, odd)| Told::Batch { producer, number, acked, odd }),
-        6 => (0u8..6).prop_map(Told::Everybody),
-        4 => (0..PRODUCERS, 0u8..6).prop_map(|(producer, number)| Told::Increment { producer, number }),
-        2 => (0..SHARDS).prop_map(Told::Seal),
-        1 => (0..SHARDS).prop_map(Told::Split),
+        12 => batch.prop_map(|(producer, number, acked, odd)| Operation::Batch { producer, number, acked, odd }),
+        6 => (0u8..6).prop_map(Operation::Everybody),
+        4 => (0..PRODUCERS, 0u8..6).prop_map(|(producer, number)| Operation::Increment { producer, number }),
+        2 => (0..SHARDS).prop_map(Operation::Seal),
+        1 => (0..SHARDS).prop_map(Operation::Split),
     ]
 }
 
@@ -55,7 +55,7 @@ fn batch_id(producer: u8, number: u8, acked_below: u8) -> Option<BatchId> {
 fn batch(producer: u8, number: u8, acked_below: u8, time_ms: i64) -> (ShardId, Body) {
     let events: Vec<_> = (0..6).map(|n| event((number * 3 + n, time_ms, n))).collect();
     let Body::Append(AppendEvents { properties, .. }) = append(None, events.clone()) else { unreachable!() };
-    let part = |Fellow { shard, range, .. }| {
+    let part = |ColocatedShard { shard, range, .. }| {
         let events = events.iter().filter(|event| range.contains(Token::of(&event.player_id))).cloned().collect();
         Part { shard: shard.0, range: Some(range.into()), events, places: Vec::new() }
     };
@@ -67,13 +67,13 @@ fn batch(producer: u8, number: u8, acked_below: u8, time_ms: i64) -> (ShardId, B
 /// The commands of an entry, each with the shard that it names.
 type Entry = Vec<(ShardId, Body)>;
 
-fn commands(told: &Told) -> Entry {
+fn commands(told: &Operation) -> Entry {
     match *told {
-        Told::Batch { producer, number, acked, odd } => {
+        Operation::Batch { producer, number, acked, odd } => {
             vec![batch(producer, number, number * u8::from(acked), odd.into())]
         }
-        Told::Everybody(number) => (0..PRODUCERS).map(|producer| batch(producer, number, 0, 0)).collect(),
-        Told::Increment { producer, number } => {
+        Operation::Everybody(number) => (0..PRODUCERS).map(|producer| batch(producer, number, 0, 0)).collect(),
+        Operation::Increment { producer, number } => {
             let player_id = format!("p{number}");
             let place = places().into_iter().find(|place| place.range.contains(Token::of(&player_id))).expect("a ring");
             let change = Some(Change::Increment(1));
@@ -81,9 +81,9 @@ fn commands(told: &Told) -> Entry {
             let (range, batch) = (Some(place.range.into()), batch_id(producer, 6 + number, 0));
             vec![(place.shard, Body::Mutate(MutatePlayer { range, batch, player_id, mutations, ..Default::default() }))]
         }
-        Told::Seal(shard) => vec![(places()[shard].shard, Body::Seal(Seal { chunk: 1 }))],
-        Told::Split(shard) => {
-            let Fellow { shard, range, .. } = places()[shard];
+        Operation::Seal(shard) => vec![(places()[shard].shard, Body::Seal(Seal { chunk: 1 }))],
+        Operation::Split(shard) => {
+            let ColocatedShard { shard, range, .. } = places()[shard];
             let split =
                 Split { shard: 10 + shard.0, start: range.start + u64::MAX / 6, end: range.end, nodes: vec![1] };
             vec![(shard, Body::Split(split))]
@@ -111,7 +111,7 @@ fn apart((shard, body): &(ShardId, Body)) -> Entry {
 struct Node {
     engine: Arc<dyn Engine>,
     files: Arc<SegmentFiles>,
-    _folder: tempfile::TempDir,
+    _dir: tempfile::TempDir,
 }
 
 struct Open(Vec<Shard>);
@@ -124,11 +124,11 @@ impl Shards for Open {
 
 impl Node {
     fn new(engine: Arc<dyn Engine>) -> Self {
-        let folder = tempfile::tempdir().expect("folder");
-        Self { engine, files: Arc::new(SegmentFiles::new(folder.path()).expect("folder")), _folder: folder }
+        let dir = tempfile::tempdir().expect("folder");
+        Self { engine, files: Arc::new(SegmentFiles::new(dir.path()).expect("folder")), _dir: dir }
     }
 
-    fn open(&self, Fellow { shard, keyspace, range }: Fellow) -> Shard {
+    fn open(&self, ColocatedShard { shard, keyspace, range }: ColocatedShard) -> Shard {
         Shard::open(self.engine.clone(), self.files.clone(), keyspace, shard, GameId(1), range).expect("opens")
     }
 
@@ -153,11 +153,11 @@ impl Node {
     /// Has the group apply what it lacks of a log, and write behind so many entries; returns the outcome of each part.
     fn apply_together(&self, log: &[Entry], per_write: usize, bytes_max: usize) -> Vec<Outcome> {
         let (places, mut batch) = (places(), WriteBatch::default());
-        places[1..].iter().for_each(|fellow| fellow.put(places[0].keyspace, &mut batch));
+        places[1..].iter().for_each(|colocated_shard| colocated_shard.put(places[0].keyspace, &mut batch));
         self.engine.write(std::mem::take(&mut batch)).expect("writes");
         let first = self.open(places[0]);
         let left: Vec<_> = (1..).zip(log).skip(first.applied() as usize).collect();
-        let shards = first.open_fellows(|_| false).expect("opens").into_iter().chain([first]);
+        let shards = first.open_colocated(|_| false).expect("opens").into_iter().chain([first]);
         let mut group =
             Group::new(places[0].shard, Open(shards.map(|one| one.with_staged_bytes_max(bytes_max)).collect()));
         let mut outcomes = Vec::new();
@@ -202,7 +202,7 @@ proptest! {
         let expected = alone.apply_alone(&log);
 
         let memory = MemoryEngine::default();
-        let together = Node::new(Arc::new(Flushing { memory: memory.clone(), left: flushed_at.into() }));
+        let together = Node::new(Arc::new(FlushingEngine { memory: memory.clone(), left: flushed_at.into() }));
         prop_assert_eq!(&together.apply_together(&log, per_write, bytes_max), &expected);
         prop_assert_eq!(together.sums(), alone.sums());
 

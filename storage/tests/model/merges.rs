@@ -4,12 +4,12 @@ use arrow::{array::AsArray, datatypes::Int64Type};
 use galoo_proto::{command::Seal, record, value::Event};
 use galoo_storage::{
     compaction::{
-        Eagerness, Expired, Policy, choose_erasure, choose_expired, choose_merge, clean, commit_clean, commit_drop,
-        commit_merge, covered_seq, kept, merge_segments,
+        ExpiryAction, MergeMode, Policy, choose_erasure, choose_expired, choose_merge, clean, commit_clean,
+        commit_drop, commit_merge, covered_seq, kept, merge_segments,
     },
-    rollup::{Definition, cover},
-    segment::{Kept, Step},
-    view::{Condition, Test},
+    rollup::{Definition, maintain::materialize},
+    scan::{Condition, Step, Test},
+    segment::RetainFilter,
 };
 
 use super::*;
@@ -32,7 +32,7 @@ pub(super) fn merge(world: &mut World, segments: &[record::Segment]) -> bool {
     let through = segments.last().map_or(0, |last| last.last_seq);
     let kept = kept(&world.view(), Seq(through)).expect("reads");
     let merged =
-        merge_segments(&world.files, SHARD, world.keyspace, segments, &kept, &mut |_| Step::On).expect("merges");
+        merge_segments(&world.files, SHARD, world.keyspace, segments, &kept, &mut |_| Step::Continue).expect("merges");
     let merged = merged.expect("is not cancelled");
     let committed = commit_merge(&world.engine, world.keyspace, segments, &merged).expect("commits");
     if committed {
@@ -53,13 +53,13 @@ pub(super) fn expire(world: &mut World) -> bool {
             let Some(segment) = choose_erasure(&view, covered).expect("reads") else { return false };
             assert!(merge(world, &[record::Segment::clone(&segment)]));
         }
-        Some(Expired::Drop(range)) => {
+        Some(ExpiryAction::Drop(range)) => {
             let dropped =
                 commit_drop(&world.engine, &view, &sources[range.clone()]).expect("commits").expect("is there");
             assert_eq!(commit_drop(&world.engine, &view, &sources[range]).expect("reads"), None, "twice");
             world.retired.add(world.engine.as_ref(), world.keyspace, &dropped, std::time::Instant::now());
         }
-        Some(Expired::Rewrite(segment)) => assert!(merge(world, &[record::Segment::clone(&segment)])),
+        Some(ExpiryAction::Rewrite(segment)) => assert!(merge(world, &[record::Segment::clone(&segment)])),
     }
     true
 }
@@ -75,9 +75,9 @@ pub(super) fn clean_up(world: &World) -> usize {
 }
 
 /// A world with a segment of each of some batches.
-pub(super) fn world(folder: &std::path::Path, batches: &[Vec<Event>]) -> World {
+pub(super) fn world(dir: &std::path::Path, batches: &[Vec<Event>]) -> World {
     let memory = MemoryEngine::default();
-    let mut world = World::new(folder, Arc::new(memory.clone()), Some(memory));
+    let mut world = World::new(dir, Arc::new(memory.clone()), Some(memory));
     fill(&mut world, batches);
     world
 }
@@ -99,7 +99,7 @@ fn stored(world: &World) -> Vec<(String, i64, String, serde_json::Value)> {
 /// Properties beyond the columns of one file go to `extra`, and come back.
 #[test]
 fn a_merge_of_more_properties_than_columns_loses_none() {
-    let folder = tempfile::tempdir().expect("folder");
+    let dir = tempfile::tempdir().expect("folder");
     let batch = |from: usize| -> Vec<Event> {
         let one = |at: usize| {
             let mut event = event((at as u8 % 4, at as i64, 0));
@@ -110,7 +110,7 @@ fn a_merge_of_more_properties_than_columns_loses_none() {
         };
         (0..15).map(one).collect()
     };
-    let mut world = world(folder.path(), &[batch(0), batch(1_000), batch(2_000), batch(0)]);
+    let mut world = world(dir.path(), &[batch(0), batch(1_000), batch(2_000), batch(0)]);
     let before = stored(&world);
     let texts = |world: &World, name: &str| {
         let property = Column::Property { name: name.to_owned(), column_type: properties::ColumnType::Text };
@@ -158,8 +158,8 @@ fn a_merge_of_more_properties_than_columns_loses_none() {
 /// A segment's content is listed as it is in the file, with the events of a player who was forgotten.
 #[test]
 fn a_segment_is_listed_with_what_is_not_read_any_more() {
-    let folder = tempfile::tempdir().expect("folder");
-    let mut world = world(folder.path(), &[vec![event((1, 5, 1)), event((2, 3, 1)), event((1, 4, 2))]]);
+    let dir = tempfile::tempdir().expect("folder");
+    let mut world = world(dir.path(), &[vec![event((1, 5, 1)), event((2, 3, 1)), event((1, 4, 2))]]);
     world.apply(Body::ForgetPlayer(ForgetPlayer { range: Some(TokenRange::FULL.into()), player_id: "p1".into() }));
     assert_eq!(stored(&world).len(), 1);
     let id = galoo_proto::SegmentId(segments(&world)[0].id);
@@ -175,9 +175,9 @@ fn a_segment_is_listed_with_what_is_not_read_any_more() {
 /// What was merged may be read as long as a view lives that began before, and is there again after a crash.
 #[test]
 fn files_stay_while_a_view_or_a_crash_leads_back_to_them() {
-    let folder = tempfile::tempdir().expect("folder");
+    let dir = tempfile::tempdir().expect("folder");
     let batches: Vec<_> = (0..4u8).map(|batch| vec![event((batch, 1, 1)), event((0, i64::from(batch), 2))]).collect();
-    let mut world = world(folder.path(), &batches);
+    let mut world = world(dir.path(), &batches);
     let before = stored(&world);
     world.engine.flush().expect("flushes");
     let all = segments(&world);
@@ -212,9 +212,9 @@ fn files_stay_while_a_view_or_a_crash_leads_back_to_them() {
 /// Files that a read was let go from are gone, and not damaged: the read is told that it lasted too long.
 #[test]
 fn what_was_let_go_is_not_taken_for_damage() {
-    let folder = tempfile::tempdir().expect("folder");
-    let engine = RocksEngine::open(&folder.path().join("rocks"), &rocks::Options::default()).expect("opens");
-    let mut world = World::new(folder.path(), Arc::new(engine), None);
+    let dir = tempfile::tempdir().expect("folder");
+    let engine = RocksEngine::open(&dir.path().join("rocks"), &rocks::Options::default()).expect("opens");
+    let mut world = World::new(dir.path(), Arc::new(engine), None);
     let batches: Vec<_> = (0..2u8).map(|batch| vec![event((batch, 1, 1)), event((0, 0, 2))]).collect();
     fill(&mut world, &batches);
     let old = world.view();
@@ -224,7 +224,7 @@ fn what_was_let_go_is_not_taken_for_damage() {
     let all = segments(&world);
     assert!(merge(&mut world, &all));
     world.flush();
-    world.engine.let_go(std::time::Duration::ZERO);
+    world.engine.release_expired(std::time::Duration::ZERO);
     assert_eq!(world.retired.sweep(world.engine.as_ref(), &world.files).expect("sweeps"), 2);
     let segments = sources.iter().filter(|source| matches!(source, Source::Segment(_)));
     for source in segments {
@@ -242,16 +242,17 @@ fn what_was_let_go_is_not_taken_for_damage() {
 
 #[test]
 fn a_cancelled_merge_leaves_nothing() {
-    let folder = tempfile::tempdir().expect("folder");
-    let mut world = world(folder.path(), &[vec![event((1, 1, 1))], vec![event((2, 2, 2))]]);
+    let dir = tempfile::tempdir().expect("folder");
+    let mut world = world(dir.path(), &[vec![event((1, 1, 1))], vec![event((2, 2, 2))]]);
     let all = segments(&world);
     let policy = Policy::default();
-    assert_eq!(choose_merge(&policy, &all, Eagerness::WhenMany), None);
-    assert_eq!(choose_merge(&policy, &all, Eagerness::Always), Some(0..2));
+    assert_eq!(choose_merge(&policy, &all, MergeMode::WhenMany), None);
+    assert_eq!(choose_merge(&policy, &all, MergeMode::Always), Some(0..2));
     let cancelled =
-        merge_segments(&world.files, SHARD, world.keyspace, &all, &Kept::ALL, &mut |_| Step::Cancel).expect("ends");
+        merge_segments(&world.files, SHARD, world.keyspace, &all, &RetainFilter::ALL, &mut |_| Step::Cancel)
+            .expect("ends");
     assert_eq!(cancelled, None);
-    let keyspace = folder.path().join(world.keyspace.to_string());
+    let keyspace = dir.path().join(world.keyspace.to_string());
     assert_eq!(std::fs::read_dir(keyspace).expect("lists").count(), 2);
     assert!(merge(&mut world, &all));
 }
@@ -259,28 +260,28 @@ fn a_cancelled_merge_leaves_nothing() {
 /// Whoever stops need not wait for a segment to be built, or for a chunk or a segment to be folded.
 #[test]
 fn cancelled_work_on_a_view_leaves_nothing() {
-    let folder = tempfile::tempdir().expect("folder");
-    let mut world = world(folder.path(), &[vec![event((1, 1, 1))]]);
+    let dir = tempfile::tempdir().expect("folder");
+    let mut world = world(dir.path(), &[vec![event((1, 1, 1))]]);
     world.apply(append(None, vec![event((2, 2, 2))]));
     let chunk = ChunkId(world.shard.state().open.unwrap_or_default().id);
     world.apply(Body::Seal(Seal { chunk: chunk.0 }));
     world.apply(Body::DefineRollup(rollups::definition(2)));
     let cancelled = |error: &galoo_storage::Error| matches!(error, galoo_storage::Error::Cancelled);
 
-    let view = world.view().asking(Arc::new(|| Step::Cancel));
+    let view = world.view().with_cancel_check(Arc::new(|| Step::Cancel));
     let error = build_segment(&view, &world.files, world.keyspace, chunk, chunk).expect_err("is cancelled");
     assert!(cancelled(&error), "{error}");
-    let keyspace = folder.path().join(world.keyspace.to_string());
+    let keyspace = dir.path().join(world.keyspace.to_string());
     assert_eq!(std::fs::read_dir(keyspace).expect("lists").count(), 1);
     let definition = Definition::parse(&rollups::definition(2)).expect("valid");
-    let fold = |view: &View| cover::prepare_one(view, &definition, First::Covering, &Piece::default());
+    let fold = |view: &View| materialize::prepare_one(view, &definition, Priority::Materialize, &StepLimits::default());
     assert!(cancelled(&fold(&view).expect_err("is cancelled")));
     for source in view.sources().expect("reads") {
         let mut batches = view.source_batches(source, &Arc::from([Column::Seq]), &Arc::default()).expect("begins");
         assert!(batches.next().is_some_and(|batch| cancelled(&batch.expect_err("is cancelled"))), "{source:?}");
     }
 
-    let view = world.view().asking(Arc::new(|| Step::On));
+    let view = world.view().with_cancel_check(Arc::new(|| Step::Continue));
     assert!(fold(&view).expect("folds").is_some());
     let record = build_segment(&view, &world.files, world.keyspace, chunk, chunk).expect("builds");
     assert!(commit_segment(&world.engine, world.keyspace, &record).expect("commits"));

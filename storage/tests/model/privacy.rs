@@ -6,10 +6,9 @@ use galoo_storage::{
     compaction::{clean, commit_clean, rewrite_rows},
     rollup::{
         Definition,
-        cache::RollupCache,
-        cell::Value as Shown,
-        cover, other,
-        read::{Parts, PlayerRows, RollupRow, RollupRows, Slice},
+        aggregate::{cell::Value as Shown, overflow},
+        maintain::materialize,
+        read::{Parts, PlayerRows, RollupRow, RollupRows, Slice, cache::RollupCache},
     },
 };
 
@@ -67,11 +66,11 @@ fn check_players(world: &World, definition: &Arc<Definition>) -> usize {
 /// What is read of one player alone is what the rollup's tables show, however far covering is.
 #[test]
 fn a_players_rows_are_those_of_the_tables() {
-    let folder = tempfile::tempdir().expect("folder");
+    let dir = tempfile::tempdir().expect("folder");
     let memory = MemoryEngine::default();
-    let mut world = World::new(folder.path(), Arc::new(memory.clone()), Some(memory));
+    let mut world = World::new(dir.path(), Arc::new(memory.clone()), Some(memory));
     world.apply(Body::DefineRollup(rollups::definition(BY_PLAYER)));
-    let live = rollups::Live::from([(BY_PLAYER, rollups::Counts::default())]);
+    let live = rollups::Live::from([(BY_PLAYER, rollups::ModelScope::default())]);
     let definition = Arc::new(Definition::parse(&rollups::definition(BY_PLAYER)).expect("valid"));
     for batch in 0..3 {
         let events = (0..24u8).map(|at| event((at % 4, batch * 15 + i64::from(at), at % 5))).collect();
@@ -80,7 +79,7 @@ fn a_players_rows_are_those_of_the_tables() {
         seal(&mut world);
         if batch == 1 {
             world.build();
-            rollups::cover_all(&world.view(), &world.engine, &live);
+            rollups::materialize_all(&world.view(), &world.engine, &live);
         }
         check_players(&world, &definition);
     }
@@ -95,8 +94,8 @@ fn a_players_rows_are_those_of_the_tables() {
 /// How many events have no group of their own is known from one cell a bucket, and told as it comes about.
 #[test]
 fn events_beyond_the_bound_of_groups_are_counted() {
-    let folder = tempfile::tempdir().expect("folder");
-    let mut world = World::new(folder.path(), Arc::new(MemoryEngine::default()), None);
+    let dir = tempfile::tempdir().expect("folder");
+    let mut world = World::new(dir.path(), Arc::new(MemoryEngine::default()), None);
     world.apply(Body::DefineRollup(rollups::definition(BOUND)));
     let definition = Arc::new(Definition::parse(&rollups::definition(BOUND)).expect("valid"));
     let mut told = 0;
@@ -104,10 +103,11 @@ fn events_beyond_the_bound_of_groups_are_counted() {
         world.apply(append(None, (from..from + 14).map(|at| event((0, at, 1))).collect()));
         seal(&mut world);
         let view = world.view();
-        let covered = cover::prepare_one(&view, &definition, First::Covering, &Piece::default()).expect("prepares");
+        let covered = materialize::prepare_one(&view, &definition, Priority::Materialize, &StepLimits::default())
+            .expect("prepares");
         let covered = covered.expect("a chunk");
         told += covered.other;
-        assert!(cover::commit(&world.engine, world.keyspace, covered).expect("commits"));
+        assert!(materialize::commit(&world.engine, world.keyspace, covered).expect("commits"));
         let (view, slice) = (world.view(), everything(&definition, definition.tiers.len() - 1));
         let mut rows = RollupRows::open(slice::from_ref(&view), &slice, &RollupCache::default()).expect("opens");
         let mut shown = 0;
@@ -116,14 +116,14 @@ fn events_beyond_the_bound_of_groups_are_counted() {
                 shown += events.cast_unsigned();
             }
         }
-        assert_eq!((other::count(&view, &definition).expect("reads"), told), (shown, shown));
+        assert_eq!((overflow::count(&view, &definition).expect("reads"), told), (shown, shown));
         assert_eq!(shown > 0, is_beyond, "two ranges are kept of a bucket");
     }
 }
 
 /// Whether any file with rows of the engine holds a text.
-fn names(folder: &Path, text: &str) -> bool {
-    let files = fs::read_dir(folder).expect("lists").map(|file| file.expect("lists").path());
+fn names(dir: &Path, text: &str) -> bool {
+    let files = fs::read_dir(dir).expect("lists").map(|file| file.expect("lists").path());
     let mut rows = files.filter(|path| path.extension().is_some_and(|extension| extension == "sst"));
     rows.any(|path| fs::read(path).expect("reads").windows(text.len()).any(|window| window == text.as_bytes()))
 }
@@ -132,10 +132,10 @@ fn names(folder: &Path, text: &str) -> bool {
 /// that says who was forgotten.
 #[test]
 fn no_file_of_the_engine_names_a_player_who_was_forgotten() {
-    let folder = tempfile::tempdir().expect("folder");
-    let rocks = folder.path().join("rocks");
+    let dir = tempfile::tempdir().expect("folder");
+    let rocks = dir.path().join("rocks");
     let engine = RocksEngine::open(&rocks, &rocks::Options::default()).expect("opens");
-    let mut world = World::new(folder.path(), Arc::new(engine), None);
+    let mut world = World::new(dir.path(), Arc::new(engine), None);
     let hero = "hero-to-forget";
     world.apply(Body::DefineRollup(rollups::definition(BY_PLAYER)));
     let put = |qualifier: &str, ttl_ms| Mutation {
@@ -153,8 +153,8 @@ fn no_file_of_the_engine_names_a_player_who_was_forgotten() {
     world.apply(append(None, vec![of_hero(1), event((1, 2, 1)), of_hero(3)]));
     seal(&mut world);
     world.build();
-    let live = rollups::Live::from([(BY_PLAYER, rollups::Counts::default())]);
-    rollups::cover_all(&world.view(), &world.engine, &live);
+    let live = rollups::Live::from([(BY_PLAYER, rollups::ModelScope::default())]);
+    rollups::materialize_all(&world.view(), &world.engine, &live);
     world.engine.flush().expect("flushes");
     assert!(names(&rocks, hero));
     assert_eq!(world.view().count_events(hero).expect("reads"), 2);

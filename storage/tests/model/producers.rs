@@ -10,9 +10,9 @@ use super::*;
 /// An appended file's last run is sent again with more events behind the first ones: only these are stored.
 #[test]
 fn a_batch_that_may_grow_stores_what_is_new_once() {
-    let folder = tempfile::tempdir().expect("folder");
+    let dir = tempfile::tempdir().expect("folder");
     let memory = MemoryEngine::default();
-    let mut world = World::new(folder.path(), Arc::new(memory.clone()), Some(memory));
+    let mut world = World::new(dir.path(), Arc::new(memory.clone()), Some(memory));
     let mut send = |count: u8, may_grow: bool| {
         let Body::Append(mut body) = append(Some(4), (0..count).map(|i| event((0, i64::from(i), 1))).collect()) else {
             panic!("not an append")
@@ -70,8 +70,8 @@ fn fill_table(world: &mut World, first: u64) {
 /// several; whether an evicted one's batch was stored before is not known, and that is what it is told.
 #[test]
 fn a_full_table_evicts_in_the_order_of_use() {
-    let folder = tempfile::tempdir().expect("folder");
-    let mut world = World::new(folder.path(), Arc::new(MemoryEngine::default()), None);
+    let dir = tempfile::tempdir().expect("folder");
+    let mut world = World::new(dir.path(), Arc::new(MemoryEngine::default()), None);
     fill_table(&mut world, 0);
     assert_eq!(stored(&mut world, &[numbered(0, 0, 0, 1)]), [Some(false)], "known while the table has room");
     let new: Vec<_> = (0..3).map(|more| numbered(PRODUCERS_MAX + more, 0, 0, u64::MAX)).collect();
@@ -85,8 +85,8 @@ fn a_full_table_evicts_in_the_order_of_use() {
 /// A producer whose answers went and who was evicted in one entry comes back in it: what it had is not found again.
 #[test]
 fn an_evicted_producer_finds_nothing_that_it_had() {
-    let folder = tempfile::tempdir().expect("folder");
-    let mut world = World::new(folder.path(), Arc::new(MemoryEngine::default()), None);
+    let dir = tempfile::tempdir().expect("folder");
+    let mut world = World::new(dir.path(), Arc::new(MemoryEngine::default()), None);
     for number in 0..5 {
         assert_eq!(stored(&mut world, &[numbered(0, number, 0, 1)]), [Some(true)], "{number}");
     }
@@ -110,8 +110,8 @@ fn an_evicted_producer_finds_nothing_that_it_had() {
 /// for a new one, whichever it names; not even when the producer is known again.
 #[test]
 fn an_evicted_producer_is_refused_under_every_registration() {
-    let folder = tempfile::tempdir().expect("folder");
-    let mut world = World::new(folder.path(), Arc::new(MemoryEngine::default()), None);
+    let dir = tempfile::tempdir().expect("folder");
+    let mut world = World::new(dir.path(), Arc::new(MemoryEngine::default()), None);
     let (first, third) = (1, 3 * PRODUCERS_MAX);
     let second = |producer| 2 * PRODUCERS_MAX + producer;
     // The second one comes with the next batch, with a repeat, with a repeat that is refused, or before the first one.
@@ -153,8 +153,8 @@ fn an_evicted_producer_is_refused_under_every_registration() {
 
     // Registered once more they go on; what they sent before is refused for good, also below what they say is answered.
     for producer in 0..4 {
-        let anew = numbered(producer, 200, 200 * (producer % 2), third);
-        assert_eq!(stored(&mut world, &[anew.clone(), anew]), [Some(true), Some(false)]);
+        let rejoin = numbered(producer, 200, 200 * (producer % 2), third);
+        assert_eq!(stored(&mut world, &[rejoin.clone(), rejoin]), [Some(true), Some(false)]);
         assert_eq!(stored(&mut world, &repeats(producer)), [None; 4], "p{producer}");
     }
 }
@@ -163,9 +163,9 @@ fn an_evicted_producer_is_refused_under_every_registration() {
 /// stored under an epoch is known under the next.
 #[test]
 fn a_higher_epoch_fences_the_lower_ones() {
-    let folder = tempfile::tempdir().expect("folder");
+    let dir = tempfile::tempdir().expect("folder");
     let memory = MemoryEngine::default();
-    let mut world = World::new(folder.path(), Arc::new(memory.clone()), Some(memory));
+    let mut world = World::new(dir.path(), Arc::new(memory.clone()), Some(memory));
     let mut send = |epoch: u64, number: u64| {
         let batch = BatchId { producer_id: "p".into(), epoch, number, registered_at: 1, ..Default::default() };
         match world.apply(one_event(batch)).result {
@@ -189,8 +189,8 @@ fn a_higher_epoch_fences_the_lower_ones() {
 /// A part that was cut for another range than the shard has is refused whole, and may be cut again under the same number.
 #[test]
 fn a_part_that_was_cut_for_another_range_is_refused() {
-    let folder = tempfile::tempdir().expect("folder");
-    let mut world = World::new(folder.path(), Arc::new(MemoryEngine::default()), None);
+    let dir = tempfile::tempdir().expect("folder");
+    let mut world = World::new(dir.path(), Arc::new(MemoryEngine::default()), None);
     let halves = TokenRange::cut(2);
     let commands = |range: TokenRange| {
         let range = Some(range.into());
@@ -263,8 +263,8 @@ fn mutated(outcome: &Outcome) -> Result<bool, Reason> {
 /// A producer whose answers take much is told to say which it has; then it goes on, and nothing is counted twice.
 #[test]
 fn answers_that_are_kept_are_bounded_in_bytes() {
-    let folder = tempfile::tempdir().expect("folder");
-    let mut world = World::new(folder.path(), Arc::new(MemoryEngine::default()), None);
+    let dir = tempfile::tempdir().expect("folder");
+    let mut world = World::new(dir.path(), Arc::new(MemoryEngine::default()), None);
     let apply = |world: &mut World, producer, number, acked_below| {
         let index = world.shard.applied() + 1;
         mutated(&world.shard.apply(index, &[&large(producer, number, acked_below)]).expect("applies")[0])
@@ -298,8 +298,8 @@ fn answers_that_are_kept_are_bounded_in_bytes() {
 /// A producer whose answers take too much is still given the one that it waits for: with it, it can let go of the others.
 #[test]
 fn the_number_that_a_producer_waits_for_is_taken() {
-    let folder = tempfile::tempdir().expect("folder");
-    let mut world = World::new(folder.path(), Arc::new(MemoryEngine::default()), None);
+    let dir = tempfile::tempdir().expect("folder");
+    let mut world = World::new(dir.path(), Arc::new(MemoryEngine::default()), None);
     let apply = |world: &mut World, number, acked_below| {
         let index = world.shard.applied() + 1;
         mutated(&world.shard.apply(index, &[&large(0, number, acked_below)]).expect("applies")[0])
@@ -337,8 +337,8 @@ fn an_id_counts_the_same_however_commands_come_together() {
     ];
     let commands: Vec<_> = commands.iter().map(Vec::as_slice).collect();
     let run = |each: usize| {
-        let folder = tempfile::tempdir().expect("folder");
-        let mut world = World::new(folder.path(), Arc::new(MemoryEngine::default()), None);
+        let dir = tempfile::tempdir().expect("folder");
+        let mut world = World::new(dir.path(), Arc::new(MemoryEngine::default()), None);
         let mut outcomes = Vec::new();
         for (turn, commands) in commands.chunks(each).enumerate() {
             let first = 1 + (turn * each) as u64;
@@ -362,9 +362,9 @@ fn an_id_counts_the_same_however_commands_come_together() {
 /// An id is its player's, whoever sends it, for the window from when its event was stored; older ids take no space.
 #[test]
 fn an_events_id_is_known_for_the_window() {
-    let folder = tempfile::tempdir().expect("folder");
+    let dir = tempfile::tempdir().expect("folder");
     let memory = MemoryEngine::default();
-    let mut world = World::new(folder.path(), Arc::new(memory.clone()), Some(memory));
+    let mut world = World::new(dir.path(), Arc::new(memory.clone()), Some(memory));
     let ids = |world: &World| {
         let range = key::event_id_slices(KEYSPACE, 0..u64::MAX);
         let mut rows =

@@ -7,9 +7,8 @@ use std::{
 
 use galoo_storage::rollup::{
     Definition,
-    cache::RollupCache,
-    cell::Value,
-    read::{Parts, RollupRows, Slice},
+    aggregate::cell::Value,
+    read::{Parts, RollupRows, Slice, cache::RollupCache},
 };
 
 use super::*;
@@ -18,10 +17,10 @@ use super::*;
 /// once, and so do their rollups, in every tier (INV-S4, P4).
 #[test]
 fn every_event_is_read_once_whatever_moves() {
-    let folder = tempfile::tempdir().expect("folder");
-    let engine = RocksEngine::open(&folder.path().join("data"), &rocks::Options::default()).expect("opens");
+    let dir = tempfile::tempdir().expect("folder");
+    let engine = RocksEngine::open(&dir.path().join("data"), &rocks::Options::default()).expect("opens");
     let engine: Arc<dyn Engine> = Arc::new(engine);
-    let mut world = World::new(&folder.path().join("segments"), engine.clone(), None);
+    let mut world = World::new(&dir.path().join("segments"), engine.clone(), None);
     let live = rollups::Live::from([(2, Default::default())]);
     world.apply(Body::DefineRollup(rollups::definition(2)));
     let definition = Arc::new(Definition::parse(&rollups::definition(2)).expect("valid"));
@@ -64,7 +63,7 @@ fn every_event_is_read_once_whatever_moves() {
                 0 | 3 => {
                     world.seal();
                 }
-                1 | 5 => rollups::cover_all(&world.view(), &world.engine, &live),
+                1 | 5 => rollups::materialize_all(&world.view(), &world.engine, &live),
                 2 => rollups::pack(&world.view(), &world.engine, &live, 40, 3),
                 4 => world.build(),
                 6 if round % 16 == 6 => {

@@ -5,15 +5,15 @@ use std::ops::ControlFlow;
 use galoo_proto::rollup::Rollup;
 use galoo_storage::{
     compaction::covered_seq,
-    rollup::cover::{self, Piece},
+    rollup::maintain::{materialize, materialize::StepLimits},
 };
 
 use super::*;
 
 /// A world with a rollup of each shape and a segment of each of some batches, none of which is covered.
-fn world(folder: &std::path::Path, batches: &[Vec<Event>]) -> (World, Model) {
+fn world(dir: &std::path::Path, batches: &[Vec<Event>]) -> (World, Model) {
     let memory = MemoryEngine::default();
-    let mut world = World::new(folder, Arc::new(memory.clone()), Some(memory));
+    let mut world = World::new(dir, Arc::new(memory.clone()), Some(memory));
     let live = rollups::Live::from([(1, Default::default()), (2, Default::default())]);
     live.keys().for_each(|id| drop(world.apply(Body::DefineRollup(rollups::definition(*id)))));
     let mut model = Model { rollups: live, defined: 2, ..Model::default() };
@@ -41,10 +41,10 @@ fn contains(bytes: &[u8], text: &str) -> bool {
 
 #[test]
 fn what_a_rollup_lacks_is_kept_until_it_has_it() {
-    let folder = tempfile::tempdir().expect("folder");
+    let dir = tempfile::tempdir().expect("folder");
     let batches: Vec<_> =
         (0..3i64).map(|batch| (0..8u8).map(|i| event((i % 4, batch * 10 + 3, i % 6))).collect()).collect();
-    let (mut world, mut model) = world(folder.path(), &batches);
+    let (mut world, mut model) = world(dir.path(), &batches);
     world.apply(Body::DropEventsBefore(DropEventsBefore { time_ms: 20 }));
     model.from_ms = 20;
     check(&world, &model);
@@ -53,7 +53,7 @@ fn what_a_rollup_lacks_is_kept_until_it_has_it() {
     define(&mut world, &mut model, 3);
     check(&world, &model);
     while covered_seq(&world.view()).expect("reads") < 24 {
-        rollups::cover_all(&world.view(), &world.engine, &model.rollups);
+        rollups::materialize_all(&world.view(), &world.engine, &model.rollups);
         check(&world, &model);
     }
     assert!(merges::expire(&mut world) && !merges::expire(&mut world));
@@ -68,11 +68,11 @@ fn what_a_rollup_lacks_is_kept_until_it_has_it() {
 /// Merges leave out what is too old, and so does writing anew what is half too old.
 #[test]
 fn old_events_go_also_from_files_that_hold_newer_ones() {
-    let folder = tempfile::tempdir().expect("folder");
+    let dir = tempfile::tempdir().expect("folder");
     let batch = |from: i64| -> Vec<Event> { (0..10).map(|at| event((at as u8 % 4, from + at, 1))).collect() };
-    let (mut world, mut model) = world(folder.path(), &[batch(0), batch(100)]);
+    let (mut world, mut model) = world(dir.path(), &[batch(0), batch(100)]);
     while covered_seq(&world.view()).expect("reads") < 20 {
-        rollups::cover_all(&world.view(), &world.engine, &model.rollups);
+        rollups::materialize_all(&world.view(), &world.engine, &model.rollups);
     }
     let drop_before = |world: &mut World, model: &mut Model, time_ms| {
         world.apply(Body::DropEventsBefore(DropEventsBefore { time_ms }));
@@ -97,11 +97,11 @@ fn old_events_go_also_from_files_that_hold_newer_ones() {
 /// anew, and then nothing remembers it.
 #[test]
 fn a_forgotten_player_is_gone_from_every_file() {
-    let folder = tempfile::tempdir().expect("folder");
+    let dir = tempfile::tempdir().expect("folder");
     let of = |player: &str, at: i64| Event { player_id: player.to_owned(), ..event((0, at, 1)) };
     let batches =
         [vec![of("p1", 1), of("hero-to-forget", 2)], vec![of("hero-to-forget", 3), of("p2", 4)], vec![of("p3", 5)]];
-    let (mut world, mut model) = world(folder.path(), &batches);
+    let (mut world, mut model) = world(dir.path(), &batches);
     let hero = "hero-to-forget";
     let put = |world: &mut World, value: i64| {
         let change = Some(Change::Put(int(value)));
@@ -113,12 +113,12 @@ fn a_forgotten_player_is_gone_from_every_file() {
     put(&mut world, 8);
     let cells = |world: &World| world.view().cells(hero, &Selection::Row.into()).expect("reads");
     assert_eq!(cells(&world).len(), 1);
-    rollups::cover_all(&world.view(), &world.engine, &model.rollups);
+    rollups::materialize_all(&world.view(), &world.engine, &model.rollups);
     let definitions =
         [1, 2].map(|id| galoo_storage::rollup::Definition::parse(&rollups::definition(id)).expect("valid"));
     let names_players = |id| definitions.iter().any(|one| one.id == id && one.groups_by_player());
     let mut stale = Vec::new();
-    cover::prepare(&world.view(), &definitions, First::TakingOut, &Piece::default(), &mut |id, cover| {
+    materialize::prepare(&world.view(), &definitions, Priority::Erase, &StepLimits::default(), &mut |id, cover| {
         stale.push((names_players(id), cover.expect("prepares")));
         ControlFlow::Continue(())
     });
@@ -127,7 +127,7 @@ fn a_forgotten_player_is_gone_from_every_file() {
     assert_eq!(cells(&world), vec![]);
     check(&world, &model);
     for (names_players, cover) in stale {
-        let committed = cover::commit(&world.engine, world.keyspace, cover).expect("reads");
+        let committed = materialize::commit(&world.engine, world.keyspace, cover).expect("reads");
         assert!(committed != names_players, "cells that were worked out before would name the player again");
     }
     // The player comes back, and is a new one.
@@ -142,7 +142,7 @@ fn a_forgotten_player_is_gone_from_every_file() {
     assert!(!merges::expire(&mut world), "rollups lack it");
     assert!(contains(&stored_bytes(&world), hero));
     while covered_seq(&world.view()).expect("reads") < 5 {
-        rollups::cover_all(&world.view(), &world.engine, &model.rollups);
+        rollups::materialize_all(&world.view(), &world.engine, &model.rollups);
         check(&world, &model);
     }
     assert_eq!(merges::clean_up(&world), 0, "files hold it");
@@ -165,16 +165,15 @@ fn a_forgotten_player_is_gone_from_every_file() {
 /// Cells that a read left in memory are a few events behind the store's; these events go before the next read.
 #[test]
 fn cells_in_memory_miss_nothing_that_went_behind_them() {
-    let folder = tempfile::tempdir().expect("folder");
-    let (mut world, mut model) =
-        world(folder.path(), &[(0..40).map(|at| event((at as u8 % 4, 100 + at, 1))).collect()]);
-    rollups::cover_all(&world.view(), &world.engine, &model.rollups);
+    let dir = tempfile::tempdir().expect("folder");
+    let (mut world, mut model) = world(dir.path(), &[(0..40).map(|at| event((at as u8 % 4, 100 + at, 1))).collect()]);
+    rollups::materialize_all(&world.view(), &world.engine, &model.rollups);
     check(&world, &model);
     let few: Vec<_> = (0..3).map(|at| event((at as u8, at, 1))).collect();
     model.events.extend(few.clone());
     world.apply(append(None, few));
     world.seal();
-    rollups::cover_all(&world.view(), &world.engine, &model.rollups);
+    rollups::materialize_all(&world.view(), &world.engine, &model.rollups);
     world.apply(Body::DropEventsBefore(DropEventsBefore { time_ms: 50 }));
     model.from_ms = 50;
     assert!(merges::expire(&mut world));
@@ -185,12 +184,12 @@ fn cells_in_memory_miss_nothing_that_went_behind_them() {
 /// no event goes that is needed for it, and behind it nothing of the player is left anywhere.
 #[test]
 fn what_rollups_owe_is_settled_before_the_events_go() {
-    let folder = tempfile::tempdir().expect("folder");
+    let dir = tempfile::tempdir().expect("folder");
     let batch = |from: i64| (0..30).map(|at| event((at as u8 % 3, from + at, 1 + at as u8 % 2))).collect();
-    let (mut world, mut model) = world(folder.path(), &[batch(0), batch(30), batch(90)]);
+    let (mut world, mut model) = world(dir.path(), &[batch(0), batch(30), batch(90)]);
     (4..8).for_each(|kind| define(&mut world, &mut model, kind));
     let cover = |world: &World, model: &Model| {
-        rollups::cover_all(&world.view(), &world.engine, &model.rollups);
+        rollups::materialize_all(&world.view(), &world.engine, &model.rollups);
         check(world, model);
     };
     (0..3).for_each(|_| cover(&world, &model));
@@ -241,23 +240,24 @@ fn what_rollups_owe_is_settled_before_the_events_go() {
 /// leaves nothing to take out is settled together.
 #[test]
 fn covering_goes_on_while_much_is_owed() {
-    let folder = tempfile::tempdir().expect("folder");
-    let (mut world, mut model) = world(folder.path(), &[(0..30).map(|at| event((at as u8 % 3, at, 1))).collect()]);
+    let dir = tempfile::tempdir().expect("folder");
+    let (mut world, mut model) = world(dir.path(), &[(0..30).map(|at| event((at as u8 % 3, at, 1))).collect()]);
     (4..8).for_each(|kind| define(&mut world, &mut model, kind));
-    let cover = |world: &World, model: &Model, first: First| {
-        rollups::cover_pieces(
+    let cover = |world: &World, model: &Model, first: Priority| {
+        rollups::materialize_steps(
             &world.view(),
             &world.engine,
             &model.rollups,
             first,
-            &Piece { cells: 1, bytes: 1 << 20, awaited: 0..0 },
+            &StepLimits { cells: 1, bytes: 1 << 20, awaited: 0..0 },
         );
         check(world, model);
     };
-    (0..2).for_each(|_| cover(&world, &model, First::Covering));
+    (0..2).for_each(|_| cover(&world, &model, Priority::Materialize));
     let behind = |world: &World| {
         let (view, rollups) = (world.view(), world.view().rollups().expect("reads"));
-        let mark = |id| galoo_storage::rollup::mark::of(&view, galoo_proto::RollupId(id)).expect("reads");
+        let mark =
+            |id| galoo_storage::rollup::maintain::watermark::of(&view, galoo_proto::RollupId(id)).expect("reads");
         let marks = rollups.iter().map(|rollup| mark(rollup.id));
         marks.map(|mark| (mark.seq, mark.erased_hlc)).collect::<Vec<_>>()
     };
@@ -267,12 +267,12 @@ fn covering_goes_on_while_much_is_owed() {
     model.events.extend(batch.clone());
     world.apply(append(None, batch));
     world.seal();
-    cover(&world, &model, First::Covering);
+    cover(&world, &model, Priority::Materialize);
     assert!(behind(&world).iter().all(|(seq, _)| *seq == 39), "{:?}", behind(&world));
     assert_eq!(covered_seq(&world.view()).expect("reads"), 0, "the players are in it");
     let mut rounds = 0;
     while covered_seq(&world.view()).expect("reads") == 0 {
-        cover(&world, &model, First::TakingOut);
+        cover(&world, &model, Priority::Erase);
         rounds += 1;
     }
     assert!(rounds < 10, "{rounds} for three players who were there, and fifty who were not");
@@ -289,11 +289,11 @@ fn covering_goes_on_while_much_is_owed() {
 /// time; what comes late for them is not kept either, and other tiers lose nothing.
 #[test]
 fn buckets_of_a_tier_are_dropped_for_good() {
-    let folder = tempfile::tempdir().expect("folder");
+    let dir = tempfile::tempdir().expect("folder");
     let batch = |from: i64| (0..40).map(|at| event((at as u8 % 4, from + at, at as u8 % 6))).collect();
-    let (mut world, mut model) = world(folder.path(), &[batch(0), batch(20)]);
+    let (mut world, mut model) = world(dir.path(), &[batch(0), batch(20)]);
     let cover = |world: &World, model: &Model| {
-        rollups::cover_all(&world.view(), &world.engine, &model.rollups);
+        rollups::materialize_all(&world.view(), &world.engine, &model.rollups);
         check(world, model);
     };
     (0..2).for_each(|_| cover(&world, &model));
@@ -340,8 +340,8 @@ fn buckets_of_a_tier_are_dropped_for_good() {
 /// The leader drops buckets in steps, and only while a tier has some that are too old; a rollup that is made begins there.
 #[test]
 fn tiers_follow_the_time_at_the_distance_of_their_retention() {
-    let folder = tempfile::tempdir().expect("folder");
-    let (mut world, mut model) = world(folder.path(), &[(0..30).map(|at| event((0, at * 1_000, 1))).collect()]);
+    let dir = tempfile::tempdir().expect("folder");
+    let (mut world, mut model) = world(dir.path(), &[(0..30).map(|at| event((0, at * 1_000, 1))).collect()]);
     let mut rollup = rollups::definition(10);
     rollup.tiers.iter_mut().zip([10_000, 0, 100_000]).for_each(|(tier, retention_ms)| tier.retention_ms = retention_ms);
     world.apply(Body::DefineRollup(rollup.clone()));
@@ -350,11 +350,12 @@ fn tiers_follow_the_time_at_the_distance_of_their_retention() {
     assert_eq!(from_ms, [None; 4], "the shard's time is about a second");
     model.rollups.insert(10, Default::default());
     let cuts = |world: &World, now_ms: u64| {
-        let cuts = galoo_storage::rollup::expiry::cuts(&world.view(), Hlc::from_millis(now_ms)).expect("reads");
+        let cuts =
+            galoo_storage::rollup::maintain::expiry::cuts(&world.view(), Hlc::from_millis(now_ms)).expect("reads");
         cuts.iter().map(|cut| (cut.rollup, cut.tier, cut.before_ms)).collect::<Vec<_>>()
     };
     assert_eq!(cuts(&world, 20_000), [], "nothing is covered yet");
-    rollups::cover_all(&world.view(), &world.engine, &model.rollups);
+    rollups::materialize_all(&world.view(), &world.engine, &model.rollups);
     assert_eq!(cuts(&world, 9_999), []);
     assert_eq!(cuts(&world, 20_004), [(10, 0, 10_000)]);
     assert_eq!(cuts(&world, 120_000), [(10, 0, 110_000), (10, 2, 20_000)]);
@@ -377,8 +378,8 @@ fn tiers_follow_the_time_at_the_distance_of_their_retention() {
 /// Commands behind one that forgets, in the same entry, do not see what it removed.
 #[test]
 fn nothing_of_a_forgotten_player_is_seen_by_the_next_command() {
-    let folder = tempfile::tempdir().expect("folder");
-    let mut world = World::new(folder.path(), Arc::new(MemoryEngine::default()), None);
+    let dir = tempfile::tempdir().expect("folder");
+    let mut world = World::new(dir.path(), Arc::new(MemoryEngine::default()), None);
     let range = Some(TokenRange::FULL.into());
     let add = || {
         let mutation = Mutation {

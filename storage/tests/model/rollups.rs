@@ -20,14 +20,19 @@ use galoo_proto::{
 use galoo_storage::{
     engine::{Direction, Family, WriteBatch, memory::MemoryEngine},
     rollup::{
-        Definition, FORMAT_VERSION, bucket_start,
-        cache::{Limits, RollupCache},
-        cell::Value,
-        cover::{self, First, Piece},
-        mark,
-        packed::{self, Packing},
-        read::{Parts, RollupRows, Slice},
-        verify::verify,
+        Definition, FORMAT_VERSION,
+        aggregate::{cell::Value, packed, packed::Packing},
+        bucket_start,
+        maintain::{
+            materialize,
+            materialize::{Priority, StepLimits},
+            watermark,
+        },
+        read::{
+            Parts, RollupRows, Slice,
+            cache::{Limits, RollupCache},
+            verify::verify,
+        },
     },
     view::View,
 };
@@ -180,8 +185,8 @@ pub fn definition(id: u64) -> Rollup {
 }
 
 /// Bucket and groups of a row; of `other`, that alone.
-type Place = (i64, Vec<String>);
-type Rows = BTreeMap<Place, Vec<Value<'static>>>;
+type CellKey = (i64, Vec<String>);
+type Rows = BTreeMap<CellKey, Vec<Value<'static>>>;
 
 const OTHER: &str = "other";
 
@@ -189,7 +194,7 @@ fn rows(views: &[View], slice: &Slice, cache: &RollupCache) -> Rows {
     let definition = &slice.definition;
     // Every other time as if another node had the shard.
     let spread = |view: &View| {
-        if view.state().applied.is_multiple_of(2) { crate::elsewhere::folded_there(view) } else { view.clone() }
+        if view.state().applied.is_multiple_of(2) { crate::remote::folded_remotely(view) } else { view.clone() }
     };
     let views: Vec<_> = views.iter().map(spread).collect();
     let mut read = RollupRows::open(&views, slice, cache).expect("opens");
@@ -205,7 +210,7 @@ fn rows(views: &[View], slice: &Slice, cache: &RollupCache) -> Rows {
         let groups = row.groups().expect("reads").into_iter().map(text).collect();
         let groups = if row.is_other() { vec![OTHER.to_owned()] } else { groups };
         let place = (row.bucket_ms().expect("reads"), groups);
-        let is_behind = |(last, _): (&Place, _)| last.0 <= place.0;
+        let is_behind = |(last, _): (&CellKey, _)| last.0 <= place.0;
         // By player, rows come in the order of tokens.
         assert!(definition.groups_by_player() || rows.last_key_value().is_none_or(is_behind), "{place:?} comes late");
         let values = 0..definition.aggregates.len();
@@ -358,11 +363,11 @@ impl Default for Caches {
 }
 
 /// Rollups that are there, each with what it counts.
-pub type Live = BTreeMap<u64, Counts>;
+pub type Live = BTreeMap<u64, ModelScope>;
 
 /// Which events a rollup counts.
 #[derive(Clone, Debug, Default, PartialEq)]
-pub struct Counts {
+pub struct ModelScope {
     /// Those from this time on.
     pub from_ms: i64,
     /// But for those of so many players who were forgotten before it was made.
@@ -371,7 +376,7 @@ pub struct Counts {
     pub kept_from: [Option<i64>; 4],
 }
 
-impl Counts {
+impl ModelScope {
     /// Whether an event is counted by cells that are this far; `forgotten` are all who were forgotten by now.
     fn count(&self, id: u64, seq: u64, event: &Event, forgotten: &[Forgotten], mark: &RollupMark) -> bool {
         let widest_ms = definition(id).tiers.last().expect("a tier").bucket_ms;
@@ -404,7 +409,7 @@ pub fn check(views: &[View], live: &Live, events: &[Event], forgotten: &[Forgott
     for (id, counts) in live {
         let definition = Arc::new(Definition::parse(&definition(*id)).expect("valid"));
         // Where there are two shards nobody is forgotten.
-        let mark = mark::of(&views[0], definition.id).expect("reads");
+        let mark = watermark::of(&views[0], definition.id).expect("reads");
         let all = (1..).zip(events).filter(|(seq, event)| counts.count(*id, *seq, event, forgotten, &mark));
         let counted: Vec<_> = all.map(|(_, event)| event.clone()).collect();
         let streaming = RollupCache::new(Limits { merged_bytes_max: 0, ..Limits::default() });
@@ -445,24 +450,27 @@ pub fn check(views: &[View], live: &Live, events: &[Event], forgotten: &[Forgott
 }
 
 /// Does what is next for each rollup's cells: few cells are settled or swept at a time.
-pub fn cover_all(view: &View, engine: &Arc<dyn galoo_storage::engine::Engine>, live: &Live) {
-    cover_pieces(view, engine, live, First::TakingOut, &Piece { cells: 3, ..Piece::default() });
+pub fn materialize_all(view: &View, engine: &Arc<dyn galoo_storage::engine::Engine>, live: &Live) {
+    materialize_steps(view, engine, live, Priority::Erase, &StepLimits { cells: 3, ..StepLimits::default() });
 }
 
 /// Does a piece of what is next for each rollup's cells; it is not committed a second time.
-pub fn cover_pieces(
+pub fn materialize_steps(
     view: &View,
     engine: &Arc<dyn galoo_storage::engine::Engine>,
     live: &Live,
-    first: First,
-    piece: &Piece,
+    first: Priority,
+    piece: &StepLimits,
 ) {
     let definitions: Vec<_> = live.keys().map(|id| Definition::parse(&definition(*id)).expect("valid")).collect();
-    cover::prepare(view, &definitions, first, piece, &mut |_, prepared| {
+    materialize::prepare(view, &definitions, first, piece, &mut |_, prepared| {
         let prepared = prepared.expect("prepares");
         let stale = prepared.clone();
-        assert!(cover::commit(engine, view.keyspace(), prepared).expect("commits"));
-        assert!(!cover::commit(engine, view.keyspace(), stale).expect("reads"), "a stale cover counts events twice");
+        assert!(materialize::commit(engine, view.keyspace(), prepared).expect("commits"));
+        assert!(
+            !materialize::commit(engine, view.keyspace(), stale).expect("reads"),
+            "a stale cover counts events twice"
+        );
         ControlFlow::Continue(())
     });
 }
@@ -480,8 +488,8 @@ pub fn pack(
         let definition = Definition::parse(&definition(*id)).expect("valid");
         let Some(packed) = packed::prepare(view, &definition, &packing).expect("prepares") else { continue };
         let stale = packed.clone();
-        assert!(cover::commit(engine, view.keyspace(), packed).expect("commits"));
-        assert!(!cover::commit(engine, view.keyspace(), stale).expect("reads"), "cells are packed twice");
+        assert!(materialize::commit(engine, view.keyspace(), packed).expect("commits"));
+        assert!(!materialize::commit(engine, view.keyspace(), stale).expect("reads"), "cells are packed twice");
     }
 }
 
@@ -498,7 +506,7 @@ fn buckets(world: &World, cells: &Range<Vec<u8>>) -> Vec<i64> {
 }
 
 /// Whether a rollup's tiers hold cells of buckets that were dropped.
-pub fn holds_dropped(world: &World, id: u64, counts: &Counts) -> bool {
+pub fn holds_dropped(world: &World, id: u64, counts: &ModelScope) -> bool {
     counts.kept_from.iter().enumerate().any(|(tier, kept_from)| {
         let cells = galoo_storage::key::rollup_tier(world.keyspace, galoo_proto::RollupId(id), tier as u8);
         buckets(world, &cells).iter().any(|bucket| kept_from.is_some_and(|from_ms| *bucket < from_ms))
@@ -507,22 +515,22 @@ pub fn holds_dropped(world: &World, id: u64, counts: &Counts) -> bool {
 
 /// What happens to one of two shards.
 #[derive(Clone, Debug)]
-enum Turn {
+enum ShardStep {
     Append(Vec<(u8, i64, u8)>),
     Seal,
     Build,
-    Cover,
+    Materialize,
     Pack(i64),
 }
 
-fn turn() -> impl Strategy<Value = (usize, Turn)> {
+fn turn() -> impl Strategy<Value = (usize, ShardStep)> {
     let events = prop::collection::vec((0u8..4, 0i64..40, 0u8..6), 1..6);
     let turn = prop_oneof![
-        3 => events.prop_map(Turn::Append),
-        2 => Just(Turn::Seal),
-        1 => Just(Turn::Build),
-        1 => Just(Turn::Cover),
-        1 => (0i64..60).prop_map(Turn::Pack),
+        3 => events.prop_map(ShardStep::Append),
+        2 => Just(ShardStep::Seal),
+        1 => Just(ShardStep::Build),
+        1 => Just(ShardStep::Materialize),
+        1 => (0i64..60).prop_map(ShardStep::Pack),
     ];
     (0usize..2, turn)
 }
@@ -533,13 +541,13 @@ proptest! {
     /// right, also for a read that began before and ends after others.
     #[test]
     fn a_rollup_over_two_shards_is_right_whatever_earlier_reads_left(turns in prop::collection::vec(turn(), 1..20)) {
-        let folder = tempfile::tempdir().expect("folder");
+        let dir = tempfile::tempdir().expect("folder");
         // Which of two shards' events of one time is the first depends on their numbers: no `Whole`.
-        let live = Live::from([1, 2, 3].map(|id| (id, Counts::default())));
+        let live = Live::from([1, 2, 3].map(|id| (id, ModelScope::default())));
         let mut shards = [1, 2].map(|place| {
             let memory = MemoryEngine::default();
-            let folder = folder.path().join(place.to_string());
-            let mut world = World::in_keyspace(&folder, Arc::new(memory.clone()), Some(memory), Keyspace(place));
+            let dir = dir.path().join(place.to_string());
+            let mut world = World::in_keyspace(&dir, Arc::new(memory.clone()), Some(memory), Keyspace(place));
             live.keys().for_each(|id| drop(world.apply(Body::DefineRollup(definition(*id)))));
             world
         });
@@ -548,17 +556,17 @@ proptest! {
         for (at, (shard, turn)) in turns.into_iter().enumerate() {
             let world = &mut shards[shard];
             match turn {
-                Turn::Append(new) => {
+                ShardStep::Append(new) => {
                     let new: Vec<Event> = new.into_iter().map(event).collect();
                     events.extend(new.clone());
                     world.apply(append(None, new));
                 }
-                Turn::Seal => {
+                ShardStep::Seal => {
                     world.seal();
                 }
-                Turn::Build => world.build(),
-                Turn::Cover => cover_all(&world.view(), &world.engine, &live),
-                Turn::Pack(before_ms) => pack(&world.view(), &world.engine, &live, before_ms, 1 + at % 4),
+                ShardStep::Build => world.build(),
+                ShardStep::Materialize => materialize_all(&world.view(), &world.engine, &live),
+                ShardStep::Pack(before_ms) => pack(&world.view(), &world.engine, &live, before_ms, 1 + at % 4),
             }
             let views = [shards[0].view(), shards[1].view()];
             check(&views, &live, &events, &[], &caches);
@@ -575,10 +583,10 @@ proptest! {
 /// A bucket that is covered again, by a group that is not kept, loses nothing of what was folded into `other` before.
 #[test]
 fn what_was_folded_into_other_stays_when_the_bucket_is_covered_again() {
-    let folder = tempfile::tempdir().expect("folder");
+    let dir = tempfile::tempdir().expect("folder");
     let memory = MemoryEngine::default();
-    let mut world = World::in_keyspace(folder.path(), Arc::new(memory.clone()), Some(memory), Keyspace(1));
-    let (live, caches) = (Live::from([(3, Counts::default())]), Caches::default());
+    let mut world = World::in_keyspace(dir.path(), Arc::new(memory.clone()), Some(memory), Keyspace(1));
+    let (live, caches) = (Live::from([(3, ModelScope::default())]), Caches::default());
     world.apply(Body::DefineRollup(definition(3)));
     let starts: Vec<i64> = (0..=X_MAX / RANGE_WIDTH).map(|n| n * RANGE_WIDTH).collect();
     let mut events: Vec<Event> = Vec::new();
@@ -589,7 +597,7 @@ fn what_was_folded_into_other_stays_when_the_bucket_is_covered_again() {
         events.extend(batch.clone());
         world.apply(append(None, batch));
         world.seal();
-        cover_all(&world.view(), &world.engine, &live);
+        materialize_all(&world.view(), &world.engine, &live);
         check(&[world.view()], &live, &events, &[], &caches);
     }
     assert!(starts.len() > RANGES_MAX + 1);
@@ -600,16 +608,16 @@ fn what_was_folded_into_other_stays_when_the_bucket_is_covered_again() {
 #[test]
 fn an_ended_rollup_gives_up_its_later_cells() {
     const ENDS_MS: i64 = 60;
-    let folder = tempfile::tempdir().expect("folder");
+    let dir = tempfile::tempdir().expect("folder");
     let memory = MemoryEngine::default();
-    let mut world = World::in_keyspace(folder.path(), Arc::new(memory.clone()), Some(memory), Keyspace(1));
-    let live = Live::from([(2, Counts::default())]);
+    let mut world = World::in_keyspace(dir.path(), Arc::new(memory.clone()), Some(memory), Keyspace(1));
+    let live = Live::from([(2, ModelScope::default())]);
     let known = Definition::parse(&definition(2)).expect("valid");
     world.apply(Body::DefineRollup(definition(2)));
     let events: Vec<_> = (0..240).map(|time| event((time as u8 % 4, time, time as u8 % 6))).collect();
     world.apply(append(None, events.clone()));
     world.seal();
-    cover_all(&world.view(), &world.engine, &live);
+    materialize_all(&world.view(), &world.engine, &live);
     // The latest stay as they are.
     (0..known.tiers.len()).for_each(|_| pack(&world.view(), &world.engine, &live, 180, 5));
     let later = |world: &World| {
@@ -632,10 +640,10 @@ fn an_ended_rollup_gives_up_its_later_cells() {
 /// What comes late to a bucket that is packed is added, whether it is packed too or not.
 #[test]
 fn packed_buckets_take_what_comes_late() {
-    let folder = tempfile::tempdir().expect("folder");
+    let dir = tempfile::tempdir().expect("folder");
     let memory = MemoryEngine::default();
-    let mut world = World::in_keyspace(folder.path(), Arc::new(memory.clone()), Some(memory), Keyspace(1));
-    let (live, caches) = (Live::from([0, 2].map(|id| (id, Counts::default()))), Caches::default());
+    let mut world = World::in_keyspace(dir.path(), Arc::new(memory.clone()), Some(memory), Keyspace(1));
+    let (live, caches) = (Live::from([0, 2].map(|id| (id, ModelScope::default()))), Caches::default());
     live.keys().for_each(|id| drop(world.apply(Body::DefineRollup(definition(*id)))));
     let mut events: Vec<Event> = Vec::new();
     let packed = |world: &World| {
@@ -654,7 +662,7 @@ fn packed_buckets_take_what_comes_late() {
         events.extend(batch.clone());
         world.apply(append(None, batch));
         world.seal();
-        cover_all(&world.view(), &world.engine, &live);
+        materialize_all(&world.view(), &world.engine, &live);
         check(&[world.view()], &live, &events, &[], &caches);
         // A tier at a time, and those that are narrower first.
         for _ in 0..4 {
@@ -668,12 +676,12 @@ fn packed_buckets_take_what_comes_late() {
     events.extend(late.clone());
     world.apply(append(None, late));
     world.seal();
-    cover_all(&world.view(), &world.engine, &live);
+    materialize_all(&world.view(), &world.engine, &live);
     let packing = Packing { before_ms: 60, cells_min: 1, row_cells_max: 4 };
     let definition = Definition::parse(&definition(2)).expect("valid");
     let next = packed::prepare(&world.view(), &definition, &packing).expect("prepares").expect("late cells");
     assert!(next.rows() <= 6, "{} rows", next.rows());
-    assert!(cover::commit(&world.engine, Keyspace(1), next).expect("commits"));
+    assert!(materialize::commit(&world.engine, Keyspace(1), next).expect("commits"));
     check(&[world.view()], &live, &events, &[], &caches);
 }
 
@@ -681,13 +689,13 @@ fn packed_buckets_take_what_comes_late() {
 /// what is shown stays the same.
 #[test]
 fn a_wrong_cell_is_found() {
-    let folder = tempfile::tempdir().expect("folder");
+    let dir = tempfile::tempdir().expect("folder");
     let memory = MemoryEngine::default();
-    let mut world = World::in_keyspace(folder.path(), Arc::new(memory.clone()), Some(memory), Keyspace(1));
+    let mut world = World::in_keyspace(dir.path(), Arc::new(memory.clone()), Some(memory), Keyspace(1));
     world.apply(Body::DefineRollup(definition(2)));
     world.apply(append(None, (0..60).map(|n| event((n as u8 % 3, n, 1))).collect()));
     world.seal();
-    cover_all(&world.view(), &world.engine, &Live::from([(2, Counts::default())]));
+    materialize_all(&world.view(), &world.engine, &Live::from([(2, ModelScope::default())]));
     let definition = Arc::new(Definition::parse(&definition(2)).expect("valid"));
     for (tier, width) in definition.tiers.iter().enumerate() {
         let slice = Slice { definition: definition.clone(), tier, buckets_ms: i64::MIN..i64::MAX, parts: Parts::ALL };

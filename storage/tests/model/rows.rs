@@ -12,8 +12,8 @@ use super::{state::dead_rows, *};
 /// A row is bounded in bytes, so that it can be deleted in one command; what makes it smaller is never refused.
 #[test]
 fn a_row_that_would_be_too_large_is_refused() {
-    let folder = tempfile::tempdir().expect("folder");
-    let mut world = World::new(folder.path(), Arc::new(MemoryEngine::default()), None);
+    let dir = tempfile::tempdir().expect("folder");
+    let mut world = World::new(dir.path(), Arc::new(MemoryEngine::default()), None);
     let mut apply = |qualifier: &str, change| {
         let (family, qualifier) = (if qualifier.is_empty() { "" } else { "s" }.to_owned(), qualifier.to_owned());
         let mutations = vec![Mutation { family, qualifier, change: Some(change), ..Mutation::default() }];
@@ -69,9 +69,9 @@ fn a_row_that_would_be_too_large_is_refused() {
 /// A row through which ever new cells passed is found by whoever reads it, and is small again once it is rewritten.
 #[test]
 fn a_row_in_which_cells_come_and_go_is_swept() {
-    let folder = tempfile::tempdir().expect("folder");
-    let engine = RocksEngine::open(&folder.path().join("rocks"), &rocks::Options::default()).expect("opens");
-    let mut world = World::new(folder.path(), Arc::new(engine), None);
+    let dir = tempfile::tempdir().expect("folder");
+    let engine = RocksEngine::open(&dir.path().join("rocks"), &rocks::Options::default()).expect("opens");
+    let mut world = World::new(dir.path(), Arc::new(engine), None);
     let mut apply = |change: &dyn Fn(usize) -> Mutation, count: usize| {
         let mutations = (0..count).map(change).collect();
         let (range, player_id) = (Some(TokenRange::FULL.into()), "p0".to_owned());

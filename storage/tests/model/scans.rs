@@ -8,7 +8,7 @@ use std::{
     sync::Mutex,
 };
 
-use galoo_storage::view::{Condition, Reads, Scalar, Test};
+use galoo_storage::scan::{Condition, ReadStats, Scalar, Test};
 use parquet::{
     arrow::arrow_reader::{ArrowReaderMetadata, ArrowReaderOptions},
     file::metadata::PageIndexPolicy,
@@ -104,9 +104,9 @@ fn pages_by_column(pieces: &Pieces) -> BTreeMap<String, usize> {
 fn a_page_reads_no_more_than_it_needs() {
     const SEGMENTS: i64 = 1_000;
     const EVENTS: i64 = 1_000;
-    let folder = tempfile::tempdir().expect("folder");
+    let dir = tempfile::tempdir().expect("folder");
     let memory = MemoryEngine::default();
-    let mut world = World::new(folder.path(), Arc::new(memory.clone()), Some(memory));
+    let mut world = World::new(dir.path(), Arc::new(memory.clone()), Some(memory));
     for segment in 0..SEGMENTS {
         world.apply(append(None, busy(segment * EVENTS, EVENTS)));
         world.seal();
@@ -120,7 +120,7 @@ fn a_page_reads_no_more_than_it_needs() {
         let taken = taken.clone();
         move |path: &Path, offset: u64| taken.lock().expect("nobody panics").push((path.to_owned(), offset))
     };
-    world.files = Arc::new(SegmentFiles::new(folder.path()).expect("folder").watched(Arc::new(on_read)));
+    world.files = Arc::new(SegmentFiles::new(dir.path()).expect("folder").watched(Arc::new(on_read)));
     let view = world.view();
     assert_eq!(view.sources().expect("reads").len() as i64, SEGMENTS);
     // At most three data pages of each column: token, player, time, type, seq, stamp and two properties. A page that is kept from
@@ -192,9 +192,9 @@ fn a_page_reads_no_more_than_it_needs() {
 /// files, to be kept, and from what is kept.
 #[test]
 fn pages_of_a_busy_player_are_the_same_whatever_is_kept() {
-    let folder = tempfile::tempdir().expect("folder");
+    let dir = tempfile::tempdir().expect("folder");
     let memory = MemoryEngine::default();
-    let mut world = World::new(folder.path(), Arc::new(memory.clone()), Some(memory));
+    let mut world = World::new(dir.path(), Arc::new(memory.clone()), Some(memory));
     for (count, is_segment) in [(9_000, true), (3_000, true), (500, false)] {
         let mut events = busy(0, count);
         for event in &mut events {
@@ -230,7 +230,7 @@ fn pages_of_a_busy_player_are_the_same_whatever_is_kept() {
         }
     }
     let pages_read = [(); 3].map(|()| {
-        let reads = Arc::new(Reads::default());
+        let reads = Arc::new(ReadStats::default());
         view.clone()
             .counting(reads.clone())
             .player_page(&hero, &columns, Direction::Forward, None, 100)
@@ -243,9 +243,9 @@ fn pages_of_a_busy_player_are_the_same_whatever_is_kept() {
 /// Whoever is named twice is read once, also when pages are kept.
 #[test]
 fn a_player_who_is_named_twice_is_read_once() {
-    let folder = tempfile::tempdir().expect("folder");
+    let dir = tempfile::tempdir().expect("folder");
     let memory = MemoryEngine::default();
-    let mut world = World::new(folder.path(), Arc::new(memory.clone()), Some(memory));
+    let mut world = World::new(dir.path(), Arc::new(memory.clone()), Some(memory));
     world.apply(append(None, busy(0, 100)));
     world.seal();
     world.build_each();

@@ -13,7 +13,7 @@ use galoo_storage::{
     compaction::{build_segment, commit_segment},
     engine::{Engine, Family, WriteBatch, memory::MemoryEngine, rocks, rocks::RocksEngine},
     segment::SegmentFiles,
-    shard::{Checksum, Fellow, Shard},
+    shard::{Checksum, ColocatedShard, Shard},
     snapshot::{Export, Import},
     view::View,
 };
@@ -24,7 +24,7 @@ const FROM: Keyspace = Keyspace(3);
 const TO: Keyspace = Keyspace(9);
 const SHARD: ShardId = ShardId(5);
 /// Another shard of its group.
-const FELLOW: Fellow = Fellow { shard: ShardId(6), keyspace: Keyspace(40), range: TokenRange::FULL };
+const COLOCATED: ColocatedShard = ColocatedShard { shard: ShardId(6), keyspace: Keyspace(40), range: TokenRange::FULL };
 
 #[derive(Clone, Debug)]
 enum Step {
@@ -43,9 +43,9 @@ fn step() -> impl Strategy<Value = Step> {
     ]
 }
 
-fn engine(folder: &Path, rocks: bool) -> Arc<dyn Engine> {
+fn engine(dir: &Path, rocks: bool) -> Arc<dyn Engine> {
     if rocks {
-        Arc::new(RocksEngine::open(&folder.join("db"), &rocks::Options::default()).expect("opens"))
+        Arc::new(RocksEngine::open(&dir.join("db"), &rocks::Options::default()).expect("opens"))
     } else {
         Arc::new(MemoryEngine::default())
     }
@@ -118,24 +118,24 @@ proptest! {
     #![proptest_config(ProptestConfig::with_cases(tier::pick(6, 24)))]
     #[test]
     fn a_pulled_shard_is_the_same(steps in prop::collection::vec(step(), 1..30), rocks: bool, block_bytes in 200usize..20_000, flip: u64) {
-        let folders = [tempfile::tempdir().expect("folder"), tempfile::tempdir().expect("folder")];
-        let engines = [engine(folders[0].path(), rocks), engine(folders[1].path(), !rocks)];
-        let files = folders.each_ref().map(|folder| Arc::new(SegmentFiles::new(&folder.path().join("segments")).expect("folder")));
+        let dirs = [tempfile::tempdir().expect("folder"), tempfile::tempdir().expect("folder")];
+        let engines = [engine(dirs[0].path(), rocks), engine(dirs[1].path(), !rocks)];
+        let files = dirs.each_ref().map(|dir| Arc::new(SegmentFiles::new(&dir.path().join("segments")).expect("folder")));
         let applied = fill(&engines[0], &files[0], (FROM, SHARD), &steps);
         // Another shard of the group has some of it, or nothing yet.
         let others = &steps[usize::try_from(flip).unwrap_or(0) % steps.len()..];
         let has_fellow = flip.is_multiple_of(2);
         if has_fellow {
-            fill(&engines[0], &files[0], (FELLOW.keyspace, FELLOW.shard), others);
+            fill(&engines[0], &files[0], (COLOCATED.keyspace, COLOCATED.shard), others);
             let mut batch = WriteBatch::default();
-            FELLOW.put(FROM, &mut batch);
+            COLOCATED.put(FROM, &mut batch);
             engines[0].write(batch).expect("writes");
         }
         let sums = |at: usize, keyspaces: [Keyspace; 2]| {
             let some = keyspaces.into_iter().take(1 + usize::from(has_fellow));
             some.map(|keyspace| Checksum::of(&view(&engines[at], keyspace, &files[at])).expect("reads")).collect::<Vec<_>>()
         };
-        let expected = sums(0, [FROM, FELLOW.keyspace]);
+        let expected = sums(0, [FROM, COLOCATED.keyspace]);
         let export = Export::of_shards(engines[0].snapshot(), FROM, &files[0]).expect("freezes").with_block_bytes(block_bytes);
         // What becomes of the keyspace does not matter: the export is frozen.
         let destroyed = galoo_storage::compaction::destroy_keyspace(&engines[0], FROM).expect("destroys");
@@ -168,8 +168,8 @@ proptest! {
 
 #[test]
 fn rows_alone_are_pulled_and_an_unfinished_or_other_state_is_refused() {
-    let folder = tempfile::tempdir().expect("folder");
-    let (from, to) = (engine(folder.path(), false), engine(folder.path(), false));
+    let dir = tempfile::tempdir().expect("folder");
+    let (from, to) = (engine(dir.path(), false), engine(dir.path(), false));
     let mut batch = galoo_storage::engine::WriteBatch::default();
     // Of no kind that a shard has.
     for row in 100..200u8 {

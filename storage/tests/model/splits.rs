@@ -40,14 +40,14 @@ fn split(world: &mut World) -> World {
         keyspace,
         engine,
         disk: Disk::None,
-        folder: world.folder.clone(),
+        dir: world.dir.clone(),
         files,
         indexes: Arc::default(),
         shard,
         log: world.log.clone(),
         outcomes: world.outcomes.clone(),
         caches: rollups::Caches::default(),
-        retired: Retired::default(),
+        retired: RetiredFiles::default(),
     };
     assert_eq!(world.apply(split()).result, done(false), "it is told twice");
     other
@@ -56,8 +56,8 @@ fn split(world: &mut World) -> World {
 /// The new shard's log begins where the command is, whatever is applied together with it.
 #[test]
 fn a_split_is_where_its_command_is() {
-    let folder = tempfile::tempdir().expect("folder");
-    let mut world = World::new(folder.path(), Arc::new(MemoryEngine::default()), None);
+    let dir = tempfile::tempdir().expect("folder");
+    let mut world = World::new(dir.path(), Arc::new(MemoryEngine::default()), None);
     let split = Body::Split(Split { shard: NEW.0, start: start().0, end: 0, nodes: vec![1] });
     let encode = |body: &Body| Command { version: 1, hlc: 1 << 16, body: Some(body.clone()) }.encode_to_vec();
     let [event, split] = [append(None, vec![event((0, 1, 1))]), split].map(|body| encode(&body));
@@ -132,10 +132,10 @@ proptest! {
     fn two_shards_hold_what_one_did(
         before in steps(), while_copying in steps(), pieces in 0usize..40, later in prop::collection::vec((0u8..4, 0u8..6), 1..12),
     ) {
-        let folder = tempfile::tempdir().expect("folder");
+        let dir = tempfile::tempdir().expect("folder");
         let [ahead, at_once] = ["ahead", "at once"].map(|name| {
             let memory = MemoryEngine::default();
-            let mut world = World::new(&folder.path().join(name), Arc::new(memory.clone()), Some(memory));
+            let mut world = World::new(&dir.path().join(name), Arc::new(memory.clone()), Some(memory));
             let mut model = run(&before, &mut world);
             if name == "ahead" && !world.log.is_empty() {
                 // A crash forgets what was copied.
@@ -172,14 +172,14 @@ proptest! {
         for half in [&mut world, &mut other] {
             half.seal();
             half.build();
-            rollups::cover_all(&half.view(), &half.engine, &model.rollups);
+            rollups::materialize_all(&half.view(), &half.engine, &model.rollups);
         }
         check_halves([&world, &other], &model, &after, since);
         let sums = checksums([&world, &other]);
         for half in [&mut world, &mut other] {
             // Each lets go of what the other has, once its rollups have counted it.
             while covered_seq(&half.view()).expect("reads") < half.shard.state().last_seq {
-                rollups::cover_all(&half.view(), &half.engine, &model.rollups);
+                rollups::materialize_all(&half.view(), &half.engine, &model.rollups);
             }
             while expire(half) {}
             let view = half.view();

@@ -28,10 +28,10 @@ const FAMILIES: [&str; 2] = ["bag", "s"];
 const QUALIFIERS: [&str; 3] = ["gold", "gold\0", "list"];
 
 /// A cell of a player: family and qualifier by their places.
-pub(super) type Place = (u8, u8);
+pub(super) type CellIndex = (u8, u8);
 
 /// An edit of a cell, and how many commands its value lives when not as its family says.
-pub(super) type Placed = (Place, Edit, Option<u64>);
+pub(super) type CellEdit = (CellIndex, Edit, Option<u64>);
 
 #[derive(Clone, Debug)]
 pub(super) enum Edit {
@@ -46,7 +46,7 @@ pub(super) enum Edit {
 }
 
 #[derive(Clone, Debug)]
-pub(super) enum Asked {
+pub(super) enum ModelCondition {
     Absent,
     Exists,
     Equals(i64),
@@ -60,8 +60,8 @@ pub(super) enum Step {
     /// Tests (of the row without a place) and changes of a player; with an event or without.
     Change {
         player: u8,
-        asked: Option<(Option<Place>, Asked)>,
-        edits: Vec<Placed>,
+        asked: Option<(Option<CellIndex>, ModelCondition)>,
+        edits: Vec<CellEdit>,
         with_event: bool,
     },
     /// Declares a family: how many versions, and how many commands its values live (0: for ever).
@@ -82,7 +82,7 @@ pub(super) enum Step {
     Look,
 }
 
-fn place() -> impl Strategy<Value = Place> {
+fn place() -> impl Strategy<Value = CellIndex> {
     // Half of all meet in one cell.
     prop_oneof![Just((1, 0)), (0..FAMILIES.len() as u8, 0..QUALIFIERS.len() as u8)]
 }
@@ -100,12 +100,18 @@ fn edit() -> impl Strategy<Value = Edit> {
     ]
 }
 
-fn asked() -> impl Strategy<Value = (Option<Place>, Asked)> {
-    let of_any = || prop_oneof![Just(Asked::Absent), Just(Asked::Exists), (0usize..12).prop_map(Asked::Version)];
+fn asked() -> impl Strategy<Value = (Option<CellIndex>, ModelCondition)> {
+    let of_any = || {
+        prop_oneof![
+            Just(ModelCondition::Absent),
+            Just(ModelCondition::Exists),
+            (0usize..12).prop_map(ModelCondition::Version)
+        ]
+    };
     let of_cell = prop_oneof![
         of_any(),
-        (0i64..4).prop_map(Asked::Equals),
-        (0i64..3, 0i64..3).prop_map(|(min, width)| Asked::Within(min, min + width)),
+        (0i64..4).prop_map(ModelCondition::Equals),
+        (0i64..3, 0i64..3).prop_map(|(min, width)| ModelCondition::Within(min, min + width)),
     ];
     prop_oneof![1 => of_any().prop_map(|asked| (None, asked)), 3 => (place().prop_map(Some), of_cell)]
 }
@@ -136,17 +142,17 @@ enum Content {
 
 /// A value of a cell: when it was written, when it expires.
 #[derive(Clone, Debug, PartialEq)]
-struct Held {
+struct ModelValue {
     version: u64,
     expires: u64,
     content: Content,
 }
 
 /// What a player's cells hold, each its values, the newest first.
-type Row = BTreeMap<Place, Vec<Held>>;
+type Row = BTreeMap<CellIndex, Vec<ModelValue>>;
 
 /// A cell's newest value at a time, if it is there then.
-fn newest(row: &Row, place: Place, at: u64) -> Option<&Held> {
+fn newest(row: &Row, place: CellIndex, at: u64) -> Option<&ModelValue> {
     row.get(&place)?.first().filter(|newest| newest.expires > at)
 }
 
@@ -157,13 +163,13 @@ fn living(row: &Row, at: u64) -> Row {
 
 /// All players' rows after a command, and the versions of the rows that have cells.
 #[derive(Clone, Debug, Default)]
-struct Moment {
+struct ModelSnapshot {
     hlc: u64,
     rows: [Row; PLAYERS as usize],
     versions: [u64; PLAYERS as usize],
 }
 
-impl Moment {
+impl ModelSnapshot {
     /// A row's version, and 0 where it has no cell that is there.
     fn row_version(&self, player: usize, at: u64) -> u64 {
         if living(&self.rows[player], at).is_empty() { 0 } else { self.versions[player] }
@@ -175,13 +181,13 @@ struct Model {
     /// Versions kept and time to live of the declared families.
     families: [Option<(usize, u64)>; FAMILIES.len()],
     /// The first one is before everything.
-    moments: Vec<Moment>,
+    moments: Vec<ModelSnapshot>,
     gc: u64,
     events: u64,
 }
 
 /// A view, how many moments it knows, and its garbage collection time.
-type Looking = (View, usize, u64);
+type OpenView = (View, usize, u64);
 
 fn int(value: i64) -> Value {
     Value { kind: Some(Kind::Int(value)) }
@@ -197,7 +203,7 @@ fn value(content: &Content) -> Value {
     }
 }
 
-fn mutation(((family, qualifier), edit, ttl_ms): &Placed) -> Mutation {
+fn mutation(((family, qualifier), edit, ttl_ms): &CellEdit) -> Mutation {
     let null = i32::from(Null::Null);
     let (mut family, mut qualifier) =
         (FAMILIES[usize::from(*family)].to_owned(), QUALIFIERS[usize::from(*qualifier)].to_owned());
@@ -272,40 +278,42 @@ impl Model {
     /// A command was applied that changes no state.
     fn pass(&mut self, world: &World) {
         let hlc = Hlc::from_millis(999 + world.log.len() as u64).0;
-        self.moments.push(Moment { hlc, ..self.now().clone() });
+        self.moments.push(ModelSnapshot { hlc, ..self.now().clone() });
     }
 
-    fn now(&self) -> &Moment {
+    fn now(&self) -> &ModelSnapshot {
         self.moments.last().expect("a first moment")
     }
 
     /// The version that a test asks for, and whether it holds now.
-    fn holds(&self, player: usize, hlc: u64, place: Option<Place>, asked: &Asked) -> (u64, bool) {
-        let of = |moment: &Moment, at| match place {
+    fn holds(&self, player: usize, hlc: u64, place: Option<CellIndex>, asked: &ModelCondition) -> (u64, bool) {
+        let of = |moment: &ModelSnapshot, at| match place {
             None => moment.row_version(player, at),
             Some(place) => newest(&moment.rows[player], place, at).map_or(0, |held| held.version),
         };
         let content = place.and_then(|place| newest(&self.now().rows[player], place, hlc)).map(|held| &held.content);
         let found = of(self.now(), hlc);
         let expected = match asked {
-            Asked::Version(after) => {
+            ModelCondition::Version(after) => {
                 let moment = &self.moments[(*after).min(self.moments.len() - 1)];
                 of(moment, moment.hlc)
             }
             _ => 0,
         };
         let holds = match asked {
-            Asked::Absent => found == 0,
-            Asked::Exists => found != 0,
-            Asked::Equals(value) => content == Some(&Content::Int(*value)),
-            Asked::Version(_) => found == expected,
-            Asked::Within(min, max) => matches!(content, Some(Content::Int(value)) if (min..=max).contains(&value)),
+            ModelCondition::Absent => found == 0,
+            ModelCondition::Exists => found != 0,
+            ModelCondition::Equals(value) => content == Some(&Content::Int(*value)),
+            ModelCondition::Version(_) => found == expected,
+            ModelCondition::Within(min, max) => {
+                matches!(content, Some(Content::Int(value)) if (min..=max).contains(&value))
+            }
         };
         (expected, holds)
     }
 
     /// The row after edits, and the new value of each; or the first one that does not fit.
-    fn edited(&self, player: usize, hlc: u64, edits: &[Placed]) -> Result<(Row, Vec<Value>), u32> {
+    fn edited(&self, player: usize, hlc: u64, edits: &[CellEdit]) -> Result<(Row, Vec<Value>), u32> {
         let mut row = living(&self.now().rows[player], hlc);
         let mut values = Vec::new();
         for (at, (place, edit, ttl_ms)) in edits.iter().enumerate() {
@@ -325,7 +333,7 @@ impl Model {
                     let held = row.entry(*place).or_default();
                     held.retain(|older| older.version != hlc);
                     held.truncate(held.iter().take_while(|older| older.expires > hlc).count());
-                    held.insert(0, Held { version: hlc, expires, content });
+                    held.insert(0, ModelValue { version: hlc, expires, content });
                     held.truncate(versions_max);
                 }
             }
@@ -349,11 +357,11 @@ fn change(world: &mut World, model: &mut Model, step: &Step) {
         is_refused = !holds;
         let null = i32::from(Null::Null);
         let test = match asked {
-            Asked::Absent => Test::Absent(null),
-            Asked::Exists => Test::Exists(null),
-            Asked::Equals(value) => Test::Equals(int(*value)),
-            Asked::Version(_) => Test::Version(version),
-            Asked::Within(min, max) => Test::Within(IntRange { min: Some(*min), max: Some(*max) }),
+            ModelCondition::Absent => Test::Absent(null),
+            ModelCondition::Exists => Test::Exists(null),
+            ModelCondition::Equals(value) => Test::Equals(int(*value)),
+            ModelCondition::Version(_) => Test::Version(version),
+            ModelCondition::Within(min, max) => Test::Within(IntRange { min: Some(*min), max: Some(*max) }),
         };
         let name = |names: &[&str], place: u8| names[usize::from(place)].to_owned();
         let (family, qualifier) = place.map_or_else(Default::default, |(family, qualifier)| {
@@ -370,7 +378,7 @@ fn change(world: &mut World, model: &mut Model, step: &Step) {
         events: events.into_iter().collect(),
         ..MutatePlayer::default()
     }));
-    let mut moment = Moment { hlc, ..model.now().clone() };
+    let mut moment = ModelSnapshot { hlc, ..model.now().clone() };
     match (is_refused, model.edited(player, hlc, edits), outcome.result) {
         (true, _, Some(outcome::Result::Rejected(rejection))) => {
             assert_eq!(rejection.reason(), Reason::PreconditionFailed);
@@ -383,7 +391,7 @@ fn change(world: &mut World, model: &mut Model, step: &Step) {
             assert_eq!((mutated.values, mutated.version, mutated.first_seq), (values, hlc, first_seq));
             model.events += u64::from(*with_event);
             // Touching only what is not there, before and after, changes nothing.
-            let touches = |(place, edit, _): &Placed, cell: &Place| match edit {
+            let touches = |(place, edit, _): &CellEdit, cell: &CellIndex| match edit {
                 Edit::DeleteRow => true,
                 Edit::DeleteFamily => place.0 == cell.0,
                 _ => place == cell,
@@ -424,7 +432,7 @@ fn scanned(view: &View, player: &str, as_of: Option<Hlc>, versions: usize) -> Ve
 }
 
 /// Whatever a view may be asked of the moments that it knows is answered as they were.
-fn check(view: &View, moments: &[Moment], gc: u64) {
+fn check(view: &View, moments: &[ModelSnapshot], gc: u64) {
     check_many(view, moments);
     let now = moments.last().expect("a moment");
     for player in 0..usize::from(PLAYERS) {
@@ -459,7 +467,7 @@ fn check(view: &View, moments: &[Moment], gc: u64) {
             };
             let was = read(Selection::Row);
             if moment.hlc < gc {
-                assert!(matches!(was, Err(Error::HistoryGone { .. })), "{was:?}");
+                assert!(matches!(was, Err(Error::HistoryExpired { .. })), "{was:?}");
                 continue;
             }
             let expected = |takes: &dyn Fn(&str, &str) -> bool| {
@@ -493,7 +501,7 @@ fn check_newest(world: &World) {
 }
 
 /// Many players in one call are read as one by one, whoever is among them and however often.
-fn check_many(view: &View, moments: &[Moment]) {
+fn check_many(view: &View, moments: &[ModelSnapshot]) {
     let players = ["p1", "nobody", "p0", "p1"];
     for selection in [Selection::Cell("s", "gold"), Selection::Family("s")] {
         for as_of in [None, moments.get(moments.len() / 2).map(|moment| Hlc(moment.hlc))] {
@@ -501,7 +509,7 @@ fn check_many(view: &View, moments: &[Moment]) {
             let one_by_one: Result<Vec<_>, _> = players.iter().map(|player| view.cells(player, &query)).collect();
             match (view.cells_of_many(&players, &query), one_by_one) {
                 (Ok(many), Ok(one_by_one)) => assert_eq!(many, one_by_one, "{query:?}"),
-                (Err(Error::HistoryGone { .. }), Err(Error::HistoryGone { .. })) => {}
+                (Err(Error::HistoryExpired { .. }), Err(Error::HistoryExpired { .. })) => {}
                 other => panic!("{query:?}: {other:?}"),
             }
         }
@@ -520,8 +528,8 @@ pub(super) fn dead_rows(engine: &dyn Engine, family: Family, gc: u64) -> usize {
 }
 
 pub(super) fn run(steps: &[Step], world: &mut World) {
-    let mut model = Model { moments: vec![Moment::default()], ..Model::default() };
-    let mut looking: Option<Looking> = None;
+    let mut model = Model { moments: vec![ModelSnapshot::default()], ..Model::default() };
+    let mut looking: Option<OpenView> = None;
     for step in steps {
         match step {
             Step::Change { .. } => change(world, &mut model, step),
@@ -588,8 +596,8 @@ pub(super) fn run(steps: &[Step], world: &mut World) {
 
 /// Applies a world's log once more, several commands an entry, on an engine that drops nothing: the outcomes and the content
 /// are the same.
-fn check_replica(world: &World, folder: &std::path::Path) {
-    let mut other = World::new(&folder.join("other"), Arc::new(MemoryEngine::default()), None);
+fn check_replica(world: &World, dir: &std::path::Path) {
+    let mut other = World::new(&dir.join("other"), Arc::new(MemoryEngine::default()), None);
     let mut outcomes = Vec::new();
     for (at, entry) in world.log.chunks(3).enumerate() {
         let commands: Vec<_> = entry.iter().map(Vec::as_slice).collect();
@@ -612,23 +620,23 @@ fn a_row_stays_as_long_as_its_last_cell_is_read() {
         Step::MoveGcTime(1),
         Step::Declare { family: 0, versions_max: 1, ttl_ms: 0 },
         Step::Declare { family: 0, versions_max: 1, ttl_ms: 0 },
-        change(Some((None, Asked::Exists)), vec![((1, 0), Edit::Put(0), None)]),
+        change(Some((None, ModelCondition::Exists)), vec![((1, 0), Edit::Put(0), None)]),
         Step::Compact,
     ];
-    let folder = tempfile::tempdir().expect("folder");
+    let dir = tempfile::tempdir().expect("folder");
     let memory = MemoryEngine::default();
-    let mut world = World::new(folder.path(), Arc::new(memory.clone()), Some(memory));
+    let mut world = World::new(dir.path(), Arc::new(memory.clone()), Some(memory));
     run(&steps, &mut world);
-    check_replica(&world, folder.path());
+    check_replica(&world, dir.path());
 }
 
 /// A row's cells lie side by side: they are found by one seek, whatever their number.
 #[test]
 fn a_row_of_ten_cells_is_read_in_one_seek() {
     use rocksdb::perf::{PerfContext, PerfMetric, PerfStatsLevel, set_perf_stats};
-    let folder = tempfile::tempdir().expect("folder");
-    let engine = RocksEngine::open(&folder.path().join("rocks"), &rocks::Options::default()).expect("opens");
-    let mut world = World::new(folder.path(), Arc::new(engine), None);
+    let dir = tempfile::tempdir().expect("folder");
+    let engine = RocksEngine::open(&dir.path().join("rocks"), &rocks::Options::default()).expect("opens");
+    let mut world = World::new(dir.path(), Arc::new(engine), None);
     for player in 0..50 {
         let cells = if player == 25 { 10 } else { 3 };
         let put = |place: usize| Mutation {
@@ -657,16 +665,16 @@ fn a_row_of_ten_cells_is_read_in_one_seek() {
 /// A compaction filter sees no snapshots: what a read that lasts still needs is kept for it, and goes once it ends.
 #[test]
 fn what_a_lasting_read_sees_stays() {
-    let folder = tempfile::tempdir().expect("folder");
-    let engine = RocksEngine::open(&folder.path().join("rocks"), &rocks::Options::default()).expect("opens");
-    let mut world = World::new(folder.path(), Arc::new(engine), None);
+    let dir = tempfile::tempdir().expect("folder");
+    let engine = RocksEngine::open(&dir.path().join("rocks"), &rocks::Options::default()).expect("opens");
+    let mut world = World::new(dir.path(), Arc::new(engine), None);
     let put = |value| Step::Change {
         player: 0,
         asked: None,
         edits: vec![((1, 0), Edit::Put(value), None)],
         with_event: false,
     };
-    let mut model = Model { moments: vec![Moment::default()], ..Model::default() };
+    let mut model = Model { moments: vec![ModelSnapshot::default()], ..Model::default() };
     for value in 1..4 {
         change(&mut world, &mut model, &put(value));
     }
@@ -690,11 +698,11 @@ proptest! {
     #![proptest_config(ProptestConfig::with_cases(tier::pick(200, 10_000)))]
     #[test]
     fn any_run_of_changes_is_read_as_the_model_remembers_it(steps in prop::collection::vec(step(), 1..24)) {
-        let folder = tempfile::tempdir().expect("folder");
+        let dir = tempfile::tempdir().expect("folder");
         let memory = MemoryEngine::default();
-        let mut world = World::new(folder.path(), Arc::new(memory.clone()), Some(memory));
+        let mut world = World::new(dir.path(), Arc::new(memory.clone()), Some(memory));
         run(&steps, &mut world);
-        check_replica(&world, folder.path());
+        check_replica(&world, dir.path());
     }
 }
 
@@ -703,9 +711,9 @@ proptest! {
     /// RocksDB's compaction filter drops what nobody can read, and never what somebody can.
     #[test]
     fn what_the_compaction_filter_drops_nobody_can_read(steps in prop::collection::vec(step(), 8..32)) {
-        let folder = tempfile::tempdir().expect("folder");
-        let mut world = World::on_rocks(folder.path(), super::open_rocks(folder.path()), super::KEYSPACE);
+        let dir = tempfile::tempdir().expect("folder");
+        let mut world = World::on_rocks(dir.path(), super::open_rocks(dir.path()), super::KEYSPACE);
         run(&steps, &mut world);
-        check_replica(&world, folder.path());
+        check_replica(&world, dir.path());
     }
 }

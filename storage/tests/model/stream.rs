@@ -63,9 +63,9 @@ impl Scan {
 #[test]
 fn pages_follow_each_other_behind_seals_segments_merges_and_restarts() {
     const BEFORE: u64 = 400;
-    let folder = tempfile::tempdir().expect("folder");
+    let dir = tempfile::tempdir().expect("folder");
     let memory = MemoryEngine::default();
-    let mut world = World::new(folder.path(), Arc::new(memory.clone()), Some(memory));
+    let mut world = World::new(dir.path(), Arc::new(memory.clone()), Some(memory));
     for first in (1..BEFORE).step_by(100) {
         // More than is read of a chunk at a time.
         world.apply(events(first, 100, 64 << 10));
@@ -126,8 +126,8 @@ fn pages_follow_each_other_behind_seals_segments_merges_and_restarts() {
 /// A segment is in another order: of one that is larger than what a read holds, a part is put in order at a time.
 #[test]
 fn a_large_segment_is_read_in_parts_either_way() {
-    let folder = tempfile::tempdir().expect("folder");
-    let mut world = World::new(folder.path(), Arc::new(MemoryEngine::default()), None);
+    let dir = tempfile::tempdir().expect("folder");
+    let mut world = World::new(dir.path(), Arc::new(MemoryEngine::default()), None);
     world.apply(events(1, 70, 1 << 20));
     seal(&mut world);
     world.build();
@@ -140,9 +140,9 @@ fn a_large_segment_is_read_in_parts_either_way() {
 #[test]
 fn the_tail_is_read_from_memory() {
     use rocksdb::perf::{PerfContext, PerfMetric, PerfStatsLevel, set_perf_stats};
-    let folder = tempfile::tempdir().expect("folder");
-    let engine = RocksEngine::open(&folder.path().join("rocks"), &rocks::Options::default()).expect("opens");
-    let mut world = World::new(folder.path(), Arc::new(engine), None);
+    let dir = tempfile::tempdir().expect("folder");
+    let engine = RocksEngine::open(&dir.path().join("rocks"), &rocks::Options::default()).expect("opens");
+    let mut world = World::new(dir.path(), Arc::new(engine), None);
     // What came before of the same chunk is in a file.
     for first in 1..=50 {
         world.apply(events(first, 1, 1 << 10));

@@ -79,7 +79,7 @@ impl fmt::Display for Figures {
     }
 }
 
-struct Paper {
+struct SimulatedCluster {
     view: View,
     hysteresis: Hysteresis,
     /// The shards that move to each node, and what of them is not there yet, in order.
@@ -90,9 +90,9 @@ struct Paper {
 
 /// Tells the story and returns what each chapter ended with; prints it on the way if asked to.
 pub fn run(size: Size, prints: bool) -> Vec<(String, Figures)> {
-    let mut paper = Paper::new(size, prints);
+    let mut paper = SimulatedCluster::new(size, prints);
     let mut chapters = Vec::new();
-    let mut chapter = |paper: &mut Paper, name: String| {
+    let mut chapter = |paper: &mut SimulatedCluster, name: String| {
         let figures = paper.rest(&name);
         chapters.push((name, figures));
     };
@@ -114,7 +114,7 @@ pub fn run(size: Size, prints: bool) -> Vec<(String, Figures)> {
     chapters
 }
 
-impl Paper {
+impl SimulatedCluster {
     fn new(size: Size, prints: bool) -> Self {
         let (view, hysteresis, moving) = (View::default(), Hysteresis::default(), BTreeMap::new());
         let mut paper = Self { view, hysteresis, moving, seed: 1, prints };

@@ -27,19 +27,23 @@ use galoo_proto::{
 };
 use galoo_storage::{
     chunk::index::ChunkIndexes,
-    compaction::{
-        self, Choice, Eagerness, Policy, build_segment, commit_merge, commit_segment, covered_seq, merge_segments,
-    },
+    compaction,
+    compaction::{Choice, MergeMode, Policy, build_segment, commit_merge, commit_segment, covered_seq, merge_segments},
     engine::{Direction, Engine, Family, rocks, rocks::RocksEngine},
     key::Selection,
     properties::Kinds,
     rollup::{
         Definition,
-        cover::{self, AWAITED_BYTES_MAX, First, Piece},
+        maintain::{
+            materialize,
+            materialize::{AWAITED_BYTES_MAX, Priority, StepLimits},
+        },
     },
-    segment::{Kept, SegmentFiles, Step},
+    scan,
+    scan::{EventFilter, Step},
+    segment::{RetainFilter, SegmentFiles},
     shard::Shard,
-    view::{self, EventFilter, Source, View},
+    view::{Source, View},
 };
 use prost::Message;
 use serde_json::{Value as Json, json};
@@ -56,7 +60,7 @@ pub enum Measure {
         #[arg(long)]
         ids: bool,
         #[command(flatten)]
-        at: At,
+        at: DirArgs,
     },
     /// Events that are applied for a while, as fast as segments are built and rollups cover them
     Sustain {
@@ -67,7 +71,7 @@ pub enum Measure {
         #[arg(long)]
         rollups: bool,
         #[command(flatten)]
-        at: At,
+        at: DirArgs,
     },
     /// A cell's newest value, beside a bare get of the same value
     Read {
@@ -75,7 +79,7 @@ pub enum Measure {
         #[arg(long, default_value_t = 200_000)]
         players: u64,
         #[command(flatten)]
-        at: At,
+        at: DirArgs,
     },
     /// All events of a player with 1,000, from segments as their usual compaction leaves them while they are loaded and once they rest; writes them as tab-separated text for a peer
     Range {
@@ -86,13 +90,13 @@ pub enum Measure {
         #[arg(long)]
         text: PathBuf,
         #[command(flatten)]
-        at: At,
+        at: DirArgs,
     },
 }
 
 /// Where it is measured.
 #[derive(Args)]
-pub struct At {
+pub struct DirArgs {
     /// An empty folder on the disk that is measured
     #[arg(long)]
     folder: PathBuf,
@@ -117,7 +121,7 @@ const RANGE_EVENTS: u64 = 1_000;
 /// Commands after which it is looked whether there is something to compact.
 const COMPACT_EVERY: u64 = 50;
 /// Events that are in no segment yet, or that a rollup has not covered, at which applying waits.
-const BEHIND_MAX: u64 = 1 << 18;
+const BACKLOG_MAX: u64 = 1 << 18;
 /// Between two looks of a worker that found nothing to do.
 const IDLE: Duration = Duration::from_millis(10);
 
@@ -132,14 +136,14 @@ pub fn run(measure: Measure) -> Result<Json> {
 }
 
 /// A shard that is told commands as the log would.
-struct Driven {
+struct BenchShard {
     engine: Arc<dyn Engine>,
     files: Arc<SegmentFiles>,
     shard: Shard,
     index: u64,
 }
 
-impl Driven {
+impl BenchShard {
     fn new(folder: &Path) -> Result<Self> {
         let engine: Arc<dyn Engine> = Arc::new(RocksEngine::open(&folder.join("data"), &rocks::Options::default())?);
         let files = Arc::new(SegmentFiles::new(&folder.join("segments"))?);
@@ -161,7 +165,7 @@ impl Driven {
     }
 
     /// Seals, builds segments and merges them until nothing is chosen any more.
-    fn compact(&mut self, policy: &Policy, eagerness: Eagerness) -> Result<()> {
+    fn compact(&mut self, policy: &Policy, eagerness: MergeMode) -> Result<()> {
         loop {
             let view = self.view()?;
             let open = view.state().open.unwrap_or_default();
@@ -193,7 +197,9 @@ impl Driven {
             if let Some(range) = merged {
                 let inputs = &segments[range];
                 let merged =
-                    merge_segments(&self.files, view.shard(), KEYSPACE, inputs, &Kept::ALL, &mut |_| Step::On)?;
+                    merge_segments(&self.files, view.shard(), KEYSPACE, inputs, &RetainFilter::ALL, &mut |_| {
+                        Step::Continue
+                    })?;
                 commit_merge(&self.engine, KEYSPACE, inputs, &merged.context("nobody cancels")?)?;
             }
         }
@@ -248,7 +254,7 @@ fn registered_at() -> Hlc {
 }
 
 fn apply(events: u64, with_ids: bool, folder: &Path) -> Result<Json> {
-    let mut driven = Driven::new(&folder.join("galoo"))?;
+    let mut driven = BenchShard::new(&folder.join("galoo"))?;
     let event = |number: u64| {
         let event_id = if with_ids { format!("order-{number}") } else { String::new() };
         Event { event_id, ..event(number, PLAYERS) }
@@ -336,7 +342,7 @@ fn rollups() -> Vec<Rollup> {
 }
 
 fn sustain(time: Duration, with_rollups: bool, folder: &Path) -> Result<Json> {
-    let mut driven = Driven::new(folder)?;
+    let mut driven = BenchShard::new(folder)?;
     let rollups = if with_rollups { rollups() } else { Vec::new() };
     for rollup in &rollups {
         driven.tell(&encode(1, Body::DefineRollup(rollup.clone())))?;
@@ -390,10 +396,10 @@ fn sustain(time: Duration, with_rollups: bool, folder: &Path) -> Result<Json> {
             let view = lock().view()?.with_indexes(indexes.clone());
             covered.store(covered_seq(&view)?, Ordering::Relaxed);
             let awaited = if ends { 0..0 } else { Policy::default().segment_bytes_min..AWAITED_BYTES_MAX };
-            let (piece, mut more) = (Piece { awaited, ..Piece::default() }, Ok(false));
-            cover::prepare(&view, &definitions, First::Covering, &piece, &mut |_, cover| {
+            let (piece, mut more) = (StepLimits { awaited, ..StepLimits::default() }, Ok(false));
+            materialize::prepare(&view, &definitions, Priority::Materialize, &piece, &mut |_, cover| {
                 let _turn = lock();
-                more = cover.and_then(|cover| cover::commit(&engine, KEYSPACE, cover));
+                more = cover.and_then(|cover| materialize::commit(&engine, KEYSPACE, cover));
                 if more.is_ok() { ControlFlow::Continue(()) } else { ControlFlow::Break(()) }
             });
             if !more? {
@@ -411,7 +417,7 @@ fn sustain(time: Duration, with_rollups: bool, folder: &Path) -> Result<Json> {
         let mut number = 0;
         while begin.elapsed() < time && !workers.iter().any(|worker| worker.is_finished()) {
             let done = built.load(Ordering::Relaxed).min(covered.load(Ordering::Relaxed));
-            if number * BATCH >= done.saturating_add(BEHIND_MAX) {
+            if number * BATCH >= done.saturating_add(BACKLOG_MAX) {
                 std::thread::sleep(Duration::from_millis(1));
                 continue;
             }
@@ -431,7 +437,7 @@ fn sustain(time: Duration, with_rollups: bool, folder: &Path) -> Result<Json> {
 }
 
 fn read(players: u64, folder: &Path) -> Result<Json> {
-    let mut driven = Driven::new(&folder.join("galoo"))?;
+    let mut driven = BenchShard::new(&folder.join("galoo"))?;
     let name = |player: u64| format!("player-{player:06}");
     let value = "x".repeat(100);
     let put = |qualifier: &str| Mutation {
@@ -464,19 +470,19 @@ fn read(players: u64, folder: &Path) -> Result<Json> {
     let gets = rate(&|player| bare.get(player)?.map(drop).context("a row"))?;
     let query = Selection::Cell("s", "name").into();
     let engine = driven.engine.as_ref();
-    let newest = |player: &str| view::newest(engine, KEYSPACE, player, "s", "name");
+    let newest = |player: &str| galoo_storage::view::newest(engine, KEYSPACE, player, "s", "name");
     let reads = rate(&|player| newest(player)?.unwrap_or_default().pop().map(drop).context("a cell"))?;
     let of_views = rate(&|player| driven.view()?.cells(player, &query)?.pop().map(drop).context("a cell"))?;
     Ok(json!({ "gets_per_second": gets, "reads_per_second": reads, "reads_of_views_per_second": of_views }))
 }
 
 fn range(players: u64, text: &Path, folder: &Path) -> Result<Json> {
-    let mut driven = Driven::new(folder)?;
+    let mut driven = BenchShard::new(folder)?;
     let mut lines = std::io::BufWriter::new(fs::File::create(text)?);
     for number in 0..players * RANGE_EVENTS / BATCH {
         driven.tell(&append(registered_at(), number, players))?;
         if number % COMPACT_EVERY == 0 {
-            driven.compact(&Policy::default(), Eagerness::WhenMany)?;
+            driven.compact(&Policy::default(), MergeMode::WhenMany)?;
         }
         for number in number * BATCH..(number + 1) * BATCH {
             let event = event(number, players);
@@ -487,16 +493,16 @@ fn range(players: u64, text: &Path, folder: &Path) -> Result<Json> {
     }
     lines.into_inner()?.sync_all()?;
     let all = Policy { seal_age_ms: 0, segment_age_ms: 0, ..Policy::default() };
-    driven.compact(&all, Eagerness::WhenMany)?;
+    driven.compact(&all, MergeMode::WhenMany)?;
     let loaded = read_ranges(&driven, players)?;
-    driven.compact(&all, Eagerness::AtRest)?;
+    driven.compact(&all, MergeMode::WhenIdle)?;
     Ok(json!({ "loaded": loaded, "at_rest": read_ranges(&driven, players)? }))
 }
 
 /// Reads all events of some players, one after the other.
-fn read_ranges(driven: &Driven, players: u64) -> Result<Json> {
+fn read_ranges(driven: &BenchShard, players: u64) -> Result<Json> {
     let segments = driven.view()?.sources()?.iter().filter(|source| matches!(source, Source::Segment(_))).count();
-    let columns = view::Column::event(None);
+    let columns = scan::Column::event(None);
     let mut micros = Vec::new();
     for round in 0..2 * players.min(200) {
         let player = format!("player-{:06}", round.wrapping_mul(0x9e37_79b9_7f4a_7c15) % players);

@@ -8,6 +8,7 @@ use std::{
 use anyhow::ensure;
 use clap::Args;
 use futures::{StreamExt, stream::FuturesUnordered};
+use galoo_cli::load_loop::Load;
 use galoo_proto::{
     data::{MutateRequest, data_client::DataClient, mutate_response},
     value::{Mutation, Value, mutation::Change, value::Kind},
@@ -19,7 +20,6 @@ use crate::{
     connect,
     etcd::{PutRequest, kv_client::KvClient},
 };
-use galoo_cli::load_loop::Load;
 
 /// Between the beginnings of two writes.
 const WRITE_EVERY: Duration = Duration::from_millis(5);

@@ -11,7 +11,7 @@ use std::{
 
 use bytes::Bytes;
 use galoo_consensus::{entry, log_store::GroupRecord, wire};
-use galoo_import::{detect::MappingOptions, fields::Fields, instant::TimeUnit, mapping::Mapping};
+use galoo_import::{detect::MappingOptions, fields::Fields, mapping::Mapping, timestamp::TimeUnit};
 use galoo_proto::{
     Keyspace,
     command::{Command, Outcome},
@@ -76,9 +76,9 @@ fn rows(bytes: &[u8]) {
 
 /// A block of a snapshot without its CRC, which is put right: what it brings is read as rows, or refused.
 fn blocks(bytes: &[u8]) {
-    let folder = tempfile::tempdir().expect("a folder");
+    let dir = tempfile::tempdir().expect("a folder");
     let engine = Arc::new(MemoryEngine::default());
-    let files = Arc::new(SegmentFiles::new(folder.path()).expect("a folder"));
+    let files = Arc::new(SegmentFiles::new(dir.path()).expect("a folder"));
     let mut import = Import::new(engine.clone(), KEYSPACE, Some(files)).expect("is empty");
     let block = [bytes, &crc32fast::hash(bytes).to_le_bytes()].concat();
     let before = count(engine.as_ref());
@@ -197,9 +197,9 @@ mod tests {
         let command = galoo_proto::command::command::Body::Seal(Seal { chunk: 7 });
         let command = Command { version: 1, hlc: 9, body: Some(command) }.encode_to_vec();
         let record = GroupRecord {
-            place: 3,
-            cut_index: 9,
-            cut_term: 2,
+            keyspace: 3,
+            truncated_index: 9,
+            truncated_term: 2,
             members: galoo_consensus::members::Members::voting(vec![1, 2, 3]),
             ..Default::default()
         };

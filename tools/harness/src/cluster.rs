@@ -53,29 +53,29 @@ pub struct Cluster {
     arguments: Vec<String>,
     /// Variables of every node's environment.
     variables: Vec<(String, OsString)>,
-    group: Group,
+    group: ProcessGroup,
 }
 
 /// Whom a terminal's Ctrl-C reaches.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-enum Group {
+enum ProcessGroup {
     /// The nodes too: they end with whoever started them.
     Shared,
     /// Only whoever started them, who ends them.
-    OfItsOwn,
+    Separate,
 }
 
-fn on(folder: &Path, place: usize, addresses: &[SocketAddr]) -> Node {
+fn on(dir: &Path, place: usize, addresses: &[SocketAddr]) -> Node {
     let name = format!("node{}", place + 1);
-    let (data, log) = (folder.join(&name), folder.join(name + ".log"));
+    let (data, log) = (dir.join(&name), dir.join(name + ".log"));
     Node { grpc: addresses[0], pg: addresses[1], http: addresses[2], data, log }
 }
 
 impl Cluster {
     /// Chooses folders and ports; starts nothing.
-    pub fn new(galoo: Galoo, folder: &Path, count: usize) -> Result<Self> {
+    pub fn new(galoo: Galoo, dir: &Path, count: usize) -> Result<Self> {
         let addresses = free_addresses(3 * count)?;
-        let nodes = addresses.chunks_exact(3).enumerate().map(|(place, addresses)| on(folder, place, addresses));
+        let nodes = addresses.chunks_exact(3).enumerate().map(|(place, addresses)| on(dir, place, addresses));
         let running = (0..count).map(|_| None).collect();
         Ok(Self {
             galoo,
@@ -83,14 +83,14 @@ impl Cluster {
             running,
             arguments: Vec::new(),
             variables: Vec::new(),
-            group: Group::Shared,
+            group: ProcessGroup::Shared,
         })
     }
 
     /// Starts every node in a process group of its own: a terminal's Ctrl-C reaches whoever holds the cluster and not the
     /// nodes, and the holder ends them.
     pub fn in_groups_of_their_own(mut self) -> Self {
-        self.group = Group::OfItsOwn;
+        self.group = ProcessGroup::Separate;
         self
     }
 
@@ -136,7 +136,7 @@ impl Cluster {
             command.args([front, &address.to_string()]);
         }
         command.envs(self.variables.iter().map(|(name, value)| (name, value)));
-        if self.group == Group::OfItsOwn {
+        if self.group == ProcessGroup::Separate {
             command.process_group(0);
         }
         self.running[node] = Some(Process::start(command, log)?);

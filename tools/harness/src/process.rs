@@ -16,7 +16,7 @@ use tokio::{
 };
 
 /// A process that says nothing for so long after its start has failed; recovery of a test's data is far quicker.
-const SAY_MAX: Duration = Duration::from_secs(120);
+const STARTUP_TIMEOUT: Duration = Duration::from_secs(120);
 /// A process that lives on so long after it was asked to end has failed.
 const STOP_MAX: Duration = Duration::from_secs(30);
 /// A killed process is gone after this, or never.
@@ -70,14 +70,14 @@ impl Process {
             }
             None
         };
-        match tokio::time::timeout(SAY_MAX, said).await {
+        match tokio::time::timeout(STARTUP_TIMEOUT, said).await {
             Ok(Some(line)) => Ok(line),
             Ok(None) => {
                 let ended = tokio::time::timeout(KILL_MAX, self.child.wait()).await;
                 let how = ended.map_or("closed its output".to_owned(), |ended| format!("ended ({ended:?})"));
                 bail!("process {} {how} and did not say {begin:?}; {}", self.id, self.end_of_log())
             }
-            Err(_) => bail!("process {} did not say {begin:?} in {SAY_MAX:?}; {}", self.id, self.end_of_log()),
+            Err(_) => bail!("process {} did not say {begin:?} in {STARTUP_TIMEOUT:?}; {}", self.id, self.end_of_log()),
         }
     }
 
@@ -159,8 +159,8 @@ mod tests {
 
     #[tokio::test]
     async fn a_process_is_heard_and_ends_with_its_handle() {
-        let folder = tempfile::tempdir().expect("folder");
-        let log = folder.path().join("log");
+        let dir = tempfile::tempdir().expect("folder");
+        let log = dir.path().join("log");
         let mut process = shell("echo wrong >&2; echo one; echo two 2; exec sleep 1000", &log);
         assert_eq!(process.says("two").await.expect("says it"), "two 2");
         let id = process.id();
@@ -181,8 +181,8 @@ mod tests {
     #[tokio::test]
     async fn a_panic_that_nobody_hears_ends_every_process() {
         if std::env::var_os(PANICS).is_some() {
-            let folder = tempfile::tempdir().expect("folder");
-            let log = folder.path().join("log");
+            let dir = tempfile::tempdir().expect("folder");
+            let log = dir.path().join("log");
             let processes = [(); 2].map(|()| shell("exec sleep 1000", &log));
             println!("process {}\nprocess {}", processes[0].id(), processes[1].id());
             panic!("as it is meant");
@@ -202,8 +202,8 @@ mod tests {
 
     #[tokio::test]
     async fn a_process_is_asked_to_end_or_killed() {
-        let folder = tempfile::tempdir().expect("folder");
-        let log = folder.path().join("log");
+        let dir = tempfile::tempdir().expect("folder");
+        let log = dir.path().join("log");
         let script = "trap 'exit 0' TERM; echo ready; while :; do sleep 0.01; done";
         let mut polite = shell(script, &log);
         polite.says("ready").await.expect("runs");

@@ -2,11 +2,11 @@
 
 use crate::{
     Simulation,
-    changes::Born,
+    activity::{REGIONS, Region},
+    changes::InitialProfile,
     json::{Object, push_int, push_tenths, push_text},
     player::{Match, Player, Playing, Session},
-    rhythm::{REGIONS, Region},
-    simulation::Deed,
+    simulation::ActionKind,
     world::{
         ATTACHMENTS, CHANNELS, ITEMS, LOGOUT_REASONS, LOOT_WEIGHTS, MAPS, MODES, PLATFORMS, RARITIES, VERSIONS,
         WEAPONS, ZONES, guild_name,
@@ -22,23 +22,23 @@ const LATE_MS_MAX: i64 = 30 * 60_000;
 
 impl Simulation {
     /// Carries out what a player set out to do.
-    pub(crate) fn act(&mut self, player: u32, at_ms: i64, deed: Deed) {
+    pub(crate) fn act(&mut self, player: u32, at_ms: i64, deed: ActionKind) {
         // Only what was added for want of free players can outlive its session.
         if self.players[player as usize].session.is_none() {
             return;
         }
         match deed {
-            Deed::Login => self.login(player, at_ms),
-            Deed::Logout => self.logout(player, at_ms),
-            Deed::MatchStart => self.match_start(player, at_ms),
-            Deed::Kill => self.kill(player, at_ms),
-            Deed::MatchEnd => self.match_end(player, at_ms),
-            Deed::Purchase => self.purchase(player, at_ms),
-            Deed::Loot => self.loot(player, at_ms),
-            Deed::Chat => self.chat(player, at_ms),
-            Deed::Latency => self.latency(player, at_ms),
-            Deed::Trade => self.trade(player, at_ms),
-            Deed::Guild => self.guild(player, at_ms),
+            ActionKind::Login => self.login(player, at_ms),
+            ActionKind::Logout => self.logout(player, at_ms),
+            ActionKind::MatchStart => self.match_start(player, at_ms),
+            ActionKind::Kill => self.kill(player, at_ms),
+            ActionKind::MatchEnd => self.match_end(player, at_ms),
+            ActionKind::Purchase => self.purchase(player, at_ms),
+            ActionKind::Loot => self.loot(player, at_ms),
+            ActionKind::Chat => self.chat(player, at_ms),
+            ActionKind::Latency => self.latency(player, at_ms),
+            ActionKind::Trade => self.trade(player, at_ms),
+            ActionKind::Guild => self.guild(player, at_ms),
         }
     }
 
@@ -95,7 +95,7 @@ impl Simulation {
         object.tenths("latency_ms", region.latency_ms * 10 + latency).end();
         let changes = &mut self.session(player).changes;
         if first {
-            changes.born = Some(Born { region: region.name, language, platform });
+            changes.born = Some(InitialProfile { region: region.name, language, platform });
             changes.level = Some(1);
         }
         changes.last_login_ms = Some(at_ms);

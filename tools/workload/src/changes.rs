@@ -10,7 +10,7 @@ use crate::world::{ITEMS, guild_name};
 #[derive(Default)]
 pub(crate) struct Changes {
     /// Set at the first login.
-    pub(crate) born: Option<Born>,
+    pub(crate) born: Option<InitialProfile>,
     pub(crate) last_login_ms: Option<i64>,
     pub(crate) level: Option<u32>,
     pub(crate) rating: Option<i64>,
@@ -27,7 +27,7 @@ pub(crate) struct Changes {
 }
 
 /// What stands of a player from the first login on.
-pub(crate) struct Born {
+pub(crate) struct InitialProfile {
     pub(crate) region: &'static str,
     pub(crate) language: &'static str,
     pub(crate) platform: &'static str,

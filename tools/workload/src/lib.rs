@@ -19,12 +19,12 @@
 //! This room knows no store, no network and no file: its users carry the steps where they want them.
 
 mod actions;
+mod activity;
 mod changes;
 mod config;
 mod json;
 pub mod ndjson;
 mod player;
-mod rhythm;
 mod rng;
 mod simulation;
 mod tally;

@@ -11,9 +11,9 @@ use galoo_proto::value::Event;
 
 use crate::{
     Config, ConfigError, Rng, StateChange, Step,
+    activity::{MINUTE_MS, REGIONS, liveliness, session_ms},
     changes::Changes,
     player::{Match, Player, Session},
-    rhythm::{MINUTE_MS, REGIONS, liveliness, session_ms},
     world::{ITEMS, PLATFORMS, player_id},
 };
 
@@ -24,7 +24,7 @@ const DRAWS_MAX: u32 = 8;
 
 /// What a player is about to do.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
-pub(crate) enum Deed {
+pub(crate) enum ActionKind {
     Login,
     Logout,
     MatchStart,
@@ -44,11 +44,11 @@ struct Action {
     at_ms: i64,
     order: u64,
     player: u32,
-    deed: Deed,
+    deed: ActionKind,
 }
 
 /// A region's players, the most active ones first.
-struct Crowd {
+struct RegionPlayers {
     players: Vec<u32>,
     /// Sums of the weights up to each.
     weights: Vec<u64>,
@@ -69,7 +69,7 @@ pub struct Simulation {
     out: VecDeque<Step>,
     /// Events that may still come.
     pub(crate) room: u64,
-    crowds: [Crowd; REGIONS.len()],
+    crowds: [RegionPlayers; REGIONS.len()],
     /// The current minute since 1970, and its actions in order of time, the next one last.
     minute: i64,
     current: Vec<Action>,
@@ -93,8 +93,8 @@ impl Simulation {
         config.validate()?;
         let mut rng = Rng::new(config.seed);
         let shares = REGIONS.map(|region| region.share);
-        let mut crowds: [Crowd; REGIONS.len()] =
-            std::array::from_fn(|_| Crowd { players: Vec::new(), weights: Vec::new() });
+        let mut crowds: [RegionPlayers; REGIONS.len()] =
+            std::array::from_fn(|_| RegionPlayers { players: Vec::new(), weights: Vec::new() });
         // Zipf's law with a shift, so that the most active player is a person and no machine.
         let shift = u64::from(config.players / 1_000).max(10);
         let mut players = Vec::new();
@@ -189,7 +189,7 @@ impl Simulation {
         }
     }
 
-    fn schedule(&mut self, at_ms: i64, player: u32, deed: Deed) {
+    fn schedule(&mut self, at_ms: i64, player: u32, deed: ActionKind) {
         if at_ms >= self.config.end_ms {
             return;
         }
@@ -217,7 +217,7 @@ impl Simulation {
                 None => {
                     let player = *self.rng.pick(&self.crowds[region].players);
                     let since = self.players[player as usize].session.as_ref().map_or(0, |session| session.started_ms);
-                    self.schedule(at_ms.max(since + 1), player, Deed::Latency);
+                    self.schedule(at_ms.max(since + 1), player, ActionKind::Latency);
                 }
             }
         }
@@ -257,37 +257,37 @@ impl Simulation {
         };
         self.players[player as usize].session = Some(Box::new(session));
         let until = at_ms + session_ms(&mut self.rng);
-        self.schedule(at_ms, player, Deed::Login);
+        self.schedule(at_ms, player, ActionKind::Login);
         let mut at_ms = at_ms + self.rng.within(2_000, 20_000);
         /// What a player does next, with how likely it is.
-        const NEXT: [(Deed, u32); 7] = [
-            (Deed::MatchStart, 14),
-            (Deed::Loot, 30),
-            (Deed::Chat, 26),
-            (Deed::Latency, 16),
-            (Deed::Purchase, 5),
-            (Deed::Trade, 7),
-            (Deed::Guild, 2),
+        const NEXT: [(ActionKind, u32); 7] = [
+            (ActionKind::MatchStart, 14),
+            (ActionKind::Loot, 30),
+            (ActionKind::Chat, 26),
+            (ActionKind::Latency, 16),
+            (ActionKind::Purchase, 5),
+            (ActionKind::Trade, 7),
+            (ActionKind::Guild, 2),
         ];
         while at_ms < until {
             let deed = NEXT[self.rng.weighted(&NEXT.map(|(_, weight)| weight))].0;
             self.schedule(at_ms, player, deed);
-            if deed == Deed::MatchStart {
+            if deed == ActionKind::MatchStart {
                 let over = at_ms + self.rng.within(150_000, 720_000);
                 for _ in 0..self.rng.below(9) {
                     let kill_ms = self.rng.within(at_ms + 1, over);
-                    self.schedule(kill_ms, player, Deed::Kill);
+                    self.schedule(kill_ms, player, ActionKind::Kill);
                 }
-                self.schedule(over, player, Deed::MatchEnd);
+                self.schedule(over, player, ActionKind::MatchEnd);
                 at_ms = over;
             }
             at_ms += self.rng.within(3_000, 50_000);
         }
-        self.schedule(at_ms, player, Deed::Logout);
+        self.schedule(at_ms, player, ActionKind::Logout);
     }
 
     /// Does the next thing: an action, the next minute, or the last saves.
-    fn go_on(&mut self) {
+    fn proceed(&mut self) {
         if self.room == 0 {
             self.saved = true;
             let mut online = std::mem::take(&mut self.online);
@@ -318,7 +318,7 @@ impl Iterator for Simulation {
             if self.saved {
                 return None;
             }
-            self.go_on();
+            self.proceed();
         }
     }
 }

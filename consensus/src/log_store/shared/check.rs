@@ -5,7 +5,7 @@
 //! does so with a last record whose entries do not read. A log that loses what it promised in silence is worse than one
 //! that does not open: here every record of every file is checked, and only what is behind the last whole record of the
 //! last file may be cut off. That the last record itself is damaged, and was not cut short, cannot be told. Of the files
-//! into which records are moved, what is behind the mark of [`super::synced`] may be in any state: it is where it was, too,
+//! into which records are moved, what is behind the mark of [`super::sync_marker`] may be in any state: it is where it was, too,
 //! and is cut off here, since the engine would take a record whose entries are torn for the newer copy. What is before the
 //! mark must be there.
 //!
@@ -27,7 +27,7 @@ use std::{
     path::{Path, PathBuf},
 };
 
-use super::synced::Mark;
+use super::sync_marker::SyncPosition;
 use crate::{Error, Result};
 
 const MAGIC: &[u8] = b"RAFT-LOG-FILE-HEADER-9986AB3E47F320B394C8E84916EB0ED5";
@@ -48,7 +48,7 @@ pub(super) const MOVED: &str = ".rewrite";
 /// A file of the log that is not what was written.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 #[error("{path} is corrupt at offset {offset}: {reason}", path = path.display())]
-pub struct DamagedFile {
+pub struct CorruptLogFile {
     /// The file.
     pub path: PathBuf,
     /// Where the first record begins that does not read.
@@ -58,10 +58,10 @@ pub struct DamagedFile {
 }
 
 /// The log's files whose names end so, by their numbers.
-pub(super) fn files(folder: &Path, ending: &str) -> Result<BTreeMap<u64, PathBuf>> {
-    let failed = |error: std::io::Error| Error::Log(format!("list {}: {error}", folder.display()));
+pub(super) fn files(dir: &Path, ending: &str) -> Result<BTreeMap<u64, PathBuf>> {
+    let failed = |error: std::io::Error| Error::Log(format!("list {}: {error}", dir.display()));
     let mut files = BTreeMap::new();
-    for entry in fs::read_dir(folder).map_err(failed)? {
+    for entry in fs::read_dir(dir).map_err(failed)? {
         let path = entry.map_err(failed)?.path();
         let name = path.file_name().and_then(|name| name.to_str()).and_then(|name| name.strip_suffix(ending));
         if let Some(number) = name.filter(|name| name.len() == NUMBER_DIGITS).and_then(|name| name.parse().ok()) {
@@ -75,13 +75,13 @@ pub(super) fn files(folder: &Path, ending: &str) -> Result<BTreeMap<u64, PathBuf
 ///
 /// # Errors
 /// [`Error::CorruptFile`] for the first record that is not what was written.
-pub(super) fn check(folder: &Path, synced: Mark) -> Result<()> {
+pub(super) fn check(dir: &Path, synced: SyncPosition) -> Result<()> {
     for ending in [APPENDED, MOVED] {
-        let files = files(folder, ending)?;
+        let files = files(dir, ending)?;
         let last = files.keys().next_back().copied();
         // A later one may have taken its place.
         if ending == MOVED && last.unwrap_or(0) < synced.file {
-            let missing = format!("{}: file {} of moved records is missing", folder.display(), synced.file);
+            let missing = format!("{}: file {} of moved records is missing", dir.display(), synced.file);
             return Err(Error::Log(missing));
         }
         for (number, path) in &files {
@@ -89,7 +89,7 @@ pub(super) fn check(folder: &Path, synced: Mark) -> Result<()> {
             let is_last = last == Some(*number);
             let mut found = damage(&bytes, *number, is_last);
             if ending == MOVED && is_last {
-                let whole = whole_bytes(&bytes, *number);
+                let whole = valid_bytes(&bytes, *number);
                 let marked = if *number == synced.file { synced.bytes } else { 0 };
                 if (whole as u64) < marked {
                     found = Some((whole, "a record does not read that was synced"));
@@ -98,25 +98,27 @@ pub(super) fn check(folder: &Path, synced: Mark) -> Result<()> {
                 }
             }
             if let Some((offset, reason)) = found {
-                return Err(DamagedFile { path: path.clone(), offset: offset as u64, reason: reason.to_owned() }.into());
+                return Err(
+                    CorruptLogFile { path: path.clone(), offset: offset as u64, reason: reason.to_owned() }.into()
+                );
             }
         }
     }
     Ok(())
 }
 
-/// Checks the files of an open log that are not written any more: all but the last of each kind. `pace` is asked after each
+/// Checks the files of an open log that are not written any more: all but the last of each kind. `throttle` is asked after each
 /// piece that was read, with its bytes.
 ///
 /// # Errors
 /// [`Error::CorruptFile`] for the first record that is not what was written.
-pub(super) fn scrub(folder: &Path, pace: &mut dyn FnMut(usize) -> ControlFlow<()>) -> Result<ControlFlow<()>> {
+pub(super) fn scrub(dir: &Path, throttle: &mut dyn FnMut(usize) -> ControlFlow<()>) -> Result<ControlFlow<()>> {
     for ending in [APPENDED, MOVED] {
-        let mut closed = files(folder, ending)?;
+        let mut closed = files(dir, ending)?;
         closed.pop_last();
         for (number, path) in closed {
             let mut bytes = Vec::new();
-            let found = match read(&path, &mut bytes, pace) {
+            let found = match read(&path, &mut bytes, throttle) {
                 Ok(ControlFlow::Break(())) => return Ok(ControlFlow::Break(())),
                 Ok(ControlFlow::Continue(())) => {
                     damage(&bytes, number, false).map(|(offset, reason)| (offset, reason.to_owned()))
@@ -130,7 +132,7 @@ pub(super) fn scrub(folder: &Path, pace: &mut dyn FnMut(usize) -> ControlFlow<()
             if let Some((offset, reason)) = found
                 && path.exists()
             {
-                return Err(DamagedFile { path, offset: offset as u64, reason }.into());
+                return Err(CorruptLogFile { path, offset: offset as u64, reason }.into());
             }
         }
     }
@@ -141,7 +143,7 @@ pub(super) fn scrub(folder: &Path, pace: &mut dyn FnMut(usize) -> ControlFlow<()
 fn read(
     path: &Path,
     bytes: &mut Vec<u8>,
-    pace: &mut dyn FnMut(usize) -> ControlFlow<()>,
+    throttle: &mut dyn FnMut(usize) -> ControlFlow<()>,
 ) -> io::Result<ControlFlow<()>> {
     let mut file = fs::File::open(path)?;
     loop {
@@ -149,7 +151,7 @@ fn read(
         if piece == 0 {
             return Ok(ControlFlow::Continue(()));
         }
-        if pace(piece).is_break() {
+        if throttle(piece).is_break() {
             return Ok(ControlFlow::Break(()));
         }
     }
@@ -172,26 +174,26 @@ fn cut_off(path: &Path, bytes: usize) -> Result<()> {
 fn damage(bytes: &[u8], number: u64, is_last: bool) -> Option<(usize, &'static str)> {
     let Some((start, signature)) = header(bytes, number) else {
         // Either signature: the damaged header does not say which.
-        let holds = [0, number as u32].into_iter().any(|signature| next_whole(bytes, 0, signature).is_some());
+        let holds = [0, number as u32].into_iter().any(|signature| next_valid(bytes, 0, signature).is_some());
         return (holds || !is_last).then_some((0, "it does not begin as a file of the log"));
     };
-    let at = end_of_whole(bytes, start, signature);
+    let at = end_of_valid(bytes, start, signature);
     let rest = &bytes[at..];
     if rest.iter().all(|byte| *byte == 0) {
         return None;
     }
-    if next_whole(bytes, at, signature).is_some() {
+    if next_valid(bytes, at, signature).is_some() {
         return Some((at, "a record does not read, and whole ones come behind"));
     }
     (!is_last).then_some((at, "a record does not read, and files come behind"))
 }
 
 /// How many bytes a file begins with that are a file of the log and its records.
-pub(super) fn whole_bytes(bytes: &[u8], number: u64) -> usize {
-    header(bytes, number).map_or(0, |(start, signature)| end_of_whole(bytes, start, signature))
+pub(super) fn valid_bytes(bytes: &[u8], number: u64) -> usize {
+    header(bytes, number).map_or(0, |(start, signature)| end_of_valid(bytes, start, signature))
 }
 
-fn end_of_whole(bytes: &[u8], start: usize, signature: u32) -> usize {
+fn end_of_valid(bytes: &[u8], start: usize, signature: u32) -> usize {
     let mut at = start;
     while let Some(length) = whole(&bytes[at..], signature) {
         at += length;
@@ -218,7 +220,7 @@ fn take_u64(bytes: &mut &[u8]) -> Option<u64> {
 
 /// The first place from `from` on at which a whole record begins. What was written may look like the beginnings of many long
 /// ones: where reading them would take too long, one of them counts as whole.
-fn next_whole(bytes: &[u8], from: usize, signature: u32) -> Option<usize> {
+fn next_valid(bytes: &[u8], from: usize, signature: u32) -> Option<usize> {
     let mut left = SCANNED_BYTES_MAX;
     (from..bytes.len()).find(|at| {
         let Some((length, _)) = lengths(&bytes[*at..]) else { return false };
@@ -279,8 +281,8 @@ mod tests {
         Ok(said)
     }
 
-    fn read(folder: &Path) -> Result<Vec<String>> {
-        content(&SharedLog::open(folder, LOG_BYTES)?)
+    fn read(dir: &Path) -> Result<Vec<String>> {
+        content(&SharedLog::open(dir, LOG_BYTES)?)
     }
 
     fn copy(from: &Path, to: &Path) {
@@ -296,8 +298,8 @@ mod tests {
     /// synced before the last write is never missing in silence.
     #[test]
     fn nothing_but_the_last_write_is_ever_missing() {
-        let (folder, work) = (tempfile::tempdir().expect("folder"), tempfile::tempdir().expect("folder"));
-        let log = SharedLog::open(folder.path(), LOG_BYTES).expect("opens");
+        let (dir, work) = (tempfile::tempdir().expect("folder"), tempfile::tempdir().expect("folder"));
+        let log = SharedLog::open(dir.path(), LOG_BYTES).expect("opens");
         let mut seed = 3;
         let mut without_last = Vec::new();
         let writes = 150;
@@ -319,10 +321,9 @@ mod tests {
         }
         let all = content(&log).expect("reads");
         drop(log);
-        copy(folder.path(), work.path());
+        copy(dir.path(), work.path());
         assert_eq!(read(work.path()).expect("opens"), all);
-        let files: Vec<_> =
-            fs::read_dir(folder.path()).expect("lists").map(|file| file.expect("lists").path()).collect();
+        let files: Vec<_> = fs::read_dir(dir.path()).expect("lists").map(|file| file.expect("lists").path()).collect();
         let files: Vec<_> = files.iter().filter(|path| path.extension().is_some_and(|one| one == "raftlog")).collect();
         assert!(files.len() > 3, "{files:?}");
         let (mut found, mut harmless, mut cut) = (0_usize, 0_usize, 0_usize);
@@ -341,7 +342,7 @@ mod tests {
             } else {
                 bad[at] ^= 1 << (splitmix64(&mut seed) % 8);
             }
-            copy(folder.path(), work.path());
+            copy(dir.path(), work.path());
             fs::write(work.path().join(path.file_name().expect("a name")), bad).expect("writes");
             match read(work.path()) {
                 Err(_) => found += 1,
@@ -365,9 +366,9 @@ mod tests {
     /// damage, whatever is written into it by then.
     #[test]
     fn closed_files_are_scrubbed_while_the_log_is_written() {
-        let folder = tempfile::tempdir().expect("folder");
+        let dir = tempfile::tempdir().expect("folder");
         // Files of two pieces.
-        let log = SharedLog::open(folder.path(), 16 * PIECE_BYTES).expect("opens");
+        let log = SharedLog::open(dir.path(), 16 * PIECE_BYTES).expect("opens");
         let (mut seed, mut last) = (1, 0);
         let mut fill = |count| {
             for index in last + 1..=last + count {
@@ -381,7 +382,7 @@ mod tests {
             last
         };
         let end = fill(200);
-        let mut closed = files(folder.path(), APPENDED).expect("lists");
+        let mut closed = files(dir.path(), APPENDED).expect("lists");
         let (_, open) = closed.pop_last().expect("a file");
         assert!(closed.len() > 3, "{closed:?}");
         let read = || {
@@ -418,8 +419,8 @@ mod tests {
         let scrubbed = log.scrub(&mut |_| {
             pieces += 1;
             if pieces == 1 {
-                let record = Some(GroupRecord { cut_index: end, ..Default::default() });
-                let cut = GroupWrite { record, cut: Some(end), ..Default::default() };
+                let record = Some(GroupRecord { truncated_index: end, ..Default::default() });
+                let cut = GroupWrite { record, truncate_to: Some(end), ..Default::default() };
                 log.write(&[(GroupId(1), cut)]).expect("cuts");
                 log.purge().expect("purges");
                 assert!(first.exists(), "it is kept to be used again");
@@ -442,33 +443,33 @@ mod tests {
     }
 
     fn check_moved(quiet_entries: u64, closed_files: usize) {
-        let [folder, before, work] = [(); 3].map(|()| tempfile::tempdir().expect("folder"));
+        let [dir, before, work] = [(); 3].map(|()| tempfile::tempdir().expect("folder"));
         let bytes = 1 << 22;
-        let log = SharedLog::open(folder.path(), bytes).expect("opens");
+        let log = SharedLog::open(dir.path(), bytes).expect("opens");
         let mut seed = 5;
         for index in 1..=90 {
             // The first group is quiet; the second one's entries go.
             let write = |group| {
                 let data: Vec<u8> = (0..3_000).flat_map(|_| splitmix64(&mut seed).to_le_bytes()).collect();
                 let record =
-                    Some(GroupRecord { cut_index: if group == 2 { index - 1 } else { 0 }, ..Default::default() });
+                    Some(GroupRecord { truncated_index: if group == 2 { index - 1 } else { 0 }, ..Default::default() });
                 let entry = Entry { index, term: 1, data: data.into(), ..Default::default() };
                 let cut = (group == 2 && index > 1).then(|| index - 1);
-                (GroupId(group), GroupWrite { record, entries: vec![entry], cut, ..Default::default() })
+                (GroupId(group), GroupWrite { record, entries: vec![entry], truncate_to: cut, ..Default::default() })
             };
             let first = if index <= quiet_entries { 1 } else { 2 };
             log.write(&(first..=2).map(write).collect::<Vec<_>>()).expect("writes");
         }
         let all = content(&log).expect("reads");
-        copy(folder.path(), before.path());
+        copy(dir.path(), before.path());
         log.purge().expect("purges");
         assert_eq!(content(&log).expect("reads"), all);
         drop(log);
-        let mut moved_files = files(folder.path(), MOVED).expect("lists");
+        let mut moved_files = files(dir.path(), MOVED).expect("lists");
         let (number, moved) = moved_files.pop_last().expect("a file");
         let good = fs::read(&moved).expect("reads");
         let (start, signature) = header(&good, number).expect("a header");
-        let end = whole_bytes(&good, number);
+        let end = valid_bytes(&good, number);
         let first_end = start + whole(&good[start..], signature).expect("a record");
         assert_eq!((moved_files.len(), first_end < end), (closed_files, closed_files == 0));
         let mut found = 0;
@@ -478,7 +479,7 @@ mod tests {
             bad[at] ^= 1 << (round % 8);
             // The purge has not come to its end.
             copy(before.path(), work.path());
-            for (_, path) in files(folder.path(), MOVED).expect("lists") {
+            for (_, path) in files(dir.path(), MOVED).expect("lists") {
                 fs::copy(&path, work.path().join(path.file_name().expect("a name"))).expect("copies");
             }
             let torn = work.path().join(moved.file_name().expect("a name"));
@@ -486,7 +487,7 @@ mod tests {
             let said = SharedLog::open(work.path(), bytes).and_then(|log| content(&log));
             assert_eq!(said.expect("opens"), all, "byte {at} of {}", good.len());
             // It has.
-            copy(folder.path(), work.path());
+            copy(dir.path(), work.path());
             fs::write(&torn, &bad).expect("writes");
             match SharedLog::open(work.path(), bytes).and_then(|log| content(&log)) {
                 // How a record is packed is in no CRC.
@@ -508,7 +509,7 @@ mod tests {
                 } else {
                     bad[at] ^= 1 << (round % 8);
                 }
-                copy(folder.path(), work.path());
+                copy(dir.path(), work.path());
                 fs::write(work.path().join(path.file_name().expect("a name")), &bad).expect("writes");
                 if let Ok(said) = SharedLog::open(work.path(), bytes).and_then(|log| content(&log)) {
                     assert_eq!(said, all, "byte {at} of {path:?}");
@@ -517,7 +518,7 @@ mod tests {
             }
         }
         assert!(harmless < 3, "{harmless} harmless");
-        copy(folder.path(), work.path());
+        copy(dir.path(), work.path());
         let torn = work.path().join(moved.file_name().expect("a name"));
         for bytes in [0, start, first_end.min(end - 1), end - 1] {
             fs::write(&torn, &good[..bytes]).expect("writes");

@@ -21,7 +21,7 @@ use crate::{
     raft_loop::splitmix64,
 };
 
-const FOLDER: &str = "GALOO_TEST_LOG_FOLDER";
+const DIR: &str = "GALOO_TEST_LOG_FOLDER";
 const SEED: &str = "GALOO_TEST_LOG_SEED";
 /// Small, so that files are closed, rewritten and removed all the time.
 const LOG_BYTES: u64 = 1 << 20;
@@ -31,15 +31,15 @@ const PURGE_WRITES: u64 = 5;
 
 /// A group as its log says: the last index, where it was cut, and the commit index of its hard state.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
-struct Held {
+struct GroupState {
     last: u64,
     cut: u64,
     commit: u64,
 }
 
-fn held(log: &SharedLog, group: u64) -> Held {
+fn held(log: &SharedLog, group: u64) -> GroupState {
     let group = GroupId(group);
-    let cut = log.record(group).expect("a record").map_or(0, |record| record.cut_index);
+    let cut = log.record(group).expect("a record").map_or(0, |record| record.truncated_index);
     let commit = log.hard_state(group).expect("a hard state").map_or(0, |hard| hard.commit);
     let last = match log.bounds(group).expect("bounds") {
         None => cut,
@@ -53,7 +53,7 @@ fn held(log: &SharedLog, group: u64) -> Held {
             last
         }
     };
-    Held { last, cut, commit }
+    GroupState { last, cut, commit }
 }
 
 fn entry(index: u64) -> Entry {
@@ -71,8 +71,8 @@ fn random(state: &mut u64, below: u64) -> u64 {
 /// A purge moves entries and removes the files that they were in, also of entries that are being read.
 #[test]
 fn entries_are_read_while_they_are_moved() {
-    let folder = tempfile::tempdir().expect("a folder");
-    let log = SharedLog::open(folder.path(), LOG_BYTES).expect("opens");
+    let dir = tempfile::tempdir().expect("a folder");
+    let log = SharedLog::open(dir.path(), LOG_BYTES).expect("opens");
     // What of each group is not cut; who reads keeps it from being cut, and not from being moved.
     let kept = RwLock::new([(1, 0); GROUPS as usize]);
     let done = AtomicBool::new(false);
@@ -90,8 +90,11 @@ fn entries_are_read_while_they_are_moved() {
                     *last = index;
                     let cut = (random(&mut seed, 40) == 0).then_some(index - 1);
                     *first = cut.map_or(*first, |cut| cut + 1);
-                    let record = cut.map(|cut_index| GroupRecord { cut_index, ..Default::default() });
-                    (GroupId(group), GroupWrite { record, entries: vec![entry(index)], cut, ..Default::default() })
+                    let record = cut.map(|truncated_index| GroupRecord { truncated_index, ..Default::default() });
+                    (
+                        GroupId(group),
+                        GroupWrite { record, entries: vec![entry(index)], truncate_to: cut, ..Default::default() },
+                    )
                 });
                 log.write(&writes.collect::<Vec<_>>()).expect("writes");
             }
@@ -111,10 +114,10 @@ fn entries_are_read_while_they_are_moved() {
 /// The process that is killed: group 1 is written rarely, the others all the time; each is cut now and then.
 #[test]
 fn writer() {
-    let Ok(folder) = std::env::var(FOLDER) else { return };
+    let Ok(dir) = std::env::var(DIR) else { return };
     let mut seed = std::env::var(SEED).expect("a seed").parse().expect("a number");
-    let log = SharedLog::open(Path::new(&folder), LOG_BYTES).expect("opens");
-    let mut groups: BTreeMap<u64, Held> = (1..=GROUPS).map(|group| (group, held(&log, group))).collect();
+    let log = SharedLog::open(Path::new(&dir), LOG_BYTES).expect("opens");
+    let mut groups: BTreeMap<u64, GroupState> = (1..=GROUPS).map(|group| (group, held(&log, group))).collect();
     std::thread::scope(|scope| {
         let (purge, wanted) = mpsc::sync_channel(1);
         let log = &log;
@@ -143,8 +146,8 @@ fn writer() {
                 held.last += more;
                 if random(&mut seed, 20) == 0 && held.last > held.cut + 10 {
                     held.cut = held.last - random(&mut seed, 10);
-                    write.record = Some(GroupRecord { cut_index: held.cut, ..Default::default() });
-                    write.cut = Some(held.cut);
+                    write.record = Some(GroupRecord { truncated_index: held.cut, ..Default::default() });
+                    write.truncate_to = Some(held.cut);
                 }
                 writes.push((GroupId(*group), write));
             }
@@ -152,7 +155,7 @@ fn writer() {
             let lines: String = writes
                 .iter()
                 .map(|(GroupId(group), _)| (group, groups[group]))
-                .map(|(group, Held { last, cut, commit })| format!("held {group} {last} {cut} {commit}\n"))
+                .map(|(group, GroupState { last, cut, commit })| format!("held {group} {last} {cut} {commit}\n"))
                 .collect();
             // Who listened is gone: so is the test.
             if said.write_all(lines.as_bytes()).and_then(|()| said.flush()).is_err() {
@@ -164,13 +167,13 @@ fn writer() {
 
 #[test]
 fn what_was_written_survives_the_death_of_its_process() {
-    let folder = tempfile::tempdir().expect("folder");
-    let mut told: BTreeMap<u64, Held> = BTreeMap::new();
+    let dir = tempfile::tempdir().expect("folder");
+    let mut told: BTreeMap<u64, GroupState> = BTreeMap::new();
     let mut seed = 7;
     for kill in 0..galoo_harness::tier::pick(6_u64, 30) {
         let mut child = Command::new(std::env::current_exe().expect("this test"))
             .args(["--exact", "log_store::shared::crash::writer", "--nocapture", "--test-threads", "1"])
-            .env(FOLDER, folder.path())
+            .env(DIR, dir.path())
             .env(SEED, kill.to_string())
             .stdout(Stdio::piped())
             .stderr(Stdio::piped())
@@ -182,7 +185,7 @@ fn what_was_written_survives_the_death_of_its_process() {
             let Some(line) = line.strip_prefix("held ") else { return };
             let numbers: Vec<u64> = line.split(' ').filter_map(|number| number.parse().ok()).collect();
             if let [group, last, cut, commit] = numbers[..] {
-                told.insert(group, Held { last, cut, commit });
+                told.insert(group, GroupState { last, cut, commit });
             }
         };
         (&mut lines).take(usize::try_from(until).expect("small")).for_each(|line| take(line.expect("a line")));
@@ -190,7 +193,7 @@ fn what_was_written_survives_the_death_of_its_process() {
         lines.map_while(Result::ok).for_each(take);
         let ended = child.wait_with_output().expect("ends");
         assert!(ended.stderr.is_empty(), "{}", String::from_utf8_lossy(&ended.stderr));
-        let log = SharedLog::open(folder.path(), LOG_BYTES).expect("opens again");
+        let log = SharedLog::open(dir.path(), LOG_BYTES).expect("opens again");
         for (group, told) in &told {
             let found = held(&log, *group);
             let holds = found.last >= told.last && found.cut >= told.cut && found.commit >= told.commit;
@@ -202,13 +205,13 @@ fn what_was_written_survives_the_death_of_its_process() {
 /// The engine moves a quiet group's entries to another file, they are cut, and the file that says so goes: they stay cut.
 #[test]
 fn cut_entries_stay_gone() {
-    let folder = tempfile::tempdir().expect("folder");
+    let dir = tempfile::tempdir().expect("folder");
     let (quiet, busy) = (GroupId(1), GroupId(2));
-    let log = SharedLog::open(folder.path(), LOG_BYTES).expect("opens");
+    let log = SharedLog::open(dir.path(), LOG_BYTES).expect("opens");
     let made = |entries| GroupWrite { record: Some(GroupRecord::default()), entries, ..Default::default() };
     let cut = |at| {
-        let record = Some(GroupRecord { cut_index: at, ..Default::default() });
-        GroupWrite { record, cut: Some(at), ..Default::default() }
+        let record = Some(GroupRecord { truncated_index: at, ..Default::default() });
+        GroupWrite { record, truncate_to: Some(at), ..Default::default() }
     };
     log.write(&[(quiet, made((1..=3).map(entry).collect())), (busy, made(vec![]))]).expect("writes");
     let mut last = 0;
@@ -225,8 +228,8 @@ fn cut_entries_stay_gone() {
     log.write(&[(quiet, cut(3))]).expect("cuts");
     fill();
     drop(log);
-    let log = SharedLog::open(folder.path(), LOG_BYTES).expect("opens again");
-    assert_eq!(held(&log, 1), Held { last: 3, cut: 3, commit: 0 });
+    let log = SharedLog::open(dir.path(), LOG_BYTES).expect("opens again");
+    assert_eq!(held(&log, 1), GroupState { last: 3, cut: 3, commit: 0 });
     assert_eq!(log.bounds(quiet).expect("bounds"), None);
     log.write(&[(quiet, GroupWrite { entries: vec![entry(4)], ..Default::default() })]).expect("goes on");
     assert_eq!(log.bounds(quiet).expect("bounds"), Some((4, 4)));

@@ -4,7 +4,7 @@ use raft::eraftpb::MessageType;
 
 use super::*;
 
-impl Nodes {
+impl TestCluster {
     /// A group whose leader has a lease, with one command.
     fn with_lease() -> (Self, usize) {
         let mut nodes = Self::new(3);
@@ -24,25 +24,25 @@ impl Nodes {
 
 #[test]
 fn a_leader_with_a_lease_asks_nobody() {
-    let (mut nodes, leader) = Nodes::with_lease();
+    let (mut nodes, leader) = TestCluster::with_lease();
     nodes.loops[leader].read(GROUP, Ticket(1)).expect("a leader");
-    let turn = nodes.turn(leader);
+    let ready_batch = nodes.ready_batch(leader);
     let index = nodes.through[leader];
-    assert_eq!(turn.reads, [Read { group: GROUP, ticket: Ticket(1), index, grant: Grant::Lease }]);
-    assert_eq!(turn.messages, []);
+    assert_eq!(ready_batch.reads, [Read { group: GROUP, ticket: Ticket(1), index, grant: ReadAuthority::Lease }]);
+    assert_eq!(ready_batch.messages, []);
 }
 
 /// A sole voter commits in the second half of a turn.
 #[test]
 fn readers_are_shown_what_is_committed_before_it_is_handed_out() {
-    let mut nodes = Nodes::new(1);
+    let mut nodes = TestCluster::new(1);
     let leader = nodes.leader();
     nodes.settle();
     let (leases, before) = (nodes.loops[leader].leases().clone(), nodes.through[leader]);
     nodes.loops[leader].propose(GROUP, Ticket(0), b"first").expect("proposed");
-    let turn = nodes.turn(leader);
+    let ready_batch = nodes.ready_batch(leader);
     assert_eq!(leases.read_index(GROUP, nodes.now), Some(before), "while the log is written");
-    nodes.loops[leader].log.write(&turn.writes).expect("write");
+    nodes.loops[leader].log.write(&ready_batch.writes).expect("write");
     assert_eq!(nodes.loops[leader].written().committed[0].1[0].index, before + 1);
     assert_eq!(leases.read_index(GROUP, nodes.now), Some(before + 1));
     nodes.loops[leader].destroy(GROUP).expect("destroyed");
@@ -51,18 +51,18 @@ fn readers_are_shown_what_is_committed_before_it_is_handed_out() {
 
 #[test]
 fn what_readers_must_see_is_applied_while_the_next_entry_is_written() {
-    let (mut nodes, leader) = Nodes::with_lease();
+    let (mut nodes, leader) = TestCluster::with_lease();
     nodes.loops[leader].propose(GROUP, Ticket(1), b"second").expect("proposed");
     for at in [leader, (leader + 1) % 3] {
-        let turn = nodes.turn(at);
-        nodes.loops[at].log.write(&turn.writes).expect("write");
-        for (group, message) in turn.messages.into_iter().chain(nodes.loops[at].written().messages) {
+        let ready_batch = nodes.ready_batch(at);
+        nodes.loops[at].log.write(&ready_batch.writes).expect("write");
+        for (group, message) in ready_batch.messages.into_iter().chain(nodes.loops[at].written().messages) {
             nodes.loops[usize::try_from(message.to - 1).expect("small")].step(group, message).expect("step");
         }
     }
     nodes.loops[leader].propose(GROUP, Ticket(2), b"third").expect("proposed");
-    let turn = nodes.turn(leader);
-    let (second, third) = (&turn.committed[0].1[0], &turn.writes[0].1.entries[0]);
+    let ready_batch = nodes.ready_batch(leader);
+    let (second, third) = (&ready_batch.committed[0].1[0], &ready_batch.writes[0].1.entries[0]);
     assert_eq!((&second.tickets[..], second.index + 1), (&[Ticket(1)][..], third.index));
     assert_eq!(nodes.loops[leader].leases().read_index(GROUP, nodes.now), Some(second.index));
 }
@@ -70,7 +70,7 @@ fn what_readers_must_see_is_applied_while_the_next_entry_is_written() {
 /// It is stopped for two seconds. The others have another leader by then, which has committed more.
 #[test]
 fn a_leader_that_was_paused_does_not_read_by_itself() {
-    let (mut nodes, old) = Nodes::with_lease();
+    let (mut nodes, old) = TestCluster::with_lease();
     nodes.cut_off.insert(old as u64 + 1);
     let elsewhere = RaftLoop::new(old as u64 + 1, Arc::new(MemoryLog::default()), Timing::default()).expect("new");
     let paused = std::mem::replace(&mut nodes.loops[old], elsewhere);
@@ -86,13 +86,13 @@ fn a_leader_that_was_paused_does_not_read_by_itself() {
 /// As many ticks as one likes may come at once: what counts is the time that has passed.
 #[test]
 fn nobody_is_elected_while_a_lease_holds() {
-    let (mut nodes, old) = Nodes::with_lease();
+    let (mut nodes, old) = TestCluster::with_lease();
     nodes.cut_off.insert(old as u64 + 1);
-    let leads = |nodes: &Nodes, at: usize| nodes.loops[at].role(GROUP).is_some_and(|role| role.leads);
+    let leads = |nodes: &TestCluster, at: usize| nodes.loops[at].role(GROUP).is_some_and(|role| role.leads);
     let mut leased_ms = 0;
     while !(0..3).any(|at| at != old && leads(&nodes, at)) {
         assert!(leads(&nodes, old));
-        leased_ms += u64::from(nodes.ask(old) == Some(Grant::Lease)) * 10;
+        leased_ms += u64::from(nodes.ask(old) == Some(ReadAuthority::Lease)) * 10;
         nodes.now.0 += 10;
         for _ in 0..100 {
             (0..3).filter(|at| *at != old).for_each(|at| nodes.loops[at].tick());
@@ -106,15 +106,15 @@ fn nobody_is_elected_while_a_lease_holds() {
 /// The new leader is elected while those who elect it have promised to stay with the old one.
 #[test]
 fn a_leader_that_hands_over_reads_by_itself_no_more() {
-    let (mut nodes, old) = Nodes::with_lease();
-    assert_eq!(nodes.ask(old), Some(Grant::Lease));
+    let (mut nodes, old) = TestCluster::with_lease();
+    assert_eq!(nodes.ask(old), Some(ReadAuthority::Lease));
     let new = (old + 1) % 3;
     nodes.loops[old].transfer_leader(GROUP, new as u64 + 1);
-    let turn = nodes.turn(old);
+    let ready_batch = nodes.ready_batch(old);
     assert_eq!(nodes.loops[old].leases().read_index(GROUP, nodes.now), None, "before the other is told");
     nodes.loops[old].written();
     nodes.cut_off.insert(old as u64 + 1);
-    for (group, message) in turn.messages {
+    for (group, message) in ready_batch.messages {
         nodes.loops[usize::try_from(message.to - 1).expect("small")].step(group, message).expect("step");
     }
     nodes.settle();
@@ -126,30 +126,30 @@ fn a_leader_that_hands_over_reads_by_itself_no_more() {
 /// A member has promised something and does not know it any more.
 #[test]
 fn a_member_that_starts_anew_votes_for_nobody_at_first() {
-    let (mut nodes, leader) = Nodes::with_lease();
+    let (mut nodes, leader) = TestCluster::with_lease();
     let (voter, candidate) = ((leader + 1) % 3, (leader + 2) % 3);
     let log = nodes.loops[voter].log.clone();
     let applied = nodes.through[voter];
     nodes.loops[voter] = RaftLoop::new(voter as u64 + 1, log, Timing::default()).expect("new");
     nodes.loops[voter].open(GROUP, GroupRecord::default(), applied).expect("opens");
-    let votes = |nodes: &mut Nodes| {
+    let votes = |nodes: &mut TestCluster| {
         let term = nodes.loops[leader].role(GROUP).expect("here").term + 1;
         let (from, to) = (candidate as u64 + 1, voter as u64 + 1);
         let mut ask = Message { from, to, term, index: 100, log_term: term, ..Default::default() };
         ask.set_msg_type(MessageType::MsgRequestVote);
         nodes.loops[voter].step(GROUP, ask).expect("step");
-        let turn = nodes.turn(voter);
-        nodes.loops[voter].log.write(&turn.writes).expect("write");
+        let ready_batch = nodes.ready_batch(voter);
+        nodes.loops[voter].log.write(&ready_batch.writes).expect("write");
         let answers = nodes.loops[voter].written().messages;
         answers.iter().any(|(_, answer)| answer.get_msg_type() == MessageType::MsgRequestVoteResponse && !answer.reject)
     };
     assert!(!votes(&mut nodes));
     nodes.now.0 += 8 * TICK_MS;
-    nodes.turn(voter);
+    nodes.ready_batch(voter);
     nodes.loops[voter].written();
     assert!(!votes(&mut nodes));
     nodes.now.0 += TICK_MS;
-    nodes.turn(voter);
+    nodes.ready_batch(voter);
     nodes.loops[voter].written();
     assert!(votes(&mut nodes));
 }

@@ -9,18 +9,18 @@ use super::*;
 use crate::members::Members;
 
 /// Nodes of which the first three are the members; the others have joined, and nobody knows them.
-struct Story {
-    nodes: Nodes,
+struct Scenario {
+    nodes: TestCluster,
     proposed: u64,
     now: u64,
     wanted: Members,
     /// States that are on their way: to whom, and the tick at which they are there.
-    pulls: Vec<(usize, Fetch, u64)>,
+    pulls: Vec<(usize, SnapshotFetch, u64)>,
 }
 
-impl Story {
+impl Scenario {
     fn new(count: u64) -> Self {
-        let mut nodes = Nodes::with_limits(3, LIMITS);
+        let mut nodes = TestCluster::with_limits(3, LIMITS);
         for node in 4..=count {
             let log = Arc::new(MemoryLog::default());
             let raft = RaftLoop::new(node, log, Timing { seed: 7, ..Timing::default() }).expect("new");
@@ -58,7 +58,7 @@ impl Story {
         }
         self.nodes.settle();
         for (at, _) in std::mem::take(&mut self.nodes.told.wanted) {
-            let offer = Offer { index: self.nodes.through[at], data: Bytes::new() };
+            let offer = SnapshotOffer { index: self.nodes.through[at], data: Bytes::new() };
             let _ = self.nodes.loops[at].offer(GROUP, offer);
         }
         // Longer than a leader waits before it asks again.
@@ -133,10 +133,10 @@ impl Story {
     fn check(&self) {
         let mut known: BTreeMap<(u64, usize), &[u8]> = BTreeMap::new();
         for applied in &self.nodes.applied {
-            let mut place = (0, 0);
+            let mut position = (0, 0);
             for (index, data) in applied {
-                place = if place.0 == *index { (*index, place.1 + 1) } else { (*index, 0) };
-                assert_eq!(*known.entry(place).or_insert(data), data, "entry {index}");
+                position = if position.0 == *index { (*index, position.1 + 1) } else { (*index, 0) };
+                assert_eq!(*known.entry(position).or_insert(data), data, "entry {index}");
             }
         }
     }
@@ -144,90 +144,91 @@ impl Story {
 
 #[test]
 fn a_newcomer_takes_the_place_of_a_voter_also_of_the_leader() {
-    let mut story = Story::new(4);
-    story.settles(&[1, 2, 3]);
-    let leader = story.leader().expect("a leader") as u64 + 1;
+    let mut scenario = Scenario::new(4);
+    scenario.settles(&[1, 2, 3]);
+    let leader = scenario.leader().expect("a leader") as u64 + 1;
     let others: Vec<u64> = (1..=4).filter(|node| *node != leader).collect();
-    story.want(&others);
-    story.settles(&others);
-    story.check();
-    assert!(story.nodes.applied[3].len() > 20, "the newcomer has all that was before");
+    scenario.want(&others);
+    scenario.settles(&others);
+    scenario.check();
+    assert!(scenario.nodes.applied[3].len() > 20, "the newcomer has all that was before");
     // It comes back, and nobody took it for what it was.
-    story.join_again(usize::try_from(leader - 1).expect("small"));
-    story.want(&[1, 2, 3, 4]);
-    story.settles(&[1, 2, 3, 4]);
-    story.check();
+    scenario.join_again(usize::try_from(leader - 1).expect("small"));
+    scenario.want(&[1, 2, 3, 4]);
+    scenario.settles(&[1, 2, 3, 4]);
+    scenario.check();
 }
 
 /// Whoever is not a member any more is gone as soon as the leader says so, and then the leader dies for good: the others go on.
 #[test]
 fn members_go_on_without_who_changed_them() {
     for lost in 0..20 {
-        let mut story = Story::new(4);
-        story.settles(&[1, 2, 3]);
-        let leader = story.leader().expect("a leader");
+        let mut scenario = Scenario::new(4);
+        scenario.settles(&[1, 2, 3]);
+        let leader = scenario.leader().expect("a leader");
         let old = if leader == 0 { 2 } else { 1 };
         let wanted: Vec<u64> = (1..=4).filter(|node| *node != old).collect();
-        story.want(&wanted);
+        scenario.want(&wanted);
         let expected = Members::voting(wanted.clone());
         let mut ticks = 0;
-        while story.nodes.loops[leader].settled_members(GROUP) != Some(&expected) {
+        while scenario.nodes.loops[leader].converged_members(GROUP) != Some(&expected) {
             ticks += 1;
             assert!(ticks < 600, "they are never settled");
             // A member that hears nothing for a while, at another moment each time, does not learn what the others know.
             match ticks % 20 {
-                at if at == lost => drop(story.nodes.cut_off.insert(if leader == 2 { 2 } else { 3 })),
-                at if at == (lost + 5) % 20 => story.nodes.cut_off.clear(),
+                at if at == lost => drop(scenario.nodes.cut_off.insert(if leader == 2 { 2 } else { 3 })),
+                at if at == (lost + 5) % 20 => scenario.nodes.cut_off.clear(),
                 _ => {}
             }
-            story.tick();
+            scenario.tick();
         }
-        story.nodes.cut_off = [old, leader as u64 + 1].into();
-        let goes_on = |story: &mut Story| {
-            story.tick();
-            let leads = |node: &u64| story.nodes.loops[*node as usize - 1].role(GROUP).is_some_and(|role| role.leads);
+        scenario.nodes.cut_off = [old, leader as u64 + 1].into();
+        let goes_on = |scenario: &mut Scenario| {
+            scenario.tick();
+            let leads =
+                |node: &u64| scenario.nodes.loops[*node as usize - 1].role(GROUP).is_some_and(|role| role.leads);
             wanted.iter().filter(|node| **node != leader as u64 + 1).any(leads)
         };
-        assert!((0..600).any(|_| goes_on(&mut story)), "nobody leads after moment {lost}");
+        assert!((0..600).any(|_| goes_on(&mut scenario)), "nobody leads after moment {lost}");
     }
 }
 
 /// What a member answered before it was let go arrives late, when it is back with nothing: nobody votes on the strength of that.
 #[test]
 fn what_was_said_before_does_not_count_for_who_comes_back() {
-    let mut story = Story::new(3);
-    story.settles(&[1, 2, 3]);
-    let leader = story.leader().expect("a leader");
+    let mut scenario = Scenario::new(3);
+    scenario.settles(&[1, 2, 3]);
+    let leader = scenario.leader().expect("a leader");
     let [back, stays] = [1, 2].map(|next| (leader + next) % 3);
-    let term = story.nodes.loops[leader].role(GROUP).expect("here").term;
+    let term = scenario.nodes.loops[leader].role(GROUP).expect("here").term;
     let number = |at: usize| at as u64 + 1;
     let mut late = Message { from: number(back), to: number(leader), term, ..Default::default() };
-    late.index = story.nodes.through[back];
+    late.index = scenario.nodes.through[back];
     late.set_msg_type(MessageType::MsgAppendResponse);
     let mut left = [number(leader), number(stays)];
     left.sort_unstable();
-    story.want(&left);
-    story.settles(&left);
-    story.join_again(back);
-    story.nodes.cut_off.insert(number(back));
-    story.want(&[1, 2, 3]);
+    scenario.want(&left);
+    scenario.settles(&left);
+    scenario.join_again(back);
+    scenario.nodes.cut_off.insert(number(back));
+    scenario.want(&[1, 2, 3]);
     for _ in 0..30 {
-        story.tick();
-        story.nodes.loops[leader].step(GROUP, late.clone()).expect("steps");
-        assert_eq!(story.nodes.loops[leader].members(GROUP).expect("here").voters, left, "it has no state yet");
+        scenario.tick();
+        scenario.nodes.loops[leader].step(GROUP, late.clone()).expect("steps");
+        assert_eq!(scenario.nodes.loops[leader].members(GROUP).expect("here").voters, left, "it has no state yet");
     }
-    let matched = |story: &Story| story.nodes.loops[leader].replicas[&GROUP].progress(number(back)).0;
-    assert_eq!(matched(&story), late.index, "the leader cannot know better yet");
+    let matched = |scenario: &Scenario| scenario.nodes.loops[leader].replicas[&GROUP].progress(number(back)).0;
+    assert_eq!(matched(&scenario), late.index, "the leader cannot know better yet");
     // The first answer of its new life, which asks for a state.
     let first = Message { priority: 1, reject: true, request_snapshot: 1, index: late.index, ..late.clone() };
     for answer in [first, late] {
-        story.nodes.loops[leader].step(GROUP, answer).expect("steps");
-        assert_eq!(matched(&story), 0, "what it had is forgotten for good");
+        scenario.nodes.loops[leader].step(GROUP, answer).expect("steps");
+        assert_eq!(matched(&scenario), 0, "what it had is forgotten for good");
     }
-    story.nodes.cut_off.clear();
-    story.settles(&[1, 2, 3]);
-    assert_eq!(story.nodes.loops[leader].role(GROUP).expect("here").term, term, "it leads on");
-    story.check();
+    scenario.nodes.cut_off.clear();
+    scenario.settles(&[1, 2, 3]);
+    assert_eq!(scenario.nodes.loops[leader].role(GROUP).expect("here").term, term, "it leads on");
+    scenario.check();
 }
 
 /// The members of before committed the change, and the record of it was written; the commit was not. Those who are members now
@@ -236,8 +237,8 @@ fn what_was_said_before_does_not_count_for_who_comes_back() {
 fn a_change_of_members_is_known_to_be_committed_after_a_crash() {
     let log = Arc::new(MemoryLog::default());
     let record = GroupRecord {
-        cut_index: 2,
-        cut_term: 1,
+        truncated_index: 2,
+        truncated_term: 1,
         members: Members::voting(vec![1, 3]),
         members_index: 3,
         ..Default::default()
@@ -251,43 +252,44 @@ fn a_change_of_members_is_known_to_be_committed_after_a_crash() {
     log.write(&[(GROUP, write)]).expect("write");
     let mut raft = RaftLoop::new(1, log.clone(), Timing::default()).expect("new");
     raft.open(GROUP, GroupRecord::default(), 2).expect("open");
-    let committed = raft.turn(BootTime(0)).committed;
+    let committed = raft.ready_batch(BootTime(0)).committed;
     assert_eq!(committed.iter().flat_map(|(_, entries)| entries).map(|entry| entry.index).collect::<Vec<_>>(), [3]);
 }
 
 #[test]
 fn a_group_moves_to_other_nodes_altogether() {
-    let mut story = Story::new(6);
-    story.settles(&[1, 2, 3]);
-    story.want(&[4, 5, 6]);
-    story.settles(&[4, 5, 6]);
-    story.check();
+    let mut scenario = Scenario::new(6);
+    scenario.settles(&[1, 2, 3]);
+    scenario.want(&[4, 5, 6]);
+    scenario.settles(&[4, 5, 6]);
+    scenario.check();
 }
 
 /// A group that was split off begins with a state: who has none yet votes for who has it, never leads, and is sent it.
 #[test]
 fn members_without_the_first_state_vote_and_do_not_lead() {
     for with_state in 0..3 {
-        let mut story = Story::new(3);
+        let mut scenario = Scenario::new(3);
         let all = vec![1, 2, 3];
-        for (at, raft) in story.nodes.loops.iter_mut().enumerate() {
+        for (at, raft) in scenario.nodes.loops.iter_mut().enumerate() {
             let (log, timing) = (Arc::new(MemoryLog::default()), Timing { seed: 9, ..Timing::default() });
             *raft = RaftLoop::new(at as u64 + 1, log, timing).expect("new").with_limits(LIMITS);
             let (members, applied) = match at == with_state {
                 true => (Members::voting(all.clone()), 10),
                 false => (Members { learners: all.clone(), ..Members::default() }, 0),
             };
-            let record = GroupRecord { cut_index: applied, cut_term: applied.min(1), members, ..Default::default() };
+            let record =
+                GroupRecord { truncated_index: applied, truncated_term: applied.min(1), members, ..Default::default() };
             raft.open(GROUP, record, applied).expect("open");
-            story.nodes.through[at] = applied;
+            scenario.nodes.through[at] = applied;
         }
-        while story.leader().is_none() {
-            story.tick();
-            assert!(story.now < 600, "nobody leads");
+        while scenario.leader().is_none() {
+            scenario.tick();
+            assert!(scenario.now < 600, "nobody leads");
         }
-        assert_eq!(story.leader(), Some(with_state));
-        story.settles(&all);
-        story.check();
+        assert_eq!(scenario.leader(), Some(with_state));
+        scenario.settles(&all);
+        scenario.check();
     }
 }
 
@@ -296,7 +298,7 @@ fn members_without_the_first_state_vote_and_do_not_lead() {
 #[test]
 fn members_change_under_faults() {
     for seed in 0..galoo_harness::tier::pick(20_u64, 100) {
-        let (mut story, mut state) = (Story::new(5), seed);
+        let (mut scenario, mut state) = (Scenario::new(5), seed);
         let mut below = |end: u64| crate::raft_loop::splitmix64(&mut state) % end;
         for _ in 0..400 {
             let some = usize::try_from(below(5)).expect("small");
@@ -305,32 +307,32 @@ fn members_change_under_faults() {
                     let mut wanted: Vec<u64> = (1..=5).filter(|_| below(2) == 0).collect();
                     wanted.truncate(4);
                     if wanted.len() >= 2 {
-                        story.want(&wanted);
+                        scenario.want(&wanted);
                     }
                 }
-                3 => story.restart(some),
-                4 => drop(story.nodes.cut_off.insert(some as u64 + 1)),
-                5..9 => story.nodes.cut_off.clear(),
+                3 => scenario.restart(some),
+                4 => drop(scenario.nodes.cut_off.insert(some as u64 + 1)),
+                5..9 => scenario.nodes.cut_off.clear(),
                 _ => {}
             }
-            story.tick();
+            scenario.tick();
             // Who is gone for good joins again; a leader that others have left behind does not know who that is.
-            if let Some(leader) = story.leader().filter(|leader| story.knows_last_members(*leader)) {
-                let members = story.nodes.loops[leader].members(GROUP).expect("here").clone();
+            if let Some(leader) = scenario.leader().filter(|leader| scenario.knows_last_members(*leader)) {
+                let members = scenario.nodes.loops[leader].members(GROUP).expect("here").clone();
                 let is_gone = |node: &u64| {
-                    let own = story.nodes.loops[*node as usize - 1].members(GROUP).expect("here");
+                    let own = scenario.nodes.loops[*node as usize - 1].members(GROUP).expect("here");
                     members.outgoing.is_empty() && !members.contains(*node) && !own.voters.is_empty()
                 };
                 let gone: Vec<u64> = (1..=5).filter(is_gone).collect();
                 for node in gone {
-                    story.join_again(usize::try_from(node - 1).expect("small"));
+                    scenario.join_again(usize::try_from(node - 1).expect("small"));
                 }
             }
         }
-        story.check();
-        story.nodes.cut_off.clear();
-        story.want(&[1, 2, 3]);
-        story.settles(&[1, 2, 3]);
-        story.check();
+        scenario.check();
+        scenario.nodes.cut_off.clear();
+        scenario.want(&[1, 2, 3]);
+        scenario.settles(&[1, 2, 3]);
+        scenario.check();
     }
 }

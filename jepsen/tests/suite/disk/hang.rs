@@ -87,8 +87,8 @@ async fn hang(root: &Path) -> Result<()> {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn a_disk_that_hangs_holds_up_nobody_but_writers() {
-    let folder = tempfile::tempdir().expect("a folder");
-    let root = fs::canonicalize(folder.path()).expect("a folder without links");
+    let dir = tempfile::tempdir().expect("a folder");
+    let root = fs::canonicalize(dir.path()).expect("a folder without links");
     hang(&root).await.expect("a disk that hangs");
 }
 
@@ -129,7 +129,7 @@ async fn hang_follower(root: &Path) -> Result<()> {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn a_followers_disk_that_hangs_holds_up_nobody_else() {
-    let folder = tempfile::tempdir().expect("a folder");
-    let root = fs::canonicalize(folder.path()).expect("a folder without links");
+    let dir = tempfile::tempdir().expect("a folder");
+    let root = fs::canonicalize(dir.path()).expect("a folder without links");
     hang_follower(&root).await.expect("a follower whose disk hangs");
 }

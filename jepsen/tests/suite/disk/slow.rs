@@ -71,15 +71,15 @@ async fn slow(root: &Path) -> Result<()> {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn a_node_with_a_slow_disk_leads_nothing() -> Result<()> {
-    let folder = tempfile::tempdir()?;
-    slow(folder.path()).await
+    let dir = tempfile::tempdir()?;
+    slow(dir.path()).await
 }
 
 #[tokio::test(flavor = "multi_thread")]
 async fn reads_do_not_wait_for_the_log() -> Result<()> {
     const SYNC: Duration = Duration::from_secs(4);
-    let folder = tempfile::tempdir()?;
-    let (mut cluster, file) = slow_nodes(folder.path(), 1)?;
+    let dir = tempfile::tempdir()?;
+    let (mut cluster, file) = slow_nodes(dir.path(), 1)?;
     cluster.form().await?;
     let client = Client::connect(&cluster.addresses()).await?;
     client.create_game(GAME, 1, 1).await?;

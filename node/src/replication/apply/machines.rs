@@ -1,19 +1,19 @@
 //! How an apply thread's machines come and go: shards that join a group or are split off, states that are frozen for others or pulled from them.
 
 use galoo_cluster::machine::Machine;
-use galoo_consensus::{GroupId, StateMachine, raft_loop::Offer};
+use galoo_consensus::{GroupId, StateMachine, raft_loop::SnapshotOffer};
 use galoo_proto::{Keyspace, ShardId};
 use tracing::{error, info};
 
 use super::ApplyWorker;
 use crate::{
     background::scheduler::Change,
-    replication::{Move, OpenShard},
+    replication::{OpenShard, StateEvent},
 };
 
 impl ApplyWorker {
     /// Has the shards opened that were split off from a group's: that waits for the disk.
-    pub(super) fn tell_children(&mut self, parent: GroupId) {
+    pub(super) fn open_split_children(&mut self, parent: GroupId) {
         let Some(Machine::Shard(shard)) = self.machines.get_mut(&parent) else { return };
         let children = shard.take_children();
         if !children.is_empty()
@@ -23,35 +23,35 @@ impl ApplyWorker {
             followed.send_modify(|_| {});
         }
         for child in children {
-            let _ = self.store.moves.send(Move::SplitOff(parent, child));
+            let _ = self.store.moves.send(StateEvent::SplitOff(parent, child));
         }
     }
 
-    pub(super) fn close_fellows(&mut self, group: GroupId) {
-        for before in self.fellows.remove(&group).unwrap_or_default() {
+    pub(super) fn close_colocated(&mut self, group: GroupId) {
+        for before in self.colocated_shards.remove(&group).unwrap_or_default() {
             self.drop_machine(before);
         }
     }
 
     /// Opens the shards of a group beside its first that are not open yet.
-    pub(super) fn open_fellows(&mut self, group: GroupId) {
+    pub(super) fn open_colocated(&mut self, group: GroupId) {
         let Some(Machine::Shard(first)) = self.machines.get(&group) else { return };
-        let open = self.fellows.get(&group).cloned().unwrap_or_default();
-        let (opened, first) = (first.open_fellows(|shard| open.contains(&GroupId(shard.0))), OpenShard::of(first));
+        let open = self.colocated_shards.get(&group).cloned().unwrap_or_default();
+        let (opened, first) = (first.open_colocated(|shard| open.contains(&GroupId(shard.0))), OpenShard::of(first));
         match opened {
-            Ok(fellows) => {
-                for fellow in fellows {
-                    let shard = GroupId(fellow.state().shard);
-                    self.store.opened(ShardId(shard.0), OpenShard::of(&fellow).in_group_of(&first));
-                    if fellow.has_joined() {
+            Ok(colocated_shards) => {
+                for colocated_shard in colocated_shards {
+                    let shard = GroupId(colocated_shard.state().shard);
+                    self.store.opened(ShardId(shard.0), OpenShard::of(&colocated_shard).in_group_of(&first));
+                    if colocated_shard.has_joined() {
                         // Who waits for an index of the log that it had before asks again.
                         self.waiting.remove(&shard);
-                        let _ = self.store.moves.send(Move::Joined(ShardId(shard.0)));
+                        let _ = self.store.moves.send(StateEvent::Joined(ShardId(shard.0)));
                     }
-                    self.machines.insert(shard, Machine::Shard(Box::new(fellow)));
-                    self.fellows.entry(group).or_default().push(shard);
-                    self.tell(shard, Change::Slight);
-                    self.tell_children(shard);
+                    self.machines.insert(shard, Machine::Shard(Box::new(colocated_shard)));
+                    self.colocated_shards.entry(group).or_default().push(shard);
+                    self.tell(shard, Change::Minor);
+                    self.open_split_children(shard);
                 }
             }
             Err(failure) => self.stop(group, &failure),
@@ -60,8 +60,8 @@ impl ApplyWorker {
 
     /// Lets go of a group, and of who waits for it.
     pub(super) fn remove(&mut self, group: GroupId) -> Option<Machine> {
-        for fellow in self.fellows.remove(&group).unwrap_or_default() {
-            self.remove(fellow);
+        for colocated_shard in self.colocated_shards.remove(&group).unwrap_or_default() {
+            self.remove(colocated_shard);
         }
         self.waiting.remove(&group);
         self.followed.remove(&group);
@@ -84,10 +84,10 @@ impl ApplyWorker {
         error!(%group, index, %failure, "a command cannot be applied; the group stops on this node");
     }
 
-    pub(super) fn freeze(&self, group: GroupId) -> Option<Offer> {
+    pub(super) fn freeze(&self, group: GroupId) -> Option<SnapshotOffer> {
         let machine = self.machines.get(&group)?;
         match machine.freeze(self.store.engine.as_ref(), &self.store.files) {
-            Ok(export) => Some(Offer { index: machine.applied(), data: self.store.frozen.keep(group, export) }),
+            Ok(export) => Some(SnapshotOffer { index: machine.applied(), data: self.store.frozen.keep(group, export) }),
             Err(failure) => {
                 error!(%group, %failure, "the state cannot be frozen for a follower that needs it");
                 None
@@ -109,10 +109,10 @@ impl ApplyWorker {
                     self.store.opened(id, open);
                 }
                 info!(%group, index, %keyspace, "goes on from a snapshot");
-                let _ = self.store.moves.send(Move::Left(left));
-                self.close_fellows(group);
-                self.open_fellows(group);
-                self.tell(group, Change::Notable);
+                let _ = self.store.moves.send(StateEvent::Left(left));
+                self.close_colocated(group);
+                self.open_colocated(group);
+                self.tell(group, Change::Major);
             }
             Err(failure) => {
                 error!(%group, %failure, "the state that was pulled cannot be opened; the group stops on this node");

@@ -52,13 +52,13 @@ impl Order {
 
 /// Where a scan of a game is.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub(super) struct GamePlace {
+pub(super) struct GameScanPosition {
     direction: Direction,
     /// In the order of the scan; none before its first event.
     begun: Vec<(TokenRange, Seq)>,
 }
 
-impl GamePlace {
+impl GameScanPosition {
     /// Reads a cursor of a scan in this direction.
     pub(super) fn parse(direction: Direction, cursor: &[u8]) -> Result<Self, NodeError> {
         let Some((order, places)) = cursor.split_first() else { return Ok(Self { direction, begun: Vec::new() }) };
@@ -132,7 +132,7 @@ mod tests {
             }
             assert!((1..cursor.len()).all(|end| order.parse(&cursor[..end]).is_err()));
             assert!(order.parse(&[cursor.as_slice(), &[0]].concat()).is_err());
-            assert!(GamePlace::parse(order.0, &cursor).is_err());
+            assert!(GameScanPosition::parse(order.0, &cursor).is_err());
             assert_eq!(order.parse(&[]).expect("the start"), None);
         }
     }
@@ -142,7 +142,7 @@ mod tests {
 
     /// Reads a page as the service does, and returns it with the cursor behind it; none at the end.
     fn page(shards: &[Shard], direction: Direction, cursor: &[u8], limit: usize) -> (Vec<(u64, u64)>, Vec<u8>) {
-        let place = GamePlace::parse(direction, cursor).expect("a cursor");
+        let place = GameScanPosition::parse(direction, cursor).expect("a cursor");
         let mut left = place.left(shards.to_vec(), |(range, _)| *range);
         let mut page = Vec::new();
         while let Some(((range, mut events), after)) = left.pop_front() {
@@ -156,7 +156,10 @@ mod tests {
             for event in events {
                 page.push(event);
                 if page.len() == limit {
-                    return (page, GamePlace::cursor(direction, (range, Seq(event.1)), &left, |(range, _)| *range));
+                    return (
+                        page,
+                        GameScanPosition::cursor(direction, (range, Seq(event.1)), &left, |(range, _)| *range),
+                    );
                 }
             }
         }

@@ -7,7 +7,10 @@ use galoo_proto::{
     validate,
     value::{Value, value::Kind},
 };
-use galoo_storage::view::{self, Column, Condition, Scalar, Test};
+use galoo_storage::{
+    scan,
+    scan::{Column, Condition, Scalar, Test},
+};
 
 use crate::NodeError;
 
@@ -15,15 +18,15 @@ use crate::NodeError;
 pub(super) fn scanned(
     filter: Option<EventFilter>,
     projection: Option<&Projection>,
-) -> Result<(view::EventFilter, Arc<[Column]>), NodeError> {
+) -> Result<(scan::EventFilter, Arc<[Column]>), NodeError> {
     let filter = filter.unwrap_or_default();
     validate::event_filter(&filter)?;
     projection.map_or(Ok(()), validate::projection)?;
-    let filter = view::EventFilter {
+    let filter = scan::EventFilter {
         time_ms: filter.from_ms.unwrap_or(i64::MIN)..filter.to_ms.unwrap_or(i64::MAX),
         event_types: Some(filter.event_types).filter(|types| !types.is_empty()),
         conditions: filter.properties.into_iter().filter_map(condition).collect(),
-        ..view::EventFilter::default()
+        ..scan::EventFilter::default()
     };
     Ok((filter, Column::event(projection.map(|projection| projection.properties.as_slice()))))
 }

@@ -3,8 +3,8 @@
 use galoo_proto::data::{RollupRow, ScanResponse};
 use galoo_storage::{
     rollup::{
+        definition::versions::RollupVersions,
         read::{Parts, PlayerRows, Slice},
-        succession::Succession,
     },
     view::View,
 };
@@ -17,7 +17,7 @@ use crate::{NodeError, service::rollup_columns::columns};
 pub(super) fn send(sink: &Sink, view: &View, player: &str) -> Result<(), NodeError> {
     let (mut page, mut bytes) = (Vec::new(), 0);
     let flush = |rollup_rows| sink.blocking_send(Ok(ScanResponse { rollup_rows, ..Default::default() })).is_ok();
-    let rollups = Succession::all(std::slice::from_ref(view))?;
+    let rollups = RollupVersions::all(std::slice::from_ref(view))?;
     for rollup in rollups.iter().filter(|rollup| rollup.newest.groups_by_player()) {
         let views = std::slice::from_ref(view);
         let stretches = (0..rollup.newest.tiers.len()).map(|tier| {

@@ -16,17 +16,18 @@ use galoo_proto::{
 };
 use galoo_storage::{
     engine::Direction,
-    view::{Column, EventFilter, View},
+    scan::{Column, EventFilter},
+    view::View,
 };
 use tokio::sync::{Mutex, mpsc, watch};
 use tokio_stream::wrappers::ReceiverStream;
 
 use super::{PAGES_AHEAD_MAX, Pager, Pages, Sink, scan_shard};
-use crate::{Node, NodeError, replication::DriveError};
+use crate::{Node, NodeError, replication::DriverError};
 
 /// What is wanted of a shard: the events above `after`, up to `through`.
 #[derive(Clone, Copy)]
-struct Stretch {
+struct TailRange {
     shard: ShardId,
     /// Of these players.
     range: TokenRange,
@@ -38,7 +39,7 @@ struct Stretch {
 const ENDLESS: Seq = Seq(u64::MAX);
 
 /// Cuts what is asked for by shard.
-fn stretches(request: &TailRequest, views: &[View]) -> Result<Vec<Stretch>, NodeError> {
+fn stretches(request: &TailRequest, views: &[View]) -> Result<Vec<TailRange>, NodeError> {
     let all = request.after.iter().chain(&request.through);
     let mut unknown = all.filter(|position| !views.iter().any(|view| view.shard().0 == position.shard));
     if let Some(position) = unknown.next() {
@@ -53,7 +54,7 @@ fn stretches(request: &TailRequest, views: &[View]) -> Result<Vec<Stretch>, Node
         let start = if request.from_start { Seq(0) } else { last };
         let end = if request.until_now { last } else { ENDLESS };
         let (after, through) = (named(&request.after).unwrap_or(start), through.unwrap_or(end).min(end));
-        Some(Stretch { shard: view.shard(), range: view.range(), after, through })
+        Some(TailRange { shard: view.shard(), range: view.range(), after, through })
     };
     Ok(views.iter().filter_map(wanted).collect())
 }
@@ -73,17 +74,17 @@ fn named(positions: &[ShardPosition], view: &View, views: &[View]) -> Option<Seq
 pub(super) async fn tail(
     node: Arc<Node>,
     request: TailRequest,
-    is_handed_on: bool,
+    was_forwarded: bool,
     mut stopping: watch::Receiver<bool>,
 ) -> Result<Pages, NodeError> {
     let stretches = stretches(&request, &node.game_views(&request.game).await?)?;
     let (sink, pages) = mpsc::channel(PAGES_AHEAD_MAX);
     tokio::spawn(async move {
-        let begin = |stretch: &Stretch| ShardPosition { shard: stretch.shard.0, seq: stretch.after.0 };
+        let begin = |stretch: &TailRange| ShardPosition { shard: stretch.shard.0, seq: stretch.after.0 };
         let positions = stretches.iter().map(begin).collect();
         let _ = sink.send(Ok(ScanResponse { positions, ..Default::default() })).await;
         let reading = Mutex::new(());
-        let tail = Tail { node: &node, game: &request.game, is_handed_on, reading: &reading, sink: &sink };
+        let tail = Tail { node: &node, game: &request.game, was_forwarded, reading: &reading, sink: &sink };
         let all = try_join_all(stretches.into_iter().map(|stretch| tail.follow(stretch)));
         let ended = tokio::select! {
             ended = all => ended.map(drop),
@@ -103,7 +104,7 @@ struct Tail<'t> {
     node: &'t Node,
     game: &'t str,
     /// Another node passes on what it sends.
-    is_handed_on: bool,
+    was_forwarded: bool,
     /// Whoever holds it reads: what a tail has in memory does not grow with its shards.
     reading: &'t Mutex<()>,
     sink: &'t Sink,
@@ -111,8 +112,8 @@ struct Tail<'t> {
 
 impl Tail<'_> {
     /// Sends what is wanted of a shard as it comes.
-    async fn follow(self, wanted: Stretch) -> Result<(), NodeError> {
-        let Stretch { shard, range, mut after, through } = wanted;
+    async fn follow(self, wanted: TailRange) -> Result<(), NodeError> {
+        let TailRange { shard, range, mut after, through } = wanted;
         if !self.node.is_here(shard) {
             return self.pass_on(wanted).await;
         }
@@ -124,7 +125,7 @@ impl Tail<'_> {
                 let view = self.node.stale_view(shard)?;
                 if view.range() != range {
                     drop(one);
-                    return Box::pin(self.follow_parts(Stretch { after, ..wanted }, view.range())).await;
+                    return Box::pin(self.follow_parts(TailRange { after, ..wanted }, view.range())).await;
                 }
                 // A state that took the place of a damaged one may be older for a while.
                 let until = Seq(view.state().last_seq).min(through).max(after);
@@ -137,16 +138,16 @@ impl Tail<'_> {
             }
             if after < through && last.changed().await.is_err() {
                 // It has left this node, or is in another group.
-                return Box::pin(self.follow(Stretch { after, ..wanted })).await;
+                return Box::pin(self.follow(TailRange { after, ..wanted })).await;
             }
         }
         Ok(())
     }
 
     /// Sends what is wanted of a shard as it comes from a node that has it.
-    async fn pass_on(self, Stretch { shard, after, through, .. }: Stretch) -> Result<(), NodeError> {
-        let ended = |why| NodeError::Unavailable { shard, reason: DriveError::NotReady(why) };
-        let peer = self.node.elsewhere(shard)?.filter(|_| !self.is_handed_on);
+    async fn pass_on(self, TailRange { shard, after, through, .. }: TailRange) -> Result<(), NodeError> {
+        let ended = |why| NodeError::Unavailable { shard, reason: DriverError::NotReady(why) };
+        let peer = self.node.forward_target(shard)?.filter(|_| !self.was_forwarded);
         let peer = peer.ok_or_else(|| ended("it has left this node"))?;
         let at = |seq: Seq| vec![ShardPosition { shard: shard.0, seq: seq.0 }];
         let request =
@@ -163,12 +164,12 @@ impl Tail<'_> {
     }
 
     /// Goes on with a shard that has the players of `range` alone now, and with those that have the others.
-    async fn follow_parts(self, whole: Stretch, range: TokenRange) -> Result<(), NodeError> {
+    async fn follow_parts(self, whole: TailRange, range: TokenRange) -> Result<(), NodeError> {
         let others = TokenRange { start: range.end, end: whole.range.end };
         let others = self.node.shards_in(self.game, others).await?;
-        let of = |(shard, range)| Stretch { shard, range, ..whole };
+        let of = |(shard, range)| TailRange { shard, range, ..whole };
         let parts: Vec<_> = std::iter::once((whole.shard, range)).chain(others).map(of).collect();
-        let begin = |part: &Stretch| ShardPosition { shard: part.shard.0, seq: part.after.0 };
+        let begin = |part: &TailRange| ShardPosition { shard: part.shard.0, seq: part.after.0 };
         let positions = parts.iter().skip(1).map(begin).collect();
         if self.sink.send(Ok(ScanResponse { positions, ..Default::default() })).await.is_err() {
             return Ok(());

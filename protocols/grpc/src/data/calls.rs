@@ -30,11 +30,11 @@ pub(super) fn serve(
     let stopped = async move {
         let _ = stopping.wait_for(|stopping| *stopping).await;
     };
-    let serving = Serving { service, calls, open: true, stopped: stopped.boxed(), running: FuturesUnordered::new() };
+    let serving = CallStream { service, calls, open: true, stopped: stopped.boxed(), running: FuturesUnordered::new() };
     stream::unfold(serving, |mut serving| async move { Some((Ok(serving.answers().await?), serving)) })
 }
 
-struct Serving {
+struct CallStream {
     service: DataService,
     calls: Streaming<CallBatch>,
     /// Whether calls may come.
@@ -43,7 +43,7 @@ struct Serving {
     running: FuturesUnordered<BoxFuture<'static, CallAnswer>>,
 }
 
-impl Serving {
+impl CallStream {
     /// The answers that are there next, together; none when no call runs any more and none will come.
     async fn answers(&mut self) -> Option<AnswerBatch> {
         loop {

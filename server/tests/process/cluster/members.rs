@@ -41,9 +41,9 @@ pub(super) fn sums(addr: &str) -> Vec<(u64, String)> {
 }
 
 /// Tells a writer to end, also when the test fails.
-pub(super) struct End<'a>(pub(super) &'a AtomicBool);
+pub(super) struct StopOnDrop<'a>(pub(super) &'a AtomicBool);
 
-impl Drop for End<'_> {
+impl Drop for StopOnDrop<'_> {
     fn drop(&mut self) {
         self.0.store(true, Ordering::Relaxed);
     }
@@ -72,7 +72,7 @@ fn replicas_move_while_events_are_written() {
     let (ended, stored, addrs) = (AtomicBool::new(false), AtomicU64::new(0), nodes.addrs());
     thread::scope(|scope| {
         let writer = scope.spawn(|| append_until(&ended, &stored, &addrs));
-        let end = End(&ended);
+        let end = StopOnDrop(&ended);
         let names: Vec<String> = shards(&addr).iter().map(|shard| format!("s{}", shard["shard"])).collect();
         for (from, to) in [("n1", "n4"), ("n2", "n1"), ("n4", "n2")] {
             for shard in &names {

@@ -34,8 +34,8 @@ fn shards_are_merged_while_players_are_written_and_read() {
     };
     beside_players(&mut nodes, "4", change, |nodes| {
         for node in 1..=3 {
-            let folder = nodes.folder.path().join(format!("node{node}"));
-            let checked = galoo(&["debug", "check", folder.to_str().expect("UTF-8")]);
+            let dir = nodes.dir.path().join(format!("node{node}"));
+            let checked = galoo(&["debug", "check", dir.to_str().expect("UTF-8")]);
             assert!(checked.is_ok(), "{checked:?}");
         }
     });
@@ -56,7 +56,7 @@ fn shards_of_a_group_are_read_before_they_are_written() {
     for player in ["ann", "bob", "cy"] {
         galoo(&["get", player, "--game", "g", "--addr", &addr]).expect("is read");
     }
-    let file = nodes.folder.path().join("events.ndjson");
+    let file = nodes.dir.path().join("events.ndjson");
     let line = |player| format!(r#"{{"player_id":"p{player}","ts_ms":1700000000000,"event_type":"login"}}"#) + "\n";
     std::fs::write(&file, (0..30).map(line).collect::<String>()).expect("writes");
     // The second time every part is a repeat.

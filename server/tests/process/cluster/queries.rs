@@ -31,7 +31,7 @@ fn load(nodes: &Nodes, shards: &str, events: u64) {
         writeln!(lines, r#"{{"player_id":"p{player}","ts_ms":{time},"event_type":"buy","price":{at}}}"#)
             .expect("a text");
     }
-    let file = nodes.folder.path().join("events.ndjson");
+    let file = nodes.dir.path().join("events.ndjson");
     fs::write(&file, lines).expect("writes");
     support::report(support::import(&nodes.addresses(), &file));
 }

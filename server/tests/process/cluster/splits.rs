@@ -12,17 +12,17 @@ use serde_json::Value;
 
 use super::{
     Nodes, done, galoo,
-    members::{End, append_until, shards, sums, three_of},
+    members::{StopOnDrop, append_until, shards, sums, three_of},
     wait_until,
 };
 
 /// Events as whoever follows a game gets them, until it is dropped.
-struct Followed {
+struct TailProcess {
     process: Child,
     lines: thread::JoinHandle<Vec<Value>>,
 }
 
-impl Followed {
+impl TailProcess {
     fn begin(addr: &str) -> Self {
         let mut command = Command::new(env!("CARGO_BIN_EXE_galoo"));
         command.args(["tail", "--game", "g", "--from-start", "--json", "--addr", addr]).stdout(Stdio::piped());
@@ -78,11 +78,11 @@ pub(super) fn beside_players(
     galoo(&["game", "create", "g", "--shards", game_shards, "--addr", &addr]).expect("created");
     galoo(&["append", "p0", "login", "--game", "g", "--addr", &addr]).expect("stored");
     let (ended, stored, addrs) = (AtomicBool::new(false), AtomicU64::new(1), nodes.addrs());
-    let followed = Followed::begin(&nodes.grpc(2));
+    let followed = TailProcess::begin(&nodes.grpc(2));
     thread::scope(|scope| {
         let writer = scope.spawn(|| append_until(&ended, &stored, &addrs));
         let reader = scope.spawn(|| read_until(&ended, &addrs[0]));
-        let end = End(&ended);
+        let end = StopOnDrop(&ended);
         change(&addr, &|| {
             let before = stored.load(Ordering::Relaxed);
             wait_until("events are stored", || (stored.load(Ordering::Relaxed) > before + 10).then_some(()));

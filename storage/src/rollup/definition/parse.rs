@@ -45,7 +45,7 @@ impl Aggregate {
         let over = over.ok_or("the aggregate has no argument")?;
         let is_number = matches!(over.column_type(), Some(ColumnType::Int | ColumnType::Float));
         let is_time = over.column_type().is_none();
-        let nulls = if found.skips_nulls { Nulls::Skipped } else { Nulls::Taken };
+        let nulls = if found.skips_nulls { Nulls::Skipped } else { Nulls::Included };
         match function {
             Function::CountDistinct if over == Operand::PlayerId => Ok(Self::DistinctPlayers),
             Function::CountDistinct => Err("only count(distinct player_id) is kept; other distinct values are not"),

@@ -5,18 +5,21 @@
 
 use std::ops::Range;
 
-use super::{CellRows, Parts, Slice};
+use super::{CellRows, Parts, Slice, cache::RollupCache, verify::CELL_BYTES_MAX};
 use crate::{
     Error, Result,
     rollup::{
-        Definition, bound, bucket_start,
-        cache::RollupCache,
-        cell::{Cell, widened},
-        fold::fold,
-        partial::Partial,
-        verify::CELL_BYTES_MAX,
+        Definition,
+        aggregate::{
+            cell::{Cell, widened},
+            group_limit,
+            partial::Partial,
+        },
+        bucket_start,
+        maintain::fold::fold,
     },
-    view::{EventFilter, View},
+    scan::EventFilter,
+    view::View,
 };
 
 /// After so many cells it is looked at how much they take.
@@ -55,7 +58,7 @@ impl Edges {
         }
         for tier in (0..before).rev() {
             let usable_ms = time_ms.start.max(from_ms[tier])..time_ms.end;
-            let whole_ms = whole_buckets(&usable_ms, definition.tiers[tier].bucket_ms);
+            let whole_ms = full_buckets(&usable_ms, definition.tiers[tier].bucket_ms);
             if !whole_ms.is_empty() {
                 self.add(definition, tier, time_ms.start..whole_ms.start, from_ms);
                 self.add(definition, tier, whole_ms.end..time_ms.end, from_ms);
@@ -96,7 +99,7 @@ impl Edges {
             let mut made = (Vec::new(), Cell::new(&[]));
             let mut read = 0_usize;
             while let Some((place, cell)) = rows.next(&mut made)? {
-                bound::add_copy(&mut cells.cells, &widened(place, width_ms), cell);
+                group_limit::add_copy(&mut cells.cells, &widened(place, width_ms), cell);
                 read += 1;
                 if read.is_multiple_of(COUNTED_CELLS) && cells.memory_bytes() > CELL_BYTES_MAX {
                     return Err(Error::TooManyCells { bytes_max: CELL_BYTES_MAX });
@@ -135,7 +138,7 @@ pub fn without_bounds(views: &[View], time_ms: Range<i64>) -> Result<Range<i64>>
 }
 
 /// The buckets that lie in some time as a whole.
-pub fn whole_buckets(time_ms: &Range<i64>, width_ms: i64) -> Range<i64> {
+pub fn full_buckets(time_ms: &Range<i64>, width_ms: i64) -> Range<i64> {
     let start_ms = match time_ms.start {
         i64::MIN => i64::MIN,
         at => match bucket_start(at, width_ms) {
@@ -167,7 +170,7 @@ mod tests {
         let tiers = [10, 100, 1_000].map(|bucket_ms| Tier { bucket_ms, retention_ms: None }).to_vec();
         let definition = Definition { tiers, ..Definition::parse(&definition).expect("valid") };
         let around = |time_ms: Range<i64>, from_ms: [i64; 3]| {
-            let whole_ms = whole_buckets(&(time_ms.start.max(from_ms[2])..time_ms.end), 1_000);
+            let whole_ms = full_buckets(&(time_ms.start.max(from_ms[2])..time_ms.end), 1_000);
             let edges = Edges::around(&definition, 2, &whole_ms, &time_ms, &from_ms);
             let mut covered: Vec<_> = edges.buckets.iter().map(|(_, buckets_ms)| buckets_ms.clone()).collect();
             covered.extend(edges.times_ms.clone());

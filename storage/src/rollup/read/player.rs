@@ -4,23 +4,26 @@ use std::{collections::BinaryHeap, sync::Arc};
 
 use galoo_proto::{Seq, Token};
 
-use super::{CellPages, InputCells, RollupRow, Slice, Streamed};
+use super::{CellPages, InputCells, RollupRow, Slice, StreamedCells};
 use crate::{
     Result,
     rollup::{
         Definition,
-        cell::{Cell, names},
-        counted::Counted,
-        partial::Partial,
+        aggregate::{
+            cell::{Cell, names},
+            partial::Partial,
+        },
+        maintain::scope::ScopedView,
     },
-    view::{EventFilter, View},
+    scan::EventFilter,
+    view::View,
 };
 
 /// Rows of a slice that name a player, by place.
 pub struct PlayerRows {
     definition: Arc<Definition>,
     player: String,
-    cells: Streamed,
+    cells: StreamedCells,
     /// The row that was given last.
     row: (Vec<u8>, Cell),
 }
@@ -28,17 +31,17 @@ pub struct PlayerRows {
 impl PlayerRows {
     /// Opens a read. The view is of the player's shard; a rollup that does not group by player has no rows.
     pub fn open(view: &View, slice: &Slice, player: &str) -> Result<Self> {
-        let (definition, shard) = (slice.definition.clone(), Counted::open(view, &slice.definition)?);
+        let (definition, shard) = (slice.definition.clone(), ScopedView::open(view, &slice.definition)?);
         let slice = slice.kept(std::slice::from_ref(&shard));
         let (mut folded, mut behind) = (Partial::default(), Partial::default());
-        for source in view.sources_behind(Seq(shard.mark.seq))? {
-            let filter = EventFilter { seqs: shard.mark.seq + 1..=u64::MAX, ..EventFilter::player(player) };
+        for source in view.sources_after(Seq(shard.watermark.seq))? {
+            let filter = EventFilter { seqs: shard.watermark.seq + 1..=u64::MAX, ..EventFilter::player(player) };
             folded.fold(&definition, &shard.events, &source, filter, usize::MAX)?;
         }
         slice.add(&mut behind, &folded);
         let keys = definition.cells_of(view.keyspace(), slice.tier, Token::of(player));
         let stored = CellPages { left: Some(keys), ..CellPages::new(view, &slice) };
-        let mut cells = Streamed { slice, inputs: Vec::new(), heads: BinaryHeap::new() };
+        let mut cells = StreamedCells { slice, inputs: Vec::new(), heads: BinaryHeap::new() };
         cells.add(InputCells::Stored(stored))?;
         cells.add(InputCells::Folded(behind.into_sorted().into_iter()))?;
         Ok(Self { definition, player: player.to_owned(), cells, row: (Vec::new(), Cell::new(&[])) })

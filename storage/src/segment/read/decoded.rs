@@ -20,35 +20,32 @@ use super::{BATCH_ROWS, SegmentFile, SegmentScan, column, overlaps};
 use crate::{
     Result,
     erasure::Erasures,
-    lru::{Found, Regulars},
-    segment::{
-        names,
-        times::{self, TimeOrder},
-    },
-    view::{Column, EventFilter, Reads, from_segment, with_own_texts},
+    lru::{Lookup, SecondHitCache},
+    scan::{Column, EventFilter, ReadStats, from_segment, with_own_texts},
+    segment::{names, time_index, time_index::TimeIndex},
 };
 
 /// A read of one player in a segment: the player, and a hash of the columns, times and types.
 type PartId = (Keyspace, SegmentId, String, u128);
 /// Some columns of a minute of a segment, of some types of events. These two as a hash: a query may make them as long as it likes.
 type MinuteId = (Keyspace, SegmentId, i64, u128);
-type Kept<K, V> = Arc<Mutex<Regulars<K, V>>>;
+type CachedBatch<K, V> = Arc<Mutex<SecondHitCache<K, V>>>;
 
 /// What is kept of segments beside their files: events of some players and of some minutes, and where the events of a time are.
 #[derive(Clone)]
 pub(in crate::segment) struct Decoded {
-    players: Kept<PartId, RecordBatch>,
+    players: CachedBatch<PartId, RecordBatch>,
     /// `None` of one that has more events than a batch.
-    minutes: Kept<MinuteId, Option<RecordBatch>>,
-    orders: Kept<(Keyspace, SegmentId), Arc<TimeOrder>>,
+    minutes: CachedBatch<MinuteId, Option<RecordBatch>>,
+    orders: CachedBatch<(Keyspace, SegmentId), Arc<TimeIndex>>,
 }
 
 fn lock<T>(kept: &Mutex<T>) -> MutexGuard<'_, T> {
     kept.lock().expect("nobody panics with what is kept in hand")
 }
 
-fn kept<K: Clone + Eq + Hash, V: Clone>(bytes_max: usize) -> Kept<K, V> {
-    Arc::new(Mutex::new(Regulars::new(bytes_max)))
+fn kept<K: Clone + Eq + Hash, V: Clone>(bytes_max: usize) -> CachedBatch<K, V> {
+    Arc::new(Mutex::new(SecondHitCache::new(bytes_max)))
 }
 
 impl Decoded {
@@ -75,25 +72,25 @@ impl Decoded {
 /// A player's part of so many pages is read and kept whole. Of a larger one most reads want a little, and just that is kept.
 const WHOLE_PAGES_MAX: usize = 2;
 /// Pages that anything is kept of, at most: the player's first and last one, which have others' times too, and two more.
-const KEPT_PAGES_MAX: usize = 4;
+const CACHED_PAGES_MAX: usize = 4;
 /// No part takes more than this share of the bound.
 const PART_SHARE_MIN: usize = 8;
 /// What is kept of an event of a whole part, in this order.
-const KEPT_COLUMNS: [Column; 6] =
+const CACHED_COLUMNS: [Column; 6] =
     [Column::PlayerId, Column::EventTime, Column::EventType, Column::Seq, Column::IngestHlc, Column::Properties];
 
 impl SegmentFile {
     /// The events that pass a filter, if they are kept or are from now on; else the file is to be read.
-    pub(crate) fn kept_events(
+    pub(crate) fn cached_events(
         &self,
         columns: &[Column],
         filter: &EventFilter,
         hidden: Option<&Erasures>,
-        reads: Option<&Arc<Reads>>,
+        reads: Option<&Arc<ReadStats>>,
     ) -> Result<Option<RecordBatch>> {
         match (&filter.players, hidden) {
-            (Some(_), _) => self.kept_of_player(columns, filter, hidden, reads),
-            (None, None) => self.kept_of_minute(columns, filter, reads),
+            (Some(_), _) => self.cached_player(columns, filter, hidden, reads),
+            (None, None) => self.cached_minute(columns, filter, reads),
             (None, Some(_)) => Ok(None),
         }
     }
@@ -113,12 +110,12 @@ impl SegmentFile {
         self.pages_of(player).nth(WHOLE_PAGES_MAX).is_none()
     }
 
-    fn kept_of_player(
+    fn cached_player(
         &self,
         columns: &[Column],
         filter: &EventFilter,
         hidden: Option<&Erasures>,
-        reads: Option<&Arc<Reads>>,
+        reads: Option<&Arc<ReadStats>>,
     ) -> Result<Option<RecordBatch>> {
         let Some([player]) = filter.players.as_deref() else { return Ok(None) };
         if columns.is_empty() || !filter.conditions.is_empty() || !filter.takes_player(player) {
@@ -126,33 +123,33 @@ impl SegmentFile {
         }
         if !self.has_little_of(player) {
             let is_plain = hidden.is_none() && filter.seqs == (0..=u64::MAX);
-            return if is_plain { self.kept_read(player, columns, filter, reads) } else { Ok(None) };
+            return if is_plain { self.cached_read(player, columns, filter, reads) } else { Ok(None) };
         }
         let places: Option<Vec<_>> =
-            columns.iter().map(|column| KEPT_COLUMNS.iter().position(|kept| kept == column)).collect();
+            columns.iter().map(|column| CACHED_COLUMNS.iter().position(|kept| kept == column)).collect();
         let Some(places) = places.filter(|_| columns.contains(&Column::Properties)) else { return Ok(None) };
-        let whole = self.kept_read(player, &KEPT_COLUMNS, &EventFilter::default(), reads)?;
+        let whole = self.cached_read(player, &CACHED_COLUMNS, &EventFilter::default(), reads)?;
         whole.map(|events| Ok(passing(&events, filter, hidden)?.project(&places)?)).transpose()
     }
 
     /// A player's events of a filter's times and types, in order of time, if just these are wanted again and again.
-    fn kept_read(
+    fn cached_read(
         &self,
         player: &str,
         columns: &[Column],
         EventFilter { time_ms, event_types, .. }: &EventFilter,
-        reads: Option<&Arc<Reads>>,
+        reads: Option<&Arc<ReadStats>>,
     ) -> Result<Option<RecordBatch>> {
-        if !self.is_worth_keeping(player, time_ms) {
+        if !self.is_worth_caching(player, time_ms) {
             return Ok(None);
         }
         let mut what = Xxh3::new();
         (columns, time_ms, event_types).hash(&mut what);
         let id = (self.id.0, self.id.1, player.to_owned(), what.digest128());
         match lock(&self.kept.players).find(&id, None) {
-            Found::Kept(events) => return Ok(Some(events)),
-            Found::Passing => return Ok(None),
-            Found::Wanted => {}
+            Lookup::Hit(events) => return Ok(Some(events)),
+            Lookup::Bypass => return Ok(None),
+            Lookup::Admit => {}
         }
         let (time_ms, event_types) = (time_ms.clone(), event_types.clone());
         let filter = Arc::new(EventFilter { time_ms, event_types, ..EventFilter::player(player) });
@@ -165,12 +162,12 @@ impl SegmentFile {
         Ok(Some(events))
     }
 
-    fn is_worth_keeping(&self, player: &str, time_ms: &Range<i64>) -> bool {
+    fn is_worth_caching(&self, player: &str, time_ms: &Range<i64>) -> bool {
         let pages = self.pages_of(player).filter(|page| overlaps(time_ms, &page.values));
         let (count, rows) = pages.fold((0, 0), |(count, rows), page| (count + 1, rows + page.rows.len()));
         // Others are in these pages, too, but one who fills them must not push out everybody.
         let (_, bytes_max) = lock(&self.kept.players).sizes();
-        count <= KEPT_PAGES_MAX && rows.saturating_mul(self.row_bytes) <= bytes_max / PART_SHARE_MIN
+        count <= CACHED_PAGES_MAX && rows.saturating_mul(self.row_bytes) <= bytes_max / PART_SHARE_MIN
     }
 }
 
@@ -200,11 +197,11 @@ const MINUTE_MS: i64 = 60_000;
 
 /// Events of minutes of which parts are read again and again: "the last 24 hours" begin in the same one for a minute, and a rollup has the rest.
 impl SegmentFile {
-    fn kept_of_minute(
+    fn cached_minute(
         &self,
         columns: &[Column],
         filter: &EventFilter,
-        reads: Option<&Arc<Reads>>,
+        reads: Option<&Arc<ReadStats>>,
     ) -> Result<Option<RecordBatch>> {
         let (wanted_ms, event_types) = (&filter.time_ms, filter.event_types.clone());
         let start_ms = wanted_ms.start.saturating_sub(wanted_ms.start.rem_euclid(MINUTE_MS));
@@ -224,9 +221,9 @@ impl SegmentFile {
         let id = (self.id.0, self.id.1, start_ms, what.digest128());
         let found = lock(&self.kept.minutes).find(&id, None);
         let events = match found {
-            Found::Kept(events) => events,
-            Found::Passing => return Ok(None),
-            Found::Wanted => {
+            Lookup::Hit(events) => events,
+            Lookup::Bypass => return Ok(None),
+            Lookup::Admit => {
                 let found = SegmentScan::open(self, columns, &Arc::new(minute), None, reads)?.take(2);
                 let found = found.map(|found| from_segment(columns, &found?)).collect::<Result<Vec<_>>>()?;
                 let events = (found.len() < 2).then(|| compact(columns, &found)).transpose()?;
@@ -244,18 +241,22 @@ impl SegmentFile {
 /// Rows of a time.
 impl SegmentFile {
     /// Selects rows among which are all of a time, where that is a small part of the segment and it is known where they are.
-    pub(super) fn rows_at(&self, times_ms: &Range<i64>, reads: Option<&Arc<Reads>>) -> Result<Option<RowSelection>> {
+    pub(super) fn rows_at(
+        &self,
+        times_ms: &Range<i64>,
+        reads: Option<&Arc<ReadStats>>,
+    ) -> Result<Option<RowSelection>> {
         let (first, last) = self.times_ms;
         let wanted = last.min(times_ms.end).saturating_sub(first.max(times_ms.start));
-        if wanted > last.saturating_sub(first) / times::SHARE_MIN as i64 {
+        if wanted > last.saturating_sub(first) / time_index::SHARE_MIN as i64 {
             return Ok(None);
         }
-        let bytes = TimeOrder::bytes(self.rows());
+        let bytes = TimeIndex::bytes(self.rows());
         let found = lock(&self.kept.orders).find(&self.id, Some(bytes));
         let order = match found {
-            Found::Kept(order) => order,
-            Found::Passing => return Ok(None),
-            Found::Wanted => {
+            Lookup::Hit(order) => order,
+            Lookup::Bypass => return Ok(None),
+            Lookup::Admit => {
                 let order = Arc::new(self.time_order(reads)?);
                 lock(&self.kept.orders).keep(self.id, order.clone(), bytes);
                 order
@@ -266,7 +267,7 @@ impl SegmentFile {
         Ok(Some(RowSelection::from_consecutive_ranges(rows, self.rows())))
     }
 
-    fn time_order(&self, reads: Option<&Arc<Reads>>) -> Result<TimeOrder> {
+    fn time_order(&self, reads: Option<&Arc<ReadStats>>) -> Result<TimeIndex> {
         let metadata = self.metadata.clone();
         let reader = ParquetRecordBatchReaderBuilder::new_with_metadata(self.blocks.counting(reads), metadata);
         let times = reader.with_batch_size(BATCH_ROWS).with_projection(self.mask(&[names::EVENT_TIME.to_owned()]));
@@ -274,6 +275,6 @@ impl SegmentFile {
         for batch in times.build()? {
             all.extend_from_slice(column(&batch?, names::EVENT_TIME)?.as_primitive::<Int64Type>().values());
         }
-        Ok(TimeOrder::new(&all))
+        Ok(TimeIndex::new(&all))
     }
 }

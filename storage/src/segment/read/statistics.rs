@@ -10,8 +10,8 @@ use super::{SegmentFile, property_columns};
 use crate::{
     Result,
     properties::Property,
+    scan::{Condition, Scalar, Test},
     segment::{PropertyTag, names},
-    view::{Condition, Scalar, Test},
 };
 
 impl SegmentFile {

@@ -17,7 +17,7 @@ use galoo_proto::{
 };
 use prost::Message;
 
-use super::super::turn::Turn;
+use super::super::apply_batch::ApplyBatch;
 use crate::{
     Error, Result,
     engine::{Direction, Family},
@@ -31,7 +31,7 @@ const RUN_BYTES_MAX: usize = 16 << 10;
 /// Outcomes are forgotten one by one up to this many numbers, and beyond by a range.
 const FORGET_SINGLY_MAX: u64 = 64;
 
-impl Turn {
+impl ApplyBatch {
     /// Finds the outcome of a producer's number that is not below its floor.
     pub(super) fn first_outcome(
         &self,

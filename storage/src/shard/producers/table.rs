@@ -30,7 +30,7 @@ const PACKED: Range<usize> = 16..KNOWN_MAX / 2;
 
 /// Where a producer is in its table, until the turn ends.
 #[derive(Clone, Copy, Debug)]
-pub(super) struct Place(usize);
+pub(super) struct ProducerSlot(usize);
 
 /// The producers that were used lately.
 #[derive(Default)]
@@ -38,36 +38,36 @@ pub(in crate::shard) struct Table {
     /// Places by id. A node has a table a shard, and they do not stay in the processor's cache: this is small, and an id lies with its producer.
     places: HashTable<u32>,
     hasher: foldhash::fast::RandomState,
-    known: Vec<Known>,
+    known: Vec<ProducerEntry>,
     /// Who was changed in this turn.
-    changed: Vec<Place>,
+    changed: Vec<ProducerSlot>,
     /// So many were known when it began.
     known_before: usize,
     /// Who stands in the packed row; `None` until that is read.
-    packed: Option<Vec<Place>>,
+    packed: Option<Vec<ProducerSlot>>,
 }
 
-struct Known {
+struct ProducerEntry {
     id: SmallVec<[u8; 40]>,
     /// `None` of one that the shard does not know, or has evicted.
     producer: Option<record::Producer>,
     is_changed: bool,
 }
 
-impl Known {
+impl ProducerEntry {
     fn id(&self) -> &str {
         std::str::from_utf8(&self.id).expect("it was made of text")
     }
 }
 
 impl Table {
-    fn place(&self, id: &str) -> Option<Place> {
+    fn place(&self, id: &str) -> Option<ProducerSlot> {
         let is_it = |place: &u32| *self.known[*place as usize].id == *id.as_bytes();
-        self.places.find(self.hasher.hash_one(id.as_bytes()), is_it).map(|place| Place(*place as usize))
+        self.places.find(self.hasher.hash_one(id.as_bytes()), is_it).map(|place| ProducerSlot(*place as usize))
     }
 
     /// Finds a producer, and reads it if it is not in memory.
-    pub(super) fn find(&mut self, reader: &dyn Reader, keyspace: Keyspace, id: &str) -> Result<Place> {
+    pub(super) fn find(&mut self, reader: &dyn Reader, keyspace: Keyspace, id: &str) -> Result<ProducerSlot> {
         if self.packed.is_none() {
             let row = reader.get(Family::Producers, &key::packed_producers(keyspace))?.unwrap_or_default();
             let packed = unpack(&row)?.into_iter().map(|(id, row)| self.add(id, Some(row)));
@@ -79,21 +79,21 @@ impl Table {
         }
     }
 
-    fn add(&mut self, id: &str, row: Option<&[u8]>) -> Result<Place> {
+    fn add(&mut self, id: &str, row: Option<&[u8]>) -> Result<ProducerSlot> {
         let producer = row.map(record::Producer::decode).transpose().map_err(|error| Error::row("producer", error))?;
         let place = u32::try_from(self.known.len()).expect("a turn is bounded in bytes");
-        self.known.push(Known { id: SmallVec::from_slice(id.as_bytes()), producer, is_changed: false });
+        self.known.push(ProducerEntry { id: SmallVec::from_slice(id.as_bytes()), producer, is_changed: false });
         let hash = |place: &u32| self.hasher.hash_one(&*self.known[*place as usize].id);
         self.places.insert_unique(hash(&place), place, hash);
-        Ok(Place(place as usize))
+        Ok(ProducerSlot(place as usize))
     }
 
-    pub(super) fn get(&self, place: Place) -> Option<&record::Producer> {
+    pub(super) fn get(&self, place: ProducerSlot) -> Option<&record::Producer> {
         self.known[place.0].producer.as_ref()
     }
 
     /// Lends a producer that is written at the end of the turn.
-    pub(super) fn change(&mut self, place: Place) -> &mut Option<record::Producer> {
+    pub(super) fn change(&mut self, place: ProducerSlot) -> &mut Option<record::Producer> {
         let known = &mut self.known[place.0];
         if !std::mem::replace(&mut known.is_changed, true) {
             self.changed.push(place);
@@ -123,12 +123,12 @@ impl Table {
         }
     }
 
-    fn put_rows(&mut self, keyspace: Keyspace, changed: &[Place], batch: &mut WriteBatch) {
+    fn put_rows(&mut self, keyspace: Keyspace, changed: &[ProducerSlot], batch: &mut WriteBatch) {
         let before = self.packed.take().unwrap_or_default();
         let mut own: Vec<_> = before.iter().copied().filter(|place| !self.known[place.0].is_changed).collect();
         let (mut packed, mut row) = (Vec::new(), Vec::new());
         for place in changed {
-            let Known { id, producer, .. } = &self.known[place.0];
+            let ProducerEntry { id, producer, .. } = &self.known[place.0];
             match producer {
                 Some(producer)
                     if changed.len() >= PACKED.start && packed.len() < PACKED.end && is_of_events(producer) =>

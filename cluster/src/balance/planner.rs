@@ -1,0 +1,419 @@
+//! The balancer's board: a view with its sums, which stay right while steps are chosen on it.
+
+use std::{
+    cmp::{Ordering, Reverse},
+    collections::HashMap,
+};
+
+use galoo_proto::{GameId, NodeId, ShardId};
+
+use super::{Change, Limits, NodeLoad, NodeState, ShardLoad, Step, View, has_majority};
+
+/// A node by its place on the board.
+type NodeIndex = usize;
+
+/// Bytes and number of replicas, or load and number of leaderships: each in parts of what a live node has on average.
+type Weight = [f64; 2];
+
+pub(super) struct Planner<'a> {
+    limits: &'a Limits,
+    nodes: Vec<Node<'a>>,
+    /// The live nodes of each zone.
+    zones: Vec<Vec<NodeIndex>>,
+    shards: Vec<Shard<'a>>,
+    games: Vec<Game>,
+    /// No live node has less than this of either kind.
+    least: Weight,
+    /// What the live node has that has least of both together.
+    emptiest: Weight,
+}
+
+struct Node<'a> {
+    id: NodeId,
+    view: &'a NodeLoad,
+    zone: usize,
+    /// What its replicas weigh, with those on their way here.
+    replicas: Weight,
+    /// What its leaderships weigh.
+    leaderships: Weight,
+    /// What it can take beside those on their way here.
+    bytes_free: u64,
+    /// Replicas on their way here.
+    arriving: usize,
+    /// Bytes of the games that are at home here.
+    at_home: u64,
+}
+
+struct Shard<'a> {
+    id: ShardId,
+    view: &'a ShardLoad,
+    game: usize,
+    /// Where its replicas are or shall be; none if it has no majority, so that it is left alone.
+    replicas: Vec<NodeIndex>,
+    /// Where a replica is on its way to.
+    arriving: Option<NodeIndex>,
+    /// What each of its replicas weighs.
+    replica: Weight,
+    /// What its leadership weighs.
+    leadership: Weight,
+}
+
+struct Game {
+    id: GameId,
+    shards: usize,
+    bytes: u64,
+    /// What each node has of it.
+    parts: Vec<GameUsage>,
+    /// The live node that has the whole game, or shall have: nothing leaves it but for a more important reason than
+    /// evenness, and what has to move goes there first.
+    ///
+    /// A node with all shards of a game answers queries over it without asking another. Where none has them all, it is the one that
+    /// lacks fewest and has room for the rest; among equals the one that is home to fewest bytes. A large game has none: it would fill
+    /// a node, and is read from several ([`Limits::home_bytes_max`]).
+    home: Option<NodeIndex>,
+}
+
+#[derive(Clone, Copy, Default)]
+struct GameUsage {
+    /// Shards whose replica is here to stay.
+    settled: usize,
+    /// Shards whose replica is here or on its way.
+    shards: usize,
+    /// Their bytes.
+    bytes: u64,
+}
+
+/// By how much a move makes each number of the cost smaller, the most important first.
+#[derive(Clone, Copy, Debug, Default, PartialEq, PartialOrd)]
+struct Gain {
+    dead: i32,
+    draining: i32,
+    zones: i32,
+    home: i32,
+    even: f64,
+}
+
+/// A step that could be taken.
+#[derive(Clone, Copy)]
+struct Candidate {
+    gain: Gain,
+    from: NodeIndex,
+    to: NodeIndex,
+}
+
+/// What becomes more even when something leaves one node for another: half of the difference in the sum of all squares.
+fn evened(weight: Weight, from: Weight, to: Weight) -> f64 {
+    (0..2).map(|kind| weight[kind] * (from[kind] - to[kind] - weight[kind])).sum()
+}
+
+/// Adds a weight to a sum, or takes it off with a `sign` of -1.
+fn add(sum: &mut Weight, sign: f64, weight: Weight) {
+    for kind in 0..2 {
+        sum[kind] += sign * weight[kind];
+    }
+}
+
+fn place(nodes: &[Node], id: NodeId) -> Option<NodeIndex> {
+    nodes.binary_search_by_key(&id, |node| node.id).ok()
+}
+
+impl<'a> Planner<'a> {
+    pub(super) fn new(view: &'a View, limits: &'a Limits) -> Self {
+        let mut zones: Vec<&str> = view.nodes.values().map(|node| node.zone.as_str()).collect();
+        zones.sort_unstable();
+        zones.dedup();
+        let node = |(id, view): (&NodeId, &'a NodeLoad)| Node {
+            id: *id,
+            view,
+            zone: zones.partition_point(|zone| *zone < view.zone.as_str()),
+            replicas: [0.0; 2],
+            leaderships: [0.0; 2],
+            bytes_free: view.bytes_free,
+            arriving: 0,
+            at_home: 0,
+        };
+        let nodes: Vec<Node> = view.nodes.iter().map(node).collect();
+        let mut board = Self {
+            limits,
+            nodes,
+            zones: vec![Vec::new(); zones.len()],
+            shards: Vec::new(),
+            games: Vec::new(),
+            least: [0.0; 2],
+            emptiest: [0.0; 2],
+        };
+        for (place, node) in board.nodes.iter().enumerate().filter(|(_, node)| node.view.state == NodeState::Live) {
+            board.zones[node.zone].push(place);
+        }
+        let live = board.zones.iter().flatten().count();
+        let part = |sum: f64| live as f64 / sum.max(1.0);
+        let replicas = || view.shards.values().map(|shard| shard.wanted.len() as f64);
+        let bytes: f64 = view.shards.values().zip(replicas()).map(|(shard, count)| shard.bytes as f64 * count).sum();
+        let bytes = part(bytes.max(limits.bytes_min as f64 * live as f64));
+        let load = part(view.shards.values().map(|shard| shard.load as f64).sum());
+        let (replica, leadership) = (part(replicas().sum()), part(view.shards.len() as f64));
+        let mut games = HashMap::new();
+        for (id, shard) in &view.shards {
+            let game = *games.entry(shard.game).or_insert_with(|| {
+                let parts = vec![GameUsage::default(); board.nodes.len()];
+                board.games.push(Game { id: shard.game, shards: 0, bytes: 0, parts, home: None });
+                board.games.len() - 1
+            });
+            let replica = [shard.bytes as f64 * bytes, replica];
+            let leadership = [shard.load as f64 * load, leadership];
+            board.push(
+                Shard { id: *id, view: shard, game, replicas: Vec::new(), arriving: None, replica, leadership },
+                view,
+            );
+        }
+        let carried = || board.zones.iter().flatten().map(|place| board.nodes[*place].replicas);
+        let least = carried().reduce(|a, b| [a[0].min(b[0]), a[1].min(b[1])]).unwrap_or_default();
+        let emptiest = carried().min_by(|a, b| (a[0] + a[1]).total_cmp(&(b[0] + b[1]))).unwrap_or_default();
+        (board.least, board.emptiest) = (least, emptiest);
+        (0..board.games.len()).for_each(|game| board.find_home(game));
+        board
+    }
+
+    fn push(&mut self, mut shard: Shard<'a>, view: &View) {
+        let game = &mut self.games[shard.game];
+        game.shards += 1;
+        game.bytes = game.bytes.saturating_add(shard.view.bytes);
+        for node in &shard.view.wanted {
+            let Some(place) = place(&self.nodes, *node) else { continue };
+            let is_settled = shard.view.voters.contains(node);
+            let (node, part) = (&mut self.nodes[place], &mut game.parts[place]);
+            add(&mut node.replicas, 1.0, shard.replica);
+            part.settled += usize::from(is_settled);
+            part.shards += 1;
+            part.bytes = part.bytes.saturating_add(shard.view.bytes);
+            if !is_settled {
+                node.arriving += 1;
+                node.bytes_free = node.bytes_free.saturating_sub(shard.view.bytes);
+                shard.arriving = Some(place);
+            }
+            shard.replicas.push(place);
+        }
+        if let Some(leader) = shard.view.leader.and_then(|leader| place(&self.nodes, leader)) {
+            add(&mut self.nodes[leader].leaderships, 1.0, shard.leadership);
+        }
+        if !has_majority(view, shard.view) {
+            shard.replicas.clear();
+        }
+        self.shards.push(shard);
+    }
+
+    /// Finds the home of a game anew.
+    fn find_home(&mut self, game: usize) {
+        let game = &mut self.games[game];
+        if let Some(home) = game.home.take() {
+            self.nodes[home].at_home = self.nodes[home].at_home.saturating_sub(game.bytes);
+        }
+        let is_whole = |part: &GameUsage| part.settled == game.shards;
+        let times = if game.parts.iter().any(is_whole) { 2 } else { 1 };
+        if game.bytes > self.limits.home_bytes_max.saturating_mul(times) {
+            return;
+        }
+        let fits =
+            |place: &NodeIndex| game.bytes.saturating_sub(game.parts[*place].bytes) <= self.nodes[*place].bytes_free;
+        let rank = |place: &NodeIndex| {
+            let part = &game.parts[*place];
+            (is_whole(part), part.shards, Reverse(self.nodes[*place].at_home))
+        };
+        game.home = self.zones.iter().flatten().copied().filter(fits).max_by_key(rank);
+        if let Some(home) = game.home {
+            self.nodes[home].at_home = self.nodes[home].at_home.saturating_add(game.bytes);
+        }
+    }
+
+    /// Whether something becomes so much more even that it is worth a step.
+    fn is_uneven(&self, evened: f64, weight: Weight, is_under_way: bool) -> bool {
+        let percent = if is_under_way { self.limits.even_percent } else { self.limits.uneven_percent };
+        evened > 0.0 && evened >= (weight[0] + weight[1]) * f64::from(percent) / 100.0
+    }
+
+    /// The shards that have something to gain, those with most first.
+    fn ranked(&self, gain: impl Fn(&Shard) -> Option<Gain>) -> Vec<usize> {
+        let gains = self.shards.iter().enumerate().filter_map(|(place, shard)| Some((gain(shard)?, place)));
+        let mut gains: Vec<_> = gains.collect();
+        gains.sort_by(|(a, _), (b, _)| b.partial_cmp(a).unwrap_or(Ordering::Equal));
+        gains.into_iter().map(|(_, place)| place).collect()
+    }
+
+    pub(super) fn move_replicas(&mut self, is_under_way: &mut bool) -> Vec<Step> {
+        let goes_on = *is_under_way;
+        // What is on its way to a dead node never arrives.
+        let arrives = |place: &NodeIndex| self.nodes[*place].view.state != NodeState::Dead;
+        let mut moving = self.shards.iter().filter(|shard| shard.arriving.as_ref().is_some_and(arrives)).count();
+        *is_under_way &= moving > 0;
+        let live = self.zones.iter().flatten().count();
+        let moves_max = self.limits.moves_max.min(live.saturating_mul(self.limits.moves_to_node_max));
+        let (mut steps, mut waiting) = (Vec::new(), 0);
+        for shard in self.ranked(|shard| self.promise(shard, goes_on)) {
+            // Where so many wait to make nodes even, the nodes with least are busy, and the next call will do.
+            if moving >= moves_max || waiting > moves_max {
+                break;
+            }
+            let Some(choice) = self.best_move(&self.shards[shard], goes_on) else { continue };
+            let is_only_even = choice.gain.is_only_even();
+            if self.nodes[choice.to].arriving < self.limits.moves_to_node_max {
+                *is_under_way |= is_only_even;
+                moving += 1;
+                steps.push(self.take(shard, choice));
+            } else {
+                waiting += usize::from(is_only_even);
+            }
+        }
+        steps
+    }
+
+    /// What a move of a shard might gain: nothing for most shards of a cluster at rest, and where it is only evenness what
+    /// the emptiest node would, without a look at all nodes.
+    fn promise(&self, shard: &Shard, goes_on: bool) -> Option<Gain> {
+        let in_zone = |zone| shard.replicas.iter().filter(|place| self.nodes[**place].zone == zone).count();
+        let zones = (0..self.zones.len()).filter(|zone| !self.zones[*zone].is_empty());
+        let fewest = zones.map(in_zone).min().unwrap_or(0);
+        let is_in_place = |place: &NodeIndex| {
+            let node = &self.nodes[*place];
+            node.view.state == NodeState::Live && in_zone(node.zone) <= fewest + 1
+        };
+        let home = self.games[shard.game].home;
+        if !shard.replicas.iter().all(is_in_place) || home.is_some_and(|home| !shard.replicas.contains(&home)) {
+            return self.best_move(shard, goes_on).map(|choice| choice.gain);
+        }
+        let free = || shard.replicas.iter().filter(|from| self.is_free(shard, **from)).map(|from| &self.nodes[*from]);
+        let even = |to: Weight| free().map(|from| evened(shard.replica, from.replicas, to)).reduce(f64::max);
+        let is_worth_a_look = self.is_uneven(even(self.least)?, shard.replica, goes_on);
+        is_worth_a_look.then_some(Gain { even: even(self.emptiest)?, ..Gain::default() })
+    }
+
+    /// Whether a replica may leave its node.
+    fn is_free(&self, shard: &Shard, from: NodeIndex) -> bool {
+        match shard.arriving {
+            // A move is not changed while it can succeed.
+            Some(arriving) => from == arriving && self.nodes[arriving].view.state == NodeState::Dead,
+            None => Some(from) != self.games[shard.game].home,
+        }
+    }
+
+    /// The best move of a shard's replicas, if one is worth it.
+    fn best_move(&self, shard: &Shard, goes_on: bool) -> Option<Candidate> {
+        let takes = |to: &NodeIndex| !shard.replicas.contains(to) && self.nodes[*to].bytes_free >= shard.view.bytes;
+        let lightest = |zone: &Vec<NodeIndex>| {
+            let even = |to: NodeIndex| (evened(shard.replica, [0.0; 2], self.nodes[to].replicas), to);
+            let evens = zone.iter().copied().filter(takes).map(even);
+            evens.reduce(|best, one| if one.0 > best.0 { one } else { best }).map(|(_, to)| to)
+        };
+        let home = self.games[shard.game].home.filter(takes);
+        let targets: Vec<NodeIndex> = self.zones.iter().filter_map(lightest).chain(home).collect();
+        let choices = shard.replicas.iter().filter(|from| self.is_free(shard, **from)).flat_map(|from| {
+            targets.iter().map(|to| Candidate { gain: self.gain(shard, *from, *to), from: *from, to: *to })
+        });
+        let is_worth_it = |Candidate { gain, .. }: &Candidate| match gain.is_only_even() {
+            true => self.is_uneven(gain.even, shard.replica, goes_on),
+            false => *gain > Gain::default(),
+        };
+        choices.filter(is_worth_it).reduce(|best, choice| if choice.gain > best.gain { choice } else { best })
+    }
+
+    fn gain(&self, shard: &Shard, from: NodeIndex, to: NodeIndex) -> Gain {
+        let (source, target) = (&self.nodes[from], &self.nodes[to]);
+        let others_in =
+            |zone| shard.replicas.iter().filter(|one| **one != from && self.nodes[**one].zone == zone).count() as i32;
+        Gain {
+            dead: i32::from(source.view.state == NodeState::Dead),
+            draining: i32::from(source.view.state == NodeState::Draining),
+            zones: others_in(source.zone) - others_in(target.zone),
+            home: i32::from(self.games[shard.game].home == Some(to)),
+            even: evened(shard.replica, source.replicas, target.replicas),
+        }
+    }
+
+    /// Takes a move, and counts it as if it were done.
+    fn take(&mut self, shard: usize, Candidate { gain, from, to }: Candidate) -> Step {
+        let reason = self.reason(shard, gain, from, to);
+        let shard = &mut self.shards[shard];
+        shard.replicas.iter_mut().filter(|place| **place == from).for_each(|place| *place = to);
+        shard.arriving = Some(to);
+        add(&mut self.nodes[from].replicas, -1.0, shard.replica);
+        add(&mut self.nodes[to].replicas, 1.0, shard.replica);
+        self.nodes[to].arriving += 1;
+        self.nodes[to].bytes_free -= shard.view.bytes;
+        let parts = &mut self.games[shard.game].parts;
+        parts[from].settled -= usize::from(shard.view.voters.contains(&self.nodes[from].id));
+        parts[from].shards -= 1;
+        parts[from].bytes = parts[from].bytes.saturating_sub(shard.view.bytes);
+        parts[to].shards += 1;
+        parts[to].bytes = parts[to].bytes.saturating_add(shard.view.bytes);
+        let (shard, game) = (shard.id, shard.game);
+        self.find_home(game);
+        Step { change: Change::Replica, shard, from: self.nodes[from].id, to: self.nodes[to].id, reason }
+    }
+
+    fn reason(&self, shard: usize, gain: Gain, from: NodeIndex, to: NodeIndex) -> String {
+        let (shard, source, target) = (&self.shards[shard], &self.nodes[from], &self.nodes[to]);
+        if gain.dead > 0 {
+            format!("{} is dead", source.id)
+        } else if gain.draining > 0 {
+            format!("{} is drained", source.id)
+        } else if gain.zones > 0 {
+            format!("zone {} has fewer replicas than {}", target.view.zone, source.view.zone)
+        } else if gain.home > 0 {
+            format!("{} gets all of {}", target.id, self.games[shard.game].id)
+        } else {
+            compare(source, target, |node| node.replicas, shard.replica, ["bytes", "replicas"])
+        }
+    }
+
+    pub(super) fn move_leaders(&mut self, is_under_way: &mut bool) -> Vec<Step> {
+        let goes_on = std::mem::take(is_under_way);
+        let mut steps = Vec::new();
+        for shard in self.ranked(|shard| Some(self.best_leader(shard, goes_on)?.gain)) {
+            if steps.len() >= self.limits.leads_max {
+                break;
+            }
+            let Some(Candidate { gain, from, to }) = self.best_leader(&self.shards[shard], goes_on) else { continue };
+            *is_under_way |= gain.is_only_even();
+            let (source, target, shard) = (&self.nodes[from], &self.nodes[to], &self.shards[shard]);
+            let reason = match gain.is_only_even() {
+                true => compare(source, target, |node| node.leaderships, shard.leadership, ["load", "leaderships"]),
+                false if source.view.state == NodeState::Draining => format!("{} is drained", source.id),
+                false => format!("{} is slow", source.id),
+            };
+            steps.push(Step { change: Change::Leader, shard: shard.id, from: source.id, to: target.id, reason });
+            let leadership = shard.leadership;
+            add(&mut self.nodes[from].leaderships, -1.0, leadership);
+            add(&mut self.nodes[to].leaderships, 1.0, leadership);
+        }
+        steps
+    }
+
+    /// The best other leader of a shard, if one is worth it. While a replica moves the leadership stays.
+    fn best_leader(&self, shard: &Shard, goes_on: bool) -> Option<Candidate> {
+        let from =
+            shard.view.leader.filter(|_| shard.arriving.is_none()).and_then(|leader| place(&self.nodes, leader))?;
+        let state = |place: NodeIndex| self.nodes[place].view.state;
+        let leads_well = |place: &NodeIndex| state(*place) == NodeState::Live && !self.nodes[*place].view.slow;
+        let others = shard.replicas.iter().copied().filter(|to| *to != from && leads_well(to));
+        let even = |to: &NodeIndex| evened(shard.leadership, self.nodes[from].leaderships, self.nodes[*to].leaderships);
+        let to = others.min_by(|a, b| even(b).total_cmp(&even(a)))?;
+        let gain = Gain { draining: i32::from(!leads_well(&from)), even: even(&to), ..Gain::default() };
+        // Where the leader is dead the others elect one by themselves.
+        let is_worth_it = state(from) != NodeState::Dead
+            && (!leads_well(&from) || self.is_uneven(gain.even, shard.leadership, goes_on));
+        is_worth_it.then_some(Candidate { gain, from, to })
+    }
+}
+
+impl Gain {
+    /// Whether nothing is gained but evenness.
+    fn is_only_even(&self) -> bool {
+        Gain { even: 0.0, ..*self } == Gain::default()
+    }
+}
+
+/// Says by which kind of weight one node has most less than another.
+fn compare(source: &Node, target: &Node, of: fn(&Node) -> Weight, weight: Weight, names: [&str; 2]) -> String {
+    let (more, less) = (of(source), of(target));
+    let kind = usize::from(weight[1] * (more[1] - less[1]) > weight[0] * (more[0] - less[0]));
+    format!("{} has {:.0} % of {}'s {}", target.id, (100.0 * less[kind] / more[kind]).abs(), source.id, names[kind])
+}

@@ -1,0 +1,122 @@
+//! How far the files are on the disk into which the engine moves records: a mark beside them.
+//!
+//! A purge moves records without syncing each, syncs them all, and only then removes the files that they came from. After
+//! a power cut a moved record may be torn and a later one whole, and both are where they came from. After the purge a
+//! record that does not read is a loss. The files alone do not tell one from the other; the mark, made durable behind each
+//! purge, does: what is before it was synced.
+//!
+//! ```text
+//! synced   file u64 | bytes u64 | CRC-32 u32    (little-endian)
+//! ```
+
+use std::{
+    fs::{self, File},
+    io::{self, ErrorKind, Write},
+    path::{Path, PathBuf},
+    time::SystemTime,
+};
+
+use super::check;
+use crate::{Error, Result};
+
+const NAME: &str = "synced";
+const DRAFT: &str = "synced.draft";
+
+/// Moved records of earlier files, and of this one up to so many bytes, are on the disk.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub(super) struct SyncPosition {
+    pub(super) file: u64,
+    pub(super) bytes: u64,
+}
+
+/// The mark of a log, and where it was looked last.
+pub(super) struct SyncMarker {
+    dir: PathBuf,
+    mark: SyncPosition,
+    looked: Option<(u64, u64, SystemTime)>,
+}
+
+fn failed(what: &str, path: &Path, error: &io::Error) -> Error {
+    Error::Log(format!("{what} {}: {error}", path.display()))
+}
+
+impl SyncMarker {
+    /// Reads the mark of the log in a folder; before the first purge there is none.
+    pub(super) fn read(dir: &Path) -> Result<Self> {
+        let path = dir.join(NAME);
+        let mark = match fs::read(&path) {
+            Ok(bytes) => decode(&bytes).ok_or_else(|| Error::Log(format!("{} is corrupt", path.display())))?,
+            Err(error) if error.kind() == ErrorKind::NotFound => SyncPosition::default(),
+            Err(error) => return Err(failed("read", &path, &error)),
+        };
+        Ok(Self { dir: dir.to_owned(), mark, looked: None })
+    }
+
+    pub(super) fn mark(&self) -> SyncPosition {
+        self.mark
+    }
+
+    /// A purge is done: all that was moved is synced.
+    pub(super) fn advance(&mut self) -> Result<()> {
+        let Some((file, path)) = check::files(&self.dir, check::MOVED)?.pop_last() else { return Ok(()) };
+        let looks = fs::metadata(&path).and_then(|data| Ok((file, data.len(), data.modified()?)));
+        let looks = looks.map_err(|error| failed("look at", &path, &error))?;
+        if self.looked == Some(looks) {
+            return Ok(());
+        }
+        // A purge that moved nothing synced nothing, and a new file's beginning may not be on the disk.
+        File::open(&path).and_then(|file| file.sync_data()).map_err(|error| failed("sync", &path, &error))?;
+        let content = fs::read(&path).map_err(|error| failed("read", &path, &error))?;
+        let mark = SyncPosition { file, bytes: check::valid_bytes(&content, file) as u64 };
+        if mark != self.mark {
+            self.write(mark).map_err(|error| failed("write", &self.dir.join(NAME), &error))?;
+            self.mark = mark;
+        }
+        self.looked = Some(looks);
+        Ok(())
+    }
+
+    fn write(&self, mark: SyncPosition) -> io::Result<()> {
+        let draft = self.dir.join(DRAFT);
+        let mut file = File::create(&draft)?;
+        file.write_all(&encode(mark))?;
+        file.sync_all()?;
+        fs::rename(&draft, self.dir.join(NAME))?;
+        File::open(&self.dir)?.sync_all()
+    }
+}
+
+fn encode(mark: SyncPosition) -> Vec<u8> {
+    let mut bytes = [mark.file.to_le_bytes(), mark.bytes.to_le_bytes()].concat();
+    bytes.extend(crc32fast::hash(&bytes).to_le_bytes());
+    bytes
+}
+
+fn decode(bytes: &[u8]) -> Option<SyncPosition> {
+    let (file, rest) = bytes.split_first_chunk()?;
+    let (length, _) = rest.split_first_chunk()?;
+    let mark = SyncPosition { file: u64::from_le_bytes(*file), bytes: u64::from_le_bytes(*length) };
+    (encode(mark) == bytes).then_some(mark)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    /// The mark is byte for byte as it was, and no damage makes another one of it.
+    #[test]
+    fn a_mark_is_as_it_was() {
+        let (mark, golden) = (
+            SyncPosition { file: 7, bytes: 0x01_2345_6789 },
+            [7, 0, 0, 0, 0, 0, 0, 0, 0x89, 0x67, 0x45, 0x23, 1, 0, 0, 0, 0xd4, 0xf6, 0x6f, 0x72],
+        );
+        assert_eq!(encode(mark), golden);
+        assert_eq!(decode(&golden), Some(mark));
+        for bit in 0..golden.len() * 8 {
+            let mut bad = golden;
+            bad[bit / 8] ^= 1 << (bit % 8);
+            assert_eq!(decode(&bad), None, "bit {bit}");
+        }
+        assert!((0..golden.len()).all(|length| decode(&golden[..length]).is_none()));
+    }
+}

@@ -1,0 +1,96 @@
+//! Nodes that are lost for good, and those that come in their place.
+//!
+//! Nobody takes a lost node's number: it may have voted, and acknowledged. It is removed, and another one joins the cluster, which gives
+//! it a number of its own.
+
+use galoo_cluster::meta::MetaState;
+use galoo_proto::{
+    NodeId,
+    meta::{AdmitNode, NodeRecord, NodeState, SetNodeState, ShardRecord, meta_command::Body},
+};
+
+use super::{
+    World,
+    node::{GAME_SHARDS, META, Node},
+};
+
+/// Of a group that loses a member so many must be left, so that it goes on.
+const LEFT_MIN: usize = 2;
+
+impl World {
+    /// The nodes that are not lost.
+    pub(crate) fn present(&self) -> impl Iterator<Item = &Node> {
+        self.nodes.iter().filter(|node| !node.is_lost)
+    }
+
+    pub(crate) fn is_lost(&self, node: u64) -> bool {
+        !self.present().any(|present| present.id == node)
+    }
+
+    /// Loses a node with all that it stored.
+    pub(crate) fn lose(&mut self, at: usize) {
+        self.crash(at);
+        self.trace.note(self.now, ("lost", at));
+        self.trace.report.lost += 1;
+        self.nodes[at].is_lost = true;
+    }
+
+    /// Starts a node. One whose log cannot be read as a whole does not start: it is lost, although most of it is there.
+    pub(crate) fn start(&mut self, at: usize) {
+        if self.nodes[at].disk.log.is_whole() {
+            self.trace.note(self.now, ("start", at));
+            self.nodes[at].start(self.heard);
+        } else {
+            self.lose(at);
+        }
+    }
+
+    /// Whether every group goes on without a node, whatever was asked for meanwhile: nobody else is missing, and nothing moves.
+    pub(crate) fn can_lose(&self, at: usize) -> bool {
+        let (Some(state), id) = (self.newest_state(), self.nodes[at].id) else { return false };
+        let goes_on = |voters: &[u64]| !voters.contains(&id) || voters.len() > LEFT_MIN;
+        let rests = |shard: &ShardRecord| {
+            let asked = self.scenario_state.asked.get(&shard.id);
+            shard.wanted.is_empty() && goes_on(&shard.voters) && asked.is_none_or(|asked| *asked < shard.generation)
+        };
+        let takes_part = |node: &NodeRecord| node.state() == NodeState::NodeActive && !self.is_lost(node.id);
+        let leads = |node: &&Node| node.terms_led().into_iter().find(|(group, _)| *group == META).map(|(_, term)| term);
+        let leader = self.nodes.iter().filter(|node| leads(node).is_some()).max_by_key(leads);
+        let members = leader.and_then(|node| node.process.as_ref()?.raft.members(META));
+        state.games().count() == GAME_SHARDS.len()
+            && state.nodes().count() == self.present().count()
+            && state.nodes().all(takes_part)
+            && state.shards().all(rests)
+            && members.is_some_and(|members| {
+                members.outgoing.is_empty()
+                    && goes_on(&members.voters)
+                    && !members.voters.iter().any(|node| self.is_lost(*node))
+            })
+    }
+
+    /// Has those who are lost removed, and lets others in.
+    pub(crate) fn replace_lost(&mut self, state: &MetaState) {
+        let lost: Vec<u64> = self.nodes.iter().filter(|node| node.is_lost).map(|node| node.id).collect();
+        for node in lost {
+            if state.node(NodeId(node)).is_some_and(|node| node.state() != NodeState::NodeRemoved) {
+                // Whoever asks again under the same instance gets the same number.
+                let admit =
+                    AdmitNode { grpc_addr: format!("instead of n{node}"), instance: node, ..Default::default() };
+                self.propose_to_meta(&Body::AdmitNode(admit));
+                if state.nodes().any(|other| other.instance == node) {
+                    self.propose_to_meta(&Body::SetNodeState(SetNodeState {
+                        node,
+                        state: NodeState::NodeRemoved.into(),
+                    }));
+                }
+            }
+        }
+        while let Some(record) = state.node(NodeId(self.nodes.len() as u64 + 1)) {
+            self.trace.note(self.now, ("joins", record.id));
+            let (seed, files) = (self.rng.next(), self.nodes[0].disk.files.clone());
+            self.nodes.push(Node::joining(record.id, self.heard, seed, files, self.bug));
+            self.network.join(record.id);
+            self.oracle.admitted(record.clone());
+        }
+    }
+}

@@ -1,0 +1,147 @@
+//! A game that ends while it is recorded: its events get too old, and go as whole segments; others come, and it is dropped.
+//!
+//! Wherever the node ends meanwhile: what was acknowledged is there until it was to go, what went does not return, and the
+//! game is there whole or not at all. Its rollup holds what went too.
+
+use std::ops::Range;
+
+use galoo_proto::admin::{AlterGameRequest, StatusResponse};
+
+use super::*;
+
+const SEASON: &str = "season";
+/// Whatever the clock shows while this runs, one half of the events is older than this and the other is not.
+const RETENTION_MS: u64 = 100 * 86_400_000;
+/// Batches of old events, and of young ones.
+const BATCHES: u64 = 4;
+
+/// What the season's clients did. Each time is how long the journal was then.
+#[derive(Default)]
+pub struct RetentionWorkload {
+    /// Where its segments are, in the data folder.
+    dirs: Vec<PathBuf>,
+    old: Vec<String>,
+    young: Vec<String>,
+    /// Old events may go from then on.
+    altered: u64,
+    /// No old event is read from then on.
+    expired: u64,
+    /// Their segments are dropped.
+    emptied: u64,
+    /// Young events are all stored.
+    stored: u64,
+    /// The game may go from then on.
+    dropping: u64,
+    dropped: u64,
+    /// Nothing of it is on the disk.
+    gone: u64,
+}
+
+async fn append(client: &Client, name: &str, event_time_ms: i64) -> Result<Vec<String>> {
+    let mut ids = Vec::new();
+    let producer = Producer::register(client, SEASON, name).await?;
+    for batch in 0..BATCHES {
+        let event = |place| {
+            let id = format!("{name}{batch}-{place}");
+            calls::event(&id, &format!("player{}", place % PLAYERS), event_time_ms + batch as i64, "login", place)
+        };
+        let events: Vec<_> = (0..EVENTS).map(event).collect();
+        ids.extend(events.iter().map(calls::id_of).collect::<Result<Vec<_>>>()?);
+        let producer = Some(producer.stamp(batch, batch));
+        client.append(AppendRequest { game: SEASON.to_owned(), producer, events }).await?;
+    }
+    compact(client, SEASON).await?;
+    Ok(ids)
+}
+
+impl RetentionWorkload {
+    /// Makes the game, with state, a rollup and old events in segments: the first ones of the node.
+    pub async fn begin(cluster: &Cluster, client: &Client) -> Result<Self> {
+        make_game(cluster, client, SEASON, 1).await?;
+        client.mutate(calls::increment(SEASON, COUNTER, None)).await?.expect("an increment fits");
+        let old = append(client, "old", 0).await?;
+        let dirs = fs::read_dir(cluster.nodes()[0].data.join("segments"))?;
+        let dirs = dirs.map(|dir| Ok(Path::new("segments").join(dir?.file_name()))).collect::<Result<_>>()?;
+        Ok(Self { dirs, old, ..Self::default() })
+    }
+
+    /// Lets the old events go, and stores young ones.
+    pub async fn expire(&mut self, client: &Client, journal: &Path) -> Result<()> {
+        self.altered = fs::metadata(journal)?.len();
+        let name = SEASON.to_owned();
+        let alter = AlterGameRequest { name, events_retention_ms: Some(RETENTION_MS), ..Default::default() };
+        client.alter_game(alter).await?;
+        wait_until("old events are not read", async || Ok(calls::stored(client, SEASON).await?.is_empty())).await?;
+        self.expired = fs::metadata(journal)?.len();
+        let has_segments =
+            |status: StatusResponse| status.shards.iter().any(|shard| shard.game == SEASON && shard.segments > 0);
+        wait_until("old segments are dropped", async || Ok(!has_segments(client.status().await?))).await?;
+        self.emptied = fs::metadata(journal)?.len();
+        let now_ms = std::time::UNIX_EPOCH.elapsed()?.as_millis();
+        self.young = append(client, "young", i64::try_from(now_ms)?).await?;
+        self.stored = fs::metadata(journal)?.len();
+        Ok(())
+    }
+
+    /// Drops the game, and returns when its files are gone.
+    pub async fn end(&mut self, client: &Client, journal: &Path, data: &Path) -> Result<()> {
+        self.dropping = fs::metadata(journal)?.len();
+        client.drop_game(SEASON).await?;
+        self.dropped = fs::metadata(journal)?.len();
+        let is_there = || self.dirs.iter().any(|dir| data.join(dir).exists());
+        wait_until("its files are gone", async || Ok(!is_there())).await?;
+        self.gone = fs::metadata(journal)?.len();
+        Ok(())
+    }
+
+    /// Stretches of the journal in which something goes.
+    pub fn stretches(&self) -> [(&'static str, Range<u64>); 2] {
+        [("events get too old", self.altered..self.emptied), ("a game is dropped", self.dropping..self.gone)]
+    }
+
+    /// Its files in a data folder.
+    fn files(&self, data: &Path) -> Result<BTreeSet<String>> {
+        let dirs = self.dirs.iter().map(|dir| data.join(dir)).filter(|dir| dir.exists());
+        let files = dirs.map(|dir| Ok(disk::files(&dir)?.into_keys())).collect::<Result<Vec<_>>>()?;
+        Ok(files.into_iter().flatten().collect())
+    }
+
+    /// Compares a node with what was known while the journal was so long, and returns the ids of the events that are there.
+    pub async fn check(&self, cluster: &Cluster, client: &Client, position: u64) -> Result<BTreeSet<String>> {
+        if !client.list_games().await?.iter().any(|game| game.name == SEASON) {
+            ensure!(position > self.dropping, "the season is gone before anybody dropped it");
+            let left = self.files(&cluster.nodes()[0].data)?;
+            ensure!(left.is_empty(), "the season is gone and left {left:?}");
+            return Ok(BTreeSet::new());
+        }
+        ensure!(position < self.dropped, "the season was dropped and came back");
+        let mut appends = Appends::default();
+        let old = self.old.iter().filter(|_| position < self.expired);
+        old.chain(&self.young).for_each(|id| appends.sent(id));
+        self.old.iter().filter(|_| position <= self.altered).for_each(|id| appends.acknowledged(id));
+        self.young.iter().filter(|_| position >= self.stored).for_each(|id| appends.acknowledged(id));
+        let stored = calls::stored(client, SEASON).await?;
+        let wrong = appends.check(stored.values().map(String::as_str)).err().unwrap_or_default();
+        ensure!(wrong.is_empty(), "{} events of the season are wrong: {:?}", wrong.len(), &wrong[..wrong.len().min(5)]);
+        let cells = client.get(calls::count_of(SEASON, COUNTER)).await?;
+        ensure!(cells.len() == 1, "the season's state is gone, and its events are not");
+        let sum = format!("SELECT sum(events) AS events FROM {TABLE}");
+        let sum = ["sql", "--game", SEASON, "--addr", &cluster.grpc(0), "-c", &sum];
+        let counted = cluster.galoo().json(&sum).await?["events"].as_u64().context("a sum")?;
+        let young = stored.values().filter(|id| self.young.contains(id)).count();
+        let all = (self.old.len() + young) as u64;
+        ensure!(counted == all, "the season's rollup counts {counted} events of {all}");
+        Ok(stored.into_values().collect())
+    }
+
+    /// Makes the game once more on a node from which it is gone: nothing of it is there.
+    pub async fn begin_again(&self, client: &Client, position: u64) -> Result<()> {
+        if position >= self.dropped {
+            client.create_game(SEASON, 1, 1).await?;
+            let (stored, cells) =
+                (calls::stored(client, SEASON).await?, client.get(calls::count_of(SEASON, COUNTER)).await?);
+            ensure!(stored.is_empty() && cells.is_empty(), "a game of the same name holds {stored:?} and {cells:?}");
+        }
+        Ok(())
+    }
+}

@@ -1,0 +1,97 @@
+//! `ORDER BY event_time DESC LIMIT n` reads the newest events alone.
+//!
+//! A rule tells the scan how many are wanted. Each of its partitions, on whichever node, then looks at nothing but times, the newest source first, until
+//! it knows from when on its own newest ones are; of those it reads all columns. DataFusion sorts what comes. That is right only where the scan lets no
+//! event through that a filter drops later: so for filters on player, type and time.
+
+use std::{cmp::Reverse, collections::BinaryHeap, sync::Arc};
+
+use arrow::{array::AsArray, datatypes::TimestampMillisecondType};
+use datafusion::{
+    common::tree_node::Transformed,
+    datasource::source_as_provider,
+    error::Result,
+    logical_expr::{LogicalPlan, Sort, utils::split_conjunction},
+    optimizer::{ApplyOrder, OptimizerConfig, OptimizerRule},
+};
+use galoo_storage::scan::{Column, EventFilter};
+
+use crate::{EventsTable, events::ScanSource, fast_path::column_index_in, pushdown};
+
+/// For more events than so many all are read.
+const NEWEST_MAX: usize = 1 << 20;
+
+/// The rule. It comes behind those that push filters and limits down.
+#[derive(Debug)]
+pub(crate) struct LatestEventsRule;
+
+impl OptimizerRule for LatestEventsRule {
+    fn name(&self) -> &'static str {
+        "read_newest"
+    }
+
+    fn apply_order(&self) -> Option<ApplyOrder> {
+        Some(ApplyOrder::TopDown)
+    }
+
+    fn rewrite(&self, plan: LogicalPlan, _: &dyn OptimizerConfig) -> Result<Transformed<LogicalPlan>> {
+        let newest = if let LogicalPlan::Sort(sort) = &plan { newest_for(sort) } else { None };
+        let Some(newest) = newest else { return Ok(Transformed::no(plan)) };
+        newest.read_by(plan)
+    }
+}
+
+/// The table that is enough for a sort, if that wants the newest events of one scan.
+fn newest_for(sort: &Sort) -> Option<EventsTable> {
+    let count = sort.fetch.filter(|count| *count <= NEWEST_MAX)?;
+    let (mut below, mut filters) = (sort.input.as_ref(), Vec::new());
+    let mut place = column_index_in(below, &sort.expr.first().filter(|first| !first.asc)?.expr)?;
+    let scan = loop {
+        below = match below {
+            LogicalPlan::TableScan(scan) => break scan,
+            LogicalPlan::Filter(filter) => {
+                filters.extend(split_conjunction(&filter.predicate));
+                &filter.input
+            }
+            // Filters above these two would name other columns than the scan's.
+            LogicalPlan::SubqueryAlias(alias) if filters.is_empty() => &alias.input,
+            LogicalPlan::Projection(projection) if filters.is_empty() => {
+                place = column_index_in(&projection.input, projection.expr.get(place)?)?;
+                &projection.input
+            }
+            _ => return None,
+        };
+    };
+    let provider = source_as_provider(&scan.source).ok()?;
+    let events = provider.downcast_ref::<EventsTable>()?;
+    let is_by_time = events.column(scan.projected_schema.field(place).name()) == Some(&Column::EventTime);
+    let is_exact = filters.iter().all(|filter| scan.filters.contains(filter) && pushdown::is_exact(filter));
+    (is_by_time && is_exact && scan.fetch.is_none()).then(|| events.newest(count))
+}
+
+/// Narrows the parts of a scan to the time of their newest so many events, with all that are as old as the last of them.
+pub(crate) fn narrow(parts: &mut [ScanSource], count: usize) -> galoo_storage::Result<()> {
+    let since = |filter: &EventFilter, from_ms: i64| {
+        Arc::new(EventFilter { time_ms: filter.time_ms.start.max(from_ms)..filter.time_ms.end, ..filter.clone() })
+    };
+    let (times, mut newest, mut from_ms) = ([Column::EventTime].into(), BinaryHeap::new(), i64::MIN);
+    parts.sort_by_key(|(_, source, _)| Reverse(source.times().1));
+    for (view, source, filter) in &*parts {
+        if source.times().1 <= from_ms {
+            break;
+        }
+        for batch in view.source_batches(source, &times, &since(filter, from_ms))? {
+            for time_ms in batch?.column(0).as_primitive::<TimestampMillisecondType>().values() {
+                if *time_ms > from_ms {
+                    newest.push(Reverse(*time_ms));
+                    // The oldest of as many as are wanted is the bound, and is not kept.
+                    if newest.len() >= count {
+                        from_ms = newest.pop().map_or(from_ms, |Reverse(oldest)| oldest);
+                    }
+                }
+            }
+        }
+    }
+    parts.iter_mut().for_each(|(.., filter)| *filter = since(filter, from_ms));
+    Ok(())
+}

@@ -1,0 +1,241 @@
+//! What an aggregate over `events` says, in the words of a rollup's definition.
+
+use arrow::datatypes::{DataType, TimeUnit};
+use datafusion::{
+    common::{Column as ColumnRef, ScalarValue},
+    logical_expr::{
+        BinaryExpr, Expr, Operator, SortExpr as Sort,
+        expr::{AggregateFunction, InList, NullTreatment},
+    },
+};
+use galoo_proto::rollup::{
+    Aggregate, Field, Function, Group, Literal, Operand, Predicate, Property, PropertyType, Test, literal, operand,
+};
+use galoo_storage::{properties::ColumnType, scan};
+
+use super::define::{DefineError, unkept};
+use crate::{EventsTable, approx_quantile, number_bucket, time_bucket};
+
+/// The function that estimates how many there are.
+pub(super) const APPROX_DISTINCT: &str = "approx_distinct";
+
+/// What a group of an aggregate is.
+pub(super) enum GroupExpr {
+    /// Buckets of time of this width, in milliseconds.
+    Bucket(i64),
+    /// Anything else.
+    Group(Group),
+}
+
+/// Reads expressions over `events`.
+///
+/// All its methods fail with the reason why a rollup cannot be kept for such an expression.
+pub(crate) struct ExprAnalyzer<'a>(pub(crate) &'a EventsTable);
+
+impl ExprAnalyzer<'_> {
+    pub(super) fn group(&self, expr: &Expr) -> Result<GroupExpr, DefineError> {
+        let group = unaliased(expr);
+        if let Some((width, time)) = time_bucket::of(group)? {
+            if self.operand(time)?.column != Some(operand::Column::Field(Field::EventTime.into())) {
+                return Err(unkept("its time bucket must be over event_time"));
+            }
+            return Ok(GroupExpr::Bucket(width));
+        }
+        let ranges = number_bucket::of(group, |number| Some(self.operand_type(number).ok()?.1))?;
+        let (width, over) = ranges.map_or((None, group), |(width, over)| (Some(width), over));
+        Ok(GroupExpr::Group(Group { operand: Some(self.operand(over)?), width }))
+    }
+
+    /// Returns an operand and its column's type.
+    fn operand_type(&self, expr: &Expr) -> Result<(Operand, DataType), DefineError> {
+        let operand = self.operand(expr)?;
+        let data_type = match unaliased(expr) {
+            Expr::Column(column) => self.0.column(&column.name).map(scan::Column::data_type),
+            _ => None,
+        };
+        Ok((operand, data_type.unwrap_or(DataType::Null)))
+    }
+
+    /// Reads one of the conditions that WHERE joins by AND.
+    pub(crate) fn predicates(&self, expr: &Expr) -> Result<Vec<Predicate>, DefineError> {
+        let refused = || {
+            unkept(format!(
+                "WHERE {expr} is not kept; columns compared with constants of their type are, by =, <>, <, <=, >, >=, IN, \
+                 NOT IN, BETWEEN and IS [NOT] NULL, joined by AND"
+            ))
+        };
+        let of = |column: &Expr, test: Test, constants: &[&Expr]| -> Result<Predicate, DefineError> {
+            let (operand, data_type) = self.operand_type(column)?;
+            let literals = constants.iter().map(|one| constant(one).and_then(|one| literal(one, &data_type)));
+            let literals = literals.collect::<Option<Vec<_>>>().ok_or_else(refused)?;
+            Ok(Predicate { operand: Some(operand), test: test.into(), literals })
+        };
+        let is = |column: &Expr, value: bool| of(column, Test::Is, &[&Expr::Literal(value.into(), None)]);
+        Ok(match expr {
+            // As IN is written by the optimizer.
+            Expr::BinaryExpr(BinaryExpr { left, op: Operator::Or, right }) => {
+                let (mut left, right) = (self.predicates(left)?, self.predicates(right)?);
+                match (left.as_mut_slice(), right.as_slice()) {
+                    ([one], [other]) if one.operand == other.operand && [one.test(), other.test()] == [Test::Is; 2] => {
+                        one.literals.extend_from_slice(&other.literals);
+                    }
+                    _ => return Err(refused()),
+                }
+                left
+            }
+            Expr::BinaryExpr(BinaryExpr { left, op, right }) => {
+                let (column, op, value) = match (constant(left), constant(right)) {
+                    (None, Some(_)) => (left, *op, right),
+                    (Some(_), None) => (right, op.swap().ok_or_else(refused)?, left),
+                    _ => return Err(refused()),
+                };
+                let test = match op {
+                    Operator::Eq => Test::Is,
+                    Operator::NotEq => Test::IsNot,
+                    Operator::Lt => Test::Less,
+                    Operator::LtEq => Test::AtMost,
+                    Operator::Gt => Test::Greater,
+                    Operator::GtEq => Test::AtLeast,
+                    _ => return Err(refused()),
+                };
+                vec![of(column, test, &[value])?]
+            }
+            Expr::InList(InList { expr: column, list, negated }) => {
+                let test = if *negated { Test::IsNot } else { Test::Is };
+                vec![of(column, test, &list.iter().collect::<Vec<_>>())?]
+            }
+            Expr::Between(between) if !between.negated => {
+                let column = &between.expr;
+                vec![of(column, Test::AtLeast, &[&between.low])?, of(column, Test::AtMost, &[&between.high])?]
+            }
+            Expr::IsNull(column) => vec![of(column, Test::IsNull, &[])?],
+            Expr::IsNotNull(column) => vec![of(column, Test::IsNotNull, &[])?],
+            Expr::Column(_) => vec![is(expr, true)?],
+            Expr::Not(column) => vec![is(column, false)?],
+            _ => return Err(refused()),
+        })
+    }
+
+    fn operand(&self, expr: &Expr) -> Result<Operand, DefineError> {
+        let Expr::Column(ColumnRef { name, .. }) = unaliased(expr) else {
+            return Err(unkept(format!("{expr} is computed; groups and arguments must be columns of events")));
+        };
+        let field = |field: Field| Operand { column: Some(operand::Column::Field(field.into())) };
+        match self.0.column(name) {
+            Some(scan::Column::PlayerId) => Ok(field(Field::PlayerId)),
+            Some(scan::Column::EventType) => Ok(field(Field::EventType)),
+            Some(scan::Column::EventTime) => Ok(field(Field::EventTime)),
+            Some(scan::Column::Property { name, column_type }) => {
+                let kind = match column_type {
+                    ColumnType::Bool => PropertyType::Bool,
+                    ColumnType::Int => PropertyType::Int,
+                    ColumnType::Float => PropertyType::Float,
+                    ColumnType::Text => PropertyType::Text,
+                };
+                let property = Property { name: name.clone(), r#type: kind.into() };
+                Ok(Operand { column: Some(operand::Column::Property(property)) })
+            }
+            _ => Err(unkept(format!("column {name:?} is not kept in rollups"))),
+        }
+    }
+
+    pub(super) fn function(&self, expr: &Expr) -> Result<Aggregate, DefineError> {
+        let Expr::AggregateFunction(AggregateFunction { func, params }) = unaliased(expr) else {
+            return Err(unkept(format!("{expr} is no aggregate")));
+        };
+        let in_order = matches!(func.name(), "first_value" | "last_value");
+        if params.filter.is_some() || !(in_order || params.order_by.is_empty()) {
+            return Err(unkept(format!("{expr}: FILTER and ORDER BY in an aggregate are not kept")));
+        }
+        if in_order && !is_by_time(&params.order_by) {
+            return Err(unkept(format!("{expr}: it needs ORDER BY event_time, or event_time, seq")));
+        }
+        let mut quantile = 0.0;
+        let function = match (func.name(), params.distinct) {
+            ("count", false) => Function::Count,
+            ("count", true) | (APPROX_DISTINCT, false) => Function::CountDistinct,
+            ("sum", false) => Function::Sum,
+            ("min", _) => Function::Min,
+            ("max", _) => Function::Max,
+            ("avg", false) => Function::Avg,
+            ("first_value", false) => Function::First,
+            ("last_value", false) => Function::Last,
+            (approx_quantile::NAME, false) => Function::Quantile,
+            (name, _) => {
+                return Err(unkept(format!(
+                    "{name} is not kept; count, sum, min, max, avg, approx_quantile, first_value, last_value and \
+                     count(distinct player_id) are"
+                )));
+            }
+        };
+        let operand = match params.args.as_slice() {
+            // count(*) is count(1).
+            [Expr::Literal(value, _)] if function == Function::Count && !value.is_null() => None,
+            [expr, Expr::Literal(value, _)] if function == Function::Quantile => {
+                quantile = approx_quantile::quantile(value)?;
+                Some(self.operand(before_float(expr))?)
+            }
+            [expr] if function == Function::Avg => Some(self.operand(before_float(expr))?),
+            [expr] => Some(self.operand(expr)?),
+            _ => return Err(unkept(format!("{expr} needs one argument"))),
+        };
+        let skips_nulls = params.null_treatment == Some(NullTreatment::IgnoreNulls);
+        Ok(Aggregate { function: function.into(), operand, quantile, skips_nulls })
+    }
+}
+
+pub(super) fn unaliased(expr: &Expr) -> &Expr {
+    match expr {
+        Expr::Alias(alias) => unaliased(&alias.expr),
+        other => other,
+    }
+}
+
+/// An argument as it was before DataFusion made floats of its integers.
+fn before_float(expr: &Expr) -> &Expr {
+    match expr {
+        Expr::Cast(cast) if *cast.field.data_type() == DataType::Float64 => &cast.expr,
+        other => other,
+    }
+}
+
+/// Whether an order is that of `event_time`, and of `seq` within it.
+fn is_by_time(order: &[Sort]) -> bool {
+    let names = order.iter().map(|sort| match &sort.expr {
+        Expr::Column(column) if sort.asc => column.name.as_str(),
+        _ => "",
+    });
+    let names: Vec<_> = names.collect();
+    matches!(names.as_slice(), ["event_time"] | ["event_time", "seq"])
+}
+
+fn constant(expr: &Expr) -> Option<&ScalarValue> {
+    match expr {
+        Expr::Literal(value, _) if !value.is_null() => Some(value),
+        _ => None,
+    }
+}
+
+/// A constant as one of a column's type, if it is the same value there.
+fn literal(value: &ScalarValue, data_type: &DataType) -> Option<Literal> {
+    let is_text = |data_type: &DataType| data_type.is_string();
+    let is_time = matches!(data_type, DataType::Timestamp(..));
+    let cast = value.cast_to(data_type).ok()?;
+    // A text is a time as it is written, to the millisecond, and nothing else.
+    let nanoseconds = DataType::Timestamp(TimeUnit::Nanosecond, None);
+    let is_same = is_time
+        && is_text(&value.data_type())
+        && cast.cast_to(&nanoseconds).ok()? == value.cast_to(&nanoseconds).ok()?
+        || !(is_time && is_text(&value.data_type()))
+            && is_text(data_type) == is_text(&value.data_type())
+            && cast.cast_to(&value.data_type()).ok()? == *value;
+    let kind = match cast {
+        ScalarValue::Boolean(Some(value)) => literal::Kind::Bool(value),
+        ScalarValue::Int64(Some(value)) | ScalarValue::TimestampMillisecond(Some(value), _) => {
+            literal::Kind::Int(value)
+        }
+        ScalarValue::Float64(Some(value)) => literal::Kind::Float(value),
+        other => literal::Kind::Text(other.try_as_str().flatten()?.to_owned()),
+    };
+    is_same.then_some(Literal { kind: Some(kind) })
+}

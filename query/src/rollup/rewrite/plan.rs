@@ -1,0 +1,178 @@
+//! The plan of an answer: the buckets of a rollup, the events at the edges of the time that is asked for, and both together.
+
+use std::{ops::Range, sync::Arc};
+
+use arrow::datatypes::DataType;
+use datafusion::{
+    common::{
+        Column, ScalarValue,
+        tree_node::{Transformed, TreeNode},
+    },
+    datasource::provider_as_source,
+    error::Result,
+    functions_aggregate::expr_fn::{count, max, min, sum},
+    logical_expr::{Expr, LogicalPlan, LogicalPlanBuilder, cast, lit, utils::conjunction, when},
+};
+use galoo_storage::rollup::{Aggregate, definition::versions::RollupVersions};
+
+use super::{AggregateQuery, GroupKey, RollupMatch, sketches};
+use crate::rollup::{RollupTable, aggregate_type, analyze::unaliased};
+
+// Names that no property has, most likely.
+pub(super) const BUCKET: &str = "bucket #";
+
+pub(super) fn group_name(place: usize) -> String {
+    format!("group #{}", place + 1)
+}
+
+pub(super) fn part_name(place: usize) -> String {
+    format!("part #{}", place + 1)
+}
+
+pub(super) fn column(name: impl Into<String>) -> Expr {
+    Expr::Column(Column::from_name(name))
+}
+
+fn time(at_ms: i64) -> Expr {
+    lit(ScalarValue::TimestampMillisecond(Some(at_ms), None))
+}
+
+/// What is added up or merged of an aggregate; `None` of one that does not add up.
+pub(super) fn parts(aggregate: &Aggregate) -> Option<Vec<Aggregate>> {
+    match aggregate {
+        Aggregate::Avg(operand) => {
+            Some(vec![Aggregate::Total(operand.clone()), Aggregate::Count(Some(operand.clone()))])
+        }
+        Aggregate::First(..) | Aggregate::Last(..) => None,
+        _ => Some(vec![aggregate.clone()]),
+    }
+}
+
+impl AggregateQuery<'_> {
+    /// The plan that gives the same rows, with the rollup in the place of the events that it has.
+    pub(super) fn plan(&self, answer: &RollupMatch) -> Result<LogicalPlan> {
+        let mut all = self.kept_rows(answer)?;
+        let (asked, answered) = (&self.time_ms, &answer.buckets_ms);
+        for edge_ms in [asked.start..answered.start, answered.end..asked.end] {
+            if answer.edges.is_none() && !edge_ms.is_empty() {
+                all = all.union(self.raw_rows(answer, &edge_ms)?)?;
+            }
+        }
+        let groups: Vec<Expr> = (0..self.groups.len()).map(|place| column(group_name(place))).collect();
+        let mut aggregates: Vec<Expr> = Vec::new();
+        if answer.is_whole {
+            aggregates.extend((0..self.aggregates.len()).map(|place| column(part_name(place))));
+        } else {
+            let merged = answer.definition.aggregates.iter().enumerate().map(|(place, part)| {
+                let part_of = column(part_name(place));
+                match part {
+                    Aggregate::Min(_) => min(part_of),
+                    Aggregate::Max(_) => max(part_of),
+                    _ => sketches::merged(part, &part_of).unwrap_or_else(|| sum(part_of)),
+                }
+            });
+            all = all.aggregate(groups.clone(), merged.collect::<Vec<_>>())?;
+            let merged = all.schema().columns().into_iter().skip(groups.len()).map(Expr::Column);
+            let mut merged = merged.collect::<Vec<_>>().into_iter();
+            for aggregate in &self.aggregates {
+                let Some(first) = merged.next() else { break };
+                aggregates.push(match (aggregate, merged.as_slice().first()) {
+                    (Aggregate::Avg(_), Some(count)) => {
+                        let count = cast(count.clone(), DataType::Float64);
+                        merged.next();
+                        first / count
+                    }
+                    // Without groups there is a row also where nothing is counted. Plans above it take a count for never null, and
+                    // DataFusion knows that of this form.
+                    (Aggregate::Count(_) | Aggregate::DistinctPlayers, _) => {
+                        when(first.clone().is_not_null(), first).otherwise(lit(0_i64))?
+                    }
+                    _ => first,
+                });
+            }
+        }
+        let schema = &self.aggregate.schema;
+        let shown = groups.into_iter().chain(aggregates).zip(schema.iter()).map(|(expr, (relation, field))| {
+            cast(expr, field.data_type().clone()).alias_qualified(relation.cloned(), field.name())
+        });
+        all.project(shown.collect::<Vec<_>>())?.build()
+    }
+
+    fn kept_rows(&self, answer: &RollupMatch) -> Result<LogicalPlanBuilder> {
+        let RollupMatch { definition, tier, buckets_ms, edges, filters, .. } = answer;
+        let (views, cache) = (self.events.views.clone(), self.events.cache.clone());
+        let rollup = RollupVersions { newest: definition.clone(), earlier: Vec::new() };
+        let table = RollupTable::new(views, rollup, *tier, cache);
+        let table = if answer.is_whole { table } else { table.with_sketches() };
+        let (table, buckets_ms) = match edges {
+            Some(edges) => (table.of_time(buckets_ms.clone(), edges.clone()), &(i64::MIN..i64::MAX)),
+            None => (table, buckets_ms),
+        };
+        let rows = LogicalPlanBuilder::scan(definition.table(*tier), provider_as_source(Arc::new(table)), None)?;
+        let rows = within(rows, BUCKET, buckets_ms, filters)?;
+        let mut shown = Vec::new();
+        for (place, (wanted, expr)) in self.groups.iter().zip(&self.aggregate.group_expr).enumerate() {
+            let group = match wanted {
+                GroupKey::Times { .. } => {
+                    let of_bucket = unaliased(expr).clone().transform(|expr| {
+                        let is_time = matches!(&expr, Expr::Column(_));
+                        Ok(if is_time { Transformed::yes(column(BUCKET)) } else { Transformed::no(expr) })
+                    });
+                    of_bucket?.data
+                }
+                GroupKey::Group(group) => {
+                    let place = definition.groups.iter().position(|known| known == group);
+                    column(group_name(place.unwrap_or_default()))
+                }
+            };
+            shown.push((group, group_name(place)));
+        }
+        shown.extend((0..definition.aggregates.len()).map(|place| (column(part_name(place)), part_name(place))));
+        rows.project(shown.into_iter().map(|(expr, name)| expr.alias(name)).collect::<Vec<_>>())
+    }
+
+    /// The same of the events of some time.
+    fn raw_rows(&self, answer: &RollupMatch, time_ms: &Range<i64>) -> Result<LogicalPlan> {
+        let input = within(LogicalPlanBuilder::from(self.aggregate.input.clone()), "event_time", time_ms, &[])?;
+        let aggregates = match answer.is_whole {
+            true => self.aggregate.aggr_expr.clone(),
+            false => {
+                let parts = self.aggregate.aggr_expr.iter().zip(&self.aggregates);
+                let parts = parts.flat_map(|(expr, of)| raw_parts(expr, of)).enumerate();
+                parts.map(|(place, part)| part.alias(part_name(place))).collect()
+            }
+        };
+        let all = input.aggregate(self.aggregate.group_expr.clone(), aggregates)?;
+        let groups = self.groups.len();
+        let shown = all.schema().columns().into_iter().enumerate().map(|(place, column)| {
+            let column = Expr::Column(column);
+            match place.checked_sub(groups) {
+                None => column.alias(group_name(place)),
+                Some(place) => {
+                    cast(column, aggregate_type(&answer.definition.aggregates[place])).alias(part_name(place))
+                }
+            }
+        });
+        let shown: Vec<_> = shown.collect();
+        all.project(shown)?.build()
+    }
+}
+
+/// Rows whose times lie in a range, and of which some filters hold.
+fn within(rows: LogicalPlanBuilder, of: &str, time_ms: &Range<i64>, filters: &[Expr]) -> Result<LogicalPlanBuilder> {
+    let from = (time_ms.start != i64::MIN).then(|| column(of).gt_eq(time(time_ms.start)));
+    let to = (time_ms.end != i64::MAX).then(|| column(of).lt(time(time_ms.end)));
+    match conjunction(from.into_iter().chain(to).chain(filters.iter().cloned())) {
+        Some(filter) => rows.filter(filter),
+        None => Ok(rows),
+    }
+}
+
+/// The [`parts`] of an aggregate over the events.
+fn raw_parts(expr: &Expr, aggregate: &Aggregate) -> Vec<Expr> {
+    let (Aggregate::Avg(_), Expr::AggregateFunction(function)) = (aggregate, unaliased(expr)) else {
+        return vec![expr.clone()];
+    };
+    let Some(over) = function.params.args.first() else { return vec![expr.clone()] };
+    vec![sum(over.clone()), count(over.clone())]
+}

@@ -1,0 +1,278 @@
+//! Packed cells: of old buckets, many stand in one row, column by column, so that a year of hours is a few reads.
+//!
+//! A cell stands in a row of its own, in a packed one, or in both: then it is their sum. So what comes late is added beside a
+//! packed row without reading it, and goes into it once there is enough of that ([`prepare`]). Only cells that nothing but
+//! adding ever changes are packed: none of a rollup that groups by player, bounds its groups or takes forgotten players out.
+//!
+//! A row's key has the place of its last cell; the rows of a tier do not overlap. What is packed is as much as before, and the
+//! rollup's mark says only that it was.
+//!
+//! ```text
+//! packed   0x01 | cells varint | places | events | parts
+//! places   for each cell, in order: bytes that are those of the place before varint | bytes behind them varint | these
+//! events   for each cell: varint
+//! parts    of each cell the first, then of each the second, ... (see `accumulator`)
+//! ```
+
+use std::{collections::VecDeque, ops::Range};
+
+use galoo_proto::{record::RollupMark, rollup::Erasure};
+
+use super::{
+    accumulator::Accumulator,
+    cell::{Cell, bucket_key, bucket_of, cell_bytes, push_varint, take_varint},
+    partial::Partial,
+};
+use crate::{
+    Error, Result,
+    engine::{Direction, Family, Reader},
+    key,
+    rollup::{
+        Definition, bucket_start,
+        maintain::{materialize::Materialization, scope::ScopedView},
+        read::Slice,
+    },
+    view::View,
+};
+
+const PACKED_VERSION: u8 = 1;
+/// Bytes that the cells of a row take in memory; a row has one cell more than fits at most.
+const ROW_BYTES_MAX: usize = 256 << 10;
+/// Cells that are packed at a time, and their bytes in memory.
+const CELLS_MAX: usize = 65_536;
+const BYTES_MAX: usize = 32 << 20;
+
+/// What is packed.
+#[derive(Clone, Debug)]
+pub struct Packing {
+    /// Cells of buckets that end before this time, Unix milliseconds.
+    pub before_ms: i64,
+    /// Fewer of a tier stay where they are.
+    pub cells_min: usize,
+    /// Cells of a row, at most.
+    pub row_cells_max: usize,
+}
+
+impl Packing {
+    /// The usual one: buckets that have been over for a day.
+    pub fn at(now_ms: i64) -> Self {
+        Self { before_ms: now_ms.saturating_sub(86_400_000), cells_min: 1_024, row_cells_max: 4_096 }
+    }
+}
+
+/// Whether nothing but adding ever changes a rollup's cells.
+fn is_packed(definition: &Definition) -> bool {
+    !definition.groups_by_player() && definition.groups_max.is_none() && definition.erasure == Erasure::Keep
+}
+
+/// Works out which of a rollup's cells are packed next; `None` while there are too few.
+///
+/// Nothing is written: see [`crate::rollup::maintain::materialize::commit`].
+pub fn prepare(view: &View, definition: &Definition, packing: &Packing) -> Result<Option<Materialization>> {
+    if !is_packed(definition) {
+        return Ok(None);
+    }
+    let shard = ScopedView::open(view, definition)?;
+    for tier in 0..definition.tiers.len() {
+        if let Some((replaced, rows)) = pack_tier(&shard, definition, tier, packing)? {
+            let to = RollupMark { packed: shard.watermark.packed + 1, ..shard.watermark.clone() };
+            return Ok(Some(Materialization::of_rows(definition.id, shard.watermark.clone(), to, replaced, rows)));
+        }
+    }
+    Ok(None)
+}
+
+/// Cells with their places, in order.
+type Cells = Vec<(Vec<u8>, Cell)>;
+/// Keys and values of rows to write, or nothing where one goes.
+type Rows = Vec<(Vec<u8>, Option<Vec<u8>>)>;
+
+/// The keys of the cells of a tier that go into packed rows, and those rows.
+fn pack_tier(
+    shard: &ScopedView,
+    definition: &Definition,
+    tier: usize,
+    packing: &Packing,
+) -> Result<Option<(Range<Vec<u8>>, Rows)>> {
+    let (reader, keyspace) = (shard.view.reader(), shard.view.keyspace());
+    let (loose, packed) = (definition.cells(keyspace, tier), definition.packed(keyspace, tier));
+    let end = bucket_start(packing.before_ms, definition.tiers[tier].bucket_ms);
+    let mut cells = Vec::new();
+    let mut rows = reader.rows(Family::Rollups, &loose.start..&bucket_key(&loose.start, end), Direction::Forward)?;
+    let mut bytes = 0;
+    while cells.len() < CELLS_MAX
+        && bytes < BYTES_MAX
+        && let Some((key, value)) = rows.next()?
+    {
+        let place = &key[key::ROLLUP_CELL_PREFIX_BYTES..];
+        let cell = Cell::decode(definition.parts_at(place), value)?;
+        bytes += cell_bytes(place, &cell);
+        cells.push((place.to_vec(), cell));
+    }
+    drop(rows);
+    if cells.len() < packing.cells_min.max(1) {
+        return Ok(None);
+    }
+    let (first, mut last) = (cells[0].0.clone(), cells[cells.len() - 1].0.clone());
+    let places: Vec<_> = cells.iter().map(|(place, _)| place.clone()).collect();
+    let key_of = |range: &Range<Vec<u8>>, place: &[u8]| [range.start.as_slice(), place].concat();
+    let mut merged = Partial::of(cells);
+    let (mut changes, mut cut, mut taken) = (Rows::new(), false, Vec::new());
+    let start = match row_before(reader, definition, &packed, &key_of(&packed, &first))? {
+        // It grows until it is full.
+        Some((key, cells)) if cells.len() < packing.row_cells_max / 2 => key,
+        _ => key_of(&packed, &first),
+    };
+    let mut rows = reader.rows(Family::Rollups, &start..&packed.end, Direction::Forward)?;
+    while let Some((key, value)) = rows.next()? {
+        let cells = decode(definition, value)?;
+        let place = &key[key::ROLLUP_CELL_PREFIX_BYTES..];
+        let before = cells.first().map_or(0, |(begin, _)| places.partition_point(|loose| loose < begin));
+        match places.get(before) {
+            None => break,
+            // Nothing goes into this row, and what lies behind it is for the next time.
+            Some(next) if before > 0 && **next > *place => {
+                (last, cut) = (places[before - 1].clone().max(taken), true);
+                break;
+            }
+            Some(_) => {}
+        }
+        changes.push((key.to_vec(), None));
+        taken = place.to_vec();
+        bytes += cells.iter().map(|(place, cell)| cell_bytes(place, cell)).sum::<usize>();
+        merged.merge(&Partial::of(cells), |_| true);
+        if (merged.len() >= 2 * CELLS_MAX || bytes >= 2 * BYTES_MAX) && *first <= *place && *place < *last {
+            // What lies behind this row is for the next time.
+            (last, cut) = (place.to_vec(), true);
+            break;
+        }
+    }
+    drop(rows);
+    let kept = |(place, _): &(Vec<u8>, Cell)| (!cut || *place <= last) && shard.keeps(tier, place);
+    let mut cells = merged.into_sorted().into_iter().filter(kept).peekable();
+    while cells.peek().is_some() {
+        let (mut row, mut bytes) = (Vec::new(), 0);
+        while row.len() < packing.row_cells_max
+            && bytes < ROW_BYTES_MAX
+            && let Some((place, cell)) = cells.next()
+        {
+            bytes += cell_bytes(&place, &cell);
+            row.push((place, cell));
+        }
+        if let Some((place, _)) = row.last() {
+            changes.push((key_of(&packed, place), Some(encode(&row))));
+        }
+    }
+    let behind_last = [key_of(&loose, &last).as_slice(), &[0]].concat();
+    Ok(Some((key_of(&loose, &first)..behind_last, changes)))
+}
+
+/// The packed row before a key.
+fn row_before(
+    reader: &dyn Reader,
+    definition: &Definition,
+    packed: &Range<Vec<u8>>,
+    key: &Vec<u8>,
+) -> Result<Option<(Vec<u8>, Cells)>> {
+    let mut rows = reader.rows(Family::Rollups, &packed.start..key, Direction::Backward)?;
+    let Some((key, value)) = rows.next()? else { return Ok(None) };
+    Ok(Some((key.to_vec(), decode(definition, value)?)))
+}
+
+fn encode(cells: &[(Vec<u8>, Cell)]) -> Vec<u8> {
+    let mut out = vec![PACKED_VERSION];
+    push_varint(&mut out, cells.len() as u64);
+    let mut before: &[u8] = &[];
+    for (place, _) in cells {
+        let same = before.iter().zip(place).take_while(|(before, next)| before == next).count();
+        push_varint(&mut out, same as u64);
+        push_varint(&mut out, (place.len() - same) as u64);
+        out.extend_from_slice(&place[same..]);
+        before = place;
+    }
+    cells.iter().for_each(|(_, cell)| push_varint(&mut out, cell.events));
+    let parts = cells.iter().map(|(_, cell)| cell.parts.len()).max().unwrap_or_default();
+    for part in 0..parts {
+        cells.iter().filter_map(|(_, cell)| cell.parts.get(part)).for_each(|part| part.encode(&mut out));
+    }
+    out
+}
+
+/// Reads the cells of a packed row, in order of place.
+pub(crate) fn decode(definition: &Definition, row: &[u8]) -> Result<Cells> {
+    match row.split_first() {
+        Some((version, _)) if *version > PACKED_VERSION => {
+            Err(Error::NewerFormat { what: "packed cells", found: (*version).into(), known: PACKED_VERSION.into() })
+        }
+        Some((_, rest)) => cells_of(definition, rest).ok_or_else(|| Error::row("packed cells", "malformed")),
+        None => Err(Error::row("packed cells", "empty")),
+    }
+}
+
+fn cells_of(definition: &Definition, mut rest: &[u8]) -> Option<Cells> {
+    let length = |rest: &mut &[u8]| take_varint(rest).and_then(|length| usize::try_from(length).ok());
+    // Each has a byte for its events at least.
+    let count = length(&mut rest).filter(|count| *count <= rest.len())?;
+    let mut cells = Cells::with_capacity(count);
+    let mut bytes = 0;
+    for _ in 0..count {
+        let (same, more) = (length(&mut rest)?, length(&mut rest)?);
+        let (more, tail) = rest.split_at_checked(more)?;
+        rest = tail;
+        let before = cells.last().map_or(&[][..], |(place, _)| place);
+        let place = [before.get(..same)?, more].concat();
+        if bytes >= ROW_BYTES_MAX || !cells.is_empty() && *place <= *before {
+            return None;
+        }
+        bytes += place.len();
+        cells.push((place, Cell { events: 0, parts: Vec::new() }));
+    }
+    for (_, cell) in &mut cells {
+        cell.events = take_varint(&mut rest)?;
+    }
+    let parts = cells.iter().map(|(place, _)| definition.parts_at(place).len()).max().unwrap_or_default();
+    for part in 0..parts {
+        for (place, cell) in &mut cells {
+            if let Some(part) = definition.parts_at(place).get(part) {
+                cell.parts.push(Accumulator::decode(part, &mut rest)?);
+            }
+        }
+    }
+    rest.is_empty().then_some(cells)
+}
+
+/// The packed cells of a slice in one shard, by place, read row by row.
+pub(in crate::rollup) struct PackedCells {
+    view: View,
+    slice: Slice,
+    /// Keys that are left to read; `None` at the end.
+    left: Option<Range<Vec<u8>>>,
+    row: VecDeque<(Vec<u8>, Cell)>,
+}
+
+impl PackedCells {
+    pub(in crate::rollup) fn new(view: &View, slice: &Slice) -> Self {
+        let tier = slice.definition.packed(view.keyspace(), slice.tier);
+        let left =
+            is_packed(&slice.definition).then(|| bucket_key(&tier.start, slice.buckets_ms.start)..tier.end.clone());
+        Self { view: view.clone(), slice: slice.clone(), left, row: VecDeque::new() }
+    }
+
+    pub(in crate::rollup) fn next(&mut self) -> Result<Option<(Vec<u8>, Cell)>> {
+        while self.row.is_empty() {
+            let Some(Range { start, end }) = self.left.take() else { return Ok(None) };
+            let mut rows = self.view.reader().rows(Family::Rollups, &start..&end, Direction::Forward)?;
+            let Some((key, value)) = rows.next()? else { return Ok(None) };
+            let cells = decode(&self.slice.definition, value)?;
+            let first = cells.first().and_then(|(place, _)| bucket_of(place));
+            if first.is_none_or(|first| first >= self.slice.buckets_ms.end) {
+                return Ok(None);
+            }
+            let behind = [key, &[0]].concat();
+            drop(rows);
+            self.left = Some(behind..end);
+            self.row = cells.into_iter().filter(|(place, _)| self.slice.holds(place)).collect();
+        }
+        Ok(self.row.pop_front())
+    }
+}

@@ -1,0 +1,8 @@
+//! Keeping a rollup's cells up to date: materialization, erasure of players, and retention of buckets.
+
+pub mod expiry;
+pub(super) mod fold;
+pub mod materialize;
+pub mod pending_erasure;
+pub(super) mod scope;
+pub mod watermark;

@@ -1,0 +1,450 @@
+//! Covering: the next source behind a rollup's mark goes into its cells.
+
+use std::{
+    collections::{HashMap, HashSet},
+    ops::{ControlFlow, Range, RangeInclusive},
+    sync::Arc,
+};
+
+use galoo_proto::{
+    Keyspace, RollupId, Seq,
+    record::{self, RollupMark},
+};
+use prost::Message;
+
+use super::{expiry, fold::fold, pending_erasure, scope::ScopedView, watermark};
+use crate::{
+    Result,
+    engine::{Direction, Engine, Family, WriteBatch},
+    erasure::ALWAYS,
+    key,
+    rollup::{
+        Definition,
+        aggregate::{
+            cell::{BUCKET_BYTES, Cell, bucket_key, bucket_of, is_sum, overflow_key},
+            group_limit::{Cells, add, surplus},
+            overflow,
+            partial::Partial,
+        },
+        read::Parts,
+    },
+    scan::EventFilter,
+    shard,
+    view::{Source, View},
+};
+
+/// Cells to write, made from one view, and the mark that they were made at.
+#[derive(Clone, Debug)]
+pub struct Materialization {
+    rollup: RollupId,
+    watermark: RollupMark,
+    /// Of a rollup that names players: when some last left the shard. What another counts its mark says.
+    left: Option<LastRemoval>,
+    /// The mark behind it.
+    pub to: RollupMark,
+    /// Keys whose rows go before others are written.
+    replaced: Range<Vec<u8>>,
+    /// Keys with what is put there, or nothing where a row goes.
+    rows: Vec<(Vec<u8>, Option<Vec<u8>>)>,
+    /// Events that lose their group, or find none: there are too many ([`crate::rollup::aggregate::overflow`]).
+    pub other: u64,
+}
+
+/// When players last left a shard: forgotten, or to another one.
+type LastRemoval = (u64, u64);
+
+fn left(state: &record::ShardState) -> LastRemoval {
+    (state.erased_hlc, state.split.map_or(0, |split| split.hlc))
+}
+
+impl Materialization {
+    pub(in crate::rollup) fn new(
+        definition: &Definition,
+        view: &View,
+        watermark: RollupMark,
+        to: RollupMark,
+        changes: impl IntoIterator<Item = (Vec<u8>, Option<Cell>)>,
+    ) -> Self {
+        let mut rows: Vec<_> = changes.into_iter().map(|(key, cell)| (key, cell.map(|cell| cell.encode()))).collect();
+        // A memtable takes keys in their order several times as fast, and the shard's writes wait meanwhile.
+        rows.sort_unstable_by(|(one, _), (other, _)| one.cmp(other));
+        let left = definition.groups_by_player().then(|| left(view.state()));
+        Self { rollup: definition.id, watermark, left, to, replaced: Range::default(), rows, other: 0 }
+    }
+
+    /// Rows in the place of others, of a rollup that does not group by player.
+    pub(in crate::rollup) fn of_rows(
+        rollup: RollupId,
+        watermark: RollupMark,
+        to: RollupMark,
+        replaced: Range<Vec<u8>>,
+        rows: Vec<(Vec<u8>, Option<Vec<u8>>)>,
+    ) -> Self {
+        Self { rollup, watermark, left: None, to, replaced, rows, other: 0 }
+    }
+
+    /// The rollup.
+    pub fn rollup(&self) -> RollupId {
+        self.rollup
+    }
+
+    /// Rows that it writes.
+    pub fn rows(&self) -> usize {
+        self.rows.len()
+    }
+}
+
+/// What is done before the other.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Priority {
+    /// What is behind the mark is added.
+    Materialize,
+    /// What is in the cells, and should not be, is taken out.
+    Erase,
+}
+
+/// Rollups wait for sealed chunks of a node to become segments until those have so many bytes, each shard's share alike: whoever
+/// reads a rollup first folds them, in a quarter of a second.
+pub const AWAITED_BYTES_MAX: u64 = 256 << 20;
+
+/// How much is done at a time.
+#[derive(Clone, Debug)]
+pub struct StepLimits {
+    /// Cells that are settled or swept, about; if they are not all in one bucket of the widest tier, or one player's.
+    pub cells: usize,
+    /// What the cells of a part of a source take in memory, in the narrowest tier; if it is not one event's.
+    pub bytes: usize,
+    /// While sealed chunks of so many bytes wait to become segments, they are covered when they are: what a rollup reads of an
+    /// event costs a fraction there.
+    pub awaited: Range<u64>,
+}
+
+impl Default for StepLimits {
+    fn default() -> Self {
+        Self { cells: 65_536, bytes: 64 << 20, awaited: 0..0 }
+    }
+}
+
+/// Works out what is next for the cells of rollups: each settles what it owes ([`pending_erasure`]), or lets go of cells that are too
+/// old ([`expiry`]), or folds the first chunk or segment behind its mark that will not grow, or a part of it, and adds the cells
+/// that are there. Either may be much: who does both in turn keeps neither waiting. Rollups with the same mark read the
+/// events behind it in one pass.
+///
+/// `take` is given what was worked out or failed, by rollup, as soon as it is there, so that it does not pile up; nothing of a
+/// rollup that has nothing to do. When it breaks, nothing more is worked out. Nothing is written: see [`commit`].
+pub fn prepare(view: &View, definitions: &[Definition], first: Priority, piece: &StepLimits, take: StepFn<'_>) {
+    let _ = prepare_each(view, definitions, first, piece, take);
+}
+
+/// As [`prepare`], of one rollup.
+pub fn prepare_one(
+    view: &View,
+    definition: &Definition,
+    first: Priority,
+    piece: &StepLimits,
+) -> Result<Option<Materialization>> {
+    let mut next = None;
+    prepare(view, std::slice::from_ref(definition), first, piece, &mut |_, cover| {
+        next = Some(cover);
+        ControlFlow::Break(())
+    });
+    next.transpose()
+}
+
+/// Takes what is next for a rollup.
+pub type StepFn<'t> = &'t mut dyn FnMut(RollupId, Result<Materialization>) -> ControlFlow<()>;
+
+/// A rollup with the shard as it counts it.
+struct RollupInput<'d> {
+    definition: &'d Definition,
+    shard: ScopedView,
+}
+
+fn prepare_each(
+    view: &View,
+    definitions: &[Definition],
+    first: Priority,
+    piece: &StepLimits,
+    take: StepFn<'_>,
+) -> ControlFlow<()> {
+    let mut rollups = Vec::new();
+    for definition in definitions {
+        match ScopedView::open(view, definition) {
+            Ok(shard) => rollups.push(RollupInput { definition, shard }),
+            Err(error) => take(definition.id, Err(error))?,
+        }
+    }
+    match first {
+        Priority::Materialize => {
+            let idle = cover(rollups, piece, take)?;
+            take_out(idle, piece, take).map_continue(drop)
+        }
+        Priority::Erase => {
+            let idle = take_out(rollups, piece, take)?;
+            cover(idle, piece, take).map_continue(drop)
+        }
+    }
+}
+
+/// Settles and sweeps; goes on with the rollups that have nothing of either to do.
+fn take_out<'d>(
+    rollups: Vec<RollupInput<'d>>,
+    piece: &StepLimits,
+    take: StepFn<'_>,
+) -> ControlFlow<(), Vec<RollupInput<'d>>> {
+    let next =
+        |RollupInput { definition, shard }: &RollupInput<'_>| match pending_erasure::prepare(shard, definition, piece)?
+        {
+            None => expiry::sweep(shard, definition, piece.cells),
+            settled => Ok(settled),
+        };
+    each(rollups, next, take)
+}
+
+/// Does what is next for each rollup; goes on with those for which nothing is.
+fn each<'d>(
+    rollups: Vec<RollupInput<'d>>,
+    next: impl Fn(&RollupInput<'_>) -> Result<Option<Materialization>>,
+    take: StepFn<'_>,
+) -> ControlFlow<(), Vec<RollupInput<'d>>> {
+    let mut idle = Vec::new();
+    for rollup in rollups {
+        match next(&rollup).transpose() {
+            None => idle.push(rollup),
+            Some(cover) => take(rollup.definition.id, cover)?,
+        }
+    }
+    ControlFlow::Continue(idle)
+}
+
+/// Covers; goes on with the rollups behind which there is nothing to cover.
+fn cover<'d>(
+    mut rollups: Vec<RollupInput<'d>>,
+    piece: &StepLimits,
+    take: StepFn<'_>,
+) -> ControlFlow<(), Vec<RollupInput<'d>>> {
+    let mut idle = Vec::new();
+    while let Some(next) = rollups.pop() {
+        let (mut alike, others): (Vec<_>, Vec<_>) = rollups.into_iter().partition(|one| one.shard.is_like(&next.shard));
+        rollups = others;
+        alike.push(next);
+        match materialize_alike(&alike, piece) {
+            Ok(covers) if covers.is_empty() => idle.append(&mut alike),
+            Ok(covers) => covers.into_iter().try_for_each(|cover| take(cover.rollup, Ok(cover)))?,
+            // One that fails by itself keeps none of the others waiting.
+            Err(_) if alike.len() > 1 => {
+                let alone =
+                    |rollup: &RollupInput<'_>| Ok(materialize_alike(std::slice::from_ref(rollup), piece)?.pop());
+                idle.append(&mut each(alike, alone, take)?);
+            }
+            Err(error) => take(alike[0].definition.id, Err(error))?,
+        }
+    }
+    ControlFlow::Continue(idle)
+}
+
+/// Covers what is next behind the mark of rollups that count the same; nothing if nothing is.
+fn materialize_alike(rollups: &[RollupInput<'_>], piece: &StepLimits) -> Result<Vec<Materialization>> {
+    let Some(RollupInput { shard, .. }) = rollups.first() else { return Ok(Vec::new()) };
+    let (view, first) = (&shard.view, shard.watermark.seq + 1);
+    let behind = view.sources_after(Seq(shard.watermark.seq))?;
+    let sealed = || behind.iter().filter(|source| !view.grows(source));
+    let Some(source) = sealed().next() else { return Ok(Vec::new()) };
+    if let Source::Chunk(_) = source {
+        let bytes = |source: &Source| if let Source::Chunk(chunk) = source { chunk.bytes } else { 0 };
+        if piece.awaited.contains(&sealed().map(bytes).sum()) {
+            return Ok(Vec::new());
+        }
+    }
+    let mut last = source.last_seq().0;
+    loop {
+        // One event is little enough, whatever it takes.
+        let bytes_max = if last == first { usize::MAX } else { piece.bytes };
+        if let Some(partials) = fold_piece(rollups, source, first..=last, bytes_max)? {
+            let covers = rollups.iter().zip(partials);
+            return covers.map(|(rollup, partial)| rollup.cover(partial, last)).collect();
+        }
+        last = first + (last - first) / 2;
+    }
+}
+
+/// The partials of some events of a source; `None` if they take more than `bytes_max` in memory.
+fn fold_piece(
+    rollups: &[RollupInput<'_>],
+    source: &Source,
+    seqs: RangeInclusive<u64>,
+    bytes_max: usize,
+) -> Result<Option<Vec<Partial>>> {
+    let Some(RollupInput { shard, .. }) = rollups.first() else { return Ok(None) };
+    let mut partials = vec![Partial::default(); rollups.len()];
+    let mut each: Vec<_> = rollups.iter().map(|rollup| rollup.definition).zip(&mut partials).collect();
+    let filter = EventFilter { seqs, time_ms: ALWAYS, ..EventFilter::default() };
+    let fits = fold(&mut each, Parts::ALL, &shard.events, source, filter, bytes_max)?;
+    Ok(fits.then_some(partials))
+}
+
+impl RollupInput<'_> {
+    /// Adds a partial of the events behind the mark, through a seq, to the cells.
+    fn cover(&self, mut partial: Partial, through: u64) -> Result<Materialization> {
+        let (Self { definition, shard }, mut changes, mut other) = (self, Vec::new(), 0);
+        let to = self.watermark_after(&partial, through);
+        for tier in 0..definition.tiers.len() {
+            // Each tier is made of the one before.
+            let wider = definition.tiers.get(tier + 1).map(|_| partial.widened(definition, tier + 1));
+            let mut changed = std::mem::replace(&mut partial, wider.unwrap_or_default()).cells;
+            changed.retain(|place, _| shard.keeps(tier, place));
+            let stored = StoredCells::of(&shard.view, definition, tier);
+            stored.add_to(&mut changed)?;
+            let gone = match definition.groups_max {
+                Some(groups_max) => {
+                    let gone = stored.bound(&mut changed, groups_max)?;
+                    // What the last tier says stands.
+                    other = overflow::count_new(&stored, &changed)?;
+                    gone
+                }
+                None => Vec::new(),
+            };
+            changes.extend(changed.into_iter().map(|(place, cell)| (stored.key(&place), Some(cell))));
+            changes.extend(gone.into_iter().map(|place| (stored.key(&place), None)));
+        }
+        Ok(Materialization {
+            other,
+            ..Materialization::new(definition, &shard.view, shard.watermark.clone(), to, changes)
+        })
+    }
+
+    /// The mark once a partial is in the cells.
+    fn watermark_after(&self, partial: &Partial, through: u64) -> RollupMark {
+        let known = &self.shard.watermark;
+        let mut watermark = RollupMark { seq: through, ..known.clone() };
+        let sums = partial.cells().filter(|(place, _)| is_sum(place));
+        // A time that is still to come says nothing of those before it.
+        let now_ms = self.shard.view.hlc().millis().cast_signed();
+        let buckets = sums.filter_map(|(place, cell)| Some((bucket_of(place)?, cell.events)));
+        for (bucket, events) in buckets.filter(|(bucket, _)| *bucket <= now_ms) {
+            watermark.late += if known.last_bucket_ms.is_some_and(|last| bucket < last) { events } else { 0 };
+            watermark.last_bucket_ms = watermark.last_bucket_ms.max(Some(bucket));
+        }
+        watermark
+    }
+}
+
+/// A tier's cells that are there.
+pub(in crate::rollup) struct StoredCells<'a> {
+    view: &'a View,
+    definition: &'a Definition,
+    /// Before a place in its key.
+    prefix: Vec<u8>,
+}
+
+impl<'a> StoredCells<'a> {
+    pub(in crate::rollup) fn of(view: &'a View, definition: &'a Definition, tier: usize) -> Self {
+        Self { view, definition, prefix: definition.cells(view.keyspace(), tier).start }
+    }
+
+    pub(in crate::rollup) fn key(&self, place: &[u8]) -> Vec<u8> {
+        [self.prefix.as_slice(), place].concat()
+    }
+
+    pub(in crate::rollup) fn cell(&self, place: &[u8]) -> Result<Option<Cell>> {
+        let bytes = self.view.reader().get(Family::Rollups, &self.key(place))?;
+        bytes.map(|bytes| Cell::decode(self.definition.parts_at(place), &bytes)).transpose()
+    }
+
+    /// Adds to some cells those that are there. Most are of later buckets than any that is, and are not looked for.
+    fn add_to(&self, cells: &mut Cells) -> Result<()> {
+        let (Some(first), Some(last)) = (cells.keys().min(), cells.keys().max()) else { return Ok(()) };
+        let (start, end) = (self.key(first), [self.key(last), vec![0]].concat());
+        let mut rows = self.view.reader().rows(Family::Rollups, &start..&end, Direction::Backward)?;
+        let Some((last_key, _)) = rows.next()? else { return Ok(()) };
+        let last_known = &last_key[self.prefix.len()..];
+        for (place, cell) in cells.iter_mut().filter(|(place, _)| place.as_slice() <= last_known) {
+            if let Some(known) = self.cell(place)? {
+                cell.merge(&known);
+            }
+        }
+        Ok(())
+    }
+
+    /// Places of a bucket.
+    fn places(&self, bucket: &[u8]) -> Result<Vec<Vec<u8>>> {
+        self.keys_in(&key::prefix_range(self.key(bucket)))
+    }
+
+    /// Places of the buckets that begin at these times. The rollup does not group by player.
+    pub(in crate::rollup) fn keys_between(&self, start_ms: i64, end_ms: i64) -> Result<Vec<Vec<u8>>> {
+        self.keys_in(&(bucket_key(&self.prefix, start_ms)..bucket_key(&self.prefix, end_ms)))
+    }
+
+    fn keys_in(&self, range: &Range<Vec<u8>>) -> Result<Vec<Vec<u8>>> {
+        let mut rows = self.view.reader().rows(Family::Rollups, &range.start..&range.end, Direction::Forward)?;
+        let mut places = Vec::new();
+        while let Some((key, _)) = rows.next()? {
+            places.push(key[self.prefix.len()..].to_vec());
+        }
+        Ok(places)
+    }
+
+    /// Folds groups that are too many for their bucket, with those that are there, into `other`; returns which of those go.
+    fn bound(&self, changed: &mut Cells, groups_max: usize) -> Result<Vec<Vec<u8>>> {
+        let mut buckets: HashMap<Vec<u8>, Vec<Vec<u8>>> = HashMap::new();
+        for place in changed.keys() {
+            buckets.entry(place[..BUCKET_BYTES].to_vec()).or_default().push(place.clone());
+        }
+        let mut gone = Vec::new();
+        for (bucket, mut new) in buckets {
+            let mut places = self.places(&bucket)?;
+            let known: HashSet<Vec<u8>> = places.iter().cloned().collect();
+            new.retain(|place| !known.contains(place));
+            places.extend(new);
+            let other = overflow_key(&bucket);
+            for place in surplus(places.iter().map(Vec::as_slice), groups_max) {
+                let cell = match changed.remove(place) {
+                    Some(cell) => Some(cell),
+                    None => self.cell(place)?,
+                };
+                if !changed.contains_key(&other)
+                    && let Some(known) = self.cell(&other)?
+                {
+                    changed.insert(other.clone(), known);
+                }
+                cell.into_iter().for_each(|cell| add(changed, other.clone(), cell));
+                if known.contains(place) {
+                    gone.push(place.to_vec());
+                }
+            }
+        }
+        Ok(gone)
+    }
+}
+
+/// Writes the cells and the mark in one batch.
+///
+/// Returns false, and changes nothing, when the rollup is gone, its mark has moved, or it names players and some left the shard
+/// since. Runs on the thread that applies, so that nothing else writes the shard.
+pub fn commit(engine: &Arc<dyn Engine>, keyspace: Keyspace, cover: Materialization) -> Result<bool> {
+    let Materialization { rollup, watermark, left: known, to, replaced, rows, .. } = cover;
+    let defined = engine.get(Family::Meta, &key::rollup(keyspace, rollup))?.is_some();
+    let state = shard::read_state(engine.as_ref(), keyspace)?.unwrap_or_default();
+    let is_stale = known.is_some_and(|known| known != left(&state));
+    if !defined || watermark::read(engine.as_ref(), keyspace, rollup)? != watermark || is_stale {
+        return Ok(false);
+    }
+    assert!(
+        watermark != to && watermark.seq <= to.seq,
+        "INV-S6: the mark of {rollup} moves from {watermark:?} to {to:?}"
+    );
+    let mut batch = WriteBatch::default();
+    if !replaced.is_empty() {
+        batch.delete_range(Family::Rollups, replaced);
+    }
+    for (key, value) in rows {
+        match value {
+            Some(value) => batch.put(Family::Rollups, key, value),
+            None => batch.delete(Family::Rollups, key),
+        }
+    }
+    batch.put(Family::Rollups, key::rollup_watermark(keyspace, rollup), to.encode_to_vec());
+    engine.write(batch)?;
+    Ok(true)
+}

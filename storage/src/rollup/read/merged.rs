@@ -1,0 +1,235 @@
+//! A rollup's cells of all shards of a cut, merged and kept in memory, with marks of their own.
+//!
+//! The store has a cell a shard, bucket and group; a row needs them of all shards. Here they are merged once, and go on from
+//! there without the store: for each shard a mark says which events are in the cells, exactly those with a seq at or below
+//! it (INV-S6 holds here as it does in the store), and [`Merged::advance`] adds the partials of chunks that will not grow any
+//! more, in order of seq, and moves the mark. So covering invalidates nothing: how far the store's mark is does not matter to a
+//! reader who adds what lies behind the marks here, in its own view.
+
+use std::{collections::HashMap, ops::Range};
+
+use galoo_proto::Seq;
+
+use super::{Slice, cache::RollupCache};
+use crate::{
+    Result,
+    engine::{Direction, Family},
+    key,
+    rollup::{
+        aggregate::{
+            cell::{Cell, bucket_of, cell_bytes},
+            packed::PackedCells,
+            partial::Partial,
+        },
+        maintain::scope::ScopedView,
+    },
+    view::Source,
+};
+
+/// The merged cells of a range of buckets.
+#[derive(Clone)]
+pub(in crate::rollup) struct Merged {
+    slice: Slice,
+    /// For each shard, in the order of the views: the cells hold exactly the events with a seq at or below it.
+    watermarks: Vec<u64>,
+    /// By place.
+    cells: Vec<(Vec<u8>, Cell)>,
+    /// Cells of the store that they were made from.
+    read: u64,
+    memory_bytes: usize,
+}
+
+impl Merged {
+    /// Reads the cells of these buckets from the store, at its marks.
+    ///
+    /// Returns `None` when they take more than `bytes_max`.
+    pub(in crate::rollup) fn read(slice: Slice, shards: &[ScopedView], bytes_max: usize) -> Result<Option<Self>> {
+        let definition = &slice.definition;
+        let mut cells: HashMap<Vec<u8>, Cell> = HashMap::new();
+        let (mut watermarks, mut read, mut memory_bytes) = (Vec::with_capacity(shards.len()), 0, 0);
+        let mut add = |place: &[u8], cell: Cell| {
+            read += 1;
+            match cells.get_mut(place) {
+                Some(known) => known.merge(&cell),
+                None => {
+                    memory_bytes += cell_bytes(place, &cell);
+                    cells.insert(place.to_vec(), cell);
+                }
+            }
+            memory_bytes <= bytes_max
+        };
+        for ScopedView { view, watermark, .. } in shards {
+            view.ask()?;
+            watermarks.push(watermark.seq);
+            let mut packed = PackedCells::new(view, &slice);
+            while let Some((place, cell)) = packed.next()? {
+                if !add(&place, slice.keep_parts(&place, cell)) {
+                    return Ok(None);
+                }
+            }
+            let range = slice.keys(view);
+            let mut rows = view.reader().rows(Family::Rollups, &range.start..&range.end, Direction::Forward)?;
+            while let Some((key, value)) = rows.next()? {
+                let place = &key[key::ROLLUP_CELL_PREFIX_BYTES..];
+                if slice.holds(place) {
+                    let cell = Cell::decode(definition.parts_at(place), value)?;
+                    if !add(place, slice.keep_parts(place, cell)) {
+                        return Ok(None);
+                    }
+                }
+            }
+        }
+        let mut cells: Vec<_> = cells.into_iter().collect();
+        cells.sort_unstable_by(|(left, _), (right, _)| left.cmp(right));
+        let mut merged = Self { slice, watermarks, cells, read, memory_bytes };
+        merged.bound();
+        merged.count_bytes();
+        Ok(Some(merged).filter(|merged| merged.memory_bytes <= bytes_max))
+    }
+
+    fn count_bytes(&mut self) {
+        self.memory_bytes = self.cells.iter().map(|(place, cell)| cell_bytes(place, cell)).sum();
+    }
+
+    /// Bytes that it takes, about.
+    pub(in crate::rollup) fn memory_bytes(&self) -> usize {
+        self.memory_bytes
+    }
+
+    /// For each shard, the seq up to which its events are in the cells.
+    pub(in crate::rollup) fn watermarks(&self) -> &[u64] {
+        &self.watermarks
+    }
+
+    /// Whose cells are here.
+    pub(in crate::rollup) fn buckets_ms(&self) -> &Range<i64> {
+        &self.slice.buckets_ms
+    }
+
+    /// Whether the cells of all these buckets are here.
+    pub(in crate::rollup) fn holds(&self, buckets_ms: &Range<i64>) -> bool {
+        self.slice.buckets_ms.start <= buckets_ms.start && buckets_ms.end <= self.slice.buckets_ms.end
+    }
+
+    /// These buckets and those that are here, and all between.
+    pub(in crate::rollup) fn with_buckets(&self, buckets_ms: &Range<i64>) -> Range<i64> {
+        self.slice.buckets_ms.start.min(buckets_ms.start)..self.slice.buckets_ms.end.max(buckets_ms.end)
+    }
+
+    /// Whether every view has all events that are in the cells: an older one must not see them.
+    pub(in crate::rollup) fn is_reached_by(&self, shards: &[ScopedView]) -> bool {
+        self.watermarks.iter().zip(shards).all(|(watermark, shard)| *watermark <= shard.view.state().last_seq)
+    }
+
+    /// Whether it holds as many buckets and, of some shard, more events.
+    pub(in crate::rollup) fn is_ahead_of(&self, other: &Self) -> bool {
+        self.holds(&other.slice.buckets_ms)
+            && self.watermarks.iter().zip(&other.watermarks).any(|(mine, other)| mine > other)
+    }
+
+    /// Whether all that lies behind the marks will still grow.
+    pub(in crate::rollup) fn is_complete(&self, shards: &[ScopedView]) -> Result<bool> {
+        for (watermark, ScopedView { view, .. }) in self.watermarks.iter().zip(shards) {
+            if view.sources_after(Seq(*watermark))?.iter().any(|source| !view.grows(source)) {
+                return Ok(false);
+            }
+        }
+        Ok(true)
+    }
+
+    /// Whether some events between these marks and the store's were dropped: only the store's cells have them.
+    pub(in crate::rollup) fn is_cut_off(&self, shards: &[ScopedView]) -> Result<bool> {
+        for (mine, ScopedView { view, watermark, .. }) in self.watermarks.iter().zip(shards) {
+            let is_materialized = |source: &Source| source.gone() > 0 && source.first_seq().0 <= watermark.seq;
+            if *mine < watermark.seq && view.sources_after(Seq(*mine))?.iter().any(is_materialized) {
+                return Ok(true);
+            }
+        }
+        Ok(false)
+    }
+
+    /// Whether it costs less to read the store's cells anew than to fold the events that they are ahead.
+    ///
+    /// An event costs about as much to fold as a cell to read, and nothing if it is in a partial.
+    pub(in crate::rollup) fn is_far_behind(&self, shards: &[ScopedView], cache: &RollupCache) -> Result<bool> {
+        let mut ahead = 0;
+        for (mine, shard) in self.watermarks.iter().zip(shards).filter(|(mine, shard)| **mine < shard.watermark.seq) {
+            let behind = |watermark| cache.behind(&self.slice.definition, shard, watermark);
+            ahead += behind(*mine)?.saturating_sub(behind(shard.watermark.seq)?);
+        }
+        Ok(ahead > self.read.max(self.cells.len() as u64))
+    }
+
+    /// Adds all chunks and segments behind the marks that will not grow.
+    ///
+    /// Returns `None` when the cells take more than `bytes_max` then.
+    pub(in crate::rollup) fn advance(
+        mut self,
+        shards: &[ScopedView],
+        cache: &RollupCache,
+        bytes_max: usize,
+    ) -> Result<Option<Self>> {
+        let mut more = Partial::default();
+        for (watermark, shard) in self.watermarks.iter_mut().zip(shards) {
+            let (view, behind) = (&shard.view, shard.view.sources_after(Seq(*watermark))?);
+            for source in behind.iter().take_while(|source| !view.grows(source)) {
+                let from = source.first_seq().0.max(*watermark + 1);
+                assert!(from == *watermark + 1, "INV-S6: #{from} is added to merged cells at mark {watermark}");
+                self.slice.add(&mut more, &*cache.partial(&self.slice.definition, shard, source, from)?);
+                more.bound(&self.slice.definition);
+                *watermark = source.last_seq().0;
+                if more.memory_bytes() > bytes_max {
+                    return Ok(None);
+                }
+            }
+        }
+        self.add(more);
+        Ok(Some(self).filter(|merged| merged.memory_bytes <= bytes_max))
+    }
+
+    /// Folds groups that are too many for their bucket into one.
+    fn bound(&mut self) {
+        if self.slice.definition.groups_max.is_some() {
+            let mut cells = Partial::of(std::mem::take(&mut self.cells));
+            cells.bound(&self.slice.definition);
+            self.cells = cells.into_sorted();
+        }
+    }
+
+    /// Adds cells.
+    fn add(&mut self, more: Partial) {
+        let mut known = std::mem::take(&mut self.cells).into_iter().peekable();
+        self.cells = Vec::with_capacity(known.len() + more.len());
+        for (place, cell) in more.into_sorted() {
+            while let Some(before) = known.next_if(|(before, _)| *before < place) {
+                self.cells.push(before);
+            }
+            match known.next_if(|(same, _)| *same == place) {
+                Some((place, mut merged)) => {
+                    merged.merge(&cell);
+                    self.cells.push((place, merged));
+                }
+                None => self.cells.push((place, cell)),
+            }
+        }
+        self.cells.extend(known);
+        self.bound();
+        self.count_bytes();
+    }
+
+    /// The places, in order, and cells of these buckets, as a range of positions that [`Self::cell`] takes.
+    pub(in crate::rollup) fn positions(&self, wanted: &Slice) -> Range<usize> {
+        if wanted.definition.groups_by_player() {
+            return 0..self.cells.len();
+        }
+        let first =
+            |from: i64| self.cells.partition_point(|(place, _)| bucket_of(place).is_some_and(|bucket| bucket < from));
+        first(wanted.buckets_ms.start)..first(wanted.buckets_ms.end)
+    }
+
+    /// The place and the cell at a position.
+    pub(in crate::rollup) fn cell(&self, position: usize) -> (&[u8], &Cell) {
+        let (place, cell) = &self.cells[position];
+        (place, cell)
+    }
+}

@@ -1,0 +1,83 @@
+//! Events of a shard that is elsewhere are folded there: their cells travel, and not they.
+//!
+//! Both nodes read one cut, so both count the same events. Where the cells are many or late, or the shard has not been told of the rollup, the
+//! events are fetched after all.
+
+use std::ops::RangeInclusive;
+
+use galoo_proto::{
+    Keyspace, RollupId, Seq,
+    peer::{FoldedCells, Row},
+};
+use prost::Message;
+
+use crate::{
+    Result,
+    erasure::ALWAYS,
+    rollup::{
+        Definition,
+        aggregate::{cell::Cell, group_limit::add, partial::Partial},
+        maintain::scope::ScopedView,
+    },
+    scan::{EventFilter, ReadKind},
+    view::{Source, View},
+};
+
+/// Events that are folded for one call, so that each is answered soon.
+const EVENTS_MAX: u64 = 1 << 20;
+/// What the cells of one answer may take in memory.
+const BYTES_MAX: usize = 2 << 20;
+
+/// The node that keeps a cut.
+pub trait RemoteFolds: Send + Sync {
+    /// Returns what [`fold_for_peer`] gives there; `None` too if that does not come in time.
+    fn fold(&self, keyspace: Keyspace, rollup: RollupId, seqs: RangeInclusive<u64>) -> Option<FoldedCells>;
+}
+
+/// Returns the cells that some of a shard's events make in the narrowest tier of a rollup; `None` if whoever asks has to fold them.
+pub fn fold_for_peer(view: &View, rollup: RollupId, seqs: RangeInclusive<u64>) -> Result<Option<FoldedCells>> {
+    let Some(told) = view.rollup(rollup)? else { return Ok(None) };
+    let definition = Definition::of_row(&told)?;
+    let (shard, mut partial) = (ScopedView::open(view, &definition)?, Partial::default());
+    let sources = view.sources_after(Seq(seqs.start().saturating_sub(1)))?;
+    for source in sources.into_iter().take_while(|source| source.first_seq().0 <= *seqs.end()) {
+        if !partial.fold(&definition, &shard.events, &source, with_seqs(seqs.clone()), BYTES_MAX)? {
+            return Ok(None);
+        }
+    }
+    let cells = partial.cells.into_iter().map(|(key, cell)| Row { key, value: cell.encode().into() });
+    Ok(Some(FoldedCells { cells: cells.collect() }))
+}
+
+impl Partial {
+    /// Adds the events of a source from a sequence number on, wherever its shard is.
+    pub(in crate::rollup) fn fold_from(
+        &mut self,
+        definition: &Definition,
+        shard: &ScopedView,
+        source: &Source,
+        mut from: u64,
+    ) -> Result<()> {
+        let (view, last) = (&shard.view, source.last_seq().0);
+        while let Some(there) = view.remote_folds().filter(|_| from <= last) {
+            view.ask()?;
+            let through = last.min(from + EVENTS_MAX - 1);
+            let Some(folded) = there.fold(view.keyspace(), definition.id, from..=through) else { break };
+            view.count(ReadKind::Byte, folded.encoded_len());
+            for Row { key: place, value } in folded.cells {
+                let cell = Cell::decode(definition.parts_at(&place), &value)?;
+                add(&mut self.cells, place, cell);
+            }
+            self.bound(definition);
+            from = through + 1;
+        }
+        if from <= last {
+            self.fold(definition, &shard.events, source, with_seqs(from..=last), usize::MAX)?;
+        }
+        Ok(())
+    }
+}
+
+fn with_seqs(seqs: RangeInclusive<u64>) -> EventFilter {
+    EventFilter { seqs, time_ms: ALWAYS, ..EventFilter::default() }
+}

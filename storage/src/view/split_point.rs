@@ -1,0 +1,72 @@
+//! Where a shard is split, if nobody says where: in the middle of its events.
+
+use std::sync::Arc;
+
+use arrow::array::AsArray;
+use galoo_proto::{Token, TokenRange};
+
+use super::{Source, View};
+use crate::{
+    Result,
+    scan::{Column, EventFilter},
+};
+
+/// Events of chunks that are looked at, at most: they are the newest.
+const EVENTS_MAX: usize = 100_000;
+/// With fewer events the middle of the range is as good: players are spread evenly.
+const EVENTS_MIN: u64 = 1_000;
+
+impl View {
+    /// Returns a token inside of the shard's range that has about as many of its events before it as behind it.
+    ///
+    /// What the pages of segments hold is known without reading them.
+    pub fn middle(&self) -> Result<Token> {
+        let mut weights: Vec<(u64, u64)> = Vec::new();
+        let (columns, filter) = (Arc::from([Column::PlayerId]), Arc::new(EventFilter::default()));
+        let mut looked = 0;
+        for source in self.sources()?.iter().rev().filter(|source| source.rows() > 0) {
+            match source {
+                Source::Segment(segment) => weights.extend(self.file(segment)?.token_pages()),
+                Source::Chunk(_) => {
+                    for batch in self.source_batches(source, &columns, &filter)? {
+                        let batch = batch?;
+                        let players = batch.column(0).as_string_view().iter().flatten();
+                        weights.extend(players.map(|player| (Token::of(player).0, 1)));
+                        looked += batch.num_rows();
+                        if looked >= EVENTS_MAX {
+                            break;
+                        }
+                    }
+                }
+            }
+        }
+        let range = self.range();
+        weights.retain(|(token, _)| range.contains(Token(*token)));
+        weights.sort_unstable();
+        let all: u64 = weights.iter().map(|(_, events)| events).sum();
+        let mut before = 0;
+        let middle = weights.iter().find(|(_, events)| {
+            before += events;
+            before * 2 >= all
+        });
+        let middle = middle.filter(|(token, _)| all >= EVENTS_MIN && *token > range.start);
+        Ok(middle.map_or_else(|| halfway(range), |(token, _)| Token(*token)))
+    }
+}
+
+fn halfway(TokenRange { start, end }: TokenRange) -> Token {
+    // The end of the ring is 2^64.
+    let last = end.wrapping_sub(1);
+    Token(start + (last - start) / 2 + 1)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_range_has_a_middle() {
+        let of = |start, end| halfway(TokenRange { start, end }).0;
+        assert_eq!([of(0, 0), of(4, 8), of(1 << 63, 0), of(7, 9)], [1 << 63, 6, 3 << 62, 8]);
+    }
+}
