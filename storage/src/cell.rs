@@ -218,7 +218,7 @@ fn timed_value(what: &'static str, row: &[u8]) -> Result<(Hlc, Value)> {
 fn decode_value(what: &'static str, bytes: &[u8]) -> Result<Value> {
     let value = Value::decode(bytes).map_err(|error| Error::row(what, error))?;
     if value.kind.is_none() {
-        return Err(Error::row(what, "a value without a kind"));
+        return Err(Error::row(what, "value has no kind"));
     }
     Ok(value)
 }

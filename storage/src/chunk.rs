@@ -115,7 +115,7 @@ fn malformed() -> Error {
 
 /// A run that should be there is not.
 pub(crate) fn missing(seq: Seq) -> Error {
-    Error::row("chunk", format!("no run has {seq}"))
+    Error::row("chunk", format!("no run contains event {seq}"))
 }
 
 #[cfg(test)]

@@ -233,7 +233,7 @@ pub fn commit_segment(engine: &Arc<dyn Engine>, keyspace: Keyspace, segment: &re
     }
     assert!(
         rows == segment.rows && segment.last_seq + 1 - segment.first_seq == rows,
-        "INV-S5: a segment of {} rows for {rows} events of chunks",
+        "INV-S5: segment has {} rows, but its chunks have {rows} events",
         segment.rows
     );
     batch.put(Family::Meta, key::segment(keyspace, SegmentId(segment.id)), segment.encode_to_vec());

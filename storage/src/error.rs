@@ -15,7 +15,7 @@ pub enum Error {
     #[error("storage engine: {0}")]
     CorruptEngine(String),
     /// A file could not be read or written.
-    #[error("{action} {path}: {source}", path = path.display())]
+    #[error("failed to {action} {path}: {source}", path = path.display())]
     File {
         /// What was tried, such as `create`.
         action: &'static str,
@@ -54,7 +54,7 @@ pub enum Error {
     #[error("columns: {0}")]
     Columns(#[from] arrow::error::ArrowError),
     /// A command or record is of a format that this version does not know.
-    #[error("{what} has format version {found}; this version knows up to {known}")]
+    #[error("{what} has format version {found}; the newest supported version is {known}: upgrade this binary")]
     NewerFormat {
         /// What was read.
         what: &'static str,
@@ -64,7 +64,7 @@ pub enum Error {
         known: u32,
     },
     /// A record is of a format that this version reads no more.
-    #[error("{what} has format version {found}; this version reads {known} and later: import the data anew")]
+    #[error("{what} has format version {found}; the oldest supported version is {known}: import the data again")]
     OlderFormat {
         /// What was read.
         what: &'static str,
@@ -74,7 +74,7 @@ pub enum Error {
         known: u32,
     },
     /// The data folder is of another kind or in use.
-    #[error("data folder {path}: {reason}", path = path.display())]
+    #[error("data directory {path}: {reason}", path = path.display())]
     DataDir {
         /// The folder.
         path: PathBuf,
@@ -88,13 +88,13 @@ pub enum Error {
     #[error("rollup: {0}")]
     SumTooLarge(#[from] crate::rollup::aggregate::accumulator::SumTooLarge),
     /// A part of a rollup that is too large to be looked at as a whole.
-    #[error("the rollup's cells there take more than {bytes_max} bytes in memory; ask for a shorter time")]
+    #[error("the rollup's cells in this range exceed the memory limit of {bytes_max} bytes; use a shorter time range")]
     TooManyCells {
         /// How much they may take.
         bytes_max: usize,
     },
     /// The state as it was at a time is not kept any more.
-    #[error("as_of is {as_of}; the state is kept from {oldest} on")]
+    #[error("as_of ({as_of}) is too old: state history is retained from {oldest}")]
     HistoryExpired {
         /// The time that was asked for.
         as_of: galoo_proto::Hlc,
@@ -102,16 +102,16 @@ pub enum Error {
         oldest: galoo_proto::Hlc,
     },
     /// A read that lasted too long: what it saw is not kept any more.
-    #[error("the read began {} s ago, and what it saw is not kept any more; begin it again", age.as_secs())]
+    #[error("snapshot too old: the read started {} s ago; retry the read", age.as_secs())]
     SnapshotTooOld {
         /// When it began.
         age: std::time::Duration,
     },
     /// What another node has could not be read there: it went away, or what was read is not kept any more.
-    #[error("{0}; begin the read again")]
+    #[error("{0}; retry the read")]
     Remote(String),
     /// Long work asked whether to go on and was told not to. It left nothing.
-    #[error("the work was cancelled")]
+    #[error("the operation was cancelled")]
     Cancelled,
     /// A cursor was not made by this store.
     #[error("cursor does not belong to this scan")]

@@ -116,7 +116,7 @@ impl Inspector {
     /// Reads a row.
     pub fn row(&self, family: Family, key: &[u8], value: &[u8]) -> Result<Row> {
         let mut rest = key;
-        let keyspace = take_u64(&mut rest).map(Keyspace).ok_or_else(|| Error::row("key", "without a keyspace"))?;
+        let keyspace = take_u64(&mut rest).map(Keyspace).ok_or_else(|| Error::row("key", "missing keyspace prefix"))?;
         let (kind, fields, value) = match family {
             Family::Meta => meta(&mut rest, value)?,
             Family::Cells => cells(&mut rest, value)?,
@@ -126,7 +126,7 @@ impl Inspector {
             Family::Rollups => self.rollups(keyspace, &mut rest, value)?,
         };
         if !rest.is_empty() {
-            return Err(Error::row("key", format!("{} bytes too long for a {kind}", rest.len())));
+            return Err(Error::row("key", format!("{} trailing bytes in {kind} key", rest.len())));
         }
         Ok(Row { keyspace, kind, key: fields, value })
     }
@@ -138,24 +138,24 @@ impl Inspector {
             return Ok(("rollup mark", vec![rollup], message::<record::RollupMark>(value)?));
         }
         let known = self.rollups.get(&(keyspace, RollupId(id)));
-        let definition = known.ok_or_else(|| Error::row("rollup cell", "of a rollup that is not there"))?;
+        let definition = known.ok_or_else(|| Error::row("rollup cell", "unknown rollup"))?;
         let tier = self::tag(rest)?;
         if usize::from(tier) >= definition.tiers.len() {
-            return Err(Error::row("rollup cell", format!("of tier {tier}; there are {}", definition.tiers.len())));
+            return Err(Error::row("rollup cell", format!("no tier {tier}; tier count is {}", definition.tiers.len())));
         }
         let place = std::mem::take(rest);
         let fields = vec![rollup, ("tier", tier.to_string())];
         if tag == key::PACKED {
             let cells = packed::decode(definition, value)?;
             if cells.last().is_none_or(|(last, _)| last != place) {
-                return Err(Error::row("packed cells", "of another place"));
+                return Err(Error::row("packed cells", "last cell does not match the row key"));
             }
             let said = cells.iter().map(|(place, cell)| cell::describe(definition, place, cell));
             let said = said.map(|said| said.map(|(fields, value)| format!("{fields:?} {value}")));
             return Ok(("packed cells", fields, said.collect::<Result<Vec<_>>>()?.join(", ")));
         }
         if tag != key::ROLLUP_CELL {
-            return Err(Error::row("rollup key", format!("tag {tag}")));
+            return Err(Error::row("rollup key", format!("unknown tag {tag}")));
         }
         let said = cell::describe(definition, place, &cell::Cell::decode(definition.parts_at(place), value)?)?;
         Ok(("rollup cell", [fields, said.0].concat(), said.1))
@@ -187,7 +187,7 @@ impl Inspector {
                     true
                 });
                 if let Err(error) = read {
-                    found(*keyspace, format!("family {} cannot be read on: {error}", family.name()));
+                    found(*keyspace, format!("failed to scan family {}: {error}", family.name()));
                 }
             }
             match self.seqs(*keyspace, state) {
@@ -220,12 +220,12 @@ impl Inspector {
         let mut before = 0;
         for (first, last, events) in spans {
             if last < first || first.checked_sub(1) != Some(before) || events != last - before {
-                return Ok(Some(format!("INV-S4: #{first} to #{last} with {events} events come behind #{before}")));
+                return Ok(Some(format!("INV-S4: source #{first} to #{last} with {events} events follows #{before}")));
             }
             before = last;
         }
         let last = state.last_seq;
-        Ok((before != last).then(|| format!("INV-S4: sources end at #{before}, the shard at #{last}")))
+        Ok((before != last).then(|| format!("INV-S4: sources end at #{before}, but the shard ends at #{last}")))
     }
 }
 
@@ -259,7 +259,7 @@ fn number(rest: &mut &[u8]) -> Result<u64> {
 }
 
 fn text(rest: &mut &[u8]) -> Result<String> {
-    take_text(rest).ok_or_else(|| Error::row("key", "holds no text where one belongs"))
+    take_text(rest).ok_or_else(|| Error::row("key", "invalid text component"))
 }
 
 /// The rest of a key as a name that is not escaped.
@@ -276,7 +276,7 @@ fn message<M: Message + Default + Debug>(value: &[u8]) -> Result<String> {
 fn kinds(value: &[u8]) -> Result<String> {
     match value {
         [kinds] => Ok(format!("{:?}", Kinds(*kinds))),
-        _ => Err(Error::row("kinds", "not one byte")),
+        _ => Err(Error::row("kinds", "expected 1 byte")),
     }
 }
 
@@ -302,7 +302,7 @@ fn meta(rest: &mut &[u8], value: &[u8]) -> Result<RowDescription> {
         key::ERASURE => ("erasure", vec![("player", text(rest)?)], message::<record::Erasure>(value)?),
         key::CHILD => ("child", vec![("shard", number(rest)?.to_string())], message::<record::Child>(value)?),
         key::COLOCATED => ("fellow", vec![("shard", number(rest)?.to_string())], message::<record::Fellow>(value)?),
-        other => return Err(Error::row("meta key", format!("tag {other}"))),
+        other => return Err(Error::row("meta key", format!("unknown tag {other}"))),
     })
 }
 
@@ -342,7 +342,7 @@ fn run(key: &[u8], rest: &mut &[u8], value: &[u8]) -> Result<RowDescription> {
 }
 
 fn producers(rest: &mut &[u8], value: &[u8]) -> Result<RowDescription> {
-    let empty = |value: &[u8]| value.is_empty().then(String::new).ok_or_else(|| Error::row("eviction", "not empty"));
+    let empty = |value: &[u8]| value.is_empty().then(String::new).ok_or_else(|| Error::row("eviction", "expected no value"));
     Ok(match tag(rest)? {
         key::PRODUCER => ("producer", vec![("producer", text(rest)?)], message::<record::Producer>(value)?),
         key::OUTCOME => {
@@ -369,15 +369,15 @@ fn producers(rest: &mut &[u8], value: &[u8]) -> Result<RowDescription> {
         key::SOURCE => {
             let fields = vec![("group", text(rest)?), ("producer", text(rest)?)];
             let registered = value.try_into().map(u64::from_be_bytes);
-            ("source", fields, registered.map_err(|_| Error::row("source", "not 8 bytes"))?.to_string())
+            ("source", fields, registered.map_err(|_| Error::row("source", "expected 8 bytes"))?.to_string())
         }
         key::EVENT_ID => {
             let (slice, token) = (number(rest)?.to_string(), format!("{:016x}", number(rest)?));
             let hash = format!("{:016x}{:016x}", number(rest)?, number(rest)?);
             let stored = value.try_into().map(u64::from_be_bytes);
-            let stored = stored.map_err(|_| Error::row("event id", "not 8 bytes"))?.to_string();
+            let stored = stored.map_err(|_| Error::row("event id", "expected 8 bytes"))?.to_string();
             ("event id", vec![("slice", slice), ("token", token), ("hash", hash)], stored)
         }
-        other => return Err(Error::row("producers key", format!("tag {other}"))),
+        other => return Err(Error::row("producers key", format!("unknown tag {other}"))),
     })
 }

@@ -150,10 +150,10 @@ pub enum InvalidProperties {
     #[error("property {0:?} is given twice")]
     Twice(String),
     /// A member's name is too long.
-    #[error("a property's name has {0} bytes; the limit is {PROPERTY_NAME_BYTES_MAX}")]
+    #[error("property name has {0} bytes; the limit is {PROPERTY_NAME_BYTES_MAX}")]
     NameTooLong(usize),
     /// It nests too deep.
-    #[error("property {0:?} nests deeper than {JSON_DEPTH_MAX}")]
+    #[error("property {0:?} nests deeper than {JSON_DEPTH_MAX} levels")]
     TooDeep(String),
 }
 

@@ -63,7 +63,7 @@ fn push_text(bytes: &mut Vec<u8>, text: &[u8]) {
 }
 
 fn take<'a>(bytes: &mut &'a [u8], length: usize) -> Result<&'a [u8]> {
-    let (head, tail) = bytes.split_at_checked(length).ok_or_else(|| corrupt("it ends within a field"))?;
+    let (head, tail) = bytes.split_at_checked(length).ok_or_else(|| corrupt("truncated field"))?;
     *bytes = tail;
     Ok(head)
 }

@@ -385,17 +385,17 @@ impl View {
         sources.sort_by_key(Source::first_seq);
         let mut next = 1;
         for source in &sources {
-            assert!(source.first_seq().0 == next, "INV-S4: {} behind #{}", source.first_seq(), next - 1);
+            assert!(source.first_seq().0 == next, "INV-S4: source at {} follows #{}", source.first_seq(), next - 1);
             let span = source.last_seq().0 + 1 - next;
             assert!(
                 source.rows() + source.gone() == span,
-                "INV-S4: {} of {span} events from #{next} on",
+                "INV-S4: source at #{next} has {} of {span} events",
                 source.rows()
             );
             next += span;
         }
         let last = self.state.last_seq;
-        assert!(next == last + 1, "INV-S4: sources end at #{}, the shard at #{last}", next - 1);
+        assert!(next == last + 1, "INV-S4: sources end at #{}, but the shard ends at #{last}", next - 1);
         Ok(self.sources.get_or_init(|| sources))
     }
 

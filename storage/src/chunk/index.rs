@@ -133,7 +133,7 @@ impl ChunkIndexes {
     }
 
     fn lock(&self) -> MutexGuard<'_, Lru<ChunkKey, Arc<Mutex<ChunkIndex>>>> {
-        self.kept.lock().expect("nobody panics with the indexes in hand")
+        self.kept.lock().expect("chunk index cache lock is poisoned")
     }
 
     /// A chunk's index, which whoever reads the chunk shares.
@@ -161,7 +161,7 @@ impl ChunkIndexes {
         let key = (keyspace, ChunkId(chunk.id));
         let index = self.open(key);
         let (mut found, bytes) = {
-            let mut index = index.lock().expect("nobody panics with an index in hand");
+            let mut index = index.lock().expect("chunk index lock is poisoned");
             index.grow(reader, keyspace, chunk)?;
             let mut found = Vec::new();
             players.iter().for_each(|player| index.find(chunk, Token::of(player), time_ms, &mut found));

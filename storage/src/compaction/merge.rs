@@ -118,12 +118,12 @@ pub fn commit_merge(
         if engine.get(Family::Meta, &key)? != Some(segment.encode_to_vec()) {
             return Ok(false);
         }
-        assert!(segment.first_seq == next, "INV-S5: a segment from #{} on where #{next} comes", segment.first_seq);
+        assert!(segment.first_seq == next, "INV-S5: segment starts at #{}, expected #{next}", segment.first_seq);
         next = segment.last_seq + 1;
         batch.delete(Family::Meta, key);
     }
     let (rows, span) = (merged.rows + merged.gone, next - merged.first_seq);
-    assert!(rows == span && next == merged.last_seq + 1, "INV-S5: {rows} events of {span}");
+    assert!(rows == span && next == merged.last_seq + 1, "INV-S5: merged {rows} events, expected {span}");
     batch.put(Family::Meta, key::segment(keyspace, SegmentId(merged.id)), merged.encode_to_vec());
     engine.write(batch)?;
     Ok(true)

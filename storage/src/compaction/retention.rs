@@ -143,7 +143,7 @@ pub fn commit_drop(engine: &Arc<dyn Engine>, view: &View, sources: &[Source]) ->
         gone.gone += source.rows() + source.gone();
     }
     let span = gone.last_seq + 1 - gone.first_seq;
-    assert!(gone.gone == span, "INV-S5: {} events dropped of {span}", gone.gone);
+    assert!(gone.gone == span, "INV-S5: dropped {} events, expected {span}", gone.gone);
     batch.put(Family::Meta, key::segment(keyspace, SegmentId(gone.id)), gone.encode_to_vec());
     engine.write(batch)?;
     segments.retain(crate::segment::has_file);

@@ -46,7 +46,7 @@ impl Drop for GcGuard {
 
 impl GcTimes {
     fn lock(&self) -> MutexGuard<'_, Inner> {
-        self.0.lock().expect("nobody panics with the times in hand")
+        self.0.lock().expect("GC times lock is poisoned")
     }
 
     /// Sets a keyspace's time; one that is not later than the last changes nothing.

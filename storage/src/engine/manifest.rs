@@ -41,12 +41,12 @@ impl TornManifest {
     pub(super) fn cut(self) -> Result<()> {
         let file = fs::File::options().write(true).open(&self.path);
         file.and_then(|file| file.set_len(self.at as u64).and_then(|()| file.sync_all()))
-            .map_err(|source| Error::File { action: "cut", path: self.path, source })
+            .map_err(|source| Error::File { action: "truncate", path: self.path, source })
     }
 
     /// Says so to whoever may change nothing.
     pub(super) fn refused(self) -> Error {
-        let reason = "its last write is torn; the node cuts that off when it starts".to_owned();
+        let reason = "the last write is torn; start the node to truncate it".to_owned();
         Error::CorruptFile { what: "manifest", path: self.path, offset: self.at as u64, reason }
     }
 }
@@ -72,7 +72,7 @@ pub(super) fn check(dir: &Path) -> Result<Option<TornManifest>> {
     };
     let named = std::str::from_utf8(&name).ok().and_then(|name| name.strip_suffix('\n'));
     let named = named.filter(|name| name.starts_with("MANIFEST-") && !name.contains('/'));
-    let path: PathBuf = dir.join(named.ok_or_else(|| corrupt(&current, 0, "it names no manifest"))?);
+    let path: PathBuf = dir.join(named.ok_or_else(|| corrupt(&current, 0, "invalid manifest file name"))?);
     let bytes = read(&path)?;
     let (at, reason) = whole(&bytes);
     match reason {
@@ -90,7 +90,7 @@ fn whole(bytes: &[u8]) -> (usize, Option<&'static str>) {
         let block_end = (at / BLOCK_BYTES + 1) * BLOCK_BYTES;
         if block_end - at < HEADER_BYTES {
             if bytes[at..block_end.min(bytes.len())].iter().any(|byte| *byte != 0) {
-                return (at, Some("a block does not end in zeros"));
+                return (at, Some("block padding is not zero"));
             }
             at = block_end.min(bytes.len());
             continue;
@@ -100,10 +100,10 @@ fn whole(bytes: &[u8]) -> (usize, Option<&'static str>) {
         };
         let length = usize::from(u16::from_le_bytes([*low, *high]));
         if !(1..=4).contains(kind) {
-            return (at, Some("a record of no known type"));
+            return (at, Some("unknown record type"));
         }
         if at + HEADER_BYTES + length > block_end {
-            return (at, Some("a record crosses its block"));
+            return (at, Some("record crosses a block boundary"));
         }
         let is_crc = |crc: u32| crc.rotate_right(15).wrapping_add(0xa282_ead8) == u32::from_le_bytes([*a, *b, *c, *d]);
         let begun = crc32c::crc32c(&[*kind]);
@@ -114,10 +114,10 @@ fn whole(bytes: &[u8]) -> (usize, Option<&'static str>) {
                 crc = crc32c::crc32c_append(crc, &[*byte]);
                 crc
             });
-            return (at, (is_crc(begun) || grown.any(is_crc)).then_some("a record's length is another"));
+            return (at, (is_crc(begun) || grown.any(is_crc)).then_some("record length mismatch"));
         };
         if !is_crc(crc32c::crc32c_append(begun, payload)) {
-            return (at, Some("a record's CRC is another"));
+            return (at, Some("record CRC mismatch"));
         }
         at += HEADER_BYTES + length;
     }

@@ -61,7 +61,7 @@ impl MemoryEngine {
     }
 
     fn lock(&self) -> MutexGuard<'_, Tables> {
-        self.tables.lock().expect("a thread that held the tables panicked")
+        self.tables.lock().expect("tables lock is poisoned")
     }
 }
 

@@ -241,7 +241,7 @@ fn families(options: &Options, cache: &Cache, gc_times: &Arc<GcTimes>) -> Vec<Co
 }
 
 fn handle(db: &Db, family: Family) -> Arc<BoundColumnFamily<'_>> {
-    db.cf_handle(family.name()).expect("open() made every family")
+    db.cf_handle(family.name()).expect("open() creates every column family")
 }
 
 struct IteratorRows<'a, D: rocksdb::DBAccess> {

@@ -100,11 +100,11 @@ impl Origin {
         let blocks = record.file_bytes.div_ceil(BLOCK_BYTES as u64);
         if self.remote.is_some() {
             if blocks != record.block_crcs.len() as u64 {
-                return Err(Error::row("segment", "its blocks do not make up its file"));
+                return Err(Error::row("segment", "block CRC count does not match the file size"));
             }
             let made =
                 tempfile::tempfile_in(&self.path).and_then(|file| file.set_len(record.file_bytes).map(|()| file));
-            return made.map_err(|source| failed("make a file in", &self.path, source));
+            return made.map_err(|source| failed("create a temporary file in", &self.path, source));
         }
         let file = File::open(&self.path).map_err(|source| match source.kind() {
             io::ErrorKind::NotFound => self.corrupt(0, "the file is missing".to_owned()),
@@ -114,13 +114,13 @@ impl Origin {
         if length == record.file_bytes && blocks == record.block_crcs.len() as u64 {
             return Ok(file);
         }
-        Err(self.corrupt(length, format!("the file has {length} bytes, its record {}", record.file_bytes)))
+        Err(self.corrupt(length, format!("the file has {length} bytes, expected {}", record.file_bytes)))
     }
 
     /// Reads a block from disk and compares it with its CRC.
     fn verify(&self, file: &File, block: &mut [u8], offset: u64, recorded: u32) -> Result<()> {
         file.read_exact_at(block, offset).map_err(|source| match source.kind() {
-            io::ErrorKind::UnexpectedEof => self.corrupt(offset, "the file ends".to_owned()),
+            io::ErrorKind::UnexpectedEof => self.corrupt(offset, "unexpected end of file".to_owned()),
             // The device cannot read its sector.
             _ if source.raw_os_error() == Some(EIO) => self.corrupt(offset, source.to_string()),
             _ => self.failed(source),
@@ -129,7 +129,7 @@ impl Origin {
         if found == recorded {
             return Ok(());
         }
-        Err(self.corrupt(offset, format!("CRC {found:08x}, recorded {recorded:08x}")))
+        Err(self.corrupt(offset, format!("CRC mismatch: computed {found:08x}, recorded {recorded:08x}")))
     }
 }
 
@@ -195,7 +195,7 @@ impl Blocks {
     pub(super) fn checked(&self, start: u64, length: usize) -> Result<Bytes> {
         let inner = &self.0;
         let outside = || {
-            let reason = format!("{length} bytes asked for, the file has {}", inner.map.len());
+            let reason = format!("read of {length} bytes is out of bounds: the file has {} bytes", inner.map.len());
             Error::from(inner.origin.damaged(start, reason))
         };
         let start = usize::try_from(start).map_err(|_| outside())?;
@@ -241,7 +241,7 @@ impl Blocks {
         let bytes = remote.fetch(origin.keyspace, origin.segment, offset as u64, length)?;
         let found = bytes.chunks(BLOCK_BYTES).map(crc32fast::hash);
         if bytes.len() != length || !found.eq(crcs[blocks.clone()].iter().copied()) {
-            let came = format!("{} bytes from offset {offset} on of a segment's file came damaged", bytes.len());
+            let came = format!("received {} corrupt bytes at offset {offset} of a remote segment", bytes.len());
             return Err(Error::Remote(came));
         }
         file.write_all_at(&bytes, offset as u64).map_err(|source| failed("write to", &origin.path, source))?;

@@ -255,7 +255,7 @@ impl SegmentFiles {
     }
 
     fn lock(&self) -> std::sync::MutexGuard<'_, OpenFiles> {
-        self.open.lock().expect("a thread that held the open segments panicked")
+        self.open.lock().expect("open segment cache lock is poisoned")
     }
 }
 

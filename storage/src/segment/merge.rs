@@ -235,7 +235,7 @@ pub(crate) fn merge(
     let (file_bytes, block_crcs) =
         if rows > 0 { writer.finish()? } else { writer.cancel().map(|()| (0, Vec::new()))? };
     let keeps_all = live().all(|record| kept.keeps(record));
-    assert!(rows == before || (rows < before && !keeps_all), "INV-S5: {rows} rows of segments with {before}");
+    assert!(rows == before || (rows < before && !keeps_all), "INV-S5: merge wrote {rows} of {before} rows");
     let left_bytes = u128::from(event_bytes) * u128::from(rows) / u128::from(before.max(1));
     Ok(Some(record::Segment {
         version: FORMAT_VERSION,
@@ -322,7 +322,7 @@ fn next_batch(open: &mut [Input<'_>], batch_rows: usize) -> Result<RecordBatch> 
         }
     }
     let order = |(input, row): &(usize, usize)| open[*input].order.at(*row);
-    assert!(places.is_sorted_by_key(order), "INV-S5: a segment is not in order");
+    assert!(places.is_sorted_by_key(order), "INV-S5: segment rows are not sorted");
     let batches: Vec<_> = open.iter().map(|input| &input.batch).collect();
     Ok(interleave_record_batch(&batches, &places)?)
 }

@@ -48,7 +48,7 @@ impl From<QuarantinedSegment> for Error {
 
 impl Quarantine {
     fn lock(&self) -> MutexGuard<'_, BTreeMap<(Keyspace, SegmentId), QuarantinedSegment>> {
-        self.0.lock().expect("nobody panics with the damaged segments in hand")
+        self.0.lock().expect("quarantine lock is poisoned")
     }
 
     /// Takes a segment in and returns the error that says why; of one that is in already the first.

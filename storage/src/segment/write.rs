@@ -86,7 +86,7 @@ impl Column {
                 builder.append(value)?;
             }
             (Self::Json(builder), value) => builder.append_value(value.text()),
-            _ => return Err(Error::row("property", "a value under another kind's tag")),
+            _ => return Err(Error::row("property", "value does not match its column's kind")),
         }
         Ok(())
     }
@@ -150,7 +150,7 @@ impl SegmentWriter {
         match &mut self.last {
             Some((last_token, player, time_ms, seq)) => {
                 let last = (*last_token, player.as_str(), *time_ms, *seq);
-                assert!(last < order, "INV-S5: {order:?} behind {last:?}");
+                assert!(last < order, "INV-S5: event {order:?} is out of order after {last:?}");
                 if player != row.player {
                     self.player_count += 1;
                     row.player.clone_into(player);

@@ -72,7 +72,7 @@ impl Import {
         let (keyspace, range) = (self.keyspace(), key::keyspace_range(self.keyspace()));
         for family in Family::ALL {
             if self.engine.rows(family, &range.start..&range.end, Direction::Forward)?.next()?.is_some() {
-                return Err(Error::row("fresh keyspace", format!("{keyspace} holds {} rows", family.name())));
+                return Err(Error::row("snapshot target", format!("{keyspace} already has {} rows", family.name())));
             }
         }
         Ok(())
@@ -88,10 +88,10 @@ impl Import {
     /// # Errors
     /// The block is damaged, of a newer format, or not the one that comes next; or the disk failed.
     pub fn take(&mut self, block: &[u8]) -> Result<()> {
-        let (mut body, crc) = block.split_last_chunk::<4>().ok_or_else(|| corrupt("it is too short"))?;
+        let (mut body, crc) = block.split_last_chunk::<4>().ok_or_else(|| corrupt("too short"))?;
         let (found, recorded) = (crc32fast::hash(body), u32::from_le_bytes(*crc));
         if found != recorded {
-            return Err(corrupt(format!("CRC {found:08x}, recorded {recorded:08x}")));
+            return Err(corrupt(format!("CRC mismatch: computed {found:08x}, recorded {recorded:08x}")));
         }
         let header = take(&mut body, 2)?;
         if header[0] > VERSION {
@@ -99,7 +99,7 @@ impl Import {
         }
         let (cursor, next) = (take_text(&mut body)?, take_text(&mut body)?.to_vec());
         if self.next.as_deref() != Some(cursor) {
-            return Err(corrupt("it is not the one that comes next"));
+            return Err(corrupt("received out of order"));
         }
         // What follows the last one's end is the next one's beginning.
         if Cursor::decode(cursor).is_some_and(|cursor| cursor.place > self.place) {
@@ -110,7 +110,7 @@ impl Import {
         match header[1] {
             ROWS => self.rows(body)?,
             FILE => self.piece(body)?,
-            kind => return Err(corrupt(format!("its kind is {kind}"))),
+            kind => return Err(corrupt(format!("unknown block kind {kind}"))),
         }
         self.next = Some(next).filter(|next| !next.is_empty());
         Ok(())
@@ -118,13 +118,13 @@ impl Import {
 
     fn rows(&mut self, mut body: &[u8]) -> Result<()> {
         if self.file.is_some() {
-            return Err(corrupt("rows come before a file's end"));
+            return Err(corrupt("received rows before the end of a file"));
         }
         let prefix = key::keyspace_range(self.keyspace()).start;
         let mut batch = WriteBatch::default();
         while !body.is_empty() {
             let byte = take(&mut body, 1)?[0];
-            let family = Family::numbered(byte).ok_or_else(|| corrupt(format!("family {byte} is not known")))?;
+            let family = Family::numbered(byte).ok_or_else(|| corrupt(format!("unknown column family {byte}")))?;
             let key = [prefix.as_slice(), take_text(&mut body)?].concat();
             let mut value = take_text(&mut body)?.to_vec();
             if self.files.is_some() && family == Family::Meta && key.get(8) == Some(&key::COLOCATED) {
@@ -139,7 +139,7 @@ impl Import {
     }
 
     fn piece(&mut self, mut body: &[u8]) -> Result<()> {
-        let files = self.files.clone().ok_or_else(|| corrupt("a file, where only rows are taken"))?;
+        let files = self.files.clone().ok_or_else(|| corrupt("unexpected file in a rows-only snapshot"))?;
         let (record, offset) = (take_text(&mut body)?, take_u64(&mut body)?);
         let mut filling = match self.file.take() {
             Some(filling) => filling,
@@ -181,7 +181,7 @@ impl Import {
         named.sort_by_key(|segment| segment.id);
         here.sort_by_key(|segment| segment.id);
         if named != here {
-            return Err(corrupt(format!("rows name {} segments, {} files came", named.len(), here.len())));
+            return Err(corrupt(format!("rows reference {} segments, received {} files", named.len(), here.len())));
         }
         Ok(())
     }
@@ -192,7 +192,7 @@ impl Import {
     /// Blocks are missing, or the rows name other segments than there are files.
     pub fn finish(mut self) -> Result<()> {
         if self.next.is_some() || self.place < self.colocated_shards {
-            return Err(corrupt("it is missing: not all blocks are here"));
+            return Err(corrupt("the snapshot is incomplete"));
         }
         self.expect_files()?;
         self.engine.flush()
@@ -206,7 +206,7 @@ impl Import {
         let found = shard::decode_state(state.as_deref())?.unwrap_or_default();
         if found.shard != expected.0 || found.applied != applied {
             let (found_shard, found) = (ShardId(found.shard), found.applied);
-            return Err(corrupt(format!("it is {found_shard} at {found}, not {expected} at {applied}")));
+            return Err(corrupt(format!("got {found_shard} at index {found}, expected {expected} at {applied}")));
         }
         Ok(())
     }
@@ -219,7 +219,7 @@ impl PartialFile {
         let whole = end == self.record.file_bytes || bytes.len().is_multiple_of(BLOCK_BYTES);
         if offset != self.bytes || end > self.record.file_bytes || !whole || bytes.is_empty() {
             return Err(format!(
-                "bytes {offset}..{end} of a file of {} do not follow {}",
+                "invalid range {offset}..{end} of a {}-byte file: expected whole blocks from offset {}",
                 self.record.file_bytes, self.bytes
             ));
         }
@@ -227,7 +227,7 @@ impl PartialFile {
         for (place, block) in bytes.chunks(BLOCK_BYTES).enumerate() {
             let recorded = self.record.block_crcs.get(first + place).copied();
             if recorded != Some(crc32fast::hash(block)) {
-                return Err(format!("block {} of {} does not match its record", first + place, self.path.display()));
+                return Err(format!("CRC mismatch in block {} of {}", first + place, self.path.display()));
             }
         }
         Ok(())

@@ -21,7 +21,7 @@ pub struct SparseRanges(Mutex<VecDeque<Range<Vec<u8>>>>);
 
 impl SparseRanges {
     fn lock(&self) -> MutexGuard<'_, VecDeque<Range<Vec<u8>>>> {
-        self.0.lock().expect("nobody panics with the ranges in hand")
+        self.0.lock().expect("sparse ranges lock is poisoned")
     }
 
     pub(super) fn add(&self, range: Range<Vec<u8>>) {

@@ -236,7 +236,7 @@ impl StateScan {
                         let mut values = self.view.values(key, value, self.when)?;
                         let Some(oldest) = values.pop() else { continue };
                         let row = page.last_mut().filter(|row| row.player == player);
-                        let row = row.ok_or_else(|| Error::row("cell", format!("{player:?} has cells and no row")))?;
+                        let row = row.ok_or_else(|| Error::row("cell", format!("{player:?} has cells but no row header")))?;
                         count += values.len();
                         row.cells
                             .extend(values.into_iter().map(|value| cell(family.clone(), qualifier.clone(), value)));

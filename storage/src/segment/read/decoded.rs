@@ -41,7 +41,7 @@ pub(in crate::segment) struct Decoded {
 }
 
 fn lock<T>(kept: &Mutex<T>) -> MutexGuard<'_, T> {
-    kept.lock().expect("nobody panics with what is kept in hand")
+    kept.lock().expect("decoded cache lock is poisoned")
 }
 
 fn kept<K: Clone + Eq + Hash, V: Clone>(bytes_max: usize) -> CachedBatch<K, V> {
