@@ -1,23 +1,23 @@
-//! Players' state as rows of the engine, byte by byte.
+//! The byte format of player state in the engine.
 //!
 //! ```text
 //! cells     0x00 version u64 cells u32 bytes u64 expires_first u64 expires_last u64
-//!                                                  a row's header: its last change, its cells that are there, the bytes
-//!                                                  of their keys and rows, and when the first and the last of them
-//!                                                  expires
-//!           0x01 version u64 Value                 a cell with one value, which does not expire
-//!           0x02 version u64                       a cell that was deleted
+//!                                                  row header: last change, live cell count, size of those cells' keys
+//!                                                  and values, earliest and latest expiry
+//!           0x01 version u64 Value                 cell with a single value that never expires
+//!           0x02 version u64                       tombstone of a deleted cell
 //!           0x03 (version u64 expires u64 length u32 Value) ...
-//!                                                  a cell with its values, the newest first
-//! history   0x01 until u64 Value                   a value that cannot be read since `until`; its version is in the key
+//!                                                  cell with a list of values, newest first
+//! history   0x01 until u64 Value                   value that is invisible from `until` on; its version is in the key
 //! ```
 //!
-//! Integers are big-endian; a `Value` is protobuf; what never expires does so at 2^64 - 1. The values of a cell that reads
-//! can list, as many as its family keeps, stand together under a key without a version, so that one lookup finds them. What
-//! falls off that list (too old, deleted) moves to the history. Each row says by itself between which times it could be
-//! read, so that whether it can be dropped depends on no other row ([`is_readable`]). A value that expires takes the older
-//! ones with it: a cell is gone once its newest value has expired. A header counts cells that expired until somebody counts
-//! anew.
+//! Integers are big-endian, `Value` is protobuf, and an expiry of 2^64 - 1 means never. A cell's visible values, up to
+//! its family's version limit, share one key without a version, so a single lookup finds them all. Values that leave
+//! this list (superseded or deleted) move to the history column family.
+//!
+//! Each engine row records the interval in which it is visible, so garbage collection can decide on a row without
+//! reading any other ([`is_readable`]). An expired value also hides all older values: a cell is gone once its newest
+//! value expires. A header keeps counting expired cells until the row is recounted.
 
 use galoo_proto::{Hlc, value::Value};
 use prost::Message;
@@ -29,21 +29,21 @@ const VALUE: u8 = 1;
 const DELETED: u8 = 2;
 const VALUES: u8 = 3;
 
-/// When a value expires that never does.
+/// The expiry time of a value that never expires.
 pub const NEVER: Hlc = Hlc(u64::MAX);
 
 /// The header of a player's row.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Header {
-    /// The last change.
+    /// The HLC of the row's last change.
     pub version: Hlc,
-    /// Cells that are there; those that expired since they were counted are among them.
+    /// The number of live cells, including those that have expired since they were counted.
     pub cells: u32,
-    /// Bytes of their keys and rows.
+    /// The total size of those cells' keys and encoded values, in bytes.
     pub bytes: u64,
-    /// No cell expires before.
+    /// A lower bound on the cells' expiry times.
     pub expires_first: Hlc,
-    /// All cells have expired then.
+    /// An upper bound on the cells' expiry times.
     pub expires_last: Hlc,
 }
 
@@ -54,7 +54,7 @@ impl Default for Header {
 }
 
 impl Header {
-    /// Returns the header as a row.
+    /// Encodes the header as an engine row.
     pub fn encode(self) -> Vec<u8> {
         let mut row = stamped(HEADER, self.version, 28);
         row.extend_from_slice(&self.cells.to_be_bytes());
@@ -64,7 +64,7 @@ impl Header {
         row
     }
 
-    /// Reads a row.
+    /// Decodes a header from an engine row.
     pub fn decode(row: &[u8]) -> Result<Self> {
         let parse = |row| {
             let (version, rest) = take(HEADER, row)?;
@@ -77,7 +77,7 @@ impl Header {
         parse(row).ok_or_else(|| Error::row("row header", "malformed"))
     }
 
-    /// Counts a cell that is there.
+    /// Adds a live cell to the totals.
     pub fn add(&mut self, bytes: u64, expires: Hlc) {
         self.cells = self.cells.saturating_add(1);
         self.bytes = self.bytes.saturating_add(bytes);
@@ -85,7 +85,7 @@ impl Header {
         self.expires_last = self.expires_last.max(expires);
     }
 
-    /// Takes a cell off the count.
+    /// Removes a cell from the totals.
     pub fn remove(&mut self, bytes: u64) {
         self.cells = self.cells.saturating_sub(1);
         self.bytes = self.bytes.saturating_sub(bytes);
@@ -95,28 +95,28 @@ impl Header {
     }
 }
 
-/// A value of a cell.
+/// One version of a cell's value.
 #[derive(Clone, Debug, PartialEq)]
 pub struct Version {
-    /// When it was written.
+    /// The HLC at which the value was written.
     pub at: Hlc,
-    /// From then on it is not there; [`NEVER`] is possible.
+    /// The time from which the value is invisible, or [`NEVER`].
     pub expires: Hlc,
     /// The value.
     pub value: Value,
 }
 
-/// A cell as its row says: the last change, and the values that it left.
+/// A cell's current state: its last change and its visible values.
 #[derive(Clone, Debug, PartialEq)]
 pub struct CurrentCell {
-    /// The last change: the newest value's version, or when the cell was deleted.
+    /// The HLC of the last change: the newest value's version, or the time of deletion.
     pub version: Hlc,
-    /// The newest first; none: deleted.
+    /// The values, newest first. Empty if the cell was deleted.
     pub values: Vec<Version>,
 }
 
 impl CurrentCell {
-    /// Returns the cell as a row.
+    /// Encodes the cell as an engine row.
     pub fn encode(&self) -> Vec<u8> {
         match self.values.as_slice() {
             [] => stamped(DELETED, self.version, 0),
@@ -135,7 +135,7 @@ impl CurrentCell {
         }
     }
 
-    /// Reads a row.
+    /// Decodes a cell from an engine row.
     pub fn decode(row: &[u8]) -> Result<Self> {
         if let Some((version, [])) = take(DELETED, row) {
             return Ok(Self { version, values: Vec::new() });
@@ -160,35 +160,35 @@ impl CurrentCell {
         Ok(Self { version: values[0].at, values })
     }
 
-    /// When the cell is gone by itself: its newest value's time.
+    /// Returns the time at which the cell expires, which is the expiry time of its newest value.
     pub fn expires(&self) -> Hlc {
         self.values.first().map_or(Hlc(0), |newest| newest.expires)
     }
 }
 
-/// A value that a cell had.
+/// A former value of a cell, stored in the history column family.
 #[derive(Clone, Debug, PartialEq)]
 pub struct PastVersion {
-    /// Since when it is not read: it was deleted, or had expired, or newer ones took its place.
+    /// The time at which the value became invisible because it was deleted, expired or was superseded.
     pub until: Hlc,
     /// The value.
     pub value: Value,
 }
 
 impl PastVersion {
-    /// Returns the value as a row.
+    /// Encodes the value as an engine row.
     pub fn encode(&self) -> Vec<u8> {
         with_value(self.until, &self.value)
     }
 
-    /// Reads a row.
+    /// Decodes a former value from an engine row.
     pub fn decode(row: &[u8]) -> Result<Self> {
         let (until, value) = timed_value("history", row)?;
         Ok(Self { until, value })
     }
 }
 
-/// Bytes of a row's tag and time.
+/// The size of a row's tag and timestamp, in bytes.
 const STAMP_BYTES: usize = 9;
 
 fn stamped(tag: u8, at: Hlc, more: usize) -> Vec<u8> {
@@ -204,7 +204,7 @@ fn with_value(at: Hlc, value: &Value) -> Vec<u8> {
     row
 }
 
-/// Reads a row's time, when it has this tag, and returns what follows.
+/// Returns a row's timestamp and the remaining bytes, if the row starts with `tag`.
 fn take(tag: u8, row: &[u8]) -> Option<(Hlc, &[u8])> {
     let (at, rest) = row.strip_prefix(&[tag])?.split_first_chunk::<8>()?;
     Some((Hlc(u64::from_be_bytes(*at)), rest))
@@ -223,8 +223,10 @@ fn decode_value(what: &'static str, bytes: &[u8]) -> Result<Value> {
     Ok(value)
 }
 
-/// Whether a row of state is part of what can be read at `gc` or at any later time. All others may be dropped, on each
-/// replica at a moment of its own; rows of other families are always part of it.
+/// Returns whether a read at `gc` or later can see this engine row.
+///
+/// Each replica may garbage collect unreadable rows independently. Rows outside the cells and history column families
+/// are always readable.
 pub fn is_readable(family: Family, row: &[u8], gc: Hlc) -> bool {
     match family {
         Family::Cells => match row.first() {

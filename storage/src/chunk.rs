@@ -1,7 +1,8 @@
-//! Chunks: events that are in no segment yet, as rows of the engine in the order in which they came.
+//! Chunks: recent events that are not yet in a segment, stored as engine rows in arrival order.
 //!
-//! Events that come into a chunk together are one row, a *run*: an insert costs the engine the same for one event as for a
-//! hundred. A run's key names the seq of its first event; the others follow. Where runs end is each replica's own matter.
+//! Events that are appended to a chunk together share one row, called a *run*, because an engine insert costs about the
+//! same for one event as for a hundred. A run's key holds the sequence number of its first event, and the other events
+//! are numbered consecutively. Run boundaries may differ between replicas.
 //!
 //! ```text
 //! run      0x01 | event*
@@ -9,7 +10,7 @@
 //!          | player | type | properties (JSON)                                        (integers big-endian)
 //! ```
 //!
-//! One player's events are found through an [`index`], which is kept in memory and made when it is first asked for.
+//! Lookups by player use an in-memory [`index`], which is built on first use.
 
 pub mod index;
 
@@ -20,12 +21,12 @@ use crate::{Error, Result, key};
 const VERSION: u8 = 1;
 const HEADER_BYTES: usize = 28;
 
-/// An event of a chunk, its texts borrowed from its run.
+/// An event in a chunk. Its strings borrow from the run.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct EventRow<'a> {
-    /// The player.
+    /// The player id.
     pub player: &'a str,
-    /// Unix milliseconds.
+    /// The event time, in Unix milliseconds.
     pub time_ms: i64,
     /// The sequence number.
     pub seq: Seq,
@@ -38,13 +39,13 @@ pub struct EventRow<'a> {
 }
 
 impl EventRow<'_> {
-    /// Bytes that the event takes in its run.
+    /// Returns the event's encoded size in its run, in bytes.
     pub fn bytes(&self) -> usize {
         HEADER_BYTES + self.player.len() + self.event_type.len() + self.properties.len()
     }
 }
 
-/// Puts an event behind the others of its run; an empty one is begun.
+/// Appends an event to a run. Writes the version byte first if the run is empty.
 pub fn push(run: &mut Vec<u8>, ingest: Hlc, event: &Event) {
     let texts = [&event.player_id, &event.event_type, &event.properties];
     run.reserve(1 + HEADER_BYTES + texts.iter().map(|text| text.len()).sum::<usize>());
@@ -62,7 +63,7 @@ pub fn push(run: &mut Vec<u8>, ingest: Hlc, event: &Event) {
     }
 }
 
-/// The events of a run, in order of seq.
+/// An iterator over the events of a run, in sequence order.
 #[derive(Clone, Debug)]
 pub struct Run<'a> {
     next: Seq,
@@ -70,7 +71,7 @@ pub struct Run<'a> {
 }
 
 impl<'a> Run<'a> {
-    /// Takes a row of the chunk family.
+    /// Opens a run from a row of the chunks column family.
     pub fn of(key: &[u8], value: &'a [u8]) -> Result<Self> {
         match (key::run_seq(key), value.split_first()) {
             (Some(next), Some((&VERSION, rest))) => Ok(Self { next, rest }),
@@ -78,7 +79,7 @@ impl<'a> Run<'a> {
         }
     }
 
-    /// The next event's seq; behind the last one, the seq that the next run begins with.
+    /// Returns the next event's sequence number. After the last event, this is where the next run starts.
     pub fn next_seq(&self) -> Seq {
         self.next
     }
@@ -91,7 +92,7 @@ impl<'a> Run<'a> {
         let rest = &mut self.rest;
         let (time_ms, ingest) = (key::take_u64(rest)?.cast_signed(), Hlc(key::take_u64(rest)?));
         let [player, event_type, properties] = [length(rest)?, length(rest)?, length(rest)?];
-        // All at once: a check of bytes costs little each, and much to begin.
+        // Validate the three strings in one call: UTF-8 validation is cheap per byte but has a high setup cost.
         let texts = rest.split_off(..player.checked_add(event_type)?.checked_add(properties)?)?;
         let (player, texts) = std::str::from_utf8(texts).ok()?.split_at_checked(player)?;
         let (event_type, properties) = texts.split_at_checked(event_type)?;
@@ -113,7 +114,7 @@ fn malformed() -> Error {
     Error::row("run of events", "malformed")
 }
 
-/// A run that should be there is not.
+/// Returns the corruption error for an event whose run is missing.
 pub(crate) fn missing(seq: Seq) -> Error {
     Error::row("chunk", format!("no run contains event {seq}"))
 }

@@ -1,10 +1,10 @@
-//! What becomes of chunks: pure choices, and the workers that carry them out.
+//! Compaction of chunks into segments: pure policy functions, and the operations that carry out their decisions.
 //!
-//! [`choose`] looks at a shard and says what to do next; it is a function of its arguments alone. Sealing is a command
-//! (every replica closes the same chunk at the same log position); building segments is local to a replica, because
-//! it changes where events are and not which: [`build_segment`] works from a view, off the thread that applies, and
-//! [`commit_segment`] swaps chunks for the segment in one write. Adjacent segments are merged likewise ([`choose_merge`],
-//! [`merge_segments`], [`commit_merge`]).
+//! [`choose`] decides a shard's next step from its arguments alone. Sealing a chunk is a replicated command, so every
+//! replica seals the same chunk at the same log index. Building a segment is local to a replica, because it only
+//! changes where events are stored. [`build_segment`] writes the file from a view, off the apply thread, and
+//! [`commit_segment`] atomically replaces the chunks with the segment. Adjacent segments are merged in the same way
+//! ([`choose_merge`], [`merge_segments`], [`commit_merge`]).
 
 mod erasure;
 mod merge;
@@ -31,30 +31,30 @@ use crate::{
     view::{Source, View},
 };
 
-/// When chunks are sealed and segments built.
+/// Thresholds for sealing chunks, building and merging segments, and garbage collecting state.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Policy {
-    /// An open chunk of so many bytes is sealed.
+    /// The size in bytes at which the open chunk is sealed.
     pub seal_bytes: u64,
-    /// An open chunk whose first event is so old is sealed, however small.
+    /// The age of its first event at which the open chunk is sealed, regardless of size.
     pub seal_age_ms: u64,
-    /// An open chunk of so many events is sealed, however small they are: what finds its events, and what rollups fold of
-    /// them, is held in memory, some 40 bytes an event for the index alone.
+    /// The event count at which the open chunk is sealed, regardless of size. This bounds memory for the chunk's index
+    /// (about 40 bytes per event) and for the rollup cells folded from the chunk.
     pub seal_events: u64,
-    /// Adjacent sealed chunks of so many bytes together become a segment.
+    /// The total size in bytes at which adjacent sealed chunks become a segment.
     pub segment_bytes_min: u64,
-    /// Sealed chunks so old become a segment, however small.
+    /// The age at which sealed chunks become a segment, regardless of size.
     pub segment_age_ms: u64,
-    /// A segment takes chunks until it has so many bytes: its builder holds them in memory.
+    /// The limit on the total size of the chunks in a new segment, in bytes. The builder holds them in memory.
     pub segment_bytes_max: u64,
-    /// Adjacent segments are merged until their events had so many bytes in chunks: whoever reads in order of seq holds a
-    /// part of them in memory.
+    /// The size limit of a merged segment, measured as its events' size in chunks. A scan in sequence order holds part
+    /// of a segment in memory.
     pub merged_bytes_max: u64,
-    /// A shard that got no event for so long merges also few segments.
+    /// The time without new events after which a shard counts as idle and merges even a few segments.
     pub merge_rest_ms: u64,
-    /// Building segments gives way to everything else until sealed chunks of so many bytes wait for it.
+    /// The backlog of sealed chunks, in bytes, above which segment building stops yielding to other work.
     pub backlog_bytes_max: u64,
-    /// State can be read as it was for so long.
+    /// How long past versions of player state remain readable.
     pub history_ms: u64,
 }
 
@@ -75,10 +75,10 @@ impl Default for Policy {
     }
 }
 
-/// What to do next with a shard.
+/// The next compaction step for a shard.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Choice {
-    /// Propose to seal this chunk (on the leader).
+    /// Propose to seal this chunk. Only the leader does this.
     Seal(ChunkId),
     /// Build a segment of the chunks `first..=last`.
     Build {
@@ -86,14 +86,14 @@ pub enum Choice {
         first: ChunkId,
         /// The last chunk.
         last: ChunkId,
-        /// Whether what callers wait for comes first.
+        /// Whether the build yields to foreground work.
         gives_way: bool,
     },
 }
 
-/// Returns what to do with a shard's open and sealed chunks at `now`, most urgent first.
+/// Returns the compaction steps that are due at `now`, most urgent first.
 ///
-/// `chunks` are the sealed chunks that are in no segment, in order of id.
+/// `chunks` are the sealed chunks that are not yet in a segment, ordered by id.
 pub fn choose(policy: &Policy, open: &record::Chunk, chunks: &[record::Chunk], now: Hlc) -> Vec<Choice> {
     let age_ms = |since: u64| now.millis().saturating_sub(Hlc(since).millis());
     let mut choices = Vec::new();
@@ -121,24 +121,24 @@ pub fn choose(policy: &Policy, open: &record::Chunk, chunks: &[record::Chunk], n
     choices
 }
 
-/// Returns whether to flush the engine, so that a log of `bytes` can be cut: it has more than `bytes_max`.
+/// Returns whether to flush the engine so that a Raft log of `bytes`, above its limit `bytes_max`, can be truncated.
 ///
-/// `flushed_at_bytes` is what the log had when that was last done, or less if it had less since. What a follower still needs
-/// stays in it whatever is flushed: it is tried again when the log has grown by an eighth of what it may have.
+/// `flushed_at_bytes` is the log's size at the last flush, or its smallest size since. A flush cannot release entries
+/// that a follower still needs, so the next flush waits until the log has grown by an eighth of `bytes_max`.
 pub fn choose_flush(bytes: u64, bytes_max: u64, flushed_at_bytes: u64) -> bool {
     bytes > bytes_max && bytes >= flushed_at_bytes.saturating_add(bytes_max / 8)
 }
 
-/// The shortest step of a garbage collection time: each is a command of its own.
+/// The minimum step of a shard's garbage collection time. Each step costs a replicated command.
 const GC_STEP_MS_MIN: u64 = 1_000;
 
-/// The step where nothing changes but that values expire.
+/// The step of the garbage collection time for a shard whose only changes are expiring values.
 const EXPIRY_STEP_MS: u64 = 3_600_000;
 
-/// Returns where to move a shard's garbage collection time (on the leader), if it is to be moved.
+/// Returns a shard's new garbage collection time, or `None` if it should not advance yet. Called on the leader.
 ///
-/// It follows `now` at the distance of the history that is kept, in steps of an eighth of it. A shard whose state nobody
-/// changes is left alone once its history is over, but for an hourly step until everything in it has expired that will.
+/// The time trails `now` by `history_ms` and advances in steps of an eighth of that. Once it passes the shard's last
+/// state change, it advances only hourly, and it stops when all values with an expiry time have expired.
 pub fn gc_time(policy: &Policy, state: &record::ShardState, now: Hlc) -> Option<Hlc> {
     let to_ms = now.millis().checked_sub(policy.history_ms)?;
     let step_ms = if state.state_hlc > state.gc_hlc {
@@ -151,12 +151,12 @@ pub fn gc_time(policy: &Policy, state: &record::ShardState, now: Hlc) -> Option<
     (to_ms >= Hlc(state.gc_hlc).millis() + step_ms).then(|| Hlc::from_millis(to_ms))
 }
 
-/// Writes the file of a segment of the chunks `first..=last` of a view and returns its record. Holds them in memory.
+/// Writes a segment file from the view's chunks `first..=last` and returns its record. Holds the chunks in memory.
 ///
-/// Nothing names the file until [`commit_segment`].
+/// No record references the file until [`commit_segment`].
 ///
 /// # Errors
-/// [`Error::Cancelled`]: the view [asks](View::with_cancel_check) whether to go on, and was told not to.
+/// [`Error::Cancelled`] if the view's [cancellation check](View::with_cancel_check) cancels the build.
 pub fn build_segment(
     view: &View,
     files: &SegmentFiles,
@@ -188,15 +188,16 @@ pub fn build_segment(
     let mut writer = SegmentWriter::new(&view.declared()?);
     in_order(&events, Token::of, |token, event| writer.push(token, event))?;
     view.ask()?;
-    // The first chunk's id names the file: another attempt at the same chunks overwrites what a crash left.
+    // The file is named after the first chunk, so a retry overwrites any partial file left by a crash.
     let id = SegmentId(first.0);
     let record = writer.finish(&files.path(keyspace, id), id)?;
     Ok(record::Segment { first_chunk: first.0, last_chunk: last.0, ..record })
 }
 
-/// Gives events, which are in order of seq, in that of a segment: (token, player, event time, seq).
+/// Passes `events`, which are in sequence order, to `take` in segment order: (token, player, event time, seq).
 ///
-/// What an event is lies anywhere in memory. So it is not looked at to be sorted: nearly always a token is of one player.
+/// Event strings are scattered in memory, so the main sort does not read them. It compares player ids only in the rare
+/// case that several players share a token.
 fn in_order<'e>(
     events: &[EventRow<'e>],
     token: impl Fn(&str) -> Token,
@@ -216,10 +217,10 @@ fn in_order<'e>(
     Ok(())
 }
 
-/// Puts a segment in the place of its chunks, in one write.
+/// Atomically replaces a segment's chunks with the segment.
 ///
-/// Returns false, and changes nothing, when the chunks are no longer what the segment was built from. Runs on the
-/// thread that applies, so that nothing else writes the shard.
+/// Returns false and changes nothing if any of the chunks no longer exists. Must run on the apply thread, which is the
+/// shard's only writer.
 pub fn commit_segment(engine: &Arc<dyn Engine>, keyspace: Keyspace, segment: &record::Segment) -> Result<bool> {
     let mut batch = WriteBatch::default();
     let mut rows = 0;
@@ -241,8 +242,9 @@ pub fn commit_segment(engine: &Arc<dyn Engine>, keyspace: Keyspace, segment: &re
     Ok(true)
 }
 
-/// Removes everything that a keyspace holds in the engine, and what it names of other shards in its group; returns the keyspaces that are
-/// empty now. Their files follow, for that is durable.
+/// Durably deletes all engine rows of a keyspace and of its co-located shards, and returns the emptied keyspaces.
+///
+/// The caller can then remove their segment files.
 pub fn destroy_keyspace(engine: &Arc<dyn Engine>, keyspace: Keyspace) -> Result<Vec<Keyspace>> {
     let colocated_shards = shard::read_colocated(engine.as_ref(), keyspace)?;
     let all: Vec<_> = std::iter::once(keyspace)
@@ -257,19 +259,18 @@ pub fn destroy_keyspace(engine: &Arc<dyn Engine>, keyspace: Keyspace) -> Result<
     Ok(all)
 }
 
-/// Has the engine rewrite the files that hold rows of a keyspace that was destroyed: what of them no snapshot sees takes no room
-/// any more.
+/// Compacts the key range of a destroyed keyspace to reclaim the space of rows that no snapshot can see.
 pub fn free_keyspace(engine: &dyn Engine, keyspace: Keyspace) -> Result<()> {
     let range = key::keyspace_range(keyspace);
     Family::ALL.into_iter().try_for_each(|family| engine.compact(family, Some(&range.start..&range.end)))
 }
 
-/// Returns every keyspace that holds rows. Costs a seek each.
+/// Returns every non-empty keyspace. Costs one seek per keyspace and column family.
 pub fn keyspaces(engine: &dyn Engine) -> Result<BTreeSet<Keyspace>> {
     keyspaces_but(engine, &BTreeSet::new())
 }
 
-/// Returns every keyspace that holds rows and is not among the known. Known ones that follow each other cost one seek together.
+/// Returns every non-empty keyspace that is not in `known`. One seek skips a run of consecutive known keyspaces.
 pub fn keyspaces_but(engine: &dyn Engine, known: &BTreeSet<Keyspace>) -> Result<BTreeSet<Keyspace>> {
     let mut found = BTreeSet::new();
     for family in Family::ALL {
@@ -286,7 +287,7 @@ pub fn keyspaces_but(engine: &dyn Engine, known: &BTreeSet<Keyspace>) -> Result<
     Ok(found)
 }
 
-/// Returns the segments whose files rows of the engine name, in any of the keyspaces.
+/// Returns the segments in `keyspaces` whose records reference a file.
 pub fn known_segments(
     engine: &dyn Engine,
     keyspaces: impl IntoIterator<Item = Keyspace>,
@@ -411,7 +412,7 @@ mod tests {
     }
 
     proptest! {
-        /// Players who share a token stand beside each other, each by time.
+        /// Players that share a token are adjacent, and each player's events are ordered by time.
         #[test]
         fn events_are_put_in_a_segments_order(events in prop::collection::vec((0u8..6, 0i64..4), 0..40)) {
             let names: Vec<_> = events.iter().map(|(player, _)| format!("p{player}")).collect();

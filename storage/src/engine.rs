@@ -1,9 +1,9 @@
-//! The ordered key-value store below a shard: what the state machine needs of it, and no more.
+//! The minimal interface to the ordered key-value store that holds shards.
 //!
-//! Two engines implement it: [`rocks`] (RocksDB without a write-ahead log, the product) and [`memory`] (loses what was
-//! not flushed, for tests and the simulator). A write is atomic over all families. It is durable only after
-//! [`Engine::flush`], and then together with everything written before it, in every family: the Raft log covers the
-//! rest (INV-S1: a persisted row implies every row written before it).
+//! There are two implementations: [`rocks`] (RocksDB without a write-ahead log, for production) and [`memory`] (for
+//! tests and the simulator). A write is atomic across column families. It is guaranteed durable only after
+//! [`Engine::flush`], and the Raft log covers unflushed writes. The persisted state is always a prefix of the writes:
+//! if a row is persisted, so is every earlier write in every column family (INV-S1).
 
 mod gc;
 mod manifest;
@@ -16,25 +16,25 @@ use galoo_proto::{Hlc, Keyspace};
 
 use crate::{Result, scan::Step};
 
-/// A column family: rows of one kind, with options of their own.
+/// A column family. Each holds one kind of row and has its own options.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub enum Family {
     /// Shard state, chunk and segment records, the property catalog.
     Meta,
-    /// Cells of players' state.
+    /// Cells of player state.
     Cells,
-    /// Events of chunks that are in no segment yet.
+    /// Events in chunks that are not yet in a segment.
     Chunks,
     /// Producers, outcomes of their batches, registered sources.
     Producers,
-    /// Cells of rollups.
+    /// Rollup cells and watermarks.
     Rollups,
-    /// What cells of players' state were before.
+    /// Former values of player state cells.
     History,
 }
 
 impl Family {
-    /// Every family; a flush names them all.
+    /// All column families. A flush must include every one.
     pub const ALL: [Self; 6] = [Self::Meta, Self::Cells, Self::Chunks, Self::Producers, Self::Rollups, Self::History];
 
     /// The family's name in the engine.
@@ -49,7 +49,7 @@ impl Family {
         }
     }
 
-    /// The family's number where rows are sent: in blocks of snapshots, and to whoever reads them elsewhere.
+    /// Returns the family's number on the wire, as used in snapshot blocks and remote reads.
     pub fn number(self) -> u8 {
         match self {
             Self::Meta => 0,
@@ -61,13 +61,13 @@ impl Family {
         }
     }
 
-    /// The family with this number.
+    /// Returns the family with this wire number.
     pub fn numbered(number: u8) -> Option<Self> {
         Self::ALL.into_iter().find(|family| family.number() == number)
     }
 }
 
-/// Which way rows are read.
+/// The direction of a scan.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Direction {
     /// By ascending key.
@@ -76,18 +76,18 @@ pub enum Direction {
     Backward,
 }
 
-/// A change of a [`WriteBatch`].
+/// One operation in a [`WriteBatch`].
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Change {
     /// Sets a row.
     Put(Family, Vec<u8>, Vec<u8>),
-    /// Removes a row, if it is there.
+    /// Removes a row if it exists.
     Delete(Family, Vec<u8>),
     /// Removes all rows of a key range.
     DeleteRange(Family, Range<Vec<u8>>),
 }
 
-/// Changes that take effect together or not at all, in order.
+/// Changes that are applied atomically and in order.
 #[derive(Clone, Debug, Default)]
 pub struct WriteBatch {
     changes: Vec<Change>,
@@ -101,7 +101,7 @@ impl WriteBatch {
         self.changes.push(Change::Put(family, key, value));
     }
 
-    /// Removes a row, if it is there.
+    /// Removes a row if it exists.
     pub fn delete(&mut self, family: Family, key: Vec<u8>) {
         self.bytes += key.len();
         self.changes.push(Change::Delete(family, key));
@@ -113,18 +113,18 @@ impl WriteBatch {
         self.changes.push(Change::DeleteRange(family, range));
     }
 
-    /// Puts another batch's changes behind these.
+    /// Appends the changes of another batch.
     pub fn append(&mut self, other: Self) {
         self.bytes += other.bytes;
         self.changes.extend(other.changes);
     }
 
-    /// Bytes of the keys and values in it.
+    /// Returns the total size of the batch's keys and values, in bytes.
     pub fn bytes(&self) -> usize {
         self.bytes
     }
 
-    /// Whether it changes nothing.
+    /// Returns whether the batch has no changes.
     pub fn is_empty(&self) -> bool {
         self.changes.is_empty()
     }
@@ -135,21 +135,21 @@ impl WriteBatch {
     }
 }
 
-/// Rows of one scan, in key order.
+/// A cursor over the rows of one scan, in key order.
 pub trait Rows {
     /// Returns the next row; its bytes are valid until the next call.
     fn next(&mut self) -> Result<Option<(&[u8], &[u8])>>;
 }
 
-/// What keeps a view as it is while it lives.
+/// A guard that keeps a snapshot alive.
 pub type Pin = Arc<dyn Send + Sync>;
 
-/// A consistent view of all families.
+/// A consistent view of all column families.
 pub trait Reader: Send + Sync {
-    /// Keeps what the view sees, and the files that it names, until the pin is dropped.
+    /// Keeps the snapshot, and the segment files that it references, alive until the pin is dropped.
     ///
     /// # Errors
-    /// [`crate::Error::SnapshotTooOld`]: it was let go, and files that it names may be gone.
+    /// [`crate::Error::SnapshotTooOld`] if the snapshot was already released. Its files may have been deleted.
     fn pin(&self) -> Result<Pin> {
         Ok(Arc::new(()))
     }
@@ -157,7 +157,7 @@ pub trait Reader: Send + Sync {
     /// Returns a row's value.
     fn get(&self, family: Family, key: &[u8]) -> Result<Option<Vec<u8>>>;
 
-    /// Returns the value of each key, in order; cheaper than one by one.
+    /// Returns the value of each key, in order. Cheaper than separate lookups.
     fn get_many(&self, family: Family, keys: &[Vec<u8>]) -> Result<Vec<Option<Vec<u8>>>> {
         keys.iter().map(|key| self.get(family, key)).collect()
     }
@@ -166,77 +166,82 @@ pub trait Reader: Send + Sync {
     fn rows(&self, family: Family, range: Range<&[u8]>, direction: Direction) -> Result<Box<dyn Rows + '_>>;
 }
 
-/// What an engine holds in memory, and whether it keeps up with what is written.
+/// An engine's memory use and write stall state.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct Load {
-    /// Bytes of rows that are in no file yet.
+    /// The size of all memtables, in bytes.
     pub memtable_bytes: u64,
-    /// Bytes of the blocks of files that are kept.
+    /// The size of the block cache's contents, in bytes.
     pub block_cache_bytes: u64,
-    /// Of these, bytes that readers hold at the moment.
+    /// The part of `block_cache_bytes` that readers have pinned.
     pub pinned_bytes: u64,
-    /// Bytes that tell where blocks are, beside the cache.
+    /// The memory of table readers outside the block cache, in bytes.
     pub table_reader_bytes: u64,
-    /// Writes wait until files are written.
+    /// Whether writes are stalled until flushes or compactions catch up.
     pub writes_stopped: bool,
-    /// Bytes a second that writes are slowed down to; 0: they are not.
+    /// The rate to which writes are throttled, in bytes per second, or 0 if they are not throttled.
     pub slowed_to: u64,
 }
 
-/// A store that can be written.
+/// A writable key-value store.
 pub trait Engine: Reader {
     /// Applies a batch atomically. It survives a crash only once flushed.
     fn write(&self, batch: WriteBatch) -> Result<()>;
 
-    /// Takes a view that later writes do not change, until it is [let go](Self::release_expired).
+    /// Takes a snapshot, which stays readable until it is dropped or [released](Self::release_expired).
     fn snapshot(&self) -> Arc<dyn Reader>;
 
-    /// Takes a view that is never let go: whoever takes it bounds how long it lives.
+    /// Takes a snapshot that never expires. The caller must bound its lifetime.
     fn snapshot_pinned(&self) -> Arc<dyn Reader> {
         self.snapshot()
     }
 
-    /// Makes everything written so far durable, in every family together.
+    /// Makes all writes so far durable, atomically across column families.
     fn flush(&self) -> Result<()>;
 
-    /// Rewrites a range of a family, `None`: all of it, so that rows that were removed, or that nobody can read any more,
-    /// take no space. Long: not for a thread that serves.
+    /// Compacts a key range, or the whole family if `range` is `None`, to reclaim deleted and unreadable rows.
+    ///
+    /// This can take a long time. Do not call it on a thread that serves requests.
     ///
     /// # Errors
-    /// [`crate::Error::Cancelled`]: by [`Self::cancel_background_work`].
+    /// [`crate::Error::Cancelled`] after [`Self::cancel_background_work`].
     fn compact(&self, family: Family, range: Option<Range<&[u8]>>) -> Result<()>;
 
-    /// Cancels rewriting that is under way and returns when it has ended. For an engine that is not written any more: nothing
-    /// becomes durable after it.
+    /// Cancels running compactions and waits for them to stop. Call it only at shutdown: nothing becomes durable
+    /// afterwards.
     fn cancel_background_work(&self) {}
 
-    /// Reads every row, so that what is damaged on disk is found; but not what is in a cache, which is compared with its checksum
-    /// once it is read from disk again. `throttle` is asked now and then, with the bytes that were read, and may take its time;
-    /// returns false when it cancels.
+    /// Reads every row to detect corruption on disk. Returns false if cancelled.
+    ///
+    /// Cached blocks are not read from disk; their checksums are verified when they are next loaded. `throttle` is
+    /// called periodically with the number of bytes read, and may block or cancel.
     fn scrub(&self, throttle: &mut dyn FnMut(usize) -> Step) -> Result<bool>;
 
-    /// Lets rows of a keyspace's state go that cannot be read at `gc` or later ([`crate::cell::is_readable`]): they are
-    /// dropped whenever files are rewritten, for good. `gc` must be persisted as the shard's, so that no crash takes the
-    /// shard back to before it; snapshots that live keep what they see.
+    /// Allows compactions to permanently drop a keyspace's state rows that are unreadable at `gc` or later
+    /// ([`crate::cell::is_readable`]).
+    ///
+    /// `gc` must already be persisted in the shard's state, so that a crash cannot restore an earlier time. Live
+    /// snapshots keep their data.
     fn set_gc_time(&self, keyspace: Keyspace, gc: Hlc);
 
-    /// Returns a mark between the snapshots that were taken before and those that are taken later.
+    /// Returns a mark that separates the snapshots taken so far from later ones.
     fn snapshot_mark(&self) -> u64;
 
-    /// Whether a snapshot lives that was taken before the mark.
+    /// Returns whether a snapshot taken before `mark` is still alive.
     fn has_snapshot_before(&self, mark: u64) -> bool;
 
     /// Returns a row's value as it would be read after a crash.
     fn get_persisted(&self, family: Family, key: &[u8]) -> Result<Option<Vec<u8>>>;
 
-    /// Lets snapshots go that are so old: whoever reads on in one is told [`crate::Error::SnapshotTooOld`], and files and
-    /// memory that it held are free; but rows that it has begun to read are read to their end. Returns the age of the oldest
-    /// that still holds something.
+    /// Releases snapshots that have reached the maximum age, and returns the age of the oldest one still in use.
+    ///
+    /// A released snapshot stops holding files and memory, and new reads from it fail with
+    /// [`crate::Error::SnapshotTooOld`]. Scans that are already open run to completion.
     fn release_expired(&self, _age_max: Duration) -> Option<Duration> {
         None
     }
 
-    /// Returns what it holds in memory. Cheap.
+    /// Returns the engine's memory use and write stall state. Cheap to call.
     fn load(&self) -> Result<Load> {
         Ok(Load::default())
     }
@@ -263,7 +268,7 @@ mod tests {
 
     proptest! {
         #![proptest_config(ProptestConfig::with_cases(24))]
-        /// Both engines answer every read alike, from the live view and from a snapshot.
+        /// Both engines return the same results, from the latest state and from older snapshots.
         #[test]
         fn engines_agree(batches in prop::collection::vec(prop::collection::vec(change(), 0..6), 1..12)) {
             let dir = tempfile::tempdir().expect("folder");
@@ -321,7 +326,7 @@ mod tests {
         }
     }
 
-    /// A node that stops does not wait until files are rewritten, and nobody takes them for rewritten.
+    /// Shutdown does not wait for a compaction to finish, and a cancelled compaction does not report success.
     #[test]
     fn rewriting_ends_when_it_is_cancelled() {
         let dir = tempfile::tempdir().expect("folder");
@@ -344,7 +349,7 @@ mod tests {
         assert_eq!(collect(&engine, &[]..&[255], Direction::Forward).len(), 1_000);
     }
 
-    /// A read that lasts too long is told so, and holds nothing back any more; what it has begun to read it reads on.
+    /// An expired snapshot fails new reads and releases its resources, but open scans continue.
     #[test]
     fn a_snapshot_that_is_too_old_is_let_go() {
         let dir = tempfile::tempdir().expect("folder");

@@ -1,13 +1,17 @@
-//! Erasure: the events of a player that was forgotten are hidden at once, until no chunk or segment holds them any more.
+//! Player erasure: hides an erased (forgotten) player's events immediately, until compaction removes them from all
+//! chunks and segments.
 //!
-//! Forgetting is a command: it removes the player's state and the cells of rollups that name the player, and leaves an
-//! [`Erasures`] entry that hides the player's events up to the command's place in the log. What else rollups hold names nobody,
-//! and each declares what becomes of it ([`crate::rollup::maintain::pending_erasure`]): it is taken out, or it stays, and then the rollup still
-//! counts what it has not covered yet. So what a rollup lacks or owes stays stored until it has settled it; a rollup that was
-//! made later counts none of it.
+//! Erasure is a replicated command. It deletes the player's state and per-player rollup cells, and adds an [`Erasures`]
+//! entry that hides the player's events up to the command's position in the log.
 //!
-//! Each replica writes segments anew without what is hidden, when it likes ([`crate::compaction`]), and drops the entry once
-//! it holds nothing that is. The entry goes with what it hides: a state that moves to another node has both.
+//! Other rollup cells identify no player, and each rollup's erasure policy decides what happens to them
+//! ([`crate::rollup::maintain::pending_erasure`]). The player's contribution is either removed or kept. If it is kept,
+//! the rollup also counts hidden events that it has not materialized yet. Hidden events therefore stay on disk until
+//! every rollup has materialized them and applied its pending erasures. A rollup created after the erasure never counts
+//! them.
+//!
+//! Each replica independently rewrites segments without the hidden events ([`crate::compaction`]), and deletes the
+//! entry once none remain. A snapshot transfer carries the entry together with the events that it hides.
 
 use std::{collections::HashMap, ops::Range};
 
@@ -23,20 +27,20 @@ use crate::{
     key,
 };
 
-/// Players that were forgotten, and whose events may still be stored.
+/// The erased players whose events may still be stored.
 #[derive(Clone, Debug, Default, PartialEq)]
 pub struct Erasures {
     players: HashMap<String, Player>,
-    /// The last event that any of them hides.
+    /// The highest sequence number that any entry hides.
     through: u64,
-    /// Stamp of the last one.
+    /// The HLC of the latest erasure.
     last: u64,
 }
 
 #[derive(Clone, Debug, Default, PartialEq)]
 struct Player {
     erasure: record::Erasure,
-    /// For each time, when the events were that it hides.
+    /// For each command in `erasure.times`, the range of event times that it hides.
     hidden_ms: Vec<Range<i64>>,
 }
 
@@ -56,7 +60,7 @@ impl Player {
 }
 
 impl Erasures {
-    /// Reads those of a keyspace.
+    /// Reads a keyspace's erasure entries.
     pub(crate) fn read(reader: &dyn Reader, keyspace: Keyspace) -> Result<Self> {
         let range = key::erasures(keyspace);
         let mut rows = reader.rows(Family::Meta, &range.start..&range.end, Direction::Forward)?;
@@ -67,7 +71,7 @@ impl Erasures {
         Ok(Self::of(all.iter(), |_| Some(ALWAYS)))
     }
 
-    /// Those commands that hide something, and events of which times.
+    /// Builds the set from records. `hidden_ms` returns the event times that a command hides, or `None` to omit it.
     fn of<'e>(all: impl Iterator<Item = &'e record::Erasure>, hidden_ms: impl Fn(&Time) -> Option<Range<i64>>) -> Self {
         let mut erasures = Self::default();
         for record::Erasure { player_id, times } in all {
@@ -85,12 +89,12 @@ impl Erasures {
         erasures
     }
 
-    /// Hides only what some commands do, and of that only events of some times.
+    /// Returns a subset. `hidden_ms` returns the event times that a command hides, or `None` to omit it.
     pub(crate) fn narrowed(&self, hidden_ms: impl Fn(&Time) -> Option<Range<i64>>) -> Self {
         Self::of(self.players.values().map(|player| &player.erasure), hidden_ms)
     }
 
-    /// The first command behind a stamp, with the player that it forgot.
+    /// Returns the first erasure command after `hlc`, with its player.
     pub(crate) fn first_after(&self, hlc: Hlc) -> Option<(&str, Time)> {
         let all = self.players.values().flat_map(|player| {
             let erasure = &player.erasure;
@@ -99,37 +103,37 @@ impl Erasures {
         all.filter(|(_, time)| time.hlc > hlc.0).min_by_key(|(_, time)| time.hlc)
     }
 
-    /// Whether there are none.
+    /// Returns whether there are no entries.
     pub fn is_empty(&self) -> bool {
         self.players.is_empty()
     }
 
-    /// The forgotten players with the stamp of the last command that forgot each, in no order.
+    /// Returns each erased player with the HLC of its latest erasure, in arbitrary order.
     pub fn players(&self) -> impl Iterator<Item = (&str, Hlc)> {
         self.players.values().map(|player| (player.erasure.player_id.as_str(), Hlc(player.last())))
     }
 
-    /// Number of players.
+    /// Returns the number of erased players.
     pub fn len(&self) -> usize {
         self.players.len()
     }
 
-    /// How many commands that forgot a player still hide something.
+    /// Returns the number of erasure commands in a player's entry.
     pub fn times(&self, player: &str) -> usize {
         self.players.get(player).map_or(0, |player| player.erasure.times.len())
     }
 
-    /// Whether an event is hidden.
+    /// Returns whether an event is hidden.
     pub(crate) fn hide(&self, player: &str, seq: Seq, time_ms: i64) -> bool {
         seq.0 <= self.through && self.players.get(player).is_some_and(|player| player.hides(seq, time_ms))
     }
 
-    /// Whether an event from `first` on may be hidden.
+    /// Returns whether any event at or after `first` may be hidden.
     pub(crate) fn reach(&self, first: Seq) -> bool {
         first.0 <= self.through
     }
 
-    /// Players of whom a segment may hold hidden events.
+    /// Returns the players that may have hidden events in a segment.
     pub(crate) fn in_segment(&self, segment: &record::Segment) -> Vec<String> {
         if segment.first_seq > self.through || segment.clean_hlc >= self.last || segment.rows == 0 {
             return Vec::new();
@@ -143,19 +147,19 @@ impl Erasures {
         self.players.values().filter(may).map(|player| player.erasure.player_id.clone()).collect()
     }
 
-    /// The row of a player's entry.
+    /// Returns a player's entry encoded as an engine row.
     pub(crate) fn row(&self, player: &str) -> Option<Vec<u8>> {
         self.players.get(player).map(|player| player.erasure.encode_to_vec())
     }
 
-    /// Players of whom an event from `first` on may be hidden.
+    /// Returns the players that may have hidden events at or after sequence number `first`.
     pub(crate) fn reaching(&self, first: u64) -> impl Iterator<Item = &str> {
         let reaches = move |player: &&Player| player.through() >= first;
         self.players.values().filter(reaches).map(|player| player.erasure.player_id.as_str())
     }
 }
 
-/// All times of events.
+/// The range of all event times.
 pub(crate) const ALWAYS: Range<i64> = i64::MIN..i64::MAX;
 
 #[cfg(test)]

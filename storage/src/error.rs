@@ -1,119 +1,119 @@
-//! What can go wrong in storage, by what the caller does next.
+//! Storage errors, organised by what the caller does next.
 //!
-//! A *rejected* command is no error: it is an [`galoo_proto::command::Outcome`], equal on every replica. Whatever is
-//! here stops the shard (in apply) or fails the one read that met it.
+//! A *rejected* command is not an error. It is a [`galoo_proto::command::Outcome`], and is the same on every replica.
+//! An error during apply stops the shard, and an error during a read fails only that read.
 
 use std::path::PathBuf;
 
-/// A failure of the store below a shard.
+/// A failure of the storage layer.
 #[derive(Debug, thiserror::Error)]
 pub enum Error {
-    /// The engine failed; the data folder wants a look.
+    /// The engine failed. The operator should check the data directory.
     #[error("storage engine: {0}")]
     Engine(String),
-    /// What the engine stores is damaged: all shards of the node may be.
+    /// The engine's data is corrupt. Any shard on the node may be affected.
     #[error("storage engine: {0}")]
     CorruptEngine(String),
     /// A file could not be read or written.
     #[error("failed to {action} {path}: {source}", path = path.display())]
     File {
-        /// What was tried, such as `create`.
+        /// The operation that failed, such as `create`.
         action: &'static str,
         /// The file.
         path: PathBuf,
-        /// What the system said.
+        /// The operating system's error.
         source: std::io::Error,
     },
-    /// Bytes on disk are not what was written. They are never returned as data.
+    /// A file is corrupt. Corrupt bytes are never returned as data.
     #[error("corrupt {what} at offset {offset} of {path}: {reason}", path = path.display())]
     CorruptFile {
         /// The kind of file.
         what: &'static str,
         /// The file.
         path: PathBuf,
-        /// Where in it, in bytes.
+        /// The byte offset of the corruption.
         offset: u64,
-        /// What is wrong.
+        /// A description of the corruption.
         reason: String,
     },
-    /// The same of a segment: it is not read any more, and whoever asks for its events is told so.
+    /// A segment file is corrupt. It is quarantined, and reads of its events return this error.
     #[error(transparent)]
     CorruptSegment(Box<crate::segment::QuarantinedSegment>),
-    /// A row of the engine does not decode.
+    /// An engine row cannot be decoded.
     #[error("corrupt {what}: {reason}")]
     CorruptRow {
         /// The kind of row.
         what: &'static str,
-        /// What is wrong.
+        /// A description of the corruption.
         reason: String,
     },
     /// A segment's columns could not be written or read.
     #[error("segment: {0}")]
     Segment(#[from] parquet::errors::ParquetError),
-    /// Columns do not fit together.
+    /// An Arrow operation failed, for example because columns do not match their schema.
     #[error("columns: {0}")]
     Columns(#[from] arrow::error::ArrowError),
-    /// A command or record is of a format that this version does not know.
+    /// A command or record has a format that is too new for this binary.
     #[error("{what} has format version {found}; the newest supported version is {known}: upgrade this binary")]
     NewerFormat {
-        /// What was read.
+        /// The kind of command or record.
         what: &'static str,
-        /// Its version.
+        /// Its format version.
         found: u32,
-        /// The newest known version.
+        /// The newest supported version.
         known: u32,
     },
-    /// A record is of a format that this version reads no more.
+    /// A record has a format that this binary no longer supports.
     #[error("{what} has format version {found}; the oldest supported version is {known}: import the data again")]
     OlderFormat {
-        /// What was read.
+        /// The kind of record.
         what: &'static str,
-        /// Its version.
+        /// Its format version.
         found: u32,
-        /// The oldest version that is read.
+        /// The oldest supported version.
         known: u32,
     },
-    /// The data folder is of another kind or in use.
+    /// The data directory is of the wrong kind or is in use.
     #[error("data directory {path}: {reason}", path = path.display())]
     DataDir {
-        /// The folder.
+        /// The directory.
         path: PathBuf,
-        /// What is wrong with it.
+        /// Why it cannot be used.
         reason: String,
     },
-    /// A rollup's definition contradicts itself.
+    /// A rollup's definition is invalid.
     #[error("rollup: {0}")]
     Rollup(#[from] crate::rollup::InvalidRollup),
-    /// A rollup's sum does not fit its column.
+    /// A rollup's sum overflows its column type.
     #[error("rollup: {0}")]
     SumTooLarge(#[from] crate::rollup::aggregate::accumulator::SumTooLarge),
-    /// A part of a rollup that is too large to be looked at as a whole.
+    /// The requested range of a rollup has too many cells to hold in memory.
     #[error("the rollup's cells in this range exceed the memory limit of {bytes_max} bytes; use a shorter time range")]
     TooManyCells {
-        /// How much they may take.
+        /// The memory limit, in bytes.
         bytes_max: usize,
     },
-    /// The state as it was at a time is not kept any more.
+    /// The requested `as_of` time is before the retained state history.
     #[error("as_of ({as_of}) is too old: state history is retained from {oldest}")]
     HistoryExpired {
-        /// The time that was asked for.
+        /// The requested time.
         as_of: galoo_proto::Hlc,
-        /// The earliest that can be read.
+        /// The earliest readable time.
         oldest: galoo_proto::Hlc,
     },
-    /// A read that lasted too long: what it saw is not kept any more.
+    /// The read ran for so long that its snapshot was released. The client can retry.
     #[error("snapshot too old: the read started {} s ago; retry the read", age.as_secs())]
     SnapshotTooOld {
-        /// When it began.
+        /// The age of the snapshot.
         age: std::time::Duration,
     },
-    /// What another node has could not be read there: it went away, or what was read is not kept any more.
+    /// A remote read failed because the other node is unreachable or has released the snapshot. The client can retry.
     #[error("{0}; retry the read")]
     Remote(String),
-    /// Long work asked whether to go on and was told not to. It left nothing.
+    /// A long-running operation was cancelled. It left no partial results.
     #[error("the operation was cancelled")]
     Cancelled,
-    /// A cursor was not made by this store.
+    /// A cursor is invalid or belongs to another scan.
     #[error("cursor does not belong to this scan")]
     Cursor,
 }

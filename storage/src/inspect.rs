@@ -1,6 +1,7 @@
-//! Looking into an engine without a shard: what each row says, and whether all rows and files fit together.
+//! Offline inspection of an engine: decodes rows for display, and checks that rows and segment files are consistent.
 //!
-//! Nothing is changed. A row that does not decode is a finding and not the end of it.
+//! Inspection is read-only and does not open the shards. A row that cannot be decoded is reported as a finding, and the
+//! check continues.
 
 use std::{
     collections::{BTreeMap, HashMap},
@@ -33,16 +34,16 @@ use crate::{
     view::{Source, View, read_chunks, read_segments, stored_events},
 };
 
-/// A row as people read it.
+/// An engine row in human-readable form.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Row {
-    /// Whose it is.
+    /// The keyspace that holds the row.
     pub keyspace: Keyspace,
-    /// What it is, such as `chunk`.
+    /// The kind of row, such as `chunk`.
     pub kind: &'static str,
-    /// What its key names, in order.
+    /// The key's components in order, as names and values.
     pub key: Vec<(&'static str, String)>,
-    /// What it holds.
+    /// The decoded value.
     pub value: String,
 }
 
@@ -51,23 +52,23 @@ pub struct Inspector {
     engine: Arc<dyn Engine>,
     shards: BTreeMap<Keyspace, record::ShardState>,
     rollups: HashMap<(Keyspace, RollupId), Definition>,
-    /// Keyspaces whose shard's state does not read, and why.
+    /// The keyspaces whose shard state could not be read, with the errors.
     unreadable: Vec<(Keyspace, Error)>,
 }
 
-/// What was read.
+/// The totals of a consistency check.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct CheckReport {
-    /// Rows of the engine.
+    /// The number of engine rows checked.
     pub rows: u64,
-    /// Files of segments.
+    /// The number of segment files checked.
     pub files: u64,
-    /// What was found wrong.
+    /// The number of problems found.
     pub findings: u64,
 }
 
 impl Inspector {
-    /// Finds the shards of some keyspaces; one without a shard's state is none.
+    /// Loads the shards in `keyspaces`. Skips keyspaces that have no shard state.
     pub fn open(engine: Arc<dyn Engine>, keyspaces: impl IntoIterator<Item = Keyspace>) -> Result<Self> {
         let (mut shards, mut unreadable) = (BTreeMap::new(), Vec::new());
         for keyspace in keyspaces {
@@ -81,7 +82,7 @@ impl Inspector {
             let range = key::rollups(keyspace);
             let mut rows = inspector.engine.rows(Family::Meta, &range.start..&range.end, Direction::Forward)?;
             while let Some((_, value)) = rows.next()? {
-                // One that does not read is found where it stands.
+                // An invalid definition is reported later, when its row is checked.
                 if let Some(definition) = Rollup::decode(value).ok().and_then(|one| Definition::parse(&one).ok()) {
                     inspector.rollups.insert((keyspace, definition.id), definition);
                 }
@@ -95,8 +96,8 @@ impl Inspector {
         &self.shards
     }
 
-    /// Gives a shard's rows in a family to `take`, in order of key, each with what it says or why it cannot be read; until
-    /// `take` returns false.
+    /// Calls `take` for each of a shard's rows in `family`, in key order, until it returns false. `take` receives the
+    /// key and either the decoded row or the decoding error.
     pub fn rows(
         &self,
         keyspace: Keyspace,
@@ -113,7 +114,7 @@ impl Inspector {
         Ok(())
     }
 
-    /// Reads a row.
+    /// Decodes one row.
     pub fn row(&self, family: Family, key: &[u8], value: &[u8]) -> Result<Row> {
         let mut rest = key;
         let keyspace = take_u64(&mut rest).map(Keyspace).ok_or_else(|| Error::row("key", "missing keyspace prefix"))?;
@@ -161,11 +162,10 @@ impl Inspector {
         Ok(("rollup cell", [fields, said.0].concat(), said.1))
     }
 
-    /// Reads every row and every segment file of all shards, and looks whether they fit together. What is wrong is given to
-    /// `finding`, in words.
+    /// Checks every row and segment file of all shards, and calls `finding` with a description of each problem.
     ///
     /// # Errors
-    /// What keeps it from reading on.
+    /// Only a failure that prevents the check from continuing. Corruption is reported through `finding`.
     pub fn check(&self, files: &SegmentFiles, finding: &mut dyn FnMut(String)) -> Result<CheckReport> {
         let mut checked = CheckReport::default();
         let mut findings = 0;
@@ -207,7 +207,7 @@ impl Inspector {
         Ok(CheckReport { findings, ..checked })
     }
 
-    /// Whether a shard's chunks and segments hold each of its sequence numbers once.
+    /// Checks that a shard's chunks and segments span each sequence number exactly once. Returns the first violation.
     fn seqs(&self, keyspace: Keyspace, state: &record::ShardState) -> Result<Option<String>> {
         let chunks = read_chunks(self.engine.as_ref(), keyspace)?.into_iter().chain(state.open);
         let mut spans: Vec<_> = chunks
@@ -229,7 +229,7 @@ impl Inspector {
     }
 }
 
-/// Returns the events in a segment's file, in its order, also those that are not read any more; `None` where the shard has no
+/// Returns all events of a segment in file order, including expired and hidden ones. Returns `None` if the shard has no
 /// such segment.
 pub fn segment_events(
     view: &View,
@@ -247,7 +247,7 @@ pub fn segment_events(
     Ok(Some(events))
 }
 
-/// What a row is, what its key names, and what it holds.
+/// A row's kind, key components and decoded value.
 type RowDescription = (&'static str, Vec<(&'static str, String)>, String);
 
 fn tag(rest: &mut &[u8]) -> Result<u8> {
@@ -262,7 +262,7 @@ fn text(rest: &mut &[u8]) -> Result<String> {
     take_text(rest).ok_or_else(|| Error::row("key", "invalid text component"))
 }
 
-/// The rest of a key as a name that is not escaped.
+/// Decodes the rest of a key as an unescaped name.
 fn name(rest: &mut &[u8]) -> Result<String> {
     let bytes = std::mem::take(rest);
     std::str::from_utf8(bytes).map(str::to_owned).map_err(|error| Error::row("key", error))
@@ -286,7 +286,7 @@ fn meta(rest: &mut &[u8], value: &[u8]) -> Result<RowDescription> {
         key::CHUNK => ("chunk", vec![("chunk", number(rest)?.to_string())], message::<record::Chunk>(value)?),
         key::SEGMENT => {
             let mut segment = record::Segment::decode(value).map_err(|error| Error::row("segment", error))?;
-            // Thousands of numbers that nobody reads.
+            // Omit thousands of CRCs from the output.
             segment.block_crcs.clear();
             ("segment", vec![("segment", number(rest)?.to_string())], format!("{segment:?}"))
         }
@@ -342,7 +342,8 @@ fn run(key: &[u8], rest: &mut &[u8], value: &[u8]) -> Result<RowDescription> {
 }
 
 fn producers(rest: &mut &[u8], value: &[u8]) -> Result<RowDescription> {
-    let empty = |value: &[u8]| value.is_empty().then(String::new).ok_or_else(|| Error::row("eviction", "expected no value"));
+    let empty =
+        |value: &[u8]| value.is_empty().then(String::new).ok_or_else(|| Error::row("eviction", "expected no value"));
     Ok(match tag(rest)? {
         key::PRODUCER => ("producer", vec![("producer", text(rest)?)], message::<record::Producer>(value)?),
         key::OUTCOME => {

@@ -1,9 +1,9 @@
-//! The layout of every key, byte by byte. All integers are big-endian, so that byte order is number order.
+//! The byte layout of every engine key. Integers are big-endian, so that byte order equals numeric order.
 //!
 //! ```text
 //! every key   keyspace u64 | ...
 //! meta        ... | 0x01                                              -> ShardState
-//!             ... | 0x02 chunk u64                                    -> Chunk (sealed, its rows in the chunk family)
+//!             ... | 0x02 chunk u64                                    -> Chunk (sealed; events in the chunks family)
 //!             ... | 0x03 segment u64                                  -> Segment
 //!             ... | 0x04 property name                                -> Property
 //!             ... | 0x05 family text, qualifier text                  -> kinds u8
@@ -11,30 +11,37 @@
 //!             ... | 0x07 family text                                  -> FamilyDefinition
 //!             ... | 0x08 player text                                  -> Erasure
 //!             ... | 0x09                                              -> PropertyDeclarations
-//!             ... | 0x0a shard u64                                    -> Child (split off from this one)
-//!             ... | 0x0b shard u64                                    -> Fellow (in the group of this one)
-//! cells       ... | token u64, player text, 0x00                      -> header (see `cell`)
-//!             ... | token u64, player text, 0x01, family text, qualifier text -> values that can be listed
-//! history     ... | token u64, player text, 0x01, family text, qualifier text, !version u64 -> value that was
+//!             ... | 0x0a shard u64                                    -> Child (split off from this shard)
+//!             ... | 0x0b shard u64                                    -> Fellow (co-located in this shard's group)
+//! cells       ... | token u64, player text, 0x00                      -> row header (see `cell`)
+//!             ... | token u64, player text, 0x01, family text, qualifier text
+//!                                                                     -> current values
+//! history     ... | token u64, player text, 0x01, family text, qualifier text, !version u64
+//!                                                                     -> former value
 //! chunks      ... | chunk u64, first seq u64                          -> run of events (see `chunk`)
 //! producers   ... | 0x01 producer text                                -> Producer
 //!             ... | 0x02 producer text, number u64                    -> BatchOutcome
-//!             ... | 0x03 log index u64, producer text                 -> nothing (order of eviction)
+//!             ... | 0x03 log index u64, producer text                 -> empty (eviction order)
 //!             ... | 0x04 group text, producer text                    -> registered_at u64
 //!             ... | 0x05 slice u64, token u64, hash u128              -> HLC u64 (of the event with this id)
 //!             ... | 0x06 producer text, last number u64               -> OutcomeRun
-//!             ... | 0x07                                              -> packed producers (see `shard::producers::table`)
-//! rollups     ... | 0x01 rollup u64                                   -> RollupMark
-//!             ... | 0x02 rollup u64, tier u8, token u64, bucket u64, groups -> cell (see `rollup::cell`)
-//!             ... | 0x03 rollup u64, tier u8, token u64, bucket u64, groups -> packed cells, the last of them there (see `rollup::packed`)
+//!             ... | 0x07                                              -> packed producers
+//!                                                                        (see `shard::producers::table`)
+//! rollups     ... | 0x01 rollup u64                                   -> RollupMark (the watermark)
+//!             ... | 0x02 rollup u64, tier u8, token u64, bucket u64, groups
+//!                                                                     -> cell (see `rollup::aggregate::cell`)
+//!             ... | 0x03 rollup u64, tier u8, token u64, bucket u64, groups
+//!                                                                     -> packed cells, keyed by the last one
+//!                                                                        (see `rollup::aggregate::packed`)
 //! ```
 //!
-//! A `text` is escaped so that order is kept and no text is a prefix of another: 0x00 becomes 0x00 0xff, and 0x00 0x01
-//! ends it. Versions are stored inverted: the newest comes first. Signed numbers have their sign bit flipped.
+//! A `text` is escaped so that order is preserved and no text is a prefix of another: 0x00 becomes 0x00 0xff, and 0x00
+//! 0x01 is the terminator. Versions are stored inverted, so the newest sorts first. Signed numbers have their sign bit
+//! flipped.
 //!
-//! A rollup's cell has the token of its player where the player is one of the groups, and 0 where not. Each group is
-//! 0x00 (null), or 0x01 and a bool u8, an integer u64 or a text. In the place of groups, 0xfe stands for all that are not
-//! kept by themselves, and 0xff for the bucket's own sum.
+//! A rollup cell's token is its player's token if the rollup groups by player, and 0 otherwise. Each group value is
+//! either 0x00 (null), or 0x01 followed by a bool u8, an integer u64 or a text. Instead of group values, 0xfe denotes
+//! the overflow group and 0xff the bucket's total.
 
 use std::{borrow::Cow, ops::Range};
 
@@ -75,7 +82,7 @@ fn key(keyspace: Keyspace, capacity: usize) -> Vec<u8> {
     key
 }
 
-/// Room for a tag and what most keys have behind it, so that they need not grow.
+/// The initial capacity for a tag and a typical key suffix, which avoids reallocation.
 const TAGGED_BYTES: usize = 56;
 
 fn tagged(keyspace: Keyspace, tag: u8) -> Vec<u8> {
@@ -84,7 +91,7 @@ fn tagged(keyspace: Keyspace, tag: u8) -> Vec<u8> {
     key
 }
 
-/// Ends a text.
+/// The terminator of an escaped text.
 const TEXT_END: [u8; 2] = [0, 1];
 
 pub(crate) fn push_text(key: &mut Vec<u8>, text: &[u8]) {
@@ -97,12 +104,12 @@ pub(crate) fn push_text(key: &mut Vec<u8>, text: &[u8]) {
     key.extend_from_slice(&TEXT_END);
 }
 
-/// Reads an escaped text at the front of `bytes` and moves behind it.
+/// Consumes an escaped text from the front of `bytes`.
 pub(crate) fn take_text(bytes: &mut &[u8]) -> Option<String> {
     take_text_in_place(bytes).map(Cow::into_owned)
 }
 
-/// Reads an escaped text at the front of `bytes` and moves behind it; one without a zero byte is not copied.
+/// Consumes an escaped text from the front of `bytes`. Borrows it unless it contains a zero byte.
 pub(crate) fn take_text_in_place<'a>(bytes: &mut &'a [u8]) -> Option<Cow<'a, str>> {
     let (all, mut at) = (*bytes, 0);
     let mut text = Vec::new();
@@ -134,7 +141,7 @@ pub(crate) fn take_u64(bytes: &mut &[u8]) -> Option<u64> {
     Some(u64::from_be_bytes(*head))
 }
 
-/// Returns the least key behind every key that starts with `prefix`.
+/// Returns the smallest key greater than every key that starts with `prefix`.
 pub fn prefix_end(prefix: &[u8]) -> Vec<u8> {
     let mut end = prefix.to_vec();
     while let Some(last) = end.pop() {
@@ -152,17 +159,17 @@ pub fn prefix_range(prefix: Vec<u8>) -> Range<Vec<u8>> {
     prefix..end
 }
 
-/// All keys of a keyspace, in any family.
+/// The range of all keys of a keyspace, in any column family.
 pub fn keyspace_range(keyspace: Keyspace) -> Range<Vec<u8>> {
     prefix_range(key(keyspace, 0))
 }
 
-/// The keyspace of a key; `None` where it is shorter than its number.
+/// Returns the keyspace of a key, or `None` if the key is shorter than the keyspace prefix.
 pub fn keyspace_of(key: &[u8]) -> Option<Keyspace> {
     key.first_chunk().map(|number| Keyspace(u64::from_be_bytes(*number)))
 }
 
-/// The same key in another keyspace, or the end of that one for a range's that ends with its keyspace.
+/// Translates a key from keyspace `from` to keyspace `to`. The exclusive end of `from` maps to the end of `to`.
 pub fn moved(key: &[u8], from: Keyspace, to: Keyspace) -> Vec<u8> {
     match key.strip_prefix(from.0.to_be_bytes().as_slice()) {
         Some(rest) => [&to.0.to_be_bytes(), rest].concat(),
@@ -170,48 +177,48 @@ pub fn moved(key: &[u8], from: Keyspace, to: Keyspace) -> Vec<u8> {
     }
 }
 
-/// The shard state's key.
+/// The key of the shard state.
 pub fn state(keyspace: Keyspace) -> Vec<u8> {
     tagged(keyspace, STATE)
 }
 
-/// A sealed chunk's record.
+/// The key of a sealed chunk's record.
 pub fn chunk(keyspace: Keyspace, chunk: ChunkId) -> Vec<u8> {
     let mut key = tagged(keyspace, CHUNK);
     key.extend_from_slice(&chunk.0.to_be_bytes());
     key
 }
 
-/// Records of all sealed chunks, by id.
+/// The range of all sealed chunks' records, ordered by id.
 pub fn chunks(keyspace: Keyspace) -> Range<Vec<u8>> {
     prefix_range(tagged(keyspace, CHUNK))
 }
 
-/// A segment's record.
+/// The key of a segment's record.
 pub fn segment(keyspace: Keyspace, segment: SegmentId) -> Vec<u8> {
     let mut key = tagged(keyspace, SEGMENT);
     key.extend_from_slice(&segment.0.to_be_bytes());
     key
 }
 
-/// Records of all segments, by id.
+/// The range of all segment records, ordered by id.
 pub fn segments(keyspace: Keyspace) -> Range<Vec<u8>> {
     prefix_range(tagged(keyspace, SEGMENT))
 }
 
-/// A property's entry in the catalog.
+/// The key of a property's catalog entry.
 pub fn property(keyspace: Keyspace, name: &str) -> Vec<u8> {
     let mut key = tagged(keyspace, PROPERTY);
     key.extend_from_slice(name.as_bytes());
     key
 }
 
-/// All properties, by name.
+/// The range of all properties' catalog entries, ordered by name.
 pub fn properties(keyspace: Keyspace) -> Range<Vec<u8>> {
     prefix_range(tagged(keyspace, PROPERTY))
 }
 
-/// What is declared of properties.
+/// The key of the property declarations.
 pub fn declared(keyspace: Keyspace) -> Vec<u8> {
     tagged(keyspace, DECLARED)
 }
@@ -222,7 +229,7 @@ pub fn property_name(key: &[u8]) -> Result<String> {
     name.ok_or_else(|| Error::row("property key", "not UTF-8"))
 }
 
-/// A qualifier's entry in the catalog.
+/// The key of a qualifier's catalog entry.
 pub fn qualifier(keyspace: Keyspace, family: &str, qualifier: &str) -> Vec<u8> {
     let mut key = tagged(keyspace, QUALIFIER);
     push_text(&mut key, family.as_bytes());
@@ -230,7 +237,7 @@ pub fn qualifier(keyspace: Keyspace, family: &str, qualifier: &str) -> Vec<u8> {
     key
 }
 
-/// All qualifiers, by family and name.
+/// The range of all qualifiers' catalog entries, ordered by family and name.
 pub fn qualifiers(keyspace: Keyspace) -> Range<Vec<u8>> {
     prefix_range(tagged(keyspace, QUALIFIER))
 }
@@ -242,62 +249,62 @@ pub fn qualifier_names(key: &[u8]) -> Result<(String, String)> {
     names.ok_or_else(|| Error::row("qualifier key", "malformed"))
 }
 
-/// A rollup's definition.
+/// The key of a rollup's definition.
 pub fn rollup(keyspace: Keyspace, rollup: RollupId) -> Vec<u8> {
     let mut key = tagged(keyspace, ROLLUP);
     key.extend_from_slice(&rollup.0.to_be_bytes());
     key
 }
 
-/// All rollups' definitions, by id.
+/// The range of all rollup definitions, ordered by id.
 pub fn rollups(keyspace: Keyspace) -> Range<Vec<u8>> {
     prefix_range(tagged(keyspace, ROLLUP))
 }
 
-/// A family's declaration.
+/// The key of a cell family's definition.
 pub fn family(keyspace: Keyspace, family: &str) -> Vec<u8> {
     let mut key = tagged(keyspace, FAMILY);
     push_text(&mut key, family.as_bytes());
     key
 }
 
-/// All families' declarations, by name.
+/// The range of all cell family definitions, ordered by name.
 pub fn families(keyspace: Keyspace) -> Range<Vec<u8>> {
     prefix_range(tagged(keyspace, FAMILY))
 }
 
-/// A forgotten player's entry.
+/// The key of a player's erasure entry.
 pub fn erasure(keyspace: Keyspace, player: &str) -> Vec<u8> {
     let mut key = tagged(keyspace, ERASURE);
     push_text(&mut key, player.as_bytes());
     key
 }
 
-/// All forgotten players' entries.
+/// The range of all erasure entries.
 pub fn erasures(keyspace: Keyspace) -> Range<Vec<u8>> {
     prefix_range(tagged(keyspace, ERASURE))
 }
 
-/// A shard that was split off from this one.
+/// The key of the record of a child shard that was split off from this shard.
 pub fn child(keyspace: Keyspace, shard: ShardId) -> Vec<u8> {
     let mut key = tagged(keyspace, CHILD);
     key.extend_from_slice(&shard.0.to_be_bytes());
     key
 }
 
-/// All shards that were split off from this one.
+/// The range of all child shard records.
 pub fn children(keyspace: Keyspace) -> Range<Vec<u8>> {
     prefix_range(tagged(keyspace, CHILD))
 }
 
-/// A shard in the group of this one.
+/// The key of the record of a shard that is co-located in this shard's Raft group.
 pub fn colocated_shard(keyspace: Keyspace, shard: ShardId) -> Vec<u8> {
     let mut key = tagged(keyspace, COLOCATED);
     key.extend_from_slice(&shard.0.to_be_bytes());
     key
 }
 
-/// All shards in the group of this one.
+/// The range of all co-located shard records.
 pub fn colocated_shards(keyspace: Keyspace) -> Range<Vec<u8>> {
     prefix_range(tagged(keyspace, COLOCATED))
 }
@@ -308,29 +315,29 @@ pub fn named_shard(key: &[u8]) -> Result<ShardId> {
     shard.map(|shard| ShardId(u64::from_be_bytes(shard))).ok_or_else(|| Error::row("key of a shard", "malformed"))
 }
 
-/// How far a rollup covers the shard's events.
+/// The key of a rollup's watermark.
 pub fn rollup_watermark(keyspace: Keyspace, rollup: RollupId) -> Vec<u8> {
     let mut key = tagged(keyspace, WATERMARK);
     key.extend_from_slice(&rollup.0.to_be_bytes());
     key
 }
 
-/// All cells of a rollup that stand in rows of their own.
+/// The range of a rollup's unpacked cells, which have one row each.
 pub fn rollup_cells(keyspace: Keyspace, rollup: RollupId) -> Range<Vec<u8>> {
     of_rollup(keyspace, ROLLUP_CELL, rollup, &[])
 }
 
-/// All packed cells of a rollup.
+/// The range of a rollup's packed cells.
 pub fn rollup_packed(keyspace: Keyspace, rollup: RollupId) -> Range<Vec<u8>> {
     of_rollup(keyspace, PACKED, rollup, &[])
 }
 
-/// The cells of a rollup's tier. What follows the range's start in a key is the cell's place: token, bucket, groups.
+/// The range of a tier's unpacked cells. Each key is the range's start plus the cell key: token, bucket, groups.
 pub fn rollup_tier(keyspace: Keyspace, rollup: RollupId, tier: u8) -> Range<Vec<u8>> {
     of_rollup(keyspace, ROLLUP_CELL, rollup, &[tier])
 }
 
-/// The packed cells of a rollup's tier. What follows the range's start in a key is the place of the row's last cell.
+/// The range of a tier's packed cells. Each key is the range's start plus the cell key of the row's last cell.
 pub fn rollup_packed_tier(keyspace: Keyspace, rollup: RollupId, tier: u8) -> Range<Vec<u8>> {
     of_rollup(keyspace, PACKED, rollup, &[tier])
 }
@@ -342,34 +349,34 @@ fn of_rollup(keyspace: Keyspace, tag: u8, rollup: RollupId, rest: &[u8]) -> Rang
     prefix_range(key)
 }
 
-/// The cells of a tier of a rollup that groups by player, of players with this token.
+/// The range of a tier's cells for players with `token`. The rollup must group by player.
 pub fn rollup_cells_of(keyspace: Keyspace, rollup: RollupId, tier: u8, token: Token) -> Range<Vec<u8>> {
     let mut key = rollup_tier(keyspace, rollup, tier).start;
     key.extend_from_slice(&token.0.to_be_bytes());
     prefix_range(key)
 }
 
-/// The cells of a tier of a rollup that groups by player, of players from this token on.
+/// The range of a tier's cells for players with `token` or a higher one. The rollup must group by player.
 pub fn rollup_cells_from(keyspace: Keyspace, rollup: RollupId, tier: u8, token: Token) -> Range<Vec<u8>> {
     let tier = rollup_tier(keyspace, rollup, tier);
     [&*tier.start, &token.0.to_be_bytes()].concat()..tier.end
 }
 
-/// Bytes before a cell's place in its key.
+/// The length of the prefix that precedes the cell key in a rollup cell's engine key.
 pub const ROLLUP_CELL_PREFIX_BYTES: usize = 18;
 
-/// Which of a player's cells are meant.
+/// A selection of a player's cells.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Selection<'a> {
-    /// All.
+    /// All cells of the row.
     Row,
-    /// Those of a family.
+    /// All cells of one family.
     Family(&'a str),
-    /// One, by family and qualifier.
+    /// One cell, by family and qualifier.
     Cell(&'a str, &'a str),
-    /// Those of a family whose qualifier begins so.
+    /// The cells of a family whose qualifier starts with a prefix.
     Prefix(&'a str, &'a str),
-    /// Those of a family whose qualifier is in `[start, end)`; an empty end is open.
+    /// The cells of a family whose qualifier is in `[start, end)`. An empty `end` is unbounded.
     Range(&'a str, Range<&'a str>),
 }
 
@@ -380,31 +387,31 @@ fn player_prefix(keyspace: Keyspace, player: &str, capacity: usize) -> Vec<u8> {
     key
 }
 
-/// The header of a player's row.
+/// The key of a player's row header.
 pub fn row(keyspace: Keyspace, player: &str) -> Vec<u8> {
     let mut key = player_prefix(keyspace, player, 1);
     key.push(ROW);
     key
 }
 
-/// A player's row: its header and its cells.
+/// The range of a player's row: its header and its cells.
 pub fn player(keyspace: Keyspace, player: &str) -> Range<Vec<u8>> {
     prefix_range(player_prefix(keyspace, player, 0))
 }
 
-/// The rows of all players with this token.
+/// The range of the rows of all players with `token`.
 pub fn players(keyspace: Keyspace, token: Token) -> Range<Vec<u8>> {
     let mut key = key(keyspace, 8);
     key.extend_from_slice(&token.0.to_be_bytes());
     prefix_range(key)
 }
 
-/// The rows of all players from this token on.
+/// The range of the rows of all players with `token` or a higher one.
 pub fn players_from(keyspace: Keyspace, token: Token) -> Range<Vec<u8>> {
     players(keyspace, token).start..keyspace_range(keyspace).end
 }
 
-/// A player's cells that are selected.
+/// The range of a player's selected cells.
 pub fn cells(keyspace: Keyspace, player: &str, selection: &Selection<'_>) -> Range<Vec<u8>> {
     let mut key = player_prefix(keyspace, player, 64);
     key.push(CELL);
@@ -436,7 +443,7 @@ pub fn cells(keyspace: Keyspace, player: &str, selection: &Selection<'_>) -> Ran
     }
 }
 
-/// A cell.
+/// The key of a cell.
 pub fn cell(keyspace: Keyspace, player: &str, family: &str, qualifier: &str) -> Vec<u8> {
     let mut key = player_prefix(keyspace, player, 1 + family.len() + qualifier.len() + 2 * TEXT_END.len());
     key.push(CELL);
@@ -445,7 +452,7 @@ pub fn cell(keyspace: Keyspace, player: &str, family: &str, qualifier: &str) -> 
     key
 }
 
-/// A value that a cell had, by the cell's key and the value's version.
+/// The history key of a former value, given the cell's key and the value's version.
 pub fn past(cell: &[u8], version: Hlc) -> Vec<u8> {
     let mut key = Vec::with_capacity(cell.len() + 8);
     key.extend_from_slice(cell);
@@ -453,7 +460,7 @@ pub fn past(cell: &[u8], version: Hlc) -> Vec<u8> {
     key
 }
 
-/// Values that a cell had, those of this version and of earlier ones, the newest first.
+/// The range of a cell's former values at or before `version`, newest first.
 pub fn pasts(cell: &[u8], version: Hlc) -> Range<Vec<u8>> {
     past(cell, version)..prefix_end(cell)
 }
@@ -464,7 +471,7 @@ pub fn past_version(key: &[u8]) -> Result<Hlc> {
     Ok(Hlc(!u64::from_be_bytes(*version)))
 }
 
-/// What a key of the cell family names.
+/// A decoded key of the cells column family.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum CellKey {
     /// The header of a player's row.
@@ -483,7 +490,7 @@ pub enum CellKey {
     },
 }
 
-/// Reads a key of the cell family.
+/// Decodes a key of the cells column family.
 pub fn parse_cell(key: &[u8]) -> Result<CellKey> {
     fn parse(key: &[u8]) -> Option<CellKey> {
         let mut rest = key.get(16..)?;
@@ -499,14 +506,14 @@ pub fn parse_cell(key: &[u8]) -> Result<CellKey> {
     parse(key).ok_or_else(|| Error::row("cell key", "malformed"))
 }
 
-/// All runs of a chunk.
+/// The range of all runs of a chunk.
 pub fn chunk_rows(keyspace: Keyspace, chunk: ChunkId) -> Range<Vec<u8>> {
     let mut key = key(keyspace, 8);
     key.extend_from_slice(&chunk.0.to_be_bytes());
     prefix_range(key)
 }
 
-/// A chunk's run that begins with a seq.
+/// The key of the run that starts at sequence number `first`.
 pub fn run(keyspace: Keyspace, chunk: ChunkId, first: Seq) -> Vec<u8> {
     let mut key = key(keyspace, 16);
     key.extend_from_slice(&chunk.0.to_be_bytes());
@@ -514,45 +521,45 @@ pub fn run(keyspace: Keyspace, chunk: ChunkId, first: Seq) -> Vec<u8> {
     key
 }
 
-/// A chunk's runs that begin with a seq or behind it.
+/// The range of a chunk's runs that start at or after sequence number `first`.
 pub fn runs(keyspace: Keyspace, chunk: ChunkId, first: Seq) -> Range<Vec<u8>> {
     run(keyspace, chunk, first)..chunk_rows(keyspace, chunk).end
 }
 
-/// Returns the seq that a run begins with, from its key.
+/// Returns the first sequence number of a run, given its key.
 pub fn run_seq(key: &[u8]) -> Option<Seq> {
     let seq = key.get(16..)?.try_into().ok()?;
     Some(Seq(u64::from_be_bytes(seq)))
 }
 
-/// A producer's record.
+/// The key of a producer's record.
 pub fn producer(keyspace: Keyspace, producer: &str) -> Vec<u8> {
     let mut key = tagged(keyspace, PRODUCER);
     push_text(&mut key, producer.as_bytes());
     key
 }
 
-/// Producers that were changed together.
+/// The key of the row that packs the records of producers that changed together.
 pub fn packed_producers(keyspace: Keyspace) -> Vec<u8> {
     tagged(keyspace, PACKED_PRODUCERS)
 }
 
-/// Outcomes of a producer's numbers `[numbers.start, numbers.end)`.
+/// The range of a producer's outcomes with numbers in `[numbers.start, numbers.end)`.
 pub fn outcomes(keyspace: Keyspace, producer: &str, numbers: Range<u64>) -> Range<Vec<u8>> {
     outcome(keyspace, producer, numbers.start)..outcome(keyspace, producer, numbers.end)
 }
 
-/// The outcome of one number of a producer.
+/// The key of the outcome of a producer's batch `number`.
 pub fn outcome(keyspace: Keyspace, producer: &str, number: u64) -> Vec<u8> {
     numbered(keyspace, OUTCOME, producer, number)
 }
 
-/// Runs of a producer's outcomes whose last number is in `[numbers.start, numbers.end)`.
+/// The range of a producer's outcome runs whose last number is in `[numbers.start, numbers.end)`.
 pub fn outcome_runs(keyspace: Keyspace, producer: &str, numbers: Range<u64>) -> Range<Vec<u8>> {
     outcome_run(keyspace, producer, numbers.start)..outcome_run(keyspace, producer, numbers.end)
 }
 
-/// The run of a producer's outcomes that ends with a number.
+/// The key of the producer's outcome run that ends at `last_number`.
 pub fn outcome_run(keyspace: Keyspace, producer: &str, last_number: u64) -> Vec<u8> {
     numbered(keyspace, OUTCOME_RUN, producer, last_number)
 }
@@ -570,12 +577,12 @@ pub fn outcome_number(key: &[u8]) -> Result<u64> {
     Ok(u64::from_be_bytes(*number))
 }
 
-/// All producers' outcomes.
+/// The range of all producers' individually stored outcomes.
 pub fn all_outcomes(keyspace: Keyspace) -> Range<Vec<u8>> {
     prefix_range(tagged(keyspace, OUTCOME))
 }
 
-/// A producer's place in the order of eviction.
+/// The key of a producer's entry in the eviction order.
 pub fn eviction(keyspace: Keyspace, used_index: u64, producer: &str) -> Vec<u8> {
     let mut key = tagged(keyspace, EVICTION);
     key.extend_from_slice(&used_index.to_be_bytes());
@@ -583,18 +590,18 @@ pub fn eviction(keyspace: Keyspace, used_index: u64, producer: &str) -> Vec<u8> 
     key
 }
 
-/// The producer of a place in the order of eviction.
+/// Returns the producer id in a key of [`eviction`].
 pub fn evicted_producer(key: &[u8]) -> Result<String> {
     let parse = |key: &[u8]| take_text(&mut key.get(evictions(Keyspace(0)).start.len() + 8..)?);
     parse(key).ok_or_else(|| Error::row("eviction", "malformed"))
 }
 
-/// The order of eviction.
+/// The range of all eviction entries, least recently used first.
 pub fn evictions(keyspace: Keyspace) -> Range<Vec<u8>> {
     prefix_range(tagged(keyspace, EVICTION))
 }
 
-/// An event's id, by its hash.
+/// The key of an event id's deduplication entry, given the id's hash.
 pub fn event_id(keyspace: Keyspace, slice: u64, token: Token, hash: u128) -> Vec<u8> {
     let mut key = event_id_slice(keyspace, slice);
     key.extend_from_slice(&token.0.to_be_bytes());
@@ -602,7 +609,7 @@ pub fn event_id(keyspace: Keyspace, slice: u64, token: Token, hash: u128) -> Vec
     key
 }
 
-/// The ids of events in slices `[slices.start, slices.end)`.
+/// The range of the event ids in time slices `[slices.start, slices.end)`.
 pub fn event_id_slices(keyspace: Keyspace, slices: Range<u64>) -> Range<Vec<u8>> {
     event_id_slice(keyspace, slices.start)..event_id_slice(keyspace, slices.end)
 }
@@ -613,14 +620,14 @@ fn event_id_slice(keyspace: Keyspace, slice: u64) -> Vec<u8> {
     key
 }
 
-/// A named source's registration.
+/// The key of a named source's registration.
 pub fn source(keyspace: Keyspace, group: &str, producer: &str) -> Vec<u8> {
     let mut key = sources(keyspace, group).start;
     push_text(&mut key, producer.as_bytes());
     key
 }
 
-/// Registrations of one group.
+/// The range of one group's source registrations.
 pub fn sources(keyspace: Keyspace, group: &str) -> Range<Vec<u8>> {
     let mut key = tagged(keyspace, SOURCE);
     push_text(&mut key, group.as_bytes());
@@ -642,7 +649,7 @@ mod tests {
 
     const K: Keyspace = Keyspace(7);
 
-    /// The end of a keyspace whose number ends in bytes of ones is shorter than its keys.
+    /// If a keyspace id ends in 0xff bytes, the end of its range is shorter than the keyspace prefix.
     #[test]
     fn a_keyspace_moves_with_its_end() {
         for (from, to) in [(7, 8), (255, 7), (7, 0xffff)].map(|(from, to)| (Keyspace(from), Keyspace(to))) {

@@ -1,12 +1,14 @@
-//! Galoo's storage: the state machine of a shard, and the tiers that hold its data.
+//! Galoo's storage layer: the shard state machine and the storage tiers that hold its data.
 //!
-//! A [`shard::Shard`] applies committed commands in log order and is deterministic in (state, command): no clock, no
-//! chance, no thread. State cells, events, the producer table and the applied index change in one atomic write of the
-//! [`engine`], so that a crash leaves a prefix of the log. Events live first in the rows of a **chunk**; a sealed chunk
-//! becomes part of a **segment**, an immutable Parquet file. A [`view::View`] reads both tiers as one, at one moment.
+//! A [`shard::Shard`] applies committed commands in log order. It is a deterministic function of state and command, and
+//! uses no clock, randomness or threads. State cells, events, the producer table and the applied index change in one
+//! atomic write to the [`engine`], so the state after a crash corresponds to a prefix of the log.
 //!
-//! Storage knows no Raft, no network and no SQL. `engine/rocks.rs` alone names RocksDB, `segment/blocks.rs` alone maps
-//! files into memory.
+//! New events are stored as engine rows in a **chunk**. Sealed chunks are compacted into **segments**, which are
+//! immutable Parquet files. A [`view::View`] reads both tiers from one consistent snapshot.
+//!
+//! This crate does not depend on Raft, networking or SQL. Only `engine/rocks.rs` uses RocksDB, and only
+//! `segment/blocks.rs` memory-maps files.
 
 pub mod cell;
 pub mod chunk;

@@ -66,38 +66,38 @@ impl<K: Clone + Eq + Hash, V> Lru<K, V> {
     }
 }
 
-/// Values that are worth keeping because they are wanted again and again, within a bound.
+/// A size-limited cache that admits a value only on the second recent lookup of its key.
 ///
-/// One is kept when it is wanted for the second time within a while (2Q: Johnson and Shasha, VLDB 1994), so that reads that come to each once do not
-/// push out what others use. Where there is no room for all, those that are there stay while they are used: taking turns would cost more than none.
+/// This keeps one-off reads from evicting frequently used values (2Q: Johnson and Shasha, VLDB 1994). When the cache is
+/// full, resident values stay as long as they are in use, because thrashing would cost more than not caching.
 pub(crate) struct SecondHitCache<K, V> {
     values: Lru<K, V>,
     once: Lru<K, ()>,
 }
 
-/// Keys that were wanted once are remembered, so many of them.
+/// The number of keys that are remembered after their first lookup.
 const ONCE_MAX: usize = 4_096;
-/// What was not used for so many uses of each value makes room.
+/// A value can be replaced after it goes unused for this many cache operations per resident value.
 const TURNS_MAX: u64 = 32;
 
-/// What is known of a value that is wanted.
+/// The result of a cache lookup.
 #[derive(Debug, PartialEq)]
 pub(crate) enum Lookup<V> {
-    /// It is there.
+    /// The value is cached.
     Hit(V),
-    /// It is worth keeping, and there is room.
+    /// A miss. The caller should compute the value and insert it.
     Admit,
-    /// Whoever wants it does without.
+    /// A miss. The caller should proceed without caching.
     Bypass,
 }
 
 impl<K: Clone + Eq + Hash, V: Clone> SecondHitCache<K, V> {
-    /// Holds nothing, and at most `size_max`.
+    /// Creates an empty cache with a total size limit of `size_max`.
     pub(crate) fn new(size_max: usize) -> Self {
         Self { values: Lru::new(size_max), once: Lru::new(ONCE_MAX) }
     }
 
-    /// Looks for a value, which would take about `size`; if it is not known, as much as the others.
+    /// Looks up a key. `size` is the value's estimated size, and defaults to the mean size of the cached values.
     pub(crate) fn find(&mut self, key: &K, size: Option<usize>) -> Lookup<V> {
         if let Some(value) = self.values.get(key) {
             return Lookup::Hit(value.clone());
@@ -114,19 +114,19 @@ impl<K: Clone + Eq + Hash, V: Clone> SecondHitCache<K, V> {
         if has_capacity && size <= *size_max { Lookup::Admit } else { Lookup::Bypass }
     }
 
-    /// Keeps a value; others go that were used longest ago.
+    /// Inserts a value, evicting the least recently used ones. Ignores a value that exceeds the size limit.
     pub(crate) fn keep(&mut self, key: K, value: V, size: usize) {
         if size <= self.values.size_max {
             self.values.put(key, value, size);
         }
     }
 
-    /// Lets go of the values whose keys are not wanted.
+    /// Removes the values whose keys `wanted` rejects.
     pub(crate) fn retain(&mut self, wanted: impl Fn(&K) -> bool) {
         self.values.retain(wanted);
     }
 
-    /// What the values take, and may take.
+    /// Returns the total size of the values and the limit.
     pub(crate) fn sizes(&self) -> (usize, usize) {
         (self.values.size, self.values.size_max)
     }
@@ -165,10 +165,10 @@ mod tests {
             [1, 1, 1, 2, 2, 2, 3, 3, 3, 1].map(&mut ask),
             [false, false, true, false, false, true, false, false, false, true]
         );
-        // The second one is not asked for any more.
+        // Key 2 is no longer requested, so key 3 eventually replaces it.
         let turns = (0..200).position(|_| ask(1) && ask(3));
         assert!(turns.is_some_and(|turns| turns > 10), "{turns:?}");
-        // What is wanted once does not push out what is kept, and is forgotten when much else was wanted since.
+        // One-off lookups evict no values, but they do push older keys out of the first-lookup list.
         (10..10 + ONCE_MAX as u64).for_each(|key| assert!(!ask(key)));
         assert!(ask(1) && !ask(2) && ask(3));
         regulars.retain(|key| *key != 1);

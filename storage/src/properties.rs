@@ -1,8 +1,8 @@
-//! Properties without a schema: what kinds a JSON object's members have, and what column a set of kinds makes.
+//! Schemaless event properties: classifies the members of a JSON object and derives their column types.
 //!
-//! A property's *kinds* are the union over all its values of what each value is. They decide, where values are stored,
-//! which typed columns a segment gives the property, and at query time the one SQL type that holds every value exactly:
-//! integers widen to floats where every integer is exact as one, and anything else widens to text.
+//! A property's *kinds* are the union of the kinds of all its values. On write, they determine which typed columns the
+//! property gets in a segment. At query time, they determine the single SQL type that holds every value exactly:
+//! integers mixed with floats widen to float if every integer is exact as a float, and any other mix widens to text.
 
 mod members;
 
@@ -16,7 +16,7 @@ pub use members::{Members, members};
 use serde::de::{DeserializeSeed, Deserializer, MapAccess, Visitor};
 use serde_json::value::RawValue;
 
-/// A union of kinds of values, one bit each.
+/// A set of value kinds, with one bit per kind.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Hash)]
 pub struct Kinds(pub u8);
 
@@ -25,19 +25,19 @@ impl Kinds {
     pub const NULL: Self = Self(1);
     /// true or false.
     pub const BOOL: Self = Self(2);
-    /// An integer within ±2^53: exact as a float.
+    /// An integer within ±2^53, which is exact as a float.
     pub const INT: Self = Self(4);
-    /// Another 64-bit signed integer.
+    /// Any other 64-bit signed integer.
     pub const WIDE_INT: Self = Self(8);
-    /// A number that a 64-bit float holds exactly as written (its shortest form names the same decimal).
+    /// A number that round-trips through a 64-bit float: the float's shortest decimal form has the same value.
     pub const FLOAT: Self = Self(16);
     /// A string.
     pub const STRING: Self = Self(32);
     /// An object or array.
     pub const NESTED: Self = Self(64);
-    /// Kept as JSON text: numbers that no other kind holds exactly.
+    /// A number that no other kind holds exactly. It is stored as JSON text.
     pub const NUMBER: Self = Self(128);
-    /// Anything.
+    /// All kinds.
     pub const ALL: Self = Self(255);
 
     /// Returns the union.
@@ -50,7 +50,7 @@ impl Kinds {
         self.0 & !other.0 == 0
     }
 
-    /// Returns the type of the one column that holds every value exactly.
+    /// Returns the column type that holds every value of these kinds exactly.
     pub fn column_type(self) -> ColumnType {
         let kinds = Self(self.0 & !Self::NULL.0);
         if kinds == Self(0) {
@@ -76,12 +76,12 @@ pub enum ColumnType {
     Int,
     /// 64-bit float.
     Float,
-    /// Text; what is no string is its JSON.
+    /// Text. Values other than strings appear as JSON.
     Text,
 }
 
 impl ColumnType {
-    /// The type of a declared kind; `None` where nothing is declared of it.
+    /// Returns the column type for a declared kind, or `None` if the kind has no column type.
     pub fn of_kind(kind: ValueKind) -> Option<Self> {
         match kind {
             ValueKind::Bool => Some(Self::Bool),
@@ -92,7 +92,7 @@ impl ColumnType {
         }
     }
 
-    /// The kind that declares it.
+    /// Returns the declared kind that corresponds to this type.
     pub fn kind(self) -> ValueKind {
         match self {
             Self::Bool => ValueKind::Bool,
@@ -102,7 +102,7 @@ impl ColumnType {
         }
     }
 
-    /// The kinds of values that fit where this type is declared. Null is no value.
+    /// Returns the kinds that a property declared with this type accepts. Null is always accepted.
     pub fn kinds(self) -> Kinds {
         let kinds = match self {
             Self::Bool => Kinds::BOOL,
@@ -114,7 +114,7 @@ impl ColumnType {
     }
 }
 
-/// Returns an integer as a float, if there is one that is exactly it, and no other integer is the same float.
+/// Converts an integer to a float if it is within ±2^53, where the conversion is exact and one-to-one.
 #[expect(clippy::cast_precision_loss, reason = "it is within 2^53")]
 pub fn exact_float(int: i64) -> Option<f64> {
     (int.unsigned_abs() <= 1 << 53).then_some(int as f64)
@@ -129,38 +129,38 @@ pub enum Property<'a> {
     Bool(bool),
     /// A 64-bit signed integer.
     Int(i64),
-    /// A number whose shortest decimal names the value as written.
+    /// A number that round-trips through a 64-bit float.
     Float(f64),
     /// A string.
     String(Cow<'a, str>),
-    /// An object, an array, or a number that nothing else holds exactly, as JSON text.
+    /// The JSON text of an object, an array, or a number that no other variant holds exactly.
     Json(&'a str),
 }
 
-/// Why a text is not an event's properties.
+/// The reason why an event's properties are invalid.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum InvalidProperties {
-    /// It is no JSON object.
+    /// The text is not a JSON object.
     #[error("not a JSON object: {0}")]
     Json(String),
-    /// It has too many members.
+    /// The object has too many members.
     #[error("{0} properties; the limit is {EVENT_PROPERTIES_MAX}")]
     TooMany(usize),
-    /// A member is given twice.
+    /// A member name appears twice.
     #[error("property {0:?} is given twice")]
     Twice(String),
     /// A member's name is too long.
     #[error("property name has {0} bytes; the limit is {PROPERTY_NAME_BYTES_MAX}")]
     NameTooLong(usize),
-    /// It nests too deep.
+    /// A member's value is nested too deeply.
     #[error("property {0:?} nests deeper than {JSON_DEPTH_MAX} levels")]
     TooDeep(String),
 }
 
-/// Calls `visit` with the name and the JSON text of each member of an object, in order. Empty text is an empty object.
+/// Calls `visit` with the name and JSON text of each member of an object, in order. Empty text is an empty object.
 ///
 /// # Errors
-/// Returns what serde_json says of a text that is no JSON object.
+/// The `serde_json` error if the text is not a JSON object.
 fn checked_members<'a>(json: &'a str, visit: &mut dyn FnMut(Cow<'a, str>, &'a str)) -> serde_json::Result<()> {
     struct Checked<'v, 'a>(&'v mut dyn FnMut(Cow<'a, str>, &'a str));
     impl<'a> Visitor<'a> for Checked<'_, 'a> {
@@ -183,7 +183,7 @@ fn checked_members<'a>(json: &'a str, visit: &mut dyn FnMut(Cow<'a, str>, &'a st
     reader.end()
 }
 
-/// A member's name, borrowed where it has no escapes.
+/// Deserializes a member name, borrowing it if it has no escapes.
 struct Name;
 
 impl<'a> DeserializeSeed<'a> for Name {
@@ -206,7 +206,7 @@ impl<'a> Visitor<'a> for Name {
     }
 }
 
-/// Checks an event's properties and returns the name and the kind of each.
+/// Validates an event's properties and returns the name and kind of each.
 pub fn check(json: &str) -> Result<Vec<(Cow<'_, str>, Kinds)>, InvalidProperties> {
     let mut found: Vec<(Cow<'_, str>, Kinds)> = Vec::new();
     let mut bad = None;
@@ -241,7 +241,7 @@ pub fn check(json: &str) -> Result<Vec<(Cow<'_, str>, Kinds)>, InvalidProperties
     }
 }
 
-/// Returns how deep the arrays and objects of a JSON text nest.
+/// Returns the maximum nesting depth of the arrays and objects in a JSON text.
 pub fn depth(raw: &str) -> usize {
     let (mut depth, mut deepest, mut in_string, mut escaped) = (0usize, 0, false, false);
     for byte in raw.bytes() {
@@ -261,9 +261,9 @@ pub fn depth(raw: &str) -> usize {
 }
 
 impl<'a> Property<'a> {
-    /// Reads the JSON text of one value, as [`members()`] gives it.
+    /// Parses the JSON text of one value, as returned by [`members()`].
     ///
-    /// Returns `None` for a string that is no Unicode (a lone surrogate escape).
+    /// Returns `None` for a string that is not valid Unicode (a lone surrogate escape).
     pub fn parse(raw: &'a str) -> Option<Self> {
         Some(match raw.as_bytes().first()? {
             b'n' => Self::Null,
@@ -325,7 +325,7 @@ impl<'a> Property<'a> {
         }
     }
 
-    /// Returns the value as text: a string is itself, anything else its JSON.
+    /// Returns the value as text: a string's content, or the JSON of any other value.
     pub fn text(&self) -> Cow<'_, str> {
         match self {
             Self::Null => "null".into(),
@@ -339,9 +339,9 @@ impl<'a> Property<'a> {
     }
 }
 
-/// Whether a string is the same in JSON, but for the quotes.
+/// Returns whether a string needs no escaping in JSON.
 fn is_plain(text: &str) -> bool {
-    // Most are: to look at every byte, many at a time, takes less than to stop at the first that is not.
+    // Most strings need none, so a vectorized pass over all bytes is faster than a loop with an early exit.
     text.bytes().fold(true, |plain, byte| plain & (byte >= b' ') & (byte != b'"') & (byte != b'\\'))
 }
 
@@ -350,19 +350,19 @@ pub fn json_string(text: &str) -> String {
     serde_json::Value::from(text).to_string()
 }
 
-/// Returns the shortest JSON number that reads back as this finite float; it always has a point or an exponent.
+/// Returns the shortest JSON number that parses back to this finite float. It always has a point or an exponent.
 pub fn float_text(float: f64) -> String {
     serde_json::Number::from_f64(float).map_or_else(|| "null".to_owned(), |number| number.to_string())
 }
 
-/// Whether a decimal has so few digits that it always survives the way through a normal 64-bit float (IEEE 754: 15).
+/// Returns whether a decimal has at most 15 digits, and so always round-trips through a normal IEEE 754 double.
 fn is_short(raw: &str, float: f64) -> bool {
     raw.bytes().filter(u8::is_ascii_digit).count() <= 15
         && (float == 0.0 || float.abs() > 1e-290)
         && !raw.contains(['e', 'E'])
 }
 
-/// The digits of a decimal without leading and trailing zeros, and its exponent: equal for equal numbers.
+/// Normalizes a decimal to its sign, significant digits and exponent, so that equal numbers compare equal.
 fn decimal(text: &str) -> (bool, String, i64) {
     let (mantissa, exponent) = text.split_once(['e', 'E']).unwrap_or((text, "0"));
     let negative = mantissa.starts_with('-');
@@ -376,7 +376,7 @@ fn decimal(text: &str) -> (bool, String, i64) {
     (negative, digits, point)
 }
 
-/// Counts the values of an event's properties.
+/// Calls `add` with the name and kind of each of an event's properties, and a count of 1.
 pub(crate) fn count_members(json: &str, add: &mut dyn FnMut(&str, Kinds, u64)) -> crate::Result<()> {
     for member in members(json) {
         let (name, raw) = member?;
@@ -419,7 +419,7 @@ mod tests {
             (r#""x""#, Kinds::STRING),
             ("[1]", Kinds::NESTED),
         ] {
-            // 2^63 is a power of two, but its shortest float text is not its decimal.
+            // 2^63 is exact as a float, but the float's shortest text is a different decimal.
             assert_eq!(kind(raw), expected, "{raw}");
         }
     }

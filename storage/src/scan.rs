@@ -22,31 +22,31 @@ pub(crate) use self::{
     read_stats::ReadKind,
 };
 
-/// What long work does after a piece of it.
+/// Whether a long-running operation proceeds after a unit of work.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Step {
-    /// Goes on.
+    /// Continue the operation.
     Continue,
-    /// Ends, and leaves nothing.
+    /// Stop the operation and discard its partial results.
     Cancel,
 }
 
-/// Which events a scan lets through.
+/// The predicates of an event scan. An event must satisfy all of them.
 #[derive(Clone, Debug, PartialEq)]
 pub struct EventFilter {
-    /// Event times, Unix milliseconds.
+    /// The range of event times, in Unix milliseconds.
     pub time_ms: Range<i64>,
-    /// Only these players; `None`: all.
+    /// The players to include, or `None` for all.
     pub players: Option<Vec<String>>,
-    /// Only players with these tokens.
+    /// The range of player tokens to include.
     pub tokens: TokenRange,
-    /// Only these types; `None`: all.
+    /// The event types to include, or `None` for all.
     pub event_types: Option<Vec<String>>,
-    /// Only these sequence numbers.
+    /// The range of sequence numbers to include.
     pub seqs: RangeInclusive<u64>,
-    /// Only events of which all these hold.
+    /// Property conditions that each event must satisfy.
     pub conditions: Vec<Condition>,
-    /// Pages are passed over in which one of these holds of no event. Single events are not tested.
+    /// Conditions used only to prune pages in which no event can match. Individual events are not tested.
     pub page_conditions: Vec<Condition>,
 }
 
@@ -65,7 +65,7 @@ impl Default for EventFilter {
 }
 
 impl EventFilter {
-    /// Lets a player's events through.
+    /// Returns a filter that matches all events of one player.
     pub fn player(player: &str) -> Self {
         Self { players: Some(vec![player.to_owned()]), ..Self::default() }
     }

@@ -1,17 +1,18 @@
-//! Segments: immutable Parquet files of adjacent chunks, sorted by (token, player, event_time, seq).
+//! Segments: immutable Parquet files built from adjacent chunks, sorted by (token, player, event_time, seq).
 //!
 //! ```text
-//! token       i64 (bits of the u64)   sorted runs: an index by page finds a player
+//! token       i64 (bits of the u64)   sorted, so the page index locates a player
 //! player_id   text, bloom filter      event_time  i64, Unix ms      event_type  text
 //! seq         i64                     ingest_hlc  i64 (bits of the u64)
-//! b:NAME i:NAME f:NAME s:NAME j:NAME  a property's booleans, integers, floats, strings, and JSON texts (nested values,
-//!                                     numbers that nothing else holds exactly, and `null` for JSON null)
-//! extra       text                    members of properties beyond the columns' limit, as JSON without the braces
+//! b:NAME i:NAME f:NAME s:NAME j:NAME  a property's booleans, integers, floats, strings and JSON texts (nested values,
+//!                                     numbers that no other kind holds exactly, and `null` for JSON null)
+//! extra       text                    properties beyond the column limit, and values that do not fit their declared
+//!                                     type, as JSON members without the braces
 //! ```
 //!
-//! Splitting a property by kind keeps every value exactly as it came, and null apart from absent, in columns that
-//! compress and prune. The file's record in the engine holds its length and a CRC-32 of each 64 KiB block: Parquet's
-//! own pages, footer, indexes and filters carry none.
+//! Shredding a property by kind preserves every value exactly and distinguishes null from absent, while the columns
+//! still compress and prune well. The Parquet pages, footer, indexes and filters carry no checksums. Instead, the
+//! segment's record in the engine holds the file's length and a CRC-32 of each 64 KiB block.
 
 mod blocks;
 mod files;
@@ -38,10 +39,10 @@ pub use self::{
 };
 pub use crate::scan::layout::{PropertyTag, names};
 
-/// Whether a segment has a file: where all of its events are gone there is none.
+/// Returns whether a segment has a file. A segment whose events were all dropped has only a record.
 pub fn has_file(record: &galoo_proto::record::Segment) -> bool {
     record.rows > 0
 }
 
-/// The newest format of a segment that this version knows.
+/// The newest segment format version that this binary supports.
 pub const FORMAT_VERSION: u32 = 1;

@@ -1,26 +1,29 @@
-//! A keyspace's frozen content as blocks that another node pulls, and the filling of a fresh keyspace with them.
+//! Snapshot transfer: exports a keyspace as a sequence of blocks, and imports them into an empty keyspace on another
+//! node.
 //!
-//! An [`Export`] works from a snapshot of the engine and keeps the segment files open, so that what it hands out stays
-//! the same whatever becomes of the keyspace. Blocks are made when they are asked for: a pull goes on after a failure
-//! with the cursor that comes next, and an export costs nothing while nobody pulls. An [`Import`] takes the blocks in
-//! order and refuses everything else. Files come before rows: a file and its folder are durable before the row that
-//! names them is written. Nothing refers to the keyspace until the caller does, after [`Import::finish`].
+//! An [`Export`] holds an engine snapshot and keeps the segment files open, so later changes to the keyspace do not
+//! affect it. It builds blocks on demand, so a failed transfer resumes from its next cursor and an idle export does no
+//! work. An [`Import`] accepts blocks only in order. Files precede rows, so a file and its directory are durable before
+//! the record that references them is written. Nothing references the new keyspace until the caller does, after
+//! [`Import::finish`].
 //!
-//! Shards of one group travel together, one after the other: behind the first one's rows, which name the others, come their files and
-//! rows. They go to the keyspaces behind the one that is filled.
+//! The shards of one Raft group are transferred together. The primary shard comes first, and its rows list the
+//! co-located shards. Each co-located shard's files and rows follow, and are imported into the next consecutive
+//! keyspace.
 //!
 //! ```text
-//! block    version u8 = 1 | kind u8 | cursor text | next text | body | CRC-32 u32 of all before    (little-endian)
+//! block    version u8 = 1 | kind u8 | cursor text | next text | body | CRC-32 u32 of all preceding bytes
 //! text     length u32 | bytes
 //! kind 1   body: (family u8 | key text, without the keyspace | value text) ...
-//! kind 2   body: Segment record text (empty but at the file's start) | offset u64 | bytes of the file
-//! cursor   empty: the start, and as `next` the end
-//!          0x01 | segment u64 | offset u64                    a file, from this byte on
-//!          0x02 | family u8 | key, without the keyspace       rows of the family from this key on, then of the others
-//!          0x03 | place u16 | cursor                          the same of another shard of the group: the second has place 1
+//! kind 2   body: Segment record text (empty except at offset 0) | offset u64 | bytes of the file
+//! cursor   empty: the start of the transfer, or its end when used as `next`
+//!          0x01 | segment u64 | offset u64                a file, from this offset
+//!          0x02 | family u8 | key, without the keyspace   the family's rows from this key, then later families
+//!          0x03 | index u16 | cursor                      a cursor in a co-located shard; the first has index 1
 //! ```
 //!
-//! The bytes of a file are also compared with the block CRCs of its record, which is a row like any other.
+//! Integers are little-endian. File contents are also verified against the block CRCs in the segment's record, which is
+//! transferred as an ordinary row too.
 
 mod import;
 
@@ -48,9 +51,9 @@ const AT_FILE: u8 = 1;
 const AT_ROWS: u8 = 2;
 const AT_COLOCATED: u8 = 3;
 
-/// Bytes of a block at which it ends; it is larger by one row at most.
+/// The size in bytes at which a block of rows ends. A block exceeds it by at most one row.
 pub const BLOCK_BYTES_TARGET: usize = 1 << 20;
-/// Bytes of a file in one block: whole blocks of its record's CRCs.
+/// The number of file bytes per block. It must be a multiple of the segment CRC block size.
 const PIECE_BYTES: usize = 1 << 20;
 
 fn corrupt(reason: impl ToString) -> Error {
@@ -77,10 +80,10 @@ fn take_u64(bytes: &mut &[u8]) -> Result<u64> {
     Ok(take(bytes, 8)?.try_into().map(u64::from_le_bytes).unwrap_or_default())
 }
 
-/// A cursor, decoded.
+/// A decoded cursor.
 #[derive(Clone, Debug, PartialEq, Eq)]
 struct Cursor {
-    /// Which of the group's shards it is in; 0: the first.
+    /// The shard's index in the group. The primary shard has index 0.
     place: u16,
     at: CursorPosition,
 }
@@ -149,15 +152,15 @@ fn after(family: Family) -> Option<Family> {
     Family::ALL.get(place + 1).copied()
 }
 
-/// Frozen keyspaces, to be pulled block by block.
+/// A snapshot of one or more keyspaces, which a receiver fetches block by block.
 pub struct Export {
     reader: Arc<dyn Reader>,
-    /// One behind the other.
+    /// The keyspaces in transfer order.
     keyspaces: Vec<ExportedKeyspace>,
     block_bytes: usize,
 }
 
-/// A frozen keyspace with its files.
+/// An exported keyspace and its open segment files.
 struct ExportedKeyspace {
     keyspace: Keyspace,
     files: Vec<(record::Segment, Arc<SegmentFile>)>,
@@ -173,7 +176,7 @@ impl ExportedKeyspace {
 }
 
 impl Export {
-    /// Freezes a keyspace that has no files. The reader is one that is never let go.
+    /// Exports a keyspace that has no segment files. `reader` must be a snapshot that never expires.
     pub fn of_rows(reader: Arc<dyn Reader>, keyspace: Keyspace) -> Self {
         Self {
             reader,
@@ -182,7 +185,8 @@ impl Export {
         }
     }
 
-    /// Freezes the keyspaces of a group's shards with their segments; `first` is that of the first shard. Opens every segment.
+    /// Exports all shards of a Raft group with their segments. `first` is the primary shard's keyspace. Opens every
+    /// segment file.
     pub fn of_shards(reader: Arc<dyn Reader>, first: Keyspace, files: &SegmentFiles) -> Result<Self> {
         let colocated_shards = shard::read_colocated(reader.as_ref(), first)?;
         let mut keyspaces = Vec::with_capacity(1 + colocated_shards.len());
@@ -198,15 +202,15 @@ impl Export {
         Ok(Self { reader, keyspaces, block_bytes: BLOCK_BYTES_TARGET })
     }
 
-    /// Ends blocks of rows at another size.
+    /// Overrides the target size of row blocks, in bytes.
     pub fn with_block_bytes(self, block_bytes: usize) -> Self {
         Self { block_bytes, ..self }
     }
 
-    /// Returns the block at a cursor: empty for the first, then what [`Import::cursor`] says.
+    /// Returns the block at `cursor`, which is empty for the first block and then comes from [`Import::cursor`].
     ///
     /// # Errors
-    /// [`Error::Cursor`] for one that is of no block; and whatever reading meets.
+    /// [`Error::Cursor`] if the cursor is invalid, or any error from reading the engine or a segment file.
     pub fn block(&self, cursor: &[u8]) -> Result<Bytes> {
         let start = |place: u16| Some(Cursor { place, at: self.keyspaces.get(usize::from(place))?.start() });
         let Cursor { place, at } =

@@ -1,9 +1,9 @@
-//! A shard at one moment: chunks and segments read as one.
+//! A consistent read-only view of a shard, across its chunks and segments.
 //!
-//! A view holds a snapshot of the engine, so that a chunk is read either from its rows or from its segment, never from
-//! both and never from neither (INV-S4): the record that says which is in the snapshot. Everything that reads events
-//! goes through [`View::source_batches`], one [`Source`] at a time; SQL, player scans, scans in order of seq and
-//! checksums differ in the columns and the order that they ask for.
+//! A view holds an engine snapshot, which includes the records that locate every event. An event is therefore read from
+//! either its chunk or its segment, never from both or neither (INV-S4). All event reads go through
+//! [`View::source_batches`], one [`Source`] at a time. SQL, player scans, scans in sequence order and checksums differ
+//! only in the columns and the order that they request.
 
 mod batches;
 mod catalog;
@@ -47,12 +47,12 @@ use crate::{
     shard,
 };
 
-/// A part of the shard's events, contiguous in seq: a chunk or a segment.
+/// A contiguous range of a shard's events by sequence number: a chunk or a segment.
 #[derive(Clone, Debug, PartialEq)]
 pub enum Source {
-    /// Runs in the chunk family.
+    /// Runs in the chunks column family.
     Chunk(record::Chunk),
-    /// A file.
+    /// A Parquet file, or only a record if all of its events were dropped.
     Segment(Arc<record::Segment>),
 }
 
@@ -73,7 +73,7 @@ impl Source {
         }
     }
 
-    /// Events in it.
+    /// Returns the number of stored events.
     pub fn rows(&self) -> u64 {
         match self {
             Self::Chunk(chunk) => chunk.last_seq + 1 - chunk.first_seq,
@@ -81,7 +81,7 @@ impl Source {
         }
     }
 
-    /// Events that were dropped from it.
+    /// Returns the number of events that compaction has dropped from the source.
     pub(crate) fn gone(&self) -> u64 {
         match self {
             Self::Chunk(_) => 0,
@@ -89,7 +89,7 @@ impl Source {
         }
     }
 
-    /// Bytes that it takes: a chunk's events uncompressed, a segment's file.
+    /// Returns the stored size in bytes: a chunk's uncompressed events, or a segment's file.
     pub fn bytes(&self) -> u64 {
         match self {
             Self::Chunk(chunk) => chunk.bytes,
@@ -97,7 +97,7 @@ impl Source {
         }
     }
 
-    /// The first and the last event time in it, Unix milliseconds.
+    /// Returns the minimum and maximum event times, in Unix milliseconds.
     pub fn times(&self) -> (i64, i64) {
         match self {
             Self::Chunk(chunk) => (chunk.time_min_ms, chunk.time_max_ms),
@@ -105,13 +105,13 @@ impl Source {
         }
     }
 
-    /// What an event of it takes in memory, on average.
+    /// Returns the mean in-memory size of an event, in bytes.
     fn event_bytes_mean(&self) -> u64 {
         let bytes = match self {
             Self::Chunk(chunk) => chunk.bytes,
             Self::Segment(segment) => segment.event_bytes,
         };
-        // Beside its texts an event has numbers.
+        // Add an allowance for the event's fixed-size fields.
         bytes / self.rows().max(1) + 64
     }
 
@@ -133,44 +133,44 @@ impl Source {
     }
 }
 
-/// Where a shard really is that is read in a cut of another node.
+/// The location of a shard that is read through a read snapshot on another node.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct RemoteLocation {
-    /// The node that keeps the cut.
+    /// The node that holds the read snapshot.
     pub node: NodeId,
-    /// The cut's name there.
+    /// The read snapshot's id on that node.
     pub cut: u64,
-    /// The shard's keyspace there.
+    /// The shard's keyspace on that node.
     pub keyspace: Keyspace,
 }
 
-/// Says whether long work goes on, and may take its time.
+/// A callback that decides whether a long-running operation continues. It may block to throttle the operation.
 pub type CancelCheck = Arc<dyn Fn() -> Step + Send + Sync>;
 
-/// What was read of a shard's definitions of rollups.
+/// The rollup definitions that a view has read.
 #[derive(Default)]
 struct CachedRollups {
     all: OnceLock<Arc<[Rollup]>>,
-    /// The first that was asked for alone: most reads are of one rollup, however many there are.
+    /// The first definition that was requested individually. Most reads use only one of the shard's rollups.
     first: OnceLock<Box<Rollup>>,
 }
 
-/// A shard's content at one applied index. Cheap to clone; the snapshot lives as long as a clone.
+/// A shard's content at one applied index. Cheap to clone. The snapshot lives until the last clone is dropped.
 #[derive(Clone)]
 pub struct View {
     reader: Arc<dyn Reader>,
     keyspace: Keyspace,
     state: Arc<record::ShardState>,
-    /// What expires by then has expired.
+    /// The read time. Values that expire at or before it are invisible.
     now: Hlc,
-    /// Events of other times are not read.
+    /// The range of visible event times.
     times_ms: Range<i64>,
-    /// Events of players with other tokens are not read.
+    /// The range of visible player tokens.
     tokens: TokenRange,
-    /// Events of these players are not read; as they are stored, if it is not said.
+    /// The erasures that hide events from this view. `None` means the shard's stored erasures.
     hidden: Option<Arc<Erasures>>,
     erasures: Arc<OnceLock<Arc<Erasures>>>,
-    /// Read when they are first asked for: a cell needs none of them.
+    /// Loaded on first use, because cell reads do not need them.
     sources: Arc<OnceLock<Vec<Source>>>,
     rollups: Arc<CachedRollups>,
     files: Arc<SegmentFiles>,
@@ -213,14 +213,15 @@ impl View {
         }))
     }
 
-    /// Asks before each source and each batch of events whether to go on: whatever reads them through this view or a clone fails with
-    /// [`Error::Cancelled`] once it is told not to.
+    /// Sets a cancellation check that runs before each source and each batch of events.
+    ///
+    /// When it cancels, event reads through this view and its clones fail with [`Error::Cancelled`].
     #[must_use]
     pub fn with_cancel_check(self, asked: CancelCheck) -> Self {
         Self { asked: Some(asked), ..self }
     }
 
-    /// Counts there what is read of events through this view or a clone.
+    /// Counts the event reads of this view and its clones in `reads`.
     #[must_use]
     pub fn counting(self, reads: Arc<ReadStats>) -> Self {
         Self { reads: Some(reads), ..self }
@@ -232,7 +233,7 @@ impl View {
         }
     }
 
-    /// Returns [`Error::Cancelled`] when work on the view is not to go on.
+    /// Runs the cancellation check, and returns [`Error::Cancelled`] if it cancels.
     pub(crate) fn ask(&self) -> Result<()> {
         match &self.asked {
             Some(asked) if asked() == Step::Cancel => Err(Error::Cancelled),
@@ -240,29 +241,29 @@ impl View {
         }
     }
 
-    /// Says there where reads passed many rows for nothing.
+    /// Reports key ranges in which reads skip many dead rows to `sparse`.
     pub fn with_sparse(self, sparse: Arc<SparseRanges>) -> Self {
         Self { sparse, ..self }
     }
 
-    /// Looks at the shard's content at this time, when what it holds may have expired; at the stamp of its last command
-    /// without. A time before that stamp counts as it.
+    /// Sets the read time, which determines which values have expired. It defaults to the HLC of the shard's last
+    /// command, and is never earlier than that.
     pub fn at(self, now: Hlc) -> Self {
         Self { now: now.max(self.hlc()), ..self }
     }
 
-    /// Says where the shard really is, for whoever would rather work there.
+    /// Records that the shard is on another node, so that callers can push work down to it.
     #[must_use]
     pub fn of(self, remote_location: RemoteLocation) -> Self {
         Self { remote_location: Some(remote_location), ..self }
     }
 
-    /// Where the shard really is; `None` if it is on this node.
+    /// Returns the shard's remote location, or `None` if it is on this node.
     pub fn remote_location(&self) -> Option<RemoteLocation> {
         self.remote_location
     }
 
-    /// Has events folded for reads of rollups by the node that has the shard.
+    /// Makes rollup reads fold unmaterialized events on the node that has the shard.
     #[must_use]
     pub fn folded_by(self, there: Arc<dyn RemoteFolds>) -> Self {
         Self { remote_folds: Some(there), ..self }
@@ -272,7 +273,7 @@ impl View {
         self.remote_folds.as_deref()
     }
 
-    /// Shares the indexes of chunks with other views. Without, a view and its clones make their own.
+    /// Uses a shared cache of chunk indexes. By default, a view and its clones have their own.
     pub fn with_indexes(self, indexes: Arc<ChunkIndexes>) -> Self {
         Self { indexes, ..self }
     }
@@ -282,7 +283,7 @@ impl View {
         ShardId(self.state.shard)
     }
 
-    /// The shard's state at this moment.
+    /// The shard's state as of the snapshot.
     pub fn state(&self) -> &record::ShardState {
         &self.state
     }
@@ -296,28 +297,28 @@ impl View {
         self.reader.as_ref()
     }
 
-    /// Opens a segment's file. It is there as long as the view sees its record, so that one that is missing is damage.
+    /// Opens a segment's file. The file exists as long as the view can see its record, so a missing file is corruption.
     pub(crate) fn file(&self, segment: &record::Segment) -> Result<Arc<SegmentFile>> {
         let _pin = self.reader.pin()?;
         self.files.open(self.shard(), self.keyspace, segment)
     }
 
-    /// Stamp of the last command in the view.
+    /// Returns the HLC of the last command in the view.
     pub fn hlc(&self) -> Hlc {
         Hlc(self.state.hlc)
     }
 
-    /// Reads the events of some time, as far as they are stored, of players with these tokens, but for what is hidden.
+    /// Returns a view that reads the stored events in `times_ms` and `tokens`, except those that `hidden` hides.
     pub(crate) fn reading(&self, times_ms: Range<i64>, tokens: TokenRange, hidden: Arc<Erasures>) -> Self {
         Self { times_ms, tokens, hidden: Some(hidden), ..self.clone() }
     }
 
-    /// The tokens of the players who are in the shard.
+    /// Returns the range of player tokens that the shard owns.
     pub fn range(&self) -> TokenRange {
         self.state.range.unwrap_or_default().into()
     }
 
-    /// Whether a source may hold events of players who are not read: they went to another shard since.
+    /// Returns whether a source may hold events of players that a split has moved to another shard.
     pub(crate) fn holds_others(&self, source: &Source) -> bool {
         self.state.split.is_some_and(|split| source.first_seq().0 <= split.seq)
             && source.rows() > 0
@@ -327,28 +328,28 @@ impl View {
             }
     }
 
-    /// Whether both views of a shard at one moment read the same events.
+    /// Returns whether two views of the same snapshot see the same events.
     pub(crate) fn reads_as(&self, other: &Self) -> bool {
         self.times_ms == other.times_ms && self.tokens == other.tokens && self.hidden == other.hidden
     }
 
-    /// Forgotten players of whom the shard may still hold events.
+    /// Returns the erased players whose events the shard may still store.
     pub fn erasures(&self) -> Result<Arc<Erasures>> {
         if let Some(known) = self.erasures.get() {
             return Ok(known.clone());
         }
-        // Most shards never forgot anybody.
+        // Most shards have never erased a player.
         let none = self.state.erased_hlc == 0;
         let read = if none { Erasures::default() } else { Erasures::read(self.reader.as_ref(), self.keyspace)? };
         Ok(self.erasures.get_or_init(|| Arc::new(read)).clone())
     }
 
-    /// Stamp of the last command that forgot a player.
+    /// Returns the HLC of the last erasure command.
     pub(crate) fn erased(&self) -> Hlc {
         Hlc(self.state.erased_hlc)
     }
 
-    /// What is hidden of a source, if anything may be.
+    /// Returns the view's erasures if they may hide any event of the source.
     fn hidden_in(&self, source: &Source) -> Result<Option<Arc<Erasures>>> {
         let hidden = self.hidden.clone().map_or_else(|| self.erasures(), Ok)?;
         let any = match source {
@@ -358,18 +359,18 @@ impl View {
         Ok(any.then_some(hidden))
     }
 
-    /// Whether all events of a source are of a time that is read.
+    /// Returns whether all of a source's events are within the view's time range.
     fn is_in_time(&self, source: &Source) -> bool {
         let (first_ms, last_ms) = source.times();
         first_ms >= self.times_ms.start && (last_ms < self.times_ms.end || self.times_ms.end == i64::MAX)
     }
 
-    /// Whether every event of a source is read.
+    /// Returns whether every event of a source is known to be visible.
     pub(crate) fn reads_all_of(&self, source: &Source) -> Result<bool> {
         Ok(self.is_in_time(source) && !self.holds_others(source) && self.hidden_in(source)?.is_none())
     }
 
-    /// Chunks and segments, in order of seq.
+    /// Returns the shard's chunks and segments in sequence order.
     pub fn sources(&self) -> Result<&[Source]> {
         if let Some(known) = self.sources.get() {
             return Ok(known);
@@ -399,25 +400,25 @@ impl View {
         Ok(self.sources.get_or_init(|| sources))
     }
 
-    /// Sources with events behind a sequence number, in order of seq.
+    /// Returns the sources with events after `seq`, in sequence order.
     pub(crate) fn sources_after(&self, seq: Seq) -> Result<Vec<Source>> {
         match self.state.open {
             _ if self.state.last_seq <= seq.0 => Ok(Vec::new()),
-            // The records of all other chunks need not be read.
+            // Only the open chunk qualifies, so skip reading the other records.
             Some(open) if open.first_seq <= seq.0 + 1 => Ok(vec![Source::Chunk(open)]),
             _ => Ok(self.sources()?.iter().filter(|source| source.last_seq() > seq).cloned().collect()),
         }
     }
 
-    /// Whether a source will get more events: it is the open chunk.
+    /// Returns whether a source is the open chunk, which can still receive events.
     pub(crate) fn grows(&self, source: &Source) -> bool {
         let open = self.state.open.map_or(0, |open| open.id);
         matches!(source, Source::Chunk(chunk) if chunk.id == open)
     }
 
-    /// The definition of a rollup, as the shard was told.
+    /// Returns the shard's copy of a rollup's definition.
     pub fn rollup(&self, id: RollupId) -> Result<Option<Rollup>> {
-        // Another node is asked once, for all.
+        // For a remote shard, fetch all definitions in one request.
         if self.rollups.all.get().is_some() || self.remote_location.is_some() {
             return Ok(self.rollups()?.iter().find(|rollup| rollup.id == id.0).cloned());
         }
@@ -430,7 +431,7 @@ impl View {
         Ok(Some(rollup))
     }
 
-    /// Definitions of the shard's rollups, by id.
+    /// Returns the definitions of the shard's rollups, ordered by id.
     pub fn rollups(&self) -> Result<Arc<[Rollup]>> {
         if let Some(known) = self.rollups.all.get() {
             return Ok(known.clone());
@@ -444,7 +445,7 @@ impl View {
         Ok(self.rollups.all.get_or_init(|| rollups.into()).clone())
     }
 
-    /// The families that the shard was told of, by name.
+    /// Returns the shard's copy of the cell family definitions, by name.
     pub fn families(&self) -> Result<BTreeMap<String, FamilyDefinition>> {
         shard::read_families(self.reader.as_ref(), self.keyspace)
     }
@@ -454,12 +455,12 @@ impl View {
         Ok(shard::read_properties(self.reader.as_ref(), self.keyspace)?.into_iter().collect())
     }
 
-    /// What the shard was told of declared properties.
+    /// Returns the shard's copy of the property declarations.
     pub fn declared(&self) -> Result<PropertyDeclarations> {
         shard::read_declared(self.reader.as_ref(), self.keyspace)
     }
 
-    /// Registered producers of a group, by id.
+    /// Returns the ids of a group's registered producers, in order.
     pub fn registered_producers(&self, group: &str) -> Result<Vec<String>> {
         let range = key::sources(self.keyspace, group);
         let mut rows = self.reader.rows(Family::Producers, &range.start..&range.end, Direction::Forward)?;
@@ -471,7 +472,7 @@ impl View {
     }
 }
 
-/// Reads the records of all sealed chunks whose rows are in the chunk family.
+/// Reads the records of all sealed chunks that are not yet in a segment.
 pub(crate) fn read_chunks(reader: &dyn Reader, keyspace: Keyspace) -> Result<Vec<record::Chunk>> {
     let range = key::chunks(keyspace);
     let mut rows = reader.rows(Family::Meta, &range.start..&range.end, Direction::Forward)?;
@@ -482,7 +483,7 @@ pub(crate) fn read_chunks(reader: &dyn Reader, keyspace: Keyspace) -> Result<Vec
     Ok(chunks)
 }
 
-/// Reads the records of all segments, by id.
+/// Reads the records of all segments, ordered by id.
 pub(crate) fn read_segments(reader: &dyn Reader, keyspace: Keyspace) -> Result<Vec<record::Segment>> {
     let range = key::segments(keyspace);
     let mut rows = reader.rows(Family::Meta, &range.start..&range.end, Direction::Forward)?;

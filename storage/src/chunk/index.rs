@@ -1,9 +1,8 @@
-//! Where a player's events are in a chunk.
+//! An in-memory index from player token to event locations in a chunk.
 //!
-//! An index is made from the chunk's runs when a player is first looked for, and grows by what came since whenever one
-//! is looked for again: writing costs nothing, and no event is indexed twice while its index is kept. Runs never
-//! change, so that one index serves views of any age: it may know more than a view holds, and the view's last seq says
-//! what to leave out.
+//! The first lookup builds the index from the chunk's runs, and later lookups extend it with newer runs. Writes
+//! therefore pay nothing, and no event is indexed twice while the index stays cached. Runs are immutable, so one index
+//! serves views of any age: lookups ignore indexed events beyond the view's last sequence number.
 
 use std::{
     collections::HashMap,
@@ -21,41 +20,41 @@ use crate::{
     lru::Lru,
 };
 
-/// Bytes that a node keeps of all indexes, if it is not said; beyond it those go that were used longest ago.
+/// The default memory limit for all of a node's chunk indexes, in bytes. Eviction is least recently used.
 const INDEXES_BYTES_MAX: usize = 64 << 20;
-/// An index's share of the bound beside its events, so that their number is bounded too.
+/// The fixed cost charged per index, in bytes, so that the memory limit also bounds the number of indexes.
 const INDEX_BYTES: usize = 1 << 10;
-/// Bytes of a token's entry in a hash map, about.
+/// The approximate size of a token's hash map entry, in bytes.
 const TOKEN_BYTES: usize = 24;
 
-/// An event that may be of a player that was looked for.
+/// The location of an event that may belong to a requested player.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub(crate) struct EventLocation {
-    /// The event.
+    /// The event's sequence number.
     pub(crate) seq: Seq,
-    /// The first event of its run.
+    /// The sequence number of the first event in its run.
     pub(crate) run: Seq,
 }
 
-/// An event as the index knows it.
+/// An indexed event.
 struct IndexEntry {
     time_ms: i64,
-    /// The token's event before it, as its place and one more; 0 for its first.
+    /// The 1-based position of the previous event with the same token, or 0 if there is none.
     before: u32,
 }
 
 #[derive(Default)]
 struct ChunkIndex {
-    /// By seq, from the chunk's first one on.
+    /// All indexed events in sequence order, starting with the chunk's first.
     events: Vec<IndexEntry>,
-    /// Places of the events that begin a run.
+    /// The positions in `events` at which runs start.
     runs: Vec<u32>,
-    /// A token's last event, as its place and one more.
+    /// The 1-based position of each token's last event.
     last: HashMap<Token, u32>,
 }
 
 impl ChunkIndex {
-    /// Adds what a view holds and the index does not know yet.
+    /// Indexes the events that `reader` sees and the index does not have yet.
     fn grow(&mut self, reader: &dyn Reader, keyspace: Keyspace, chunk: &record::Chunk) -> Result<()> {
         let next = chunk.first_seq + self.events.len() as u64;
         if next > chunk.last_seq {
@@ -69,7 +68,7 @@ impl ChunkIndex {
             if run.next_seq() != next {
                 return Err(missing(next));
             }
-            // Only whole runs are added, so that the index can go on behind an error.
+            // Add only complete runs, so that indexing can resume after an error.
             let events: Vec<_> = run.collect::<Result<_>>()?;
             let place = |place: usize| u32::try_from(place).map_err(|_| missing(next));
             place(self.events.len() + events.len())?;
@@ -84,7 +83,7 @@ impl ChunkIndex {
         if next <= chunk.last_seq { Err(missing(Seq(next))) } else { Ok(()) }
     }
 
-    /// A token's events of a chunk, as a view holds it, against the order of seq.
+    /// Appends a token's events in `time_ms` to `found`, newest first. Ignores events after `chunk.last_seq`.
     fn find(&self, chunk: &record::Chunk, token: Token, time_ms: &Range<i64>, found: &mut Vec<EventLocation>) {
         let mut at = self.last.get(&token).copied().unwrap_or(0);
         while let Some(place) = at.checked_sub(1) {
@@ -106,10 +105,10 @@ impl ChunkIndex {
     }
 }
 
-/// A keyspace is never used for other content.
+/// Identifies a chunk on this node. Keyspaces are never reused, so a key always refers to the same content.
 type ChunkKey = (Keyspace, ChunkId);
 
-/// The indexes of a node's chunks, as far as they are in use.
+/// A node's least-recently-used cache of chunk indexes.
 pub struct ChunkIndexes {
     kept: Mutex<Lru<ChunkKey, Arc<Mutex<ChunkIndex>>>>,
 }
@@ -121,12 +120,12 @@ impl Default for ChunkIndexes {
 }
 
 impl ChunkIndexes {
-    /// Keeps indexes of so many bytes.
+    /// Creates a cache with a limit of `bytes_max` bytes.
     pub fn new(bytes_max: usize) -> Self {
         Self { kept: Mutex::new(Lru::new(bytes_max)) }
     }
 
-    /// Bytes that they take, about, and may take.
+    /// Returns the approximate memory use and the limit, in bytes.
     pub fn memory(&self) -> (usize, usize) {
         let kept = self.lock();
         (kept.size(), kept.size_max())
@@ -136,7 +135,7 @@ impl ChunkIndexes {
         self.kept.lock().expect("chunk index cache lock is poisoned")
     }
 
-    /// A chunk's index, which whoever reads the chunk shares.
+    /// Returns a chunk's index, creating an empty one if needed. All readers of the chunk share it.
     fn open(&self, chunk: ChunkKey) -> Arc<Mutex<ChunkIndex>> {
         let mut kept = self.lock();
         if let Some(index) = kept.get(&chunk) {
@@ -147,9 +146,9 @@ impl ChunkIndexes {
         index
     }
 
-    /// Returns where the events of players with these times may be in a chunk, as a view holds it, in order of seq.
+    /// Returns the locations of the players' events in `time_ms`, in sequence order, up to `chunk.last_seq`.
     ///
-    /// Players are told apart by their token: another one's event may be among them.
+    /// The index is keyed by token, so the result may include events of other players with the same token.
     pub(crate) fn find(
         &self,
         reader: &dyn Reader,

@@ -1,5 +1,7 @@
-//! Events that nobody reads any more go: segments that may hold hidden ones, or those of players who went to another shard, are written
-//! anew, and an entry of a forgotten player goes once nothing holds what it hides.
+//! Physical removal of hidden events.
+//!
+//! A segment is rewritten if it may hold events of erased players, or of players that a split moved to another shard. A
+//! player's erasure entry is deleted once no chunk or segment holds the events that it hides.
 
 use std::{collections::HashSet, sync::Arc};
 
@@ -13,9 +15,10 @@ use crate::{
     view::{Source, View},
 };
 
-/// Returns a segment to write anew, if any: it may hold hidden events or other shards' players, and no rollup lacks any of its events.
+/// Returns a segment to rewrite: one that may hold hidden events or other shards' players, and that ends at or before
+/// `covered_seq`, so that every rollup has materialized it.
 ///
-/// Opens the files of segments that are not clean, to look into their bloom filters.
+/// Opens candidate segment files to check their bloom filters.
 pub fn choose_erasure(view: &View, covered_seq: u64) -> Result<Option<Arc<record::Segment>>> {
     let hidden = view.erasures()?;
     for source in view.sources()? {
@@ -31,13 +34,13 @@ pub fn choose_erasure(view: &View, covered_seq: u64) -> Result<Option<Arc<record
     Ok(None)
 }
 
-/// Returns the forgotten players of whom nothing is stored any more, but for what the engine has not rewritten.
+/// Returns the erased players with no remaining data, except in engine files that have not been compacted yet.
 ///
-/// No segment is written anew while a rollup owes that a player is taken out, so that it has been by then.
+/// No segment is rewritten while a rollup has pending erasures, so rollups have applied these players' erasures.
 pub fn clean(view: &View) -> Result<Vec<String>> {
     let hidden = view.erasures()?;
     let mut held: HashSet<String> = HashSet::new();
-    // The first event that is in no segment yet: what is behind is not looked for.
+    // Chunks are not searched. An erasure that reaches the first chunk is assumed to still hide events.
     let is_chunk = |source: &&Source| matches!(source, Source::Chunk(_));
     let unbuilt = view.sources()?.iter().find(is_chunk).map_or(u64::MAX, |chunk| chunk.first_seq().0);
     held.extend(hidden.reaching(unbuilt).map(str::to_owned));
@@ -53,13 +56,13 @@ pub fn clean(view: &View) -> Result<Vec<String>> {
     Ok(hidden.players().map(|(player, _)| player).filter(|player| !held.contains(*player)).map(str::to_owned).collect())
 }
 
-/// Has the engine rewrite the files that may still hold rows of forgotten players of whom nothing else is left: state, cells of
-/// rollups that named them, and events whose chunks became segments.
+/// Compacts the engine ranges that may still hold deleted rows of the players returned by [`clean`]: player state,
+/// per-player rollup cells, and chunks that have become segments.
 pub fn rewrite_rows(engine: &dyn Engine, view: &View, players: &[String]) -> Result<()> {
     let keyspace = view.keyspace();
     let definitions = view.rollups()?.iter().map(Definition::of_row).collect::<Result<Vec<_>>>()?;
     for token in players.iter().map(|player| Token::of(player)) {
-        // No range names a player: the engine writes down which ranges it rewrites.
+        // The ranges use tokens and never player ids, because the engine logs the ranges that it compacts.
         let rows = key::players(keyspace, token);
         let mut ranges = vec![(Family::Cells, rows.clone()), (Family::History, rows)];
         for definition in definitions.iter().filter(|definition| definition.groups_by_player()) {
@@ -74,9 +77,10 @@ pub fn rewrite_rows(engine: &dyn Engine, view: &View, players: &[String]) -> Res
     engine.compact(Family::Chunks, Some(&all.start..&all.end))
 }
 
-/// Removes a forgotten player's entry; returns false when the player was forgotten again since the view.
+/// Deletes a player's erasure entry. Returns false if the entry has changed since `view`, because the player was erased
+/// again.
 ///
-/// Runs on the thread that applies, so that nothing else writes the shard.
+/// Must run on the apply thread, which is the shard's only writer.
 pub fn commit_clean(engine: &Arc<dyn Engine>, view: &View, player: &str) -> Result<bool> {
     let key = key::erasure(view.keyspace(), player);
     if engine.get(Family::Meta, &key)? != view.erasures()?.row(player) {

@@ -1,6 +1,6 @@
-//! Adjacent segments become one: chosen by size, made beside everything else, put in their place in one write.
+//! Size-tiered merging of adjacent segments. A merge runs in the background and commits in one atomic write.
 //!
-//! The files of what was merged stay until no crash and no living snapshot can lead back to them ([`RetiredFiles`]).
+//! The input files stay on disk until neither crash recovery nor a live snapshot can reference them ([`RetiredFiles`]).
 
 use std::{
     ops::Range,
@@ -20,29 +20,31 @@ use crate::{
     segment::{RetainFilter, SegmentFiles, has_file, merge},
 };
 
-/// So many adjacent segments of a size are merged, so that an event is written again once for each eightfold growth.
+/// The number of adjacent, similarly sized segments that triggers a merge. An event is rewritten once per eightfold
+/// growth of its segment.
 const FAN_IN: usize = 8;
-/// Segments that one merge reads at most: a batch of each is in memory.
+/// The maximum number of inputs to one merge. The merge holds one batch of each in memory.
 const INPUTS_MAX: usize = 64;
-/// Bits of a segment's id that its first chunk has; those above count how often its events were merged.
+/// The number of low bits of a segment id that hold its first chunk's id. The high bits count merge generations.
 const CHUNK_BITS: u32 = 48;
 
-/// Which segments a merge takes.
+/// How aggressively segments are merged.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum MergeMode {
-    /// Those of which there are many.
+    /// Merge only when at least eight adjacent segments are in the same size tier.
     WhenMany,
-    /// Also few, where the one that they make is twice as large as each of them: a shard that nobody writes to is read from
-    /// few files, and no event is written again more often than segments double.
+    /// Also merge a few segments if the result is at least twice the size of the largest input. An idle shard ends up
+    /// with few files, and an event is rewritten at most once per doubling of its segment.
     WhenIdle,
-    /// All that make a larger one.
+    /// Merge any adjacent segments that fit within the size limit.
     Always,
 }
 
-/// Returns the places of the segments to merge next, if any. `segments` are a shard's, in order of seq.
+/// Returns the index range of the segments to merge next, if any. `segments` are one shard's, in sequence order.
 pub fn choose_merge(policy: &Policy, segments: &[record::Segment], eagerness: MergeMode) -> Option<Range<usize>> {
     let most = policy.merged_bytes_max;
-    // From `start` on, as many as fit together and are each smaller than `below`. Those without a file come along.
+    // The longest run from `start` that fits the limits and whose segments are each smaller than `below`. Segments
+    // without a file are included.
     let run = |start: usize, below: u64| {
         let mut bytes = 0;
         let fits = segments[start..].iter().take(INPUTS_MAX).take_while(|segment| {
@@ -72,17 +74,17 @@ pub fn choose_merge(policy: &Policy, segments: &[record::Segment], eagerness: Me
     }
 }
 
-/// Returns the id of the segment that these are merged into: it is of no other one, ever.
+/// Returns the id of the merged segment, which is never reused, or `None` if the generation counter is exhausted.
 fn merged_id(segments: &[record::Segment]) -> Option<SegmentId> {
     let merges = segments.iter().map(|segment| segment.id >> CHUNK_BITS).max()? + 1;
     let first = segments.first()?.first_chunk;
     (merges < 1 << (u64::BITS - CHUNK_BITS)).then_some(SegmentId(merges << CHUNK_BITS | first))
 }
 
-/// Writes the file of a segment that holds what is kept of adjacent segments, and returns its record; `None` when `throttle`,
-/// which is asked before each batch with the bytes that its events had in chunks, cancels it.
+/// Merges the events that `kept` retains from adjacent segments into a new file, and returns its record.
 ///
-/// Nothing names the file until [`commit_merge`]. There is none when no event is left.
+/// Calls `throttle` before each batch with the size that its events had in chunks, and returns `None` if `throttle`
+/// cancels. No record references the file until [`commit_merge`]. No file is left if no event is retained.
 pub fn merge_segments(
     files: &SegmentFiles,
     shard: ShardId,
@@ -94,17 +96,17 @@ pub fn merge_segments(
     let Some(id) = merged_id(segments) else { return Ok(None) };
     let mut inputs = Vec::with_capacity(segments.len());
     for segment in segments {
-        // Opened anew: what was checked long ago is checked again before its file goes.
+        // Bypass the cache, so that every block's CRC is verified again before the input file is deleted.
         let file = has_file(segment).then(|| files.open_uncached(shard, keyspace, segment)).transpose()?;
         inputs.push((segment.clone(), file));
     }
     merge(&inputs, &files.path(keyspace, id), id, kept, throttle)
 }
 
-/// Puts a segment in the place of those that it was merged from, in one write.
+/// Atomically replaces the input segments with the merged segment.
 ///
-/// Returns false, and changes nothing, when they are not there any more. Runs on the thread that applies, so that nothing
-/// else writes the shard.
+/// Returns false and changes nothing if an input has changed or no longer exists. Must run on the apply thread, which
+/// is the shard's only writer.
 pub fn commit_merge(
     engine: &Arc<dyn Engine>,
     keyspace: Keyspace,
@@ -129,12 +131,12 @@ pub fn commit_merge(
     Ok(true)
 }
 
-/// Bytes of retired files that make a flush worth its while, so that they can go.
+/// The total size of retired files, in bytes, that justifies an engine flush so that they can be deleted.
 const FLUSH_BYTES: u64 = 256 << 20;
-/// How long retired files wait for somebody else's flush.
+/// How long retired files wait for an unrelated flush before they request one.
 const FLUSH_DELAY: Duration = Duration::from_secs(60);
 
-/// Files that no row names any more.
+/// Segment files that no record references any more and that await deletion.
 #[derive(Debug, Default)]
 pub struct RetiredFiles {
     files: Vec<RetiredFile>,
@@ -145,15 +147,15 @@ struct RetiredFile {
     keyspace: Keyspace,
     segment: SegmentId,
     bytes: u64,
-    /// Snapshots before it may name the file.
+    /// Snapshots taken before this mark may still reference the file.
     mark: u64,
     since: Instant,
-    /// That no row names the file survives a crash.
+    /// Whether the removal of the file's record is durable.
     flushed: bool,
 }
 
 impl RetiredFiles {
-    /// Takes the files of segments whose rows were just removed.
+    /// Retires the files of segments whose records were just removed.
     pub fn add(&mut self, engine: &dyn Engine, keyspace: Keyspace, segments: &[record::Segment], now: Instant) {
         let mark = engine.snapshot_mark();
         self.files.extend(segments.iter().filter(|segment| has_file(segment)).map(|segment| RetiredFile {
@@ -166,39 +168,40 @@ impl RetiredFiles {
         }));
     }
 
-    /// Files that wait.
+    /// Returns the number of files that await deletion.
     pub fn len(&self) -> usize {
         self.files.len()
     }
 
-    /// Their bytes.
+    /// Returns the total size of the files that await deletion, in bytes.
     pub fn bytes(&self) -> u64 {
         self.files.iter().map(|file| file.bytes).sum()
     }
 
-    /// Whether no file waits.
+    /// Returns whether no file awaits deletion.
     pub fn is_empty(&self) -> bool {
         self.files.is_empty()
     }
 
-    /// Whether the engine should be flushed, so that files can go.
+    /// Returns whether the engine should be flushed so that retired files can be deleted.
     pub fn wants_flush(&self, now: Instant) -> bool {
         let unflushed = || self.files.iter().filter(|file| !file.flushed);
         let bytes: u64 = unflushed().map(|file| file.bytes).sum();
         bytes >= FLUSH_BYTES || unflushed().any(|file| now.duration_since(file.since) >= FLUSH_DELAY)
     }
 
-    /// A flush of the engine has ended that began when so many files waited.
+    /// Records the completion of an engine flush that started when `count` files were retired.
     ///
-    /// What is persisted of a single row does not tell: a flush that is under way may still bring back an older one.
+    /// Checking the persisted state of a single row is not enough: a flush in progress may still persist an older
+    /// version of it.
     pub fn flushed(&mut self, count: usize) {
         self.files.iter_mut().take(count).for_each(|file| file.flushed = true);
     }
 
-    /// Removes the files that no crash and no living snapshot leads back to; returns how many.
+    /// Deletes the files that neither crash recovery nor a live snapshot can reference, and returns their number.
     ///
     /// # Errors
-    /// The last file that could not be removed; it waits on.
+    /// The last failed deletion. Files that could not be deleted stay retired.
     pub fn sweep(&mut self, engine: &dyn Engine, files: &SegmentFiles) -> Result<usize> {
         let (before, mut failed) = (self.files.len(), Ok(()));
         self.files.retain(|file| {
@@ -249,7 +252,7 @@ mod tests {
         assert_eq!(at_rest(&[100, 1, 1, 3]), Some(1..3), "small ones, and not the larger one beside them");
         assert_eq!(at_rest(&[100, 0, 20]), None);
         assert_eq!(at_rest(&[200, 60, 60, 200]), Some(1..3), "what fits together");
-        // An event is written again each time that its segment doubles, and no more often.
+        // An event is rewritten at most once per doubling of its segment.
         let mut segments: Vec<(u64, u32)> = Vec::new();
         for _ in 0..256 {
             segments.push((1, 0));

@@ -1,10 +1,12 @@
-//! Retention: events before a time are not read any more, and what holds nothing else goes.
+//! Event retention: hides events before a cutoff time and reclaims their storage.
 //!
-//! The time moves by command ([`events_from`], on the leader), and all replicas stop reading at the same place of the log.
-//! Each then lets go of what it holds when it likes: a chunk or segment whose every event is too old goes as a whole
-//! ([`commit_drop`]), one of which much is too old is written anew without that, and merges leave it out. What a rollup has
-//! not covered stays until it has. A record of what went stays in the place of its sequence numbers, without a file, so that
-//! none is missing unnoticed (INV-S4).
+//! The leader advances the cutoff with a replicated command ([`events_from`]), so all replicas hide the same events at
+//! the same log index. Each replica then reclaims space independently. It drops a fully expired chunk or segment
+//! ([`commit_drop`]), rewrites a mostly expired segment, and omits expired events from merges. Events stay on disk
+//! until every rollup has materialized them.
+//!
+//! Dropped sources leave a segment record without a file that spans their sequence numbers, so that a real gap is
+//! always detected (INV-S4).
 
 use std::{ops::Range, sync::Arc};
 
@@ -20,21 +22,22 @@ use crate::{
     view::{Source, View},
 };
 
-/// The shortest step of the time before which events are dropped: each is a command of its own.
+/// The minimum step of the retention cutoff. Each step costs a replicated command.
 const STEP_MS_MIN: u64 = 1_000;
-/// The longest.
+/// The maximum step of the retention cutoff.
 const STEP_MS_MAX: u64 = 3_600_000;
 
-/// Returns the time from which on a shard's events are to be read, if it is to be moved (on the leader).
+/// Returns a shard's new retention cutoff in Unix milliseconds, or `None` if it should not advance yet. Called on the
+/// leader.
 ///
-/// It follows `now` at the distance of `retention_ms`, in steps of a hundredth of that, while there are events before it.
+/// The cutoff trails `now` by `retention_ms`. It advances in steps of 1% of that, and only if older events exist.
 pub fn events_from(retention_ms: u64, view: &View, now: Hlc) -> Result<Option<i64>> {
     let sources = view.sources()?.iter().filter(|source| source.rows() > 0);
     let oldest_ms = sources.map(|source| source.times().0).min();
     Ok(next_from(retention_ms, view.state().events_from_ms, oldest_ms, now))
 }
 
-/// How far the time moves at least.
+/// Returns the smallest amount by which the retention cutoff advances.
 pub(crate) fn step_ms(retention_ms: u64) -> i64 {
     (retention_ms / 100).clamp(STEP_MS_MIN, STEP_MS_MAX).cast_signed()
 }
@@ -45,8 +48,9 @@ fn next_from(retention_ms: u64, from_ms: i64, oldest_ms: Option<i64>, now: Hlc) 
     (to_ms >= from_ms.saturating_add(step_ms) && oldest_ms? < to_ms).then_some(to_ms)
 }
 
-/// Returns the seq up to which every rollup of the shard holds its events in cells; 0 while one owes that a forgotten player
-/// is taken out, for which the events are needed.
+/// Returns the sequence number up to which all of the shard's rollups are materialized.
+///
+/// Returns 0 while a rollup has pending erasures, because applying them needs the events.
 pub fn covered_seq(view: &View) -> Result<u64> {
     if pending_erasure::has_pending_erasures(view)? {
         return Ok(0);
@@ -58,7 +62,9 @@ pub fn covered_seq(view: &View) -> Result<u64> {
     Ok(covered)
 }
 
-/// Returns what of a shard's segments up to a seq is to be written anew: everything that is read, or that a rollup lacks.
+/// Returns the filter for rewriting a shard's segments up to `through`.
+///
+/// It retains only visible events, unless a rollup still needs events in that range, in which case it retains all.
 pub fn kept(view: &View, through: Seq) -> Result<RetainFilter> {
     if through.0 > covered_seq(view)? {
         return Ok(RetainFilter::ALL);
@@ -67,21 +73,23 @@ pub fn kept(view: &View, through: Seq) -> Result<RetainFilter> {
     Ok(RetainFilter { from_ms: view.state().events_from_ms, tokens: view.range(), hidden })
 }
 
-/// What to do about events that are not read any more.
+/// A step that reclaims the space of expired events.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum ExpiryAction {
-    /// Drop these sources: none of their events is read.
+    /// Drop the sources in this index range, whose events have all expired.
     Drop(Range<usize>),
-    /// Write this segment anew: much of it is not read.
+    /// Rewrite this segment, in which an estimated half or more of the events have expired.
     Rewrite(Arc<record::Segment>),
 }
 
-/// Returns what to do next about the events before `from_ms`, if anything. `sources` are a shard's without its open chunk, in
-/// order of seq; what lies behind `covered_seq` is still to be counted by a rollup. `now_ms` is the shard's time: events of a
-/// later time do not make what came with them any younger.
+/// Returns the next step to reclaim events before `from_ms`, if any.
 ///
-/// A chunk behind one that is read waits until they are a segment: segments are built of adjacent chunks, and merged with
-/// adjacent segments, so that nothing that went may come between chunks.
+/// `sources` are the shard's sources in sequence order, without the open chunk. Events after `covered_seq` are kept
+/// because a rollup has not materialized them. `now_ms` is the shard's time and caps event times, so that an event
+/// dated in the future does not delay the rewrite of its segment.
+///
+/// An expired chunk that follows a live chunk stays until both are in a segment. Segments are built from adjacent
+/// chunks and merged with adjacent segments, so a dropped range must never lie between chunks.
 pub fn choose_expired(sources: &[Source], from_ms: i64, covered_seq: u64, now_ms: i64) -> Option<ExpiryAction> {
     let is_read = |source: &Source| source.last_seq().0 > covered_seq || source.times().1 >= from_ms;
     let first_read = sources.iter().position(|source| matches!(source, Source::Chunk(_)) && is_read(source));
@@ -102,7 +110,7 @@ pub fn choose_expired(sources: &[Source], from_ms: i64, covered_seq: u64, now_ms
     let half_old = |source: &Source| {
         let Source::Segment(segment) = source else { return None };
         let (first, last) = source.times();
-        // As if events were spread evenly over its time.
+        // Assume that events are spread evenly over the segment's time range.
         let half = first.saturating_add(last.min(now_ms).saturating_sub(first) / 2);
         let is_half_old = !is_gone(source) && is_counted(source) && first < from_ms && half < from_ms;
         is_half_old.then(|| ExpiryAction::Rewrite(segment.clone()))
@@ -110,10 +118,11 @@ pub fn choose_expired(sources: &[Source], from_ms: i64, covered_seq: u64, now_ms
     sources.iter().find_map(half_old)
 }
 
-/// Puts a record of what went in the place of adjacent sources, in one write, and returns the segments whose files nothing
-/// names any more; `None`, and nothing is changed, when the sources are not there any more.
+/// Atomically replaces adjacent sources with a segment record without a file, and returns the segments whose files are
+/// now unreferenced.
 ///
-/// Runs on the thread that applies, so that nothing else writes the shard.
+/// Returns `None` and changes nothing if a source has changed or no longer exists. Must run on the apply thread, which
+/// is the shard's only writer.
 pub fn commit_drop(engine: &Arc<dyn Engine>, view: &View, sources: &[Source]) -> Result<Option<Vec<record::Segment>>> {
     let keyspace = view.keyspace();
     let (mut batch, mut segments) = (WriteBatch::default(), Vec::new());
@@ -199,7 +208,7 @@ mod tests {
         assert_eq!(choose_expired(&sources[..1], 100, u64::MAX, i64::MAX), None, "nothing is left to drop");
     }
 
-    /// One event of a clock that is wrong does not keep a file's others for ever.
+    /// One event from a skewed clock must not keep the rest of its segment forever.
     #[test]
     fn an_event_of_the_future_makes_nothing_younger() {
         let sources = [segment(1..9, 8, 0, 1_000_000)];
@@ -208,7 +217,7 @@ mod tests {
         assert_eq!(choose_expired(&sources, 50, u64::MAX, 100), None, "half of its time is not over");
     }
 
-    /// A chunk that went between two others could be in no segment with either, nor be merged past them.
+    /// A dropped chunk between two live chunks would prevent them from being built or merged into one segment.
     #[test]
     fn nothing_goes_from_between_chunks() {
         let chunk = |id: u64, time_max_ms| {

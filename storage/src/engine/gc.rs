@@ -1,8 +1,8 @@
-//! What living snapshots hold back: each keyspace's history from being dropped, and files from being removed.
+//! Tracks live snapshots, which delay the garbage collection of history and the deletion of segment files.
 //!
-//! An engine drops rows when it rewrites its files, whatever its snapshots still see. So a time that is set counts only
-//! once every snapshot that was taken before is gone; a snapshot that is taken later holds the state that the time was
-//! set from, and does not read before it.
+//! A compaction filter drops rows regardless of snapshots. A new garbage collection time therefore takes effect only
+//! after all snapshots taken before it have been dropped. A later snapshot already contains that time in its shard
+//! state, and rejects reads before it.
 
 use std::{
     collections::{BTreeMap, HashMap, VecDeque},
@@ -11,21 +11,21 @@ use std::{
 
 use galoo_proto::{Hlc, Keyspace};
 
-/// Each keyspace's garbage collection times, with the snapshots that hold them back.
+/// Each keyspace's garbage collection times, and the live snapshots that delay them.
 #[derive(Debug, Default)]
 pub(super) struct GcTimes(Mutex<Inner>);
 
 #[derive(Debug, Default)]
 struct Inner {
-    /// Grows with every time that is set.
+    /// Incremented for every new time and every mark.
     generation: u64,
-    /// Living snapshots, counted by the generation that they were taken in.
+    /// The number of live snapshots, by the generation in which they were taken.
     snapshots: BTreeMap<u64, usize>,
-    /// Times with the generation that set each, in order. The first may count already, the others are held back.
+    /// Each keyspace's times in order, with the generation that set each. Older snapshots delay the later entries.
     times: HashMap<Keyspace, VecDeque<(u64, Hlc)>>,
 }
 
-/// A living snapshot's hold on times that are set after it.
+/// Held by a live snapshot to delay garbage collection times that are set after it was taken.
 #[derive(Debug)]
 pub(super) struct GcGuard {
     times: Arc<GcTimes>,
@@ -49,7 +49,7 @@ impl GcTimes {
         self.0.lock().expect("GC times lock is poisoned")
     }
 
-    /// Sets a keyspace's time; one that is not later than the last changes nothing.
+    /// Sets a keyspace's garbage collection time. Does nothing unless `gc` is later than the previous time.
     pub(super) fn set(&self, keyspace: Keyspace, gc: Hlc) {
         let mut inner = self.lock();
         let oldest = inner.oldest();
@@ -65,19 +65,19 @@ impl GcTimes {
         inner.generation = generation;
     }
 
-    /// Returns a mark: snapshots that live and were taken before it are found by [`GcTimes::has_snapshot_before`].
+    /// Returns a mark for [`GcTimes::has_snapshot_before`] that separates existing snapshots from later ones.
     pub(super) fn mark(&self) -> u64 {
         let mut inner = self.lock();
         inner.generation += 1;
         inner.generation
     }
 
-    /// Whether a snapshot lives that was taken before the mark.
+    /// Returns whether a snapshot taken before `mark` is still alive.
     pub(super) fn has_snapshot_before(&self, mark: u64) -> bool {
         self.lock().oldest() < mark
     }
 
-    /// Holds back what is set from now on. To be called before the snapshot is taken.
+    /// Delays all times set from now on until the guard is dropped. Call this before taking the snapshot.
     pub(super) fn hold(self: &Arc<Self>) -> GcGuard {
         let mut inner = self.lock();
         let generation = inner.generation;
@@ -85,7 +85,7 @@ impl GcTimes {
         GcGuard { times: self.clone(), generation }
     }
 
-    /// Returns the times that count: whatever cannot be read at them or later may be dropped.
+    /// Returns each keyspace's effective time. Rows that are unreadable at that time or later may be dropped.
     pub(super) fn allowed(&self) -> HashMap<Keyspace, Hlc> {
         let inner = self.lock();
         let oldest = inner.oldest();
@@ -97,7 +97,7 @@ impl GcTimes {
 }
 
 impl Inner {
-    /// The generation of the oldest living snapshot.
+    /// Returns the generation of the oldest live snapshot, or `u64::MAX` if there is none.
     fn oldest(&self) -> u64 {
         self.snapshots.keys().next().copied().unwrap_or(u64::MAX)
     }

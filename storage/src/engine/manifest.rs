@@ -1,14 +1,16 @@
-//! RocksDB's manifest, read before RocksDB reads it.
+//! Validates RocksDB's manifest before RocksDB opens it.
 //!
-//! The manifest says which files make up the database. RocksDB finds most damage of it by CRC; but a damaged header may make
-//! it read the same bytes for ever (seen with 11.8 when a record's type was flipped to one with a longer header), and a node
-//! that hangs is worse than one that says what is wrong. So every record's header and CRC are checked first.
+//! The manifest lists the database's files. RocksDB detects most manifest corruption by CRC, but a corrupt record
+//! header can make it loop forever (seen with RocksDB 11.8 when a record's type flips to one with a longer header).
+//! This module checks every record's header and CRC first, so that the node reports an error instead of hanging.
 //!
 //! ```text
-//! manifest   blocks of 32 KiB; a record does not cross blocks: what is left of one that takes no header is zero
-//! record     crc u32 (CRC-32C of type and payload, masked) | length u16 | type u8 (1 to 4: whole, first, middle, last) | payload
+//! manifest   blocks of 32 KiB; no record crosses a block; a block's remainder too short for a header is zero
+//! record     crc u32 (CRC-32C of type and payload, masked) | length u16 | type u8 | payload
+//! type       1 full, 2 first, 3 middle, 4 last
 //! ```
-//! (little-endian; `db/log_format.h` in RocksDB)
+//!
+//! Integers are little-endian. See `db/log_format.h` in RocksDB.
 
 use std::{
     fs,
@@ -22,40 +24,40 @@ use crate::{Error, Result};
 
 const BLOCK_BYTES: usize = 32 << 10;
 const HEADER_BYTES: usize = 7;
-/// A disk writes so many bytes whole or not at all.
+/// The unit that a disk writes atomically, in bytes.
 const SECTOR_BYTES: usize = 512;
-/// The last write of a manifest, which a power cut may tear, is no longer: it names some files, each with its two outer keys.
+/// An upper bound on one manifest write, and so on a torn tail. A write lists files with their first and last keys.
 const WRITE_BYTES_MAX: usize = FILES_MAX * 2 * (PLAYER_ID_BYTES_MAX + QUALIFIER_BYTES_MAX + 128);
-/// A compaction makes about as many, and a flush one for each family.
+/// The approximate number of files that a compaction produces. A flush produces one per column family.
 const FILES_MAX: usize = 32;
 
-/// A manifest whose last write is not whole, since the power was cut before it was synced: nothing relied on it.
+/// A manifest whose last write was torn by a power loss. The write was never synced, so nothing depends on it.
 pub(super) struct TornManifest {
     path: PathBuf,
-    /// Where the first record is that is not whole.
+    /// The offset of the first invalid record.
     at: usize,
 }
 
 impl TornManifest {
-    /// Cuts the write off. RocksDB leaves a record out that is cut short, and refuses one in whose middle a sector is lost.
+    /// Truncates the torn write. RocksDB ignores a short final record, but rejects one with a lost sector inside.
     pub(super) fn cut(self) -> Result<()> {
         let file = fs::File::options().write(true).open(&self.path);
         file.and_then(|file| file.set_len(self.at as u64).and_then(|()| file.sync_all()))
             .map_err(|source| Error::File { action: "truncate", path: self.path, source })
     }
 
-    /// Says so to whoever may change nothing.
+    /// Returns the error for a read-only open, which cannot truncate the file.
     pub(super) fn refused(self) -> Error {
         let reason = "the last write is torn; start the node to truncate it".to_owned();
         Error::CorruptFile { what: "manifest", path: self.path, offset: self.at as u64, reason }
     }
 }
 
-/// Checks the manifest that a database's folder names, and tells whether its last write is torn; a folder that holds none yet
-/// is as it should be.
+/// Checks the current manifest in `dir`, and returns it if its last write is torn. A directory without a manifest is
+/// valid.
 ///
 /// # Errors
-/// [`Error::CorruptFile`] with the offset of the first record that is not what was written.
+/// [`Error::CorruptFile`] with the offset of the first corrupt record.
 pub(super) fn check(dir: &Path) -> Result<Option<TornManifest>> {
     let read =
         |path: &Path| fs::read(path).map_err(|source| Error::File { action: "read", path: path.to_owned(), source });
@@ -82,8 +84,8 @@ pub(super) fn check(dir: &Path) -> Result<Option<TornManifest>> {
     }
 }
 
-/// How long the whole records of a manifest are together, and what is wrong with the next one; nothing is when the file ends in
-/// its middle.
+/// Returns the length of the manifest's valid prefix and the defect of the next record. The defect is `None` if the
+/// file simply ends, even within a record.
 fn whole(bytes: &[u8]) -> (usize, Option<&'static str>) {
     let mut at = 0;
     while at < bytes.len() {
@@ -108,7 +110,7 @@ fn whole(bytes: &[u8]) -> (usize, Option<&'static str>) {
         let is_crc = |crc: u32| crc.rotate_right(15).wrapping_add(0xa282_ead8) == u32::from_le_bytes([*a, *b, *c, *d]);
         let begun = crc32c::crc32c(&[*kind]);
         let Some(payload) = rest.get(..length) else {
-            // A crash cut it short; unless it is whole, and its length is not what was written.
+            // A crash truncated the record, unless a prefix matches the CRC: then the length field is corrupt.
             let mut crc = begun;
             let mut grown = rest.iter().map(|byte| {
                 crc = crc32c::crc32c_append(crc, &[*byte]);
@@ -124,8 +126,9 @@ fn whole(bytes: &[u8]) -> (usize, Option<&'static str>) {
     (at, None)
 }
 
-/// Whether the record at an offset, which is not whole, is of a last write of which the disk has not all sectors: one reads as
-/// zeros up to its end. So does room that was made and not used.
+/// Returns whether the invalid record at `at` belongs to a torn last write.
+///
+/// A lost sector reads as zeros up to its end, and so does preallocated space that was never written.
 fn is_torn(bytes: &[u8], at: usize) -> bool {
     let is_lost = |sector: &[u8]| sector.iter().all(|byte| *byte == 0);
     let last = &bytes[at..];
@@ -139,7 +142,7 @@ mod tests {
     use super::*;
     use crate::engine::{Engine, Family, Reader, WriteBatch, rocks, rocks::RocksEngine};
 
-    /// What is wrong with a manifest, and where, when no power cut explains it.
+    /// Returns the offset and description of a defect that a power loss cannot explain.
     fn damage(bytes: &[u8]) -> Option<(usize, &'static str)> {
         let (at, reason) = whole(bytes);
         reason.filter(|_| !is_torn(bytes, at)).map(|reason| (at, reason))
@@ -152,15 +155,15 @@ mod tests {
         [&masked.to_le_bytes()[..], &length, &[1], payload].concat()
     }
 
-    /// Records that change nothing, so many bytes of them: each says that there is no earlier log, as a varint of one byte or
-    /// of two.
+    /// Returns a no-op record of `bytes` bytes. It repeatedly sets the previous log number to 0, as a varint of one or
+    /// two bytes.
     fn filling(bytes: usize) -> Vec<u8> {
         let payload = bytes - HEADER_BYTES;
         let odd: &[u8] = if payload.is_multiple_of(2) { &[] } else { &[9, 0x80, 0] };
         record(&[odd, &[9, 0].repeat((payload - odd.len()) / 2)].concat())
     }
 
-    /// A database of a few flushes, and its manifest.
+    /// Creates a database with a few flushes, and returns it with the path of its manifest.
     fn database() -> (tempfile::TempDir, PathBuf) {
         let dir = tempfile::tempdir().expect("folder");
         for round in 0..3u8 {
@@ -196,8 +199,7 @@ mod tests {
         assert!(RocksEngine::open_read_only(dir.path()).is_err());
     }
 
-    /// Wherever in a sector the last write begins, and whichever of its sectors the disk has not: the database opens with what
-    /// was there before.
+    /// The database opens with its earlier content, for any alignment of the last write and any set of lost sectors.
     #[test]
     fn a_last_write_that_a_power_cut_tore_is_cut_off() {
         let last = [filling(600), filling(900)].concat();
@@ -229,7 +231,7 @@ mod tests {
             assert_eq!(engine.get(Family::Meta, &[2; 8]).expect("reads"), Some(vec![2]));
         }
         assert!(refused > 0, "who only reads cuts nothing off");
-        // Zeros that do not reach a sector's end are no lost sector, and what is long ago was synced.
+        // Zeros that end before a sector boundary are not a lost sector, and data far from the end was synced.
         let begin = SECTOR_BYTES;
         let mut bad = [filling(begin + 100), last].concat();
         bad[begin + 100..begin + SECTOR_BYTES - 2].fill(0);

@@ -1,4 +1,4 @@
-//! An engine in memory that loses on a crash whatever was not flushed.
+//! An in-memory engine for tests and the simulator. A simulated crash loses all unflushed writes.
 
 use std::{
     collections::{BTreeMap, HashMap, btree_map},
@@ -20,9 +20,9 @@ const FAMILIES: usize = Family::ALL.len();
 
 #[derive(Default)]
 struct Tables {
-    /// One a family.
+    /// One table per column family.
     live: [Arc<Table>; FAMILIES],
-    /// What was flushed of each row that was changed since, in any order.
+    /// An undo log: the last flushed value of each row that has changed since the flush.
     flushed: [HashMap<Vec<u8>, Option<Vec<u8>>, foldhash::fast::RandomState>; FAMILIES],
     gc_times: BTreeMap<Keyspace, Hlc>,
 }
@@ -38,7 +38,7 @@ impl Tables {
     }
 }
 
-/// The engine; clones share the tables.
+/// An in-memory [`Engine`]. Clones share the same tables.
 #[derive(Clone, Default)]
 pub struct MemoryEngine {
     tables: Arc<Mutex<Tables>>,
@@ -46,7 +46,7 @@ pub struct MemoryEngine {
 }
 
 impl MemoryEngine {
-    /// Forgets everything that was not flushed, as a power loss would.
+    /// Discards all unflushed writes, as a power loss would.
     pub fn crash(&self) {
         let Tables { live, flushed, .. } = &mut *self.lock();
         for (live, flushed) in live.iter_mut().zip(flushed) {
@@ -70,7 +70,7 @@ struct View {
     _held: GcGuard,
 }
 
-/// Rows of a view.
+/// A scan over a snapshot.
 struct ViewRows<'a> {
     rows: btree_map::Range<'a, Vec<u8>, Vec<u8>>,
     direction: Direction,
@@ -86,7 +86,7 @@ impl Rows for ViewRows<'_> {
     }
 }
 
-/// Rows as they were when they were asked for.
+/// A scan over a copy of the live rows, made when the scan was opened.
 struct LiveRows {
     rows: std::vec::IntoIter<(Vec<u8>, Vec<u8>)>,
     current: Option<(Vec<u8>, Vec<u8>)>,
@@ -100,7 +100,7 @@ impl Rows for LiveRows {
 }
 
 fn part<'a>(table: &'a Table, range: &Range<&[u8]>) -> btree_map::Range<'a, Vec<u8>, Vec<u8>> {
-    // A table panics at a range that ends before it begins.
+    // `BTreeMap::range` panics if the end is before the start.
     let end = range.end.max(range.start);
     table.range::<[u8], _>((Bound::Included(range.start), Bound::Excluded(end)))
 }
@@ -172,7 +172,7 @@ impl Engine for MemoryEngine {
             {
                 *value = None;
             }
-            // Snapshots have tables of their own, and what was not changed since it was flushed goes there too.
+            // Snapshots keep their own tables. A row without an undo entry also disappears from the flushed state.
             let rows = live.range(of_keyspace.clone()).filter(|(key, value)| may_go(key, value));
             let gone: Vec<_> = rows.map(|(key, _)| key.clone()).collect();
             if !gone.is_empty() {

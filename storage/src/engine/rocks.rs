@@ -1,10 +1,11 @@
-//! RocksDB as the engine of a node. The one module that names `rocksdb`.
+//! The production engine, built on RocksDB. No other module uses the `rocksdb` crate.
 //!
-//! The write-ahead log is off: the Raft log covers what is not flushed. Atomic flush is on, and [`RocksEngine::flush`]
-//! names every family, so that what is persisted is always a prefix of what was written (INV-S1; RocksDB's own
-//! `flush()` flushes only one family). Memory is one budget: memtables of all families together, and one block cache.
-//! A compaction filter drops state that nobody can read any more; filters see no snapshots, so `super::gc` keeps what
-//! they read.
+//! The write-ahead log is disabled, because the Raft log covers unflushed writes. Atomic flush is enabled and
+//! [`RocksEngine::flush`] lists every column family, so the persisted state is always a prefix of the writes (INV-S1).
+//! RocksDB's plain `flush()` would flush only one family. All families share one memtable budget and one block cache.
+//!
+//! A compaction filter drops unreadable player state. Compaction filters ignore snapshots, so `super::gc` protects the
+//! rows that live snapshots can read.
 
 use std::{
     collections::HashMap,
@@ -39,15 +40,15 @@ use crate::{Error, Result, cell, key::keyspace_of, scan::Step};
 
 type Db = DBWithThreadMode<MultiThreaded>;
 
-/// Memory and threads of the engine.
+/// Memory and thread limits of the engine.
 #[derive(Clone, Debug)]
 pub struct Options {
-    /// Memtables of all families together, in bytes; beyond it they are flushed. While files are written more slowly than
-    /// rows come they grow to a multiple of it, before writes wait ([`Engine::load`] tells).
+    /// The total memtable size that triggers a flush, in bytes. If flushes fall behind, memtables grow to a multiple of
+    /// this before writes stall (see [`Engine::load`]).
     pub memtable_bytes_max: usize,
-    /// Blocks of sorted files, in bytes; beyond it the least recently used are dropped.
+    /// The capacity of the least-recently-used block cache, in bytes.
     pub block_cache_bytes_max: usize,
-    /// Threads for flushes and compactions.
+    /// The number of threads for flushes and compactions.
     pub background_jobs_max: i32,
 }
 
@@ -64,7 +65,7 @@ pub struct RocksEngine {
     cache: Cache,
     gc_times: Arc<GcTimes>,
     snapshots: Arc<Mutex<Snapshots>>,
-    /// Work in the background was ended, whatever was left of it.
+    /// Set once background work has been cancelled.
     ended: Arc<AtomicBool>,
 }
 
@@ -77,20 +78,21 @@ impl From<rocksdb::Error> for Error {
     }
 }
 
-/// Bytes of a family's memtable at which the next one is begun, at least: of a large budget a quarter.
+/// The minimum size at which a family switches to a new memtable. A quarter of the total budget is used if larger.
 const MEMTABLE_BYTES_MIN: usize = 64 << 20;
-/// A family's memtables at which RocksDB holds writes up: a multiple of the budget, so that whoever asks for the load is told
-/// long before.
+/// The number of memtables per family at which RocksDB stalls writes. This is a multiple of the budget, so callers of
+/// [`Engine::load`] can apply backpressure long before.
 const MEMTABLES_MAX: i32 = 12;
-/// Adjacent rows of a file of which at most half may be deletions.
+/// A file is compacted if half of any window of this many adjacent rows are tombstones.
 const SPARSE_WINDOW_ROWS: usize = 4_096;
-/// Bytes of rows that are scrubbed at a time.
+/// The number of bytes that a scrub reads with one iterator.
 const SCRUB_BYTES: usize = 1 << 20;
-/// Files with state are rewritten at the latest when they are so old, so that what was deleted goes also where nobody
-/// writes any more.
+/// The age at which files of player state are compacted, so that deleted data also disappears from ranges that receive
+/// no writes.
 const REWRITE_SECONDS: u64 = 24 * 60 * 60;
 
-/// Drops a family's rows that cannot be read any more, in each compaction as far as snapshots allow when it begins.
+/// Creates compaction filters that drop unreadable rows, using the garbage collection times in effect when each
+/// compaction starts.
 struct GcFilterFactory {
     family: Family,
     times: Arc<GcTimes>,
@@ -108,7 +110,7 @@ impl CompactionFilterFactory for GcFilterFactory {
     }
 }
 
-/// One compaction.
+/// The filter for one compaction.
 struct GcFilter {
     family: Family,
     allowed: HashMap<Keyspace, Hlc>,
@@ -152,21 +154,21 @@ fn family_options(
         Family::Producers => filter(&mut table),
         Family::Rollups => {
             filter(&mut table);
-            // A file in which so many rows went one by one is merged with what lies below it, whatever its size: scans pass
-            // each of them until then.
+            // Compact a file with many point tombstones regardless of its size, because scans must skip each tombstone
+            // until then.
             options.add_compact_on_deletion_collector_factory(SPARSE_WINDOW_ROWS, SPARSE_WINDOW_ROWS / 2, 0.0);
         }
         Family::Meta => {}
         Family::Chunks => {
-            // Chunks become segments and are dropped whole, then their files are swept: rewrite them as little as possible
-            // before that.
+            // Chunks are short-lived: they become segments and are range-deleted, and their files are then reclaimed.
+            // Minimize rewrites until that happens.
             options.set_compaction_style(DBCompactionStyle::Universal);
             let mut universal = UniversalCompactOptions::default();
             universal.set_size_ratio(20);
             universal.set_min_merge_width(4);
             options.set_universal_compaction_options(&universal);
             options.set_level_zero_file_num_compaction_trigger(24);
-            // By default writes are slowed down at 20 files.
+            // The default slows writes down at 20 files.
             options.set_level_zero_slowdown_writes_trigger(48);
             options.set_level_zero_stop_writes_trigger(64);
         }
@@ -175,8 +177,8 @@ fn family_options(
     options
 }
 
-/// Tells of most keys that are not there, in blocks: a file's filter in one piece is larger than a part of the cache once
-/// files are large, and would be read anew for each key.
+/// Enables partitioned bloom filters. A large file's unpartitioned filter exceeds a block cache shard, and would be
+/// read again for every key.
 fn filter(table: &mut BlockBasedOptions) {
     table.set_bloom_filter(10.0, false);
     table.set_index_type(BlockBasedIndexType::TwoLevelIndexSearch);
@@ -185,9 +187,9 @@ fn filter(table: &mut BlockBasedOptions) {
 }
 
 impl RocksEngine {
-    /// Opens the database in a folder, and makes it when the folder is empty.
+    /// Opens the database in `dir`, creating it if the directory is empty.
     ///
-    /// Dropping it flushes nothing: what is there afterwards is what a crash leaves.
+    /// Dropping the engine does not flush, so it leaves the same state as a crash.
     pub fn open(dir: &Path, options: &Options) -> Result<Self> {
         if let Some(torn) = manifest::check(dir)? {
             torn.cut()?;
@@ -201,7 +203,7 @@ impl RocksEngine {
         database.set_keep_log_file_num(4);
         database.set_max_open_files(1024);
         database.set_bytes_per_sync(1 << 20);
-        // By default 4 MiB, whatever it holds.
+        // The default preallocates 4 MiB, however small the manifest is.
         database.set_manifest_preallocation_size(256 << 10);
         database.set_paranoid_checks(true);
         let (cache, gc_times) = (Cache::new_lru_cache(options.block_cache_bytes_max), Arc::default());
@@ -209,7 +211,7 @@ impl RocksEngine {
         Ok(Self { db: Arc::new(db), cache, gc_times, snapshots: Arc::default(), ended: Arc::default() })
     }
 
-    /// Opens the database in a folder to look into it: nothing there is changed, and writing fails.
+    /// Opens the database in `dir` for inspection. No file is modified, and writes fail.
     pub fn open_read_only(dir: &Path) -> Result<Self> {
         let torn = manifest::check(dir)?;
         let options = Options::default();
@@ -230,7 +232,7 @@ impl RocksEngine {
     }
 }
 
-/// All families, and the one that every database has.
+/// Returns descriptors for all column families, including RocksDB's mandatory `default`.
 fn families(options: &Options, cache: &Cache, gc_times: &Arc<GcTimes>) -> Vec<ColumnFamilyDescriptor> {
     let of = |family: Family| {
         let options = family_options(family, options.memtable_bytes_max, cache, gc_times);
@@ -337,7 +339,7 @@ impl Engine for RocksEngine {
     }
 
     fn release_expired(&self, age_max: Duration) -> Option<Duration> {
-        // Whatever goes is dropped when nobody holds the list.
+        // Collect first, so that snapshots are dropped after the list's lock is released.
         let living: Vec<_> = lock(&self.snapshots).living.values().filter_map(Weak::upgrade).collect();
         for old in living.iter().filter(|kept| kept.taken.elapsed() >= age_max) {
             drop(old.seen.write().unwrap_or_else(PoisonError::into_inner).take());
@@ -354,12 +356,12 @@ impl Engine for RocksEngine {
 
     fn compact(&self, family: Family, range: Option<Range<&[u8]>>) -> Result<()> {
         let (start, end) = range.map(|range| (range.start, range.end)).unzip();
-        // What its memtable holds is flushed first, with atomic flush together with every other family's.
+        // RocksDB first flushes this family's memtable and, because of atomic flush, those of all other families.
         let mut options = CompactOptions::default();
-        // By default files of the last level may be passed over, and rows that became unreadable stay in them.
+        // By default RocksDB may skip the bottommost level, which would leave unreadable rows there.
         options.set_bottommost_level_compaction(BottommostLevelCompaction::Force);
         self.db.compact_range_cf_opt(&handle(&self.db, family), start, end, &options);
-        // The call does not say how it ended.
+        // `compact_range_cf_opt` does not report whether it was cancelled.
         if self.ended.load(Ordering::Acquire) { Err(Error::Cancelled) } else { Ok(()) }
     }
 
@@ -372,11 +374,11 @@ impl Engine for RocksEngine {
     fn scrub(&self, throttle: &mut dyn FnMut(usize) -> Step) -> Result<bool> {
         for family in Family::ALL {
             let mut from = Some(Vec::new());
-            // An iterator keeps the files that it reads: each is for a moment.
+            // An iterator pins its files, so use a series of short-lived iterators.
             while let Some(start) = from.take() {
-                // A block that is in the block cache is read there, not on disk, and so are pinned indexes and filters: no
-                // option of a read passes the cache by. RocksDB can check its files without it, but only all of them at a
-                // stretch, and this library does not offer it.
+                // Cached blocks and pinned indexes and filters are not read from disk, and no read option bypasses the
+                // cache. RocksDB can verify files without the cache, but only all of them at once, and the Rust binding
+                // does not expose that.
                 let mut options = ReadOptions::default();
                 options.set_verify_checksums(true);
                 options.fill_cache(false);
@@ -445,7 +447,7 @@ self_cell!(
     }
 );
 
-/// Living snapshots by number.
+/// The live snapshots that can expire, by id.
 #[derive(Default)]
 struct Snapshots {
     next: u64,
@@ -456,24 +458,24 @@ fn lock(snapshots: &Mutex<Snapshots>) -> MutexGuard<'_, Snapshots> {
     snapshots.lock().unwrap_or_else(PoisonError::into_inner)
 }
 
-/// A snapshot, with what it holds back.
+/// A RocksDB snapshot, with the guard that delays garbage collection for it.
 struct PinnedSnapshot {
     snapshot: OwnedSnapshot,
     _held: GcGuard,
 }
 
-/// A snapshot until it is let go; reads that have begun go on.
+/// Holds a snapshot until it is released. Reads in progress keep their own reference.
 struct SnapshotSlot {
     taken: Instant,
     seen: RwLock<Option<Arc<PinnedSnapshot>>>,
-    /// Alive as long as anybody reads in it.
+    /// Stays upgradable as long as the slot or any read holds the snapshot.
     holds: Weak<PinnedSnapshot>,
 }
 
-/// A snapshot that keeps what it sees.
+/// A [`Reader`] over a snapshot.
 struct SnapshotReader {
     kept: Arc<SnapshotSlot>,
-    /// Its number in the list of those that may be let go.
+    /// The snapshot's id and the list of snapshots that can expire. `None` if it never expires.
     listed: Option<(u64, Arc<Mutex<Snapshots>>)>,
 }
 
@@ -549,8 +551,8 @@ mod tests {
 
     use super::*;
 
-    /// Cells of rollups that follow players go one by one. A scan passes each of them until the engine has merged it away,
-    /// which it would do when more files come, if ever.
+    /// Per-player rollup cells are deleted individually. Scans must skip each tombstone until a compaction removes it,
+    /// which by default happens only when more files are written.
     #[test]
     fn scans_do_not_pass_what_went_one_by_one_for_ever() {
         const ROWS: u32 = 20_000;

@@ -1,8 +1,8 @@
-//! The members of an object that was checked when it was stored.
+//! A fast iterator over the members of a JSON object that was validated before it was stored.
 //!
-//! A reader that trusts nobody looks at each byte of each value, here for properties that nobody asked for. These texts passed
-//! [`super::check`] once: where a value ends is all that is looked for, and a string's end is found by `memchr`. What such a
-//! text is not read as is an error or nonsense, and never a panic.
+//! A validating parser inspects every byte of every value, even for properties that the query does not need. Stored
+//! text has already passed [`super::check`], so this parser only finds the end of each value, using `memchr` for
+//! strings. Invalid input produces an error or a meaningless result, but never a panic.
 
 use std::borrow::Cow;
 
@@ -10,10 +10,10 @@ use memchr::memchr2;
 
 use crate::{Error, Result};
 
-/// Bytes of a string that are looked at one by one before the rest is searched.
+/// The number of leading bytes of a string that are scanned one at a time before switching to `memchr`.
 const NEAR_BYTES: usize = 16;
 
-/// Gives the name and the JSON text of each member, in order. Empty text is an empty object.
+/// An iterator over the name and JSON text of each member, in order. Empty text is an empty object.
 #[derive(Clone, Debug)]
 pub struct Members<'a> {
     json: &'a str,
@@ -21,18 +21,18 @@ pub struct Members<'a> {
     end: End,
 }
 
-/// What comes next.
+/// The parser's state.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 enum End {
-    /// The object's beginning.
+    /// Before the opening brace.
     Begins,
-    /// A member's end.
+    /// After a member.
     InObject,
-    /// Nothing.
+    /// After the closing brace or an error.
     Ended,
 }
 
-/// Reads the members of an object that passed [`super::check`].
+/// Iterates over the members of an object that passed [`super::check`].
 pub fn members(json: &str) -> Members<'_> {
     Members { json, at: 0, end: if json.is_empty() { End::Ended } else { End::Begins } }
 }
@@ -48,7 +48,7 @@ impl<'a> Members<'a> {
         }
     }
 
-    /// Passes over a byte and the space behind it.
+    /// Skips one byte and any whitespace after it. Returns `None` if that byte is not `byte`.
     fn pass(&mut self, byte: u8) -> Option<()> {
         let is_next = self.peek() == Some(byte);
         self.at += 1;
@@ -56,11 +56,11 @@ impl<'a> Members<'a> {
         is_next.then_some(())
     }
 
-    /// Passes over a string, and the space behind it; returns it with its quotes.
+    /// Skips a string and any whitespace after it, and returns the string with its quotes.
     fn string(&mut self) -> Option<&'a str> {
         let (begin, bytes) = (self.at, self.json.as_bytes());
         self.at += 1;
-        // Names end soon, and a search that is made for long texts costs more to begin than to look at each byte.
+        // Names are short, and for short strings the setup of `memchr` costs more than a byte-by-byte scan.
         let near = bytes.get(self.at..)?.iter().take(NEAR_BYTES).take_while(|byte| !matches!(byte, b'"' | b'\\'));
         self.at += near.count();
         loop {
@@ -68,7 +68,7 @@ impl<'a> Members<'a> {
             if bytes[self.at - 1] == b'"' {
                 break;
             }
-            // What is escaped ends nothing.
+            // Skip the escaped character, which cannot end the string.
             self.at += 1;
         }
         let string = self.json.get(begin..self.at);
@@ -76,7 +76,7 @@ impl<'a> Members<'a> {
         string
     }
 
-    /// Passes over an array or an object, or what of it is behind its beginning.
+    /// Skips an array or an object, starting at its opening bracket.
     fn nested(&mut self) -> Option<()> {
         let mut depth = 0usize;
         loop {
@@ -96,7 +96,7 @@ impl<'a> Members<'a> {
         }
     }
 
-    /// Passes over a value, and the space behind it.
+    /// Skips a value and any whitespace after it, and returns the value's text.
     fn value(&mut self) -> Option<&'a str> {
         let begin = self.at;
         match self.peek()? {
@@ -113,7 +113,7 @@ impl<'a> Members<'a> {
         value
     }
 
-    /// The next member; `Some(None)` at the end, `None` for what is no object.
+    /// Returns the next member, `Some(None)` at the end of the object, or `None` if the text is malformed.
     fn member(&mut self) -> Option<Option<(Cow<'a, str>, &'a str)>> {
         if self.end == End::Begins {
             self.pass_space();
@@ -168,7 +168,7 @@ mod tests {
             Just(Value::Null),
             any::<bool>().prop_map(Value::from),
             any::<i64>().prop_map(Value::from),
-            // Exact in few digits: what reads them rounds.
+            // Use floats that are exact in a few digits, because the reference parser rounds.
             (-4_000i32..4_000).prop_map(|quarters| Value::from(f64::from(quarters) / 4.0)),
             r#"[a"\\{}\[\],: \n\u{7f}é]{0,12}"#.prop_map(Value::from),
         ];

@@ -1,4 +1,4 @@
-//! The columns that a scan of events can give, and how they are made from rows and from segments.
+//! The output columns of an event scan, and how they are built from chunk rows and from segment columns.
 
 use std::sync::Arc;
 
@@ -22,36 +22,36 @@ use crate::{
     scan::layout::{PropertyTag, names},
 };
 
-/// A column of a scan of events.
+/// An output column of an event scan.
 #[derive(Clone, Debug, PartialEq, Eq, Hash)]
 pub enum Column {
-    /// Text, never null.
+    /// The player id, as text. Never null.
     PlayerId,
-    /// UTC milliseconds, never null.
+    /// The event time, in UTC milliseconds. Never null.
     EventTime,
-    /// Text, never null.
+    /// The event type, as text. Never null.
     EventType,
-    /// 64-bit integer, never null.
+    /// The sequence number, as a 64-bit integer. Never null.
     Seq,
-    /// Commit time: UTC milliseconds of the commit HLC, never null.
+    /// The commit HLC's physical time, in UTC milliseconds. Never null.
     IngestTime,
-    /// Commit HLC, unsigned, never null.
+    /// The commit HLC, as an unsigned integer. Never null.
     IngestHlc,
-    /// A JSON object, never null.
+    /// All properties, as a JSON object. Never null.
     Properties,
-    /// A JSON object with some properties alone, never null.
+    /// The named properties, as a JSON object. Never null.
     Members(Vec<String>),
-    /// A property as the type that holds all its values; null where it is absent or null.
+    /// One property as a typed column. Null if the property is absent, null or does not fit the type.
     Property {
-        /// The property.
+        /// The property's name.
         name: String,
-        /// Its column's type.
+        /// The column's type.
         column_type: ColumnType,
     },
 }
 
 impl Column {
-    /// The columns that make an event, with some properties or all.
+    /// Returns the columns of a complete event, with the named properties or, for `None`, all of them.
     pub fn event(properties: Option<&[String]>) -> Arc<[Self]> {
         let properties = properties.map_or(Self::Properties, |names| Self::Members(names.to_vec()));
         [Self::PlayerId, Self::EventTime, Self::EventType, Self::Seq, Self::IngestHlc, properties].into()
@@ -86,7 +86,7 @@ impl Column {
         }
     }
 
-    /// The schema of a scan's batches: its columns in order.
+    /// Returns the schema of a scan's batches, with the columns in order.
     pub fn schema(columns: &[Self]) -> SchemaRef {
         let nullable = |column: &Self| matches!(column, Self::Property { .. });
         let fields = columns.iter().map(|column| Field::new(column.name(), column.data_type(), nullable(column)));
@@ -96,11 +96,11 @@ impl Column {
 
 enum Builder {
     Text(StringViewBuilder),
-    // Without nulls.
+    // Columns that are never null.
     Times(Vec<i64>),
     Seqs(Vec<i64>),
     Hlcs(Vec<u64>),
-    // Of properties.
+    // Property columns.
     Int(Int64Builder),
     Float(Float64Builder),
     Bool(BooleanBuilder),
@@ -132,18 +132,18 @@ impl Builder {
     }
 }
 
-/// Collects rows of a chunk into columns.
+/// Converts the events of a chunk into columns.
 pub(crate) struct RowColumns<'c> {
     columns: &'c [Column],
     builders: Vec<Builder>,
-    /// Columns of properties.
+    /// The number of property columns.
     properties: usize,
-    /// Their names as they stand in an object.
+    /// A substring searcher for each property's quoted name.
     quoted: Vec<Finder<'static>>,
     rows: usize,
 }
 
-/// So many names are looked for before an object is read member by member.
+/// The maximum number of property names to pre-check by substring search before parsing an object.
 const NAMES_SOUGHT_MAX: usize = 4;
 
 impl<'c> RowColumns<'c> {
@@ -157,9 +157,9 @@ impl<'c> RowColumns<'c> {
         Self { columns, builders: builders.collect(), properties: quoted.len(), quoted, rows: 0 }
     }
 
-    /// Whether an object has none of the properties, as most have none of a few that are wanted.
+    /// Returns true if the object certainly has none of the requested properties, which is the common case.
     fn has_none(&self, json: &[u8]) -> bool {
-        // A name with anything escaped may be any.
+        // An escape sequence could spell any name, so an object with a backslash must be parsed.
         self.properties <= NAMES_SOUGHT_MAX
             && self.quoted.iter().all(|name| name.find(json).is_none())
             && memchr(b'\\', json).is_none()
@@ -206,7 +206,7 @@ impl<'c> RowColumns<'c> {
                     }
                 }
             }
-            // Each is given once.
+            // Names are unique, so stop once every requested property has been found.
             if left == 0 {
                 break;
             }
@@ -225,13 +225,13 @@ impl<'c> RowColumns<'c> {
     }
 }
 
-/// Makes a batch; without columns it still has its number of rows.
+/// Builds a batch that keeps its row count even if it has no columns.
 fn batch(columns: &[Column], arrays: Vec<ArrayRef>, rows: usize) -> Result<RecordBatch> {
     let options = arrow::record_batch::RecordBatchOptions::new().with_row_count(Some(rows));
     Ok(RecordBatch::try_new_with_options(Column::schema(columns), arrays, &options)?)
 }
 
-/// The same batch, whose texts do not hold on to the pages or batches that they come from.
+/// Copies a batch's strings, so that it no longer keeps its source pages or batches in memory.
 pub(crate) fn with_own_texts(events: &RecordBatch) -> Result<RecordBatch> {
     let own = events.columns().iter().map(|column| match column.as_string_view_opt() {
         Some(texts) => Arc::new(texts.gc()) as ArrayRef,
@@ -248,8 +248,8 @@ fn append_property(builder: &mut Builder, property: &Property<'_>) {
         (Builder::Float(floats), Property::Float(value)) => floats.append_value(*value),
         (Builder::Float(floats), Property::Int(value)) => floats.append_option(exact_float(*value)),
         (Builder::Text(texts), value) => texts.append_value(value.text()),
-        // A declared type, and the one that a rollup was defined with, stay: what does not fit is null. A table's type,
-        // which the catalog of the same snapshot chose otherwise, fits every value.
+        // Declared types and the types in a rollup's definition are fixed, so a value that does not fit becomes null.
+        // Other types come from the catalog of the same snapshot and fit every value.
         _ => {}
     }
 }
@@ -265,7 +265,7 @@ fn pad(builder: &mut Builder, rows: usize) {
     }
 }
 
-/// Makes a scan's columns from a batch of a segment's columns.
+/// Converts a batch of a segment's stored columns into a scan's output columns.
 pub(crate) fn from_segment(columns: &[Column], found: &RecordBatch) -> Result<RecordBatch> {
     let rows = found.num_rows();
     let stored = |name: &str| {
@@ -340,7 +340,7 @@ fn property(name: &str, column_type: ColumnType, found: &RecordBatch) -> Result<
     })
 }
 
-/// A property of which some events may have the value in `extra`.
+/// Builds a property's column when some of its values may be stored in `extra`.
 fn property_beside(
     name: &str,
     column_type: ColumnType,
@@ -369,7 +369,7 @@ fn property_beside(
     Ok(builder.finish())
 }
 
-/// A property's columns in a segment, one a kind of value.
+/// A property's columns in a segment, one per kind of value.
 pub(crate) struct Shredded<'a> {
     bools: Option<&'a BooleanArray>,
     ints: Option<&'a Int64Array>,
@@ -411,11 +411,11 @@ impl<'a> Shredded<'a> {
     }
 }
 
-/// A segment's properties, those that are named or all, as they are put together again.
+/// Reassembles all or some of a segment's property columns into JSON.
 struct Members<'a> {
-    /// Each with its name as JSON and a colon.
+    /// Each property's name, its JSON-quoted name with a colon, and its columns.
     properties: Vec<(&'a str, String, Shredded<'a>)>,
-    /// Row after row, a bit for each of them that the event has: most events have few of a game's properties.
+    /// A row-major bitmap of the properties that each event has. Most events have only a few of a game's properties.
     present: Vec<u8>,
     extra: Option<&'a arrow::array::StringViewArray>,
 }
@@ -445,7 +445,7 @@ impl<'a> Members<'a> {
         Self { properties, present, extra }
     }
 
-    /// Appends a row's members, without the braces; of `extra` those that are wanted, `None`: all.
+    /// Appends a row's members without the braces. `wanted` filters the members in `extra`, and `None` keeps all.
     fn write(&self, row: usize, wanted: Option<&[String]>, json: &mut String) -> Result<()> {
         let begin = json.len();
         for place in BitIndexIterator::new(&self.present, row * self.properties.len(), self.properties.len()) {
@@ -466,7 +466,7 @@ impl<'a> Members<'a> {
                 None => json.push_str(extra.value(row)),
                 Some(names) => push_members(&format!("{{{}}}", extra.value(row)), names, json)?,
             }
-            // None of them was wanted.
+            // Remove the separator if no member of `extra` was selected.
             if json.len() > begin && json.ends_with(',') {
                 json.pop();
             }
@@ -475,7 +475,7 @@ impl<'a> Members<'a> {
     }
 }
 
-/// Appends the members of a JSON object that are wanted, without the braces.
+/// Appends the `wanted` members of a JSON object, without the braces.
 fn push_members(object: &str, wanted: &[String], json: &mut String) -> Result<()> {
     let begin = json.len();
     for member in properties::members(object) {
@@ -492,7 +492,7 @@ fn push_members(object: &str, wanted: &[String], json: &mut String) -> Result<()
     Ok(())
 }
 
-/// Puts a segment's properties together again as JSON objects.
+/// Reassembles a segment's properties into one JSON object per row.
 fn json_objects(found: &RecordBatch, members: &Members<'_>, wanted: Option<&[String]>) -> Result<ArrayRef> {
     let mut objects = StringViewBuilder::with_capacity(found.num_rows());
     let mut json = String::new();
@@ -506,7 +506,7 @@ fn json_objects(found: &RecordBatch, members: &Members<'_>, wanted: Option<&[Str
     Ok(Arc::new(objects.finish()))
 }
 
-/// Returns the column `extra` of a segment's batch with some properties in it that have columns of their own.
+/// Returns a batch's `extra` column with the named properties moved into it from their own columns.
 pub(crate) fn extra_members(found: &RecordBatch, properties: &[String]) -> Result<ArrayRef> {
     let members = Members::of(found, |name| properties.iter().any(|property| property == name));
     let mut texts = StringViewBuilder::with_capacity(found.num_rows());

@@ -1,4 +1,4 @@
-//! What a scan asks of an event's properties.
+//! Scan predicates on event properties.
 
 use std::cmp::Ordering;
 
@@ -14,9 +14,9 @@ pub enum Scalar {
     Null,
     /// true or false.
     Bool(bool),
-    /// An integer; equal to a float of the same number.
+    /// An integer. It equals a float with the same numeric value.
     Int(i64),
-    /// A float that is a number.
+    /// A float other than NaN.
     Float(f64),
     /// A string.
     String(String),
@@ -24,30 +24,30 @@ pub enum Scalar {
 
 /// A test of a property's value.
 ///
-/// Numbers are compared with numbers, exactly, and strings with strings, by their bytes; no value of another kind passes a
-/// comparison. A number that neither 64-bit integer nor float holds is taken as the nearest float.
+/// Numbers compare exactly with numbers, and strings compare bytewise with strings. A comparison between different
+/// kinds is false. A number that fits neither a 64-bit integer nor a float is compared as the nearest float.
 #[derive(Clone, Debug, PartialEq)]
 pub enum Test {
-    /// It is one of these.
+    /// The value equals one of these.
     Is(Vec<Scalar>),
-    /// It is there, and is not this.
+    /// The property is present and its value does not equal this.
     IsNot(Scalar),
-    /// It is less.
+    /// The value is less than this.
     Less(Scalar),
-    /// It is less or equal.
+    /// The value is less than or equal to this.
     AtMost(Scalar),
-    /// It is greater.
+    /// The value is greater than this.
     Greater(Scalar),
-    /// It is greater or equal.
+    /// The value is greater than or equal to this.
     AtLeast(Scalar),
-    /// It is there; null counts.
+    /// The property is present, even if it is null.
     Exists,
-    /// It is not there.
+    /// The property is absent.
     Absent,
 }
 
 impl Test {
-    /// Whether a value may pass that lies between two of its kind.
+    /// Returns whether any value between the inclusive bounds, which are of the same kind, may pass the test.
     pub(crate) fn may_pass_between(&self, least: &Property<'_>, most: &Property<'_>) -> bool {
         let is = |bound, scalar, takes: fn(Ordering) -> bool| compared(bound, scalar).is_some_and(takes);
         match self {
@@ -62,17 +62,17 @@ impl Test {
     }
 }
 
-/// What must hold of a property.
+/// A predicate on one property.
 #[derive(Clone, Debug, PartialEq)]
 pub struct Condition {
-    /// The property.
+    /// The property's name.
     pub property: String,
-    /// What its value must pass.
+    /// The test that its value must pass.
     pub test: Test,
 }
 
 impl Condition {
-    /// Whether it holds of an event with this value; `None`: without the property.
+    /// Returns whether the condition holds for `value`, which is `None` if the event lacks the property.
     pub fn holds(&self, value: Option<&Property<'_>>) -> bool {
         let Some(value) = value else { return self.test == Test::Absent };
         let is = |scalar: &Scalar, takes: fn(Ordering) -> bool| compared(value, scalar).is_some_and(takes);
@@ -89,7 +89,7 @@ impl Condition {
     }
 }
 
-/// Whether all conditions hold of an event's properties.
+/// Returns whether an event's properties satisfy all conditions.
 pub(crate) fn all_hold(conditions: &[Condition], json: &str) -> Result<bool> {
     let mut values: Vec<Option<Property<'_>>> = vec![None; conditions.len()];
     for member in properties::members(json) {
@@ -103,7 +103,7 @@ pub(crate) fn all_hold(conditions: &[Condition], json: &str) -> Result<bool> {
     Ok(conditions.iter().zip(&values).all(|(condition, value)| condition.holds(value.as_ref())))
 }
 
-/// How a value stands to another of its kind.
+/// Compares a value with a scalar. Returns `None` if their kinds are not comparable.
 fn compared(value: &Property<'_>, scalar: &Scalar) -> Option<Ordering> {
     let of_float = |value: f64| match scalar {
         Scalar::Int(int) => Some(int_to_float(*int, value)?.reverse()),
@@ -122,7 +122,7 @@ fn compared(value: &Property<'_>, scalar: &Scalar) -> Option<Ordering> {
     }
 }
 
-/// Compares an integer with a float as the numbers that they are.
+/// Compares an integer with a float exactly, without rounding either.
 #[expect(clippy::cast_possible_truncation, reason = "the whole part is within 64 bits there")]
 fn int_to_float(int: i64, float: f64) -> Option<Ordering> {
     const END: f64 = 9_223_372_036_854_775_808.0;

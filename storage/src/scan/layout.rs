@@ -1,6 +1,6 @@
 //! The names of a segment's columns. They are part of the segment format, which [`crate::segment`] documents.
 
-/// Names of a segment's columns that every event has.
+/// The names of a segment's fixed columns.
 pub mod names {
     /// The player's token.
     pub const TOKEN: &str = "token";
@@ -14,7 +14,7 @@ pub mod names {
     pub const SEQ: &str = "seq";
     /// Commit HLC.
     pub const INGEST_HLC: &str = "ingest_hlc";
-    /// Members beyond the columns' limit.
+    /// Properties without a column: those beyond the column limit, and values that do not fit their declared type.
     pub const EXTRA: &str = "extra";
 }
 
@@ -49,14 +49,14 @@ impl PropertyTag {
         format!("{}:{property}", self.letter())
     }
 
-    /// Returns the kind of values of a property's column; `None` for a column that every event has.
+    /// Returns the kind of values in a property column, or `None` for a fixed column.
     pub fn of(column: &str) -> Option<Self> {
         Self::property(column)?;
         let tags = [Self::Bool, Self::Int, Self::Float, Self::String, Self::Json];
         tags.into_iter().find(|tag| column.starts_with(tag.letter()))
     }
 
-    /// Returns the property that a column belongs to; `None` for a column that every event has.
+    /// Returns the property that a column belongs to, or `None` for a fixed column.
     pub fn property(column: &str) -> Option<&str> {
         column.get(2..).filter(|_| column.as_bytes()[1] == b':')
     }

@@ -1,8 +1,8 @@
-//! What reading events came to: how much was looked at, and how much was known to be no match without.
+//! Scan statistics: how much data was read and how much was pruned.
 
 use std::sync::atomic::{AtomicU64, Ordering};
 
-/// What is counted.
+/// Identifies a counter.
 #[derive(Clone, Copy, Debug)]
 pub(crate) enum ReadKind {
     Segment,
@@ -18,7 +18,7 @@ pub(crate) enum ReadKind {
 const NAMES: [&str; 8] =
     ["segments", "segments_pruned", "chunks", "chunks_pruned", "pages", "pages_pruned", "bytes_read", "bytes_pruned"];
 
-/// Counts what is read of events through the views that are told to ([`View::counting`](crate::view::View::counting)), while it is.
+/// Live counters for the event reads of the views that use [`View::counting`](crate::view::View::counting).
 #[derive(Debug, Default)]
 pub struct ReadStats([AtomicU64; NAMES.len()]);
 
@@ -27,8 +27,10 @@ impl ReadStats {
         self.0[what as usize].fetch_add(more as u64, Ordering::Relaxed);
     }
 
-    /// Each count with its name. Pages are those of segments; bytes are a segment's as they are in its file, and a chunk's runs. Bytes that were pruned
-    /// are those of whole segments and chunks.
+    /// Returns each counter's name and value.
+    ///
+    /// Pages are segment pages. Bytes are file bytes for segments and encoded runs for chunks. Pruned bytes count only
+    /// segments and chunks that were skipped entirely.
     pub fn counts(&self) -> impl Iterator<Item = (&'static str, u64)> {
         NAMES.into_iter().zip(self.0.iter().map(|count| count.load(Ordering::Relaxed)))
     }

@@ -1,9 +1,10 @@
-//! A segment's file as checked bytes: the one module that maps files into memory.
+//! Checksummed access to a segment file. This is the only module that memory-maps files.
 //!
-//! The first touch of a 64 KiB block reads it with `pread` and compares its CRC with the record's; from then on it is
-//! read through the map. A block that does not match is an error that names file and offset, never data (P7).
+//! The first access to a 64 KiB block reads it with `pread` and verifies its CRC against the segment's record. Later
+//! accesses use the memory map. A corrupt block is never returned as data: it produces an error with the file and
+//! offset (P7, never silently wrong).
 //!
-//! A file that another node has is read the same way: its blocks come from there on first touch, into a file without a name.
+//! A remote segment is read in the same way. Its blocks are fetched on first access into an unnamed temporary file.
 
 use std::{
     fs::File,
@@ -33,10 +34,10 @@ use crate::{
     scan::{ReadKind, ReadStats, Step},
 };
 
-/// Bytes that one CRC covers.
+/// The number of bytes that one CRC covers.
 pub(crate) const BLOCK_BYTES: usize = 64 << 10;
 
-/// Returns the CRCs of a file's blocks.
+/// Returns a file's length and the CRCs of its blocks.
 pub(super) fn block_crcs(path: &Path, file: &File) -> Result<(u64, Vec<u32>)> {
     let failed = |source| Error::File { action: "read", path: path.to_owned(), source };
     let length = file.metadata().map_err(failed)?.len();
@@ -52,22 +53,22 @@ pub(super) fn block_crcs(path: &Path, file: &File) -> Result<(u64, Vec<u32>)> {
     Ok((length, crcs))
 }
 
-/// Blocks of a file elsewhere that come together: those that are touched, and a few behind them that mostly are next.
+/// The minimum and maximum number of blocks per remote fetch. The minimum provides read-ahead.
 const FETCHED_BLOCKS: RangeInclusive<usize> = 4..=64;
 
-/// Where segments' files are that this node does not have.
+/// A source of segment files that are stored on other nodes.
 pub trait RemoteFiles: Send + Sync {
-    /// Returns bytes of a segment's file.
+    /// Returns a byte range of a segment file.
     ///
     /// # Errors
-    /// [`Error::Remote`]: whoever has the file does not send them.
+    /// [`Error::Remote`] if the node that has the file does not return the bytes.
     fn fetch(&self, keyspace: Keyspace, segment: SegmentId, offset: u64, length: usize) -> Result<Bytes>;
 }
 
-/// Linux' number of an input or output error.
+/// The Linux error number for an I/O error.
 const EIO: i32 = 5;
 
-/// Which file it is, and where it goes when it is damaged.
+/// A segment file's identity and location, and the quarantine that records its corruption.
 #[derive(Clone)]
 pub(super) struct Origin {
     pub(super) path: PathBuf,
@@ -76,7 +77,7 @@ pub(super) struct Origin {
     pub(super) segment: SegmentId,
     pub(super) seqs: RangeInclusive<u64>,
     pub(super) quarantine: Arc<Quarantine>,
-    /// Where the file is, if it is not here: then `path` is the folder for what comes of it.
+    /// The source of a remote file. If set, `path` is the directory for the temporary copy.
     pub(super) remote: Option<Arc<dyn RemoteFiles>>,
 }
 
@@ -90,12 +91,12 @@ impl Origin {
         QuarantinedSegment { shard, keyspace, segment, seqs, path, offset, reason }
     }
 
-    /// Quarantines the file.
+    /// Quarantines the file and returns the corruption error.
     fn corrupt(&self, offset: u64, reason: String) -> Error {
         self.quarantine.put(self.damaged(offset, reason))
     }
 
-    /// Opens the file, which must be as long as its record says; of one that is elsewhere a file for what will come.
+    /// Opens the file and checks its length against the record. For a remote file, creates the temporary copy.
     fn open(&self, record: &record::Segment) -> Result<File> {
         let blocks = record.file_bytes.div_ceil(BLOCK_BYTES as u64);
         if self.remote.is_some() {
@@ -117,11 +118,11 @@ impl Origin {
         Err(self.corrupt(length, format!("the file has {length} bytes, expected {}", record.file_bytes)))
     }
 
-    /// Reads a block from disk and compares it with its CRC.
+    /// Reads a block from disk and verifies its CRC.
     fn verify(&self, file: &File, block: &mut [u8], offset: u64, recorded: u32) -> Result<()> {
         file.read_exact_at(block, offset).map_err(|source| match source.kind() {
             io::ErrorKind::UnexpectedEof => self.corrupt(offset, "unexpected end of file".to_owned()),
-            // The device cannot read its sector.
+            // An unreadable sector counts as corruption.
             _ if source.raw_os_error() == Some(EIO) => self.corrupt(offset, source.to_string()),
             _ => self.failed(source),
         })?;
@@ -133,8 +134,9 @@ impl Origin {
     }
 }
 
-/// Reads a file that a segment's record describes from disk, whatever was checked before, and compares every block with its
-/// CRC. `throttle` is asked before each block, with its bytes, and may take its time; returns false when it cancels.
+/// Reads a segment file from disk and verifies every block's CRC, even if it was verified before.
+///
+/// `throttle` is called before each block with its size, and may block. Returns false if it cancels the scrub.
 pub(super) fn scrub(
     origin: &Origin,
     record: &record::Segment,
@@ -154,7 +156,7 @@ pub(super) fn scrub(
     Ok(true)
 }
 
-/// An open file whose bytes are checked on first touch, and who counts them when they are read. Cheap to clone.
+/// An open file whose blocks are verified on first access, with optional read statistics. Cheap to clone.
 #[derive(Clone)]
 pub(super) struct Blocks(Arc<Inner>, Option<Arc<ReadStats>>);
 
@@ -163,21 +165,20 @@ struct Inner {
     file: File,
     map: Bytes,
     crcs: Vec<u32>,
-    /// A bit a block: it was compared with its CRC.
+    /// One bit per block, set once its CRC has been verified.
     verified: Vec<AtomicU64>,
     on_read: Option<OnRead>,
 }
 
-/// Is told of each piece of a file that a reader takes, with the file and the offset: of pages, and of what tells where they
-/// are.
+/// A callback that receives the path and offset of each range that a reader requests: pages, footer and indexes.
 pub type OnRead = Arc<dyn Fn(&Path, u64) + Send + Sync>;
 
 impl Blocks {
     /// Opens a file that a segment's record describes.
     pub(super) fn open(origin: Origin, record: &record::Segment, on_read: Option<OnRead>) -> Result<Self> {
         let file = origin.open(record)?;
-        // SAFETY: the file is immutable once its record exists, and nothing but this process opens the folder (it holds
-        // the folder's lock). A file cut behind our back would raise SIGBUS, which ends the process.
+        // SAFETY: the file is immutable once its record exists, and only this process opens the directory, because it
+        // holds the directory's lock. Truncating the file externally would raise SIGBUS and end the process.
         #[allow(unsafe_code, reason = "the one place that maps a file")]
         let map = unsafe { memmap2::Mmap::map(&file) }.map_err(|source| origin.failed(source))?;
         let verified = (0..record.block_crcs.len().div_ceil(64)).map(|_| AtomicU64::new(0)).collect();
@@ -186,12 +187,12 @@ impl Blocks {
         Ok(Self(Arc::new(inner), None))
     }
 
-    /// Counts the bytes that are read through it.
+    /// Returns a handle that counts the bytes read through it in `reads`.
     pub(super) fn counting(&self, reads: Option<&Arc<ReadStats>>) -> Self {
         Self(self.0.clone(), reads.cloned())
     }
 
-    /// Returns bytes of the file, each block of them compared with its CRC at least once.
+    /// Returns a byte range of the file. Every block in it has passed its CRC check at least once.
     pub(super) fn checked(&self, start: u64, length: usize) -> Result<Bytes> {
         let inner = &self.0;
         let outside = || {
@@ -229,7 +230,8 @@ impl Blocks {
         Ok(())
     }
 
-    /// Has the first of some blocks come from elsewhere, and as many behind it as come together and are not here.
+    /// Fetches the first `wanted` block from the remote node, together with following blocks up to the fetch limit or
+    /// the first block that is already present.
     fn fetch(&self, remote: &dyn RemoteFiles, wanted: Range<usize>) -> Result<()> {
         let Inner { origin, file, map, crcs, .. } = &*self.0;
         let first = wanted.start;
@@ -274,7 +276,7 @@ impl ChunkReader for Blocks {
     }
 }
 
-/// Reads on from an offset.
+/// A sequential reader that starts at an offset.
 pub(super) struct BlocksRead {
     blocks: Blocks,
     at: u64,

@@ -1,4 +1,4 @@
-//! The files of a node's segments: where they are, which are open, and which belong to nobody.
+//! Manages a node's segment files: their paths, the cache of open files, and the removal of unreferenced files.
 
 use std::{
     collections::HashSet,
@@ -26,29 +26,29 @@ use crate::{
     shard,
 };
 
-/// Bytes that open segments take, if it is not said: what tells where their pages are. Beyond it the one used longest ago is
-/// closed (a reader that holds it goes on).
+/// The default memory limit for the footers and page indexes of open segments, in bytes. Above it, the least recently
+/// used segment is closed. Readers that hold it are not affected.
 const OPEN_BYTES_MAX: usize = 128 << 20;
-/// An open segment's share of the bound beside its footer, so that their number is bounded too: each is a map of the process.
+/// The fixed cost charged per open segment, in bytes, so that the limit also bounds the number of memory maps.
 const OPEN_BYTES: usize = 32 << 10;
-/// Bytes that they take, if it is not said.
+/// The default memory limit for the caches of decoded data, in bytes.
 const PAGES_BYTES_MAX: usize = 128 << 20;
 
-/// All segments of a node, in `FOLDER/k<keyspace>/<segment>.parquet`; or those that it reads of others.
+/// A node's segment files, stored as `DIR/k<keyspace>/<segment>.parquet`, or its cache of remote segment files.
 pub struct SegmentFiles {
     dir: PathBuf,
     open: Mutex<OpenFiles>,
     decoded: Decoded,
     quarantine: Arc<Quarantine>,
     on_read: Option<OnRead>,
-    /// Where the files are, if they are elsewhere.
+    /// The source of the files if they are remote.
     remote: Option<Arc<dyn RemoteFiles>>,
 }
 
 type OpenFiles = Lru<(Keyspace, SegmentId), Arc<SegmentFile>>;
 
 impl SegmentFiles {
-    /// Takes the folder, which is made when it is missing.
+    /// Opens the segment directory, creating it if needed.
     pub fn new(dir: &Path) -> Result<Self> {
         fs::create_dir_all(dir).map_err(|source| failed("create", dir, source))?;
         Ok(Self {
@@ -61,18 +61,21 @@ impl SegmentFiles {
         })
     }
 
-    /// Reads files that are elsewhere. What comes of them is kept in the folder while it is in use, in files without names, and beyond
-    /// that of files of so many bytes.
+    /// Creates a reader for remote segment files.
+    ///
+    /// Fetched blocks are stored in unnamed files in `dir`. A file is kept while it is in use, and afterwards in a
+    /// cache of at most `bytes_max` bytes.
     pub fn remote(dir: &Path, remote: Arc<dyn RemoteFiles>, bytes_max: usize) -> Result<Self> {
         Ok(Self { remote: Some(remote), ..Self::new(dir)?.with_readers(bytes_max).with_pages(0) })
     }
 
-    /// Closes all files; a reader that holds one goes on.
+    /// Closes all cached files. Readers that hold one are not affected.
     pub fn close(&self) {
         self.lock().retain(|_| false);
     }
 
-    /// Returns bytes of a file for whoever reads it elsewhere, checked; `None` where the reader sees no such segment.
+    /// Returns a verified byte range of a segment file to serve a remote read, or `None` if `reader` sees no such
+    /// segment.
     pub fn lend(
         &self,
         reader: &dyn Reader,
@@ -88,30 +91,30 @@ impl SegmentFiles {
         self.open(shard, keyspace, &record)?.bytes(offset, length).map(Some)
     }
 
-    /// Keeps what is decoded and read again and again, of so many bytes; 0: none.
+    /// Sets the memory limit for the caches of decoded data, in bytes. 0 disables them.
     #[must_use]
     pub fn with_pages(self, bytes_max: usize) -> Self {
         Self { decoded: Decoded::new(bytes_max), ..self }
     }
 
-    /// Tells what is read of the files.
+    /// Sets a callback that observes reads of the files.
     #[must_use]
     pub fn watched(self, on_read: OnRead) -> Self {
         Self { on_read: Some(on_read), ..self }
     }
 
-    /// Keeps open segments of so many bytes.
+    /// Sets the memory limit for open segments, in bytes.
     #[must_use]
     pub fn with_readers(self, bytes_max: usize) -> Self {
         Self { open: Mutex::new(Lru::new(bytes_max)), ..self }
     }
 
-    /// Bytes that decoded pages and orders of rows take, about, and may take.
+    /// Returns the approximate memory use and the limit of the decoded events and time indexes, in bytes.
     pub fn page_memory(&self) -> (usize, usize) {
         self.decoded.memory()
     }
 
-    /// Bytes that open segments take, about, and may take.
+    /// Returns the approximate memory use and the limit of open segments, in bytes.
     pub fn memory(&self) -> (usize, usize) {
         let open = self.lock();
         (open.size(), open.size_max())
@@ -122,7 +125,7 @@ impl SegmentFiles {
         self.dir.join(keyspace.to_string()).join(format!("{:010}.parquet", segment.0))
     }
 
-    /// Opens the file of a shard's record, or returns it when it is open.
+    /// Returns a segment's file from the cache, opening it on a miss.
     pub(crate) fn open(
         &self,
         shard: ShardId,
@@ -139,7 +142,7 @@ impl SegmentFiles {
         Ok(file)
     }
 
-    /// Opens the file of a shard's record, of which nothing counts as checked.
+    /// Opens a segment's file without the cache, so that every block is verified again on first access.
     pub(crate) fn open_uncached(
         &self,
         shard: ShardId,
@@ -153,12 +156,12 @@ impl SegmentFiles {
         }
     }
 
-    /// Reads a segment's file from disk and compares every block with its CRC; one that is damaged is read no more.
+    /// Reads a segment file from disk and verifies every block's CRC. Quarantines the file if it is corrupt.
     ///
-    /// `throttle` is asked before each block, with its bytes, and may take its time. Returns false when it cancels.
+    /// `throttle` is called before each block with its size, and may block. Returns false if it cancels the scrub.
     ///
     /// # Errors
-    /// [`Error::CorruptSegment`] names the file and the offset of the first block that is not what was written.
+    /// [`Error::CorruptSegment`] with the file and the offset of the first corrupt block.
     pub fn scrub(
         &self,
         shard: ShardId,
@@ -173,12 +176,12 @@ impl SegmentFiles {
         scrubbed
     }
 
-    /// The segments that were found damaged, by a read or by scrubbing.
+    /// Returns the segments that a read or a scrub has found to be corrupt.
     pub fn damaged(&self) -> Vec<QuarantinedSegment> {
         self.quarantine.all()
     }
 
-    /// Lets go of a damaged segment that nothing names any more.
+    /// Removes a segment from the quarantine once no record references it.
     pub fn forget(&self, keyspace: Keyspace, segment: SegmentId) {
         self.quarantine.retain(|of, one| (of, one) != (keyspace, segment));
     }
@@ -191,15 +194,15 @@ impl SegmentFiles {
         Origin { path, shard, keyspace, segment, seqs, quarantine, remote }
     }
 
-    /// The keyspaces that have a folder: no other has a file.
+    /// Returns the keyspaces that have a directory. No other keyspace has segment files.
     pub fn keyspaces(&self) -> Result<Vec<Keyspace>> {
         let number = |dir: &PathBuf| dir.file_name()?.to_str()?.strip_prefix('k')?.parse().ok();
         Ok(list(&self.dir)?.iter().filter_map(number).map(Keyspace).collect())
     }
 
-    /// Removes the files that `known` does not name: left by a crash before their record was durable.
+    /// Deletes the files that are not in `known`, and returns their number.
     ///
-    /// Returns how many there were.
+    /// A crash leaves such a file if it happens before the file's record is durable.
     pub fn remove_unknown(&self, known: &HashSet<(Keyspace, SegmentId)>) -> Result<usize> {
         let known: HashSet<PathBuf> = known.iter().map(|(keyspace, segment)| self.path(*keyspace, *segment)).collect();
         let mut removed = 0;
@@ -214,7 +217,7 @@ impl SegmentFiles {
         Ok(removed)
     }
 
-    /// Removes a segment's file, which no record names for good; a reader that has it open goes on.
+    /// Deletes a segment file whose record has been durably removed. Readers that have it open are not affected.
     pub fn remove(&self, keyspace: Keyspace, segment: SegmentId) -> Result<()> {
         self.lock().retain(|open| *open != (keyspace, segment));
         self.decoded.retain(|of, one| (of, one) != (keyspace, segment));
@@ -226,8 +229,8 @@ impl SegmentFiles {
         }
     }
 
-    /// Gives segments' files a second name in another keyspace, durably; each goes with its last name. Where the file system has no
-    /// links they are copied.
+    /// Durably hard-links segment files into another keyspace, so that each file lives until its last link is removed.
+    /// Copies the files if linking fails.
     pub(crate) fn share(&self, from: Keyspace, to: Keyspace, segments: &[record::Segment]) -> Result<()> {
         let mut last = None;
         for segment in segments.iter().filter(|segment| has_file(segment)).map(|segment| SegmentId(segment.id)) {
@@ -242,7 +245,7 @@ impl SegmentFiles {
         last.map_or(Ok(()), |last| sync_dirs(&last))
     }
 
-    /// Removes all files of a keyspace whose records are gone for good.
+    /// Deletes all files of a keyspace whose records have been durably removed.
     pub fn remove_keyspace(&self, keyspace: Keyspace) -> Result<()> {
         self.lock().retain(|(of, _)| *of != keyspace);
         self.decoded.retain(|of, _| of != keyspace);
@@ -259,7 +262,7 @@ impl SegmentFiles {
     }
 }
 
-/// Makes the name of a segment's file durable, and that of its folder.
+/// Syncs the two directories above a segment file, which makes the entries of the file and its directory durable.
 pub(crate) fn sync_dirs(path: &Path) -> Result<()> {
     for dir in path.ancestors().skip(1).take(2) {
         let synced = fs::File::open(dir).and_then(|dir| dir.sync_all());

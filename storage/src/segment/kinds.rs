@@ -1,7 +1,7 @@
-//! Counts the kinds of values that a segment's properties have.
+//! Counts the values of a segment's properties by kind.
 //!
-//! A column of bools, floats or strings tells how many there are by its nulls, which the footer counts; one of integers
-//! whether all are small, by its bounds. What is left is read: JSON, wide integers, and what is kept beside the columns.
+//! The footer's null counts give the totals for boolean, float and string columns, and for integer columns whose bounds
+//! are within ±2^53. Only JSON columns, columns with wider integers and `extra` have to be read.
 
 use arrow::{
     array::{Array, AsArray},
@@ -19,7 +19,7 @@ use crate::{
 };
 
 impl SegmentFile {
-    /// Gives the name of each property to `add`, with a kind and a number of values of it; more than once.
+    /// Calls `add` with a property's name, a kind and a count. The same property and kind may be reported repeatedly.
     pub(crate) fn count_kinds(&self, add: &mut dyn FnMut(&str, Kinds, u64)) -> Result<()> {
         let (blocks, metadata) = self.reader();
         let schema = metadata.schema().clone();

@@ -1,4 +1,4 @@
-//! Merges adjacent segments into one, a batch of each at a time: what is in memory does not grow with them.
+//! A streaming merge of adjacent segments. It holds one batch per input, so memory does not grow with segment size.
 
 use std::{path::Path, sync::Arc};
 
@@ -22,20 +22,20 @@ use crate::{
     scan::{Step, extra_members},
 };
 
-/// Rows that are read of an input, and written, at a time, at most.
+/// The maximum number of rows in an input or output batch.
 const BATCH_ROWS_MAX: usize = 8_192;
-/// Values of all inputs' batches together, at most: fewer rows where there are many columns.
+/// The maximum number of values in all input batches together. Segments with many columns get smaller batches.
 const BATCH_VALUES_MAX: usize = 16 << 20;
 
 /// The columns of a merged segment.
 struct Columns {
     schema: SchemaRef,
-    /// Properties that have no column of their own: they are beyond the limit, and go to `extra`.
+    /// Properties beyond the column limit, which are moved to `extra`.
     others: Vec<String>,
 }
 
 impl Columns {
-    /// All inputs' columns: those that every event has, then properties by first appearance.
+    /// Returns the union of the inputs' columns: the fixed columns, then properties in order of first appearance.
     fn of(inputs: &[Arc<SegmentFile>]) -> Self {
         let mut fields: Vec<Field> = Vec::new();
         let (mut properties, mut others): (Vec<&str>, Vec<String>) = (Vec::new(), Vec::new());
@@ -58,14 +58,14 @@ impl Columns {
                 fields.push(field.as_ref().clone());
             }
         }
-        // A segment has the columns that every event has in front.
+        // Every input starts with the fixed columns, so only `extra` needs placing: it goes last.
         if has_extra || !others.is_empty() {
             fields.push(Field::new(names::EXTRA, DataType::Utf8View, true));
         }
         Self { schema: Arc::new(Schema::new(fields)), others }
     }
 
-    /// Gives an input's batch these columns.
+    /// Converts an input batch to the merged schema.
     fn align(&self, found: &RecordBatch) -> Result<RecordBatch> {
         let rows = found.num_rows();
         let column = |field: &Arc<Field>| -> Result<ArrayRef> {
@@ -80,7 +80,7 @@ impl Columns {
     }
 }
 
-/// The columns that events are in order of.
+/// The sort key columns of a batch.
 struct Order {
     tokens: Int64Array,
     players: StringViewArray,
@@ -109,22 +109,22 @@ impl Order {
     }
 }
 
-/// What of segments is written anew.
+/// Selects the events that a merge or rewrite retains.
 #[derive(Clone, Debug)]
 pub struct RetainFilter {
-    /// Events from this time on.
+    /// Retains events at or after this event time, in Unix milliseconds.
     pub from_ms: i64,
-    /// Of players with these tokens.
+    /// Retains events of players with these tokens.
     pub tokens: TokenRange,
-    /// But for those that are hidden, by commands up to a stamp.
+    /// Drops the events that these erasures hide. The HLC is that of the latest erasure included.
     pub hidden: Option<(Hlc, Arc<Erasures>)>,
 }
 
 impl RetainFilter {
-    /// Everything.
+    /// Retains every event.
     pub const ALL: Self = Self { from_ms: i64::MIN, tokens: TokenRange::FULL, hidden: None };
 
-    /// Returns the rows of a batch that are kept.
+    /// Returns the retained rows of a batch.
     fn of(&self, batch: RecordBatch, Order { tokens, times, .. }: &Order) -> Result<RecordBatch> {
         let is_kept = |row: usize| {
             times.value(row) >= self.from_ms && self.tokens.contains(Token(tokens.value(row).cast_unsigned()))
@@ -141,7 +141,7 @@ impl RetainFilter {
         }
     }
 
-    /// Whether all of a segment is kept.
+    /// Returns whether the record proves that all of a segment's events are retained.
     fn keeps(&self, record: &record::Segment) -> bool {
         let hides = |(_, hidden): &(Hlc, Arc<Erasures>)| !hidden.in_segment(record).is_empty();
         record.time_min_ms >= self.from_ms
@@ -150,7 +150,7 @@ impl RetainFilter {
     }
 }
 
-/// The rows of a segment that are kept, a batch at a time.
+/// Reads the retained rows of a segment in batches.
 struct Batches<'k> {
     batches: ParquetRecordBatchReader,
     kept: &'k RetainFilter,
@@ -163,7 +163,7 @@ impl<'k> Batches<'k> {
         Ok(Self { batches: builder.with_batch_size(rows).build()?, kept })
     }
 
-    /// Returns the next rows, at least one; `None` at the end.
+    /// Returns the next non-empty batch, or `None` at the end.
     fn next(&mut self, columns: &Columns) -> Result<Option<(RecordBatch, Order)>> {
         loop {
             let Some(batch) = self.batches.next().transpose()? else { return Ok(None) };
@@ -178,7 +178,7 @@ impl<'k> Batches<'k> {
     }
 }
 
-/// One segment, from its next row on.
+/// A cursor over one input segment.
 struct Input<'k> {
     batches: Batches<'k>,
     batch: RecordBatch,
@@ -187,13 +187,13 @@ struct Input<'k> {
 }
 
 impl<'k> Input<'k> {
-    /// Begins with a segment; `None` when nothing of it is kept.
+    /// Opens a cursor at the first retained row. Returns `None` if no row is retained.
     fn open(mut batches: Batches<'k>, columns: &Columns) -> Result<Option<Self>> {
         let Some((batch, order)) = batches.next(columns)? else { return Ok(None) };
         Ok(Some(Self { batches, batch, order, row: 0 }))
     }
 
-    /// Goes on to the next batch; returns false at the end.
+    /// Advances to the next batch. Returns false at the end.
     fn refill(&mut self, columns: &Columns) -> Result<bool> {
         let Some((batch, order)) = self.batches.next(columns)? else { return Ok(false) };
         (self.batch, self.order, self.row) = (batch, order, 0);
@@ -205,9 +205,11 @@ impl<'k> Input<'k> {
     }
 }
 
-/// Writes the segment that holds what is kept of adjacent segments, and returns its record; `None` when it was cancelled. There is no file when no event is left.
+/// Merges the retained events of adjacent segments into a new file and returns its record, or `None` if cancelled. No
+/// file is left if no event is retained.
 ///
-/// `throttle` is asked before each batch is written, with the bytes that its events had in chunks, about, and may take its time.
+/// `throttle` is called before each batch is written, with the approximate size that its events had in chunks. It may
+/// block.
 pub(crate) fn merge(
     inputs: &[(record::Segment, Option<Arc<SegmentFile>>)],
     path: &Path,
@@ -261,7 +263,8 @@ pub(crate) fn merge(
     }))
 }
 
-/// Writes all rows in order and returns how many they are; `None` when `throttle`, which is asked with each batch's rows, cancels.
+/// Writes all rows in sort order and returns their number. Calls `throttle` with each batch's row count, and returns
+/// `None` if it cancels.
 fn write_all(
     writer: &mut FileWriter,
     files: &[Arc<SegmentFile>],
@@ -294,7 +297,7 @@ fn write_all(
     Ok(Some(rows))
 }
 
-/// Takes the next rows in order: until there are enough, or an input's batch ends.
+/// Takes the next rows in sort order, until there are `batch_rows` or an input's batch is exhausted.
 fn next_batch(open: &mut [Input<'_>], batch_rows: usize) -> Result<RecordBatch> {
     let mut places: Vec<(usize, usize)> = Vec::with_capacity(batch_rows);
     while places.len() < batch_rows {
@@ -306,7 +309,7 @@ fn next_batch(open: &mut [Input<'_>], batch_rows: usize) -> Result<RecordBatch> 
                 next = Some(at);
             }
         }
-        // Rows of this input up to the next one's head.
+        // Take rows from the smallest input up to the head of the second smallest.
         let (from, rows) = (open[least].row, open[least].batch.num_rows());
         let mut row = from + 1;
         while row < rows

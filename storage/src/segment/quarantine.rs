@@ -1,4 +1,4 @@
-//! Files that were found damaged: they are not read again, whoever found it and whatever was checked before.
+//! Tracks corrupt segment files. A quarantined file is never opened again, even if it passed earlier checks.
 
 use std::{
     collections::BTreeMap,
@@ -11,11 +11,11 @@ use galoo_proto::{Keyspace, SegmentId, ShardId};
 
 use crate::Error;
 
-/// The damaged segments of a node.
+/// A node's corrupt segments.
 #[derive(Debug, Default)]
 pub(super) struct Quarantine(Mutex<BTreeMap<(Keyspace, SegmentId), QuarantinedSegment>>);
 
-/// A segment that is not read any more, and why.
+/// A corrupt segment and the reason for its quarantine.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 #[error(
     "corrupt segment at offset {offset} of {path}: {reason}; it holds events #{first} to #{last} of {shard}",
@@ -24,19 +24,19 @@ pub(super) struct Quarantine(Mutex<BTreeMap<(Keyspace, SegmentId), QuarantinedSe
     last = seqs.end(),
 )]
 pub struct QuarantinedSegment {
-    /// The shard that it belongs to.
+    /// The shard that the segment belongs to.
     pub shard: ShardId,
     /// The keyspace that holds the shard.
     pub keyspace: Keyspace,
     /// The segment.
     pub segment: SegmentId,
-    /// Events that cannot be read here.
+    /// The sequence numbers of the events that this replica cannot read.
     pub seqs: RangeInclusive<u64>,
     /// The file.
     pub path: PathBuf,
-    /// The first byte of the block that is not what was written.
+    /// The byte offset of the corrupt block.
     pub offset: u64,
-    /// What is wrong.
+    /// A description of the corruption.
     pub reason: String,
 }
 
@@ -51,22 +51,22 @@ impl Quarantine {
         self.0.lock().expect("quarantine lock is poisoned")
     }
 
-    /// Takes a segment in and returns the error that says why; of one that is in already the first.
+    /// Quarantines a segment and returns its error. If it is already quarantined, returns the original error.
     pub(super) fn put(&self, damaged: QuarantinedSegment) -> Error {
         self.lock().entry((damaged.keyspace, damaged.segment)).or_insert(damaged).clone().into()
     }
 
-    /// Why a segment is not read, if it is not.
+    /// Returns a segment's error if it is quarantined.
     pub(super) fn error(&self, keyspace: Keyspace, segment: SegmentId) -> Option<Error> {
         self.lock().get(&(keyspace, segment)).cloned().map(Error::from)
     }
 
-    /// All that are in.
+    /// Returns all quarantined segments.
     pub(super) fn all(&self) -> Vec<QuarantinedSegment> {
         self.lock().values().cloned().collect()
     }
 
-    /// Lets go of the segments that are not `kept`: their files are gone.
+    /// Removes the segments that `kept` rejects, after their files have been deleted.
     pub(super) fn retain(&self, kept: impl Fn(Keyspace, SegmentId) -> bool) {
         self.lock().retain(|(keyspace, segment), _| kept(*keyspace, *segment));
     }

@@ -1,4 +1,4 @@
-//! Reads a segment: only the pages that can hold a match, only the columns that are asked for.
+//! Reads a segment, decoding only the requested columns and the pages that can contain a match.
 
 mod decoded;
 mod statistics;
@@ -43,10 +43,10 @@ use crate::{
     scan::{Column, Condition, EventFilter, ReadKind, ReadStats, Shredded, all_hold},
 };
 
-/// Rows that a scan decodes at a time.
+/// The number of rows that a scan decodes at a time.
 const BATCH_ROWS: usize = 8_192;
 
-/// Rows of a page of an integer column, and between which values all of theirs are.
+/// The row range and the value bounds of one page of an integer column.
 #[derive(Debug, PartialEq, Eq)]
 struct Bounds<T> {
     rows: Range<usize>,
@@ -59,14 +59,14 @@ pub(crate) struct SegmentFile {
     metadata: ArrowReaderMetadata,
     id: (Keyspace, SegmentId),
     kept: Decoded,
-    /// Pages of tokens, in their order, and of event times.
+    /// The page bounds of the token column, in token order. `times` holds those of the event time column.
     tokens: Vec<Bounds<u64>>,
     times: Vec<Bounds<i64>>,
-    /// Bytes of a decoded row, about.
+    /// The approximate size of a decoded row, in bytes.
     row_bytes: usize,
-    /// The first and the last sequence number in it.
+    /// The segment's first and last sequence numbers.
     seqs: (u64, u64),
-    /// The first and the last event time in it.
+    /// The segment's minimum and maximum event times.
     times_ms: (i64, i64),
 }
 
@@ -101,13 +101,13 @@ impl SegmentFile {
         })
     }
 
-    /// Bytes that its footer and its index of pages take, about.
+    /// Returns the approximate memory used by the footer and the page index, in bytes.
     pub(super) fn memory_bytes(&self) -> usize {
         let bounds = self.tokens.len() + self.times.len();
         self.metadata.metadata().memory_size() + bounds * size_of::<Bounds<i64>>()
     }
 
-    /// What reads the whole file.
+    /// Returns the block reader and metadata needed to read the whole file.
     pub(super) fn reader(&self) -> (Blocks, ArrowReaderMetadata) {
         (self.blocks.clone(), self.metadata.clone())
     }
@@ -117,7 +117,7 @@ impl SegmentFile {
         self.metadata.schema()
     }
 
-    /// Returns bytes of the file, checked.
+    /// Returns a CRC-verified byte range of the file.
     pub(crate) fn bytes(&self, offset: u64, length: usize) -> Result<bytes::Bytes> {
         self.blocks.checked(offset, length)
     }
@@ -127,7 +127,7 @@ impl SegmentFile {
         Ok(!self.held(players)?.is_empty())
     }
 
-    /// Returns those of the players who may be in the file, by its bloom filters.
+    /// Returns the players that may be in the file according to its bloom filters.
     pub(crate) fn held<'p>(&self, players: &'p [String]) -> Result<Vec<&'p String>> {
         let Some(column) = self.metadata.schema().index_of(names::PLAYER_ID).ok() else {
             return Ok(players.iter().collect());
@@ -142,13 +142,13 @@ impl SegmentFile {
         Ok(players.iter().filter(may_hold).collect())
     }
 
-    /// Selects the rows of pages whose bounds `takes`.
+    /// Selects the rows of the pages whose bounds `takes` accepts.
     fn select<T>(&self, pages: &[Bounds<T>], takes: impl Fn(&RangeInclusive<T>) -> bool) -> RowSelection {
         let taken = pages.iter().filter(|page| takes(&page.values));
         RowSelection::from_consecutive_ranges(taken.map(|page| page.rows.clone()), self.rows())
     }
 
-    /// How many pages have a row that is selected.
+    /// Returns the number of pages with at least one selected row.
     fn pages_in(&self, selection: &RowSelection) -> usize {
         let (mut left, mut row, mut count) = (self.times.iter().peekable(), 0, 0);
         for part in selection.iter() {
@@ -163,12 +163,12 @@ impl SegmentFile {
         count
     }
 
-    /// Returns the first token of each page, and how many events it has.
+    /// Returns each page's first token and row count.
     pub(crate) fn token_pages(&self) -> impl Iterator<Item = (u64, u64)> {
         self.tokens.iter().map(|page| (*page.values.start(), page.rows.len() as u64))
     }
 
-    /// Returns the first and the last event time of each page that may hold events of a player.
+    /// Returns the event time bounds of each page that may hold a player's events.
     pub(crate) fn player_times(&self, player: &str) -> Vec<RangeInclusive<i64>> {
         self.pages_of(player).map(|page| page.values.clone()).collect()
     }
@@ -190,7 +190,7 @@ impl SegmentFile {
         ProjectionMask::roots(self.metadata.metadata().file_metadata().schema_descr(), places)
     }
 
-    /// The file's columns that a scan's columns are made from.
+    /// Returns the names of the stored columns needed to build a scan's output columns.
     fn stored_columns(&self, columns: &[Column]) -> Vec<String> {
         let mut names: Vec<String> = Vec::new();
         for column in columns {
@@ -226,7 +226,7 @@ impl SegmentFile {
     }
 }
 
-/// Returns the bounds of each page of an integer column that every event has; where they are not known, all values are.
+/// Returns the page bounds of a fixed integer column. A page without statistics gets the full `i64` range.
 fn bounds(metadata: &ArrowReaderMetadata, column: &str) -> Result<Vec<Bounds<i64>>> {
     let (schema, metadata) = (metadata.schema(), metadata.metadata());
     let converter = StatisticsConverter::try_new(column, schema, metadata.file_metadata().schema_descr())?;
@@ -260,10 +260,10 @@ fn bounds(metadata: &ArrowReaderMetadata, column: &str) -> Result<Vec<Bounds<i64
     Ok(pages)
 }
 
-/// Gives the bounds of pages of tokens in the order of tokens, in which a segment's rows are.
+/// Converts the token column's signed page bounds to unsigned order, which is the segment's sort order.
 ///
-/// Tokens are stored as the bits of a u64, and a page's bounds are signed: where the sign changes within a page they say
-/// nothing, but its tokens lie between those of the pages beside it.
+/// Tokens are `u64` values stored as `i64`, and Parquet's bounds are signed. If the sign changes within a page, its
+/// bounds are meaningless and the bounds of the neighbouring pages are used instead.
 fn in_order(pages: Vec<Bounds<i64>>) -> Vec<Bounds<u64>> {
     let known = |page: &Bounds<i64>| {
         let (first, last) = (page.values.start().cast_unsigned(), page.values.end().cast_unsigned());
@@ -288,7 +288,7 @@ fn in_order(pages: Vec<Bounds<i64>>) -> Vec<Bounds<u64>> {
     each.collect()
 }
 
-/// The tokens of some players, each once, in order.
+/// Returns the players' tokens, sorted and deduplicated.
 fn tokens_of(players: &[String]) -> Vec<u64> {
     let mut tokens: Vec<_> = players.iter().map(|player| Token::of(player).0).collect();
     tokens.sort_unstable();
@@ -302,12 +302,12 @@ fn property_columns(property: &str) -> [String; 5] {
     [Bool, Int, Float, String, Json].map(|tag| tag.column(property))
 }
 
-/// Which rows of a batch a condition holds of. The batch has the property's columns, and `extra` if the file has.
+/// Evaluates a condition for each row. The batch must have the property's columns, and `extra` if the file has it.
 fn holds(condition: &Condition, found: &RecordBatch) -> Result<BooleanArray> {
     let shredded = Shredded::of(&condition.property, found);
     let extra = found.column_by_name(names::EXTRA).map(|extra| extra.as_string_view());
     let mut rows = vec![condition.holds(None); found.num_rows()];
-    // Most events have few of a game's properties.
+    // Most events have only a few of a game's properties, so evaluate only rows with a non-null value.
     let mut has_any = BooleanBuffer::new_unset(found.num_rows());
     for column in found.columns() {
         has_any = &has_any | is_not_null(column)?.values();
@@ -322,15 +322,15 @@ fn holds(condition: &Condition, found: &RecordBatch) -> Result<BooleanArray> {
     Ok(rows.into())
 }
 
-/// A column that every segment has.
+/// Returns a fixed column, or a corruption error if it is missing.
 fn column<'a>(found: &'a RecordBatch, name: &str) -> Result<&'a ArrayRef> {
     found.column_by_name(name).ok_or_else(|| Error::row("segment", format!("column {name:?} is missing")))
 }
 
-/// The columns that say whether an event is hidden.
+/// The columns that determine whether an erasure hides an event.
 const HIDDEN_BY: [&str; 3] = [names::PLAYER_ID, names::SEQ, names::EVENT_TIME];
 
-/// Which rows of a batch with these columns are not hidden.
+/// Returns a mask of the rows that no erasure hides. The batch must have the `HIDDEN_BY` columns.
 pub(super) fn visible(hidden: &Erasures, found: &RecordBatch) -> Result<BooleanArray> {
     let [players, seqs, times] = HIDDEN_BY.map(|name| column(found, name));
     let (players, seqs, times) =
@@ -342,10 +342,10 @@ pub(super) fn visible(hidden: &Erasures, found: &RecordBatch) -> Result<BooleanA
     Ok(rows.map(|((player, seq), time_ms)| Some(!is_hidden(player, seq, time_ms))).collect())
 }
 
-/// Tells which rows of a batch pass.
+/// Returns a mask of the matching rows of a batch.
 type RowPredicate = Box<dyn Fn(&RecordBatch) -> Result<BooleanArray> + Send>;
 
-/// A test of rows, with the columns that it looks at.
+/// A row predicate and the columns that it reads.
 struct ColumnPredicate {
     columns: Vec<String>,
     takes: RowPredicate,
@@ -383,7 +383,7 @@ impl ColumnPredicate {
     }
 }
 
-/// What a filter asks of a segment's rows, but for the players; `None` where none of them passes.
+/// Translates a filter, except for its players, into row predicates. Returns `None` if no row can match.
 fn rules(file: &SegmentFile, filter: &Arc<EventFilter>, hidden: Option<Arc<Erasures>>) -> Option<Vec<ColumnPredicate>> {
     let mut rules = Vec::new();
     if filter.tokens != TokenRange::FULL {
@@ -407,7 +407,7 @@ fn rules(file: &SegmentFile, filter: &Arc<EventFilter>, hidden: Option<Arc<Erasu
         wanted.push(names::EXTRA.to_owned());
         wanted.retain(|name| file.schema().index_of(name).is_ok());
         match wanted.is_empty() {
-            // No event of the file has the property.
+            // No event in the file has the property.
             true if condition.holds(None) => {}
             true => return None,
             false => rules.push(ColumnPredicate::of_condition(condition.clone(), wanted)),
@@ -416,21 +416,21 @@ fn rules(file: &SegmentFile, filter: &Arc<EventFilter>, hidden: Option<Arc<Erasu
     Some(rules)
 }
 
-/// Whether a range holds all values between two.
+/// Returns whether `range` contains all of `first..=last`.
 fn spans<T: PartialOrd>(range: &impl RangeBounds<T>, (first, last): (T, T)) -> bool {
     range.contains(&first) && range.contains(&last)
 }
 
-/// The matching rows of a segment, in the file's columns.
+/// An iterator over a segment's matching rows, as batches of stored columns.
 pub struct SegmentScan {
-    /// `None` where nothing can match.
+    /// `None` if no row can match.
     found: Option<Box<ParquetRecordBatchReader>>,
-    /// Players who are wanted: another one may have the same token.
+    /// The requested players. Rows are checked by id because another player may have the same token.
     players: Option<Vec<String>>,
 }
 
 impl SegmentScan {
-    /// Opens a scan of the columns that `columns` are made from, without what is hidden. What it reads is counted.
+    /// Opens a scan of the stored columns needed for `columns`. Skips `hidden` events and counts its I/O in `reads`.
     pub(crate) fn open(
         file: &SegmentFile,
         columns: &[Column],
@@ -465,7 +465,7 @@ impl SegmentScan {
             }
             let tokens = tokens_of(players);
             narrow(file.select(&file.tokens, |page| tokens.iter().any(|token| page.contains(token))));
-            // Numbers are compared faster than names, which are looked at in what is found.
+            // Filter by token first, because integers compare faster than strings. Ids are checked on the matches.
             let is_wanted = move |found: i64| tokens.iter().any(|token| token.cast_signed() == found);
             rules.insert(0, ColumnPredicate::of_ints(names::TOKEN, is_wanted));
             stored.push(names::PLAYER_ID.to_owned());
@@ -481,7 +481,7 @@ impl SegmentScan {
                 narrow(rows);
             }
         }
-        // A player's few pages are read sooner than the statistics of all.
+        // Reading a player's few pages is faster than evaluating the statistics of all pages.
         if players.is_none() {
             if let Some(types) = &filter.event_types {
                 narrow(file.pages_of_types(types)?);
@@ -512,7 +512,7 @@ impl SegmentScan {
     }
 }
 
-/// Whether a page has values in a range, by its bounds.
+/// Returns whether a page's bounds overlap `range`.
 fn overlaps(range: &Range<i64>, page: &RangeInclusive<i64>) -> bool {
     range.start <= *page.end() && *page.start() < range.end
 }
@@ -526,7 +526,7 @@ impl Iterator for SegmentScan {
     }
 }
 
-/// The rows of some players.
+/// Filters a batch to the rows of `players`, or returns it unchanged for `None`.
 fn of_players(found: RecordBatch, players: Option<&[String]>) -> Result<RecordBatch, ArrowError> {
     let (Some(players), Some(names)) = (players, found.column_by_name(names::PLAYER_ID)) else { return Ok(found) };
     let names = names.as_string_view().iter();
@@ -548,7 +548,7 @@ mod tests {
             pages.into_iter().map(|page| page.values).collect::<Vec<_>>()
         };
         let ends = (1 << 63) + 5..=(1 << 63) + 9;
-        // Of 7, 2^63 - 1, 2^63 and 2^63 + 4 the least is 2^63, and the greatest 2^63 - 1.
+        // As signed integers, the minimum of 7, 2^63 - 1, 2^63 and 2^63 + 4 is 2^63, and the maximum is 2^63 - 1.
         assert_eq!(of(&[1..=6, high(0)..=i64::MAX, high(5)..=high(9)]), [1..=6, 6..=(1 << 63) + 5, ends]);
         assert_eq!(of(&[high(0)..=i64::MAX]), [0..=u64::MAX]);
         assert_eq!(of(&[i64::MIN..=i64::MAX, i64::MIN..=i64::MAX, 7..=9]), [0..=7, 0..=7, 7..=9], "not known");

@@ -1,39 +1,40 @@
-//! Where the events of a time are in a segment, whose rows are in order of player.
+//! An in-memory index from event time to rows, for segments, which are sorted by player.
 //!
-//! Whoever asks for an hour of a year would decode all times of the segment to find one in thousands. Segments of which that is asked again
-//! get their rows in the order of time, in memory: four bytes and a bit for each, of which those that a row's number does not need say more
-//! of its time. Dashboards ask so all the time, for what lies before the first whole bucket of a rollup.
+//! Without it, a query for one hour of a year decodes every timestamp in the segment to find one row in thousands.
+//! Dashboards run such queries constantly, for the partial bucket before a rollup's first complete one. The index is
+//! built for segments that are queried this way repeatedly. It takes slightly more than four bytes per row, and the
+//! bits that the row number does not need refine the row's time.
 
 use std::ops::Range;
 
-/// Rows of a bucket, on average.
+/// The average number of rows per bucket.
 const BUCKET_ROWS: usize = 16;
-/// Rows that are found so are at most this share of all: more are found as fast by looking at all times.
+/// The index serves lookups that match at most about 1 in this many rows. Beyond that, a scan is as fast.
 pub(super) const SHARE_MIN: usize = 256;
 
-/// A segment's rows by buckets of time.
+/// A segment's row numbers, grouped into equal-width time buckets.
 #[derive(Debug)]
 pub(super) struct TimeIndex {
-    /// The first and the last event's.
+    /// The minimum and maximum event times.
     times_ms: (i64, i64),
     bucket_ms: u64,
-    /// Where each bucket begins in `rows`, and where the last one ends.
+    /// Each bucket's start offset in `rows`, followed by the end of the last bucket.
     starts: Vec<u32>,
-    /// Each a row's number, and above its bits in which part of the bucket the event was.
+    /// Each entry has a row number in its low `row_bits` bits, and the event's sub-bucket in the remaining bits.
     rows: Vec<u32>,
     row_bits: u32,
     part_ms: u64,
 }
 
-/// Where a time is: its bucket, and in which part of it.
+/// A time's bucket and sub-bucket.
 type BucketPosition = (usize, u64);
 
 impl TimeIndex {
-    /// Orders rows, of which there are fewer than 2^32.
+    /// Builds the index from each row's event time. There must be fewer than 2^32 rows.
     pub(super) fn new(times: &[i64]) -> Self {
         let first = times.first().copied().unwrap_or(0);
         let times_ms = times.iter().fold((first, first), |(from, to), time| (from.min(*time), to.max(*time)));
-        // One is not enough where times are as far apart as they can be.
+        // Use at least two buckets, because the width of one would overflow if times span the full `i64` range.
         let buckets = times.len() / BUCKET_ROWS + 2;
         let bucket_ms = times_ms.1.abs_diff(times_ms.0) / buckets as u64 + 1;
         let row_bits = (usize::BITS - times.len().leading_zeros()).min(u32::BITS);
@@ -57,7 +58,7 @@ impl TimeIndex {
         order
     }
 
-    /// Where a time is; of one before all events the first place, and of one behind them the last.
+    /// Returns a time's position, clamped to the segment's time range.
     fn place(&self, time_ms: i64) -> BucketPosition {
         let (first, last) = self.times_ms;
         let since = time_ms.clamp(first, last).abs_diff(first);
@@ -65,7 +66,7 @@ impl TimeIndex {
         (usize::try_from(bucket).unwrap_or(0), part)
     }
 
-    /// Rows among which are all of a time, in their order; `None` where they are too many to find them so.
+    /// Returns a sorted superset of the rows in `times_ms`, or `None` if too many match for the index to help.
     pub(super) fn rows_in(&self, times_ms: &Range<i64>) -> Option<Vec<usize>> {
         let (first, last) = (self.place(times_ms.start), self.place(times_ms.end.saturating_sub(1)));
         let rows_max = self.rows.len() / SHARE_MIN + BUCKET_ROWS;
@@ -83,7 +84,7 @@ impl TimeIndex {
         Some(found)
     }
 
-    /// Bytes that the order of so many rows takes.
+    /// Returns the size in bytes of an index over `rows` rows.
     pub(super) fn bytes(rows: usize) -> usize {
         size_of::<u32>() * (rows + rows / BUCKET_ROWS + 2)
     }

@@ -1,4 +1,4 @@
-//! Writes a segment: events in order, split into typed columns.
+//! Writes a segment file from sorted events, shredding their properties into typed columns.
 
 use std::{
     collections::HashMap,
@@ -36,15 +36,15 @@ use crate::{
     properties::{self, ColumnType, Property, json_string},
 };
 
-/// Rows of a page, at most: what a reader decodes to find one player. A player has few events in a new segment, so that
-/// most of a page is decoded for nothing.
+/// The maximum number of rows per page in a new segment. A player lookup decodes a whole page, and a player has few
+/// events in a new segment, so larger pages mostly waste decoding.
 const PAGE_ROWS_MAX: usize = 2_048;
-/// The same of a merged segment: smaller pages take more room.
+/// The maximum number of rows per page in a merged segment. Larger pages take less space.
 const MERGED_PAGE_ROWS_MAX: usize = 8_192;
-/// Bytes of a column's dictionary, at most: whoever reads one page of a row group decodes it too. A column with more
-/// different values goes on without.
+/// The size limit of a column's dictionary, in bytes. Reading any page of a row group also decodes the dictionary. A
+/// column with more distinct values falls back to a non-dictionary encoding.
 const DICTIONARY_BYTES_MAX: usize = 64 << 10;
-/// Rows of a row group of a merged segment, at most: its pages are held in memory until it ends.
+/// The maximum number of rows per row group in a merged segment. The writer buffers a whole row group in memory.
 const GROUP_ROWS_MAX: usize = 1 << 20;
 
 enum Column {
@@ -112,9 +112,9 @@ fn tag(value: &Property<'_>) -> PropertyTag {
     }
 }
 
-/// Collects the events of a segment, in order of (token, player, event_time, seq), then writes the file.
+/// Collects a segment's events, sorted by (token, player, event_time, seq), and then writes the file.
 ///
-/// It holds them in memory: the caller bounds them.
+/// All events are held in memory, so the caller must bound their size.
 #[derive(Default)]
 pub struct SegmentWriter {
     declared: HashMap<String, ColumnType>,
@@ -124,27 +124,27 @@ pub struct SegmentWriter {
     types: StringDictionaryBuilder<Int32Type>,
     seqs: Int64Builder,
     hlcs: Int64Builder,
-    /// The place of each property in `columns`, by first appearance.
+    /// Each property's index in `columns`, assigned in order of first appearance.
     places: HashMap<String, usize>,
     columns: Vec<(String, Vec<(PropertyTag, Column)>)>,
     extra: StringBuilder,
     player_count: u64,
-    /// The place of the last event in the order.
+    /// The sort key of the last event.
     last: Option<(Token, String, i64, Seq)>,
     record: record::Segment,
 }
 
 impl SegmentWriter {
-    /// Keeps values that do not fit the declared type of their property beside the columns.
+    /// Creates a writer. Values that do not fit their property's declared type are stored in `extra`.
     pub fn new(declared: &PropertyDeclarations) -> Self {
         let types = declared.properties.iter().map(|one| Some((one.name.clone(), ColumnType::of_kind(one.kind())?)));
         Self { declared: types.flatten().collect(), ..Self::default() }
     }
 
-    /// Adds the next event, whose player has this token.
+    /// Adds the next event in sort order. `token` is its player's token.
     ///
     /// # Errors
-    /// Fails when the event's properties do not parse: they were checked before they were stored.
+    /// Fails if the event's properties do not parse, which indicates corruption because they were validated on append.
     pub fn push(&mut self, token: Token, row: &EventRow<'_>) -> Result<()> {
         let order = (token, row.player, row.time_ms, row.seq);
         match &mut self.last {
@@ -224,9 +224,9 @@ impl SegmentWriter {
         Ok(())
     }
 
-    /// Writes the file, makes it and its name durable, and returns its record without the chunks.
+    /// Durably writes the file and its directory entry, and returns its record with the chunk range unset.
     ///
-    /// The path must not be of a segment that any record names.
+    /// No existing segment record may reference `path`.
     pub fn finish(mut self, path: &Path, id: SegmentId) -> Result<record::Segment> {
         let batch = self.batch()?;
         let packing = Packing::New { players: self.player_count };
@@ -265,12 +265,12 @@ impl SegmentWriter {
     }
 }
 
-/// How a segment's file is packed, for so many players, or fewer.
+/// The encoding profile of a segment file. `players` is an upper bound that sizes the bloom filter.
 #[derive(Clone, Copy, Debug)]
 pub(super) enum Packing {
-    /// Quickly: it will be merged.
+    /// Optimized for write speed, because the segment will be merged later.
     New { players: u64 },
-    /// Small.
+    /// Optimized for size.
     Merged { players: u64 },
 }
 
@@ -296,7 +296,7 @@ impl Packing {
         for name in [names::TOKEN, names::EVENT_TIME, names::SEQ, names::INGEST_HLC] {
             properties = properties.set_column_dictionary_enabled(path(name), false);
         }
-        // How values are written that are in no dictionary.
+        // The encodings of values that are not dictionary-encoded.
         properties = properties.set_column_encoding(path(names::PLAYER_ID), Encoding::DELTA_BYTE_ARRAY);
         for field in schema.fields().iter().filter(|field| *field.data_type() == DataType::Int64) {
             properties = properties.set_column_encoding(path(field.name()), Encoding::DELTA_BINARY_PACKED);
@@ -305,7 +305,7 @@ impl Packing {
     }
 }
 
-/// Writes a segment's file, a batch at a time.
+/// Writes a segment file one batch at a time.
 pub(super) struct FileWriter {
     path: PathBuf,
     file: File,
@@ -313,7 +313,7 @@ pub(super) struct FileWriter {
 }
 
 impl FileWriter {
-    /// Makes the file, or empties the one that a crash left.
+    /// Creates the file, truncating any partial file left by a crash.
     pub(super) fn create(path: &Path, schema: &SchemaRef, packing: Packing) -> Result<Self> {
         let dir = path.parent().unwrap_or(Path::new("."));
         fs::create_dir_all(dir).map_err(|source| failed("create", dir, source))?;
@@ -328,7 +328,7 @@ impl FileWriter {
         Ok(self.writer.write(batch)?)
     }
 
-    /// Makes the file and its name durable, and returns its length and the CRCs of its blocks.
+    /// Syncs the file and its directory entry, and returns its length and block CRCs.
     pub(super) fn finish(self) -> Result<(u64, Vec<u32>)> {
         let Self { path, file, writer } = self;
         writer.into_inner()?.into_inner().map_err(|error| failed("write", &path, error.into_error()))?;
@@ -337,13 +337,13 @@ impl FileWriter {
         block_crcs(&path, &file)
     }
 
-    /// Removes the file.
+    /// Deletes the partial file.
     pub(super) fn cancel(self) -> Result<()> {
         fs::remove_file(&self.path).map_err(|source| failed("remove", &self.path, source))
     }
 }
 
-/// The Arrow type that a reader asks for, by the file's column.
+/// Returns the Arrow type as which a stored column is read.
 pub(super) fn read_type(column: &str, stored: &DataType) -> DataType {
     match stored {
         DataType::Utf8 | DataType::Dictionary(..) | DataType::LargeUtf8 | DataType::Utf8View => DataType::Utf8View,

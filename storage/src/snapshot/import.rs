@@ -1,4 +1,4 @@
-//! The filling of a fresh keyspace with pulled blocks, each checked before anything of it is written.
+//! Imports snapshot blocks into an empty keyspace. Each block is verified before any of it is written.
 
 use std::{
     fs::{self, File},
@@ -20,22 +20,22 @@ use crate::{
     view::read_segments,
 };
 
-/// A keyspace that is being filled; and those behind it, where shards of one group come.
+/// An import in progress. It fills one keyspace, and the following keyspaces if the group has co-located shards.
 pub struct Import {
     engine: Arc<dyn Engine>,
     first: Keyspace,
-    /// Which of them is being filled.
+    /// The offset from `first` of the keyspace that is being filled.
     place: u16,
-    /// Shards that the first one's rows have named so far.
+    /// The number of co-located shards that the primary shard's rows have listed so far.
     colocated_shards: u16,
     files: Option<Arc<SegmentFiles>>,
-    /// The cursor of the block that comes next; `None` when there is none.
+    /// The cursor of the next block, or `None` after the last block.
     next: Option<Vec<u8>>,
     file: Option<PartialFile>,
     segments: Vec<record::Segment>,
 }
 
-/// A file that is not complete yet.
+/// A partially received segment file.
 struct PartialFile {
     record: record::Segment,
     path: PathBuf,
@@ -44,10 +44,10 @@ struct PartialFile {
 }
 
 impl Import {
-    /// Starts to fill a keyspace. Without `files` it takes rows only.
+    /// Starts an import into `keyspace`. If `files` is `None`, the import accepts only rows.
     ///
     /// # Errors
-    /// The keyspace holds something: it is not fresh.
+    /// Fails if the keyspace is not empty.
     pub fn new(engine: Arc<dyn Engine>, keyspace: Keyspace, files: Option<Arc<SegmentFiles>>) -> Result<Self> {
         let new = Self {
             engine,
@@ -78,15 +78,15 @@ impl Import {
         Ok(())
     }
 
-    /// The cursor to ask the next block for; `None` when all are here.
+    /// Returns the cursor of the next block to request, or `None` if all blocks have been received.
     pub fn cursor(&self) -> Option<&[u8]> {
         self.next.as_deref()
     }
 
-    /// Takes the next block. After an error nothing of it is kept, and it may be pulled again.
+    /// Imports the next block. After an error, the block is discarded and may be fetched again.
     ///
     /// # Errors
-    /// The block is damaged, of a newer format, or not the one that comes next; or the disk failed.
+    /// Fails if the block is corrupt, has a newer format or is out of order, or if a disk write fails.
     pub fn take(&mut self, block: &[u8]) -> Result<()> {
         let (mut body, crc) = block.split_last_chunk::<4>().ok_or_else(|| corrupt("too short"))?;
         let (found, recorded) = (crc32fast::hash(body), u32::from_le_bytes(*crc));
@@ -101,7 +101,7 @@ impl Import {
         if self.next.as_deref() != Some(cursor) {
             return Err(corrupt("received out of order"));
         }
-        // What follows the last one's end is the next one's beginning.
+        // The previous shard is complete, and this block starts the next one.
         if Cursor::decode(cursor).is_some_and(|cursor| cursor.place > self.place) {
             self.expect_files()?;
             self.place += 1;
@@ -153,7 +153,7 @@ impl Import {
             }
         };
         if let Err(reason) = filling.fits(offset, body) {
-            // What is there of the file is right: the same piece may be pulled again.
+            // The bytes written so far are valid, so the same piece can be fetched again.
             self.file = Some(filling).filter(|filling| filling.bytes > 0);
             return Err(corrupt(reason));
         }
@@ -170,7 +170,7 @@ impl Import {
         Ok(())
     }
 
-    /// Looks whether the rows of the keyspace that is filled name the segments whose files came.
+    /// Checks that the current keyspace's segment records match the received files.
     fn expect_files(&mut self) -> Result<()> {
         if self.files.is_none() {
             return Ok(());
@@ -186,10 +186,10 @@ impl Import {
         Ok(())
     }
 
-    /// Makes everything durable. The caller may refer to the keyspace afterwards.
+    /// Makes the import durable. The caller may reference the keyspace afterwards.
     ///
     /// # Errors
-    /// Blocks are missing, or the rows name other segments than there are files.
+    /// Fails if blocks are missing, or if the segment records do not match the received files.
     pub fn finish(mut self) -> Result<()> {
         if self.next.is_some() || self.place < self.colocated_shards {
             return Err(corrupt("the snapshot is incomplete"));
@@ -198,7 +198,7 @@ impl Import {
         self.engine.flush()
     }
 
-    /// Makes everything durable, and checks that it is this shard with this index applied.
+    /// Makes the import durable, and checks that it holds shard `expected` at applied index `applied`.
     pub fn finish_shard(self, expected: ShardId, applied: u64) -> Result<()> {
         let (engine, keyspace) = (self.engine.clone(), self.first);
         self.finish()?;
@@ -213,7 +213,7 @@ impl Import {
 }
 
 impl PartialFile {
-    /// Whether bytes continue the file and match the record's CRCs.
+    /// Checks that `bytes` continue the file and match the record's CRCs.
     fn fits(&self, offset: u64, bytes: &[u8]) -> Result<(), String> {
         let end = offset.saturating_add(bytes.len() as u64);
         let whole = end == self.record.file_bytes || bytes.len().is_multiple_of(BLOCK_BYTES);

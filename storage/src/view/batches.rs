@@ -1,4 +1,4 @@
-//! Batches of columns from one source, filtered.
+//! Reads one chunk or segment as filtered Arrow batches.
 
 use std::{iter::Peekable, sync::Arc};
 
@@ -20,22 +20,22 @@ use crate::{
     segment::SegmentScan,
 };
 
-/// Rows of a batch, at most.
+/// The maximum number of rows in a batch.
 pub const BATCH_ROWS_MAX: usize = 8_192;
-/// Bytes of events that one batch of a chunk is made from, at most (and one event).
+/// The size of events, in bytes, at which a chunk's batch ends. A batch exceeds it by at most one event.
 const BATCH_BYTES_MAX: usize = 4 << 20;
 
-/// Runs at the end of a chunk that are asked for one by one, at most; for more an iterator is opened.
+/// The maximum number of runs at the end of a chunk that are read by point lookups before an iterator is opened.
 const TAIL_RUNS_MAX: usize = 128;
 
-/// Batches of a scan, one source after the other.
+/// An iterator over the batches of a scan.
 pub type Batches = Box<dyn Iterator<Item = Result<RecordBatch>> + Send>;
 
 impl View {
-    /// Returns the events of one source that pass the filter and were not dropped: a chunk's in order of seq, a segment's in
-    /// its own.
+    /// Returns one source's visible events that match the filter.
     ///
-    /// Nothing is returned of a source that cannot hold a match.
+    /// A chunk's events are in sequence order, and a segment's are in file order. A source that cannot contain a match
+    /// is not read.
     pub fn source_batches(
         &self,
         source: &Source,
@@ -90,7 +90,7 @@ impl View {
     }
 }
 
-/// Reads a chunk's runs page by page, so that no iterator pins memory between batches.
+/// Reads a chunk's runs one batch at a time, so that no engine iterator pins memory between batches.
 struct ChunkBatches {
     view: View,
     columns: Arc<[Column]>,
@@ -100,17 +100,17 @@ struct ChunkBatches {
     left: Remaining,
 }
 
-/// What is left to read of a chunk.
+/// The unread part of a chunk.
 enum Remaining {
-    /// Events that follow each other.
+    /// A contiguous range of events whose first run is known.
     All(SeqRange),
-    /// The same behind some that are not wanted, in a run that is not known yet.
+    /// A contiguous range that starts after the chunk's first event, in a run that has not been located yet.
     Tail(SeqRange),
-    /// Events that the index named.
+    /// Events that the chunk index located.
     Locations(Peekable<std::vec::IntoIter<EventLocation>>),
 }
 
-/// The events from `next` through `last`; `run` begins the run that holds `next`.
+/// The events `next..=last`. `run` is the first sequence number of the run that holds `next`.
 #[derive(Clone, Copy)]
 struct SeqRange {
     run: Seq,
@@ -123,7 +123,7 @@ impl SeqRange {
         self.next <= self.last && !page.is_full()
     }
 
-    /// Moves on through a run.
+    /// Adds a run's events to the page, and advances the range past them.
     fn take(&mut self, run: Run<'_>, page: &mut Page<'_>) -> Result<()> {
         self.run = run.next_seq();
         if self.run > self.next {
@@ -234,7 +234,7 @@ impl ChunkBatches {
 }
 
 impl View {
-    /// Fills a page from the run that a stretch is in.
+    /// Fills a page by iterating over the runs from `stretch.run` onwards.
     fn read_runs(&self, chunk: ChunkId, stretch: &mut SeqRange, page: &mut Page<'_>) -> Result<()> {
         if !stretch.has_more_for(page) {
             return Ok(());
@@ -249,12 +249,12 @@ impl View {
         Ok(())
     }
 
-    /// Finds the run that a stretch is in, and may begin a page on the way.
+    /// Locates the run that holds `stretch.next`, adding to the page any runs that it finds by point lookup.
     ///
-    /// Whoever follows the newest events goes on with a few runs that came since. By their keys they are found in memory; an iterator takes a block of
-    /// each file first.
+    /// A subscriber at the tail of the stream needs only the few newest runs. Point lookups find them in the memtable,
+    /// whereas an iterator first loads a block from every file.
     fn read_tail(&self, chunk: ChunkId, stretch: &mut SeqRange, page: &mut Page<'_>) -> Result<()> {
-        // Of another node each costs a call.
+        // For a remote shard, each lookup costs an RPC.
         for _ in 0..if self.remote_location.is_some() { 1 } else { TAIL_RUNS_MAX } {
             if !stretch.has_more_for(page) {
                 break;
@@ -270,7 +270,7 @@ impl View {
         Ok(())
     }
 
-    /// Returns the seq that begins the run in whose middle `seq` is.
+    /// Returns the first sequence number of the run that holds `seq`, which must not be the run's first event.
     fn run_of(&self, chunk: ChunkId, seq: Seq) -> Result<Seq> {
         let range = key::chunk_rows(self.keyspace, chunk).start..key::run(self.keyspace, chunk, seq);
         let mut rows = self.reader.rows(Family::Chunks, &range.start..&range.end, Direction::Backward)?;

@@ -1,4 +1,4 @@
-//! What the properties of events are: the type of each one's column, and how many values it has of each kind.
+//! The property catalog: each event property's column type, and its value counts by kind.
 
 use std::collections::BTreeMap;
 
@@ -21,29 +21,29 @@ use crate::{
 #[derive(Clone, Debug, Default)]
 pub struct Catalog(BTreeMap<String, CatalogEntry>);
 
-/// What is known of a property.
+/// The catalog's information about one property.
 #[derive(Clone, Copy, Debug)]
 pub struct CatalogEntry {
-    /// Its values over all of the shards, as far as they are known; of one that was only declared nothing.
+    /// The property's statistics, merged across shards. Empty if it is declared but has no values.
     pub property: record::Property,
-    /// What they are declared to be.
+    /// The declared kind, or `Any` if there is none.
     pub declared: ValueKind,
-    /// Its column's type: what is declared, or what holds all values.
+    /// The column type: the declared type, or else the type that holds all values exactly.
     pub column_type: ColumnType,
 }
 
-/// A property, as some shards list it.
+/// A property's record, merged across the shards that list it.
 struct ListedProperty {
     property: record::Property,
-    /// So many of the shards that list it list no further name.
+    /// The number of shards that list the property and whose catalog is full.
     in_full: usize,
 }
 
 impl Catalog {
-    /// Reads the catalogs of a game's shards. A declaration that only some of them know of yet holds for all.
+    /// Merges the catalogs of a game's shards. The newest declarations apply, even if only some shards have them.
     ///
-    /// A game has [`PROPERTIES_MAX`] columns at most: those of declared properties, then of those that came first. What has none
-    /// is read out of the events' JSON.
+    /// A game has at most [`PROPERTIES_MAX`] property columns. Declared properties come first, then the others in order
+    /// of first appearance. A property without a column is read from the events' JSON.
     pub fn of(views: &[View]) -> Result<Self> {
         let mut all: BTreeMap<String, ListedProperty> = BTreeMap::new();
         let mut declared = PropertyDeclarations::default();
@@ -72,11 +72,11 @@ impl Catalog {
             entries.insert(one.name, CatalogEntry { property, declared, column_type });
         }
         let mut others: Vec<_> = all.into_iter().collect();
-        // Of those that came together the first by name.
+        // The sort is stable, so ties stay ordered by name.
         others.sort_by_key(|(_, listed)| listed.property.first_seen_ms);
         others.truncate(usize::try_from(PROPERTIES_MAX).unwrap_or(usize::MAX).saturating_sub(entries.len()));
         entries.extend(others.into_iter().map(|(name, ListedProperty { mut property, in_full })| {
-            // A full shard that does not list it may hold anything of it.
+            // A shard with a full catalog that does not list the property may hold values of any kind.
             if in_full < full {
                 property.kinds = Kinds::ALL.0.into();
             }
@@ -86,23 +86,23 @@ impl Catalog {
         Ok(Self(entries))
     }
 
-    /// Each property, by name.
+    /// Iterates over the properties in name order.
     pub fn iter(&self) -> impl Iterator<Item = (&str, &CatalogEntry)> {
         self.0.iter().map(|(name, entry)| (name.as_str(), entry))
     }
 
-    /// A property; `None` of one that has no column.
+    /// Returns a property's entry, or `None` if it has no column.
     pub fn get(&self, name: &str) -> Option<&CatalogEntry> {
         self.0.get(name)
     }
 }
 
-/// How many values there are of each kind.
+/// The number of values of each kind.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct KindCounts([u64; 8]);
 
 impl KindCounts {
-    /// Values of any of these kinds.
+    /// Returns the number of values of any of these kinds.
     pub fn of(&self, kinds: Kinds) -> u64 {
         (0..8).filter(|bit| Kinds(1 << bit).within(kinds)).map(|bit| self.0[bit]).sum()
     }
@@ -113,10 +113,10 @@ impl KindCounts {
 }
 
 impl View {
-    /// Counts the values of each property in all stored events: those that are hidden or dropped count until they are gone
-    /// from their file.
+    /// Adds each property's value counts over all stored events to `counts`. Hidden and expired events count until
+    /// compaction removes them.
     ///
-    /// What a segment's footer says is not read from its pages: only values whose kind the column does not tell are.
+    /// Uses segment footers where possible, and reads pages only for columns that can hold several kinds.
     pub fn count_properties(&self, counts: &mut BTreeMap<String, KindCounts>) -> Result<()> {
         let mut add = |name: &str, kind: Kinds, count: u64| match counts.get_mut(name) {
             Some(known) => known.add(kind, count),

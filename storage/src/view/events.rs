@@ -1,4 +1,4 @@
-//! Whole events, in order of seq or against it.
+//! Reads complete events in ascending or descending sequence order.
 
 use std::{cmp::Reverse, collections::VecDeque, ops::Range, sync::Arc};
 
@@ -20,13 +20,13 @@ use crate::{
 };
 
 impl View {
-    /// Returns the events with a seq above `after` that pass the filter, in order of seq.
+    /// Returns the matching events with a sequence number above `after`, in sequence order.
     pub fn events_after(&self, after: Seq, filter: EventFilter) -> Events {
         let seqs = (*filter.seqs.start()).max(after.0.saturating_add(1))..=*filter.seqs.end();
         self.events(EventFilter { seqs, ..filter }, Direction::Forward)
     }
 
-    /// Returns the events with a seq below `before` that pass the filter, the newest first.
+    /// Returns the matching events with a sequence number below `before`, newest first.
     pub fn events_before(&self, before: Seq, filter: EventFilter) -> Events {
         let seqs = *filter.seqs.start()..=(*filter.seqs.end()).min(before.0.saturating_sub(1));
         self.events(EventFilter { seqs, ..filter }, Direction::Backward)
@@ -39,23 +39,24 @@ impl View {
     }
 }
 
-/// A shard's events in order of seq, or against it. A part of one source is decoded at a time.
+/// An iterator over a shard's events by sequence number. It decodes one part of one source at a time.
 pub struct Events {
     view: View,
     columns: Arc<[Column]>,
     filter: EventFilter,
     direction: Direction,
-    /// Sequence numbers that are not read yet.
+    /// The sequence numbers that have not been read yet.
     left: Range<u64>,
-    /// Sources that may have some of them, in order of seq; known once something is read.
+    /// The sources that may hold the unread events, in sequence order. Loaded on the first read.
     sources: Option<VecDeque<Source>>,
     page: std::vec::IntoIter<StoredEvent>,
 }
 
-/// Bytes of events that are held at a time while a segment is read in order of seq, at about. It is in another order: each
-/// part of it may be in all of its pages.
+/// The approximate size of events held in memory while a segment is read in sequence order, in bytes. Segments are
+/// sorted by player, so each part may touch every page.
 const SEGMENT_PART_BYTES: u64 = 64 << 20;
-/// The same of a chunk, which is in order of seq: a run, which is read from its beginning, may have so many.
+/// The approximate size of events held in memory while a chunk is read, in bytes. Chunks are in sequence order, but a
+/// run is always decoded from its start and can be this large.
 const CHUNK_PART_BYTES: u64 = 4 << 20;
 
 fn part_bytes(source: &Source) -> u64 {
@@ -66,12 +67,12 @@ fn part_bytes(source: &Source) -> u64 {
 }
 
 impl Events {
-    /// Gives the events these columns, of [`Column::event`].
+    /// Sets the columns to read, which must come from [`Column::event`].
     pub fn with_columns(self, columns: Arc<[Column]>) -> Self {
         Self { columns, ..self }
     }
 
-    /// The source that comes next, and what is left to read of it.
+    /// Returns the next source and its unread sequence numbers.
     fn next_source(&mut self) -> Result<Option<(Source, Range<u64>)>> {
         if self.left.is_empty() {
             return Ok(None);
@@ -97,9 +98,9 @@ impl Events {
         }
     }
 
-    /// Reads on in the source that comes next; returns false at the end.
+    /// Reads the next part into `page`. Returns false at the end.
     fn read_on(&mut self) -> Result<bool> {
-        // What passes nothing on asks nobody else.
+        // Check here too, because a scan that matches nothing produces no batches to check on.
         self.view.ask()?;
         let Some((source, here)) = self.next_source()? else { return Ok(false) };
         let columns = self.columns.clone();
@@ -124,12 +125,13 @@ impl Events {
                 self.page = page.into_iter();
                 return Ok(true);
             }
-            // Its events are larger here than on average.
+            // The events in this part are larger than the source's average, so retry with half as many.
             rows = rows.div_ceil(2);
         }
     }
 
-    /// Returns a source's events that pass the filter, in its order; `None` when they are too many and may be fewer.
+    /// Returns a source's matching events in source order, or `None` if they are too large and `may_be_fewer` allows a
+    /// retry with a smaller part.
     fn part(
         &self,
         source: &Source,
@@ -168,12 +170,12 @@ impl Iterator for Events {
     }
 }
 
-/// Reads whole events out of a batch with the columns of [`Column::event`].
+/// Converts a batch with the columns of [`Column::event`] into events.
 pub(crate) fn stored_events(shard: ShardId, batch: &RecordBatch) -> Vec<StoredEvent> {
     (0..batch.num_rows()).map(stored_event(shard, batch)).collect()
 }
 
-/// Returns what makes the event of a row of such a batch.
+/// Returns a function that converts one row of a batch with the columns of [`Column::event`] into an event.
 pub(super) fn stored_event(shard: ShardId, batch: &RecordBatch) -> impl Fn(usize) -> StoredEvent {
     let text = |column: usize| batch.column(column).as_string_view();
     let (players, types, properties) = (text(0), text(2), text(5));

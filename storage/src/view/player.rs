@@ -1,8 +1,9 @@
-//! One player's events in order of time: only as much of each source is read as a page needs.
+//! Paginated reads of one player's events in time order, reading only as much of each source as the page needs.
 //!
-//! Sources overlap in time, and so do a player's events in them. So each source is a stretch of time, and the stretch that
-//! reaches furthest in the scan's direction comes first. Of a segment the times alone are read at that end, until it is known which
-//! events can be wanted; only those are put together. A page is full when no stretch that is left can hold an event that belongs into it.
+//! Sources overlap in time, and so do a player's events in them. The scan tracks each source's unread time range, and
+//! always continues with the range that starts earliest in the scan's direction. In a segment, it first reads only the
+//! timestamps to find which events can be in the page, and then decodes only those. A page is complete when no unread
+//! range can hold an event that belongs in it.
 
 use std::{ops::RangeInclusive, sync::Arc};
 
@@ -24,13 +25,13 @@ use crate::{
 /// A page of one player's events.
 #[derive(Clone, Debug, PartialEq)]
 pub struct PlayerPage<Events = Vec<StoredEvent>> {
-    /// In order of (event_time, seq), or against it.
+    /// The events, ordered by (event_time, seq) in the scan's direction.
     pub events: Events,
-    /// More events may follow behind the last one.
+    /// Whether more events may follow the last one.
     pub more: bool,
 }
 
-/// Where an event is in the order.
+/// An event's sort key: event time and sequence number.
 type Position = (i64, Seq);
 
 /// A page that is being filled.
@@ -38,10 +39,10 @@ struct PageBuilder {
     direction: Direction,
     after: Option<Position>,
     limit: usize,
-    /// Which columns of the batches are the time and the sequence number.
+    /// The indexes of the event time and sequence number columns in the batches.
     position: [usize; 2],
     batches: Vec<RecordBatch>,
-    /// Events that may belong into the page, each with its batch and row.
+    /// The candidate events for the page, each with its batch and row.
     events: Vec<(Position, (usize, usize))>,
     more: bool,
 }
@@ -77,7 +78,7 @@ impl PageBuilder {
         self.events.truncate(self.limit);
     }
 
-    /// The time behind which nothing belongs into the page, once it is full.
+    /// Returns the time of the page's last event once the page is full. No event beyond it can enter the page.
     fn last_time(&mut self) -> Option<i64> {
         if self.events.len() < self.limit {
             return None;
@@ -86,7 +87,7 @@ impl PageBuilder {
         self.events.last().map(|((time_ms, _), _)| *time_ms)
     }
 
-    /// The page as it is so far, unless it is empty.
+    /// Returns the page so far, or `None` if it is empty.
     fn page(&mut self) -> Result<Option<RecordBatch>> {
         self.keep();
         let places: Vec<_> = self.events.iter().map(|(_, place)| *place).collect();
@@ -99,7 +100,7 @@ impl PageBuilder {
 }
 
 impl View {
-    /// Counts the events of a player that are read. Reads one column of the pages that may hold any.
+    /// Counts a player's visible events. Reads one column of the pages that may hold them.
     pub fn count_events(&self, player: &str) -> Result<u64> {
         let (columns, filter) = (Arc::from([Column::Seq]), Arc::new(EventFilter::player(player)));
         let mut events = 0;
@@ -111,7 +112,7 @@ impl View {
         Ok(events)
     }
 
-    /// Returns [`View::player_batch`] as events. `columns` are those of [`Column::event`].
+    /// Like [`View::player_batch`], but returns events. `columns` must come from [`Column::event`].
     pub fn player_page(
         &self,
         filter: &EventFilter,
@@ -126,10 +127,10 @@ impl View {
         Ok(PlayerPage { events, more: page.more })
     }
 
-    /// Returns columns of up to `limit` events of one player that lie behind `after` in the scan's direction.
+    /// Returns up to `limit` events of one player that follow `after` in the scan's direction, as a batch.
     ///
-    /// The order is (event_time, seq). `filter.players` must hold the one player; `limit` is at least 1. `hold` is told how many bytes are held, after
-    /// each batch that is read; its error ends the read.
+    /// The order is (event_time, seq). `filter.players` must hold exactly one player, and `limit` must be at least 1.
+    /// `hold` is called after each batch with the number of bytes held in memory, and an error from it ends the read.
     pub fn player_batch(
         &self,
         filter: &EventFilter,
@@ -144,7 +145,7 @@ impl View {
         Ok(PlayerPage { events: events.project(&Vec::from_iter(0..columns.len()))?, more: page.more })
     }
 
-    /// Finds the events of such a page, in batches that begin with `columns`.
+    /// Collects the events of a player's page. The resulting batches start with `columns`.
     fn fill(
         &self,
         filter: &EventFilter,
@@ -193,7 +194,7 @@ impl View {
                 filling.more = true;
                 break;
             }
-            // The event at `after` is read again.
+            // The event at `after` is read again, so allow for one more.
             let count = limit.saturating_add(after.is_some().into());
             let enough = next.clone().split_off(last_time).time_of(count)?.or(last_time);
             for batch in next.split_off(enough).read(&read)? {
@@ -206,7 +207,7 @@ impl View {
     }
 }
 
-/// Times of a source that a scan has not read yet.
+/// The time range of a source that the scan has not read yet.
 #[derive(Clone)]
 struct UnreadRange<'v> {
     view: &'v View,
@@ -222,7 +223,7 @@ impl UnreadRange<'_> {
         self.last < self.first
     }
 
-    /// Takes its next times off it: through one of them, or all.
+    /// Removes and returns the next part of the range: up to and including `through_ms`, or all of it for `None`.
     fn split_off(&mut self, through_ms: Option<i64>) -> Self {
         let mut next = self.clone();
         match (through_ms, self.direction) {
@@ -238,9 +239,10 @@ impl UnreadRange<'_> {
         self.view.source_batches(self.source, columns, &Arc::new(EventFilter { time_ms, ..self.filter.clone() }))
     }
 
-    /// Returns the time of the last of its next so many events; `None` if it has fewer, or is read as a whole sooner than twice.
+    /// Returns the time of the `count`-th next event. Returns `None` if there are fewer events, or if reading the whole
+    /// range once is cheaper than two passes.
     ///
-    /// It looks at a few pages, twice as many each time.
+    /// Reads only timestamps, and doubles the number of pages in each round.
     fn time_of(mut self, mut count: usize) -> Result<Option<i64>> {
         let (Source::Segment(record), Some([player])) = (self.source, self.filter.players.as_deref()) else {
             return Ok(None);
@@ -264,7 +266,7 @@ impl UnreadRange<'_> {
         Ok(None)
     }
 
-    /// The time at which the next so many of some pages end; `None` if no others follow.
+    /// Returns the time at which the next `count` of `pages` end, or `None` if no pages follow them.
     fn end_of(&self, pages: &[RangeInclusive<i64>], count: usize) -> Option<i64> {
         let left = pages.iter().filter(|page| *page.start() <= self.last && *page.end() >= self.first);
         let is_forward = self.direction == Direction::Forward;

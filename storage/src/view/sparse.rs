@@ -1,8 +1,8 @@
-//! Where reads pass many rows that nobody can read any more.
+//! Tracks key ranges in which reads skip many dead rows.
 //!
-//! Such rows go when the engine rewrites the file that they are in, which may be long after: a row in which cells come and
-//! go all the time is read slower and slower until then. So a read that passed many of them says where, and whoever looks
-//! after the engine has that range rewritten.
+//! Dead rows disappear only when the engine compacts their file, which can take a long time. Until then, reads of a
+//! player whose cells are constantly created and deleted get steadily slower. A read that skips many dead rows reports
+//! the range here, and the node's background maintenance compacts it.
 
 use std::{
     collections::VecDeque,
@@ -10,12 +10,12 @@ use std::{
     sync::{Mutex, MutexGuard},
 };
 
-/// Rows that a read passes before it says so.
+/// The number of dead rows that a read must skip before it reports the range.
 pub(super) const SPARSE_ROWS_MIN: usize = 1_000;
-/// Ranges that are kept; a further one is said again by a later read.
+/// The maximum number of queued ranges. Further reports are dropped, and a later read repeats them.
 const RANGES_MAX: usize = 64;
 
-/// Key ranges of the cell family that are worth rewriting.
+/// A queue of key ranges in the cells column family that need compaction.
 #[derive(Debug, Default)]
 pub struct SparseRanges(Mutex<VecDeque<Range<Vec<u8>>>>);
 
@@ -31,7 +31,7 @@ impl SparseRanges {
         }
     }
 
-    /// Takes the range that was said first.
+    /// Removes and returns the oldest reported range.
     pub fn take(&self) -> Option<Range<Vec<u8>>> {
         self.lock().pop_front()
     }

@@ -1,4 +1,4 @@
-//! Where a shard is split, if nobody says where: in the middle of its events.
+//! Chooses a shard's default split point: the median token of its events.
 
 use std::sync::Arc;
 
@@ -11,15 +11,15 @@ use crate::{
     scan::{Column, EventFilter},
 };
 
-/// Events of chunks that are looked at, at most: they are the newest.
+/// The approximate limit on the number of chunk events that are sampled. The newest chunks are sampled first.
 const EVENTS_MAX: usize = 100_000;
-/// With fewer events the middle of the range is as good: players are spread evenly.
+/// Below this number of events, the midpoint of the token range is used, since tokens are uniformly distributed.
 const EVENTS_MIN: u64 = 1_000;
 
 impl View {
-    /// Returns a token inside of the shard's range that has about as many of its events before it as behind it.
+    /// Returns a token in the shard's range that divides its events into two roughly equal halves.
     ///
-    /// What the pages of segments hold is known without reading them.
+    /// Segments contribute through their page indexes, so their pages are not read.
     pub fn middle(&self) -> Result<Token> {
         let mut weights: Vec<(u64, u64)> = Vec::new();
         let (columns, filter) = (Arc::from([Column::PlayerId]), Arc::new(EventFilter::default()));
@@ -55,7 +55,7 @@ impl View {
 }
 
 fn halfway(TokenRange { start, end }: TokenRange) -> Token {
-    // The end of the ring is 2^64.
+    // The end of the token ring, 2^64, is stored as 0.
     let last = end.wrapping_sub(1);
     Token(start + (last - start) / 2 + 1)
 }

@@ -1,4 +1,4 @@
-//! Players' state: one row, and all rows page by page.
+//! Reads player state: single rows, and paginated scans of all rows.
 
 use std::ops::Range;
 
@@ -12,47 +12,47 @@ use crate::{
     key::{self, CellKey, Selection},
 };
 
-/// Cells of one player, by (family, qualifier).
+/// The cells of one player, ordered by (family, qualifier).
 #[derive(Clone, Debug, PartialEq)]
 pub struct RowCells {
     /// The player.
     pub player: String,
-    /// Its cells as they are.
+    /// The player's visible cells.
     pub cells: Vec<Cell>,
 }
 
-/// Rows and cells that one page of a [`StateScan`] holds at most, but for the last player's.
+/// The number of rows and cells at which a [`StateScan`] page ends. The last player's row is always completed.
 const PAGE_CELLS_MAX: usize = 8_192;
 
-/// Which values of which cells are read.
+/// Selects cells and the versions to read from them.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct CellQuery<'a> {
-    /// The cells.
+    /// The cells to read.
     pub selection: Selection<'a>,
-    /// As they were at this time; a time that is still to come shows them as they are.
+    /// The time to read at. `None` or a future time reads the current state.
     pub as_of: Option<Hlc>,
-    /// So many values of each cell at most, the newest.
+    /// The maximum number of versions per cell, counted from the newest.
     pub versions: usize,
 }
 
 impl<'a> From<Selection<'a>> for CellQuery<'a> {
-    /// The newest value of each cell, as it is.
+    /// Selects the current value of each cell.
     fn from(selection: Selection<'a>) -> Self {
         Self { selection, as_of: None, versions: 1 }
     }
 }
 
-/// A [`CellQuery`] at work.
+/// The resolved read time and version limit of a [`CellQuery`].
 #[derive(Clone, Copy)]
 struct VersionSelector {
     time: Hlc,
     versions: usize,
 }
 
-/// Reads a cell's newest value out of its row alone: none where the cell is not there.
+/// Reads a cell's newest value with a single lookup and no snapshot. The list is empty if the cell does not exist.
 ///
-/// Returns `None` where it takes a view to tell, because the value expires. It is one look into the engine as it is, without a
-/// snapshot; whoever asks knows that the keyspace holds the shard.
+/// Returns `None` if the value has an expiry time, in which case the caller needs a [`View`]. The caller must ensure
+/// that `keyspace` holds the shard.
 pub fn newest(
     reader: &dyn Reader,
     keyspace: Keyspace,
@@ -72,10 +72,10 @@ pub fn newest(
 }
 
 impl View {
-    /// Returns what is asked for of a player's cells; of a cell with several values the newest comes first.
+    /// Returns a player's cells that match the query. The versions of each cell are ordered newest first.
     ///
     /// # Errors
-    /// [`Error::HistoryExpired`] for a time before the shard's garbage collection time.
+    /// [`Error::HistoryExpired`] if `as_of` is before the shard's garbage collection time.
     pub fn cells(&self, player: &str, query: &CellQuery<'_>) -> Result<Vec<Cell>> {
         let when = self.when(query)?;
         match &query.selection {
@@ -88,10 +88,10 @@ impl View {
         }
     }
 
-    /// Returns what is asked for of each of some players' cells: one cell of each costs one look for all.
+    /// Runs the query for each player. A single-cell query uses one batched lookup for all players.
     ///
     /// # Errors
-    /// As [`View::cells`].
+    /// The same as [`View::cells`].
     pub fn cells_of_many(&self, players: &[&str], query: &CellQuery<'_>) -> Result<Vec<Vec<Cell>>> {
         let when = self.when(query)?;
         let Selection::Cell(family, qualifier) = &query.selection else {
@@ -156,13 +156,13 @@ impl View {
         while let Some(value) = left.next_if(|value| found.len() < versions && value.expires > time) {
             found.push(value);
         }
-        // What fell off the row since then is behind what is in it.
+        // Values that have left the cell's row since `time` are older than those in it, so continue in the history.
         if time < version && left.peek().is_none() && found.len() < versions {
             let range = key::pasts(cell, time);
             let mut pasts = self.reader.rows(Family::History, &range.start..&range.end, Direction::Forward)?;
             while let Some((key, row)) = pasts.next()? {
                 let past = PastVersion::decode(row)?;
-                // None that is older was there longer.
+                // An older version never outlives a newer one, so stop at the first invisible version.
                 if past.until <= time || found.len() == versions {
                     break;
                 }
@@ -172,11 +172,13 @@ impl View {
         Ok(found)
     }
 
-    /// Returns players' rows in order of (token, player), page by page: all, or those of some players; as they are, or as they
-    /// were at a time; with so many values of each cell at most, the newest first.
+    /// Returns a paginated scan of player rows, ordered by (token, player).
+    ///
+    /// `players` restricts the scan and `as_of` reads a past state. Each cell returns at most `versions` values, newest
+    /// first.
     ///
     /// # Errors
-    /// As [`View::cells`].
+    /// The same as [`View::cells`].
     pub fn state_rows(&self, players: Option<&[String]>, as_of: Option<Hlc>, versions: usize) -> Result<StateScan> {
         let when = self.when(&CellQuery { selection: Selection::Row, as_of, versions })?;
         let mut ranges: Vec<_> = match players {
@@ -207,11 +209,11 @@ fn cell(family: String, qualifier: String, Version { at, expires, value }: Versi
     Cell { family, qualifier, value: Some(value), version: at.0, expires_ms }
 }
 
-/// Players' rows, a page of whole rows at a time.
+/// An iterator over pages of player rows. A row is never split across pages.
 pub struct StateScan {
     view: View,
     when: VersionSelector,
-    /// What is to be read, the last one first.
+    /// The unread key ranges, in reverse order.
     ranges: Vec<Range<Vec<u8>>>,
 }
 
@@ -236,7 +238,8 @@ impl StateScan {
                         let mut values = self.view.values(key, value, self.when)?;
                         let Some(oldest) = values.pop() else { continue };
                         let row = page.last_mut().filter(|row| row.player == player);
-                        let row = row.ok_or_else(|| Error::row("cell", format!("{player:?} has cells but no row header")))?;
+                        let row =
+                            row.ok_or_else(|| Error::row("cell", format!("{player:?} has cells but no row header")))?;
                         count += values.len();
                         row.cells
                             .extend(values.into_iter().map(|value| cell(family.clone(), qualifier.clone(), value)));

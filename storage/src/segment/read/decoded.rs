@@ -1,4 +1,4 @@
-//! What is kept of segments in memory beside their files, and how a scan is answered from it.
+//! In-memory caches of decoded segment data, and the scans that they serve.
 
 use std::{
     hash::Hash,
@@ -25,17 +25,18 @@ use crate::{
     segment::{names, time_index, time_index::TimeIndex},
 };
 
-/// A read of one player in a segment: the player, and a hash of the columns, times and types.
+/// The cache key of a player's events in a segment. The last field is a hash of the columns, times and event types.
 type PartId = (Keyspace, SegmentId, String, u128);
-/// Some columns of a minute of a segment, of some types of events. These two as a hash: a query may make them as long as it likes.
+/// The cache key of one minute of a segment. The columns and event types are hashed, because a query can make those
+/// lists arbitrarily long.
 type MinuteId = (Keyspace, SegmentId, i64, u128);
 type CachedBatch<K, V> = Arc<Mutex<SecondHitCache<K, V>>>;
 
-/// What is kept of segments beside their files: events of some players and of some minutes, and where the events of a time are.
+/// The caches of decoded data: events by player, events by minute, and time indexes.
 #[derive(Clone)]
 pub(in crate::segment) struct Decoded {
     players: CachedBatch<PartId, RecordBatch>,
-    /// `None` of one that has more events than a batch.
+    /// Holds `None` for a minute whose events exceed one batch.
     minutes: CachedBatch<MinuteId, Option<RecordBatch>>,
     orders: CachedBatch<(Keyspace, SegmentId), Arc<TimeIndex>>,
 }
@@ -49,38 +50,41 @@ fn kept<K: Clone + Eq + Hash, V: Clone>(bytes_max: usize) -> CachedBatch<K, V> {
 }
 
 impl Decoded {
-    /// Keeps so many bytes of all together.
+    /// Creates the caches with a combined limit of `bytes_max` bytes.
     pub(in crate::segment) fn new(bytes_max: usize) -> Self {
         let (half, minutes) = (bytes_max / 2, bytes_max / 32);
         Self { players: kept(half), minutes: kept(minutes), orders: kept(half - minutes) }
     }
 
-    /// Lets go of what is of segments that are gone.
+    /// Evicts the entries of the segments that `wanted` rejects.
     pub(in crate::segment) fn retain(&self, wanted: impl Fn(Keyspace, SegmentId) -> bool) {
         lock(&self.players).retain(|(keyspace, segment, ..)| wanted(*keyspace, *segment));
         lock(&self.minutes).retain(|(keyspace, segment, ..)| wanted(*keyspace, *segment));
         lock(&self.orders).retain(|(keyspace, segment)| wanted(*keyspace, *segment));
     }
 
-    /// Bytes that all take, about, and may take.
+    /// Returns the approximate combined memory use and the limit, in bytes.
     pub(in crate::segment) fn memory(&self) -> (usize, usize) {
         let each = [lock(&self.players).sizes(), lock(&self.minutes).sizes(), lock(&self.orders).sizes()];
         each.iter().fold((0, 0), |(all, all_max), (bytes, bytes_max)| (all + bytes, all_max + bytes_max))
     }
 }
 
-/// A player's part of so many pages is read and kept whole. Of a larger one most reads want a little, and just that is kept.
+/// If a player spans at most this many pages, all of the player's events are read and cached. For larger players, most
+/// reads need only a small part, so only the requested part is cached.
 const WHOLE_PAGES_MAX: usize = 2;
-/// Pages that anything is kept of, at most: the player's first and last one, which have others' times too, and two more.
+/// The maximum number of pages in a cached read: the player's first and last pages, whose time bounds also cover other
+/// players, and two more.
 const CACHED_PAGES_MAX: usize = 4;
-/// No part takes more than this share of the bound.
+/// One entry may use at most the player cache's limit divided by this value.
 const PART_SHARE_MIN: usize = 8;
-/// What is kept of an event of a whole part, in this order.
+/// The columns that are cached for a player's complete events, in order.
 const CACHED_COLUMNS: [Column; 6] =
     [Column::PlayerId, Column::EventTime, Column::EventType, Column::Seq, Column::IngestHlc, Column::Properties];
 
 impl SegmentFile {
-    /// The events that pass a filter, if they are kept or are from now on; else the file is to be read.
+    /// Returns the matching events from a cache, filling it if it admits the read. Returns `None` if the caller must
+    /// scan the file.
     pub(crate) fn cached_events(
         &self,
         columns: &[Column],
@@ -96,16 +100,17 @@ impl SegmentFile {
     }
 }
 
-/// Makes one batch that takes no more than it needs: columns have room for a whole batch, and texts hold on to the pages that they come from.
+/// Concatenates batches into one of minimal size. Decoded columns have capacity for a full batch, and their strings
+/// keep the source pages alive.
 fn compact(columns: &[Column], found: &[RecordBatch]) -> Result<RecordBatch> {
     let events = concat_batches(&Column::schema(columns), found)?;
     let all = UInt32Array::from_iter_values((0..).take(events.num_rows()));
     with_own_texts(&take_record_batch(&events, &all)?)
 }
 
-/// Events of players who are read again and again.
+/// The cache of frequently read players.
 impl SegmentFile {
-    /// Whether a player has so few events here that all are read sooner than some are looked for.
+    /// Returns whether a player spans so few pages that reading all of them is faster than searching them.
     pub(crate) fn has_little_of(&self, player: &str) -> bool {
         self.pages_of(player).nth(WHOLE_PAGES_MAX).is_none()
     }
@@ -132,7 +137,8 @@ impl SegmentFile {
         whole.map(|events| Ok(passing(&events, filter, hidden)?.project(&places)?)).transpose()
     }
 
-    /// A player's events of a filter's times and types, in order of time, if just these are wanted again and again.
+    /// Returns a player's events for the filter's times and types, in time order, if this exact read is cached or
+    /// admitted.
     fn cached_read(
         &self,
         player: &str,
@@ -156,7 +162,7 @@ impl SegmentFile {
         let found = SegmentScan::open(self, columns, &filter, None, reads)?;
         let found = found.map(|found| from_segment(columns, &found?)).collect::<Result<Vec<_>>>()?;
         let events = compact(columns, &found)?;
-        // Its name and its place take something, too.
+        // Charge for the key as well.
         let bytes = events.get_array_memory_size() + player.len() + size_of::<PartId>();
         lock(&self.kept.players).keep(id, events.clone(), bytes);
         Ok(Some(events))
@@ -165,13 +171,13 @@ impl SegmentFile {
     fn is_worth_caching(&self, player: &str, time_ms: &Range<i64>) -> bool {
         let pages = self.pages_of(player).filter(|page| overlaps(time_ms, &page.values));
         let (count, rows) = pages.fold((0, 0), |(count, rows), page| (count + 1, rows + page.rows.len()));
-        // Others are in these pages, too, but one who fills them must not push out everybody.
+        // The estimate includes other players' rows, but a player who fills these pages must not evict all others.
         let (_, bytes_max) = lock(&self.kept.players).sizes();
         count <= CACHED_PAGES_MAX && rows.saturating_mul(self.row_bytes) <= bytes_max / PART_SHARE_MIN
     }
 }
 
-/// Those of a player's events that pass a filter and are not hidden.
+/// Filters a player's cached events and removes hidden ones.
 fn passing(events: &RecordBatch, filter: &EventFilter, hidden: Option<&Erasures>) -> Result<RecordBatch> {
     let times = events.column(1).as_primitive::<TimestampMillisecondType>().values();
     let first = times.partition_point(|time| *time < filter.time_ms.start);
@@ -195,7 +201,8 @@ fn passing(events: &RecordBatch, filter: &EventFilter, hidden: Option<&Erasures>
 
 const MINUTE_MS: i64 = 60_000;
 
-/// Events of minutes of which parts are read again and again: "the last 24 hours" begin in the same one for a minute, and a rollup has the rest.
+/// The cache of frequently read minutes. A query for "the last 24 hours" starts in the same minute for 60 seconds. It
+/// reads that partial minute from events and the rest from a rollup.
 impl SegmentFile {
     fn cached_minute(
         &self,
@@ -238,9 +245,10 @@ impl SegmentFile {
     }
 }
 
-/// Rows of a time.
+/// Row selection by time index.
 impl SegmentFile {
-    /// Selects rows among which are all of a time, where that is a small part of the segment and it is known where they are.
+    /// Selects a superset of the rows in `times_ms`. Returns `None` unless the range is a small part of the segment and
+    /// the time index is cached or admitted.
     pub(super) fn rows_at(
         &self,
         times_ms: &Range<i64>,

@@ -1,4 +1,4 @@
-//! Which pages may have events of some types, or with some properties: by the least and the greatest value of each, and whether it has any.
+//! Page pruning for event type and property predicates, using each page's minimum, maximum and null count.
 
 use arrow::{
     array::{Array, ArrayRef, AsArray},
@@ -15,14 +15,14 @@ use crate::{
 };
 
 impl SegmentFile {
-    /// Selects the rows of pages that may have events of these types.
+    /// Selects the rows of the pages that may have events of these types.
     pub(super) fn pages_of_types(&self, types: &[String]) -> Result<RowSelection> {
         self.pages_passing(names::EVENT_TYPE, &Test::Is(types.iter().cloned().map(Scalar::String).collect()))
     }
 
-    /// Selects the rows of pages in which a property may be there and pass its test.
+    /// Selects the rows of the pages in which the property may be present and pass its test.
     pub(super) fn pages_with(&self, condition: &Condition) -> Result<RowSelection> {
-        // The order of JSON texts says nothing of their values.
+        // The bounds of JSON text do not bound the values, so `extra` and JSON columns are tested only for presence.
         let mut rows = self.pages_passing(names::EXTRA, &Test::Exists)?;
         for column in property_columns(&condition.property) {
             let is_json = column == PropertyTag::Json.column(&condition.property);
@@ -60,7 +60,7 @@ impl SegmentFile {
     }
 }
 
-/// The bound of a page, if it is known.
+/// Returns a page's bound if it is known.
 fn bound(bounds: &ArrayRef, page: usize) -> Option<Property<'_>> {
     Some(match bounds.data_type() {
         _ if bounds.is_null(page) => return None,
