@@ -154,7 +154,7 @@ impl Shard {
         let state = match known {
             Some(state) if state.shard == shard.0 => state,
             Some(state) => {
-                let reason = format!("{keyspace} holds {}, not {shard}", ShardId(state.shard));
+                let reason = format!("{keyspace} contains {}, expected {shard}", ShardId(state.shard));
                 return Err(Error::row("shard state", reason));
             }
             None => record::ShardState {
@@ -245,7 +245,7 @@ impl Shard {
         let state = self.engine.get_persisted(Family::Meta, &key::state(self.keyspace))?;
         let Some(state) = decode_state(state.as_deref())? else { return Ok(0) };
         let (may_go, passed) = (Hlc(state.gc_hlc), Hlc(self.state.gc_hlc));
-        assert!(may_go <= passed, "INV-S7: what may be dropped up to {may_go} can be read from {passed} on");
+        assert!(may_go <= passed, "INV-S7: the persisted GC time {may_go} is after the applied GC time {passed}");
         if may_go > Hlc(0) {
             self.engine.set_gc_time(self.keyspace, may_go);
         }
@@ -298,12 +298,16 @@ impl Shard {
         if self.pending_batch.is_none() {
             self.pending_batch = Some(Box::new(ApplyBatch::first(self)?));
         }
-        Ok(self.pending_batch.as_mut().expect("it was just made"))
+        Ok(self.pending_batch.as_mut().expect("the apply batch was just created"))
     }
 
     /// Works out the next command of the entry that its turn has entered.
     fn take(&mut self, hlc: Hlc, order: ApplyItem<'_>) -> Result<Outcome> {
-        self.pending_batch.as_mut().expect("it has entered an entry").take(hlc, order, &self.invited)
+        self.pending_batch.as_mut().expect("an apply batch has entered the current entry").take(
+            hlc,
+            order,
+            &self.invited,
+        )
     }
 
     /// Goes on from what its turn leaves, and puts that behind what is in the batch.

@@ -248,16 +248,18 @@ pub struct Definition {
 #[derive(Clone, Debug, PartialEq, thiserror::Error)]
 pub enum InvalidRollup {
     /// The bucket's width is out of range.
-    #[error("a bucket of {0} ms; it must be 1 to {BUCKET_MS_MAX} (366 days)")]
+    #[error("bucket width {0} ms is out of range: it must be 1 to {BUCKET_MS_MAX} ms (366 days)")]
     Bucket(i64),
     /// Too many tiers, or none.
-    #[error("{0} tiers; it must be 1 to {ROLLUP_TIERS_MAX}")]
+    #[error("the rollup has {0} tiers; it must have 1 to {ROLLUP_TIERS_MAX}")]
     Tiers(usize),
     /// A tier that cannot be made from the one before.
-    #[error("tiers of {0} ms and {1} ms: each must be a multiple of the one before, and wider")]
+    #[error("invalid tier widths {0} ms and {1} ms: each width must be a larger multiple of the previous one")]
     TierWidths(i64, i64),
     /// A tier that would drop a bucket before it is over.
-    #[error("a retention of {retention_ms} ms for buckets of {bucket_ms} ms; it must be at least as long as one")]
+    #[error(
+        "a retention of {retention_ms} ms for buckets of {bucket_ms} ms is too short: use at least the bucket width"
+    )]
     Retention {
         /// The bucket's width.
         bucket_ms: i64,
@@ -265,16 +267,16 @@ pub enum InvalidRollup {
         retention_ms: u64,
     },
     /// Too many columns, or none.
-    #[error("{0} groups and aggregates; it must be 1 to {ROLLUP_COLUMNS_MAX}")]
+    #[error("the rollup has {0} group and aggregate columns; it must have 1 to {ROLLUP_COLUMNS_MAX}")]
     Columns(usize),
     /// It does not show its bucket exactly once.
-    #[error("the time bucket is shown {0} times; it must be once")]
+    #[error("the time bucket is selected {0} times; select it exactly once")]
     Buckets(usize),
     /// No aggregate.
-    #[error("there is no aggregate")]
+    #[error("the rollup has no aggregate; select at least one")]
     NoAggregate,
     /// Two columns have one name.
-    #[error("two columns are named {0:?}")]
+    #[error("column name {0:?} specified more than once")]
     Name(String),
     /// A group that cannot be one.
     #[error(
@@ -302,13 +304,13 @@ pub enum InvalidRollup {
     #[error("max_groups is {0}; it must be at most {ROLLUP_GROUPS_MAX}")]
     GroupsMax(u64),
     /// What cannot be taken out again.
-    #[error("erasure = 'subtract': {0} cannot be taken out of what is kept; declare 'recompute' or 'keep'")]
+    #[error("erasure = 'subtract' is not supported with {0}; use 'recompute' or 'keep'")]
     Subtract(String),
     /// A player's own groups go anyhow.
-    #[error("erasure cannot be declared of groups by player_id: those of a forgotten player always go")]
+    #[error("erasure cannot be set when grouping by player_id: a forgotten player's rows are always deleted")]
     ErasureByPlayer,
     /// Groups that follow their player are not bounded.
-    #[error("max_groups cannot bound groups by player_id: their cells follow the players")]
+    #[error("max_groups cannot be set when grouping by player_id: those rows are stored per player")]
     GroupsByPlayer,
 }
 
@@ -409,7 +411,7 @@ impl Definition {
             return Ok(());
         }
         if self.groups_max.is_some() {
-            return Err(InvalidRollup::Subtract("what was folded into others, as max_groups does,".to_owned()));
+            return Err(InvalidRollup::Subtract("max_groups".to_owned()));
         }
         let stays = |shown: &OutputColumn| match shown {
             OutputColumn::Aggregate(place) => self.aggregates[*place].part().is_some_and(|part| !part.subtracts()),

@@ -147,7 +147,7 @@ impl ApplyBatch {
         // What is not for it, or came while it stood still, does not count.
         let (index, may_jump) = (self.entered, self.is_colocated || self.is_frozen());
         let follows = index == self.index + 1 || (may_jump && index > self.index);
-        assert!(follows, "INV-S2: {index} applied after {}", self.index);
+        assert!(follows, "INV-S2: entry {index} applied after entry {}", self.index);
         (self.index, self.begun) = (index, true);
         self.done_before = std::mem::take(&mut self.state.applied_commands);
         if self.run_bytes() >= RUN_BYTES_MAX {
@@ -303,7 +303,9 @@ impl ApplyBatch {
 
     fn run(&mut self, body: Option<Body>, invited: &JoiningShards) -> Result<Outcome> {
         match body {
-            None | Some(Body::AppendParts(_)) => Err(Error::row("command", "it has no body for a shard")),
+            None | Some(Body::AppendParts(_)) => {
+                Err(Error::row("command", "the body is missing or does not apply to a shard"))
+            }
             Some(Body::Append(append)) => self.append(Append::alone(&append)),
             Some(Body::Mutate(mutate)) => {
                 if let Some(rejected) = self.reroute(mutate.range) {
@@ -358,8 +360,13 @@ impl ApplyBatch {
     /// Refuses what was cut for another range than the shard has.
     pub(super) fn reroute(&self, range: Option<galoo_proto::command::TokenRange>) -> Option<Outcome> {
         let wanted = TokenRange::from(range.unwrap_or_default());
-        (wanted != self.range())
-            .then(|| rejected(Reason::Reroute, 0, format!("cut for {wanted}, the shard has {}", self.range())))
+        (wanted != self.range()).then(|| {
+            rejected(
+                Reason::Reroute,
+                0,
+                format!("the request was routed for token range {wanted}, but the shard owns {}", self.range()),
+            )
+        })
     }
 
     fn seal(&mut self, chunk: u64) -> Outcome {

@@ -65,7 +65,7 @@ impl Checksum {
             let (read, rows) = (events - before, source.rows());
             assert!(
                 read == rows || (read < rows && !view.reads_all_of(source)?),
-                "INV-S4: {read} events read of a source of {rows}"
+                "INV-S4: read {read} events from a source that has {rows}"
             );
         }
         let sum = sum.wrapping_add(rows_hash(view)?).wrapping_add(view.state().last_seq);

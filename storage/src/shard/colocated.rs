@@ -72,7 +72,7 @@ pub fn read_colocated(reader: &dyn Reader, first: Keyspace) -> Result<Vec<Coloca
     let mut rows = reader.rows(Family::Meta, &range.start..&range.end, Direction::Forward)?;
     let mut colocated_shards = Vec::new();
     while let Some((key, value)) = rows.next()? {
-        let row = record::Fellow::decode(value).map_err(|error| Error::row("fellow", error))?;
+        let row = record::Fellow::decode(value).map_err(|error| Error::row("co-located shard", error))?;
         let (keyspace, range) = (Keyspace(row.keyspace), row.range.unwrap_or_default().into());
         colocated_shards.push(ColocatedShard { shard: key::named_shard(key)?, keyspace, range });
     }

@@ -93,6 +93,6 @@ impl ApplyBatch {
 }
 
 fn stored_at(row: &[u8]) -> Result<Hlc> {
-    let bytes = row.try_into().map_err(|_| Error::row("event id", "not 8 bytes"))?;
+    let bytes = row.try_into().map_err(|_| Error::row("event id", "expected 8 bytes"))?;
     Ok(Hlc(u64::from_be_bytes(bytes)))
 }

@@ -102,7 +102,7 @@ impl ApplyBatch {
             open.time_min_ms = event.event_time_ms;
             open.time_max_ms = event.event_time_ms;
         }
-        assert!(seq.0 == open.last_seq + 1, "INV-S3: {seq} stored behind #{} of c{}", open.last_seq, open.id);
+        assert!(seq.0 == open.last_seq + 1, "INV-S3: {seq} stored after #{} in chunk {}", open.last_seq, open.id);
         open.last_seq = seq.0;
         open.bytes += (event_bytes(event) - event.event_id.len()) as u64;
         open.time_min_ms = open.time_min_ms.min(event.event_time_ms);

@@ -72,7 +72,9 @@ impl<S: Shards> Group<S> {
     }
 
     fn open(&mut self, shard: ShardId) -> &mut Shard {
-        self.shards.shard(shard).unwrap_or_else(|| panic!("INV-S2: {shard} is closed while its group is applied"))
+        self.shards
+            .shard(shard)
+            .unwrap_or_else(|| panic!("INV-S2: {shard} was closed while its group's log was being applied"))
     }
 
     /// Appends the pending changes of the touched shards and of the primary shard to `batch`, and returns those shards.

@@ -79,7 +79,7 @@ fn stepped(changed: bool) -> Outcome {
 
 /// What a shard answers that stands still.
 pub(super) fn frozen() -> Outcome {
-    wrong_shard("the shard is about to join another group".to_owned())
+    wrong_shard("the shard is frozen for a merge; retry the request".to_owned())
 }
 
 impl Shard {
@@ -143,7 +143,7 @@ impl ApplyBatch {
             return Ok(stepped(false));
         }
         let missing =
-            || Error::row("shard that joins", format!("{shard} does not stand still here for merge {}", join.merge));
+            || Error::row("joining shard", format!("{shard} is not frozen on this node for merge {}", join.merge));
         let keyspace = *invited.get(&shard).ok_or_else(missing)?;
         let state = read_state(self.engine.as_ref(), keyspace)?.ok_or_else(missing)?;
         let merge = merge_of(&state);

@@ -116,7 +116,7 @@ impl ApplyBatch {
         let known = self.producers.get(place);
         let forgotten = known.map_or(self.state.producers_watermark, |producer| producer.registered_above);
         if batch.registered_at <= forgotten {
-            let detail = format!("the registration of producer {:?} is not known any more", batch.producer_id);
+            let detail = format!("the registration of producer {:?} has expired; register it again", batch.producer_id);
             return Ok(Admission::Refused(rejected(Reason::ProducerExpired, 0, detail)));
         }
         if known.is_some_and(|known| batch.registered_at > known.registered_at || batch.epoch > known.epoch)
@@ -133,7 +133,10 @@ impl ApplyBatch {
             return Ok(Admission::New);
         };
         if batch.epoch < producer.epoch {
-            let detail = format!("producer {:?} has epoch {}, not {}", batch.producer_id, producer.epoch, batch.epoch);
+            let detail = format!(
+                "producer {:?} is fenced: its current epoch is {}, but the batch has epoch {}",
+                batch.producer_id, producer.epoch, batch.epoch
+            );
             return Ok(Admission::Refused(rejected(Reason::ProducerFenced, producer.epoch, detail)));
         }
         if batch.number < producer.floor {
@@ -158,7 +161,11 @@ impl ApplyBatch {
         if bytes < limit {
             return Ok(Admission::New);
         }
-        let detail = format!("answers to producer {:?} from number {floor} on have {bytes} bytes", batch.producer_id);
+        let detail = format!(
+            "the unacknowledged outcomes of producer {:?} from batch {floor} on use {bytes} bytes; \
+             the limit is {limit}: acknowledge earlier batches first",
+            batch.producer_id
+        );
         Ok(Admission::Refused(rejected(Reason::OutcomesFull, limit, detail)))
     }
 
@@ -243,11 +250,11 @@ impl ApplyBatch {
         }
         let key = key::source(self.keyspace, producer_group(producer_id), producer_id);
         if let Some(bytes) = self.get(Family::Producers, &key)? {
-            let bytes: [u8; 8] = bytes.try_into().map_err(|_| Error::row("source registration", "not 8 bytes"))?;
+            let bytes: [u8; 8] = bytes.try_into().map_err(|_| Error::row("source registration", "expected 8 bytes"))?;
             return Ok(registered(Hlc(u64::from_be_bytes(bytes))));
         }
         if self.state.sources >= SOURCES_MAX {
-            let detail = format!("{SOURCES_MAX} sources are registered already");
+            let detail = format!("cannot register another source: the limit is {SOURCES_MAX}");
             return Ok(rejected(Reason::TooManySources, SOURCES_MAX, detail));
         }
         self.state.sources += 1;
@@ -265,11 +272,19 @@ enum Admission {
 
 fn too_far(batch: &BatchId, floor: u64) -> Outcome {
     let end = floor.saturating_add(PRODUCER_WINDOW);
-    rejected(Reason::BatchTooFar, end, format!("number {} is not below {end}", batch.number))
+    rejected(
+        Reason::BatchTooFar,
+        end,
+        format!(
+            "batch number {} is too far ahead: it must be below {end}; acknowledge earlier batches first",
+            batch.number
+        ),
+    )
 }
 
 fn conflict(batch: &BatchId) -> Outcome {
-    let detail = format!("number {} of producer {:?} named other content before", batch.number, batch.producer_id);
+    let detail =
+        format!("batch {} of producer {:?} was already used for different content", batch.number, batch.producer_id);
     rejected(Reason::BatchConflict, 0, detail)
 }
 

@@ -413,7 +413,11 @@ impl ApplyBatch {
         }
         let theirs = TokenRange { start: start.0, end: split.end };
         if !range.contains(start) || start.0 == range.start || split.end != range.end {
-            return Ok(rejected(Reason::Reroute, 0, format!("the shard has {range}: {theirs} is not its last part")));
+            return Ok(rejected(
+                Reason::Reroute,
+                0,
+                format!("cannot split off {theirs}: it is not a proper suffix of the shard's token range {range}"),
+            ));
         }
         self.state.range = Some(TokenRange { end: start.0, ..range }.into());
         self.state.events -= share(self.state.events, range, start);

@@ -98,7 +98,7 @@ pub struct Players(Distinct);
 
 /// A sum does not fit its column.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
-#[error("a sum of {0} is beyond 64 bits")]
+#[error("sum {0} is out of range for a 64-bit integer")]
 pub struct SumTooLarge(pub i128);
 
 fn is_float(operand: &Operand) -> bool {
@@ -222,7 +222,7 @@ impl Accumulator {
                 }
             }
             (Self::Hash(sum), Self::Hash(more)) => *sum = sum.wrapping_add(*more),
-            (mine, other) => panic!("INV-S6: {other:?} is no part of the aggregate of {mine:?}"),
+            (mine, other) => panic!("INV-S6: cannot merge accumulator {other:?} into {mine:?}"),
         }
     }
 

@@ -127,7 +127,7 @@ impl Distinct {
                 sketch.estimate.take();
                 &mut sketch.registers
             }
-            Self::Exact(_) => unreachable!("it was made a sketch above"),
+            Self::Exact(_) => unreachable!("the set was converted to a sketch above"),
         }
     }
 

@@ -162,7 +162,7 @@ impl<'a> Values<'a> {
             (Self::Int(array), _) => Some(array.value(row)),
             (Self::Float(array), Some(Width::Float(width))) => float_range(array.value(row), width),
             (Self::Float(_) | Self::Time(_), _) => {
-                unreachable!("INV-S6: a definition with a float or a time for a group does not parse")
+                unreachable!("INV-S6: a valid definition never groups by a raw float or a timestamp")
             }
         };
         match number {

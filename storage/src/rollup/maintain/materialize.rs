@@ -432,7 +432,7 @@ pub fn commit(engine: &Arc<dyn Engine>, keyspace: Keyspace, cover: Materializati
     }
     assert!(
         watermark != to && watermark.seq <= to.seq,
-        "INV-S6: the mark of {rollup} moves from {watermark:?} to {to:?}"
+        "INV-S6: the watermark of {rollup} does not advance from {watermark:?} to {to:?}"
     );
     let mut batch = WriteBatch::default();
     if !replaced.is_empty() {

@@ -126,7 +126,8 @@ pub(in crate::rollup) fn prepare(
                 for (place, out) in partial.cells().filter(|(place, _)| shard.keeps(tier, place)) {
                     let known = stored.cell(place)?;
                     let rest = known.map(|mut cell| cell.subtract(out).then_some(cell)).unwrap_or_default();
-                    let rest = rest.ok_or_else(|| Error::row("rollup cell", "holds less than is to be taken out"))?;
+                    let rest = rest
+                        .ok_or_else(|| Error::row("rollup cell", "the cell does not contain the events to subtract"))?;
                     cells.insert(stored.key(place), Some(rest).filter(|cell| cell.events > 0));
                 }
             }

@@ -18,5 +18,5 @@ pub fn of(view: &View, rollup: RollupId) -> Result<RollupMark> {
 pub(crate) fn read(reader: &dyn Reader, keyspace: Keyspace, rollup: RollupId) -> Result<RollupMark> {
     let row = reader.get(Family::Rollups, &key::rollup_watermark(keyspace, rollup))?;
     let watermark = row.map(|row| RollupMark::decode(row.as_slice())).transpose();
-    Ok(watermark.map_err(|error| Error::row("rollup mark", error))?.unwrap_or_default())
+    Ok(watermark.map_err(|error| Error::row("rollup watermark", error))?.unwrap_or_default())
 }

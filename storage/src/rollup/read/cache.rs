@@ -195,7 +195,7 @@ impl RollupCache {
     }
 
     fn lock(&self) -> MutexGuard<'_, Lru<Key, Value>> {
-        self.kept.lock().expect("nobody panics with the cache in hand")
+        self.kept.lock().expect("the rollup cache lock is not poisoned")
     }
 
     fn get(&self, key: &Key) -> Option<Value> {

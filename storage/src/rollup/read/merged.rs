@@ -174,7 +174,7 @@ impl Merged {
             let (view, behind) = (&shard.view, shard.view.sources_after(Seq(*watermark))?);
             for source in behind.iter().take_while(|source| !view.grows(source)) {
                 let from = source.first_seq().0.max(*watermark + 1);
-                assert!(from == *watermark + 1, "INV-S6: #{from} is added to merged cells at mark {watermark}");
+                assert!(from == *watermark + 1, "INV-S6: #{from} added to merged cells at watermark {watermark}");
                 self.slice.add(&mut more, &*cache.partial(&self.slice.definition, shard, source, from)?);
                 more.bound(&self.slice.definition);
                 *watermark = source.last_seq().0;

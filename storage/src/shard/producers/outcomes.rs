@@ -222,13 +222,13 @@ pub(crate) fn unfold(run: &[u8]) -> Result<Vec<(u64, record::BatchOutcome)>> {
         }
         bytes += outcome.encoded_len();
         if bytes > RUN_BYTES_MAX {
-            return Err(Error::row("outcome run", "larger than one can be"));
+            return Err(Error::row("outcome run", "the decoded outcomes exceed the size limit of a run"));
         }
         outcomes.push((number, outcome));
     }
     let counts = [run.numbers.len(), run.content_hashes.len(), run.hlcs.len(), run.first_seqs.len()];
     if counts != [outcomes.len(); 4] {
-        return Err(Error::row("outcome run", "its parts do not fit together"));
+        return Err(Error::row("outcome run", "the columns have different lengths"));
     }
     Ok(outcomes)
 }

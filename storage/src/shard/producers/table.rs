@@ -56,7 +56,7 @@ struct ProducerEntry {
 
 impl ProducerEntry {
     fn id(&self) -> &str {
-        std::str::from_utf8(&self.id).expect("it was made of text")
+        std::str::from_utf8(&self.id).expect("a producer id is valid UTF-8")
     }
 }
 
@@ -81,7 +81,7 @@ impl Table {
 
     fn add(&mut self, id: &str, row: Option<&[u8]>) -> Result<ProducerSlot> {
         let producer = row.map(record::Producer::decode).transpose().map_err(|error| Error::row("producer", error))?;
-        let place = u32::try_from(self.known.len()).expect("a turn is bounded in bytes");
+        let place = u32::try_from(self.known.len()).expect("the size of an apply batch is limited");
         self.known.push(ProducerEntry { id: SmallVec::from_slice(id.as_bytes()), producer, is_changed: false });
         let hash = |place: &u32| self.hasher.hash_one(&*self.known[*place as usize].id);
         self.places.insert_unique(hash(&place), place, hash);
