@@ -1,18 +1,25 @@
-//! Rollups: aggregates over a shard's events by time bucket and groups, kept as events are compacted.
+//! Rollups: aggregates of a shard's events by time bucket and group, maintained as events are compacted.
 //!
-//! A rollup's **mark** is the seq up to which its cells hold the shard's events: exactly those at or below it (INV-S6), but for
-//! players who were forgotten and taken out again ([`pending_erasure`]). [`materialize`] moves it: it folds one sealed chunk or segment into a [`partial::Partial`] off the thread that applies, adds
-//! the cells that are there, and writes cells and mark in one batch. Sources are covered in order of seq, so that one
-//! number says all; a new rollup starts at 0 and is filled from the oldest segment on, and answers rightly meanwhile.
+//! A rollup stores one **cell** per bucket and group. Its **watermark** is a sequence number: the cells contain exactly
+//! the events at or below it (INV-S6), except those of erased players ([`maintain::pending_erasure`]).
+//! [`maintain::materialize`] advances the watermark. Off the apply thread, it folds one sealed chunk or segment into a
+//! [`aggregate::partial::Partial`] and merges in the stored cells. Cells and watermark are then written in one batch.
+//! Sources are materialized in sequence order, so a single number describes the progress. A new rollup starts at 0, is
+//! backfilled from the oldest segment, and returns correct results in the meantime.
 //!
-//! A rollup has buckets of one to four widths, its **tiers**, each with cells and a retention ([`expiry`]) of its own. A partial has the narrowest alone;
-//! those of the others are made from it, as each width is a multiple of the one before, and never from another tier's cells.
+//! A rollup has one to four bucket widths, its **tiers**. Each tier has its own cells and retention
+//! ([`maintain::expiry`]). A partial contains only the narrowest tier. Each width is a multiple of the previous one, so
+//! wider tiers are derived from the partial, never from another tier's stored cells.
 //!
-//! A read ([`read`]) adds the cells of one snapshot and the partials of what lies behind the mark *in that snapshot*. It is
-//! exact and fresh at any moment, however late an event comes (P4); how far covering is decides only what it costs. Cells that
-//! were read once stay merged in memory ([`merged`]) with marks of their own, within a bound in bytes ([`cache`]).
-//! Everything here merges without regard to order, also where a bucket keeps no more than so many groups ([`group_limit`]). Old cells
-//! stand many in a row ([`packed`]). One with more aggregates is another rollup, which takes the place of the one before ([`versions`]). Cells are each replica's own and no part of the shard's checksum; [`verify`] compares them with the events.
+//! A [`read`] combines the cells of one snapshot with partials of the events after the watermark *in that snapshot*.
+//! The result is always exact and current, however late an event arrives (P4, rollup = raw). Materialization progress
+//! affects only the cost. Cells that have been read stay merged in memory with their own watermarks (`read::merged`),
+//! within a byte limit ([`read::cache`]).
+//!
+//! All merges are independent of order, even if a bucket's number of groups is limited (`aggregate::group_limit`). Old
+//! cells are packed many to a row ([`aggregate::packed`]). Adding aggregates creates a new rollup that replaces the old
+//! one ([`definition::versions`]). Cells are local to each replica and not part of the shard's checksum.
+//! [`read::verify`] compares them with the raw events.
 
 pub mod aggregate;
 pub mod definition;
@@ -23,39 +30,43 @@ pub use self::definition::{
     Aggregate, BUCKET_MS_MAX, Definition, Group, InvalidRollup, Nulls, Operand, OutputColumn, Tier, Width,
 };
 
-/// The newest format of a [`galoo_proto::rollup::Rollup`] that this version knows: of one that takes another's place, or ends.
+/// The newest format of [`galoo_proto::rollup::Rollup`] that this binary supports. It is used by rollups that replace
+/// another rollup or have an end time.
 pub const FORMAT_VERSION: u32 = 2;
-/// The format of all others.
+/// The format of rollups that neither replace another rollup nor have an end time.
 pub const PLAIN_VERSION: u32 = 1;
 
-/// A Monday: buckets of whole weeks start on one. For any width that divides a day it is as good as 1970.
+/// The origin of all buckets: 2000-01-03, a Monday, so that weekly buckets start on Mondays. For widths that divide a
+/// day, it is equivalent to the Unix epoch.
 const BUCKET_ORIGIN_MS: i64 = 946_857_600_000;
 
-/// Returns the start of the bucket that holds `at_ms`.
+/// Returns the start of the bucket that contains `at_ms`.
 ///
-/// Buckets are `[start, start + width_ms)` in UTC milliseconds, counted from 2000-01-03, a Monday (as TimescaleDB's
-/// `time_bucket`). Instants before it round down, not towards zero. `width_ms` is above 0; times are those of events.
+/// Buckets are `[start, start + width_ms)` in UTC milliseconds, counted from Monday 2000-01-03 (like TimescaleDB's
+/// `time_bucket`). Earlier times round down, not towards zero. `width_ms` must be positive, and `at_ms` must be in the
+/// range of event times.
 pub fn bucket_start(at_ms: i64, width_ms: i64) -> i64 {
     at_ms - (at_ms - BUCKET_ORIGIN_MS).rem_euclid(width_ms)
 }
 
-/// Returns the start of the range `[n * width, (n + 1) * width)` that holds an integer. `width` is above 0.
+/// Returns the start of the range `[n * width, (n + 1) * width)` that contains `value`. `width` must be positive.
 ///
-/// `None` when the start is below all 64-bit integers.
+/// Returns `None` if the start is less than `i64::MIN`.
 pub fn int_range_start(value: i64, width: i64) -> Option<i64> {
     value.checked_sub(value.rem_euclid(width))
 }
 
-/// Returns the number `n` of the range `[n * width, (n + 1) * width)` that holds a float. `width` is above 0.
+/// Returns the number `n` of the range `[n * width, (n + 1) * width)` that contains `value`. `width` must be positive.
 ///
-/// `None` when it is beyond 2^53 or below -2^53: then not every number is a float, and ranges would run together.
+/// Returns `None` if the magnitude of `n` exceeds 2^53. Beyond that, not every integer is a float, so adjacent ranges
+/// would be indistinguishable.
 #[expect(clippy::cast_possible_truncation, reason = "it is a whole number within 2^53")]
 pub fn float_range(value: f64, width: f64) -> Option<i64> {
     let number = (value / width).floor();
     (number.abs() <= 9_007_199_254_740_992.0).then_some(number as i64)
 }
 
-/// Returns the start of a float's range by its number.
+/// Returns the start of the float range with the given number.
 #[expect(clippy::cast_precision_loss, reason = "it is a whole number within 2^53")]
 pub fn float_range_start(number: i64, width: f64) -> f64 {
     number as f64 * width

@@ -1,10 +1,13 @@
-//! The state machine of one shard: [`Shard::apply`] takes committed commands in log order.
+//! The state machine of one shard. [`Shard::apply`] applies committed commands in log order.
 //!
-//! Deterministic: what apply writes and answers depends on the shard's state and the commands alone, so that replicas at
-//! the same index hold the same content (P5). Commands take effect one after the other; those of an entry, and of
-//! entries that are applied together, are written together: their effects, their outcomes for deduplication and how far
-//! the log is applied are one atomic write (INV-S2), so that a command takes effect once however often the node crashes.
-//! A command that does not fit the state is *rejected*, equally everywhere; anything else that goes wrong stops the shard.
+//! Apply is deterministic: its writes and outcomes depend only on the shard's state and the commands, so replicas at
+//! the same index have the same content (P5, replicas agree). Commands take effect in order. The commands of an entry,
+//! and of entries that are applied together, are written together: their effects, their outcomes for deduplication and
+//! the applied index form one atomic write (INV-S2). A command therefore takes effect once, however often the node
+//! crashes.
+//!
+//! A command that conflicts with the state is *rejected*, identically on every replica. Any other failure stops the
+//! shard.
 
 mod apply_batch;
 mod cell_ops;
@@ -60,44 +63,45 @@ use crate::{
     segment::SegmentFiles,
 };
 
-/// The newest format of [`galoo_proto::command::Command`] and of the shard state that this version knows.
+/// The newest format of [`galoo_proto::command::Command`] and of the shard state that this binary supports.
 pub const FORMAT_VERSION: u32 = 10;
-/// The oldest format of the shard state that this version reads: before it, sketches of distinct players were smaller.
+/// The oldest shard state format that this binary reads. Earlier formats used smaller distinct-player sketches.
 const FORMAT_VERSION_MIN: u32 = 7;
 
-/// Bytes that entries leave to write at which they are written, if need be between two commands of an entry: deletions and
-/// changes of lists leave far more than they bring.
+/// The number of staged bytes above which apply writes its changes, if necessary between two commands of one entry.
+/// Deletions and list changes can stage far more bytes than their commands contain.
 pub const STAGED_BYTES_MAX: usize = 32 << 20;
 
-/// Apply looks into several of these for each command: their hash is quick, and has a seed of its own.
+/// A hash map with a fast, randomly seeded hasher. Apply does several lookups per command.
 type HashMap<K, V> = std::collections::HashMap<K, V, foldhash::fast::RandomState>;
 
-/// One replica's shard, owned by the thread that applies.
+/// One replica of a shard, owned by the apply thread.
 pub struct Shard {
     engine: Arc<dyn Engine>,
     keyspace: Keyspace,
-    /// As it was last staged.
+    /// The most recently staged state.
     state: record::ShardState,
-    /// What it begins with where its keyspace is empty.
+    /// The initial token range, used if the keyspace is empty.
     first_range: TokenRange,
-    /// There is none until the log has something for it.
+    /// Created when the shard applies its first log entry.
     pending_batch: Option<Box<ApplyBatch>>,
     staged_bytes_max: usize,
     shared_range: Arc<SharedRange>,
     published: PublishedIndex,
     recent: Arc<WriteStats>,
     files: Arc<SegmentFiles>,
-    /// A shard that is to be split off.
+    /// The copy in progress for an upcoming split.
     copying: Option<SplitCopy>,
-    /// Shards that were, and of which nobody was told.
+    /// Child shards created by splits and not yet collected by [`Shard::take_children`].
     children: Vec<Child>,
-    /// The first shard of its group, where that is another one: it is handed only what is for it.
+    /// The group's primary shard, if this shard is co-located. A co-located shard receives only the commands addressed
+    /// to it.
     first: Option<ShardId>,
     invited: JoiningShards,
 }
 
-/// The tokens of a shard's players, for who reads beside the thread that applies: what is read is the shard's if it had the player
-/// afterwards.
+/// A shard's token range, shared with readers that run concurrently with the apply thread. A read of a player is valid
+/// if the range still contains the player after the read.
 #[derive(Debug)]
 pub struct SharedRange {
     start: u64,
@@ -106,18 +110,19 @@ pub struct SharedRange {
 }
 
 impl SharedRange {
-    /// The tokens.
+    /// Returns the current token range.
     pub fn get(&self) -> TokenRange {
         TokenRange { start: self.start, end: self.end.load(Ordering::Acquire) }
     }
 
-    /// Whether the shard stands still to join another group, or has joined it: what is written to it since is not seen through this.
+    /// Returns whether the shard is frozen for a merge or has joined another group. Later writes to the shard are not
+    /// visible through this handle.
     pub fn is_frozen(&self) -> bool {
         self.frozen.load(Ordering::Acquire)
     }
 }
 
-/// An applied index that is shown to other threads for as long as its shard is open.
+/// An applied index that other threads can read. It is reset to 0 when the shard is closed.
 #[derive(Default)]
 struct PublishedIndex(Arc<AtomicU64>);
 
@@ -128,7 +133,7 @@ impl Drop for PublishedIndex {
 }
 
 impl Shard {
-    /// Opens the shard in a keyspace, and makes it there, with the players of a range, when the keyspace is empty.
+    /// Opens the shard in `keyspace`. If the keyspace is empty, creates a shard that owns `range`.
     pub fn open(
         engine: Arc<dyn Engine>,
         files: Arc<SegmentFiles>,
@@ -141,7 +146,7 @@ impl Shard {
         Self::of_state(engine, files, ColocatedShard { shard, keyspace, range }, game, known)
     }
 
-    /// As [`Shard::open`], with the state that was read in its keyspace.
+    /// Like [`Shard::open`], but takes the state that the caller has already read from the keyspace.
     fn of_state(
         engine: Arc<dyn Engine>,
         files: Arc<SegmentFiles>,
@@ -187,60 +192,65 @@ impl Shard {
         })
     }
 
-    /// The same shard, on the state in another keyspace. What was copied for one that is to be split off is removed.
+    /// Reopens the shard on the state in another keyspace. Deletes any data copied for an upcoming split.
     pub fn moved(&mut self, keyspace: Keyspace) -> Result<Self> {
         self.stop_copying()?;
         let (shard, game) = (ShardId(self.state.shard), galoo_proto::GameId(self.state.game));
         Self::open(self.engine.clone(), self.files.clone(), keyspace, shard, game, self.first_range)
     }
 
-    /// Writes when so many bytes are staged, instead of [`STAGED_BYTES_MAX`].
+    /// Overrides [`STAGED_BYTES_MAX`] for this shard.
     pub fn with_staged_bytes_max(self, staged_bytes_max: usize) -> Self {
         Self { staged_bytes_max, ..self }
     }
 
-    /// Log index of the last applied command.
+    /// Returns the log index of the last applied command.
     pub fn applied(&self) -> u64 {
         self.state.applied
     }
 
-    /// Stamp of the last applied command.
+    /// Returns the HLC timestamp of the last applied command.
     pub fn hlc(&self) -> Hlc {
         Hlc(self.state.hlc)
     }
 
-    /// The keyspace that holds the shard's data.
+    /// Returns the keyspace that holds the shard's data.
     pub fn keyspace(&self) -> Keyspace {
         self.keyspace
     }
 
-    /// The shard's state as of the last applied command.
+    /// Returns the shard's state as of the last applied command.
     pub fn state(&self) -> &record::ShardState {
         &self.state
     }
 
-    /// The tokens of its players, as it changes: before what changes with it can be read.
+    /// Returns a live handle to the shard's token range. A change of the range is visible before the data changes that
+    /// accompany it.
     pub fn shared_range(&self) -> Arc<SharedRange> {
         self.shared_range.clone()
     }
 
-    /// Says that all that it has staged is written.
+    /// Publishes the applied index to other threads. Call it after all staged changes have been written.
     pub fn publish(&self) {
         self.published.0.store(self.state.applied, Ordering::Release);
     }
 
-    /// How far its log was applied when that was last [said](Self::publish), as it grows; 0 before, and once it is closed.
+    /// Returns a live handle to the index last set by [`Self::publish`]. It is 0 before the first call and after the
+    /// shard is closed.
     pub fn published(&self) -> Arc<AtomicU64> {
         self.published.0.clone()
     }
 
-    /// What is written to it, as it grows.
+    /// Returns a live handle to the shard's write statistics.
     pub fn recent(&self) -> &Arc<WriteStats> {
         &self.recent
     }
 
-    /// Log index up to which the log may be cut: its effect survives a crash, and no other node needs what is before it to make a shard
-    /// that was split off. State that nobody can read any more since then may go.
+    /// Returns the index up to which the log may be truncated: the entries' effects are durable, and no other node
+    /// needs them to create a child shard.
+    ///
+    /// Also passes the durable garbage collection time to the engine, which may then drop state that is no longer
+    /// readable.
     pub fn persisted(&self) -> Result<u64> {
         let state = self.engine.get_persisted(Family::Meta, &key::state(self.keyspace))?;
         let Some(state) = decode_state(state.as_deref())? else { return Ok(0) };
@@ -260,20 +270,22 @@ impl Shard {
         Ok(persisted)
     }
 
-    /// Applies the commands of the committed entry at `index` and returns their outcomes, equal on every replica.
+    /// Applies the commands of the committed entry at `index` and returns their outcomes, which are the same on every
+    /// replica.
     ///
-    /// An entry without commands (a new leader's first one) only moves the index.
+    /// An entry without commands (a new leader's first entry) only advances the applied index.
     ///
     /// # Errors
-    /// Any error stops the shard: the entry may be read by a later version or on a healthy disk, never skipped.
+    /// Any error stops the shard. The entry is never skipped, because a newer binary or a healthy disk may be able to
+    /// apply it.
     pub fn apply(&mut self, index: u64, commands: &[&[u8]]) -> Result<Vec<Outcome>> {
         self.apply_all([(index, commands)])
     }
 
-    /// Applies committed entries that follow each other, in one write, and returns the outcomes of all their commands.
+    /// Applies consecutive committed entries in one write and returns the outcomes of all their commands.
     ///
     /// # Errors
-    /// As [`Shard::apply`]; then none of the entries is applied.
+    /// See [`Shard::apply`]. On error, none of the entries is applied.
     pub fn apply_all<'c>(&mut self, entries: impl IntoIterator<Item = (u64, &'c [&'c [u8]])>) -> Result<Vec<Outcome>> {
         let mut batch = WriteBatch::default();
         let outcomes = self.stage(entries, &mut batch)?;
@@ -284,7 +296,7 @@ impl Shard {
     /// Calls [`Group::stage`] for a shard that is alone in its group, and returns the outcome of each command.
     ///
     /// # Errors
-    /// As [`Shard::apply`]; then nothing is added to the batch. A batch that is not written stops the shard too.
+    /// See [`Shard::apply`]. On error, nothing is added to `batch`. A failure to write `batch` also stops the shard.
     pub fn stage<'c>(
         &mut self,
         entries: impl IntoIterator<Item = (u64, &'c [&'c [u8]])>,
@@ -301,7 +313,7 @@ impl Shard {
         Ok(self.pending_batch.as_mut().expect("the apply batch was just created"))
     }
 
-    /// Works out the next command of the entry that its turn has entered.
+    /// Evaluates the next command of the entry that the apply batch has entered.
     fn take(&mut self, hlc: Hlc, order: ApplyItem<'_>) -> Result<Outcome> {
         self.pending_batch.as_mut().expect("an apply batch has entered the current entry").take(
             hlc,
@@ -310,7 +322,7 @@ impl Shard {
         )
     }
 
-    /// Goes on from what its turn leaves, and puts that behind what is in the batch.
+    /// Ends the current apply batch, adopts its state and appends its changes to `batch`.
     fn finish_batch(&mut self, within: Option<u64>, batch: &mut WriteBatch) -> Result<()> {
         let Some(written) = self.pending_batch.as_mut().and_then(|pending_batch| pending_batch.end(within)) else {
             return Ok(());
@@ -327,7 +339,7 @@ impl Shard {
         Ok(())
     }
 
-    /// The tokens of its players.
+    /// Returns the token range that the shard owns.
     pub fn range(&self) -> TokenRange {
         self.state.range.unwrap_or_default().into()
     }
@@ -349,17 +361,17 @@ pub(crate) fn decode_state(bytes: Option<&[u8]>) -> Result<Option<record::ShardS
     Ok(Some(state))
 }
 
-/// Reads the state of the shard in a keyspace; `None` when the keyspace is empty.
+/// Reads the state of the shard in `keyspace`, or `None` if the keyspace is empty.
 pub(crate) fn read_state(reader: &dyn crate::engine::Reader, keyspace: Keyspace) -> Result<Option<record::ShardState>> {
     decode_state(reader.get(Family::Meta, &key::state(keyspace))?.as_deref())
 }
 
-/// The tokens of the shard in a keyspace; `None` when the keyspace is empty.
+/// Reads the token range of the shard in `keyspace`, or `None` if the keyspace is empty.
 pub fn range_in(reader: &dyn crate::engine::Reader, keyspace: Keyspace) -> Result<Option<TokenRange>> {
     Ok(read_state(reader, keyspace)?.map(|state| state.range.unwrap_or_default().into()))
 }
 
-/// How far the log is applied of the shard in a keyspace; 0 when the keyspace is empty.
+/// Reads the applied index of the shard in `keyspace`, or 0 if the keyspace is empty.
 pub fn applied_in(reader: &dyn crate::engine::Reader, keyspace: Keyspace) -> Result<u64> {
     Ok(read_state(reader, keyspace)?.map_or(0, |state| state.applied))
 }
@@ -369,7 +381,7 @@ fn rejected(reason: Reason, limit: u64, detail: String) -> Outcome {
     Outcome { result: Some(outcome::Result::Rejected(rejection)) }
 }
 
-/// What a command is answered whose shard is not where it came: it is to be asked for again.
+/// Returns the outcome for a command that reached the wrong shard or group. The caller should route it again and retry.
 pub fn wrong_shard(detail: String) -> Outcome {
     rejected(Reason::Reroute, 0, detail)
 }

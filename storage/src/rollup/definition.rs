@@ -1,4 +1,4 @@
-//! What a rollup is: checked once, where its definition is read.
+//! Rollup definitions, validated once when they are parsed.
 
 mod parse;
 pub(super) mod predicate;
@@ -17,26 +17,27 @@ use galoo_proto::{
 use super::aggregate::cell;
 use crate::{Error, key, properties::ColumnType, scan::Column};
 
-/// What of an event a rollup looks at.
+/// The event field that a group, aggregate or predicate reads.
 #[derive(Clone, Debug, PartialEq, Eq, Hash)]
 pub enum Operand {
-    /// The player.
+    /// The player id.
     PlayerId,
-    /// The type.
+    /// The event type.
     EventType,
-    /// The time.
+    /// The event time.
     EventTime,
-    /// A property, with the type that it has in the rollup for ever: a value that does not fit counts as null.
+    /// A property. Its type is fixed for the lifetime of the rollup, and a value of an incompatible type counts as
+    /// null.
     Property {
-        /// The property.
+        /// The property's name.
         name: String,
-        /// Its type here.
+        /// The property's type in this rollup.
         column_type: ColumnType,
     },
 }
 
 impl Operand {
-    /// The column of a scan that holds it.
+    /// Returns the scan column that holds the operand.
     pub fn column(&self) -> Column {
         match self {
             Self::PlayerId => Column::PlayerId,
@@ -46,7 +47,7 @@ impl Operand {
         }
     }
 
-    /// The column's type in the rollup's table; `None` for a time.
+    /// Returns the column's type in the rollup's table, or `None` for the event time.
     pub fn column_type(&self) -> Option<ColumnType> {
         match self {
             Self::PlayerId | Self::EventType => Some(ColumnType::Text),
@@ -56,51 +57,51 @@ impl Operand {
     }
 }
 
-/// The width of ranges of numbers, above 0.
+/// The width of the numeric ranges that form a group. Always positive.
 #[derive(Clone, Copy, Debug, PartialEq)]
 pub enum Width {
-    /// Of integers.
+    /// The width of integer ranges.
     Int(i64),
-    /// Of floats.
+    /// The width of float ranges.
     Float(f64),
 }
 
-/// What makes a group.
+/// A grouping key of a rollup.
 #[derive(Clone, Debug, PartialEq)]
 pub struct Group {
-    /// Whose value.
+    /// The field to group by.
     pub operand: Operand,
-    /// All values of a range are one group.
+    /// If set, all values in a range of this width form one group.
     pub width: Option<Width>,
 }
 
-/// What an aggregate does with events whose operand is null.
+/// How an aggregate treats events whose operand is null.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Nulls {
-    /// Takes them.
+    /// The events are included.
     Included,
-    /// Passes them over.
+    /// The events are skipped.
     Skipped,
 }
 
-/// An aggregate, over what it can be kept incrementally.
+/// An aggregate that can be maintained incrementally.
 #[derive(Clone, Debug, PartialEq)]
 pub enum Aggregate {
-    /// Events, or those whose operand is not null.
+    /// The number of events, or of events whose operand is not null.
     Count(Option<Operand>),
-    /// Sum of integers or floats.
+    /// The sum of integers or floats.
     Sum(Operand),
-    /// The same as a float. None is defined so: averages are added up of it.
+    /// The sum as a float. Never part of a stored definition: queries use it to combine averages.
     Total(Operand),
-    /// Least integer, float or time.
+    /// The minimum integer, float or time.
     Min(Operand),
-    /// Greatest integer, float or time.
+    /// The maximum integer, float or time.
     Max(Operand),
-    /// Sum by count.
+    /// The sum divided by the count.
     Avg(Operand),
-    /// Players: exact up to a bound a cell, then a sketch ([`crate::rollup::aggregate::distinct`]).
+    /// The number of distinct players: exact up to 1,024 per cell, then a HyperLogLog estimate.
     DistinctPlayers,
-    /// The value below which this share of the integers or floats lies, within 1 % ([`crate::rollup::aggregate::quantiles`]).
+    /// The given quantile (0 to 1) of integers or floats, within 1% ([`crate::rollup::aggregate::quantiles`]).
     Quantile(Operand, f64),
     /// The operand of the earliest event.
     First(Operand, Nulls),
@@ -109,7 +110,7 @@ pub enum Aggregate {
 }
 
 impl Aggregate {
-    /// What is stored for it; `None` for the number of events, which every cell has.
+    /// Returns the part that stores the aggregate, or `None` for the event count, which every cell has.
     pub(super) fn part(&self) -> Option<Part> {
         Some(match self.clone() {
             Self::Count(None) => return None,
@@ -125,31 +126,31 @@ impl Aggregate {
     }
 }
 
-/// What is stored of a group; several aggregates may be read from one.
+/// A piece of state stored in each cell. Several aggregates may share one part.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Part {
-    /// Events whose operand is not null.
+    /// The number of events whose operand is not null.
     Count(Operand),
-    /// Number and sum.
+    /// The count and sum of the values.
     Sum(Operand),
-    /// The least.
+    /// The minimum value.
     Min(Operand),
-    /// The greatest.
+    /// The maximum value.
     Max(Operand),
-    /// Players.
+    /// The distinct players.
     Players,
-    /// How values are distributed.
+    /// The distribution of the values.
     Quantiles(Operand),
-    /// The earliest event's.
+    /// The earliest event's value.
     First(Operand, Nulls),
-    /// The latest event's.
+    /// The latest event's value.
     Last(Operand, Nulls),
-    /// A sum over all events that does not depend on their order ([`crate::rollup::read::verify`]).
+    /// An order-independent hash of all events ([`crate::rollup::read::verify`]).
     Hash,
 }
 
 impl Part {
-    /// Whether events can be taken out of it again.
+    /// Returns whether events can be subtracted from the part.
     fn subtracts(&self) -> bool {
         match self {
             Self::Count(_) | Self::Sum(_) | Self::Quantiles(_) | Self::Hash => true,
@@ -157,7 +158,7 @@ impl Part {
         }
     }
 
-    /// What of an event it looks at.
+    /// Returns the event field that the part reads.
     pub(super) fn operand(&self) -> Option<&Operand> {
         match self {
             Self::Count(operand) | Self::Sum(operand) | Self::Min(operand) | Self::Max(operand) => Some(operand),
@@ -168,14 +169,14 @@ impl Part {
     }
 }
 
-/// What must hold of an operand, as in SQL.
+/// A condition on an operand, with SQL semantics.
 #[derive(Clone, Debug)]
 pub struct Predicate {
-    /// Whose value.
+    /// The field to test.
     pub operand: Operand,
-    /// How it is compared.
+    /// The comparison.
     pub test: Test,
-    /// With what: columns of one row, of the operand's type.
+    /// The values to compare with, each a one-row array of the operand's type.
     pub literals: Vec<ArrayRef>,
 }
 
@@ -189,142 +190,142 @@ impl PartialEq for Predicate {
     }
 }
 
-/// What a column of a rollup's table shows.
+/// The content of a column of a rollup's table.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum OutputColumn {
     /// The bucket's start.
     Bucket,
-    /// A group, by its place.
+    /// A group, by index.
     Group(usize),
-    /// An aggregate, by its place.
+    /// An aggregate, by index.
     Aggregate(usize),
-    /// Whether the row stands for all groups of its bucket that are not kept by themselves.
+    /// Whether the row is its bucket's overflow group.
     IsOther,
 }
 
-/// A width of a rollup's buckets.
+/// One bucket width of a rollup, with its retention.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Tier {
-    /// Milliseconds.
+    /// The bucket width in milliseconds.
     pub bucket_ms: i64,
-    /// Buckets that began longer ago are dropped, milliseconds; `None`: none ever is.
+    /// The age in milliseconds, measured from its start, at which a bucket is dropped. `None` retains all buckets.
     pub retention_ms: Option<u64>,
 }
 
-/// A rollup's definition, checked.
+/// A validated rollup definition.
 #[derive(Clone, Debug, PartialEq)]
 pub struct Definition {
-    /// Its number.
+    /// The rollup's id.
     pub id: RollupId,
-    /// Its table's name.
+    /// The name of the rollup's table.
     pub name: String,
-    /// Widths of its buckets, the narrowest first; each is a multiple of the one before.
+    /// The tiers, narrowest first. Each width is a multiple of the previous one.
     pub tiers: Vec<Tier>,
-    /// Only events of these types count.
+    /// If set, only events of these types are counted.
     pub event_types: Option<Vec<String>>,
-    /// Only events of which all these hold count.
+    /// Only events that satisfy all these predicates are counted.
     pub predicates: Vec<Predicate>,
-    /// What makes a group, beside the bucket.
+    /// The grouping keys, in addition to the bucket.
     pub groups: Vec<Group>,
-    /// Of a bucket at most so many groups are kept by themselves.
+    /// The maximum number of groups per bucket. Further groups are merged into the overflow group.
     pub groups_max: Option<usize>,
-    /// What becomes of a player's part when the player is forgotten.
+    /// The policy for a forgotten player's contribution.
     pub erasure: Erasure,
-    /// The one in whose place it is; its aggregates are the first of this one's.
+    /// The rollup that this one replaces. Its aggregates are a prefix of this rollup's.
     pub replaces: Option<RollupId>,
-    /// Buckets from here on are shown by the one that took its place; `None`: nothing did, or not yet.
+    /// The first bucket that this rollup's replacement serves, or `None` if there has been no cutover.
     pub ends_ms: Option<i64>,
-    /// What is shown of a group.
+    /// The aggregates computed for each group.
     pub aggregates: Vec<Aggregate>,
     /// The table's columns in order.
     pub columns: Vec<(String, OutputColumn)>,
-    /// What is stored of a group.
+    /// The parts stored in each cell.
     pub(super) parts: Vec<Part>,
-    /// For each aggregate the part that it is read from.
+    /// For each aggregate, the index of the part that it is computed from.
     pub(super) part_indexes: Vec<Option<usize>>,
 }
 
-/// Why a definition cannot be kept.
+/// The reason why a rollup definition is invalid.
 #[derive(Clone, Debug, PartialEq, thiserror::Error)]
 pub enum InvalidRollup {
     /// The bucket's width is out of range.
     #[error("bucket width {0} ms is out of range: it must be 1 to {BUCKET_MS_MAX} ms (366 days)")]
     Bucket(i64),
-    /// Too many tiers, or none.
+    /// There are too many tiers, or none.
     #[error("the rollup has {0} tiers; it must have 1 to {ROLLUP_TIERS_MAX}")]
     Tiers(usize),
-    /// A tier that cannot be made from the one before.
+    /// A tier cannot be derived from the previous one.
     #[error("invalid tier widths {0} ms and {1} ms: each width must be a larger multiple of the previous one")]
     TierWidths(i64, i64),
-    /// A tier that would drop a bucket before it is over.
+    /// A tier would drop a bucket before the bucket ends.
     #[error(
         "a retention of {retention_ms} ms for buckets of {bucket_ms} ms is too short: use at least the bucket width"
     )]
     Retention {
-        /// The bucket's width.
+        /// The bucket width in milliseconds.
         bucket_ms: i64,
-        /// The retention.
+        /// The retention in milliseconds.
         retention_ms: u64,
     },
-    /// Too many columns, or none.
+    /// There are too many columns, or none.
     #[error("the rollup has {0} group and aggregate columns; it must have 1 to {ROLLUP_COLUMNS_MAX}")]
     Columns(usize),
-    /// It does not show its bucket exactly once.
+    /// The time bucket is not selected exactly once.
     #[error("the time bucket is selected {0} times; select it exactly once")]
     Buckets(usize),
-    /// No aggregate.
+    /// The rollup has no aggregate.
     #[error("the rollup has no aggregate; select at least one")]
     NoAggregate,
-    /// Two columns have one name.
+    /// Two columns have the same name.
     #[error("column name {0:?} specified more than once")]
     Name(String),
-    /// A group that cannot be one.
+    /// A column's type does not allow grouping by exact value.
     #[error(
         "column {0:?} cannot be a group: floats and times have no exact groups; group floats by number_bucket(width, x)"
     )]
     Group(String),
-    /// A group of ranges that cannot be one.
+    /// A group of numeric ranges has an invalid operand or width.
     #[error("column {0:?}: ranges of numbers need an integer or a float, and a finite width of that type above 0")]
     Width(String),
-    /// An aggregate that cannot be kept over its operand.
+    /// An aggregate is not supported for its operand.
     #[error("column {column:?}: {reason}")]
     Aggregate {
-        /// Its column.
+        /// The column's name.
         column: String,
-        /// Why.
+        /// The reason why it is not supported.
         reason: &'static str,
     },
-    /// Too many predicates or literals.
+    /// There are too many predicates, or too many literals in one predicate.
     #[error("{0} predicates or literals of one; it must be at most {ROLLUP_PREDICATES_MAX}")]
     Predicates(usize),
-    /// A predicate whose literals do not fit its column.
+    /// A predicate's literals do not match its column or its comparison.
     #[error("a predicate on {0}: it needs literals of the column's type, one for a comparison")]
     Predicate(String),
-    /// The bound of groups is out of range.
+    /// The group limit is out of range.
     #[error("max_groups is {0}; it must be at most {ROLLUP_GROUPS_MAX}")]
     GroupsMax(u64),
-    /// What cannot be taken out again.
+    /// The erasure policy is `subtract`, but a column or option does not support subtraction.
     #[error("erasure = 'subtract' is not supported with {0}; use 'recompute' or 'keep'")]
     Subtract(String),
-    /// A player's own groups go anyhow.
+    /// An erasure policy is set on a rollup grouped by player, whose cells are always deleted with the player.
     #[error("erasure cannot be set when grouping by player_id: a forgotten player's rows are always deleted")]
     ErasureByPlayer,
-    /// Groups that follow their player are not bounded.
+    /// A group limit is set on a rollup grouped by player.
     #[error("max_groups cannot be set when grouping by player_id: those rows are stored per player")]
     GroupsByPlayer,
 }
 
-/// A bucket is at most this wide: 366 days.
+/// The maximum bucket width: 366 days.
 pub const BUCKET_MS_MAX: i64 = 366 * 86_400_000;
 
-/// The column of a rollup that bounds its groups, where a row is not one group alone.
+/// The name of the column that marks the overflow row, in a rollup with a group limit.
 const IS_OTHER: &str = "is_other";
 
 impl Definition {
-    /// Reads a definition as it is stored.
+    /// Parses and validates a stored definition.
     ///
     /// # Errors
-    /// Says why it cannot be kept; the same everywhere.
+    /// Returns the reason why the definition is invalid. The result is the same on every replica.
     pub fn parse(rollup: &Rollup) -> Result<Self, InvalidRollup> {
         let tiers = parse::tiers(&rollup.tiers)?;
         let (mut groups, mut aggregates, mut columns) = (Vec::new(), Vec::new(), Vec::<(String, OutputColumn)>::new());
@@ -398,7 +399,7 @@ impl Definition {
         Ok(definition)
     }
 
-    /// Reads a definition that a shard keeps.
+    /// Parses a definition read from a shard. An invalid one is reported as corruption.
     pub(crate) fn of_row(rollup: &Rollup) -> Result<Self, Error> {
         Self::parse(rollup).map_err(|error| Error::row("rollup", error))
     }
@@ -423,47 +424,48 @@ impl Definition {
         }
     }
 
-    /// The width of the widest buckets, milliseconds.
+    /// Returns the bucket width of the widest tier in milliseconds.
     pub(super) fn widest_ms(&self) -> i64 {
         self.tiers.last().map_or(1, |tier| tier.bucket_ms)
     }
 
-    /// Whether the player is one of the groups: such cells follow the player's token.
+    /// Returns whether the player id is one of the groups. The cells are then keyed by the player's token.
     pub fn groups_by_player(&self) -> bool {
         self.groups.iter().any(|group| group.operand == Operand::PlayerId)
     }
 
-    /// What is stored in the cell of a place.
+    /// Returns the parts stored in the cell with the key `place`.
     pub(crate) fn parts_at(&self, place: &[u8]) -> &[Part] {
         if cell::is_sum(place) { &[Part::Hash] } else { &self.parts }
     }
 
-    /// Keys of a tier's cells.
+    /// Returns the key range of a tier's cells.
     pub(super) fn cells(&self, keyspace: Keyspace, tier: usize) -> Range<Vec<u8>> {
         // A rollup has at most `ROLLUP_TIERS_MAX` tiers.
         key::rollup_tier(keyspace, self.id, tier as u8)
     }
 
-    /// Keys of a tier's packed cells.
+    /// Returns the key range of a tier's packed rows.
     pub(super) fn packed(&self, keyspace: Keyspace, tier: usize) -> Range<Vec<u8>> {
         key::rollup_packed_tier(keyspace, self.id, tier as u8)
     }
 
-    /// Keys of a tier's cells of players with this token, if the rollup groups by player.
+    /// Returns the key range of a tier's cells for the players with `token`. The rollup must be grouped by player.
     pub(crate) fn cells_of(&self, keyspace: Keyspace, tier: usize, token: Token) -> Range<Vec<u8>> {
         key::rollup_cells_of(keyspace, self.id, tier as u8, token)
     }
 
-    /// Keys of a tier's cells of all players from this token on, if the rollup groups by player.
+    /// Returns the key range of a tier's cells for all players from `token` on. The rollup must be grouped by player.
     pub(crate) fn cells_from(&self, keyspace: Keyspace, tier: usize, token: Token) -> Range<Vec<u8>> {
         key::rollup_cells_from(keyspace, self.id, tier as u8, token)
     }
 
-    /// The same rollup with other aggregates, and with columns that show them; `None` where it does not keep what they need.
+    /// Returns the same rollup with different aggregates and columns, or `None` if it does not store the parts that
+    /// they need.
     pub fn showing(&self, aggregates: Vec<Aggregate>, columns: Vec<(String, OutputColumn)>) -> Option<Self> {
         let place = |aggregate: &Aggregate| {
             let Some(part) = aggregate.part() else { return Some(None) };
-            // Whoever sums values counts them.
+            // A sum also stores the count of its values.
             let sums = if let Part::Count(operand) = &part { Some(Part::Sum(operand.clone())) } else { None };
             self.parts.iter().position(|known| *known == part || Some(known) == sums.as_ref()).map(Some)
         };
@@ -471,7 +473,7 @@ impl Definition {
         Some(Self { aggregates, columns, part_indexes, ..self.clone() })
     }
 
-    /// The name of a tier's table.
+    /// Returns the name of a tier's table.
     pub fn table(&self, tier: usize) -> String {
         table_name(&self.name, tier, self.tiers[tier].bucket_ms)
     }
@@ -579,7 +581,7 @@ mod tests {
         assert_eq!(parse(field(Field::EventType), None, 1_000_001), Err(InvalidRollup::GroupsMax(1_000_001)));
     }
 
-    /// Sum and average, and all quantiles of one property, are stored once.
+    /// A sum and an average share one part, as do all quantiles of one property.
     #[test]
     fn what_aggregates_share_is_stored_once() {
         let x = || Some(property("x", rollup::PropertyType::Int));

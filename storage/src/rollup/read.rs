@@ -1,8 +1,9 @@
-//! Reading a rollup: the cells of all shards and what lies behind their marks, merged, in order of place.
+//! Rollup reads: merges the cells of all shards with the events after their watermarks, in cell key order.
 //!
-//! Two ways lead to the same rows. As a rule the cells of all shards are kept merged in memory ([`crate::rollup::read::merged`]), and only
-//! what lies behind *their* marks is added: the open chunks. A rollup with too many cells for that, and a view that is older
-//! than what is kept, is streamed from the store, shard by shard and page by page, with what lies behind the store's marks.
+//! Two paths produce the same rows. Normally the cells of all shards are cached in merged form (`merged`), and a read
+//! adds only the events after the *cached* watermarks, which are those in the open chunks. If the rollup has too many
+//! cells to cache, or the view is older than the cached cells, the read streams each shard's cells from the store page
+//! by page and adds the events after the *stored* watermarks.
 
 pub mod cache;
 mod edges;
@@ -48,24 +49,25 @@ use crate::{
     view::View,
 };
 
-/// Cells that are read from one shard at a time.
+/// The number of cells read from a shard at a time.
 const PAGE_CELLS: usize = 4_096;
 
-/// Which parts of its cells a read of a rollup wants, by their places in the definition.
+/// The set of cell parts that a read needs, as a bit mask of their indexes in the definition.
 ///
-/// Large ones that it does not want are dropped as soon as a cell is read: a count is a few bytes where a sketch of players is kilobytes,
-/// and so the cells of what a dashboard asks for fit into memory. Small ones stay: most reads share the same cells.
+/// Large parts that are not needed are dropped as soon as a cell is read, so that a dashboard's cells fit in memory: a
+/// count takes a few bytes, but a player sketch takes kilobytes. Small parts are always kept, so that most reads share
+/// the same cached cells.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
 pub struct Parts(u64);
 
-// Each aggregate has one part at most.
+// Each aggregate has at most one part, so the mask has enough bits.
 const _: () = assert!(ROLLUP_COLUMNS_MAX <= u64::BITS as usize);
 
 impl Parts {
     /// All parts.
     pub const ALL: Self = Self(u64::MAX);
 
-    /// What these aggregates need, by their places in the definition.
+    /// Returns the parts needed by the aggregates with these indexes, plus all small parts.
     pub fn of(definition: &Definition, aggregates: impl Iterator<Item = usize>) -> Self {
         let is_small =
             |part: &Part| matches!(part, Part::Count(_) | Part::Sum(_) | Part::Min(_) | Part::Max(_) | Part::Hash);
@@ -74,7 +76,7 @@ impl Parts {
         Self::at(small.chain(wanted))
     }
 
-    /// What the aggregates of a definition need and nothing else.
+    /// Returns exactly the parts that a definition's aggregates need.
     fn needed(definition: &Definition) -> Self {
         Self::at(definition.part_indexes.iter().flatten().copied())
     }
@@ -83,12 +85,12 @@ impl Parts {
         Self(places.fold(0, |parts, part| parts | 1 << part))
     }
 
-    /// Whether a part is wanted, by its place.
+    /// Returns whether the part with this index is in the set.
     pub(super) fn has(self, part: usize) -> bool {
         self.0 >> part & 1 == 1
     }
 
-    /// What is wanted of a cell; a bucket's own sum stays whole.
+    /// Returns the cell with unneeded parts replaced by placeholders. A sum cell is unchanged.
     fn of_cell(self, place: &[u8], cell: Cow<'_, Cell>) -> Cell {
         if self == Self::ALL || is_sum(place) {
             return cell.into_owned();
@@ -99,33 +101,33 @@ impl Parts {
     }
 }
 
-/// A part of a rollup: some buckets of a tier.
+/// A range of buckets in one tier of a rollup.
 #[derive(Clone, Debug)]
 pub struct Slice {
     /// The rollup.
     pub definition: Arc<Definition>,
-    /// Which of its tiers.
+    /// The tier's index.
     pub tier: usize,
-    /// Starts of the buckets, Unix milliseconds.
+    /// The range of bucket start times, in Unix milliseconds.
     pub buckets_ms: Range<i64>,
-    /// Of each cell; aggregates that need others cannot be read.
+    /// The parts to read from each cell. Aggregates that need other parts cannot be read.
     pub parts: Parts,
 }
 
 impl Slice {
-    /// What all shards keep of it.
+    /// Narrows the slice to the buckets that all shards retain.
     pub(super) fn kept(&self, shards: &[ScopedView]) -> Self {
         let kept_from = shards.iter().filter_map(|shard| shard.kept_from[self.tier]).max().unwrap_or(i64::MIN);
         let start_ms = self.buckets_ms.start.max(kept_from);
         Self { buckets_ms: start_ms..self.buckets_ms.end.max(start_ms), ..self.clone() }
     }
 
-    /// Drops what is not wanted of a cell.
+    /// Drops the parts of a cell that the slice does not need.
     pub(super) fn keep_parts(&self, place: &[u8], cell: Cell) -> Cell {
         self.parts.of_cell(place, Cow::Owned(cell))
     }
 
-    /// Adds what is in it of a partial.
+    /// Adds the cells of `partial` that fall within the slice to `cells`, widened to the slice's tier.
     pub(super) fn add(&self, cells: &mut Partial, partial: &Partial) {
         let bucket_ms = self.definition.tiers[self.tier].bucket_ms;
         for (place, cell) in partial.cells() {
@@ -140,12 +142,12 @@ impl Slice {
         }
     }
 
-    /// Whether a place is in it.
+    /// Returns whether a cell key is within the slice.
     pub(super) fn holds(&self, place: &[u8]) -> bool {
         bucket_of(place).is_some_and(|bucket| self.buckets_ms.contains(&bucket))
     }
 
-    /// Keys of a shard's cells that are in it, and perhaps others.
+    /// Returns a key range that contains all of a shard's cells in the slice, and possibly others.
     pub(super) fn keys(&self, view: &View) -> Range<Vec<u8>> {
         let range = self.definition.cells(view.keyspace(), self.tier);
         if self.definition.groups_by_player() {
@@ -154,7 +156,7 @@ impl Slice {
         bucket_key(&range.start, self.buckets_ms.start)..bucket_key(&range.start, self.buckets_ms.end)
     }
 
-    /// Adds what lies behind a shard's mark to `folded`.
+    /// Adds a shard's events after `watermark` to `folded`.
     fn fold_unmaterialized(
         &self,
         folded: &mut Partial,
@@ -169,20 +171,22 @@ impl Slice {
     }
 }
 
-/// Why a rollup does not answer for events at the moment.
+/// The reason why a rollup cannot currently serve a query on raw events.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum NotReady {
-    /// To fold what it has not covered is more work than to read the events that are asked for.
+    /// Folding the unmaterialized events would cost more than reading the requested events.
     #[error("too many events are not in it yet")]
     Lagging,
-    /// It still has to take some out.
+    /// The rollup still counts players that were forgotten.
     #[error("it counts players who were forgotten")]
     Erased,
 }
 
-/// From which bucket on each tier of a rollup can answer for the events of some time, or why it does not.
+/// Returns, for each tier, the first bucket from which the rollup can serve a query on the events in `time_ms`, or the
+/// reason why it cannot.
 ///
-/// Whatever is not covered is to be folded, of all times, unless an earlier read has: that must be little beside the events of that time.
+/// A read must fold all unmaterialized events, of any time, that are not already cached. The rollup is used only if
+/// those number at most half of the events that the query would otherwise read.
 pub fn answers_from(
     views: &[View],
     definition: &Definition,
@@ -215,25 +219,25 @@ pub struct RollupRow<'a> {
 }
 
 impl<'a> RollupRow<'a> {
-    /// The bucket's start, Unix milliseconds.
+    /// Returns the bucket's start in Unix milliseconds.
     pub fn bucket_ms(&self) -> Result<i64> {
         bucket_of(self.place).ok_or_else(|| Error::row("rollup cell key", "malformed"))
     }
 
-    /// The groups, in the order of the definition.
+    /// Returns the group values, in the order of the definition.
     pub fn groups(&self) -> Result<Vec<Value<'a>>> {
         groups_of(self.definition, self.place)
     }
 
-    /// An aggregate's value, by its place in the definition.
+    /// Returns the value of the aggregate with this index in the definition.
     ///
     /// # Errors
-    /// A sum of integers beyond 64 bits.
+    /// Fails if an integer sum does not fit in 64 bits.
     pub fn value(&self, aggregate: usize) -> Result<Value<'a>, SumTooLarge> {
         self.cell.value(self.definition, aggregate)
     }
 
-    /// The [sketch](crate::rollup::aggregate::sketch) of an aggregate that has one, encoded.
+    /// Returns the encoded [sketch](crate::rollup::aggregate::sketch) of an aggregate that uses one.
     pub fn sketch(&self, aggregate: usize) -> Vec<u8> {
         let mut encoded = Vec::new();
         if let Some(part) = self.definition.part_indexes[aggregate] {
@@ -242,34 +246,35 @@ impl<'a> RollupRow<'a> {
         encoded
     }
 
-    /// Whether its number of players, if it has one, is no estimate.
+    /// Returns whether the row's distinct player count, if it has one, is exact.
     pub fn is_exact(&self) -> bool {
         self.cell.is_exact(self.definition)
     }
 
-    /// Whether it stands for all groups of its bucket that are not kept by themselves.
+    /// Returns whether the row is its bucket's overflow group.
     pub fn is_other(&self) -> bool {
         is_other(self.place)
     }
 }
 
-/// Rows of a slice over one cut of its shards, by place (player's token, bucket, groups; `other` behind the groups).
+/// The rows of a slice in one read snapshot of its shards, ordered by player token, bucket and groups. A bucket's
+/// overflow group follows its other groups.
 pub struct RollupRows {
     definition: Arc<Definition>,
     cells: CellRows,
-    /// Rows of the bucket that is being read, of a rollup that bounds its groups.
+    /// The remaining rows of the current bucket, if the rollup has a group limit.
     bucket: vec::IntoIter<(Vec<u8>, Cell)>,
-    /// The row that was given last, if it is not kept.
+    /// The most recently returned row, unless it is borrowed from the cache.
     made: (Vec<u8>, Cell),
 }
 
 impl RollupRows {
-    /// Opens a read. The views are of all shards, one each.
+    /// Opens a read. `views` must contain one view of each shard.
     pub fn open(views: &[View], slice: &Slice, cache: &RollupCache) -> Result<Self> {
         Self::with_edges(views, slice, &Edges::default(), cache)
     }
 
-    /// Opens a read of a slice and of what lies around it.
+    /// Opens a read of a slice and of the partial buckets at its edges.
     pub fn with_edges(views: &[View], slice: &Slice, edges: &Edges, cache: &RollupCache) -> Result<Self> {
         cache.last_reads().note(views, slice, Instant::now());
         let cells = CellRows::open(views, slice, edges.cells(views, slice, cache)?, cache)?;
@@ -299,16 +304,16 @@ impl RollupRows {
     }
 }
 
-/// Cells of a slice over one cut of its shards, by place.
+/// The cells of a slice in one read snapshot of its shards, in cell key order.
 pub(super) enum CellRows {
-    /// From what is kept in memory.
+    /// Cells read from the cache.
     Cached(CachedCells),
-    /// From the store.
+    /// Cells streamed from the store.
     Streamed(StreamedCells),
 }
 
 impl CellRows {
-    /// Opens the cells of a slice, and `more` with them.
+    /// Opens the cells of a slice, merged with `more`.
     pub(super) fn open(views: &[View], slice: &Slice, more: Partial, cache: &RollupCache) -> Result<Self> {
         let shards = ScopedView::all(views, &slice.definition)?;
         let slice = &slice.kept(&shards);
@@ -318,7 +323,7 @@ impl CellRows {
         })
     }
 
-    /// Returns the next cell; it is in `made` unless it is kept.
+    /// Returns the next cell, borrowed either from the cache or from the buffer `made`.
     pub(super) fn next<'a>(&'a mut self, made: &'a mut (Vec<u8>, Cell)) -> Result<Option<(&'a [u8], &'a Cell)>> {
         match self {
             Self::Cached(kept) => Ok(kept.next(made)),
@@ -330,7 +335,7 @@ impl CellRows {
         }
     }
 
-    /// Returns the next cell that is no bucket's sum.
+    /// Returns the next cell that is not a sum cell.
     fn next_group<'a>(&'a mut self, made: &'a mut (Vec<u8>, Cell)) -> Result<Option<(&'a [u8], &'a Cell)>> {
         match self {
             Self::Cached(kept) => Ok(kept.next_group(made)),
@@ -346,10 +351,10 @@ impl CellRows {
         }
     }
 
-    /// Returns the cells of the next bucket, bounded; none at the end.
+    /// Returns the cells of the next bucket with the group limit applied. The result is empty at the end.
     fn next_bucket(&mut self, definition: &Definition) -> Result<Vec<(Vec<u8>, Cell)>> {
         let (mut cells, mut made) = (Partial::default(), (Vec::new(), Cell::new(&[])));
-        // A bucket's sum is its last cell, and every bucket has one.
+        // Every bucket ends with its sum cell.
         while let Some((place, cell)) = self.next(&mut made)? {
             if is_sum(place) {
                 break;
@@ -366,7 +371,7 @@ impl CellRows {
 
 type Folded = vec::IntoIter<(Vec<u8>, Cell)>;
 
-/// Cells that are kept merged, and what lies behind their marks.
+/// Cached merged cells, combined with the events after their watermarks.
 pub(super) struct CachedCells {
     merged: Arc<Merged>,
     positions: Range<usize>,
@@ -398,7 +403,7 @@ impl CachedCells {
         self.next(made)
     }
 
-    /// The position of the next cell that is kept.
+    /// Returns the position of the next cached cell in the slice.
     fn next_position(&mut self) -> Option<usize> {
         while let Some(position) = self.positions.clone().next() {
             if self.slice.holds(self.merged.cell(position).0) {
@@ -409,7 +414,7 @@ impl CachedCells {
         None
     }
 
-    /// The place of the next cell.
+    /// Returns the key of the next cell.
     fn next_place(&mut self) -> Option<&[u8]> {
         let kept = self.next_position().map(|position| self.merged.cell(position).0);
         let behind = self.behind.peek().map(|(place, _)| place.as_slice());
@@ -438,11 +443,11 @@ impl CachedCells {
     }
 }
 
-/// Cells of each shard as they are read, and what lies behind its mark.
+/// A k-way merge of each shard's stored cells and of the events after its watermark.
 pub(super) struct StreamedCells {
     slice: Slice,
     inputs: Vec<Input>,
-    /// The next place of each input.
+    /// The next cell key of each input.
     heads: BinaryHeap<Reverse<(Vec<u8>, usize)>>,
 }
 
@@ -466,7 +471,7 @@ impl StreamedCells {
         Ok(())
     }
 
-    /// Moves an input to its next cell and returns the one that it stood at.
+    /// Advances an input and returns its previous cell.
     fn advance(&mut self, place: usize) -> Result<Option<Cell>> {
         let input = &mut self.inputs[place];
         let next = match &mut input.cells {
@@ -501,26 +506,26 @@ impl StreamedCells {
     }
 }
 
-/// A stream of cells by place, and the one that it stands at.
+/// A stream of cells in key order, and its current cell.
 struct Input {
     cells: InputCells,
     current: Option<Cell>,
 }
 
 enum InputCells {
-    /// What is covered, of one shard.
+    /// The unpacked materialized cells of one shard.
     Stored(CellPages),
-    /// What of it is packed.
+    /// The packed materialized cells of one shard.
     Packed(PackedCells),
-    /// What is not.
+    /// Cells folded from unmaterialized events.
     Folded(Folded),
 }
 
-/// A shard's cells, page by page, so that no iterator pins memory between them.
+/// Reads a shard's cells page by page, so that no engine iterator pins memory between pages.
 struct CellPages {
     view: View,
     slice: Slice,
-    /// Keys that are left to read; `None` at the end.
+    /// The key range that remains to be read, or `None` at the end.
     left: Option<Range<Vec<u8>>>,
     page: VecDeque<(Vec<u8>, Cell)>,
 }

@@ -1,4 +1,5 @@
-//! What apply works on: a shard as commands leave it, and their changes until they are written together. That is one *turn*; the next goes on from it.
+//! The apply batch: a shard's working state during apply, and the changes that are buffered until they are written
+//! together. Each batch continues from the state of the previous one.
 
 use std::{collections::BTreeMap, ops::Range, sync::Arc};
 
@@ -24,10 +25,10 @@ use crate::{
     key,
 };
 
-/// A run with so many bytes takes no events of further entries: whoever wants one of its events reads all of it.
+/// The size in bytes at which a run accepts no events from further entries. Reading one event reads its entire run.
 const RUN_BYTES_MAX: usize = 16 << 10;
 
-/// The changes of commands. A later command reads what an earlier one changed through [`ApplyBatch::get`] and
+/// The buffered changes of evaluated commands. Later commands see earlier changes through [`ApplyBatch::get`] and
 /// [`ApplyBatch::set_rows`].
 pub(super) struct ApplyBatch {
     pub(super) engine: Arc<dyn Engine>,
@@ -35,41 +36,42 @@ pub(super) struct ApplyBatch {
     pub(super) recent: Arc<WriteStats>,
     is_colocated: bool,
     pub(super) state: record::ShardState,
-    /// The entry that commands are of.
+    /// The index of the current entry.
     entered: u64,
-    /// So many of them have come,
+    /// The number of commands received from the current entry.
     came: u32,
-    /// and so many took effect before a crash.
+    /// The number of commands of the current entry that already took effect before a crash.
     done_before: u32,
-    /// The last entry that counts for the shard: not one that came while it stood still, or before a crash.
+    /// The index of the last entry that the shard began. Entries received while frozen, or already applied before a
+    /// crash, do not advance it.
     pub(super) index: u64,
-    /// Whether that is of this turn.
+    /// Whether the entry at `index` belongs to the current batch.
     begun: bool,
-    /// Stamp of the command that is being worked out.
+    /// The HLC timestamp of the command being evaluated.
     pub(super) hlc: Hlc,
     batch: WriteBatch,
-    /// The run that events go into.
+    /// The run that new events are appended to.
     pub(super) run: Option<Run>,
-    /// Bytes that the next run has room for at first: a little more than the last one took.
+    /// The initial capacity of the next run in bytes: slightly more than the size of the previous run.
     pub(super) run_capacity: usize,
-    /// Rows that [`ApplyBatch::set`] and [`ApplyBatch::unset`] changed; `None` for one that is gone.
+    /// Rows changed by [`ApplyBatch::set`] and [`ApplyBatch::unset`]. `None` marks a deleted row.
     rows: HashMap<(Family, Vec<u8>), Option<Vec<u8>>>,
-    /// The catalog of properties.
+    /// The property catalog.
     pub(super) properties: HashMap<String, record::Property>,
-    /// When events were stored whose ids are to be written, by the ids' hashes.
+    /// The event ids stored in this batch: the time of storage, by id hash.
     pub(super) event_ids: HashMap<u128, Hlc>,
     pub(super) producers: Table,
     /// The declared families.
     pub(super) families: Families,
-    /// What the command left is to be written before the next one is worked out.
+    /// Whether the batch must be written before the next command is evaluated.
     write_now: bool,
-    /// Whether any command was worked out.
+    /// Whether any command has been evaluated in this batch.
     taken: bool,
-    /// The shard is split behind the last command, by the entry at this index.
+    /// A split that takes effect after the last command, and the index of its entry.
     pub(super) split: Option<(Split, u64)>,
 }
 
-/// What a shard is told.
+/// A unit of work for one shard.
 pub(super) enum ApplyItem<'a> {
     /// A command addressed to this shard.
     Command(Option<Body>),
@@ -77,14 +79,14 @@ pub(super) enum ApplyItem<'a> {
     Part(Append<'a>),
 }
 
-/// Events that follow each other in one chunk.
+/// Consecutive events of one chunk, stored as one row.
 pub(super) struct Run {
     pub(super) chunk: ChunkId,
     pub(super) first: Seq,
     pub(super) bytes: Vec<u8>,
 }
 
-/// What a turn leaves to write.
+/// The result of an apply batch, ready to be written.
 pub(super) struct StagedWrite {
     pub(super) state: record::ShardState,
     pub(super) batch: WriteBatch,
@@ -92,10 +94,10 @@ pub(super) struct StagedWrite {
 }
 
 impl ApplyBatch {
-    /// Begins with a shard as it stands in the engine.
+    /// Creates the first batch of a shard from its state in the engine.
     pub(super) fn first(shard: &Shard) -> Result<Self> {
         let (engine, keyspace, state) = (shard.engine.clone(), shard.keyspace, shard.state);
-        // Where no command was applied yet there is nothing to read.
+        // A shard that has never applied a command has nothing to read.
         let (properties, families) = match state.hlc {
             0 => Default::default(),
             _ => (read_properties(engine.as_ref(), keyspace)?, read_families(engine.as_ref(), keyspace)?),
@@ -126,25 +128,25 @@ impl ApplyBatch {
         })
     }
 
-    /// The entry that commands are of.
+    /// Returns the index of the current entry.
     pub(super) fn entered(&self) -> u64 {
         self.entered
     }
 
-    /// Goes on to the entry at `index`.
+    /// Advances to the entry at `index`.
     pub(super) fn enter(&mut self, index: u64) {
         (self.entered, self.came, self.done_before) = (index, 0, 0);
         if self.is_colocated && index <= self.index {
-            // It was further than its group when the node stopped.
+            // This shard was ahead of its group when the node stopped, so skip the entire entry.
             self.done_before = u32::MAX;
         } else if !self.is_frozen() {
             self.begin();
         }
     }
 
-    /// Has the entry count that commands are of.
+    /// Begins applying the current entry.
     fn begin(&mut self) {
-        // What is not for it, or came while it stood still, does not count.
+        // The index may skip entries that were addressed to other shards or arrived while the shard was frozen.
         let (index, may_jump) = (self.entered, self.is_colocated || self.is_frozen());
         let follows = index == self.index + 1 || (may_jump && index > self.index);
         assert!(follows, "INV-S2: entry {index} applied after entry {}", self.index);
@@ -155,12 +157,12 @@ impl ApplyBatch {
         }
     }
 
-    /// Log entries up to this one, of whichever logs were the shard's own.
+    /// Returns the number of log entries up to the current one, including those of groups that the shard was in before.
     pub(super) fn entries(&self) -> u64 {
         self.state.entries_before + self.index
     }
 
-    /// The tokens of its players.
+    /// Returns the token range that the shard owns.
     pub(super) fn range(&self) -> TokenRange {
         self.state.range.unwrap_or_default().into()
     }
@@ -169,18 +171,21 @@ impl ApplyBatch {
         self.run.as_ref().map_or(0, |run| run.bytes.len())
     }
 
-    /// Has what the command leaves written before the next one is worked out: that may read ranges that it removed.
+    /// Requires the batch to be written before the next command is evaluated, because that command may read a range
+    /// that this one deleted.
     pub(super) fn write_now(&mut self) {
         self.write_now = true;
     }
 
-    /// Whether a command may not be worked out before the turn is written, as one is that has more than so many bytes.
+    /// Returns whether the batch must be written before `order` is evaluated: a command required it, `order` is a split
+    /// that follows other commands, or the batch exceeds `bytes_max`.
     pub(super) fn is_to_be_written_before(&self, order: &ApplyItem<'_>, bytes_max: usize) -> bool {
         let splits = self.taken && matches!(order, ApplyItem::Command(Some(Body::Split(_))));
         !self.is_frozen() && (self.write_now || splits || self.batch.bytes() + self.run_bytes() > bytes_max)
     }
 
-    /// Ends the turn, behind the commands that have come where the log is `within` an entry; nothing is to be written where none was begun.
+    /// Ends the batch and returns its changes, or `None` if no entry was begun. `within` is the index of the current
+    /// entry if only some of its commands have been evaluated.
     pub(super) fn end(&mut self, within: Option<u64>) -> Option<StagedWrite> {
         if !self.begun {
             return None;
@@ -200,7 +205,7 @@ impl ApplyBatch {
 }
 
 impl ApplyBatch {
-    /// Makes a row of the run: what comes next begins another.
+    /// Stages the current run as a row. The next event starts a new run.
     fn end_run(&mut self) {
         if let Some(Run { chunk, first, bytes }) = self.run.take() {
             self.run_capacity = (bytes.len() + bytes.len() / 8).min(2 * RUN_BYTES_MAX);
@@ -208,21 +213,21 @@ impl ApplyBatch {
         }
     }
 
-    /// Reads a row as the commands before this one left it.
+    /// Reads a row, including the changes of earlier commands in this batch.
     pub(super) fn get(&self, family: Family, key: &[u8]) -> Result<Option<Vec<u8>>> {
-        // A look with a borrowed key is not worth a map of its own: few commands read rows that are changed.
+        // This allocates a key. Few commands read changed rows, so a map with borrowed keys is not worthwhile.
         match self.rows.get(&(family, key.to_vec())) {
             Some(changed) => Ok(changed.clone()),
             None => self.engine.get(family, key),
         }
     }
 
-    /// Whether a command before this one removed a row that [`ApplyBatch::unset`] takes away.
+    /// Returns whether an earlier command in this batch deleted the row with [`ApplyBatch::unset`].
     pub(super) fn is_unset(&self, family: Family, key: &[u8]) -> bool {
         matches!(self.rows.get(&(family, key.to_vec())), Some(None))
     }
 
-    /// The rows of a range that [`ApplyBatch::set`] set, in any order.
+    /// Returns the rows in `range` that were written with [`ApplyBatch::set`], in arbitrary order.
     pub(super) fn set_rows(
         &self,
         family: Family,
@@ -232,7 +237,7 @@ impl ApplyBatch {
         set.filter(move |(of, key, _)| **of == family && range.contains(*key)).map(|(_, key, value)| (key, value))
     }
 
-    /// Reads the rows of a range as the commands before this one left them, by key.
+    /// Reads the rows in `range`, including the changes of earlier commands in this batch.
     pub(super) fn rows_of(&self, family: Family, range: &Range<Vec<u8>>) -> Result<BTreeMap<Vec<u8>, Vec<u8>>> {
         let mut found = BTreeMap::new();
         let mut rows = self.engine.rows(family, &range.start..&range.end, Direction::Forward)?;
@@ -250,34 +255,34 @@ impl ApplyBatch {
         Ok(found)
     }
 
-    /// Sets a row that a later command may read.
+    /// Writes a row that a later command may read.
     pub(super) fn set(&mut self, family: Family, key: Vec<u8>, value: Vec<u8>) {
         self.batch.put(family, key.clone(), value.clone());
         self.rows.insert((family, key), Some(value));
     }
 
-    /// Removes a row that a later command may read.
+    /// Deletes a row that a later command may read.
     pub(super) fn unset(&mut self, family: Family, key: Vec<u8>) {
         self.batch.delete(family, key.clone());
         self.rows.insert((family, key), None);
     }
 
-    /// Sets a row that no command reads.
+    /// Writes a row without making the change visible to later commands in this batch.
     pub(super) fn put(&mut self, family: Family, key: Vec<u8>, value: Vec<u8>) {
         self.batch.put(family, key, value);
     }
 
-    /// Removes a row that no command reads.
+    /// Deletes a row without making the change visible to later commands in this batch.
     pub(super) fn delete(&mut self, family: Family, key: Vec<u8>) {
         self.batch.delete(family, key);
     }
 
-    /// Removes rows that no command reads any more.
+    /// Deletes a range of rows without making the change visible to later commands in this batch.
     pub(super) fn delete_range(&mut self, family: Family, range: Range<Vec<u8>>) {
         self.batch.delete_range(family, range);
     }
 
-    /// Works out the entry's next command and returns its outcome.
+    /// Evaluates the next command of the current entry and returns its outcome.
     pub(super) fn take(&mut self, hlc: Hlc, order: ApplyItem<'_>, invited: &JoiningShards) -> Result<Outcome> {
         self.came += 1;
         if self.came <= self.done_before {
@@ -291,7 +296,8 @@ impl ApplyBatch {
                 self.begin();
             }
         }
-        // A leader stamps above everything in its log; a lower stamp (its clock went backwards) is lifted alike everywhere.
+        // A leader assigns timestamps above everything in its log. If its clock went backwards, every replica raises
+        // the timestamp in the same way.
         self.hlc = hlc.max(Hlc(self.state.hlc + 1));
         self.state.hlc = self.hlc.0;
         self.taken = true;
@@ -342,7 +348,8 @@ impl ApplyBatch {
         }
     }
 
-    /// Moves the time before which state cannot be read any more; never back, and never to what may yet be read as new.
+    /// Advances the garbage collection time, before which state can no longer be read. It never moves backwards and
+    /// stays below the current command's timestamp.
     fn move_gc_time(&mut self, to: Hlc) -> Outcome {
         let to = to.0.min(self.hlc.0 - 1);
         self.state.gc_hlc = self.state.gc_hlc.max(to);
@@ -350,14 +357,14 @@ impl ApplyBatch {
         Outcome { result: Some(outcome::Result::GcTimeMoved(moved)) }
     }
 
-    /// Moves the time before which events are not read; never back.
+    /// Advances the time before which events are no longer read. It never moves backwards.
     fn drop_events_before(&mut self, time_ms: i64) -> Outcome {
         self.state.events_from_ms = self.state.events_from_ms.max(time_ms);
         let dropped = EventsDropped { from_ms: self.state.events_from_ms };
         Outcome { result: Some(outcome::Result::EventsDropped(dropped)) }
     }
 
-    /// Refuses what was cut for another range than the shard has.
+    /// Returns a rejection if the command was routed for a token range other than the shard's.
     pub(super) fn reroute(&self, range: Option<galoo_proto::command::TokenRange>) -> Option<Outcome> {
         let wanted = TokenRange::from(range.unwrap_or_default());
         (wanted != self.range()).then(|| {

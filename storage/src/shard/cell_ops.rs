@@ -1,7 +1,9 @@
-//! What a change makes of a cell's value, and whether a test holds of it: pure functions.
+//! Pure functions that apply a mutation to a cell's value and evaluate preconditions on it.
 //!
-//! Lists and sets are JSON arrays. Two elements are the same when they say the same, however it is spelled; objects and
-//! arrays only when their text is the same, and 1 and 1.0 are not.
+//! Lists and sets are JSON arrays. Scalar elements are equal if they have the same value, regardless of spelling, but 1
+//! and 1.0 differ. Objects and arrays are equal only if their text is identical.
+//!
+//! The error strings are stored in producers' outcome rows, so they are replicated state and must not change.
 
 use std::borrow::Cow;
 
@@ -13,7 +15,8 @@ use serde_json::value::RawValue;
 
 use crate::properties::{Property, float_text, json_string};
 
-/// Returns the value that a change leaves, `None` when it deletes; or why it does not fit, as what follows the cell's name.
+/// Returns the value after the mutation, or `None` if the mutation deletes it. An error is the text that follows the
+/// cell's name in the rejection.
 pub(super) fn changed(value: Option<&Value>, mutation: &Mutation) -> Result<Option<Value>, String> {
     Ok(match &mutation.change {
         Some(Change::Put(new)) => Some(new.clone()),
@@ -59,7 +62,7 @@ fn added(value: Option<&Value>, by: i64, floor: Option<i64>, ceiling: Option<i64
     Ok(Value { kind: Some(Kind::Int(new)) })
 }
 
-/// The elements of a list or set, each as its JSON text: so no number loses a digit.
+/// Returns the elements of a list or set as JSON text, so that numbers keep all their digits.
 fn elements(value: Option<&Value>) -> Result<Vec<&str>, String> {
     let text = match value.and_then(|value| value.kind.as_ref()) {
         None => return Ok(Vec::new()),
@@ -85,7 +88,7 @@ fn element(value: Option<&Value>) -> Result<Cow<'_, str>, String> {
     })
 }
 
-/// Whether an element is another one, which says `said`, if it is Unicode at all.
+/// Returns whether two elements are equal. `said` is the parsed value of `other`, or `None` if it is not valid Unicode.
 fn is_same(one: &str, other: &str, said: Option<&Property<'_>>) -> bool {
     one == other || (said.is_some() && Property::parse(one).as_ref() == said)
 }
@@ -98,7 +101,7 @@ fn array(elements: &[&str]) -> Result<Value, String> {
     Ok(Value { kind: Some(Kind::Json(text)) })
 }
 
-/// Whether a value is an integer of a range.
+/// Returns whether `value` is an integer within `range`, which includes both ends.
 pub(super) fn is_within(value: Option<&Value>, range: &IntRange) -> bool {
     match value.and_then(|value| value.kind.as_ref()) {
         Some(Kind::Int(int)) => range.min.is_none_or(|min| min <= *int) && range.max.is_none_or(|max| *int <= max),

@@ -1,7 +1,11 @@
-//! One player's state: an atomic change under preconditions, with the events that tell of it.
+//! The mutate command: an atomic change to one player's state under preconditions, with accompanying events.
 //!
-//! A change is worked out on drafts of the cells that it meets; when everything fits, the drafts become rows. What a cell
-//! was goes to the history, so that state can be read as it was until the shard's garbage collection time passes.
+//! The command is evaluated on drafts of the cells that it touches. The drafts become rows only if every precondition
+//! and mutation succeeds. Replaced values move to the history, so past state can be read until the shard's garbage
+//! collection time passes it.
+//!
+//! The rejection details of an evaluated change are stored in the producer's outcome row, so they are replicated state
+//! and must not change.
 
 use std::collections::{BTreeMap, btree_map::Entry};
 
@@ -23,19 +27,19 @@ use crate::{
     key::{self, Selection},
 };
 
-/// A cell while a command is worked out.
+/// The working copy of a cell during the evaluation of a command.
 #[derive(Default)]
 struct Draft {
-    /// Its values as the commands before this one left them, the newest first.
+    /// The cell's versions before this command, newest first.
     stored: Vec<Version>,
-    /// Bytes of its key and row. 0 where it is not there: deleted, or expired; whether the row of one that expired is still
-    /// there is each replica's own.
+    /// The size of the cell's key and row, or 0 if it is absent (deleted or expired). Replicas differ in whether an
+    /// expired cell's row still exists.
     stored_bytes: u64,
-    /// What the command makes of it.
+    /// The value after this command's mutations so far.
     value: Option<Value>,
-    /// How; `None` while the command has not touched it.
+    /// The retention of the new value, or `None` if the command has not changed the cell.
     keeping: Option<CellRetention>,
-    /// The command has deleted it, whatever it wrote behind that.
+    /// Whether the command deleted the cell, even if it wrote a new value afterwards.
     deleted: bool,
 }
 
@@ -43,11 +47,11 @@ struct Draft {
 struct ChangedCell {
     cell: Vec<u8>,
     row: Vec<u8>,
-    /// When it expires; `None` where it was deleted.
+    /// The expiry time, or `None` if the cell was deleted.
     expires: Option<Hlc>,
-    /// Bytes that it counted for before; 0 where it was not there.
+    /// The cell's size before the change, or 0 if it was absent.
     stored_bytes: u64,
-    /// Versions that are not in the row any more.
+    /// Versions that move from the row to the history.
     fallen: Vec<(Hlc, PastVersion)>,
 }
 
@@ -65,7 +69,7 @@ impl Draft {
         self.stored_bytes > 0
     }
 
-    /// When it was last changed; 0 where it is not there.
+    /// Returns the HLC timestamp of the last change, or 0 if the cell is absent.
     fn version(&self) -> u64 {
         self.stored.first().filter(|_| self.is_there()).map_or(0, |newest| newest.at.0)
     }
@@ -76,7 +80,7 @@ impl Draft {
         self.keeping = Some(keeping);
     }
 
-    /// Returns what to write, if anything: what is not there and is deleted stays as it is.
+    /// Returns the change to write, if any. Deleting an absent cell changes nothing.
     fn changed(self, cell: Vec<u8>, now: Hlc) -> Option<ChangedCell> {
         let CellRetention { versions_max, expires } = self.keeping?;
         if self.value.is_none() && !self.is_there() {
@@ -99,7 +103,7 @@ impl Draft {
     }
 }
 
-/// The cells that a command meets, by key.
+/// The cells that a command touches, by key.
 type Drafts = BTreeMap<Vec<u8>, Draft>;
 
 impl ApplyBatch {
@@ -110,7 +114,8 @@ impl ApplyBatch {
         }
         self.recent.note(1, || Token::of(&mutate.player_id));
         let batch = mutate.batch.take();
-        // Not of what the node adds that takes it: another one may add something else to a repeat.
+        // Exclude the fields added by the receiving node from the hash, because another node may fill them differently
+        // on a retry.
         mutate.range = None;
         let properties = std::mem::take(&mut mutate.properties);
         let content_hash = xxh3_64(&mutate.encode_to_vec());
@@ -136,7 +141,7 @@ impl ApplyBatch {
             if is_of_row(condition) {
                 let counted = self.counted(&mutate.player_id, header)?;
                 if counted != header {
-                    // Kept whatever becomes of the command: the next one need not count again.
+                    // Store the recount even if the command is rejected, so that the next command need not repeat it.
                     self.set(Family::Cells, row_key.clone(), counted.encode());
                     header = counted;
                 }
@@ -156,7 +161,7 @@ impl ApplyBatch {
                 Err(misfit) => return Ok(refused(Reason::CellConflict, index, misfit)),
             }
         }
-        // Lists and sets weigh more than what is added to them.
+        // The response contains entire lists and sets, so it can be much larger than the request.
         if answer_bytes > CELLS_READ_BYTES_MAX {
             let limit = CELLS_READ_BYTES_MAX as u64;
             let detail = format!("the new values have {answer_bytes} bytes; an answer takes {limit}");
@@ -173,7 +178,7 @@ impl ApplyBatch {
         let changed: Vec<_> = drafts.into_iter().filter_map(|(cell, draft)| draft.changed(cell, now)).collect();
         let mut counted = grown(header, &changed, now);
         if counted.is_err() {
-            // Perhaps only with cells that expired since they were counted.
+            // The header may still count cells that have expired, so recount before rejecting.
             counted = grown(self.counted(&mutate.player_id, header)?, &changed, now);
         }
         let header = match counted {
@@ -197,7 +202,7 @@ impl ApplyBatch {
         Ok(Outcome { result: Some(outcome::Result::Mutated(mutated)) })
     }
 
-    /// Returns what a failed precondition found.
+    /// Evaluates a precondition, and returns the details if it fails.
     fn failed(
         &self,
         drafts: &mut Drafts,
@@ -206,7 +211,7 @@ impl ApplyBatch {
         condition: &Precondition,
     ) -> Result<Option<ConflictDetail>> {
         let (name, version, value) = if is_of_row(condition) {
-            // A row without cells is as good as none: whether its header is still there is each replica's own.
+            // Treat a row without cells as absent, because replicas differ in whether its header still exists.
             ("the row".to_owned(), if header.cells == 0 { 0 } else { header.version.0 }, None)
         } else {
             let draft = self.draft(drafts, player, &condition.family, &condition.qualifier)?;
@@ -226,7 +231,7 @@ impl ApplyBatch {
         Ok((!holds).then(|| ConflictDetail { found: value, version, detail: format!("{name} {said}") }))
     }
 
-    /// Drafts a change, and returns the value that it leaves; or how it does not fit.
+    /// Applies a mutation to the drafts and returns the new value, or the conflict.
     fn draft_change(
         &self,
         drafts: &mut Drafts,
@@ -275,19 +280,19 @@ impl ApplyBatch {
         })
     }
 
-    /// A row's header; one whose cells have all expired is as good as none.
+    /// Reads a row's header. A row whose cells have all expired is treated as absent.
     fn header(&self, row_key: &[u8]) -> Result<Header> {
         let header = self.get(Family::Cells, row_key)?.map_or(Ok(Header::default()), |row| Header::decode(&row))?;
         Ok(if header.expires_last <= self.hlc { Header::default() } else { header })
     }
 
-    /// Returns how many cells a player has.
+    /// Returns the number of live cells of a player.
     pub(super) fn count_cells(&self, player: &str) -> Result<u32> {
         let header = self.header(&key::row(self.keyspace, player))?;
         Ok(self.counted(player, header)?.cells)
     }
 
-    /// Returns a row's header that counts no cell that has expired; reads the row if there may be one.
+    /// Returns the header with expired cells excluded from its counts. Scans the row if any cell may have expired.
     fn counted(&self, player: &str, header: Header) -> Result<Header> {
         if header.expires_first > self.hlc {
             return Ok(header);
@@ -301,14 +306,15 @@ impl ApplyBatch {
                 expired = expired.max(expires);
             }
         }
-        // Who reads the past finds the row as long as its cells. What expired before that may be gone on some replicas, and says nothing.
+        // Historical reads must find the row for as long as its cells are readable. Cells that expired before the GC
+        // time may already be gone on some replicas, so they must not affect the header.
         if expired.0 > self.state.gc_hlc {
             counted.expires_last = counted.expires_last.max(expired);
         }
         Ok(counted)
     }
 
-    /// Writes a cell that was changed, and what it was.
+    /// Writes a changed cell and moves its replaced versions to the history.
     fn store_cell(&mut self, ChangedCell { cell, row, expires, fallen, .. }: ChangedCell) {
         for (version, past) in fallen {
             self.put(Family::History, key::past(&cell, version), past.encode());
@@ -331,8 +337,8 @@ impl ApplyBatch {
     }
 }
 
-/// Returns a row's header after a change, or the refusal of one that makes a row too large; one that makes a row smaller
-/// is never refused.
+/// Returns a row's header after a change, or a rejection if the row would grow beyond a limit. A change that shrinks a
+/// row is never rejected.
 fn grown(header: Header, changed: &[ChangedCell], now: Hlc) -> Result<Header, Outcome> {
     let mut grown = header;
     for gone in changed.iter().filter(|changed| changed.stored_bytes > 0) {
@@ -355,12 +361,12 @@ fn grown(header: Header, changed: &[ChangedCell], now: Hlc) -> Result<Header, Ou
     Ok(Header { version: now, ..grown })
 }
 
-/// Whether a test is of the whole row.
+/// Returns whether a precondition applies to the entire row instead of one cell.
 fn is_of_row(condition: &Precondition) -> bool {
     condition.family.is_empty() && condition.qualifier.is_empty()
 }
 
-/// What a refused command met.
+/// The state that caused a command to be rejected.
 struct ConflictDetail {
     found: Option<Value>,
     version: u64,
@@ -379,7 +385,8 @@ fn refused(reason: Reason, index: usize, misfit: ConflictDetail) -> Outcome {
     Outcome { result: Some(outcome::Result::Rejected(rejection)) }
 }
 
-/// The kind of a cell's value, as in [`crate::properties::Kinds`]; bytes and JSON count as nested (shown as text).
+/// Returns the kind of a cell's value as [`crate::properties::Kinds`] bits. Bytes and JSON count as nested, and are
+/// shown as text.
 fn value_kind(value: &Value) -> u8 {
     use crate::properties::{Kinds, Property};
     match &value.kind {

@@ -1,8 +1,8 @@
-//! The checksum of a shard's logical content: equal on replicas at the same applied index (P5).
+//! The checksum of a shard's logical content. It is equal on replicas at the same applied index (P5, replicas agree).
 //!
-//! Events are added up by a commutative hash of what they say, so that it is the same whether they are in chunks or in
-//! segments; state that can be read and the producer table hash as rows in order. Which chunk or file an event is in does
-//! not count, nor which producers are packed.
+//! The hashes of the events' contents are summed, so the result does not depend on which chunk or segment holds an
+//! event. Readable player state and the producer table are hashed row by row in key order, regardless of which
+//! producers are packed.
 
 use std::{collections::BTreeMap, sync::Arc};
 
@@ -26,16 +26,16 @@ use crate::{
 /// A shard's checksum at one applied index.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Checksum {
-    /// Log index of the last command in it.
+    /// The log index of the last command included.
     pub applied: u64,
-    /// Events in it.
+    /// The number of events included.
     pub events: u64,
-    /// The sum.
+    /// The checksum value.
     pub sum: u64,
 }
 
 impl Checksum {
-    /// Reads the whole shard.
+    /// Computes the checksum. Reads the entire shard.
     pub fn of(view: &View) -> Result<Self> {
         let columns = Column::event(None);
         let filter = Arc::new(EventFilter::default());
@@ -73,11 +73,11 @@ impl Checksum {
     }
 }
 
-/// Hashes state and producers, row by row.
+/// Hashes player state and producers, row by row.
 fn rows_hash(view: &View) -> Result<u64> {
     let (keyspace, gc, mut hash) = (view.keyspace(), Hlc(view.state().gc_hlc), Xxh3::new());
     let mut add = |key: &[u8], value: &[u8]| {
-        // The keyspace is local to the node.
+        // Skip the keyspace prefix, which is local to the node.
         hash.update(&key[8..]);
         hash.update(&(value.len() as u64).to_le_bytes());
         hash.update(value);
@@ -86,7 +86,7 @@ fn rows_hash(view: &View) -> Result<u64> {
     for family in [Family::Cells, Family::History] {
         let mut rows = view.reader().rows(family, &range.start..&range.end, Direction::Forward)?;
         while let Some((key, value)) = rows.next()? {
-            // Each replica drops what cannot be read any more at a moment of its own.
+            // Replicas drop unreadable versions at different times, so those must not be hashed.
             if cell::is_readable(family, value, gc) {
                 add(key, value);
             }
@@ -98,7 +98,7 @@ fn rows_hash(view: &View) -> Result<u64> {
     let mut packed: BTreeMap<_, _> = unpack_producers(&packed)?.into_iter().map(own).collect();
     let mut rows = view.reader().rows(Family::Producers, &range.start..&range.end, Direction::Forward)?;
     while let Some((key, value)) = rows.next()? {
-        // The packed row comes behind the own ones: none of its producers is left over.
+        // The packed row sorts after all individual producer rows, so this loop drains every packed producer.
         let mut is_newest = key != packed_key;
         while let Some(first) = packed.first_entry().filter(|first| first.key().as_slice() <= key) {
             let (its_key, row) = first.remove_entry();
@@ -117,7 +117,7 @@ fn hash_text(hash: &mut Xxh3, text: &str) {
     hash.update(text.as_bytes());
 }
 
-/// Hashes what a JSON object says, whatever the order of its members and the spelling of its numbers and strings.
+/// Hashes the content of a JSON object, ignoring member order and the spelling of numbers and strings.
 fn object_hash(json: &str) -> Result<u64> {
     let mut sum = 0u64;
     for member in properties::members(json) {

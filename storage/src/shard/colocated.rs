@@ -1,7 +1,8 @@
-//! Shards of one group: they share its log, its leader and its replicas, and nothing else.
+//! Co-located shards: shards that share a Raft group's log, leader and replicas, and nothing else.
 //!
-//! A group has the number of its first shard, whose state says how far the log is applied; beside it stands where the others are on this
-//! node. Those are handed only what is for them, so that one to which nobody writes costs nothing.
+//! A group has the id of its primary shard. The primary's state records the group's applied index, and its keyspace
+//! lists the local keyspaces of the other shards. Those receive only the commands addressed to them, so an idle shard
+//! costs nothing.
 
 use galoo_proto::{GameId, Keyspace, ShardId, TokenRange, record};
 use prost::{
@@ -16,16 +17,18 @@ use crate::{
     key,
 };
 
-/// Of a command, which does not know it.
+/// The protobuf field number of the target shard in an encoded command. The `Command` message does not declare it.
 const SHARD_FIELD: u32 = 3;
 
-/// Names the shard behind an encoded command that it is for: a later value of a field wins.
+/// Appends the target shard to an encoded command. This overrides an earlier target, because the last value of a
+/// protobuf field wins.
 pub fn address(command: &mut Vec<u8>, shard: ShardId) {
     encode_varint((SHARD_FIELD << 3).into(), command);
     encode_varint(shard.0, command);
 }
 
-/// What stands behind the last key of a field in an encoded command: its value, and the rest. Of all others only lengths are read.
+/// Returns the bytes after the last key of `field` in an encoded command: its value and everything that follows. Other
+/// fields are skipped without being decoded.
 pub(super) fn last(mut command: &[u8], field: u32) -> Option<&[u8]> {
     let mut found = None;
     while !command.is_empty() {
@@ -38,25 +41,25 @@ pub(super) fn last(mut command: &[u8], field: u32) -> Option<&[u8]> {
     found
 }
 
-/// The shard that a command names, if it does.
+/// Returns the target shard of an encoded command, if it has one.
 pub fn addressee(command: &[u8]) -> Option<ShardId> {
     let named = decode_varint(&mut last(command, SHARD_FIELD)?).ok()?;
     (named != 0).then_some(ShardId(named))
 }
 
-/// A shard in the group of another one.
+/// A shard that belongs to another shard's Raft group.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct ColocatedShard {
-    /// The shard.
+    /// The shard's id.
     pub shard: ShardId,
-    /// Where it is.
+    /// The keyspace that holds the shard on this node.
     pub keyspace: Keyspace,
-    /// The tokens of its players when it began.
+    /// The shard's initial token range.
     pub range: TokenRange,
 }
 
 impl ColocatedShard {
-    /// Has the shard be in the group of the one in a keyspace.
+    /// Adds the shard to the group whose primary shard is in keyspace `first`.
     pub fn put(&self, first: Keyspace, batch: &mut WriteBatch) {
         batch.put(Family::Meta, key::colocated_shard(first, self.shard), self.row());
     }
@@ -66,7 +69,7 @@ impl ColocatedShard {
     }
 }
 
-/// Reads which shards are in the group of the one in a keyspace, beside that one.
+/// Reads the co-located shards of the group whose primary shard is in keyspace `first`.
 pub fn read_colocated(reader: &dyn Reader, first: Keyspace) -> Result<Vec<ColocatedShard>> {
     let range = key::colocated_shards(first);
     let mut rows = reader.rows(Family::Meta, &range.start..&range.end, Direction::Forward)?;
@@ -80,9 +83,9 @@ pub fn read_colocated(reader: &dyn Reader, first: Keyspace) -> Result<Vec<Coloca
 }
 
 impl Shard {
-    /// Opens the other shards of the group that has this one's number, but for those that are open.
+    /// Opens the co-located shards of the group whose primary is this shard, except those for which `is_open` is true.
     ///
-    /// One that has no state yet is given its first: it can be read, as empty, long before an entry has something for it.
+    /// Writes the initial state of a shard that has none, so that it can be read as empty before it receives a command.
     pub fn open_colocated(&self, is_open: impl Fn(ShardId) -> bool) -> Result<Vec<Self>> {
         let mut colocated_shards = read_colocated(self.engine.as_ref(), self.keyspace)?;
         colocated_shards.retain(|colocated_shard| !is_open(colocated_shard.shard));

@@ -1,4 +1,5 @@
-//! Forgetting a player: state and what names the player in rollups go, events are hidden ([`crate::erasure`]).
+//! The command that forgets a player. It deletes the player's state and the rollup cells keyed by the player, and hides
+//! the player's events ([`crate::erasure`]).
 
 use galoo_proto::{
     Token,
@@ -22,7 +23,7 @@ impl ApplyBatch {
         if !self.owns(Token::of(player)) {
             return Ok(rejected(Reason::Reroute, 0, format!("player {player:?} is not in the shard's range")));
         }
-        // Each replica takes the row away when its own files are clean: no answer may depend on what is in it.
+        // Each replica deletes this row once its own files are purged, so no outcome may depend on the row's content.
         let key = key::erasure(keyspace, player);
         let known = self.get(Family::Meta, &key)?;
         let known = known.map(|row| record::Erasure::decode(row.as_slice())).transpose();
@@ -40,13 +41,14 @@ impl ApplyBatch {
         erasure.times.push(time);
         self.set(Family::Meta, key, erasure.encode_to_vec());
         self.state.erased_hlc = time.hlc;
-        // What comes behind must not see what went.
+        // Later commands must not see the deleted ranges.
         self.write_now();
         let forgotten = PlayerForgotten { hlc: time.hlc, through_seq: time.through_seq, cells };
         Ok(Outcome { result: Some(outcome::Result::PlayerForgotten(forgotten)) })
     }
 
-    /// Keys of the cells of rollups that name a player. They are this replica's own, as far as it has covered.
+    /// Returns the keys of the rollup cells that are keyed by `player`. The result depends on how far this replica has
+    /// materialized.
     fn rollup_cells_of(&self, player: &str) -> Result<Vec<Vec<u8>>> {
         let (engine, keyspace) = (&self.engine, self.keyspace);
         let range = key::rollups(keyspace);

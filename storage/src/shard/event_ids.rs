@@ -1,11 +1,12 @@
-//! Ids that clients give to events: a player's event whose id was stored within the game's window is not stored again,
-//! whoever sends it.
+//! Deduplication by client-assigned event id. An event is not stored if the same player's id was stored within the
+//! game's window, by any producer.
 //!
-//! Of an id 128 bits of hash are kept, with the stamp under which its event was stored: it counts as known for the window
-//! from there. Rows lie in *slices*. A new slice begins once the newest one is as old as the window, and the slices
-//! before the one that it follows go as a range: so an id is looked for in two slices, however long the window, and takes
-//! its 41 bytes of key and value for two windows at most. Forgetting a player leaves the hashes until then: what is sent
-//! again late must not bring the player back.
+//! Each id is stored as a 128-bit hash with the HLC timestamp of its event, and counts as a duplicate for one window
+//! from then. The rows are partitioned into *slices*. When the newest slice is one window old, a new slice starts and
+//! all but these two are removed with a range delete. A lookup therefore reads two slices regardless of the window's
+//! length, and an id occupies its 41 bytes of key and value for at most two windows.
+//!
+//! Forgetting a player keeps the hashes until they expire, so that a late retry does not bring the player back.
 
 use galoo_proto::{
     Hlc, Token,
@@ -19,12 +20,12 @@ use xxhash_rust::xxh3::Xxh3;
 use super::apply_batch::ApplyBatch;
 use crate::{Error, Result, engine::Family, key};
 
-/// For how long an id is known, in milliseconds.
+/// Returns the deduplication window in milliseconds.
 fn window_ms(ids: &record::EventIds) -> u64 {
     if ids.window_ms == 0 { EVENT_ID_WINDOW_MS_DEFAULT } else { ids.window_ms }
 }
 
-/// Returns what stands for an event's id: two players' ids are never the same.
+/// Hashes an event's id together with its player, so that ids are scoped to a player.
 fn hash(event: &Event) -> u128 {
     let mut hash = Xxh3::new();
     hash.update(&(event.player_id.len() as u64).to_le_bytes());
@@ -34,8 +35,9 @@ fn hash(event: &Event) -> u128 {
 }
 
 impl ApplyBatch {
-    /// Finds the events of a batch whose ids are known, or stand further in front in the batch, and keeps the other ids:
-    /// true in an event's place when it is not to be stored. Empty when no event has an id.
+    /// Flags the events whose ids are already known or occur earlier in `events`, and records the other ids.
+    ///
+    /// Returns one flag per event, true if it must not be stored. The result is empty if no event has an id.
     pub(super) fn repeated(&mut self, events: &[Event]) -> Result<Vec<bool>> {
         let named: Vec<_> = (0..events.len()).filter(|place| !events[*place].event_id.is_empty()).collect();
         if named.is_empty() {
@@ -67,13 +69,15 @@ impl ApplyBatch {
         Ok(repeated)
     }
 
-    /// Returns the slice that ids are written into, after beginning one and letting older ones go if it is time.
+    /// Returns the slice for new ids. If the newest slice is one window old, starts a new one and deletes expired
+    /// slices.
     fn slice(&mut self) -> u64 {
         let (hlc, keyspace) = (self.hlc, self.keyspace);
         let ids = self.state.event_ids.get_or_insert_default();
         let begins = ids.slice == 0 || hlc.millis() - Hlc(ids.began_hlc).millis() >= window_ms(ids);
         if begins {
-            // What this turn knows of slices that go is forgotten with their rows: however commands are put into turns.
+            // Also drop the buffered ids of deleted slices, so that the result does not depend on how commands are
+            // batched.
             let kept_from = ids.began_hlc;
             self.event_ids.retain(|_, stored| stored.0 >= kept_from);
             (ids.slice, ids.began_hlc) = (ids.slice + 1, hlc.0);
@@ -85,7 +89,7 @@ impl ApplyBatch {
         slice
     }
 
-    /// Changes for how long ids are known: those that are kept, and those that come.
+    /// Sets the deduplication window for both stored and future ids.
     pub(super) fn set_event_id_window(&mut self, window_ms: u64) -> Outcome {
         self.state.event_ids.get_or_insert_default().window_ms = window_ms;
         Outcome { result: Some(outcome::Result::EventIdWindowSet(EventIdWindowSet { window_ms })) }

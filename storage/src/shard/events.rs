@@ -1,4 +1,4 @@
-//! Appends: events into the open chunk.
+//! The append command, which stores events in the open chunk.
 
 use galoo_proto::{
     ChunkId, Seq, Token,
@@ -113,7 +113,7 @@ impl ApplyBatch {
     }
 }
 
-/// Returns the hash of a list of events that stands for its content.
+/// Returns the content hash of a list of events, used to recognize a retried batch.
 pub(super) fn content_hash(events: &[Event]) -> u64 {
     let mut hash = Xxh3Default::new();
     for event in events {
@@ -123,7 +123,7 @@ pub(super) fn content_hash(events: &[Event]) -> u64 {
         }
         hash.update(&event.event_time_ms.to_le_bytes());
         if !event.event_id.is_empty() {
-            // No text is as long: no next event looks like an id.
+            // No string has this length, so an id cannot be confused with the start of the next event.
             hash.update(&u64::MAX.to_le_bytes());
             hash.update(&(event.event_id.len() as u64).to_le_bytes());
             hash.update(event.event_id.as_bytes());

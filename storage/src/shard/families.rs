@@ -1,5 +1,5 @@
-//! Declared families, as commands: a declaration enters the shard's log, so that every replica keeps the same values from
-//! the same command on.
+//! Commands that declare and drop cell families. Declarations go through the shard's log, so every replica applies the
+//! same retention from the same command on.
 
 use std::collections::BTreeMap;
 
@@ -21,7 +21,7 @@ use crate::{
 /// A shard's declared families, by name.
 pub(crate) type Families = BTreeMap<String, FamilyDefinition>;
 
-/// Reads the families that a keyspace's shard was told of.
+/// Reads the families declared in the shard in `keyspace`.
 pub(crate) fn read_families(reader: &dyn Reader, keyspace: Keyspace) -> Result<Families> {
     let range = key::families(keyspace);
     let mut rows = reader.rows(Family::Meta, &range.start..&range.end, Direction::Forward)?;
@@ -33,12 +33,12 @@ pub(crate) fn read_families(reader: &dyn Reader, keyspace: Keyspace) -> Result<F
     Ok(families)
 }
 
-/// How the values of a cell that is written are kept.
+/// The retention of a cell that is being written.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) struct CellRetention {
-    /// So many values, with the new one.
+    /// The maximum number of versions, including the new one.
     pub(super) versions_max: usize,
-    /// When the new one expires.
+    /// The expiry time of the new version.
     pub(super) expires: Hlc,
 }
 
@@ -62,7 +62,7 @@ impl ApplyBatch {
         family_changed(changed)
     }
 
-    /// How a value that the command writes is kept: for its own time, or for its family's.
+    /// Returns the retention of a value written by the current command. `ttl_ms` overrides the family's TTL.
     pub(super) fn keeping(&self, family: &str, ttl_ms: Option<u64>) -> CellRetention {
         let declared = self.families.get(family);
         let ttl_ms = ttl_ms.or(declared.map(|declared| declared.ttl_ms)).filter(|ttl_ms| *ttl_ms > 0);

@@ -1,9 +1,9 @@
-//! A group's log, applied: each command goes to the shard that it names, each part of a batch to its own.
+//! Applies a Raft group's log, dispatching each command, and each part of a batch, to its target shard.
 //!
 //! [`Group::stage`] evaluates a batch of entries and adds their changes to a write batch. Each shard writes its state,
 //! its events and its producers once per call, regardless of how many parts it received.
 //!
-//! The group's first shard says how far the log is applied, and is never written without the others (INV-S2).
+//! The group's primary shard records the applied index, and is never written without the other shards (INV-S2).
 
 use std::collections::BTreeSet;
 
@@ -16,9 +16,9 @@ use prost::Message;
 use super::{FORMAT_VERSION, Shard, addressee, apply_batch::ApplyItem, events::Append, wrong_shard};
 use crate::{Error, Result, engine::WriteBatch};
 
-/// Where shards are open, of whichever groups.
+/// A collection of open shards, which may belong to different groups.
 pub trait Shards {
-    /// The shard with a number.
+    /// Returns the shard with this id, if it is open.
     fn shard(&mut self, id: ShardId) -> Option<&mut Shard>;
 }
 
@@ -37,7 +37,7 @@ pub struct Group<S> {
 }
 
 impl<S: Shards> Group<S> {
-    /// The group that has the number of one of these shards.
+    /// Creates the group whose primary shard is `first`, which must be open in `shards`.
     pub fn new(first: ShardId, shards: S) -> Self {
         Self { first, shards, touched: BTreeSet::new() }
     }
@@ -49,11 +49,12 @@ impl<S: Shards> Group<S> {
     /// If a command needs earlier changes to be in the engine, or a shard has staged more than
     /// [`super::STAGED_BYTES_MAX`], this method writes those changes itself, together with the contents of `batch`.
     ///
-    /// When a partly written entry is replayed after a crash, the commands that already took effect have empty outcomes.
-    /// An entry that adds a shard to the group ([`super::joiner`]) must be the last of `entries`.
+    /// When a partly written entry is replayed after a crash, the commands that already took effect have empty
+    /// outcomes. An entry that adds a shard to the group ([`super::joiner`]) must be the last of `entries`.
     ///
     /// # Errors
-    /// Any error stops the group: the entry may be read by a later version or on a healthy disk, never skipped.
+    /// Any error stops the group. The entry is never skipped, because a newer binary or a healthy disk may be able to
+    /// apply it.
     pub fn stage<'c>(
         &mut self,
         entries: impl IntoIterator<Item = (u64, &'c [&'c [u8]])>,

@@ -1,17 +1,18 @@
-//! Merges: a shard leaves its group for that of another one, on the same nodes, and goes on in that one's log.
+//! Shard merges: a shard leaves its Raft group for another group on the same nodes, and continues in that group's log.
 //!
-//! It keeps its keyspace, and with it its state, its numbers, its rollups and its producers: whoever follows it or repeats a batch notices
-//! nothing.
+//! The shard keeps its keyspace, and with it its state, sequence numbers, rollups and producers. The merge is therefore
+//! invisible to subscribers and to clients that retry a batch.
 //!
 //! ```text
 //!  the shard's own log                             the other group's log
-//!  ..., Freeze: it stands still as it is
-//!       on every node, and survives a crash   ->   ..., Join: it is in this group, and goes on
-//!  (gone)
+//!  ..., Freeze: the shard is durably frozen
+//!       on every node                        ->    ..., Join: the shard continues in this group
+//!  (deleted)
 //! ```
 //!
-//! From `Freeze` on nothing is written in its keyspace, whatever its log says, so that two may look after it for a while: whoever applied its
-//! own log, and whoever applies the other one. `Thaw` takes a `Freeze` back; merges have numbers, and what is told late changes nothing.
+//! After `Freeze`, the shard's own log no longer writes to its keyspace, so the old and the new group can both have it
+//! open for a while. `Thaw` cancels a `Freeze`. Merges are numbered, so a delayed command of an earlier merge has no
+//! effect.
 
 use std::sync::atomic::Ordering;
 
@@ -34,29 +35,31 @@ use crate::{
     key,
 };
 
-/// Where shards are that are about to join a group.
+/// The local keyspaces of shards that are about to join a group.
 pub(super) type JoiningShards = HashMap<ShardId, Keyspace>;
 
-/// [`Body::Join`] in a command.
+/// The protobuf field number of [`Body::Join`] in a command.
 const JOIN_FIELD: u32 = 27;
 
-/// The shard that a command takes into the group, if it does.
+/// Returns the shard that an encoded command adds to the group, if it is a join.
 ///
-/// Before it is applied the group's first shard is [told](Shard::invite) where that one is; behind it the group's shards are
-/// [opened](Shard::open_colocated) anew, before anything else is applied.
+/// Before applying the command, the caller passes the joining shard's keyspace to [`Shard::invite`] on the group's
+/// primary shard. Afterwards it calls [`Shard::open_colocated`] before applying anything else.
 pub fn joiner(command: &[u8]) -> Option<ShardId> {
     Join::decode_length_delimited(last(command, JOIN_FIELD)?).ok().map(|join| ShardId(join.shard))
 }
 
-/// Whether the shard in a keyspace stands still for a merge, also after a crash, and nobody needs its log any more.
+/// Returns whether the shard in `keyspace` is durably frozen for `merge`, and no other node needs its log any more.
 pub fn is_frozen_for_merge(engine: &dyn Engine, keyspace: Keyspace, merge: u64) -> Result<bool> {
     let state = decode_state(engine.get_persisted(Family::Meta, &key::state(keyspace))?.as_deref())?;
     let known = state.and_then(|state| state.merge).unwrap_or_default();
     Ok(known.frozen && known.number == merge && split::kept_before(engine, keyspace)?.is_none())
 }
 
-/// Whether the state in one keyspace may take the place of a shard's in another, which may be further: what has joined the group since is not
-/// brought by its log again, and whoever stands still stays as it is.
+/// Returns whether the snapshot in `keyspace` may replace the shard state in `here`, which may be further ahead.
+///
+/// A frozen shard must not be replaced. The snapshot must also contain every shard that has joined the group, because
+/// replaying the log cannot restore those.
 pub fn may_replace(reader: &dyn Reader, keyspace: Keyspace, here: Keyspace) -> Result<bool> {
     let theirs = read_colocated(reader, keyspace)?;
     let is_there = |colocated_shard: ColocatedShard| theirs.iter().any(|other| other.shard == colocated_shard.shard);
@@ -68,7 +71,7 @@ fn merge_of(state: &ShardState) -> Merge {
     state.merge.unwrap_or_default()
 }
 
-/// Whether a shard has left the group that it began with.
+/// Returns whether a shard has left its original group.
 pub(super) fn has_joined(state: &ShardState) -> bool {
     merge_of(state).joined != 0
 }
@@ -77,33 +80,33 @@ fn stepped(changed: bool) -> Outcome {
     Outcome { result: Some(outcome::Result::MergeStepped(MergeStepped { changed })) }
 }
 
-/// What a shard answers that stands still.
+/// Returns the outcome of a command sent to a frozen shard.
 pub(super) fn frozen() -> Outcome {
     wrong_shard("the shard is frozen for a merge; retry the request".to_owned())
 }
 
 impl Shard {
-    /// Whether it stands still.
+    /// Returns whether the shard is frozen for a merge.
     pub fn is_frozen(&self) -> bool {
         merge_of(&self.state).frozen
     }
 
-    /// Whether it has left the group that it began with: what the log has of that one is not for it.
+    /// Returns whether the shard has left its original group. That group's log then no longer applies to it.
     pub fn has_joined(&self) -> bool {
         has_joined(&self.state)
     }
 
-    /// Whether it is in the group of another one.
+    /// Returns whether the shard belongs to another shard's group.
     pub fn is_colocated(&self) -> bool {
         self.first.is_some()
     }
 
-    /// Tells where a shard is on this node that the next entry takes into the group.
+    /// Records the local keyspace of a shard that the next entry adds to the group.
     pub fn invite(&mut self, shard: ShardId, keyspace: Keyspace) {
         self.invited.insert(shard, keyspace);
     }
 
-    /// Tells those who read beside the thread that applies whether it stands still.
+    /// Publishes the frozen flag to readers that run concurrently with the apply thread.
     pub(super) fn show_frozen(&self) {
         self.shared_range.frozen.store(self.is_frozen(), Ordering::Release);
     }
@@ -114,7 +117,7 @@ impl ApplyBatch {
         merge_of(&self.state).frozen
     }
 
-    /// Whether a command ends it that the shard stands still.
+    /// Returns whether a command unfreezes the shard.
     pub(super) fn is_thawed_by(&self, order: &ApplyItem<'_>) -> bool {
         matches!(order, ApplyItem::Command(Some(Body::Thaw(thaw))) if thaw.merge >= merge_of(&self.state).number)
     }
@@ -135,7 +138,7 @@ impl ApplyBatch {
         stepped(known.frozen && merge >= known.number)
     }
 
-    /// Takes another shard into the group.
+    /// Adds a frozen shard to this shard's group.
     pub(super) fn join(&mut self, join: &Join, invited: &JoiningShards) -> Result<Outcome> {
         let (shard, first) = (ShardId(join.shard), self.keyspace);
         let colocated_shard = key::colocated_shard(first, shard);
@@ -156,7 +159,7 @@ impl ApplyBatch {
         let row = ColocatedShard { shard, keyspace, range: state.range.unwrap_or_default().into() }.row();
         self.set(Family::Meta, colocated_shard, row);
         self.put(Family::Meta, key::state(keyspace), theirs.encode_to_vec());
-        // Their places are in the log that it leaves.
+        // The child records hold indexes into the log that the shard is leaving.
         self.delete_range(Family::Meta, key::children(keyspace));
         Ok(stepped(true))
     }
@@ -204,7 +207,7 @@ mod tests {
         encoded(Body::DropEventsBefore(DropEventsBefore { time_ms }))
     }
 
-    /// Whether each command did what it is there for; `None`: it is to be asked for elsewhere.
+    /// Applies the entries and returns whether each command took effect, or `None` if it must be rerouted.
     fn apply(shard: &mut Shard, entries: &[(u64, &[Vec<u8>])]) -> Vec<Option<bool>> {
         let entries: Vec<(u64, Vec<&[u8]>)> =
             entries.iter().map(|(index, all)| (*index, all.iter().map(Vec::as_slice).collect())).collect();
@@ -218,7 +221,7 @@ mod tests {
         outcomes.expect("applies").into_iter().map(answer).collect()
     }
 
-    /// However the entries are applied together, and whenever the node is started anew.
+    /// The result does not depend on how entries are batched or on when the node restarts.
     #[test]
     fn a_shard_stands_still_until_it_is_thawed() {
         let (freeze, thaw) =
@@ -275,7 +278,7 @@ mod tests {
         first.invite(OTHER.0, OTHER.1);
         assert_eq!(apply(&mut first, &[(2, slice::from_ref(&join))]), [Some(true)]);
         assert!(disk.open(OTHER).has_joined());
-        // Whoever looked after it before does nothing to it any more.
+        // The handle held by the old group no longer changes the shard.
         assert_eq!(apply(&mut other, &[(4, &[write(99)])]), [None]);
         let mut colocated_shards = first.open_colocated(|_| false).expect("opens");
         let [colocated_shard] = colocated_shards.as_mut_slice() else { panic!("{} fellows", colocated_shards.len()) };

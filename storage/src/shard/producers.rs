@@ -1,16 +1,17 @@
-//! Exactly once: the table of producers and the outcomes of their batches.
+//! The producer table and batch outcomes, which deduplicate retries (P3, exactly once).
 //!
-//! A batch's number always names the same content. From a producer's *floor* up, at most [`PRODUCER_WINDOW`] numbers,
-//! the first outcome is kept and a repeat is answered with it; below the floor a repeat is a duplicate; further above it
-//! is refused. Only the client's word that all numbers below are answered moves the floor.
+//! A batch number always identifies the same content. The shard retains the first outcome of up to [`PRODUCER_WINDOW`]
+//! numbers from the producer's *floor* on, and returns it for a retry. A batch below the floor is a duplicate, and a
+//! batch beyond the window is rejected. The floor advances only when the client acknowledges all lower numbers.
 //!
-//! The table is bounded: the producer whose use lies furthest back in the log is evicted, and its answers with it. It lifts
-//! a watermark to the latest registration that any of its batches named: of those up to there nobody knows any more what was
-//! stored. An unknown producer's batch of a registration at or below is refused, never taken for a new one. A producer that
-//! registers again is known again, and keeps where the watermark was: what it sent before its eviction is refused for good.
+//! The table has a size limit. The least recently used producer, by log position, is evicted with its outcomes.
+//! Eviction raises a watermark to the latest registration time that any of its batches carried, because the shard no
+//! longer knows what was stored for registrations up to that time. A batch from an unknown producer registered at or
+//! below the watermark is rejected, never treated as new. A producer that registers again records the watermark of that
+//! moment, so batches from before its eviction are rejected permanently.
 //!
-//! Outcomes are bounded in bytes too: those of one producer, which is refused until it says that it has some of them, and
-//! all of a shard's, beyond which producers are evicted. How they lie in rows is [`outcomes`]' matter, and [`table`]'s.
+//! Outcomes also have byte limits. A producer over its own limit is rejected until it acknowledges some outcomes. A
+//! shard over its total limit evicts producers. [`outcomes`] and [`table`] describe the row layouts.
 
 mod outcomes;
 mod table;
@@ -39,19 +40,19 @@ use crate::{
     key,
 };
 
-/// A producer's place in the order of eviction moves when its last use lies more than this many entries back.
+/// A producer's position in the eviction order is updated only if its recorded use is more than this many entries old.
 const USED_INDEX_SLACK: u64 = 1_024;
 
-/// What the table knows of a batch's number.
+/// The result of looking up a batch number in the producer table.
 pub(super) enum DedupStatus {
-    /// Nothing: store all of it.
+    /// The batch is new. Store all its events.
     New,
-    /// Its first `count` events: store the rest.
+    /// A shorter version of the batch was stored before. Store the events after the first `count`.
     Extended {
-        /// Events stored before.
+        /// The number of events already stored.
         count: usize,
     },
-    /// It needs no storing; this is the answer.
+    /// The batch is a duplicate or is rejected. Store nothing and return this outcome.
     Duplicate(Outcome),
 }
 
@@ -90,8 +91,8 @@ impl ApplyBatch {
         Ok(DedupStatus::Duplicate(conflict(batch)))
     }
 
-    /// Whether a part of a batch was stored before the shard was split: what is sent again may be another part of it now, so that its
-    /// content says nothing.
+    /// Returns whether an append outcome predates the shard's last split. A retry may then contain a different subset
+    /// of the batch, so its content hash cannot be compared.
     fn is_from_before_split(&self, outcome: &Outcome) -> bool {
         let hlc = if let Some(outcome::Result::Appended(appended)) = &outcome.result { appended.hlc } else { u64::MAX };
         self.state.split.is_some_and(|split| hlc <= split.hlc)
@@ -122,7 +123,7 @@ impl ApplyBatch {
         if known.is_some_and(|known| batch.registered_at > known.registered_at || batch.epoch > known.epoch)
             && let Some(heard) = self.producers.change(place)
         {
-            // Also of a batch that is only answered, or refused: it may come again when the producer is evicted.
+            // Record this even for a duplicate or rejected batch, which may be retried after the producer is evicted.
             heard.registered_at = heard.registered_at.max(batch.registered_at);
             heard.epoch = heard.epoch.max(batch.epoch);
         }
@@ -149,11 +150,11 @@ impl ApplyBatch {
         if let Some(first) = self.first_outcome(&batch.producer_id, producer, batch.number)? {
             return Ok(Admission::Known(first));
         }
-        // Without the number at the floor, its producer could never say that it has the answers behind it.
+        // Always admit the number at the floor. Otherwise the producer could never acknowledge the later outcomes.
         if producer.outcome_bytes < PRODUCER_OUTCOME_BYTES_MAX || batch.number == floor {
             return Ok(Admission::New);
         }
-        // What the batch says that its producer has counts, also if there is no room for it yet.
+        // Apply the batch's acknowledgement even if the batch itself is then rejected.
         let mut producer = producer.clone();
         self.forget_outcomes(&batch.producer_id, &mut producer, floor)?;
         let (bytes, limit) = (producer.outcome_bytes, PRODUCER_OUTCOME_BYTES_MAX);
@@ -169,12 +170,13 @@ impl ApplyBatch {
         Ok(Admission::Refused(rejected(Reason::OutcomesFull, limit, detail)))
     }
 
-    /// Finds a producer as the commands before this one left it.
+    /// Finds a producer, including the changes of earlier commands in this apply batch.
     fn producer(&mut self, id: &str) -> Result<ProducerSlot> {
         self.producers.find(self.engine.as_ref(), self.keyspace, id)
     }
 
-    /// Keeps the outcome of a batch that was admitted, moves the producer's floor and its place in the order of eviction.
+    /// Records the outcome of an admitted batch, advances the producer's floor and updates its position in the eviction
+    /// order.
     pub(super) fn remember(&mut self, batch: &BatchId, kept: record::BatchOutcome) -> Result<()> {
         let keyspace = self.keyspace;
         let id = batch.producer_id.as_str();
@@ -214,7 +216,8 @@ impl ApplyBatch {
         Ok(())
     }
 
-    /// Lets go of the producer whose use lies furthest back, but not of the one that is at it, which has this place in that order.
+    /// Evicts the least recently used producer, except the current one, whose eviction key is `its_place`. Returns
+    /// false if there is none.
     fn evict_producer(&mut self, its_place: Option<Vec<u8>>) -> Result<bool> {
         let range = key::evictions(self.keyspace);
         let mut places = self.engine.rows(Family::Producers, &range.start..&range.end, Direction::Forward)?;
@@ -222,7 +225,7 @@ impl ApplyBatch {
         while first.is_none()
             && let Some((place, _)) = places.next()?
         {
-            // Not one that the commands before this one have moved or evicted.
+            // Skip producers that earlier commands in this apply batch have repositioned or evicted.
             let stays = self.is_unset(Family::Producers, place) || its_place.as_deref() == Some(place);
             first = (!stays).then(|| place.to_vec());
         }
@@ -236,14 +239,15 @@ impl ApplyBatch {
         if let Some(producer) = self.producers.change(evicted).take() {
             self.state.producers_watermark = self.state.producers_watermark.max(producer.registered_at);
             self.drop_outcomes(&id, &producer);
-            // Nothing that was removed of it in this turn may be found by one of its name that comes back.
+            // A returning producer with the same id must not see the rows deleted in this apply batch.
             self.write_now();
         }
         self.state.producers -= 1;
         Ok(true)
     }
 
-    /// Stamps a producer's registration; that of a named source (`file:`, `source:`) is kept and answered again.
+    /// Assigns a registration timestamp to a producer. For a named source (`file:`, `source:`), the timestamp is stored
+    /// and returned again by later registrations.
     pub(super) fn register(&mut self, producer_id: &str) -> Result<Outcome> {
         if !producer_id.starts_with("file:") && !producer_id.starts_with("source:") {
             return Ok(registered(self.hlc));
@@ -288,13 +292,15 @@ fn conflict(batch: &BatchId) -> Outcome {
     rejected(Reason::BatchConflict, 0, detail)
 }
 
-/// How many of a part's events are among the first so many of its batch; `None` where that was not said.
+/// Returns how many of a part's events are among the first `batch_events` events of the entire batch, or `None` if the
+/// command lacks that information.
 fn stored_of_batch(append: Append<'_>, batch_events: u32) -> Option<usize> {
     let is_said = batch_events > 0 && append.places.len() == append.events.len();
     is_said.then(|| append.places.partition_point(|place| *place < batch_events))
 }
 
-/// What is said of events that were stored before a split: their sequence numbers have others between them.
+/// Returns the outcome for events stored before a split. It omits their sequence numbers, which are not contiguous for
+/// this shard's players.
 fn stored_before_split(outcome: &Outcome) -> Outcome {
     let hlc = if let Some(outcome::Result::Appended(appended)) = &outcome.result { appended.hlc } else { 0 };
     Outcome { result: Some(outcome::Result::Appended(Appended { hlc, ..Appended::default() })) }

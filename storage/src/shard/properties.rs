@@ -1,7 +1,8 @@
-//! Properties of events, as commands leave them: the catalog of names and kinds that came, and what a game declares.
+//! The catalog of event property names and kinds seen by a shard, and the game's property declarations.
 //!
-//! A property's kinds and when it was first and last seen are in its row, which is written anew only when one of them
-//! changes: the last time is kept to the hour. What is declared decides how values are stored and read, never whether.
+//! A property's row holds its kinds and the times when it was first and last seen. The row is rewritten only when one
+//! of these changes, so the last-seen time is rounded down to the hour. Declarations affect how values are stored and
+//! read, never whether they are stored.
 
 use galoo_proto::{
     Keyspace,
@@ -20,11 +21,12 @@ use crate::{
     properties::Kinds,
 };
 
-/// How exactly it is kept when a property was last seen.
+/// The resolution of a property's last-seen time: one hour.
 const SEEN_MS: u64 = 3_600_000;
 
 impl ApplyBatch {
-    /// Adds new names and kinds to the catalog. Beyond its limit a name gets no column; its values are kept all the same.
+    /// Adds new names and kinds to the catalog. Once the catalog is full, a new name gets no column, but its values are
+    /// still stored.
     pub(super) fn learn_properties(&mut self, properties: &[PropertyKinds]) {
         let now_ms = self.hlc.millis();
         for PropertyKinds { name, kinds } in properties {
@@ -46,7 +48,7 @@ impl ApplyBatch {
         }
     }
 
-    /// Takes what a game declares of its properties, in the place of what it declared before.
+    /// Replaces the game's property declarations if `declared` has a newer revision.
     pub(super) fn declare_properties(&mut self, declared: &PropertyDeclarations) -> Result<Outcome> {
         let key = key::declared(self.keyspace);
         let known = self.get(Family::Meta, &key)?.map(|row| decode_declared(&row)).transpose()?;
@@ -59,7 +61,7 @@ impl ApplyBatch {
     }
 }
 
-/// Reads a shard's catalog of properties.
+/// Reads a shard's property catalog.
 pub(crate) fn read_properties(reader: &dyn Reader, keyspace: Keyspace) -> Result<HashMap<String, record::Property>> {
     let range = key::properties(keyspace);
     let mut rows = reader.rows(Family::Meta, &range.start..&range.end, Direction::Forward)?;
@@ -71,7 +73,7 @@ pub(crate) fn read_properties(reader: &dyn Reader, keyspace: Keyspace) -> Result
     Ok(properties)
 }
 
-/// Reads what a shard was told of declared properties.
+/// Reads the property declarations that a shard has applied.
 pub(crate) fn read_declared(reader: &dyn Reader, keyspace: Keyspace) -> Result<PropertyDeclarations> {
     let row = reader.get(Family::Meta, &key::declared(keyspace))?;
     Ok(row.map(|row| decode_declared(&row)).transpose()?.unwrap_or_default())

@@ -1,7 +1,9 @@
-//! Rollups as commands: a definition enters the shard's log, so that every replica has the same ones.
+//! Commands that define, end, expire and drop rollups. Definitions go through the shard's log, so every replica has the
+//! same ones.
 //!
-//! Cells are not made here: covering is each replica's own work ([`crate::rollup`]), and what a rollup answers does not
-//! depend on how far that is; but for players who were forgotten, who are in it until the replica has taken them out.
+//! Apply does not compute cells. Each replica materializes them independently ([`crate::rollup`]), and query results do
+//! not depend on its progress. The exception is forgotten players, who are counted until the replica has applied the
+//! pending erasure.
 
 use galoo_proto::{
     RollupId,
@@ -32,7 +34,7 @@ impl ApplyBatch {
         }
         let changed = known.is_none();
         if changed {
-            // What goes from here on is in its cells first; what went before never is.
+            // Events dropped from now on are materialized first. Events dropped earlier are never counted.
             let (events_from_ms, defined_hlc) = (self.state.events_from_ms, self.hlc.0);
             let mut kept = Rollup { events_from_ms, defined_hlc, ..rollup.clone() };
             for tier in kept.tiers.iter_mut().filter(|tier| tier.retention_ms > 0) {
@@ -43,7 +45,8 @@ impl ApplyBatch {
         Ok(rollup_changed(changed))
     }
 
-    /// Ends a rollup before a bucket, once: whatever took its place shows those from there on.
+    /// Ends a rollup before the bucket at `ends_ms`. Its replacement serves the buckets from there on. Does nothing if
+    /// the rollup has already ended.
     fn end_rollup(&mut self, key: Vec<u8>, rollup: Rollup, ends_ms: i64) -> Result<Outcome> {
         if rollup.ends_ms.is_some() {
             return Ok(rollup_changed(false));
@@ -58,7 +61,7 @@ impl ApplyBatch {
         Ok(rollup_changed(true))
     }
 
-    /// Moves the first bucket that a tier keeps; never back.
+    /// Advances the first bucket that a tier retains. It never moves backwards.
     pub(super) fn drop_buckets(&mut self, drop: &DropBuckets) -> Result<Outcome> {
         let (keyspace, id) = (self.keyspace, RollupId(drop.rollup));
         let key = key::rollup(keyspace, id);
@@ -71,7 +74,7 @@ impl ApplyBatch {
         let changed = tier.from_ms.is_none_or(|known| known < from_ms);
         if changed {
             tier.from_ms = Some(from_ms);
-            // Cells that follow players are swept later.
+            // Cells keyed by player are swept later.
             for cells in rollup::maintain::expiry::cells_before(keyspace, id, drop.tier, from_ms) {
                 self.delete_range(Family::Rollups, cells);
             }

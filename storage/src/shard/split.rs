@@ -1,16 +1,19 @@
-//! Splits: the players from a token on go to a shard of their own, with all that is stored of them.
+//! Shard splits: the players from a given token on move to a new child shard, with all their data.
 //!
-//! The new shard is filled in a keyspace of its own while this one works on ([`Shard::copy_on`]): rows are copied between two commands,
-//! a piece at a time, and what a command changes is changed in both from the beginning on. So the command that splits finds little left
-//! to do; without any of that it does it all, to the same end. It takes effect in one write, so that a player is in one of the two
-//! shards at any moment. The new one goes on where this one is: its stamps, sequence numbers and log indexes come behind those here.
+//! The child is filled in its own keyspace while the parent keeps serving ([`Shard::copy_on`]). Rows are copied
+//! incrementally between commands, and from the start of the copy every command's changes are written to both
+//! keyspaces. The split command therefore has little left to do. Without a prior copy it does all the work itself, with
+//! the same result.
+//!
+//! A split takes effect in one write, so a player is always in exactly one of the two shards. The child's HLC
+//! timestamps, sequence numbers and log indexes continue from the parent's.
 //!
 //! ```text
-//! state, its history, ids of events     go with their players
-//! cells of rollups that name players    go with them
-//! other cells of rollups                stay, and with them the count of what was stored before (`crate::rollup::maintain::scope`)
-//! producers, declarations, catalogs     are in both: either may be sent again what was stored before
-//! chunks, segments                      are in both: each reads its own players' events, and writes them anew without the others
+//! state, history, event ids           move with their players
+//! cells of rollups grouped by player  move with their players
+//! cells of other rollups              stay; the parent keeps counting earlier events (rollup::maintain::scope)
+//! producers, declarations, catalogs   are in both: either shard may receive a retry of an earlier batch
+//! chunks, segments                    are in both: each reads its own players' events and drops the rest on rewrite
 //! ```
 
 use std::{
@@ -38,49 +41,51 @@ use crate::{
     view::{read_chunks, read_segments},
 };
 
-/// A shard that was split off, in a keyspace of its own.
+/// A child shard created by a split, in its own keyspace.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Child {
-    /// The shard.
+    /// The child's id.
     pub shard: ShardId,
-    /// Where it is.
+    /// The keyspace that holds the child.
     pub keyspace: Keyspace,
-    /// The log index behind which it begins.
+    /// The index of the split entry. The child's log starts after it.
     pub index: u64,
-    /// The nodes that hold it at first.
+    /// The nodes that hold the child's initial replicas.
     pub nodes: Vec<u64>,
 }
 
-/// The keyspace of a shard while it is split off and until it is moved: a number that no other keyspace has.
+/// Returns the keyspace that holds a child shard from the start of the copy until the child is moved. The id never
+/// collides with another keyspace.
 pub fn keyspace_of_child(shard: ShardId) -> Keyspace {
     Keyspace(1 << 63 | shard.0)
 }
 
-/// The order in which families are copied: chunks last, for more of them have become segments by then.
+/// The order in which column families are copied. Chunks are last, because more of them have become segments by then.
 const COPIED: [Family; 6] =
     [Family::Cells, Family::History, Family::Producers, Family::Rollups, Family::Meta, Family::Chunks];
 
-/// A new shard that is being filled.
+/// The state of an incremental copy into a child shard.
 pub(super) struct SplitCopy {
     shard: ShardId,
     start: Token,
     to: Keyspace,
-    /// The row that is next; none when all are there.
+    /// The next row to copy, or `None` if the copy is complete.
     next: Option<(Family, Vec<u8>)>,
-    /// The first run of events that came after it began: from there on they are in both, however fast they come.
+    /// The key of the first run appended after the copy began. Later runs are written to both keyspaces, so the copy
+    /// ends here however fast events arrive.
     runs_end: Vec<u8>,
-    /// How far rollups that name players were covered when it began: covering writes here alone.
+    /// The watermarks of rollups grouped by player when the copy began. Materialization writes only to the parent.
     marks: HashMap<RollupId, RollupMark>,
 }
 
-/// The part of some events that falls to the second of two ranges, if they are spread evenly.
+/// Estimates how many of `events` belong to the tokens from `start` on, assuming a uniform distribution over `whole`.
 fn share(events: u64, whole: TokenRange, start: Token) -> u64 {
     let length = |from: u64| u128::from(whole.end.wrapping_sub(from)) + if whole.end == from { 1 << 64 } else { 0 };
     u64::try_from(u128::from(events) * length(start.0) / length(whole.start)).unwrap_or(events)
 }
 
 impl SplitCopy {
-    /// Whether a row goes along, or is in both shards.
+    /// Returns whether the child needs a row, because it either moves or is kept in both shards.
     fn takes(&self, family: Family, key: &[u8]) -> bool {
         let token = |at: usize| {
             let token = key.get(at..at + 8).and_then(|token| token.try_into().ok()).map(u64::from_be_bytes);
@@ -90,7 +95,7 @@ impl SplitCopy {
             (Family::Cells | Family::History, _) => token(8),
             (Family::Producers, Some(&key::EVENT_ID)) => token(17),
             (Family::Producers | Family::Chunks, _) => true,
-            // All that does not name players has token 0, and no shard that is split off begins there.
+            // Cells that are not keyed by a player have token 0, and no child's range starts at 0.
             (Family::Rollups, Some(&key::ROLLUP_CELL)) => token(18),
             (Family::Rollups, _) => false,
             (Family::Meta, tag) => !matches!(
@@ -100,7 +105,7 @@ impl SplitCopy {
         }
     }
 
-    /// Changes the new shard's rows with those here.
+    /// Mirrors the parent's changes in `batch` to the child's keyspace.
     pub(super) fn follow(&self, from: Keyspace, batch: &mut WriteBatch) {
         let moved = |key: &[u8]| moved(key, from, self.to);
         let mut also = WriteBatch::default();
@@ -121,18 +126,19 @@ impl SplitCopy {
 }
 
 impl Shard {
-    /// Copies some of what goes to a shard that is to be split off, and begins with that if need be; returns false when all is there.
+    /// Copies the next rows to the future shard `child`, starting the copy if necessary. Returns false when the copy is
+    /// complete.
     ///
-    /// Reads so many bytes, about.
+    /// Reads approximately `bytes_max` bytes.
     pub fn copy_on(&mut self, child: ShardId, start: Token, bytes_max: usize) -> Result<bool> {
         if self.copying.as_ref().is_none_or(|copying| (copying.shard, copying.start) != (child, start)) {
             self.stop_copying()?;
             let to = keyspace_of_child(child);
-            // Whoever asks may not know yet that it is done.
+            // The caller may not know yet that the split has happened.
             if !self.range().contains(start) || super::read_state(self.engine.as_ref(), to)?.is_some() {
                 return Ok(false);
             }
-            // What an earlier attempt left.
+            // Remove the leftovers of an earlier attempt.
             self.clear(to)?;
             let marks = self.marks()?.into_iter().collect();
             let next = Some((COPIED[0], key::players_from(self.keyspace, start).start));
@@ -169,12 +175,12 @@ impl Shard {
         Ok(copying.next.is_some())
     }
 
-    /// Whether a new shard is being filled, or waits to be split off.
+    /// Returns whether a copy is in progress, or is complete and waiting for the split command.
     pub fn is_copying(&self) -> bool {
         self.copying.is_some()
     }
 
-    /// Gives up filling a new shard, and removes what was copied.
+    /// Abandons the copy, if any, and deletes the copied data.
     pub fn stop_copying(&mut self) -> Result<()> {
         match self.copying.take() {
             Some(copying) => self.clear(copying.to),
@@ -189,7 +195,7 @@ impl Shard {
         self.files.remove_keyspace(keyspace)
     }
 
-    /// The marks of all rollups that name players.
+    /// Returns the watermarks of all rollups that are grouped by player.
     fn marks(&self) -> Result<Vec<(RollupId, RollupMark)>> {
         let named = self.rollups()?.into_iter().filter(|(definition, _)| definition.groups_by_player());
         named.map(|(one, _)| Ok((one.id, watermark::read(self.engine.as_ref(), self.keyspace, one.id)?))).collect()
@@ -206,8 +212,8 @@ impl Shard {
         Ok(rollups)
     }
 
-    /// Completes a shard that is split off by the entry at `index`. The state is what the split leaves here; `batch` has what changes,
-    /// and gets what must be written with it.
+    /// Completes the split commanded by the entry at `index`. `state` is the parent's state after the split. `batch`
+    /// holds the entry's changes and receives those that must be written atomically with them.
     pub(super) fn split_off(
         &mut self,
         split: &Split,
@@ -216,14 +222,15 @@ impl Shard {
         batch: &mut WriteBatch,
     ) -> Result<()> {
         let (child, start, from) = (ShardId(split.shard), Token(split.start), self.keyspace);
-        // Whoever reads beside this thread must not take what goes for what never was.
+        // Shrink the range first, so that concurrent readers do not mistake moved players for absent ones.
         self.shared_range.end.store(start.0, Ordering::Release);
         let to = keyspace_of_child(child);
-        // A state that took the place of a newer one comes here again: the new shard may be further by now.
+        // If an older snapshot replaced the parent's state, the split is replayed. The child may have advanced since
+        // then and must not be overwritten.
         if super::read_state(self.engine.as_ref(), to)?.is_none() {
             self.make(split, index, state, batch)?;
         } else {
-            // What is being copied is for another one, and has players that go now.
+            // Any copy in progress is for a different child, and contains players that leave with this split.
             self.stop_copying()?;
         }
         let time_max_ms = self.time_max_ms(state)?;
@@ -238,7 +245,7 @@ impl Shard {
         Ok(())
     }
 
-    /// The latest time of an event that is stored.
+    /// Returns the latest event time of all stored events, in Unix milliseconds.
     fn time_max_ms(&self, state: &record::ShardState) -> Result<i64> {
         let (chunks, segments) =
             (read_chunks(self.engine.as_ref(), self.keyspace)?, read_segments(self.engine.as_ref(), self.keyspace)?);
@@ -246,7 +253,7 @@ impl Shard {
         Ok(times.chain(segments.iter().map(|segment| segment.time_max_ms)).max().unwrap_or(0))
     }
 
-    /// Completes the new shard.
+    /// Finishes the copy and stages the child's metadata and initial state.
     fn make(&mut self, split: &Split, index: u64, state: &record::ShardState, batch: &mut WriteBatch) -> Result<()> {
         let (child, start, from) = (ShardId(split.shard), Token(split.start), self.keyspace);
         while self.copy_on(child, start, STAGED_BYTES_MAX)? {}
@@ -256,7 +263,7 @@ impl Shard {
         for chunk in &chunks {
             batch.put(Family::Meta, key::chunk(to, ChunkId(chunk.id)), chunk.encode_to_vec());
         }
-        // Some that were copied have become segments since, or were dropped.
+        // Delete copied chunks that have since become segments or been dropped.
         let mut gone_from = 0;
         for chunk in chunks.iter().chain(&state.open) {
             if gone_from < chunk.id {
@@ -288,7 +295,8 @@ impl Shard {
         Ok(())
     }
 
-    /// Gives the new shard its part of a rollup: what it has of players who go, or what comes from here on.
+    /// Stages the child's part of a rollup: the cells of its players if the rollup is grouped by player, and otherwise
+    /// an empty rollup that counts only events after the split.
     fn make_rollup(
         &self,
         copying: &SplitCopy,
@@ -302,10 +310,10 @@ impl Shard {
             let (range, seq) = (self.range(), self.state.last_seq);
             let counts = rollup::Split { start: start.0, end: range.end, from_seq: seq + 1, ..Default::default() };
             rollup.split = Some(counts);
-            // What is owed for players who were forgotten before is settled here.
+            // The parent applies the pending erasures of players forgotten before the split.
             mark = RollupMark { seq, erased_hlc: self.state.erased_hlc, ..RollupMark::default() };
         } else if copying.marks.get(&id) != Some(&mark) {
-            // Its cells changed here alone since they were copied.
+            // The parent has changed these cells since they were copied, so copy them again.
             for tier in 0..definition.tiers.len() {
                 self.copy_rows(Family::Rollups, &definition.cells_from(from, tier, start), to)?;
             }
@@ -315,7 +323,8 @@ impl Shard {
         Ok(())
     }
 
-    /// Takes the players who go out of a rollup that names them; any other goes on to count what is stored of them so far.
+    /// Updates a rollup in the parent. If it is grouped by player, deletes the cells of the departing players.
+    /// Otherwise the parent keeps counting their events stored so far.
     fn split_rollup(
         &self,
         definition: &Definition,
@@ -337,7 +346,7 @@ impl Shard {
         batch.put(Family::Meta, key::rollup(keyspace, definition.id), rollup.encode_to_vec());
     }
 
-    /// Copies rows as they are, in the place of what is there.
+    /// Copies a range of rows to keyspace `to`, replacing the rows that are there.
     fn copy_rows(&self, family: Family, range: &Range<Vec<u8>>, to: Keyspace) -> Result<()> {
         let moved = |key: &[u8]| moved(key, self.keyspace, to);
         let mut copied = WriteBatch::default();
@@ -352,9 +361,11 @@ impl Shard {
         self.engine.write(copied)
     }
 
-    /// Opens a shard that was split off, once it is durable: its log may promise something from then on. Waits for the disk.
+    /// Opens a child shard. Blocks to flush the engine first, because the child's state must be durable before its Raft
+    /// log acknowledges anything.
     ///
-    /// `None` where it has moved or left, or has joined another group, since the state here was replaced.
+    /// Returns `None` if the child has moved, left this node or joined another group since the parent's state was
+    /// replaced.
     pub fn open_child(engine: Arc<dyn Engine>, files: Arc<SegmentFiles>, child: &Child) -> Result<Option<Self>> {
         let state = super::read_state(engine.as_ref(), child.keyspace)?;
         let Some(state) = state.filter(|state| !merge::has_joined(state)) else { return Ok(None) };
@@ -363,19 +374,21 @@ impl Shard {
         Self::open(engine, files, child.keyspace, child.shard, game, range).map(Some)
     }
 
-    /// Takes the shards that were split off since the last call, or since the shard was opened any that still are where they were made.
-    /// Whoever asks makes their groups, unless they were made before.
+    /// Takes the child shards created since the last call. The first call after opening also returns earlier children
+    /// that are still in their original keyspace.
+    ///
+    /// The caller creates their Raft groups, unless those already exist.
     pub fn take_children(&mut self) -> Vec<Child> {
         std::mem::take(&mut self.children)
     }
 }
 
-/// Reads which shards were split off from that of a keyspace, as far as they are where they were made.
+/// Reads the children of the shard in `keyspace` that are still in their original keyspace.
 pub fn read_children(reader: &dyn Reader, keyspace: Keyspace) -> Result<Vec<Child>> {
     Ok(read_states(reader, keyspace)?.into_iter().map(|(child, _)| child).collect())
 }
 
-/// The same, with what each has applied.
+/// Like [`read_children`], but also returns each child's applied index.
 fn read_states(reader: &dyn Reader, keyspace: Keyspace) -> Result<Vec<(Child, u64)>> {
     let range = key::children(keyspace);
     let mut rows = reader.rows(Family::Meta, &range.start..&range.end, Direction::Forward)?;
@@ -389,22 +402,25 @@ fn read_states(reader: &dyn Reader, keyspace: Keyspace) -> Result<Vec<(Child, u6
     drop(rows);
     let mut there = Vec::new();
     for child in children {
-        // One that has joined another group is that one's.
+        // A child that has joined another group is managed by that group.
         let state = super::read_state(reader, child.keyspace)?.filter(|state| !merge::has_joined(state));
         there.extend(state.map(|state| (child, state.applied)));
     }
     Ok(there)
 }
 
-/// The log index before the first split whose new shard is not known to be on a majority of its nodes: it has applied nothing of its own.
-/// Whoever comes to that place of the log makes the shard; whoever jumps over it has lost what it had of its players.
+/// Returns the log index before the earliest split whose child is not known to exist on a quorum of its nodes, because
+/// it has not applied an entry of its own.
+///
+/// The log must be retained after this index. A replica that applies the split entry creates the child, whereas one
+/// that skips it with a snapshot loses its copy of the child's players.
 pub(super) fn kept_before(reader: &dyn Reader, keyspace: Keyspace) -> Result<Option<u64>> {
     let states = read_states(reader, keyspace)?;
     Ok(states.iter().filter(|(child, applied)| *applied == child.index).map(|(child, _)| child.index - 1).min())
 }
 
 impl ApplyBatch {
-    /// Makes the shard smaller. The rest is done when the turn is written.
+    /// Shrinks the shard's range. The rest of the split happens when the apply batch is finished.
     pub(super) fn split(&mut self, split: Split) -> Result<Outcome> {
         let done = |changed| Outcome { result: Some(outcome::Result::SplitDone(SplitDone { changed })) };
         let (keyspace, range, start) = (self.keyspace, self.range(), Token(split.start));

@@ -1,4 +1,4 @@
-//! What was written to a shard lately, for who decides whether it is split, and where.
+//! Write statistics of a shard, used to decide whether and where to split it.
 
 use std::sync::{
     OnceLock,
@@ -7,36 +7,36 @@ use std::sync::{
 
 use galoo_proto::Token;
 
-/// The player of one in so many events and changes is remembered.
+/// One player is sampled per this many writes (events and mutations).
 const EVERY: u64 = 16;
-/// Players that are remembered.
+/// The number of samples retained.
 const PLAYERS: usize = 128;
 
-/// How much was written since the shard was opened here, and to which players some of the last of it went.
+/// The number of writes since the shard was opened on this node, and a sample of recently written players.
 #[derive(Debug, Default)]
 pub struct WriteStats {
     writes: AtomicU64,
-    /// Players that were remembered.
+    /// The total number of samples taken.
     players: AtomicU64,
-    /// They take no room in a shard to which nobody writes.
+    /// A ring buffer of samples. It is allocated on first use, so an idle shard does not pay for it.
     tokens: OnceLock<Box<[AtomicU64]>>,
 }
 
 impl WriteStats {
-    /// Events and changes of players.
+    /// Returns the number of events and mutations written.
     pub fn writes(&self) -> u64 {
         self.writes.load(Relaxed)
     }
 
-    /// The tokens of some of the players, the last ones among them.
+    /// Returns the tokens of the most recently sampled players.
     pub fn tokens(&self) -> Vec<Token> {
         let known = usize::try_from(self.players.load(Relaxed)).unwrap_or(PLAYERS);
         self.tokens.get().into_iter().flatten().take(known).map(|token| Token(token.load(Relaxed))).collect()
     }
 
-    /// Counts what one command writes; `token` is asked for one of its players now and then.
+    /// Records the writes of one command. Calls `token` for one of its players if a sample is due.
     pub(super) fn note(&self, writes: usize, token: impl FnOnce() -> Token) {
-        // One thread writes. An atomic addition would wait for all that it has stored before.
+        // Only one thread writes, and an atomic add would wait for all of its earlier stores.
         let before = self.writes.load(Relaxed);
         self.writes.store(before + writes as u64, Relaxed);
         if (before + writes as u64) / EVERY > before / EVERY {

@@ -1,4 +1,4 @@
-//! What is kept of one aggregate in one cell: merges in any order, and reads out as a value.
+//! Accumulators: the state of one aggregate in one cell. They can be merged in any order.
 
 use std::borrow::Cow;
 
@@ -13,49 +13,50 @@ use crate::{
     rollup::{Aggregate, Operand, definition::Part},
 };
 
-/// What is kept of a [`Part`]. Which variant it is, is fixed by the rollup's definition.
+/// The state of a [`Part`]. The rollup's definition determines the variant.
 ///
 /// ```text
 /// count          varint
 /// sum of ints    values varint | sum i128 (little-endian)
 /// sum of floats  values varint | sum (see `exact_sum`)
-/// least, greatest  0x00, or 0x01 and i64 or f64 (little-endian)
+/// min, max       0x00, or 0x01 and i64 or f64 (little-endian)
 /// players        see `distinct`
 /// quantiles      see `quantiles`
 /// first, last    0x00, or 0x01 and time i64, seq u64 (little-endian), value
-/// value          0x00 (null), 0x01 and bool u8, 0x02 and i64, 0x03 and f64 (little-endian), or 0x04, bytes varint and text
+/// value          0x00 (null), 0x01 and bool u8, 0x02 and i64, 0x03 and f64 (little-endian),
+///                or 0x04, length varint and text
 /// hash           u64 (little-endian)
 /// ```
 #[derive(Clone, Debug, PartialEq)]
 pub enum Accumulator {
-    /// Events or values.
+    /// The number of events or non-null values.
     Count(u64),
-    /// Values and their sum.
+    /// The count and sum of integers.
     IntSum(u64, i128),
-    /// Values and their sum.
+    /// The count and sum of floats.
     FloatSum(u64, FloatSum),
-    /// The least integer or time.
+    /// The minimum integer or time.
     IntMin(Option<i64>),
-    /// The greatest integer or time.
+    /// The maximum integer or time.
     IntMax(Option<i64>),
-    /// The least float.
+    /// The minimum float.
     FloatMin(Option<f64>),
-    /// The greatest float.
+    /// The maximum float.
     FloatMax(Option<f64>),
-    /// Players.
+    /// The distinct players.
     Players(Players),
-    /// How values are distributed.
+    /// The distribution of values.
     Quantiles(Quantiles),
     /// The earliest event's value.
     First(Option<TimedValue>),
     /// The latest event's value.
     Last(Option<TimedValue>),
-    /// Sum of the events' hashes, modulo 2^64.
+    /// The sum of the events' hashes, modulo 2^64.
     Hash(u64),
 }
 
-/// The value of one event. Earlier events are less; of two with the same time and sequence number, from two shards, one is
-/// less by its value, so that which is the first does not depend on the order in which they come.
+/// The value of one event, ordered by time and then sequence number. Events of different shards can tie on both, so the
+/// value breaks ties. The result therefore does not depend on merge order.
 #[derive(Clone, Debug, PartialEq)]
 pub struct TimedValue {
     time_ms: i64,
@@ -96,7 +97,7 @@ pub struct FloatSum(ExactSum);
 #[derive(Clone, Debug, Default, PartialEq)]
 pub struct Players(Distinct);
 
-/// A sum does not fit its column.
+/// The error for an integer sum that does not fit in 64 bits.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
 #[error("sum {0} is out of range for a 64-bit integer")]
 pub struct SumTooLarge(pub i128);
@@ -106,7 +107,7 @@ fn is_float(operand: &Operand) -> bool {
 }
 
 impl Accumulator {
-    /// Starts a part.
+    /// Creates an empty accumulator for `part`.
     pub fn new(part: &Part) -> Self {
         match part {
             Part::Count(_) => Self::Count(0),
@@ -124,21 +125,21 @@ impl Accumulator {
         }
     }
 
-    /// Takes an event whose operand is not null, and is no number that counts.
+    /// Counts one non-null value. Has no effect on accumulators other than `Count`.
     pub fn add_one(&mut self) {
         if let Self::Count(count) = self {
             *count += 1;
         }
     }
 
-    /// Takes the hashes of events.
+    /// Adds an event hash, or a sum of them.
     pub fn add_hash(&mut self, hash: u64) {
         if let Self::Hash(sum) = self {
             *sum = sum.wrapping_add(hash);
         }
     }
 
-    /// Takes an event's value with its time and sequence number.
+    /// Adds an event's value to a first or last accumulator.
     pub(in crate::rollup) fn add_moment(&mut self, moment: TimedValue) {
         match self {
             Self::First(known) if known.as_ref().is_none_or(|known| moment.is_before(known)) => *known = Some(moment),
@@ -147,7 +148,7 @@ impl Accumulator {
         }
     }
 
-    /// Whether an event of this time and sequence number may change what is kept.
+    /// Returns whether an event with this time and sequence number could replace the current first or last value.
     pub(in crate::rollup) fn may_take(&self, time_ms: i64, seq: u64) -> bool {
         match self {
             Self::First(Some(known)) => (time_ms, seq) <= (known.time_ms, known.seq),
@@ -156,7 +157,7 @@ impl Accumulator {
         }
     }
 
-    /// Takes an integer or a time.
+    /// Adds an integer or a time.
     pub fn add_int(&mut self, value: i64) {
         match self {
             Self::IntSum(count, sum) => {
@@ -172,7 +173,7 @@ impl Accumulator {
         }
     }
 
-    /// Takes a finite float.
+    /// Adds a finite float.
     pub fn add_float(&mut self, value: f64) {
         match self {
             Self::FloatSum(count, FloatSum(sum)) => {
@@ -186,7 +187,7 @@ impl Accumulator {
         }
     }
 
-    /// Takes a player.
+    /// Adds a player by token.
     pub fn add_player(&mut self, token: u64) {
         match self {
             Self::Players(Players(players)) => players.add(token),
@@ -194,7 +195,7 @@ impl Accumulator {
         }
     }
 
-    /// Adds what is kept of the same part of other events.
+    /// Merges an accumulator of the same part.
     pub fn merge(&mut self, other: &Self) {
         match (self, other) {
             (Self::Count(count), Self::Count(more)) => *count += more,
@@ -226,8 +227,8 @@ impl Accumulator {
         }
     }
 
-    /// Takes out what is kept of the same part of some of its events; returns false, and has changed, when it does not hold
-    /// them, or when it is none of what can be taken out.
+    /// Subtracts an accumulator of the same part that covers a subset of the events. Returns false if it is not a
+    /// subset or the part does not support subtraction. `self` may then be partly modified.
     pub(in crate::rollup) fn subtract(&mut self, other: &Self) -> bool {
         fn less(count: &mut u64, out: u64) -> bool {
             let rest = count.checked_sub(out);
@@ -253,7 +254,7 @@ impl Accumulator {
         }
     }
 
-    /// Bytes that it takes beside its own, about.
+    /// Returns the approximate heap usage in bytes.
     pub(in crate::rollup) fn heap_bytes(&self) -> usize {
         match self {
             Self::FloatSum(_, FloatSum(sum)) => sum.heap_bytes(),
@@ -264,10 +265,10 @@ impl Accumulator {
         }
     }
 
-    /// Reads an aggregate out of it.
+    /// Returns the value of `aggregate`.
     ///
     /// # Errors
-    /// A sum of integers beyond 64 bits.
+    /// Fails if an integer sum does not fit in 64 bits.
     #[expect(clippy::cast_precision_loss, reason = "an average is a float, as in SQL")]
     pub fn value(&self, aggregate: &Aggregate) -> Result<Value<'_>, SumTooLarge> {
         let average = matches!(aggregate, Aggregate::Avg(_));
@@ -297,12 +298,13 @@ impl Accumulator {
         })
     }
 
-    /// Whether it gives what the same aggregate over the events does: quantiles are of the same sketch there, and players are not.
+    /// Returns whether the value equals that of the same aggregate over raw events. Only an estimated player count
+    /// differs, because quantiles over raw events use the same sketch.
     pub(in crate::rollup) fn is_exact(&self) -> bool {
         !matches!(self, Self::Players(Players(Distinct::Sketch(_))))
     }
 
-    /// Appends the part as above.
+    /// Appends the encoding described on [`Accumulator`].
     pub fn encode(&self, out: &mut Vec<u8>) {
         fn optional<const N: usize>(out: &mut Vec<u8>, bytes: Option<[u8; N]>) {
             out.push(u8::from(bytes.is_some()));
@@ -332,7 +334,7 @@ impl Accumulator {
         }
     }
 
-    /// Reads what is kept of a part at the front of `bytes` and moves behind it.
+    /// Decodes an accumulator of `part` from the front of `bytes` and advances past it.
     pub fn decode(part: &Part, bytes: &mut &[u8]) -> Option<Self> {
         fn moment(bytes: &mut &[u8]) -> Option<Option<TimedValue>> {
             let (there, rest) = bytes.split_first()?;

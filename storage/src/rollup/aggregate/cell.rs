@@ -1,11 +1,12 @@
-//! Cells of a rollup: where they are and what they hold.
+//! Rollup cells: their keys and values.
 //!
-//! A cell's **place** is what follows the tier's number in its key: token, bucket and groups (see [`crate::key`]); its
-//! order is the order of the rollup's rows in every shard. Two places of a bucket are no group: `other`, for all groups that
-//! are not kept by themselves ([`super::group_limit`]), and the bucket's own sum, with all its events ([`crate::rollup::read::verify`]).
+//! A **cell key** (`place` in the code) is the part of the engine key after the tier number: token, bucket and groups
+//! (see [`crate::key`]). It defines the order of the rollup's rows in every shard. Two keys in a bucket are not groups.
+//! The overflow cell combines all groups beyond the group limit (see `group_limit`). The sum cell holds the count and
+//! hash of all the bucket's events ([`crate::rollup::read::verify`]).
 //!
 //! ```text
-//! cell   0x01 | events varint | what is kept of each part of the definition, in its order (see `accumulator`)
+//! cell   0x01 | events varint | the accumulator of each part, in the order of the definition (see `accumulator`)
 //! ```
 
 use std::borrow::Cow;
@@ -24,19 +25,19 @@ use crate::{
 const CELL_VERSION: u8 = 1;
 const SIGN: u64 = 1 << 63;
 
-/// Bytes of a place before its groups: token and bucket.
+/// The length of a cell key before its groups: the token and the bucket.
 pub(in crate::rollup) const BUCKET_BYTES: usize = 16;
-/// In the place of groups: all that are not kept by themselves.
+/// The byte that replaces the groups in the key of an overflow cell.
 const OTHER: u8 = 0xfe;
-/// In the place of groups: all events of the bucket.
+/// The byte that replaces the groups in the key of a sum cell.
 const SUM: u8 = 0xff;
 
-/// What is kept of one bucket and group.
+/// The aggregate state of one bucket and group.
 #[derive(Clone, Debug, PartialEq)]
 pub struct Cell {
-    /// Events.
+    /// The number of events.
     pub events: u64,
-    /// In the order of the definition's parts.
+    /// One accumulator per part, in the order of the definition.
     pub(in crate::rollup) parts: Vec<Accumulator>,
 }
 
@@ -45,18 +46,18 @@ pub struct Cell {
 pub enum Value<'a> {
     /// Absent or null.
     Null,
-    /// true or false.
+    /// A boolean.
     Bool(bool),
     /// An integer, or a time in Unix milliseconds.
     Int(i64),
     /// A float.
     Float(f64),
-    /// A text.
+    /// A string.
     Text(Cow<'a, str>),
 }
 
 impl Value<'_> {
-    /// The value with a text of its own.
+    /// Converts the value into one that owns its text.
     pub fn into_owned(self) -> Value<'static> {
         match self {
             Self::Null => Value::Null,
@@ -67,12 +68,12 @@ impl Value<'_> {
         }
     }
 
-    /// Bytes that it takes beside its own.
+    /// Returns the heap usage in bytes.
     pub(in crate::rollup) fn heap_bytes(&self) -> usize {
         if let Self::Text(text) = self { text.len() } else { 0 }
     }
 
-    /// Appends the value (see `accumulator`).
+    /// Appends the encoding described on [`Accumulator`].
     pub(in crate::rollup) fn encode(&self, out: &mut Vec<u8>) {
         match self {
             Self::Null => out.push(0),
@@ -99,7 +100,7 @@ impl Value<'_> {
         bytes
     }
 
-    /// Reads a value at the front of `bytes` and moves behind it.
+    /// Decodes a value from the front of `bytes` and advances past it.
     pub(in crate::rollup) fn decode(bytes: &mut &[u8]) -> Option<Value<'static>> {
         let (kind, mut rest) = bytes.split_first()?;
         let value = match kind {
@@ -132,28 +133,29 @@ impl Value<'_> {
 }
 
 impl Cell {
-    /// An empty cell.
+    /// Creates an empty cell.
     pub(in crate::rollup) fn new(parts: &[Part]) -> Self {
         Self { events: 0, parts: parts.iter().map(Accumulator::new).collect() }
     }
 
-    /// Adds another cell of the same place.
+    /// Merges another cell with the same key.
     pub fn merge(&mut self, other: &Self) {
         self.events += other.events;
         self.parts.iter_mut().zip(&other.parts).for_each(|(mine, more)| mine.merge(more));
     }
 
-    /// Takes out a cell of some of its events; returns false, and has changed, when it does not hold them.
+    /// Subtracts a cell that covers a subset of the events. Returns false if it is not a subset. `self` may then be
+    /// partly modified.
     pub(in crate::rollup) fn subtract(&mut self, other: &Self) -> bool {
         let Some(events) = self.events.checked_sub(other.events) else { return false };
         self.events = events;
         self.parts.iter_mut().zip(&other.parts).all(|(mine, out)| mine.subtract(out))
     }
 
-    /// Reads an aggregate out, by its place in the definition.
+    /// Returns the value of the aggregate with this index in the definition.
     ///
     /// # Errors
-    /// A sum of integers beyond 64 bits.
+    /// Fails if an integer sum does not fit in 64 bits.
     pub fn value(&self, definition: &Definition, aggregate: usize) -> Result<Value<'_>, SumTooLarge> {
         match definition.part_indexes[aggregate] {
             Some(part) => self.parts[part].value(&definition.aggregates[aggregate]),
@@ -161,12 +163,12 @@ impl Cell {
         }
     }
 
-    /// Whether the number of players, if the definition shows it, is no estimate.
+    /// Returns whether the distinct player count, if the definition has one, is exact.
     pub(in crate::rollup) fn is_exact(&self, definition: &Definition) -> bool {
         definition.part_indexes.iter().flatten().all(|part| self.parts[*part].is_exact())
     }
 
-    /// Encodes the cell as above.
+    /// Encodes the cell as described in the module documentation.
     pub fn encode(&self) -> Vec<u8> {
         let mut bytes = vec![CELL_VERSION];
         push_varint(&mut bytes, self.events);
@@ -188,28 +190,28 @@ impl Cell {
     }
 }
 
-/// Bytes that a cell takes in a table in memory, about.
+/// Returns the approximate memory usage of a cell and its key in a hash table, in bytes.
 pub(in crate::rollup) fn cell_bytes(place: &[u8], cell: &Cell) -> usize {
     let heap = cell.parts.iter().map(Accumulator::heap_bytes).sum::<usize>();
     size_of::<(Vec<u8>, Cell)>() + place.len() + cell.parts.len() * size_of::<Accumulator>() + heap
 }
 
-/// Whether a place is that of a bucket's own sum.
+/// Returns whether a cell key belongs to a bucket's sum cell.
 pub(in crate::rollup) fn is_sum(place: &[u8]) -> bool {
     place.get(BUCKET_BYTES) == Some(&SUM)
 }
 
-/// Whether a place is that of all groups which are not kept by themselves.
+/// Returns whether a cell key belongs to a bucket's overflow group.
 pub(in crate::rollup) fn is_other(place: &[u8]) -> bool {
     place.get(BUCKET_BYTES) == Some(&OTHER)
 }
 
-/// Whether a place is that of one group.
+/// Returns whether a cell key belongs to an ordinary group.
 pub(in crate::rollup) fn is_group(place: &[u8]) -> bool {
     !is_sum(place) && !is_other(place)
 }
 
-/// The place of a bucket's own sum. It is none of a player's, also where groups are.
+/// Returns the key of a bucket's sum cell. Its token is 0, even if the rollup is grouped by player.
 pub(in crate::rollup) fn sum_key(bucket_ms: i64) -> Vec<u8> {
     let mut place = Vec::with_capacity(BUCKET_BYTES + 1);
     start_key(&mut place, 0, bucket_ms);
@@ -217,12 +219,12 @@ pub(in crate::rollup) fn sum_key(bucket_ms: i64) -> Vec<u8> {
     place
 }
 
-/// The place of all that is not kept by itself in the bucket of a place.
+/// Returns the key of the overflow cell in the same bucket as `place`.
 pub(in crate::rollup) fn overflow_key(place: &[u8]) -> Vec<u8> {
     [&place[..BUCKET_BYTES], &[OTHER]].concat()
 }
 
-/// The same place in the wider bucket that holds its own.
+/// Returns the cell key of the same group in the enclosing bucket of width `width_ms`.
 pub(in crate::rollup) fn widened(place: &[u8], width_ms: i64) -> Vec<u8> {
     let bucket_ms = bucket_start(bucket_of(place).unwrap_or_default(), width_ms);
     let mut place = place.to_vec();
@@ -230,24 +232,25 @@ pub(in crate::rollup) fn widened(place: &[u8], width_ms: i64) -> Vec<u8> {
     place
 }
 
-/// Starts a place: the token, 0 for a rollup that does not group by player, and the bucket.
+/// Resets `place` to the start of a cell key: the token (0 unless the rollup is grouped by player) and the bucket.
 pub(in crate::rollup) fn start_key(place: &mut Vec<u8>, token: u64, bucket_ms: i64) {
     place.clear();
     place.extend_from_slice(&token.to_be_bytes());
     place.extend_from_slice(&bucket_bytes(bucket_ms));
 }
 
-/// A bucket's start as it stands in a place.
+/// Encodes a bucket's start for a cell key, preserving order.
 pub(in crate::rollup) fn bucket_bytes(bucket_ms: i64) -> [u8; 8] {
     (bucket_ms.cast_unsigned() ^ SIGN).to_be_bytes()
 }
 
-/// The key before all places of a bucket, of a rollup that does not group by player. The keys of its tier begin with `tier`.
+/// Returns the engine key that precedes all cells of a bucket, for a rollup that is not grouped by player. `tier` is
+/// the tier's key prefix.
 pub(in crate::rollup) fn bucket_key(tier: &[u8], bucket_ms: i64) -> Vec<u8> {
     [tier, &[0; 8], &bucket_bytes(bucket_ms)].concat()
 }
 
-/// Returns the bucket's start of a place.
+/// Returns the bucket start in a cell key.
 pub(in crate::rollup) fn bucket_of(place: &[u8]) -> Option<i64> {
     let mut rest = place.get(8..)?;
     key::take_u64(&mut rest).map(|bucket| (bucket ^ SIGN).cast_signed())
@@ -271,7 +274,7 @@ pub(in crate::rollup) fn push_text(place: &mut Vec<u8>, value: &str) {
     key::push_text(place, value.as_bytes());
 }
 
-/// Reads the groups of a place, in the order of the definition; for `other` all are null.
+/// Decodes the groups of a cell key, in the order of the definition. All are null for the overflow group.
 pub(in crate::rollup) fn groups_of<'a>(definition: &Definition, place: &'a [u8]) -> Result<Vec<Value<'a>>> {
     fn value<'a>(group: &Group, rest: &mut &'a [u8]) -> Option<Value<'a>> {
         let (there, tail) = rest.split_first()?;
@@ -307,7 +310,7 @@ pub(in crate::rollup) fn groups_of<'a>(definition: &Definition, place: &'a [u8])
     if rest.is_empty() { Ok(groups) } else { Err(malformed()) }
 }
 
-/// What the key and the value of a cell say.
+/// Formats a cell's key fields and value for inspection.
 pub(crate) fn describe(
     definition: &Definition,
     place: &[u8],
@@ -324,7 +327,7 @@ pub(crate) fn describe(
     Ok((fields, format!("{} events, {:?}", cell.events, cell.parts)))
 }
 
-/// Whether a place names a player.
+/// Returns whether a cell key has `player` as one of its groups.
 pub(crate) fn names(definition: &Definition, place: &[u8], player: &str) -> Result<bool> {
     if !is_group(place) {
         return Ok(false);
@@ -336,12 +339,12 @@ pub(crate) fn names(definition: &Definition, place: &[u8], player: &str) -> Resu
     }))
 }
 
-/// Appends a number in groups of 7 bits, the lowest first (as protobuf).
+/// Appends a protobuf varint: groups of 7 bits, lowest first.
 pub(in crate::rollup) fn push_varint(out: &mut Vec<u8>, value: u64) {
     prost::encoding::encode_varint(value, out);
 }
 
-/// Reads such a number at the front of `bytes` and moves behind it.
+/// Decodes a varint from the front of `bytes` and advances past it.
 pub(in crate::rollup) fn take_varint(bytes: &mut &[u8]) -> Option<u64> {
     prost::encoding::decode_varint(bytes).ok()
 }

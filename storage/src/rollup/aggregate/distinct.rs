@@ -1,38 +1,40 @@
-//! Distinct players: exact up to [`EXACT_MAX`] of them, then a HyperLogLog of 16,384 registers.
+//! Distinct player counts: exact up to [`EXACT_MAX`] players, then a HyperLogLog with 16,384 registers.
 //!
-//! A player is its token. Tokens of a shard share their first bits, so the sketch mixes them first. The estimate is Ertl's
-//! ("New cardinality estimation algorithms for HyperLogLog sketches", 2017), without bias at small or large counts. Its standard
-//! error is 0.8 %: of a hundred estimates one is off by more than 2 %. A union of sets does not depend on their order.
+//! A player is identified by its token. The tokens of a shard share their leading bits, so the sketch mixes them first.
+//! The estimator is Ertl's ("New cardinality estimation algorithms for HyperLogLog sketches", 2017), which is unbiased
+//! at both small and large counts. Its standard error is 0.8%, so about one estimate in a hundred is off by more than
+//! 2%. A union does not depend on the order of its sets.
 //!
-//! Registers are close to each other, so four bits say by how much each is above the least; those that are further above
-//! follow (as in Apache DataSketches' HLL_4).
+//! Register values are close together, so each is encoded in four bits as an offset from the minimum. Registers with a
+//! larger offset follow as exceptions, as in Apache DataSketches' HLL_4.
 //!
 //! ```text
-//! exact     0x00 | count varint | token u64 ... (little-endian, ascending)
-//! sketch    0x01 | least u8 | 8,192 bytes: two registers each, the first in the low bits | others varint | other ...
-//! other     register u16 (little-endian) | its value u8; above it stands 15
+//! exact       0x00 | count varint | token u64 ... (little-endian, ascending)
+//! sketch      0x01 | minimum u8 | offsets | exceptions varint | exception ...
+//! offsets     8,192 bytes of two registers each, the first in the low bits
+//! exception   register u16 (little-endian) | value u8; the register's offset is stored as 15
 //! ```
 
 use std::sync::{Arc, OnceLock};
 
 use super::cell::{push_varint, take_varint};
 
-/// Players of a cell that are kept one by one.
+/// The maximum number of players that a cell stores exactly.
 pub const EXACT_MAX: usize = 1_024;
 const PRECISION: u32 = 14;
 const REGISTERS: usize = 1 << PRECISION;
-/// Ranks are 1 to this: bits that are left behind the register's number, and one.
+/// The maximum rank: the number of hash bits after the register index, plus one. Ranks start at 1.
 const RANK_MAX: usize = 64 - PRECISION as usize + 1;
 
-/// So far above the least is no register that four bits hold.
+/// The four-bit offset that marks a register as an exception.
 const FAR: u8 = 15;
 
 /// A set of players.
 #[derive(Clone, Debug, PartialEq)]
 pub(in crate::rollup) enum Distinct {
-    /// In order, each once.
+    /// Sorted, distinct tokens.
     Exact(Vec<u64>),
-    /// Copies share it until one of them changes: most buckets never do again.
+    /// A copy-on-write sketch. Most buckets never change again, so clones usually keep sharing it.
     Sketch(Arc<HyperLogLog>),
 }
 
@@ -40,7 +42,7 @@ pub(in crate::rollup) enum Distinct {
 #[derive(Clone, Debug)]
 pub(in crate::rollup) struct HyperLogLog {
     registers: [u8; REGISTERS],
-    /// Known once it was asked for.
+    /// The cached estimate, computed on first use.
     estimate: OnceLock<u64>,
 }
 
@@ -62,9 +64,9 @@ impl Default for Distinct {
     }
 }
 
-/// A player's register, and the least that it holds with the player.
+/// Returns a player's register index and rank.
 fn rank_of(token: u64) -> (usize, u8) {
-    // splitmix64's finisher (Steele et al. 2014)
+    // The splitmix64 finalizer (Steele et al. 2014).
     let mut hash = token;
     hash = (hash ^ (hash >> 30)).wrapping_mul(0xbf58_476d_1ce4_e5b9);
     hash = (hash ^ (hash >> 27)).wrapping_mul(0x94d0_49bb_1331_11eb);
@@ -112,7 +114,7 @@ impl Distinct {
         }
     }
 
-    /// The registers, to be changed.
+    /// Converts the set to a sketch if necessary, and returns its registers for modification.
     fn sketch(&mut self) -> &mut [u8; REGISTERS] {
         if let Self::Exact(tokens) = self {
             let mut registers = [0; REGISTERS];
@@ -131,7 +133,7 @@ impl Distinct {
         }
     }
 
-    /// Bytes that it takes.
+    /// Returns the heap usage in bytes.
     pub(in crate::rollup) fn heap_bytes(&self) -> usize {
         match self {
             Self::Exact(tokens) => tokens.capacity() * size_of::<u64>(),
@@ -139,7 +141,7 @@ impl Distinct {
         }
     }
 
-    /// Returns how many players there are: exactly, or as the sketch estimates.
+    /// Returns the number of players: exact for a small set, and an estimate for a sketch.
     pub(in crate::rollup) fn count(&self) -> u64 {
         match self {
             Self::Exact(tokens) => tokens.len() as u64,
@@ -147,7 +149,7 @@ impl Distinct {
         }
     }
 
-    /// Appends the set as above.
+    /// Appends the encoding described in the module documentation.
     pub(in crate::rollup) fn encode(&self, out: &mut Vec<u8>) {
         match self {
             Self::Exact(tokens) => {
@@ -171,7 +173,7 @@ impl Distinct {
         }
     }
 
-    /// Reads a set at the front of `bytes` and moves behind it.
+    /// Decodes a set from the front of `bytes` and advances past it.
     pub(in crate::rollup) fn decode(bytes: &mut &[u8]) -> Option<Self> {
         let (kind, mut rest) = bytes.split_first()?;
         let set = match kind {
@@ -269,7 +271,7 @@ mod tests {
         set
     }
 
-    /// Also for the players of one small shard, whose tokens begin alike.
+    /// The error bound also holds for the players of one small shard, whose tokens share a prefix.
     #[test]
     fn a_sketch_is_within_its_error() {
         let mut set = Distinct::default();

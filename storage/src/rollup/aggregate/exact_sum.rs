@@ -1,16 +1,18 @@
-//! A sum of floats that is exact, whatever their number and order: rounded once, when it is read.
+//! An exact sum of floats, independent of their number and order. It is rounded once, when it is read.
 //!
-//! Every finite 64-bit float is an integer multiple of 2^-1074, so a fixed-point number of 2,164 bits holds any sum of up
-//! to 2^63 of them (a "large superaccumulator": Neal, "Fast exact summation using small and large superaccumulators",
-//! 2015). Merging is addition limb by limb.
+//! Every finite 64-bit float is an integer multiple of 2^-1074, so a fixed-point number of 2,164 bits holds any sum of
+//! up to 2^63 of them (a "large superaccumulator": Neal, "Fast exact summation using small and large
+//! superaccumulators", 2015). Merging adds limb by limb.
 //!
 //! ```text
-//! encoded   negative u8 | first limb u8 | limbs u8 | limb u32 ... (little-endian; magnitude, zeros at both ends left out)
+//! encoded   negative u8 | first limb u8 | limbs u8 | limb u32 ...
+//!           (the magnitude, little-endian, without leading and trailing zero limbs)
 //! ```
 
-/// Limbs of 32 bits: 2,099 bits for the floats, the rest for carries.
+/// The number of 32-bit limbs: 2,099 bits for the range of floats, and the rest for carries.
 const LIMBS: usize = 68;
-/// Additions after which a limb could overflow at the earliest: each adds less than 2^32 to one.
+/// The number of additions after which carries are propagated. Each adds less than 2^32 to a limb, so no limb can
+/// overflow before then.
 const ADDITIONS_MAX: u32 = 1 << 30;
 const LIMB_BITS: usize = 32;
 const LIMB_MASK: i64 = (1 << LIMB_BITS) - 1;
@@ -18,7 +20,8 @@ const LIMB_MASK: i64 = (1 << LIMB_BITS) - 1;
 /// An exact sum.
 #[derive(Clone, Debug)]
 pub(in crate::rollup) struct ExactSum {
-    /// Sum of `limb[i] * 2^(32 i - 1074)`; between carries a limb may be negative or have more than 32 bits.
+    /// The value is the sum of `limb[i] * 2^(32 i - 1074)`. Between carry propagations, a limb may be negative or
+    /// exceed 32 bits.
     limbs: Box<[i64; LIMBS]>,
     additions: u32,
 }
@@ -36,7 +39,7 @@ impl PartialEq for ExactSum {
 }
 
 impl ExactSum {
-    /// Bytes of its limbs.
+    /// Returns the heap usage in bytes.
     pub(in crate::rollup) fn heap_bytes(&self) -> usize {
         size_of_val(self.limbs.as_ref())
     }
@@ -67,7 +70,7 @@ impl ExactSum {
         self.count(1);
     }
 
-    /// Takes out another sum.
+    /// Subtracts another sum.
     pub(in crate::rollup) fn subtract(&mut self, other: &Self) {
         let mut other = other.clone();
         other.carry();
@@ -84,7 +87,7 @@ impl ExactSum {
         }
     }
 
-    /// Brings every limb but the last into `[0, 2^32)`; the last one has the sign.
+    /// Propagates carries, so that every limb but the last is in `[0, 2^32)`. The last limb holds the sign.
     fn carry(&mut self) {
         let mut carry = 0;
         for limb in &mut self.limbs[..LIMBS - 1] {
@@ -115,7 +118,7 @@ impl ExactSum {
         let bit = |at: usize| limbs[at / LIMB_BITS] >> (at % LIMB_BITS) & 1 == 1;
         let high = top * LIMB_BITS + (31 - limbs[top].leading_zeros() as usize);
         let magnitude = if high <= 52 {
-            // A subnormal, or the first normal exponent: the bits are the float's.
+            // For a subnormal or the smallest normal exponent, the magnitude equals the float's bit pattern.
             f64::from_bits(u64::from(limbs[0]) | u64::from(limbs[1]) << 32)
         } else {
             let low = high - 52;
@@ -135,7 +138,7 @@ impl ExactSum {
         if negative { -magnitude } else { magnitude }
     }
 
-    /// Appends the sum as above.
+    /// Appends the encoding described in the module documentation.
     pub(in crate::rollup) fn encode(&self, out: &mut Vec<u8>) {
         let (negative, limbs) = self.magnitude();
         let first = limbs.iter().position(|limb| *limb != 0).unwrap_or(0);
@@ -144,7 +147,7 @@ impl ExactSum {
         limbs[first..end].iter().for_each(|limb| out.extend_from_slice(&limb.to_le_bytes()));
     }
 
-    /// Reads a sum at the front of `bytes` and moves behind it.
+    /// Decodes a sum from the front of `bytes` and advances past it.
     pub(in crate::rollup) fn decode(bytes: &mut &[u8]) -> Option<Self> {
         let ([negative, first, count], mut rest) = bytes.split_first_chunk::<3>()?;
         let (first, count) = (usize::from(*first), usize::from(*count));
@@ -194,7 +197,7 @@ mod tests {
             prop_assert_eq!(sum(&[value]).round(), value);
         }
 
-        /// Any order and any grouping, through the encoding: the same bytes.
+        /// Any order and grouping of the values yields the same encoding.
         #[test]
         fn order_and_grouping_do_not_matter(
             mut values in prop::collection::vec(any::<f64>().prop_filter("finite", |v| v.is_finite()), 0..40),
@@ -213,7 +216,7 @@ mod tests {
             prop_assert_eq!(ExactSum::decode(&mut rest), Some(merged.clone()));
             prop_assert!(rest.is_empty());
 
-            // What was merged is taken out again.
+            // Subtraction reverses a merge.
             let mut part = sum(&values);
             merged.subtract(&part);
             part.merge(&merged);

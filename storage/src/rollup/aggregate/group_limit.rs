@@ -1,8 +1,9 @@
-//! The bound on a bucket's groups: those with the smallest hashes are kept by themselves, all others are one, `other`.
+//! The limit on a bucket's groups. The groups with the smallest hashes keep their own cells, and all others are merged
+//! into one overflow group.
 //!
-//! A group that is among the smallest of all is among the smallest of any part of the events, so it is never folded into
-//! `other` anywhere, and what is kept of it is complete; this holds in whatever order parts are merged, and for wider
-//! buckets that are made of narrower ones. So it is enough to bound whatever was merged.
+//! A group whose hash is among the smallest overall is also among the smallest in any subset of the events. It is
+//! therefore never merged into the overflow group, and its cell is complete. This holds for any merge order, and for
+//! wider buckets built from narrower ones, so it suffices to apply the limit after each merge.
 
 use std::collections::HashMap;
 
@@ -10,7 +11,7 @@ use xxhash_rust::xxh3::xxh3_64;
 
 use super::cell::{BUCKET_BYTES, Cell, is_group, overflow_key};
 
-/// Returns those of one bucket's places that are not kept; of places that are no group it says nothing.
+/// Returns the cell keys of one bucket that exceed the group limit. Ignores the keys of the overflow and sum cells.
 pub(in crate::rollup) fn surplus<'p>(places: impl Iterator<Item = &'p [u8]>, groups_max: usize) -> Vec<&'p [u8]> {
     let mut hashed: Vec<_> = places.filter(|place| is_group(place)).map(|place| (hash(place), place)).collect();
     if hashed.len() <= groups_max {
@@ -24,10 +25,10 @@ fn hash(place: &[u8]) -> u64 {
     xxh3_64(&place[BUCKET_BYTES..])
 }
 
-/// Cells by place. A fold looks one up for every event.
+/// Cells by cell key. The hasher is fast because folding does one lookup per event.
 pub(in crate::rollup) type Cells = HashMap<Vec<u8>, Cell, foldhash::fast::RandomState>;
 
-/// Adds a cell to what is there.
+/// Merges `cell` into the cell with the same key, or inserts it.
 pub(in crate::rollup) fn add(cells: &mut Cells, place: Vec<u8>, cell: Cell) {
     match cells.get_mut(&place) {
         Some(known) => known.merge(&cell),
@@ -35,7 +36,7 @@ pub(in crate::rollup) fn add(cells: &mut Cells, place: Vec<u8>, cell: Cell) {
     }
 }
 
-/// The same of a cell that stays where it is: it is copied only if nothing is there.
+/// Like [`add`], but borrows the cell and clones it only if the key is absent.
 pub(in crate::rollup) fn add_copy(cells: &mut Cells, place: &[u8], cell: &Cell) {
     match cells.get_mut(place) {
         Some(known) => known.merge(cell),
@@ -43,7 +44,7 @@ pub(in crate::rollup) fn add_copy(cells: &mut Cells, place: &[u8], cell: &Cell) 
     }
 }
 
-/// Folds what is too much of every bucket into its `other`.
+/// Merges each bucket's excess groups into its overflow group.
 pub(in crate::rollup) fn bound(cells: &mut Cells, groups_max: usize) {
     let mut buckets: HashMap<&[u8], Vec<&[u8]>> = HashMap::new();
     for place in cells.keys() {
@@ -77,7 +78,7 @@ mod tests {
     }
 
     proptest! {
-        /// Bounded in parts and merged, or bounded at the end: the same groups, each complete.
+        /// Applying the limit after each merge or only at the end keeps the same groups, and each is complete.
         #[test]
         fn the_same_groups_are_kept_in_any_order(
             parts in prop::collection::vec(prop::collection::vec((0i64..3, 0i64..12), 0..20), 1..6),

@@ -1,7 +1,7 @@
-//! How many events a rollup that bounds its groups has in none of their own ([`super::group_limit`]).
+//! Counts the events in the overflow group of a rollup that has a group limit (see `group_limit`).
 //!
-//! It is counted in the widest buckets, where most groups meet. What a shard has there are the events of groups that are too
-//! many in the shard alone: a read, which merges all shards, may find more.
+//! The count uses the widest tier, whose buckets have the most groups. It covers only groups that exceed the limit
+//! within one shard. A read merges all shards, so it may find more.
 
 use super::{
     cell::{BUCKET_BYTES, is_other, overflow_key},
@@ -15,9 +15,9 @@ use crate::{
     view::View,
 };
 
-/// Counts those in a shard's cells: two looks a bucket, however many groups it has.
+/// Counts the overflow events in a shard's cells, with two lookups per bucket regardless of the number of groups.
 ///
-/// What lies behind the rollup's mark is not among them.
+/// Events after the rollup's watermark are not included.
 pub fn count(view: &View, definition: &Definition) -> Result<u64> {
     let tier = definition.tiers.len() - 1;
     let (stored, range) = (StoredCells::of(view, definition, tier), definition.cells(view.keyspace(), tier));
@@ -31,7 +31,7 @@ pub fn count(view: &View, definition: &Definition) -> Result<u64> {
     Ok(events)
 }
 
-/// Counts those that cells of the widest tier have more than the stored ones.
+/// Counts the events that `changed` adds to the stored overflow cells of a tier.
 pub(in crate::rollup) fn count_new(stored: &StoredCells<'_>, changed: &Cells) -> Result<u64> {
     let mut events = 0;
     for (place, cell) in changed.iter().filter(|(place, _)| is_other(place)) {

@@ -1,17 +1,20 @@
-//! Packed cells: of old buckets, many stand in one row, column by column, so that a year of hours is a few reads.
+//! Packed cells: many cells of old buckets stored column by column in one row, so that a year of hourly buckets takes
+//! only a few reads.
 //!
-//! A cell stands in a row of its own, in a packed one, or in both: then it is their sum. So what comes late is added beside a
-//! packed row without reading it, and goes into it once there is enough of that ([`prepare`]). Only cells that nothing but
-//! adding ever changes are packed: none of a rollup that groups by player, bounds its groups or takes forgotten players out.
+//! A cell may be in its own row, in a packed row, or in both, in which case its value is their merge. Late events are
+//! therefore written without reading the packed row, and are packed once enough have accumulated ([`prepare`]). Only
+//! cells that change solely by addition are packed. That excludes rollups that group by player, limit their groups or
+//! remove forgotten players.
 //!
-//! A row's key has the place of its last cell; the rows of a tier do not overlap. What is packed is as much as before, and the
-//! rollup's mark says only that it was.
+//! A packed row is keyed by its last cell, and the rows of a tier do not overlap. Packing does not change a rollup's
+//! content. It only increments a counter in the watermark.
 //!
 //! ```text
-//! packed   0x01 | cells varint | places | events | parts
-//! places   for each cell, in order: bytes that are those of the place before varint | bytes behind them varint | these
+//! packed   0x01 | cells varint | keys | events | parts
+//! keys     for each cell, in order: length of the prefix shared with the previous key varint |
+//!          suffix length varint | suffix
 //! events   for each cell: varint
-//! parts    of each cell the first, then of each the second, ... (see `accumulator`)
+//! parts    the first part of every cell, then the second part of every cell, ... (see `accumulator`)
 //! ```
 
 use std::{collections::VecDeque, ops::Range};
@@ -36,38 +39,38 @@ use crate::{
 };
 
 const PACKED_VERSION: u8 = 1;
-/// Bytes that the cells of a row take in memory; a row has one cell more than fits at most.
+/// The maximum in-memory size of a packed row's cells. A row exceeds it by at most one cell.
 const ROW_BYTES_MAX: usize = 256 << 10;
-/// Cells that are packed at a time, and their bytes in memory.
+/// The maximum number of cells packed in one step. `BYTES_MAX` limits their in-memory size.
 const CELLS_MAX: usize = 65_536;
 const BYTES_MAX: usize = 32 << 20;
 
-/// What is packed.
+/// The parameters that select the cells to pack.
 #[derive(Clone, Debug)]
 pub struct Packing {
-    /// Cells of buckets that end before this time, Unix milliseconds.
+    /// Only buckets that end before this time are packed, in Unix milliseconds.
     pub before_ms: i64,
-    /// Fewer of a tier stay where they are.
+    /// A tier with fewer eligible cells is not packed.
     pub cells_min: usize,
-    /// Cells of a row, at most.
+    /// The maximum number of cells in a packed row.
     pub row_cells_max: usize,
 }
 
 impl Packing {
-    /// The usual one: buckets that have been over for a day.
+    /// Returns the default parameters, which pack buckets that ended at least a day before `now_ms`.
     pub fn at(now_ms: i64) -> Self {
         Self { before_ms: now_ms.saturating_sub(86_400_000), cells_min: 1_024, row_cells_max: 4_096 }
     }
 }
 
-/// Whether nothing but adding ever changes a rollup's cells.
+/// Returns whether a rollup's cells change only by addition, and can therefore be packed.
 fn is_packed(definition: &Definition) -> bool {
     !definition.groups_by_player() && definition.groups_max.is_none() && definition.erasure == Erasure::Keep
 }
 
-/// Works out which of a rollup's cells are packed next; `None` while there are too few.
+/// Prepares the next packing step of a rollup. Returns `None` if too few cells are eligible.
 ///
-/// Nothing is written: see [`crate::rollup::maintain::materialize::commit`].
+/// Writes nothing. See [`crate::rollup::maintain::materialize::commit`].
 pub fn prepare(view: &View, definition: &Definition, packing: &Packing) -> Result<Option<Materialization>> {
     if !is_packed(definition) {
         return Ok(None);
@@ -82,12 +85,12 @@ pub fn prepare(view: &View, definition: &Definition, packing: &Packing) -> Resul
     Ok(None)
 }
 
-/// Cells with their places, in order.
+/// Cells with their keys, in key order.
 type Cells = Vec<(Vec<u8>, Cell)>;
-/// Keys and values of rows to write, or nothing where one goes.
+/// Rows to write. `None` deletes a row.
 type Rows = Vec<(Vec<u8>, Option<Vec<u8>>)>;
 
-/// The keys of the cells of a tier that go into packed rows, and those rows.
+/// Returns the key range of the tier's unpacked cells to delete, and the changes to packed rows that replace them.
 fn pack_tier(
     shard: &ScopedView,
     definition: &Definition,
@@ -119,7 +122,7 @@ fn pack_tier(
     let mut merged = Partial::of(cells);
     let (mut changes, mut cut, mut taken) = (Rows::new(), false, Vec::new());
     let start = match row_before(reader, definition, &packed, &key_of(&packed, &first))? {
-        // It grows until it is full.
+        // Extend the previous row if it is less than half full.
         Some((key, cells)) if cells.len() < packing.row_cells_max / 2 => key,
         _ => key_of(&packed, &first),
     };
@@ -130,7 +133,7 @@ fn pack_tier(
         let before = cells.first().map_or(0, |(begin, _)| places.partition_point(|loose| loose < begin));
         match places.get(before) {
             None => break,
-            // Nothing goes into this row, and what lies behind it is for the next time.
+            // No new cell belongs in this row. Leave the cells after it for the next step.
             Some(next) if before > 0 && **next > *place => {
                 (last, cut) = (places[before - 1].clone().max(taken), true);
                 break;
@@ -142,7 +145,7 @@ fn pack_tier(
         bytes += cells.iter().map(|(place, cell)| cell_bytes(place, cell)).sum::<usize>();
         merged.merge(&Partial::of(cells), |_| true);
         if (merged.len() >= 2 * CELLS_MAX || bytes >= 2 * BYTES_MAX) && *first <= *place && *place < *last {
-            // What lies behind this row is for the next time.
+            // The step is large enough. Leave the cells after this row for the next step.
             (last, cut) = (place.to_vec(), true);
             break;
         }
@@ -167,7 +170,7 @@ fn pack_tier(
     Ok(Some((key_of(&loose, &first)..behind_last, changes)))
 }
 
-/// The packed row before a key.
+/// Reads the last packed row before `key`.
 fn row_before(
     reader: &dyn Reader,
     definition: &Definition,
@@ -198,7 +201,7 @@ fn encode(cells: &[(Vec<u8>, Cell)]) -> Vec<u8> {
     out
 }
 
-/// Reads the cells of a packed row, in order of place.
+/// Decodes the cells of a packed row, in key order.
 pub(crate) fn decode(definition: &Definition, row: &[u8]) -> Result<Cells> {
     match row.split_first() {
         Some((version, _)) if *version > PACKED_VERSION => {
@@ -211,7 +214,7 @@ pub(crate) fn decode(definition: &Definition, row: &[u8]) -> Result<Cells> {
 
 fn cells_of(definition: &Definition, mut rest: &[u8]) -> Option<Cells> {
     let length = |rest: &mut &[u8]| take_varint(rest).and_then(|length| usize::try_from(length).ok());
-    // Each has a byte for its events at least.
+    // Each cell takes at least one byte, for its event count.
     let count = length(&mut rest).filter(|count| *count <= rest.len())?;
     let mut cells = Cells::with_capacity(count);
     let mut bytes = 0;
@@ -241,11 +244,11 @@ fn cells_of(definition: &Definition, mut rest: &[u8]) -> Option<Cells> {
     rest.is_empty().then_some(cells)
 }
 
-/// The packed cells of a slice in one shard, by place, read row by row.
+/// An iterator over a slice's packed cells in one shard, in key order. It decodes one row at a time.
 pub(in crate::rollup) struct PackedCells {
     view: View,
     slice: Slice,
-    /// Keys that are left to read; `None` at the end.
+    /// The key range that remains to be read, or `None` at the end.
     left: Option<Range<Vec<u8>>>,
     row: VecDeque<(Vec<u8>, Cell)>,
 }

@@ -1,39 +1,42 @@
-//! Quantiles within 1 %: how many values fall into each of many ranges, in any order of arrival.
+//! A quantile sketch with a relative error below 1%. It counts values per range, independent of their order.
 //!
-//! A DDSketch (Masson, Rim and Lee, "DDSketch: a fast and fully-mergeable quantile sketch with relative-error guarantees",
-//! 2019) whose ranges follow the bits of a float: each power of two is cut into 64 of equal width, so a value differs from the
-//! middle of its range by at most 1/128 of itself, 0.8 %. No logarithm is taken, so every machine gives the same. Beyond
-//! [`RANGES_MAX`] ranges those nearest to zero are folded into that of zero; what is left, the ranges furthest from zero that
-//! were ever hit, does not depend on the order either. They span at least 31 powers of two on each side: only values 10^9 times
-//! smaller than others lose, and are taken for zero.
+//! It is a DDSketch (Masson, Rim and Lee, "DDSketch: a fast and fully-mergeable quantile sketch with relative-error
+//! guarantees", 2019) whose ranges follow the bits of a float. Each power of two is divided into 64 ranges of equal
+//! width, so a value differs from its range's midpoint by at most 1/128 (0.8%). No logarithm is computed, so every
+//! machine gives the same result.
+//!
+//! Above `RANGES_MAX` ranges, those nearest to zero are collapsed into the zero range. The remaining ranges are the
+//! occupied ones furthest from zero, which is also independent of order. They span at least 31 powers of two on each
+//! side, so only values 10^9 times smaller than others lose precision and are treated as zero.
 //!
 //! ```text
-//! sketch    ranges varint | for each, ascending: number varint (the first zigzag, the others less the one before) | values varint
+//! sketch   ranges varint | range ... (ascending)
+//! range    number varint (zigzag for the first, else the difference from the previous) | values varint
 //! ```
 
 use std::collections::BTreeMap;
 
 use super::cell::{push_varint, take_varint};
 
-/// Ranges that a sketch keeps apart.
+/// The maximum number of ranges in a sketch.
 const RANGES_MAX: usize = 4_096;
-/// Bits of a float's fraction below those that tell ranges apart.
+/// The number of low fraction bits of a float that do not affect its range.
 const SHIFT: u32 = 52 - 6;
 
-/// Values by range.
+/// A quantile sketch: the number of values in each range.
 #[derive(Clone, Debug, Default, PartialEq)]
 pub struct Quantiles(BTreeMap<i32, u64>);
 
-/// The range of zero.
+/// The number of the range that contains zero.
 const ZERO: i32 = 0;
 
-/// The number of a value's range; larger values have larger ones. Both zeros are in one range.
+/// Returns the number of a value's range, which increases with the value. 0.0 and -0.0 share a range.
 fn range_of(value: f64) -> i32 {
     let number = (value.abs().to_bits() >> SHIFT) as i32;
     if value < 0.0 { -number - 1 } else { number }
 }
 
-/// The middle of a range.
+/// Returns the midpoint of a range.
 fn middle(range: i32) -> f64 {
     let (number, sign) = if range < 0 { (-(range + 1), -1.0) } else { (range, 1.0) };
     if number == 0 {
@@ -41,7 +44,7 @@ fn middle(range: i32) -> f64 {
     }
     let number = u64::from(number.unsigned_abs());
     let (low, high) = (f64::from_bits(number << SHIFT), f64::from_bits((number + 1) << SHIFT));
-    // The range below infinity has no finite end.
+    // The highest range has no finite upper bound.
     sign * if high.is_finite() { low / 2.0 + high / 2.0 } else { low }
 }
 
@@ -60,9 +63,10 @@ impl Quantiles {
         self.bound();
     }
 
-    /// Takes out the values of another sketch; returns false, and has changed, when it does not hold them.
+    /// Subtracts the values of another sketch. Returns false if this sketch does not contain them, and is then partly
+    /// modified.
     ///
-    /// What is not in its own range is in that of zero.
+    /// Values that are missing from their own range were collapsed, so they are subtracted from the zero range.
     pub fn subtract(&mut self, other: &Self) -> bool {
         let mut from_zero = 0;
         for (range, out) in &other.0 {
@@ -91,12 +95,12 @@ impl Quantiles {
         }
     }
 
-    /// Bytes that it takes, about: a B-tree's nodes are two thirds full.
+    /// Returns the approximate heap usage in bytes, assuming that B-tree nodes are two thirds full.
     pub fn heap_bytes(&self) -> usize {
         self.0.len() * size_of::<(i32, u64)>() * 3 / 2
     }
 
-    /// Returns the value of rank `quantile * (values - 1)`, rounded down, or near it; `None` without values.
+    /// Returns the approximate value at rank `quantile * (values - 1)`, rounded down, or `None` if the sketch is empty.
     #[expect(clippy::cast_precision_loss, clippy::cast_sign_loss, clippy::cast_possible_truncation, reason = "a rank")]
     pub fn value(&self, quantile: f64) -> Option<f64> {
         let count: u64 = self.0.values().sum();
@@ -109,7 +113,7 @@ impl Quantiles {
         range.map(|(range, _)| middle(*range))
     }
 
-    /// Appends the sketch as above.
+    /// Appends the encoding described in the module documentation.
     pub fn encode(&self, out: &mut Vec<u8>) {
         push_varint(out, self.0.len() as u64);
         let mut before: Option<i32> = None;
@@ -124,7 +128,7 @@ impl Quantiles {
         }
     }
 
-    /// Reads a sketch at the front of `bytes` and moves behind it.
+    /// Decodes a sketch from the front of `bytes` and advances past it.
     pub fn decode(bytes: &mut &[u8]) -> Option<Self> {
         let mut rest = *bytes;
         let count = take_varint(&mut rest).filter(|count| *count <= RANGES_MAX as u64)?;
@@ -167,7 +171,7 @@ mod tests {
         assert_eq!(of([f64::MAX]).value(0.5).map(|found| found / f64::MAX > 0.99), Some(true));
     }
 
-    /// Values near zero are folded together, in whatever order they come; the others keep their error, on both sides.
+    /// Values near zero are collapsed regardless of order. The others keep their error bound, for both signs.
     #[test]
     fn too_many_ranges_fold_near_zero() {
         let powers = (-600..600).flat_map(|power| (0..8).map(move |n| (1.0 + f64::from(n) / 8.0) * 2f64.powi(power)));
@@ -189,7 +193,8 @@ mod tests {
     }
 
     proptest! {
-        /// Any values: every quantile within 1 % of the exact one, in any order and grouping, through bytes.
+        /// Every quantile is within 1% of the exact value, for any order and grouping, and the sketch survives
+        /// encoding.
         #[test]
         fn quantiles_are_those_of_the_sorted_values(
             mut values in prop::collection::vec(prop_oneof![-1e6..1e6, -1e300..1e300, Just(0.0)], 1..60),

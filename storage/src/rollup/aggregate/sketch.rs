@@ -1,4 +1,4 @@
-//! Sketches apart from their cells, for whoever makes other groups of a rollup's rows.
+//! Standalone sketches, for queries that regroup a rollup's rows.
 
 use super::{accumulator::Accumulator, cell::Value};
 use crate::{
@@ -6,7 +6,7 @@ use crate::{
     rollup::{Aggregate, definition::Part},
 };
 
-/// The players, or the quantiles, of any number of rows.
+/// A distinct-player or quantile sketch merged from any number of rollup rows.
 #[derive(Clone, Debug)]
 pub struct Sketch {
     aggregate: Aggregate,
@@ -15,43 +15,45 @@ pub struct Sketch {
 }
 
 impl Aggregate {
-    /// Whether it is read out of a sketch: its values do not add up, and its sketches do.
+    /// Returns whether the aggregate is computed from a sketch. Such aggregates are combined by merging their sketches,
+    /// not their values.
     pub fn has_sketch(&self) -> bool {
         matches!(self, Self::DistinctPlayers | Self::Quantile(..))
     }
 }
 
 impl Sketch {
-    /// An empty one, if the aggregate has one.
+    /// Returns an empty sketch, or `None` if the aggregate does not use one.
     pub fn new(aggregate: &Aggregate) -> Option<Self> {
         let part = aggregate.part().filter(|_| aggregate.has_sketch())?;
         Some(Self { aggregate: aggregate.clone(), merged: Accumulator::new(&part), part })
     }
 
-    /// Adds one of the same aggregate, as [`encode`](Self::encode) or a [row](crate::rollup::read::RollupRow::sketch) gives it.
+    /// Merges an encoded sketch of the same aggregate, from [`encode`](Self::encode) or
+    /// [`RollupRow::sketch`](crate::rollup::read::RollupRow::sketch).
     ///
     /// # Errors
-    /// The bytes are none.
+    /// Fails if the bytes are not a valid sketch.
     pub fn merge(&mut self, mut encoded: &[u8]) -> Result<()> {
         let more = Accumulator::decode(&self.part, &mut encoded).ok_or_else(|| Error::row("sketch", "malformed"))?;
         self.merged.merge(&more);
         Ok(())
     }
 
-    /// Its bytes, as they are in a cell.
+    /// Encodes the sketch in the format used in cells.
     pub fn encode(&self) -> Vec<u8> {
         let mut encoded = Vec::new();
         self.merged.encode(&mut encoded);
         encoded
     }
 
-    /// The aggregate's value.
+    /// Returns the aggregate's value.
     pub fn value(&self) -> Value<'_> {
-        // Only sums fail.
+        // Only integer sums can fail.
         self.merged.value(&self.aggregate).unwrap_or(Value::Null)
     }
 
-    /// Bytes that it takes, about.
+    /// Returns the approximate memory usage in bytes.
     pub fn memory_bytes(&self) -> usize {
         size_of::<Self>() + self.merged.heap_bytes()
     }

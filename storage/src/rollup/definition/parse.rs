@@ -1,4 +1,4 @@
-//! The pieces of a definition, read as they are stored.
+//! Parses and validates the components of a stored rollup definition.
 
 use std::sync::Arc;
 
@@ -15,7 +15,7 @@ use super::{Aggregate, BUCKET_MS_MAX, Group, InvalidRollup, Nulls, Operand, Pred
 use crate::properties::ColumnType;
 
 impl Group {
-    /// Reads a group as it is stored, of a column with this name.
+    /// Parses a stored group. `name` is the name of its column, for error messages.
     pub fn parse(name: &str, found: &rollup::Group) -> Result<Self, InvalidRollup> {
         let operand = operand(found.operand.as_ref());
         let width = match (found.width, operand.column_type()) {
@@ -32,10 +32,10 @@ impl Group {
 }
 
 impl Aggregate {
-    /// Reads an aggregate as it is stored.
+    /// Parses a stored aggregate.
     ///
     /// # Errors
-    /// Why it cannot be kept.
+    /// Returns the reason why the aggregate is not supported.
     pub fn parse(found: &rollup::Aggregate) -> Result<Self, &'static str> {
         let over = found.operand.as_ref().map(|found| operand(Some(found)));
         let function = found.function();
@@ -68,7 +68,7 @@ impl Aggregate {
 }
 
 impl Predicate {
-    /// Reads a predicate as it is stored.
+    /// Parses a stored predicate.
     pub fn parse(found: &rollup::Predicate) -> Result<Self, InvalidRollup> {
         let (operand, test) = (operand(found.operand.as_ref()), found.test());
         if found.literals.len() > ROLLUP_PREDICATES_MAX {
@@ -143,7 +143,7 @@ fn operand(found: Option<&rollup::Operand>) -> Operand {
     }
 }
 
-/// A literal as a column of one row, if it is of this type.
+/// Converts a literal to a one-row array. Returns `None` if it does not have type `data_type`.
 fn literal_column(found: &rollup::Literal, data_type: &DataType) -> Option<ArrayRef> {
     let column: ArrayRef = match (found.kind.as_ref()?, data_type) {
         (literal::Kind::Bool(value), _) => Arc::new(BooleanArray::from(vec![*value])),

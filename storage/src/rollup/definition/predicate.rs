@@ -1,4 +1,4 @@
-//! Predicates over batches, with the meaning that they have in SQL: what compares with null does not hold.
+//! Evaluates predicates on Arrow arrays with SQL semantics: a comparison with null does not match.
 
 use arrow::{
     array::{Array, ArrayRef, BooleanArray, Scalar},
@@ -14,7 +14,7 @@ use super::Predicate;
 use crate::Result;
 
 impl Predicate {
-    /// Returns for which rows of its operand's column it holds.
+    /// Returns the rows of the operand's column that satisfy the predicate.
     pub(in crate::rollup) fn holds(&self, column: &ArrayRef) -> Result<BooleanArray> {
         let Some((first, others)) = self.literals.split_first() else {
             return Ok(if self.test == Test::IsNull { is_null(column)? } else { is_not_null(column)? });
@@ -29,7 +29,7 @@ impl Predicate {
                 Test::AtLeast => gt_eq(column, &with),
                 _ => eq(column, &with),
             }?;
-            // Null is false.
+            // Treat null as false.
             Ok(if compared.null_count() > 0 { prep_null_mask_filter(&compared) } else { compared })
         };
         others.iter().try_fold(compare(first)?, |holds, literal| {

@@ -1,9 +1,12 @@
-//! Rollups that `ALTER ROLLUP` put in the place of others, under one name.
+//! Rollup versions: the rollups that `ALTER ROLLUP` creates under one name, and the cutover between them.
 //!
-//! With more aggregates it is another rollup, filled from the oldest event on as any that is new. Until its cells are as far as those of the one
-//! before, that one answers what it can. Then the one before **ends**: it counts no event any more of which the new one shows the bucket. Where no
-//! events had been dropped by then it goes as a whole; else it keeps the buckets of those that were, without what was added, as long as its tiers do.
-//! Players who were forgotten before are in none that is new, and so not in it either, whatever became of them in the one before.
+//! Adding aggregates creates a new rollup, which is backfilled from the oldest event like any other. Until its
+//! watermark catches up, the previous version serves the queries that it can. The previous version then **ends**: it
+//! stops counting events in the buckets that the new version serves. If no events had been dropped by then, it is
+//! deleted entirely. Otherwise it keeps the buckets of the dropped events, without the added aggregates, for as long as
+//! its tiers retain them.
+//!
+//! Players forgotten earlier are not in the new version, regardless of how the previous version treated them.
 
 use std::{iter, ops::Range, sync::Arc};
 
@@ -19,33 +22,34 @@ use crate::{
     view::View,
 };
 
-/// A rollup with those whose place it took.
+/// A rollup and the earlier versions that it replaced.
 #[derive(Clone, Debug)]
 pub struct RollupVersions {
-    /// The one that shows all aggregates.
+    /// The newest version, which has all aggregates.
     pub newest: Arc<Definition>,
-    /// Those before it, the latest first.
+    /// The earlier versions, newest first.
     pub earlier: Vec<Arc<Definition>>,
 }
 
 impl RollupVersions {
-    /// The rollups of a game's shards, those of one name together: what not all of them know yet is left out.
+    /// Returns the rollups of a game's shards, grouped by name. Omits those that some shard has not applied yet.
     pub fn all(views: &[View]) -> Result<Vec<Self>> {
         for view in views {
-            // Together they are read faster than one by one.
+            // Load all definitions at once, which is faster than reading them one by one.
             view.rollups()?;
         }
         Self::some(views, |_| true)
     }
 
-    /// The one that has a table, and which of its tiers that is. No other is read.
+    /// Returns the rollup that provides `table`, and the table's tier. Does not parse other rollups.
     pub fn of_table(views: &[View], table: &str) -> Result<Option<(Self, usize)>> {
         let tier_of = |rollup: &Self| (0..rollup.newest.tiers.len()).find(|tier| rollup.newest.table(*tier) == table);
         let rollups = Self::some(views, |rollup| rollup.tables().any(|name| name == table))?;
         Ok(rollups.into_iter().find_map(|rollup| tier_of(&rollup).map(|tier| (rollup, tier))))
     }
 
-    /// Those of one name have the same tables.
+    /// Returns the wanted rollups, grouped by name. Versions of one rollup have the same tables, so filtering by table
+    /// keeps them together.
     fn some(views: &[View], is_wanted: impl Fn(&Rollup) -> bool) -> Result<Vec<Self>> {
         let Some((first, others)) = views.split_first() else { return Ok(Vec::new()) };
         let mut rollups = Vec::new();
@@ -53,7 +57,7 @@ impl RollupVersions {
             let mut definition = Definition::of_row(rollup)?;
             for view in others {
                 let Some(told) = view.rollup(definition.id)? else { continue 'rollups };
-                // That it ended holds for all as soon as one of them knows.
+                // A rollup has ended for all shards as soon as one of them has applied the end.
                 definition.ends_ms = definition.ends_ms.or(told.ends_ms);
             }
             rollups.push(Arc::new(definition));
@@ -63,7 +67,7 @@ impl RollupVersions {
 
     fn of(rollups: &[Arc<Definition>]) -> Vec<Self> {
         let is_replaced = |one: &Arc<Definition>| rollups.iter().any(|other| other.replaces == Some(one.id));
-        // One that has ended shows nothing by itself, also while others are told that it goes.
+        // An ended version is never served on its own, even while the drop of its replacement is still propagating.
         let is_newest = |one: &&Arc<Definition>| one.ends_ms.is_none() && !is_replaced(one);
         let before = |one: &Arc<Definition>| rollups.iter().find(|other| one.replaces == Some(other.id)).cloned();
         let rollup_versions = |newest: &Arc<Definition>| Self {
@@ -73,12 +77,13 @@ impl RollupVersions {
         rollups.iter().filter(is_newest).map(rollup_versions).collect()
     }
 
-    /// Those that count every event: the newest one, and the one before until that ends.
+    /// Returns the versions that count every event: the newest one, and the previous one until it ends.
     pub fn counting(&self) -> impl Iterator<Item = &Arc<Definition>> {
         iter::once(&self.newest).chain(self.earlier.iter().filter(|one| one.ends_ms.is_none()))
     }
 
-    /// Which of them has which of some buckets of a tier, the earliest first, for a reader of the first `aggregates` of the newest one.
+    /// Divides `buckets_ms` of a tier into ranges, each with the version that serves it, earliest first. The reader
+    /// needs the first `aggregates` aggregates of the newest version.
     pub fn stretches(
         &self,
         views: &[View],
@@ -104,7 +109,8 @@ impl RollupVersions {
         Ok(stretches)
     }
 
-    /// What is to be done now about those whose place was taken, the earliest first: each ends before a bucket, or goes.
+    /// Returns the cutover actions that are due for replaced versions, oldest first. `Some(ms)` ends a version before
+    /// that bucket, and `None` drops it.
     pub fn endings(&self, views: &[View]) -> Result<Vec<(RollupId, Option<i64>)>> {
         let (mut endings, mut is_first) = (Vec::new(), true);
         for (place, one) in self.earlier.iter().enumerate().rev() {
@@ -117,7 +123,8 @@ impl RollupVersions {
                 Some(ends_ms) if has_expired(views, one, ends_ms) => Some(None),
                 _ => None,
             };
-            // Those before one would lose who took their place.
+            // Only the oldest version may be dropped. Otherwise older versions would lose the link to their
+            // replacement.
             endings.extend(ending.filter(|ends_ms| is_first || ends_ms.is_some()).map(|ends_ms| (one.id, ends_ms)));
             is_first &= ending == Some(None);
         }
@@ -125,7 +132,7 @@ impl RollupVersions {
     }
 }
 
-/// Whether the cells of a rollup are behind those of the one before in any shard.
+/// Returns whether the watermark of `later` is lower than that of `before` in any shard.
 fn is_behind(views: &[View], later: &Definition, before: &Definition) -> Result<bool> {
     for view in views {
         if watermark::of(view, later.id)?.seq < watermark::of(view, before.id)?.seq {
@@ -135,7 +142,7 @@ fn is_behind(views: &[View], later: &Definition, before: &Definition) -> Result<
     Ok(false)
 }
 
-/// The first bucket of a tier of which no event had been dropped in any shard when it was told of a rollup.
+/// Returns the first bucket of a tier from which no shard had dropped events when it applied the rollup's definition.
 fn complete_from(views: &[View], rollup: &Definition, tier: usize) -> Result<i64> {
     let (mut from_ms, width_ms) = (i64::MIN, rollup.tiers[tier].bucket_ms);
     for view in views {
@@ -147,7 +154,7 @@ fn complete_from(views: &[View], rollup: &Definition, tier: usize) -> Result<i64
     Ok(from_ms)
 }
 
-/// Whether every tier of a rollup gives up all buckets before one by now.
+/// Returns whether all buckets before `ends_ms` have expired in every tier of a rollup.
 fn has_expired(views: &[View], rollup: &Definition, ends_ms: i64) -> bool {
     let now = views.iter().map(View::hlc).max().unwrap_or(Hlc(0));
     rollup.tiers.iter().all(|tier| {

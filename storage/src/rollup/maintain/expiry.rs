@@ -1,9 +1,9 @@
-//! Retention of tiers: buckets that began too long ago are not read any more, and their cells go.
+//! Tier retention: buckets older than a tier's retention are no longer read, and their cells are deleted.
 //!
-//! The first bucket that is kept moves by command ([`cuts`], on the leader), so that all replicas stop reading older ones at the
-//! same place of the log; a read over several shards begins where all of them do. Cells go with the command, as one range,
-//! except where they follow players: there each replica looks for them ([`sweep`]) player by player. Events of an earlier
-//! bucket that are covered later are left out of the tier.
+//! The leader advances the first retained bucket with a command ([`cuts`]), so all replicas stop reading older buckets
+//! at the same log index. A multi-shard read starts at the first bucket that all shards retain. The command removes the
+//! cells with a range delete, unless they are keyed by player. In that case each replica deletes them player by player
+//! (`sweep`). Events of an expired bucket that are materialized later are omitted from the tier.
 
 use std::{collections::HashMap, ops::Range};
 
@@ -30,10 +30,10 @@ use crate::{
     view::View,
 };
 
-/// Returns which buckets of a shard's rollups are to be dropped (on the leader).
+/// Returns the commands that the leader should propose to drop the expired buckets of a shard's rollups.
 ///
-/// The first bucket that is kept follows `now` at the distance of the tier's retention, in steps of at least a hundredth of
-/// that, while there are buckets before it.
+/// The first retained bucket trails `now` by the tier's retention. It advances in steps of at least 1% of the
+/// retention, and only if older buckets exist.
 pub fn cuts(view: &View, now: Hlc) -> Result<Vec<DropBuckets>> {
     let mut cuts = Vec::new();
     for rollup in view.rollups()?.iter().filter(|rollup| rollup.tiers.iter().any(|tier| tier.retention_ms > 0)) {
@@ -51,13 +51,14 @@ pub fn cuts(view: &View, now: Hlc) -> Result<Vec<DropBuckets>> {
     Ok(cuts)
 }
 
-/// The first bucket that a tier keeps at a time.
+/// Returns the first bucket that a tier retains at time `now`.
 pub(crate) fn kept_from(now: Hlc, retention_ms: u64, bucket_ms: i64) -> Option<i64> {
     let from_ms = i64::try_from(now.millis().checked_sub(retention_ms)?).ok()?;
     Some(bucket_start(from_ms, bucket_ms))
 }
 
-/// Keys of a tier's cells in the buckets before one, but for those that follow players, and of packed rows that have no other.
+/// Returns the key ranges of a tier's cells before `bucket_ms`, and of packed rows that contain only such cells. Cells
+/// keyed by player are not included.
 pub(crate) fn cells_before(keyspace: Keyspace, rollup: RollupId, tier: u32, bucket_ms: i64) -> [Range<Vec<u8>>; 2] {
     // A rollup has at most `ROLLUP_TIERS_MAX` tiers.
     [key::rollup_tier, key::rollup_packed_tier].map(|cells| {
@@ -67,7 +68,8 @@ pub(crate) fn cells_before(keyspace: Keyspace, rollup: RollupId, tier: u32, buck
     })
 }
 
-/// Keys of a tier's cells from a bucket on, but for those that follow players, and of packed rows that have no other.
+/// Returns the key ranges of a tier's cells from `bucket_ms` on, and of packed rows that contain only such cells. Cells
+/// keyed by player are not included.
 pub(crate) fn cells_from(
     reader: &dyn Reader,
     keyspace: Keyspace,
@@ -78,7 +80,7 @@ pub(crate) fn cells_from(
     let start = key::rollup_tier(keyspace, rollup, tier).start;
     let end = [start.as_slice(), &1_u64.to_be_bytes()].concat();
     let mut cells = vec![bucket_key(&start, bucket_ms)..end];
-    // A packed row has the key of its last cell: the first one there may have earlier ones too.
+    // A packed row is keyed by its last cell, so the first row found may also contain earlier cells.
     let packed = key::rollup_packed_tier(keyspace, rollup, tier);
     let from = bucket_key(&packed.start, bucket_ms);
     if let Some((first, _)) = reader.rows(Family::Rollups, &from..&packed.end, Direction::Forward)?.next()? {
@@ -87,8 +89,8 @@ pub(crate) fn cells_from(
     Ok(cells)
 }
 
-/// The first bucket that a row of a tier is for, or the last of a packed row: each bucket has a sum, and sums come before what
-/// follows players.
+/// Returns the oldest bucket in a tier's row keys. For a packed row, that is its last bucket. The first row suffices,
+/// because every bucket has a sum cell and those sort before cells keyed by player.
 fn oldest(view: &View, definition: &Definition, tier: usize) -> Result<Option<i64>> {
     let mut oldest = None;
     for range in [definition.cells(view.keyspace(), tier), definition.packed(view.keyspace(), tier)] {
@@ -99,9 +101,9 @@ fn oldest(view: &View, definition: &Definition, tier: usize) -> Result<Option<i6
     Ok(oldest)
 }
 
-/// Works out which cells of players go next; `None` when none is left of a bucket that was dropped.
+/// Prepares the next deletion of expired cells that are keyed by player. Returns `None` if none remain.
 ///
-/// It looks at about `piece_cells` of them that go, and at most [`SCAN_CELLS`] others, and then on to the end of a player.
+/// Stops at the first player boundary after finding `piece_cells` expired cells or scanning [`SCAN_CELLS`] cells.
 pub(in crate::rollup) fn sweep(
     shard: &ScopedView,
     definition: &Definition,
@@ -153,5 +155,5 @@ pub(in crate::rollup) fn sweep(
     )))
 }
 
-/// Cells that are looked at in one sweep.
+/// The approximate maximum number of cells scanned in one sweep step.
 const SCAN_CELLS: usize = 262_144;

@@ -1,4 +1,4 @@
-//! Folding: the events of one source go into the partials of one rollup, or of several in one pass.
+//! Folding: aggregates the events of one chunk or segment into the partials of one or more rollups in a single pass.
 
 use std::{borrow::Cow, collections::HashMap, sync::Arc};
 
@@ -29,11 +29,11 @@ use crate::{
     view::{Source, View},
 };
 
-/// Adds those of a source's events that pass a filter to the partials of rollups, all of which count the same
-/// ([`super::scope`]): the source is read once.
+/// Adds the events of `source` that pass `filter` to the partials of `rollups`, reading the source once. All rollups
+/// must have the same scope ([`super::scope`]).
 ///
-/// Returns false, with some of them missing, when the cells of all take more than `bytes_max` in memory. Parts that are not `wanted` stay empty, and a
-/// bucket's sum is only that of all events if they are all.
+/// Returns false, leaving the partials incomplete, if together they use more than `bytes_max` of memory. Parts that are
+/// not `wanted` stay empty, and the hash in a bucket's sum cell is only valid if all parts are wanted.
 pub(in crate::rollup) fn fold(
     rollups: &mut [(&Definition, &mut Partial)],
     wanted: Parts,
@@ -49,12 +49,12 @@ pub(in crate::rollup) fn fold(
         .map(|(definition, _)| Fold::new(definition, wanted, event_types.as_deref(), &mut columns))
         .collect();
     let (columns, filter) = (columns.into(), Arc::new(EventFilter { event_types, ..filter }));
-    // Bounded now and then, so that more groups than are kept do not pile up.
+    // Apply the group limit periodically, so that excess groups do not accumulate.
     let mut bound_at: Vec<_> = rollups.iter().map(|(_, partial)| partial.len()).collect();
     for batch in counted.source_batches(source, &columns, &filter)? {
         let batch = batch?;
         let values: Vec<_> = batch.columns().iter().map(Values::of).collect();
-        // The first two are mixed in as they are.
+        // The first two columns (time and sequence number) enter the event hash directly.
         let hashes: Vec<_> = values.iter().skip(2).map(Values::hashes).collect();
         for ((fold, (definition, partial)), bound_at) in folds.iter().zip(rollups.iter_mut()).zip(&mut bound_at) {
             fold.take(&batch, &values, &hashes, partial)?;
@@ -73,7 +73,7 @@ pub(in crate::rollup) fn fold(
     Ok(true)
 }
 
-/// The types of events that any of the rollups counts; `None`: of all types.
+/// Returns the event types that any of the rollups counts, or `None` for all types.
 fn types_of_all(rollups: &[(&Definition, &mut Partial)]) -> Option<Vec<String>> {
     let each: Option<Vec<_>> = rollups.iter().map(|(definition, _)| definition.event_types.as_deref()).collect();
     let mut all = each?.concat();
@@ -82,14 +82,16 @@ fn types_of_all(rollups: &[(&Definition, &mut Partial)]) -> Option<Vec<String>> 
     Some(all)
 }
 
-/// What one rollup takes of a scan's columns, of which the first are the time and the sequence number.
+/// The mapping from one rollup's inputs to the columns of a scan. The first two columns are the time and the sequence
+/// number.
 struct Fold<'d> {
     definition: &'d Definition,
-    /// Where the types stand that count, if the scan gives others too.
+    /// The index of the event type column and the types to count, if the scan also returns other types.
     types: Option<(usize, &'d [String])>,
-    /// Places of all operands behind the first two columns, each once: what an event's hash is made of.
+    /// The distinct column indexes of all operands, excluding the first two columns. They are the inputs of the event
+    /// hash.
     operands: Vec<usize>,
-    /// For each group, predicate and part, its operand's place among the columns.
+    /// The column index of each group's operand. `predicates` and `parts` are analogous.
     groups: Vec<usize>,
     predicates: Vec<usize>,
     parts: Vec<Option<usize>>,
@@ -127,7 +129,7 @@ impl<'a> Values<'a> {
         }
     }
 
-    /// What each row adds to its event's hash; texts as xxh3-64, and so a player's token.
+    /// Returns each row's contribution to its event hash. Text is hashed with xxh3-64, so a player id yields its token.
     fn hashes(&self) -> Vec<u64> {
         fn of<T>(values: impl Iterator<Item = Option<T>>, hash: impl Fn(T) -> u64) -> Vec<u64> {
             values.map(|value| value.map_or(NULL_HASH, &hash)).collect()
@@ -152,7 +154,7 @@ impl<'a> Values<'a> {
         }
     }
 
-    /// Appends the group that the row is in.
+    /// Appends the row's group value to the cell key `place`.
     fn push_group(&self, row: usize, width: Option<Width>, place: &mut Vec<u8>) {
         let number = match (self, width) {
             _ if self.is_null(row) => None,
@@ -172,13 +174,13 @@ impl<'a> Values<'a> {
     }
 }
 
-/// Stands for no value in an event's hash.
+/// Represents null in an event hash.
 const NULL_HASH: u64 = 0x9e37_79b9_7f4a_7c15;
 
-/// A hash of what a rollup reads of an event, whatever else the event has.
+/// Hashes the fields of an event that a rollup reads.
 ///
-/// Each value is multiplied in, and both halves of the product are kept (as wyhash does). It tells events apart that were lost
-/// or counted twice, not those that somebody made to be alike.
+/// Each value is mixed in by a 128-bit multiplication whose halves are combined, as in wyhash. The hash detects lost or
+/// double-counted events. It does not resist deliberate collisions.
 fn event_hash(values: impl Iterator<Item = u64>) -> u64 {
     values.fold(0x2d35_8dcc_aa6c_78a5, |hash, value| {
         let product = u128::from(hash ^ value) * 0x8bb8_4b93_962e_acc9;
@@ -187,7 +189,7 @@ fn event_hash(values: impl Iterator<Item = u64>) -> u64 {
 }
 
 impl<'d> Fold<'d> {
-    /// Adds the columns that are missing to the scan's, which gives events of `scanned` types alone.
+    /// Adds the columns that the rollup needs to `columns`. `scanned` lists the event types that the scan returns.
     fn new(definition: &'d Definition, wanted: Parts, scanned: Option<&[String]>, columns: &mut Vec<Column>) -> Self {
         let mut operands = Vec::new();
         let mut column_place = |column: Column| {
@@ -201,7 +203,7 @@ impl<'d> Fold<'d> {
         let types = types.map(|types| (column_place(Column::EventType), types));
         let mut place = |operand: &Operand| {
             let place = column_place(operand.column());
-            // An event's hash has the first two whatever the rollup reads.
+            // The event hash always includes the first two columns.
             if place > 1 && !operands.contains(&place) {
                 operands.push(place);
             }
@@ -217,7 +219,7 @@ impl<'d> Fold<'d> {
         Self { definition, types, operands, groups, predicates, parts, player }
     }
 
-    /// The rows that count; `None`: all.
+    /// Returns the rows that the rollup counts, or `None` for all rows.
     fn mask(&self, batch: &RecordBatch) -> Result<Option<BooleanArray>> {
         let mut mask: Option<BooleanArray> = self.types.map(|(place, types)| {
             let found = batch.column(place).as_string_view();
@@ -233,7 +235,7 @@ impl<'d> Fold<'d> {
         Ok(mask)
     }
 
-    /// Adds a batch's events; `hashes` are of the columns behind the first two.
+    /// Adds a batch of events to `partial`. `hashes` omits the first two columns.
     fn take(
         &self,
         batch: &RecordBatch,
@@ -247,7 +249,8 @@ impl<'d> Fold<'d> {
         let tokens = self.player.map(|place| hashes[place - 2].as_slice());
         let (by_player, bucket_ms) = (self.definition.groups_by_player(), self.definition.tiers[0].bucket_ms);
         let mut place = Vec::new();
-        // Events and hashes by bucket; of events that follow each other most are in one bucket.
+        // The event count and hash sum per bucket. `current` avoids most lookups, because consecutive events usually
+        // share a bucket.
         let (mut sums, mut current) = (HashMap::<i64, (u64, u64)>::new(), (i64::MIN, 0, 0));
         let mut put = |(bucket, events, hash): (i64, u64, u64)| {
             let sum = sums.entry(bucket).or_default();

@@ -1,4 +1,4 @@
-//! Covering: the next source behind a rollup's mark goes into its cells.
+//! Materialization: adds the next chunk or segment after a rollup's watermark to its cells.
 
 use std::{
     collections::{HashMap, HashSet},
@@ -33,24 +33,25 @@ use crate::{
     view::{Source, View},
 };
 
-/// Cells to write, made from one view, and the mark that they were made at.
+/// A prepared change to a rollup's cells, computed from one view, with the watermark that it is based on.
 #[derive(Clone, Debug)]
 pub struct Materialization {
     rollup: RollupId,
     watermark: RollupMark,
-    /// Of a rollup that names players: when some last left the shard. What another counts its mark says.
+    /// For a rollup grouped by player, when players last left the shard. For other rollups, the watermark alone
+    /// determines which events are counted.
     left: Option<LastRemoval>,
-    /// The mark behind it.
+    /// The watermark after the change.
     pub to: RollupMark,
-    /// Keys whose rows go before others are written.
+    /// The key range to delete before `rows` are written.
     replaced: Range<Vec<u8>>,
-    /// Keys with what is put there, or nothing where a row goes.
+    /// The rows to write. `None` deletes a row.
     rows: Vec<(Vec<u8>, Option<Vec<u8>>)>,
-    /// Events that lose their group, or find none: there are too many ([`crate::rollup::aggregate::overflow`]).
+    /// The number of events that this change adds to the overflow group ([`crate::rollup::aggregate::overflow`]).
     pub other: u64,
 }
 
-/// When players last left a shard: forgotten, or to another one.
+/// The HLC timestamps of a shard's last erasure and last split.
 type LastRemoval = (u64, u64);
 
 fn left(state: &record::ShardState) -> LastRemoval {
@@ -66,13 +67,13 @@ impl Materialization {
         changes: impl IntoIterator<Item = (Vec<u8>, Option<Cell>)>,
     ) -> Self {
         let mut rows: Vec<_> = changes.into_iter().map(|(key, cell)| (key, cell.map(|cell| cell.encode()))).collect();
-        // A memtable takes keys in their order several times as fast, and the shard's writes wait meanwhile.
+        // A memtable inserts sorted keys several times faster, and the shard's writes wait for this batch.
         rows.sort_unstable_by(|(one, _), (other, _)| one.cmp(other));
         let left = definition.groups_by_player().then(|| left(view.state()));
         Self { rollup: definition.id, watermark, left, to, replaced: Range::default(), rows, other: 0 }
     }
 
-    /// Rows in the place of others, of a rollup that does not group by player.
+    /// Creates a change that replaces a range of rows, for a rollup that is not grouped by player.
     pub(in crate::rollup) fn of_rows(
         rollup: RollupId,
         watermark: RollupMark,
@@ -83,39 +84,41 @@ impl Materialization {
         Self { rollup, watermark, left: None, to, replaced, rows, other: 0 }
     }
 
-    /// The rollup.
+    /// Returns the rollup's id.
     pub fn rollup(&self) -> RollupId {
         self.rollup
     }
 
-    /// Rows that it writes.
+    /// Returns the number of rows to write or delete.
     pub fn rows(&self) -> usize {
         self.rows.len()
     }
 }
 
-/// What is done before the other.
+/// The kind of work that [`prepare`] tries first.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Priority {
-    /// What is behind the mark is added.
+    /// Add the events after the watermark.
     Materialize,
-    /// What is in the cells, and should not be, is taken out.
+    /// Remove erased players and expired buckets from the cells.
     Erase,
 }
 
-/// Rollups wait for sealed chunks of a node to become segments until those have so many bytes, each shard's share alike: whoever
-/// reads a rollup first folds them, in a quarter of a second.
+/// The total size of a node's sealed chunks up to which materialization waits for them to become segments. It is
+/// divided equally among the shards. The first reader of a rollup folds this much in about a quarter of a second.
 pub const AWAITED_BYTES_MAX: u64 = 256 << 20;
 
-/// How much is done at a time.
+/// Limits on the work done in one step.
 #[derive(Clone, Debug)]
 pub struct StepLimits {
-    /// Cells that are settled or swept, about; if they are not all in one bucket of the widest tier, or one player's.
+    /// The approximate number of cells recomputed or swept. A step always completes one bucket of the widest tier, or
+    /// one player.
     pub cells: usize,
-    /// What the cells of a part of a source take in memory, in the narrowest tier; if it is not one event's.
+    /// The memory in bytes that the folded cells may use, in the narrowest tier. A step always folds at least one
+    /// event.
     pub bytes: usize,
-    /// While sealed chunks of so many bytes wait to become segments, they are covered when they are: what a rollup reads of an
-    /// event costs a fraction there.
+    /// While the total bytes of sealed chunks are in this range, materialization waits for them to become segments,
+    /// where reading the needed columns is much cheaper.
     pub awaited: Range<u64>,
 }
 
@@ -125,18 +128,20 @@ impl Default for StepLimits {
     }
 }
 
-/// Works out what is next for the cells of rollups: each settles what it owes ([`pending_erasure`]), or lets go of cells that are too
-/// old ([`expiry`]), or folds the first chunk or segment behind its mark that will not grow, or a part of it, and adds the cells
-/// that are there. Either may be much: who does both in turn keeps neither waiting. Rollups with the same mark read the
-/// events behind it in one pass.
+/// Prepares the next step for each rollup, without writing anything. See [`commit`].
 ///
-/// `take` is given what was worked out or failed, by rollup, as soon as it is there, so that it does not pile up; nothing of a
-/// rollup that has nothing to do. When it breaks, nothing more is worked out. Nothing is written: see [`commit`].
+/// A step applies pending erasures ([`pending_erasure`]), deletes expired cells ([`expiry`]), or folds all or part of
+/// the first sealed chunk or segment after the watermark and merges it with the stored cells. Both removal and
+/// materialization can have a large backlog, so the caller should alternate `first` to starve neither. Rollups with the
+/// same watermark share one pass over the events.
+///
+/// `take` receives each rollup's step or error as soon as it is ready, so that results do not accumulate in memory. It
+/// is not called for a rollup with nothing to do. Preparation stops when it returns `Break`.
 pub fn prepare(view: &View, definitions: &[Definition], first: Priority, piece: &StepLimits, take: StepFn<'_>) {
     let _ = prepare_each(view, definitions, first, piece, take);
 }
 
-/// As [`prepare`], of one rollup.
+/// Like [`prepare`], for a single rollup.
 pub fn prepare_one(
     view: &View,
     definition: &Definition,
@@ -151,10 +156,10 @@ pub fn prepare_one(
     next.transpose()
 }
 
-/// Takes what is next for a rollup.
+/// A callback that receives the prepared step of a rollup.
 pub type StepFn<'t> = &'t mut dyn FnMut(RollupId, Result<Materialization>) -> ControlFlow<()>;
 
-/// A rollup with the shard as it counts it.
+/// A rollup and its scoped view of the shard.
 struct RollupInput<'d> {
     definition: &'d Definition,
     shard: ScopedView,
@@ -186,7 +191,7 @@ fn prepare_each(
     }
 }
 
-/// Settles and sweeps; goes on with the rollups that have nothing of either to do.
+/// Prepares erasure and expiry steps, and returns the rollups that have neither to do.
 fn take_out<'d>(
     rollups: Vec<RollupInput<'d>>,
     piece: &StepLimits,
@@ -201,7 +206,7 @@ fn take_out<'d>(
     each(rollups, next, take)
 }
 
-/// Does what is next for each rollup; goes on with those for which nothing is.
+/// Prepares a step for each rollup with `next`, and returns the rollups that have none.
 fn each<'d>(
     rollups: Vec<RollupInput<'d>>,
     next: impl Fn(&RollupInput<'_>) -> Result<Option<Materialization>>,
@@ -217,7 +222,7 @@ fn each<'d>(
     ControlFlow::Continue(idle)
 }
 
-/// Covers; goes on with the rollups behind which there is nothing to cover.
+/// Prepares materialization steps, and returns the rollups that have nothing to materialize.
 fn cover<'d>(
     mut rollups: Vec<RollupInput<'d>>,
     piece: &StepLimits,
@@ -231,7 +236,7 @@ fn cover<'d>(
         match materialize_alike(&alike, piece) {
             Ok(covers) if covers.is_empty() => idle.append(&mut alike),
             Ok(covers) => covers.into_iter().try_for_each(|cover| take(cover.rollup, Ok(cover)))?,
-            // One that fails by itself keeps none of the others waiting.
+            // Retry individually, so that one failing rollup does not block the others.
             Err(_) if alike.len() > 1 => {
                 let alone =
                     |rollup: &RollupInput<'_>| Ok(materialize_alike(std::slice::from_ref(rollup), piece)?.pop());
@@ -243,7 +248,8 @@ fn cover<'d>(
     ControlFlow::Continue(idle)
 }
 
-/// Covers what is next behind the mark of rollups that count the same; nothing if nothing is.
+/// Prepares the next materialization step for rollups with the same scope and watermark. The result is empty if there
+/// is nothing to do.
 fn materialize_alike(rollups: &[RollupInput<'_>], piece: &StepLimits) -> Result<Vec<Materialization>> {
     let Some(RollupInput { shard, .. }) = rollups.first() else { return Ok(Vec::new()) };
     let (view, first) = (&shard.view, shard.watermark.seq + 1);
@@ -258,7 +264,7 @@ fn materialize_alike(rollups: &[RollupInput<'_>], piece: &StepLimits) -> Result<
     }
     let mut last = source.last_seq().0;
     loop {
-        // One event is little enough, whatever it takes.
+        // A single event cannot be divided further, so it has no memory limit.
         let bytes_max = if last == first { usize::MAX } else { piece.bytes };
         if let Some(partials) = fold_piece(rollups, source, first..=last, bytes_max)? {
             let covers = rollups.iter().zip(partials);
@@ -268,7 +274,8 @@ fn materialize_alike(rollups: &[RollupInput<'_>], piece: &StepLimits) -> Result<
     }
 }
 
-/// The partials of some events of a source; `None` if they take more than `bytes_max` in memory.
+/// Folds the events of `source` in `seqs` into one partial per rollup. Returns `None` if they use more than `bytes_max`
+/// of memory.
 fn fold_piece(
     rollups: &[RollupInput<'_>],
     source: &Source,
@@ -284,12 +291,13 @@ fn fold_piece(
 }
 
 impl RollupInput<'_> {
-    /// Adds a partial of the events behind the mark, through a seq, to the cells.
+    /// Merges `partial`, which holds the events after the watermark up to and including `through`, with the stored
+    /// cells.
     fn cover(&self, mut partial: Partial, through: u64) -> Result<Materialization> {
         let (Self { definition, shard }, mut changes, mut other) = (self, Vec::new(), 0);
         let to = self.watermark_after(&partial, through);
         for tier in 0..definition.tiers.len() {
-            // Each tier is made of the one before.
+            // Each tier's partial is derived from that of the previous tier.
             let wider = definition.tiers.get(tier + 1).map(|_| partial.widened(definition, tier + 1));
             let mut changed = std::mem::replace(&mut partial, wider.unwrap_or_default()).cells;
             changed.retain(|place, _| shard.keeps(tier, place));
@@ -298,7 +306,7 @@ impl RollupInput<'_> {
             let gone = match definition.groups_max {
                 Some(groups_max) => {
                     let gone = stored.bound(&mut changed, groups_max)?;
-                    // What the last tier says stands.
+                    // The count of the last (widest) tier is the one reported.
                     other = overflow::count_new(&stored, &changed)?;
                     gone
                 }
@@ -313,12 +321,12 @@ impl RollupInput<'_> {
         })
     }
 
-    /// The mark once a partial is in the cells.
+    /// Returns the watermark after `partial` has been added to the cells.
     fn watermark_after(&self, partial: &Partial, through: u64) -> RollupMark {
         let known = &self.shard.watermark;
         let mut watermark = RollupMark { seq: through, ..known.clone() };
         let sums = partial.cells().filter(|(place, _)| is_sum(place));
-        // A time that is still to come says nothing of those before it.
+        // Ignore future buckets, which would make events that are on time look late.
         let now_ms = self.shard.view.hlc().millis().cast_signed();
         let buckets = sums.filter_map(|(place, cell)| Some((bucket_of(place)?, cell.events)));
         for (bucket, events) in buckets.filter(|(bucket, _)| *bucket <= now_ms) {
@@ -329,11 +337,11 @@ impl RollupInput<'_> {
     }
 }
 
-/// A tier's cells that are there.
+/// Read access to the stored cells of one tier.
 pub(in crate::rollup) struct StoredCells<'a> {
     view: &'a View,
     definition: &'a Definition,
-    /// Before a place in its key.
+    /// The prefix that precedes a cell key in an engine key.
     prefix: Vec<u8>,
 }
 
@@ -351,7 +359,7 @@ impl<'a> StoredCells<'a> {
         bytes.map(|bytes| Cell::decode(self.definition.parts_at(place), &bytes)).transpose()
     }
 
-    /// Adds to some cells those that are there. Most are of later buckets than any that is, and are not looked for.
+    /// Merges the stored cells into `cells`. Most new cells sort after the last stored key and need no lookup.
     fn add_to(&self, cells: &mut Cells) -> Result<()> {
         let (Some(first), Some(last)) = (cells.keys().min(), cells.keys().max()) else { return Ok(()) };
         let (start, end) = (self.key(first), [self.key(last), vec![0]].concat());
@@ -366,12 +374,12 @@ impl<'a> StoredCells<'a> {
         Ok(())
     }
 
-    /// Places of a bucket.
+    /// Returns the cell keys of a bucket.
     fn places(&self, bucket: &[u8]) -> Result<Vec<Vec<u8>>> {
         self.keys_in(&key::prefix_range(self.key(bucket)))
     }
 
-    /// Places of the buckets that begin at these times. The rollup does not group by player.
+    /// Returns the cell keys of the buckets that start in `start_ms..end_ms`. The rollup must not be grouped by player.
     pub(in crate::rollup) fn keys_between(&self, start_ms: i64, end_ms: i64) -> Result<Vec<Vec<u8>>> {
         self.keys_in(&(bucket_key(&self.prefix, start_ms)..bucket_key(&self.prefix, end_ms)))
     }
@@ -385,7 +393,8 @@ impl<'a> StoredCells<'a> {
         Ok(places)
     }
 
-    /// Folds groups that are too many for their bucket, with those that are there, into `other`; returns which of those go.
+    /// Applies the group limit to the changed and stored cells together, merging excess groups into the overflow group.
+    /// Returns the keys of the stored cells to delete.
     fn bound(&self, changed: &mut Cells, groups_max: usize) -> Result<Vec<Vec<u8>>> {
         let mut buckets: HashMap<Vec<u8>, Vec<Vec<u8>>> = HashMap::new();
         for place in changed.keys() {
@@ -418,10 +427,11 @@ impl<'a> StoredCells<'a> {
     }
 }
 
-/// Writes the cells and the mark in one batch.
+/// Writes the cells and the watermark in one batch.
 ///
-/// Returns false, and changes nothing, when the rollup is gone, its mark has moved, or it names players and some left the shard
-/// since. Runs on the thread that applies, so that nothing else writes the shard.
+/// Returns false and changes nothing if the step is stale: the rollup was dropped, its watermark moved, or it is
+/// grouped by player and players have left the shard. Must run on the apply thread, so that nothing else writes to the
+/// shard concurrently.
 pub fn commit(engine: &Arc<dyn Engine>, keyspace: Keyspace, cover: Materialization) -> Result<bool> {
     let Materialization { rollup, watermark, left: known, to, replaced, rows, .. } = cover;
     let defined = engine.get(Family::Meta, &key::rollup(keyspace, rollup))?.is_some();

@@ -1,15 +1,17 @@
-//! Settling what a rollup owes: forgotten players are taken out of its cells, as it declares.
+//! Applies pending erasures: removes forgotten players from a rollup's cells according to its erasure policy.
 //!
-//! A rollup that declares `keep` owes nothing. One that declares `subtract` or `recompute` goes on counting a player who was
-//! forgotten until that is settled, command by command in their order, and within a command from the oldest events to the
-//! newest. The mark says how far that is, so that at any moment the rollup counts exactly the events that the mark says (P4): of
-//! cells and of what lies behind them alike. Each piece is one batch ([`StepLimits`]), and whatever a rollup owes stays stored until
-//! it is settled. Replicas settle for themselves: until all have, what a rollup answers about who was forgotten depends on
-//! which of them is asked.
+//! A rollup with policy `keep` has no pending erasures. With `subtract` or `recompute`, the rollup counts a forgotten
+//! player until the erasure is applied. Erasures are applied in log order, each from the oldest events to the newest.
+//! The watermark records the progress, so the rollup always counts exactly the events that the watermark describes,
+//! both in its cells and among unmaterialized events (P4, rollup = raw).
 //!
-//! `subtract` folds the player's events alone and takes them out of the cells; a piece may end anywhere. `recompute` folds all
-//! events of the buckets of the widest tier in which the player has some, but the player's; buckets in which there are none are
-//! passed over.
+//! Each step is one write batch ([`StepLimits`]), and the player's events stay stored until the erasure is applied.
+//! Replicas apply erasures independently. Until all have done so, whether a result includes a forgotten player depends
+//! on the replica that serves it.
+//!
+//! `subtract` folds only the player's events and subtracts them from the cells. A step may end at any event time.
+//! `recompute` rebuilds each bucket of the widest tier in which the player has events, from the events of all other
+//! players, and skips the remaining buckets.
 
 use std::{borrow::Cow, collections::HashMap, ops::Range};
 
@@ -35,10 +37,10 @@ use crate::{
     view::View,
 };
 
-/// Buckets that are made anew in one piece, at most.
+/// The maximum number of buckets recomputed in one step.
 const RUN_BUCKETS_MAX: usize = 64;
 
-/// Whether any rollup of a shard owes anything.
+/// Returns whether any rollup of a shard has a pending erasure.
 pub fn has_pending_erasures(view: &View) -> Result<bool> {
     if view.erasures()?.is_empty() {
         return Ok(false);
@@ -52,7 +54,7 @@ pub fn has_pending_erasures(view: &View) -> Result<bool> {
     Ok(false)
 }
 
-/// Works out the next piece of what a rollup owes; `None` when it owes nothing.
+/// Prepares the next step of a rollup's pending erasures. Returns `None` if there are none.
 pub(in crate::rollup) fn prepare(
     shard: &ScopedView,
     definition: &Definition,
@@ -66,7 +68,7 @@ pub(in crate::rollup) fn prepare(
     let cover = |to, changes| Materialization::new(definition, view, watermark.clone(), to, changes);
     let mut settled = watermark.clone();
     let mut behind = shard.counts.erased();
-    // Commands that leave nothing to take out are settled together.
+    // Erasures that have no events to remove are applied together in one step.
     let (left, first_ms, time) = loop {
         let Some((player, time)) = erasures.first_after(behind) else {
             return Ok((settled != *watermark).then(|| cover(settled, HashMap::new())));
@@ -99,7 +101,7 @@ pub(in crate::rollup) fn prepare(
     let mut folded = Partial::default();
     loop {
         let half_ms = half(view, unit_ms, start_ms..end_ms)?;
-        // One bucket of the widest tier, or one millisecond, is settled whatever it takes.
+        // One bucket of the widest tier, or one millisecond, cannot be divided further, so it has no memory limit.
         let bytes_max = if half_ms.is_some() { piece.bytes } else { usize::MAX };
         let fits = match definition.erasure {
             Erasure::Recompute => {
@@ -151,13 +153,14 @@ pub(in crate::rollup) fn prepare(
     Ok(Some(cover(to, cells)))
 }
 
-/// The time of the first event that passes a player's filter.
+/// Returns the time of the first event that passes a single-player filter.
 fn first_of(shard: &ScopedView, filter: &EventFilter) -> Result<Option<i64>> {
     let page = shard.events.player_page(filter, &Column::event(Some(&[])), Direction::Forward, None, 1)?;
     Ok(page.events.first().and_then(|first| first.event.as_ref()).map(|event| event.event_time_ms))
 }
 
-/// The end of the buckets without a gap, from one on, in which a player has events; or of some of them, if they are many.
+/// Returns the end of the consecutive buckets from `start_ms` in which the player has events, up to [`RUN_BUCKETS_MAX`]
+/// buckets.
 fn run_end(shard: &ScopedView, left: &EventFilter, start_ms: i64, bucket_ms: i64) -> Result<i64> {
     let mut end_ms = start_ms.saturating_add(bucket_ms);
     for _ in 1..RUN_BUCKETS_MAX {
@@ -170,7 +173,7 @@ fn run_end(shard: &ScopedView, left: &EventFilter, start_ms: i64, bucket_ms: i64
     Ok(end_ms)
 }
 
-/// Adds the events that pass a filter; returns false, with some missing, when the cells take more than `bytes_max`.
+/// Folds the events that pass `filter`. Returns false, leaving `folded` incomplete, if it uses more than `bytes_max`.
 fn fold(
     folded: &mut Partial,
     events: &View,
@@ -186,7 +189,7 @@ fn fold(
     Ok(true)
 }
 
-/// Where half of a piece ends, at the end of a bucket; `None` when it is one bucket.
+/// Returns the bucket boundary that halves `piece_ms`, or `None` if the range covers only one bucket.
 fn half(view: &View, bucket_ms: i64, piece_ms: Range<i64>) -> Result<Option<i64>> {
     let last_ms = view.sources()?.iter().map(|source| source.times().1).max().unwrap_or(piece_ms.start);
     let end_ms = piece_ms.end.min(last_ms.saturating_add(1));
@@ -195,7 +198,7 @@ fn half(view: &View, bucket_ms: i64, piece_ms: Range<i64>) -> Result<Option<i64>
     Ok((end_ms > first_end_ms).then(|| middle_ms.max(first_end_ms)))
 }
 
-/// The stored cells of each tier, and the cells of a partial in its buckets.
+/// Returns, for each tier, its stored cells and `partial` widened to its buckets.
 fn tiers<'a>(
     view: &'a View,
     definition: &'a Definition,
@@ -205,9 +208,10 @@ fn tiers<'a>(
     tiers.map(move |tier| (tier, StoredCells::of(view, definition, tier), partial.of_tier(definition, tier)))
 }
 
-/// Where a piece that begins with a bucket of the widest tier ends: before one, or at the end of time.
+/// Returns the end of a step that starts at `start_ms` and covers about `piece_cells` cells. The end is a bucket
+/// boundary of the widest tier, or `i64::MAX`.
 ///
-/// Cells are counted in the narrowest tier that keeps them.
+/// Cells are counted in the narrowest tier that retains them.
 fn piece_end(shard: &ScopedView, definition: &Definition, start_ms: i64, piece_cells: usize) -> Result<i64> {
     let keeps = |tier: &usize| shard.kept_from[*tier].is_none_or(|from_ms| from_ms <= start_ms);
     let tier = (0..definition.tiers.len()).find(keeps).unwrap_or(definition.tiers.len() - 1);

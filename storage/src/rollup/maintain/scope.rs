@@ -1,4 +1,4 @@
-//! Which of a shard's events a rollup counts.
+//! Rollup scopes, which determine the events of a shard that a rollup counts.
 
 use std::{ops::Range, sync::Arc};
 
@@ -16,24 +16,24 @@ use crate::{
     view::View,
 };
 
-/// What a rollup does not count of a shard's events.
+/// The bounds on the events that a rollup counts in a shard.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
 pub(in crate::rollup) struct RollupScope {
-    /// Events of an earlier time: they were dropped when the shard was told of the rollup.
+    /// Earlier events are excluded. They had already been dropped when the shard applied the definition.
     from_ms: i64,
-    /// Events of this time or later: another rollup took its place.
+    /// Events at or after this time are excluded, because another rollup has replaced this one.
     to_ms: i64,
-    /// When that was: all events that were hidden by then.
+    /// When the shard applied the definition. All events that were hidden by then are excluded.
     defined: Hlc,
-    /// Those of players that were forgotten up to this stamp, as far as the rollup's policy goes.
+    /// Players forgotten up to this timestamp are excluded, to the extent of the rollup's erasure policy.
     erased: Hlc,
-    /// Of who was forgotten next, those before this time too.
+    /// For the first player forgotten after `erased`, events before this time are also excluded.
     erased_to_ms: i64,
-    /// Events of players with these tokens, also of those who went to another shard.
+    /// The tokens of the players that are counted, including players that have since moved to another shard.
     tokens: TokenRange,
-    /// Those with an earlier seq: another shard counts them.
+    /// Events with a lower sequence number are excluded, because another shard counts them.
     pub(in crate::rollup) from_seq: u64,
-    /// Of buckets that begin earlier, another shard has some since then.
+    /// Since the last split, buckets that start before this time may have events in another shard.
     whole_from_ms: i64,
     split: Hlc,
 }
@@ -62,7 +62,7 @@ impl RollupScope {
                     split,
                 }
             }
-            // The shard may not have been told yet: then it will count from here on.
+            // The shard may not have applied the definition yet. It will then count from its current state on.
             None => {
                 let (from_ms, now) = (view.state().events_from_ms, view.erased());
                 let erased_to_ms = i64::MIN;
@@ -71,13 +71,14 @@ impl RollupScope {
         }
     }
 
-    /// The same, but that whoever was forgotten behind `erased` was taken out of the buckets before a time.
+    /// Returns this scope with the first player forgotten after `erased` removed from the buckets before
+    /// `erased_to_ms`.
     pub(in crate::rollup) fn with_erased_to(self, erased_to_ms: i64) -> Self {
         Self { erased_to_ms, ..self }
     }
 
-    /// From which time on a forgotten player's events are taken out of the rollup: as far as nothing had been dropped, and for buckets that
-    /// are made anew, none of their events was in another shard.
+    /// Returns the time from which a forgotten player's events are removed from the rollup. It excludes times with
+    /// dropped events and, if buckets are recomputed, buckets with events in another shard.
     pub(in crate::rollup) fn erased_from(&self, definition: &Definition, time: &Time) -> i64 {
         let is_apart = definition.erasure == Erasure::Recompute && time.hlc > self.split.0;
         complete_from(
@@ -86,14 +87,15 @@ impl RollupScope {
         )
     }
 
-    /// The stamp of the last command whose player is not counted.
+    /// Returns the timestamp of the last erasure that the rollup reflects.
     pub(in crate::rollup) fn erased(&self) -> Hlc {
         self.erased
     }
 
-    /// Of which times the events are that the rollup does not count because of a command; `None` if it counts all.
+    /// Returns the range of event times that the erasure at `time` hides from the rollup, or `None` if it hides
+    /// nothing.
     ///
-    /// `next` is the stamp of the first command behind those that were settled.
+    /// `next` is the timestamp of the first erasure that has not been fully applied.
     fn hidden_ms(&self, definition: &Definition, next: Option<u64>, time: &Time) -> Option<Range<i64>> {
         if definition.groups_by_player() && time.hlc <= self.erased.0 || time.hlc <= self.defined.0 {
             return Some(ALWAYS);
@@ -109,12 +111,14 @@ impl RollupScope {
     }
 }
 
-/// From which time on a player's events are taken out of a rollup who is forgotten when events before `dropped_ms` were dropped.
+/// Returns the time from which a player's events can be removed from a rollup, given that events before `dropped_ms`
+/// had been dropped when the player was forgotten.
 ///
-/// What was dropped cannot be taken out, nor can buckets be made anew, of any tier, of which anything was.
+/// Dropped events cannot be subtracted, and a bucket of any tier cannot be recomputed if any of its events were
+/// dropped.
 pub(in crate::rollup) fn complete_from(definition: &Definition, dropped_ms: i64) -> i64 {
     if dropped_ms <= 0 {
-        // Nothing was dropped yet.
+        // No events have been dropped yet.
         return i64::MIN;
     }
     let widest_ms = definition.widest_ms();
@@ -124,18 +128,18 @@ pub(in crate::rollup) fn complete_from(definition: &Definition, dropped_ms: i64)
     }
 }
 
-/// A shard as a rollup reads it: the events that it counts, also those that were dropped or hidden since it was made, as long
-/// as they are there.
+/// A view of a shard restricted to the events that a rollup counts. It includes events that were dropped or hidden
+/// after the rollup was defined, for as long as they are still stored.
 pub(in crate::rollup) struct ScopedView {
-    /// All that the shard holds.
+    /// The unrestricted view of the shard.
     pub view: View,
-    /// The events that count.
+    /// The events that the rollup counts.
     pub events: View,
-    /// Which those are.
+    /// The scope that selects `events`.
     pub counts: RollupScope,
-    /// How far the cells are.
+    /// The rollup's materialization progress.
     pub watermark: RollupMark,
-    /// For each tier, the first bucket that is kept.
+    /// The first retained bucket of each tier.
     pub kept_from: Vec<Option<i64>>,
 }
 
@@ -149,22 +153,22 @@ impl ScopedView {
         Ok(Self { view: view.clone(), events, counts, watermark, kept_from })
     }
 
-    /// Reads a rollup's shards.
+    /// Opens a scoped view of each shard.
     pub(in crate::rollup) fn all(views: &[View], definition: &Definition) -> Result<Vec<Self>> {
         views.iter().map(|view| Self::open(view, definition)).collect()
     }
 
-    /// Whether another rollup counts the same events of the same shard behind the same mark.
+    /// Returns whether another rollup counts the same events of the same shard, after the same watermark.
     pub(in crate::rollup) fn is_like(&self, other: &Self) -> bool {
         self.watermark.seq == other.watermark.seq && self.events.reads_as(&other.events)
     }
 
-    /// Whether a tier keeps the bucket of a place.
+    /// Returns whether `tier` retains the bucket of the cell key `place`.
     pub(in crate::rollup) fn keeps(&self, tier: usize, place: &[u8]) -> bool {
         self.kept_from[tier].is_none_or(|from_ms| bucket_of(place).is_some_and(|bucket| bucket >= from_ms))
     }
 
-    /// The events that count.
+    /// Returns a view of the events in scope `counts`.
     pub(in crate::rollup) fn events(view: &View, definition: &Definition, counts: &RollupScope) -> Result<View> {
         let all = view.erasures()?;
         let next = all.first_after(counts.erased).map(|(_, time)| time.hlc);
@@ -173,13 +177,14 @@ impl ScopedView {
         Ok(view.reading(counts.from_ms..counts.to_ms, counts.tokens, hidden))
     }
 
-    /// The events that count in any of the rollup's shards, each in the one that has its player.
+    /// Returns the counted events of the players that this shard currently owns, regardless of which shard's cells
+    /// count them.
     pub(in crate::rollup) fn own_events(&self, definition: &Definition) -> Result<View> {
         Self::events(&self.view, definition, &RollupScope { tokens: self.view.range(), ..self.counts })
     }
 
-    /// Before which time buckets of these shards may have events of players who were forgotten since a split: another one than the shard
-    /// that has a player by then may count them.
+    /// Returns the time before which buckets may still count players forgotten after a split, because a shard other
+    /// than the player's current one holds those cells. Returns 0 if there are no such buckets.
     pub(in crate::rollup) fn pending_erasure_ms(shards: &[Self]) -> Result<i64> {
         for Self { view, .. } in shards {
             let is_split = view.state().split.is_some_and(|split| view.erased().0 > split.hlc);

@@ -1,4 +1,5 @@
-//! A rollup's mark: how far its cells are in a shard, in one row that is written with them.
+//! A rollup's watermark: the materialization progress in one shard, stored in a row that is written atomically with the
+//! cells.
 
 use galoo_proto::{Keyspace, RollupId, record::RollupMark};
 use prost::Message;
@@ -10,7 +11,7 @@ use crate::{
     view::View,
 };
 
-/// Reads a rollup's mark in a shard.
+/// Reads a rollup's watermark in a shard.
 pub fn of(view: &View, rollup: RollupId) -> Result<RollupMark> {
     read(view.reader(), view.keyspace(), rollup)
 }

@@ -1,12 +1,13 @@
-//! What reads of rollups leave in memory for the next ones: partials of what is not covered, and merged cells.
+//! The rollup read cache, which holds partials of unmaterialized events and merged cells.
 //!
-//! One bound in bytes holds for both; what was used longest ago goes first. Whatever is not here is made anew from the
-//! store, so the cache decides what a read costs and never what it answers: an entry names the events that are in it (a
-//! partial from its first seq through its last, merged cells at the marks of their shards), and a reader adds exactly those
-//! of its own view that are not.
+//! Both kinds of entry share one byte limit, with least-recently-used eviction. Missing entries are rebuilt from the
+//! store, so the cache affects the cost of a read but never its result. Each entry identifies the events that it
+//! contains: a partial by its first and last sequence number, and merged cells by their shards' watermarks. A reader
+//! adds exactly the events of its own view that the entry lacks.
 //!
-//! Many ask at once, each of a view that is a little older or newer than the others'. So of what grows some versions are kept,
-//! for a view that the newest one is ahead of; and of those who lack the same events one folds them while the others wait.
+//! Concurrent readers have views of slightly different ages. The cache therefore retains several versions of a growing
+//! entry, for views that are older than the newest version. If several readers lack the same events, one folds them
+//! while the others wait.
 
 use std::{
     hash::BuildHasher,
@@ -28,37 +29,38 @@ use crate::{
     view::Source,
 };
 
-/// An entry's share of the bound beside its cells, so that their number is bounded too.
+/// The fixed overhead charged per entry, so that the byte limit also limits the number of entries.
 const ENTRY_BYTES: usize = 1 << 10;
 
-/// Of what grows, so many versions.
+/// The maximum number of versions of an entry, not counting the extra recent versions of an open chunk.
 const VERSIONS_MAX: usize = 4;
-/// All of them take at most so many times what one may.
+/// All versions of an entry together may use this multiple of the byte limit for one version.
 const VERSIONS_BYTES: usize = 2;
-/// Of the partial of an open chunk the newest so many are all kept: who asks at the same time as others finds one that lacks next to nothing.
+/// The number of most recent versions of an open chunk's partial that are all retained, so that concurrent readers find
+/// one that lacks very few events.
 const VERSIONS_RECENT: usize = 8;
-/// As far as they take no more.
+/// The maximum total size of those recent versions.
 const RECENT_BYTES_MAX: usize = 512 << 10;
-/// Events between two of its older versions, at least.
+/// The minimum number of events between two older versions of a partial.
 const VERSION_EVENTS: u64 = 4_096;
 
-/// Entries that are made at once, at most.
+/// The number of lock stripes per kind of entry, which limits how many entries are built concurrently.
 const TURNS: usize = 64;
 
-/// Merged cells of one rollup take at most this share of the cache, each version of them.
+/// One version of a rollup's merged cells may use at most `1 / MERGED_SHARE` of the cache.
 const MERGED_SHARE: usize = 4;
 
-/// What the cache may hold.
+/// The size limits of the cache.
 #[derive(Clone, Debug)]
 pub struct Limits {
-    /// Bytes of all entries; beyond it those go that were used longest ago.
+    /// The maximum size of all entries. Above it, the least recently used entries are evicted.
     pub bytes_max: usize,
-    /// Bytes of one rollup's merged cells. A rollup with more is streamed from the store.
+    /// The maximum size of one rollup's merged cells. A larger rollup is streamed from the store.
     pub merged_bytes_max: usize,
 }
 
 impl Limits {
-    /// Shares out so many bytes.
+    /// Derives the limits from a total size of `bytes_max`.
     pub fn of(bytes_max: usize) -> Self {
         Self { bytes_max, merged_bytes_max: bytes_max / MERGED_SHARE }
     }
@@ -70,11 +72,12 @@ impl Default for Limits {
     }
 }
 
-/// The events that count of a shard: a keyspace is never used for another.
+/// Identifies the events counted in a shard. A keyspace is never reused for another shard.
 type Content = (Keyspace, RollupScope);
-/// A partial's source: its shard, the rollup, and the first seq that is in it.
+/// Identifies a partial by its shard, its rollup and its first sequence number.
 type PartialKey = (Content, RollupId, u64);
-/// Parts of a rollup's tier over these shards, with the first bucket that each keeps: cells of earlier ones are gone from the store.
+/// Identifies merged cells by rollup, tier, parts and shards. It includes each shard's first retained bucket, because
+/// earlier cells have been deleted from the store.
 type MergedKey = (RollupId, usize, Parts, Vec<(Content, Option<i64>)>);
 
 fn content(shard: &ScopedView) -> Content {
@@ -90,21 +93,22 @@ fn merged_key(slice: &Slice, shards: &[ScopedView]) -> MergedKey {
 enum Key {
     Partial(PartialKey),
     Merged(MergedKey),
-    /// That there are too many.
+    /// A marker that the merged cells are too large to cache.
     TooLarge(MergedKey),
 }
 
-/// What grows, as it was at some time.
+/// One version of a growing entry.
 #[derive(Clone)]
 struct Version<T> {
     value: T,
     bytes: usize,
 }
 
-/// Versions of what grows, the newest last.
+/// The versions of a growing entry, newest last.
 type Versions<T> = Vec<Version<T>>;
 
-/// Adds the newest version. The oldest ones go while there are more than `count_max`, or while all take more than so many bytes.
+/// Appends a version, then drops the oldest ones while there are more than `count_max` or they use more than
+/// `bytes_max`. The newest version is always retained.
 fn push_version<T>(versions: &mut Versions<T>, newest: Version<T>, count_max: usize, bytes_max: usize) {
     versions.push(newest);
     while versions.len() > 1 && (versions.len() > count_max || bytes(versions) > bytes_max) {
@@ -118,10 +122,10 @@ fn bytes<T>(versions: &Versions<T>) -> usize {
 
 #[derive(Clone)]
 enum Value {
-    /// Each with the last seq that is in it.
+    /// The versions of a partial, each with its last sequence number.
     Partial(Versions<(u64, Arc<Partial>)>),
     Merged(Versions<Arc<Merged>>),
-    /// These buckets have more cells than are kept.
+    /// A range of buckets that has too many cells to cache.
     TooLarge(Range<i64>),
 }
 
@@ -136,23 +140,24 @@ impl Value {
     }
 }
 
-/// What is kept of merged cells for a reader.
+/// The result of looking up merged cells for a reader.
 enum MergedLookup {
-    /// All that will not grow any more is in them.
+    /// The cells contain all sealed chunks and segments.
     Current(Arc<Merged>),
-    /// Some of it is not.
+    /// The cells lack some sealed chunks or segments.
     Stale(Arc<Merged>),
-    /// Nothing that can be used; these buckets are to be read.
+    /// No cached version is usable. These buckets must be read from the store.
     Missing(Range<i64>),
-    /// The reader's view is older than all that is kept.
+    /// The reader's view is older than every cached version.
     TooNew,
 }
 
-/// Partials and merged cells, kept between reads: a dashboard that refreshes folds only what is new.
+/// A cache of partials and merged cells, so that a refreshing dashboard folds only new events.
 pub struct RollupCache {
     merged_bytes_max: usize,
     kept: Mutex<Lru<Key, Value>>,
-    /// Whoever makes an entry has its turn in hand: one for partials, one for merged cells, which are made of them.
+    /// Striped locks held while an entry is built. Partials and merged cells have separate sets, because building
+    /// merged cells also builds partials.
     turns: [Vec<Mutex<()>>; 2],
     hashes: foldhash::fast::RandomState,
     last_reads: LastReads,
@@ -171,7 +176,7 @@ impl std::fmt::Debug for RollupCache {
 }
 
 impl RollupCache {
-    /// Makes an empty cache.
+    /// Creates an empty cache.
     pub fn new(limits: Limits) -> Self {
         let turns = || (0..TURNS).map(|_| Mutex::default()).collect();
         Self {
@@ -183,13 +188,13 @@ impl RollupCache {
         }
     }
 
-    /// Bytes that it holds, about, and may hold.
+    /// Returns the approximate current size and the size limit, in bytes.
     pub fn memory(&self) -> (usize, usize) {
         let kept = self.lock();
         (kept.size(), kept.size_max())
     }
 
-    /// What was read through it lately.
+    /// Returns the recent reads through this cache.
     pub fn last_reads(&self) -> &LastReads {
         &self.last_reads
     }
@@ -207,13 +212,13 @@ impl RollupCache {
         self.lock().put(key, value, bytes);
     }
 
-    /// The turn of who makes an entry.
+    /// Returns the lock to hold while building the entry for `key`.
     fn turn(&self, key: &Key) -> &Mutex<()> {
         let turns = &self.turns[usize::from(!matches!(key, Key::Partial(_)))];
         &turns[self.hashes.hash_one(key) as usize % TURNS]
     }
 
-    /// The newest version of a partial that has no event behind `last`, and the last event that it has.
+    /// Returns the newest version of a partial that has no event after `last`, and its last sequence number.
     fn version(&self, key: &Key, last: u64) -> Option<(u64, Arc<Partial>)> {
         match self.lock().get(key)? {
             Value::Partial(versions) => {
@@ -223,7 +228,7 @@ impl RollupCache {
         }
     }
 
-    /// Returns how many events of a shard behind a mark a reader of a rollup would have to fold.
+    /// Returns how many of a shard's events after `watermark` a reader would have to fold, given the cached partials.
     pub(in crate::rollup) fn behind(&self, definition: &Definition, shard: &ScopedView, watermark: u64) -> Result<u64> {
         let behind = shard.view.sources_after(Seq(watermark))?.into_iter().map(|source| {
             let (from, last) = (source.first_seq().0.max(watermark + 1), source.last_seq().0);
@@ -233,7 +238,7 @@ impl RollupCache {
         Ok(behind.sum())
     }
 
-    /// Returns the partial of a source's events from `from` on, all that the view holds.
+    /// Returns the partial of all of a source's events in the view, from sequence number `from` on.
     pub(in crate::rollup) fn partial(
         &self,
         definition: &Definition,
@@ -262,7 +267,7 @@ impl RollupCache {
             let newest = Version { bytes: partial.memory_bytes(), value: (last, partial.clone()) };
             let recent_max = if shard.view.grows(source) { VERSIONS_RECENT } else { 1 };
             let recent = (RECENT_BYTES_MAX / newest.bytes.max(1)).clamp(1, recent_max);
-            // One that is not recent any more goes, if it is only a little newer than the one before.
+            // Drop the version that is no longer recent if it is only slightly newer than its predecessor.
             let older = (versions.len() + 1).saturating_sub(recent);
             if let [.., before, one] = &versions[..older]
                 && one.value.0 - before.value.0 < VERSION_EVENTS
@@ -275,7 +280,7 @@ impl RollupCache {
         Ok(partial)
     }
 
-    /// Gives the partials of all that lies behind a shard's mark, one after the other.
+    /// Calls `take` with the partial of each source after `watermark`, in order.
     pub(in crate::rollup) fn partials_after(
         &self,
         definition: &Definition,
@@ -289,9 +294,10 @@ impl RollupCache {
         Ok(())
     }
 
-    /// Returns the merged cells of these buckets, or more, at marks that the views have reached.
+    /// Returns merged cells that cover at least the slice's buckets, at watermarks that all views have reached.
     ///
-    /// `None` if there are too many cells to keep, or if a view is older than all that is kept: then the rollup is streamed.
+    /// Returns `None` if the cells are too large to cache, or if a view is older than every cached version. The caller
+    /// then streams the rollup from the store.
     pub(in crate::rollup) fn merged(&self, slice: &Slice, shards: &[ScopedView]) -> Result<Option<Arc<Merged>>> {
         let merged_key = merged_key(slice, shards);
         let (key, too_large) = (Key::Merged(merged_key.clone()), Key::TooLarge(merged_key));
@@ -306,7 +312,7 @@ impl RollupCache {
         let _turn = match self.find_merged(&key, slice, shards)? {
             MergedLookup::Current(merged) => return Ok(Some(merged)),
             MergedLookup::TooNew => return Ok(None),
-            // One adds to them what they lack. The others fold that for themselves, which is little.
+            // One reader updates the entry. The others fold the few missing events themselves instead of waiting.
             MergedLookup::Stale(merged) if !merged.is_far_behind(shards, self)? => match turn.try_lock() {
                 Ok(turn) => turn,
                 Err(_) => return Ok(Some(merged)),
@@ -316,7 +322,7 @@ impl RollupCache {
         if is_too_large(&slice.buckets_ms) {
             return Ok(None);
         }
-        // Somebody may have done it meanwhile.
+        // Another reader may have built the entry before this one got the lock.
         let (mut buckets_ms, mut known) = match self.find_merged(&key, slice, shards)? {
             MergedLookup::Current(merged) => return Ok(Some(merged)),
             MergedLookup::TooNew => return Ok(None),
@@ -333,7 +339,7 @@ impl RollupCache {
             if buckets_ms == slice.buckets_ms {
                 return Ok(None);
             }
-            // With what others asked for it has grown too large.
+            // The range that includes other readers' buckets is too large, so retry with only this slice.
             versions.retain(|version| !version.value.holds(&buckets_ms));
             (buckets_ms, known) = (slice.buckets_ms.clone(), None);
         };
@@ -345,7 +351,7 @@ impl RollupCache {
         Ok(Some(merged))
     }
 
-    /// Folds what is new for the merged cells of a slice. Those that had to make room for others are not brought back.
+    /// Folds new events into the cache for a slice's merged cells. Does not restore evicted cells.
     pub(in crate::rollup) fn warm(&self, slice: &Slice, shards: &[ScopedView]) -> Result<()> {
         let slice = slice.kept(shards);
         let versions = self.merged_versions(&Key::Merged(merged_key(&slice, shards)));
@@ -359,7 +365,8 @@ impl RollupCache {
         Ok(())
     }
 
-    /// Merges the cells of these buckets, or goes on from what is known; `None` if there are too many.
+    /// Builds the merged cells of `buckets_ms`, from `known` if that is cheaper than the store. Returns `None` if they
+    /// are too large.
     fn make_merged(
         &self,
         slice: &Slice,
@@ -381,7 +388,7 @@ impl RollupCache {
         if let Some(Value::Merged(versions)) = self.get(key) { versions } else { Vec::new() }
     }
 
-    /// Looks for merged cells that no view of these shards is behind.
+    /// Looks for merged cells whose watermarks all views have reached.
     fn find_merged(&self, key: &Key, slice: &Slice, shards: &[ScopedView]) -> Result<MergedLookup> {
         let (wanted_ms, versions) = (&slice.buckets_ms, self.merged_versions(key));
         if versions.is_empty() {
@@ -391,7 +398,7 @@ impl RollupCache {
         let mut reached = newest_first.filter(|one| one.is_reached_by(shards)).peekable();
         let Some(newest) = reached.peek().copied() else { return Ok(MergedLookup::TooNew) };
         match reached.find(|one| one.holds(wanted_ms)) {
-            // Whoever asked for the others will ask again.
+            // Also cover the buckets that are already cached, because their readers are likely to return.
             None => Ok(MergedLookup::Missing(newest.with_buckets(wanted_ms))),
             Some(merged) if merged.is_cut_off(shards)? => Ok(MergedLookup::Missing(merged.buckets_ms().clone())),
             Some(merged) if merged.is_complete(shards)? => Ok(MergedLookup::Current(merged.clone())),

@@ -1,7 +1,8 @@
-//! Times that do not begin or end with a bucket.
+//! Reads of time ranges that are not aligned to bucket boundaries.
 //!
-//! At the edges of such a time the buckets of narrower tiers are read, as far as they are in it as a whole, and the few events that are in none are
-//! folded. All of it goes into the buckets of the tier that is read, so that a reader sees one rollup of exactly that time.
+//! At the edges of such a range, a read uses the complete buckets of narrower tiers and folds the few remaining raw
+//! events. The results are merged into the buckets of the requested tier, so the reader sees one rollup of exactly that
+//! range.
 
 use std::ops::Range;
 
@@ -22,20 +23,21 @@ use crate::{
     view::View,
 };
 
-/// After so many cells it is looked at how much they take.
+/// The number of cells read between checks of memory usage.
 const COUNTED_CELLS: usize = 65_536;
 
-/// What lies between a time and the whole buckets of a tier that are in it.
+/// The parts of a time range that lie outside the complete buckets of a tier.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Edges {
-    /// Whole buckets of narrower tiers.
+    /// Complete buckets of narrower tiers, by tier index.
     buckets: Vec<(usize, Range<i64>)>,
-    /// Times of the events that are in none, Unix milliseconds.
+    /// Time ranges that no complete bucket covers, in Unix milliseconds.
     times_ms: Vec<Range<i64>>,
 }
 
 impl Edges {
-    /// Looks at the edges of a time around the whole buckets of a tier. Of each tier the buckets before `from_ms` cannot be used.
+    /// Computes the edges of `time_ms` around `buckets_ms`, the complete buckets of `tier`. `from_ms` holds the first
+    /// usable bucket of each tier.
     pub fn around(
         definition: &Definition,
         tier: usize,
@@ -44,14 +46,14 @@ impl Edges {
         from_ms: &[i64],
     ) -> Self {
         let mut edges = Self::default();
-        // Cells that follow players are not in the order of time: a few buckets cost as much as all.
+        // Cells keyed by player are not ordered by time, so reading a few buckets costs as much as reading all.
         let tier = if definition.groups_by_player() { 0 } else { tier };
         edges.add(definition, tier, time_ms.start..buckets_ms.start, from_ms);
         edges.add(definition, tier, buckets_ms.end..time_ms.end, from_ms);
         edges
     }
 
-    /// Adds a time, in the widest buckets of the tiers before one.
+    /// Covers `time_ms` with the widest possible buckets of the tiers narrower than `before`.
     fn add(&mut self, definition: &Definition, before: usize, time_ms: Range<i64>, from_ms: &[i64]) {
         if time_ms.is_empty() {
             return;
@@ -69,7 +71,8 @@ impl Edges {
         self.times_ms.push(time_ms);
     }
 
-    /// Returns about how many events are in no bucket, as if those of a chunk or segment were spread evenly over its time.
+    /// Estimates the number of raw events to fold, assuming that the events of a chunk or segment are uniformly
+    /// distributed over its time range.
     pub fn events(&self, views: &[View]) -> Result<u64> {
         let mut events = 0.0;
         for view in views {
@@ -87,10 +90,10 @@ impl Edges {
         Ok(events as u64)
     }
 
-    /// Returns the cells of what lies there, in the buckets of a slice's tier.
+    /// Returns the cells of the edges, in the buckets of the slice's tier.
     ///
     /// # Errors
-    /// Cells of more than [`CELL_BYTES_MAX`].
+    /// Fails if the cells use more than [`CELL_BYTES_MAX`].
     pub(super) fn cells(&self, views: &[View], slice: &Slice, cache: &RollupCache) -> Result<Partial> {
         let (mut cells, width_ms) = (Partial::default(), slice.definition.tiers[slice.tier].bucket_ms);
         for (tier, buckets_ms) in &self.buckets {
@@ -124,7 +127,8 @@ impl Edges {
     }
 }
 
-/// The same time, as far as there are events: one that ends behind the last of them, as now does, ends with no bucket, and so at none's edge.
+/// Removes each bound of `time_ms` that excludes no stored event. For example, a range that ends now becomes unbounded,
+/// so it has no partial bucket at its end.
 pub fn without_bounds(views: &[View], time_ms: Range<i64>) -> Result<Range<i64>> {
     let (mut first_ms, mut last_ms) = (i64::MAX, i64::MIN);
     for view in views {
@@ -137,7 +141,7 @@ pub fn without_bounds(views: &[View], time_ms: Range<i64>) -> Result<Range<i64>>
     Ok(start_ms..if time_ms.end > last_ms { i64::MAX } else { time_ms.end })
 }
 
-/// The buckets that lie in some time as a whole.
+/// Returns the range of buckets that lie entirely within `time_ms`.
 pub fn full_buckets(time_ms: &Range<i64>, width_ms: i64) -> Range<i64> {
     let start_ms = match time_ms.start {
         i64::MIN => i64::MIN,
@@ -184,7 +188,7 @@ mod tests {
         assert_eq!(around(2_000..5_000, none), (0, vec![]));
         assert_eq!(around(1_785..5_233, none), (4, vec![(1_785, 1_790), (5_230, 5_233)]));
         assert_eq!(around(i64::MIN..5_200, none), (1, vec![]));
-        // The narrowest buckets are kept for less long.
+        // The narrowest tier has a shorter retention.
         assert_eq!(around(1_785..i64::MAX, [1_900, i64::MIN, i64::MIN]), (1, vec![(1_785, 1_800)]));
     }
 }

@@ -1,10 +1,12 @@
-//! A rollup's cells of all shards of a cut, merged and kept in memory, with marks of their own.
+//! A rollup's cells from all shards of a read snapshot, merged and cached in memory with their own watermarks.
 //!
-//! The store has a cell a shard, bucket and group; a row needs them of all shards. Here they are merged once, and go on from
-//! there without the store: for each shard a mark says which events are in the cells, exactly those with a seq at or below
-//! it (INV-S6 holds here as it does in the store), and [`Merged::advance`] adds the partials of chunks that will not grow any
-//! more, in order of seq, and moves the mark. So covering invalidates nothing: how far the store's mark is does not matter to a
-//! reader who adds what lies behind the marks here, in its own view.
+//! The store has one cell per shard, bucket and group, but a result row needs the cells of all shards. They are merged
+//! once and then updated without reading the store. Each shard has a watermark, and the cells contain exactly the
+//! events with a sequence number at or below it (INV-S6, as in the store). [`Merged::advance`] adds the partials of
+//! sealed chunks in sequence order and advances the watermarks.
+//!
+//! Materialization therefore invalidates nothing. A reader adds the events in its own view that follow these
+//! watermarks, regardless of the stored watermark.
 
 use std::{collections::HashMap, ops::Range};
 
@@ -30,19 +32,19 @@ use crate::{
 #[derive(Clone)]
 pub(in crate::rollup) struct Merged {
     slice: Slice,
-    /// For each shard, in the order of the views: the cells hold exactly the events with a seq at or below it.
+    /// The watermark of each shard, in the order of the views. The cells contain exactly the events at or below it.
     watermarks: Vec<u64>,
-    /// By place.
+    /// The cells, sorted by key.
     cells: Vec<(Vec<u8>, Cell)>,
-    /// Cells of the store that they were made from.
+    /// The number of stored cells that were read to build this.
     read: u64,
     memory_bytes: usize,
 }
 
 impl Merged {
-    /// Reads the cells of these buckets from the store, at its marks.
+    /// Reads and merges a slice's cells from the store, at the stored watermarks.
     ///
-    /// Returns `None` when they take more than `bytes_max`.
+    /// Returns `None` if they use more than `bytes_max`.
     pub(in crate::rollup) fn read(slice: Slice, shards: &[ScopedView], bytes_max: usize) -> Result<Option<Self>> {
         let definition = &slice.definition;
         let mut cells: HashMap<Vec<u8>, Cell> = HashMap::new();
@@ -91,43 +93,43 @@ impl Merged {
         self.memory_bytes = self.cells.iter().map(|(place, cell)| cell_bytes(place, cell)).sum();
     }
 
-    /// Bytes that it takes, about.
+    /// Returns the approximate memory usage in bytes.
     pub(in crate::rollup) fn memory_bytes(&self) -> usize {
         self.memory_bytes
     }
 
-    /// For each shard, the seq up to which its events are in the cells.
+    /// Returns, for each shard, the sequence number up to which the cells contain its events.
     pub(in crate::rollup) fn watermarks(&self) -> &[u64] {
         &self.watermarks
     }
 
-    /// Whose cells are here.
+    /// Returns the range of buckets covered.
     pub(in crate::rollup) fn buckets_ms(&self) -> &Range<i64> {
         &self.slice.buckets_ms
     }
 
-    /// Whether the cells of all these buckets are here.
+    /// Returns whether all of `buckets_ms` is covered.
     pub(in crate::rollup) fn holds(&self, buckets_ms: &Range<i64>) -> bool {
         self.slice.buckets_ms.start <= buckets_ms.start && buckets_ms.end <= self.slice.buckets_ms.end
     }
 
-    /// These buckets and those that are here, and all between.
+    /// Returns the smallest range that contains both `buckets_ms` and the covered buckets.
     pub(in crate::rollup) fn with_buckets(&self, buckets_ms: &Range<i64>) -> Range<i64> {
         self.slice.buckets_ms.start.min(buckets_ms.start)..self.slice.buckets_ms.end.max(buckets_ms.end)
     }
 
-    /// Whether every view has all events that are in the cells: an older one must not see them.
+    /// Returns whether every view contains all events in the cells. An older view must not see them.
     pub(in crate::rollup) fn is_reached_by(&self, shards: &[ScopedView]) -> bool {
         self.watermarks.iter().zip(shards).all(|(watermark, shard)| *watermark <= shard.view.state().last_seq)
     }
 
-    /// Whether it holds as many buckets and, of some shard, more events.
+    /// Returns whether this covers all buckets of `other` and has more events of some shard.
     pub(in crate::rollup) fn is_ahead_of(&self, other: &Self) -> bool {
         self.holds(&other.slice.buckets_ms)
             && self.watermarks.iter().zip(&other.watermarks).any(|(mine, other)| mine > other)
     }
 
-    /// Whether all that lies behind the marks will still grow.
+    /// Returns whether only open chunks remain after the watermarks.
     pub(in crate::rollup) fn is_complete(&self, shards: &[ScopedView]) -> Result<bool> {
         for (watermark, ScopedView { view, .. }) in self.watermarks.iter().zip(shards) {
             if view.sources_after(Seq(*watermark))?.iter().any(|source| !view.grows(source)) {
@@ -137,7 +139,8 @@ impl Merged {
         Ok(true)
     }
 
-    /// Whether some events between these marks and the store's were dropped: only the store's cells have them.
+    /// Returns whether events between these watermarks and the stored ones have been dropped, so that only the stored
+    /// cells contain them.
     pub(in crate::rollup) fn is_cut_off(&self, shards: &[ScopedView]) -> Result<bool> {
         for (mine, ScopedView { view, watermark, .. }) in self.watermarks.iter().zip(shards) {
             let is_materialized = |source: &Source| source.gone() > 0 && source.first_seq().0 <= watermark.seq;
@@ -148,9 +151,9 @@ impl Merged {
         Ok(false)
     }
 
-    /// Whether it costs less to read the store's cells anew than to fold the events that they are ahead.
+    /// Returns whether rereading the stored cells is cheaper than folding the events by which they are ahead.
     ///
-    /// An event costs about as much to fold as a cell to read, and nothing if it is in a partial.
+    /// Folding an event costs about as much as reading a cell, and nothing if the event is in a cached partial.
     pub(in crate::rollup) fn is_far_behind(&self, shards: &[ScopedView], cache: &RollupCache) -> Result<bool> {
         let mut ahead = 0;
         for (mine, shard) in self.watermarks.iter().zip(shards).filter(|(mine, shard)| **mine < shard.watermark.seq) {
@@ -160,9 +163,9 @@ impl Merged {
         Ok(ahead > self.read.max(self.cells.len() as u64))
     }
 
-    /// Adds all chunks and segments behind the marks that will not grow.
+    /// Adds all sealed chunks and segments after the watermarks.
     ///
-    /// Returns `None` when the cells take more than `bytes_max` then.
+    /// Returns `None` if the cells then use more than `bytes_max`.
     pub(in crate::rollup) fn advance(
         mut self,
         shards: &[ScopedView],
@@ -187,7 +190,7 @@ impl Merged {
         Ok(Some(self).filter(|merged| merged.memory_bytes <= bytes_max))
     }
 
-    /// Folds groups that are too many for their bucket into one.
+    /// Applies the group limit, merging each bucket's excess groups into its overflow group.
     fn bound(&mut self) {
         if self.slice.definition.groups_max.is_some() {
             let mut cells = Partial::of(std::mem::take(&mut self.cells));
@@ -196,7 +199,7 @@ impl Merged {
         }
     }
 
-    /// Adds cells.
+    /// Merges `more` into the cells.
     fn add(&mut self, more: Partial) {
         let mut known = std::mem::take(&mut self.cells).into_iter().peekable();
         self.cells = Vec::with_capacity(known.len() + more.len());
@@ -217,7 +220,7 @@ impl Merged {
         self.count_bytes();
     }
 
-    /// The places, in order, and cells of these buckets, as a range of positions that [`Self::cell`] takes.
+    /// Returns a range of positions for [`Self::cell`] that contains all cells of the wanted buckets, in key order.
     pub(in crate::rollup) fn positions(&self, wanted: &Slice) -> Range<usize> {
         if wanted.definition.groups_by_player() {
             return 0..self.cells.len();
@@ -227,7 +230,7 @@ impl Merged {
         first(wanted.buckets_ms.start)..first(wanted.buckets_ms.end)
     }
 
-    /// The place and the cell at a position.
+    /// Returns the key and the cell at a position.
     pub(in crate::rollup) fn cell(&self, position: usize) -> (&[u8], &Cell) {
         let (place, cell) = &self.cells[position];
         (place, cell)

@@ -1,4 +1,4 @@
-//! What a rollup that groups by player has of one of them: the cells of nobody else are read, nor anybody else's events.
+//! Reads one player's rows of a rollup that is grouped by player, without reading other players' cells or events.
 
 use std::{collections::BinaryHeap, sync::Arc};
 
@@ -19,17 +19,17 @@ use crate::{
     view::View,
 };
 
-/// Rows of a slice that name a player, by place.
+/// One player's rows in a slice, in cell key order.
 pub struct PlayerRows {
     definition: Arc<Definition>,
     player: String,
     cells: StreamedCells,
-    /// The row that was given last.
+    /// The most recently returned row.
     row: (Vec<u8>, Cell),
 }
 
 impl PlayerRows {
-    /// Opens a read. The view is of the player's shard; a rollup that does not group by player has no rows.
+    /// Opens a read on a view of the player's shard. A rollup that is not grouped by player yields no rows.
     pub fn open(view: &View, slice: &Slice, player: &str) -> Result<Self> {
         let (definition, shard) = (slice.definition.clone(), ScopedView::open(view, &slice.definition)?);
         let slice = slice.kept(std::slice::from_ref(&shard));
@@ -51,7 +51,7 @@ impl PlayerRows {
     #[expect(clippy::should_implement_trait, reason = "a row borrows from the rows")]
     pub fn next(&mut self) -> Result<Option<RollupRow<'_>>> {
         while let Some(next) = self.cells.next()? {
-            // Buckets' sums are nobody's, and another player may have the same token.
+            // Skip sum cells, and the cells of other players with the same token.
             if names(&self.definition, &next.0, &self.player)? {
                 self.row = next;
                 let (place, cell) = (self.row.0.as_slice(), &self.row.1);

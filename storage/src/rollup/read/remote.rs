@@ -1,7 +1,8 @@
-//! Events of a shard that is elsewhere are folded there: their cells travel, and not they.
+//! Remote folding: the events of a remote shard are folded on the node that holds them, so only cells cross the
+//! network.
 //!
-//! Both nodes read one cut, so both count the same events. Where the cells are many or late, or the shard has not been told of the rollup, the
-//! events are fetched after all.
+//! Both nodes read the same snapshot, so they count the same events. The reader falls back to fetching the events if
+//! the cells are too large, the response is late, or the shard has not applied the rollup's definition.
 
 use std::ops::RangeInclusive;
 
@@ -23,18 +24,19 @@ use crate::{
     view::{Source, View},
 };
 
-/// Events that are folded for one call, so that each is answered soon.
+/// The maximum number of events folded per request, which keeps responses prompt.
 const EVENTS_MAX: u64 = 1 << 20;
-/// What the cells of one answer may take in memory.
+/// The maximum in-memory size of the cells in one response.
 const BYTES_MAX: usize = 2 << 20;
 
-/// The node that keeps a cut.
+/// A client for the node that serves a read snapshot.
 pub trait RemoteFolds: Send + Sync {
-    /// Returns what [`fold_for_peer`] gives there; `None` too if that does not come in time.
+    /// Calls [`fold_for_peer`] on the remote node. Also returns `None` if the response does not arrive in time.
     fn fold(&self, keyspace: Keyspace, rollup: RollupId, seqs: RangeInclusive<u64>) -> Option<FoldedCells>;
 }
 
-/// Returns the cells that some of a shard's events make in the narrowest tier of a rollup; `None` if whoever asks has to fold them.
+/// Folds the events in `seqs` into cells of a rollup's narrowest tier. Returns `None` if the requesting node must fold
+/// them itself.
 pub fn fold_for_peer(view: &View, rollup: RollupId, seqs: RangeInclusive<u64>) -> Result<Option<FoldedCells>> {
     let Some(told) = view.rollup(rollup)? else { return Ok(None) };
     let definition = Definition::of_row(&told)?;
@@ -50,7 +52,7 @@ pub fn fold_for_peer(view: &View, rollup: RollupId, seqs: RangeInclusive<u64>) -
 }
 
 impl Partial {
-    /// Adds the events of a source from a sequence number on, wherever its shard is.
+    /// Adds the events of a source from sequence number `from` on, whether the shard is local or remote.
     pub(in crate::rollup) fn fold_from(
         &mut self,
         definition: &Definition,

@@ -1,8 +1,8 @@
-//! Proving a rollup: its cells compared with what the events give when they are folded anew.
+//! Rollup verification: compares a rollup's cells with the result of folding the raw events again.
 //!
-//! Each bucket has a sum of its own: the number of its events and the sum of their hashes, which does not depend on order. It
-//! shows a bucket's events that were lost or counted twice also where no aggregate would, and a second number to compare
-//! between clusters. Beyond it every cell is compared.
+//! Each bucket has a sum cell with its event count and the order-independent sum of its events' hashes. It reveals lost
+//! or double-counted events even if no aggregate would, and gives a second number to compare between clusters. Every
+//! other cell is compared as well.
 
 use std::{collections::BTreeSet, ops::Range};
 
@@ -27,37 +27,39 @@ use crate::{
     view::View,
 };
 
-/// Buckets that are listed one by one when they differ.
+/// The maximum number of differing buckets that are listed.
 const DIFFERENT_MAX: usize = 100;
-/// What the cells that are compared may take in memory, those of the rollup and those of the events each; a slice with more is
-/// refused.
+/// The memory limit for the cells being compared, applied separately to the rollup's cells and to those folded from
+/// events. A larger slice is rejected.
 pub const CELL_BYTES_MAX: usize = 256 << 20;
 
-/// What a proof found.
+/// The result of a verification.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Verified {
-    /// Starts of the buckets that were compared, Unix milliseconds: where all raw events are there.
+    /// The range of bucket starts that were compared, in Unix milliseconds. It covers only buckets whose raw events are
+    /// all still stored.
     pub buckets_ms: Range<i64>,
-    /// Buckets with events in the rollup.
+    /// The number of non-empty buckets in the rollup.
     pub buckets: u64,
-    /// Events that the rollup counted in them.
+    /// The number of events that the rollup counts in those buckets.
     pub events: u64,
-    /// Sum of the events' hashes, modulo 2^64; 0 where groups name players of whom any was forgotten.
+    /// The sum of the events' hashes, modulo 2^64. It is 0 if the rollup is grouped by player and a shard has forgotten
+    /// a player or been split.
     pub hash: u64,
-    /// Starts of buckets that differ from the raw events in any cell, Unix milliseconds: the first of them.
+    /// The starts of the first 100 buckets in which any cell differs from the raw events, in Unix milliseconds.
     pub different_ms: Vec<i64>,
-    /// How many do.
+    /// The total number of buckets that differ.
     pub different: u64,
 }
 
-/// Buckets that begin before it may lack events, or still count forgotten players whose events are gone.
+/// Returns the time before which buckets may lack raw events, or may count forgotten players whose events are gone.
 fn raw_from(shards: &[ScopedView], definition: &Definition) -> Result<i64> {
     let dropped_ms = shards.iter().map(|shard| shard.view.state().events_from_ms).max().unwrap_or(0);
     Ok(complete_from(definition, ScopedView::pending_erasure_ms(shards)?.max(dropped_ms)))
 }
 
-/// From which bucket on each tier of a rollup shows what its SELECT gives over the events that are there; `None` while it counts
-/// players who were forgotten.
+/// Returns, for each tier, the first bucket from which the rollup equals its `SELECT` over the stored events. Returns
+/// `None` while the rollup counts forgotten players.
 pub(in crate::rollup) fn equal_from(shards: &[ScopedView], definition: &Definition) -> Result<Option<Vec<i64>>> {
     if shards.iter().any(|shard| shard.view.erased() > shard.counts.erased()) {
         return Ok(None);
@@ -67,13 +69,13 @@ pub(in crate::rollup) fn equal_from(shards: &[ScopedView], definition: &Definiti
     Ok(Some((0..definition.tiers.len()).map(kept_from).collect()))
 }
 
-/// Compares a slice with the events that it was made of, over one cut of its shards.
+/// Compares a slice with its raw events, in one read snapshot of its shards.
 ///
-/// Reads all events of the slice's time. Buckets of which retention dropped events are left out. A rollup that declares `keep`
-/// still counts players that were forgotten after it was made, and differs once their events are gone.
+/// Reads all events in the slice's time range. Skips buckets from which retention has dropped events. A rollup with
+/// erasure policy `keep` still counts players forgotten after its creation, so it differs once their events are gone.
 ///
 /// # Errors
-/// Cells of more than [`CELL_BYTES_MAX`].
+/// Fails if the cells use more than [`CELL_BYTES_MAX`].
 pub fn verify(views: &[View], slice: &Slice) -> Result<Verified> {
     let width_ms = slice.definition.tiers[slice.tier].bucket_ms;
     let shards = ScopedView::all(views, &slice.definition)?;
@@ -81,7 +83,8 @@ pub fn verify(views: &[View], slice: &Slice) -> Result<Verified> {
     let slice = Slice { buckets_ms: from_ms..slice.buckets_ms.end.max(from_ms), ..slice.clone() }.kept(&shards);
     let buckets_ms = slice.buckets_ms.clone();
     let too_many = Error::TooManyCells { bytes_max: CELL_BYTES_MAX };
-    // What named a player who was forgotten, or went to another shard, went from groups at once, and stays in the sums.
+    // The cells of a forgotten or moved player are deleted immediately, but the sum cells still count the player's
+    // events.
     let moved = |view: &View| view.erased() > Hlc(0) || view.state().split.is_some();
     let has_sums = !(slice.definition.groups_by_player() && shards.iter().any(|shard| moved(&shard.view)));
     let wanted = |place: &[u8]| slice.holds(place) && (has_sums || !is_sum(place));
@@ -100,7 +103,7 @@ pub fn verify(views: &[View], slice: &Slice) -> Result<Verified> {
             }
         }
     }
-    // Nothing is remembered: what is compared is what the store holds.
+    // Use an empty cache, so that the comparison sees the cells in the store.
     let nothing = RollupCache::new(Limits { bytes_max: 0, merged_bytes_max: 0 });
     let mut cells = CellRows::open(views, &slice, Partial::default(), &nothing)?;
     let (mut made, mut kept_bytes) = ((Vec::new(), Cell::new(&[])), 0);

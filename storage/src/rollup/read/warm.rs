@@ -1,7 +1,8 @@
-//! Rollups that are read again and again are kept warm: new events are folded for them as they come, and not by the next who asks.
+//! Cache warming for rollups that are read repeatedly. New events are folded in the background as they arrive, instead
+//! of by the next reader.
 //!
-//! A panel that is refreshed every five seconds would else begin with five seconds of events each time. It is the same work, done earlier, by a read that
-//! nobody waits for; so it changes no answer.
+//! Otherwise a dashboard panel that refreshes every five seconds would first have to fold five seconds of events each
+//! time. Warming does the same work earlier, so it does not change any result.
 
 use std::{
     collections::HashMap,
@@ -14,27 +15,27 @@ use galoo_proto::{RollupId, ShardId};
 use super::{Parts, Slice, cache::RollupCache};
 use crate::{Result, rollup::maintain::scope::ScopedView, view::View};
 
-/// What is read twice within so long is kept warm, for so long behind its last read.
+/// A slice that is read twice within this period is kept warm for the same period after its last read.
 const WARM: Duration = Duration::from_secs(70);
-/// Reads that are remembered. Others fold for themselves.
+/// The maximum number of reads tracked. Further reads are not warmed.
 const READS_MAX: usize = 128;
 
-/// A read of a rollup that may come again.
+/// A rollup read that may be repeated.
 #[derive(Clone, Debug)]
 pub struct RecentRead {
-    /// Of which shards, in the order of their views.
+    /// The shards that were read, in the order of their views.
     pub shards: Vec<ShardId>,
     slice: Slice,
     at: Instant,
     is_repeated: bool,
 }
 
-/// The last read of each tier's parts.
+/// The last read of each combination of rollup, tier and parts.
 #[derive(Debug, Default)]
 pub struct LastReads(Mutex<HashMap<(RollupId, usize, Parts), RecentRead>>);
 
 impl LastReads {
-    /// Remembers a read, if all its shards are on this node.
+    /// Records a read if all its shards are on this node.
     pub(in crate::rollup) fn note(&self, views: &[View], slice: &Slice, at: Instant) {
         let key = (slice.definition.id, slice.tier, slice.parts);
         let mut reads = self.0.lock().unwrap_or_else(PoisonError::into_inner);
@@ -46,7 +47,7 @@ impl LastReads {
         }
     }
 
-    /// Returns those that are expected again.
+    /// Returns the reads that are expected to be repeated.
     pub fn expected(&self, now: Instant) -> Vec<RecentRead> {
         let mut reads = self.0.lock().unwrap_or_else(PoisonError::into_inner);
         reads.retain(|_, read| now < read.at + WARM);
@@ -55,11 +56,11 @@ impl LastReads {
 }
 
 impl RecentRead {
-    /// Leaves in the cache what the same read of these views of its shards would have to fold.
+    /// Caches the partials that a repeat of this read on `views` would have to fold.
     pub fn warm(&self, views: &[View], cache: &RollupCache) -> Result<()> {
         let definition = &self.slice.definition;
         for view in views {
-            // Of one that was dropped all events would seem to be behind.
+            // A dropped rollup has no watermark, so all events would appear to be unmaterialized.
             if view.rollup(definition.id)?.is_none() {
                 return Ok(());
             }

@@ -1,13 +1,12 @@
-//! The first answers that a producer may still ask for, in rows.
+//! Storage of the batch outcomes that a producer may still need for a retry.
 //!
-//! A producer is one row with the outcome that it got last. Only an outcome that a later one pushes out while it is still
-//! wanted becomes a row of its own, so that a producer that awaits each answer costs one row a batch. Once
-//! [`RUN_OUTCOMES`] such rows have piled up they become one, a *run*, which says once what its outcomes have in common: a
-//! producer that thousands of answers are kept for takes a fraction of the space, and no outcome is written more than twice,
-//! as it would be in a run that grows.
+//! A producer's row holds its latest outcome. An outcome gets its own row only if a later one displaces it before it is
+//! acknowledged, so a producer that waits for each response costs one row per batch. Once [`RUN_OUTCOMES`] such rows
+//! have accumulated, they are combined into a *run*, which stores their common fields once. Thousands of retained
+//! outcomes then take a fraction of the space. Runs are never extended, so no outcome is rewritten more than twice.
 //!
-//! Runs lie one behind the other in order of number, and each is found by its last one. An outcome that comes late, with a
-//! number below the end of all runs, stays a row of its own; such rows are looked at first.
+//! Runs are ordered by batch number, do not overlap, and are keyed by their last number. A late outcome, with a number
+//! below the end of the runs, keeps its own row. Lookups check such rows first.
 
 use std::{collections::BTreeMap, iter, ops::Range};
 
@@ -24,15 +23,16 @@ use crate::{
     key,
 };
 
-/// Rows of single outcomes that become a run.
+/// The number of single-outcome rows that are combined into a run.
 const RUN_OUTCOMES: u64 = 64;
-/// Outcomes that have more bytes together stay rows of their own: they are large, and a repeat reads all of a run.
+/// The maximum total size of the outcomes in a run. Larger outcomes keep their own rows, because a retry reads an
+/// entire run.
 const RUN_BYTES_MAX: usize = 16 << 10;
-/// Outcomes are forgotten one by one up to this many numbers, and beyond by a range.
+/// The maximum number of outcomes that are deleted individually. More are removed with a range delete.
 const FORGET_SINGLY_MAX: u64 = 64;
 
 impl ApplyBatch {
-    /// Finds the outcome of a producer's number that is not below its floor.
+    /// Finds the stored outcome of batch `number`, which must not be below the producer's floor.
     pub(super) fn first_outcome(
         &self,
         id: &str,
@@ -59,7 +59,7 @@ impl ApplyBatch {
         Ok(unfold(run)?.into_iter().find(|(one, _)| *one == number).map(|(_, outcome)| outcome))
     }
 
-    /// Keeps the outcome of a producer's number as its last one.
+    /// Stores the outcome of batch `number` as the producer's latest outcome.
     pub(super) fn keep_outcome(
         &mut self,
         id: &str,
@@ -70,14 +70,14 @@ impl ApplyBatch {
         self.count_outcome(producer, outcome.encoded_len(), 0);
         let number_before = std::mem::replace(&mut producer.last_number, number);
         let Some(before) = producer.last.replace(outcome) else { return Ok(()) };
-        // A batch that has grown takes the place of what it was before.
+        // The previous outcome is obsolete if it was acknowledged or belongs to a shorter version of this batch.
         if number_before < producer.floor || number_before == number {
             self.count_outcome(producer, 0, before.encoded_len());
             return Ok(());
         }
         let (number, key) = (number_before, key::outcome(self.keyspace, id, number_before));
         let rows = producer.rows_start..producer.rows_end;
-        // One that has grown after others came has a row of what it was.
+        // A batch that was extended after other batches arrived already has a row for its shorter version.
         let replaced = if rows.contains(&number) { self.get(Family::Producers, &key)? } else { None };
         self.count_outcome(producer, 0, replaced.as_ref().map_or(0, Vec::len));
         if replaced.is_none() && number >= producer.runs_end {
@@ -89,7 +89,7 @@ impl ApplyBatch {
         if producer.single_rows < RUN_OUTCOMES { Ok(()) } else { self.fold_outcomes(id, producer) }
     }
 
-    /// Makes one row of a producer's single ones.
+    /// Combines a producer's single-outcome rows into a run.
     fn fold_outcomes(&mut self, id: &str, producer: &mut record::Producer) -> Result<()> {
         let keyspace = self.keyspace;
         let numbers = producer.rows_start.max(producer.runs_end)..producer.rows_end;
@@ -106,7 +106,8 @@ impl ApplyBatch {
         Ok(())
     }
 
-    /// Moves a producer's floor: what lies below is answered everywhere, and its outcomes go; those of a run all together.
+    /// Advances a producer's floor and deletes the acknowledged outcomes below it. A run is deleted once all its
+    /// outcomes are below the floor.
     pub(super) fn forget_outcomes(&mut self, id: &str, producer: &mut record::Producer, floor: u64) -> Result<()> {
         let keyspace = self.keyspace;
         producer.floor = floor;
@@ -121,7 +122,7 @@ impl ApplyBatch {
             for key in iter::once(key::outcome(keyspace, id, number)).chain(run) {
                 let Some(row) = self.get(Family::Producers, &key)? else { continue };
                 self.count_outcome(producer, 0, row.len());
-                // Rows that were there before they were counted are not in it.
+                // Saturate, because rows written before this counter existed are not included in it.
                 producer.single_rows = producer.single_rows.saturating_sub(u64::from(!is_in_runs));
                 if singly {
                     self.delete(Family::Producers, key);
@@ -138,7 +139,7 @@ impl ApplyBatch {
         Ok(())
     }
 
-    /// Lets go of all outcomes of a producer that goes itself.
+    /// Deletes all outcomes of an evicted producer.
     pub(super) fn drop_outcomes(&mut self, id: &str, producer: &record::Producer) {
         self.state.outcome_bytes -= producer.outcome_bytes;
         let rows = producer.rows_start..producer.rows_end;
@@ -147,7 +148,7 @@ impl ApplyBatch {
         }
     }
 
-    /// Removes the rows of outcomes, and of runs that end, in a range of a producer's numbers.
+    /// Deletes a producer's single outcomes in `numbers`, and the runs that end in that range.
     fn delete_outcomes(&mut self, id: &str, producer: &record::Producer, numbers: Range<u64>) {
         let keyspace = self.keyspace;
         if numbers.start < producer.runs_end {
@@ -156,7 +157,7 @@ impl ApplyBatch {
         self.delete_range(Family::Producers, key::outcomes(keyspace, id, numbers));
     }
 
-    /// Keeps count of the bytes of a producer's outcomes, and of the shard's.
+    /// Updates the outcome byte counts of the producer and of the shard.
     fn count_outcome(&mut self, producer: &mut record::Producer, added: usize, removed: usize) {
         for bytes in [&mut producer.outcome_bytes, &mut self.state.outcome_bytes] {
             *bytes = *bytes + added as u64 - removed as u64;
@@ -168,7 +169,7 @@ fn decode(single: &[u8]) -> Result<record::BatchOutcome> {
     record::BatchOutcome::decode(single).map_err(|error| Error::row("batch outcome", error))
 }
 
-/// What moves on from one outcome to the next: its stamp and its first sequence number.
+/// Returns the fields that a run delta-encodes: the HLC timestamp and the first sequence number.
 fn moving(outcome: &mut record::BatchOutcome) -> Option<[&mut u64; 2]> {
     match outcome.outcome.as_mut()?.result.as_mut()? {
         outcome::Result::Appended(appended) => Some([&mut appended.hlc, &mut appended.first_seq]),
@@ -177,7 +178,7 @@ fn moving(outcome: &mut record::BatchOutcome) -> Option<[&mut u64; 2]> {
     }
 }
 
-/// Makes a run of the rows of single outcomes, by key.
+/// Builds a run from single-outcome rows, given by key.
 fn fold(singles: &BTreeMap<Vec<u8>, Vec<u8>>) -> Result<record::OutcomeRun> {
     let mut run = record::OutcomeRun::default();
     let (mut number_before, mut hlc_before, mut seq_before) = (0, 0, 0);
@@ -193,7 +194,7 @@ fn fold(singles: &BTreeMap<Vec<u8>, Vec<u8>>) -> Result<record::OutcomeRun> {
         }
         run.hlcs.push(hlc_step.cast_signed());
         run.first_seqs.push(seq_step.cast_signed());
-        // As they are written: 0.0 and -0.0 are equal.
+        // Compare the encodings, because `==` treats 0.0 and -0.0 as equal.
         let is_same =
             |alike: &&mut Alike| alike.outcome.as_ref().map(Message::encode_to_vec) == Some(outcome.encode_to_vec());
         match run.alike.last_mut().filter(is_same) {
@@ -204,7 +205,7 @@ fn fold(singles: &BTreeMap<Vec<u8>, Vec<u8>>) -> Result<record::OutcomeRun> {
     Ok(run)
 }
 
-/// Reads the outcomes of a run, each with its number.
+/// Decodes a run into its batch numbers and outcomes.
 pub(crate) fn unfold(run: &[u8]) -> Result<Vec<(u64, record::BatchOutcome)>> {
     let run = record::OutcomeRun::decode(run).map_err(|error| Error::row("outcome run", error))?;
     let alike = run.alike.iter().flat_map(|alike| iter::repeat_n(alike.outcome.as_ref(), alike.count as usize));
@@ -256,7 +257,7 @@ mod tests {
     }
 
     proptest! {
-        /// A run says of each number what its row did.
+        /// A run decodes to the same outcomes as the rows that it was built from.
         #[test]
         fn a_run_says_what_its_rows_said(outcomes in prop::collection::btree_map(any::<u64>(), outcome(), 0..100)) {
             let row = |(number, outcome): (&u64, &record::BatchOutcome)| {
@@ -267,7 +268,7 @@ mod tests {
         }
     }
 
-    /// A producer whose batches are alike: an answer takes little more than its hash.
+    /// If a producer's batches are similar, each outcome takes little more space than its hash.
     #[test]
     fn answers_that_are_alike_are_said_once() {
         let row = |number: u64| {

@@ -1,8 +1,9 @@
-//! A shard's producers as commands leave them, and the rows that they stand in.
+//! A shard's in-memory producer table and its storage in rows.
 //!
-//! Each has a row of its own. But many that are changed in one turn are *packed* into one row, which is newer than their own: those of a busy
-//! game are all changed in every turn, and an insert costs the engine the same for one as for a hundred. Who is not changed in the next turn gets its
-//! own row then. What is packed is each replica's own matter, and no part of a checksum.
+//! Each producer normally has its own row. If an apply batch changes many producers, they are *packed* into one row,
+//! which supersedes their own rows. In a busy game every batch changes all producers, and inserting one row costs the
+//! engine the same whether it holds one producer or a hundred. A packed producer that the next batch does not change is
+//! written back to its own row. Packing is local to each replica and does not affect the checksum.
 //!
 //! ```text
 //! packed   (id length varint | id | row length varint | row)*
@@ -21,35 +22,38 @@ use crate::{
     key,
 };
 
-/// Producers that are kept in memory behind a turn; beyond it all are let go of, and read again when they are used.
+/// The maximum number of producers cached between apply batches. Above it, the cache is cleared and producers are read
+/// again on use.
 const KNOWN_MAX: usize = 1_024;
-/// One with more bytes, nearly all of them its last answer, is read again in each turn.
+/// The maximum encoded size of a cached producer, most of which is its last outcome. A larger one is read again in each
+/// apply batch.
 const KNOWN_BYTES_MAX: usize = 4 << 10;
-/// Producers that are packed: fewer are not worth it, and further ones get their own rows.
+/// The number of producers in a packed row. Fewer are not worth packing, and any excess get their own rows.
 const PACKED: Range<usize> = 16..KNOWN_MAX / 2;
 
-/// Where a producer is in its table, until the turn ends.
+/// The index of a producer in its [`Table`], valid until the apply batch ends.
 #[derive(Clone, Copy, Debug)]
 pub(super) struct ProducerSlot(usize);
 
-/// The producers that were used lately.
+/// A cache of recently used producers.
 #[derive(Default)]
 pub(in crate::shard) struct Table {
-    /// Places by id. A node has a table a shard, and they do not stay in the processor's cache: this is small, and an id lies with its producer.
+    /// Indexes into `known`, by id. A node has one table per shard, so the tables do not stay in the CPU cache. To
+    /// limit cache misses, this index is small and each id is stored inline with its producer.
     places: HashTable<u32>,
     hasher: foldhash::fast::RandomState,
     known: Vec<ProducerEntry>,
-    /// Who was changed in this turn.
+    /// The producers changed in the current apply batch.
     changed: Vec<ProducerSlot>,
-    /// So many were known when it began.
+    /// The length of `known` at the start of the current apply batch.
     known_before: usize,
-    /// Who stands in the packed row; `None` until that is read.
+    /// The producers in the packed row, or `None` until that row has been read.
     packed: Option<Vec<ProducerSlot>>,
 }
 
 struct ProducerEntry {
     id: SmallVec<[u8; 40]>,
-    /// `None` of one that the shard does not know, or has evicted.
+    /// `None` if the producer is unknown to the shard or has been evicted.
     producer: Option<record::Producer>,
     is_changed: bool,
 }
@@ -66,7 +70,7 @@ impl Table {
         self.places.find(self.hasher.hash_one(id.as_bytes()), is_it).map(|place| ProducerSlot(*place as usize))
     }
 
-    /// Finds a producer, and reads it if it is not in memory.
+    /// Returns a producer's slot, reading the producer from the engine if it is not cached.
     pub(super) fn find(&mut self, reader: &dyn Reader, keyspace: Keyspace, id: &str) -> Result<ProducerSlot> {
         if self.packed.is_none() {
             let row = reader.get(Family::Producers, &key::packed_producers(keyspace))?.unwrap_or_default();
@@ -92,7 +96,7 @@ impl Table {
         self.known[place.0].producer.as_ref()
     }
 
-    /// Lends a producer that is written at the end of the turn.
+    /// Borrows a producer mutably and marks it to be written at the end of the apply batch.
     pub(super) fn change(&mut self, place: ProducerSlot) -> &mut Option<record::Producer> {
         let known = &mut self.known[place.0];
         if !std::mem::replace(&mut known.is_changed, true) {
@@ -101,7 +105,7 @@ impl Table {
         &mut known.producer
     }
 
-    /// Ends a turn: puts what has changed into a batch.
+    /// Ends an apply batch by adding the changed producers to `batch`.
     pub(in crate::shard) fn stage(&mut self, keyspace: Keyspace, batch: &mut WriteBatch) {
         let changed = std::mem::take(&mut self.changed);
         if !changed.is_empty() {
@@ -158,13 +162,13 @@ impl Table {
     }
 }
 
-/// Whether a producer's last answer is to events: that is small, and tells nothing of a player.
+/// Returns whether a producer's last outcome is that of an append. Such outcomes are small and contain no player data.
 fn is_of_events(producer: &record::Producer) -> bool {
     let last = producer.last.as_ref().and_then(|last| last.outcome.as_ref()?.result.as_ref());
     matches!(last, Some(outcome::Result::Appended(_)))
 }
 
-/// Reads the packed row: of each producer its id, and what its own row would be.
+/// Decodes the packed row into each producer's id and the bytes of its individual row.
 pub(crate) fn unpack(mut packed: &[u8]) -> Result<Vec<(&str, &[u8])>> {
     fn piece<'a>(rest: &mut &'a [u8]) -> Option<&'a [u8]> {
         let length = usize::try_from(encoding::decode_varint(rest).ok()?).ok()?;
