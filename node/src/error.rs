@@ -31,21 +31,21 @@ pub enum NodeError {
     #[error("{0}")]
     Refused(String),
     /// The game exists already.
-    #[error("game {0:?} exists already")]
+    #[error("game {0:?} already exists")]
     GameExists(String),
     /// The rollup exists already.
-    #[error("rollup {0:?} exists already")]
+    #[error("rollup {0:?} already exists")]
     RollupExists(String),
     /// Its name, or that of a tier's table, is taken.
     #[error(
-        "{0:?} would have the name of another view or rollup (of which each tier is a table, named after its width)"
+        "{0:?} conflicts with the name of another view or rollup (each rollup tier is a table named after its bucket width)"
     )]
     TableExists(String),
     /// There is no such view.
     #[error("view {0:?} does not exist")]
     UnknownView(String),
     /// A view would be left without what it reads.
-    #[error("{name:?} is read by the view {by:?}: drop that one first")]
+    #[error("view {by:?} depends on {name:?}; drop that view first")]
     HasDependents {
         /// What was to be dropped.
         name: String,
@@ -62,19 +62,19 @@ pub enum NodeError {
     #[error("user {0:?} does not exist")]
     UnknownUser(String),
     /// The user exists already.
-    #[error("user {0:?} exists already")]
+    #[error("user {0:?} already exists")]
     UserExists(String),
     /// The property is not declared.
     #[error("property {0:?} is not declared")]
     UnknownProperty(String),
     /// The node reads all events of a game for somebody already: try again after the delay.
-    #[error("the node reads all events of a game already, for one caller at a time; try again in {} ms", .retry_after.as_millis())]
+    #[error("another full scan is in progress and a node runs one at a time; retry in {} ms", .retry_after.as_millis())]
     FullScanInProgress {
         /// When to try again.
         retry_after: Duration,
     },
     /// Too much waits on this node: try again after the delay.
-    #[error("more than {WAITING_BYTES_MAX} bytes wait to be committed; try again in {} ms", .retry_after.as_millis())]
+    #[error("more than {WAITING_BYTES_MAX} bytes are waiting to be committed; retry in {} ms", .retry_after.as_millis())]
     Busy {
         /// When to try again.
         retry_after: Duration,

@@ -61,7 +61,7 @@ impl NodeHandle {
     pub fn open(mut config: Config, stopping: watch::Receiver<bool>) -> anyhow::Result<Self> {
         let dir = DataDir::open(&config.data_dir)?;
         if let Some(RejoinMarker { node, reason, addrs }) = dir.wipe_for_rejoin()? {
-            warn!(was = %NodeId(node), reason, "what was stored here is damaged: the node joins its cluster as somebody new");
+            warn!(former = %NodeId(node), reason, "local data is corrupt; rejoining the cluster as a new node");
             config.join = addrs;
         }
         let known = dir.identity()?;
@@ -135,7 +135,7 @@ impl NodeHandle {
     /// Lets peers through to the node, which starts.
     pub fn enter(&self, node: Arc<Node>) {
         let entered = self.node.set(node).is_ok();
-        assert!(entered, "a node enters once");
+        assert!(entered, "a node is registered with its handle only once");
         self.entered.send_replace(true);
     }
 
@@ -183,7 +183,7 @@ impl NodeHandle {
     pub fn checked(&self, caller: &Caller) -> Result<(&Arc<Node>, NodeId), Status> {
         let node = self.starting_node()?;
         let from = node.transport().check(caller).inspect_err(|status| {
-            warn!(refused = status.message(), "a call of another node");
+            warn!(reason = status.message(), "rejected a peer request");
         })?;
         Ok((node, from))
     }
@@ -195,8 +195,8 @@ impl NodeHandle {
         }
         Err(Status::unavailable(match self.identity() {
             Some(identity) if identity.has_begun() => "the node has not started yet",
-            Some(_) => "the node's cluster is not whole yet: galoo cluster init goes on forming it",
-            None => "the node belongs to no cluster yet: galoo cluster init makes one",
+            Some(_) => "cluster bootstrap is incomplete; run galoo cluster init to resume it",
+            None => "the node belongs to no cluster yet; run galoo cluster init to create one",
         }))
     }
 
@@ -230,7 +230,7 @@ impl NodeHandle {
     /// Writes whose the node is, durably. Its records are there already: a crash leaves it nobody's, or whole.
     fn write_identity(&self, identity: Identity) -> Result<(), JoinFailure> {
         self.dir.set_identity(&identity)?;
-        info!(cluster = identity.cluster_id, node = %identity.node(), begun = identity.has_begun(), "is part of a cluster");
+        info!(cluster = identity.cluster_id, node = %identity.node(), begun = identity.has_begun(), "node identity stored");
         self.identity.send_replace(Some(identity));
         Ok(())
     }

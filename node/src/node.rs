@@ -220,7 +220,7 @@ impl Node {
                 done?;
                 node.reconcile(true).await?;
             }
-            Err(_) => warn!("no majority of the meta group answered within {START_WAIT:?}: serving what can be served"),
+            Err(_) => warn!("no meta group quorum within {START_WAIT:?}; serving the available shards"),
         }
         tokio::spawn(node.clone().follow_meta());
         tokio::spawn(node.clone().reconcile_members());
@@ -238,7 +238,7 @@ impl Node {
         self.driver.stop();
         self.transport.stop();
         if let Err(failure) = self.engine.flush() {
-            error!(%failure, "the engine could not be flushed; the next start reads more of the log");
+            error!(%failure, "engine flush failed; the next start will replay more of the log");
         }
         self.engine.cancel_background_work();
     }

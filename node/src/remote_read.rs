@@ -61,7 +61,7 @@ impl Default for ServedSnapshots {
 
 impl ServedSnapshots {
     fn lock(&self) -> MutexGuard<'_, HashMap<u64, Arc<dyn Reader>>> {
-        self.cuts.lock().expect("nobody panics with the cuts in hand")
+        self.cuts.lock().expect("served snapshots lock poisoned")
     }
 
     /// Keeps a snapshot; `None` when there are too many.
@@ -79,7 +79,7 @@ impl ServedSnapshots {
     }
 
     fn get(&self, cut: u64) -> Result<Arc<dyn Reader>, Status> {
-        self.lock().get(&cut).cloned().ok_or_else(|| Status::not_found("what was read is not kept any more"))
+        self.lock().get(&cut).cloned().ok_or_else(|| Status::not_found("the read snapshot is no longer available"))
     }
 
     /// Lets a cut go.
@@ -90,7 +90,7 @@ impl ServedSnapshots {
 
 fn family(number: u32) -> Result<Family, Status> {
     let known = u8::try_from(number).ok().and_then(Family::numbered);
-    known.ok_or_else(|| Status::invalid_argument(format!("family {number} is not known")))
+    known.ok_or_else(|| Status::invalid_argument(format!("unknown column family {number}")))
 }
 
 fn failed(failure: Error) -> Status {
@@ -119,7 +119,11 @@ impl Node {
         if bytes > META_BYTES_MAX {
             meta.clear();
         }
-        let full = || NodeError::Refused(format!("{SERVED_SNAPSHOTS_MAX} cuts are open for other nodes"));
+        let full = || {
+            NodeError::Refused(format!(
+                "too many read snapshots are open for other nodes; the limit is {SERVED_SNAPSHOTS_MAX}"
+            ))
+        };
         let cut = self.served.keep(snapshot).ok_or_else(full)?;
         let keyspaces = keyspaces.iter().map(|keyspace| keyspace.0).collect();
         Ok(OpenCutResponse { cut, keyspaces, meta, life: self.served.life })
@@ -131,7 +135,7 @@ impl Node {
     }
 
     fn served_view(&self, cut: u64, keyspace: Keyspace) -> Result<View, Error> {
-        let gone = || Error::Remote("what was read is not kept any more".to_owned());
+        let gone = || Error::Remote("the read snapshot is no longer available".to_owned());
         let snapshot = self.served.get(cut).map_err(|_| gone())?;
         Ok(self.as_now(View::open(snapshot, keyspace, self.files.clone())?.ok_or_else(gone)?))
     }
@@ -179,7 +183,7 @@ impl Node {
                 Err(failure) => return Err(failed(failure)),
             }
         }
-        Err(Status::not_found("what was read is not kept any more"))
+        Err(Status::not_found("the read snapshot is no longer available"))
     }
 }
 
@@ -220,7 +224,7 @@ impl Node {
                 // It may have lost one of them just now; another has it.
                 answer => {
                     let why = answer.err().map(|status| status.message().to_owned());
-                    debug!(peer = %peer.id(), why, "no cut of its shards");
+                    debug!(peer = %peer.id(), why, "failed to open a remote snapshot");
                     failed.insert(peer.id());
                 }
             }

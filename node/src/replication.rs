@@ -64,7 +64,7 @@ pub enum DriverError {
     #[error("the shard is not ready: {0}")]
     NotReady(&'static str),
     /// Not done: the leader has no room.
-    #[error("its leader refuses: {0}")]
+    #[error("its leader rejected the write: {0}")]
     ResourceExhausted(CapacityError),
     /// It may or may not be done.
     #[error("the outcome is unknown")]
@@ -76,7 +76,7 @@ impl From<Rejection> for DriverError {
         match refused {
             Rejection::NotLeader { leader } => Self::NotLeader { leader },
             Rejection::NotReady => Self::NotReady("its leader has committed nothing in its term yet"),
-            Rejection::Full => Self::NotReady("too many bytes wait to be committed"),
+            Rejection::Full => Self::NotReady("too many bytes are waiting to be committed"),
         }
     }
 }
@@ -203,7 +203,7 @@ struct ApplyProgress {
 
 impl ApplyProgress {
     fn lock(&self) -> std::sync::MutexGuard<'_, HashMap<GroupId, u64>> {
-        self.indexes.lock().expect("nobody panics with the indexes in hand")
+        self.indexes.lock().expect("apply progress lock poisoned")
     }
 
     fn tell(&self, group: GroupId, index: u64) {
@@ -401,7 +401,7 @@ impl Driver {
     pub async fn relocate(&self, group: GroupId, index: u64, place: u64) -> RelocateOutcome {
         let (done, relocated) = oneshot::channel();
         self.send(Input::Relocate { group, index, place, done });
-        relocated.await.unwrap_or(RelocateOutcome::Never("the node stops".to_owned()))
+        relocated.await.unwrap_or(RelocateOutcome::Never("the node is stopping".to_owned()))
     }
 
     /// Lets the group's log go below what survives a crash of the state at a place, while it is the group's, and if so many entries go.
@@ -444,7 +444,7 @@ impl Driver {
     /// Ends the threads; what waits is answered with an error.
     pub fn stop(&self) {
         self.send(Input::Stop);
-        let mut threads = std::mem::take(&mut *self.threads.lock().expect("nobody panics with the threads in hand"));
+        let mut threads = std::mem::take(&mut *self.threads.lock().expect("thread list lock poisoned"));
         // The Raft thread was started last: what it hands on before its end is applied before the others end.
         while let Some(thread) = threads.pop() {
             // One that panics ends the process.
@@ -463,7 +463,7 @@ impl Driver {
 
 /// Ends the process without another word to anybody.
 fn end_process(what: &'static str, failure: &dyn std::fmt::Display) -> ! {
-    error!(%failure, "{what}: the node ends, and is whole again when it is started");
+    error!(%failure, "{what}; aborting, the node recovers when it is restarted");
     std::process::abort()
 }
 
@@ -473,7 +473,7 @@ struct AbortOnPanic;
 impl Drop for AbortOnPanic {
     fn drop(&mut self) {
         if std::thread::panicking() {
-            end_process("a thread of the driver panicked", &std::thread::current().name().unwrap_or_default());
+            end_process("a replication thread panicked", &std::thread::current().name().unwrap_or_default());
         }
     }
 }
@@ -483,7 +483,7 @@ fn spawn(name: String, body: impl FnOnce() + Send + 'static) -> galoo_consensus:
         let _guard = AbortOnPanic;
         body();
     });
-    spawned.map_err(|error| galoo_consensus::Error::Log(format!("spawn a thread: {error}")))
+    spawned.map_err(|error| galoo_consensus::Error::Log(format!("cannot spawn a thread: {error}")))
 }
 
 fn apply_thread(apply: &[Sender<ApplyInput>], group: GroupId) -> &Sender<ApplyInput> {

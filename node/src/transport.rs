@@ -97,7 +97,9 @@ pub fn caller(metadata: &MetadataMap) -> Result<Caller, Status> {
     let text = |key| metadata.get(key).and_then(|value| value.to_str().ok());
     let number = |key| text(key).and_then(|text| text.parse().ok());
     let (Some(cluster), Some(from), Some(to)) = (text(CLUSTER), number(FROM), number(TO)) else {
-        return Err(Status::invalid_argument(format!("a node's call states {CLUSTER}, {FROM} and {TO}")));
+        return Err(Status::invalid_argument(format!(
+            "a peer request must have the metadata {CLUSTER}, {FROM} and {TO}"
+        )));
     };
     Ok(Caller { cluster_id: cluster.to_owned(), from, to, addr: text(ADDR).unwrap_or_default().to_owned() })
 }
@@ -146,13 +148,13 @@ impl Transport {
             if node == self.stated.node {
                 continue;
             }
-            let mut peers = self.peers.write().expect("nobody panics with the peers in hand");
+            let mut peers = self.peers.write().expect("peer map lock poisoned");
             if let Some(peer) = peers.get(&node) {
                 peer.told(addr);
             } else {
                 let (peer, task) = Peer::start(node, addr, self.stated.clone());
                 peers.insert(node, peer);
-                self.tasks.lock().expect("nobody panics with the tasks in hand").push(task);
+                self.tasks.lock().expect("peer task list lock poisoned").push(task);
             }
         }
     }
@@ -168,12 +170,12 @@ impl Transport {
 
     /// Another node's connection.
     pub fn peer(&self, node: NodeId) -> Option<Arc<Peer>> {
-        self.peers.read().expect("nobody panics with the peers in hand").get(&node).cloned()
+        self.peers.read().expect("peer map lock poisoned").get(&node).cloned()
     }
 
     /// All other nodes, by id.
     pub fn peers(&self) -> Vec<Arc<Peer>> {
-        let peers = self.peers.read().expect("nobody panics with the peers in hand");
+        let peers = self.peers.read().expect("peer map lock poisoned");
         let mut peers: Vec<_> = peers.values().cloned().collect();
         peers.sort_by_key(|peer| peer.id());
         peers
@@ -206,11 +208,11 @@ impl Transport {
         let (from, to) = (NodeId(*from), NodeId(*to));
         let CallerIdentity { cluster_id, node, .. } = &*self.stated;
         if cluster != cluster_id {
-            let refused = format!("{from} is of cluster {cluster}; this is {node} of cluster {cluster_id}");
+            let refused = format!("{from} belongs to cluster {cluster}; this is {node} of cluster {cluster_id}");
             return Err(Status::failed_precondition(refused));
         }
         if to != *node {
-            return Err(Status::failed_precondition(format!("{from} means {to}; this is {node}")));
+            return Err(Status::failed_precondition(format!("{from} addressed {to}; this is {node}")));
         }
         let peer = self.peer(from);
         let peer = peer.ok_or_else(|| Status::failed_precondition(format!("this cluster has no node {from}")))?;
@@ -227,7 +229,7 @@ impl Transport {
 
     /// Ends all connections.
     pub fn stop(&self) {
-        self.tasks.lock().expect("nobody panics with the tasks in hand").drain(..).for_each(|task| task.abort());
+        self.tasks.lock().expect("peer task list lock poisoned").drain(..).for_each(|task| task.abort());
     }
 }
 
@@ -262,8 +264,8 @@ mod tests {
             assert_eq!(addr(), next, "after {tried}");
         }
         let refused = |result: Result<NodeId, Status>| result.expect_err("refused").message().to_owned();
-        assert!(refused(check(&stranger, 1)).contains("n2 is of cluster bb; this is n1 of cluster aa"));
-        assert!(refused(check(&there, 3)).contains("n2 means n3; this is n1"));
+        assert!(refused(check(&stranger, 1)).contains("n2 belongs to cluster bb; this is n1 of cluster aa"));
+        assert!(refused(check(&there, 3)).contains("n2 addressed n3; this is n1"));
         assert!(refused(check(&of("aa", 7), 1)).contains("no node n7"));
         assert!(
             refused(caller(Request::new(()).metadata()).and_then(|caller| here.check(&caller)))

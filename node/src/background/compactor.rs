@@ -101,7 +101,7 @@ pub async fn run(node: Arc<Node>, mut stopped: watch::Receiver<bool>) {
             match compacted {
                 Ok(0) => {}
                 Ok(dropped_bytes) => (dead_bytes, dropped_at) = (dead_bytes + dropped_bytes, Instant::now()),
-                Err(failure) => warn!(%shard, %failure, "compaction of a shard failed; it is tried again"),
+                Err(failure) => warn!(%shard, %failure, "shard compaction failed; retrying"),
             }
         }
         if sweeps(dead_bytes, dropped_at.elapsed(), work.callers.write) {
@@ -117,7 +117,7 @@ pub async fn run(node: Arc<Node>, mut stopped: watch::Receiver<bool>) {
             sweep(&node, Family::Cells, Some(range), &mut stopped).await;
         }
         if let Err(failure) = cuts.next(&node).await {
-            warn!(%failure, "the log could not be cut; it is tried again");
+            warn!(%failure, "Raft log truncation failed; retrying");
         }
         tokio::select! {
             () = tokio::time::sleep(if work.built { Duration::ZERO } else { ROUND }) => {}
@@ -136,9 +136,9 @@ async fn sweep(node: &Node, family: Family, range: Option<Range<Vec<u8>>>, stopp
         _ = stopped.wait_for(|stopped| *stopped) => return,
     };
     match swept {
-        Ok(Ok(())) => debug!(family = family.name(), "swept what nobody can read any more"),
-        Ok(Err(failure)) => warn!(%failure, "the engine's files could not be rewritten"),
-        Err(failure) => warn!(%failure, "the engine's files could not be rewritten"),
+        Ok(Ok(())) => debug!(family = family.name(), "engine compaction completed"),
+        Ok(Err(failure)) => warn!(%failure, "engine compaction failed"),
+        Err(failure) => warn!(%failure, "engine compaction failed"),
     }
 }
 
@@ -174,7 +174,7 @@ async fn compact(
     for choice in compaction::choose(&policy, &open, &chunks, Hlc::from_millis(unix_ms())) {
         match choice {
             Choice::Seal(chunk) if node.leads(shard) => match node.seal(shard, chunk).await {
-                Ok(closed) => debug!(%shard, %chunk, closed, "sealed"),
+                Ok(closed) => debug!(%shard, %chunk, closed, "chunk sealed"),
                 Err(NodeError::Unavailable { .. }) => {}
                 Err(failure) => return Err(failure.into()),
             },

@@ -22,7 +22,7 @@ pub async fn run(node: Arc<Node>, mut stopped: watch::Receiver<bool>) {
         for game in node.replaced_rollups(round % ENDED_ROUNDS == 0) {
             match node.end_rollups(&game).await {
                 Err(failure) if !failure.is_transient() => {
-                    warn!(game, %failure, "a rollup that was replaced could not be ended; it is tried again");
+                    warn!(game, %failure, "rollup cutover failed; retrying");
                 }
                 _ => {}
             }

@@ -25,7 +25,7 @@ enum State {
 
 impl ManualCompactions {
     fn lock(&self) -> MutexGuard<'_, BTreeMap<ShardId, State>> {
-        self.0.lock().expect("nobody panics with the shards in hand")
+        self.0.lock().expect("manual compaction lock poisoned")
     }
 
     /// Compacts a shard up to an event.

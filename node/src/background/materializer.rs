@@ -61,7 +61,7 @@ pub async fn run(node: Arc<Node>, mut stopped: watch::Receiver<bool>) {
             }
             match done {
                 Ok(more) => covered |= more,
-                Err(failure) => warn!(%shard, %failure, "rollups of a shard could not be covered; it is tried again"),
+                Err(failure) => warn!(%shard, %failure, "materialization of a shard's rollups failed; retrying"),
             }
         }
         // Neither keeps the other waiting.
@@ -113,7 +113,7 @@ async fn materialize_next(
                 Err(Error::Cancelled) => return ControlFlow::Break(()),
                 Err(failure) => {
                     // The others do not wait for it.
-                    warn!(%shard, rollup = name(id), %failure, "a rollup could not be covered; it is tried again");
+                    warn!(%shard, rollup = name(id), %failure, "rollup materialization failed; retrying");
                     return ControlFlow::Continue(());
                 }
             };
@@ -126,7 +126,7 @@ async fn materialize_next(
                     return ControlFlow::Break(());
                 }
             };
-            debug!(%shard, rollup = name(id), through, cells, committed, took = ?started.elapsed(), "covered");
+            debug!(%shard, rollup = name(id), through, cells, committed, took = ?started.elapsed(), "rollup materialized");
             started = Instant::now();
             if committed && other > 0 {
                 let game = node.games().into_iter().find(|game| game.id == view.state().game);

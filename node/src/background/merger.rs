@@ -93,14 +93,14 @@ pub async fn run(node: Arc<Node>, mut stopped: watch::Receiver<bool>) {
                     }
                 }
                 Err(failure) => {
-                    warn!(%shard, %failure, again_in = ?FAILED_DELAY, "segments could not be merged; it is tried again");
+                    warn!(%shard, %failure, retry_in = ?FAILED_DELAY, "segment merge failed; retrying");
                     node.manual_compactions().failed(shard);
                     failed.insert(shard, Instant::now() + FAILED_DELAY);
                 }
             }
         }
         if let Err(failure) = sweep(&node, &mut retired).await {
-            warn!(%failure, "files of merged segments could not be removed; it is tried again");
+            warn!(%failure, "failed to remove files of merged segments; retrying");
         }
         tokio::select! {
             () = tokio::time::sleep(if merged { Duration::ZERO } else { ROUND }) => {}
@@ -220,7 +220,7 @@ impl MergeContext<'_> {
             let (engine, view) = (self.node.engine().clone(), view.clone());
             let commit = move || commit_clean(&engine, &view, &player);
             let committed = self.node.commit(shard, keyspace, commit).await?;
-            debug!(%shard, committed, "nothing is left of a player that was forgotten");
+            debug!(%shard, committed, "player erasure completed");
         }
         // The entries name the players too, and are kept as long as anybody sees them.
         drop(view);
@@ -235,7 +235,7 @@ impl MergeContext<'_> {
         let engine = self.node.engine().clone();
         let commit = move || commit_drop(&engine, &view, &sources);
         let dropped = self.node.commit(self.shard, self.keyspace, commit).await?;
-        debug!(shard = %self.shard, events, committed = dropped.is_some(), "dropped events that are too old");
+        debug!(shard = %self.shard, events, committed = dropped.is_some(), "dropped expired events");
         Ok(dropped)
     }
 

@@ -34,7 +34,7 @@ pub async fn run(node: Arc<Node>, mut stopped: watch::Receiver<bool>) {
             if told.insert((failure.keyspace, failure.segment)) {
                 metrics::counter!("galoo_damage_found_total").increment(1);
                 let (shard, first, last) = (failure.shard, failure.seqs.start(), failure.seqs.end());
-                error!(%shard, first, last, %failure, "a segment is damaged and not read any more");
+                error!(%shard, first, last, %failure, "corrupt segment quarantined");
             }
         }
         told.retain(|told| damaged.iter().any(|one| (one.keyspace, one.segment) == *told));
@@ -56,17 +56,17 @@ pub async fn run(node: Arc<Node>, mut stopped: watch::Receiver<bool>) {
 async fn rebuild(node: &Arc<Node>, shard: ShardId) {
     let others = node.other_replicas(shard);
     if others.is_empty() {
-        error!(%shard, "no other node has a replica of a damaged shard: what is damaged can only come from a backup");
+        error!(%shard, "corrupt shard has no other replica; restore it from a backup");
     }
     for from in others {
         let started = Instant::now();
         match node.rebuild(shard, from).await {
             Ok(bytes) => {
-                info!(%shard, %from, bytes, took = ?started.elapsed(), "rebuilt from another replica");
+                info!(%shard, %from, bytes, took = ?started.elapsed(), "shard rebuilt from another replica");
                 metrics::counter!("galoo_shards_rebuilt_total").increment(1);
                 return;
             }
-            Err(failure) => warn!(%shard, %from, %failure, "a damaged shard could not be rebuilt from a replica"),
+            Err(failure) => warn!(%shard, %from, %failure, "failed to rebuild a corrupt shard from a replica"),
         }
     }
 }

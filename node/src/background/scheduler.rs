@@ -49,7 +49,7 @@ struct TrackerState {
 
 impl ChangeTracker {
     fn lock(&self) -> MutexGuard<'_, TrackerState> {
-        self.0.lock().expect("nobody panics with the changes in hand")
+        self.0.lock().expect("change tracker lock poisoned")
     }
 
     /// A shard has changed notably, or somebody wants it to be looked at.

@@ -25,8 +25,8 @@ const START_DELAY: Duration = Duration::from_secs(30);
 /// It does not rest for callers: its rate is low enough.
 const REST: u32 = 0;
 /// What to do about a damaged file of the Raft log.
-pub const LOG_ADVICE: &str = "stopped, this node does not start again: let it run until the file is gone, as it is once the log \
-     has been cut behind it, and look at its disk";
+pub const LOG_ADVICE: &str = "do not stop this node, because it cannot restart with a corrupt log file: keep it \
+    running until log truncation removes the file, and check its disk";
 
 /// Works until `stopped` resolves.
 pub async fn run(node: Arc<Node>, mut stopped: watch::Receiver<bool>) {
@@ -45,8 +45,8 @@ pub async fn run(node: Arc<Node>, mut stopped: watch::Receiver<bool>) {
         let reader = ThrottledWorker::new(node.throttle().clone(), REST).with_rate(rate);
         let pass = spawn_blocking(move || pass(&node, reader, &stopping)).await;
         match pass {
-            Ok(bytes) => debug!(bytes, took = ?began.elapsed(), "scrubbed everything that is stored"),
-            Err(failure) => warn!(%failure, "scrubbing ended before it was through"),
+            Ok(bytes) => debug!(bytes, took = ?began.elapsed(), "scrub pass completed"),
+            Err(failure) => warn!(%failure, "scrub pass aborted"),
         }
         delay = PASS_INTERVAL.saturating_sub(began.elapsed());
     }
@@ -74,7 +74,7 @@ fn pass(node: &Arc<Node>, mut reader: ThrottledWorker, stopping: &watch::Receive
         Ok(ControlFlow::Break(())) => return total,
         Err(failure @ galoo_consensus::Error::CorruptFile(_)) => {
             metrics::counter!("galoo_damage_found_total").increment(1);
-            error!(%failure, "the Raft log is damaged; {LOG_ADVICE}");
+            error!(%failure, "the Raft log is corrupt; {LOG_ADVICE}");
         }
         Err(failure) => warn!(%failure, "the Raft log could not be scrubbed"),
     }
@@ -94,7 +94,7 @@ fn segments(node: &Arc<Node>, shard: ShardId, keyspace: Keyspace, take: &mut dyn
     let Ok(view) = node.stale_view(shard) else { return true };
     let segments: Vec<_> = match view.sources() {
         Err(failure) => {
-            error!(%shard, %failure, "a shard's segments cannot be listed");
+            error!(%shard, %failure, "failed to list a shard's segments");
             return true;
         }
         Ok(sources) => sources
@@ -112,10 +112,10 @@ fn segments(node: &Arc<Node>, shard: ShardId, keyspace: Keyspace, take: &mut dyn
             Ok(true) => {}
             Ok(false) => return false,
             // What is quarantined is told of by whoever rebuilds the shard, if it is still a part of it.
-            Err(failure @ Error::CorruptSegment(_)) => debug!(%shard, %failure, "found by scrubbing"),
+            Err(failure @ Error::CorruptSegment(_)) => debug!(%shard, %failure, "scrubbing found a corrupt segment"),
             Err(failure) => {
                 metrics::counter!("galoo_damage_found_total").increment(1);
-                error!(%shard, %failure, "a segment cannot be scrubbed");
+                error!(%shard, %failure, "failed to scrub a segment");
             }
         }
     }

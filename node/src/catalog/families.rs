@@ -72,7 +72,7 @@ fn declared(game: &str, name: &str, outcome: MetaOutcome) -> Result<FamilyDefini
             Reason::GameUnknown => NodeError::UnknownGame(game.to_owned()),
             Reason::FamilyUnknown => NodeError::UnknownFamily(name.to_owned()),
             _ => NodeError::Refused(format!(
-                "families: game {game:?} has {}; the limit is {}",
+                "too many families: game {game:?} has {}; the limit is {}",
                 rejection.found, rejection.limit
             )),
         }),

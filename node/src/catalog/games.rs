@@ -146,13 +146,13 @@ fn game(name: &str, outcome: MetaOutcome) -> Result<GameRecord, NodeError> {
                 Reason::GameExists => NodeError::GameExists(name.to_owned()),
                 Reason::GameUnknown => NodeError::UnknownGame(name.to_owned()),
                 Reason::TooManyGames => {
-                    NodeError::Refused(format!("games: the cluster has {found}; the limit is {limit}"))
+                    NodeError::Refused(format!("too many games: the cluster has {found}; the limit is {limit}"))
                 }
                 Reason::TooFewNodes => {
                     NodeError::Refused(format!("replicas is {limit}; the cluster has {found} nodes"))
                 }
                 Reason::TooManyShards => {
-                    NodeError::Refused(format!("shards: the cluster would have {found}; the limit is {limit}"))
+                    NodeError::Refused(format!("too many shards: the cluster would have {found}; the limit is {limit}"))
                 }
                 Reason::NodeUnknown => NodeError::Refused(format!("the cluster has no node n{found}")),
                 Reason::Unspecified
@@ -183,9 +183,9 @@ fn game(name: &str, outcome: MetaOutcome) -> Result<GameRecord, NodeError> {
                 | Reason::MergeInvalid
                 | Reason::MergeUnknown
                 | Reason::TokenInvalid
-                | Reason::SplitUnknown => {
-                    NodeError::Refused("the cluster refused for a reason that this version does not know".to_owned())
-                }
+                | Reason::SplitUnknown => NodeError::Refused(
+                    "the cluster rejected the request for a reason unknown to this version".to_owned(),
+                ),
             })
         }
         Some(

@@ -37,7 +37,7 @@ impl Node {
                     Reason::GameUnknown => NodeError::UnknownGame(game.to_owned()),
                     Reason::PropertyUnknown => NodeError::UnknownProperty(name),
                     _ => NodeError::Refused(format!(
-                        "declared properties: game {game:?} has {}; the limit is {DECLARED_PROPERTIES_MAX}",
+                        "too many declared properties: game {game:?} has {}; the limit is {DECLARED_PROPERTIES_MAX}",
                         rejection.found
                     )),
                 });

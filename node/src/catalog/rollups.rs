@@ -151,7 +151,7 @@ impl Node {
                 Reason::RollupExists => NodeError::RollupExists(name.to_owned()),
                 Reason::TableExists => NodeError::TableExists(name.to_owned()),
                 Reason::RollupIsChanging => NodeError::Refused(format!(
-                    "rollup {name:?} is still being filled with what was added last; galoo.rollups tells how far it is"
+                    "rollup {name:?} is still being backfilled after its last change; see galoo.rollups for progress"
                 )),
                 Reason::RollupUnknown => NodeError::UnknownRollup(name.to_owned()),
                 Reason::TableIsRead => {
@@ -159,11 +159,12 @@ impl Node {
                     let rollups = router.game(game).into_iter().flat_map(|game| &game.rollups);
                     let tables: Vec<_> =
                         rollups.filter(|rollup| rollup.name == name).flat_map(Rollup::tables).collect();
-                    let unknown = || NodeError::Refused(format!("rollup {name:?} is read by a view"));
+                    let unknown =
+                        || NodeError::Refused(format!("a view depends on rollup {name:?}; drop the view first"));
                     self.dependent_view(game, &tables).unwrap_or_else(unknown)
                 }
                 _ => NodeError::Refused(format!(
-                    "rollups: game {game:?} has {}; the limit is {}",
+                    "too many rollups: game {game:?} has {}; the limit is {}",
                     rejection.found, rejection.limit
                 )),
             }),
@@ -209,7 +210,7 @@ impl Node {
     }
 
     fn lock_verified(&self) -> MutexGuard<'_, HashMap<(RollupId, usize), Verified>> {
-        self.verified.lock().expect("nobody panics with what was verified in hand")
+        self.verified.lock().expect("verification results lock poisoned")
     }
 
     /// Returns what a shard that knows these rollups must still be told of its game's.

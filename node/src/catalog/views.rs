@@ -69,13 +69,13 @@ impl Node {
                 NodeError::UnknownView(unknown.cloned().unwrap_or(listed))
             }
             Reason::TableIsRead => {
-                let unknown = || NodeError::Refused(format!("{listed:?} is read by a view"));
+                let unknown = || NodeError::Refused(format!("a view depends on {listed:?}; drop that view first"));
                 self.dependent_view(game, names).unwrap_or_else(unknown)
             }
             Reason::ViewInvalid => NodeError::Refused(format!(
-                "view {listed:?}: what it reads is gone, or a view would be made of more than {limit} views, as one is that reads itself"
+                "view {listed:?} is invalid: it reads a dropped table, is recursive, or makes a view expand to more than {limit} views"
             )),
-            _ => NodeError::Refused(format!("views: game {game:?} has {found}; the limit is {limit}")),
+            _ => NodeError::Refused(format!("too many views: game {game:?} has {found}; the limit is {limit}")),
         })
     }
 }

@@ -30,10 +30,10 @@ pub(super) const ANSWER_TIMEOUT: Duration = Duration::from_secs(5);
 #[derive(Debug, thiserror::Error)]
 pub enum BootstrapError {
     /// A node was first started alone.
-    #[error("this node's data folder was made without --join: it is cluster {0} by itself")]
+    #[error("this node's data directory was created without --join and belongs to single-node cluster {0}")]
     Alone(String),
     /// A node does not answer.
-    #[error("{addr} does not answer: {reason}")]
+    #[error("{addr} is unreachable: {reason}")]
     Unreachable {
         /// Its address.
         addr: String,
@@ -41,7 +41,7 @@ pub enum BootstrapError {
         reason: String,
     },
     /// No address leads to this node.
-    #[error("--join names {0}, and none of them leads to this node")]
+    #[error("--join lists {0}, but none of these addresses reaches this node")]
     NotListed(String),
     /// A node belongs to another cluster than the rest.
     #[error("{addr} belongs to cluster {found}, {other} to cluster {expected}")]
@@ -56,7 +56,7 @@ pub enum BootstrapError {
         expected: String,
     },
     /// A node was started to join, or is formed of, other nodes.
-    #[error("{addr} names the nodes {found}; this node names {expected}")]
+    #[error("node lists differ: {addr} has {found}; expected {expected}")]
     OtherNodes {
         /// Its address.
         addr: String,
@@ -66,7 +66,7 @@ pub enum BootstrapError {
         expected: String,
     },
     /// A node has another number than its place in the list.
-    #[error("{addr} is {found} of its cluster, and not {expected}")]
+    #[error("{addr} has node id {found}; expected {expected}")]
     OtherNodeId {
         /// Its address.
         addr: String,
@@ -76,9 +76,7 @@ pub enum BootstrapError {
         expected: NodeId,
     },
     /// A node knows nothing of the cluster that it is a member of.
-    #[error(
-        "{addr} is {node} of cluster {cluster} and has lost its data: as the member that it was it cannot come back"
-    )]
+    #[error("{addr} is {node} of cluster {cluster} and has lost its data; it can only rejoin as a new node")]
     LostData {
         /// Its address.
         addr: String,
@@ -88,7 +86,7 @@ pub enum BootstrapError {
         cluster: String,
     },
     /// A node refused to be a member.
-    #[error("{addr} refuses: {reason}")]
+    #[error("{addr} rejected the join request: {reason}")]
     Refused {
         /// Its address.
         addr: String,
@@ -109,7 +107,7 @@ pub(super) async fn identify(addr: &str) -> Result<IdentifyResponse, BootstrapEr
         answer.map(tonic::Response::into_inner).map_err(|status| status.message().to_owned())
     };
     let answer = tokio::time::timeout(ANSWER_TIMEOUT, asked).await;
-    answer.map_err(|_| unreachable(format!("nothing within {ANSWER_TIMEOUT:?}")))?.map_err(unreachable)
+    answer.map_err(|_| unreachable(format!("no response within {ANSWER_TIMEOUT:?}")))?.map_err(unreachable)
 }
 
 /// Who is behind each address, checked against each other.
@@ -134,7 +132,7 @@ fn cluster_of(addrs: &[String], who: &[IdentifyResponse]) -> Result<Option<Strin
         }
         if node.addrs != addrs {
             let found = match node.addrs.is_empty() {
-                true => format!("(none: it is cluster {} by itself)", node.cluster_id),
+                true => format!("no list (single-node cluster {})", node.cluster_id),
                 false => node.addrs.join(","),
             };
             return Err(BootstrapError::OtherNodes { addr: addr.clone(), found, expected: addrs.join(",") });
@@ -162,7 +160,9 @@ impl NodeHandle {
         for _ in 1..ATTEMPTS_MAX {
             match self.form_cluster().await {
                 // The first node belongs to whoever was quicker: that cluster is found now.
-                Err(BootstrapError::Refused { addr, reason }) => info!(addr, reason, "forming the cluster begins anew"),
+                Err(BootstrapError::Refused { addr, reason }) => {
+                    info!(addr, reason, "cluster bootstrap rejected; retrying")
+                }
                 done => return done,
             }
         }
@@ -213,7 +213,9 @@ impl NodeHandle {
                 Err(BootstrapError::Refused { addr, reason: status.message().to_owned() })
             }
             Ok(Err(status)) => Err(BootstrapError::Unreachable { addr, reason: status.message().to_owned() }),
-            Err(_) => Err(BootstrapError::Unreachable { addr, reason: format!("nothing within {ANSWER_TIMEOUT:?}") }),
+            Err(_) => {
+                Err(BootstrapError::Unreachable { addr, reason: format!("no response within {ANSWER_TIMEOUT:?}") })
+            }
         }
     }
 
@@ -227,7 +229,12 @@ impl NodeHandle {
             match self.identity() {
                 Some(known) if known.cluster_id != request.cluster_id => {
                     let (found, expected) = (known.cluster_id, request.cluster_id);
-                    return Err(BootstrapError::OtherCluster { addr, found, other: "the asker".into(), expected });
+                    return Err(BootstrapError::OtherCluster {
+                        addr,
+                        found,
+                        other: "the requesting node".into(),
+                        expected,
+                    });
                 }
                 Some(known) if known.node() != node => {
                     return Err(BootstrapError::OtherNodeId { addr, found: known.node(), expected: node });
@@ -272,7 +279,10 @@ impl NodeHandle {
     pub async fn find_peers(&self) -> Result<Vec<(NodeId, String)>, BootstrapError> {
         let Some(identity) = self.identity() else { return Ok(Vec::new()) };
         if identity.addrs.is_empty() && !self.config.join.is_empty() {
-            warn!(cluster = identity.cluster_id, "the data folder was made without --join: the node stays by itself");
+            warn!(
+                cluster = identity.cluster_id,
+                "the data directory was created without --join; running as a single node"
+            );
         }
         let asked = self.config.join.iter().map(|addr| async move { (addr, identify(addr).await) });
         let mut found = Vec::new();
@@ -280,7 +290,7 @@ impl NodeHandle {
             match who {
                 Ok(who) if who.cluster_id == identity.cluster_id => found.push((NodeId(who.node_id), addr.clone())),
                 Ok(who) if !who.cluster_id.is_empty() => {
-                    let other = format!("data folder {}", self.config.data_dir.display());
+                    let other = format!("data directory {}", self.config.data_dir.display());
                     let (found, expected) = (who.cluster_id, identity.cluster_id);
                     return Err(BootstrapError::OtherCluster { addr: addr.clone(), found, other, expected });
                 }
@@ -315,11 +325,11 @@ mod tests {
             assert!(error.contains(words), "{error}");
         };
         refused(&[node("x", 1, list), node("y", 2, list), fresh()], "b:1 belongs to cluster y, a:1 to cluster x");
-        refused(&[fresh(), node("x", 1, &[]), fresh()], "by itself");
-        refused(&[fresh(), node("", 0, &["b:1", "a:1", "c:1"]), fresh()], "b:1 names the nodes b:1,a:1,c:1");
-        refused(&[fresh(), node("", 0, &["a:1", "b:1"]), fresh()], "b:1 names the nodes a:1,b:1");
-        refused(&[fresh(), fresh(), node("x", 3, &["b:1", "a:1", "c:1"])], "c:1 names the nodes b:1,a:1,c:1");
-        refused(&[node("x", 2, list), fresh(), fresh()], "a:1 is n2 of its cluster, and not n1");
+        refused(&[fresh(), node("x", 1, &[]), fresh()], "single-node cluster");
+        refused(&[fresh(), node("", 0, &["b:1", "a:1", "c:1"]), fresh()], "b:1 has b:1,a:1,c:1");
+        refused(&[fresh(), node("", 0, &["a:1", "b:1"]), fresh()], "b:1 has a:1,b:1");
+        refused(&[fresh(), fresh(), node("x", 3, &["b:1", "a:1", "c:1"])], "c:1 has b:1,a:1,c:1");
+        refused(&[node("x", 2, list), fresh(), fresh()], "a:1 has node id n2; expected n1");
         let begun = |id| IdentifyResponse { begun: true, ..node("x", id, list) };
         assert_eq!(said(&[begun(1), node("x", 2, list), node("x", 3, list)]), Ok(Some("x".to_owned())));
         refused(&[begun(1), fresh(), node("x", 3, list)], "b:1 is n2 of cluster x and has lost its data");

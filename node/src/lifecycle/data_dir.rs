@@ -112,7 +112,7 @@ impl Identity {
 #[derive(Debug, thiserror::Error)]
 pub enum DataDirError {
     /// The system refused.
-    #[error("data folder: cannot {action} {path}: {source}", path = path.display())]
+    #[error("data directory: cannot {action} {path}: {source}", path = path.display())]
     Io {
         /// What was tried.
         action: &'static str,
@@ -122,10 +122,10 @@ pub enum DataDirError {
         source: std::io::Error,
     },
     /// Another process holds it.
-    #[error("data folder {path} is in use by another process", path = .0.display())]
+    #[error("data directory {path} is in use by another process", path = .0.display())]
     InUse(PathBuf),
     /// Its identity does not read.
-    #[error("data folder: {path} does not read: {reason}", path = path.display())]
+    #[error("data directory: {path} is invalid: {reason}", path = path.display())]
     Identity {
         /// The file.
         path: PathBuf,
@@ -133,7 +133,7 @@ pub enum DataDirError {
         reason: String,
     },
     /// A newer version wrote it.
-    #[error("data folder {path} has format {found}; this version knows up to {FORMAT}", path = path.display())]
+    #[error("data directory {path} has format {found}; this version supports up to {FORMAT}", path = path.display())]
     Newer {
         /// The folder.
         path: PathBuf,
@@ -286,7 +286,7 @@ impl DataDir {
             // It is nobody yet.
             None => {}
             Some(identity) if identity.node_id == rejoin.node => {
-                former_identities().map_err(failed("put aside what is with"))?
+                former_identities().map_err(failed("move aside the corrupt data reported by"))?
             }
             Some(_) => {
                 fs::remove_file(&path).map_err(failed("remove"))?;

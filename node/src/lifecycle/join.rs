@@ -77,11 +77,11 @@ impl NodeHandle {
                 Ok(self.write_identity(joined)?)
             }
             Ok(Err(reason)) => {
-                info!(addr, reason, "the cluster does not let this node in yet; it is asked again");
+                info!(addr, reason, "join request failed; retrying");
                 Ok(())
             }
             Err(_) => {
-                info!(addr, "the cluster does not answer in time; it is asked again");
+                info!(addr, "join request timed out; retrying");
                 Ok(())
             }
         }

@@ -39,7 +39,7 @@ pub async fn run(node: Arc<Node>, mut stopped: watch::Receiver<bool>) {
             node.meta().nodes().filter(|other| other.id != me.0).map(|other| other.grpc_addr.clone()).collect();
         let why = begin(node.config(), me, others, &reason).await;
         if told.as_ref() != Some(&why) {
-            error!(reason, why, "the engine is damaged, and the node cannot begin anew yet");
+            error!(reason, why, "the engine is corrupt, and the node cannot wipe and rejoin yet");
             told = Some(why);
         }
         tokio::select! {
@@ -60,13 +60,13 @@ pub async fn after(failure: &anyhow::Error, config: &Config) {
         let own = config.grpc.to_string();
         let others = config.join.iter().chain(&identity.addrs).filter(|addr| **addr != own).cloned().collect();
         let why = begin(config, identity.node(), others, &failure.to_string()).await;
-        error!(why, "the engine is damaged, and the node cannot begin anew");
+        error!(why, "the engine is corrupt, and the node cannot wipe and rejoin");
     }
 }
 
 /// Starts the process anew in its own place; returns only why it does not.
 async fn begin(config: &Config, me: NodeId, others: Vec<String>, reason: &str) -> String {
-    let Some(status) = status_of_any(&others).await else { return "no other node answers".to_owned() };
+    let Some(status) = status_of_any(&others).await else { return "no other node is reachable".to_owned() };
     if let Err(why) = spared(&status, me) {
         return why;
     }
@@ -75,13 +75,13 @@ async fn begin(config: &Config, me: NodeId, others: Vec<String>, reason: &str) -
     if let Err(failure) = data_dir::mark_for_rejoin(&config.data_dir, &rejoin) {
         return failure.to_string();
     }
-    error!(reason, "the engine is damaged: the node begins anew");
+    error!(reason, "the engine is corrupt; restarting to wipe and rejoin");
     let failure = match std::env::current_exe() {
         Ok(program) => Command::new(program).args(std::env::args_os().skip(1)).exec(),
         Err(failure) => failure,
     };
     // Whoever watches over the process starts it again.
-    error!(%failure, "the process cannot be started anew and ends");
+    error!(%failure, "failed to restart the process; aborting");
     std::process::abort()
 }
 
@@ -107,12 +107,12 @@ fn spared(status: &StatusResponse, me: NodeId) -> Result<(), String> {
         shard.wanted.is_empty() && 2 * others > shard.voters.len()
     };
     if let Some(shard) = status.shards.iter().filter(holds).find(|shard| !is_safe(shard)) {
-        return Err(format!("without it {} has no majority, or moves", ShardId(shard.shard)));
+        return Err(format!("{} has no quorum without this node, or is being moved", ShardId(shard.shard)));
     }
     let is_away = |other: &&NodeStatus| other.id != me.0 && other.state() != NodeState::NodeRemoved && !other.reachable;
     match status.nodes.iter().find(is_away) {
-        Some(other) => Err(format!("{} does not answer", NodeId(other.id))),
-        None if status.nodes.len() < 3 => Err("the cluster has no majority without it".to_owned()),
+        Some(other) => Err(format!("{} is unreachable", NodeId(other.id))),
+        None if status.nodes.len() < 3 => Err("the cluster has no quorum without this node".to_owned()),
         None => Ok(()),
     }
 }
@@ -122,18 +122,18 @@ pub async fn replace_former_node(node: Arc<Node>) {
     let dir = node.config().data_dir.clone();
     let formers = match data_dir::former_identities(&dir) {
         Ok(formers) => formers,
-        Err(failure) => return warn!(%failure, "what was put aside cannot be listed"),
+        Err(failure) => return warn!(%failure, "failed to list the data of former node ids"),
     };
     for (former, path) in formers {
         while node.is_known(former).await {
             if let Err(failure) = node.set_node_state(former, NodeState::NodeRemoved).await {
-                warn!(%former, %failure, "the cluster does not know yet that a node does not come back");
+                warn!(%former, %failure, "failed to mark the former node id as removed; retrying");
             }
             tokio::time::sleep(LOOK_EVERY).await;
         }
         match spawn_blocking(move || std::fs::remove_dir_all(path)).await {
-            Ok(Ok(())) => info!(%former, "what the node stored when it was another one is removed"),
-            Ok(Err(failure)) => warn!(%former, %failure, "what was put aside cannot be removed"),
+            Ok(Ok(())) => info!(%former, "removed the data of a former node id"),
+            Ok(Err(failure)) => warn!(%former, %failure, "failed to remove the data of a former node id"),
             Err(_) => {}
         }
     }

@@ -139,15 +139,15 @@ pub async fn run(node: Arc<Node>, mut stopped: watch::Receiver<bool>) {
             // Should it be given up, they are tried again when they have been cold for as long once more.
             watch.cold.remove(&(shard, into));
             match node.plan_merge(shard, into).await {
-                Ok(_) => info!(%shard, %into, "are small and cold, and merged"),
-                Err(failure) => warn!(%shard, %into, %failure, "small shards are not merged"),
+                Ok(_) => info!(%shard, %into, "merge of small idle shards planned"),
+                Err(failure) => warn!(%shard, %into, %failure, "failed to plan a shard merge"),
             }
         }
         for step in steps {
             let Step { change, shard, from, to, reason } = &step;
             match take(&node, &view, &step).await {
-                Ok(()) => info!(%shard, %from, %to, ?change, reason, "balances"),
-                Err(failure) => warn!(%shard, %from, %to, ?change, %failure, "a step of the balancer is not taken"),
+                Ok(()) => info!(%shard, %from, %to, ?change, reason, "balancer step started"),
+                Err(failure) => warn!(%shard, %from, %to, ?change, %failure, "balancer step failed"),
             }
         }
     }

@@ -59,7 +59,7 @@ impl Node {
                 match self.split_if_grown(shard, seen.entry(id).or_default()).await {
                     Ok(GrowthCheck::Nothing) => rounds.settled(id, Instant::now()),
                     Ok(GrowthCheck::Perhaps) => {}
-                    Err(failure) => warn!(shard = %id, %failure, "a shard that has grown is not split yet"),
+                    Err(failure) => warn!(shard = %id, %failure, "automatic shard split failed; retrying"),
                 }
             }
         }
@@ -96,7 +96,7 @@ impl Node {
             Some(SplitPoint::Middle) => self.middle(id).await?,
             Some(SplitPoint::At(start)) => start,
         };
-        info!(shard = %id, bytes, writes, start = format!("{:016x}", start.0), "has grown and is split");
+        info!(shard = %id, bytes, writes, start = format!("{:016x}", start.0), "planning an automatic shard split");
         self.plan_split(id, start).await?;
         Ok(GrowthCheck::Perhaps)
     }

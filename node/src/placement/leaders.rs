@@ -13,7 +13,7 @@ impl Node {
             let voters: Vec<_> = voters.iter().map(NodeId::to_string).collect();
             let refused = match voters.as_slice() {
                 [] => format!("{shard} does not exist"),
-                voters => format!("{to} has no replica of {shard}; {} have one", voters.join(", ")),
+                voters => format!("{to} has no replica of {shard}; its replicas are on {}", voters.join(", ")),
             };
             return Err(NodeError::Refused(refused));
         }

@@ -50,14 +50,14 @@ impl Node {
             let node = NodeRecord { id: me, grpc_addr, zone, ..Default::default() };
             match self.propose_meta(Body::UpdateNode(UpdateNode { node: Some(node) })).await.map(|told| told.result) {
                 Ok(Some(meta_outcome::Result::Node(node))) => {
-                    info!(addr = node.grpc_addr, zone = node.zone, "the cluster knows where this node is");
+                    info!(addr = node.grpc_addr, zone = node.zone, "node address registered");
                     return;
                 }
                 Ok(_) => {
-                    warn!("the cluster does not know this node");
+                    warn!("this node is not a member of the cluster");
                     return;
                 }
-                Err(failure) => warn!(%failure, "the cluster was not told where this node is; tried again"),
+                Err(failure) => warn!(%failure, "failed to register the node address; retrying"),
             }
             tokio::time::sleep(ANNOUNCE_DELAY).await;
         }

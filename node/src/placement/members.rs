@@ -31,24 +31,24 @@ pub(crate) fn refusal(outcome: &MetaOutcome) -> NodeError {
     let (limit, found) = (rejection.limit, rejection.found);
     NodeError::Refused(match rejection.reason() {
         Reason::NodeUnknown => format!("this cluster has no node n{found}"),
-        Reason::NodeIsRemoved => format!("n{found} is removed: it does not come back, and holds nothing new"),
+        Reason::NodeIsRemoved => format!("n{found} is removed and cannot return or receive replicas"),
         Reason::TooManyNodes => format!("the cluster has {found} nodes; the limit is {limit}"),
         Reason::ShardUnknown => format!("s{found} does not exist"),
-        Reason::ReplicasChanged => "its replicas were set by somebody else meanwhile: look again".to_owned(),
-        Reason::ReplicasInvalid => format!("a shard has 1 to {limit} replicas, each on a node of its own, not {found}"),
+        Reason::ReplicasChanged => "the shard's replicas were changed concurrently; check them and retry".to_owned(),
+        Reason::ReplicasInvalid => format!("a shard needs 1 to {limit} replicas on distinct nodes; got {found}"),
         Reason::ShardIsBusy => {
-            format!("s{found} is being moved, split or merged: wait until that is done, or cancel it")
+            format!("s{found} is being moved, split or merged; wait for that to finish, or cancel it")
         }
-        Reason::ReplicaIsLeaving => format!("n{found} still removes the replica that it had: try again in a moment"),
-        Reason::ShardIsFellow => format!("it shares the group of s{found}, and is where that one is: name that one"),
+        Reason::ReplicaIsLeaving => format!("n{found} is still removing its previous replica; retry shortly"),
+        Reason::ShardIsFellow => format!("the shard is co-located in the group of s{found}; specify s{found} instead"),
         Reason::MergeInvalid => format!(
-            "shards of two games, of one group, or more than {limit} do not become one group; whoever joins is alone in its own"
+            "invalid merge: the shards must be in different groups of one game, the joining shard must be alone in its group, and a group holds at most {limit} shards"
         ),
-        Reason::MergeUnknown => format!("no merge of s{found} is under way that could be given up"),
-        Reason::TokenInvalid => format!("token {found:016x} is not inside of the shard's range"),
+        Reason::MergeUnknown => format!("s{found} has no merge in progress that can be cancelled"),
+        Reason::TokenInvalid => format!("token {found:016x} is not inside the shard's range"),
         Reason::SplitUnknown => "the shard is not being split".to_owned(),
         Reason::TooManyShards => format!("the cluster would have {found} shards; the limit is {limit}"),
-        reason => format!("refused: {}", reason.as_str_name()),
+        reason => format!("request rejected: {}", reason.as_str_name()),
     })
 }
 
@@ -137,8 +137,10 @@ impl Node {
         }
         let settle = SettleReplicas { shard: shard.id, generation: shard.generation };
         match self.propose_meta(Body::SettleReplicas(settle)).await {
-            Ok(_) => info!(shard = %ShardId(shard.id), nodes = ?shard.wanted, "its replicas are where they are wanted"),
-            Err(failure) => warn!(shard = %ShardId(shard.id), %failure, "it is not told yet where its replicas are"),
+            Ok(_) => info!(shard = %ShardId(shard.id), nodes = ?shard.wanted, "shard membership change completed"),
+            Err(failure) => {
+                warn!(shard = %ShardId(shard.id), %failure, "failed to record a membership change; retrying")
+            }
         }
     }
 

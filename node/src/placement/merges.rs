@@ -44,7 +44,7 @@ impl Node {
                 let (id, into) = (ShardId(shard.id), ShardId(merge.into));
                 let is_mine = self.leads(if merge.step() == MergeStep::MergeCancelled { id } else { into });
                 if is_mine && let Err(failure) = self.advance_merge(shard, merge).await {
-                    warn!(shard = %id, %into, %failure, "a merge is not done yet; it is gone on with");
+                    warn!(shard = %id, %into, %failure, "shard merge step failed; retrying");
                 }
             }
         }
@@ -67,7 +67,7 @@ impl Node {
                 let is_away = |node: NodeId| self.transport.peer(node).is_none_or(|peer| !peer.is_connected());
                 let mut others = shard.voters.iter().copied().map(NodeId).filter(|node| *node != self.identity.node());
                 if let Some(node) = others.find(|node| is_away(*node)) {
-                    warn!(shard = %id, %into, %node, "a merge is given up: a node that holds the shard is away");
+                    warn!(shard = %id, %into, %node, "shard merge cancelled: a replica is disconnected");
                     return self.cancel_merge(id).await.map(drop);
                 }
                 // What is durable by now need not become so while it stands still; the second time it is what came during the first.
@@ -78,14 +78,14 @@ impl Node {
                 self.propose(id, command::Body::Freeze(Freeze { merge: number })).await?;
                 while !self.is_frozen_everywhere(shard, number).await {
                     if began.elapsed() >= FROZEN_TIME_MAX {
-                        warn!(shard = %id, %into, "a merge is given up: a node that holds the shard does not answer");
+                        warn!(shard = %id, %into, "shard merge cancelled: a replica did not confirm the freeze");
                         return self.cancel_merge(id).await.map(drop);
                     }
                     tokio::time::sleep(ASK_EVERY).await;
                 }
                 self.change_shard(Body::DecideMerge(DecideMerge { shard: shard.id, merge: number })).await?;
                 self.join(shard.id, merge).await?;
-                info!(shard = %id, %into, stood_still = ?began.elapsed(), "was merged into a group");
+                info!(shard = %id, %into, frozen_for = ?began.elapsed(), "shard merge completed");
                 Ok(())
             }
             MergeStep::MergeDecided => self.join(shard.id, merge).await,

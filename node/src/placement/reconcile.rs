@@ -57,7 +57,7 @@ impl Node {
             known = state;
             again = *reconciled.as_ref().unwrap_or(&true);
             if let Err(failure) = reconciled {
-                error!(%failure, "this node's shards are not what the cluster wants of it; it is tried again");
+                error!(%failure, "replica reconciliation failed; retrying");
             }
         }
     }
@@ -136,7 +136,7 @@ impl Node {
         // Behind all that waited to be applied, which may be a state in the place of this one.
         self.driver.with_machine(group, |_| ()).await;
         keyspaces.extend(self.store.closed(group).map(|open| open.keyspace));
-        info!(%shard, "destroyed");
+        info!(%shard, "replica destroyed");
         for keyspace in keyspaces {
             if was_dropped {
                 self.remove_keyspace(keyspace);

@@ -74,7 +74,7 @@ impl Node {
     }
 
     fn lock_ready(&self) -> std::sync::MutexGuard<'_, std::collections::HashSet<ShardId>> {
-        self.split_ready.lock().expect("nobody panics with the new shards in hand")
+        self.split_ready.lock().expect("split readiness lock poisoned")
     }
 
     /// Whether this node has made a shard ready that is to be split off.
@@ -89,7 +89,7 @@ impl Node {
     async fn flush_for(&self, child: ShardId) {
         let engine = self.engine.clone();
         if let Ok(Err(failure)) = spawn_blocking(move || engine.flush()).await {
-            warn!(%child, %failure, "what was copied for a split is not flushed");
+            warn!(%child, %failure, "failed to flush the data copied for a split");
         }
     }
 
@@ -106,7 +106,7 @@ impl Node {
         match self.driver.with_machine(GroupId(shard.0), job).await? {
             Ok(done) => done,
             Err(failure) => {
-                warn!(%shard, %failure, "a shard that is to be split off cannot be made ready; it is tried again");
+                warn!(%shard, %failure, "failed to prepare a shard split; retrying");
                 None
             }
         }
@@ -122,7 +122,7 @@ impl Node {
                 None => return false,
                 Some(false) => {
                     self.flush_for(child).await;
-                    info!(%shard, %child, took = ?began.elapsed(), "is ready to be split");
+                    info!(%shard, %child, took = ?began.elapsed(), "shard split prepared");
                     return true;
                 }
                 Some(true) => tokio::time::sleep(started.elapsed() * REST).await,
@@ -161,7 +161,7 @@ impl Node {
             Ok(Some(meta_outcome::Result::Shard(child))) => self.record_split(shard, split_off(&child)).await,
             // It was given up, or whoever led before has done it.
             Ok(_) => {}
-            Err(failure) => warn!(%shard, %failure, "a split is not decided yet; it is tried again"),
+            Err(failure) => warn!(%shard, %failure, "failed to commit a split to the meta group; retrying"),
         }
     }
 
@@ -177,8 +177,8 @@ impl Node {
     async fn record_split(self: &Arc<Self>, parent: ShardId, split: Split) {
         let child = ShardId(split.shard);
         match self.propose(parent, Body::Split(split)).await {
-            Ok(_) => info!(%parent, %child, "was split"),
-            Err(failure) => warn!(%parent, %failure, "its log does not know yet that it was split; it is told again"),
+            Ok(_) => info!(%parent, %child, "shard split completed"),
+            Err(failure) => warn!(%parent, %failure, "failed to commit a split to the parent shard's log; retrying"),
         }
     }
 

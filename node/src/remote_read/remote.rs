@@ -51,7 +51,7 @@ struct KeyspaceMap {
 /// Waits for another node's answer in the thread that reads: storage reads what is at hand.
 fn wait<T>(runtime: &Handle, peer: &Peer, answer: impl Future<Output = Result<T, Status>>) -> Result<T> {
     let answer = block_in_place(|| runtime.block_on(answer));
-    answer.map_err(|status| Error::Remote(format!("shards were read on {}: {}", peer.id(), status.message())))
+    answer.map_err(|status| Error::Remote(format!("remote read on {} failed: {}", peer.id(), status.message())))
 }
 
 fn count(of: &'static str, bytes: usize) {
@@ -60,8 +60,8 @@ fn count(of: &'static str, bytes: usize) {
 
 impl RemoteFiles for KeyspaceMap {
     fn fetch(&self, keyspace: Keyspace, segment: SegmentId, offset: u64, length: usize) -> Result<Bytes> {
-        let there = self.there.read().expect("nobody panics with the places in hand").get(&keyspace).cloned();
-        let (peer, keyspace) = there.ok_or_else(|| Error::Remote(format!("{keyspace} is on no other node")))?;
+        let there = self.there.read().expect("keyspace map lock poisoned").get(&keyspace).cloned();
+        let (peer, keyspace) = there.ok_or_else(|| Error::Remote(format!("{keyspace} is not a remote keyspace")))?;
         let bytes = u32::try_from(length).unwrap_or(u32::MAX);
         let request = ReadSegmentRequest { keyspace: keyspace.0, segment: segment.0, offset, length: bytes };
         count("segments", length);
@@ -96,10 +96,10 @@ impl RemoteCache {
 
     /// The number here of a keyspace there; `new` gives one that was never used.
     fn keyspace(&self, peer: &Arc<Peer>, life: u64, there: Keyspace, new: impl Fn() -> Keyspace) -> Keyspace {
-        let mut known = self.places.here.lock().expect("nobody panics with the places in hand");
+        let mut known = self.places.here.lock().expect("keyspace map lock poisoned");
         *known.entry((life, there)).or_insert_with(|| {
             let here = new();
-            let mut places = self.places.there.write().expect("nobody panics with the places in hand");
+            let mut places = self.places.there.write().expect("keyspace map lock poisoned");
             places.insert(here, (peer.clone(), there));
             here
         })
@@ -134,7 +134,7 @@ impl RemoteCache {
 }
 
 fn lock(pages: &Mutex<RemotePageCache>) -> MutexGuard<'_, RemotePageCache> {
-    pages.lock().expect("nobody panics with the pages in hand")
+    pages.lock().expect("remote page cache lock poisoned")
 }
 
 /// A cut on another node, which keeps it while this lives.
@@ -161,7 +161,7 @@ impl RemoteSnapshot {
     /// The keyspace of a key, here and there.
     fn places(&self, key: &[u8]) -> Result<(Keyspace, Keyspace)> {
         let known = keyspace_of(key).and_then(|here| Some((here, *self.keyspaces.get(&here)?)));
-        known.ok_or_else(|| Error::Remote("a row was asked for that is of no shard of the cut".to_owned()))
+        known.ok_or_else(|| Error::Remote("the requested key belongs to no shard of the remote snapshot".to_owned()))
     }
 }
 
@@ -172,7 +172,9 @@ impl RemoteFolds for RemoteSnapshot {
         let request = FoldEventsRequest { cut: self.cut, keyspace: there.0, rollup: rollup.0, first_seq, last_seq };
         let folded = wait(&self.runtime, &self.peer, self.peer.fold_events(request));
         // If the node is lost, whoever fetches the events is told.
-        let folded = folded.inspect_err(|failure| debug!(%failure, "events were not folded where they are")).ok()??;
+        let folded = folded
+            .inspect_err(|failure| debug!(%failure, "remote fold failed; fetching the events instead"))
+            .ok()??;
         count("cells", folded.encoded_len());
         Some(folded)
     }

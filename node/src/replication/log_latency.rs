@@ -24,7 +24,7 @@ struct WriteTimes {
 
 impl LogWriteLatency {
     fn lock(&self) -> MutexGuard<'_, WriteTimes> {
-        self.0.lock().expect("nobody panics with the times in hand")
+        self.0.lock().expect("log latency lock poisoned")
     }
 
     /// A write begins.

@@ -47,7 +47,7 @@ impl<T> Default for State<T> {
 
 impl<T> Mailbox<T> {
     fn lock(&self) -> MutexGuard<'_, State<T>> {
-        self.state.lock().expect("nobody panics with a mailbox in hand")
+        self.state.lock().expect("mailbox lock poisoned")
     }
 }
 
@@ -117,10 +117,10 @@ impl<T> Receiver<T> {
             let now = Instant::now();
             state.wakes = Some(wake);
             state = match deadline {
-                None => self.mailbox.filled.wait(state).expect("nobody panics with a mailbox in hand"),
+                None => self.mailbox.filled.wait(state).expect("mailbox lock poisoned"),
                 Some(deadline) if now < deadline => {
                     let woken = self.mailbox.filled.wait_timeout(state, deadline - now);
-                    woken.expect("nobody panics with a mailbox in hand").0
+                    woken.expect("mailbox lock poisoned").0
                 }
                 Some(_) => break,
             };

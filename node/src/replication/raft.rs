@@ -150,7 +150,7 @@ impl RaftThread {
     fn step(&mut self, messages: Vec<(GroupId, wire::Message)>) {
         for (group, message) in messages {
             if let Err(failure) = self.raft.step(group, message) {
-                warn!(%group, %failure, "a message of another node is refused");
+                warn!(%group, %failure, "rejected a Raft message from a peer");
             }
         }
     }
@@ -227,13 +227,13 @@ impl RaftThread {
             Input::TruncateLog { group, place, .. } if self.raft.keyspace(group) != Some(place) => {}
             Input::TruncateLog { group, persisted, entries_min, .. } => {
                 if let Err(failure) = self.raft.truncate_log(group, persisted, entries_min) {
-                    error!(%failure, "the log could not be cut");
+                    error!(%failure, "Raft log truncation failed");
                 }
             }
             Input::SnapshotCreated { group, offer } => {
                 self.freezing.remove(&group);
                 if let Some(offer) = offer {
-                    info!(%group, index = offer.index, "offers a snapshot");
+                    info!(%group, index = offer.index, "snapshot offered");
                     let name = offer.data.clone();
                     if self.raft.offer(group, offer).is_err() {
                         self.store.frozen.release(&name);
@@ -261,7 +261,7 @@ impl RaftThread {
             Input::Reopen { group, index } => {
                 // The group has its record; who votes is in it.
                 if let Err(failure) = self.raft.open(group, GroupRecord::default(), index) {
-                    error!(%group, %failure, "a state was replaced and cannot be gone on from");
+                    error!(%group, %failure, "failed to reopen a group after its state was replaced");
                 }
             }
             Input::SplitOff { parent, child, machine } => self.split_off(parent, child, machine),
@@ -288,7 +288,7 @@ impl RaftThread {
         self.store.opened(child.shard, open);
         match self.raft.open(group, record, machine.applied()) {
             Ok(()) => {
-                info!(%parent, child = %child.shard, "a shard was split off");
+                info!(%parent, child = %child.shard, "child shard opened after a split");
                 self.hand_on(group, ApplyInput::Open { group, machine });
                 if self.raft.role(self.store.group_of(parent)).is_some_and(|role| role.leads) {
                     self.raft.campaign(group);
@@ -298,7 +298,7 @@ impl RaftThread {
                 self.store.closed(group);
                 self.ask(StateEvent::Discard(child.keyspace));
                 if !matches!(failure, galoo_consensus::Error::Destroyed(_)) {
-                    error!(%parent, child = %child.shard, %failure, "a shard that was split off cannot be gone on with");
+                    error!(%parent, child = %child.shard, %failure, "failed to create the Raft group of a child shard");
                 }
             }
         }
@@ -310,7 +310,7 @@ impl RaftThread {
                 Ok(true) => {}
                 Ok(false) => {
                     return RelocateOutcome::Never(
-                        "a shard has joined the group since, or this one is about to".to_owned(),
+                        "a shard has joined the group since the snapshot, or this shard is being merged".to_owned(),
                     );
                 }
                 Err(failure) => return RelocateOutcome::Never(failure.to_string()),
@@ -325,7 +325,9 @@ impl RaftThread {
             }
             Ok(Ok(None)) => RelocateOutcome::NotYet,
             Ok(Err(cut)) => RelocateOutcome::Never(cut.to_string()),
-            Err(galoo_consensus::Error::UnknownGroup(_)) => RelocateOutcome::Never("the group is not here".to_owned()),
+            Err(galoo_consensus::Error::UnknownGroup(_)) => {
+                RelocateOutcome::Never("the group is not on this node".to_owned())
+            }
             Err(failure) => end_process("the shared log failed", &failure),
         }
     }
@@ -420,7 +422,7 @@ impl RaftThread {
             if !effects.roles.is_empty() {
                 self.roles.send_modify(|roles| {
                     for (group, role) in &effects.roles {
-                        debug!(%group, leader = role.leader, term = role.term, leads = role.leads, "role");
+                        debug!(%group, leader = role.leader, term = role.term, leads = role.leads, "Raft role changed");
                         Arc::make_mut(roles).insert(*group, *role);
                         // What only a leader does is looked for, by whoever can see that it leads.
                         let shards = self.store.colocated_of(*group).into_iter().chain([ShardId(group.0)]);

@@ -52,7 +52,7 @@ pub struct Store {
 
 impl Store {
     fn lock_colocated(&self) -> MutexGuard<'_, HashMap<GroupId, BTreeSet<ShardId>>> {
-        self.colocated_shards.lock().expect("nobody panics with the groups' shards in hand")
+        self.colocated_shards.lock().expect("co-located shards lock poisoned")
     }
 
     /// The group that an open shard is in; one that is not open here counts as alone.
@@ -67,7 +67,7 @@ impl Store {
 
     /// The shards that are open on the node.
     pub fn lock_open(&self) -> MutexGuard<'_, HashMap<ShardId, OpenShard>> {
-        self.open.lock().expect("nobody panics with the open shards in hand")
+        self.open.lock().expect("open shards lock poisoned")
     }
 
     /// A shard is open, or somewhere else than before. One that has joined another group is not in its own any more, whoever opens that.
@@ -174,7 +174,7 @@ struct ExportedSnapshot {
 
 impl SnapshotRegistry {
     fn lock(&self) -> MutexGuard<'_, HashMap<Bytes, ExportedSnapshot>> {
-        self.0.lock().expect("nobody panics with the frozen states in hand")
+        self.0.lock().expect("snapshot registry lock poisoned")
     }
 
     /// Whether one more may be frozen.

@@ -61,25 +61,25 @@ pub(crate) fn remove_orphans(
     let alive = || records.iter().filter(|(_, record)| !record.destroyed);
     if records.is_empty() && !orphan_keyspaces.is_empty() {
         anyhow::bail!(
-            "data folder: its log knows no group, and there is state of groups: its folder `log` is another's or lost"
+            "data directory: the engine has Raft group state but the log has no groups; `log` is missing or belongs to another node"
         );
     }
     let end = keyspace_range(Keyspace(u64::MAX)).end;
     let has_state = engine.rows(Family::Meta, &[]..&end, Direction::Forward)?.next()?.is_some();
     if !has_state && alive().any(|(_, record)| record.truncated_index > 0) {
         anyhow::bail!(
-            "data folder: its log begins behind entries, and there is no state of them: its folder `data` is another's or lost"
+            "data directory: the Raft log is truncated but the engine has no state; `data` is missing or belongs to another node"
         );
     }
     for keyspace in orphan_keyspaces {
         for keyspace in compaction::destroy_keyspace(engine, keyspace)? {
             files.remove_keyspace(keyspace)?;
-            info!(%keyspace, "removed what no group refers to");
+            info!(%keyspace, "removed an orphan keyspace");
         }
     }
     let orphans = files.remove_unknown(&compaction::known_segments(engine.as_ref(), files.keyspaces()?)?)?;
     if orphans > 0 {
-        info!(orphans, "removed segment files that no record names");
+        info!(orphans, "removed orphan segment files");
     }
     Ok(())
 }
@@ -99,7 +99,7 @@ impl Node {
     pub async fn serve_state(&self, group: GroupId) -> Result<(Bytes, u64), NodeError> {
         let unavailable = |reason| NodeError::Unavailable { shard: ShardId(group.0), reason };
         if !self.store.frozen.has_capacity() {
-            return Err(unavailable(DriverError::NotReady("too many states are frozen for other nodes")));
+            return Err(unavailable(DriverError::NotReady("too many snapshot transfers are in progress")));
         }
         let store = self.store.clone();
         let freeze = move |machine: &mut Machine| {
@@ -126,7 +126,7 @@ impl Node {
     /// bytes that were pulled.
     pub async fn rebuild(self: &Arc<Self>, shard: ShardId, from: NodeId) -> anyhow::Result<u64> {
         let group = self.group(shard);
-        let peer = self.transport.peer(from).ok_or_else(|| anyhow::anyhow!("{from} is not known"))?;
+        let peer = self.transport.peer(from).ok_or_else(|| anyhow::anyhow!("unknown node {from}"))?;
         let frozen = peer.freeze_state(group).await;
         let (name, index) = frozen.map_err(|status| anyhow::anyhow!("{from}: {}", status.message()))?;
         self.driver.keep_from(group, Some(index));
@@ -154,7 +154,7 @@ impl Node {
                 RelocateOutcome::Never(reason) => anyhow::bail!(reason),
             }
         }
-        anyhow::bail!("what it has applied is not committed here yet")
+        anyhow::bail!("the snapshot's index is not yet committed on this node")
     }
 
     /// Carries out what the driver asks for.
@@ -188,7 +188,7 @@ impl Node {
             Ok(Ok(Some(shard))) => self.driver.split_off(parent, child, shard),
             Ok(Ok(None)) => {}
             Ok(Err(failure)) => {
-                error!(%parent, child = %child.shard, %failure, "a shard that was split off is not open until the next start");
+                error!(%parent, child = %child.shard, %failure, "failed to open a child shard; it stays closed until the next start");
             }
             // The node stops.
             Err(_) => {}
@@ -213,7 +213,7 @@ impl Node {
             anyhow::Ok(())
         };
         if let Err(failure) = released.await {
-            warn!(%shard, %failure, "the group that a shard has left stays until the next start");
+            warn!(%shard, %failure, "failed to remove a merged shard's old group; it remains until the next start");
         }
     }
 
@@ -233,14 +233,14 @@ impl Node {
                 })
             });
             match removed.await {
-                Ok(Ok(())) => return info!(%keyspace, "removed a state that is not used any more"),
+                Ok(Ok(())) => return info!(%keyspace, "removed an unused keyspace"),
                 // The node stops.
                 Ok(Err(galoo_storage::Error::Cancelled)) | Err(_) => return,
                 Ok(Err(failure)) if tries_left == 0 => {
-                    warn!(%keyspace, %failure, "a state that is not used stays until the next start");
+                    warn!(%keyspace, %failure, "failed to remove an unused keyspace; it remains until the next start");
                 }
                 Ok(Err(failure)) => {
-                    warn!(%keyspace, %failure, "a state that is not used could not be removed; it is tried again");
+                    warn!(%keyspace, %failure, "failed to remove an unused keyspace; retrying");
                     tokio::time::sleep(REMOVE_RETRY_DELAY).await;
                 }
             }
@@ -253,12 +253,12 @@ impl Node {
         match self.fill(group, &fetch, keyspace).await {
             Ok(bytes) => {
                 let (from, index) = (NodeId(fetch.from), fetch.index);
-                info!(%group, %from, index, bytes, %keyspace, took = ?started.elapsed(), "pulled a snapshot");
+                info!(%group, %from, index, bytes, %keyspace, took = ?started.elapsed(), "snapshot fetched");
                 metrics::counter!("galoo_snapshot_bytes_pulled_total").increment(bytes);
                 self.driver.install(group, fetch.index, keyspace.0);
             }
             Err(failure) => {
-                warn!(%group, %failure, "a snapshot could not be pulled; it is asked for again");
+                warn!(%group, %failure, "snapshot fetch failed; retrying");
                 self.remove_keyspace(keyspace);
                 self.driver.abandon(group);
             }
@@ -278,7 +278,7 @@ impl Node {
             let block = self.block(group, fetch, cursor).await?;
             bytes += block.len() as u64;
             import = spawn_blocking(move || import.take(&block).map(|()| import)).await??;
-            #[expect(clippy::cast_precision_loss, reason = "a pace")]
+            #[expect(clippy::cast_precision_loss, reason = "a rate limit need not be exact")]
             let due = started + Duration::from_secs_f64(bytes as f64 / PULL_BYTES_PER_SECOND);
             tokio::time::sleep_until(due).await;
         }
@@ -292,7 +292,7 @@ impl Node {
         let mut tries = 0;
         loop {
             let from = NodeId(fetch.from);
-            let peer = self.transport.peer(from).ok_or_else(|| anyhow::anyhow!("{from} is not known"))?;
+            let peer = self.transport.peer(from).ok_or_else(|| anyhow::anyhow!("unknown node {from}"))?;
             match peer.pull_snapshot(group, fetch.data.to_vec(), cursor.clone()).await {
                 Ok(block) => return Ok(block),
                 Err(status) => {

@@ -17,7 +17,9 @@ pub const POLL_INTERVAL: Duration = Duration::from_millis(200);
 
 /// Less is free than the reserve.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
-#[error("the data folder's file system has {free_bytes} bytes free; below {reserve_bytes} nothing more is stored")]
+#[error(
+    "the data directory's file system has {free_bytes} bytes free; writes are rejected below {reserve_bytes} bytes"
+)]
 pub struct DiskFull {
     /// Bytes that are free.
     pub free_bytes: u64,
@@ -50,8 +52,8 @@ impl Disk {
         metrics::gauge!("galoo_disk_free_bytes").set(gauge);
         let reserve_bytes = self.reserve_bytes;
         match (before < reserve_bytes, free_bytes < reserve_bytes) {
-            (false, true) => warn!(free_bytes, reserve_bytes, "the disk is full: writes are refused"),
-            (true, false) => info!(free_bytes, reserve_bytes, "there is room on the disk again"),
+            (false, true) => warn!(free_bytes, reserve_bytes, "the disk is full; rejecting writes"),
+            (true, false) => info!(free_bytes, reserve_bytes, "disk space recovered; accepting writes"),
             _ => {}
         }
     }

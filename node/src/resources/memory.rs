@@ -34,7 +34,7 @@ const SLOWED_TO_MIN: u64 = 1 << 20;
 
 /// The engine's memtables hold more than they may.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
-#[error("the engine holds {bytes} bytes that are in no file yet; above {bytes_max} nothing more is stored")]
+#[error("the memtables hold {bytes} unflushed bytes; writes are rejected above {bytes_max} bytes")]
 pub struct MemtablesFull {
     /// Bytes that they hold.
     pub bytes: u64,
@@ -45,7 +45,7 @@ pub struct MemtablesFull {
 /// The engine merges files more slowly than rows come, and holds writes up.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
 #[error(
-    "the engine is behind with merging its files and writes {slowed_to} bytes a second; nothing more is stored until it has caught up"
+    "write stall: the engine is limited to {slowed_to} bytes per second; writes are rejected until compaction catches up"
 )]
 pub struct EngineStalled {
     /// Bytes a second that it still writes; 0: none.
@@ -87,15 +87,15 @@ impl Memtables {
         let load = match self.engine.load() {
             Ok(load) => load,
             Err(failure) => {
-                warn!(%failure, "the engine does not say what it holds in memory");
+                warn!(%failure, "failed to read the engine's memory usage");
                 return None;
             }
         };
         let refusal = refusal(&load, self.bytes_max);
         let before = std::mem::replace(&mut *self.refusal.write().unwrap_or_else(PoisonError::into_inner), refusal);
         match (before, refusal) {
-            (None, Some(reason)) => warn!(%reason, "writes are refused"),
-            (Some(_), None) => info!("there is room in the engine again"),
+            (None, Some(reason)) => warn!(%reason, "the engine is overloaded; rejecting writes"),
+            (Some(_), None) => info!("the engine has recovered; accepting writes"),
             _ => {}
         }
         Some(load)
@@ -146,7 +146,7 @@ pub async fn run(node: Arc<Node>, queries: Option<Arc<dyn QueryMemory>>, mut sto
             let engine = node.engine().clone();
             flush = Some(spawn_blocking(move || {
                 if let Err(failure) = engine.flush() {
-                    warn!(%failure, "the engine's memtables cannot be flushed");
+                    warn!(%failure, "memtable flush failed");
                 }
             }));
         }

@@ -58,7 +58,7 @@ impl Admission {
     }
 
     fn lock(&self) -> MutexGuard<'_, Shares> {
-        self.0.lock().expect("nobody panics with the shares in hand")
+        self.0.lock().expect("admission lock poisoned")
     }
 
     /// Returns when a game's command is admitted. A caller that waits no longer gives up its place.
@@ -75,7 +75,7 @@ impl Admission {
         };
         // Where nothing waited but callers that gave up, nobody else comes to look.
         self.admit_next();
-        admitted.await.expect("whoever waits is admitted as long as the node is there")
+        admitted.await.expect("a live waiter is never dropped from the admission queue")
     }
 
     /// Admits those whose turn it is, as long as there is room.

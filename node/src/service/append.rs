@@ -105,7 +105,7 @@ fn check_json(request: &data::MutateRequest) -> Result<(), Invalid> {
         let depth = properties::depth(text);
         let reason = match serde_json::from_str::<IgnoredAny>(text) {
             Err(error) => error.to_string(),
-            Ok(_) if depth > JSON_DEPTH_MAX => format!("it nests {depth} deep; the limit is {JSON_DEPTH_MAX}"),
+            Ok(_) if depth > JSON_DEPTH_MAX => format!("nesting depth is {depth}; the limit is {JSON_DEPTH_MAX}"),
             Ok(_) => continue,
         };
         return Err(Invalid::Json { field: "value", value: shown(text), reason });
@@ -144,7 +144,7 @@ fn all_kinds<'a>(kinds: impl Iterator<Item = &'a (Cow<'a, str>, Kinds)>) -> Resu
     if value <= max {
         Ok(all)
     } else {
-        Err(Invalid::TooLarge { field: "bytes of the different names of properties", value, max })
+        Err(Invalid::TooLarge { field: "total bytes of distinct property names", value, max })
     }
 }
 

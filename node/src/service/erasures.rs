@@ -24,7 +24,7 @@ use tracing::warn;
 use crate::{Node, NodeError, error::unexpected, replication::DriverError};
 
 /// When what a node keeps in its files is gone.
-const CLEAN_FILES: &str = "on each node, a minute after it has stopped listing the player as pending";
+const CLEAN_FILES: &str = "on each node, one minute after it stops listing the player as pending";
 
 /// What can be read of a player beside the state.
 #[derive(Default)]
@@ -103,14 +103,14 @@ impl Node {
                 "event ids",
                 None,
                 "hashes are kept, so that nothing that is sent again brings the player back",
-                format!("with the first event that has an id after two times {window:?}"),
+                format!("at the first event with an id after two windows of {window:?}"),
             ),
-            place("answers", None, "kept for those who ask again", "once the producers of the changes have gone on"),
+            place("answers", None, "kept for those who ask again", "once the producers acknowledge those mutations"),
             place(
                 "log",
                 None,
                 "kept until its files are removed",
-                format!("on each node with the oldest files of its log, which grows to about {log_mib} MiB"),
+                format!("on each node, when it truncates its Raft log, which grows to about {log_mib} MiB"),
             ),
         ]);
         Ok(ForgetPlayerResponse { shard: shard.0, hlc: forgotten.hlc, through_seq: forgotten.through_seq, places })
@@ -122,7 +122,7 @@ impl Node {
         let counted =
             spawn_blocking(move || PlayerFootprint::count(&view, &player)).await.map_err(|_| NodeError::Stopping)?;
         if let Err(failure) = &counted {
-            warn!(%shard, %failure, "what is there of a player who is forgotten could not be counted");
+            warn!(%shard, %failure, "failed to count a player's data for the erasure receipt");
         }
         Ok(counted.ok())
     }
@@ -131,8 +131,8 @@ impl Node {
     pub(crate) fn may_forget(&self, shard: ShardId, player: &str) -> Result<(), DriverError> {
         let Ok(erasures) = self.stale_view(shard).and_then(|view| Ok(view.erasures()?)) else { return Ok(()) };
         match (erasures.len() >= ERASURES_MAX, erasures.times(player) >= ERASURE_TIMES_MAX) {
-            (true, _) => Err(DriverError::NotReady("it still removes the events of too many players")),
-            (_, true) => Err(DriverError::NotReady("it still removes what it was told to forget of the player before")),
+            (true, _) => Err(DriverError::NotReady("too many player erasures are pending")),
+            (_, true) => Err(DriverError::NotReady("too many earlier erasures of this player are pending")),
             _ => Ok(()),
         }
     }

@@ -147,14 +147,14 @@ fn count_refused(full: &CapacityError) {
 impl Node {
     /// What a stamp of this node would be at least: the time by which reads tell what has expired.
     pub(crate) fn now(&self) -> Hlc {
-        let clock = *self.clock.lock().expect("nobody panics with the clock in hand");
+        let clock = *self.clock.lock().expect("clock lock poisoned");
         clock.max(Hlc::from_millis(unix_ms()))
     }
 
     /// Returns a command with this node's stamp, above all that it gave before.
     fn stamped(&self, command: &[u8]) -> Vec<u8> {
         let hlc = {
-            let mut clock = self.clock.lock().expect("nobody panics with the clock in hand");
+            let mut clock = self.clock.lock().expect("clock lock poisoned");
             *clock = clock.next(unix_ms());
             *clock
         };
@@ -335,7 +335,7 @@ impl Node {
     }
 
     pub(crate) fn lock_leaders(&self) -> std::sync::MutexGuard<'_, std::collections::HashMap<GroupId, NodeId>> {
-        self.leaders.lock().expect("nobody panics with the leaders in hand")
+        self.leaders.lock().expect("leader cache lock poisoned")
     }
 
     /// The nodes that hold a group.
@@ -388,7 +388,7 @@ impl Node {
     /// The index that a linearizable read of a group must see, if this node leads it.
     pub async fn own_read_index(&self, group: GroupId) -> Result<u64, DriverError> {
         let answer = tokio::time::timeout(READ_TRY, self.driver.read_index(group)).await;
-        answer.unwrap_or(Err(DriverError::NotReady("no majority answered in time")))
+        answer.unwrap_or(Err(DriverError::NotReady("no quorum responded in time")))
     }
 
     /// Returns what a linearizable read of a shard must see: everything acknowledged before the call.

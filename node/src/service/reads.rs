@@ -81,7 +81,8 @@ pub fn check_answer(bytes: usize) -> Result<(), NodeError> {
     if bytes <= CELLS_READ_BYTES_MAX {
         return Ok(());
     }
-    let said = format!("the cells have {bytes} bytes; an answer takes {CELLS_READ_BYTES_MAX}: ask for fewer of them");
+    let said =
+        format!("the cells total {bytes} bytes; the response limit is {CELLS_READ_BYTES_MAX}: request fewer cells");
     Err(NodeError::Refused(said))
 }
 
@@ -410,7 +411,7 @@ impl Node {
         let mut views = self.game_views(game).await?;
         for _ in 0..WHOLE_TRIES_MAX {
             let Some(shard) = views.iter().find(|view| !is_whole(view)).map(View::shard) else { break };
-            debug!(%shard, "an entry is being applied; its checksum is taken behind it");
+            debug!(%shard, "a log entry is partly applied; retrying the checksum");
             tokio::time::sleep(RETRY_DELAY).await;
             views = self.game_views(game).await?;
         }

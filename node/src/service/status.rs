@@ -69,7 +69,7 @@ impl Node {
         let roles = self.driver.roles().borrow().clone();
         let state = self.meta.borrow().clone();
         let names: HashMap<u64, &str> = state.games().map(|game| (game.id, game.name.as_str())).collect();
-        let mut stored = self.stored.lock().expect("nobody panics with what is stored in hand");
+        let mut stored = self.stored.lock().expect("storage statistics lock poisoned");
         self.describe_changed(&mut stored)?;
         let mut all = Vec::new();
         for record in state.shards() {

@@ -66,7 +66,8 @@ impl Watcher {
     /// # Errors
     /// There is no such table, or too many watch already.
     pub async fn new(node: Arc<Node>, request: WatchRollupRequest) -> Result<Self, NodeError> {
-        let full = |_| NodeError::Refused(format!("{WATCHERS_MAX} watch rollups on this node already"));
+        let full =
+            |_| NodeError::Refused(format!("too many rollup watchers on this node; the limit is {WATCHERS_MAX}"));
         let seat = WATCHER_SLOTS.try_acquire().map_err(full)?;
         watched(&node.game_views(&request.game).await?, &request)?;
         let (sent, seen, took, rest) = Default::default();
@@ -166,7 +167,7 @@ fn read(
         while let Some(row) = rows.next()? {
             count += 1;
             if count > ROWS_MAX {
-                let said = "rows are watched at most; watch from a later time on, or a table with wider buckets";
+                let said = "rows is the limit for a watch; use a later start time or a table with wider buckets";
                 return Err(NodeError::Refused(format!("{ROWS_MAX} {said}")));
             }
             let columns = columns(&slice.definition, &row)?;

@@ -64,7 +64,7 @@ async fn next<M: Message + Default>(frames: &mut Frames) -> io::Result<Option<M>
 }
 
 fn late(_: tokio::time::error::Elapsed) -> io::Error {
-    io::Error::new(io::ErrorKind::TimedOut, "the other side says nothing")
+    io::Error::new(io::ErrorKind::TimedOut, "the peer timed out")
 }
 
 /// Whether a connection that somebody made begins with these frames; nothing is taken from it.
@@ -81,7 +81,8 @@ pub(super) async fn connect(addr: &str, caller: &Caller) -> Result<TcpStream, St
     stream.write_all(&[PREFACE, &frame(caller)].concat()).await?;
     let mut frames = FramedRead::new(stream, codec());
     let welcome = timeout(HANDSHAKE_TIMEOUT, next(&mut frames)).await.map_err(late)??;
-    let Welcome { refused } = welcome.ok_or_else(|| Status::unavailable("the other node hung up"))?;
+    let Welcome { refused } =
+        welcome.ok_or_else(|| Status::unavailable("the peer closed the connection during the handshake"))?;
     // Behind it nothing comes.
     if refused.is_empty() { Ok(frames.into_inner()) } else { Err(Status::failed_precondition(refused)) }
 }
@@ -105,7 +106,7 @@ pub(super) async fn ended(stream: &TcpStream) -> Status {
         };
         match read {
             Ok(0) => return Status::ok("closed by the other node"),
-            Ok(_) => return Status::internal("the other node speaks where it should listen"),
+            Ok(_) => return Status::internal("the peer sent unexpected data on a one-way Raft connection"),
             Err(error) if error.kind() == io::ErrorKind::WouldBlock => {}
             Err(error) => return error.into(),
         }
@@ -122,7 +123,7 @@ impl Incoming {
             let mut preface = [0; PREFACE.len()];
             stream.read_exact(&mut preface).await?;
             if preface != PREFACE {
-                return Err(io::Error::other("not a version of Raft's frames that is known here"));
+                return Err(io::Error::other("unknown Raft frame protocol version"));
             }
             let mut frames = FramedRead::new(stream, codec());
             let caller = next(&mut frames).await?.ok_or(io::ErrorKind::UnexpectedEof)?;

@@ -47,10 +47,10 @@ async fn sort(node_handle: Arc<NodeHandle>, stream: TcpStream, others: mpsc::Sen
     match frames::begins(&stream).await {
         Ok(true) => match serve(&node_handle, stream).await {
             Ok(()) => {}
-            Err(status) => warn!(ended = status.message(), "a connection of Raft's messages"),
+            Err(status) => warn!(ended = status.message(), "incoming Raft connection failed"),
         },
         Ok(false) => drop(others.send(Ok(stream)).await),
-        Err(error) => debug!(%error, "a connection that said nothing"),
+        Err(error) => debug!(%error, "connection failed before its first byte"),
     }
 }
 
@@ -80,9 +80,10 @@ async fn step(node: &Node, from: NodeId, batch: RaftBatch) -> Result<(), Status>
     let bytes = u32::try_from(bytes.min(INCOMING_BYTES_MAX)).unwrap_or(u32::MAX);
     let decode = |message: RaftMessage| {
         let decoded = wire::decode(&message.message);
-        let decoded = decoded.ok_or_else(|| Status::data_loss(format!("a Raft message of {from} is damaged")))?;
+        let decoded = decoded.ok_or_else(|| Status::data_loss(format!("a Raft message from {from} is corrupt")))?;
         if decoded.from != from.0 || decoded.to != node.identity().node().0 {
-            let stated = format!("a Raft message of {from} says n{} to n{}", decoded.from, decoded.to);
+            let stated =
+                format!("a Raft message received from {from} is addressed from n{} to n{}", decoded.from, decoded.to);
             return Err(Status::failed_precondition(stated));
         }
         Ok((GroupId(message.group), decoded))

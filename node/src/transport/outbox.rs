@@ -61,7 +61,7 @@ impl OutboxState {
 
 impl Outbox {
     fn lock(&self) -> MutexGuard<'_, OutboxState> {
-        self.waiting.lock().expect("nobody panics with the outbox in hand")
+        self.waiting.lock().expect("outbox lock poisoned")
     }
 
     /// Takes messages that travel together as far as there is room; returns the groups of those that it dropped.

@@ -94,7 +94,7 @@ struct Forward {
 fn not_done(answer: NotDone) -> DriverError {
     match answer.reason() {
         Reason::NotLeader => DriverError::NotLeader { leader: answer.leader },
-        Reason::NotReady => DriverError::NotReady("its leader cannot take it at the moment"),
+        Reason::NotReady => DriverError::NotReady("its leader cannot accept the request at the moment"),
         Reason::DiskFull => {
             let full = DiskFull { free_bytes: answer.free_bytes, reserve_bytes: answer.reserve_bytes };
             DriverError::ResourceExhausted(full.into())
@@ -153,7 +153,7 @@ impl Peer {
     }
 
     fn places(&self) -> std::sync::MutexGuard<'_, PeerAddresses> {
-        self.places.lock().expect("nobody panics with the places in hand")
+        self.places.lock().expect("peer address lock poisoned")
     }
 
     fn move_to(&self, addr: String) {
@@ -231,7 +231,7 @@ impl Peer {
         let channel = self.channel().map_err(|error| Status::unavailable(error.to_string()))?;
         let mut client = PeerClient::new(channel).max_decoding_message_size(GRPC_MESSAGE_BYTES_MAX);
         let answer = tokio::time::timeout(wait_max, call(&mut client, self.request(message))).await;
-        Ok(answer.map_err(|_| Status::deadline_exceeded(format!("no answer within {wait_max:?}")))??.into_inner())
+        Ok(answer.map_err(|_| Status::deadline_exceeded(format!("no response within {wait_max:?}")))??.into_inner())
     }
 
     /// The connection, for the service that runs parts of queries: its calls state what all calls do.
@@ -334,21 +334,21 @@ impl Peer {
                 Ok(channel) => {
                     let since = tokio::time::Instant::now();
                     self.channel.send_replace(Some(channel.clone()));
-                    info!(peer = %self.id, addr, "connected");
+                    info!(peer = %self.id, addr, "connected to peer");
                     let ended = tokio::select! {
                         ended = self.raft_frames(&addr) => ended,
                         ended = self.command_stream(channel, &mut commands) => ended,
                         _ = moved.changed() => Status::ok("the node moved"),
                     };
                     self.channel.send_replace(None);
-                    warn!(peer = %self.id, addr, ended = ended.message(), "the connection ended");
+                    warn!(peer = %self.id, addr, ended = ended.message(), "peer connection closed");
                     complained = true;
                     if since.elapsed() > BACKOFF_MAX {
                         backoff = BACKOFF_MIN;
                     }
                 }
                 Err(reason) if !complained => {
-                    warn!(peer = %self.id, addr, reason, "cannot connect; tried again until it answers");
+                    warn!(peer = %self.id, addr, reason, "cannot connect to peer; retrying");
                     complained = true;
                 }
                 Err(_) => {}
@@ -392,7 +392,7 @@ impl Peer {
         };
         // Dropped with the stream: then the outcome of whatever waits in it is unknown.
         let waiting: Mutex<HashMap<u64, oneshot::Sender<_>>> = Mutex::default();
-        let waiting = || waiting.lock().expect("nobody panics with the replies in hand");
+        let waiting = || waiting.lock().expect("pending replies lock poisoned");
         let pump = async {
             let mut id = 0;
             while let Some(Forward { group, command, reply }) = commands.recv().await {

@@ -136,7 +136,7 @@ impl Peer for PeerService {
             async move {
                 let ProposeRequest { id, group, command, crc } = request?;
                 if wire::crc(&command) != crc {
-                    return Err(Status::data_loss("a command is damaged"));
+                    return Err(Status::data_loss("a forwarded command is corrupt: CRC mismatch"));
                 }
                 Ok((id, node.begin_forwarded(GroupId(group), &command).await))
             }
@@ -182,7 +182,7 @@ impl Peer for PeerService {
     ) -> Result<Response<PullSnapshotResponse>, Status> {
         let block = |node: &Node, PullSnapshotRequest { group, snapshot, cursor }: &PullSnapshotRequest| {
             let export = node.driver().pulled(GroupId(*group), snapshot);
-            let export = export.ok_or_else(|| Status::not_found("the snapshot is not offered any more"))?;
+            let export = export.ok_or_else(|| Status::not_found("the snapshot is no longer offered"))?;
             let block = export.block(cursor).map_err(|error| Status::data_loss(error.to_string()))?;
             Ok(PullSnapshotResponse { block: block.into() })
         };

@@ -74,14 +74,14 @@ impl ApplyWorker {
         if let Machine::Shard(shard) = &mut machine
             && let Err(failure) = shard.stop_copying()
         {
-            error!(%group, %failure, "what was copied for a split stays until the next start");
+            error!(%group, %failure, "failed to remove the data copied for a split; it remains until the next start");
         }
         Some(machine)
     }
 
     pub(super) fn stop(&mut self, group: GroupId, failure: &dyn std::fmt::Display) {
         let index = self.remove(group).map(|machine| machine.applied());
-        error!(%group, index, %failure, "a command cannot be applied; the group stops on this node");
+        error!(%group, index, %failure, "failed to apply a command; stopping the group on this node");
     }
 
     pub(super) fn freeze(&self, group: GroupId) -> Option<SnapshotOffer> {
@@ -89,7 +89,7 @@ impl ApplyWorker {
         match machine.freeze(self.store.engine.as_ref(), &self.store.files) {
             Ok(export) => Some(SnapshotOffer { index: machine.applied(), data: self.store.frozen.keep(group, export) }),
             Err(failure) => {
-                error!(%group, %failure, "the state cannot be frozen for a follower that needs it");
+                error!(%group, %failure, "failed to create a snapshot for a follower");
                 None
             }
         }
@@ -108,14 +108,14 @@ impl ApplyWorker {
                     let (id, open) = (ShardId(shard.state().shard), OpenShard::of(shard));
                     self.store.opened(id, open);
                 }
-                info!(%group, index, %keyspace, "goes on from a snapshot");
+                info!(%group, index, %keyspace, "snapshot installed");
                 let _ = self.store.moves.send(StateEvent::Left(left));
                 self.close_colocated(group);
                 self.open_colocated(group);
                 self.tell(group, Change::Major);
             }
             Err(failure) => {
-                error!(%group, %failure, "the state that was pulled cannot be opened; the group stops on this node");
+                error!(%group, %failure, "failed to open a fetched snapshot; stopping the group on this node");
                 self.remove(group);
             }
         }

@@ -152,7 +152,7 @@ impl Tail<'_> {
         let at = |seq: Seq| vec![ShardPosition { shard: shard.0, seq: seq.0 }];
         let request =
             TailRequest { game: self.game.to_owned(), after: at(after), through: at(through), ..Default::default() };
-        let lost = || ended("the node that sent its events is gone");
+        let lost = || ended("the connection to the node that streams its events was lost");
         let mut client = peer.data().map_err(|_| lost())?;
         let mut pages = client.tail(peer.request(request)).await.map_err(|_| lost())?.into_inner();
         while let Some(page) = pages.message().await.map_err(|_| lost())? {
