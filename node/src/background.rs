@@ -1,6 +1,6 @@
 //! Background work of a running node: compaction, rollup materialization, scrubbing and repair.
 //!
-//! [`scheduler`] decides when a worker visits a shard, and [`throttle`] slows workers down while writes need the node.
+//! [`scheduler`] decides when a worker visits a shard, and [`throttle`] slows workers down during client writes.
 
 pub(crate) mod compactor;
 pub(crate) mod cutover;
@@ -33,8 +33,8 @@ pub struct Workers {
 impl Workers {
     /// Starts all background tasks. They run until `stopped` becomes true.
     ///
-    /// Tasks that read or rewrite stored data run on `low_priority`, and the others on the current runtime. `queries` is
-    /// the SQL engine, if the node has one.
+    /// Tasks that read or rewrite stored data run on `low_priority`, and the others on the current runtime. `queries`
+    /// is the SQL engine, if the node has one.
     pub fn spawn(
         node: &Arc<Node>,
         low_priority: &Handle,

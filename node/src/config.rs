@@ -8,46 +8,47 @@ pub use crate::background::throttle::BYTES_PER_SECOND_MIN;
 
 const MIB: usize = 1 << 20;
 
-/// A node's configuration, checked.
+/// A node's validated configuration.
 #[derive(Clone, Debug)]
 pub struct Config {
-    /// The data folder.
+    /// The data directory.
     pub data_dir: PathBuf,
-    /// Where gRPC is served.
+    /// The gRPC listen address.
     pub grpc: SocketAddr,
-    /// Where the Postgres protocol is served.
+    /// The Postgres protocol listen address.
     pub pg: SocketAddr,
-    /// Where metrics are served.
+    /// The HTTP listen address, which serves metrics.
     pub http: SocketAddr,
     /// The node's failure zone.
     pub zone: String,
-    /// Addresses of the nodes to join, or to form a cluster with; empty for a cluster of one.
+    /// Addresses of the nodes to join or to bootstrap a cluster with. Empty for a single-node cluster.
     pub join: Vec<String>,
-    /// Whether this node, while it leads the meta group, moves replicas and leaders to where they are better placed.
+    /// Whether this node splits the shards that it leads automatically, and runs the balancer while it leads the meta
+    /// group.
     pub balance: bool,
-    /// A node that was not reached for so long is taken for dead: its replicas are replaced.
+    /// A node that is unreachable for this long is considered dead, and its replicas are replaced.
     pub replace_after: Duration,
-    /// A shard that holds more is split.
+    /// A shard larger than this is split.
     pub split_bytes: u64,
-    /// A shard that takes more events and changes of players a second, for a while, is split.
+    /// A shard that sustains more events and mutations per second than this is split.
     pub split_writes: u64,
-    /// Shards that were split off join their neighbours' groups when both have been small and cold for so long.
+    /// A shard created by a split joins its neighbour's Raft group after both have been small and idle for this long.
     pub merge_after: Duration,
-    /// Threads that apply commands.
+    /// Number of apply threads.
     pub apply_threads: usize,
-    /// What each part may keep in memory.
+    /// Memory limits per component.
     pub memory: Memory,
-    /// What a read saw is kept for so long: whoever takes its answer more slowly holds files and memory.
+    /// Maximum lifetime of a read snapshot. Without it, a slow client would pin files and memory indefinitely.
     pub read_age_max: Duration,
     /// When chunks are sealed and segments built.
     pub compaction: Policy,
-    /// Bytes a second that building, merging, rewriting and scrubbing may move together; less while they hold up callers.
+    /// Shared rate limit of segment builds, merges, rewrites and scrubbing. It drops while they delay client writes.
     pub background_bytes_per_second: u64,
-    /// Bytes a second at which everything that is stored is read again, to find what is damaged; 0: never.
+    /// Rate at which stored data is read to detect corruption. 0 disables scrubbing.
     pub scrub_bytes_per_second: u64,
-    /// Bytes that are kept free on the data folder's file system: below, writes are refused.
+    /// Writes are rejected while the data directory's file system has less free space than this.
     pub disk_reserve_bytes: u64,
-    /// Log bytes above which the engine is flushed, so that the log can be cut.
+    /// Raft log size above which the engine is flushed, so that the log can be truncated.
     pub log_bytes: u64,
     /// The lowest CPU limit that slow writes can impose on long queries, in percent of the node's CPUs.
     pub query_cpu_percent_min: u32,
@@ -84,7 +85,7 @@ impl Config {
         }
     }
 
-    /// The engine's share of the configuration.
+    /// Returns the options for the storage engine.
     pub fn engine_options(&self) -> rocks::Options {
         rocks::Options {
             memtable_bytes_max: self.memory.memtables,
@@ -94,24 +95,24 @@ impl Config {
     }
 }
 
-/// Bytes that each part may keep.
+/// Memory limits per component, in bytes.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Memory {
-    /// What the engine holds before it is flushed.
+    /// The engine's memtables.
     pub memtables: usize,
-    /// Blocks of the engine's files.
+    /// The engine's block cache.
     pub block_cache: usize,
-    /// Decoded pages of segments; 0: none.
+    /// The cache of decoded segment pages. 0 disables it.
     pub segment_pages: usize,
-    /// What tells where the pages of open segments are.
+    /// The metadata of open segments, which locates their pages.
     pub segment_readers: usize,
-    /// What finds a player's events in chunks.
+    /// The indexes that locate a player's events in chunks.
     pub chunk_indexes: usize,
-    /// Rows of other nodes' shards that may be read again; 0: none.
+    /// The cache of rows read from other nodes' shards. 0 disables it.
     pub remote_rows: usize,
-    /// What reads of rollups leave for the next ones.
+    /// The cache for rollup reads.
     pub rollups: usize,
-    /// What running queries sort, join and aggregate.
+    /// Sorts, joins and aggregations of running queries.
     pub queries: usize,
 }
 

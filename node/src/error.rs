@@ -18,85 +18,85 @@ const DISK_RETRY_AFTER: Duration = Duration::from_secs(5);
 /// Retry delay for a write that was rejected because of a write stall.
 const ENGINE_RETRY_AFTER: Duration = Duration::from_secs(1);
 
-/// Why an operation was not done.
+/// The error of a node operation. [`NodeError::kind`] classifies it by the caller's next action.
 #[derive(Debug, thiserror::Error)]
 pub enum NodeError {
-    /// The request is outside the limits.
+    /// The request is malformed or exceeds a limit.
     #[error(transparent)]
     Invalid(#[from] Invalid),
-    /// There is no such game.
+    /// The game does not exist.
     #[error("game {0:?} does not exist")]
     UnknownGame(String),
-    /// The cluster refused the change.
+    /// The cluster's state does not allow the request. The message gives the reason.
     #[error("{0}")]
     Refused(String),
-    /// The game exists already.
+    /// The game already exists.
     #[error("game {0:?} already exists")]
     GameExists(String),
-    /// The rollup exists already.
+    /// The rollup already exists.
     #[error("rollup {0:?} already exists")]
     RollupExists(String),
-    /// Its name, or that of a tier's table, is taken.
+    /// The name of a new view or rollup, or of one of the rollup's tier tables, is already in use.
     #[error(
         "{0:?} conflicts with the name of another view or rollup (each rollup tier is a table named after its bucket width)"
     )]
     TableExists(String),
-    /// There is no such view.
+    /// The view does not exist.
     #[error("view {0:?} does not exist")]
     UnknownView(String),
-    /// A view would be left without what it reads.
+    /// The object cannot be dropped because a view depends on it.
     #[error("view {by:?} depends on {name:?}; drop that view first")]
     HasDependents {
-        /// What was to be dropped.
+        /// The table or view to drop.
         name: String,
-        /// The view.
+        /// The dependent view.
         by: String,
     },
-    /// There is no such rollup.
+    /// The rollup does not exist.
     #[error("rollup {0:?} does not exist")]
     UnknownRollup(String),
     /// The family is not declared.
     #[error("family {0:?} is not declared")]
     UnknownFamily(String),
-    /// There is no such user.
+    /// The user does not exist.
     #[error("user {0:?} does not exist")]
     UnknownUser(String),
-    /// The user exists already.
+    /// The user already exists.
     #[error("user {0:?} already exists")]
     UserExists(String),
     /// The property is not declared.
     #[error("property {0:?} is not declared")]
     UnknownProperty(String),
-    /// The node reads all events of a game for somebody already: try again after the delay.
+    /// The node is already running a full scan for another request. Retry after the delay.
     #[error("another full scan is in progress and a node runs one at a time; retry in {} ms", .retry_after.as_millis())]
     FullScanInProgress {
-        /// When to try again.
+        /// The delay before the next attempt.
         retry_after: Duration,
     },
-    /// Too much waits on this node: try again after the delay.
+    /// Too many bytes are waiting to be committed on this node. Retry after the delay.
     #[error("more than {WAITING_BYTES_MAX} bytes are waiting to be committed; retry in {} ms", .retry_after.as_millis())]
     Busy {
-        /// When to try again.
+        /// The delay before the next attempt.
         retry_after: Duration,
     },
-    /// The leader's disk or memory is full: try again when there is room.
+    /// The leader's disk or memtables are full, or its engine is stalled. Retry later.
     #[error(transparent)]
     ResourceExhausted(#[from] CapacityError),
-    /// Not done; try again, perhaps elsewhere.
+    /// The operation definitely failed. Retry, possibly on another node.
     #[error("{shard}: {reason}")]
     Unavailable {
-        /// The shard.
+        /// The unavailable shard.
         shard: ShardId,
-        /// Why.
+        /// The cause.
         reason: DriverError,
     },
-    /// It may or may not be done.
+    /// The write may or may not have been committed.
     #[error("{shard}: the outcome is unknown")]
     OutcomeUnknown {
-        /// The shard.
+        /// The shard that the write was sent to.
         shard: ShardId,
     },
-    /// A read needs a shard that is on other nodes.
+    /// A read needs a shard that has no replica on this node.
     #[error("{shard} has no replica on {here}")]
     NotLocal {
         /// The shard.
@@ -104,7 +104,7 @@ pub enum NodeError {
         /// This node.
         here: NodeId,
     },
-    /// A read met a failure of the store.
+    /// The storage layer failed.
     #[error(transparent)]
     Storage(#[from] galoo_storage::Error),
     /// The node is stopping.
@@ -170,7 +170,7 @@ impl NodeError {
         }
     }
 
-    /// Whether it passes by itself: nothing was done, and nothing is wrong.
+    /// Returns whether the error is transient: the operation had no effect and a retry may succeed.
     pub fn is_transient(&self) -> bool {
         matches!(self, Self::Unavailable { .. })
     }
@@ -199,7 +199,7 @@ impl From<NodeError> for Status {
     }
 }
 
-/// Returns an outcome's rejection as an error, for operations that must not meet one.
+/// Converts an unexpected outcome into an error, for commands that should never be rejected.
 pub(crate) fn unexpected(shard: ShardId, outcome: &Outcome) -> NodeError {
     match &outcome.result {
         Some(outcome::Result::Rejected(rejection)) => NodeError::Refused(format!("{shard}: {}", rejection.detail)),

@@ -1,12 +1,12 @@
-//! What the gRPC services stand before: a node that is nobody's yet, one that starts, or one that runs.
+//! The node handle behind the gRPC services. The node is uninitialized, starting or running.
 //!
-//! gRPC is served from the first moment, because a node needs its peers to start: it may wait to become part of a
-//! cluster ([`bootstrap`]), and to hear from a majority. Until the node runs, clients are answered `UNAVAILABLE`.
+//! gRPC is served from the start of the process, because a node needs its peers to start: it may wait for cluster
+//! bootstrap (`bootstrap`) and for a quorum. Clients receive `UNAVAILABLE` until the node is running.
 //!
-//! Whose the node is stands in its data folder and is written after the meta group's first records are durable. A member
-//! of a cluster takes part in nothing until all members have written theirs. So wherever a cluster has begun, a member
-//! whose folder says nothing has lost its data: it may have voted and acknowledged, and must not be let in again as if it
-//! had promised nothing. It is somebody new ([`join`]), as every node is that comes later.
+//! The node's identity is written to its data directory after the meta group's first records are durable. No member
+//! takes part in Raft until all members have written their identity. So once bootstrap is complete, a member without an
+//! identity has lost its data. It may have voted and acknowledged writes, so it must not return under its old node id.
+//! It joins as a new node (`join`), like any node added later.
 
 mod bootstrap;
 pub mod data_dir;
@@ -36,18 +36,18 @@ pub use self::bootstrap::BootstrapError;
 use self::data_dir::{DataDir, DataDirError, Identity, RejoinMarker};
 use crate::{Node, config::Config};
 
-/// A peer's stream waits so long for a node that opens its data.
+/// How long a peer's stream waits for this node to open its data.
 const ENTER_WAIT: Duration = Duration::from_secs(10);
 
-/// A node's data folder and engine, and the node itself once it runs.
+/// A node's data directory and engine, and the [`Node`] once it has started.
 pub struct NodeHandle {
     config: Config,
     dir: DataDir,
     engine: Arc<dyn Engine>,
-    /// Drawn at each start: tells this process from any other behind the same address.
+    /// A random id chosen at each start, which distinguishes this process from others at the same address.
     instance: u64,
     identity: watch::Sender<Option<Identity>>,
-    /// One attempt to form a cluster at a time, and one to join.
+    /// Serializes bootstrap attempts, as `joining` serializes join attempts.
     initiating: tokio::sync::Mutex<()>,
     joining: tokio::sync::Mutex<()>,
     node: OnceLock<Arc<Node>>,
@@ -57,7 +57,7 @@ pub struct NodeHandle {
 }
 
 impl NodeHandle {
-    /// Opens the data folder. One that is nobody's yet becomes a cluster of one, unless there are others to join.
+    /// Opens the data directory. An uninitialized one becomes a single-node cluster unless `config.join` lists nodes.
     pub fn open(mut config: Config, stopping: watch::Receiver<bool>) -> anyhow::Result<Self> {
         let dir = DataDir::open(&config.data_dir)?;
         if let Some(RejoinMarker { node, reason, addrs }) = dir.wipe_for_rejoin()? {
@@ -86,44 +86,45 @@ impl NodeHandle {
         Ok(node_handle)
     }
 
-    /// How the node was configured.
+    /// Returns the node's configuration.
     pub fn config(&self) -> &Config {
         &self.config
     }
 
-    /// The locked data folder.
+    /// Returns the locked data directory.
     pub fn dir(&self) -> &DataDir {
         &self.dir
     }
 
-    /// The engine below everything.
+    /// Returns the storage engine.
     pub fn engine(&self) -> &Arc<dyn Engine> {
         &self.engine
     }
 
-    /// Whose the node is; `None` while it is nobody's.
+    /// Returns the node's identity, or `None` if the node is uninitialized.
     pub fn identity(&self) -> Option<Identity> {
         self.identity.borrow().clone()
     }
 
-    /// Whose the node is once its cluster has begun.
+    /// Returns the node's identity if cluster bootstrap is complete.
     pub fn begun(&self) -> Option<Identity> {
         self.identity().filter(Identity::has_begun)
     }
 
-    /// Waits until the node is part of a cluster that has begun.
+    /// Waits until the node belongs to a cluster whose bootstrap is complete.
     pub async fn formed(&self) -> Identity {
         let mut identity = self.identity.subscribe();
         loop {
             if let Some(identity) = identity.borrow_and_update().clone().filter(Identity::has_begun) {
                 return identity;
             }
-            // The sender is a part of this door.
+            // This cannot fail, because `self` owns the sender.
             let _ = identity.changed().await;
         }
     }
 
-    /// Waits until the node belongs to a cluster, then starts it. Clients are rejected until [`NodeHandle::serve`] is called.
+    /// Waits until the node belongs to a cluster, then starts it. Clients are rejected until [`NodeHandle::serve`] is
+    /// called.
     ///
     /// A node with peers needs their requests to start, so serve [`crate::transport::peer_service`] first.
     pub async fn start_node(&self) -> anyhow::Result<Arc<Node>> {
@@ -132,17 +133,17 @@ impl NodeHandle {
         Node::start(self, identity, found).await
     }
 
-    /// Lets peers through to the node, which starts.
+    /// Registers the starting node, so that peer requests reach it. Panics if called twice.
     pub fn enter(&self, node: Arc<Node>) {
         let entered = self.node.set(node).is_ok();
         assert!(entered, "a node is registered with its handle only once");
         self.entered.send_replace(true);
     }
 
-    /// Waits a while for a node that starts: its peers need not come back for it.
+    /// Waits briefly for a starting node to be registered, so that the calling peer need not reconnect.
     ///
-    /// A node of a cluster calls only once the cluster has begun, so a member that waits for that learns it here when
-    /// whoever formed the cluster died before it said so.
+    /// A peer only calls after bootstrap is complete. Its call therefore completes the bootstrap on this node, which
+    /// matters if the coordinating node failed before it notified all members.
     pub async fn entered(&self, caller: &Caller) -> Result<(), Status> {
         if let Some(identity) = self.identity().filter(|identity| !identity.has_begun())
             && (caller.cluster_id.as_str(), caller.to) == (&identity.cluster_id, identity.node().0)
@@ -159,27 +160,27 @@ impl NodeHandle {
         Ok(())
     }
 
-    /// Lets clients through to the node, which runs.
+    /// Starts accepting client requests.
     pub fn serve(&self) {
         self.serving.send_replace(true);
     }
 
-    /// Whether clients are let through, as it changes.
+    /// Returns a watch of whether the node accepts client requests.
     pub fn serving(&self) -> watch::Receiver<bool> {
         self.serving.subscribe()
     }
 
-    /// Whether the process stops, as it changes: streams without an end of their own end then.
+    /// Returns a watch that becomes true at shutdown. Unbounded streams must end then.
     pub fn stopping(&self) -> watch::Receiver<bool> {
         self.stopping.clone()
     }
 
-    /// The node, for its peers.
+    /// Returns the node for peer requests, which are accepted before client requests.
     pub fn starting_node(&self) -> Result<&Arc<Node>, Status> {
         self.node.get().ok_or_else(|| Status::unavailable("the node has not started yet"))
     }
 
-    /// The node, for a caller that is known to be a node of its cluster; and which one.
+    /// Verifies that `caller` is a member of this cluster. Returns the node and the caller's id.
     pub fn checked(&self, caller: &Caller) -> Result<(&Arc<Node>, NodeId), Status> {
         let node = self.starting_node()?;
         let from = node.transport().check(caller).inspect_err(|status| {
@@ -188,7 +189,7 @@ impl NodeHandle {
         Ok((node, from))
     }
 
-    /// The node, for clients.
+    /// Returns the node for client requests, or `UNAVAILABLE` until it accepts them.
     pub fn node(&self) -> Result<&Arc<Node>, Status> {
         if *self.serving.borrow() {
             return self.starting_node();
@@ -200,7 +201,7 @@ impl NodeHandle {
         }))
     }
 
-    /// Who the node is, for whoever asks.
+    /// Returns the response to an `Identify` request.
     pub fn who(&self) -> IdentifyResponse {
         let instance = self.instance;
         match self.identity() {
@@ -215,19 +216,23 @@ impl NodeHandle {
         }
     }
 
-    /// Writes the meta group's first records, durably: a function of the addresses, so that they are the same on every
-    /// node. Each node tells its zone when it starts.
+    /// Durably writes the meta group's first records.
+    ///
+    /// They depend only on the addresses, so they are identical on every node. Each node reports its zone at startup.
     fn write_first_records(&self, addrs: &[String]) -> Result<(), JoinFailure> {
         let record = |(id, addr): (u64, &String)| NodeRecord { id, grpc_addr: addr.clone(), ..Default::default() };
         self.write_records((1..).zip(addrs).map(record))
     }
 
-    /// Writes which nodes there are, durably, until the meta group tells more.
+    /// Durably writes the initial list of nodes, which is used until the meta group replicates its state.
     fn write_records(&self, nodes: impl IntoIterator<Item = NodeRecord>) -> Result<(), JoinFailure> {
         Ok(MetaMachine::form(self.engine.as_ref(), MetaState::formed(nodes))?)
     }
 
-    /// Writes whose the node is, durably. Its records are there already: a crash leaves it nobody's, or whole.
+    /// Durably writes the node's identity.
+    ///
+    /// The meta records must be written first, so that a crash leaves the node either uninitialized or fully
+    /// initialized.
     fn write_identity(&self, identity: Identity) -> Result<(), JoinFailure> {
         self.dir.set_identity(&identity)?;
         info!(cluster = identity.cluster_id, node = %identity.node(), begun = identity.has_begun(), "node identity stored");
@@ -236,18 +241,18 @@ impl NodeHandle {
     }
 }
 
-/// Why a node could not write that it is part of a cluster.
+/// A failure to persist the node's cluster membership.
 #[derive(Debug, thiserror::Error)]
 pub enum JoinFailure {
-    /// The first records.
+    /// Writing the meta group's first records failed.
     #[error(transparent)]
     Records(#[from] MachineError),
-    /// The identity.
+    /// Writing the identity failed.
     #[error(transparent)]
     DataDir(#[from] DataDirError),
 }
 
-/// A new cluster's id: 32 hex digits.
+/// Returns a random cluster id of 32 hex digits.
 fn new_cluster_id() -> String {
     format!("{:032x}", rand::random::<u128>())
 }

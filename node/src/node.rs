@@ -1,8 +1,8 @@
-//! A node: its data folder, engine, log and groups, wired together, and the operations that the protocols call.
+//! The running node: wires together the data directory, the engine, the log and the Raft groups.
 //!
-//! Started in order (folder, engine, log, meta group, shards), stopped in the opposite one. What waits to be committed
-//! is bounded here, in bytes, before it is proposed: beyond it a caller waits a little and is then refused (P8).
-//! Whatever a node is asked for, it finds the leader by itself ([`crate::service::forward`]).
+//! Components start in order (directory, engine, log, meta group, shards) and stop in reverse. The bytes of uncommitted
+//! commands are limited before they are proposed: at the limit, a request waits briefly and is then rejected (P8,
+//! bounded). Any node accepts any request and finds the leader itself ([`crate::service::forward`]).
 
 use std::{
     collections::{HashMap, HashSet},
@@ -57,17 +57,17 @@ use crate::{
     transport::Transport,
 };
 
-/// A proposal or read that is not answered after this is given up.
+/// Timeout of a proposal or a read.
 pub(crate) const DEADLINE: Duration = Duration::from_secs(20);
-/// Between two tries of what was surely not done.
+/// Delay before an operation that definitely failed is retried.
 pub(crate) const RETRY_DELAY: Duration = Duration::from_millis(20);
-/// Bytes of commands that wait to be committed and applied on this node.
+/// Maximum bytes of commands that wait to be committed and applied on this node.
 pub(crate) const WAITING_BYTES_MAX: usize = 64 << 20;
-/// Keyspaces that a group takes: one for each of its shards.
+/// Keyspace ids reserved for each group: one per possible shard.
 pub(crate) const KEYSPACES_PER_GROUP: u64 = GROUP_SHARDS_MAX as u64;
-/// A node that starts waits so long for a majority of the meta group before it serves what it can.
+/// How long a starting node waits for a meta group quorum before it serves without one.
 const START_WAIT: Duration = Duration::from_secs(10);
-/// How long a caller waits for its share of these bytes before it is refused.
+/// How long a request waits for admission under [`WAITING_BYTES_MAX`] before it is rejected.
 pub(crate) const ADMISSION_WAIT: Duration = Duration::from_secs(2);
 
 /// A running node.
@@ -87,42 +87,42 @@ pub struct Node {
     pub(crate) meta: watch::Receiver<Arc<MetaState>>,
     pub(crate) router: watch::Sender<Arc<Router>>,
     pub(crate) store: Arc<Store>,
-    /// The next keyspace that nothing was ever kept in by this process.
+    /// The next keyspace id that this process has never used.
     pub(crate) next_place: AtomicU64,
-    /// What is read of shards on other nodes.
+    /// The cache of data read from shards on other nodes.
     pub(crate) remote_cache: RemoteCache,
-    /// What other nodes read of shards here.
+    /// The read snapshots that this node holds for other nodes.
     pub(crate) served: ServedSnapshots,
-    /// What reads of rollups leave for the next ones.
+    /// The cache for rollup reads.
     pub(crate) rollup_cache: Arc<RollupCache>,
-    /// Who led groups that are not here when they were last asked.
+    /// The last known leaders of groups that have no replica on this node.
     pub(crate) leaders: Mutex<HashMap<GroupId, NodeId>>,
     pub(crate) clock: Mutex<Hlc>,
-    /// What waits to be committed.
+    /// Admission control for uncommitted commands.
     pub(crate) admission: Admission,
-    /// All events of a game are read for one caller at a time: to compare a rollup with them, or to count properties.
+    /// The permit for a full scan, which verifies a rollup or counts properties. Only one runs at a time.
     pub(crate) surveying: Arc<Semaphore>,
-    /// What was found when tables of rollups were last compared with the events, by rollup and tier.
+    /// The latest verification result of each rollup and tier.
     pub(crate) verified: Mutex<HashMap<(RollupId, usize), Verified>>,
-    /// What is stored of each shard, for who asks how things are.
+    /// Cached storage statistics of each shard, for status requests.
     pub(crate) stored: Mutex<status::StorageStatsCache>,
-    /// Shards that are to be split off and are ready here.
+    /// Child shards of planned splits that are prepared on this node.
     pub(crate) split_ready: Mutex<HashSet<ShardId>>,
     pub(crate) disk: Disk,
     pub(crate) memtables: Memtables,
-    /// What was found damaged of the engine.
+    /// The first engine corruption that was detected, if any.
     pub(crate) engine_corruption: watch::Sender<Option<String>>,
 }
 
-/// Unix milliseconds of the wall clock; 0 for a clock before 1970.
+/// Returns the wall-clock time in Unix milliseconds, or 0 if the clock is before 1970.
 pub fn unix_ms() -> u64 {
     SystemTime::now().duration_since(UNIX_EPOCH).map_or(0, |since| u64::try_from(since.as_millis()).unwrap_or(u64::MAX))
 }
 
 impl Node {
-    /// Starts what the data folder holds, as a node of the cluster that it belongs to, and enters the door.
+    /// Starts the node from its data directory and registers it with `node_handle`.
     ///
-    /// `found` is where other nodes were found, which may have moved since the meta group was told.
+    /// `found` holds the current addresses of other nodes, which may be newer than those in the meta state.
     pub async fn start(
         node_handle: &NodeHandle,
         identity: Identity,
@@ -138,12 +138,12 @@ impl Node {
         node_handle.dir().sync()?;
         let records = log.groups()?;
         let place = |(_, record): &(GroupId, GroupRecord)| record.keyspace;
-        // Shards that were split off have numbers of their own.
+        // Child shards of splits use a separate range of keyspace ids.
         let numbered = records.iter().map(place).filter(|place| *place < keyspace_of_child(ShardId(0)).0);
         let next_place = AtomicU64::new(numbered.max().unwrap_or(META_KEYSPACE.0) + KEYSPACES_PER_GROUP);
         let meta_place = records.iter().find(|(group, _)| *group == GroupId(META_GROUP)).map(place);
         let meta_keyspace = meta_place.map_or(META_KEYSPACE, Keyspace);
-        // Side by side: each takes the longer, the more shards there are.
+        // Open the meta state and remove orphans in parallel, because both take longer with more shards.
         let of_meta = engine.clone();
         let opening = tokio::task::spawn_blocking(move || MetaMachine::open(of_meta, meta_keyspace));
         transfer::remove_orphans(&engine, &files, &records)?;
@@ -171,7 +171,7 @@ impl Node {
         let store = Arc::new(store);
         let options = Options { apply_threads: config.apply_threads, log_bytes: config.log_bytes };
         let driver = Driver::start(me.0, log.clone(), timing, options, transport.clone(), store.clone())?;
-        // Whoever was admitted is told of the others only, and joins them.
+        // A node admitted after bootstrap has records of the other nodes only, and joins the meta group without voters.
         let is_first = meta.borrow().node(me).is_some();
         let voters = meta.borrow().nodes().map(|node| node.id).filter(|_| is_first).collect();
         let record = GroupRecord { keyspace: meta_keyspace.0, members: Members::voting(voters), ..Default::default() };
@@ -213,8 +213,8 @@ impl Node {
         tokio::spawn(node.clone().follow_moves(to_move));
         node.reconcile(false).await?;
         node_handle.enter(node.clone());
-        // What the meta group has committed may not be applied yet: games should be there when the node says that it
-        // is ready. Without a majority the node is there all the same, so that nodes can be started one by one.
+        // Catch up with the meta group, so that all games are available when the node reports ready. Without a quorum
+        // the node starts anyway, so that nodes can be started one at a time.
         match tokio::time::timeout(START_WAIT, node.barrier(ShardId(META_GROUP))).await {
             Ok(done) => {
                 done?;
@@ -232,8 +232,9 @@ impl Node {
         Ok(node)
     }
 
-    /// Ends all threads, and whatever the engine still rewrites. What was acknowledged is in the log; a flush makes the next start
-    /// quick.
+    /// Stops all threads and cancels the engine's background work.
+    ///
+    /// Acknowledged writes are already in the log. The engine is flushed only to make the next start faster.
     pub fn stop(&self) {
         self.driver.stop();
         self.transport.stop();
@@ -243,7 +244,7 @@ impl Node {
         self.engine.cancel_background_work();
     }
 
-    /// Takes note that the engine is damaged; the first finding stays.
+    /// Records that the engine is corrupt. Only the first report is kept.
     pub fn report_engine_corruption(&self, failure: &dyn std::fmt::Display) {
         self.engine_corruption.send_if_modified(|known| {
             let is_new = known.is_none();
@@ -252,28 +253,30 @@ impl Node {
         });
     }
 
-    /// What was found damaged of the engine, as it changes.
+    /// Returns a watch of the first engine corruption that was detected.
     pub fn engine_corruption(&self) -> watch::Receiver<Option<String>> {
         self.engine_corruption.subscribe()
     }
 
-    /// The meta group's state as it is applied here.
+    /// Returns the meta state as applied on this node, which may be stale.
     pub fn meta(&self) -> Arc<MetaState> {
         self.meta.borrow().clone()
     }
 
-    /// Whose the data folder is.
+    /// Returns the node's identity.
     pub fn identity(&self) -> &Identity {
         &self.identity
     }
 
-    /// How the node was configured.
+    /// Returns the node's configuration.
     pub fn config(&self) -> &Config {
         &self.config
     }
 
-    /// Commits what a worker made of a shard's content, between two commands; nothing (false, none) where the shard is not in
-    /// that keyspace any more: its state was pulled anew meanwhile.
+    /// Runs a background worker's `commit` on the shard's apply thread, between two commands.
+    ///
+    /// Returns `T::default()` without running it if the shard has left `keyspace`, for example after a snapshot
+    /// install.
     pub async fn commit<T: Default + Send + 'static>(
         &self,
         shard: ShardId,
@@ -289,38 +292,38 @@ impl Node {
         committed.unwrap_or_else(|| Ok(T::default()))
     }
 
-    /// Whether there is room for more than what is stored.
+    /// Checks that the disk and the engine have capacity for more data.
     pub fn check_capacity(&self) -> Result<(), CapacityError> {
         self.disk.check_capacity()?;
         self.memtables.check_capacity()
     }
 
-    /// The engine's memtables.
+    /// Returns the monitor of the engine's memtables.
     pub fn memtables(&self) -> &Memtables {
         &self.memtables
     }
 
-    /// Bytes that indexes of chunks take, about, and may take.
+    /// Returns the approximate memory use of chunk indexes and its limit, in bytes.
     pub fn chunk_index_memory(&self) -> (usize, usize) {
         self.indexes.memory()
     }
 
-    /// Whether there is room on the disk for more than what is stored.
+    /// Checks that the disk has more free space than its reserve.
     pub fn disk_capacity(&self) -> Result<(), DiskFull> {
         self.disk.check_capacity()
     }
 
-    /// Bytes that can still be stored.
+    /// Returns the free disk space above the reserve, in bytes.
     pub fn disk_bytes_free(&self) -> u64 {
         self.disk.bytes_free()
     }
 
-    /// Shards that somebody asked to compact.
+    /// Returns the pending manual compactions.
     pub fn manual_compactions(&self) -> &ManualCompactions {
         &self.manual_compactions
     }
 
-    /// How work that nobody waits for gives way to callers.
+    /// Returns the throttle for background work.
     pub fn throttle(&self) -> &Arc<Throttle> {
         &self.throttle
     }
@@ -330,31 +333,31 @@ impl Node {
         self.query_limit.percent()
     }
 
-    /// What reads of rollups leave for the next ones.
+    /// Returns the cache for rollup reads.
     pub fn rollup_cache(&self) -> &Arc<RollupCache> {
         &self.rollup_cache
     }
 
-    /// Where reads passed many cells that nobody can read any more.
+    /// Returns the key ranges in which reads skipped many dead cells.
     pub fn sparse(&self) -> &SparseRanges {
         &self.sparse
     }
 
-    /// The shard maps as this node knows them.
+    /// Returns this node's current shard maps.
     pub fn router(&self) -> Arc<Router> {
         self.router.borrow().clone()
     }
 
-    /// A game that this node routes to; one that it has not heard of yet is asked for.
+    /// Returns a game's routing information, after catching up with the meta group if the game is unknown.
     pub(crate) async fn game(&self, name: &str) -> Result<Arc<Game>, NodeError> {
         if let Some(game) = self.router().game(name).cloned() {
             return Ok(game);
         }
-        // In a box: every call's future would hold the room that this rare one needs.
+        // Boxed, so that this rare path does not enlarge the future of every call.
         Box::pin(self.unknown_game(name)).await
     }
 
-    /// A game that this node does not route to, once it does.
+    /// Catches up with the meta group, then waits until the router has the game.
     async fn unknown_game(&self, name: &str) -> Result<Arc<Game>, NodeError> {
         let unknown = || NodeError::UnknownGame(name.to_owned());
         self.barrier(ShardId(META_GROUP)).await?;
@@ -371,7 +374,7 @@ impl Node {
         loop {
             tokio::time::sleep(disk::POLL_INTERVAL).await;
             self.disk.ask();
-            // Nobody tells of players who were forgotten elsewhere since.
+            // Clear the cache periodically, because this node is not notified of erasures on other nodes.
             if self.disk.check_capacity().is_err() || last_release.elapsed() >= self.config.read_age_max {
                 self.remote_cache.clear();
                 last_release = Instant::now();
@@ -379,32 +382,32 @@ impl Node {
         }
     }
 
-    /// Whether this node leads a shard, as far as it knows.
+    /// Returns whether this node believes that it leads a shard.
     pub fn leads(&self, shard: ShardId) -> bool {
         self.driver.role(self.group(shard)).is_some_and(|role| role.leads)
     }
 
-    /// The engine below all shards.
+    /// Returns the storage engine that all shards share.
     pub fn engine(&self) -> &Arc<dyn Engine> {
         &self.engine
     }
 
-    /// The connections to the other nodes.
+    /// Returns the connections to the other nodes.
     pub fn transport(&self) -> &Arc<Transport> {
         &self.transport
     }
 
-    /// The shared log.
+    /// Returns the Raft log that all groups share.
     pub fn log(&self) -> &Arc<SharedLog> {
         &self.log
     }
 
-    /// The node's segment files.
+    /// Returns the node's segment files.
     pub fn files(&self) -> &Arc<SegmentFiles> {
         &self.files
     }
 
-    /// The threads that replicate and apply.
+    /// Returns the handle to the Raft thread and the apply threads.
     pub fn driver(&self) -> &Driver {
         &self.driver
     }
@@ -413,12 +416,12 @@ impl Node {
         self.store.lock_open()
     }
 
-    /// A keyspace that nothing was ever kept in, with as many behind it as a group has shards.
+    /// Reserves [`KEYSPACES_PER_GROUP`] unused keyspace ids and returns the first.
     pub(crate) fn next_place(&self) -> u64 {
         self.next_place.fetch_add(KEYSPACES_PER_GROUP, Ordering::Relaxed)
     }
 
-    /// The group that a shard is in.
+    /// Returns the Raft group of a shard.
     pub(crate) fn group(&self, shard: ShardId) -> GroupId {
         GroupId(self.meta.borrow().group_of(shard).0)
     }
@@ -427,17 +430,17 @@ impl Node {
         self.lock_open().get(&shard).map(|open| open.keyspace)
     }
 
-    /// The tokens of the players that a shard has, if it is open on this node.
+    /// Returns a shard's token range, if the shard is open on this node.
     pub fn range(&self, shard: ShardId) -> Option<TokenRange> {
         self.lock_open().get(&shard).map(|open| open.range.get())
     }
 
-    /// Begins to look at the shards that are open on this node, at each as often as that at most.
+    /// Creates a worker's schedule over this node's shards, with `every` as the minimum interval between visits.
     pub fn rounds(&self, every: Duration) -> ShardScheduler {
         ShardScheduler::new(self.store.changes.clone(), every)
     }
 
-    /// The shards that are to be looked at now.
+    /// Returns the open shards that are due in `rounds`.
     pub fn due(&self, rounds: &mut ShardScheduler) -> Vec<(ShardId, Keyspace)> {
         let mut due = Vec::new();
         for shard in rounds.take_due(Instant::now()) {
@@ -449,22 +452,22 @@ impl Node {
         due
     }
 
-    /// Log entries that were applied since the node started.
+    /// Returns the number of log entries applied since the node started.
     pub fn entries_applied(&self) -> u64 {
         self.store.entries.load(Ordering::Relaxed)
     }
 
-    /// Returns when the next log entry has been applied.
+    /// Waits until the next log entry is applied.
     pub async fn applies(&self) {
         self.store.applies.notified().await;
     }
 
-    /// How many shards are open on this node.
+    /// Returns the number of shards that are open on this node.
     pub fn open_shard_count(&self) -> usize {
         self.lock_open().len()
     }
 
-    /// The shards that are open on this node.
+    /// Returns the shards that are open on this node, with their keyspaces.
     pub fn open_shards(&self) -> Vec<(ShardId, Keyspace)> {
         self.lock_open().iter().map(|(shard, open)| (*shard, open.keyspace)).collect()
     }

@@ -1,9 +1,12 @@
-//! Shards of other nodes, read as if they were here.
+//! Reads shards on other nodes through the same interface as local shards.
 //!
-//! Whoever reads all of a game needs all of its shards, and no node may have them all. A node that has some takes a snapshot of them and
-//! keeps it while it is read in ([`ServedSnapshots`]). This one asks there for rows, and for the blocks of segments' files that it touches
-//! ([`remote`]); what reads a [`View`] (SQL, rollups, scans, proofs) does not know. What is not touched does not travel, and what came is kept
-//! for the next read. For a rollup, events are [folded there](galoo_storage::rollup::read::remote).
+//! A read of a whole game needs all its shards, and there may be no node that has them all. A node with some of them
+//! takes a read snapshot and holds it during the read ([`ServedSnapshots`]). The reading node fetches rows and blocks
+//! of segment files from it on demand ([`remote`]) and caches them for later reads. This is transparent to the users of
+//! a [`View`]: SQL, rollups, scans and verification. For a rollup, events are [folded on the serving
+//! node](galoo_storage::rollup::read::remote).
+//!
+//! The peer protocol calls a read snapshot a `cut`.
 
 mod pages;
 mod remote;
@@ -38,18 +41,18 @@ pub use self::remote::RemoteCache;
 use super::{Node, NodeError};
 use crate::replication::DriverError;
 
-/// Cuts that are kept for other nodes at once; whoever wants a further one asks another node.
+/// Maximum read snapshots held for other nodes. Beyond it, a request is rejected and the reader tries another node.
 const SERVED_SNAPSHOTS_MAX: usize = 1_024;
-/// Rows of the family `meta` are sent with a cut when they have no more bytes.
+/// Rows of the `meta` column family are included in the response that opens a snapshot, if they fit in this size.
 const META_BYTES_MAX: usize = 4 << 20;
-/// Bytes of rows that are sent at once: at first few, as many reads want no more.
+/// Initial and maximum bytes per page of rows. Pages start small because many reads need only a few rows.
 const PAGE_BYTES: Range<u32> = 16 << 10..1 << 20;
 
-/// Cuts that other nodes read in.
+/// The read snapshots that this node holds for other nodes.
 pub struct ServedSnapshots {
-    /// Tells this process from its earlier ones.
+    /// The node epoch: a random number that distinguishes this process from earlier ones.
     life: u64,
-    /// By name.
+    /// The snapshots by id.
     cuts: Mutex<HashMap<u64, Arc<dyn Reader>>>,
 }
 
@@ -64,15 +67,15 @@ impl ServedSnapshots {
         self.cuts.lock().expect("served snapshots lock poisoned")
     }
 
-    /// Keeps a snapshot; `None` when there are too many.
+    /// Registers a snapshot and returns its id, or `None` if the limit is reached.
     fn keep(&self, snapshot: Arc<dyn Reader>) -> Option<u64> {
         let mut served = self.lock();
-        // Whoever reads for too long is told so, and whoever went away tells nobody.
+        // Drop expired snapshots. A slow reader gets an error, and a reader that failed never closes its snapshot.
         served.retain(|_, snapshot| snapshot.pin().is_ok());
         if served.len() >= SERVED_SNAPSHOTS_MAX {
             return None;
         }
-        // Drawn, so that nobody takes one for that of an earlier process.
+        // Ids are random, so that they are not confused with those of an earlier process.
         let cut = rand::random();
         served.insert(cut, snapshot);
         Some(cut)
@@ -82,7 +85,7 @@ impl ServedSnapshots {
         self.lock().get(&cut).cloned().ok_or_else(|| Status::not_found("the read snapshot is no longer available"))
     }
 
-    /// Lets a cut go.
+    /// Releases a snapshot.
     pub fn close(&self, cut: u64) {
         self.lock().remove(&cut);
     }
@@ -97,14 +100,14 @@ fn failed(failure: Error) -> Status {
     NodeError::from(failure).into()
 }
 
-/// What another node asks for of this one's shards.
+/// The serving side: requests from other nodes for this node's shards.
 impl Node {
-    /// Cuts that other nodes read in.
+    /// Returns the read snapshots that this node holds for other nodes.
     pub fn served(&self) -> &ServedSnapshots {
         &self.served
     }
 
-    /// Takes a cut of shards that are here.
+    /// Takes a linearizable read snapshot of local shards for another node.
     pub async fn serve_snapshot(&self, shards: &[ShardId]) -> Result<OpenCutResponse, NodeError> {
         let (snapshot, views) = self.local_views(shards).await?;
         let keyspaces: Vec<_> = views.iter().map(View::keyspace).collect();
@@ -129,7 +132,7 @@ impl Node {
         Ok(OpenCutResponse { cut, keyspaces, meta, life: self.served.life })
     }
 
-    /// Returns the views of some shards of a cut, each by its keyspace.
+    /// Returns views of the shards at `keyspaces` in a served snapshot.
     pub fn served_views(&self, cut: u64, keyspaces: &[Keyspace]) -> Result<Vec<View>, Error> {
         keyspaces.iter().map(|keyspace| self.served_view(cut, *keyspace)).collect()
     }
@@ -140,7 +143,7 @@ impl Node {
         Ok(self.as_now(View::open(snapshot, keyspace, self.files.clone())?.ok_or_else(gone)?))
     }
 
-    /// Returns what some events of a cut add to a rollup.
+    /// Folds a range of events of a served snapshot into rollup cells.
     pub fn fold_served(&self, request: &FoldEventsRequest) -> Result<FoldEventsResponse, Status> {
         let FoldEventsRequest { cut, keyspace, rollup, first_seq, last_seq } = *request;
         let view = self.served_view(cut, Keyspace(keyspace)).map_err(failed)?;
@@ -148,13 +151,13 @@ impl Node {
         Ok(FoldEventsResponse { folded })
     }
 
-    /// Returns values of rows of a cut.
+    /// Looks up rows by key in a served snapshot.
     pub fn served_rows(&self, request: &GetRowsRequest) -> Result<GetRowsResponse, Status> {
         let found = self.served.get(request.cut)?.get_many(family(request.family)?, &request.keys).map_err(failed)?;
         Ok(GetRowsResponse { rows: found.into_iter().map(|value| FoundRow { value }).collect() })
     }
 
-    /// Returns the next rows of a range of a cut.
+    /// Returns the next page of a key range in a served snapshot.
     pub fn scan_served(&self, request: &ScanRowsRequest) -> Result<ScanRowsResponse, Status> {
         let direction = if request.backward { Direction::Backward } else { Direction::Forward };
         let (snapshot, family) = (self.served.get(request.cut)?, family(request.family)?);
@@ -170,11 +173,11 @@ impl Node {
         Ok(ScanRowsResponse { rows: sent, more: false })
     }
 
-    /// Returns bytes of a segment's file, as long as the shard or any cut names it.
+    /// Reads bytes of a segment file that the shard or any served snapshot still refers to.
     pub fn served_file(&self, request: &ReadSegmentRequest) -> Result<Bytes, Status> {
         let ReadSegmentRequest { keyspace, segment, offset, length } = *request;
         let (keyspace, segment, length) = (Keyspace(keyspace), SegmentId(segment), length as usize);
-        // Most segments that are read in a cut are still there.
+        // Try the current state first, because most requested segments are still live.
         let cuts = || self.served.lock().values().cloned().collect::<Vec<_>>();
         for snapshot in iter::once(self.engine.snapshot()).chain(iter::once_with(cuts).flatten()) {
             match self.files.lend(snapshot.as_ref(), keyspace, segment, offset, length) {
@@ -187,14 +190,14 @@ impl Node {
     }
 }
 
-/// What this node asks for of other nodes' shards.
+/// The reading side: this node's requests for other nodes' shards.
 impl Node {
-    /// What is read of other nodes.
+    /// Returns the cache of data read from other nodes.
     pub fn remote_cache(&self) -> &RemoteCache {
         &self.remote_cache
     }
 
-    /// Returns views of shards that are not here, with everything acknowledged before, from few other nodes.
+    /// Returns linearizable views of remote shards, choosing nodes greedily so that few are involved.
     pub(crate) async fn remote_views(&self, shards: &[ShardId]) -> Result<Vec<View>, NodeError> {
         let mut left: Vec<_> = shards.iter().map(|shard| (*shard, self.voters(GroupId(shard.0)))).collect();
         let (mut views, mut failed) = (Vec::new(), HashSet::new());
@@ -221,7 +224,7 @@ impl Node {
                     }
                     left.retain(|(_, voters)| !voters.contains(&peer.id()));
                 }
-                // It may have lost one of them just now; another has it.
+                // The peer may have just lost one of the replicas. Try another node.
                 answer => {
                     let why = answer.err().map(|status| status.message().to_owned());
                     debug!(peer = %peer.id(), why, "failed to open a remote snapshot");

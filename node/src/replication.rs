@@ -1,12 +1,13 @@
-//! Drives the Raft loop and the state machines: the threads, the clock and the disk that consensus does not know.
+//! Drives the Raft loop and the state machines. It supplies the threads, clock and disk I/O that the consensus crate
+//! omits.
 //!
-//! One thread turns the loop: it takes what waits, ticks by the clock (never twice in a row to catch up), writes all
-//! groups' changes with one sync and hands on what is committed. Apply threads own the state machines, each group on one
-//! of them, answer proposals, and serve what must run between two commands ([`Driver::with_machine`]). What waits is
-//! bounded by bytes before it comes here (see [`crate::node`] and [`crate::transport`]).
+//! The Raft thread drains its inputs, ticks by the clock (never twice in a row to catch up), writes the changes of all
+//! groups with one sync and passes committed entries to the apply threads. Each group belongs to one apply thread,
+//! which owns its state machines, responds to its proposals and runs jobs between its commands
+//! ([`Driver::with_machine`]). Senders limit the bytes of queued inputs (see [`crate::node`] and [`crate::transport`]).
 //!
-//! A thread that panics, and a log or an engine that cannot be written, end the process: what is durable is what the node
-//! is at its next start. One that lived on would hold its leases and its connections, and do nothing.
+//! A thread panic or a failed write to the log or the engine aborts the process, which recovers from its durable state
+//! at the next start. A process that kept running would hold its leases and connections without making progress.
 
 mod apply;
 mod batching;
@@ -48,25 +49,25 @@ use self::{
 };
 use crate::{resources::capacity::CapacityError, transport::Transport};
 
-/// A tick of Raft's clock.
+/// The duration of one Raft tick.
 pub const TICK: Duration = Duration::from_millis(100);
 
-/// Why a proposal or a read was not done.
+/// The error of a proposal or a read.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum DriverError {
-    /// Another node must be asked; 0 when it is not known which.
+    /// This node does not lead the group. Retry on `leader`.
     #[error("this node does not lead the shard (leader: n{leader})")]
     NotLeader {
-        /// The leader's node.
+        /// The leader's node id, or 0 if it is unknown.
         leader: u64,
     },
-    /// Not done; try again in a moment.
+    /// The operation definitely failed for a transient reason. Retry shortly.
     #[error("the shard is not ready: {0}")]
     NotReady(&'static str),
-    /// Not done: the leader has no room.
+    /// The proposal definitely failed because the leader has no capacity.
     #[error("its leader rejected the write: {0}")]
     ResourceExhausted(CapacityError),
-    /// It may or may not be done.
+    /// The proposal may or may not have been committed.
     #[error("the outcome is unknown")]
     OutcomeUnknown,
 }
@@ -81,24 +82,24 @@ impl From<Rejection> for DriverError {
     }
 }
 
-/// What became of putting one state in the place of another.
+/// The result of replacing a group's state with a snapshot in another keyspace.
 #[derive(Debug)]
 pub enum RelocateOutcome {
-    /// It is there, or will be after a crash.
+    /// The replacement is durable.
     Done,
-    /// It cannot be done at this moment.
+    /// The replacement is not possible yet. Retry with the same snapshot.
     NotYet,
-    /// It cannot be done with this state, in words.
+    /// This snapshot can never replace the state, for the given reason.
     Never(String),
 }
 
 type Reply<T> = oneshot::Sender<Result<T, DriverError>>;
-/// Who waits for the commands of an entry, in order; empty where they were not proposed here.
+/// The reply channels for an entry's commands, in order. Empty if the commands were proposed on another node.
 type Replies = Vec<Option<Reply<ApplyOutcome>>>;
 type Job = Box<dyn FnOnce(&mut Machine) + Send>;
 
 enum Input {
-    /// Takes a group over. Without a record it joins those who have it, from an empty state.
+    /// Opens a group. Without a record, the replica joins the existing group with an empty state.
     Open {
         group: GroupId,
         record: Option<GroupRecord>,
@@ -107,7 +108,7 @@ enum Input {
     },
     Destroy {
         group: GroupId,
-        /// Its shard goes on in another group: nothing that waits for this one is done.
+        /// The group's shard has joined another group, so its pending proposals definitely failed.
         joined: bool,
         done: oneshot::Sender<galoo_consensus::Result<()>>,
     },
@@ -120,7 +121,7 @@ enum Input {
         group: GroupId,
         reply: Reply<u64>,
     },
-    /// Messages of another node; the permit is their share of what may wait here.
+    /// Raft messages from another node. The permit holds their share of the limit on incoming bytes.
     Step {
         messages: Vec<(GroupId, wire::Message)>,
         _permit: OwnedSemaphorePermit,
@@ -131,59 +132,59 @@ enum Input {
         persisted: u64,
         entries_min: u64,
     },
-    /// A state was frozen for followers; `None` when it could not be.
+    /// An apply thread created a snapshot for followers. `offer` is `None` if that failed.
     SnapshotCreated {
         group: GroupId,
         offer: Option<SnapshotOffer>,
     },
-    /// Somebody pulls from what the group offers.
+    /// A follower fetched a block of the group's offered snapshot, which renews the offer.
     SnapshotFetched {
         group: GroupId,
     },
-    /// A pulled state is durable.
+    /// A fetched snapshot is durable in keyspace `place` and can be installed.
     Install {
         group: GroupId,
         index: u64,
         place: u64,
     },
-    /// A state could not be pulled.
+    /// A snapshot fetch failed.
     Abandon {
         group: GroupId,
     },
-    /// Who the members are, and whether they are settled.
+    /// Requests the group's members and whether they have converged.
     Members {
         group: GroupId,
         reply: oneshot::Sender<(Members, bool)>,
     },
-    /// Who shall be the members, while this node leads in a term.
+    /// Sets the target members, if this node is still the leader in `term`.
     SetTargetMembers {
         group: GroupId,
         term: u64,
         members: Members,
     },
-    /// Another member shall lead.
+    /// Transfers the leadership to another member.
     Transfer {
         group: GroupId,
         to: u64,
     },
-    /// What is behind an index stays in the log, or may go again.
+    /// Retains the log entries after index `from`. `None` allows truncation again.
     RetainLog {
         group: GroupId,
         from: Option<u64>,
     },
-    /// The state at the place is to take the place of the one here.
+    /// Replaces the group's state with the one in keyspace `place`.
     Relocate {
         group: GroupId,
         index: u64,
         place: u64,
         done: oneshot::Sender<RelocateOutcome>,
     },
-    /// It has.
+    /// The apply thread has completed a `Relocate`, so the group can be reopened at `index`.
     Reopen {
         group: GroupId,
         index: u64,
     },
-    /// A shard was split off from a group's, and is here with what it has of it.
+    /// Creates the group of a child shard whose data is ready on this node.
     SplitOff {
         parent: GroupId,
         child: Child,
@@ -192,12 +193,12 @@ enum Input {
     Stop,
 }
 
-/// What the apply threads tell the Raft thread, which looks when it turns: it need not wake for it.
+/// Progress of the apply threads. The Raft thread polls it in each iteration, so updates need not wake it.
 #[derive(Default)]
 struct ApplyProgress {
-    /// Bytes of commands that were handed to apply threads and are not applied yet.
+    /// Bytes of commands that were passed to the apply threads and are not yet applied.
     backlog: AtomicUsize,
-    /// How far groups are, as far as the Raft thread has not seen it.
+    /// The applied indexes that the Raft thread has not read yet.
     indexes: Mutex<HashMap<GroupId, u64>>,
 }
 
@@ -215,16 +216,16 @@ impl ApplyProgress {
     }
 }
 
-/// How the threads are run.
+/// Options of the replication threads.
 #[derive(Clone, Copy, Debug)]
 pub struct Options {
-    /// Threads that apply commands.
+    /// Number of apply threads.
     pub apply_threads: usize,
-    /// Bytes of log that are kept, about.
+    /// Approximate bytes of log to retain.
     pub log_bytes: u64,
 }
 
-/// Handle on the threads; clones share it. The threads end when [`Driver::stop`] is called.
+/// A cloneable handle to the Raft thread and the apply threads. They run until [`Driver::stop`] is called.
 #[derive(Clone)]
 pub struct Driver {
     inputs: Sender<Input>,
@@ -237,7 +238,7 @@ pub struct Driver {
 }
 
 impl Driver {
-    /// Starts the threads on a node's log.
+    /// Starts the Raft thread and the apply threads.
     pub fn start(
         node: u64,
         log: Arc<SharedLog>,
@@ -246,7 +247,7 @@ impl Driver {
         transport: Arc<Transport>,
         store: Arc<Store>,
     ) -> galoo_consensus::Result<Self> {
-        // A follower that is further behind than half of the log that is kept gets a snapshot.
+        // A follower that lags by more than half of the retained log gets a snapshot.
         let limits = Limits { lag_bytes_max: options.log_bytes / 2, ..Limits::default() };
         let raft = RaftLoop::new(node, log.clone(), timing)?.with_limits(limits);
         let leases = raft.leases().clone();
@@ -283,25 +284,26 @@ impl Driver {
         Ok(Self { inputs, apply, roles, leases, store, writes, threads: Arc::new(std::sync::Mutex::new(threads)) })
     }
 
-    /// Makes or opens a group on this node, or joins it where there is no record; returns when it takes part. One that is open
-    /// stays as it is.
+    /// Creates or opens a group on this node, or joins it if `record` is `None`. Returns once the replica is running.
+    ///
+    /// Does nothing if the group is already open.
     pub async fn open(&self, group: GroupId, record: Option<GroupRecord>, machine: Machine) -> anyhow::Result<()> {
         let (done, opened) = oneshot::channel();
         self.send(Input::Open { group, record, machine: Box::new(machine), done });
         Ok(opened.await??)
     }
 
-    /// Makes the group of a shard that was split off from another one's, unless it was made before.
+    /// Creates the group of a child shard after a split, unless it already exists.
     pub fn split_off(&self, parent: GroupId, child: Child, shard: Shard) {
         self.send(Input::SplitOff { parent, child, machine: Box::new(Machine::Shard(Box::new(shard))) });
     }
 
-    /// Removes a group from this node; its tombstone is durable on return.
+    /// Removes a group from this node. Its tombstone is durable when this returns.
     pub async fn destroy(&self, group: GroupId) -> anyhow::Result<()> {
         self.remove_group(group, false).await
     }
 
-    /// The same of a group whose shard goes on in another one on this node.
+    /// Removes a group whose shard has joined another group on this node. Pending proposals fail as retryable.
     pub async fn release(&self, group: GroupId) -> anyhow::Result<()> {
         self.remove_group(group, true).await
     }
@@ -312,9 +314,10 @@ impl Driver {
         Ok(destroyed.await??)
     }
 
-    /// Replicates a command and returns what applying it answers.
+    /// Replicates a command and returns the outcome of applying it.
     ///
-    /// The command is handed over at once: two calls in a row are proposed in that order, whenever they are awaited.
+    /// The command is queued before this returns, so consecutive calls are proposed in order regardless of when their
+    /// futures are awaited.
     pub fn propose(
         &self,
         group: GroupId,
@@ -325,7 +328,7 @@ impl Driver {
         async { answer.await.unwrap_or(Err(DriverError::OutcomeUnknown)) }
     }
 
-    /// Returns the index that a linearizable read on any replica must see: at once under a lease.
+    /// Returns the index that a linearizable read on any replica must see. Under a lease, this needs no round trip.
     pub async fn read_index(&self, group: GroupId) -> Result<u64, DriverError> {
         if let Some(index) = self.leases.read_index(group, boot_time()) {
             count_read(ReadAuthority::Lease);
@@ -336,83 +339,88 @@ impl Driver {
         answer.await.unwrap_or(Err(DriverError::NotReady("it stopped")))
     }
 
-    /// Returns once the group has applied `index` here.
+    /// Waits until the group has applied `index` on this node.
     pub async fn applied(&self, group: GroupId, index: u64) -> Result<(), DriverError> {
         let (reply, answer) = oneshot::channel();
         apply_thread(&self.apply, group).send(ApplyInput::Await { group, index, reply });
         answer.await.unwrap_or(Err(DriverError::NotReady("it is not on this node")))
     }
 
-    /// Returns the last sequence number of a shard here, by its own number, as it grows. It ends when the shard leaves this node.
+    /// Returns a watch of a local shard's last sequence number. It closes when the shard leaves this node.
+    ///
+    /// `group` is the shard's own id, even if the shard is co-located in another group.
     pub async fn follow(&self, group: GroupId) -> Result<watch::Receiver<Seq>, DriverError> {
         let (reply, answer) = oneshot::channel();
         apply_thread(&self.apply, self.store.group_of(group)).send(ApplyInput::Follow { group, reply });
         answer.await.unwrap_or(Err(DriverError::NotReady("it is not on this node")))
     }
 
-    /// Takes messages of another node that came together; `permit` is their share of what may wait.
+    /// Queues a batch of Raft messages from another node. `permit` holds their share of the limit on incoming bytes.
     pub fn step(&self, messages: Vec<(GroupId, wire::Message)>, permit: OwnedSemaphorePermit) {
         let is_patient = messages.iter().all(|(_, message)| wire::is_append(message));
         let input = Input::Step { messages, _permit: permit };
         if is_patient { self.inputs.send_without_wake(input) } else { self.inputs.send(input) }
     }
 
-    /// The frozen state of this name, while the group offers it; it is not given up for being idle.
+    /// Returns the group's snapshot with this name, if it is still available, and resets its idle timeout.
     pub fn pulled(&self, group: GroupId, name: &[u8]) -> Option<Arc<Export>> {
         let export = self.store.frozen.get(group, name)?;
         self.send(Input::SnapshotFetched { group });
         Some(export)
     }
 
-    /// Tells that a state that was pulled is durable in a keyspace of its own.
+    /// Installs a fetched snapshot, which must be durable in keyspace `place`.
     pub fn install(&self, group: GroupId, index: u64, place: u64) {
         self.send(Input::Install { group, index, place });
     }
 
-    /// Tells that a state could not be pulled.
+    /// Reports that a snapshot fetch failed.
     pub fn abandon(&self, group: GroupId) {
         self.send(Input::Abandon { group });
     }
 
-    /// The members of a group, as its log here knows them, and whether they are [settled](RaftLoop::converged_members); none where
-    /// it is not open.
+    /// Returns a group's members according to the local log, and whether they have
+    /// [converged](RaftLoop::converged_members). Returns `None` if the group is not open.
     pub async fn members(&self, group: GroupId) -> Option<(Members, bool)> {
         let (reply, answer) = oneshot::channel();
         self.send(Input::Members { group, reply });
         answer.await.ok()
     }
 
-    /// Has the group's leader, if it is here and leads in this term, work towards these members; see [`RaftLoop::want`].
+    /// Sets the group's target members, if this node leads it in `term`; see [`RaftLoop::want`].
     pub fn want(&self, group: GroupId, term: u64, members: Members) {
         self.send(Input::SetTargetMembers { group, term, members });
     }
 
-    /// Has the group's leader, if it is here, hand over to another node's member.
+    /// Transfers the group's leadership to node `to`, if this node is the leader.
     pub fn transfer_leader(&self, group: GroupId, to: u64) {
         self.send(Input::Transfer { group, to });
     }
 
-    /// Keeps what is behind `from` in the group's log, or lets it go again.
+    /// Retains the group's log entries after index `from`. `None` allows truncation again.
     pub fn keep_from(&self, group: GroupId, from: Option<u64>) {
         self.send(Input::RetainLog { group, from });
     }
 
-    /// Puts a state that is durable in a keyspace of its own, with `index` applied, in the place of the one here.
+    /// Replaces the group's state with the durable state in keyspace `place`, which has applied `index`.
     pub async fn relocate(&self, group: GroupId, index: u64, place: u64) -> RelocateOutcome {
         let (done, relocated) = oneshot::channel();
         self.send(Input::Relocate { group, index, place, done });
         relocated.await.unwrap_or(RelocateOutcome::Never("the node is stopping".to_owned()))
     }
 
-    /// Lets the group's log go below what survives a crash of the state at a place, while it is the group's, and if so many entries go.
+    /// Truncates the group's Raft log up to `persisted`, the last durable index.
+    ///
+    /// Does nothing if the group is no longer in keyspace `place`, or if fewer than `entries_min` entries would be
+    /// removed.
     pub fn truncate_log(&self, group: GroupId, place: u64, persisted: u64, entries_min: u64) {
         self.send(Input::TruncateLog { group, place, persisted, entries_min });
     }
 
-    /// Runs a job on the thread that owns a state machine, once all is written that was handed to it. A shard's has its own number, whatever group it
-    /// is in.
+    /// Runs `job` on the apply thread that owns a state machine, after the entries queued for it have been written.
     ///
-    /// Returns `None` when the group is not here.
+    /// For a shard, `group` is the shard's own id, even if it is co-located in another group. Returns `None` if the
+    /// state machine is not on this node or is frozen for a merge.
     pub async fn with_machine<T: Send + 'static>(
         &self,
         group: GroupId,
@@ -426,28 +434,29 @@ impl Driver {
         answer.await.ok()
     }
 
-    /// What a write of the log takes on average, over the last seconds, if there were some.
+    /// Returns the mean latency of recent log writes, or `None` if there were too few.
     pub fn log_write(&self) -> Option<Duration> {
         self.writes.mean(Instant::now())
     }
 
-    /// The role of this node's member of a group.
+    /// Returns the role of this node's replica of a group.
     pub fn role(&self, group: GroupId) -> Option<Role> {
         self.roles.borrow().get(&group).copied()
     }
 
-    /// The roles of this node's members, as they change.
+    /// Returns a watch of the roles of this node's replicas.
     pub fn roles(&self) -> watch::Receiver<Arc<HashMap<GroupId, Role>>> {
         self.roles.clone()
     }
 
-    /// Ends the threads; what waits is answered with an error.
+    /// Stops the threads. Pending requests fail.
     pub fn stop(&self) {
         self.send(Input::Stop);
         let mut threads = std::mem::take(&mut *self.threads.lock().expect("thread list lock poisoned"));
-        // The Raft thread was started last: what it hands on before its end is applied before the others end.
+        // The Raft thread was started last, so it stops first. Its last entries are applied before the apply threads
+        // stop.
         while let Some(thread) = threads.pop() {
-            // One that panics ends the process.
+            // A panic in the thread aborts the process, so `join` cannot fail.
             let _ = thread.join();
             for apply in self.apply.iter() {
                 apply.send(ApplyInput::Stop);
@@ -456,18 +465,18 @@ impl Driver {
     }
 
     fn send(&self, input: Input) {
-        // After the end of the threads the input is dropped, and with it the reply: the caller sees that.
+        // After shutdown the input and its reply channel are dropped, which the caller sees as an error.
         self.inputs.send(input);
     }
 }
 
-/// Ends the process without another word to anybody.
+/// Logs the failure and aborts the process, without notifying clients or peers.
 fn end_process(what: &'static str, failure: &dyn std::fmt::Display) -> ! {
     error!(%failure, "{what}; aborting, the node recovers when it is restarted");
     std::process::abort()
 }
 
-/// Ends the process when its thread panics.
+/// A guard that aborts the process if its thread panics.
 struct AbortOnPanic;
 
 impl Drop for AbortOnPanic {
@@ -490,8 +499,9 @@ fn apply_thread(apply: &[Sender<ApplyInput>], group: GroupId) -> &Sender<ApplyIn
     &apply[apply_thread_index(group, apply.len())]
 }
 
-/// The thread that applies a group's entries, of so many. Groups of one game are numbered in steps, and any step is spread evenly by the
-/// golden ratio (Knuth, 6.4).
+/// Returns the index of a group's apply thread.
+///
+/// A game's group ids have a constant stride. Fibonacci hashing spreads any stride evenly (Knuth, 6.4).
 fn apply_thread_index(group: GroupId, threads: usize) -> usize {
     let part = group.0.wrapping_mul(0x9e37_79b9_7f4a_7c15);
     ((u128::from(part) * threads as u128) >> 64) as usize
@@ -520,7 +530,7 @@ mod tests {
         }
     }
 
-    /// The test starts itself in a process of its own, where this is set.
+    /// The environment variable that is set when the test runs itself as a child process.
     const PANICS: &str = "GALOO_DRIVER_TEST_PANICS";
     const SIGABRT: i32 = 6;
 

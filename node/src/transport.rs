@@ -1,13 +1,14 @@
-//! Node to node: connections from each node to each other one, made again for as long as they break.
+//! Connections from this node to every other node, with automatic reconnection.
 //!
-//! Raft's messages have a connection of their own ([`frames`]); on the other one, of gRPC, run one stream of commands that
-//! the other node leads, and single calls. Every connection and call states the cluster, who calls, whom, and where the
-//! caller is reached; what states another cluster or is meant for another node is refused, so that clusters cannot mix.
-//! Raft's messages may be lost: what does not fit into a bounded queue, or meets no connection, is dropped and counted,
-//! and Raft is told. A command is either surely not sent (nothing was handed to the connection) or its outcome is unknown
-//! when the connection breaks.
+//! Each peer has two connections. One carries Raft messages ([`frames`]). The other is gRPC, and carries one stream of
+//! forwarded commands and unary calls. Every connection and call states the cluster id, the sender, the recipient and
+//! the sender's address. One with the wrong cluster or recipient is rejected, so that clusters cannot mix.
 //!
-//! A node that moved is found again by itself: its calls state its new address before the meta group knows it.
+//! Raft messages may be lost: if the bounded queue is full or there is no connection, they are dropped, counted and
+//! reported to Raft. When a connection breaks, a command has either definitely not been sent or has an unknown outcome.
+//!
+//! A node whose address changed is found automatically, because its calls carry the new address before the meta group
+//! has it.
 
 pub mod frames;
 mod incoming;
@@ -39,11 +40,11 @@ pub use self::{
     service::peer_service,
 };
 
-/// Bytes of messages that came in and wait for the Raft thread; beyond it the senders' streams are not read.
+/// Maximum bytes of incoming messages that wait for the Raft thread. At the limit, connections are not read.
 pub const INCOMING_BYTES_MAX: usize = 64 << 20;
-/// A connection that is not made in this time is tried again later.
+/// Timeout of one connection attempt.
 const CONNECT_TIMEOUT: Duration = Duration::from_secs(2);
-/// A connection on which nothing comes back for about twice this long is given up.
+/// Keep-alive interval and timeout. A connection that is silent for about twice this long is closed.
 const KEEP_ALIVE: Duration = Duration::from_secs(2);
 /// HTTP/2 flow-control windows: the protocol's default of 64 KiB throttles streams.
 const STREAM_WINDOW_BYTES: u32 = 4 << 20;
@@ -62,7 +63,7 @@ pub struct Transport {
     incoming: Arc<Semaphore>,
 }
 
-/// What this node states in every call.
+/// The identity that this node sends with every call.
 pub(crate) struct CallerIdentity {
     cluster_id: String,
     node: NodeId,
@@ -89,10 +90,10 @@ impl CallerIdentity {
     }
 }
 
-/// What a call of another node states.
+/// Parses the caller's identity from the metadata of a peer request.
 ///
 /// # Errors
-/// `INVALID_ARGUMENT` when it states less.
+/// Returns `INVALID_ARGUMENT` if the cluster id, the sender or the recipient is missing.
 pub fn caller(metadata: &MetadataMap) -> Result<Caller, Status> {
     let text = |key| metadata.get(key).and_then(|value| value.to_str().ok());
     let number = |key| text(key).and_then(|text| text.parse().ok());
@@ -104,12 +105,12 @@ pub fn caller(metadata: &MetadataMap) -> Result<Caller, Status> {
     Ok(Caller { cluster_id: cluster.to_owned(), from, to, addr: text(ADDR).unwrap_or_default().to_owned() })
 }
 
-/// Whether a call came from a node that handed it on: it is handed on only once.
+/// Returns whether another node forwarded the request. A request is forwarded at most once.
 pub fn was_forwarded(metadata: &MetadataMap) -> bool {
     metadata.contains_key(FROM)
 }
 
-/// How a node is reached.
+/// Returns the gRPC endpoint for a node's address, with the timeouts and windows for peer connections.
 pub fn endpoint(addr: &str) -> Result<Endpoint, tonic::transport::Error> {
     Ok(Endpoint::from_shared(format!("http://{addr}"))?
         .tcp_nodelay(true)
@@ -121,7 +122,7 @@ pub fn endpoint(addr: &str) -> Result<Endpoint, tonic::transport::Error> {
         .keep_alive_while_idle(true))
 }
 
-/// Connects to an address once.
+/// Connects to an address, without retries.
 pub async fn connect(addr: &str) -> Result<Channel, String> {
     let cause = |error: tonic::transport::Error| {
         std::error::Error::source(&error).map_or_else(|| error.to_string(), ToString::to_string)
@@ -130,19 +131,19 @@ pub async fn connect(addr: &str) -> Result<Channel, String> {
 }
 
 impl Transport {
-    /// Speaks as a node of a cluster that is reached at `addr`.
+    /// Creates the transport of a node that advertises `addr`.
     pub fn new(cluster_id: String, node: NodeId, addr: String) -> Self {
         let stated = Arc::new(CallerIdentity { cluster_id, node, addr });
         let incoming = Arc::new(Semaphore::new(INCOMING_BYTES_MAX));
         Self { stated, peers: RwLock::default(), tasks: Mutex::default(), incoming }
     }
 
-    /// Where this node says that it is reached.
+    /// Returns the address that this node advertises.
     pub fn addr(&self) -> &str {
         &self.stated.addr
     }
 
-    /// Takes where nodes are; connections to new and moved ones are made by themselves.
+    /// Updates peer addresses from the meta state. New and moved peers are connected in the background.
     pub fn set_nodes(&self, nodes: impl IntoIterator<Item = (NodeId, String)>) {
         for (node, addr) in nodes {
             if node == self.stated.node {
@@ -159,7 +160,7 @@ impl Transport {
         }
     }
 
-    /// Takes where nodes were found to be, whatever was told before.
+    /// Sets peer addresses that were observed directly. They override those from the meta state.
     pub fn found(&self, nodes: impl IntoIterator<Item = (NodeId, String)>) {
         for (node, addr) in nodes {
             if let Some(peer) = self.peer(node) {
@@ -168,12 +169,12 @@ impl Transport {
         }
     }
 
-    /// Another node's connection.
+    /// Returns a peer by id, or `None` for an unknown node or this node.
     pub fn peer(&self, node: NodeId) -> Option<Arc<Peer>> {
         self.peers.read().expect("peer map lock poisoned").get(&node).cloned()
     }
 
-    /// All other nodes, by id.
+    /// Returns all peers, sorted by id.
     pub fn peers(&self) -> Vec<Arc<Peer>> {
         let peers = self.peers.read().expect("peer map lock poisoned");
         let mut peers: Vec<_> = peers.values().cloned().collect();
@@ -181,7 +182,7 @@ impl Transport {
         peers
     }
 
-    /// Hands Raft messages over to be sent, those to one node together; returns the dropped ones' groups and nodes.
+    /// Queues Raft messages, batched by destination. Returns the group and destination of each dropped message.
     pub fn send(&self, messages: Vec<(GroupId, wire::Message)>) -> Vec<(GroupId, NodeId)> {
         let mut by_node: BTreeMap<NodeId, Vec<RaftMessage>> = BTreeMap::new();
         for (group, message) in messages {
@@ -199,10 +200,10 @@ impl Transport {
         dropped
     }
 
-    /// Checks what a caller states and returns which node it is.
+    /// Verifies a caller's identity, records its address and returns its node id.
     ///
     /// # Errors
-    /// `FAILED_PRECONDITION` for a caller of another cluster or that means another node.
+    /// Returns `FAILED_PRECONDITION` if the caller is not a member of this cluster or addresses another node.
     pub fn check(&self, caller: &Caller) -> Result<NodeId, Status> {
         let Caller { cluster_id: cluster, from, to, addr } = caller;
         let (from, to) = (NodeId(*from), NodeId(*to));
@@ -222,12 +223,12 @@ impl Transport {
         Ok(from)
     }
 
-    /// What bounds the bytes of incoming messages.
+    /// Returns the semaphore that limits the bytes of incoming Raft messages.
     pub fn incoming(&self) -> &Arc<Semaphore> {
         &self.incoming
     }
 
-    /// Ends all connections.
+    /// Closes all outgoing connections.
     pub fn stop(&self) {
         self.tasks.lock().expect("peer task list lock poisoned").drain(..).for_each(|task| task.abort());
     }
@@ -256,7 +257,7 @@ mod tests {
         assert_eq!(addr(), "127.0.0.1:3", "the cluster was told of another place");
         here.found([(NodeId(2), "127.0.0.1:4".to_owned())]);
         assert_eq!(addr(), "127.0.0.1:4", "it was found elsewhere");
-        // What the cluster says may be older than what the node said: where nobody answers, the other place is tried.
+        // The meta state may be older than the peer's own report, so a failed connection tries the other address.
         for (tried, next) in
             [("127.0.0.1:4", "127.0.0.1:3"), ("127.0.0.1:3", "127.0.0.1:4"), ("127.0.0.1:9", "127.0.0.1:4")]
         {

@@ -1,4 +1,8 @@
-//! Carries out what [`galoo_storage::compaction::choose`] chooses, one shard after the other, and lets the log go.
+//! The compactor: seals chunks and builds segments as [`galoo_storage::compaction::choose`] decides, one shard at a
+//! time, and truncates the Raft log.
+//!
+//! For shards that this node leads, it also advances the GC time, applies retention and re-sends missed catalog
+//! changes.
 
 use std::{
     ops::Range,
@@ -25,26 +29,27 @@ use tracing::{debug, warn};
 use super::{scheduler::ShardScheduler, throttle, throttle::ThrottledWorker};
 use crate::{Node, NodeError, unix_ms};
 
-/// Between two rounds over the shards.
+/// Interval between rounds over the shards.
 const ROUND: Duration = Duration::from_millis(250);
-/// Bytes of chunks that became segments and may lie dead in the engine's files before these are rewritten.
+/// Dead bytes (chunks already converted to segments) at which the engine's chunk files are compacted.
 const DEAD_BYTES_MAX: u64 = 512 << 20;
-/// When nothing became a segment for so long and callers do not write, what lies dead is swept however little it is.
+/// If no segment was built for this long and clients are not writing, any amount of dead bytes is compacted away.
 const SWEEP_DELAY: Duration = Duration::from_secs(10);
 
-/// Between two sweeps of ranges in which reads passed many cells that nobody can read any more.
+/// Minimum interval between compactions of sparse ranges, where reads skipped many dead cells.
 const SPARSE_DELAY: Duration = Duration::from_secs(5);
-/// One that was swept is left alone for so long: what a living read or a flush that is due keeps is not gone at once.
+/// Minimum time before the same sparse range is compacted again. Dead cells that an open read or a pending flush
+/// retains do not disappear at once.
 const SPARSE_AGAIN: Duration = Duration::from_secs(600);
 
-/// After a segment was built while callers write, building rests for so many times as long as it took: a fiftieth of a core.
+/// While clients write, the builder pauses for this multiple of each segment's build time: about 2% of a core.
 const PAUSE_FACTOR: u32 = 50;
-/// Log entries a second that are callers who write.
+/// Applied log entries per second at or above which clients count as writing.
 const BUSY_ENTRIES: u128 = 400;
 
-/// Whether callers write, by what the node's shards apply from round to round.
+/// Detects client writes from the rate at which the node's shards apply log entries.
 struct WriteActivity {
-    /// Log entries that were applied when the round before began.
+    /// Total log entries applied when the previous round began.
     applied: u64,
     began: Instant,
     write: bool,
@@ -55,7 +60,7 @@ impl WriteActivity {
         Self { applied: 0, began: now, write: true }
     }
 
-    /// A round over the shards begins when so many entries are applied.
+    /// Starts a round over the shards. `applied` is the total number of log entries applied so far.
     fn round(&mut self, now: Instant, applied: u64) {
         let entries = u128::from(applied.saturating_sub(self.applied));
         let elapsed_ms = (now - self.began).as_millis().max(1);
@@ -64,23 +69,24 @@ impl WriteActivity {
     }
 }
 
-/// Whether files with so many dead bytes are rewritten, the last of which died so long ago. That is more work than building a
-/// segment, and in one piece.
+/// Returns whether to compact the engine's chunk files. `since` is the time since `dead_bytes` last grew.
+///
+/// This compaction costs more than building a segment and cannot be paused.
 fn sweeps(dead_bytes: u64, since: Duration, callers_write: bool) -> bool {
     dead_bytes >= DEAD_BYTES_MAX || (dead_bytes > 0 && since >= SWEEP_DELAY && !callers_write)
 }
 
-/// What is known from one shard, and one round, to the next.
+/// Compactor state that persists across shards and rounds.
 struct CompactorState {
     rounds: ShardScheduler,
     callers: WriteActivity,
     builder: ThrottledWorker,
-    /// A segment was built in this round: whether callers write is looked at again before the next one.
+    /// A segment was built in this round. Write activity is measured again before the next deferrable build.
     built: bool,
     stopped: watch::Receiver<bool>,
 }
 
-/// Works until `stopped` resolves.
+/// Runs the compactor until `stopped` becomes true.
 pub async fn run(node: Arc<Node>, mut stopped: watch::Receiver<bool>) {
     let (mut dead_bytes, mut dropped_at) = (0, Instant::now());
     let mut swept = Vec::new();
@@ -126,8 +132,9 @@ pub async fn run(node: Arc<Node>, mut stopped: watch::Receiver<bool>) {
     }
 }
 
-/// Has the engine rewrite files, so that what nobody can read takes no space: rows of chunks that became segments, or cells of a
-/// range. A stop does not wait for it: [`Node::stop`] cancels it.
+/// Compacts the engine's files to reclaim dead data: chunks that became segments, or the cells in `range`.
+///
+/// Shutdown does not wait for the compaction; [`Node::stop`] cancels it.
 async fn sweep(node: &Node, family: Family, range: Option<Range<Vec<u8>>>, stopped: &mut watch::Receiver<bool>) {
     let engine = node.engine().clone();
     let rewrite = move || engine.compact(family, range.as_ref().map(|range| &*range.start..&*range.end));
@@ -142,7 +149,7 @@ async fn sweep(node: &Node, family: Family, range: Option<Range<Vec<u8>>>, stopp
     }
 }
 
-/// Does what is chosen for a shard; returns the bytes of chunks whose rows were dropped.
+/// Runs one shard's pending compaction and leader maintenance. Returns the bytes of the chunks that were dropped.
 async fn compact(
     node: &Arc<Node>,
     shard: ShardId,
@@ -151,7 +158,7 @@ async fn compact(
 ) -> anyhow::Result<u64> {
     let mut dropped_bytes = 0;
     let view = match node.stale_view(shard) {
-        // Nothing is applied here yet.
+        // The replica has not applied any entry yet.
         Err(error) if error.is_transient() => return Ok(0),
         view => view?.with_cancel_check(throttle::until(&work.stopped)),
     };
@@ -188,7 +195,7 @@ async fn compact(
                 work.builder.begin();
                 let build = move || compaction::build_segment(&view, &files, keyspace, first, last);
                 let built = spawn_blocking(build).await??;
-                // What could not wait is nobody's debt: merges would never get their turn.
+                // Urgent builds are not charged to the throttle, because they would starve segment merges.
                 if gives_way {
                     work.builder.did(built.event_bytes);
                 }
@@ -238,25 +245,25 @@ async fn compact(
     Ok(dropped_bytes)
 }
 
-/// Returns whether it was done; what passes by itself is no failure, and is tried again in the next round.
+/// Returns whether the operation succeeded. A transient error becomes `Ok(false)` and is retried in the next round.
 fn passing(done: Result<(), NodeError>) -> Result<bool, NodeError> {
     done.map(|()| true).or_else(|failure| if failure.is_transient() { Ok(false) } else { Err(failure) })
 }
 
-/// Entries that a cut must drop to be worth a write, as long as nothing presses.
+/// Minimum entries that a truncation must remove to be worth a write, unless the log is over its size limit.
 const TRUNCATE_ENTRIES_MIN: u64 = 1_024;
 
-/// Cuts logs below what survives a crash, and removes files once the log is larger than it should be.
+/// Truncates each group's Raft log up to its durable index, and purges log files when the log exceeds its size limit.
 struct LogTruncator {
     rounds: ShardScheduler,
-    /// Bytes of the log after the last cut.
+    /// Size of the log after the last truncation, in bytes.
     bytes: u64,
-    /// Bytes that it had when the engine was flushed for it last.
+    /// Size of the log, in bytes, when it last triggered an engine flush.
     flushed_at_bytes: u64,
 }
 
 impl LogTruncator {
-    /// Cuts what can be cut; flushes the engine first where [`compaction::choose_flush`] says so.
+    /// Runs one round of truncation. Flushes the engine first if [`compaction::choose_flush`] requires it.
     async fn next(&mut self, node: &Arc<Node>) -> anyhow::Result<()> {
         let (mut shards, bytes) = (node.due(&mut self.rounds), node.log().bytes());
         if shards.is_empty() && bytes == self.bytes {
@@ -269,7 +276,7 @@ impl LogTruncator {
             self.flushed_at_bytes = bytes;
             let engine = node.engine().clone();
             spawn_blocking(move || engine.flush()).await??;
-            // The oldest files may be there for a shard that nobody writes to.
+            // An idle shard may be pinning the oldest log files.
             shards = node.open_shards();
         }
         for (shard, _) in shards.into_iter().chain([(ShardId(META_GROUP), META_KEYSPACE)]) {
@@ -280,17 +287,17 @@ impl LogTruncator {
                 node.driver().truncate_log(group, keyspace.0, persisted?, entries_min);
             }
             if !is_too_large {
-                // What survives a crash only later is cut after the next flush for the log's sake.
+                // Entries that become durable later are truncated after the next flush that the log size triggers.
                 self.rounds.settled(shard, Instant::now());
             }
         }
-        // Not before all is cut, and that is written, in the next round: what is left is moved to other files entry by entry, which takes
-        // minutes for those of a thousand shards.
+        // Purge only in the round after a flush, when all truncations have been written. Purging rewrites the remaining
+        // entries one by one, which takes minutes for a thousand shards.
         if is_too_large && !flushes {
             let log = node.log().clone();
             spawn_blocking(move || log.purge()).await??;
         }
-        // After a flush the next round has something to do, whoever writes.
+        // After a flush, the next round must run even if no shard changes.
         self.bytes = if flushes { 0 } else { node.log().bytes() };
         Ok(())
     }

@@ -1,4 +1,6 @@
-//! Ends rollups whose place `ALTER ROLLUP` gave to others, once these are filled. The leader of a game's first shard does it for all.
+//! Rollup cutover: ends a rollup version that `ALTER ROLLUP` replaced, once the new version is backfilled.
+//!
+//! The leader of a game's first shard does this for the whole game.
 
 use std::{sync::Arc, time::Duration};
 
@@ -7,12 +9,12 @@ use tracing::warn;
 
 use crate::Node;
 
-/// Between two looks at those whose successors are being filled.
+/// Interval between checks of the versions whose replacements are being backfilled.
 const ROUND: Duration = Duration::from_secs(1);
-/// One in so many looks is at those too that have ended: they go when the last of their buckets does.
+/// One round in this many also checks ended versions, which are dropped when their last bucket expires.
 const ENDED_ROUNDS: u64 = 60;
 
-/// Works until `stopped` resolves.
+/// Runs cutovers until `stopped` becomes true.
 pub async fn run(node: Arc<Node>, mut stopped: watch::Receiver<bool>) {
     for round in 0_u64.. {
         tokio::select! {

@@ -1,4 +1,4 @@
-//! Shards that somebody asked to compact: everything stored by then becomes segments, and these as few as can be.
+//! Manual compaction: converts all events stored at the time of the request into as few segments as possible.
 
 use std::{
     collections::BTreeMap,
@@ -11,15 +11,15 @@ use galoo_storage::view::{Source, View};
 
 use crate::{Node, NodeError};
 
-/// The shards of this node that are at it.
+/// The manual compactions that are running, or have failed, on this node.
 #[derive(Debug, Default)]
 pub struct ManualCompactions(Mutex<BTreeMap<ShardId, State>>);
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 enum State {
-    /// Up to this event.
+    /// Compacting up to and including this sequence number.
     Through(Seq),
-    /// It failed since it was last asked for.
+    /// The last requested compaction failed.
     Failed,
 }
 
@@ -28,12 +28,12 @@ impl ManualCompactions {
         self.0.lock().expect("manual compaction lock poisoned")
     }
 
-    /// Compacts a shard up to an event.
+    /// Requests compaction of a shard up to and including `through`.
     pub fn begin(&self, shard: ShardId, through: Seq) {
         self.lock().insert(shard, State::Through(through));
     }
 
-    /// Up to which event the shard is to be compacted, if it is.
+    /// Returns the sequence number up to which the shard must be compacted, if a request is pending.
     pub fn through(&self, shard: ShardId) -> Option<Seq> {
         match self.lock().get(&shard) {
             Some(State::Through(through)) => Some(*through),
@@ -41,7 +41,7 @@ impl ManualCompactions {
         }
     }
 
-    /// Nothing is left to do for a shard up to an event.
+    /// Marks the shard as compacted up to `through`. A newer request stays pending.
     pub fn done(&self, shard: ShardId, through: Seq) {
         let mut shards = self.lock();
         if shards.get(&shard) == Some(&State::Through(through)) {
@@ -49,7 +49,7 @@ impl ManualCompactions {
         }
     }
 
-    /// It failed for a shard; nothing where it was not asked for.
+    /// Marks the shard's manual compaction as failed. Does nothing if none was requested.
     pub fn failed(&self, shard: ShardId) {
         self.lock().entry(shard).and_modify(|state| *state = State::Failed);
     }
@@ -60,19 +60,19 @@ impl ManualCompactions {
 }
 
 impl Node {
-    /// The shards of a game that have a replica on this node.
+    /// Returns the shards of a game that have a replica on this node.
     pub(crate) async fn shards_here(&self, game: &str) -> Result<Vec<ShardId>, NodeError> {
         let game = self.game(game).await?;
         Ok(game.shards.iter().map(|(shard, _)| shard).filter(|shard| self.keyspace(*shard).is_some()).collect())
     }
 
-    /// This node's replicas of a game as they are.
+    /// Returns possibly stale views of this node's replicas of a game, skipping those that have applied nothing.
     pub(crate) async fn replicas(&self, game: &str) -> Result<Vec<View>, NodeError> {
         let views = self.shards_here(game).await?.into_iter().map(|shard| self.stale_view(shard));
         views.filter(|view| !matches!(view, Err(error) if error.is_transient())).collect()
     }
 
-    /// Compacts this node's replicas of a game, up to what they hold.
+    /// Starts compacting this node's replicas of a game, up to their current last event.
     pub async fn begin_compacting(&self, game: &str) -> Result<(), NodeError> {
         for shard in self.shards_here(game).await? {
             // An empty job makes a follower apply the committed entries that it is still batching.
@@ -85,7 +85,7 @@ impl Node {
         Ok(())
     }
 
-    /// Tells how far that is.
+    /// Returns the progress of a game's manual compaction on this node.
     pub async fn compacting(&self, game: &str) -> Result<CompactResponse, NodeError> {
         let mut told = CompactResponse::default();
         for view in self.replicas(game).await? {

@@ -1,5 +1,6 @@
-//! Keeps rollups: what [`materialize::prepare`] finds next is committed, one shard after the other; beside the compactor, so that
-//! rollups wait for no segment, and segments for no rollup.
+//! The materializer: commits the rollup updates that [`materialize::prepare`] computes, one shard at a time.
+//!
+//! It runs concurrently with the compactor, so that rollups and segment builds do not wait for each other.
 
 use std::{
     collections::HashMap,
@@ -27,23 +28,23 @@ use tracing::{debug, warn};
 use super::throttle;
 use crate::Node;
 
-/// Between two rounds over the shards in which nothing was covered.
+/// Pause after a round over the shards that materialized nothing.
 const ROUND: Duration = Duration::from_millis(250);
 
-/// Between two looks at a shard for old cells that can be packed.
+/// Interval between checks of a shard for old rollup cells to pack.
 const PACK_ROUND: Duration = Duration::from_secs(60);
 
-/// Works until `stopped` resolves.
+/// Runs the materializer until `stopped` becomes true.
 pub async fn run(node: Arc<Node>, mut stopped: watch::Receiver<bool>) {
     let mut first = Priority::Materialize;
-    // When old cells of each shard were last looked for.
+    // When each shard was last checked for old cells to pack.
     let mut packed: HashMap<ShardId, Instant> = HashMap::new();
     let mut rounds = node.rounds(ROUND);
     loop {
         let mut covered = false;
         for (shard, keyspace) in node.due(&mut rounds) {
             let done = match materialize_next(&node, shard, keyspace, first, &stopped).await {
-                // Nothing waits that is read.
+                // Pack only when nothing is left to materialize.
                 Ok(false) if packed.get(&shard).is_none_or(|packed| packed.elapsed() >= PACK_ROUND) => {
                     let more = pack_next(&node, shard, keyspace).await;
                     if !matches!(more, Ok(true)) {
@@ -64,7 +65,7 @@ pub async fn run(node: Arc<Node>, mut stopped: watch::Receiver<bool>) {
                 Err(failure) => warn!(%shard, %failure, "materialization of a shard's rollups failed; retrying"),
             }
         }
-        // Neither keeps the other waiting.
+        // Alternate the priority, so that neither materialization nor erasure starves.
         first = if first == Priority::Materialize { Priority::Erase } else { Priority::Materialize };
         tokio::select! {
             () = tokio::time::sleep(if covered { Duration::ZERO } else { ROUND }) => {}
@@ -73,13 +74,13 @@ pub async fn run(node: Arc<Node>, mut stopped: watch::Receiver<bool>) {
     }
 }
 
-/// Whether every rollup of a shard holds all of its events: only a change brings something to do.
+/// Returns whether all of a shard's events are materialized in every rollup, so that only a change creates work.
 fn is_materialized(node: &Node, shard: ShardId) -> bool {
     let Ok(view) = node.stale_view(shard) else { return false };
     covered_seq(&view).is_ok_and(|covered| covered >= view.state().last_seq)
 }
 
-/// Does what is next for each of a shard's rollups; returns whether anything was.
+/// Runs the next step for each of a shard's rollups. Returns whether any step was committed.
 async fn materialize_next(
     node: &Arc<Node>,
     shard: ShardId,
@@ -88,7 +89,7 @@ async fn materialize_next(
     stopped: &watch::Receiver<bool>,
 ) -> anyhow::Result<bool> {
     let view = match node.stale_view(shard) {
-        // Nothing is applied here yet.
+        // The replica has not applied any entry yet.
         Err(error) if error.is_transient() => return Ok(false),
         view => view?.with_cancel_check(throttle::until(stopped)),
     };
@@ -97,7 +98,7 @@ async fn materialize_next(
         return Ok(false);
     }
     let definitions = rollups.iter().map(Definition::parse).collect::<Result<Vec<_>, _>>()?;
-    // Where there is no room, no chunk becomes a segment.
+    // On a full disk no chunk becomes a segment, so do not wait for segments.
     let awaited_max =
         if node.disk_capacity().is_ok() { AWAITED_BYTES_MAX / node.open_shard_count().max(1) as u64 } else { 0 };
     let awaited = node.config().compaction.segment_bytes_min..awaited_max;
@@ -112,7 +113,7 @@ async fn materialize_next(
                 Ok(cover) => cover,
                 Err(Error::Cancelled) => return ControlFlow::Break(()),
                 Err(failure) => {
-                    // The others do not wait for it.
+                    // One failing rollup must not block the others.
                     warn!(%shard, rollup = name(id), %failure, "rollup materialization failed; retrying");
                     return ControlFlow::Continue(());
                 }
@@ -142,7 +143,7 @@ async fn materialize_next(
     .await?
 }
 
-/// Packs some of the old cells of each of a shard's rollups; returns whether there were any.
+/// Packs some old cells of each of a shard's rollups. Returns whether any were packed.
 async fn pack_next(node: &Arc<Node>, shard: ShardId, keyspace: Keyspace) -> anyhow::Result<bool> {
     let view = match node.stale_view(shard) {
         Err(error) if error.is_transient() => return Ok(false),

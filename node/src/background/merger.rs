@@ -1,6 +1,8 @@
-//! Carries out what [`galoo_storage::compaction::choose_expired`] and [`galoo_storage::compaction::choose_merge`] choose, one
-//! shard after the other, and removes the files that this leaves; beside the compactor, so that a long merge holds up
-//! neither sealing nor rollups.
+//! The merger: drops, rewrites and merges segments, one shard at a time, and removes the obsolete files.
+//!
+//! [`galoo_storage::compaction::choose_expired`], [`choose_erasure`] and [`galoo_storage::compaction::choose_merge`]
+//! select the work. The merger runs concurrently with the compactor, so that a long merge delays neither sealing nor
+//! rollups.
 
 use std::{
     collections::{HashMap, HashSet},
@@ -25,29 +27,29 @@ use tracing::{debug, warn};
 use super::throttle::ThrottledWorker;
 use crate::Node;
 
-/// Between two rounds over the shards in which nothing was merged.
+/// Pause after a round over the shards that merged nothing.
 const ROUND: Duration = Duration::from_secs(1);
-/// Bytes of old files that wait to be removed at which no further merge begins.
+/// No merge starts while more than this many bytes of obsolete files await removal.
 const RETIRED_BYTES_MAX: u64 = 4 << 30;
-/// Between two looks at a shard for what is hidden in its segments.
+/// Interval between checks of a shard's segments for erased events.
 const ERASURE_ROUND: Duration = Duration::from_secs(5);
-/// A shard whose merge failed is left alone for so long.
+/// Delay before a shard's failed merge is retried.
 const FAILED_DELAY: Duration = Duration::from_secs(60);
 
-/// While callers write, a merge rests for so many times as long as it works: a twentieth of a core.
+/// While clients write, a merge pauses for this multiple of its working time: 5% of a core.
 const PAUSE_FACTOR: u32 = 19;
-/// The same for a merge that somebody asked for, or of a shard that has more segments than [`SEGMENTS_MANY`]: a quarter.
+/// Pause factor for a manual compaction, or a shard with more than [`SEGMENTS_MANY`] segments: 25% of a core.
 const PAUSE_FACTOR_URGENT: u32 = 3;
-/// A shard with more segments is written to faster than merges come along that give way.
+/// A shard with more segments than this is written faster than throttled merges can keep up.
 const SEGMENTS_MANY: usize = 128;
 
-/// Works until `stopped` resolves.
+/// Runs the merger until `stopped` becomes true.
 pub async fn run(node: Arc<Node>, mut stopped: watch::Receiver<bool>) {
     let mut retired = RetiredFiles::default();
-    // When it was last looked for what is hidden of each shard.
+    // When each shard was last checked for erased events.
     let mut looked: HashMap<ShardId, Instant> = HashMap::new();
     let mut known: HashMap<ShardId, ShardMergeState> = HashMap::new();
-    // Shards whose merge failed, with when it is tried again.
+    // Retry times of the shards whose merge failed.
     let mut failed: HashMap<ShardId, Instant> = HashMap::new();
     let mut rounds = node.rounds(ROUND);
     loop {
@@ -58,7 +60,7 @@ pub async fn run(node: Arc<Node>, mut stopped: watch::Receiver<bool>) {
             if failed.contains_key(&shard) {
                 continue;
             }
-            // What is merged is there twice until its old files go.
+            // Merged data occupies the disk twice until its old files are removed.
             let has_capacity = retired.bytes() <= RETIRED_BYTES_MAX && node.disk_capacity().is_ok();
             let looks = looked.get(&shard).is_none_or(|looked| looked.elapsed() >= ERASURE_ROUND);
             let known =
@@ -86,7 +88,7 @@ pub async fn run(node: Arc<Node>, mut stopped: watch::Receiver<bool>) {
                         looked.insert(shard, Instant::now());
                     }
                     if merged {
-                        // It may have been put off.
+                        // This shard's merge may have been deferred because another shard was merged in this round.
                         rounds.again(shard, Instant::now());
                     } else if known.settled {
                         rounds.settled(shard, Instant::now());
@@ -109,47 +111,48 @@ pub async fn run(node: Arc<Node>, mut stopped: watch::Receiver<bool>) {
     }
 }
 
-/// What is remembered of a shard between two looks at it.
+/// Merger state of one shard between visits.
 struct ShardMergeState {
-    /// Its last event, and since when that is the last.
+    /// The shard's last sequence number. `since` is when the merger first saw it.
     last: u64,
     since: Instant,
-    /// Forgotten players of whom nothing was left, and a mark: snapshots before it may see what was.
+    /// A snapshot mark and the erased players that had no readable data at that mark. Engine snapshots older than the
+    /// mark may still see their data.
     clean: Option<(u64, HashSet<Forgotten>)>,
-    /// Nothing is left to do before it changes.
+    /// The shard needs no work until it changes.
     settled: bool,
 }
 
-/// A player, and when the player was forgotten last.
+/// A player id and the time of that player's latest erasure.
 type Forgotten = (String, Hlc);
 
-/// Forgotten players of whom nothing is left that can be read.
+/// Returns the erased players that have no readable data left.
 fn all_clean(view: &View) -> galoo_storage::Result<HashSet<Forgotten>> {
     let (clean, erasures) = (HashSet::<String>::from_iter(clean(view)?), view.erasures()?);
     let is_clean = |(player, _): &(&str, Hlc)| clean.contains(*player);
     Ok(erasures.players().filter(is_clean).map(|(player, at)| (player.to_owned(), at)).collect())
 }
 
-/// A shard as a worker sees it, beside which nothing of its content is written anew.
+/// One visit of the merger to a shard. No other task rewrites the shard's segments meanwhile.
 struct MergeContext<'w> {
     node: &'w Arc<Node>,
     shard: ShardId,
     keyspace: Keyspace,
-    /// Whether files may be written; others are dropped also where there is no room.
+    /// Whether new files may be written. Expired sources are dropped even when this is false.
     has_capacity: bool,
-    /// Whether it is looked for what is hidden.
+    /// Whether this visit checks for erased events.
     looks: bool,
-    /// Whether nothing was written in this round: what can wait holds up the other shards once at most.
+    /// Whether nothing was merged yet in this round. A deferrable merge delays the other shards at most once per round.
     is_first: bool,
     stopped: &'w watch::Receiver<bool>,
 }
 
 impl MergeContext<'_> {
-    /// Does what is chosen of a shard; returns the segments that are not there any more.
+    /// Runs the shard's next merge, rewrite or drop. Returns the segments that it made obsolete.
     async fn next(&self, known: &mut ShardMergeState) -> anyhow::Result<Option<Vec<record::Segment>>> {
         known.settled = false;
         let view = match self.node.stale_view(self.shard) {
-            // Nothing is applied here yet.
+            // The replica has not applied any entry yet.
             Err(error) if error.is_transient() => return Ok(None),
             view => view?,
         };
@@ -167,7 +170,7 @@ impl MergeContext<'_> {
         };
         if let Some(segment) = segment {
             let kept = kept(&view, Seq(segment.last_seq))?;
-            // A view keeps the files of what was merged before.
+            // An open view pins the files of segments that were merged earlier.
             drop(view);
             return self.rewrite(vec![record::Segment::clone(&segment)], kept, PAUSE_FACTOR).await;
         }
@@ -186,8 +189,10 @@ impl MergeContext<'_> {
         Ok(merged)
     }
 
-    /// Has the engine rewrite what it holds of forgotten players of whom nothing else is left, and forgets that they were
-    /// forgotten. The engine keeps what any snapshot sees: those from before go first.
+    /// Completes the erasure of players with no readable data left: compacts their rows out of the engine, then deletes
+    /// their erasure entries.
+    ///
+    /// The engine retains every row that a snapshot can see, so this waits until older snapshots are released.
     async fn clean(&self, view: View, known: &mut ShardMergeState) -> anyhow::Result<()> {
         let (engine, shard, keyspace) = (self.node.engine().clone(), self.shard, self.keyspace);
         if known.clean.as_ref().is_some_and(|(mark, _)| engine.has_snapshot_before(*mark)) {
@@ -210,7 +215,7 @@ impl MergeContext<'_> {
         let mut stopped = self.stopped.clone();
         let (view, players) = tokio::select! {
             cleaned = spawn_blocking(work) => cleaned??,
-            // A stop does not wait for the engine: it cancels it.
+            // Shutdown cancels the engine's compaction instead of waiting for it.
             _ = stopped.wait_for(|stopped| *stopped) => return Ok(()),
         };
         if players.is_empty() {
@@ -222,14 +227,14 @@ impl MergeContext<'_> {
             let committed = self.node.commit(shard, keyspace, commit).await?;
             debug!(%shard, committed, "player erasure completed");
         }
-        // The entries name the players too, and are kept as long as anybody sees them.
+        // The erasure entries contain player ids too, and the engine retains them while this view can see them.
         drop(view);
         let (engine, entries) = (self.node.engine().clone(), key::erasures(keyspace));
         let rewrite = move || engine.compact(Family::Meta, Some(&entries.start..&entries.end));
         Ok(spawn_blocking(rewrite).await??)
     }
 
-    /// Lets go of sources whose events are not read any more.
+    /// Drops chunks and segments whose events have all expired.
     async fn drop_sources(&self, view: View, sources: Vec<Source>) -> anyhow::Result<Option<Vec<record::Segment>>> {
         let events: u64 = sources.iter().map(Source::rows).sum();
         let engine = self.node.engine().clone();
@@ -239,13 +244,13 @@ impl MergeContext<'_> {
         Ok(dropped)
     }
 
-    /// Merges segments, also few if the shard `rests`.
+    /// Merges segments. If `rests` is true, the shard is idle and even a few segments are merged.
     async fn merge(&self, view: View, rests: bool) -> anyhow::Result<Option<Vec<record::Segment>>> {
         let eager_through = self.node.manual_compactions().through(self.shard);
         let (mut segments, mut is_built) = (Vec::new(), true);
         for source in view.sources()? {
             match source {
-                // What came since is not meant, or it would never end.
+                // A manual compaction ignores newer segments, or it would never finish.
                 Source::Segment(segment) if eager_through.is_none_or(|through| segment.first_seq <= through.0) => {
                     segments.push(record::Segment::clone(segment));
                 }
@@ -255,7 +260,7 @@ impl MergeContext<'_> {
         }
         let eagerness = match eager_through {
             Some(_) => MergeMode::Always,
-            // What is in chunks becomes a segment first.
+            // An idle merge waits until all chunks have become segments.
             None if rests && view.sources()?.iter().all(|source| matches!(source, Source::Segment(_))) => {
                 MergeMode::WhenIdle
             }
@@ -275,7 +280,7 @@ impl MergeContext<'_> {
         self.rewrite(segments, kept, if is_urgent { PAUSE_FACTOR_URGENT } else { PAUSE_FACTOR }).await
     }
 
-    /// Writes what is kept of segments anew as one.
+    /// Rewrites `segments` as one segment with the events that `kept` retains. `rest` is the pause factor.
     async fn rewrite(
         &self,
         segments: Vec<record::Segment>,

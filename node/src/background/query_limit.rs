@@ -1,8 +1,9 @@
 //! The CPU limit of long queries, derived from write latency.
 //!
 //! Queries are not limited while writes are fast. Each second in which the p99 latency of the writes that this node
-//! leads exceeds the target halves the limit, down to a floor. Each other second raises it by [`STEP_PERCENT`]. One
-//! slow write therefore costs a scan little, and sustained contention reaches the default floor in four seconds.
+//! leads exceeds the target halves the limit, down to a floor. Each second without slow writes raises it by
+//! [`STEP_PERCENT`]. One slow write therefore costs a scan little, and sustained contention reaches the default floor
+//! in four seconds.
 
 use std::{
     sync::atomic::{AtomicU32, Ordering},

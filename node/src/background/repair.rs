@@ -1,5 +1,6 @@
-//! Replaces what was found damaged: the shard's state is pulled anew from another replica. Until it is there the node takes part
-//! as before, and does not read what is damaged.
+//! Repairs a shard with a corrupt segment by fetching a snapshot from another replica.
+//!
+//! Until the snapshot is installed, the replica takes part in Raft as usual and the corrupt segment stays quarantined.
 
 use std::{
     collections::{BTreeSet, HashMap},
@@ -14,12 +15,12 @@ use tracing::{error, info, warn};
 
 use crate::Node;
 
-/// Between two looks at what was found.
+/// Interval between checks for quarantined segments.
 const ROUND: Duration = Duration::from_secs(1);
-/// A shard is left alone for so long after it was rebuilt or could not be: on a disk that goes bad it may be damaged again.
+/// Delay after a rebuild attempt before the shard is rebuilt again. A failing disk may corrupt it repeatedly.
 const REST: Duration = Duration::from_secs(30);
 
-/// Works until `stopped` resolves.
+/// Repairs shards until `stopped` becomes true.
 pub async fn run(node: Arc<Node>, mut stopped: watch::Receiver<bool>) {
     let mut told = BTreeSet::new();
     let mut tried: HashMap<ShardId, Instant> = HashMap::new();
@@ -52,7 +53,7 @@ pub async fn run(node: Arc<Node>, mut stopped: watch::Receiver<bool>) {
     }
 }
 
-/// Rebuilds a shard from the first of its other replicas that can help.
+/// Rebuilds a shard, trying its other replicas in order until one succeeds.
 async fn rebuild(node: &Arc<Node>, shard: ShardId) {
     let others = node.other_replicas(shard);
     if others.is_empty() {
@@ -72,7 +73,9 @@ async fn rebuild(node: &Arc<Node>, shard: ShardId) {
 }
 
 impl Node {
-    /// What is damaged in the shards that are open here. What was merged, dropped or left since it was found is forgotten.
+    /// Returns the quarantined segments of this node's open shards.
+    ///
+    /// Clears the quarantine of segments that have since been merged, dropped or moved off this node.
     pub fn damaged(&self) -> Vec<QuarantinedSegment> {
         let mut damaged = self.files().damaged();
         if damaged.is_empty() {

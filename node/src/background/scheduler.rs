@@ -1,12 +1,12 @@
-//! Which shards whoever works on all of them looks at: one that changed at once, and the others less and less often.
+//! Decides when a background worker visits each shard: at once after a change, and ever more rarely while it is idle.
 //!
-//! What a worker finds to do depends on what was applied to a shard, or made of it, and on its age. A shard that changed is told
-//! here, and everybody comes back to it after an eighth of the time that it has been at rest: so much later at most is done what
-//! is due at an age. Where a worker waits for no age, it comes back after [`LOOK_EVERY_MAX`]. Thousands of shards that nobody uses
-//! cost next to nothing.
+//! A shard's pending work depends on its content and on its age. Changes are reported to the [`ChangeTracker`]. Each
+//! worker revisits a shard after one eighth of its idle time, which bounds how late age-triggered work runs. If no such
+//! work is pending, the worker returns after [`LOOK_EVERY_MAX`]. Thousands of idle shards therefore cost almost
+//! nothing.
 //!
-//! Nor do thousands that each get a trickle: shards that are only older, or have [changed little](Change::Minor), take turns, at
-//! [`LOOKS_PER_SECOND_MAX`].
+//! Thousands of shards with a trickle of writes are cheap too: shards that only aged or had a [minor
+//! change](Change::Minor) are visited round-robin, limited by [`LOOKS_PER_SECOND_MAX`].
 
 use std::{
     collections::{BTreeMap, BTreeSet, HashMap},
@@ -16,33 +16,34 @@ use std::{
 
 use galoo_proto::ShardId;
 
-/// A shard is looked at again after its rest divided by this.
+/// A shard is revisited after its idle time divided by this.
 const IDLE_TIME_DIVISOR: u32 = 8;
-/// A shard is looked at so often, however long it has been at rest.
+/// Maximum interval between visits to a shard.
 const LOOK_EVERY_MAX: Duration = Duration::from_secs(15 * 60);
 
-/// Looks of one worker at shards where nothing presses; further ones wait their turn, of 10,000 shards 80 s beside the time that it works.
+/// Maximum non-urgent visits per second by one worker. Other shards wait: a pass over 10,000 shards takes 80 s plus the
+/// working time.
 const LOOKS_PER_SECOND_MAX: u128 = 128;
 
-/// How a shard has changed.
+/// How urgently a change to a shard needs the workers' attention.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Change {
-    /// Callers wrote a little to it, it was opened, or has another leader: that happens to thousands at once.
+    /// A small write, the opening of the shard, or a leader change. These can affect thousands of shards at once.
     Minor,
-    /// There may be something to do.
+    /// The shard may have pending work.
     Major,
 }
 
-/// The shards of a node in the order in which they changed last.
+/// A node's shards, ordered by their most recent change.
 #[derive(Debug, Default)]
 pub struct ChangeTracker(Mutex<TrackerState>);
 
 #[derive(Debug, Default)]
 struct TrackerState {
     last: u64,
-    /// The last change when somebody last asked.
+    /// The latest change number at the last call to [`ChangeTracker::since`].
     asked: u64,
-    /// By its last change each shard, with the last one that was notable.
+    /// Maps each shard's latest change number to the shard and the number of its latest major change.
     shards: BTreeMap<u64, (ShardId, u64)>,
     changes: HashMap<ShardId, u64>,
 }
@@ -52,17 +53,17 @@ impl ChangeTracker {
         self.0.lock().expect("change tracker lock poisoned")
     }
 
-    /// A shard has changed notably, or somebody wants it to be looked at.
+    /// Reports a major change, so that every worker visits the shard in its next round.
     pub fn tell(&self, shard: ShardId) {
         self.notify_change(shard, Change::Major);
     }
 
-    /// A shard has changed so.
+    /// Reports a change to a shard.
     pub fn notify_change(&self, shard: ShardId, change: Change) {
         let mut known = self.lock();
         let before = known.changes.get(&shard).copied();
         if change == Change::Minor && before.is_some_and(|before| before > known.asked) {
-            // Whoever asks next learns of it anyway.
+            // No worker has seen the shard's previous change yet, so all of them will visit it anyway.
             return;
         }
         known.last += 1;
@@ -72,7 +73,7 @@ impl ChangeTracker {
         known.shards.insert(last, (shard, if change == Change::Major { last } else { notable }));
     }
 
-    /// A shard is not here any more.
+    /// Stops tracking a shard that has left this node.
     pub fn forget(&self, shard: ShardId) {
         let mut known = self.lock();
         if let Some(change) = known.changes.remove(&shard) {
@@ -80,7 +81,7 @@ impl ChangeTracker {
         }
     }
 
-    /// The shards that changed after a change, which becomes the last one.
+    /// Returns the shards that changed after change number `change`, and advances `change` to the latest number.
     pub fn since(&self, change: &mut u64) -> Vec<(ShardId, Change)> {
         let mut known = self.lock();
         let how = |notable: u64| if notable > *change { Change::Major } else { Change::Minor };
@@ -91,31 +92,31 @@ impl ChangeTracker {
     }
 }
 
-/// What one worker looks at, and when.
+/// One worker's schedule of shard visits.
 #[derive(Debug)]
 pub struct ShardScheduler {
     changes: Arc<ChangeTracker>,
-    /// The last change that it knows of.
+    /// The latest change number that this worker has seen.
     known: u64,
-    /// Between two looks at a shard, at least.
+    /// Minimum interval between visits to an unchanged shard.
     every: Duration,
     due: BTreeSet<(Instant, ShardId)>,
-    /// When each shard changed last, about, and when it is due.
+    /// For each shard, the approximate time of its last change and the time of its next visit.
     shards: HashMap<ShardId, (Instant, Instant)>,
 }
 
 impl ShardScheduler {
-    /// Begins with all shards.
+    /// Creates a schedule in which all shards are due.
     pub fn new(changes: Arc<ChangeTracker>, every: Duration) -> Self {
         Self { changes, known: 0, every, due: BTreeSet::new(), shards: HashMap::new() }
     }
 
-    /// The shards to be looked at now.
+    /// Returns the shards to visit now, and schedules their next visits.
     pub fn take_due(&mut self, now: Instant) -> Vec<ShardId> {
         let mut pressing = BTreeSet::new();
         for (shard, change) in self.changes.since(&mut self.known) {
             match self.shards.get_mut(&shard) {
-                // It keeps its place among those that wait.
+                // The shard is already due and keeps its position in the queue.
                 Some((changed, at)) if *at <= now => *changed = now,
                 _ => self.put(shard, now, now),
             }
@@ -134,21 +135,21 @@ impl ShardScheduler {
         taken
     }
 
-    /// Something is left to do for a shard: it is due at once, behind those that wait already.
+    /// Makes a shard with unfinished work due at once, after the shards that are already waiting.
     pub fn again(&mut self, shard: ShardId, now: Instant) {
         if let Some((changed, _)) = self.shards.get(&shard).copied() {
             self.put(shard, changed, now);
         }
     }
 
-    /// Nothing is left to do for a shard, and its age brings nothing soon.
+    /// Postpones a shard that has no pending or upcoming work until it changes, or for [`LOOK_EVERY_MAX`].
     pub fn settled(&mut self, shard: ShardId, now: Instant) {
         if let Some((changed, _)) = self.shards.get(&shard).copied() {
             self.put(shard, changed, now + LOOK_EVERY_MAX);
         }
     }
 
-    /// A shard is not here any more.
+    /// Removes a shard that has left this node from the schedule.
     pub fn forget(&mut self, shard: ShardId) {
         if let Some((_, at)) = self.shards.remove(&shard) {
             self.due.remove(&(at, shard));
@@ -183,7 +184,7 @@ mod tests {
         changes.tell(ONE);
         assert_eq!(since(&mut quick), [TWO, ONE]);
         assert_eq!(since(&mut quick), []);
-        // Between a change and the next one, somebody else has asked.
+        // Another worker polled between the changes.
         assert_eq!(since(&mut slow), [TWO, ONE]);
         changes.tell(ONE);
         assert_eq!((since(&mut slow), since(&mut quick)), (vec![ONE], vec![ONE]));
@@ -218,7 +219,7 @@ mod tests {
         let (start, busy, mut seen) = (Instant::now(), ShardId(320), BTreeSet::new());
         for round in 0..10 {
             changes.tell(busy);
-            // Another worker asks in between.
+            // Another worker polls in between.
             changes.since(&mut 0);
             (0..=320).for_each(|shard| changes.notify_change(ShardId(shard), Change::Minor));
             let due = rounds.take_due(start + EVERY * round);

@@ -1,8 +1,9 @@
-//! Reads everything that is stored, again and again at a set rate, so that damage is found before it is needed.
+//! The scrubber: periodically reads all stored data at a fixed rate, to detect corruption before the data is needed.
 //!
-//! A segment that is damaged is quarantined: reads of it fail with file and offset, whatever was checked before, until its
-//! shard is rebuilt ([`crate::background::repair`]). With a damaged engine the node begins anew ([`crate::lifecycle::rejoin`]). A damaged file of the Raft log
-//! hurts nobody as long as nothing in it is asked for, and the node does not start with it.
+//! - A corrupt segment is quarantined until its shard is rebuilt ([`crate::background::repair`]). Reads of it fail with
+//!   the file and offset, even for parts that were verified earlier.
+//! - A corrupt engine makes the node wipe and rejoin ([`crate::lifecycle::rejoin`]).
+//! - A corrupt Raft log file is harmless until one of its entries is read, but it prevents the node from starting.
 
 use std::{
     ops::ControlFlow,
@@ -18,17 +19,17 @@ use tracing::{debug, error, warn};
 use super::throttle::ThrottledWorker;
 use crate::Node;
 
-/// Between the beginnings of two passes.
+/// Interval between the starts of two passes.
 const PASS_INTERVAL: Duration = Duration::from_secs(24 * 60 * 60);
-/// After its start a node has other things to do.
+/// Delay before the first pass, so that scrubbing does not compete with startup.
 const START_DELAY: Duration = Duration::from_secs(30);
-/// It does not rest for callers: its rate is low enough.
+/// Pause factor. The scrubber's rate is low enough that it need not pause for client writes.
 const REST: u32 = 0;
-/// What to do about a damaged file of the Raft log.
+/// Advice to the operator about a corrupt Raft log file.
 pub const LOG_ADVICE: &str = "do not stop this node, because it cannot restart with a corrupt log file: keep it \
     running until log truncation removes the file, and check its disk";
 
-/// Works until `stopped` resolves.
+/// Scrubs until `stopped` becomes true. Returns at once if scrubbing is disabled.
 pub async fn run(node: Arc<Node>, mut stopped: watch::Receiver<bool>) {
     let rate = node.config().scrub_bytes_per_second;
     if rate == 0 {
@@ -52,7 +53,7 @@ pub async fn run(node: Arc<Node>, mut stopped: watch::Receiver<bool>) {
     }
 }
 
-/// Reads all segments, the log and the engine once; returns the bytes.
+/// Reads all segments, the log and the engine once. Returns the bytes read.
 fn pass(node: &Arc<Node>, mut reader: ThrottledWorker, stopping: &watch::Receiver<bool>) -> u64 {
     let mut total = 0;
     let mut take = |bytes: usize| {
@@ -89,7 +90,7 @@ fn pass(node: &Arc<Node>, mut reader: ThrottledWorker, stopping: &watch::Receive
     total
 }
 
-/// Reads a shard's segments; returns false when the node stops.
+/// Scrubs a shard's segments. Returns false if the node is stopping.
 fn segments(node: &Arc<Node>, shard: ShardId, keyspace: Keyspace, take: &mut dyn FnMut(usize) -> Step) -> bool {
     let Ok(view) = node.stale_view(shard) else { return true };
     let segments: Vec<_> = match view.sources() {
@@ -105,13 +106,13 @@ fn segments(node: &Arc<Node>, shard: ShardId, keyspace: Keyspace, take: &mut dyn
             })
             .collect(),
     };
-    // A view keeps the files of what is merged meanwhile.
+    // An open view would pin the files of segments that are merged meanwhile.
     drop(view);
     for segment in segments {
         match node.files().scrub(shard, keyspace, &segment, take) {
             Ok(true) => {}
             Ok(false) => return false,
-            // What is quarantined is told of by whoever rebuilds the shard, if it is still a part of it.
+            // The repair task reports the quarantined segment, if it still belongs to the shard.
             Err(failure @ Error::CorruptSegment(_)) => debug!(%shard, %failure, "scrubbing found a corrupt segment"),
             Err(failure) => {
                 metrics::counter!("galoo_damage_found_total").increment(1);

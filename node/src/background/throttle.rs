@@ -1,14 +1,14 @@
-//! How work that nobody waits for gives way to callers.
+//! Throttles background work in favour of client writes.
 //!
-//! Whoever builds, merges, rewrites or scrubs is a [`ThrottledWorker`], and owes for what it did, in two ways:
+//! Each task that builds, merges, rewrites or scrubs segments is a [`ThrottledWorker`], limited in two ways:
 //!
-//! - **Time.** While callers write it rests for so many times as long as it worked: on a machine whose cores share their
-//!   caches and units, a thread that only uses what is left slows the others down too.
-//! - **Bytes.** All workers of a node together move so many a second at most. It is less while callers' writes take longer than
-//!   they do when it is quiet ([`AdaptiveRate`]), and never less than [`BYTES_PER_SECOND_MIN`], so that the work gets done.
+//! - **Time.** While clients write, a worker pauses for a multiple of its working time. Cores share caches and
+//!   execution units, so even a low-priority thread slows the others down.
+//! - **Bytes.** All workers of a node share one rate limit. It drops while write latency is above its baseline
+//!   ([`AdaptiveRate`]), but never below [`BYTES_PER_SECOND_MIN`], so that the work still completes.
 //!
-//! What cannot wait is counted and does not rest. RocksDB's own flushes and compactions are not paced: its limiter takes both
-//! from one rate, and a flush that waits for a compaction ends in writes that are refused.
+//! Urgent work does not pause. RocksDB's own flushes and compactions are not throttled: its rate limiter is shared by
+//! both, and a flush that waits for a compaction leads to rejected writes.
 
 mod latencies;
 
@@ -27,30 +27,29 @@ use tokio::sync::watch;
 use self::latencies::Latencies;
 use crate::Node;
 
-/// What all workers may always move.
+/// The floor of the shared rate limit of background workers.
 pub const BYTES_PER_SECOND_MIN: u64 = 8 << 20;
-/// What was moved is paid for after so long at the latest: what did not rest for it keeps the others waiting no longer.
+/// The longest pause that unpaid bytes can cause. This bounds how long work that did not pause delays other workers.
 const DEBT_MAX: Duration = Duration::from_secs(10);
-/// Between two looks at how long writes took.
+/// Interval between samples of the write latency.
 const ROUND: Duration = Duration::from_secs(1);
-/// The longest nap: it is looked again whether callers write, and whether the node stops.
+/// The longest sleep before a paused worker checks again for client writes and shutdown.
 const SLEEP_MAX: Duration = Duration::from_millis(250);
 
-/// Of a hundred writes 99 take at most so long when it is quiet, whatever they took before: a write waits for the sync that is
-/// under way and for its own, and there are disks that take 4 ms for one at some moments and 0.1 ms at others.
+/// The floor of the baseline p99 write latency. A write waits for the sync in progress and for its own, and on some
+/// disks a sync varies between 0.1 ms and 4 ms.
 const QUIET_MIN: Duration = Duration::from_millis(5);
-/// When they take more than so many times as long, they are held up.
+/// Writes count as delayed when their p99 latency exceeds this multiple of the baseline.
 const HELD_UP: u32 = 2;
-/// The rate comes back in so many steps.
+/// Number of additive steps in which the rate recovers to its maximum.
 const STEPS: u64 = 16;
 
-/// Bytes a second that all workers may move, by how callers fare: it is halved when they are held up, and comes back step by
-/// step.
+/// The shared rate limit in bytes per second. It halves while client writes are delayed and recovers additively.
 #[derive(Debug)]
 struct AdaptiveRate {
     now: u64,
     most: u64,
-    /// What 99 of 100 writes took at most when it was quiet, if any came.
+    /// The baseline p99 write latency, or `None` before the first write.
     quiet: Option<Duration>,
 }
 
@@ -59,7 +58,7 @@ impl AdaptiveRate {
         Self { now: most, most, quiet: None }
     }
 
-    /// Takes what 99 of the last 100 writes took at most, if any came, and returns the rate from here on.
+    /// Returns the new rate, given the last interval's p99 write latency (`None` if there were no writes).
     fn next(&mut self, p99: Option<Duration>) -> u64 {
         let seen = p99.map(|p99| p99.max(QUIET_MIN));
         let quiet = self.quiet.into_iter().chain(seen).min();
@@ -67,7 +66,7 @@ impl AdaptiveRate {
         match (p99, quiet) {
             (Some(p99), Some(quiet)) if p99 > quiet * HELD_UP => {
                 if self.now <= BYTES_PER_SECOND_MIN {
-                    // It is not the workers who hold them up: so long is what writes take here.
+                    // Writes are slow even at the minimum rate, so the workers are not the cause. Raise the baseline.
                     self.quiet = Some(quiet + quiet / 8);
                 }
                 self.now = (self.now / 2).max(BYTES_PER_SECOND_MIN);
@@ -78,19 +77,19 @@ impl AdaptiveRate {
     }
 }
 
-/// What workers and callers of a node know of each other.
+/// Throttling state shared by a node's background workers and its write path.
 pub struct Throttle {
-    /// Callers write.
+    /// Whether clients are writing.
     is_busy: AtomicBool,
     writes: Latencies,
     bytes_per_second_max: u64,
     bytes_per_second: AtomicU64,
-    /// When what all workers moved so far is paid for.
+    /// The time at which the rate limit has covered all bytes charged so far.
     paid_at: Mutex<Instant>,
 }
 
 impl Throttle {
-    /// Lets all workers move so many bytes a second at most.
+    /// Creates a throttle that limits all workers together to `bytes_per_second_max`.
     pub fn new(bytes_per_second_max: u64) -> Self {
         Self {
             is_busy: AtomicBool::new(true),
@@ -101,21 +100,21 @@ impl Throttle {
         }
     }
 
-    /// A write of a caller took so long. Costs next to nothing.
+    /// Records the latency of a client write. Costs one atomic addition.
     pub fn wrote(&self, took: Duration) {
         self.writes.record(took);
     }
 
-    /// Tells whether callers write.
+    /// Sets whether clients are writing.
     pub fn set_busy(&self, is_busy: bool) {
         self.is_busy.store(is_busy, Ordering::Relaxed);
     }
 
-    /// Counts bytes that were moved since a moment; returns when they are paid for.
+    /// Charges `bytes` for work that began at `since`. Returns the time at which the rate limit has covered them.
     fn pay(&self, bytes: u64, since: Instant) -> Instant {
         let mut paid_at = self.paid_at.lock().unwrap_or_else(PoisonError::into_inner);
         let takes = time_for(bytes, self.bytes_per_second.load(Ordering::Relaxed));
-        // What others owe stays, also if it is more than a piece that was begun long ago can add to.
+        // Never reduce the existing debt, even if it exceeds the cap for work that began long ago.
         let latest = paid_at.max(since + DEBT_MAX);
         *paid_at = (paid_at.max(since) + takes).min(latest);
         *paid_at
@@ -126,13 +125,13 @@ fn time_for(bytes: u64, bytes_per_second: u64) -> Duration {
     Duration::from_micros(bytes.saturating_mul(1_000_000) / bytes_per_second.max(1))
 }
 
-/// Lets work on a view go on until the node stops.
+/// Returns a cancellation check that cancels work on a view when the node stops.
 pub fn until(stopped: &watch::Receiver<bool>) -> CancelCheck {
     let stopped = stopped.clone();
     Arc::new(move || if *stopped.borrow() { Step::Cancel } else { Step::Continue })
 }
 
-/// Follows how long writes take, until `stopped` resolves.
+/// Adjusts the background rate and the query CPU limit to the write latency, until `stopped` becomes true.
 pub async fn run(node: Arc<Node>, mut stopped: watch::Receiver<bool>) {
     let throttle = node.throttle();
     let mut rate = AdaptiveRate::new(throttle.bytes_per_second_max);
@@ -151,38 +150,38 @@ pub async fn run(node: Arc<Node>, mut stopped: watch::Receiver<bool>) {
     }
 }
 
-/// One kind of work, and what it owes.
+/// The throttling state of one background task.
 pub struct ThrottledWorker {
     throttle: Arc<Throttle>,
-    /// While callers write, it rests for so many times as long as it worked.
+    /// Pause factor: while clients write, the worker pauses for this multiple of its working time.
     rest: u32,
-    /// Bytes a second that it moves at most by itself.
+    /// This worker's own rate limit, in addition to the shared one.
     bytes_per_second_max: u64,
-    /// When the piece that is under way was begun.
+    /// When the current unit of work began.
     began: Instant,
     paused_until: Instant,
     paid_at: Instant,
 }
 
 impl ThrottledWorker {
-    /// Begins, and owes nothing.
+    /// Creates a worker with the pause factor `rest` and no pending pause.
     pub fn new(throttle: Arc<Throttle>, rest: u32) -> Self {
         let now = Instant::now();
         Self { throttle, rest, bytes_per_second_max: u64::MAX, began: now, paused_until: now, paid_at: now }
     }
 
-    /// Moves so many bytes a second at most, also when all others rest.
+    /// Limits this worker to `bytes_per_second_max`, even when all other workers are idle.
     #[must_use]
     pub fn with_rate(self, bytes_per_second_max: u64) -> Self {
         Self { bytes_per_second_max, ..self }
     }
 
-    /// Begins a piece of work.
+    /// Starts timing a unit of work.
     pub fn begin(&mut self) {
         self.began = Instant::now();
     }
 
-    /// Counts the piece that was begun, which moved so many bytes.
+    /// Charges the current unit of work, which processed `bytes`.
     pub fn did(&mut self, bytes: u64) {
         self.count(bytes, Instant::now());
     }
@@ -193,20 +192,21 @@ impl ThrottledWorker {
         self.paid_at = own.max(self.throttle.pay(bytes, self.began));
     }
 
-    /// Returns how long it rests from `now` on.
+    /// Returns the remaining pause at `now`.
     fn owes(&self, now: Instant) -> Duration {
         let is_busy = self.throttle.is_busy.load(Ordering::Relaxed);
         let until = if is_busy { self.paused_until.max(self.paid_at) } else { self.paid_at };
         until.saturating_duration_since(now)
     }
 
-    /// Whether it rests.
+    /// Returns whether the worker must still pause.
     pub fn rests(&self) -> bool {
         !self.owes(Instant::now()).is_zero()
     }
 
-    /// Counts the piece that was begun, which moved so many bytes, rests on this thread, and begins the next one; not if the
-    /// node stops.
+    /// Charges the current unit of work, blocks this thread for the resulting pause, and starts the next unit.
+    ///
+    /// Returns `Step::Cancel` if the node is stopping.
     pub fn pause(&mut self, bytes: usize, stopping: &watch::Receiver<bool>) -> Step {
         self.did(bytes as u64);
         while !*stopping.borrow() {
@@ -247,7 +247,7 @@ mod tests {
         }
     }
 
-    /// Where writes are slow by themselves, workers do not crawl for ever.
+    /// If writes are slow regardless of the workers, the rate does not stay at its minimum forever.
     #[test]
     fn what_is_slow_without_workers_is_usual() {
         let mut rate = AdaptiveRate::new(128 * MIB);
@@ -256,7 +256,7 @@ mod tests {
         let rates: Vec<_> = (0..60).map(|_| rate.next(slow)).collect();
         assert!(rates[4..20].iter().all(|rate| *rate == BYTES_PER_SECOND_MIN), "{rates:?}");
         assert_eq!(rates.last(), Some(&(128 * MIB)), "{rates:?}");
-        // It is forgotten as soon as it is quiet.
+        // One fast interval resets the baseline.
         assert_eq!([rate.next(quick), rate.next(slow)], [128 * MIB, 64 * MIB]);
     }
 
@@ -267,21 +267,21 @@ mod tests {
         let start = worker.began;
         let at = |ms| start + Duration::from_millis(ms);
         let owes = |worker: &ThrottledWorker, ms| worker.owes(at(ms)).as_millis();
-        // 20 ms of work that moved what may be moved in 10.
+        // 20 ms of work, with bytes that the rate limit covers in 10 ms.
         worker.count(MIB, at(20));
         assert_eq!((owes(&worker, 20), owes(&worker, 1_019), owes(&worker, 1_020)), (1_000, 1, 0));
         throttle.set_busy(false);
         assert_eq!(owes(&worker, 20), 0);
-        // What may be moved in a second.
+        // One second's worth of bytes.
         worker.began = at(2_000);
         worker.count(100 * MIB, at(2_020));
         assert_eq!((owes(&worker, 2_020), owes(&worker, 3_000)), (980, 0));
-        // All share it.
+        // All workers share the rate limit.
         let mut other = ThrottledWorker::new(throttle, 0);
         other.began = at(2_000);
         other.count(50 * MIB, at(2_020));
         assert_eq!(owes(&other, 2_020), 1_480);
-        // Many pieces that could not wait.
+        // Many units of urgent work that did not pause.
         (0..100).for_each(|_| worker.count(100 * MIB, at(2_020)));
         other.count(1, at(2_020));
         assert_eq!(owes(&other, 2_020), 9_980);

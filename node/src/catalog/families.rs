@@ -1,4 +1,5 @@
-//! Families of cells: declared in the meta group, then told to every shard of the game, as rollups are.
+//! Cell family definitions. Like rollups, they are committed in the meta group and then propagated to every shard of
+//! the game.
 
 use std::{collections::BTreeMap, sync::Arc};
 
@@ -13,7 +14,7 @@ use galoo_proto::{
 use crate::{Node, NodeError};
 
 impl Node {
-    /// Declares a family, or declares it anew; returns when every shard of the game keeps it.
+    /// Declares or redeclares a family. Returns once every shard of the game has the definition.
     pub async fn define_family(
         self: &Arc<Self>,
         game: &str,
@@ -28,7 +29,7 @@ impl Node {
         Ok(family)
     }
 
-    /// Takes a family's declaration back; its cells stay.
+    /// Removes a family's declaration. Its cells remain.
     pub async fn drop_family(self: &Arc<Self>, game: &str, name: &str) -> Result<(), NodeError> {
         let drop = DropFamily { game: game.to_owned(), name: name.to_owned() };
         let outcome = self.propose_meta(meta_command::Body::DropFamily(drop)).await?;
@@ -36,13 +37,13 @@ impl Node {
         self.propagate_to_shards(game, &command::command::Body::DropFamily(dropped(&gone))).await
     }
 
-    /// A game's declared families, by name.
+    /// Returns a game's declared families, sorted by name.
     pub async fn families(&self, game: &str) -> Result<Vec<FamilyDefinition>, NodeError> {
         let (meta, game) = self.latest(game).await?;
         Ok(meta.families(game).cloned().collect())
     }
 
-    /// Returns what a shard that knows these families must still be told of its game's.
+    /// Returns the commands that bring a shard with the `known` families up to date with its game.
     pub fn missing_families(
         &self,
         game: GameId,

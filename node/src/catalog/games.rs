@@ -1,4 +1,4 @@
-//! Games: made, altered, listed, dropped.
+//! Creating, altering, listing and dropping games.
 
 use std::{collections::BTreeSet, sync::Arc};
 
@@ -17,19 +17,19 @@ use galoo_proto::{
 
 use crate::{Node, NodeError, node::DEADLINE};
 
-/// Shards of a game that is made without a number of them.
+/// Default number of shards of a game.
 const DEFAULT_SHARDS: u32 = 8;
-/// Replicas of a game that is made without a number of them, where there are as many nodes.
+/// Default number of replicas. A cluster with fewer nodes than this defaults to one replica.
 const DEFAULT_REPLICAS: u32 = 3;
-/// Groups of a game that is made without a number of them, at most: more shards share groups.
+/// Maximum default number of Raft groups of a game. With more shards than this, shards share groups.
 const DEFAULT_GROUPS_MAX: u32 = 64;
-/// Leaders of a new game's shards that are asked at once whether they are there.
+/// Maximum concurrent readiness probes to the leaders of a new game's groups.
 const CONCURRENT_PROBES_MAX: usize = 64;
 
 impl Node {
-    /// Makes a game; returns when its shards can be written.
+    /// Creates a game. Returns once its shards accept writes.
     ///
-    /// `shards`, `replicas` and `groups` 0 stand for the defaults.
+    /// A value of 0 for `shards`, `replicas` or `groups` selects the default.
     pub async fn create_game(
         self: &Arc<Self>,
         name: &str,
@@ -62,8 +62,9 @@ impl Node {
         Ok(game)
     }
 
-    /// Changes how a game is kept. The shards' leaders drop events that are too old in the background; the window of
-    /// ids is every shard's when this returns.
+    /// Changes a game's retention or event id window.
+    ///
+    /// Shard leaders drop expired events in the background. Every shard has the new event id window when this returns.
     pub async fn alter_game(self: &Arc<Self>, alter: AlterGame) -> Result<GameRecord, NodeError> {
         let (name, window_ms) = (alter.name.clone(), alter.event_id_window_ms);
         alter.events_retention_ms.map_or(Ok(()), validate::events_retention)?;
@@ -75,7 +76,7 @@ impl Node {
         Ok(game)
     }
 
-    /// What a shard is to be told of its game's window of ids, if it keeps another.
+    /// Returns the command that sets a shard's event id window, if that differs from its game's.
     pub async fn missing_event_id_window(
         &self,
         game: GameId,
@@ -90,12 +91,12 @@ impl Node {
         if differs().is_none() {
             return Ok(None);
         }
-        // The shard may have been told of a change that this node has not heard of yet.
+        // The shard may have a change that this node's meta replica has not applied yet.
         self.barrier(ShardId(META_GROUP)).await?;
         Ok(differs())
     }
 
-    /// What the meta group knows, with every change that was acknowledged before, and a game in it.
+    /// Returns the meta state after a linearizable read barrier, and the id of `game` in it.
     pub(crate) async fn latest(&self, game: &str) -> Result<(Arc<MetaState>, GameId), NodeError> {
         self.barrier(ShardId(META_GROUP)).await?;
         let meta = self.meta.borrow().clone();
@@ -104,13 +105,13 @@ impl Node {
         Ok((meta, id))
     }
 
-    /// For how long a game's events are kept; 0 is for ever.
+    /// Returns a game's event retention in milliseconds. 0 means forever.
     pub fn events_retention_ms(&self, game: GameId) -> u64 {
         let meta = self.meta.borrow();
         meta.games().find(|known| known.id == game.0).map_or(0, |known| known.events_retention_ms)
     }
 
-    /// Drops a game with everything in it.
+    /// Drops a game and all its data.
     pub async fn drop_game(self: &Arc<Self>, name: &str) -> Result<GameRecord, NodeError> {
         let game = game(name, self.propose_meta(Body::DropGame(DropGame { name: name.to_owned() })).await?)?;
         let mut router = self.router.subscribe();
@@ -119,15 +120,15 @@ impl Node {
         Ok(game)
     }
 
-    /// All games, by name.
+    /// Returns all games, sorted by name.
     pub fn games(&self) -> Vec<GameRecord> {
         self.meta.borrow().games().cloned().collect()
     }
 
-    /// Waits until this node routes to the game and its shards have leaders that can be written.
+    /// Waits until this node can route to the game and each of its groups has a leader that accepts writes.
     async fn wait_for_game(&self, name: &str) -> Result<(), NodeError> {
         let game = self.game(name).await?;
-        // A leader that answers for a read has committed an entry of its own term: it takes writes.
+        // A leader that serves a read index has committed an entry in its own term, so it accepts writes.
         let groups: BTreeSet<_> = game.shards.iter().map(|(shard, _)| self.group(shard)).collect();
         let led = groups.into_iter().map(|group| self.read_index(ShardId(group.0)));
         futures::stream::iter(led)

@@ -1,5 +1,5 @@
-//! Declared properties of events, and what properties there are: declared in the meta group, then told to every shard of
-//! the game, as families are.
+//! Declaring and listing event properties. Like families, declarations are committed in the meta group and then
+//! propagated to every shard of the game.
 
 use std::{
     collections::{BTreeMap, BTreeSet},
@@ -24,7 +24,7 @@ use galoo_storage::{
 use crate::{Node, NodeError};
 
 impl Node {
-    /// Declares what a property's values are meant to be, or takes that back; returns when every shard of the game knows.
+    /// Declares a property's type, or removes the declaration. Returns once every shard of the game has the change.
     pub async fn declare_property(self: &Arc<Self>, game: &str, property: PropertyDefinition) -> Result<(), NodeError> {
         validate::property(&property)?;
         let name = property.name.clone();
@@ -47,14 +47,16 @@ impl Node {
         self.propagate_to_shards(game, &Body::DeclareProperties(declared)).await
     }
 
-    /// What a shard must still be told of its game's declarations. Of a game without any nothing is read.
+    /// Returns the command that brings a shard's property declarations up to date, if it needs one.
+    ///
+    /// Reads nothing from the shard if the game has no declarations.
     pub fn missing_declarations(&self, game: GameId, view: &View) -> Result<Option<Body>, NodeError> {
         let Some(declared) = self.meta.borrow().properties(game).cloned() else { return Ok(None) };
         let is_new = view.declared()?.revision < declared.revision;
         Ok(is_new.then_some(Body::DeclareProperties(declared)))
     }
 
-    /// The properties of a game's events, counted over one cut of its shards.
+    /// Lists the properties of a game's events, with counts from one read snapshot of its shards.
     pub async fn properties(&self, game: &str) -> Result<ListPropertiesResponse, NodeError> {
         let views = self.game_views(game).await?;
         self.full_scan(views, count).await
@@ -68,7 +70,7 @@ fn count(views: &[View]) -> galoo_storage::Result<ListPropertiesResponse> {
         events += view.sources()?.iter().map(Source::rows).sum::<u64>();
     }
     let catalog = Catalog::of(views)?;
-    // Beyond the limit of columns a property has counts alone, and one that was only declared has none.
+    // A property beyond the column limit has only counts. One that is declared but unused has no counts.
     let names: BTreeSet<_> = counts.keys().map(String::as_str).chain(catalog.iter().map(|(name, _)| name)).collect();
     let status = |name: &str| {
         let (of, entry) = (counts.get(name).copied().unwrap_or_default(), catalog.get(name));

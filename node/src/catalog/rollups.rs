@@ -1,7 +1,7 @@
-//! Rollups: made and dropped in the meta group, then told to every shard of the game.
+//! Rollup definitions. They are created and dropped in the meta group, then propagated to every shard of the game.
 //!
-//! The meta group's word is what counts: a shard that has not heard it, because the node that was asked died on the way, is
-//! told by its leader ([`Node::missing_rollups`]).
+//! The meta group is authoritative. If the requesting node fails during propagation, each shard's leader sends the
+//! missing change ([`Node::missing_rollups`]).
 
 use std::{
     collections::HashMap,
@@ -34,19 +34,19 @@ use tokio::task::spawn_blocking;
 
 use crate::{Node, NodeError, error::unexpected, unix_ms};
 
-/// What a comparison of a rollup's table with the events came to.
+/// The result of verifying a rollup table against the raw events.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Verified {
-    /// When it ended, Unix milliseconds.
+    /// When the verification finished, in Unix milliseconds.
     pub at_ms: u64,
-    /// Buckets that were compared.
+    /// Number of buckets compared.
     pub buckets: u64,
-    /// Those of them that are not what the events give.
+    /// Number of buckets that differ from the aggregate of the raw events.
     pub different: u64,
 }
 
 impl Node {
-    /// Makes a rollup, also one that takes another's place; returns when every shard of the game keeps it.
+    /// Creates a rollup or a new version of one. Returns once every shard of the game has the definition.
     pub async fn create_rollup(self: &Arc<Self>, game: &str, rollup: Rollup) -> Result<(), NodeError> {
         let name = rollup.name.clone();
         let create = CreateRollup { game: game.to_owned(), rollup: Some(rollup) };
@@ -55,28 +55,28 @@ impl Node {
         self.propagate_to_shards(game, &command::command::Body::DefineRollup(rollup)).await
     }
 
-    /// Drops a rollup with its cells, and those whose place it took.
+    /// Drops a rollup, including its cells and its earlier versions.
     pub async fn drop_rollup(self: &Arc<Self>, game: &str, name: &str) -> Result<(), NodeError> {
         let (meta, known) = self.latest(game).await?;
         let drop = DropRollup { game: game.to_owned(), name: name.to_owned() };
         let outcome = self.propose_meta(meta_command::Body::DropRollup(drop)).await?;
         let newest = self.rollup_record(game, name, outcome)?.rollup.unwrap_or_default().id;
         let earlier = meta.rollups(known).filter(|one| one.name == name && one.id != newest).map(|one| one.id);
-        // The newest goes last: without it the one before would be shown again.
+        // Drop the newest version last, or the previous one would become visible again.
         for id in earlier.chain([newest]) {
             self.propagate_to_shards(game, &command::command::Body::DropRollup(command::DropRollup { id })).await?;
         }
         Ok(())
     }
 
-    /// A rollup, as it is known to whoever defines any.
+    /// Returns the newest version of a rollup's definition, after a linearizable read barrier.
     pub async fn rollup(&self, game: &str, name: &str) -> Result<Option<Rollup>, NodeError> {
         let (meta, game) = self.latest(game).await?;
-        // The last of a name took the others' place.
+        // The last rollup with a name is its newest version.
         Ok(meta.rollups(game).filter(|rollup| rollup.name == name).last().cloned())
     }
 
-    /// Ends a game's rollups whose place others took, as soon as these have what is needed.
+    /// Ends or drops the replaced rollup versions of a game whose replacements have the data to take over.
     pub async fn end_rollups(self: &Arc<Self>, game: &str) -> Result<(), NodeError> {
         let views = self.game_views(game).await?;
         let endings = spawn_blocking(move || -> galoo_storage::Result<_> {
@@ -100,7 +100,9 @@ impl Node {
         Ok(())
     }
 
-    /// Games whose first shard this node leads, with rollups whose place others took; also such that have ended, if `all`.
+    /// Returns the games that have replaced rollup versions and whose first shard this node leads.
+    ///
+    /// Versions that have already ended count only if `all` is true.
     pub fn replaced_rollups(&self, all: bool) -> Vec<String> {
         let (meta, router) = (self.meta.borrow().clone(), self.router());
         let is_replaced = |game: &GameRecord| {
@@ -114,7 +116,7 @@ impl Node {
         meta.games().filter(|game| is_replaced(game) && is_led(game)).map(|game| game.name.clone()).collect()
     }
 
-    /// Tells every shard of a game of a rollup or family that is new or gone.
+    /// Propagates a catalog change to every shard of a game.
     pub(crate) async fn propagate_to_shards(
         self: &Arc<Self>,
         game: &str,
@@ -125,7 +127,7 @@ impl Node {
         Ok(())
     }
 
-    /// Tells one shard of what its game declares, or does no more; once more does no harm.
+    /// Propagates a catalog change to one shard. Idempotent.
     pub async fn propagate_to_shard(
         self: &Arc<Self>,
         shard: ShardId,
@@ -172,7 +174,7 @@ impl Node {
         }
     }
 
-    /// A game's rollups, and how far this node's replicas have covered each.
+    /// Returns a game's rollups and their materialization progress on this node's replicas.
     pub async fn rollups(&self, game: &str) -> Result<ListRollupsResponse, NodeError> {
         let (views, game) = (self.replicas(game).await?, self.game(game).await?);
         let all = move || game.rollups.iter().map(|rollup| rollup_status(rollup, &views)).collect::<Result<_, _>>();
@@ -180,7 +182,7 @@ impl Node {
         Ok(ListRollupsResponse { node: self.identity.node().0, rollups })
     }
 
-    /// Compares a rollup's table with what the events give, over one cut of the game's shards.
+    /// Verifies a rollup table against the raw events, in one read snapshot of the game's shards.
     pub async fn verify_rollup(&self, request: &VerifyRollupRequest) -> Result<VerifyRollupResponse, NodeError> {
         let views = self.game_views(&request.game).await?;
         let (RollupVersions { newest: definition, .. }, tier) = tier_of(&views, &request.table)?;
@@ -204,7 +206,7 @@ impl Node {
         })
     }
 
-    /// What this node found when it last compared a tier of a rollup with the events, since it started.
+    /// Returns the latest verification result of a rollup tier on this node. Results are lost on restart.
     pub fn verified(&self, rollup: RollupId, tier: usize) -> Option<Verified> {
         self.lock_verified().get(&(rollup, tier)).copied()
     }
@@ -213,7 +215,7 @@ impl Node {
         self.verified.lock().expect("verification results lock poisoned")
     }
 
-    /// Returns what a shard that knows these rollups must still be told of its game's.
+    /// Returns the commands that bring a shard with the `known` rollups up to date with its game.
     pub fn missing_rollups(&self, game: GameId, known: &[Rollup]) -> Vec<command::command::Body> {
         let meta = self.meta.borrow().clone();
         let is_known =
@@ -226,14 +228,14 @@ impl Node {
     }
 }
 
-/// The rollup that has a table, and which of its tiers that is.
+/// Returns the rollup that owns `table`, and the index of the table's tier.
 ///
-/// The shards know of a rollup once it is made; this node may hear of it later.
+/// This reads the shards, which have the definition as soon as it is created. This node's meta replica may lag.
 pub fn tier_of(shards: &[View], table: &str) -> Result<(RollupVersions, usize), NodeError> {
     RollupVersions::of_table(shards, table)?.ok_or_else(|| NodeError::UnknownRollup(table.to_owned()))
 }
 
-/// How far the cells of a rollup are in some shards.
+/// Returns the materialization progress of a rollup across `views`.
 pub fn rollup_status(rollup: &Rollup, views: &[View]) -> galoo_storage::Result<RollupStatus> {
     let definition = Definition::parse(rollup).map_err(galoo_storage::Error::Rollup)?;
     let mut status = RollupStatus {
@@ -248,7 +250,7 @@ pub fn rollup_status(rollup: &Rollup, views: &[View]) -> galoo_storage::Result<R
         let mark = watermark::of(view, definition.id)?;
         status.covered += mark.seq;
         status.late += mark.late;
-        // All shards are that far.
+        // Report the bucket that all shards have reached.
         status.last_bucket_ms = status.last_bucket_ms.into_iter().chain(mark.last_bucket_ms).min();
         if let Some(other) = &mut status.other {
             *other += overflow::count(view, &definition)?;

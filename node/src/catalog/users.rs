@@ -1,5 +1,7 @@
-//! Users of the Postgres protocol. The meta group keeps them; each node lets clients in by what it knows of that, which is as new as it can be
-//! after a change here, and within moments elsewhere.
+//! Users of the Postgres protocol, stored in the meta group.
+//!
+//! Each node authenticates clients against its own meta replica. A change is visible on the node that made it when the
+//! call returns, and shortly afterwards on the others.
 
 use std::sync::Arc;
 
@@ -13,7 +15,9 @@ use galoo_proto::{
 use crate::{Node, NodeError};
 
 impl Node {
-    /// Makes a user or changes the password; `exists` says whether there must be one already, or must not.
+    /// Creates a user or changes a password.
+    ///
+    /// `exists` requires the user to exist (`Some(true)`) or not to exist (`Some(false)`). `None` accepts both.
     pub async fn set_user(
         self: &Arc<Self>,
         name: &str,
@@ -25,20 +29,20 @@ impl Node {
         self.user_changed(name, outcome).await
     }
 
-    /// Drops a user; whoever is connected stays so.
+    /// Drops a user. Existing connections stay open.
     pub async fn drop_user(self: &Arc<Self>, name: &str) -> Result<(), NodeError> {
         let drop = DropUser { name: name.to_owned() };
         let outcome = self.propose_meta(meta_command::Body::DropUser(drop)).await?;
         self.user_changed(name, outcome).await
     }
 
-    /// The names of all users.
+    /// Returns the names of all users.
     pub async fn users(&self) -> Result<Vec<String>, NodeError> {
         self.barrier(ShardId(META_GROUP)).await?;
         Ok(self.meta.borrow().users().map(|user| user.name.clone()).collect())
     }
 
-    /// How a client that names a user is to come in.
+    /// Returns how to authenticate a client as user `name`. All clients are trusted while no user exists.
     pub fn login(&self, name: &str) -> Login {
         let meta = self.meta.borrow();
         if meta.users().len() == 0 {

@@ -1,4 +1,4 @@
-//! Views: queries under a name. The meta group keeps them, and no shard knows of any.
+//! SQL views. They are stored only in the meta group and are not propagated to shards.
 
 use std::sync::Arc;
 
@@ -12,8 +12,9 @@ use galoo_proto::{
 use crate::{Node, NodeError};
 
 impl Node {
-    /// Makes a view, or with `replace` puts it in the place of one that has its name; this node knows it when this returns,
-    /// the others within moments.
+    /// Creates a view, or replaces one of the same name if `replace` is true.
+    ///
+    /// The view is visible on this node when the call returns, and shortly afterwards on the others.
     pub async fn create_view(
         self: &Arc<Self>,
         game: &str,
@@ -32,20 +33,20 @@ impl Node {
         self.views_changed(game, &names, outcome).await
     }
 
-    /// Drops views, all or none.
+    /// Drops views atomically.
     pub async fn drop_views(self: &Arc<Self>, game: &str, names: Vec<String>) -> Result<(), NodeError> {
         let drop = DropViews { game: game.to_owned(), names: names.clone() };
         let outcome = self.propose_meta(meta_command::Body::DropViews(drop)).await?;
         self.views_changed(game, &names, outcome).await
     }
 
-    /// A game's views as this node knows them, by name.
+    /// Returns a game's views from this node's meta replica, sorted by name.
     pub fn named_queries(&self, game: &str) -> Vec<ViewDefinition> {
         let meta = self.meta.borrow();
         meta.game(game).map_or_else(Vec::new, |game| meta.views(GameId(game.id)).cloned().collect())
     }
 
-    /// Says which other view keeps some tables from being dropped.
+    /// Returns an error that names a view that depends on one of `tables`, if there is such a view.
     pub fn dependent_view(&self, game: &str, tables: &[String]) -> Option<NodeError> {
         let meta = self.meta.borrow();
         let (name, by) = meta.reader_of(GameId(meta.game(game)?.id), tables)?;
@@ -54,7 +55,7 @@ impl Node {
 
     async fn views_changed(&self, game: &str, names: &[String], outcome: MetaOutcome) -> Result<(), NodeError> {
         let rejection = match outcome.result {
-            // Whoever asks here next finds what was changed.
+            // Wait until the change is applied locally, so that the next request to this node sees it.
             Some(meta_outcome::Result::View(_)) => return self.barrier(ShardId(META_GROUP)).await.map(drop),
             Some(meta_outcome::Result::Rejected(rejection)) => rejection,
             _ => return Err(NodeError::OutcomeUnknown { shard: ShardId(META_GROUP) }),

@@ -1,13 +1,14 @@
-//! Forming a cluster of the nodes that were started to `--join` each other.
+//! Bootstraps a cluster from nodes that were started with the same `--join` list.
 //!
-//! The asked node finds out who is behind each address, chooses a cluster id and makes each a member in the order of the
-//! list, which is the order of node ids. Each member writes its identity before it answers. When all have, each is told
-//! that the cluster begins, writes that and starts.
+//! The node that receives the request coordinates. It identifies the node at each address, chooses a cluster id and
+//! makes each node a member in list order, which is also node id order. Each member writes its identity before it
+//! responds. The coordinator then notifies each member that bootstrap is complete, and the member records that and
+//! starts.
 //!
-//! Whatever crashes, asking again goes on: a member keeps its cluster id, and the others adopt it. Two nodes that are
-//! asked at once cannot make two clusters, because all name the same list and begin with its first address: the id that
-//! gets there first is everybody's. Where a cluster has begun it is whole: who knows nothing of it has lost its data and
-//! is refused as the member that it was.
+//! Repeating the request resumes the bootstrap after any crash: a member keeps its cluster id and the others adopt it.
+//! Two concurrent coordinators cannot create two clusters, because both start with the first address of the same list
+//! and the id that arrives there first wins. Once any member has recorded completion, all members have written an
+//! identity. A node without one has then lost its data and is rejected under its old node id.
 
 use std::time::Duration;
 
@@ -23,74 +24,74 @@ use tracing::{info, warn};
 use super::{JoinFailure, NodeHandle, data_dir::Identity, new_cluster_id};
 use crate::transport;
 
-/// A node that says nothing for so long is not there.
+/// A node that does not respond within this time is considered unreachable.
 pub(super) const ANSWER_TIMEOUT: Duration = Duration::from_secs(5);
 
-/// Why a cluster was not formed.
+/// A failure to bootstrap or join a cluster.
 #[derive(Debug, thiserror::Error)]
 pub enum BootstrapError {
-    /// A node was first started alone.
+    /// The node was first started as a single-node cluster, which has the given id.
     #[error("this node's data directory was created without --join and belongs to single-node cluster {0}")]
     Alone(String),
-    /// A node does not answer.
+    /// A node is unreachable.
     #[error("{addr} is unreachable: {reason}")]
     Unreachable {
-        /// Its address.
+        /// The node's address.
         addr: String,
-        /// Why.
+        /// The cause.
         reason: String,
     },
-    /// No address leads to this node.
+    /// No address in the list reaches this node.
     #[error("--join lists {0}, but none of these addresses reaches this node")]
     NotListed(String),
-    /// A node belongs to another cluster than the rest.
+    /// Two nodes belong to different clusters.
     #[error("{addr} belongs to cluster {found}, {other} to cluster {expected}")]
     OtherCluster {
-        /// Its address.
+        /// The address of one node.
         addr: String,
-        /// Its cluster.
+        /// The cluster id of the node at `addr`.
         found: String,
-        /// Another node.
+        /// A description of the other node.
         other: String,
-        /// Its cluster.
+        /// The cluster id of the other node.
         expected: String,
     },
-    /// A node was started to join, or is formed of, other nodes.
+    /// A node has a different list of cluster members.
     #[error("node lists differ: {addr} has {found}; expected {expected}")]
     OtherNodes {
-        /// Its address.
+        /// The node's address.
         addr: String,
-        /// Its list.
+        /// The node's list.
         found: String,
-        /// This node's list.
+        /// The coordinator's list.
         expected: String,
     },
-    /// A node has another number than its place in the list.
+    /// A node's id does not match its position in the list.
     #[error("{addr} has node id {found}; expected {expected}")]
     OtherNodeId {
-        /// Its address.
+        /// The node's address.
         addr: String,
-        /// Its number.
+        /// The node's id.
         found: NodeId,
-        /// Its place.
+        /// The id that its position implies.
         expected: NodeId,
     },
-    /// A node knows nothing of the cluster that it is a member of.
+    /// A member of a bootstrapped cluster has no identity.
     #[error("{addr} is {node} of cluster {cluster} and has lost its data; it can only rejoin as a new node")]
     LostData {
-        /// Its address.
+        /// The node's address.
         addr: String,
-        /// Its number.
+        /// The node's former id.
         node: NodeId,
-        /// The cluster, which has begun.
+        /// The cluster id.
         cluster: String,
     },
-    /// A node refused to be a member.
+    /// A node rejected the request to become a member.
     #[error("{addr} rejected the join request: {reason}")]
     Refused {
-        /// Its address.
+        /// The node's address.
         addr: String,
-        /// Why.
+        /// The node's error message.
         reason: String,
     },
     /// This node's disk failed.
@@ -98,7 +99,7 @@ pub enum BootstrapError {
     Failed(#[from] JoinFailure),
 }
 
-/// Asks who is behind an address.
+/// Requests the identity of the node at `addr`.
 pub(super) async fn identify(addr: &str) -> Result<IdentifyResponse, BootstrapError> {
     let unreachable = |reason: String| BootstrapError::Unreachable { addr: addr.to_owned(), reason };
     let asked = async {
@@ -110,9 +111,9 @@ pub(super) async fn identify(addr: &str) -> Result<IdentifyResponse, BootstrapEr
     answer.map_err(|_| unreachable(format!("no response within {ANSWER_TIMEOUT:?}")))?.map_err(unreachable)
 }
 
-/// Who is behind each address, checked against each other.
+/// Checks the identities of the nodes at `addrs` for consistency.
 ///
-/// Returns the cluster that some of them belong to already.
+/// Returns the id of the cluster that some of them already belong to, if any.
 fn cluster_of(addrs: &[String], who: &[IdentifyResponse]) -> Result<Option<String>, BootstrapError> {
     let mut known: Option<(&str, &str)> = None;
     for (place, (addr, node)) in addrs.iter().zip(who).enumerate() {
@@ -150,16 +151,16 @@ fn cluster_of(addrs: &[String], who: &[IdentifyResponse]) -> Result<Option<Strin
     Ok(known.map(|(_, cluster)| cluster.to_owned()))
 }
 
-/// How often forming begins anew when another node that was asked at the same time was quicker.
+/// Maximum bootstrap attempts. An attempt is retried when a concurrent coordinator wins.
 const ATTEMPTS_MAX: u32 = 3;
 
 impl NodeHandle {
-    /// Makes a cluster of this node and those that it was started to join, or finishes making it.
+    /// Bootstraps a cluster from the nodes in this node's `--join` list, or resumes an interrupted bootstrap.
     pub async fn init_cluster(&self) -> Result<InitClusterResponse, BootstrapError> {
         let _one = self.initiating.lock().await;
         for _ in 1..ATTEMPTS_MAX {
             match self.form_cluster().await {
-                // The first node belongs to whoever was quicker: that cluster is found now.
+                // A concurrent coordinator reached the first node earlier. The retry adopts its cluster id.
                 Err(BootstrapError::Refused { addr, reason }) => {
                     info!(addr, reason, "cluster bootstrap rejected; retrying")
                 }
@@ -172,7 +173,7 @@ impl NodeHandle {
     async fn form_cluster(&self) -> Result<InitClusterResponse, BootstrapError> {
         let addrs = match self.identity() {
             Some(identity) if identity.addrs.is_empty() => return Err(BootstrapError::Alone(identity.cluster_id)),
-            // The others have joined; one that does not know that the cluster has begun hears it from this node.
+            // All members have joined. Any that missed the completion learn of it when this node connects.
             Some(identity) if identity.has_begun() => return Ok(self.formed_already(identity)),
             Some(identity) => identity.addrs,
             None => self.config.join.clone(),
@@ -192,7 +193,7 @@ impl NodeHandle {
         Ok(InitClusterResponse { cluster_id, nodes, formed: true })
     }
 
-    /// A cluster that has begun, and where its nodes are.
+    /// Returns the response for a cluster that is already bootstrapped.
     fn formed_already(&self, identity: Identity) -> InitClusterResponse {
         let nodes = match self.starting_node() {
             Ok(node) => node.topology().nodes,
@@ -219,7 +220,8 @@ impl NodeHandle {
         }
     }
 
-    /// Becomes the member of a cluster that the asking node makes, or begins to be one; a repetition changes nothing.
+    /// Handles a coordinator's request to become a member or, with `request.begin`, to complete the bootstrap.
+    /// Idempotent.
     pub async fn join(&self, request: JoinRequest) -> Result<(), BootstrapError> {
         let me = usize::try_from(request.node_id).ok().and_then(|id| request.addrs.get(id.checked_sub(1)?));
         let Some(addr) = me.cloned() else { return Err(BootstrapError::NotListed(request.addrs.join(","))) };
@@ -243,7 +245,7 @@ impl NodeHandle {
                     let (found, expected) = (known.addrs.join(","), request.addrs.join(","));
                     return Err(BootstrapError::OtherNodes { addr, found, expected });
                 }
-                // What it was started for is its operator's word.
+                // Join only the cluster that the operator configured with `--join`.
                 None if self.config.join != request.addrs => {
                     let (found, expected) = (self.config.join.join(","), request.addrs.join(","));
                     return Err(BootstrapError::OtherNodes { addr, found, expected });
@@ -261,7 +263,7 @@ impl NodeHandle {
         if request.begin { self.begin().await } else { Ok(()) }
     }
 
-    /// Starts to take part in the cluster: all its members have joined.
+    /// Records that bootstrap is complete, which lets the node start.
     pub(super) async fn begin(&self) -> Result<(), BootstrapError> {
         let _one = self.joining.lock().await;
         match self.identity() {
@@ -270,12 +272,12 @@ impl NodeHandle {
         }
     }
 
-    /// Finds other nodes of this one's cluster behind the addresses of `--join`: they may have moved since it was formed.
+    /// Finds the members of this cluster at the `--join` addresses, which may have changed since bootstrap.
     ///
-    /// Who does not answer is no obstacle.
+    /// Unreachable addresses are ignored.
     ///
     /// # Errors
-    /// A node of one cluster does not start among the nodes of another.
+    /// Fails if an address belongs to a node of another cluster.
     pub async fn find_peers(&self) -> Result<Vec<(NodeId, String)>, BootstrapError> {
         let Some(identity) = self.identity() else { return Ok(Vec::new()) };
         if identity.addrs.is_empty() && !self.config.join.is_empty() {
@@ -310,7 +312,7 @@ mod tests {
         IdentifyResponse { instance: id, cluster_id: cluster.to_owned(), node_id: id, addrs, begun: false }
     }
 
-    /// A rerun adopts the cluster of those that have one; whoever does not fit is named.
+    /// A retry adopts the existing cluster id, and an error names the inconsistent node.
     #[test]
     fn members_are_checked_against_each_other() {
         let addrs = ["a:1", "b:1", "c:1"].map(str::to_owned);

@@ -1,19 +1,20 @@
-//! A node's data folder: whose it is, in which format, and that nobody else has it open.
+//! A node's data directory: its layout, identity, format version and exclusive lock.
 //!
 //! ```text
-//! LOCK          held while a node runs
-//! node.json     {"format":1,"cluster_id":"…","node_id":1,"addrs":["…",…],"joining":true,"crc":1234567890}: written when
-//!               the node becomes part of a cluster; `addrs` are those that the cluster is formed of, by node id (absent
-//!               for a cluster of one); written once more without `joining` when all of them have joined; `crc` is the
-//!               CRC-32 of the object without it, as it is written here: no spaces, members in this order. A file that
-//!               has none, as earlier versions wrote it, is taken as it is
-//! anew.json     {"node":1,"reason":"…","addrs":["…",…]}: what is here is damaged, and the node begins anew among the others;
-//!               until it is somebody new
-//! damaged-n1/   what it stored then, until the cluster has replaced it
+//! LOCK          locked while a node runs
+//! node.json     the identity, written when the node becomes a member of a cluster:
+//!                 {"format":1,"cluster_id":"…","node_id":1,"addrs":["…",…],"joining":true,"crc":1234567890}
+//!               `addrs` are the bootstrap addresses in node id order (absent for a single-node cluster). The file is
+//!               rewritten without `joining` when all members have joined. `crc` is the CRC-32 of the object without
+//!               `crc`, with no spaces and with the members in this order. A file without `crc`, from an earlier
+//!               version, is accepted unchecked.
+//! anew.json     the rejoin marker, present from the decision to wipe and rejoin until the node has a new identity:
+//!                 {"node":1,"reason":"…","addrs":["…",…]}
+//! damaged-n1/   the corrupt data of former node id n1, until the cluster has replaced its replicas
 //! log/          the shared Raft log
 //! data/         RocksDB
 //! segments/     Parquet files
-//! borrowed/     empty: what is read of other nodes' segments is kept in files without names, which end with the process
+//! borrowed/     appears empty: remote segments are cached in unnamed files, which disappear when the process exits
 //! ```
 
 use std::{
@@ -25,40 +26,40 @@ use std::{
 use galoo_proto::NodeId;
 use serde::{Deserialize, Serialize};
 
-/// The newest format of a data folder that this version knows.
+/// The newest data directory format that this version supports.
 const FORMAT: u32 = 1;
 
-/// Whose a data folder is.
+/// The cluster and node that a data directory belongs to.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Identity {
     format: u32,
-    /// The cluster, 32 hex digits.
+    /// The cluster id, 32 hex digits.
     pub cluster_id: String,
     node_id: u64,
-    /// The addresses that the cluster was formed of, by node id; empty for a cluster of one.
+    /// The bootstrap addresses in node id order. Empty for a single-node cluster.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub addrs: Vec<String>,
-    /// Others may not have joined yet: the node takes part in nothing.
+    /// Bootstrap is incomplete: other members may not have joined, so the node must not take part in Raft.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     joining: bool,
 }
 
-/// Why a node begins anew, and among whom.
+/// Records that a node must wipe its data and rejoin its cluster.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct RejoinMarker {
-    /// Whom it was.
+    /// The node's former id.
     pub node: u64,
-    /// What is damaged.
+    /// A description of the corruption.
     pub reason: String,
-    /// Where the others are.
+    /// The addresses of the other nodes.
     pub addrs: Vec<String>,
 }
 
-/// What a node stores, in the order in which it is put aside: whose it is last.
+/// The entries that a wipe moves aside, in order. The identity is last, so that an interrupted wipe resumes.
 const STORED: [&str; 4] = ["data", "log", "segments", "node.json"];
 const SET_ASIDE: &str = "damaged-";
 
-/// What `node.json` says of itself.
+/// The format version and checksum of `node.json`, which are parsed before the rest.
 #[derive(Deserialize)]
 struct Envelope {
     format: u32,
@@ -66,37 +67,37 @@ struct Envelope {
 }
 
 impl Identity {
-    /// The only node of a cluster.
+    /// Returns the identity of a single-node cluster's node.
     pub fn alone(cluster_id: String) -> Self {
         Self { format: FORMAT, cluster_id, node_id: 1, addrs: Vec::new(), joining: false }
     }
 
-    /// A node of a cluster that is being formed of `addrs`.
+    /// Returns the identity of a member of a cluster that is being bootstrapped from `addrs`.
     pub fn joining(cluster_id: String, node: NodeId, addrs: Vec<String>) -> Self {
         Self { format: FORMAT, cluster_id, node_id: node.0, addrs, joining: true }
     }
 
-    /// The same node once all others have joined.
+    /// Returns this identity with bootstrap marked as complete.
     pub fn begun(self) -> Self {
         Self { joining: false, ..self }
     }
 
-    /// Whether all nodes of the cluster have joined.
+    /// Returns whether bootstrap is complete, that is, all initial members have joined.
     pub fn has_begun(&self) -> bool {
         !self.joining
     }
 
-    /// The node.
+    /// Returns the node id.
     pub fn node(&self) -> NodeId {
         NodeId(self.node_id)
     }
 
-    /// CRC-32 of the identity as it is written.
+    /// Returns the CRC-32 of the serialized identity.
     fn crc(&self) -> serde_json::Result<u32> {
         Ok(crc32fast::hash(&serde_json::to_vec(self)?))
     }
 
-    /// What `node.json` holds.
+    /// Returns the contents of `node.json`.
     fn encode(&self) -> serde_json::Result<Vec<u8>> {
         #[derive(Serialize)]
         struct ChecksummedIdentity<'a> {
@@ -108,36 +109,36 @@ impl Identity {
     }
 }
 
-/// Why a data folder cannot be used.
+/// A failure to use a data directory.
 #[derive(Debug, thiserror::Error)]
 pub enum DataDirError {
-    /// The system refused.
+    /// A file system operation failed.
     #[error("data directory: cannot {action} {path}: {source}", path = path.display())]
     Io {
-        /// What was tried.
+        /// The operation, as a verb.
         action: &'static str,
-        /// On what.
+        /// The file or directory.
         path: PathBuf,
-        /// What it said.
+        /// The underlying error.
         source: std::io::Error,
     },
-    /// Another process holds it.
+    /// Another process holds the lock.
     #[error("data directory {path} is in use by another process", path = .0.display())]
     InUse(PathBuf),
-    /// Its identity does not read.
+    /// The identity file or the rejoin marker is malformed or corrupt.
     #[error("data directory: {path} is invalid: {reason}", path = path.display())]
     Identity {
         /// The file.
         path: PathBuf,
-        /// What is wrong.
+        /// The parse or checksum error.
         reason: String,
     },
-    /// A newer version wrote it.
+    /// A newer version of Galoo wrote the directory.
     #[error("data directory {path} has format {found}; this version supports up to {FORMAT}", path = path.display())]
     Newer {
-        /// The folder.
+        /// The data directory.
         path: PathBuf,
-        /// Its format.
+        /// The directory's format version.
         found: u32,
     },
 }
@@ -146,7 +147,7 @@ fn sync(dir: &Path) -> std::io::Result<()> {
     File::open(dir)?.sync_all()
 }
 
-/// Writes a file whole or not at all, durably.
+/// Writes a file atomically and durably.
 fn write(dir: &Path, name: &str, bytes: &[u8]) -> Result<(), DataDirError> {
     let path = dir.join(name);
     let write = || -> std::io::Result<()> {
@@ -160,7 +161,7 @@ fn write(dir: &Path, name: &str, bytes: &[u8]) -> Result<(), DataDirError> {
     write().map_err(|source| DataDirError::Io { action: "write", path: path.clone(), source })
 }
 
-/// Reads whose the folder is; `None` when it is nobody's yet.
+/// Reads the identity in `dir`. Returns `None` if the directory is uninitialized.
 pub fn identity(dir: &Path) -> Result<Option<Identity>, DataDirError> {
     let path = dir.join("node.json");
     let bytes = match fs::read(&path) {
@@ -184,13 +185,13 @@ pub fn identity(dir: &Path) -> Result<Option<Identity>, DataDirError> {
     }
 }
 
-/// Has a node begin anew when it is started next.
+/// Writes the rejoin marker, so that the node wipes its data and rejoins at its next start.
 pub fn mark_for_rejoin(dir: &Path, rejoin: &RejoinMarker) -> Result<(), DataDirError> {
     let encoded = serde_json::to_vec(rejoin).map_err(|error| unreadable(&dir.join("anew.json"), &error))?;
     write(dir, "anew.json", &encoded)
 }
 
-/// Whom a node was before it began anew, with what each had stored.
+/// Returns the node's former ids, each with the directory that holds its corrupt data.
 pub fn former_identities(dir: &Path) -> std::io::Result<Vec<(NodeId, PathBuf)>> {
     let mut found = Vec::new();
     for entry in fs::read_dir(dir)? {
@@ -205,14 +206,14 @@ fn unreadable(path: &Path, error: &serde_json::Error) -> DataDirError {
     DataDirError::Identity { path: path.to_owned(), reason: error.to_string() }
 }
 
-/// A locked data folder.
+/// A locked data directory.
 pub struct DataDir {
     path: PathBuf,
     _lock: File,
 }
 
 impl DataDir {
-    /// Makes the folder if it is missing and locks it.
+    /// Creates the directory if it is missing, and locks it.
     pub fn open(path: &Path) -> Result<Self, DataDirError> {
         let failed = |action, path: &Path| {
             let path = path.to_owned();
@@ -220,11 +221,12 @@ impl DataDir {
         };
         let missing = path.ancestors().take_while(|dir| !dir.exists()).count();
         fs::create_dir_all(path).map_err(failed("create", path))?;
-        // The folder's own name also when somebody else made it: a start that a crash cut short, or an operator.
+        // Sync the directory's own entry even if it existed. An operator or an interrupted start may have created it
+        // without a sync.
         for made in path.ancestors().take(missing.max(1)) {
             let parent = made.parent().filter(|parent| !parent.as_os_str().is_empty()).unwrap_or(Path::new("."));
             match sync(parent) {
-                // What cannot be opened is not this node's to keep.
+                // A parent that this process cannot open is not its responsibility.
                 Err(error) if error.kind() == std::io::ErrorKind::PermissionDenied => {}
                 synced => synced.map_err(failed("sync", parent))?,
             }
@@ -239,29 +241,31 @@ impl DataDir {
         }
     }
 
-    /// The path of a folder in it.
+    /// Returns the path of an entry in the directory.
     pub fn join(&self, name: &str) -> PathBuf {
         self.path.join(name)
     }
 
-    /// Makes the names in it durable: what is synced below a name that is lost is lost.
+    /// Syncs the directory. A synced file is still lost in a crash if its parent's directory entry is not durable.
     pub fn sync(&self) -> Result<(), DataDirError> {
         sync(&self.path).map_err(|source| DataDirError::Io { action: "sync", path: self.path.clone(), source })
     }
 
-    /// Reads whose the folder is; `None` when it is nobody's yet.
+    /// Reads the identity. Returns `None` if the directory is uninitialized.
     pub fn identity(&self) -> Result<Option<Identity>, DataDirError> {
         identity(&self.path)
     }
 
-    /// Writes whose the folder is, durably.
+    /// Writes the identity durably.
     pub fn set_identity(&self, identity: &Identity) -> Result<(), DataDirError> {
         let path = self.path.join("node.json");
         let encoded = identity.encode().map_err(|error| unreadable(&path, &error))?;
         write(&self.path, "node.json", &encoded)
     }
 
-    /// Puts aside what is stored by a node that begins anew; returns why and among whom it does, until it is somebody new.
+    /// Moves the stored data aside if the directory has a rejoin marker.
+    ///
+    /// Returns the marker until the node has a new identity, then deletes it.
     pub fn wipe_for_rejoin(&self) -> Result<Option<RejoinMarker>, DataDirError> {
         let path = self.path.join("anew.json");
         let failed = |action| {
@@ -283,7 +287,7 @@ impl DataDir {
             sync(&self.path)
         };
         match self.identity()? {
-            // It is nobody yet.
+            // The data was already moved aside, and the node has not rejoined yet.
             None => {}
             Some(identity) if identity.node_id == rejoin.node => {
                 former_identities().map_err(failed("move aside the corrupt data reported by"))?
@@ -317,7 +321,7 @@ mod tests {
         assert_eq!(open.identity().expect("reads"), Some(Identity::alone("cd".repeat(16))));
     }
 
-    /// A flipped bit is refused, or changes nothing that is read: a node never takes itself for another one (P7).
+    /// A flipped bit is detected or harmless: a node never assumes another identity (P7, never silently wrong).
     #[test]
     fn a_flipped_bit_makes_no_other_identity() {
         let dir = tempfile::tempdir().expect("folder");
@@ -341,12 +345,12 @@ mod tests {
                     }
                 }
             }
-            // The name of the checksum alone can change: then there is none.
+            // Only a flip in the key `crc` goes undetected, because the file then has no checksum.
             assert!(refused >= (good.len() - "crc".len()) * 8, "{refused} of {} bits", good.len() * 8);
         }
     }
 
-    /// What a damaged node stored is put aside once, and stays there however often it starts until it is somebody new.
+    /// Corrupt data is moved aside once, however often the node restarts before it has a new identity.
     #[test]
     fn a_node_begins_anew() {
         let dir = tempfile::tempdir().expect("folder");
@@ -372,7 +376,7 @@ mod tests {
         assert!(!dir.path().join("anew.json").exists());
     }
 
-    /// The file is byte for byte as it was, and those that earlier versions wrote, without a checksum, are read.
+    /// The file matches its golden bytes, and files from earlier versions without a checksum are accepted.
     #[test]
     fn an_identity_is_as_it_was() {
         let dir = tempfile::tempdir().expect("folder");

@@ -1,7 +1,8 @@
-//! Joining a cluster that has begun: a node that is nobody's is let in under a number of its own.
+//! Joins an uninitialized node to a bootstrapped cluster, which assigns it a new node id.
 //!
-//! It is told of the other nodes, and waits for the meta group's leader to send it the rest. A member that has lost its data
-//! comes back like this too, as somebody new: what it promised as the one that it was, nobody counts on any more.
+//! The node receives the list of the other nodes and waits for the meta group's leader to send the remaining state. A
+//! member that lost its data rejoins the same way. With a new id, nothing depends on its earlier votes and
+//! acknowledgements.
 
 use std::time::Duration;
 
@@ -18,14 +19,14 @@ use super::{
 };
 use crate::transport;
 
-/// Between two looks whether there is a cluster behind `--join`.
+/// Interval between probes for a cluster at the `--join` addresses.
 const LOOK_EVERY: Duration = Duration::from_secs(1);
 
 impl NodeHandle {
-    /// Waits until the node is part of a cluster that has begun: formed of it and others, or there before, and letting it in.
+    /// Waits until the node belongs to a bootstrapped cluster, either as an initial member or by joining it.
     ///
     /// # Errors
-    /// Nodes behind `--join` belong to different clusters, or the node's disk failed.
+    /// Fails if the `--join` addresses belong to different clusters, or if the node's disk fails.
     pub async fn joined(&self) -> Result<Identity, BootstrapError> {
         loop {
             tokio::select! {
@@ -38,7 +39,7 @@ impl NodeHandle {
         }
     }
 
-    /// Asks a cluster that is behind `--join` to let this node in, if there is one.
+    /// Requests admission from the cluster at the `--join` addresses, if there is one.
     async fn request_join(&self) -> Result<(), BootstrapError> {
         let mut found: Option<(String, String)> = None;
         for addr in &self.config.join {

@@ -1,9 +1,9 @@
-//! A node whose engine is damaged begins anew: it ends, and comes back as somebody new, whom the cluster sends replicas.
+//! Wipe and rejoin: a node with a corrupt engine restarts with a new node id and receives new replicas.
 //!
-//! One segment's damage is repaired in place ([`crate::background::repair`]); the engine holds the state of all shards, and nobody can tell what
-//! else of it is gone. The node does so only while everything that it holds has a majority without it, and all others answer: another
-//! node says so, because this one may not even start. What it stored is put aside (`damaged-n3`), and removed once the cluster has
-//! forgotten who it was.
+//! A corrupt segment is repaired in place (`background::repair`). The engine holds the state of all shards, so the
+//! extent of its corruption is unknown. The node wipes itself only if each of its shards has a quorum without it and
+//! all other nodes are reachable. It requests that status from another node, because it may be unable to start. The old
+//! data is moved aside (for example to `damaged-n3`) and deleted once the cluster has removed the old node id.
 
 use std::{os::unix::process::CommandExt, process::Command, sync::Arc, time::Duration};
 
@@ -20,12 +20,12 @@ use tracing::{error, info, warn};
 use super::{data_dir, data_dir::RejoinMarker};
 use crate::{Node, config::Config, transport};
 
-/// Between two looks whether the node can be spared, or whom it was is forgotten.
+/// Interval between checks of whether the node can be wiped, or whether its former id has been removed.
 const LOOK_EVERY: Duration = Duration::from_secs(5);
-/// Another node tells in this time how the cluster is.
+/// Timeout of a status request to another node.
 const ANSWER_TIMEOUT: Duration = Duration::from_secs(5);
 
-/// Waits until a running node's engine is found damaged, and begins anew then.
+/// Waits until the running node's engine is reported corrupt, then wipes and rejoins as soon as that is safe.
 pub async fn run(node: Arc<Node>, mut stopped: watch::Receiver<bool>) {
     let mut damage = node.engine_corruption();
     let reason = tokio::select! {
@@ -49,7 +49,9 @@ pub async fn run(node: Arc<Node>, mut stopped: watch::Receiver<bool>) {
     }
 }
 
-/// Begins anew where a damaged engine is why the node does not start; returns when it is not, or the node cannot be spared.
+/// Wipes and rejoins if engine corruption caused the startup `failure`.
+///
+/// Returns only if the failure has another cause or the wipe is not possible.
 pub async fn after(failure: &anyhow::Error, config: &Config) {
     let is_corruption = |cause: &(dyn std::error::Error + 'static)| {
         matches!(cause.downcast_ref(), Some(galoo_storage::Error::CorruptEngine(_)))
@@ -64,7 +66,7 @@ pub async fn after(failure: &anyhow::Error, config: &Config) {
     }
 }
 
-/// Starts the process anew in its own place; returns only why it does not.
+/// Writes the rejoin marker and re-executes the process. Returns only if it cannot, with the reason.
 async fn begin(config: &Config, me: NodeId, others: Vec<String>, reason: &str) -> String {
     let Some(status) = status_of_any(&others).await else { return "no other node is reachable".to_owned() };
     if let Err(why) = spared(&status, me) {
@@ -80,7 +82,7 @@ async fn begin(config: &Config, me: NodeId, others: Vec<String>, reason: &str) -
         Ok(program) => Command::new(program).args(std::env::args_os().skip(1)).exec(),
         Err(failure) => failure,
     };
-    // Whoever watches over the process starts it again.
+    // The process supervisor restarts the node.
     error!(%failure, "failed to restart the process; aborting");
     std::process::abort()
 }
@@ -99,7 +101,8 @@ async fn status_of_any(addrs: &[String]) -> Option<StatusResponse> {
     None
 }
 
-/// Whether the others have all that a node holds, and are there.
+/// Checks that each shard of node `me` has a quorum without it and is not moving, and that all other nodes are
+/// reachable.
 fn spared(status: &StatusResponse, me: NodeId) -> Result<(), String> {
     let holds = |shard: &&ShardStatus| shard.voters.contains(&me.0) || shard.wanted.contains(&me.0);
     let is_safe = |shard: &ShardStatus| {
@@ -117,7 +120,7 @@ fn spared(status: &StatusResponse, me: NodeId) -> Result<(), String> {
     }
 }
 
-/// Has the cluster replace whom this node was, and removes what that one stored once it is forgotten.
+/// Marks this node's former ids as removed, and deletes their data once the cluster has replaced their replicas.
 pub async fn replace_former_node(node: Arc<Node>) {
     let dir = node.config().data_dir.clone();
     let formers = match data_dir::former_identities(&dir) {

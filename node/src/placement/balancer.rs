@@ -1,7 +1,7 @@
-//! The balancer at work: whoever leads the meta group looks at the cluster every few seconds, and takes the next steps.
+//! Runs the balancer: the meta group's leader polls the cluster's status every few seconds and executes the next steps.
 //!
-//! The rules are those of `cluster/balance`. Nothing of it is remembered but what spares needless moves: a step is either in
-//! the meta group's state, and goes on whoever leads, or it is found again.
+//! The rules are in `galoo_cluster::balance`. The in-memory state only prevents needless moves. A step is either stored
+//! in the meta state, where it survives a leader change, or is computed again.
 
 use std::{
     collections::BTreeMap,
@@ -23,30 +23,30 @@ use tracing::{info, warn};
 
 use crate::{Node, NodeError};
 
-/// Between two looks at the cluster, at least.
+/// Minimum interval between polls of the cluster.
 const LOOK_EVERY: Duration = Duration::from_secs(5);
-/// After a look it rests for so many times as long as that took, but not for longer than [`PAUSE_MAX`]: a tenth of a percent of a core.
+/// After a poll, the balancer pauses for this multiple of its working time (0.1% of a core), up to [`PAUSE_MAX`].
 const PAUSE_FACTOR: u32 = 1_000;
 const PAUSE_MAX: Duration = Duration::from_secs(60);
-/// A slow node leads nothing for so long after it was last seen to be slow.
+/// A node is given no leaders for this long after it was last seen to be slow.
 const SLOW_FOR: Duration = Duration::from_secs(60);
-/// Two groups become one if they hold at most this part of what a shard is split for.
+/// Two groups merge only if their total size is at most the split threshold divided by this.
 const MERGED_PART: u64 = 4;
-/// What a new figure of a shard's load counts against those before, in percent.
+/// Weight of a new sample in a shard's moving average load, in percent.
 const NEW_PERCENT: u64 = 30;
 
-/// What whoever leads the meta group remembers between two looks.
+/// The state that the meta group's leader keeps between polls.
 #[derive(Default)]
 struct BalancerState {
-    /// When each node was last reached.
+    /// When each node was last reachable.
     reached: BTreeMap<u64, Instant>,
     /// When each node was last seen to be slow.
     slow: BTreeMap<NodeId, Instant>,
-    /// What each shard had applied, and its entries a second, smoothed.
+    /// Each shard's last applied index and its smoothed load in entries per second.
     loads: BTreeMap<u64, (u64, u64)>,
     looked: Option<Instant>,
     hysteresis: Hysteresis,
-    /// Since when shards could join a neighbour's group.
+    /// When each pair of a shard and its merge target became eligible to merge.
     cold: BTreeMap<(ShardId, ShardId), Instant>,
 }
 
@@ -83,7 +83,7 @@ impl BalancerState {
 }
 
 impl BalancerState {
-    /// The next merge, if one is due.
+    /// Returns the next merge as `(shard, into)`, if one is due.
     fn merge(&mut self, status: &StatusResponse, node: &Node) -> Option<(ShardId, ShardId)> {
         let state = node.meta();
         if state.shards().any(|shard| merging(shard).is_some()) {
@@ -113,7 +113,7 @@ impl BalancerState {
     }
 }
 
-/// Balances the cluster while this node leads the meta group, until it is told to stop.
+/// Balances the cluster while this node leads the meta group, until `stopped` becomes true.
 pub async fn run(node: Arc<Node>, mut stopped: watch::Receiver<bool>) {
     let mut watch = BalancerState::default();
     let mut worked = Duration::ZERO;
@@ -136,7 +136,7 @@ pub async fn run(node: Arc<Node>, mut stopped: watch::Receiver<bool>) {
         let merge = watch.merge(&status, &node).filter(|_| steps.is_empty());
         worked += began.elapsed();
         if let Some((shard, into)) = merge {
-            // Should it be given up, they are tried again when they have been cold for as long once more.
+            // If the merge is cancelled, it is retried only after another full idle period.
             watch.cold.remove(&(shard, into));
             match node.plan_merge(shard, into).await {
                 Ok(_) => info!(%shard, %into, "merge of small idle shards planned"),

@@ -1,4 +1,5 @@
-//! Shards that have grown are split by whoever leads them; the rule is that of `cluster/balance`.
+//! Automatic splits: a shard's leader splits it when it is too large or too busy. The rule is in
+//! `galoo_cluster::balance`.
 
 use std::{
     collections::HashMap,
@@ -13,31 +14,31 @@ use tracing::{info, warn};
 
 use crate::{Node, NodeError, replication::OpenShard};
 
-/// Between two looks at the shards.
+/// Interval between checks of the shards.
 const LOOK_EVERY: Duration = Duration::from_secs(10);
-/// A shard is split for what is written to it when that was too much in so many looks, one after the other.
+/// A shard is split for load after its write rate exceeded the threshold in this many consecutive checks.
 const BUSY_LOOKS: u32 = 6;
 
-/// What was seen of a shard at the last look.
+/// The result of a shard's previous check.
 #[derive(Default)]
 struct GrowthSample {
     at: Option<Instant>,
     writes: u64,
-    /// In so many looks, one after the other, too much was written.
+    /// Consecutive checks in which the write rate exceeded the threshold.
     busy: u32,
-    /// It was not to be split.
+    /// The shard did not need a split.
     fits: bool,
 }
 
-/// Whether a shard has grown since it was last looked at.
+/// Whether a shard may have grown since its previous check.
 enum GrowthCheck {
-    /// Nothing was written, and it was not to be split before.
+    /// The shard had no writes, and did not need a split at the previous check.
     Nothing,
     Perhaps,
 }
 
 impl Node {
-    /// Splits shards that have grown, for as long as the node runs.
+    /// Splits shards that are too large or too busy, for as long as the node runs.
     pub(crate) async fn split_grown(self: Arc<Self>) {
         if !self.config.balance {
             return;

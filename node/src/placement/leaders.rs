@@ -1,11 +1,11 @@
-//! Who leads a shard, as operators want it.
+//! Leadership transfers, requested by an operator or the balancer.
 
 use galoo_proto::{NodeId, ShardId};
 
 use crate::{Node, NodeError, replication::DriverError};
 
 impl Node {
-    /// Has this node, which leads a shard, hand its leadership over to another one; returns at once.
+    /// Starts transferring the leadership of a shard from this node to `to`. Does not wait for the transfer.
     pub fn transfer_leader(&self, shard: ShardId, to: NodeId) -> Result<(), NodeError> {
         let group = self.group(shard);
         let voters = self.voters(group);

@@ -1,4 +1,4 @@
-//! Where nodes are: their addresses in the meta group's state, and this node's own when it was moved.
+//! Node addresses: reads them from the meta state, and updates this node's address after it has changed.
 
 use std::{net::SocketAddr, sync::Arc, time::Duration};
 
@@ -11,17 +11,17 @@ use tracing::{info, warn};
 
 use crate::Node;
 
-/// Between two tries to tell the cluster where this node is.
+/// Delay between attempts to register this node's address.
 const ANNOUNCE_DELAY: Duration = Duration::from_secs(1);
 
-/// Every node's address.
+/// Returns every node's address.
 pub(crate) fn addrs(meta: &MetaState) -> Vec<(NodeId, String)> {
     meta.nodes().map(|node| (NodeId(node.id), node.grpc_addr.clone())).collect()
 }
 
-/// Where this node is reached: as the cluster knows it, unless it serves elsewhere.
+/// Returns the address to advertise: the registered one, unless it no longer matches the listen address `served`.
 ///
-/// The known address may be a name, and the served one any interface's.
+/// The registered address may be a host name, and the listen address may be a wildcard.
 pub(crate) async fn own_addr(meta: &MetaState, me: NodeId, served: SocketAddr) -> String {
     let known = meta.nodes().find(|node| node.id == me.0).map(|node| node.grpc_addr.clone());
     let Some(known) = known else { return served.to_string() };
@@ -37,7 +37,7 @@ pub(crate) async fn own_addr(meta: &MetaState, me: NodeId, served: SocketAddr) -
 }
 
 impl Node {
-    /// Tells the meta group where this node is, when it knows something else.
+    /// Updates this node's address and zone in the meta group if they have changed.
     pub(crate) async fn announce(self: Arc<Self>) {
         let me = self.identity.node().0;
         loop {

@@ -1,9 +1,9 @@
-//! Who holds what: leaders work towards what the cluster wants, and tell it once it is so.
+//! Membership changes: each group's leader moves its members towards the target in the meta state, then reports
+//! completion.
 //!
-//! A leader goes by a state of the meta group that it has asked for since it leads: what the one before it was told to do, and
-//! did, is in there. It tells that the wanted nodes are the members only when a majority of them knows it, too, and after a
-//! majority has confirmed that it leads still. Otherwise one that was replaced, and does not know it, could have a node let go of
-//! a replica that votes.
+//! A leader acts only on a meta state that it read after it was elected, which includes every change that its
+//! predecessor acted on. It reports completion only after a quorum of the target members knows the new membership and a
+//! quorum has confirmed its leadership. Otherwise a deposed leader could make a node delete a voting replica.
 
 use std::{sync::Arc, time::Duration};
 
@@ -20,10 +20,10 @@ use tracing::{info, warn};
 
 use crate::{Node, NodeError};
 
-/// Between two looks whether members are those that are wanted.
+/// Interval between comparisons of the actual and the target members.
 const RECONCILE_INTERVAL: Duration = Duration::from_millis(250);
 
-/// The shard or node that an outcome holds, or in words why nothing was changed.
+/// Converts the rejection of a placement command into an error. Any other outcome becomes `OutcomeUnknown`.
 pub(crate) fn refusal(outcome: &MetaOutcome) -> NodeError {
     let Some(meta_outcome::Result::Rejected(rejection)) = &outcome.result else {
         return NodeError::OutcomeUnknown { shard: ShardId(META_GROUP) };
@@ -52,12 +52,12 @@ pub(crate) fn refusal(outcome: &MetaOutcome) -> NodeError {
     })
 }
 
-/// Whether any shard of the cluster is such; found anew when the cluster's state has changed.
+/// Caches whether any shard matches a predicate, until the meta state changes.
 #[derive(Default)]
 pub(crate) struct AnyShard(Option<(Arc<MetaState>, bool)>);
 
 impl AnyShard {
-    /// Whether any is, in this state; it is the same question each time.
+    /// Returns whether any shard in `state` matches `such`. The predicate must be the same in every call.
     pub(crate) fn is(&mut self, state: &Arc<MetaState>, such: impl Fn(&ShardRecord) -> bool) -> bool {
         match &self.0 {
             Some((known, any)) if Arc::ptr_eq(known, state) => *any,
@@ -71,10 +71,10 @@ impl AnyShard {
 }
 
 impl Node {
-    /// Has leaders on this node work towards the members that are wanted, for as long as the node runs.
+    /// Moves the groups that this node leads towards their target members, for as long as the node runs.
     pub(crate) async fn reconcile_members(self: Arc<Self>) {
         let mut moving = AnyShard::default();
-        // The state in which the meta group has the members that it is to have, and the term.
+        // The meta state and term at which the meta group last had its target members.
         let mut fits = None;
         loop {
             tokio::time::sleep(RECONCILE_INTERVAL).await;
@@ -89,12 +89,12 @@ impl Node {
         }
     }
 
-    /// The term in which this node leads a group, if it does.
+    /// Returns the current term if this node leads `group`.
     fn leads_in(&self, group: GroupId) -> Option<u64> {
         self.driver.role(group).filter(|role| role.leads).map(|role| role.term)
     }
 
-    /// Has the meta group's leader, if it is here, work towards the members that are wanted; returns whether nothing is to be done.
+    /// Moves the meta group towards its target members if this node leads it. Returns whether no work remains.
     async fn reconcile_meta_group(&self) -> bool {
         let group = GroupId(META_GROUP);
         let Some(term) = self.leads_in(group) else { return true };
@@ -127,7 +127,7 @@ impl Node {
         }
     }
 
-    /// Tells the cluster that a shard's replicas are where they are wanted, if they are.
+    /// Reports a completed membership change to the meta group, if the shard's group has converged on its target.
     async fn settle(self: &Arc<Self>, shard: &ShardRecord) {
         let (group, wanted) = (GroupId(shard.id), Members::voting(shard.wanted.clone()));
         let wanted = Some((wanted, true));
@@ -144,14 +144,16 @@ impl Node {
         }
     }
 
-    /// Tells the cluster that this node has let its replica of a shard go.
+    /// Reports to the meta group that this node has removed its replica of a shard.
     pub(crate) async fn report_replica_removed(self: &Arc<Self>, shard: Option<&ShardRecord>) -> Result<(), NodeError> {
         let Some(ShardRecord { id, generation, .. }) = shard else { return Ok(()) };
         let gone = ReplicaGone { shard: *id, node: self.identity.node().0, generation: *generation };
         self.propose_meta(Body::ReplicaGone(gone)).await.map(drop)
     }
 
-    /// Takes a node into the cluster; `instance` names the process that asks, who may ask again.
+    /// Admits a node to the cluster. Returns its id and the other nodes.
+    ///
+    /// `instance` identifies the requesting process and makes a retry idempotent.
     pub async fn admit_node(
         self: &Arc<Self>,
         grpc_addr: String,
@@ -166,7 +168,7 @@ impl Node {
         Ok((NodeId(node.id), others))
     }
 
-    /// Has a shard's replicas be on these nodes. Returns at once: its record shows when they are.
+    /// Starts moving a shard's replicas to `nodes`. Does not wait for the move; the shard's record shows its progress.
     pub async fn set_replicas(self: &Arc<Self>, shard: ShardId, nodes: Vec<u64>) -> Result<ShardRecord, NodeError> {
         self.barrier(ShardId(META_GROUP)).await?;
         let generation = self.meta.borrow().shard(shard).map_or(0, |record| record.generation);
@@ -174,7 +176,7 @@ impl Node {
         self.change_shard(Body::SetReplicas(set)).await
     }
 
-    /// Changes a shard's record; who asks this node afterwards finds it so.
+    /// Proposes a change to a shard's record and waits until it is applied on this node.
     pub(crate) async fn change_shard(self: &Arc<Self>, change: Body) -> Result<ShardRecord, NodeError> {
         let outcome = self.propose_meta(change).await?;
         match outcome.result {
@@ -186,12 +188,12 @@ impl Node {
         }
     }
 
-    /// Whether the cluster has a node, or may have it.
+    /// Returns whether `node` is in the meta state. Also returns true if the meta group is unavailable.
     pub async fn is_known(&self, node: NodeId) -> bool {
         self.barrier(ShardId(META_GROUP)).await.is_err() || self.meta.borrow().node(node).is_some()
     }
 
-    /// Says whether a node takes part, is to be emptied, or does not come back.
+    /// Marks a node as active, draining or permanently removed.
     pub async fn set_node_state(self: &Arc<Self>, node: NodeId, state: NodeState) -> Result<NodeRecord, NodeError> {
         let set = SetNodeState { node: node.0, state: state.into() };
         let outcome = self.propose_meta(Body::SetNodeState(set)).await?;

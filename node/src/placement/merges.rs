@@ -1,8 +1,10 @@
-//! Merges on this node: whoever leads the group that a shard is to join has it stand still, sees that it does so on every node, has the cluster
-//! decide, and its log say so.
+//! Drives merges, in which a shard joins another shard's Raft group.
 //!
-//! Nobody answers for the shard's players meanwhile; commands and reads wait for that moment. So it is given up when a node does not answer:
-//! a merge is for groups of which little is asked.
+//! The leader of the target group freezes the shard, confirms the freeze on every replica, commits the decision in the
+//! meta group and then commits a `Join` command in the target group's log.
+//!
+//! Reads and writes of the frozen shard wait until the merge ends. A merge is therefore cancelled if any replica does
+//! not respond, and is meant for lightly loaded groups.
 
 use std::{
     sync::Arc,
@@ -23,15 +25,15 @@ use tracing::{info, warn};
 use super::members::AnyShard;
 use crate::{Node, NodeError, error::unexpected};
 
-/// Between two looks whether any shard is to join another group.
+/// Interval between checks for pending merges.
 const RECONCILE_INTERVAL: Duration = Duration::from_millis(250);
-/// Between two questions whether it stands still everywhere.
+/// Interval between checks that every replica is frozen.
 const ASK_EVERY: Duration = Duration::from_millis(50);
-/// So long it stands still at most until that is decided.
+/// The merge is cancelled if not every replica confirms the freeze within this time.
 const FROZEN_TIME_MAX: Duration = Duration::from_secs(5);
 
 impl Node {
-    /// Sees to merges for as long as the node runs.
+    /// Drives pending merges for as long as the node runs.
     pub(crate) async fn reconcile_merges(self: Arc<Self>) {
         let mut any = AnyShard::default();
         loop {
@@ -57,10 +59,10 @@ impl Node {
                 let state = self.meta();
                 if !state.are_together(shard, merge.into) {
                     let moves = |shard| state.shard(shard).is_some_and(|shard| !shard.wanted.is_empty());
-                    // The other group was moved since.
+                    // The target group has moved since the merge was planned.
                     return if moves(id) || moves(into) { Ok(()) } else { self.cancel_merge(id).await.map(drop) };
                 }
-                // Its log is to know first what was split off from it.
+                // Wait until the shard has applied its earlier splits.
                 if self.range(id) != Some(range(shard)) {
                     return Ok(());
                 }
@@ -70,7 +72,8 @@ impl Node {
                     warn!(shard = %id, %into, %node, "shard merge cancelled: a replica is disconnected");
                     return self.cancel_merge(id).await.map(drop);
                 }
-                // What is durable by now need not become so while it stands still; the second time it is what came during the first.
+                // Flush all replicas before the freeze, to keep it short. The second pass flushes writes made during
+                // the first.
                 for _ in 0..2 {
                     self.is_frozen_everywhere(shard, number).await;
                 }
@@ -97,7 +100,7 @@ impl Node {
         }
     }
 
-    /// Has the log of the group that a shard was decided to join say so.
+    /// Commits a decided merge in the target group's log, then marks it as complete in the meta group.
     async fn join(self: &Arc<Self>, shard: u64, merge: &Merge) -> Result<(), NodeError> {
         let join = Join { shard, merge: merge.number };
         let outcome = self.propose(ShardId(merge.into), command::Body::Join(join)).await?;
@@ -107,7 +110,7 @@ impl Node {
         self.change_shard(Body::SettleMerge(SettleMerge { shard, merge: merge.number })).await.map(drop)
     }
 
-    /// Whether a shard stands still for a merge on every node that holds it.
+    /// Returns whether a shard is durably frozen for `merge` on every replica. Each replica flushes its engine.
     async fn is_frozen_everywhere(&self, shard: &ShardRecord, merge: u64) -> bool {
         let id = ShardId(shard.id);
         let asked = shard.voters.iter().copied().map(NodeId).map(async |node| {
@@ -122,9 +125,9 @@ impl Node {
         join_all(asked).await.into_iter().all(|still| still)
     }
 
-    /// Whether a shard stands still here for a merge, also after a crash.
+    /// Flushes the engine and returns whether this node's replica of a shard is frozen for `merge`.
     pub async fn is_frozen_for_merge(&self, shard: ShardId, merge: u64) -> Result<bool, NodeError> {
-        // What its leader has committed is applied here at once.
+        // The barrier makes a follower apply all committed entries at once.
         self.barrier(shard).await?;
         let Some(keyspace) = self.keyspace(shard) else { return Ok(false) };
         let engine = self.engine.clone();
@@ -135,12 +138,12 @@ impl Node {
         Ok(asked.await.map_err(|_| NodeError::Stopping)??)
     }
 
-    /// Has a shard join the group of another one. Returns at once: the shard's record shows when it has.
+    /// Starts merging `shard` into the group of `into`. Does not wait; the shard's record shows the progress.
     pub async fn plan_merge(self: &Arc<Self>, shard: ShardId, into: ShardId) -> Result<ShardRecord, NodeError> {
         self.change_shard(Body::PlanMerge(PlanMerge { shard: shard.0, into: into.0 })).await
     }
 
-    /// Gives up a merge that is not decided yet.
+    /// Cancels a merge that is not yet decided.
     pub async fn cancel_merge(self: &Arc<Self>, shard: ShardId) -> Result<ShardRecord, NodeError> {
         self.change_shard(Body::CancelMerge(CancelMerge { shard: shard.0 })).await
     }

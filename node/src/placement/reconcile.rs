@@ -21,16 +21,16 @@ use tracing::{error, info};
 use super::location;
 use crate::{Node, node::RETRY_DELAY, replication::StateEvent};
 
-/// Between two tries to open and destroy shards as the cluster wants it.
+/// Delay before a failed or incomplete reconciliation is retried.
 const RECONCILE_RETRY_DELAY: Duration = Duration::from_secs(5);
-/// Replicas that are opened at the same time.
+/// Maximum replicas that are opened concurrently.
 const OPENING_MAX: usize = 256;
 
 impl Node {
-    /// Opens and destroys groups until they are what the meta group's state says.
+    /// Reconciles this node's replicas after every change to the meta state.
     pub(crate) async fn follow_meta(self: Arc<Self>) {
         let (mut meta, mut again, mut is_current) = (self.meta.clone(), false, false);
-        // As workers know it.
+        // The meta state of which the background workers were last notified.
         let mut known = self.meta.borrow().clone();
         let node = self.clone();
         let heard = async move {
@@ -62,8 +62,9 @@ impl Node {
         }
     }
 
-    /// Opens, joins and destroys replicas until they are what the meta group's state says; see [`replicas::todo`]. Returns whether more
-    /// is to be done, without a change of that state.
+    /// Opens, joins and destroys replicas to match the meta state; see [`replicas::todo`].
+    ///
+    /// Returns whether another pass is needed even if the meta state does not change.
     pub(crate) async fn reconcile(self: &Arc<Self>, is_current: bool) -> anyhow::Result<bool> {
         let state = self.meta.borrow().clone();
         let records = self.log.groups()?.into_iter().collect();
@@ -76,10 +77,10 @@ impl Node {
         let closed = mine.into_iter().filter(|(shard, _)| self.keyspace(*shard).is_none());
         let opening = closed.filter_map(|(shard, todo)| {
             let (node, shard) = (self.clone(), state.shard(shard)?.clone());
-            // A task for each: all cores open them.
+            // One task per replica, so that opening uses all cores.
             Some(async move { tokio::spawn(async move { node.open_replica(&shard, todo).await }).await? })
         });
-        // Each to its end, whatever becomes of another: one that was given up half-way would count as open.
+        // Run every open to completion even if another fails. One that is cancelled halfway would count as open.
         let opened: Vec<_> = stream::iter(opening).buffer_unordered(OPENING_MAX).collect().await;
         opened.into_iter().collect::<anyhow::Result<()>>()?;
         self.router.send_replace(Arc::new(Router::new(&state)));
@@ -107,18 +108,18 @@ impl Node {
             }
         };
         let keyspace = Keyspace(record.as_ref().map_or_else(|| self.next_place(), |record| record.keyspace));
-        // Whoever waits for a snapshot gets them with it.
+        // A replica that waits for a snapshot receives its co-located shards in that snapshot.
         if record.as_ref().is_some_and(GroupRecord::has_state) {
             replicas::record_colocated(&self.meta.borrow(), id, keyspace, self.engine.as_ref())?;
         }
         let (engine, files, range) = (self.engine.clone(), self.files.clone(), first_range(shard));
         let machine = Shard::open(engine, files, keyspace, id, GameId(shard.game), range)?;
         if machine.has_joined() {
-            // This node has not heard of it again; its group's first shard opens it.
+            // The shard has joined another group, whose primary shard opens it. This node's meta state lags.
             return Ok(());
         }
         self.driver.open(group, record, Machine::Shard(Box::new(machine))).await?;
-        // The other shards of its group are opened behind it.
+        // Wait until the apply thread has opened the group's co-located shards.
         self.driver.with_machine(group, |_| ()).await;
         Ok(())
     }
@@ -133,7 +134,7 @@ impl Node {
         let mut keyspaces = BTreeSet::from([Keyspace(record.keyspace)]);
         keyspaces.extend(self.keyspace(shard));
         self.driver.destroy(group).await?;
-        // Behind all that waited to be applied, which may be a state in the place of this one.
+        // Wait for the queued apply work, which may install a snapshot in another keyspace.
         self.driver.with_machine(group, |_| ()).await;
         keyspaces.extend(self.store.closed(group).map(|open| open.keyspace));
         info!(%shard, "replica destroyed");
@@ -141,7 +142,7 @@ impl Node {
             if was_dropped {
                 self.remove_keyspace(keyspace);
             } else {
-                // The shard lives elsewhere, and reads of it may run here still.
+                // The shard has moved to other nodes, and reads of it may still be running here.
                 let _ = self.store.moves.send(StateEvent::Left(keyspace));
             }
         }

@@ -1,8 +1,10 @@
-//! Splits on this node: a shard that is to be split off is made ready beside the one that it comes from, on each node that holds that one;
-//! then its leader has the cluster decide, and its log say so.
+//! Drives shard splits.
 //!
-//! Until all have made it ready the leader waits, but for nodes that do not answer: whoever is not ready when the log says so completes the
-//! new shard then, and applies nothing else meanwhile.
+//! Every replica of the parent prepares the child shard by copying its data. The parent's leader then commits the
+//! decision in the meta group and a `Split` command in the parent's log.
+//!
+//! The leader waits until all replicas are prepared, or until a quorum is and [`READY_WAIT`] has passed. An unprepared
+//! replica finishes the copy when it applies the split, and applies nothing else meanwhile.
 
 use std::{
     collections::HashMap,
@@ -25,19 +27,19 @@ use tracing::{info, warn};
 use super::members::AnyShard;
 use crate::{Node, NodeError};
 
-/// Between two looks whether any shard is to be split.
+/// Interval between checks for planned splits.
 const RECONCILE_INTERVAL: Duration = Duration::from_millis(250);
-/// Bytes that are copied between two commands.
+/// Bytes copied to the child shard between two commands.
 const PIECE_BYTES: usize = 256 << 10;
-/// Between two pieces it rests for so many times as long as one took.
+/// After each piece, the copy pauses for this multiple of the time that the piece took.
 const REST: u32 = 3;
-/// So long a leader waits for nodes that do not say that they are ready, if a majority is.
+/// How long the leader waits for all replicas to be prepared before it proceeds with a quorum.
 const READY_WAIT: Duration = Duration::from_secs(30);
 
 impl Node {
-    /// Sees to splits for as long as the node runs.
+    /// Drives planned splits for as long as the node runs.
     pub(crate) async fn reconcile_splits(self: Arc<Self>) {
-        // Shards that are to be split, with since when the new one is ready here.
+        // Maps each parent shard to its child and the time at which the child was prepared on this node.
         let mut ready: HashMap<ShardId, (ShardId, Instant)> = HashMap::new();
         let mut splitting = AnyShard::default();
         loop {
@@ -77,7 +79,7 @@ impl Node {
         self.split_ready.lock().expect("split readiness lock poisoned")
     }
 
-    /// Whether this node has made a shard ready that is to be split off.
+    /// Returns whether this node has prepared `child`. Flushes the engine first if `flush` is true.
     pub async fn split_ready(&self, SplitReadyRequest { child, flush }: SplitReadyRequest) -> bool {
         if flush {
             self.flush_for(ShardId(child)).await;
@@ -85,7 +87,7 @@ impl Node {
         self.lock_ready().contains(&ShardId(child))
     }
 
-    /// Makes durable what the engine holds so far: a new shard begins once the rest is, too.
+    /// Flushes the engine. A child shard opens only when its data is durable, so this shortens the final flush.
     async fn flush_for(&self, child: ShardId) {
         let engine = self.engine.clone();
         if let Ok(Err(failure)) = spawn_blocking(move || engine.flush()).await {
@@ -93,7 +95,7 @@ impl Node {
         }
     }
 
-    /// Does something with a shard between two commands; returns whether it is there and that came through.
+    /// Runs `job` on a shard between two commands. Returns `None` if the shard is not on this node or the job fails.
     async fn with_shard<T: Send + 'static>(
         &self,
         shard: ShardId,
@@ -112,7 +114,7 @@ impl Node {
         }
     }
 
-    /// Copies what goes to a new shard, piece by piece; returns whether all is there.
+    /// Copies the child shard's data in pieces. Returns whether the copy is complete.
     async fn make_ready(&self, shard: ShardId, planned: PlannedSplit) -> bool {
         let (child, start, began) = (ShardId(planned.shard), Token(planned.start), Instant::now());
         let is_planned = || self.meta.borrow().shard(shard).and_then(|record| record.planned) == Some(planned);
@@ -132,20 +134,20 @@ impl Node {
         false
     }
 
-    /// Removes what was copied for a split that was given up. What is decided is needed until the log says so.
+    /// Removes the data copied for a cancelled split. A decided split keeps it until the split is applied.
     async fn stop_copying(&self, shard: ShardId, child: ShardId) {
         if self.meta.borrow().shard(child).is_none() {
             self.with_shard(shard, |shard| shard.stop_copying()).await;
         }
     }
 
-    /// Whether those who hold a shard are ready, or enough of them after a while.
+    /// Returns whether all replicas are prepared, or a quorum is and `waited` has reached [`READY_WAIT`].
     async fn are_ready(&self, shard: &ShardRecord, child: ShardId, waited: Duration) -> bool {
         let ready = self.ready_nodes(shard, SplitReadyRequest { child: child.0, flush: false }).await;
         ready == shard.voters.len() || (ready > shard.voters.len() / 2 && waited >= READY_WAIT)
     }
 
-    /// Asks all who hold a shard at once; returns how many are ready.
+    /// Queries all replicas of a shard concurrently and returns how many are prepared.
     async fn ready_nodes(&self, shard: &ShardRecord, request: SplitReadyRequest) -> usize {
         let asked = shard.voters.iter().copied().map(NodeId).map(async |node| match self.transport.peer(node) {
             Some(peer) => peer.split_ready(request).await.unwrap_or(false),
@@ -154,18 +156,19 @@ impl Node {
         join_all(asked).await.into_iter().filter(|ready| *ready).count()
     }
 
-    /// Has the cluster decide a split, and the shard's log say so at once: until it does, nobody answers for the new shard's players.
+    /// Commits the split in the meta group and immediately afterwards in the parent's log. The child's players are
+    /// unavailable between the two.
     async fn decide_split(self: &Arc<Self>, shard: ShardId, child: ShardId) {
         let split = SplitShard { shard: shard.0, child: child.0 };
         match self.propose_meta(meta::meta_command::Body::SplitShard(split)).await.map(|outcome| outcome.result) {
             Ok(Some(meta_outcome::Result::Shard(child))) => self.record_split(shard, split_off(&child)).await,
-            // It was given up, or whoever led before has done it.
+            // The split was cancelled, or a previous leader completed it.
             Ok(_) => {}
             Err(failure) => warn!(%shard, %failure, "failed to commit a split to the meta group; retrying"),
         }
     }
 
-    /// Tells the logs of shards that are led here what was split off from them, if they do not know.
+    /// Proposes the decided splits that are missing from the logs of the shards that this node leads.
     async fn record_splits(self: &Arc<Self>) {
         let state = self.meta.borrow().clone();
         let has = |shard, token| self.leads(shard) && self.range(shard).is_some_and(|range| range.contains(token));
@@ -182,19 +185,21 @@ impl Node {
         }
     }
 
-    /// The token in the middle of what a shard holds, which has a replica here.
+    /// Returns the token that divides a shard's data in half. The shard must have a replica on this node.
     pub async fn middle(&self, shard: ShardId) -> Result<Token, NodeError> {
         let view = self.view(shard).await?;
         Ok(spawn_blocking(move || view.middle()).await.map_err(|_| NodeError::Stopping)??)
     }
 
-    /// Has a shard be split: its players from a token on go to another one. Returns at once: the shard's record shows when it is done.
+    /// Starts splitting a shard: tokens from `start` onwards move to a new shard.
+    ///
+    /// Does not wait for the split; the shard's record shows its progress.
     pub async fn plan_split(self: &Arc<Self>, shard: ShardId, start: Token) -> Result<ShardRecord, NodeError> {
         let plan = PlanSplit { shard: shard.0, start: start.0 };
         self.change_shard(meta::meta_command::Body::PlanSplit(plan)).await
     }
 
-    /// Gives up a split that is not decided yet.
+    /// Cancels a split that is not yet decided.
     pub async fn cancel_split(self: &Arc<Self>, shard: ShardId) -> Result<ShardRecord, NodeError> {
         self.change_shard(meta::meta_command::Body::CancelSplit(CancelSplit { shard: shard.0 })).await
     }

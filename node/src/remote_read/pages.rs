@@ -1,12 +1,14 @@
-//! Rows of other nodes' chunks, as far as they may be read again.
+//! A cache of chunk rows read from other nodes.
 //!
-//! A chunk only gets rows, each behind all others, until it is gone as a whole: what lies between two of its rows is the same in every cut.
+//! A chunk is append-only until it is deleted as a whole, so the rows between two of its keys are the same in every
+//! read snapshot.
 
 use std::{collections::BTreeMap, sync::Arc};
 
 use galoo_proto::peer::Row;
 
-/// Rows that follow each other, without a gap from a key on: by that key. Beyond a bound of bytes those go that were used longest ago.
+/// A least-recently-used cache of pages with a byte limit. A page holds consecutive rows and is keyed by the start of
+/// the range that it covers.
 pub(super) struct RemotePageCache {
     kept: BTreeMap<Vec<u8>, CachedPage>,
     bytes: usize,
@@ -25,22 +27,22 @@ impl RemotePageCache {
         Self { kept: BTreeMap::new(), bytes: 0, bytes_max, uses: 0 }
     }
 
-    /// Bytes that they take, about, and may take.
+    /// Returns the approximate memory use and its limit, in bytes.
     pub(super) fn memory(&self) -> (usize, usize) {
         (self.bytes, self.bytes_max)
     }
 
-    /// Lets go of all.
+    /// Evicts all pages.
     pub(super) fn clear(&mut self) {
         self.kept.clear();
         self.bytes = 0;
     }
 
-    /// Returns a page with the first row at or behind a key, and that row's place.
+    /// Returns the page that holds the first row at or after `key`, and the index of that row.
     pub(super) fn find(&mut self, key: &[u8]) -> Option<(Arc<Vec<Row>>, usize)> {
         let (_, page) = self.kept.range_mut(..=key.to_vec()).next_back()?;
         let at = page.rows.partition_point(|row| row.key.as_slice() < key);
-        // Behind its last row there may be others.
+        // Uncached rows may follow the page's last row.
         if at == page.rows.len() {
             return None;
         }
@@ -49,7 +51,7 @@ impl RemotePageCache {
         Some((page.rows.clone(), at))
     }
 
-    /// Keeps all rows from a key on, as far as these go.
+    /// Caches `rows`, which must be all rows from the key `from` through the last of them.
     pub(super) fn keep(&mut self, from: Vec<u8>, rows: &Arc<Vec<Row>>) {
         let bytes = rows.iter().map(|row| size_of::<Row>() + row.key.len() + row.value.len()).sum();
         self.uses += 1;
@@ -57,7 +59,7 @@ impl RemotePageCache {
         let replaced = self.kept.insert(from, CachedPage { rows: rows.clone(), bytes, used: self.uses });
         self.bytes -= replaced.map_or(0, |old| old.bytes);
         while self.bytes > self.bytes_max {
-            // A page has a MiB: there are few.
+            // A linear search is enough: pages hold about 1 MiB each, so there are few.
             let oldest = self.kept.iter().min_by_key(|(_, page)| page.used).map(|(from, _)| from.clone());
             let Some(old) = oldest.and_then(|oldest| self.kept.remove(&oldest)) else { return };
             self.bytes -= old.bytes;
@@ -82,7 +84,7 @@ mod tests {
         assert_eq!([1, 2, 3, 4, 5].map(&mut at), [None, Some(3), Some(3), Some(5), Some(5)]);
         assert_eq!([6, 8, 9, 10].map(&mut at), [Some(7), Some(9), Some(9), None]);
         assert_eq!(pages.find(&[5, 0]), None, "another may lie there");
-        // The first page was used longest ago.
+        // The first page is the least recently used.
         pages.keep(vec![20], &page(&[21, 22, 23, 24]));
         assert_eq!((pages.find(&[2]), pages.find(&[6]).is_some(), pages.find(&[20]).is_some()), (None, true, true));
         assert!(pages.memory().0 <= 8_000);

@@ -1,4 +1,4 @@
-//! A cut on another node behind the traits that storage reads through.
+//! Implements the storage read traits for a read snapshot on another node.
 
 use std::{
     collections::{BTreeMap, HashMap},
@@ -30,10 +30,10 @@ use tracing::debug;
 use super::{PAGE_BYTES, pages::RemotePageCache};
 use crate::transport::Peer;
 
-/// Bytes of other nodes' files that are kept on disk beside those in use; those go first that were used longest ago.
+/// Maximum bytes of remote segment files cached on disk, excluding those in use. The least recently used are evicted.
 const FILES_BYTES_MAX: usize = 4 << 30;
 
-/// What this node reads of others, and keeps for the next read: a keyspace of a process there has a number of its own here.
+/// Caches rows and segment files read from other nodes. Each keyspace of a remote process gets its own local id.
 pub struct RemoteCache {
     files: Arc<SegmentFiles>,
     places: Arc<KeyspaceMap>,
@@ -42,13 +42,13 @@ pub struct RemoteCache {
 
 struct KeyspaceMap {
     runtime: Handle,
-    /// Where a keyspace is, by its number here.
+    /// Maps a local keyspace id to the peer and its keyspace id.
     there: RwLock<HashMap<Keyspace, (Arc<Peer>, Keyspace)>>,
-    /// Its number here, by the process that has it.
+    /// Maps a node epoch and a remote keyspace id to the local id.
     here: Mutex<HashMap<(u64, Keyspace), Keyspace>>,
 }
 
-/// Waits for another node's answer in the thread that reads: storage reads what is at hand.
+/// Blocks the reading thread until a peer responds, because the storage read traits are synchronous.
 fn wait<T>(runtime: &Handle, peer: &Peer, answer: impl Future<Output = Result<T, Status>>) -> Result<T> {
     let answer = block_in_place(|| runtime.block_on(answer));
     answer.map_err(|status| Error::Remote(format!("remote read on {} failed: {}", peer.id(), status.message())))
@@ -70,7 +70,9 @@ impl RemoteFiles for KeyspaceMap {
 }
 
 impl RemoteCache {
-    /// Keeps what comes of files in a folder, and rows of so many bytes. Runs in the runtime that speaks to other nodes.
+    /// Creates a cache that stores files in `dir` and holds up to `row_bytes_max` of rows in memory.
+    ///
+    /// Must be called in the Tokio runtime that runs the peer connections.
     pub fn new(dir: &Path, row_bytes_max: usize) -> Result<Self> {
         let places = KeyspaceMap { runtime: Handle::current(), there: RwLock::default(), here: Mutex::default() };
         let places = Arc::new(places);
@@ -78,23 +80,23 @@ impl RemoteCache {
         Ok(Self { files, places, pages: Arc::new(Mutex::new(RemotePageCache::new(row_bytes_max))) })
     }
 
-    /// Bytes that rows take, about, and may take.
+    /// Returns the approximate memory use of cached rows and its limit, in bytes.
     pub fn memory(&self) -> (usize, usize) {
         lock(&self.pages).memory()
     }
 
-    /// The files of all that is read of others.
+    /// Returns the segment files of all remote shards.
     pub(super) fn files(&self) -> &Arc<SegmentFiles> {
         &self.files
     }
 
-    /// Lets go of all that was kept; reads that use it go on.
+    /// Evicts everything. Running reads are not affected.
     pub fn clear(&self) {
         self.files.close();
         lock(&self.pages).clear();
     }
 
-    /// The number here of a keyspace there; `new` gives one that was never used.
+    /// Returns the local id of a remote keyspace. `new` must return an id that was never used.
     fn keyspace(&self, peer: &Arc<Peer>, life: u64, there: Keyspace, new: impl Fn() -> Keyspace) -> Keyspace {
         let mut known = self.places.here.lock().expect("keyspace map lock poisoned");
         *known.entry((life, there)).or_insert_with(|| {
@@ -105,7 +107,7 @@ impl RemoteCache {
         })
     }
 
-    /// Takes over a cut that a node has opened; returns it with the keyspaces of its shards as they are here.
+    /// Wraps a snapshot that a peer has opened. Returns it with the local keyspace ids of its shards.
     pub(super) fn open(
         &self,
         peer: &Arc<Peer>,
@@ -125,7 +127,7 @@ impl RemoteCache {
             peer: peer.clone(),
             cut,
             keyspaces: here.iter().copied().zip(there()).collect(),
-            // Every shard has a row of its state.
+            // Every shard has a state row, so an empty list means that the rows were too large to send.
             meta: (!meta.is_empty()).then(|| meta.into_iter().filter_map(row).collect()),
             pages: self.pages.clone(),
         };
@@ -137,14 +139,14 @@ fn lock(pages: &Mutex<RemotePageCache>) -> MutexGuard<'_, RemotePageCache> {
     pages.lock().expect("remote page cache lock poisoned")
 }
 
-/// A cut on another node, which keeps it while this lives.
+/// A read snapshot on another node. The peer holds it until this value is dropped.
 pub(super) struct RemoteSnapshot {
     runtime: Handle,
     peer: Arc<Peer>,
     cut: u64,
-    /// Where the shards are there, by where they are here.
+    /// Maps local keyspace ids to remote ones.
     keyspaces: HashMap<Keyspace, Keyspace>,
-    /// All rows of the family `meta`, with keys as they are here; `None` where they are many.
+    /// All rows of the `meta` column family with local keys, or `None` if they were too large to send.
     meta: Option<BTreeMap<Vec<u8>, Bytes>>,
     pages: Arc<Mutex<RemotePageCache>>,
 }
@@ -152,13 +154,13 @@ pub(super) struct RemoteSnapshot {
 impl Drop for RemoteSnapshot {
     fn drop(&mut self) {
         let (peer, cut) = (self.peer.clone(), self.cut);
-        // One that is not heard of is let go when it is too old.
+        // If this request is lost, the peer releases the snapshot when it expires.
         self.runtime.spawn(async move { peer.close_cut(cut).await });
     }
 }
 
 impl RemoteSnapshot {
-    /// The keyspace of a key, here and there.
+    /// Returns the local and the remote keyspace of a key.
     fn places(&self, key: &[u8]) -> Result<(Keyspace, Keyspace)> {
         let known = keyspace_of(key).and_then(|here| Some((here, *self.keyspaces.get(&here)?)));
         known.ok_or_else(|| Error::Remote("the requested key belongs to no shard of the remote snapshot".to_owned()))
@@ -171,7 +173,7 @@ impl RemoteFolds for RemoteSnapshot {
         let (first_seq, last_seq) = seqs.into_inner();
         let request = FoldEventsRequest { cut: self.cut, keyspace: there.0, rollup: rollup.0, first_seq, last_seq };
         let folded = wait(&self.runtime, &self.peer, self.peer.fold_events(request));
-        // If the node is lost, whoever fetches the events is told.
+        // The caller falls back to fetching the events, which reports the error if the peer is down.
         let folded = folded
             .inspect_err(|failure| debug!(%failure, "remote fold failed; fetching the events instead"))
             .ok()??;
@@ -224,20 +226,20 @@ impl Reader for RemoteSnapshot {
     }
 }
 
-/// Rows of a range of a cut, as they come.
+/// An iterator over a key range of a remote snapshot, which fetches pages on demand.
 struct RemoteRows<'c> {
     cut: &'c RemoteSnapshot,
     family: Family,
     direction: Direction,
-    /// The keyspace, here and there.
+    /// The local and the remote keyspace.
     places: (Keyspace, Keyspace),
-    /// What is not read yet.
+    /// The key range that is not fetched yet.
     left: Range<Vec<u8>>,
-    /// What is asked for next.
+    /// The size of the next page to request.
     bytes_max: u32,
-    /// What came last.
+    /// The current page.
     page: Arc<Vec<Row>>,
-    /// The next row of it.
+    /// The index of the next row in `page`.
     at: usize,
     more: bool,
 }
@@ -264,7 +266,7 @@ impl RemoteRows<'_> {
         Ok(())
     }
 
-    /// Has the next rows come.
+    /// Fetches the next page from the peer.
     fn ask(&mut self) -> Result<Vec<Row>> {
         let (RemoteSnapshot { runtime, peer, cut, .. }, (here, there)) = (self.cut, self.places);
         let Range { start, end } = &self.left;
@@ -290,7 +292,7 @@ impl Rows for RemoteRows<'_> {
         if self.at == self.page.len() && self.more {
             self.read_on()?;
         }
-        // A page that was kept may go on behind the range.
+        // A cached page may extend beyond the range.
         let is_left = |row: &&Row| self.direction == Direction::Backward || row.key < self.left.end;
         let row = self.page.get(self.at).filter(is_left);
         self.at += 1;

@@ -1,8 +1,8 @@
-//! An apply thread: owns state machines, applies what is committed in order, and runs jobs between two entries.
+//! An apply thread: owns state machines, applies committed entries in order, and runs jobs between entries.
 //!
-//! What waits is applied together, in one write for all groups of the thread: one that falls behind pays less for each.
-//! Responses are sent only after that write. A follower's entries are [batched](crate::replication::batching) briefly;
-//! a read of the group applies them immediately.
+//! The queued entries of all the thread's groups are applied in one engine write, so the cost per entry drops when the
+//! thread lags. Responses are sent only after that write. A follower's entries are
+//! [batched](crate::replication::batching) briefly; a read of the group applies them immediately.
 
 mod machines;
 
@@ -38,12 +38,12 @@ use super::{
 };
 use crate::background::scheduler::Change;
 
-/// Bytes of commands that are applied together, but for the last entry.
+/// Maximum bytes of commands that are applied together. The last input may exceed it.
 const TOGETHER_BYTES_MAX: usize = 8 << 20;
 
-/// What callers write to a shard is notable each time its open chunk has grown by so many bytes,
+/// Client writes count as a major change each time the shard's open chunk grows by this many bytes.
 const NOTABLE_BYTES: u64 = 256 << 10;
-/// or so many events and changes have come.
+/// Client writes count as a major change after this many events and mutations.
 const NOTABLE_WRITES: u64 = 1_024;
 
 pub(super) enum ApplyInput {
@@ -58,30 +58,30 @@ pub(super) enum ApplyInput {
         group: GroupId,
         entries: Entries,
     },
-    /// Answer once the group has applied `index`.
+    /// Replies once the group has applied `index`.
     Await {
         group: GroupId,
         index: u64,
         reply: Reply<()>,
     },
-    /// Tell the last sequence number of the group's shard, from now on.
+    /// Subscribes to the last sequence number of a shard.
     Follow {
         group: GroupId,
         reply: Reply<watch::Receiver<Seq>>,
     },
-    /// Go on with the state in another keyspace, which has applied `index`.
+    /// Switches to the snapshot in `keyspace`, which has applied `index`.
     Swap {
         group: GroupId,
         keyspace: Keyspace,
         index: u64,
     },
-    /// The same, whatever was applied before; what comes behind the index will be handed on again.
+    /// Like `Swap`, but `index` may be below the applied index. The Raft thread delivers the later entries again.
     Relocate {
         group: GroupId,
         keyspace: Keyspace,
         index: u64,
     },
-    /// Freeze the state as it is.
+    /// Creates a snapshot of the group's current state.
     Freeze {
         group: GroupId,
     },
@@ -94,11 +94,11 @@ pub(super) enum ApplyInput {
 
 pub(super) struct ApplyWorker {
     machines: Machines,
-    /// How far shards had grown when that was last told, in steps that are notable; but for those that had not.
+    /// Each shard's last reported growth, from [`notable_steps`]. Shards at zero are omitted.
     steps: HashMap<GroupId, (u64, u64)>,
-    /// The shards of a group beside its first, where there are any.
+    /// The co-located shards of each group that has any.
     colocated_shards: HashMap<GroupId, Vec<GroupId>>,
-    /// Reads that wait for an index.
+    /// Reads that wait for an index to be applied.
     waiting: HashMap<GroupId, Vec<(u64, Reply<()>)>>,
     /// The last sequence number of each shard that has subscribers. A subscription does not bypass follower batching.
     followed: HashMap<GroupId, watch::Sender<Seq>>,
@@ -153,17 +153,19 @@ impl ApplyWorker {
         }
     }
 
-    /// Whether a read waits for what is not applied of a group.
+    /// Returns whether a read is waiting for the group to apply an index.
     fn reads(&self, group: GroupId) -> bool {
         self.waiting.get(&group).is_some_and(|waiting| !waiting.is_empty())
     }
 
-    /// Whether a group's first shard is about to be split: the new one has no leader until a follower has made it too.
+    /// Returns whether the group's primary shard is preparing a split. Its entries must not be delayed, because the
+    /// child has no leader until a follower has created it too.
     fn splits(&self, group: GroupId) -> bool {
         matches!(self.machines.get(&group), Some(Machine::Shard(shard)) if shard.is_copying())
     }
 
-    /// Whether a shard is in the group of another one here: that it had one of its own may not be known everywhere yet.
+    /// Returns whether a shard is co-located in another group on this node. Inputs for its former group may still
+    /// arrive.
     fn is_colocated(&self, shard: GroupId) -> bool {
         self.machines.get(&shard).is_some_and(Machine::is_colocated)
     }
@@ -194,7 +196,7 @@ impl ApplyWorker {
                 }
                 Some(_) => {
                     let waiting = self.waiting.entry(group).or_default();
-                    // Those that gave up waiting.
+                    // Drop the reads that were cancelled.
                     waiting.retain(|(_, reply)| !reply.is_closed());
                     waiting.push((index, reply));
                 }
@@ -207,7 +209,8 @@ impl ApplyWorker {
                 }
             }
             ApplyInput::Job { group, job } => {
-                // One that stands still is not changed by anybody: another thread may go on with it at any moment.
+                // A shard that is frozen for a merge must not change, because another thread may take it over at any
+                // time.
                 if let Some(machine) = self.machines.get_mut(&group).filter(|machine| !machine.is_frozen()) {
                     job(machine);
                 }
@@ -216,7 +219,8 @@ impl ApplyWorker {
         }
     }
 
-    /// Applies what came for all groups, in one write as long as that is not too large.
+    /// Applies the entries of all groups, in one engine write unless the batch grows too large or a shard joins a
+    /// group.
     fn apply_together(&mut self, together: BTreeMap<GroupId, Entries>) {
         let mut round = ApplyRound::default();
         for (group, mut left) in together {
@@ -254,7 +258,7 @@ impl ApplyWorker {
             }
         }
         for shard in &joiners {
-            // The log names the place of its own group until that is let go of, and after.
+            // The record of the shard's former group holds its keyspace, even after that group is removed.
             let record = self.log.record(GroupId(shard.0))?;
             if let (Some(record), Some(Machine::Shard(first))) = (record, self.machines.get_mut(&group)) {
                 first.invite(*shard, Keyspace(record.keyspace));
@@ -283,7 +287,7 @@ impl ApplyWorker {
         self.stop(group, failure);
     }
 
-    /// Writes what was staged, and answers.
+    /// Writes the staged batch, then publishes the progress and sends the responses.
     fn write(&mut self, ApplyRound { batch, bytes, answers, staged, notable, joined }: ApplyRound) {
         let written = if batch.is_empty() { Ok(()) } else { self.store.engine.write(batch) };
         self.applied.backlog.fetch_sub(bytes, Ordering::Relaxed);
@@ -298,13 +302,13 @@ impl ApplyWorker {
             self.open_colocated(group);
         }
         self.store.applies.notify_waiters();
-        // At once: a connection whose calls went to several groups is woken once, and their answers travel together.
+        // Respond together, so that a connection with requests to several groups wakes once and batches its responses.
         for (reply, answer) in answers {
             let _ = reply.send(Ok(answer));
         }
     }
 
-    /// Tells how far a group is, to Raft, to the reads that wait and to who follows its events.
+    /// Reports a state machine's progress to the Raft thread, waiting reads, subscribers and background workers.
     fn tell(&mut self, group: GroupId, change: Change) {
         let Some(machine) = self.machines.get_mut(&group) else { return };
         machine.publish();
@@ -320,7 +324,7 @@ impl ApplyWorker {
             let change = if before.unwrap_or_default() == steps { change } else { Change::Major };
             self.store.changes.notify_change(ShardId(group.0), change);
         }
-        // Its group's first shard tells how far the log is applied.
+        // Only the group's primary shard reports the applied index.
         if machine.is_colocated() {
             return;
         }
@@ -334,7 +338,7 @@ impl ApplyWorker {
     }
 }
 
-/// The last sequence number of a shard; `None` of the meta group.
+/// Returns a shard's last sequence number, or `None` for the meta group.
 fn last_seq(machine: &Machine) -> Option<Seq> {
     match machine {
         Machine::Shard(shard) => Some(Seq(shard.state().last_seq)),
@@ -342,34 +346,34 @@ fn last_seq(machine: &Machine) -> Option<Seq> {
     }
 }
 
-/// How far a shard has grown, in steps that are notable.
+/// Returns a shard's open chunk size in units of [`NOTABLE_BYTES`] and its writes in units of [`NOTABLE_WRITES`].
 fn notable_steps(machine: &Machine) -> Option<(u64, u64)> {
     let Machine::Shard(shard) = machine else { return None };
     Some((shard.state().open.as_ref()?.bytes / NOTABLE_BYTES, shard.recent().writes() / NOTABLE_WRITES))
 }
 
-/// Whether it answers events, or a change of a player.
+/// Returns whether `answer` is the outcome of an append or a mutation.
 fn is_of_write(answer: &ApplyOutcome) -> bool {
     use outcome::Result::{Appended, Mutated, PartsAnswered};
     matches!(answer, ApplyOutcome::Shard(Outcome { result: Some(Appended(_) | PartsAnswered(_) | Mutated(_)) }))
 }
 
-/// What is written at once, and told behind that.
+/// One engine write, and the responses and notifications that follow it.
 #[derive(Default)]
 struct ApplyRound {
     batch: WriteBatch,
-    /// Bytes of the entries that were worked out.
+    /// Bytes of the evaluated entries.
     bytes: usize,
     answers: Vec<(Reply<ApplyOutcome>, ApplyOutcome)>,
-    /// Machines whose changes are in the batch.
+    /// The state machines with changes in the batch.
     staged: Vec<GroupId>,
-    /// Those that were told something else than what callers write.
+    /// The shards that applied a command other than a client write.
     notable: BTreeSet<GroupId>,
-    /// The group that has taken a shard in.
+    /// The group that a shard has joined, if any.
     joined: Option<GroupId>,
 }
 
-/// Answers commands that were proposed to a shard's own group, and came to nothing: the shard has joined another one.
+/// Rejects commands that were proposed to a shard's former group, after the shard has joined another group.
 fn refuse(entries: Entries) {
     for reply in entries.into_iter().flat_map(|(_, replies)| replies).flatten() {
         let _ = reply.send(Ok(ApplyOutcome::Shard(wrong_shard("the shard has joined another group".to_owned()))));

@@ -1,4 +1,5 @@
-//! Committed entries that wait to be applied: those for which nobody on this node waits, a follower's, are gathered for a moment.
+//! Follower apply batching: committed entries that no request on this node awaits are delayed briefly and applied
+//! together.
 
 use std::{
     collections::BTreeMap,
@@ -9,23 +10,23 @@ use galoo_consensus::{Committed, GroupId};
 
 use super::Replies;
 
-/// How long entries are gathered for which nobody on this node waits.
+/// Maximum delay of entries that no local request awaits.
 const GATHER: Duration = Duration::from_millis(100);
-/// Bytes of such entries that are gathered, but for the last ones: applying them holds up those that somebody waits for.
+/// Delayed entries are applied once they reach this size, because a larger batch would hold up awaited entries.
 const GATHERED_BYTES_MAX: usize = 256 << 10;
 
-/// Entries of a group in order, and who waits for their commands.
+/// A group's entries in log order, with the reply channels of their commands.
 pub(super) type Entries = Vec<(Committed, Replies)>;
 
-/// Entries that are to be applied, by group: groups do not know of each other's order.
+/// Committed entries that are not yet applied, by group. There is no order between groups.
 #[derive(Default)]
 pub(super) struct ApplyQueue {
-    /// Somebody waits for an answer, or a read for the state.
+    /// The entries of groups for which a proposal or a read is waiting.
     awaited: BTreeMap<GroupId, Entries>,
-    /// Nobody does.
+    /// The entries that may be delayed.
     others: BTreeMap<GroupId, Entries>,
     others_bytes: usize,
-    /// When the first of the others came.
+    /// When the oldest entry in `others` arrived.
     since: Option<Instant>,
 }
 
@@ -45,18 +46,18 @@ impl ApplyQueue {
         }
     }
 
-    /// When what nobody waits for is to be applied.
+    /// Returns the deadline for applying the delayed entries.
     pub(super) fn due_at(&self) -> Option<Instant> {
         self.since.map(|since| since + GATHER)
     }
 
-    /// Takes what is to be applied now.
+    /// Removes and returns the awaited entries, and the delayed ones if their time or size limit is reached.
     pub(super) fn take_due(&mut self, now: Instant) -> BTreeMap<GroupId, Entries> {
         let others_due = self.due_at().is_some_and(|due_at| due_at <= now) || self.others_bytes >= GATHERED_BYTES_MAX;
         if others_due { self.take() } else { std::mem::take(&mut self.awaited) }
     }
 
-    /// Takes what a group has, and what somebody waits for.
+    /// Removes and returns the entries of `group` and all awaited entries.
     pub(super) fn take_of(&mut self, group: GroupId) -> BTreeMap<GroupId, Entries> {
         if let Some(entries) = self.others.remove(&group) {
             self.others_bytes -= bytes_of(&entries);
@@ -65,7 +66,7 @@ impl ApplyQueue {
         std::mem::take(&mut self.awaited)
     }
 
-    /// Takes everything.
+    /// Removes and returns all entries.
     pub(super) fn take(&mut self) -> BTreeMap<GroupId, Entries> {
         let Self { mut awaited, others, .. } = std::mem::take(self);
         awaited.extend(others);
@@ -73,7 +74,7 @@ impl ApplyQueue {
     }
 }
 
-/// Whether somebody waits for the answer of one of an entry's commands.
+/// Returns whether a local proposal awaits the outcome of one of the entry's commands.
 pub(super) fn is_awaited((_, replies): &(Committed, Replies)) -> bool {
     replies.iter().any(Option::is_some)
 }
@@ -114,7 +115,7 @@ mod tests {
         gathered.push(GroupId(1), entry(1, 10), false, at(0));
         gathered.push(GroupId(2), entry(1, 10), false, at(1));
         assert!(gathered.take_due(at(99)).is_empty());
-        // What is awaited takes along what its group has before and behind it, and nothing of the other one.
+        // An awaited entry releases the earlier and later entries of its own group, but none of the other group.
         gathered.push(GroupId(2), entry(2, 10), true, at(99));
         gathered.push(GroupId(2), entry(3, 10), false, at(99));
         assert_eq!(indexes(&gathered.take_due(at(99))), [(2, vec![1, 2, 3])]);

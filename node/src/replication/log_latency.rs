@@ -1,4 +1,4 @@
-//! How long writes of the log take, for who looks for slow disks.
+//! Measures the latency of Raft log writes, which is used to detect slow disks.
 
 use std::{
     collections::VecDeque,
@@ -6,19 +6,19 @@ use std::{
     time::{Duration, Instant},
 };
 
-/// What ended longer ago does not count.
+/// Writes that finished longer ago than this are ignored.
 const WINDOW: Duration = Duration::from_secs(5);
-/// Fewer writes say nothing.
+/// Minimum number of writes for a meaningful mean.
 const WRITES_MIN: usize = 5;
 
-/// The writes of the last seconds, and the one under way.
+/// The latencies of recent log writes and of the write in progress.
 #[derive(Debug, Default)]
 pub struct LogWriteLatency(Mutex<WriteTimes>);
 
 #[derive(Debug, Default)]
 struct WriteTimes {
     began: Option<Instant>,
-    /// When each ended, and how long it took.
+    /// The end time and duration of each recent write.
     ended: VecDeque<(Instant, Duration)>,
 }
 
@@ -27,12 +27,12 @@ impl LogWriteLatency {
         self.0.lock().expect("log latency lock poisoned")
     }
 
-    /// A write begins.
+    /// Records the start of a write.
     pub fn begin(&self, now: Instant) {
         self.lock().began = Some(now);
     }
 
-    /// It is done; returns how long it took.
+    /// Records the end of a write and returns its duration.
     pub fn end(&self, now: Instant) -> Duration {
         let mut known = self.lock();
         let took = known.began.take().map_or(Duration::ZERO, |began| now - began);
@@ -41,7 +41,9 @@ impl LogWriteLatency {
         took
     }
 
-    /// What a write takes on average, or has taken already if that is more; none when too few came lately.
+    /// Returns the mean latency, or `None` if there were too few recent writes.
+    ///
+    /// If the write in progress has taken at least 500 ms and longer than the mean, returns its duration so far.
     pub fn mean(&self, now: Instant) -> Option<Duration> {
         let mut known = self.lock();
         known.forget(now);

@@ -1,7 +1,7 @@
-//! What waits for one thread. It takes all of it at once, and sleeps at once when there is nothing, or nothing urgent.
+//! A multi-producer, single-consumer queue. The receiver takes all inputs at once and blocks without spinning.
 //!
-//! The receivers of `std` and crossbeam spin and yield for microseconds before they sleep, which pays when cores are
-//! idle. These threads run on cores that are busy with each other: what one spins away, the others lack.
+//! The receivers of `std` and crossbeam spin and yield for microseconds before they block, which helps when cores are
+//! idle. The replication threads share busy cores, so spinning takes CPU time from the other threads.
 
 use std::{
     collections::VecDeque,
@@ -9,7 +9,7 @@ use std::{
     time::Instant,
 };
 
-/// Makes a mailbox. It has no bound: who sends bounds what it sends.
+/// Creates an unbounded mailbox. Senders must limit their own queued inputs.
 pub(super) fn mailbox<T>() -> (Sender<T>, Receiver<T>) {
     let mailbox = Arc::new(Mailbox { state: Mutex::new(State::default()), filled: Condvar::new() });
     (Sender(mailbox.clone()), Receiver { mailbox, taken: VecDeque::new() })
@@ -22,20 +22,20 @@ struct Mailbox<T> {
 
 struct State<T> {
     waiting: VecDeque<T>,
-    /// Something that waits is urgent.
+    /// A queued input is urgent.
     urgent: bool,
-    /// The receiver sleeps, nobody has woken it yet, and this is what does.
+    /// The wake condition of the receiver, if it is blocked and has not been notified yet.
     wakes: Option<Wake>,
-    /// The receiver is gone.
+    /// The receiver was dropped.
     closed: bool,
 }
 
-/// What a receiver is woken for.
+/// The inputs that wake a blocked receiver.
 #[derive(Clone, Copy, PartialEq, Eq)]
 pub(super) enum Wake {
-    /// Whatever comes.
+    /// Any input.
     Any,
-    /// What was sent as urgent.
+    /// Only urgent inputs.
     Urgent,
 }
 
@@ -51,7 +51,7 @@ impl<T> Mailbox<T> {
     }
 }
 
-/// The senders' end; clones share it.
+/// The cloneable sending end of a mailbox.
 pub(super) struct Sender<T>(Arc<Mailbox<T>>);
 
 impl<T> Clone for Sender<T> {
@@ -61,12 +61,12 @@ impl<T> Clone for Sender<T> {
 }
 
 impl<T> Sender<T> {
-    /// Puts an input behind those that wait. It is dropped when the receiver is gone.
+    /// Queues an urgent input. It is dropped if the receiver has been dropped.
     pub(super) fn send(&self, input: T) {
         self.put(input, true);
     }
 
-    /// Does the same, and leaves a receiver asleep that waits for what is urgent.
+    /// Queues an input without waking a receiver that waits only for urgent ones.
     pub(super) fn send_without_wake(&self, input: T) {
         self.put(input, false);
     }
@@ -74,7 +74,7 @@ impl<T> Sender<T> {
     fn put(&self, input: T, urgent: bool) {
         let mut state = self.0.lock();
         if state.closed {
-            // The input is dropped behind the lock: it may tell somebody.
+            // Release the lock before the input is dropped, because dropping it may wake another task.
             drop(state);
             return;
         }
@@ -88,15 +88,15 @@ impl<T> Sender<T> {
     }
 }
 
-/// The one receiver. What waits when it goes is dropped.
+/// The receiving end of a mailbox. Dropping it drops all queued inputs.
 pub(super) struct Receiver<T> {
     mailbox: Arc<Mailbox<T>>,
-    /// Taken and not handed out yet.
+    /// Inputs removed from the shared queue but not yet returned.
     taken: VecDeque<T>,
 }
 
 impl<T> Receiver<T> {
-    /// The next input that is there.
+    /// Returns the next input without blocking.
     pub(super) fn try_next(&mut self) -> Option<T> {
         self.taken.pop_front().or_else(|| {
             let mut state = self.mailbox.lock();
@@ -107,7 +107,7 @@ impl<T> Receiver<T> {
         })
     }
 
-    /// Returns when there is an input, or only an urgent one, or at the deadline; without one after as long as it takes.
+    /// Blocks until an input that matches `wake` is queued, or until `deadline` if there is one.
     pub(super) fn wait(&mut self, wake: Wake, deadline: Option<Instant>) {
         if !self.taken.is_empty() {
             return;
@@ -145,7 +145,7 @@ mod tests {
 
     use super::*;
 
-    /// Far enough away that no test reaches it.
+    /// Returns a deadline that no test reaches.
     fn far() -> Option<Instant> {
         Some(Instant::now() + Duration::from_secs(3_600))
     }

@@ -1,11 +1,11 @@
-//! The Raft thread: turns the loop over all groups.
+//! The Raft thread: runs the Raft loop for all groups.
 //!
-//! Under load it writes at most every [`SPACING`]: what is to be written and comes meanwhile travels, is written and is
-//! applied together. What comes alone behind what came alone, or after a pause, is written at once, and what needs no
-//! write (others' answers, reads) is never kept waiting.
+//! Under load it writes the log at most once per [`SPACING`], so that the inputs of an interval are replicated, written
+//! and applied together. A single input after a single input or after a pause is written at once. Inputs that need no
+//! write, such as peer responses and reads, are never delayed.
 //!
-//! Messages that need no disk are handed to the transport before the local write begins, the others when it has
-//! returned: a leader's entries are on their way to a majority while it writes its own, and what a majority has is applied meanwhile.
+//! Messages that do not depend on the local write are sent before it, and the others after it. A leader therefore
+//! replicates its entries while it writes them, and entries that a quorum has are applied meanwhile.
 
 use std::{
     collections::{HashMap, HashSet},
@@ -38,15 +38,15 @@ use super::{
 };
 use crate::{background::scheduler::Change, transport::Transport};
 
-/// Inputs that one turn takes at most: more wait for the next one.
+/// Maximum inputs per iteration of the loop. The rest wait for the next iteration.
 const READY_INPUTS_MAX: usize = 1_024;
-/// Time between the beginnings of two writes of the log. A turn costs the same for one entry as for many, here and on
-/// the followers; without a pause a fast disk would have every entry written alone.
+/// Minimum interval between the starts of two log writes under load. A ready batch costs about the same for one entry
+/// as for many, on leader and followers. Without spacing, a fast disk would write every entry separately.
 const SPACING: Duration = Duration::from_millis(1);
-/// Bytes of commands that are committed and not applied; while there are more, appends are dropped, as if the network
-/// had lost them: their leader sends them again later.
+/// Maximum bytes of committed but unapplied commands. Above it, incoming appends are dropped as if the network had lost
+/// them, and the leader resends them later.
 const BACKLOG_BYTES_MAX: usize = 128 << 20;
-/// Ticks between two looks for callers that wait no more.
+/// Ticks between removals of cancelled proposals and reads.
 const SWEEP_TICKS: u32 = 50;
 
 pub(super) struct RaftThread {
@@ -54,7 +54,7 @@ pub(super) struct RaftThread {
     pub(super) log: Arc<SharedLog>,
     pub(super) transport: Arc<Transport>,
     pub(super) store: Arc<Store>,
-    /// Groups whose state is being frozen.
+    /// Groups for which a snapshot is being created.
     pub(super) freezing: HashSet<GroupId>,
     pub(super) applied: Arc<ApplyProgress>,
     pub(super) apply: Arc<[Sender<ApplyInput>]>,
@@ -62,13 +62,13 @@ pub(super) struct RaftThread {
     pub(super) proposals: HashMap<Ticket, Reply<ApplyOutcome>>,
     pub(super) reads: HashMap<Ticket, Reply<u64>>,
     pub(super) tickets: u64,
-    /// How long writes of the log take.
+    /// The latency of log writes.
     pub(super) writes: Arc<LogWriteLatency>,
-    /// When the last write of the log began.
+    /// When the last log write began.
     pub(super) wrote_at: Option<Instant>,
-    /// What came and has to be written, in order.
+    /// Deferred inputs that need a log write, in arrival order.
     pub(super) to_write: Vec<Input>,
-    /// Whether several were written together last.
+    /// Whether the last write batched several inputs.
     pub(super) crowded: bool,
 }
 
@@ -104,13 +104,13 @@ impl RaftThread {
                 self.raft.applied(group, index);
             }
             if let Err(failure) = self.turns() {
-                // What was written is not known: this node can promise nothing more.
+                // The log's contents are unknown, so this node can no longer acknowledge anything safely.
                 end_process("the shared log failed", &failure);
             }
         }
     }
 
-    /// Takes what waits, and keeps of it what has to be written; false when the thread is to end.
+    /// Processes queued inputs and defers those that need a log write. Returns false if the thread must stop.
     fn take_all(&mut self, inputs: &mut Receiver<Input>) -> bool {
         for _ in 0..READY_INPUTS_MAX {
             match inputs.try_next() {
@@ -118,7 +118,7 @@ impl RaftThread {
                 Some(Input::Stop) => return false,
                 Some(input @ Input::Propose { .. }) => self.to_write.push(input),
                 Some(Input::Step { messages, _permit }) => {
-                    // Appends stay in order: one that overtook another would be refused.
+                    // Appends must stay in order, because Raft rejects one that overtakes another.
                     let (appends, others): (Vec<_>, _) =
                         messages.into_iter().partition(|(_, message)| wire::is_append(message));
                     self.step(others);
@@ -132,14 +132,14 @@ impl RaftThread {
         true
     }
 
-    /// When what is kept is to be written. A caller who awaits each answer waits for nothing else.
+    /// Returns when to write the deferred inputs, if there are any. A single sequential client is never delayed.
     fn write_at(&self) -> Option<Instant> {
         let spaced = self.crowded || self.keeps_several();
         let at = || self.wrote_at.filter(|_| spaced).map_or_else(Instant::now, |at| at + SPACING);
         (!self.to_write.is_empty()).then(at)
     }
 
-    /// Whether more than one command or append is kept.
+    /// Returns whether more than one proposal or append is deferred.
     fn keeps_several(&self) -> bool {
         match self.to_write.as_slice() {
             [Input::Step { messages, .. }] => messages.len() > 1,
@@ -162,7 +162,7 @@ impl RaftThread {
 
     fn take(&mut self, input: Input) {
         match input {
-            // What it has applied since is in the machine that has it.
+            // The group is already open. Keep its state machine, which may have applied more than the new one.
             Input::Open { group, done, .. } if self.raft.keyspace(group).is_some() => drop(done.send(Ok(()))),
             Input::Open { group, record, machine, done } => {
                 let has_state = record.as_ref().is_some_and(GroupRecord::has_state);
@@ -171,7 +171,8 @@ impl RaftThread {
                     None => self.raft.join(group, machine.keyspace().0),
                 };
                 if opened.is_ok() {
-                    // Here, where it is known that this machine is the one that applies, and no snapshot has moved it yet.
+                    // Register the shard now: this state machine is known to be the active one, and no snapshot has
+                    // moved it yet.
                     if let (Machine::Shard(shard), true) = (&*machine, has_state) {
                         self.store.opened(ShardId(group.0), OpenShard::of(shard));
                     }
@@ -223,7 +224,7 @@ impl RaftThread {
                     self.step(messages);
                 }
             }
-            // The state that took its place may have less on disk.
+            // The request is for a replaced state. The new state may have a lower durable index.
             Input::TruncateLog { group, place, .. } if self.raft.keyspace(group) != Some(place) => {}
             Input::TruncateLog { group, persisted, entries_min, .. } => {
                 if let Err(failure) = self.raft.truncate_log(group, persisted, entries_min) {
@@ -259,7 +260,7 @@ impl RaftThread {
                 let _ = done.send(self.relocate(group, index, place));
             }
             Input::Reopen { group, index } => {
-                // The group has its record; who votes is in it.
+                // The group's stored record supplies the members.
                 if let Err(failure) = self.raft.open(group, GroupRecord::default(), index) {
                     error!(%group, %failure, "failed to reopen a group after its state was replaced");
                 }
@@ -269,12 +270,12 @@ impl RaftThread {
         }
     }
 
-    /// Makes the group of a shard that was split off here, unless it was made before.
+    /// Creates the group of a child shard after a split, unless it already exists.
     fn split_off(&mut self, parent: GroupId, child: Child, machine: Box<Machine>) {
         let (group, place) = (GroupId(child.shard.0), child.keyspace.0);
         if let Some(known) = self.raft.keyspace(group) {
             if known != place {
-                // A state that took the place of a newer one has led here again.
+                // The split was replayed after an older snapshot replaced the parent's state.
                 self.ask(StateEvent::Discard(child.keyspace));
             }
             return;
@@ -332,7 +333,7 @@ impl RaftThread {
         }
     }
 
-    /// Tells those who proposed that nobody will learn here what became of it, or what is known.
+    /// Fails the pending proposals with these tickets.
     fn give_up(&mut self, tickets: Vec<Ticket>, why: DriverError) {
         for ticket in tickets {
             if let Some(reply) = self.proposals.remove(&ticket) {
@@ -342,25 +343,25 @@ impl RaftThread {
     }
 
     fn ask(&self, wanted: StateEvent) {
-        // After the node's end nobody moves states: what is left is removed at the next start.
+        // After shutdown there is no receiver. Leftover keyspaces are removed at the next start.
         let _ = self.store.moves.send(wanted);
     }
 
-    /// Hands messages to the transport; what it drops is told to Raft, which sends it again.
+    /// Passes messages to the transport and reports dropped ones to Raft, which resends them.
     fn send(&mut self, messages: Vec<(GroupId, wire::Message)>) {
         for (group, node) in self.transport.send(messages) {
             self.raft.report_unreachable(group, node.0);
         }
     }
 
-    /// Turns the loop until no group has work.
+    /// Processes ready batches until no group has work.
     fn turns(&mut self) -> galoo_consensus::Result<()> {
         loop {
             let ready_batch = self.raft.ready_batch(boot_time());
             if ready_batch.is_empty() {
                 return Ok(());
             }
-            // Whoever reads does not wait for the disk.
+            // Respond to reads first, so that they do not wait for the disk.
             for read in ready_batch.reads {
                 count_read(read.grant);
                 if let Some(reply) = self.reads.remove(&read.ticket) {
@@ -424,7 +425,8 @@ impl RaftThread {
                     for (group, role) in &effects.roles {
                         debug!(%group, leader = role.leader, term = role.term, leads = role.leads, "Raft role changed");
                         Arc::make_mut(roles).insert(*group, *role);
-                        // What only a leader does is looked for, by whoever can see that it leads.
+                        // Notify the workers of leader-only work. They see the new role, because this holds the roles'
+                        // write lock.
                         let shards = self.store.colocated_of(*group).into_iter().chain([ShardId(group.0)]);
                         shards.for_each(|shard| self.store.changes.notify_change(shard, Change::Minor));
                     }
@@ -433,7 +435,7 @@ impl RaftThread {
         }
     }
 
-    /// Hands committed entries on, with who waits for them.
+    /// Passes committed entries and their reply channels to the apply threads.
     fn apply(&mut self, committed: Vec<(GroupId, Vec<Committed>)>) {
         for (group, entries) in committed {
             let with_replies = entries.into_iter().map(|entry| {
@@ -452,22 +454,22 @@ impl RaftThread {
     }
 }
 
-/// Counts a read that a leader here has allowed.
+/// Counts a read that a leader on this node has granted.
 pub(super) fn count_read(grant: ReadAuthority) {
-    // Labels that are literals cost no allocation.
+    // Literal labels avoid an allocation.
     match grant {
         ReadAuthority::Lease => metrics::counter!("galoo_reads_granted_total", "by" => "lease").increment(1),
         ReadAuthority::Quorum => metrics::counter!("galoo_reads_granted_total", "by" => "majority").increment(1),
     }
 }
 
-/// What the clock shows that goes on while the machine sleeps.
+/// Reads `CLOCK_BOOTTIME`, a monotonic clock that keeps running while the machine is suspended.
 pub(super) fn boot_time() -> BootTime {
     let shown = clock_gettime(ClockId::CLOCK_BOOTTIME).expect("every Linux since 2.6.39 has this clock");
     BootTime(Duration::from(shown).as_millis().try_into().unwrap_or(u64::MAX))
 }
 
-/// Shows up to where a group's log was cut.
+/// Publishes the index up to which a group's log is truncated.
 fn publish_truncation(group: GroupId, index: u64) {
     #[expect(clippy::cast_precision_loss, reason = "a gauge is a float")]
     let gauge = index as f64;

@@ -1,7 +1,8 @@
-//! Frozen states that other nodes pull, and what the Raft thread asks of whoever moves states between nodes.
+//! State shared by the replication threads: open shards, exported snapshots and events for the snapshot transfer task.
 //!
-//! The apply thread freezes a state between two commands: a snapshot of the engine and the open segment files. It stays
-//! until its offer is released, or nobody pulls what was lent. The disk space that it holds on to is bounded by how many may be frozen at once.
+//! An apply thread exports a snapshot between two commands. It consists of an engine snapshot and the open segment
+//! files. A snapshot offered to followers lives until Raft releases the offer, and one served for a repair until it is
+//! idle. The limit on concurrent snapshots bounds the disk space that they pin.
 
 use std::{
     collections::{BTreeSet, HashMap},
@@ -25,28 +26,28 @@ use tokio::sync::{Notify, mpsc};
 
 use crate::background::scheduler::{Change, ChangeTracker};
 
-/// States that are frozen at once; a follower that needs a further one waits.
+/// Maximum concurrent exported snapshots. A follower that needs another one waits.
 const FROZEN_MAX: usize = 4;
 
-/// What the state machines of a node share.
+/// The resources that a node's state machines share.
 pub struct Store {
-    /// The engine.
+    /// The storage engine.
     pub engine: Arc<dyn Engine>,
-    /// Segment files.
+    /// The segment files.
     pub files: Arc<SegmentFiles>,
     /// The shards that are open on the node.
     pub open: Mutex<HashMap<ShardId, OpenShard>>,
-    /// Which of them changed.
+    /// The changes to open shards, for background workers.
     pub changes: Arc<ChangeTracker>,
-    /// Log entries that were applied since the node started.
+    /// Number of log entries applied since the node started.
     pub entries: AtomicU64,
-    /// Told when some were.
+    /// Notified after entries are applied.
     pub applies: Notify,
-    /// States that followers pull.
+    /// The snapshots that other nodes may fetch.
     pub frozen: SnapshotRegistry,
-    /// Who moves states between nodes.
+    /// Events for the snapshot transfer task.
     pub moves: mpsc::UnboundedSender<StateEvent>,
-    /// The open shards of each group beside its first, where there are any.
+    /// The open co-located shards of each group that has any.
     pub colocated_shards: Mutex<HashMap<GroupId, BTreeSet<ShardId>>>,
 }
 
@@ -55,28 +56,30 @@ impl Store {
         self.colocated_shards.lock().expect("co-located shards lock poisoned")
     }
 
-    /// The group that an open shard is in; one that is not open here counts as alone.
+    /// Returns the group of an open shard. A shard that is not open on this node is treated as its own group.
     pub fn group_of(&self, shard: GroupId) -> GroupId {
         self.lock_open().get(&ShardId(shard.0)).map_or(shard, |open| open.group)
     }
 
-    /// The open shards of a group beside its first.
+    /// Returns the open co-located shards of a group, excluding its primary shard.
     pub fn colocated_of(&self, group: GroupId) -> BTreeSet<ShardId> {
         self.lock_colocated().get(&group).cloned().unwrap_or_default()
     }
 
-    /// The shards that are open on the node.
+    /// Locks the map of open shards.
     pub fn lock_open(&self) -> MutexGuard<'_, HashMap<ShardId, OpenShard>> {
         self.open.lock().expect("open shards lock poisoned")
     }
 
-    /// A shard is open, or somewhere else than before. One that has joined another group is not in its own any more, whoever opens that.
+    /// Registers a shard that was opened or has moved to another keyspace or group.
+    ///
+    /// Once a shard has joined another group, a late registration in its own group is ignored.
     pub fn opened(&self, shard: ShardId, open: OpenShard) {
         let own = GroupId(shard.0);
         if open.group != own {
             self.lock_colocated().entry(open.group).or_default().insert(shard);
         }
-        // In one hand: another thread may have it join a group at this moment.
+        // Check and insert under one lock, because another thread may be moving the shard into a group.
         let mut all = self.lock_open();
         if open.group == own && all.get(&shard).is_some_and(|known| known.group != own) {
             return;
@@ -86,7 +89,7 @@ impl Store {
         self.changes.notify_change(shard, Change::Minor);
     }
 
-    /// A group's shards are not open any more; returns where the first one was.
+    /// Unregisters all shards of a group. Returns the entry of its primary shard.
     pub fn closed(&self, group: GroupId) -> Option<OpenShard> {
         let colocated_shards = self.lock_colocated().remove(&group).unwrap_or_default();
         let mut open = self.lock_open();
@@ -99,25 +102,25 @@ impl Store {
     }
 }
 
-/// A shard that is open on a node, for those who read it.
+/// The information that readers need about an open shard.
 #[derive(Clone, Debug)]
 pub struct OpenShard {
-    /// Where it is.
+    /// The keyspace that holds the shard's data.
     pub keyspace: Keyspace,
-    /// Whose players it has.
+    /// The shard's token range.
     pub range: Arc<SharedRange>,
-    /// What is written to it.
+    /// The shard's write statistics.
     pub recent: Arc<WriteStats>,
-    /// The group that it is in.
+    /// The shard's Raft group.
     pub group: GroupId,
-    /// Where the group's first shard is, which knows how far the log is applied.
+    /// The keyspace of the group's primary shard, which stores the applied index.
     pub first: Keyspace,
-    /// How far that is, at least.
+    /// A lower bound of the group's applied index.
     applied: Arc<AtomicU64>,
 }
 
 impl OpenShard {
-    /// Tells where a shard is.
+    /// Describes a shard that is the primary shard of its own group.
     pub fn of(shard: &Shard) -> Self {
         let (keyspace, group) = (shard.keyspace(), GroupId(shard.state().shard));
         Self {
@@ -130,45 +133,46 @@ impl OpenShard {
         }
     }
 
-    /// The same of a shard in the group of another one.
+    /// Describes this shard as co-located in the group of the primary shard `first`.
     pub fn in_group_of(self, first: &Self) -> Self {
         Self { group: first.group, first: first.keyspace, applied: first.applied.clone(), ..self }
     }
 
-    /// Whether it is known without asking the thread that applies that it is in a group, and has so much of its log.
+    /// Returns whether the shard is known to be in `group` and to have applied `index`, without querying the apply
+    /// thread.
     pub fn has_applied(&self, group: GroupId, index: u64) -> bool {
         self.group == group && self.applied.load(Ordering::Acquire) >= index
     }
 }
 
-/// What is to be done with a state that moves between nodes.
+/// A request from the replication threads for work that they must not block on.
 #[derive(Debug)]
 pub enum StateEvent {
-    /// Pull it from another node.
+    /// Fetch a snapshot from another node.
     Fetch(GroupId, SnapshotFetch),
-    /// What is in the keyspace is not used any more: running reads end, then it goes.
+    /// Remove a keyspace that is no longer used, after a grace period for running reads.
     Left(Keyspace),
-    /// What is in the keyspace was never used.
+    /// Remove a keyspace that was never used.
     Discard(Keyspace),
-    /// A shard is in the group of another one: its own is let go of.
+    /// Remove the former group of a shard that has joined another group.
     Joined(ShardId),
-    /// It was split off from a group's, and is opened once it is durable.
+    /// Open a child shard of the given parent once its data is durable.
     SplitOff(GroupId, Child),
-    /// The engine itself is damaged.
+    /// Report that the engine is corrupt.
     Corrupt(String),
 }
 
-/// One that was lent, and not offered, is given up when nobody has pulled from it for so long.
+/// A snapshot served for a repair is released after this long without a fetch.
 const SERVED_IDLE_MAX: Duration = Duration::from_secs(60);
 
-/// Frozen states, by their names.
+/// The exported snapshots, by name.
 #[derive(Default)]
 pub struct SnapshotRegistry(Mutex<HashMap<Bytes, ExportedSnapshot>>);
 
 struct ExportedSnapshot {
     group: GroupId,
     export: Arc<Export>,
-    /// When somebody last pulled from it; `None`: it stays as long as its offer.
+    /// When a snapshot served for a repair was last fetched from. `None` for one that lives as long as its Raft offer.
     served: Option<Instant>,
 }
 
@@ -177,23 +181,23 @@ impl SnapshotRegistry {
         self.0.lock().expect("snapshot registry lock poisoned")
     }
 
-    /// Whether one more may be frozen.
+    /// Returns whether another snapshot may be exported.
     pub fn has_capacity(&self) -> bool {
         self.release_idle();
         self.lock().len() < FROZEN_MAX
     }
 
-    /// Gives up what was lent and nobody pulls from: it holds on to an engine snapshot and to files.
+    /// Releases idle repair snapshots, each of which pins an engine snapshot and segment files.
     pub fn release_idle(&self) {
         self.lock().retain(|_, state| state.served.is_none_or(|used| used.elapsed() < SERVED_IDLE_MAX));
     }
 
-    /// Keeps a state and returns its name, which no other has, also after a restart.
+    /// Registers a snapshot for a Raft offer. Returns its name, which is unique even across restarts.
     pub(super) fn keep(&self, group: GroupId, export: Export) -> Bytes {
         self.insert(group, export, None)
     }
 
-    /// Keeps a state that a node asked for, as long as it pulls from it, and returns its name.
+    /// Registers a snapshot that another node requested for a repair, until it becomes idle. Returns its name.
     pub fn lend(&self, group: GroupId, export: Export) -> Bytes {
         self.insert(group, export, Some(Instant::now()))
     }
@@ -212,7 +216,7 @@ impl SnapshotRegistry {
         self.lock().retain(|_, state| state.group != group);
     }
 
-    /// A group's state by its name, while it is offered or lent.
+    /// Returns a group's snapshot by name, if it is still registered, and resets its idle timeout.
     pub fn get(&self, group: GroupId, name: &[u8]) -> Option<Arc<Export>> {
         let mut states = self.lock();
         let state = states.get_mut(name).filter(|state| state.group == group)?;

@@ -1,9 +1,9 @@
-//! States that move between nodes: a follower that is too far behind pulls its leader's state into a fresh keyspace, and a
-//! node whose own state is damaged that of any other replica.
+//! Snapshot transfer. A lagging follower fetches its leader's state into a new keyspace, and a replica with corrupt
+//! data fetches the state of any other replica.
 //!
-//! Blocks are pulled one by one, each with its CRC, under a budget of bytes a second. The keyspace is filled and flushed
-//! before the one synced write of the log that switches the group to it, so a crash leaves the old state or the new one
-//! whole; what it leaves of the other is removed at the next start.
+//! Blocks are fetched one at a time under a rate limit, each with a CRC. The keyspace is filled and flushed before a
+//! single synced log write switches the group to it. A crash therefore leaves either the old or the new state intact,
+//! and the remains of the other are removed at the next start.
 
 use std::{sync::Arc, time::Duration};
 
@@ -37,21 +37,22 @@ use tracing::{error, info, warn};
 use super::{DriverError, RelocateOutcome, StateEvent};
 use crate::{Node, NodeError};
 
-/// States that are pulled at once; further ones wait.
+/// Maximum concurrent snapshot fetches by followers. Further fetches wait.
 const PULLS_MAX: usize = 2;
-/// Bytes a second that one pull takes from both nodes' disks.
+/// Rate limit of one snapshot fetch, which loads the disks of both nodes.
 const PULL_BYTES_PER_SECOND: f64 = (64 << 20) as f64;
-/// A block that does not come is asked for again so often, then the pull is given up.
+/// Maximum attempts to fetch one block before the snapshot fetch fails.
 const BLOCK_TRIES_MAX: u32 = 5;
-/// Delay before a block is asked for again.
+/// Delay before a block is requested again.
 const BLOCK_RETRY_DELAY: Duration = Duration::from_millis(500);
-/// Reads that began on a state before it was left get so long to end.
+/// How long running reads may keep using a keyspace after its shard has left it.
 const OLD_STATE_GRACE: Duration = Duration::from_secs(60);
 
-/// Removes what no record names: states that were left or not pulled to their end before a crash, and files of segments.
+/// Removes orphan keyspaces and segment files, such as replaced states and snapshots that a crash left incomplete.
 ///
 /// # Errors
-/// Where the log or the engine does not belong to the other, nothing is removed: somebody may still find the right one.
+/// Fails without removing anything if the log and the engine do not belong together, so that the operator can still
+/// restore the right directory.
 pub(crate) fn remove_orphans(
     engine: &Arc<dyn Engine>,
     files: &SegmentFiles,
@@ -84,18 +85,18 @@ pub(crate) fn remove_orphans(
     Ok(())
 }
 
-/// Delay before a state is put in the place of another once more, when that could not be done at once.
+/// Delay before retrying to replace a state with a repair snapshot.
 const RELOCATE_RETRY_DELAY: Duration = Duration::from_millis(100);
-/// It is given up when the log has not come so far after this long.
+/// Maximum attempts to replace a state, while waiting for the local log to commit the snapshot's index.
 const RELOCATE_TRIES_MAX: u32 = 600;
 
-/// A state that is not used is removed after so many tries, or at the next start.
+/// Maximum attempts to remove an unused keyspace. If all fail, it is removed at the next start.
 const REMOVE_TRIES_MAX: u32 = 10;
-/// Between two of them.
+/// Delay between attempts to remove an unused keyspace.
 const REMOVE_RETRY_DELAY: Duration = Duration::from_secs(10);
 
 impl Node {
-    /// Freezes a group's state here for a node that rebuilds its own; returns its name and what it has applied.
+    /// Exports a snapshot of a group for a node that is repairing its replica. Returns its name and applied index.
     pub async fn serve_state(&self, group: GroupId) -> Result<(Bytes, u64), NodeError> {
         let unavailable = |reason| NodeError::Unavailable { shard: ShardId(group.0), reason };
         if !self.store.frozen.has_capacity() {
@@ -104,7 +105,7 @@ impl Node {
         let store = self.store.clone();
         let freeze = move |machine: &mut Machine| {
             if machine.is_colocated() {
-                // Its own group is gone.
+                // The shard has joined another group, so its own group no longer exists.
                 return Ok(None);
             }
             let export = machine.freeze(store.engine.as_ref(), &store.files)?;
@@ -117,13 +118,14 @@ impl Node {
         }
     }
 
-    /// Gives up states that were lent to nodes and that nobody pulls from any more.
+    /// Releases the repair snapshots that other nodes have stopped fetching.
     pub fn release_served_states(&self) {
         self.store.frozen.release_idle();
     }
 
-    /// Replaces a shard's state here by that of another node, which may be older: the log leads on from there. Returns the
-    /// bytes that were pulled.
+    /// Replaces this node's replica of a shard with a snapshot from node `from`. Returns the bytes fetched.
+    ///
+    /// The snapshot may be older than the local state. The local log is replayed from its index.
     pub async fn rebuild(self: &Arc<Self>, shard: ShardId, from: NodeId) -> anyhow::Result<u64> {
         let group = self.group(shard);
         let peer = self.transport.peer(from).ok_or_else(|| anyhow::anyhow!("unknown node {from}"))?;
@@ -157,7 +159,7 @@ impl Node {
         anyhow::bail!("the snapshot's index is not yet committed on this node")
     }
 
-    /// Carries out what the driver asks for.
+    /// Handles the [`StateEvent`]s of the replication threads, each in its own task.
     pub(crate) async fn follow_moves(self: Arc<Self>, mut moves: mpsc::UnboundedReceiver<StateEvent>) {
         let pulls = Arc::new(Semaphore::new(PULLS_MAX));
         while let Some(wanted) = moves.recv().await {
@@ -181,7 +183,7 @@ impl Node {
         }
     }
 
-    /// Goes on with a shard that was split off here.
+    /// Opens a child shard after a split and creates its group.
     async fn open_child(&self, parent: GroupId, child: Child) {
         let (engine, files, new) = (self.engine.clone(), self.files.clone(), child.clone());
         match spawn_blocking(move || Shard::open_child(engine, files, &new)).await {
@@ -190,24 +192,24 @@ impl Node {
             Ok(Err(failure)) => {
                 error!(%parent, child = %child.shard, %failure, "failed to open a child shard; it stays closed until the next start");
             }
-            // The node stops.
+            // The node is stopping.
             Err(_) => {}
         }
     }
 
-    /// Lets the group go that a shard began with: it is in another one here.
+    /// Removes the former group of a shard that has joined another group on this node.
     async fn release(self: &Arc<Self>, shard: ShardId) {
         let group = GroupId(shard.0);
         let released = async {
             let record = self.log.record(group)?.filter(|record| !record.destroyed);
             let (Some(record), Some(keyspace)) = (record, self.keyspace(shard)) else { return Ok(()) };
-            // Until the other group's state survives a crash only this record names the shard's keyspace.
+            // Flush first: until the other group's state is durable, only this record refers to the shard's keyspace.
             let engine = self.engine.clone();
             spawn_blocking(move || engine.flush()).await??;
             if record.keyspace == keyspace.0 {
                 return self.driver.release(group).await;
             }
-            // A snapshot of the other group has brought it.
+            // The shard arrived in a snapshot of the other group, so its old keyspace is unused.
             self.driver.destroy(group).await?;
             self.remove_keyspace(Keyspace(record.keyspace));
             anyhow::Ok(())
@@ -217,7 +219,7 @@ impl Node {
         }
     }
 
-    /// Has a state that nobody refers to removed, and its room freed by the engine; waits for neither.
+    /// Removes an unused keyspace and reclaims its disk space, in the background.
     pub(crate) fn remove_keyspace(self: &Arc<Self>, keyspace: Keyspace) {
         tokio::spawn(self.clone().try_to_remove(keyspace));
     }
@@ -234,7 +236,7 @@ impl Node {
             });
             match removed.await {
                 Ok(Ok(())) => return info!(%keyspace, "removed an unused keyspace"),
-                // The node stops.
+                // The node is stopping.
                 Ok(Err(galoo_storage::Error::Cancelled)) | Err(_) => return,
                 Ok(Err(failure)) if tries_left == 0 => {
                     warn!(%keyspace, %failure, "failed to remove an unused keyspace; it remains until the next start");
@@ -265,7 +267,7 @@ impl Node {
         }
     }
 
-    /// Fills a fresh keyspace; returns how many bytes came.
+    /// Fetches a snapshot into a new keyspace. Returns the bytes fetched.
     async fn fill(&self, group: GroupId, fetch: &SnapshotFetch, keyspace: Keyspace) -> anyhow::Result<u64> {
         let is_shard = group != GroupId(META_GROUP);
         let (engine, files) = (self.engine.clone(), is_shard.then(|| self.files.clone()));
@@ -273,7 +275,7 @@ impl Node {
         let started = Instant::now();
         let mut bytes = 0u64;
         while let Some(cursor) = import.cursor().map(<[u8]>::to_vec) {
-            // A second copy is written beside what is there.
+            // The snapshot needs disk space in addition to the existing state.
             self.disk_capacity()?;
             let block = self.block(group, fetch, cursor).await?;
             bytes += block.len() as u64;

@@ -1,20 +1,20 @@
-//! Room for more data: on the disk and in memory.
+//! The error for a write that exceeds the capacity of the disk or the engine.
 
 use super::{
     disk::DiskFull,
     memory::{EngineStalled, MemtablesFull},
 };
 
-/// Why nothing more is stored at the moment. Whatever frees space is done.
+/// The reason why writes are currently rejected. Commands that free space are still accepted.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum CapacityError {
-    /// On the disk.
+    /// The disk is full.
     #[error(transparent)]
     Disk(#[from] DiskFull),
-    /// In the engine's memory.
+    /// The engine's memtables are full.
     #[error(transparent)]
     Memtables(#[from] MemtablesFull),
-    /// In the engine's files.
+    /// The engine is in a write stall because its compaction lags.
     #[error(transparent)]
     Stalled(#[from] EngineStalled),
 }

@@ -1,8 +1,8 @@
-//! Room on the disk: writes are refused before there is none.
+//! Rejects writes before the disk is full.
 //!
-//! A full disk would end the shared log in the middle of a write, and with it all that the node can promise. So a part is kept
-//! in reserve: when less is free, commands that bring data are refused, and taken again as soon as there is more. What
-//! waits already, flushes, segments and whatever frees space (a game that is dropped) live on the reserve.
+//! A full disk would fail the shared log in the middle of a write, which aborts the node. So part of the disk is
+//! reserved: while free space is below the reserve, commands that add data are rejected. Commands already admitted,
+//! flushes, segment builds and commands that free space (such as dropping a game) may use the reserve.
 
 use std::{
     path::{Path, PathBuf},
@@ -12,22 +12,22 @@ use std::{
 
 use tracing::{info, warn};
 
-/// How often the file system is asked.
+/// Interval between checks of the free space.
 pub const POLL_INTERVAL: Duration = Duration::from_millis(200);
 
-/// Less is free than the reserve.
+/// Free disk space is below the reserve.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
 #[error(
     "the data directory's file system has {free_bytes} bytes free; writes are rejected below {reserve_bytes} bytes"
 )]
 pub struct DiskFull {
-    /// Bytes that are free.
+    /// The free space, in bytes.
     pub free_bytes: u64,
-    /// Bytes that must be.
+    /// The reserve, in bytes.
     pub reserve_bytes: u64,
 }
 
-/// The file system of the data folder.
+/// Tracks the free space of the data directory's file system.
 pub struct Disk {
     dir: PathBuf,
     reserve_bytes: u64,
@@ -35,14 +35,14 @@ pub struct Disk {
 }
 
 impl Disk {
-    /// Looks at the file system of a folder.
+    /// Starts tracking the file system that contains `dir`.
     pub fn new(dir: &Path, reserve_bytes: u64) -> Self {
         let disk = Self { dir: dir.to_owned(), reserve_bytes, free_bytes: AtomicU64::new(u64::MAX) };
         disk.ask();
         disk
     }
 
-    /// Asks the file system again. What it does not answer changes nothing: a write will tell.
+    /// Refreshes the free space. If that fails, the old value is kept; a real disk failure surfaces at the next write.
     pub fn ask(&self) {
         let Ok(found) = rustix::fs::statvfs(&self.dir) else { return };
         let free_bytes = found.f_bavail.saturating_mul(found.f_frsize);
@@ -58,12 +58,12 @@ impl Disk {
         }
     }
 
-    /// Bytes that can still be stored.
+    /// Returns the free space above the reserve, in bytes.
     pub fn bytes_free(&self) -> u64 {
         self.free_bytes.load(Ordering::Relaxed).saturating_sub(self.reserve_bytes)
     }
 
-    /// Returns whether there is room for more data.
+    /// Fails if the free space is below the reserve.
     pub fn check_capacity(&self) -> Result<(), DiskFull> {
         let (free_bytes, reserve_bytes) = (self.free_bytes.load(Ordering::Relaxed), self.reserve_bytes);
         if free_bytes < reserve_bytes { Err(DiskFull { free_bytes, reserve_bytes }) } else { Ok(()) }

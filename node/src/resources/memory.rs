@@ -1,11 +1,12 @@
-//! Memory: what each part of the node holds, and room in the engine for more.
+//! Memory accounting, and backpressure from the storage engine.
 //!
-//! Every part has a bound of its own ([`MemoryComponent`]), all of them are one budget ([`crate::config::Memory`]), and what each and all hold
-//! and may hold are metrics. The engine's memtables are the one
-//! part that others fill: when files are written more slowly than rows come, as on a disk that hangs, RocksDB would first slow
-//! writes down and then hold up whoever applies, for as long as it lasts and seen by nobody. So commands that bring data are
-//! refused before that, once memtables hold twice their budget, and taken again when they have shrunk. Where files are written
-//! and not merged, RocksDB slows down by its own reckoning; what it slows down to next to nothing is refused too.
+//! Each component has its own limit ([`MemoryComponent`]), and the limits add up to the node's budget
+//! ([`crate::config::Memory`]). Usage and limits are exported as metrics, per component and in total.
+//!
+//! The memtables are the only component that client writes fill. If flushes lag, for example on a hung disk, RocksDB
+//! first slows writes down and then blocks the apply threads indefinitely, without any error. So commands that add data
+//! are rejected earlier, while the memtables hold more than twice their budget. If compaction lags, RocksDB slows
+//! writes down by its own rules, and commands are also rejected while that rate is close to zero.
 
 use std::{
     sync::{Arc, PoisonError, RwLock},
@@ -22,37 +23,37 @@ use tracing::{info, warn};
 use super::capacity::CapacityError;
 use crate::Node;
 
-/// How often the engine is asked: so long, rows come that are not counted yet.
+/// Interval between polls of the engine. Rows written within one interval are not yet counted.
 const POLL_INTERVAL: Duration = Duration::from_millis(50);
-/// The same while nothing is applied; the next entry ends it.
+/// Poll interval while no entries are applied. The next applied entry ends the wait.
 const POLL_INTERVAL_IDLE: Duration = Duration::from_millis(500);
-/// Memtables may hold so many times their budget before writes are refused. A budget is full when a flush begins, and fills
-/// again while it runs.
+/// Writes are rejected when the memtables exceed this multiple of their budget. A flush starts when one budget is full,
+/// and a second one fills while it runs.
 const BUDGETS_MAX: u64 = 2;
-/// Bytes a second below which RocksDB no longer slows down what would come too fast but holds it up.
+/// Below this delayed write rate, in bytes per second, RocksDB counts as stalled.
 const SLOWED_TO_MIN: u64 = 1 << 20;
 
-/// The engine's memtables hold more than they may.
+/// The engine's memtables exceed their limit.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
 #[error("the memtables hold {bytes} unflushed bytes; writes are rejected above {bytes_max} bytes")]
 pub struct MemtablesFull {
-    /// Bytes that they hold.
+    /// The size of the memtables, in bytes.
     pub bytes: u64,
-    /// Bytes that they may hold.
+    /// The limit, in bytes.
     pub bytes_max: u64,
 }
 
-/// The engine merges files more slowly than rows come, and holds writes up.
+/// The engine is stalling writes because its compaction cannot keep up.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
 #[error(
     "write stall: the engine is limited to {slowed_to} bytes per second; writes are rejected until compaction catches up"
 )]
 pub struct EngineStalled {
-    /// Bytes a second that it still writes; 0: none.
+    /// The remaining write rate in bytes per second. 0 means that writes are stopped.
     pub slowed_to: u64,
 }
 
-/// Returns why an engine that may hold so much takes no more, if it does not.
+/// Returns the reason to reject writes at this load, if any. `bytes_max` is the memtable limit.
 fn refusal(load: &Load, bytes_max: u64) -> Option<CapacityError> {
     match *load {
         Load { memtable_bytes: bytes, .. } if bytes > bytes_max => Some(MemtablesFull { bytes, bytes_max }.into()),
@@ -62,7 +63,7 @@ fn refusal(load: &Load, bytes_max: u64) -> Option<CapacityError> {
     }
 }
 
-/// The engine's memtables.
+/// Monitors the engine's memtables and write stalls.
 pub struct Memtables {
     engine: Arc<dyn Engine>,
     bytes_max: u64,
@@ -70,19 +71,19 @@ pub struct Memtables {
 }
 
 impl Memtables {
-    /// Watches those of an engine with this budget.
+    /// Monitors an engine whose memtable budget is `budget_bytes`.
     pub fn new(engine: Arc<dyn Engine>, budget_bytes: usize) -> Self {
         let bytes_max = (budget_bytes as u64).saturating_mul(BUDGETS_MAX);
         Self { engine, bytes_max, refusal: RwLock::default() }
     }
 
-    /// Returns whether there is room for more rows.
+    /// Fails if the engine was overloaded at the last poll.
     pub fn check_capacity(&self) -> Result<(), CapacityError> {
         let refusal = *self.refusal.read().unwrap_or_else(PoisonError::into_inner);
         refusal.map_or(Ok(()), Err)
     }
 
-    /// Asks the engine again. What it does not answer changes nothing.
+    /// Polls the engine's load. If that fails, the previous verdict stays in effect.
     fn ask(&self) -> Option<Load> {
         let load = match self.engine.load() {
             Ok(load) => load,
@@ -111,11 +112,11 @@ pub trait QueryMemory: Send + Sync {
     fn limit_spill(&self, free_bytes: u64);
 }
 
-/// A part of the node that holds memory.
+/// The memory use of one component of the node.
 struct MemoryComponent {
     name: &'static str,
     bytes: u64,
-    /// What it may hold; `None` where it is a share of another part.
+    /// The limit, or `None` if this memory counts towards another component's limit.
     bytes_max: Option<usize>,
 }
 
@@ -133,7 +134,7 @@ fn show(parts: &[MemoryComponent]) {
         .set(bounded().map(|(_, bytes_max)| bytes_max).sum::<usize>() as f64);
 }
 
-/// Shows what is held, asks for room, and lets go of what reads hold for too long, until `stopped` resolves.
+/// Publishes memory metrics, polls the engine's load and releases expired read snapshots, until `stopped` becomes true.
 pub async fn run(node: Arc<Node>, queries: Option<Arc<dyn QueryMemory>>, mut stopped: watch::Receiver<bool>) {
     let (config, memtables) = (node.config(), node.memtables());
     let mut load = Load::default();
@@ -141,7 +142,7 @@ pub async fn run(node: Arc<Node>, queries: Option<Arc<dyn QueryMemory>>, mut sto
     let mut entries = 0;
     loop {
         load = memtables.ask().unwrap_or(load);
-        // RocksDB flushes when a row comes, and while they are refused none does.
+        // Flush explicitly: only a write triggers a flush in RocksDB, and writes are being rejected.
         if load.memtable_bytes > memtables.bytes_max && flush.as_ref().is_none_or(JoinHandle::is_finished) {
             let engine = node.engine().clone();
             flush = Some(spawn_blocking(move || {

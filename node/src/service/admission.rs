@@ -1,7 +1,7 @@
-//! What waits on a node to be committed: bounded in bytes, and shared between games.
+//! Admission control: limits the bytes of uncommitted commands on a node and shares them fairly between games.
 //!
-//! While there is room every command is admitted at once. When there is none, the next one is of the game that holds least
-//! (max-min fairness): a game that floods the node holds up itself, and the others hardly.
+//! Below the limit, every command is admitted at once. At the limit, the next command comes from the game that holds
+//! the fewest bytes (max-min fairness), so a game that floods the node mostly delays itself.
 
 use std::{
     collections::{BTreeMap, VecDeque},
@@ -11,7 +11,7 @@ use std::{
 use galoo_proto::GameId;
 use tokio::sync::oneshot;
 
-/// The bytes of a node; clones share them.
+/// A node's byte budget for uncommitted commands. Clones share the budget.
 #[derive(Clone, Debug)]
 pub struct Admission(Arc<Mutex<Shares>>);
 
@@ -21,14 +21,14 @@ struct Shares {
     games: BTreeMap<GameId, Share>,
 }
 
-/// Of one game; there is none for a game that holds nothing and waits for nothing.
+/// One game's admitted bytes and waiting commands. A game with neither has no entry.
 #[derive(Debug, Default)]
 struct Share {
     held: usize,
     waiting: VecDeque<(usize, oneshot::Sender<AdmissionPermit>)>,
 }
 
-/// A command's bytes, until it is dropped.
+/// The admitted bytes of one command. Dropping the permit releases them.
 #[derive(Debug)]
 pub struct AdmissionPermit {
     admission: Admission,
@@ -52,7 +52,7 @@ impl Drop for AdmissionPermit {
 }
 
 impl Admission {
-    /// Admits commands of so many bytes in all.
+    /// Creates a budget of `bytes_max` bytes.
     pub fn new(bytes_max: usize) -> Self {
         Self(Arc::new(Mutex::new(Shares { free: bytes_max, games: BTreeMap::new() })))
     }
@@ -61,7 +61,7 @@ impl Admission {
         self.0.lock().expect("admission lock poisoned")
     }
 
-    /// Returns when a game's command is admitted. A caller that waits no longer gives up its place.
+    /// Waits until a command of `bytes` is admitted. Dropping the future gives up its position in the queue.
     pub async fn admit(&self, game: GameId, bytes: usize) -> AdmissionPermit {
         let admitted = {
             let mut shares = self.lock();
@@ -73,12 +73,12 @@ impl Admission {
             shares.games.entry(game).or_default().waiting.push_back((bytes, admit));
             admitted
         };
-        // Where nothing waited but callers that gave up, nobody else comes to look.
+        // If the queue held only cancelled waiters, nothing else would trigger admission.
         self.admit_next();
         admitted.await.expect("a live waiter is never dropped from the admission queue")
     }
 
-    /// Admits those whose turn it is, as long as there is room.
+    /// Admits waiting commands in fair order while the budget allows.
     fn admit_next(&self) {
         loop {
             let (admit, admitted) = {
@@ -88,7 +88,7 @@ impl Admission {
                 let Some((game, _)) = awaited.min_by_key(|(_, share)| share.held) else { return };
                 let (game, free) = (*game, shares.free);
                 let waiting = shares.games.get_mut(&game).map(|share| &mut share.waiting);
-                // A large one has its turn too: nobody passes it.
+                // Smaller commands never overtake a large one, which would starve it.
                 let Some((bytes, admit)) =
                     waiting.and_then(|waiting| waiting.pop_front_if(|(bytes, _)| *bytes <= free))
                 else {
@@ -96,7 +96,7 @@ impl Admission {
                 };
                 (admit, shares.take(self, game, bytes))
             };
-            // What comes back, of a caller that has given up since, gives its bytes back here.
+            // If the waiter was cancelled meanwhile, dropping the returned permit releases its bytes.
             drop(admit.send(admitted));
         }
     }
@@ -109,7 +109,7 @@ impl Shares {
         AdmissionPermit { admission: admission.clone(), game, bytes }
     }
 
-    /// All wait equally long: those who gave up came first.
+    /// Removes cancelled waiters from the front of each queue. All have the same timeout, so the oldest expire first.
     fn drop_abandoned_waiters(&mut self) {
         self.games.retain(|_, share| {
             while share.waiting.pop_front_if(|(_, admit)| admit.is_closed()).is_some() {}
@@ -146,7 +146,7 @@ mod tests {
         let (mut quiet, admitted) = ask(&admission, QUIET, 20);
         assert!(admitted.is_none());
         held.pop();
-        // A place is free, and kept for the one whose turn it is.
+        // The freed bytes are reserved for the next command in fair order.
         assert!((&mut quiet).now_or_never().is_none() && (&mut loud[0]).now_or_never().is_none());
         held.pop();
         let quiet = (&mut quiet).now_or_never().expect("before all that came earlier");
@@ -167,7 +167,7 @@ mod tests {
         drop(gives_up);
         drop(held);
         let admitted = (&mut waits).now_or_never().expect("there is room");
-        // Nobody holds anything, and somebody who gave up is still in the queue.
+        // A cancelled waiter is still in the queue.
         let (gives_up, _) = ask(&admission, LOUD, 10);
         drop(gives_up);
         assert!(ask(&admission, QUIET, 4).1.is_some(), "there is room for it");

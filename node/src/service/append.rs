@@ -1,4 +1,4 @@
-//! Writes: batches of events cut by shard, changes of one player, registrations.
+//! The write path: event batches partitioned by shard, player mutations and producer registrations.
 
 use std::{borrow::Cow, collections::BTreeMap, sync::Arc};
 
@@ -27,18 +27,18 @@ use super::{
 };
 use crate::{Node, NodeError, error::unexpected};
 
-/// The answer of one shard for its part of a batch.
+/// The result of one shard's part of a batch.
 pub struct PartResult {
     /// The shard.
     pub shard: ShardId,
-    /// Events of the batch in the part.
+    /// Number of events in the part.
     pub events: usize,
-    /// What became of them.
+    /// The shard's acceptance or rejection, or an error if it returned neither.
     pub result: Result<Result<Appended, Rejection>, NodeError>,
 }
 
 impl PartResult {
-    /// Events that were not there before.
+    /// Returns the number of newly stored events, which is 0 for a duplicate.
     fn stored(&self) -> u64 {
         match self.result {
             Ok(Ok(Appended { count, duplicate: false, .. })) => count.into(),
@@ -47,19 +47,20 @@ impl PartResult {
     }
 }
 
-/// Bytes of events in a command for several shards; further parts begin the next, so that none is larger than a message between nodes.
+/// Maximum bytes of events in a multi-shard command. Further parts start a new command, so that no command exceeds the
+/// message limit between nodes.
 const PARTS_BYTES_MAX: usize = 1 << 20;
-/// Bytes of the list of properties in one command; with more the call is refused: the names stand there beside the events, a second time.
+/// Maximum bytes of a command's property list, which repeats the names in its events. A larger request is rejected.
 const PROPERTY_LIST_BYTES_MAX: usize = 2 << 20;
 
-/// Parts of a batch for shards of one group, in one command.
+/// One command with the parts of a batch for shards of the same group.
 struct Parts {
     command: Bytes,
-    /// Of each its shard, and how many events it has.
+    /// The shard and event count of each part.
     shards: Vec<(ShardId, usize)>,
 }
 
-/// What became of a shard's part of a batch.
+/// Converts a shard's outcome into a [`PartResult`].
 pub(crate) fn answered(shard: ShardId, events: usize, outcome: Result<Outcome, NodeError>) -> PartResult {
     let result = outcome.and_then(|outcome| match outcome.result {
         Some(outcome::Result::Appended(appended)) => Ok(Ok(appended)),
@@ -69,7 +70,7 @@ pub(crate) fn answered(shard: ShardId, events: usize, outcome: Result<Outcome, N
     PartResult { shard, events, result }
 }
 
-/// Text that an error message shows of a value, at most.
+/// Maximum bytes of a value that an error message quotes.
 const SHOWN_BYTES_MAX: usize = 80;
 
 fn shown(text: &str) -> String {
@@ -90,7 +91,7 @@ fn check_batch(batch: Option<&BatchId>) -> Result<(), Invalid> {
     Ok(())
 }
 
-/// Checks that what a change calls JSON is JSON.
+/// Checks that the JSON values in a mutation are well-formed and within the depth limit.
 fn check_json(request: &data::MutateRequest) -> Result<(), Invalid> {
     let put = request.mutations.iter().filter_map(|mutation| match mutation.change.as_ref()? {
         Change::Put(value) | Change::SetAdd(value) | Change::SetRemove(value) => Some(value),
@@ -131,7 +132,7 @@ fn check_events(events: &[Event]) -> Result<Vec<EventKinds<'_>>, Invalid> {
     events.iter().map(check).collect()
 }
 
-/// Returns the union of each property's kinds, by name: a command's bytes are a function of its events.
+/// Returns the union of each property's kinds, sorted by name so that a command's bytes depend only on its events.
 fn all_kinds<'a>(kinds: impl Iterator<Item = &'a (Cow<'a, str>, Kinds)>) -> Result<Vec<PropertyKinds>, Invalid> {
     let mut all: BTreeMap<&str, Kinds> = BTreeMap::new();
     for (name, kind) in kinds {
@@ -148,7 +149,7 @@ fn all_kinds<'a>(kinds: impl Iterator<Item = &'a (Cow<'a, str>, Kinds)>) -> Resu
     }
 }
 
-/// Checks a batch and cuts it into as few commands as its shards' groups allow.
+/// Validates a batch and partitions it into as few commands as its shards' groups allow.
 fn cut(game: &Game, request: data::AppendRequest) -> Result<Vec<Parts>, Invalid> {
     let data::AppendRequest { producer: batch, mut events, .. } = request;
     check_batch(batch.as_ref())?;
@@ -197,7 +198,7 @@ fn cut(game: &Game, request: data::AppendRequest) -> Result<Vec<Parts>, Invalid>
 }
 
 impl Node {
-    /// Stores a batch: each shard's part is atomic and answered on its own.
+    /// Stores a batch. Each shard's part is atomic and has its own result.
     ///
     /// # Errors
     /// An error means that nothing was stored.
@@ -205,9 +206,9 @@ impl Node {
         Ok(self.begin_append(request).await?.await)
     }
 
-    /// Hands a batch over to be stored; the future that comes back ends with the answers of its parts.
+    /// Submits a batch and returns a future of the results of its parts.
     ///
-    /// Batches that are handed over one after the other are proposed to each shard in that order.
+    /// Batches that are submitted sequentially are proposed to each shard in that order.
     ///
     /// # Errors
     /// An error means that nothing was stored.
@@ -237,7 +238,7 @@ impl Node {
         })
     }
 
-    /// Returns what became of parts that were answered so; those that were cut for a shard as it was are stored now.
+    /// Converts a command's outcome into one result per part, and retries the parts that had a stale token range.
     async fn results(
         self: Arc<Self>,
         game: &Game,
@@ -249,7 +250,7 @@ impl Node {
             Ok(Outcome { result: Some(outcome::Result::PartsAnswered(all)) }) if all.outcomes.len() == count => {
                 all.outcomes
             }
-            // Of a part that is alone, or of a group that has not looked into the command.
+            // The command has one part, or the group rejected it as a whole.
             Ok(outcome) => vec![outcome; count],
             Err(why) => {
                 let failed = |(shard, events)| answered(shard, events, Err(why.into()));
@@ -261,7 +262,7 @@ impl Node {
         let (mut results, mut again, mut sent) = (Vec::with_capacity(count), Vec::new(), sent.into_iter());
         for ((shard, events), outcome) in parts.shards.into_iter().zip(outcomes) {
             match sent.next() {
-                // In a box: the future of every command would hold the room that this rare one needs.
+                // Boxed, so that this rare path does not enlarge the future of every command.
                 Some(part) if is_rerouted(&outcome) => again.push(Box::pin(self.append_again(&game.record.name, part))),
                 _ => results.push(answered(shard, events, Ok(outcome))),
             }
@@ -272,20 +273,21 @@ impl Node {
         results
     }
 
-    /// Refuses a registration of the future: a shard that evicts a producer takes none that registered before it.
+    /// Rejects a registration time in the future. After a shard evicts a producer, it rejects every producer that
+    /// registered earlier.
     fn check_registration(&self, game: &Game, batch: Option<&BatchId>) -> Result<(), Invalid> {
         let latest = |time: Hlc| Hlc::from_millis(time.millis() + CLOCKS_APART_MS_MAX).0;
         let (value, now) = (batch.map_or(0, |batch| batch.registered_at), self.now());
         if value <= latest(now) {
             return Ok(());
         }
-        // A shard that a wrong clock once lifted stays ahead of all clocks for a while, and so do registrations there.
+        // A shard whose HLC was advanced by a wrong clock stays ahead for a while, and so do its registration times.
         let here = game.shards.iter().filter_map(|(shard, _)| self.stale_view(shard).ok());
         let max = latest(here.map(|view| view.hlc()).fold(now, Ord::max));
         if value <= max { Ok(()) } else { Err(Invalid::TooLarge { field: "producer.registered_at", value, max }) }
     }
 
-    /// Changes one player's state atomically, and stores events of the player with it.
+    /// Atomically changes one player's state and stores the accompanying events.
     pub async fn mutate(
         self: &Arc<Self>,
         request: data::MutateRequest,
@@ -319,7 +321,7 @@ impl Node {
         }
     }
 
-    /// Makes a producer known, or tells when it first was.
+    /// Registers a producer and returns the time of its first registration. Idempotent.
     pub async fn register_producer(self: &Arc<Self>, game: &str, producer_id: &str) -> Result<Hlc, NodeError> {
         validate::producer_id(producer_id)?;
         let register = RegisterProducer { range: None, producer_id: producer_id.to_owned() };
@@ -331,7 +333,7 @@ impl Node {
         }
     }
 
-    /// Moves the time before which a shard's state cannot be read any more.
+    /// Advances a shard's GC time, before which its state can no longer be read.
     pub async fn move_gc_time(self: &Arc<Self>, shard: ShardId, to: Hlc) -> Result<(), NodeError> {
         let outcome = self.propose(shard, Body::MoveGcTime(galoo_proto::command::MoveGcTime { to: to.0 })).await?;
         match &outcome.result {
@@ -340,7 +342,7 @@ impl Node {
         }
     }
 
-    /// Moves the time before which a shard's events are not read any more.
+    /// Advances a shard's retention cutoff, before which its events can no longer be read.
     pub async fn drop_events_before(self: &Arc<Self>, shard: ShardId, time_ms: i64) -> Result<(), NodeError> {
         let body = Body::DropEventsBefore(galoo_proto::command::DropEventsBefore { time_ms });
         let outcome = self.propose(shard, body).await?;
@@ -350,7 +352,7 @@ impl Node {
         }
     }
 
-    /// Seals a shard's open chunk, if it is still this one.
+    /// Seals `chunk` if it is still the shard's open chunk. Returns whether it was sealed.
     pub async fn seal(self: &Arc<Self>, shard: ShardId, chunk: galoo_proto::ChunkId) -> Result<bool, NodeError> {
         let outcome = self.propose(shard, Body::Seal(galoo_proto::command::Seal { chunk: chunk.0 })).await?;
         match &outcome.result {

@@ -1,4 +1,4 @@
-//! Players who are forgotten, and the receipt: every place that held something of them, and what becomes of it.
+//! Player erasure and its receipt, which lists every location of the player's data and when it is removed.
 
 use std::{collections::HashMap, sync::Arc, time::Duration};
 
@@ -23,14 +23,14 @@ use tracing::warn;
 
 use crate::{Node, NodeError, error::unexpected, replication::DriverError};
 
-/// When what a node keeps in its files is gone.
+/// The receipt's description of when erased data leaves a node's files.
 const CLEAN_FILES: &str = "on each node, one minute after it stops listing the player as pending";
 
-/// What can be read of a player beside the state.
+/// Counts of a player's readable data, other than state cells.
 #[derive(Default)]
 struct PlayerFootprint {
     events: u64,
-    /// Rows of the tables of each rollup that names players, by the rollup's number.
+    /// The row count of each rollup that groups by player, by rollup id.
     rollup_rows: HashMap<u64, u64>,
 }
 
@@ -60,7 +60,7 @@ fn place(place: impl Into<String>, count: Option<u64>, done: &str, clean: impl I
     ErasedPlace { place: place.into(), count, done: done.to_owned(), clean: clean.into() }
 }
 
-/// What becomes of a forgotten player's part in a rollup.
+/// Returns the receipt entry for an erased player's contribution to a rollup.
 fn rollup_erasure_status(rollup: &Rollup, held: Option<&PlayerFootprint>) -> ErasedPlace {
     let names_players = Definition::parse(rollup).is_ok_and(|definition| definition.groups_by_player());
     let rows = held.and_then(|held| held.rollup_rows.get(&rollup.id)).copied();
@@ -74,7 +74,8 @@ fn rollup_erasure_status(rollup: &Rollup, held: Option<&PlayerFootprint>) -> Era
 }
 
 impl Node {
-    /// Forgets a player; returns when nobody reads anything of what was there. The player's shard has a replica here.
+    /// Erases a player. Returns once the data is no longer readable. The player's shard must have a replica on this
+    /// node.
     pub async fn forget_player(self: &Arc<Self>, game: &str, player: &str) -> Result<ForgetPlayerResponse, NodeError> {
         validate::player_id(player)?;
         let routed = self.game(game).await?;
@@ -116,7 +117,7 @@ impl Node {
         Ok(ForgetPlayerResponse { shard: shard.0, hlc: forgotten.hlc, through_seq: forgotten.through_seq, places })
     }
 
-    /// Counts what can be read of a player; nothing where that fails, which keeps nobody from being forgotten.
+    /// Counts a player's readable data. Returns `None` if counting fails, because that must not prevent the erasure.
     async fn held(&self, shard: ShardId, player: &str) -> Result<Option<PlayerFootprint>, NodeError> {
         let (view, player) = (self.view(shard).await?, player.to_owned());
         let counted =
@@ -127,7 +128,9 @@ impl Node {
         Ok(counted.ok())
     }
 
-    /// Whether a shard's replica here has room for one more player to forget; whoever leads the shard has one.
+    /// Checks the limits on pending erasures in this node's replica of a shard.
+    ///
+    /// Succeeds if there is no local replica. The leader always has one and checks forwarded commands.
     pub(crate) fn may_forget(&self, shard: ShardId, player: &str) -> Result<(), DriverError> {
         let Ok(erasures) = self.stale_view(shard).and_then(|view| Ok(view.erasures()?)) else { return Ok(()) };
         match (erasures.len() >= ERASURES_MAX, erasures.times(player) >= ERASURE_TIMES_MAX) {
@@ -137,11 +140,11 @@ impl Node {
         }
     }
 
-    /// Forgotten players of whom this node's replicas of a game may still hold events.
+    /// Lists the erased players whose events may still be stored in this node's replicas of a game.
     pub async fn erasures(&self, game: &str) -> Result<ListErasuresResponse, NodeError> {
         let mut told = ListErasuresResponse { node: self.identity.node().0, ..Default::default() };
         let here = self.shards_here(game).await?;
-        // A replica that is behind has not heard yet of all who were forgotten, and holds everything of them.
+        // Use linearizable views: a lagging replica would omit erased players whose data it still holds.
         for view in try_join_all(here.into_iter().map(|shard| self.view(shard))).await? {
             let erasures = view.erasures()?;
             let shard = view.shard().0;

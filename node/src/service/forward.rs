@@ -1,9 +1,9 @@
-//! Finding the leader: a command or a read that this node is asked for is done by the node that leads its group.
+//! Sends commands and read index requests to the leader of their Raft group.
 //!
-//! The leader stamps commands with its own clock. What was surely not done (the node leads no more, nobody leads yet, the
-//! leader cannot be reached) is tried again until the deadline; when a connection breaks under a command, its outcome is
-//! unknown, and that is an answer. A read asks the leader only for an index, waits until its own replica has applied it,
-//! and reads there: any node with a replica answers, linearizable.
+//! The leader timestamps commands with its own clock. An attempt that definitely failed (the leader changed, is unknown
+//! or is unreachable) is retried until the deadline. If a connection breaks while a command is in flight, the caller is
+//! told that the outcome is unknown. A read requests only an index from the leader, waits until the local replica has
+//! applied it and reads locally, so any replica serves linearizable reads.
 
 use std::{sync::Arc, time::Duration};
 
@@ -31,22 +31,22 @@ use crate::{
     unix_ms,
 };
 
-/// One question for a read's index: Raft may lose it with a leadership, and it costs nothing to ask again.
+/// Timeout of one read index request. Raft may lose the request in a leader change, and a retry is cheap.
 const READ_TRY: Duration = Duration::from_secs(1);
 
-/// A command's format and `hlc` field in protobuf: a later value of a field wins, so that a stamp can be put behind a
-/// command that is encoded already.
+/// The protobuf tag of a command's `hlc` field (field 2, fixed64). The last value of a field wins, so a timestamp can
+/// be appended to an encoded command.
 const HLC_FIELD: u8 = (2 << 3) | 1;
 
-/// Bytes that name a command's shard, at most.
+/// Maximum bytes of the field that addresses a command to a shard.
 const ADDRESS_BYTES_MAX: usize = 11;
 
-/// Whether a command needs room on the disk and in memory.
+/// Whether a command needs free capacity on the disk and in the engine.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum CapacityCheck {
-    /// It brings data: it is refused when there is none.
+    /// The command adds data and is rejected when there is no capacity.
     Required,
-    /// It frees space or keeps the cluster going: it lives on the reserve.
+    /// The command frees space or keeps the cluster running, and may use the reserve.
     FromReserve,
 }
 
@@ -60,7 +60,7 @@ impl CapacityCheck {
             | Body::DropBuckets(_)
             | Body::DropEventsBefore(_)
             | Body::SetEventIdWindow(_)
-            // What was decided must be done, and costs little.
+            // These complete decisions that are already committed, and are small.
             | Body::Split(_)
             | Body::Freeze(_)
             | Body::Thaw(_)
@@ -77,25 +77,25 @@ impl CapacityCheck {
     }
 }
 
-/// Bytes of a command that frees space, at most: a player's id, a range, a stamp and their tags.
+/// Maximum bytes of a command that frees space: a player id, a token range, a timestamp and their tags.
 const SMALL_BYTES_MAX: usize = PLAYER_ID_BYTES_MAX + 75;
 
-/// A command on its way into a group's log.
+/// A command to replicate in a group's log.
 #[derive(Debug)]
 pub(crate) struct Proposal {
-    /// The shard that it is for; of several, which share a group that none of them ever leaves, the first.
+    /// The target shard. A multi-shard command names its first shard; its shards share a group and never leave it.
     pub(crate) shard: ShardId,
-    /// [Encoded](Node::encoded).
+    /// The command, from [`Node::encoded`].
     pub(crate) command: Bytes,
     pub(crate) room: CapacityCheck,
 }
 
-/// Why a proposal has no answer.
+/// The reason why a proposal has no outcome.
 #[derive(Clone, Copy, Debug)]
 pub(crate) enum ProposeFailure {
-    /// Too much waits on this node.
+    /// Admission timed out because too many bytes are waiting on this node.
     Busy,
-    /// What the last try at this shard's group came to.
+    /// The error of the last attempt on this shard's group.
     Failed(ShardId, DriverError),
 }
 
@@ -110,7 +110,7 @@ impl From<ProposeFailure> for NodeError {
     }
 }
 
-/// The outcome in a shard's answer.
+/// Extracts a shard's outcome. A meta group outcome is an error.
 pub(crate) fn outcome_of(shard: ShardId, answer: ApplyOutcome) -> Result<Outcome, ProposeFailure> {
     match answer {
         ApplyOutcome::Shard(outcome) => Ok(outcome),
@@ -118,17 +118,17 @@ pub(crate) fn outcome_of(shard: ShardId, answer: ApplyOutcome) -> Result<Outcome
     }
 }
 
-/// Who does what is asked of a group.
+/// The destination of a request to a group.
 enum Leader {
     /// This node.
     Local,
     /// Another node.
     Remote(Arc<Peer>),
-    /// Nobody that is known: ask again in a moment.
+    /// No leader is known, for the given reason. Retry shortly.
     Unknown(&'static str),
 }
 
-/// How far a group's log must be applied for a read to see everything that was acknowledged before.
+/// A read barrier: the index that a group must apply before a read sees every previously acknowledged write.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) struct Barrier {
     pub(crate) group: GroupId,
@@ -145,13 +145,13 @@ fn count_refused(full: &CapacityError) {
 }
 
 impl Node {
-    /// What a stamp of this node would be at least: the time by which reads tell what has expired.
+    /// Returns the current HLC time without advancing the clock. Reads use it to decide which cells have expired.
     pub(crate) fn now(&self) -> Hlc {
         let clock = *self.clock.lock().expect("clock lock poisoned");
         clock.max(Hlc::from_millis(unix_ms()))
     }
 
-    /// Returns a command with this node's stamp, above all that it gave before.
+    /// Appends a timestamp to an encoded command. This node's timestamps are strictly increasing.
     fn stamped(&self, command: &[u8]) -> Vec<u8> {
         let hlc = {
             let mut clock = self.clock.lock().expect("clock lock poisoned");
@@ -167,7 +167,7 @@ impl Node {
         self.propose_encoded(shard, Self::encoded(shard, body), room).await
     }
 
-    /// A shard's command as it is replicated, but for its stamp.
+    /// Encodes a shard's command for replication, without its timestamp.
     pub(crate) fn encoded(shard: ShardId, body: Body) -> Bytes {
         let command = Command { version: shard::FORMAT_VERSION, hlc: 0, body: Some(body) };
         let mut encoded = Vec::with_capacity(command.encoded_len() + ADDRESS_BYTES_MAX);
@@ -176,7 +176,7 @@ impl Node {
         encoded.into()
     }
 
-    /// As [`Self::propose`], of a command that is [encoded](Self::encoded).
+    /// Like [`Self::propose`], for a command that is already [encoded](Self::encoded).
     pub(crate) async fn propose_encoded(
         self: &Arc<Self>,
         shard: ShardId,
@@ -198,9 +198,9 @@ impl Node {
         }
     }
 
-    /// Waits for a command's share of what may wait on this node.
+    /// Waits until admission control admits a command of `bytes`.
     async fn admit(&self, shard: ShardId, bytes: usize) -> Result<AdmissionPermit, ProposeFailure> {
-        // What the cluster itself has to say is no game's.
+        // Meta group commands are charged to game id 0.
         let game = GameId(self.meta.borrow().shard(shard).map_or(0, |shard| shard.game));
         let admitted = self.admission.admit(game, bytes.min(WAITING_BYTES_MAX));
         tokio::time::timeout(ADMISSION_WAIT, admitted).await.map_err(|_| {
@@ -209,9 +209,9 @@ impl Node {
         })
     }
 
-    /// Hands a proposal over to be replicated; the future that comes back ends with its answer.
+    /// Submits a proposal and returns a future of its outcome.
     ///
-    /// What was surely not done is tried again until the deadline, then perhaps behind later proposals.
+    /// An attempt that definitely failed is retried until the deadline. A retry may be ordered after later proposals.
     pub(crate) async fn replicate(
         self: &Arc<Self>,
         proposal: Proposal,
@@ -224,13 +224,13 @@ impl Node {
             let deadline = Instant::now() + DEADLINE;
             match tokio::time::timeout_at(deadline, first).await {
                 Ok(Ok(answer)) => Ok(answer),
-                // In a box: the future of every command would hold the room that this rare one needs.
+                // Boxed, so that this rare path does not enlarge the future of every command.
                 failed => Box::pin(node.repeat(&proposal, failed, deadline)).await,
             }
         })
     }
 
-    /// Hands a proposal over again, as long as it was surely not done, until the deadline.
+    /// Retries a proposal until the deadline, as long as each attempt definitely failed for a transient reason.
     async fn repeat(
         &self,
         proposal: &Proposal,
@@ -254,7 +254,7 @@ impl Node {
         }
     }
 
-    /// Hands a command over on this node, which leads its group; how long it takes tells how callers fare.
+    /// Proposes a command to a group that this node leads, and reports its latency to the throttle.
     fn propose_here(
         &self,
         group: GroupId,
@@ -271,7 +271,7 @@ impl Node {
         }
     }
 
-    /// Hands a proposal to whoever leads its group, at once: two calls in a row keep their order.
+    /// Queues a proposal for its group's leader before returning, so that consecutive calls keep their order.
     fn hand_over(&self, proposal: &Proposal, attempt: usize) -> BoxFuture<'static, Result<ApplyOutcome, DriverError>> {
         let group = self.group(proposal.shard);
         let peer = match self.leader(group, attempt) {
@@ -299,7 +299,8 @@ impl Node {
         }
     }
 
-    /// Who leads a group, as far as this node knows. Without a replica here its voters are asked in turn.
+    /// Returns the presumed leader of a group. Without a local replica or a cached leader, `attempt` selects one of the
+    /// group's voters in turn.
     fn leader(&self, group: GroupId, attempt: usize) -> Leader {
         let me = self.identity.node();
         let role = self.driver.role(group);
@@ -325,7 +326,7 @@ impl Node {
         }
     }
 
-    /// Takes what a failed try told of a group that is not here.
+    /// Updates the cached leader of a remote group after a failed attempt.
     fn learn(&self, group: GroupId, reason: DriverError) {
         let mut leaders = self.lock_leaders();
         match reason {
@@ -338,7 +339,7 @@ impl Node {
         self.leaders.lock().expect("leader cache lock poisoned")
     }
 
-    /// The nodes that hold a group.
+    /// Returns the voters of a group according to the meta state.
     pub(crate) fn voters(&self, group: GroupId) -> Vec<NodeId> {
         let meta = self.meta.borrow();
         match group {
@@ -350,16 +351,16 @@ impl Node {
         }
     }
 
-    /// Takes a command that another node was asked for; the future that comes back ends with the outcome's bytes.
+    /// Proposes a command that another node forwarded, and returns a future of the encoded outcome.
     ///
-    /// It is handed over before this returns, and only done if this node leads the group.
+    /// The command is queued before this returns. It fails unless this node leads the group.
     pub async fn begin_forwarded(
         self: &Arc<Self>,
         group: GroupId,
         command: &[u8],
     ) -> Result<impl Future<Output = Result<Vec<u8>, DriverError>> + use<>, DriverError> {
         if group != GroupId(META_GROUP) {
-            // Larger ones bring data, and are not read twice.
+            // A larger command always adds data, so it need not be decoded here.
             let small = Some(command).filter(|command| command.len() <= SMALL_BYTES_MAX);
             let body = small.and_then(|command| Command::decode(command).ok()?.body);
             if body.as_ref().map(CapacityCheck::of) != Some(CapacityCheck::FromReserve) {
@@ -385,13 +386,13 @@ impl Node {
         })
     }
 
-    /// The index that a linearizable read of a group must see, if this node leads it.
+    /// Returns the read index of a group that this node leads.
     pub async fn own_read_index(&self, group: GroupId) -> Result<u64, DriverError> {
         let answer = tokio::time::timeout(READ_TRY, self.driver.read_index(group)).await;
         answer.unwrap_or(Err(DriverError::NotReady("no quorum responded in time")))
     }
 
-    /// Returns what a linearizable read of a shard must see: everything acknowledged before the call.
+    /// Returns the barrier for a linearizable read of a shard, which covers every write acknowledged before the call.
     pub(crate) async fn read_index(&self, shard: ShardId) -> Result<Barrier, NodeError> {
         let deadline = Instant::now() + DEADLINE;
         let mut attempt = 0;
@@ -414,7 +415,7 @@ impl Node {
         }
     }
 
-    /// Returns once everything acknowledged before the call is applied on this node, which has a replica of the shard.
+    /// Waits until this node's replica of a shard has applied every write acknowledged before the call.
     pub(crate) async fn barrier(&self, shard: ShardId) -> Result<Barrier, NodeError> {
         loop {
             let barrier = self.read_index(shard).await?;
@@ -426,7 +427,7 @@ impl Node {
         }
     }
 
-    /// Returns once a shard's group has applied so much on this node.
+    /// Waits until this node's replica of a shard has reached `barrier`.
     pub(crate) async fn applied(&self, shard: ShardId, barrier: Barrier) -> Result<(), NodeError> {
         if self.lock_open().get(&shard).is_some_and(|open| open.has_applied(barrier.group, barrier.index)) {
             return Ok(());
@@ -438,7 +439,7 @@ impl Node {
         }
     }
 
-    /// A node that has a replica of a shard and can be reached, when this one has none: the leader, if it is known.
+    /// Returns a connected node with a replica of `shard`, preferably the leader, or `None` if the shard is local.
     pub fn forward_target(&self, shard: ShardId) -> Result<Option<Arc<Peer>>, NodeError> {
         if self.is_here(shard) {
             return Ok(None);
@@ -459,7 +460,7 @@ impl Node {
 mod tests {
     use super::*;
 
-    /// The stamp that is put behind an encoded command is the command's.
+    /// A timestamp appended to an encoded command overrides the command's own.
     #[test]
     fn a_later_stamp_wins() {
         let with_stamp = |mut bytes: Vec<u8>| {

@@ -1,4 +1,4 @@
-//! Reading all events of a game: to compare a rollup with them, or to count properties.
+//! Full scans of a game's events, which verify a rollup or count properties.
 
 use std::{sync::Arc, time::Duration};
 
@@ -10,11 +10,11 @@ use tokio::task::spawn_blocking;
 
 use crate::{Node, NodeError};
 
-/// When to ask again while somebody else's is under way.
+/// Retry delay for a request that is rejected because another full scan is running.
 const FULL_SCAN_RETRY_AFTER: Duration = Duration::from_secs(1);
 
 impl Node {
-    /// Reads all events of a game on a thread of its own, for one caller at a time. Ends soon once the caller is gone.
+    /// Runs a full scan on a blocking thread. A node runs one at a time. Dropping the future cancels the scan.
     pub(crate) async fn full_scan<T: Send + 'static>(
         &self,
         views: Vec<View>,

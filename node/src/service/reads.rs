@@ -1,4 +1,4 @@
-//! Reads: views of shards that hold everything that was acknowledged before.
+//! The read path: linearizable views of shards, cell reads and checksums.
 
 use std::{collections::BTreeMap, sync::Arc};
 
@@ -31,10 +31,10 @@ use crate::{
     transport::Peer,
 };
 
-/// Players of whom one cell is looked up together; rows are read one by one.
+/// Maximum players per batched lookup of a single cell. Wider selections are read one player at a time.
 const READ_TOGETHER_MAX: usize = 16;
 
-/// Which values of which cells a request reads.
+/// Converts a request into a storage query.
 fn query(request: &GetRequest) -> CellQuery<'_> {
     let family = request.family.as_str();
     let selection = match (&request.qualifiers, request.qualifier.as_str(), request.qualifier_prefix.as_str()) {
@@ -48,35 +48,35 @@ fn query(request: &GetRequest) -> CellQuery<'_> {
     CellQuery { selection, as_of, versions: request.versions.max(1) as usize }
 }
 
-/// A checksum is taken of shards between two entries: it is tried so often to find them there.
+/// Maximum attempts to get views with no partly applied log entry, as a checksum requires.
 const WHOLE_TRIES_MAX: usize = 100;
 
-/// How far the log of a shard that is open here is applied in a view of it, which was taken of this snapshot.
+/// Returns the applied index of a local shard's group. `view` must have been opened from `snapshot`.
 fn position(open: &OpenShard, view: &View, snapshot: &dyn Reader) -> Result<u64, NodeError> {
     if open.first == open.keyspace { Ok(view.state().applied) } else { Ok(applied_in(snapshot, open.first)?) }
 }
 
-/// Whether a read finds a shard in the group that it asked what it must see; otherwise it asks again.
+/// Returns whether `barrier` is valid for the shard: it is still in that group and is not frozen for a merge.
 fn is_asked(open: &OpenShard, barrier: &Barrier) -> bool {
     open.group == barrier.group && !open.range.is_frozen()
 }
 
-/// A shard is between two groups.
+/// Returns the error for a shard that is moving to another group.
 fn merges(shard: ShardId) -> NodeError {
     NodeError::Unavailable { shard, reason: DriverError::NotReady("it is about to join another group") }
 }
 
-/// Whether a shard is between two entries, where it can be compared with its other replicas.
+/// Returns whether a view has no partly applied log entry, so that it is comparable with other replicas.
 fn is_whole(view: &View) -> bool {
     view.state().applied_commands == 0
 }
 
-/// A shard does not have all the players that it was asked for: this node has heard too little of a split.
+/// Returns the error for a shard whose token range differs from the shard map, because a split is still propagating.
 fn was_split(shard: ShardId) -> NodeError {
     NodeError::Unavailable { shard, reason: DriverError::NotReady("it is being split") }
 }
 
-/// Refuses an answer that has too many bytes.
+/// Rejects a response that exceeds the size limit for cell reads.
 pub fn check_answer(bytes: usize) -> Result<(), NodeError> {
     if bytes <= CELLS_READ_BYTES_MAX {
         return Ok(());
@@ -87,19 +87,21 @@ pub fn check_answer(bytes: usize) -> Result<(), NodeError> {
 }
 
 impl Node {
-    /// Where a shard is on this node. To be asked for before the snapshot is taken that it is read in: its keyspace is
-    /// whole once a shard is in it, and stays for a while when the shard leaves it.
+    /// Returns the location of a local shard.
+    ///
+    /// Call this before taking the engine snapshot. A keyspace is complete once a shard is registered in it, and
+    /// remains for a grace period after the shard leaves it.
     pub(crate) fn open_shard(&self, shard: ShardId) -> Result<OpenShard, NodeError> {
         let open = self.lock_open().get(&shard).cloned();
         open.ok_or_else(|| NodeError::NotLocal { shard, here: self.identity.node() })
     }
 
-    /// Opens a view of a shard that is here.
+    /// Opens a view of a local shard.
     fn open_here(&self, shard: ShardId, open: &OpenShard, snapshot: Arc<dyn Reader>) -> Result<View, NodeError> {
         Ok(self.open_view(shard, open.keyspace, snapshot, &self.files)?.with_sparse(self.sparse.clone()))
     }
 
-    /// Opens a view of a shard whose segments are among these files.
+    /// Opens a view of a shard whose segments are in `files`.
     pub(crate) fn open_view(
         &self,
         shard: ShardId,
@@ -111,19 +113,19 @@ impl Node {
         Ok(self.as_now(View::open(snapshot, keyspace, files.clone())?.ok_or_else(empty)?))
     }
 
-    /// Gives a view what all views of this node share, and the time.
+    /// Attaches this node's chunk indexes and the current time to a view.
     pub(crate) fn as_now(&self, view: View) -> View {
         view.with_indexes(self.indexes.clone()).at(self.now())
     }
 
-    /// Another node that has all of these shards, rather one that is connected.
+    /// Returns another node that has all of `shards`, preferably a connected one.
     fn holder(&self, shards: &[ShardId]) -> Option<Arc<Peer>> {
         let holders: Vec<_> = shards.iter().map(|shard| self.voters(GroupId(shard.0))).collect();
         let has_all = |peer: &Arc<Peer>| holders.iter().all(|voters| voters.contains(&peer.id()));
         self.transport.peers().into_iter().filter(has_all).max_by_key(|peer| peer.is_connected())
     }
 
-    /// The node to ask about all of a game instead of this one, which lacks a shard of it; `None` where no other has them all.
+    /// Returns a connected node with all shards of a game, if this node lacks any of them and such a node exists.
     pub async fn forward_target_of_game(&self, game: &str) -> Result<Option<Arc<Peer>>, NodeError> {
         let shards: Vec<ShardId> = self.game(game).await?.shards.iter().map(|(shard, _)| shard).collect();
         if shards.iter().all(|shard| self.is_here(*shard)) {
@@ -147,7 +149,7 @@ impl Node {
         }
     }
 
-    /// Returns a view of one shard that has applied so much; `None` when it leaves that group.
+    /// Returns a view of a shard that has reached `barrier`, or `None` if the shard is leaving the barrier's group.
     async fn view_at(&self, shard: ShardId, barrier: Barrier) -> Result<Option<View>, NodeError> {
         loop {
             let (open, snapshot) = (self.open_shard(shard)?, self.engine.snapshot());
@@ -158,18 +160,18 @@ impl Node {
             if position(&open, &view, snapshot.as_ref())? >= barrier.index {
                 return Ok(Some(view));
             }
-            // It had applied that, and then its state was replaced by an older one.
+            // The shard had reached the barrier, but a repair then replaced its state with an older one.
             self.applied(shard, barrier).await?;
         }
     }
 
-    /// Returns the view of a shard as it is on this node, without asking anybody.
+    /// Returns a possibly stale view of a local shard, without contacting other nodes.
     pub fn stale_view(&self, shard: ShardId) -> Result<View, NodeError> {
         let open = self.open_shard(shard)?;
         self.open_here(shard, &open, self.engine.snapshot())
     }
 
-    /// Returns the shards of a game that have the players with some tokens, once those are on this node that are to be.
+    /// Returns the shards of a game that exactly cover `tokens`. Waits for pending splits to complete on this node.
     pub async fn shards_in(&self, game: &str, tokens: TokenRange) -> Result<Vec<(ShardId, TokenRange)>, NodeError> {
         let deadline = Instant::now() + DEADLINE;
         loop {
@@ -186,13 +188,13 @@ impl Node {
         }
     }
 
-    /// Returns the last sequence number of a shard on this node, as it grows; it ends when the shard leaves the node.
+    /// Returns a watch of a local shard's last sequence number. It closes when the shard leaves this node.
     pub async fn follow(&self, shard: ShardId) -> Result<watch::Receiver<Seq>, NodeError> {
         let deadline = Instant::now() + DEADLINE;
         loop {
             match self.driver.follow(GroupId(shard.0)).await {
                 Ok(followed) => return Ok(followed),
-                // One that was just split off can be read before its group is made.
+                // A new child shard is readable before its group exists.
                 Err(_) if self.keyspace(shard).is_some() && Instant::now() < deadline => {
                     tokio::time::sleep(RETRY_DELAY).await;
                 }
@@ -201,7 +203,7 @@ impl Node {
         }
     }
 
-    /// Returns one view of all shards of a game that holds everything acknowledged before the call.
+    /// Returns views of all shards of a game, which include every write acknowledged before the call.
     pub async fn game_views(&self, game: &str) -> Result<Vec<View>, NodeError> {
         let deadline = Instant::now() + DEADLINE;
         loop {
@@ -212,7 +214,7 @@ impl Node {
                         return Ok(views);
                     }
                 }
-                // It has just left, and is elsewhere.
+                // A shard has just moved to another node.
                 Err(NodeError::NotLocal { .. }) => {}
                 Err(NodeError::Unavailable { shard, .. }) if self.is_coming(shard) => {}
                 Err(error) => return Err(error),
@@ -220,12 +222,12 @@ impl Node {
             if Instant::now() >= deadline {
                 return Err(was_split(ShardId(0)));
             }
-            // One was split, and this node has not heard of the other yet, or the other way round.
+            // A split is applied in the shard but not yet in this node's shard map, or the reverse.
             tokio::time::sleep(RETRY_DELAY).await;
         }
     }
 
-    /// Whether a shard will be on this node once the one that it is split off from comes to that place in its log.
+    /// Returns whether a child shard will open on this node as soon as its local parent applies the split.
     fn is_coming(&self, shard: ShardId) -> bool {
         let meta = self.meta.borrow();
         let parent =
@@ -233,7 +235,7 @@ impl Node {
         self.keyspace(shard).is_none() && parent.is_some_and(|shard| self.keyspace(ShardId(shard.parent)).is_some())
     }
 
-    /// Whether a shard is on this node, or will be at once.
+    /// Returns whether a shard is on this node, or is about to be created here by a split.
     pub fn is_here(&self, shard: ShardId) -> bool {
         self.keyspace(shard).is_some() || self.is_coming(shard)
     }
@@ -250,13 +252,13 @@ impl Node {
         Ok(views)
     }
 
-    /// Returns one snapshot of shards that are here, with everything acknowledged before, and the view of each.
+    /// Returns one engine snapshot that includes every acknowledged write to the local `shards`, and a view of each.
     pub(crate) async fn local_views(&self, shards: &[ShardId]) -> Result<(Arc<dyn Reader>, Vec<View>), NodeError> {
         let open = || shards.iter().map(|shard| self.open_shard(*shard)).collect::<Result<Vec<_>, _>>();
         let deadline = Instant::now() + DEADLINE;
         loop {
             open()?;
-            // One question for a group tells of all its shards.
+            // One barrier per group covers all its shards.
             let first: BTreeMap<GroupId, ShardId> = shards.iter().map(|shard| (self.group(*shard), *shard)).collect();
             let barriers = try_join_all(first.values().map(|shard| self.barrier(*shard))).await?;
             let barriers = barriers.into_iter().map(|barrier| (barrier.group, barrier)).collect();
@@ -268,7 +270,9 @@ impl Node {
         }
     }
 
-    /// Returns one snapshot in which the groups of shards have applied so much, or a shard that leaves its group.
+    /// Returns one engine snapshot in which all `shards` have reached their barriers, and a view of each.
+    ///
+    /// The inner error names a shard that is leaving its group.
     async fn views_at(
         &self,
         shards: &[ShardId],
@@ -293,7 +297,7 @@ impl Node {
         }
     }
 
-    /// The node to ask about a player (or a group of producers) instead of this one, which has no replica.
+    /// Returns the node to forward to if the shard of a player (or producer group) has no replica on this node.
     pub async fn forward_target_of(&self, game: &str, player: &str) -> Result<Option<Arc<Peer>>, NodeError> {
         let (shard, _) = self.game(game).await?.shards.find(Token::of(player));
         self.forward_target(shard)
@@ -305,7 +309,7 @@ impl Node {
         self.view_of(game, Token::of(player)).await
     }
 
-    /// Returns a linearizable view of the shard that has the players with a token.
+    /// Returns a linearizable view of the shard that owns `token`.
     async fn view_of(&self, game: &str, token: Token) -> Result<View, NodeError> {
         let deadline = Instant::now() + DEADLINE;
         loop {
@@ -331,8 +335,8 @@ impl Node {
             let (barrier, keyspace) = (self.barrier(shard).await?, open.keyspace);
             if let CellQuery { selection: Selection::Cell(family, qualifier), as_of: None, versions: 1 } = &query
                 && let Some(cells) = newest(self.engine.as_ref(), keyspace, player, family, qualifier)?
-                // A shard that moved to another keyspace may be behind the barrier there, and is gone here; so are players who went
-                // to another shard.
+                // The lookup is invalid if the shard has moved to another keyspace, where it may lag the barrier, or if
+                // the player has moved to another shard. The old rows may be gone in both cases.
                 && self.keyspace(shard) == Some(keyspace)
                 && open.range.get().contains(token)
                 && is_asked(&open, &barrier)
@@ -357,20 +361,20 @@ impl Node {
         read.await.map_err(|_| NodeError::Stopping)?
     }
 
-    /// Cuts players by shard: for each shard the places of its players.
+    /// Partitions players by shard. Returns each shard with the indexes of its players in `players`.
     pub async fn shards_of(&self, game: &str, players: &[String]) -> Result<Vec<(ShardId, Vec<usize>)>, NodeError> {
         let game = self.game(game).await?;
         let cut = game.partition(players.iter().map(String::as_str));
         Ok(cut.parts().map(|part| (part.shard, part.places().collect())).collect())
     }
 
-    /// Reads the selected cells of players of one shard.
+    /// Reads the selected cells of several players of one shard.
     pub async fn get_many(&self, of_each: GetRequest, player_ids: Vec<String>) -> Result<Vec<PlayerCells>, NodeError> {
         let mut views: Vec<View> = Vec::new();
         let mut of_view = Vec::with_capacity(player_ids.len());
         for token in player_ids.iter().map(|player| Token::of(player)) {
             let known = views.iter().position(|view| view.range().contains(token));
-            // More than one where the shard was split meanwhile.
+            // There is more than one view only if the shard was split meanwhile.
             of_view.push(match known {
                 Some(view) => view,
                 None => {
@@ -401,12 +405,12 @@ impl Node {
         read.await.map_err(|_| NodeError::Stopping)?
     }
 
-    /// Returns the ids of registered producers of a group.
+    /// Returns the ids of the registered producers in a producer group.
     pub async fn list_producers(&self, game: &str, group: &str) -> Result<Vec<String>, NodeError> {
         Ok(self.view_of(game, Token::of(group)).await?.registered_producers(group)?)
     }
 
-    /// Returns the checksum of each shard of a game, after everything acknowledged before.
+    /// Returns the checksum of each shard of a game, including every write acknowledged before the call.
     pub async fn checksums(&self, game: &str) -> Result<Vec<(ShardId, Checksum)>, NodeError> {
         let mut views = self.game_views(game).await?;
         for _ in 0..WHOLE_TRIES_MAX {
@@ -418,7 +422,7 @@ impl Node {
         Self::checksums_of(views).await
     }
 
-    /// Returns the checksums of this node's replicas of a game as they are, each at its own applied index.
+    /// Returns the checksums of this node's replicas of a game, each at its current applied index.
     pub async fn local_checksums(&self, game: &str) -> Result<Vec<(ShardId, Checksum)>, NodeError> {
         Self::checksums_of(self.replicas(game).await?).await
     }

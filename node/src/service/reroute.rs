@@ -1,7 +1,7 @@
-//! Commands for players, done by whichever shard has them: one that was cut for a shard as it was is cut again for the shards as they are.
+//! Routes commands by player token, and reroutes those that were partitioned with a stale shard map.
 //!
-//! A shard takes nothing that was cut for another range than its own, so that what is refused was not done at all, and can be sent
-//! elsewhere.
+//! A shard rejects any command that was prepared for a token range other than its own. A rejected command has no
+//! effect, so it is safe to send to another shard.
 
 use std::sync::Arc;
 
@@ -25,7 +25,7 @@ use crate::{
     node::{DEADLINE, RETRY_DELAY},
 };
 
-/// Whether a shard refused a command because it was cut for another range.
+/// Returns whether a shard rejected a command because of a stale token range.
 pub(crate) fn is_rerouted(outcome: &Outcome) -> bool {
     matches!(&outcome.result, Some(outcome::Result::Rejected(rejection)) if rejection.reason() == Reason::Reroute)
 }
@@ -64,7 +64,7 @@ fn cut_for(body: &mut Body, range: TokenRange) {
 }
 
 impl Node {
-    /// Has a command done by the shard that has the players with a token; returns which that is, and what it answers.
+    /// Proposes a command to the shard that owns `token`, following splits. Returns that shard and the outcome.
     pub(crate) async fn propose_for(
         self: &Arc<Self>,
         game: &str,
@@ -81,7 +81,7 @@ impl Node {
                 Some(body) if is_rerouted(&outcome) && Instant::now() < deadline => body,
                 _ => return Ok((shard, outcome)),
             };
-            // Either this node has not heard of a split, or the shard has not.
+            // Either this node's shard map or the shard has not applied a split yet.
             tokio::time::sleep(RETRY_DELAY).await;
         }
     }

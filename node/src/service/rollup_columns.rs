@@ -1,4 +1,4 @@
-//! A row of a rollup as it is sent: its columns by name, as SQL shows them.
+//! Converts a rollup row to named columns for a response, matching the rollup's SQL table.
 
 use galoo_proto::{
     data::RollupColumn,
@@ -10,7 +10,7 @@ use galoo_storage::rollup::{
     read::RollupRow,
 };
 
-/// Returns the columns of a row, in the order of the table.
+/// Returns the columns of a row in table order.
 pub fn columns(definition: &Definition, row: &RollupRow<'_>) -> galoo_storage::Result<Vec<RollupColumn>> {
     let groups = row.groups()?;
     let column = |(name, shown): &(String, OutputColumn)| -> galoo_storage::Result<_> {

@@ -33,11 +33,11 @@ use self::{
 use super::{RequestContext, Service, routing::data_client};
 use crate::NodeError;
 
-/// Events of one answer of a scan.
+/// Maximum events per page.
 const PAGE_EVENTS_MAX: usize = 1_000;
-/// Bytes of events of one answer of a scan, but for the last event.
+/// Maximum bytes per page. The last item may exceed it.
 const PAGE_BYTES_MAX: usize = 1 << 20;
-/// Answers that wait to be sent; a scan that is further ahead pauses.
+/// Maximum pages buffered for a client. The scan blocks when the buffer is full.
 const PAGES_AHEAD_MAX: usize = 2;
 
 /// The pages of a scan, an export or a change stream.
@@ -54,7 +54,7 @@ fn scan(work: impl FnOnce(&Sink) -> Result<(), NodeError> + Send + 'static) -> P
     Box::pin(ReceiverStream::new(pages))
 }
 
-/// Collects events into answers of bounded size.
+/// Collects events into pages of bounded size.
 struct Pager<'s> {
     sink: &'s Sink,
     page: Vec<StoredEvent>,
@@ -67,7 +67,7 @@ impl<'s> Pager<'s> {
         Self { sink, page: Vec::new(), bytes: 0, left: if limit == 0 { u64::MAX } else { limit } }
     }
 
-    /// Takes an event; returns false when nobody wants more.
+    /// Adds an event. Returns false if the limit is reached or the client has disconnected.
     fn push(&mut self, event: StoredEvent, cursor: impl FnOnce(&StoredEvent) -> Vec<u8>) -> bool {
         self.bytes += event.event.as_ref().map_or(0, validate::event_bytes);
         self.left -= 1;
@@ -77,7 +77,7 @@ impl<'s> Pager<'s> {
         !full || (self.flush(cursor) && self.left > 0)
     }
 
-    /// The view for work that ends when nobody waits for it any more.
+    /// Returns a copy of `view` whose reads are cancelled when the client disconnects.
     fn cancellable_by(&self, view: &View) -> View {
         let sink = self.sink.clone();
         view.clone().with_cancel_check(Arc::new(move || if sink.is_closed() { Step::Cancel } else { Step::Continue }))
@@ -90,7 +90,7 @@ impl<'s> Pager<'s> {
     }
 }
 
-/// Sends a player's events behind `after` until nobody wants more.
+/// Sends a player's events after the position `after`, until the limit is reached or the client disconnects.
 fn scan_player(
     mut pager: Pager<'_>,
     view: &View,
@@ -117,8 +117,10 @@ fn scan_player(
     }
 }
 
-/// Sends the events of one shard that lie behind `after` in the scan's direction, all without; returns false when nobody wants
-/// more. `cursor` goes on behind an event.
+/// Sends a shard's events that follow `after` in scan order, or all of them if it is `None`.
+///
+/// `cursor` builds the cursor that resumes after an event. Returns false if the limit is reached or the client has
+/// disconnected.
 fn scan_shard(
     pager: &mut Pager<'_>,
     view: &View,

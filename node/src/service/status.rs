@@ -1,4 +1,4 @@
-//! How things are: each shard on this node, and what the other nodes say of theirs.
+//! Cluster status and topology: the state of this node's shards, combined with the reports of the other nodes.
 
 use std::{
     collections::{BTreeMap, HashMap},
@@ -20,20 +20,20 @@ use galoo_storage::view::{Source, View};
 
 use crate::{Node, NodeError, background::scrubber::LOG_ADVICE, config::Config, transport::Peer};
 
-/// A node that does not tell its status in this time is shown as unreachable.
+/// A node that does not report its status within this time is shown as unreachable.
 const STATUS_TIMEOUT: Duration = Duration::from_secs(2);
 
-/// What is stored of each shard here, as it was when somebody last asked: of most nothing has changed since.
+/// Storage statistics of the local shards as of the last status request. Only shards that changed are recomputed.
 #[derive(Debug, Default)]
 pub(crate) struct StorageStatsCache {
-    /// The last change that is in it.
+    /// The latest change number that the cache reflects.
     change: u64,
-    /// Without what the cluster knows of them.
+    /// The storage fields of each shard's status. Placement fields are not set.
     shards: HashMap<ShardId, ShardStatus>,
 }
 
 impl Node {
-    /// The other nodes that hold a shard.
+    /// Returns the other nodes that have a replica of a shard.
     pub fn other_replicas(&self, shard: ShardId) -> Vec<NodeId> {
         let me = self.identity.node().0;
         let meta = self.meta.borrow();
@@ -41,7 +41,7 @@ impl Node {
         others.map(|voter| NodeId(*voter)).collect()
     }
 
-    /// This node's part of the status, which [`Node::complete_status`] completes.
+    /// Returns this node's part of the status. [`Node::complete_status`] adds the other nodes' parts.
     pub async fn own_status(self: &Arc<Self>) -> Result<StatusResponse, NodeError> {
         let Config { grpc, pg, http, .. } = &self.config;
         let log = self.log.damaged().map(|file| format!("Raft log: {file}; {LOG_ADVICE}"));
@@ -99,7 +99,7 @@ impl Node {
         Ok(all)
     }
 
-    /// Describes the shards anew that changed.
+    /// Recomputes the statistics of the shards that changed.
     fn describe_changed(&self, stored: &mut StorageStatsCache) -> Result<(), NodeError> {
         let mut change = stored.change;
         let is_here = |shard: &ShardId| self.keyspace(*shard).is_some();
@@ -115,10 +115,11 @@ impl Node {
         Ok(())
     }
 
-    /// Bytes of what a shard's players have here, about: files are shared after a split until they are written anew.
+    /// Estimates the bytes of a local shard's own events. After a split, segment files also hold the other shard's
+    /// events until they are rewritten.
     pub(crate) fn bytes_of(&self, shard: ShardId) -> Result<u64, NodeError> {
         let open = self.open_shard(shard)?;
-        // Of one to which nothing was ever written there is none.
+        // A shard that was never written has no view.
         let Some(view) = View::open(self.engine.snapshot(), open.keyspace, self.files.clone())? else { return Ok(0) };
         let (mut bytes, mut rows) = (0, 0);
         for source in view.sources()? {
@@ -129,7 +130,7 @@ impl Node {
         Ok(u64::try_from(bytes * events / rows.max(1)).unwrap_or(u64::MAX))
     }
 
-    /// What is stored of a shard here.
+    /// Computes the storage statistics of a local shard.
     fn stored(&self, shard: ShardId) -> Result<ShardStatus, NodeError> {
         let view = self.stale_view(shard)?;
         let (applied, events) = (view.state().applied, view.state().events);
@@ -150,7 +151,8 @@ impl Node {
         Ok(status)
     }
 
-    /// Adds what the other nodes say: who is there, where replicas are, who leads what this node does not hold.
+    /// Adds the other nodes' reports: their reachability, the progress of their replicas and the leaders of remote
+    /// shards.
     pub async fn complete_status(&self, status: &mut StatusResponse) {
         let peers = self.transport.peers();
         let answers = futures::future::join_all(peers.iter().map(|peer| status_of(peer))).await;
@@ -167,7 +169,7 @@ impl Node {
                 }
                 shard.replicas.extend(&other.replicas);
                 if !shard.voters.contains(&status.node_id) && other.applied > shard.applied {
-                    // Nothing of it is here: the furthest replica speaks for it.
+                    // This node has no replica, so use the statistics of the most advanced one.
                     let ShardStatus { replicas, voters, wanted, term, leader, start, end, group, merging_into, .. } =
                         std::mem::take(shard);
                     *shard = ShardStatus {
@@ -217,7 +219,7 @@ impl Node {
         node
     }
 
-    /// Where things are, as far as this node knows.
+    /// Returns the node addresses and the shard placement known to this node.
     pub fn topology(&self) -> TopologyResponse {
         let (state, roles) = (self.meta.borrow().clone(), self.driver.roles().borrow().clone());
         let mut nodes: Vec<_> =
@@ -239,7 +241,7 @@ impl Node {
     }
 }
 
-/// A node's own status, if it tells it in time.
+/// Requests a peer's local status. Returns `None` on failure or timeout.
 async fn status_of(peer: &Peer) -> Option<StatusResponse> {
     let mut client = AdminClient::new(peer.channel().ok()?).max_decoding_message_size(GRPC_MESSAGE_BYTES_MAX);
     let asked = client.status(peer.request(StatusRequest { local: true }));

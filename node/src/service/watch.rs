@@ -1,7 +1,8 @@
-//! Live rollups: whoever watches a table is sent its buckets, and then each of them anew when it is not what was sent.
+//! Live rollups: a watcher receives a table's buckets, and then each bucket again whenever it changes.
 //!
-//! A watcher reads the table when its game has changed, at most twice a second, and [less often](rest) where that takes long. Whole
-//! buckets are sent, so that a client keeps what came last of each: late events, retention and erasure are no special cases.
+//! A watcher rereads the table after its game changes, at most twice a second and [less often](rest) if reads are slow.
+//! Whole buckets are sent, and the client keeps the latest version of each. Late events, retention and erasure
+//! therefore need no special handling.
 
 use std::{
     collections::{BTreeMap, hash_map::DefaultHasher},
@@ -33,38 +34,38 @@ use tokio::{
 use super::rollup_columns::columns;
 use crate::{Node, NodeError, catalog::rollups::tier_of, unix_ms};
 
-/// Between two looks at whether a game has changed.
+/// Interval between checks of whether the game has changed.
 const LOOK_EVERY: Duration = Duration::from_millis(500);
-/// A watcher rests at most so many times as long as a read takes.
+/// A watcher pauses for at most this multiple of its read time.
 const PAUSE_FACTOR_MAX: usize = 9;
-/// Buckets before now that are watched if nothing is said.
+/// Number of past buckets to watch if the request has no start time.
 const BUCKETS_BEFORE: i64 = 100;
-/// Rows that are watched at most; whoever wants more watches wider buckets, or from a later time on.
+/// Maximum rows per watch. Beyond it the watch fails, and the client must use wider buckets or a later start time.
 const ROWS_MAX: usize = 10_000;
-/// Watchers of a node; one more is refused.
+/// Maximum watchers per node. Further requests are rejected.
 const WATCHERS_MAX: usize = 100;
 
 static WATCHER_SLOTS: Semaphore = Semaphore::const_new(WATCHERS_MAX);
 
-/// One who watches a table.
+/// One client's subscription to a rollup table.
 pub struct Watcher {
     node: Arc<Node>,
     request: WatchRollupRequest,
-    /// What was sent of each bucket, as a hash.
+    /// The hash of the rows last sent for each bucket.
     sent: BTreeMap<i64, u64>,
-    /// How far each shard was applied when the table was read.
+    /// Each shard's HLC when the table was last read.
     seen: Vec<(ShardId, u64)>,
-    /// How long the last read took.
+    /// The duration of the last read.
     took: Duration,
     rest: Duration,
     _seat: SemaphorePermit<'static>,
 }
 
 impl Watcher {
-    /// Takes a seat.
+    /// Starts a watch, which occupies one of the node's watcher slots.
     ///
     /// # Errors
-    /// There is no such table, or too many watch already.
+    /// Fails if the table does not exist or the node has too many watchers.
     pub async fn new(node: Arc<Node>, request: WatchRollupRequest) -> Result<Self, NodeError> {
         let full =
             |_| NodeError::Refused(format!("too many rollup watchers on this node; the limit is {WATCHERS_MAX}"));
@@ -74,7 +75,7 @@ impl Watcher {
         Ok(Self { node, request, sent, seen, took, rest, _seat: seat })
     }
 
-    /// The buckets as they come, until the node stops or the rollup is dropped.
+    /// Streams changed buckets until the node stops or the rollup is dropped.
     pub fn buckets(
         self,
         mut stopping: watch::Receiver<bool>,
@@ -89,7 +90,7 @@ impl Watcher {
         changes.try_flatten().take_until(Box::pin(stopped))
     }
 
-    /// Waits for buckets that are not what was sent.
+    /// Waits until some buckets differ from those last sent, and returns them.
     async fn change(&mut self) -> Result<Vec<RollupBucket>, NodeError> {
         loop {
             tokio::time::sleep(self.rest).await;
@@ -105,7 +106,7 @@ impl Watcher {
             let read = spawn_blocking(move || read(&shards, &watched, &cache));
             let buckets = read.await.map_err(|_| NodeError::Stopping)??;
             let before = std::mem::replace(&mut self.took, began.elapsed());
-            // The first read, or one that was held up, says little of the next.
+            // Use the faster of the last two reads, because a first or delayed read is a poor predictor.
             self.rest = rest(self.took.min(before), WATCHERS_MAX - WATCHER_SLOTS.available_permits());
             self.seen = seen;
             let changed = self.compare(from_ms, buckets);
@@ -115,7 +116,7 @@ impl Watcher {
         }
     }
 
-    /// Keeps what is sent of each bucket, and returns those that are not as they were sent.
+    /// Returns the buckets that changed and records their hashes. A bucket that disappeared is returned without rows.
     fn compare(&mut self, from_ms: i64, buckets: BTreeMap<i64, Vec<RollupRow>>) -> Vec<RollupBucket> {
         self.sent.retain(|bucket_ms, _| *bucket_ms >= from_ms);
         let gone = self.sent.keys().filter(|bucket_ms| !buckets.contains_key(bucket_ms)).copied().collect::<Vec<_>>();
@@ -136,15 +137,15 @@ impl Watcher {
     }
 }
 
-/// How long one of so many watchers rests behind a read: a few take half a processor together, and many a tenth each.
+/// Returns the pause after a read. A few watchers use half a core together; many use a tenth of a core each.
 ///
-/// A change waits for a read that has just begun, a rest and another read. That is within a second where a read takes up to 250 ms for
-/// one watcher, and up to 90 ms for any number.
+/// In the worst case, a change waits for a read that has just started, a pause and another read. That is within one
+/// second if a read takes up to 250 ms with one watcher, or up to 90 ms with any number.
 fn rest(took: Duration, watchers: usize) -> Duration {
     LOOK_EVERY.max(took * (2 * watchers).min(PAUSE_FACTOR_MAX) as u32)
 }
 
-/// What is watched of a table at this moment: a rollup's tier, and its buckets from a time on.
+/// The current target of a watch: the rollup, its tier and the range of bucket times in milliseconds.
 type Watched = (RollupVersions, usize, Range<i64>);
 
 fn watched(shards: &[View], request: &WatchRollupRequest) -> Result<Watched, NodeError> {
@@ -154,7 +155,7 @@ fn watched(shards: &[View], request: &WatchRollupRequest) -> Result<Watched, Nod
     Ok((rollup, tier, from_ms..i64::MAX))
 }
 
-/// The rows of each bucket.
+/// Reads the watched rows, grouped by bucket.
 fn read(
     shards: &[View],
     (rollup, tier, buckets_ms): &Watched,

@@ -1,5 +1,7 @@
-//! Raft's messages between nodes, in frames of their own on the port of gRPC: there are thousands in a second, most of
-//! them small, and a call of HTTP/2 for each costs more than the messages themselves.
+//! The framing of Raft messages between nodes, on the gRPC port.
+//!
+//! There are thousands of mostly small messages per second, and an HTTP/2 call for each would cost more than the
+//! message itself.
 //!
 //! ```text
 //! connection   PREFACE | Caller ->   <- Welcome   RaftBatch -> ...
@@ -26,29 +28,28 @@ use tonic::Status;
 
 use super::CONNECT_TIMEOUT;
 
-/// How a connection begins. No request of HTTP and no hello of TLS begins with the same byte.
+/// The first bytes of a connection. No HTTP request or TLS hello starts with the same first byte.
 const PREFACE: &[u8] = b"\x01galoo.raft.v1\n";
-/// The length of a frame.
+/// Size of a frame's length prefix.
 const HEAD_BYTES: usize = size_of::<u32>();
-/// A connection on which nothing moved for so long is asked whether it stands, and given up after as long again. The one
-/// of gRPC may stand although this one does not.
+/// TCP keep-alive probes start after this idle time, and the connection fails after as long again. The gRPC connection
+/// to a peer may be alive while this one is dead.
 const IDLE_MAX: Duration = Duration::from_secs(5);
-/// A connection's first byte, and the other side's part of getting acquainted, come in this time. A node that starts
-/// takes a while to answer.
+/// Timeout for a connection's first byte and for the peer's part of the handshake. A starting node responds slowly.
 const HANDSHAKE_TIMEOUT: Duration = Duration::from_secs(20);
 
-/// A message as a frame.
+/// Encodes a message as a frame.
 pub(super) fn frame(message: &impl Message) -> Bytes {
     let bytes = message.encoded_len();
     let mut frame = Vec::with_capacity(HEAD_BYTES + bytes);
     frame.put_u32(u32::try_from(bytes).unwrap_or(u32::MAX));
-    // Memory has room: encoding into it does not fail.
+    // Encoding into a `Vec` cannot fail.
     message.encode(&mut frame).expect("a message can be written to memory");
     frame.into()
 }
 
-/// Bytes of a frame: messages up to their limit, and a command more, which weighs at most twice what a call may bring:
-/// the names of its events' properties stand in it once more.
+/// Maximum frame size: a full batch of messages plus one command. A command is at most twice the size of a request,
+/// because it repeats the property names of its events.
 const FRAME_BYTES_MAX: usize = 4 * GRPC_MESSAGE_BYTES_MAX;
 
 fn codec() -> LengthDelimitedCodec {
@@ -57,7 +58,7 @@ fn codec() -> LengthDelimitedCodec {
 
 type Frames = FramedRead<TcpStream, LengthDelimitedCodec>;
 
-/// The message of the next frame; `None` at the end of the connection.
+/// Reads and decodes the next frame. Returns `None` at the end of the connection.
 async fn next<M: Message + Default>(frames: &mut Frames) -> io::Result<Option<M>> {
     let Some(frame) = frames.next().await.transpose()? else { return Ok(None) };
     M::decode(frame.freeze()).map(Some).map_err(io::Error::other)
@@ -67,14 +68,14 @@ fn late(_: tokio::time::error::Elapsed) -> io::Error {
     io::Error::new(io::ErrorKind::TimedOut, "the peer timed out")
 }
 
-/// Whether a connection that somebody made begins with these frames; nothing is taken from it.
+/// Returns whether an accepted connection uses this protocol. Peeks at the first byte without consuming it.
 pub async fn begins(stream: &TcpStream) -> io::Result<bool> {
     let mut first = [0];
     let bytes = timeout(HANDSHAKE_TIMEOUT, stream.peek(&mut first)).await.map_err(late)??;
     Ok(bytes == first.len() && PREFACE.starts_with(&first))
 }
 
-/// Connects to a node, which lets this one in.
+/// Connects to a node and completes the handshake.
 pub(super) async fn connect(addr: &str, caller: &Caller) -> Result<TcpStream, Status> {
     let mut stream = timeout(CONNECT_TIMEOUT, TcpStream::connect(addr)).await.map_err(late)??;
     keep_alive(&stream)?;
@@ -83,7 +84,7 @@ pub(super) async fn connect(addr: &str, caller: &Caller) -> Result<TcpStream, St
     let welcome = timeout(HANDSHAKE_TIMEOUT, next(&mut frames)).await.map_err(late)??;
     let Welcome { refused } =
         welcome.ok_or_else(|| Status::unavailable("the peer closed the connection during the handshake"))?;
-    // Behind it nothing comes.
+    // The peer sends nothing after `Welcome`, so discarding the read buffer loses no data.
     if refused.is_empty() { Ok(frames.into_inner()) } else { Err(Status::failed_precondition(refused)) }
 }
 
@@ -91,13 +92,13 @@ fn keep_alive(stream: &TcpStream) -> io::Result<()> {
     let socket = SockRef::from(stream);
     socket.set_tcp_nodelay(true)?;
     socket.set_tcp_keepalive(&TcpKeepalive::new().with_time(IDLE_MAX).with_interval(IDLE_MAX))?;
-    // Also for what was sent and never arrived.
+    // Also time out when sent data is never acknowledged.
     #[cfg(target_os = "linux")]
     socket.set_tcp_user_timeout(Some(2 * IDLE_MAX))?;
     Ok(())
 }
 
-/// Waits until the other node ends a connection that was let in: it says nothing more on it.
+/// Waits until the peer closes an established connection. Any data from the peer is an error.
 pub(super) async fn ended(stream: &TcpStream) -> Status {
     loop {
         let read = match stream.readable().await {
@@ -113,11 +114,11 @@ pub(super) async fn ended(stream: &TcpStream) -> Status {
     }
 }
 
-/// A connection that another node made.
+/// An incoming Raft connection from another node.
 pub struct Incoming(Frames);
 
 impl Incoming {
-    /// Takes what the other node states.
+    /// Reads the preface and the caller's identity.
     pub async fn accept(mut stream: TcpStream) -> io::Result<(Self, Caller)> {
         let begin = async {
             let mut preface = [0; PREFACE.len()];
@@ -132,12 +133,12 @@ impl Incoming {
         timeout(HANDSHAKE_TIMEOUT, begin).await.map_err(late)?
     }
 
-    /// Lets the other node in, or tells why not.
+    /// Completes the handshake. An empty `refused` accepts the peer; otherwise it is the reason for the rejection.
     pub async fn answer(&mut self, refused: String) -> io::Result<()> {
         self.0.get_mut().write_all(&frame(&Welcome { refused })).await
     }
 
-    /// The next messages that came together; `None` when the other node ended the connection.
+    /// Reads the next batch of messages. Returns `None` when the peer closes the connection.
     pub async fn batch(&mut self) -> io::Result<Option<RaftBatch>> {
         next(&mut self.0).await
     }

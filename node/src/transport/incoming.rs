@@ -1,4 +1,4 @@
-//! Raft's messages of other nodes, in frames on the port of gRPC (see [`crate::transport::frames`]).
+//! Accepts Raft connections from other nodes on the gRPC port (see [`crate::transport::frames`]).
 
 use std::{io, sync::Arc};
 
@@ -16,10 +16,10 @@ use tracing::{debug, warn};
 use super::{INCOMING_BYTES_MAX, frames};
 use crate::{Node, lifecycle::NodeHandle};
 
-/// Connections that wait for gRPC to take them; further ones wait in the listener's queue.
+/// Maximum accepted connections that are queued for the gRPC server.
 const CONNECTIONS_AHEAD_MAX: usize = 16;
 
-/// Serves the connections of other nodes' Raft messages until the node stops, and returns all others.
+/// Serves incoming Raft connections until the node stops. Returns a stream of all other connections, for gRPC.
 pub fn taken_out(
     node_handle: Arc<NodeHandle>,
     mut connections: TcpIncoming,
@@ -34,7 +34,7 @@ pub fn taken_out(
             };
             match next {
                 Some(Ok(stream)) => drop(tokio::spawn(sort(node_handle.clone(), stream, others.clone()))),
-                // gRPC's server tells which errors of a listener end it.
+                // The gRPC server decides which listener errors are fatal.
                 Some(error) => drop(others.send(error).await),
                 None => break,
             }
@@ -54,7 +54,7 @@ async fn sort(node_handle: Arc<NodeHandle>, stream: TcpStream, others: mpsc::Sen
     }
 }
 
-/// Hands messages on to Raft until either side ends the connection.
+/// Passes incoming messages to the Raft thread until either side closes the connection.
 async fn serve(node_handle: &NodeHandle, stream: TcpStream) -> Result<(), Status> {
     let (mut incoming, caller) = frames::Incoming::accept(stream).await?;
     let entered = node_handle.entered(&caller).await;
@@ -74,7 +74,7 @@ async fn serve(node_handle: &NodeHandle, stream: TcpStream) -> Result<(), Status
     }
 }
 
-/// Hands messages that came together on, once there is room for them.
+/// Decodes and checks a batch, then passes it to the Raft thread once the limit on incoming bytes allows.
 async fn step(node: &Node, from: NodeId, batch: RaftBatch) -> Result<(), Status> {
     let bytes: usize = batch.messages.iter().map(|message| message.message.len().max(1)).sum();
     let bytes = u32::try_from(bytes.min(INCOMING_BYTES_MAX)).unwrap_or(u32::MAX);

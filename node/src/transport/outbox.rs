@@ -1,7 +1,7 @@
-//! Raft messages on their way to one node.
+//! The queue of outgoing Raft messages for one peer.
 //!
-//! While nothing waits, whoever brings messages writes them to the connection at once: no task has to wake for them.
-//! What the connection does not take then waits here, and [`Outbox::write_to`] writes it.
+//! The sending thread writes directly to the socket, so usually no task has to wake. Data that the socket does not
+//! accept is queued, and [`Outbox::write_to`] writes it later.
 
 use std::{
     collections::VecDeque,
@@ -16,12 +16,12 @@ use tokio::{net::TcpStream, sync::Notify};
 
 use super::frames::frame;
 
-/// Bytes of Raft messages that wait for one node; further ones are dropped.
+/// Maximum bytes of Raft messages queued for one peer. Further messages are dropped.
 const WAITING_BYTES_MAX: usize = 64 << 20;
-/// Bytes of Raft messages that travel in one frame, but for the last one.
+/// Maximum bytes of Raft messages per frame. The last message may exceed it.
 const BATCH_BYTES_MAX: usize = 1 << 20;
 
-/// What waits to be sent. Closed while there is no connection and none is being made.
+/// The frames queued for one peer. The outbox is closed while the peer is neither connected nor being connected.
 #[derive(Default)]
 pub(super) struct Outbox {
     waiting: Mutex<OutboxState>,
@@ -30,7 +30,7 @@ pub(super) struct Outbox {
 
 #[derive(Default)]
 struct OutboxState {
-    /// The first one may be sent in part.
+    /// The queued frames. The first may be partly sent.
     frames: VecDeque<Bytes>,
     bytes: usize,
     connection: Option<Arc<TcpStream>>,
@@ -44,7 +44,7 @@ impl OutboxState {
         self.frames.push_back(frame);
     }
 
-    /// Writes as much as the connection takes; `WouldBlock` when that is not all.
+    /// Writes queued frames without blocking. Fails with `WouldBlock` if some remain.
     fn write(&mut self) -> io::Result<()> {
         while let Some(frame) = self.frames.front_mut() {
             let connection = self.connection.as_ref().ok_or(io::ErrorKind::NotConnected)?;
@@ -64,7 +64,7 @@ impl Outbox {
         self.waiting.lock().expect("outbox lock poisoned")
     }
 
-    /// Takes messages that travel together as far as there is room; returns the groups of those that it dropped.
+    /// Queues messages up to the byte limit and tries to send them. Returns the groups of the dropped messages.
     pub(super) fn push(&self, messages: Vec<RaftMessage>) -> Vec<GroupId> {
         let mut dropped = Vec::new();
         let mut together = Vec::new();
@@ -86,14 +86,14 @@ impl Outbox {
         if !together.is_empty() {
             waiting.put(together);
         }
-        // Whatever stops it, the connection's task finds out.
+        // The connection's task retries the write and handles any error.
         if waiting.write().is_err() {
             self.filled.notify_one();
         }
         dropped
     }
 
-    /// Drops what waits, and what comes until it is opened again.
+    /// Drops the queued messages, and all new ones until the outbox is reopened.
     pub(super) fn close(&self) {
         *self.lock() = OutboxState { closed: true, ..OutboxState::default() };
     }
@@ -102,8 +102,9 @@ impl Outbox {
         self.lock().closed = false;
     }
 
-    /// Has everything written to a connection until that breaks, and returns why. Whoever drops this closes the outbox:
-    /// a frame may be sent in part.
+    /// Writes queued frames to `connection` until it fails, and returns the error.
+    ///
+    /// The caller must close the outbox after this future ends or is dropped, because a frame may be partly sent.
     pub(super) async fn write_to(&self, connection: &Arc<TcpStream>) -> io::Error {
         self.lock().connection = Some(connection.clone());
         loop {
@@ -151,7 +152,7 @@ mod tests {
         let connection = TcpStream::connect(listener.local_addr().expect("bound")).await.expect("connects");
         let (mut other, _) = listener.accept().await.expect("accepts");
         let outbox = Arc::new(Outbox::default());
-        // Before there is a connection, with nobody who reads, and behind that.
+        // Push before the connection exists, then while the receiver is not reading, then behind that backlog.
         assert_eq!(outbox.push(messages(&[1])), []);
         let connection = Arc::new(connection);
         let writer = tokio::spawn({

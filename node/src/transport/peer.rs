@@ -1,4 +1,4 @@
-//! The connections to one other node, and the task that keeps them.
+//! The connections to one peer, and the task that maintains them.
 
 use std::{
     collections::HashMap,
@@ -37,32 +37,32 @@ use crate::{
     },
 };
 
-/// Commands that are handed to a connection before it takes them.
+/// Commands buffered for the gRPC stream.
 const STREAM_AHEAD_MAX: usize = 4;
-/// Delays between tries to connect; they double.
+/// Initial delay between connection attempts. It doubles up to `BACKOFF_MAX`.
 const BACKOFF_MIN: Duration = Duration::from_millis(50);
 const BACKOFF_MAX: Duration = Duration::from_secs(1);
-/// One question for a read's index; the caller asks again.
+/// Timeout of one read index request. The caller retries.
 const READ_INDEX_TIMEOUT: Duration = Duration::from_secs(2);
-/// One block of a snapshot, or one part of what is read in a cut.
+/// Timeout for one block of a snapshot transfer or one remote read.
 const PULL_TIMEOUT: Duration = Duration::from_secs(10);
-/// A cut waits until its shards have applied what was acknowledged.
+/// Timeout for opening a remote snapshot, which waits until its shards have applied all acknowledged writes.
 const OPEN_SNAPSHOT_TIMEOUT: Duration = Duration::from_secs(5);
-/// One question whether a node is ready for a split; it is asked again.
+/// Timeout of one split readiness request. The caller retries.
 const READY_TIMEOUT: Duration = Duration::from_secs(1);
 
-/// One question whether a node is ready for a merge: it flushes its engine first.
+/// Timeout of one merge readiness request, for which the peer flushes its engine.
 const FLUSH_TIMEOUT: Duration = Duration::from_secs(2);
 
 /// A gRPC channel that adds this node's identity to every request.
 pub type QueryChannel = BoxCloneSyncService<http::Request<Body>, http::Response<Body>, tonic::transport::Error>;
 
-/// The other node cannot be reached: nothing was sent.
+/// The peer is unreachable, and nothing was sent.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
 #[error("{0} cannot be reached")]
 pub struct NotSent(pub NodeId);
 
-/// Another node, as this one speaks to it.
+/// The client for another node of the cluster.
 pub struct Peer {
     id: NodeId,
     addr: watch::Sender<String>,
@@ -71,26 +71,26 @@ pub struct Peer {
     outbox: Outbox,
     commands: mpsc::UnboundedSender<Forward>,
     channel: watch::Sender<Option<Channel>>,
-    /// The other node was heard: it is worth a try to connect.
+    /// Notified when the peer is seen alive, which ends the reconnection backoff.
     heard: Notify,
 }
 
-/// Where another node may be.
+/// The candidate addresses of a peer.
 struct PeerAddresses {
-    /// Where the cluster said last that it is.
+    /// The latest address in the meta state.
     told: String,
-    /// Where it said last itself that it is.
+    /// The latest address that the peer itself reported.
     seen: Option<String>,
 }
 
-/// A command on its way to the node that leads its group.
+/// A command to forward to its group's leader.
 struct Forward {
     group: GroupId,
     command: Bytes,
     reply: oneshot::Sender<Result<Vec<u8>, DriverError>>,
 }
 
-/// What another node answered instead of doing it.
+/// Converts a peer's failure response into an error.
 fn not_done(answer: NotDone) -> DriverError {
     match answer.reason() {
         Reason::NotLeader => DriverError::NotLeader { leader: answer.leader },
@@ -125,23 +125,25 @@ impl Peer {
         (peer, task)
     }
 
-    /// The node.
+    /// Returns the peer's node id.
     pub fn id(&self) -> NodeId {
         self.id
     }
 
-    /// Where it is, as far as this node knows.
+    /// Returns the address that this node currently uses for the peer.
     pub fn addr(&self) -> String {
         self.addr.borrow().clone()
     }
 
-    /// Whether there is a connection to it.
+    /// Returns whether the gRPC connection is established.
     pub fn is_connected(&self) -> bool {
         self.channel.borrow().is_some()
     }
 
-    /// Takes where the cluster says that it is. What is only said again changes nothing, and a connection that stands is
-    /// kept: the node may have been seen elsewhere, before the cluster heard of it.
+    /// Records the peer's address from the meta state.
+    ///
+    /// An unchanged address has no effect, and a live connection is kept, because the peer may have reported a newer
+    /// address that the meta group does not have yet.
     pub(super) fn told(&self, addr: String) {
         let mut places = self.places();
         if places.told != addr {
@@ -170,7 +172,7 @@ impl Peer {
         self.heard.notify_one();
     }
 
-    /// Goes over to the other place where the node may be: it is not known whether the cluster or the node spoke last.
+    /// Switches to the other candidate address after `tried` failed. It is unknown which of the two is newer.
     pub(super) fn try_other_address(&self, tried: &str) {
         let places = self.places();
         if self.addr() == tried
@@ -181,7 +183,7 @@ impl Peer {
         }
     }
 
-    /// Hands Raft messages over; returns the groups of those that were dropped.
+    /// Queues Raft messages. Returns the groups of the dropped messages.
     pub(super) fn send(&self, messages: Vec<RaftMessage>) -> Vec<GroupId> {
         let dropped = self.outbox.push(messages);
         if !dropped.is_empty() {
@@ -191,9 +193,9 @@ impl Peer {
         dropped
     }
 
-    /// Sends a command to be proposed by the other node; the future that comes back ends with the outcome's bytes.
+    /// Forwards a command for the peer to propose, and returns a future of the encoded outcome.
     ///
-    /// Commands that are handed over one after the other are proposed in that order.
+    /// Commands from consecutive calls are proposed in that order.
     pub fn propose(
         &self,
         group: GroupId,
@@ -205,11 +207,11 @@ impl Peer {
         let (reply, answer) = oneshot::channel();
         let sent = self.commands.send(Forward { group, command, reply });
         sent.map_err(|_| NotSent(self.id))?;
-        // What was handed to a connection and not answered was perhaps done.
+        // A command that was sent without a response may have been committed.
         Ok(async { answer.await.unwrap_or(Err(DriverError::OutcomeUnknown)) })
     }
 
-    /// Asks the other node, which leads a group, for the index that a linearizable read must see.
+    /// Requests a group's read index from the peer, which must be its leader.
     pub async fn read_index(&self, group: GroupId) -> Result<u64, DriverError> {
         let unreachable = DriverError::NotReady("its leader cannot be reached");
         let request = ReadIndexRequest { group: group.0 };
@@ -221,7 +223,7 @@ impl Peer {
         }
     }
 
-    /// Calls the other node, and waits so long for the answer.
+    /// Makes a unary call to the peer with the timeout `wait_max`.
     async fn call<T, R>(
         &self,
         wait_max: Duration,
@@ -234,7 +236,7 @@ impl Peer {
         Ok(answer.map_err(|_| Status::deadline_exceeded(format!("no response within {wait_max:?}")))??.into_inner())
     }
 
-    /// The connection, for the service that runs parts of queries: its calls state what all calls do.
+    /// Returns the channel for distributed query execution, which adds this node's identity to each request.
     pub fn query_channel(&self) -> Result<QueryChannel, NotSent> {
         let (channel, stated) = (self.channel()?, self.request(()).metadata().clone().into_headers());
         let with_stated = move |mut request: http::Request<Body>| {
@@ -244,7 +246,7 @@ impl Peer {
         Ok(BoxCloneSyncService::new(channel.map_request(with_stated)))
     }
 
-    /// Asks for a group's state as it is there; returns its name and what it has applied.
+    /// Requests a snapshot of a group for a repair. Returns its name and applied index.
     pub async fn freeze_state(&self, group: GroupId) -> Result<(Vec<u8>, u64), Status> {
         let request = FreezeStateRequest { group: group.0 };
         let frozen = self.call(PULL_TIMEOUT, request, async |client, request| client.freeze_state(request).await);
@@ -252,77 +254,77 @@ impl Peer {
         Ok((frozen.snapshot, frozen.index))
     }
 
-    /// Asks whether the node has made a shard ready that is to be split off.
+    /// Returns whether the peer has prepared the child shard of a split.
     pub async fn split_ready(&self, request: SplitReadyRequest) -> Result<bool, Status> {
         let ready = self.call(READY_TIMEOUT, request, async |client, request| client.split_ready(request).await);
         Ok(ready.await?.ready)
     }
 
-    /// Asks whether a shard stands still on the node, to join another group.
+    /// Returns whether the peer's replica of a shard is frozen for `merge`.
     pub async fn merge_ready(&self, shard: ShardId, merge: u64) -> Result<bool, Status> {
         let request = MergeReadyRequest { shard: shard.0, merge };
         let ready = self.call(FLUSH_TIMEOUT, request, async |client, request| client.merge_ready(request).await);
         Ok(ready.await?.ready)
     }
 
-    /// Pulls a block of a group's state from the node that offers it.
+    /// Fetches one block of a snapshot from the peer.
     pub async fn pull_snapshot(&self, group: GroupId, snapshot: Vec<u8>, cursor: Vec<u8>) -> Result<Vec<u8>, Status> {
         let request = PullSnapshotRequest { group: group.0, snapshot, cursor };
         let pulled = self.call(PULL_TIMEOUT, request, async |client, request| client.pull_snapshot(request).await);
         Ok(pulled.await?.block)
     }
 
-    /// Asks for a cut of shards that the node has.
+    /// Opens a read snapshot of `shards` on the peer.
     pub async fn open_cut(&self, shards: &[ShardId]) -> Result<OpenCutResponse, Status> {
         let request = OpenCutRequest { shards: shards.iter().map(|shard| shard.0).collect() };
         self.call(OPEN_SNAPSHOT_TIMEOUT, request, async |client, request| client.open_cut(request).await).await
     }
 
-    /// Lets a cut go.
+    /// Releases a read snapshot on the peer.
     pub async fn close_cut(&self, cut: u64) -> Result<(), Status> {
         let request = CloseCutRequest { cut };
         self.call(READY_TIMEOUT, request, async |client, request| client.close_cut(request).await).await.map(drop)
     }
 
-    /// Reads some rows of a cut.
+    /// Looks up rows by key in a remote snapshot.
     pub async fn get_rows(&self, request: GetRowsRequest) -> Result<GetRowsResponse, Status> {
         self.call(PULL_TIMEOUT, request, async |client, request| client.get_rows(request).await).await
     }
 
-    /// Reads on in a range of a cut.
+    /// Reads the next page of a key range in a remote snapshot.
     pub async fn scan_rows(&self, request: ScanRowsRequest) -> Result<ScanRowsResponse, Status> {
         self.call(PULL_TIMEOUT, request, async |client, request| client.scan_rows(request).await).await
     }
 
-    /// Reads bytes of a segment's file.
+    /// Reads bytes of a segment file on the peer.
     pub async fn read_segment(&self, request: ReadSegmentRequest) -> Result<Bytes, Status> {
         let read = self.call(PULL_TIMEOUT, request, async |client, request| client.read_segment(request).await);
         Ok(read.await?.bytes)
     }
 
-    /// Has events of a cut folded for a rollup.
+    /// Folds a range of events of a remote snapshot into rollup cells on the peer.
     pub async fn fold_events(&self, request: FoldEventsRequest) -> Result<Option<FoldedCells>, Status> {
         let answer = self.call(PULL_TIMEOUT, request, async |client, request| client.fold_events(request).await);
         Ok(answer.await?.folded)
     }
 
-    /// The connection, for calls of the other services.
+    /// Returns the gRPC channel, for calls to the peer's other services.
     pub fn channel(&self) -> Result<Channel, NotSent> {
         self.channel.borrow().clone().ok_or(NotSent(self.id))
     }
 
-    /// The data service of the other node.
+    /// Returns a client for the peer's data service.
     pub fn data(&self) -> Result<DataClient<Channel>, NotSent> {
         let client = DataClient::new(self.channel()?);
         Ok(client.max_decoding_message_size(GRPC_MESSAGE_BYTES_MAX).max_encoding_message_size(GRPC_MESSAGE_BYTES_MAX))
     }
 
-    /// A request that states who calls, so that it is handed on only once.
+    /// Wraps a message in a request with this node's identity, which also prevents it from being forwarded again.
     pub fn request<T>(&self, message: T) -> Request<T> {
         self.stated.request(self.id, message)
     }
 
-    /// Keeps a connection for as long as the node runs.
+    /// Connects to the peer and reconnects with backoff, for as long as the node runs.
     async fn run(self: Arc<Self>, mut commands: mpsc::UnboundedReceiver<Forward>) {
         let mut moved = self.addr.subscribe();
         let mut backoff = BACKOFF_MIN;
@@ -367,7 +369,7 @@ impl Peer {
         }
     }
 
-    /// Sends Raft's messages until their connection ends.
+    /// Opens the Raft connection and sends messages until it closes.
     async fn raft_frames(&self, addr: &str) -> Status {
         let connection = match frames::connect(addr, &self.stated.caller(self.id)).await {
             Ok(connection) => Arc::new(connection),
@@ -379,7 +381,7 @@ impl Peer {
         }
     }
 
-    /// Sends commands and takes their answers until the stream ends.
+    /// Sends forwarded commands and dispatches their responses until the stream ends.
     async fn command_stream(&self, channel: Channel, commands: &mut mpsc::UnboundedReceiver<Forward>) -> Status {
         let (sender, requests) = mpsc::channel(STREAM_AHEAD_MAX);
         let mut client = PeerClient::new(channel)
@@ -390,13 +392,13 @@ impl Peer {
             Ok(answers) => answers.into_inner(),
             Err(status) => return status,
         };
-        // Dropped with the stream: then the outcome of whatever waits in it is unknown.
+        // This map is dropped when the stream ends, which gives its pending commands an unknown outcome.
         let waiting: Mutex<HashMap<u64, oneshot::Sender<_>>> = Mutex::default();
         let waiting = || waiting.lock().expect("pending replies lock poisoned");
         let pump = async {
             let mut id = 0;
             while let Some(Forward { group, command, reply }) = commands.recv().await {
-                // Nobody waits for it any more: its caller was told that the outcome is unknown.
+                // The caller has timed out and already reported an unknown outcome.
                 if reply.is_closed() {
                     continue;
                 }

@@ -1,4 +1,4 @@
-//! The peer service: what other nodes ask of this one.
+//! The gRPC service that handles requests from other nodes.
 
 use std::{pin::Pin, sync::Arc};
 
@@ -43,7 +43,7 @@ pub fn peer_service(node_handle: Arc<NodeHandle>) -> PeerServer<impl Peer> {
 
 struct PeerService(Arc<NodeHandle>);
 
-/// Commands of one stream that are proposed and not answered yet; further ones wait in the network's window.
+/// Maximum in-flight commands per stream. Beyond it, HTTP/2 flow control applies backpressure.
 const FORWARDED_MAX: usize = 4_096;
 
 fn not_done(error: DriverError) -> NotDone {
@@ -82,12 +82,12 @@ impl From<BootstrapError> for Status {
 }
 
 impl PeerService {
-    /// The node, once the call is known to come from a node of its cluster.
+    /// Verifies that the request comes from a member of this cluster, and returns the node.
     fn checked(&self, metadata: &MetadataMap) -> Result<&Arc<Node>, Status> {
         Ok(self.0.checked(&transport::caller(metadata)?)?.0)
     }
 
-    /// Answers from what is stored, in a thread that may wait for the disk.
+    /// Runs a read of stored data on a blocking thread.
     async fn read<T: Send + 'static, R: Send + 'static>(
         &self,
         request: Request<T>,
@@ -130,7 +130,7 @@ impl Peer for PeerService {
         let stopped = async move {
             let _ = stopping.wait_for(|stopping| *stopping).await;
         };
-        // `then` hands commands over one after the other; their answers go back as they come.
+        // `then` submits commands in order. Responses are sent in order of completion.
         let begun = request.into_inner().take_until(Box::pin(stopped)).then(move |request| {
             let node = node.clone();
             async move {

@@ -1,4 +1,4 @@
-//! How long callers' writes took: a count for each range of times, so that a write costs one addition and no memory.
+//! A log-linear histogram of write latencies. Recording costs one atomic addition and no allocation.
 
 use std::{
     array,
@@ -6,12 +6,12 @@ use std::{
     time::Duration,
 };
 
-/// Each doubling of a time has so many ranges: what is told is at most a quarter too little.
+/// Buckets per power of two. A latency exceeds its bucket's lower bound by at most 25%.
 const PARTS: usize = 4;
-/// Ranges up to 2^26 microseconds, a minute: no write waits longer.
+/// Number of buckets. They reach 2^26 microseconds, about a minute, which is longer than any write waits.
 const RANGES: usize = 25 * PARTS;
 
-/// Times since they were last taken.
+/// The latencies recorded since the last call to [`Latencies::take_p99`].
 pub(super) struct Latencies([AtomicU32; RANGES]);
 
 impl Default for Latencies {
@@ -20,18 +20,18 @@ impl Default for Latencies {
     }
 }
 
-/// The range that a time is in.
+/// Returns the index of the bucket that contains `time`.
 fn range_of(time: Duration) -> usize {
     let micros = usize::try_from(time.as_micros()).unwrap_or(usize::MAX);
     let range = match micros.checked_ilog2() {
-        // Up to 4 microseconds each has its own.
+        // Below 4 microseconds, each microsecond has its own bucket.
         None | Some(0 | 1) => micros,
         Some(doublings) => (doublings as usize - 1) * PARTS + (micros >> (doublings - 2)) % PARTS,
     };
     range.min(RANGES - 1)
 }
 
-/// The shortest time of a range.
+/// Returns the lower bound of a bucket.
 fn shortest(range: usize) -> Duration {
     let micros = match range / PARTS {
         0 => range,
@@ -41,12 +41,12 @@ fn shortest(range: usize) -> Duration {
 }
 
 impl Latencies {
-    /// Adds one.
+    /// Records one latency.
     pub(super) fn record(&self, time: Duration) {
         self.0[range_of(time)].fetch_add(1, Ordering::Relaxed);
     }
 
-    /// Returns what 99 of 100 times did not exceed, by the shortest time of its range, and begins anew; `None` if there are none.
+    /// Returns the lower bound of the p99 bucket, or `None` if nothing was recorded, and resets the histogram.
     pub(super) fn take_p99(&self) -> Option<Duration> {
         let counts: [u32; RANGES] = array::from_fn(|range| self.0[range].swap(0, Ordering::Relaxed));
         let all: u64 = counts.iter().copied().map(u64::from).sum();

@@ -1,4 +1,4 @@
-//! How an apply thread's machines come and go: shards that join a group or are split off, states that are frozen for others or pulled from them.
+//! The lifecycle of an apply thread's state machines: merges, splits, and creating and installing snapshots.
 
 use galoo_cluster::machine::Machine;
 use galoo_consensus::{GroupId, StateMachine, raft_loop::SnapshotOffer};
@@ -12,14 +12,14 @@ use crate::{
 };
 
 impl ApplyWorker {
-    /// Has the shards opened that were split off from a group's: that waits for the disk.
+    /// Requests the opening of new child shards of `parent`. Another task opens them, because that waits for the disk.
     pub(super) fn open_split_children(&mut self, parent: GroupId) {
         let Some(Machine::Shard(shard)) = self.machines.get_mut(&parent) else { return };
         let children = shard.take_children();
         if !children.is_empty()
             && let Some(followed) = self.followed.get(&parent)
         {
-            // Who follows it goes on in both.
+            // Wake the subscribers, so that they continue in both parent and child.
             followed.send_modify(|_| {});
         }
         for child in children {
@@ -33,7 +33,7 @@ impl ApplyWorker {
         }
     }
 
-    /// Opens the shards of a group beside its first that are not open yet.
+    /// Opens the group's co-located shards that are not open yet.
     pub(super) fn open_colocated(&mut self, group: GroupId) {
         let Some(Machine::Shard(first)) = self.machines.get(&group) else { return };
         let open = self.colocated_shards.get(&group).cloned().unwrap_or_default();
@@ -44,7 +44,7 @@ impl ApplyWorker {
                     let shard = GroupId(colocated_shard.state().shard);
                     self.store.opened(ShardId(shard.0), OpenShard::of(&colocated_shard).in_group_of(&first));
                     if colocated_shard.has_joined() {
-                        // Who waits for an index of the log that it had before asks again.
+                        // Reads that wait for an index of the shard's former group fail and retry.
                         self.waiting.remove(&shard);
                         let _ = self.store.moves.send(StateEvent::Joined(ShardId(shard.0)));
                     }
@@ -58,7 +58,7 @@ impl ApplyWorker {
         }
     }
 
-    /// Lets go of a group, and of who waits for it.
+    /// Removes a group's state machines, and fails its waiting reads and subscriptions.
     pub(super) fn remove(&mut self, group: GroupId) -> Option<Machine> {
         for colocated_shard in self.colocated_shards.remove(&group).unwrap_or_default() {
             self.remove(colocated_shard);
@@ -95,7 +95,7 @@ impl ApplyWorker {
         }
     }
 
-    /// Goes on with a pulled state. Reads that begin from here on find it.
+    /// Switches a group to the fetched snapshot in `keyspace`. Reads that start afterwards see the new state.
     pub(super) fn swap(&mut self, group: GroupId, keyspace: Keyspace, index: u64) {
         let Some(machine) = self.machines.get_mut(&group) else { return };
         let left = machine.keyspace();

@@ -1,13 +1,14 @@
-//! Where a paged scan goes on.
+//! Cursors of paged scans. All integers are big-endian.
 //!
 //! ```text
-//! a player's   order u8 (1, or 2 against it) | event_time u64 | seq u64                                    (big-endian)
-//! a game's     order u8 (3, or 4 against it) | (first token u64 | token behind the last u64 | seq u64) ...
+//! player scan   order u8 (1 forward, 2 backward) | event_time u64 | seq u64
+//! game scan     order u8 (3 forward, 4 backward) | (start token u64 | end token u64, exclusive | seq u64) ...
 //! ```
 //!
-//! A cursor names a place in the order and nothing that is stored there, so that it stays valid whatever becomes of chunks and
-//! segments. That of a game's scan names ranges of tokens, in the order of the scan, with the last event that was given of each: what lies
-//! before them is done, and what lies behind is not begun. So it stays valid when shards are split: each goes on where its players were.
+//! A cursor holds a logical position, so it stays valid when chunks and segments are rewritten. A game cursor lists the
+//! token ranges in progress, in scan order, each with the last sequence number returned. Earlier ranges are complete
+//! and later ones are not started. It therefore survives splits: each shard resumes at the position of the range that
+//! contains it.
 
 use std::collections::VecDeque;
 
@@ -16,7 +17,7 @@ use galoo_storage::{Error, engine::Direction};
 
 use crate::NodeError;
 
-/// The order in which a scan gives a player's events.
+/// The direction of a player scan, which encodes and parses its cursors.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) struct Order(pub(super) Direction);
 
@@ -32,12 +33,12 @@ impl Order {
         }
     }
 
-    /// The cursor that goes on behind an event, by its time and seq.
+    /// Encodes the cursor that resumes after the event with this time and sequence number.
     pub(super) fn cursor(self, (time, seq): (u64, u64)) -> Vec<u8> {
         [&[self.byte()][..], &time.to_be_bytes(), &seq.to_be_bytes()].concat()
     }
 
-    /// Reads a cursor of a scan in this order; `None` of an empty one, which is before the first event.
+    /// Parses a cursor of a scan in this direction. An empty cursor means the start of the scan and yields `None`.
     pub(super) fn parse(self, cursor: &[u8]) -> Result<Option<(u64, u64)>, NodeError> {
         match cursor {
             [] => Ok(None),
@@ -50,16 +51,16 @@ impl Order {
     }
 }
 
-/// Where a scan of a game is.
+/// The position of a game scan.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(super) struct GameScanPosition {
     direction: Direction,
-    /// In the order of the scan; none before its first event.
+    /// The token ranges in progress and their last sequence numbers, in scan order. Empty before the first event.
     begun: Vec<(TokenRange, Seq)>,
 }
 
 impl GameScanPosition {
-    /// Reads a cursor of a scan in this direction.
+    /// Parses a cursor of a scan in `direction`.
     pub(super) fn parse(direction: Direction, cursor: &[u8]) -> Result<Self, NodeError> {
         let Some((order, places)) = cursor.split_first() else { return Ok(Self { direction, begun: Vec::new() }) };
         let (places, rest) = places.as_chunks::<24>();
@@ -73,7 +74,7 @@ impl GameScanPosition {
         Ok(Self { direction, begun: places.iter().map(place).collect::<Result<_, NodeError>>()? })
     }
 
-    /// What is left to read of a game's shards, in the order of the scan, each with the event behind which it goes on.
+    /// Returns the unfinished shards in scan order, each with the sequence number to resume after.
     pub(super) fn left<S>(&self, shards: Vec<S>, range: impl Fn(&S) -> TokenRange) -> VecDeque<(S, Option<Seq>)> {
         let mut shards: Vec<_> = shards.into_iter().map(|shard| (range(&shard), shard)).collect();
         shards.sort_unstable_by_key(|(range, _)| range.start);
@@ -93,7 +94,8 @@ impl GameScanPosition {
         left.map(|(range, shard)| (shard, after(&range))).collect()
     }
 
-    /// The cursor that goes on behind an event of a shard with this range, when `left` are to be read behind it.
+    /// Encodes the cursor that resumes after the event `read`. `left` holds the shards that remain after the current
+    /// one.
     pub(super) fn cursor<S>(
         direction: Direction,
         read: (TokenRange, Seq),
@@ -137,10 +139,10 @@ mod tests {
         }
     }
 
-    /// A shard with its events, by seq, as (token, seq).
+    /// A shard's range and its events as `(token, seq)`, in sequence order.
     type Shard = (TokenRange, Vec<(u64, u64)>);
 
-    /// Reads a page as the service does, and returns it with the cursor behind it; none at the end.
+    /// Reads a page as the service does. Returns it with the next cursor, which is empty at the end.
     fn page(shards: &[Shard], direction: Direction, cursor: &[u8], limit: usize) -> (Vec<(u64, u64)>, Vec<u8>) {
         let place = GameScanPosition::parse(direction, cursor).expect("a cursor");
         let mut left = place.left(shards.to_vec(), |(range, _)| *range);
@@ -167,7 +169,7 @@ mod tests {
     }
 
     proptest! {
-        /// Whatever is split between two pages, each event is given once.
+        /// Each event is returned exactly once, however shards are split between pages.
         #[test]
         fn a_cursor_stays_valid_when_shards_are_split(
             events in prop::collection::vec(0u64..100, 0..60), splits in prop::collection::vec(1u64..100, 0..8),

@@ -1,4 +1,4 @@
-//! A scan's filter and projection, checked and in storage's words.
+//! Validates a scan's filter and projection and converts them to storage types.
 
 use std::sync::Arc;
 
@@ -14,7 +14,7 @@ use galoo_storage::{
 
 use crate::NodeError;
 
-/// What a scan lets through, and the columns that it answers with.
+/// Returns the storage filter and the output columns of a scan.
 pub(super) fn scanned(
     filter: Option<EventFilter>,
     projection: Option<&Projection>,
@@ -31,7 +31,7 @@ pub(super) fn scanned(
     Ok((filter, Column::event(projection.map(|projection| projection.properties.as_slice()))))
 }
 
-/// A condition that was checked.
+/// Converts a validated property condition.
 fn condition(PropertyCondition { name: property, test }: PropertyCondition) -> Option<Condition> {
     let test = match test? {
         Asked::Equals(value) => Test::Is(vec![scalar(value)?]),

@@ -1,4 +1,4 @@
-//! What rollups have of one player, for an export: the rows that name the player, as SQL shows them.
+//! The rollup part of a player export: the rows that name the player, as they appear in SQL.
 
 use galoo_proto::data::{RollupRow, ScanResponse};
 use galoo_storage::{
@@ -13,7 +13,7 @@ use prost::Message;
 use super::{PAGE_BYTES_MAX, Sink};
 use crate::{NodeError, service::rollup_columns::columns};
 
-/// Sends the rows of all tables until nobody wants more.
+/// Sends the player's rows of all rollup tables. Stops early if the client disconnects.
 pub(super) fn send(sink: &Sink, view: &View, player: &str) -> Result<(), NodeError> {
     let (mut page, mut bytes) = (Vec::new(), 0);
     let flush = |rollup_rows| sink.blocking_send(Ok(ScanResponse { rollup_rows, ..Default::default() })).is_ok();

@@ -1,11 +1,12 @@
-//! The change stream of a game: its events as they are stored, in order of seq within each shard.
+//! The change stream of a game: its events as they are committed, in sequence order within each shard.
 //!
-//! Each shard is read for itself, from the replica here: what is applied is committed, so that nobody need be asked. Whoever has
-//! read all of it waits until the apply thread tells of a later event. What comes of a shard that is elsewhere, or goes there, is passed on
-//! from a node that has it. A subscriber that goes on from where it was, here or on another node, gets every event once (P6).
+//! Each shard is read independently from the local replica. Applied events are committed, so no read barrier is needed.
+//! A reader that has caught up waits for a notification from the apply thread. The events of a shard that is on another
+//! node, or moves there, are relayed from that node. A subscriber that resumes from its position, on any node, receives
+//! every event once (P6, ordered).
 //!
-//! When a shard is split, its players' events go on in both parts, each from where the shard was: the subscriber is told where the new one
-//! begins, before anything of it comes.
+//! After a split, the stream continues in both shards from the parent's position. The subscriber receives the child's
+//! start position before any of its events.
 
 use std::sync::Arc;
 
@@ -25,20 +26,20 @@ use tokio_stream::wrappers::ReceiverStream;
 use super::{PAGES_AHEAD_MAX, Pager, Pages, Sink, scan_shard};
 use crate::{Node, NodeError, replication::DriverError};
 
-/// What is wanted of a shard: the events above `after`, up to `through`.
+/// The requested events of one shard: sequence numbers above `after`, up to and including `through`.
 #[derive(Clone, Copy)]
 struct TailRange {
     shard: ShardId,
-    /// Of these players.
+    /// The shard's expected token range.
     range: TokenRange,
     after: Seq,
     through: Seq,
 }
 
-/// Through whatever comes.
+/// The value of `through` for an unbounded stream.
 const ENDLESS: Seq = Seq(u64::MAX);
 
-/// Cuts what is asked for by shard.
+/// Converts a request into one range per requested shard.
 fn stretches(request: &TailRequest, views: &[View]) -> Result<Vec<TailRange>, NodeError> {
     let all = request.after.iter().chain(&request.through);
     let mut unknown = all.filter(|position| !views.iter().any(|view| view.shard().0 == position.shard));
@@ -59,18 +60,20 @@ fn stretches(request: &TailRequest, views: &[View]) -> Result<Vec<TailRange>, No
     Ok(views.iter().filter_map(wanted).collect())
 }
 
-/// Where a shard is among some positions; one that was split off since they were told is where its parent was.
+/// Returns a shard's position in `positions`. An unlisted child shard inherits its parent's position, capped at the
+/// split point.
 fn named(positions: &[ShardPosition], view: &View, views: &[View]) -> Option<Seq> {
     if let Some(position) = positions.iter().find(|position| position.shard == view.shard().0) {
         return Some(Seq(position.seq));
     }
     let split = view.state().split.filter(|split| split.parent != 0)?;
     let parent = views.iter().find(|view| view.shard().0 == split.parent)?;
-    // What has no end has none in any part.
+    // An unbounded stream is also unbounded in every child.
     named(positions, parent, views).map(|seq| if seq == ENDLESS { seq } else { seq.min(Seq(split.parent_seq)) })
 }
 
-/// Begins to send a game's events, until all that is wanted is sent, nobody wants more, or the node stops.
+/// Starts streaming a game's events. The stream ends when the request is complete, the client disconnects or the node
+/// stops.
 pub(super) async fn tail(
     node: Arc<Node>,
     request: TailRequest,
@@ -98,20 +101,20 @@ pub(super) async fn tail(
     Ok(Box::pin(ReceiverStream::new(pages)))
 }
 
-/// One tail of a game.
+/// The state of one change stream.
 #[derive(Clone, Copy)]
 struct Tail<'t> {
     node: &'t Node,
     game: &'t str,
-    /// Another node passes on what it sends.
+    /// Another node is relaying this stream, so it must not be forwarded again.
     was_forwarded: bool,
-    /// Whoever holds it reads: what a tail has in memory does not grow with its shards.
+    /// Allows one shard to be read at a time, so that the stream's memory does not grow with the number of shards.
     reading: &'t Mutex<()>,
     sink: &'t Sink,
 }
 
 impl Tail<'_> {
-    /// Sends what is wanted of a shard as it comes.
+    /// Streams the requested events of one shard as they are applied.
     async fn follow(self, wanted: TailRange) -> Result<(), NodeError> {
         let TailRange { shard, range, mut after, through } = wanted;
         if !self.node.is_here(shard) {
@@ -127,7 +130,7 @@ impl Tail<'_> {
                     drop(one);
                     return Box::pin(self.follow_parts(TailRange { after, ..wanted }, view.range())).await;
                 }
-                // A state that took the place of a damaged one may be older for a while.
+                // After a repair, the replica may temporarily be behind the subscriber's position.
                 let until = Seq(view.state().last_seq).min(through).max(after);
                 let (from, to) = (after, self.sink.clone());
                 let sent = tokio::task::spawn_blocking(move || send(&view, from, until, &to));
@@ -137,14 +140,14 @@ impl Tail<'_> {
                 after = until;
             }
             if after < through && last.changed().await.is_err() {
-                // It has left this node, or is in another group.
+                // The shard has left this node or joined another group.
                 return Box::pin(self.follow(TailRange { after, ..wanted })).await;
             }
         }
         Ok(())
     }
 
-    /// Sends what is wanted of a shard as it comes from a node that has it.
+    /// Relays the requested events of a shard from a node that has a replica.
     async fn pass_on(self, TailRange { shard, after, through, .. }: TailRange) -> Result<(), NodeError> {
         let ended = |why| NodeError::Unavailable { shard, reason: DriverError::NotReady(why) };
         let peer = self.node.forward_target(shard)?.filter(|_| !self.was_forwarded);
@@ -163,7 +166,7 @@ impl Tail<'_> {
         Ok(())
     }
 
-    /// Goes on with a shard that has the players of `range` alone now, and with those that have the others.
+    /// Continues after a split: in the parent, which now owns only `range`, and in the shards that own the rest.
     async fn follow_parts(self, whole: TailRange, range: TokenRange) -> Result<(), NodeError> {
         let others = TokenRange { start: range.end, end: whole.range.end };
         let others = self.node.shards_in(self.game, others).await?;
@@ -178,7 +181,7 @@ impl Tail<'_> {
     }
 }
 
-/// Sends the events above `after`, up to `through`; returns false when nobody wants more.
+/// Sends the events above `after`, up to and including `through`. Returns false if the client has disconnected.
 fn send(view: &View, after: Seq, through: Seq, sink: &Sink) -> Result<bool, NodeError> {
     let filter = EventFilter { seqs: 0..=through.0, ..EventFilter::default() };
     let mut pager = Pager::new(sink, 0);
