@@ -44,14 +44,14 @@ pub struct Verifier {
 
 /// A text is no [`Verifier`].
 #[derive(Debug, Clone, Copy, PartialEq, Eq, thiserror::Error)]
-#[error("it is not SCRAM-SHA-256$iterations:salt$StoredKey:ServerKey")]
+#[error("expected the format SCRAM-SHA-256$iterations:salt$StoredKey:ServerKey")]
 pub struct InvalidVerifier;
 
 impl Verifier {
     /// Hashes a password with a new salt, which takes a millisecond or two.
     pub fn of(password: &str) -> Self {
         let kept = postgres_protocol::password::scram_sha_256(password.as_bytes());
-        kept.parse().expect("it is written as PostgreSQL keeps it")
+        kept.parse().expect("postgres_protocol returns a verifier in PostgreSQL's format")
     }
 
     /// Makes one up for a name that no user has, always the same for a name and a secret, so that who tries names learns nothing.
@@ -110,7 +110,7 @@ pub struct Exchange {
 impl Exchange {
     /// Takes the client's first message and a nonce; returns what to answer too.
     pub fn begin(verifier: Verifier, first: &str, nonce: &str) -> Result<(Self, String), AuthError> {
-        let malformed = || AuthError::MalformedScram("the first one is n,,n=NAME,r=NONCE");
+        let malformed = || AuthError::MalformedScram("expected a client-first message of the form n,,n=NAME,r=NONCE");
         // A client that could bind the channel says `y`, and that it was not asked to.
         let (header, bare) = match (first.strip_prefix("n,,"), first.strip_prefix("y,,")) {
             (Some(bare), _) => ("n,,", bare),
@@ -129,7 +129,8 @@ impl Exchange {
     /// Takes the client's last message, and returns what proves to it that the server knows the password too; `None` when the client
     /// does not know it.
     pub fn finish(&self, last: &str) -> Result<Option<String>, AuthError> {
-        let malformed = || AuthError::MalformedScram("the last one is c=BINDING,r=NONCES,p=PROOF");
+        let malformed =
+            || AuthError::MalformedScram("expected a client-final message of the form c=BINDING,r=NONCES,p=PROOF");
         let (unproved, proof) = last.rsplit_once(",p=").ok_or_else(malformed)?;
         if unproved != self.begins {
             return Err(malformed());

@@ -67,7 +67,7 @@ impl Tls {
             loaded.written = written;
             match load(&self.certificate, &self.key) {
                 Ok(acceptor) => loaded.acceptor = acceptor,
-                Err(error) => tracing::warn!(%error, "the new certificate cannot be used; clients get the former one"),
+                Err(error) => tracing::warn!(%error, "TLS certificate reload failed; keeping the previous one"),
             }
         }
         loaded.acceptor.clone()

@@ -47,7 +47,7 @@ pub trait SqlBackend: Send + Sync + 'static {
 
     /// Makes, changes or drops a user.
     async fn change_user(&self, _change: UserChange) -> Result<(), SqlError> {
-        Err(SqlError::new("0A000", "galoo keeps no users here"))
+        Err(SqlError::new("0A000", "this backend does not support user management"))
     }
 
     /// Returns a DataFusion context over one consistent cut of the game.
@@ -86,14 +86,15 @@ pub trait SqlBackend: Send + Sync + 'static {
     /// # Errors
     /// Nobody may write there.
     fn dir(&self, target: &str) -> Result<(Arc<dyn ObjectStore>, Path), SqlError> {
-        let message = format!("COPY TO {target:?}: galoo copies only to STDOUT here");
-        Err(SqlError::new("0A000", message).with_hint("psql's \\copy (query) TO 'file' writes a file where you are"))
+        let message = format!("COPY TO {target:?}: this backend supports only COPY TO STDOUT");
+        Err(SqlError::new("0A000", message)
+            .with_hint("use psql's \\copy (query) TO 'file' to write a file on the client"))
     }
 
     /// Adds a game's events that are not there yet to the Iceberg table of a folder, for `COPY events TO 'folder' (FORMAT iceberg)`;
     /// returns how many there were.
     async fn publish(&self, _game: &str, target: &str) -> Result<u64, SqlError> {
-        Err(SqlError::new("0A000", format!("COPY TO {target:?}: galoo keeps no Iceberg tables here")))
+        Err(SqlError::new("0A000", format!("COPY TO {target:?}: this backend does not support Iceberg tables")))
     }
 
     /// Refuses more bytes where there is no room for them on this node's disk: it is asked before each batch that is written there.

@@ -48,8 +48,8 @@ impl Copy {
         let Some(Statement::Copy { source, to: true, target: CopyTarget::Stdout, options, legacy_options, .. }) =
             parsed.pop()
         else {
-            return Err(SqlError::new("0A000", "galoo copies only to STDOUT").with_hint(
-                "psql's \\copy (query) TO 'file' writes a file where you are; use the append API to write",
+            return Err(SqlError::new("0A000", "COPY supports only TO STDOUT and TO 'directory'").with_hint(
+                "use psql's \\copy (query) TO 'file' to write a file on the client, and the append API to load data",
             ));
         };
         let query = match (written, source) {
@@ -96,8 +96,7 @@ impl Copy {
                     "csv" => Format::Csv,
                     "binary" => Format::Binary,
                     other => {
-                        let message =
-                            format!("COPY format {other:?} is not recognized: there are text, csv and binary");
+                        let message = format!("COPY format {other:?} not recognized: expected text, csv or binary");
                         return Err(SqlError::new("22023", message));
                     }
                 };
@@ -119,7 +118,7 @@ impl Copy {
             }
         }
         if let Some(other) = escape.filter(|escape| *escape != copy.quote) {
-            return Err(refused(&format!("ESCAPE {other:?}, which is not the quote,")));
+            return Err(refused(&format!("ESCAPE {other:?} (different from QUOTE)")));
         }
         Ok((query, copy))
     }

@@ -94,7 +94,7 @@ fn of_datafusion(error: &DataFusionError) -> SqlError {
             // Who holds how much, a line each.
             let lines: Vec<_> = text.lines().map(str::trim).collect();
             SqlError::new("53200", lines.join(" "))
-                .with_hint("read fewer rows or columns; query.memory_bytes allows more")
+                .with_hint("read fewer rows or columns, or increase query.memory_bytes")
         }
         DataFusionError::Context(_, error) | DataFusionError::Diagnostic(_, error) => of_datafusion(error),
         DataFusionError::Shared(error) => of_datafusion(error),
@@ -238,8 +238,8 @@ fn of_execution(text: &str) -> SqlError {
     }
     // It names a setting of DataFusion's, which nobody can set here.
     if lower.contains("max_temp_directory_size") {
-        return SqlError::new("53400", "the query does not fit its memory, and has no room to spill to disk")
-            .with_hint("read fewer rows or columns; query.spill_bytes allows more, as far as the disk is free");
+        return SqlError::new("53400", "query exceeds both its memory limit and its disk spill limit")
+            .with_hint("read fewer rows or columns, or increase query.spill_bytes if the disk has free space");
     }
     let code = if lower.contains("cannot cast")
         || lower.contains("error parsing")

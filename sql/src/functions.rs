@@ -268,7 +268,10 @@ impl ScalarUDFImpl for Cancel {
     }
 
     fn invoke_with_args(&self, args: ScalarFunctionArgs) -> Result<ColumnarValue> {
-        let pids = args.args.first().ok_or_else(|| DataFusionError::Plan("which process?".to_owned()))?;
+        let pids = args
+            .args
+            .first()
+            .ok_or_else(|| DataFusionError::Plan("function pg_cancel_backend expects a process id".to_owned()))?;
         let pids = pids.to_array(args.number_rows)?;
         let stopped = pids.as_primitive::<Int64Type>().iter();
         let stopped = stopped.map(|pid| Some(i32::try_from(pid?).is_ok_and(|pid| self.activity.stop(pid, None))));

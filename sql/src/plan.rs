@@ -195,8 +195,12 @@ pub fn plain_form(mut query: Box<Query>) -> Box<Query> {
 
 /// Reads the time of an `AS OF`, Unix milliseconds: a timestamp, in UTC unless it says otherwise, or how long ago, as `-5 minutes`.
 pub(crate) fn time_of(text: &str) -> Result<i64, SqlError> {
-    let invalid =
-        || SqlError::new("22007", format!("AS OF {text:?}: it must be a time, or how long ago, as '-5 minutes'"));
+    let invalid = || {
+        SqlError::new(
+            "22007",
+            format!("invalid AS OF value {text:?}: expected a timestamp or an offset such as '-5 minutes'"),
+        )
+    };
     let Some(ago) = text.trim().strip_prefix('-') else {
         return Ok(string_to_timestamp_nanos(text.trim()).map_err(|_| invalid())?.div_euclid(1_000_000));
     };
@@ -209,7 +213,7 @@ fn for_catalog(text: &str) -> Result<(Statement, OutputNames, &'static str), Sql
     let mut statement = one(compatible(text))?;
     rewrite::apply(&mut statement);
     if let Some(name) = rewrite::function_of_a_query(&statement) {
-        return Err(SqlError::new("0A000", format!("{name} of a query is not supported by galoo")));
+        return Err(SqlError::new("0A000", format!("{name}(subquery) is not supported by galoo")));
     }
     let names = names::prepare(&mut statement);
     let tag = check(&mut statement)?;
@@ -279,7 +283,7 @@ fn one(statements: Result<Vec<Statement>, SqlError>) -> Result<Statement, SqlErr
     let mut statements = statements?;
     match (statements.pop(), statements.is_empty()) {
         (Some(statement), true) => Ok(statement),
-        _ => Err(SqlError::new("42601", "syntax error: not one statement")),
+        _ => Err(SqlError::new("42601", "syntax error: expected exactly one statement")),
     }
 }
 

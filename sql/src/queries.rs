@@ -152,7 +152,7 @@ impl Queries {
             }
             Kind::Nothing(_) | Kind::Begin(_) | Kind::Commit | Kind::Rollback => return Ok(nothing()),
             _ => {
-                let message = "settings and cursors belong to a connection of the Postgres protocol";
+                let message = "session settings and cursors require the Postgres protocol";
                 return Err(SqlError::new("0A000", message));
             }
         }
@@ -160,7 +160,7 @@ impl Queries {
         if parsed.copy.is_some() {
             return Err(SqlError::new(
                 "0A000",
-                "COPY TO STDOUT belongs to the Postgres protocol: ask the query itself",
+                "COPY TO STDOUT requires the Postgres protocol: run the query without COPY",
             ));
         }
         let mut planned = running.guard(self.plan(asker, &parsed, true)).await?;
@@ -250,7 +250,7 @@ impl RunningQuery {
         let next = self.guard(async { Ok(rows.next().await.transpose()?) }).await?;
         let Some(batch) = next else { return Ok(None) };
         let left = self.rows_left.checked_sub(batch.num_rows());
-        self.rows_left = left.ok_or_else(|| SqlError::new("54000", "the answer has more rows than query.rows_max"))?;
+        self.rows_left = left.ok_or_else(|| SqlError::new("54000", "result exceeds the row limit (query.rows_max)"))?;
         Ok(Some(batch))
     }
 }

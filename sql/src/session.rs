@@ -273,18 +273,18 @@ impl Settings {
             Some(known) if known.name == "client_encoding" => {
                 let plain = value.replace(['-', '_', '\''], "");
                 if ["UTF8", "UNICODE", "SQLASCII", "AUTO"].iter().all(|good| !good.eq_ignore_ascii_case(&plain)) {
-                    return Err(invalid().with_hint("galoo speaks UTF8 only"));
+                    return Err(invalid().with_hint("galoo supports only the UTF8 encoding"));
                 }
                 return Ok("UTF8".to_owned());
             }
             Some(known) if known.name == "standard_conforming_strings" && value.eq_ignore_ascii_case("off") => {
-                return Err(invalid().with_hint("backslashes in strings are always plain here"));
+                return Err(invalid().with_hint("galoo always treats backslashes in ordinary strings literally"));
             }
             Some(known) if known.name == "statement_timeout" => {
                 duration(value).map_err(|()| invalid())?;
             }
             Some(known) if known.name == REWRITE && boolean(value).is_none() => {
-                return Err(invalid().with_hint("it is on or off"));
+                return Err(invalid().with_hint("valid values are on and off"));
             }
             Some(known) if known.name == "DateStyle" && !value.to_ascii_uppercase().contains("ISO") => {
                 // Dates are always written in ISO 8601; a client that was told otherwise would misread them.

@@ -124,7 +124,7 @@ pub(crate) fn one(sql: &str) -> Result<RawStatement, SqlError> {
     let mut pieces = split(sql)?;
     match (pieces.pop(), pieces.is_empty()) {
         (Some(piece), true) => Ok(piece),
-        _ => Err(SqlError::new("42601", "syntax error: not one statement")),
+        _ => Err(SqlError::new("42601", "syntax error: expected exactly one statement")),
     }
 }
 
@@ -182,7 +182,12 @@ fn long_form(tokens: &[Token]) -> Result<Option<String>, SqlError> {
         [table, _, from, _, to] if words.is(3, "between") && words.is(5, "and") => {
             vec![quoted(table), quoted(from), quoted(to)]
         }
-        _ => return Err(SqlError::new("42601", "syntax error: VERIFY ROLLUP table [BETWEEN 'time' AND 'time']")),
+        _ => {
+            return Err(SqlError::new(
+                "42601",
+                "syntax error: expected VERIFY ROLLUP table [BETWEEN 'time' AND 'time']",
+            ));
+        }
     };
     Ok(Some(format!("SELECT * FROM verify_rollup({})", arguments.join(", "))))
 }
@@ -289,7 +294,7 @@ fn refused(what: &str) -> Kind {
     Kind::Refused(unsupported(what))
 }
 
-const MISPLACED_AS_OF: &str = "AS OF stands behind a query";
+const MISPLACED_AS_OF: &str = "AS OF is allowed only at the end of a query";
 
 pub(crate) fn syntax_error(message: &str) -> SqlError {
     SqlError::new("42601", format!("syntax error: {message}"))

@@ -135,7 +135,7 @@ fn schema_bytes(schema: &Schema) -> RpcResult<bytes::Bytes> {
 
 impl Handle {
     fn read(bytes: &[u8]) -> RpcResult<Self> {
-        Self::decode(bytes).map_err(|_| Status::invalid_argument("the handle is none of a statement's"))
+        Self::decode(bytes).map_err(|_| Status::invalid_argument("invalid statement handle"))
     }
 
     fn write(&self) -> bytes::Bytes {
@@ -145,7 +145,7 @@ impl Handle {
     /// Takes the values of `$1`, `$2` and so on.
     fn bind(&mut self, batch: &RecordBatch) -> RpcResult<()> {
         if batch.num_rows() != 1 {
-            let message = format!("parameters have {} rows; a query takes one", batch.num_rows());
+            let message = format!("parameter batch has {} rows; expected exactly one", batch.num_rows());
             return Err(Status::invalid_argument(message));
         }
         let mut writer = StreamWriter::try_new(Vec::new(), &batch.schema()).map_err(of_arrow)?;
@@ -159,8 +159,9 @@ impl Handle {
             return Ok(None);
         }
         let batch = StreamReader::try_new(self.values.as_slice(), None).map_err(of_arrow)?.next();
-        let batch =
-            batch.ok_or_else(|| Status::invalid_argument("the handle has no row of values"))?.map_err(of_arrow)?;
+        let batch = batch
+            .ok_or_else(|| Status::invalid_argument("statement handle has no parameter row"))?
+            .map_err(of_arrow)?;
         let value = |column: &ArrayRef| ScalarValue::try_from_array(column, 0);
         let values = batch.columns().iter().map(value).collect::<Result<Vec<_>, _>>();
         Ok(Some(ParamValues::from(values.map_err(|error| Status::invalid_argument(error.to_string()))?)))
@@ -186,7 +187,7 @@ impl FlightSqlServer {
         let named = metadata.get(DATABASE).and_then(|game| game.to_str().ok()).map(str::to_owned);
         let games = named.map_or_else(|| Ok(self.gate.threads()?.sql.games()), |game| Ok::<_, Status>(vec![game]))?;
         let [game] = games.as_slice() else {
-            let message = format!("there are {} games: the header {DATABASE:?} says which one is meant", games.len());
+            let message = format!("there are {} games: set the {DATABASE:?} header to select one", games.len());
             return Err(Status::invalid_argument(message));
         };
         Ok(QueryCaller { user: "flight".to_owned(), game: game.clone(), addr })
@@ -237,7 +238,7 @@ impl FlightSqlService for FlightSqlServer {
     ) -> RpcResult<Response<Pin<Box<dyn Stream<Item = RpcResult<HandshakeResponse>> + Send>>>> {
         let mut response: Response<Pin<Box<dyn Stream<Item = _> + Send>>> =
             Response::new(Box::pin(stream::once(async { Ok(HandshakeResponse::default()) })));
-        let token = "Bearer galoo".parse().map_err(|_| Status::internal("the token is no header"))?;
+        let token = "Bearer galoo".parse().map_err(|_| Status::internal("the token is not a valid header value"))?;
         response.metadata_mut().insert("authorization", token);
         Ok(response)
     }

@@ -125,7 +125,7 @@ impl Admin for AdminService {
         let SetUserRequest { name, verifier } = request.into_inner();
         check_user_name(&name).map_err(|error| Status::invalid_argument(error.to_string()))?;
         let verifier: Verifier =
-            verifier.parse().map_err(|error| Status::invalid_argument(format!("the user's verifier: {error}")))?;
+            verifier.parse().map_err(|error| Status::invalid_argument(format!("invalid verifier: {error}")))?;
         self.0.node()?.set_user(&name, &verifier, None).await?;
         Ok(Response::new(SetUserResponse {}))
     }

@@ -69,7 +69,7 @@ async fn live(
         None | Some("") => None,
         Some(query) => {
             let from_ms = query.strip_prefix("from_ms=").and_then(|text| text.parse().ok());
-            let said = || format!("{query:?}: it must be from_ms=, and a time in Unix milliseconds\n");
+            let said = || format!("invalid query string {query:?}: expected from_ms=<Unix milliseconds>\n");
             Some(from_ms.ok_or_else(|| (StatusCode::BAD_REQUEST, said()))?)
         }
     };

@@ -373,7 +373,7 @@ impl Connection {
                 format!("COPY {}", self.link.guard(async { Ok(work.await?) }).await?)
             }
             Kind::Refused(error) => return Err(error.clone().into()),
-            Kind::Query => return Err(SqlError::new("XX000", "a query was taken for something else").into()),
+            Kind::Query => return Err(SqlError::new("XX000", "query was dispatched as a utility statement").into()),
         };
         Ok(CommandResult::Tag(tag))
     }

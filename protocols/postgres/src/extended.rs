@@ -109,7 +109,7 @@ impl Connection {
             let max = self.shared.sql.limits.prepared_statements_max;
             if self.statements.len() >= max {
                 return Err(SqlError::new("54000", format!("a connection may prepare at most {max} statements"))
-                    .with_hint("close those that are not used any more with DEALLOCATE")
+                    .with_hint("release unused prepared statements with DEALLOCATE")
                     .into());
             }
         }
@@ -299,7 +299,7 @@ impl Portal {
             Some((_, told)) if told.fields.len() == own.fields.len() => told,
             Some((_, told)) => {
                 return Err(violation(format!(
-                    "cached plan must not change result type: {} columns were described, there are {}",
+                    "cached plan must not change result type: {} columns were described, but the result has {}",
                     told.fields.len(),
                     own.fields.len()
                 )));

@@ -95,7 +95,7 @@ pub async fn serve(
                     }
                 }
                 Err(error) => {
-                    tracing::warn!(%error, "a postgres client could not be accepted");
+                    tracing::warn!(%error, "failed to accept a postgres connection");
                     tokio::time::sleep(ACCEPT_RETRY).await;
                 }
             }
@@ -110,7 +110,7 @@ pub async fn serve(
     })
     .await;
     if ended.is_err() {
-        tracing::warn!(connections = tasks.len(), "postgres connections did not end in time and were closed");
+        tracing::warn!(connections = tasks.len(), "closing postgres connections after the shutdown grace period");
         tasks.shutdown().await;
     }
     Ok(())

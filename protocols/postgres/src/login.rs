@@ -31,7 +31,7 @@ pub(super) async fn admit(
     startup.outbox.authentication_sasl(MECHANISM);
     let (mechanism, first) = wire::sasl_first(answer(stream, startup).await?)?;
     if mechanism != MECHANISM {
-        return Err(violation(format!("client chose the mechanism {mechanism:?} and not {MECHANISM}")));
+        return Err(violation(format!("client selected invalid SASL mechanism {mechanism:?}; expected {MECHANISM}")));
     }
     let nonce = STANDARD.encode(rand::random::<[u8; 18]>());
     let (exchange, challenge) = Exchange::begin(verifier, &first, &nonce)?;
@@ -39,7 +39,7 @@ pub(super) async fn admit(
     let last = wire::text(&answer(stream, startup).await?)?;
     let Some(proof) = exchange.finish(&last)?.filter(|_| is_user) else {
         let name: String = user.chars().take(USER_NAME_BYTES_MAX).collect();
-        tracing::info!(%peer, name, "a password was refused");
+        tracing::info!(%peer, name, "password authentication failed");
         return Err(SqlError::new("28P01", format!("password authentication failed for user \"{user}\"")));
     };
     startup.outbox.authentication_sasl_message(&proof, true);
@@ -51,14 +51,14 @@ fn trust(peer: IpAddr, open_to_others: bool) -> Result<(), SqlError> {
     if open_to_others || peer.to_canonical().is_loopback() {
         return Ok(());
     }
-    let message = format!("there are no users yet, and without one {peer} may not connect");
-    Err(SqlError::new("28000", message).with_hint("`galoo user set NAME` makes one"))
+    let message = format!("connection from {peer} rejected: only local clients may connect until a user exists");
+    Err(SqlError::new("28000", message).with_hint("create a user with `galoo user set NAME`"))
 }
 
 /// Sends what waits, and reads what the client says about its password.
 async fn answer(stream: &mut Stream, startup: &mut Startup) -> Result<Bytes, SqlError> {
     // It will not read this.
-    let gone = || SqlError::new("08006", "the client went away");
+    let gone = || SqlError::new("08006", "connection to client lost");
     stream.write_all_buf(&mut startup.outbox.bytes).await.map_err(|_| gone())?;
     stream.flush().await.map_err(|_| gone())?;
     loop {
@@ -66,7 +66,7 @@ async fn answer(stream: &mut Stream, startup: &mut Startup) -> Result<Bytes, Sql
             Some((b'p', body)) => return Ok(body),
             Some((tag, _)) => {
                 let tag = char::from(tag);
-                return Err(violation(format!("expected an answer about the password, got a message of type {tag}")));
+                return Err(violation(format!("expected SASL response, got message type {tag}")));
             }
             None if matches!(stream.read_buf(&mut startup.inbox).await, Ok(0) | Err(_)) => return Err(gone()),
             None => {}

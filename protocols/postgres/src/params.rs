@@ -197,7 +197,7 @@ fn decode_one(bytes: &Bytes, is_binary: bool, parameter: &Parameter) -> Result<S
     let values = deserialize_parameters(&portal, &[None]).map_err(codec_error)?;
     match values {
         ParamValues::List(mut values) if values.len() == 1 => Ok(widen(values.remove(0).value)),
-        _ => Err(SqlError::new("22P03", format!("parameter of type {kind} cannot be read"))),
+        _ => Err(SqlError::new("22P03", format!("could not decode parameter of type {kind}"))),
     }
 }
 
@@ -228,7 +228,7 @@ fn text(bytes: &[u8]) -> Result<ScalarValue, SqlError> {
 
 fn uuid(bytes: &[u8]) -> Result<ScalarValue, SqlError> {
     if bytes.len() != 16 {
-        return Err(SqlError::new("22P03", format!("uuid of {} bytes, not 16", bytes.len())));
+        return Err(SqlError::new("22P03", format!("invalid binary uuid: {} bytes, expected 16", bytes.len())));
     }
     let hex: String = bytes.iter().map(|byte| format!("{byte:02x}")).collect();
     let parts = [&hex[..8], &hex[8..12], &hex[12..16], &hex[16..20], &hex[20..]];

@@ -184,7 +184,7 @@ impl Cursor {
                 return Ok(Progress::Suspended);
             }
             if self.sent == self.rows_max && self.copy.is_none() {
-                let message = format!("an answer has at most {} rows here", self.rows_max);
+                let message = format!("result exceeds the limit of {} rows (query.rows_max)", self.rows_max);
                 return Err(SqlError::new("54000", message).with_hint("use LIMIT, or COPY (query) TO STDOUT").into());
             }
             self.sent += 1;

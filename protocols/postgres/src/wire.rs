@@ -128,7 +128,7 @@ pub(super) fn parse(tag: u8, body: Bytes) -> Result<Frontend, SqlError> {
     if body.0.is_empty() {
         Ok(message)
     } else {
-        Err(violation(format!("message of type {} has {} bytes too many", char::from(tag), body.0.len())))
+        Err(violation(format!("message of type {} has {} trailing bytes", char::from(tag), body.0.len())))
     }
 }
 
@@ -181,7 +181,7 @@ struct Body(Bytes);
 
 impl Body {
     fn string(&mut self) -> Result<String, SqlError> {
-        let end = self.0.iter().position(|byte| *byte == 0).ok_or_else(|| violation("string without its end"))?;
+        let end = self.0.iter().position(|byte| *byte == 0).ok_or_else(|| violation("invalid string in message"))?;
         let text = self.0.split_to(end);
         self.0.advance(1);
         self::text(&text)
@@ -189,7 +189,10 @@ impl Body {
 
     fn take(&mut self, bytes: usize) -> Result<Bytes, SqlError> {
         if self.0.len() < bytes {
-            return Err(violation(format!("message ends {} bytes early", bytes - self.0.len())));
+            return Err(violation(format!(
+                "insufficient data left in message: {} bytes missing",
+                bytes - self.0.len()
+            )));
         }
         Ok(self.0.split_to(bytes))
     }
@@ -223,7 +226,7 @@ impl Body {
         match self.take(1)?.get_u8() {
             b'S' => Ok(Target::Statement),
             b'P' => Ok(Target::Portal),
-            other => Err(violation(format!("invalid target {other}"))),
+            other => Err(violation(format!("invalid DESCRIBE or CLOSE message subtype {other}"))),
         }
     }
 }

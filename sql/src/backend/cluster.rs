@@ -21,7 +21,7 @@ impl Cluster for NodeCluster {
         let peer = self.0.transport().peer(node);
         let channel = peer.and_then(|peer| peer.query_channel().ok());
         channel.ok_or_else(|| {
-            let gone = galoo_storage::Error::Remote(format!("shards were read on {node}: it cannot be reached"));
+            let gone = galoo_storage::Error::Remote(format!("cannot reach {node}, which serves shards of this query"));
             DataFusionError::External(Box::new(gone))
         })
     }

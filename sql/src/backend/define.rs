@@ -77,8 +77,8 @@ impl NodeSql {
 
     async fn alter_rollup(&self, game: &str, rollup: &Rollup, added: &[SelectItem]) -> Result<(), SqlError> {
         if rollup.is_metric {
-            let message = format!("rollup {:?} belongs to the game metrics, which are as they are", rollup.name);
-            return Err(SqlError::new("42809", message).with_hint("CREATE ROLLUP makes one of your own"));
+            let message = format!("cannot alter rollup {:?} because it belongs to the game metrics", rollup.name);
+            return Err(SqlError::new("42809", message).with_hint("define your own rollup with CREATE ROLLUP"));
         }
         let context = self.context_of(game, self.read_snapshot(game, None).await?)?;
         let more = define::extend(&context, rollup, added).await.map_err(define_error)?;
@@ -93,10 +93,10 @@ impl NodeSql {
             let reads = |table: String| view.reads.contains(&table);
             if rollup.tables().any(reads) && views::is_changed_by(&view, &added).map_err(define_error)? {
                 let message = format!(
-                    "the view {:?} reads {:?}, and might show something else with its new columns",
+                    "view {:?} depends on rollup {:?}, and the new columns could change its result",
                     view.name, rollup.name
                 );
-                let hint = "make the view anew with the columns that it is to have, each with its table's name";
+                let hint = "recreate the view with an explicit list of table-qualified columns";
                 return Err(SqlError::new("2BP01", message).with_hint(hint));
             }
         }
@@ -147,7 +147,7 @@ impl NodeSql {
         while let Some(name) = changed.pop() {
             for reader in views.iter().filter(|reader| reader.reads.contains(name) && reader.name != new.name) {
                 context.table_provider(reader.name.as_str()).await.map_err(|error| {
-                    let said = format!("the view {:?} reads it and would not be there any more: {error}", reader.name);
+                    let said = format!("dependent view {:?} would become invalid: {error}", reader.name);
                     define_error(DefineError::View(said))
                 })?;
                 changed.push(&reader.name);
@@ -165,7 +165,7 @@ impl NodeSql {
     /// interrupted; nothing is made if somebody's own rollup or view has a name of theirs, or if one of their rollups cannot be kept.
     async fn create_metrics(&self, game: &str, parts: Vec<MetricObject>) -> Result<&'static str, SqlError> {
         let (known_rollups, known_views) = (self.rollups(game), self.node.named_queries(game));
-        let taken = |name: &str, what: &str| SqlError::new("42P07", format!("{name:?} is there already, {what}"));
+        let taken = |name: &str, what: &str| SqlError::new("42P07", format!("relation {name:?} already exists {what}"));
         let (mut rollups, mut views) = (Vec::new(), Vec::new());
         for part in parts {
             let name = part.name();
@@ -178,7 +178,7 @@ impl NodeSql {
                 (MetricObject::View(view), _) => views.push(view),
                 (MetricObject::Rollup(new), Some(rollup)) if rollup.statement == new.text() => {}
                 (MetricObject::Rollup(new), Some(_)) => {
-                    return Err(taken(&new.name, "made with other options").with_hint("DROP GAME METRICS first"));
+                    return Err(taken(&new.name, "with different options").with_hint("run DROP GAME METRICS first"));
                 }
                 (MetricObject::Rollup(new), None) => {
                     rollups.push(Rollup { is_metric: true, ..self.plan_rollup(game, &new).await? });

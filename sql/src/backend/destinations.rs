@@ -25,7 +25,7 @@ pub fn open(target: &str, below: &DiskPath) -> Result<ExportDir, SqlError> {
     if let Some(place) = target.strip_prefix("s3://") {
         let (bucket, dir) = place.split_once('/').unwrap_or((place, ""));
         if bucket.is_empty() {
-            return Err(invalid("it names no bucket"));
+            return Err(invalid("the URL has no bucket name"));
         }
         let dir = Path::parse(dir.trim_matches('/')).map_err(|error| invalid(&error.to_string()))?;
         let store = AmazonS3Builder::from_env().with_bucket_name(bucket).build().map_err(failed)?;
@@ -33,7 +33,7 @@ pub fn open(target: &str, below: &DiskPath) -> Result<ExportDir, SqlError> {
         return Ok(ExportDir { store: Arc::new(store), path: dir, uri });
     }
     if target.contains("://") {
-        return Err(invalid("folders are on the node's disk, or s3://bucket/folder"));
+        return Err(invalid("unsupported URL scheme; use a directory on the node or s3://bucket/prefix"));
     }
     let asked = DiskPath::new(target);
     let inside = asked.strip_prefix(below).unwrap_or(asked);
@@ -42,11 +42,12 @@ pub fn open(target: &str, below: &DiskPath) -> Result<ExportDir, SqlError> {
         .and_then(|inside| Path::parse(inside.trim_end_matches('/')).ok())
         .filter(|inside| !inside.as_ref().is_empty());
     let inside = inside.ok_or_else(|| {
-        let hint = format!("files are written below {}: name a folder there", below.display());
-        invalid("it is not below the folder for copies").with_hint(hint)
+        let hint = format!("specify a subdirectory of {}", below.display());
+        invalid("the path is not inside the export directory").with_hint(hint)
     })?;
     let below = std::fs::create_dir_all(below).and_then(|()| below.canonicalize());
-    let below = below.map_err(|error| SqlError::new("58030", format!("the folder for copies: {error}")))?;
+    let below =
+        below.map_err(|error| SqlError::new("58030", format!("could not open the export directory: {error}")))?;
     let uri = format!("file://{}/{inside}", below.display());
     Ok(ExportDir { store: Arc::new(LocalFileSystem::new_with_prefix(below).map_err(failed)?), path: inside, uri })
 }

@@ -131,13 +131,14 @@ impl NodeSql {
         let (cluster, game_id) = (self.node.identity().cluster_id.clone(), record.record.id);
         let new = Published { cluster, game: game_id, ..Published::default() };
         let known = table.property(PUBLISHED).map(serde_json::from_str::<Published>).transpose();
-        let known = known.map_err(|error| SqlError::new("58030", format!("{PUBLISHED} of {target:?}: {error}")))?;
+        let known = known
+            .map_err(|error| SqlError::new("58030", format!("invalid property {PUBLISHED} in {target:?}: {error}")))?;
         let known = match known {
             Some(known) if (&known.cluster, known.game) == (&new.cluster, new.game) => known,
             None if table.is_new() => new,
             _ => {
-                let message = format!("{target:?} is not the table of game {game:?}");
-                return Err(SqlError::new("42P07", message).with_hint("name another folder"));
+                let message = format!("Iceberg table {target:?} does not belong to game {game:?}");
+                return Err(SqlError::new("42P07", message).with_hint("specify a different directory"));
             }
         };
         let part = known.next(&shards).map_err(|error| sql_error(&error.into()))?;
@@ -147,7 +148,8 @@ impl NodeSql {
         let context = self.context_of(game, cut)?;
         let events = context.table_provider("events").await?;
         let events = events.downcast_ref::<EventsTable>().map(|events| events.with_seqs(part.seqs.clone()));
-        let events = Arc::new(events.ok_or_else(|| SqlError::new("XX000", "events is no table of events"))?);
+        let events =
+            Arc::new(events.ok_or_else(|| SqlError::new("XX000", "relation \"events\" is not an events table"))?);
         let schema = schema_of(&events);
         let times = part.times(days_at_once(schema.fields().len()));
         let (node, is_here) = (self.node.clone(), !target.contains("://"));
@@ -174,8 +176,12 @@ impl NodeSql {
                     Err(_) => SqlError::new("58030", message),
                 },
             },
-            Error::Conflict => SqlError::new("40001", message).with_hint("ask again: nothing was added"),
-            Error::Unknown(_) => SqlError::new("40003", message).with_hint("ask again: each event is added once"),
+            Error::Conflict => {
+                SqlError::new("40001", message).with_hint("retry the statement: the failed commit added no events")
+            }
+            Error::Unknown(_) => {
+                SqlError::new("40003", message).with_hint("retry the statement: no event is added twice")
+            }
             _ => SqlError::new("58030", message),
         }
     }
@@ -227,9 +233,9 @@ pub async fn publish(sql: Arc<NodeSql>, dir: String, every: Duration, mut stoppi
                 }
                 match sql.publish_events(&game, &format!("{}/{game}/events", dir.trim_end_matches('/'))).await {
                     Ok(0) => {}
-                    Ok(events) => tracing::info!(game, events, "events were published"),
+                    Ok(events) => tracing::info!(game, events, "published events to Iceberg"),
                     Err(error) => {
-                        tracing::warn!(game, %error, "events cannot be published; they are with the next ones")
+                        tracing::warn!(game, %error, "Iceberg publishing failed; retrying at the next interval")
                     }
                 }
             }

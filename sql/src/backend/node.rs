@@ -64,14 +64,14 @@ impl NodeSql {
     /// Waits until few enough statements read a game.
     pub(super) async fn seat(&self, game: &str) -> Result<OwnedSemaphorePermit, SqlError> {
         let room = {
-            let mut running = self.running.lock().expect("nobody panics with the games in hand");
+            let mut running = self.running.lock().expect("the per-game semaphore lock is not poisoned");
             running.retain(|known, room| known == game || Arc::strong_count(room) > 1);
             running.entry(game.to_owned()).or_insert_with(|| Arc::new(Semaphore::new(self.running_max))).clone()
         };
         let seat = tokio::time::timeout(RUNNING_WAIT, room.acquire_owned()).await;
         seat.ok().and_then(Result::ok).ok_or_else(|| {
-            let message = format!("{} statements read game {game:?} already, and none has ended", self.running_max);
-            SqlError::new("53400", message).with_hint("close cursors that are not read; query.running_max allows more")
+            let message = format!("too many concurrent statements on game {game:?}: the limit is {}", self.running_max);
+            SqlError::new("53400", message).with_hint("close idle cursors or increase query.running_max")
         })
     }
 }
@@ -199,8 +199,8 @@ impl SqlBackend for NodeSql {
 
     fn told(&self, error: &(dyn std::error::Error + 'static)) -> Option<SqlError> {
         if error.is::<tonic::Status>() {
-            let message = "a node was lost that ran a part of the query";
-            return Some(SqlError::new("57P03", message).with_hint("ask again: another replica answers"));
+            let message = "lost the connection to a node that was running part of the query";
+            return Some(SqlError::new("57P03", message).with_hint("retry the query: another replica will serve it"));
         }
         let of_storage = |failure| SqlError::new(code_of_storage(failure), failure.to_string());
         error.downcast_ref().map(sql_error).or_else(|| error.downcast_ref().map(of_storage))

@@ -395,7 +395,7 @@ impl TableFunctionImpl for SystemTables {
             let at = ScalarValue::from(text).cast_to(&TIME)?;
             match at {
                 ScalarValue::TimestampMillisecond(at_ms, _) => Ok(at_ms),
-                _ => plan_err!("{text:?} is no time"),
+                _ => plan_err!("invalid timestamp {text:?}"),
             }
         };
         let (table, from_ms, to_ms) = match texts.as_deref() {
@@ -404,7 +404,7 @@ impl TableFunctionImpl for SystemTables {
             Some([table, from, to]) => (*table, at(from)?, at(to)?.map(|to_ms| to_ms.saturating_add(1))),
             _ => {
                 return plan_err!(
-                    "{VERIFY_ROLLUP} takes the name of a rollup's table, and two times or none, as texts"
+                    "{VERIFY_ROLLUP} takes string literals: a rollup table name and, optionally, two timestamps"
                 );
             }
         };

@@ -47,7 +47,7 @@ fn round(node: &Node, mut reads: Vec<RecentRead>, asked: &CancelCheck) {
         let warmed = views.and_then(|views| Ok(of_game.iter().try_for_each(|read| read.warm(&views, cache))?));
         if let Err(failure) = warmed {
             // A shard has left. Of anything worse the next reader is told.
-            debug!(%failure, "a rollup is not kept warm");
+            debug!(%failure, "rollup cache warming failed");
         }
     }
 }

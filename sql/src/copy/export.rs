@@ -130,7 +130,7 @@ impl Export {
 
     fn with_options(mut self, tokens: &[TokenWithSpan]) -> Result<Self, SqlError> {
         let syntax = || {
-            let message = "syntax error: COPY (query) TO 'folder' [(FORMAT parquet | csv | ndjson | iceberg, PARTITION_BY column)]";
+            let message = "syntax error: expected COPY (query) TO 'directory' [(FORMAT parquet | csv | ndjson | iceberg, PARTITION_BY column)]";
             SqlError::new("42601", message)
         };
         let tokens: Vec<&Token> = tokens.iter().map(|one| &one.token).filter(|token| **token != Token::EOF).collect();
@@ -158,7 +158,7 @@ impl Export {
                         }
                         other => {
                             let message = format!(
-                                "COPY format {other:?} is not recognized: there are parquet, csv, ndjson and iceberg"
+                                "COPY format {other:?} not recognized: expected parquet, csv, ndjson or iceberg"
                             );
                             return Err(SqlError::new("22023", message));
                         }
@@ -171,7 +171,7 @@ impl Export {
             }
         }
         if self.is_table && (self.query != EVENTS || self.partition_by.is_some()) {
-            let message = "an Iceberg table has a game's events by day: COPY events TO 'folder' (FORMAT iceberg)";
+            let message = "FORMAT iceberg supports only COPY events TO 'directory', without PARTITION_BY";
             return Err(SqlError::new("0A000", message));
         }
         Ok(self)
@@ -179,7 +179,7 @@ impl Export {
 }
 
 fn failed(error: impl fmt::Display) -> SqlError {
-    SqlError::new("58030", format!("a file of the copy: {error}"))
+    SqlError::new("58030", format!("could not access export file: {error}"))
 }
 
 /// A copy that runs.
@@ -210,7 +210,9 @@ pub async fn run(
         Ok(found) => {
             let text = found.bytes().await.map_err(failed)?;
             let read = serde_json::from_slice::<Manifest>(&text);
-            Some(read.map_err(|error| SqlError::new("58030", format!("{MANIFEST} of {:?}: {error}", export.target)))?)
+            Some(read.map_err(|error| {
+                SqlError::new("58030", format!("invalid {MANIFEST} in {:?}: {error}", export.target))
+            })?)
         }
         Err(object_store::Error::NotFound { .. }) => None,
         Err(error) => return Err(failed(error)),
@@ -224,14 +226,14 @@ pub async fn run(
         is_whole: false,
     };
     let other = |what: &str| {
-        let message = format!("{:?} has {what}", export.target);
-        Err(SqlError::new("42P07", message).with_hint("name another folder, or remove this one"))
+        let message = format!("directory {:?} already contains {what}", export.target);
+        Err(SqlError::new("42P07", message).with_hint("specify a different directory, or remove this one"))
     };
     let is_known = known.is_some();
     let manifest = match known {
-        Some(known) if known.is_whole => return other("a whole copy already"),
+        Some(known) if known.is_whole => return other("a completed export"),
         Some(known) if Manifest { as_of: None, files: BTreeMap::new(), ..known.clone() } != wanted => {
-            return other("the beginning of another copy");
+            return other("an unfinished export with a different query or options");
         }
         Some(known) => known,
         None => match store.list(Some(&dir)).next().await {
@@ -247,7 +249,7 @@ pub async fn run(
         copying.manifest.as_of = copying.moment().await?;
         copying.note().await?;
     }
-    tracing::info!(folder = export.target, as_of = copying.manifest.as_of, goes_on = is_known, "a query is copied");
+    tracing::info!(dir = export.target, as_of = copying.manifest.as_of, resumed = is_known, "export started");
     copying.all().await?;
     copying.manifest.is_whole = true;
     copying.note().await?;
@@ -330,10 +332,11 @@ impl ExportJob<'_> {
             }
             _ if self.manifest.partition_by.is_none() => Ok(None),
             Ok(field) => {
-                let message = format!("PARTITION_BY {wanted}: it is {}, and not a time", field.data_type());
+                let message =
+                    format!("PARTITION_BY column {wanted:?} must be a timestamp or date, not {}", field.data_type());
                 Err(SqlError::new("42804", message))
             }
-            Err(_) => Err(SqlError::new("42703", format!("PARTITION_BY {wanted}: the query has no such column"))),
+            Err(_) => Err(SqlError::new("42703", format!("PARTITION_BY column {wanted:?} does not exist"))),
         }
     }
 
@@ -348,7 +351,7 @@ impl ExportJob<'_> {
         };
         let (Some(first), Some(last)) = (day(0)?, day(1)?) else { return Ok(0..0) };
         if last - first >= DAYS_MAX {
-            let message = format!("{column} spans {} days; a copy has at most {DAYS_MAX}", last - first + 1);
+            let message = format!("{column} spans {} days; the limit for one export is {DAYS_MAX}", last - first + 1);
             return Err(SqlError::new("54000", message));
         }
         Ok(first..last + 1)

@@ -40,7 +40,7 @@ fn fill(pattern: &str, mut values: impl Iterator<Item = Option<String>>) -> Resu
             text.push('%');
             continue;
         }
-        let missing = || refused(format!("{pattern:?} has more places than there are values"));
+        let missing = || refused(format!("too few arguments for format string {pattern:?}"));
         let value = values.next().ok_or_else(missing)?;
         let _ = match (kind, value) {
             (Some('s'), value) => write!(text, "{}", value.unwrap_or_default()),
@@ -49,12 +49,14 @@ fn fill(pattern: &str, mut values: impl Iterator<Item = Option<String>>) -> Resu
                     && name.chars().all(|char| char.is_ascii_lowercase() || char.is_ascii_digit() || char == '_');
                 if is_plain { write!(text, "{name}") } else { write!(text, "\"{}\"", name.replace('"', "\"\"")) }
             }
-            (Some('I'), None) => return Err(refused("null is no name".to_owned())),
+            (Some('I'), None) => {
+                return Err(refused("null values cannot be formatted as an SQL identifier".to_owned()));
+            }
             (Some('L'), Some(value)) => write!(text, "'{}'", value.replace('\'', "''")),
             (Some('L'), None) => write!(text, "NULL"),
             (other, _) => {
                 let other = other.map(String::from).unwrap_or_default();
-                return Err(refused(format!("%{other} is not supported: there are %s, %I, %L and %%")));
+                return Err(refused(format!("unsupported type specifier %{other}: expected %s, %I, %L or %%")));
             }
         };
     }

@@ -140,7 +140,7 @@ impl ScalarUDFImpl for ToChar {
             Some(DataType::Utf8 | DataType::LargeUtf8 | DataType::Utf8View) => Ok(DataType::Utf8),
             _ => Err(DataFusionError::External(Box::new(SqlError::new(
                 "0A000",
-                "to_char is supported for times only, not for numbers and intervals",
+                "to_char supports only timestamps and dates, not numbers or intervals",
             )))),
         }
     }

@@ -230,7 +230,7 @@ mod tests {
     async fn asks(questions: &Arc<QueryCoalescer>, text: &str) -> FlightLeader {
         match questions.ask(question(text)).await {
             CoalesceOutcome::Execute(lead) => lead,
-            CoalesceOutcome::Shared(_) => panic!("nobody asked {text}"),
+            CoalesceOutcome::Shared(_) => panic!("unexpected shared result for {text}"),
         }
     }
 
@@ -250,7 +250,7 @@ mod tests {
         assert!(!second.is_finished() && !third.is_finished() && !first.is_awaited());
         first.answer(answer());
         let Ok(CoalesceOutcome::Execute(second)) = second.await else {
-            panic!("what was begun before it is no answer")
+            panic!("a query must not share the result of an earlier execution")
         };
         assert!(second.is_awaited());
         second.run();
@@ -259,7 +259,9 @@ mod tests {
         tokio::task::yield_now().await;
         second.answer(answer());
         assert!(matches!(third.await, Ok(CoalesceOutcome::Shared(_))));
-        let Ok(CoalesceOutcome::Execute(fourth)) = fourth.await else { panic!("nobody asked behind it") };
+        let Ok(CoalesceOutcome::Execute(fourth)) = fourth.await else {
+            panic!("no execution started after the fourth query arrived")
+        };
         let fifth = spawn();
         tokio::task::yield_now().await;
         let sixth = spawn();
@@ -274,10 +276,10 @@ mod tests {
     #[tokio::test]
     async fn nobody_waits_where_there_is_room_or_for_long() {
         let questions = Arc::new(QueryCoalescer { at_once: 2, ..QueryCoalescer::default() });
-        let at_once = || asks(&questions, "a").now_or_never().expect("nobody waits");
+        let at_once = || asks(&questions, "a").now_or_never().expect("the query starts without waiting");
         let (_first, _second) = (at_once(), at_once());
         let began = Instant::now();
         let _third = asks(&questions, "a").await;
-        assert!(began.elapsed() >= WAIT_MAX / 2, "it waits for the others");
+        assert!(began.elapsed() >= WAIT_MAX / 2, "the third query waits for the running ones");
     }
 }

@@ -82,7 +82,7 @@ impl UserChange {
         let name = match words.0.get(at) {
             Some(Token::Word(word)) if word.quote_style.is_none() => word.value.to_lowercase(),
             Some(Token::Word(word)) => word.value.clone(),
-            _ => return Err(syntax_error("a statement about a user needs a name")),
+            _ => return Err(syntax_error("expected a user name")),
         };
         check_user_name(&name)?;
         let options = words.0.get(at + 1..).unwrap_or_default();
@@ -103,7 +103,7 @@ impl UserChange {
             }
             [] => return Err(syntax_error("a user needs a password: PASSWORD 'text'")),
             _ => {
-                let message = "galoo's users have a name and a password that is not empty, and no other options";
+                let message = "the only supported user option is PASSWORD with a non-empty string";
                 return Err(SqlError::new("0A000", message));
             }
         };

@@ -81,7 +81,7 @@ async fn answer(service: DataService, Call { id, request }: Call) -> CallAnswer 
         Some(Get(request)) => {
             Box::pin(service.0.get(RequestContext::default(), request)).await.map(call_answer::Result::Get)
         }
-        None => Err(Status::unimplemented("the call asks for nothing that this version knows")),
+        None => Err(Status::unimplemented("the call has no request type that this server version supports")),
     };
     let result = done.unwrap_or_else(|status| call_answer::Result::Error(call_error(&status)));
     CallAnswer { id, result: Some(result) }
