@@ -1,14 +1,14 @@
-//! Passwords: what is kept of one, and the proof that a client knows it (SCRAM-SHA-256, RFC 5802 and 7677).
+//! Password verifiers and the server side of SCRAM-SHA-256 authentication (RFC 5802 and 7677).
 //!
 //! ```text
 //! client   n,,n=,r=NONCE
-//! server   r=NONCES,s=SALT,i=ITERATIONS          NONCES = the client's and the server's
+//! server   r=NONCES,s=SALT,i=ITERATIONS          NONCES = client nonce followed by server nonce
 //! client   c=biws,r=NONCES,p=PROOF
 //! server   v=SIGNATURE
 //! ```
-//! Neither the password nor anything that would do for it is kept or sent. Who the client is says its startup message, as in
-//! PostgreSQL, and not the exchange. The exchange is not bound to a TLS channel: who asks for that is refused. Pure but for the
-//! salt of a new password.
+//! Neither the password nor a password equivalent is stored or sent. As in PostgreSQL, the user name comes from the
+//! startup message, not from the exchange. TLS channel binding is not supported, and a client that requires it is
+//! rejected. The module is deterministic except for the salt of a new password.
 
 use std::{fmt, str::FromStr};
 
@@ -18,22 +18,22 @@ use subtle::ConstantTimeEq;
 
 use crate::AuthError;
 
-/// The one mechanism that is offered.
+/// The only supported SASL mechanism.
 pub const MECHANISM: &str = "SCRAM-SHA-256";
 
-/// Iterations of a password's hash, as PostgreSQL takes them by default and RFC 7677 asks for at least.
+/// Hash iteration count: PostgreSQL's default, and the minimum that RFC 7677 recommends.
 const ITERATIONS: u32 = 4_096;
 
-/// Bytes of a SHA-256.
+/// Length of a SHA-256 digest.
 const HASH_BYTES: usize = 32;
 
-/// Bytes of a salt that is made up, as of one that is drawn.
+/// Salt length of a mock verifier. It equals the salt length of a real one.
 const SALT_BYTES: usize = 16;
 
-/// Bytes of a salt that a client has drawn.
+/// Maximum salt length of a client-supplied verifier.
 const SALT_BYTES_MAX: usize = 64;
 
-/// What is kept of a password: `SCRAM-SHA-256$iterations:salt$StoredKey:ServerKey`, as PostgreSQL keeps it.
+/// The stored form of a password, in PostgreSQL's format: `SCRAM-SHA-256$iterations:salt$StoredKey:ServerKey`.
 #[derive(Clone, PartialEq, Eq)]
 pub struct Verifier {
     iterations: u32,
@@ -42,19 +42,20 @@ pub struct Verifier {
     server_key: [u8; HASH_BYTES],
 }
 
-/// A text is no [`Verifier`].
+/// The string is not a valid [`Verifier`].
 #[derive(Debug, Clone, Copy, PartialEq, Eq, thiserror::Error)]
 #[error("expected the format SCRAM-SHA-256$iterations:salt$StoredKey:ServerKey")]
 pub struct InvalidVerifier;
 
 impl Verifier {
-    /// Hashes a password with a new salt, which takes a millisecond or two.
+    /// Hashes a password with a new random salt. Takes 1 to 2 ms.
     pub fn of(password: &str) -> Self {
         let kept = postgres_protocol::password::scram_sha_256(password.as_bytes());
         kept.parse().expect("postgres_protocol returns a verifier in PostgreSQL's format")
     }
 
-    /// Makes one up for a name that no user has, always the same for a name and a secret, so that who tries names learns nothing.
+    /// Derives a mock verifier for an unknown user. It is deterministic in `name` and `secret`, so a client cannot find
+    /// out which users exist by probing names.
     pub fn mock_for_unknown_user(name: &str, secret: &str) -> Self {
         let hash = hash_of(secret.as_bytes(), name.as_bytes());
         Self { iterations: ITERATIONS, salt: hash[..SALT_BYTES].to_vec(), stored_key: hash, server_key: hash }
@@ -84,7 +85,7 @@ impl fmt::Display for Verifier {
     }
 }
 
-/// Says nothing of it: whoever has it can try passwords, and can play the server.
+/// Omits all fields, because a leaked verifier allows offline password guessing and server impersonation.
 impl fmt::Debug for Verifier {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         f.debug_struct("Verifier").finish_non_exhaustive()
@@ -98,20 +99,20 @@ fn hash_of(key: &[u8], message: &[u8]) -> [u8; HASH_BYTES] {
     hash
 }
 
-/// An exchange whose client has still to prove that it knows the password.
+/// A SCRAM exchange that is waiting for the client's proof.
 pub struct Exchange {
     verifier: Verifier,
-    /// Both first messages, which the proof is over.
+    /// The client-first (without its header) and server-first messages, which the proof signs.
     said: String,
-    /// How the client's last message must begin.
+    /// The required prefix of the client-final message.
     begins: String,
 }
 
 impl Exchange {
-    /// Takes the client's first message and a nonce; returns what to answer too.
+    /// Starts an exchange from the client-first message and a server nonce. Also returns the server-first message.
     pub fn begin(verifier: Verifier, first: &str, nonce: &str) -> Result<(Self, String), AuthError> {
         let malformed = || AuthError::MalformedScram("expected a client-first message of the form n,,n=NAME,r=NONCE");
-        // A client that could bind the channel says `y`, and that it was not asked to.
+        // `y` means that the client supports channel binding but the server did not offer it.
         let (header, bare) = match (first.strip_prefix("n,,"), first.strip_prefix("y,,")) {
             (Some(bare), _) => ("n,,", bare),
             (_, Some(bare)) => ("y,,", bare),
@@ -126,8 +127,8 @@ impl Exchange {
         Ok((Self { verifier, said: format!("{bare},{answer}"), begins }, answer))
     }
 
-    /// Takes the client's last message, and returns what proves to it that the server knows the password too; `None` when the client
-    /// does not know it.
+    /// Verifies the client-final message. Returns the server-final message, which authenticates the server to the
+    /// client, or `None` if the password is wrong.
     pub fn finish(&self, last: &str) -> Result<Option<String>, AuthError> {
         let malformed =
             || AuthError::MalformedScram("expected a client-final message of the form c=BINDING,r=NONCES,p=PROOF");
@@ -153,7 +154,7 @@ mod tests {
 
     use super::*;
 
-    /// Runs an exchange with the client that tokio-postgres has; it checks what the server proves.
+    /// Runs an exchange against the SCRAM client of tokio-postgres, which also verifies the server's signature.
     fn knows(verifier: &Verifier, password: &str, binding: ChannelBinding) -> bool {
         let text = |message: &[u8]| String::from_utf8(message.to_vec()).unwrap();
         let mut client = ScramSha256::new(password.as_bytes(), binding);
@@ -172,7 +173,7 @@ mod tests {
         assert!(!knows(&Verifier::mock_for_unknown_user("ann", "secret"), "", ChannelBinding::unsupported()));
     }
 
-    /// The example of RFC 7677, section 3.
+    /// Uses the example from RFC 7677, section 3.
     #[test]
     fn the_exchange_is_the_standards() {
         let salted = hex("c4a49510323ab4f952cac1fa99441939e78ea74d6be81ddf7096e87513dc615d");

@@ -1,7 +1,7 @@
-//! Encryption: the node's certificate, read again when its file was replaced.
+//! The node's TLS certificate, reloaded when its files change.
 //!
-//! Certificates live for weeks; whoever renews one writes the files, and connections that come later get it. While the new files do
-//! not fit together, clients get the certificate from before.
+//! Certificates expire within weeks. To renew one, the operator replaces the files, and later connections use the new
+//! certificate. While the new certificate and key do not match, connections keep using the previous pair.
 
 use std::{
     fmt,
@@ -19,7 +19,7 @@ use tokio_rustls::{
     },
 };
 
-/// A certificate with its key, as files in PEM.
+/// A certificate and its private key, loaded from PEM files.
 pub struct Tls {
     certificate: PathBuf,
     key: PathBuf,
@@ -27,15 +27,15 @@ pub struct Tls {
 }
 
 struct LoadedCertificate {
-    /// As the files were at the last try to read them.
+    /// The stamps of the certificate and key files at the last load attempt.
     written: [FileStamp; 2],
     acceptor: TlsAcceptor,
 }
 
-/// When a file was last written, and its bytes.
+/// The modification time and size of a file, or `None` if they cannot be read.
 type FileStamp = Option<(SystemTime, u64)>;
 
-/// A certificate or its key cannot be used.
+/// A certificate or its private key could not be loaded.
 #[derive(Debug, thiserror::Error)]
 #[error("{path}: {reason}", path = path.display())]
 pub struct TlsError {
@@ -50,16 +50,16 @@ impl fmt::Debug for Tls {
 }
 
 impl Tls {
-    /// Reads a certificate, with those that lead from it to its authority behind it, and its private key.
+    /// Loads a certificate chain (leaf first) and its private key.
     ///
     /// # Errors
-    /// A file is not there or holds no PEM, or the two do not belong together.
+    /// A file is missing or is not valid PEM, or the key does not match the certificate.
     pub fn open(certificate: PathBuf, key: PathBuf) -> Result<Self, TlsError> {
         let loaded = LoadedCertificate { written: written(&certificate, &key), acceptor: load(&certificate, &key)? };
         Ok(Self { certificate, key, loaded: Mutex::new(loaded) })
     }
 
-    /// What the next client is to get.
+    /// Returns the acceptor for a new connection, after reloading the certificate if its files have changed.
     pub fn acceptor(&self) -> TlsAcceptor {
         let mut loaded = self.loaded.lock().unwrap_or_else(PoisonError::into_inner);
         let written = written(&self.certificate, &self.key);

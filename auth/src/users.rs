@@ -2,17 +2,18 @@
 
 use crate::{AuthError, Verifier};
 
-/// Bytes of a user's name, as in PostgreSQL.
+/// Maximum length of a user name in bytes, as in PostgreSQL.
 pub const USER_NAME_BYTES_MAX: usize = 63;
 
-/// How a client that names a user is to come in.
+/// How to authenticate a client that connects under a given user name.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum Login {
-    /// There are no users, and nobody is asked for a password.
+    /// No users exist, so no password is required.
     Trust,
-    /// With the password that this was made of.
+    /// The client must prove that it knows the password of this verifier.
     Password(Verifier),
-    /// There is no such user. The client, which is not to learn that, is asked for the password of [`Verifier::mock_for_unknown_user`].
+    /// The user does not exist. To hide that, the exchange still runs, against a verifier from
+    /// [`Verifier::mock_for_unknown_user`], and then fails.
     Reject(Verifier),
 }
 

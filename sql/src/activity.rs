@@ -1,9 +1,9 @@
-//! The open connections: what they do, how they are stopped, and what took long.
+//! The registry of open connections, their running statements and recent slow statements.
 //!
-//! Each connection has a process id and a secret, told to its client once. A `CancelRequest` comes on a connection of its
-//! own and names both. The right pair moves the connection's counter; a statement that began before the move stops. A
-//! request that comes between two statements stops nothing: a statement looks only at moves after its own beginning. A
-//! wrong pair does nothing, and its sender cannot tell.
+//! Each connection has a process id and a secret key, which are sent to its client at startup. A `CancelRequest`
+//! arrives on a separate connection and carries both. A matching pair increments the connection's cancel counter, which
+//! stops a statement that started before the increment. A request between two statements therefore has no effect. A
+//! wrong pair is ignored without a response.
 
 use std::{
     collections::{HashMap, VecDeque, hash_map::RandomState},
@@ -19,16 +19,16 @@ use std::{
 
 use tokio::sync::watch;
 
-/// Bytes of a statement's text that are remembered.
+/// Recorded statement text is truncated to this many bytes.
 const TEXT_BYTES_MAX: usize = 4 << 10;
 
-/// A statement that takes so long is remembered when it has ended.
+/// A statement that runs at least this long is added to the slow statement log when it ends.
 const SLOW_AFTER: Duration = Duration::from_secs(1);
 
-/// Slow statements that are remembered, the last ones.
+/// Capacity of the slow statement log. The oldest entry is evicted first.
 const SLOW_MAX: usize = 1_000;
 
-/// All open connections of a front, and the statements that took long.
+/// The registry of open connections and recent slow statements.
 #[derive(Default)]
 pub struct Activity {
     last_pid: AtomicI32,
@@ -36,39 +36,39 @@ pub struct Activity {
     slow: Mutex<VecDeque<Session>>,
 }
 
-/// A connection, as others see it.
+/// The observable state of a connection.
 #[derive(Debug, Clone)]
 pub struct Session {
-    /// The process id that its client was told.
+    /// The process id that was sent to the client.
     pub pid: i32,
-    /// Whom the client said to be.
+    /// The user name that the client gave.
     pub user: String,
-    /// The game.
+    /// The database, which is normally a game.
     pub database: String,
-    /// Where the client is.
+    /// The client's address.
     pub client: SocketAddr,
-    /// Since when it is connected.
+    /// When the connection was opened.
     pub connected_at: SystemTime,
-    /// The setting `application_name`, as of its last statement.
+    /// The value of `application_name` at the start of the latest statement.
     pub application: String,
-    /// What it runs, or ran last.
+    /// The running statement, or else the most recent one.
     pub statement: Option<Statement>,
 }
 
-/// A statement that runs, or ran.
+/// A running or finished statement.
 #[derive(Debug, Clone)]
 pub struct Statement {
-    /// Its text, up to 4 KiB.
+    /// The SQL text, truncated to 4 KiB.
     pub text: String,
-    /// When it began.
+    /// When the statement started.
     pub began_at: SystemTime,
-    /// How long it took; `None` while it runs.
+    /// The total duration, or `None` while the statement is running.
     pub took: Option<Duration>,
     began: Instant,
 }
 
 impl Statement {
-    /// How long it took, or has taken so far.
+    /// Returns the total duration, or the elapsed time if the statement is still running.
     pub fn age(&self) -> Duration {
         self.took.unwrap_or_else(|| self.began.elapsed())
     }
@@ -86,7 +86,7 @@ struct ConnectionEntry {
     session: Session,
 }
 
-/// A connection's own place among them. It is left when this is dropped.
+/// A connection's registration in the [`Activity`] registry. Dropping it removes the connection.
 pub struct ConnectionSlot {
     /// The process id that identifies the connection.
     pub pid: i32,
@@ -100,14 +100,14 @@ fn lock<T>(of: &Mutex<T>) -> MutexGuard<'_, T> {
 }
 
 impl Activity {
-    /// Lets a connection in, and returns the counter that its cancel requests move.
+    /// Registers a connection. Returns its slot and a counter that each cancel request increments.
     pub fn enter(
         self: &Arc<Self>,
         user: &str,
         database: &str,
         client: SocketAddr,
     ) -> (ConnectionSlot, watch::Receiver<u64>) {
-        // Positive and never 0; after 2^31 connections ids come again, long after their first holders are gone.
+        // Ids are always positive. They repeat after 2^31 connections, long after their previous owners have closed.
         let pid = self.last_pid.fetch_add(1, Ordering::Relaxed).rem_euclid(i32::MAX) + 1;
         let secret = random_secret();
         let (requests, receiver) = watch::channel(0);
@@ -124,29 +124,29 @@ impl Activity {
         (ConnectionSlot { pid, secret, activity: self.clone() }, receiver)
     }
 
-    /// Asks the connection with this process id to stop its statement; returns whether there is one. Without the right secret
-    /// nothing is done, if one is given.
+    /// Cancels the running statement of connection `pid`. If `secret` is given, it must match. Returns whether a
+    /// matching connection was found.
     pub fn stop(&self, pid: i32, secret: Option<i32>) -> bool {
         let seats = lock(&self.seats);
         let taken = seats.get(&pid).filter(|taken| secret.is_none_or(|secret| secret == taken.secret));
         taken.map(|taken| taken.requests.send_modify(|count| *count = count.wrapping_add(1))).is_some()
     }
 
-    /// The open connections, in the order in which they came.
+    /// Returns the open connections, oldest first.
     pub fn sessions(&self) -> Vec<Session> {
         let mut sessions: Vec<Session> = lock(&self.seats).values().map(|taken| taken.session.clone()).collect();
         sessions.sort_by_key(|session| session.connected_at);
         sessions
     }
 
-    /// The last thousand statements that took a second or longer, each with its connection, the oldest first.
+    /// Returns the last 1,000 statements that took at least one second, each with its connection, oldest first.
     pub fn slow(&self) -> Vec<Session> {
         lock(&self.slow).iter().cloned().collect()
     }
 }
 
 impl ConnectionSlot {
-    /// A statement begins, and whatever ran has ended.
+    /// Records the start of a statement, and ends the previous one if it is still running.
     pub fn begins(&self, text: &str, application: String) {
         self.ends();
         let text = text[..text.floor_char_boundary(TEXT_BYTES_MAX)].to_owned();
@@ -156,7 +156,7 @@ impl ConnectionSlot {
         }
     }
 
-    /// Whatever ran has ended.
+    /// Records the end of the running statement, if any, and logs it if it was slow.
     pub fn ends(&self) {
         let mut seats = lock(&self.activity.seats);
         let Some(ConnectionEntry { session, .. }) = seats.get_mut(&self.pid) else { return };
@@ -180,7 +180,7 @@ impl Drop for ConnectionSlot {
     }
 }
 
-/// Draws 32 bits that a stranger cannot guess: SipHash under keys that the operating system gave this process.
+/// Returns 32 unpredictable bits: the output of SipHash under keys that the operating system gave this process.
 fn random_secret() -> i32 {
     let bytes = RandomState::new().build_hasher().finish().to_be_bytes();
     i32::from_be_bytes([bytes[0], bytes[1], bytes[2], bytes[3]])
@@ -213,7 +213,7 @@ mod tests {
         let (seat, _receiver) = enter(&activity);
         seat.begins(&"é".repeat(TEXT_BYTES_MAX), "psql".to_owned());
         let running = activity.sessions().remove(0);
-        let statement = running.statement.expect("it runs");
+        let statement = running.statement.expect("a statement is running");
         assert_eq!(
             (running.application.as_str(), statement.took, statement.text.len()),
             ("psql", None, TEXT_BYTES_MAX)
@@ -222,11 +222,12 @@ mod tests {
         assert!(activity.sessions()[0].statement.as_ref().is_some_and(|statement| statement.took.is_some()));
         assert!(activity.slow().is_empty());
         let mut seats = lock(&activity.seats);
-        let statement = seats.get_mut(&seat.pid).and_then(|taken| taken.session.statement.as_mut()).expect("it ran");
+        let statement =
+            seats.get_mut(&seat.pid).and_then(|taken| taken.session.statement.as_mut()).expect("a statement was run");
         (statement.took, statement.began) =
-            (None, Instant::now().checked_sub(SLOW_AFTER).expect("the machine is up for longer"));
+            (None, Instant::now().checked_sub(SLOW_AFTER).expect("uptime exceeds the threshold"));
         drop(seats);
         drop(seat);
-        assert_eq!(activity.slow().len(), 1, "its client has gone meanwhile");
+        assert_eq!(activity.slow().len(), 1, "a slow statement is logged when its client disconnects");
     }
 }

@@ -25,12 +25,12 @@ use object_store::{ObjectStore, path::Path};
 pub use self::{cluster::NodeCluster, lake::publish, node::NodeSql};
 use crate::{SqlError, statement::UserChange};
 
-/// What a statement wants of a game.
+/// The options with which a statement reads a game.
 #[derive(Debug, Clone, Copy, Default)]
 pub struct SessionRequest {
-    /// The game as it was at this time, Unix milliseconds.
+    /// The `AS OF` time in Unix milliseconds, or `None` to read the current state.
     pub as_of_ms: Option<i64>,
-    /// It reads tables, or what a function makes, and not only what the cluster tells of itself.
+    /// Whether the statement reads a table or table function other than the system tables.
     pub reads_tables: bool,
 }
 
@@ -40,29 +40,30 @@ pub trait SqlBackend: Send + Sync + 'static {
     /// Returns the names of the games, which are the databases.
     fn games(&self) -> Vec<String>;
 
-    /// Returns how a client that names a user is to come in.
+    /// Returns how to authenticate a client that connects as the given user.
     fn login(&self, _user: &str) -> Login {
         Login::Trust
     }
 
-    /// Makes, changes or drops a user.
+    /// Creates, alters or drops a user.
     async fn change_user(&self, _change: UserChange) -> Result<(), SqlError> {
         Err(SqlError::new("0A000", "this backend does not support user management"))
     }
 
-    /// Returns a DataFusion context over one consistent cut of the game.
+    /// Returns a DataFusion context over one consistent read snapshot of the game.
     ///
-    /// Its catalog has the game's name and a schema `public` with the tables `events`, `state`, `players` and one a rollup.
-    /// Called at most twice a statement (once to describe it, once to run it); a context that is dropped must free its cut.
+    /// The catalog is named after the game. Its `public` schema has the tables `events`, `state` and `players`, and the
+    /// rollup tables. Called at most twice per statement, to describe it and to run it. Dropping the context must
+    /// release the read snapshot.
     async fn context(&self, game: &str, wanted: SessionRequest) -> Result<SessionContext, SqlError>;
 
-    /// Carries out a statement that defines something (`CREATE ROLLUP`, `DROP VIEW`) and returns its command tag.
+    /// Executes a DDL statement, such as `CREATE ROLLUP` or `DROP VIEW`, and returns its command tag.
     ///
-    /// Called for every statement that begins with `CREATE`, `ALTER` or `DROP`, with its text without the closing `;`.
-    /// `None` means that it is not one of the backend's; the client then gets a refusal.
+    /// Called for statements that begin with `CREATE`, `ALTER` or `DROP`, without the trailing `;`. Returns `None` if
+    /// the backend does not recognize the statement, which is then rejected.
     async fn define(&self, game: &str, sql: &str) -> Result<Option<String>, SqlError>;
 
-    /// Makes what runs a query, of a plan that has its parameters' values and is not optimized yet.
+    /// Creates the physical plan for an unoptimized logical plan whose parameters have been substituted.
     async fn physical_plan(
         &self,
         session: &SessionState,
@@ -71,38 +72,38 @@ pub trait SqlBackend: Send + Sync + 'static {
         session.create_physical_plan(plan).await
     }
 
-    /// Makes what a query of a session runs in.
+    /// Returns the task context in which a session's query runs.
     fn task(&self, session: &SessionState) -> Arc<TaskContext> {
         session.task_ctx()
     }
 
-    /// Wraps all that is done for a client, from its first byte to its last.
+    /// Wraps the future that serves one client connection, for example to limit its CPU use.
     fn for_client(&self, _client: SocketAddr, work: BoxFuture<'static, ()>) -> BoxFuture<'static, ()> {
         work
     }
 
-    /// Opens the folder that a `COPY (query) TO 'folder'` names, and says where it is in its store.
+    /// Opens the target of `COPY (query) TO 'directory'`, and returns its object store and its path in that store.
     ///
     /// # Errors
-    /// Nobody may write there.
+    /// The target is invalid, or writing to it is not allowed.
     fn dir(&self, target: &str) -> Result<(Arc<dyn ObjectStore>, Path), SqlError> {
         let message = format!("COPY TO {target:?}: this backend supports only COPY TO STDOUT");
         Err(SqlError::new("0A000", message)
             .with_hint("use psql's \\copy (query) TO 'file' to write a file on the client"))
     }
 
-    /// Adds a game's events that are not there yet to the Iceberg table of a folder, for `COPY events TO 'folder' (FORMAT iceberg)`;
-    /// returns how many there were.
+    /// Runs `COPY events TO 'directory' (FORMAT iceberg)`: appends the game's unpublished events to the Iceberg table
+    /// at `target`, and returns their number.
     async fn publish(&self, _game: &str, target: &str) -> Result<u64, SqlError> {
         Err(SqlError::new("0A000", format!("COPY TO {target:?}: this backend does not support Iceberg tables")))
     }
 
-    /// Refuses more bytes where there is no room for them on this node's disk: it is asked before each batch that is written there.
+    /// Fails if this node's disk is too full for more export data. Called before each batch is written to local disk.
     fn check_capacity(&self) -> Result<(), SqlError> {
         Ok(())
     }
 
-    /// Returns what clients are told of an error of its own that a table raised while it was read; `None` where it is none of its own.
+    /// Converts a backend error raised during a table scan to a client error. Returns `None` for any other error.
     fn told(&self, _error: &(dyn std::error::Error + 'static)) -> Option<SqlError> {
         None
     }

@@ -9,7 +9,7 @@ pub fn canceled(by: &str) -> SqlError {
     SqlError::new("57014", format!("canceling statement due to {by}"))
 }
 
-/// Waits for a deadline; for ever without one.
+/// Sleeps until `deadline`, or forever if there is none.
 pub async fn until(deadline: Option<Instant>) {
     match deadline {
         Some(deadline) => tokio::time::sleep_until(deadline).await,

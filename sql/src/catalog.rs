@@ -1,10 +1,13 @@
-//! What tools ask about the database itself: `pg_catalog`, its functions and its types.
+//! The system catalog that tools introspect: `pg_catalog`, its functions and its types.
 //!
-//! The tables are those of `datafusion-pg-catalog`. Its own set-up is not used, for two reasons: it decodes 60 tables each
-//! time (tens of milliseconds, here done once a process), and it numbers objects anew each time, while a tool asks for an
-//! object's id in one statement and uses it in the next, often on another connection. So a game has one provider for the
-//! life of the process, and ids stay the same; what it lists (names and schemas only, never a cut) is taken anew from each
-//! statement's context. Only statements that name something of the catalog pay for this.
+//! The tables come from `datafusion-pg-catalog`, but its setup function is not used, for two reasons. First, it decodes
+//! 60 tables on every call, which takes tens of milliseconds; this module decodes them once per process. Second, it
+//! assigns new OIDs on every call, whereas a tool looks up an OID in one statement and uses it in the next, often on
+//! another connection.
+//!
+//! Each game therefore has one provider for the lifetime of the process, which keeps OIDs stable. The provider's
+//! contents (names and schemas only, never a read snapshot) are refreshed from each statement's context. Only
+//! statements that refer to the catalog pay this cost.
 
 pub(crate) mod information_schema;
 mod pg_views;
@@ -49,24 +52,25 @@ pub(crate) const PUBLIC: &str = "public";
 
 const PG_CATALOG: &str = "pg_catalog";
 
-/// Databases besides the games: they have a catalog and no tables, so that tools can connect and list.
+/// Databases that exist besides the games. They have a catalog but no tables, so that tools can connect and list
+/// databases.
 pub const EMPTY_DATABASES: &[&str] = &["postgres", "template1", "galoo"];
 
-/// Databases whose object ids are remembered. Over it all ids are forgotten and given anew.
+/// Maximum number of cached providers, one per database. At the limit the cache is cleared, and OIDs are reassigned.
 const PROVIDERS_MAX: usize = 2_000;
 
-/// The user that owns everything.
+/// The role reported as the owner of every object.
 pub(crate) const OWNER: &str = "galoo";
 
 type Provider = PgCatalogSchemaProvider<CatalogSnapshot, Roles>;
 
-/// The providers of all databases, made when first asked for.
+/// The catalog providers of all databases, created on first use.
 #[derive(Default)]
 pub(crate) struct Catalogs {
     providers: Mutex<HashMap<String, (Arc<Provider>, CatalogSnapshot)>>,
 }
 
-/// Words that only statements about the catalog use, besides all that begin with `pg_`.
+/// Identifiers that mark a statement as using the catalog, in addition to those that start with `pg_`.
 const CATALOG_WORDS: &[&str] = &[
     "array_lower",
     "array_upper",
@@ -111,14 +115,14 @@ const CATALOG_WORDS: &[&str] = &[
     "version",
 ];
 
-/// Whether a statement asks about the database itself.
+/// Whether a statement's tokens refer to a catalog table, function or type.
 pub(crate) fn is_named_in(tokens: &[Token]) -> bool {
     tokens.iter().enumerate().any(|(index, token)| match token {
         Token::Word(word) => {
             let name = word.value.to_ascii_lowercase();
             name.starts_with("pg_")
                 || CATALOG_WORDS.contains(&name.as_str())
-                // `user` alone is a function, after a `.` or as a quoted name a column.
+                // `user` directly after SELECT is a function. After a `.` or in quotes, it is a column.
                 || (name == "user"
                     && word.quote_style.is_none()
                     && index > 0
@@ -128,7 +132,7 @@ pub(crate) fn is_named_in(tokens: &[Token]) -> bool {
     })
 }
 
-/// Whether a statement casts a name to an object id, which only the rewrites can do.
+/// Whether a statement casts a name to an OID, which only the rewritten form supports.
 pub(crate) fn casts_to_oid(tokens: &[Token]) -> bool {
     let kinds =
         ["to_regclass", "to_regtype", "regclass", "regnamespace", "regproc", "regprocedure", "regrole", "regtype"];
@@ -188,7 +192,7 @@ impl Catalogs {
     }
 }
 
-/// The tables that are the same in every database, decoded once.
+/// Returns the tables that are identical in every database. They are decoded once per process.
 fn static_tables() -> Result<Arc<PgCatalogStaticTables>, SqlError> {
     static TABLES: OnceLock<Arc<PgCatalogStaticTables>> = OnceLock::new();
     if let Some(tables) = TABLES.get() {
@@ -198,20 +202,20 @@ fn static_tables() -> Result<Arc<PgCatalogStaticTables>, SqlError> {
     Ok(TABLES.get_or_init(|| tables).clone())
 }
 
-/// The tables of a schema: name, columns and whether it is a view.
+/// The tables of a schema: columns and table type by table name.
 pub(crate) type Tables = BTreeMap<String, (SchemaRef, TableType)>;
 
-/// A table's columns with the types in which their values are sent.
+/// Returns `schema` with each column's type replaced by its wire type.
 fn as_sent(schema: &Schema) -> SchemaRef {
     let fields =
         schema.fields().iter().map(|field| field.as_ref().clone().with_data_type(wire_type(field.data_type())));
     Arc::new(Schema::new(fields.collect::<Vec<_>>()))
 }
 
-/// Schemas with their tables.
+/// Tables by schema name.
 pub(crate) type Schemas = BTreeMap<String, Tables>;
 
-/// Lists the schemas that a game has itself.
+/// Lists the game's own schemas and their tables.
 async fn list(catalog: &Arc<dyn CatalogProvider>) -> Result<Schemas, SqlError> {
     let mut schemas = Schemas::new();
     for schema_name in catalog.schema_names() {
@@ -219,7 +223,7 @@ async fn list(catalog: &Arc<dyn CatalogProvider>) -> Result<Schemas, SqlError> {
         let tables = schemas.entry(schema_name).or_default();
         for name in schema.table_names() {
             let found = match schema.table(&name).await {
-                // One whose columns do not fit its query any more is an error for whoever reads it, and for nobody else.
+                // Skip a view that no longer plans. It should fail only the queries that read it.
                 Err(_) if schema.table_type(&name).await? == Some(TableType::View) => None,
                 found => found?,
             };
@@ -231,7 +235,7 @@ async fn list(catalog: &Arc<dyn CatalogProvider>) -> Result<Schemas, SqlError> {
     Ok(schemas)
 }
 
-/// What a provider lists. It holds names and schemas only, so that it pins no cut.
+/// The contents that a provider lists. It holds only names and schemas, so it pins no read snapshot.
 #[derive(Debug, Clone, Default)]
 struct CatalogSnapshot(Arc<RwLock<Contents>>);
 
@@ -269,7 +273,7 @@ impl CatalogSnapshot {
 
     fn read<T>(&self, catalog: &str, read: impl FnOnce(&Schemas) -> Option<T>) -> Option<T> {
         let contents = self.0.read().unwrap_or_else(PoisonError::into_inner);
-        // As in Postgres, a database lists the names of the others but not what is in them.
+        // As in Postgres, a database lists the names of other databases but not their contents.
         if contents.database == catalog { read(&contents.schemas) } else { None }
     }
 }
@@ -307,7 +311,7 @@ impl CatalogInfo for CatalogSnapshot {
     }
 }
 
-/// The one user.
+/// Reports [`OWNER`] as the only role.
 #[derive(Debug, Clone)]
 struct Roles;
 
@@ -332,7 +336,7 @@ impl PgCatalogContextProvider for Roles {
     }
 }
 
-/// A game's catalog with the two schemas about itself.
+/// A game's catalog, extended with `pg_catalog` and `information_schema`.
 #[derive(Debug)]
 struct LayeredCatalog {
     inner: Arc<dyn CatalogProvider>,

@@ -1,6 +1,6 @@
 //! The names and types of result columns, as Postgres clients expect them.
 //!
-//! An Arrow type without a Postgres equivalent maps to a neighbouring type or to text. The catalog reports the same types.
+//! An Arrow type without a Postgres equivalent maps to the nearest type or to text. The catalog reports the same types.
 
 use std::sync::Arc;
 
@@ -15,14 +15,14 @@ use crate::plan::{OutputNames, Parsed};
 /// The columns of a result as the client sees them.
 #[derive(Debug, Clone)]
 pub struct Columns {
-    /// Names and wire types; a batch's columns are cast to them.
+    /// The names and wire types. Each batch is cast to these types.
     pub fields: Vec<FieldRef>,
-    /// Whether lists of integers are told to be lists of object ids.
+    /// Whether lists of `Int32` are reported as `oid[]`.
     pub has_oid_lists: bool,
 }
 
 impl Columns {
-    /// Takes the columns of a plan.
+    /// Derives the result columns from a plan's schema.
     pub fn new(schema: &Schema, names: &OutputNames) -> Self {
         let count = schema.fields().len();
         let fields = schema.fields().iter().enumerate().map(|(index, field)| {
@@ -30,7 +30,7 @@ impl Columns {
             let kind = wire_type(field.data_type());
             let mut metadata = field.metadata().clone();
             if kind != DataType::Int32 {
-                // DataFusion keeps the mark of an object id on its cast to text, which is no id any more.
+                // DataFusion keeps the OID marker after a cast to text, but the value is no longer an OID.
                 metadata.remove(PG_OID_ALIAS_KEY);
             }
             Arc::new(Field::new(name, kind, true).with_metadata(metadata))
@@ -38,16 +38,16 @@ impl Columns {
         Self { fields: fields.collect(), has_oid_lists: false }
     }
 
-    /// Takes the columns of a query; in one about the catalog only, lists of integers are lists of object ids.
+    /// Derives the result columns of a query. In a catalog-only query, lists of `Int32` are reported as `oid[]`.
     pub fn of_query(plan: &LogicalPlan, parsed: &Parsed) -> Self {
         Self { has_oid_lists: parsed.is_of_catalog(), ..Self::new(plan.schema().as_arrow(), &parsed.names) }
     }
 }
 
-/// The type in which a column is sent.
+/// Returns the Arrow type in which a column of type `kind` is sent.
 pub(crate) fn wire_type(kind: &DataType) -> DataType {
     match kind {
-        // A column of nulls only, or of a parameter whose type is not known before its value.
+        // An all-null column, or a parameter whose type is unknown until it is bound.
         DataType::Null => DataType::Utf8,
         DataType::Int8 => DataType::Int16,
         DataType::UInt64 => DataType::Int64,
@@ -65,7 +65,7 @@ pub(crate) fn wire_type(kind: &DataType) -> DataType {
         | DataType::ListView(field)
         | DataType::LargeListView(field) => match wire_type(field.data_type()) {
             DataType::List(_) => DataType::Utf8,
-            // Not `arrow-pg`'s 96 bits: text keeps every digit.
+            // `arrow-pg` limits decimals to 96 bits, whereas text keeps every digit.
             DataType::Decimal128(..) | DataType::Decimal256(..) => list_of(DataType::Utf8),
             inner => list_of(inner),
         },

@@ -17,22 +17,24 @@ pub struct QueryConfig {
     pub front: PgLimits,
 }
 
-/// The limits of the front.
+/// The limits of SQL connections and statements.
 #[derive(Debug, Clone)]
 pub struct PgLimits {
-    /// Connections at once. One more is told SQLSTATE 53300 and closed; cancel requests are served all the same.
+    /// Maximum concurrent connections. Further ones are rejected with SQLSTATE 53300, but cancel requests are still
+    /// served.
     pub connections_max: usize,
-    /// Bytes of one message, so of one statement or of the parameters of one `Bind`. Over it the connection ends with 54000.
+    /// Maximum size of one message, such as a statement or a `Bind`. A larger one closes the connection with 54000.
     pub statement_bytes_max: usize,
-    /// Prepared statements of one connection. One more is refused with 54000.
+    /// Maximum prepared statements per connection. Further ones are rejected with 54000.
     pub prepared_statements_max: usize,
-    /// Open portals of one connection; each may hold a cut. One more is refused with 54000.
+    /// Maximum open portals per connection, each of which may hold a read snapshot. Further ones are rejected with
+    /// 54000.
     pub portals_max: usize,
-    /// Rows of an answer; one more is refused with 54000. `COPY` sends any number.
+    /// Maximum rows per result. A larger result fails with 54000. `COPY` is exempt.
     pub rows_max: usize,
-    /// The `statement_timeout` of a connection that does not name another one; 0: none.
+    /// The default `statement_timeout` of a connection. Zero disables the timeout.
     pub statement_timeout: Duration,
-    /// Time for connections to end at shutdown, and for their clients to read why. What is left then is closed.
+    /// How long shutdown waits for connections to deliver their final error and close. Any that remain are aborted.
     pub shutdown_grace: Duration,
     /// Whether clients on other machines may connect while there are no users.
     pub open_to_others: bool,

@@ -13,7 +13,7 @@ use datafusion::sql::sqlparser::{
 
 use crate::{SqlError, statement::Offsets};
 
-/// How rows are written.
+/// The output options of `COPY ... TO STDOUT`.
 #[derive(Debug, Clone, PartialEq)]
 pub struct Copy {
     /// The `FORMAT` option.
@@ -40,7 +40,7 @@ pub enum Format {
 }
 
 impl Copy {
-    /// Takes a statement apart: the query whose rows it copies, as it was written, and how.
+    /// Parses a `COPY ... TO STDOUT` statement into the text of its query, exactly as written, and its options.
     pub fn parse(sql: &str) -> Result<(String, Self), SqlError> {
         let written = query_in(sql)?;
         let outer = written.as_ref().map(|inner| format!("COPY (SELECT 1){}", &sql[inner.end + 1..]));
@@ -124,7 +124,7 @@ impl Copy {
     }
 }
 
-/// Where the query of a `COPY (query) ...` stands in its text; `None` for a table.
+/// Returns the byte range of the query in `COPY (query) ...`, or `None` if the statement copies a table.
 fn query_in(sql: &str) -> Result<Option<Range<usize>>, SqlError> {
     let tokens = Tokenizer::new(&PostgreSqlDialect {}, sql).tokenize_with_location()?;
     let mut offsets = Offsets::new(sql);

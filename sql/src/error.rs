@@ -1,7 +1,7 @@
-//! SQLSTATEs: from DataFusion's errors to Postgres' codes and words.
+//! [`SqlError`], and the mapping from DataFusion errors to Postgres SQLSTATE codes and messages.
 //!
-//! DataFusion tells many of its errors apart by text only, so this table reads text too. What it does not know is XX000
-//! with DataFusion's own words; a [`SqlError`] that a table provider raised keeps its code.
+//! DataFusion distinguishes many errors only by their text, so the mapping matches on text too. An unrecognized error
+//! becomes XX000 with DataFusion's message. A [`SqlError`] raised by a table provider keeps its code.
 
 use datafusion::{
     arrow::error::ArrowError,
@@ -13,7 +13,7 @@ use galoo_auth::AuthError;
 
 use crate::SqlBackend;
 
-/// An error with its SQLSTATE and message, as the client gets it.
+/// An error as it is reported to a SQL client.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 #[error("{message}")]
 pub struct SqlError {
@@ -21,12 +21,12 @@ pub struct SqlError {
     pub code: &'static str,
     /// The message: lower case, no full stop.
     pub message: String,
-    /// What to do about it, if there is something to do.
+    /// A suggested fix, if there is one.
     pub hint: Option<String>,
 }
 
 impl SqlError {
-    /// Makes an error without a hint.
+    /// Creates an error without a hint.
     pub fn new(code: &'static str, message: impl Into<String>) -> Self {
         Self { code, message: message.into(), hint: None }
     }
@@ -38,7 +38,7 @@ impl SqlError {
         self
     }
 
-    /// Takes an error of a query over a backend's tables.
+    /// Converts a query error, letting `backend` map the errors that its own tables raised.
     pub fn of_query(backend: &dyn SqlBackend, error: DataFusionError) -> Self {
         let DataFusionError::External(raised) = error.find_root() else { return error.into() };
         backend.told(raised.as_ref()).unwrap_or_else(|| error.into())
@@ -91,7 +91,7 @@ fn of_datafusion(error: &DataFusionError) -> SqlError {
         DataFusionError::NotImplemented(text) => of_unsupported(text),
         DataFusionError::Execution(text) => of_execution(text),
         DataFusionError::ResourcesExhausted(text) => {
-            // Who holds how much, a line each.
+            // DataFusion lists the memory consumers one per line. Join them into a single line.
             let lines: Vec<_> = text.lines().map(str::trim).collect();
             SqlError::new("53200", lines.join(" "))
                 .with_hint("read fewer rows or columns, or increase query.memory_bytes")
@@ -236,7 +236,7 @@ fn of_execution(text: &str) -> SqlError {
     if lower.contains("divide by zero") || lower.contains("division by zero") {
         return SqlError::new("22012", "division by zero");
     }
-    // It names a setting of DataFusion's, which nobody can set here.
+    // DataFusion's message names one of its own settings, which a Galoo user cannot change.
     if lower.contains("max_temp_directory_size") {
         return SqlError::new("53400", "query exceeds both its memory limit and its disk spill limit")
             .with_hint("read fewer rows or columns, or increase query.spill_bytes if the disk has free space");
@@ -258,7 +258,7 @@ fn of_execution(text: &str) -> SqlError {
 }
 
 impl SqlError {
-    /// Takes `code` where nothing better was found.
+    /// Replaces the generic code XX000 with `code`, and keeps any more specific code.
     fn or_code(mut self, code: &'static str) -> Self {
         if self.code == "XX000" {
             self.code = code;
@@ -267,13 +267,14 @@ impl SqlError {
     }
 }
 
-/// The refusal of a statement that would write.
+/// Returns the error (25006) for a statement that would write.
 pub(crate) fn read_only(what: &str) -> SqlError {
     SqlError::new("25006", format!("cannot execute {what}: galoo's tables are read-only through SQL"))
         .with_hint("write events with the append API and state with the put API")
 }
 
-/// `game.public.name` is `name` to a Postgres user, and `game.other.name` is `other.name`.
+/// Shortens a table name as Postgres would show it: `game.public.name` becomes `name`, and `game.other.name` becomes
+/// `other.name`.
 fn short_name(name: &str) -> String {
     match name.split('.').collect::<Vec<_>>().as_slice() {
         [_, "public", table] => (*table).to_owned(),
@@ -287,7 +288,7 @@ fn between<'a>(text: &'a str, before: &str, after: &str) -> Option<&'a str> {
     rest.split_once(after).map(|(inner, _)| inner)
 }
 
-/// DataFusion appends suggestions and backtraces on lines of their own.
+/// Returns the first line, which drops the suggestions and backtraces that DataFusion appends.
 fn first_line(text: &str) -> String {
     text.lines().next().unwrap_or_default().trim_end_matches('.').to_owned()
 }

@@ -1,7 +1,7 @@
-//! Functions that Postgres has and DataFusion has not, as tools use them in statements about the catalog.
+//! Postgres functions that DataFusion lacks and that tools use in catalog queries.
 //!
-//! Most have one answer here whatever they are asked (everything is visible and may be read, nothing has a comment). They
-//! take any arguments, so that a form never seen before works too.
+//! Most return a constant: every object is visible and readable, and none has a comment. They accept any arguments, so
+//! that every overload works.
 
 mod format;
 mod json;
@@ -34,7 +34,7 @@ use crate::{
     session::{Identity, Scope, Settings, VERSION_TEXT},
 };
 
-/// Functions that are true of everything.
+/// Functions that always return true.
 const TRUE: &[&str] = &[
     "has_any_column_privilege",
     "has_column_privilege",
@@ -62,7 +62,7 @@ const TRUE: &[&str] = &[
     "pg_type_is_visible",
 ];
 
-/// Functions that are false of everything.
+/// Functions that always return false.
 const FALSE: &[&str] = &[
     "pg_advisory_unlock",
     "pg_is_in_recovery",
@@ -71,7 +71,7 @@ const FALSE: &[&str] = &[
     "row_security_active",
 ];
 
-/// Functions that know nothing: no comments, no definitions, no addresses.
+/// Functions that always return null text, because the catalog has no comments, definitions or addresses.
 const NULL_TEXT: &[&str] = &[
     "col_description",
     "inet_client_addr",
@@ -95,7 +95,7 @@ const NULL_TEXT: &[&str] = &[
     "shobj_description",
 ];
 
-/// Functions that count nothing.
+/// Functions that always return 0.
 const ZERO: &[&str] = &[
     "pg_database_size",
     "pg_indexes_size",
@@ -107,7 +107,7 @@ const ZERO: &[&str] = &[
     "pg_total_relation_size",
 ];
 
-/// Adds the functions to a context. Cost: some tens of microseconds.
+/// Registers the functions in a context. Takes tens of microseconds.
 pub(crate) fn register(
     context: &SessionContext,
     identity: &Identity,
@@ -144,7 +144,7 @@ pub(crate) fn register(
         ("pg_char_to_encoding", ScalarValue::Int32(Some(6))),
         ("inet_server_port", ScalarValue::Int32(None)),
         ("txid_current", ScalarValue::Int64(Some(1))),
-        // Of the columns of keys: no relation has any.
+        // Tools use this to expand key columns, and no relation has a key.
         ("_pg_expandarray", no_element()),
         ("pg_size_pretty", text("0 bytes")),
         ("getdatabaseencoding", text("UTF8")),
@@ -169,7 +169,7 @@ pub(crate) fn register(
     }
 }
 
-/// No element of a list with its place.
+/// Returns a null of the result type of `_pg_expandarray`: an array element and its index.
 fn no_element() -> ScalarValue {
     let fields = ["x", "n"].map(|name| Arc::new(Field::new(name, DataType::Int32, true)));
     ScalarValue::Struct(Arc::new(StructArray::new_null(fields.into_iter().collect(), 1)))
@@ -179,7 +179,7 @@ fn any() -> Signature {
     Signature::one_of(vec![TypeSignature::Nullary, TypeSignature::VariadicAny], Volatility::Stable)
 }
 
-/// A function with one answer.
+/// A function that ignores its arguments and returns a constant.
 #[derive(Debug, PartialEq, Eq, Hash)]
 struct ConstantFunction {
     name: &'static str,
@@ -205,7 +205,8 @@ impl ScalarUDFImpl for ConstantFunction {
     }
 }
 
-/// `array_to_string`, which takes a text as it is: the catalog's lists of rights and options are texts here, and null.
+/// An `array_to_string` that returns a text argument unchanged, because the catalog's privilege and option lists are
+/// null text values.
 #[derive(Debug, PartialEq, Eq, Hash)]
 struct ArrayToString {
     inner: Arc<ScalarUDF>,
@@ -233,7 +234,7 @@ impl ScalarUDFImpl for ArrayToString {
     }
 }
 
-/// `pg_cancel_backend(pid)`.
+/// Implements `pg_cancel_backend(pid)`.
 #[derive(Debug)]
 struct Cancel {
     activity: Arc<Activity>,
@@ -279,7 +280,7 @@ impl ScalarUDFImpl for Cancel {
     }
 }
 
-/// `current_setting(name [, missing_ok])` and `set_config(name, value, is_local)`.
+/// Implements `current_setting(name [, missing_ok])` and `set_config(name, value, is_local)`.
 #[derive(Debug)]
 struct Setting {
     name: &'static str,

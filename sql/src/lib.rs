@@ -1,7 +1,8 @@
 //! Protocol-neutral SQL in the Postgres dialect: sessions, planning, the catalog, DDL and `COPY`.
 //!
 //! A database is a game. Each statement gets its own DataFusion context from the [`SqlBackend`], over one consistent
-//! read snapshot, and returns a stream of record batches. Tables are read-only. This crate has no socket or message code.
+//! read snapshot, and returns a stream of record batches. Tables are read-only. This crate has no socket or message
+//! code.
 //!
 //! A protocol without connection state calls [`Queries`]. A protocol with sessions uses the steps directly:
 //! [`statement::split`], [`statement::classify`], [`plan::parse`], [`plan::plan`] and [`plan::execute`].

@@ -1,11 +1,13 @@
-//! From text to a DataFusion plan.
+//! Parses, plans and executes queries with DataFusion.
 //!
-//! A statement is parsed in Postgres' dialect. Plain ones go to DataFusion as they are, but for the names of unnamed
-//! columns. Those that name the catalog get a context with the catalog, and the rewrites of `datafusion-pg-catalog` where
-//! they need them, but for the one that replaces correlated subqueries by null: what cannot be answered rightly is an error.
-//! A statement that reads a table of the game is rewritten only if it cannot be planned as it is written. A plain one that
-//! fails because a function or a type is unknown is tried once more with the catalog, so that a function missing in
-//! `catalog::CATALOG_WORDS` works all the same.
+//! Statements are parsed in the Postgres dialect. A plain statement, which does not refer to the catalog, goes to
+//! DataFusion unchanged except for the names of unnamed columns and `LIKE` escapes. If it fails on an unknown function
+//! or type, it is retried with the catalog, so a function missing from `catalog::CATALOG_WORDS` still works.
+//!
+//! A statement that refers to the catalog gets a context with the catalog installed, and the rewrites of
+//! `datafusion-pg-catalog` where needed. The rewrite that replaces correlated subqueries with null is excluded, because
+//! a query must return the correct result or an error. A statement that reads a game table is rewritten only if it
+//! cannot be planned as written.
 
 mod cache;
 pub(crate) mod coalesce;
@@ -67,12 +69,12 @@ use crate::{
     statement::{RawStatement, split},
 };
 
-/// Answers of more bytes are read again by everybody who asked.
+/// Maximum size of a result that coalesced queries share. For a larger result, the waiting queries run again.
 const SHARED_BYTES_MAX: usize = 1 << 20;
-/// And those of which the other rows do not come so soon after the first.
+/// A result is shared only if it completes within this time after its first batch.
 const REST_MAX: Duration = Duration::from_millis(100);
 
-/// The schema in which a game's cluster tells of itself.
+/// The schema of the system tables.
 const SYSTEM: &str = "galoo";
 
 /// A parsed query.
@@ -80,37 +82,37 @@ const SYSTEM: &str = "galoo";
 pub struct Parsed {
     /// The SQL text of the query.
     pub text: String,
-    /// As it is written; `None` if only the rewritten form can be parsed.
+    /// The statement as written, or `None` if only the rewritten form can be used.
     written: Option<Statement>,
-    /// As the catalog needs it; `None` for a plain statement.
+    /// The statement after the catalog rewrites, or `None` if it does not refer to the catalog.
     rewritten: Option<Statement>,
     pub(crate) names: OutputNames,
-    /// Parameters that are lists of object ids.
+    /// The parameters that are cast to `oid[]`.
     pub oid_lists: Vec<String>,
-    /// The word of its command tag.
+    /// The command tag, without a row count.
     pub tag: &'static str,
-    /// The time at which it reads the game; `None` as it is.
+    /// The `AS OF` time as written, or `None` to read the current state.
     as_of: Option<String>,
-    /// It is answered as a file.
+    /// The output options, if the query is part of a `COPY ... TO STDOUT`.
     pub copy: Option<Copy>,
-    /// Its text says all of what is asked.
+    /// Whether the text alone identifies the query: it has no parameters and does not refer to the catalog.
     is_whole: bool,
-    /// Of one that will be asked again.
+    /// The plan cache, if this is a named prepared statement.
     kept: Option<PlanCache>,
 }
 
 impl Parsed {
-    /// The same query, which keeps its plan.
+    /// Enables plan caching, if the query is a `SELECT`.
     pub fn prepared(self) -> Self {
         Self { kept: (self.tag == "SELECT").then(PlanCache::default), ..self }
     }
 
-    /// Whether a query is about the catalog and nothing else.
+    /// Whether the query is planned only in its rewritten form, as queries that read only the catalog are.
     pub fn is_of_catalog(&self) -> bool {
         self.rewritten.is_some() && self.written.is_none()
     }
 
-    /// What is asked, if everybody who asks it at once may get the same answer.
+    /// Returns the coalescing key, or `None` if concurrent executions of this query must not share a result.
     fn question(&self, identity: &Identity, settings: &Arc<Mutex<Settings>>) -> Option<QueryKey> {
         let is_whole = self.is_whole && self.copy.is_none() && self.as_of.is_none() && self.tag == "SELECT";
         (is_whole && identity.is_game).then(|| QueryKey {
@@ -122,16 +124,16 @@ impl Parsed {
     }
 }
 
-/// A query with the cut that it reads.
+/// A planned query, with the read snapshot that it uses.
 pub struct Planned {
     session: Arc<SessionState>,
     /// The logical plan, not yet optimized. The caller substitutes parameter values before [`execute`].
     pub plan: LogicalPlan,
-    /// Whether others ask the same; `None` if they may not get the same answer.
+    /// The outcome of query coalescing, or `None` if the query is not eligible.
     turn: Option<CoalesceOutcome>,
 }
 
-/// Parses one statement, and refuses what is not a query.
+/// Parses one statement, and rejects it if it is not a query.
 pub fn parse(piece: &RawStatement) -> Result<Parsed, SqlError> {
     if matches!(piece.tokens.first(), Some(Token::Word(word)) if word.value.eq_ignore_ascii_case("copy")) {
         let (query, copy) = Copy::parse(&piece.text)?;
@@ -187,13 +189,14 @@ pub fn parse(piece: &RawStatement) -> Result<Parsed, SqlError> {
     })
 }
 
-/// A query as DataFusion understands it, where Postgres means more than it does.
+/// Rewrites the Postgres syntax that DataFusion lacks in a non-catalog query, currently `LIKE ... ESCAPE`.
 pub fn plain_form(mut query: Box<Query>) -> Box<Query> {
     rewrite::apply_to_plain(query.as_mut());
     query
 }
 
-/// Reads the time of an `AS OF`, Unix milliseconds: a timestamp, in UTC unless it says otherwise, or how long ago, as `-5 minutes`.
+/// Parses an `AS OF` value into Unix milliseconds. It is either a timestamp, in UTC by default, or an offset from now,
+/// such as `-5 minutes`.
 pub(crate) fn time_of(text: &str) -> Result<i64, SqlError> {
     let invalid = || {
         SqlError::new(
@@ -220,12 +223,12 @@ fn for_catalog(text: &str) -> Result<(Statement, OutputNames, &'static str), Sql
     Ok((statement, names, tag))
 }
 
-/// Whether a statement reads a relation that is not the catalog's.
+/// Whether a statement reads a relation outside the catalog.
 fn reads_a_game(statement: &Statement) -> bool {
     reads(statement, |_| true)
 }
 
-/// Whether a statement reads a relation that is not the catalog's, in a schema that counts.
+/// Whether a statement reads a relation outside the catalog that is unqualified or in a schema that `counts` accepts.
 fn reads(statement: &Statement, counts: impl Fn(&str) -> bool) -> bool {
     visit_relations(statement, |name| {
         let parts: Vec<String> = name.0.iter().map(|part| part.to_string().replace('"', "")).collect();
@@ -239,10 +242,10 @@ fn reads(statement: &Statement, counts: impl Fn(&str) -> bool) -> bool {
     .is_break()
 }
 
-/// Parses a text with the rewrites of `datafusion-pg-catalog`.
+/// Parses SQL with the rewrites of `datafusion-pg-catalog`.
 ///
-/// Its parser knows some texts of tools whole, psql's among them, and has others for them: those are taken as they come.
-/// To all else its rules are applied here, because one of them is not wanted.
+/// That crate's parser recognizes some complete queries of tools such as psql and substitutes its own, which are used
+/// unchanged. For all other queries its rules are applied here, so that one of them can be left out.
 fn compatible(sql: &str) -> Result<Vec<Statement>, SqlError> {
     static PARSER: OnceLock<PostgresCompatibilityParser> = OnceLock::new();
     static RULES: OnceLock<Vec<Box<dyn SqlStatementRewriteRule>>> = OnceLock::new();
@@ -262,7 +265,8 @@ fn compatible(sql: &str) -> Result<Vec<Statement>, SqlError> {
     Ok(written.into_iter().map(apply).collect())
 }
 
-/// The rules of `datafusion-pg-catalog` in its order, without `RemoveSubqueryFromProjection`: that one answers null.
+/// Returns the rules of `datafusion-pg-catalog` in their original order, without `RemoveSubqueryFromProjection`, which
+/// replaces subqueries with null.
 fn rules() -> Vec<Box<dyn SqlStatementRewriteRule>> {
     vec![
         Box::new(AliasDuplicatedProjectionRewrite),
@@ -287,12 +291,12 @@ fn one(statements: Result<Vec<Statement>, SqlError>) -> Result<Statement, SqlErr
     }
 }
 
-/// Finds the command tag; what writes or is no query is an error.
+/// Returns the command tag, or an error if the statement writes or is not a query.
 fn check(statement: &mut Statement) -> Result<&'static str, SqlError> {
     match statement {
         Statement::Query(query) => {
             check_query(query)?;
-            // Every statement reads a cut that nobody changes, so a lock on its rows means nothing.
+            // Every statement reads an immutable snapshot, so row locks have no effect.
             query.locks.clear();
             Ok("SELECT")
         }
@@ -332,7 +336,8 @@ fn check_body(body: &SetExpr) -> Result<(), SqlError> {
     }
 }
 
-/// Plans a query over a fresh cut. One that is to run may get an answer instead, with others who ask the same.
+/// Plans a query over a new read snapshot. If `runs` is set, the query may instead be coalesced with identical
+/// concurrent queries and share their result.
 pub async fn plan(
     shared: &Shared,
     identity: &Identity,
@@ -385,7 +390,8 @@ pub async fn plan(
     Ok(Planned { session, plan, turn })
 }
 
-/// The session of a statement that begins now. It is not copied: that is a good part of what a short one costs.
+/// Takes the session state out of `context` and sets the statement's start time. Avoids cloning the state, which is a
+/// large part of a short query's cost.
 fn begin(context: SessionContext) -> Arc<SessionState> {
     let state = context.state_ref();
     drop(context);
@@ -394,7 +400,7 @@ fn begin(context: SessionContext) -> Arc<SessionState> {
     Arc::new(session)
 }
 
-/// Plans a statement, unless it has kept a plan that fits.
+/// Plans a statement, or reuses its cached plan if that is still valid.
 async fn plan_once(
     session: &SessionState,
     statement: &Statement,
@@ -416,14 +422,14 @@ async fn plan_in(session: &SessionState, statement: &Statement) -> Result<Logica
     Ok(plan)
 }
 
-/// Runs a plan; its rows come as they are read from the stream.
+/// Executes a plan and returns its rows as a stream.
 pub async fn execute(shared: &Shared, planned: Planned) -> Result<SendableRecordBatchStream, SqlError> {
     let Planned { session, plan, turn } = planned;
     let mut lead = match turn {
         Some(CoalesceOutcome::Shared(answer)) => {
             return Ok(Box::pin(RecordBatchStreamAdapter::new(answer.schema.clone(), rows_of(&answer.batches))));
         }
-        // Of what differs for each who asks nobody waits for another's.
+        // A volatile query has a different result for each caller, so it must not be shared.
         Some(CoalesceOutcome::Execute(lead)) if !is_volatile(&plan)? => Some(lead),
         _ => None,
     };
@@ -434,12 +440,12 @@ pub async fn execute(shared: &Shared, planned: Planned) -> Result<SendableRecord
     let rows = cooperative::run(physical, task.clone()).map_err(&told)?;
     let schema = rows.schema();
     let mut rows = Box::pin(rows.map_err(move |error| {
-        // What the backend has put beside the context stays until the last row is read.
+        // Keep the resources that the backend attached to the task context alive until the last row is read.
         let _held = &task;
         DataFusionError::External(Box::new(told(error)))
     }));
     let Some(lead) = lead.take_if(|lead| lead.is_awaited()) else {
-        // Most of the work is done when the first rows come.
+        // Most of the work is done by the first batch, so let the next flight start then.
         let rows = rows.inspect(move |_| drop(lead.take()));
         return Ok(Box::pin(RecordBatchStreamAdapter::new(schema, rows)));
     };
@@ -454,7 +460,7 @@ pub async fn execute(shared: &Shared, planned: Planned) -> Result<SendableRecord
         }
         Ok::<_, DataFusionError>(false)
     };
-    // Whoever reads the first of many rows does not wait for all of them.
+    // Bound the wait, so that a client that reads the first rows of a large result does not wait for all of them.
     let is_whole = timeout(REST_MAX, rest).await.unwrap_or(Ok(false))?;
     let known = rows_of(&batches);
     if is_whole {
@@ -467,7 +473,7 @@ fn rows_of(batches: &[RecordBatch]) -> impl Stream<Item = Result<RecordBatch, Da
     stream::iter(batches.to_vec()).map(Ok)
 }
 
-/// Whether a plan gives each who asks something else.
+/// Whether a plan contains a volatile expression, such as `random()`.
 fn is_volatile(plan: &LogicalPlan) -> Result<bool, DataFusionError> {
     let mut is_volatile = false;
     plan.apply_with_subqueries(|node| {
@@ -479,13 +485,14 @@ fn is_volatile(plan: &LogicalPlan) -> Result<bool, DataFusionError> {
     Ok(is_volatile)
 }
 
-/// Makes unqualified names mean the tables of the game, whatever the context's defaults are, and settings mean what they say.
+/// Makes unqualified names resolve to the game's tables, whatever the context's defaults are, and applies the session
+/// settings.
 fn adopt(context: &SessionContext, database: &str, settings: &Settings) {
     let state = context.state_ref();
     let mut state = state.write();
     let options = state.config_mut().options_mut();
     if !settings.rewrites() {
-        // A database without games has no such option.
+        // This fails harmlessly in a database that is not a game, which has no such option.
         let _ = options.set("galoo.rewrite", "false");
     }
     let catalog = &mut options.catalog;
@@ -493,7 +500,7 @@ fn adopt(context: &SessionContext, database: &str, settings: &Settings) {
     catalog.default_schema = PUBLIC.to_owned();
 }
 
-/// The context of a database without tables.
+/// Creates the context of a database that has no tables.
 fn empty_context(database: &str) -> Result<SessionContext, SqlError> {
     let context = SessionContext::new();
     let catalog = MemoryCatalogProvider::new();
@@ -510,7 +517,7 @@ mod tests {
     use super::*;
     use crate::{PgLimits, SessionRequest, SqlBackend, statement::split};
 
-    /// A node without games.
+    /// A backend without games.
     struct NoGames;
 
     #[async_trait]
@@ -528,7 +535,7 @@ mod tests {
         }
     }
 
-    /// Asks a database without tables; the cells of a row are joined by a bar.
+    /// Runs a query in an empty database, and returns each row with its cells joined by `|`.
     async fn ask(sql: &str) -> Result<Vec<String>, SqlError> {
         let shared = Shared::new(Arc::new(NoGames), Arc::default(), PgLimits::default());
         let identity = Identity { user: "galoo".to_owned(), database: "postgres".to_owned(), is_game: false, pid: 1 };

@@ -1,7 +1,7 @@
-//! The same SQL for a front that speaks another protocol: a text and values in, record batches out.
+//! A stateless SQL interface for protocols other than Postgres: SQL text and parameters in, record batches out.
 //!
-//! A query gets the same cut, names of columns, limits and errors as on a Postgres connection, and is among the statements that run; it has no
-//! connection, so that settings and transaction blocks mean nothing.
+//! A query has the same read snapshot semantics, column names, limits and errors as on a Postgres connection, and
+//! appears in the activity registry. There is no session, so settings and transaction blocks do not apply.
 
 use std::{net::SocketAddr, sync::Arc};
 
@@ -31,52 +31,52 @@ use crate::{
     statement::{self, Kind},
 };
 
-/// Answers clients that do not speak the Postgres protocol.
+/// Runs SQL for clients that do not use the Postgres protocol.
 pub struct Queries(Shared);
 
-/// Whose query it is.
+/// The client that submits a query.
 #[derive(Debug, Clone)]
 pub struct QueryCaller {
-    /// Whom the client says to be.
+    /// The user name that the client claims.
     pub user: String,
-    /// The game that it reads.
+    /// The game to query.
     pub game: String,
-    /// Where it is.
+    /// The client's address.
     pub addr: SocketAddr,
 }
 
-/// What a query gives and takes.
+/// The result columns and parameters of a query.
 #[derive(Debug, Clone)]
 pub struct QueryDescription {
-    /// The columns of its rows.
+    /// The result columns.
     pub columns: SchemaRef,
-    /// Its parameters, `$1` first.
+    /// The parameters, in order from `$1`.
     pub parameters: SchemaRef,
 }
 
-/// A table, as a client finds it in lists.
+/// An entry in a table listing.
 #[derive(Debug, Clone)]
 pub struct TableInfo {
-    /// The schema that it is in.
+    /// The name of the schema that contains the table.
     pub schema: String,
-    /// Its name there.
+    /// The unqualified table name.
     pub name: String,
-    /// Its columns.
+    /// The table's columns.
     pub columns: SchemaRef,
 }
 
 impl Queries {
-    /// Takes what the Postgres front takes, and is bounded by the same limits.
+    /// Creates the interface, with the same backend, registry and limits as the Postgres protocol takes.
     pub fn new(backend: Arc<dyn SqlBackend>, activity: Arc<Activity>, limits: PgLimits) -> Self {
         Self(Shared::new(backend, activity, limits))
     }
 
-    /// The games that can be read.
+    /// Returns the names of the games.
     pub fn games(&self) -> Vec<String> {
         self.0.backend.games()
     }
 
-    /// The tables of a game, the cluster's own among them.
+    /// Lists the tables of a game, including the system tables.
     ///
     /// # Errors
     /// The game cannot be read.
@@ -95,10 +95,10 @@ impl Queries {
         Ok(tables)
     }
 
-    /// Plans a query, and tells what it gives and takes. Whatever is no query gives nothing.
+    /// Plans a query and returns its columns and parameters. Both are empty for a statement that is not a query.
     ///
     /// # Errors
-    /// The text is no statement, or what it names is not there.
+    /// `sql` is not exactly one valid statement, or refers to an object that does not exist.
     pub async fn describe(&self, asker: &QueryCaller, sql: &str) -> Result<QueryDescription, SqlError> {
         let piece = statement::one(sql)?;
         let none = Arc::new(Schema::empty());
@@ -115,10 +115,10 @@ impl Queries {
         Ok(QueryDescription { columns: columns(&planned, &parsed), parameters })
     }
 
-    /// Runs a statement; its rows come as they are read from the stream. One that is dropped stops it.
+    /// Runs a statement and returns its rows as a stream. Dropping the stream cancels the statement.
     ///
     /// # Errors
-    /// As [`describe`](Self::describe), and whatever the statement itself refuses.
+    /// The errors of [`describe`](Self::describe), and any error from executing the statement.
     pub async fn answer(
         &self,
         asker: &QueryCaller,
@@ -199,17 +199,17 @@ impl Queries {
     }
 }
 
-/// The answer of what gives no rows.
+/// Returns the empty result of a statement that produces no rows.
 fn nothing() -> SendableRecordBatchStream {
     Box::pin(RecordBatchStreamAdapter::new(Arc::new(Schema::empty()), stream::empty()))
 }
 
-/// A query's columns with the names that Postgres gives them.
+/// Returns a query's result schema, with Postgres column names.
 fn columns(planned: &Planned, parsed: &Parsed) -> SchemaRef {
     let plan = planned.plan.schema().as_arrow();
     let named = Columns::of_query(&planned.plan, parsed);
     let field = |(field, named): (&Arc<Field>, &Arc<Field>)| {
-        // Some clients know no views of texts.
+        // Some clients do not support Arrow's view types.
         let kind = match field.data_type() {
             DataType::Utf8View => DataType::Utf8,
             DataType::BinaryView => DataType::Binary,
@@ -220,7 +220,7 @@ fn columns(planned: &Planned, parsed: &Parsed) -> SchemaRef {
     Arc::new(Schema::new(plan.fields().iter().zip(named.fields.iter()).map(field).collect::<Vec<_>>()))
 }
 
-/// A batch as its columns were told.
+/// Casts a batch to the schema that was reported to the client.
 fn taken(columns: &SchemaRef, batch: &RecordBatch) -> Result<RecordBatch, ArrowError> {
     let fields = columns.fields().iter().zip(batch.columns());
     let arrays = fields.map(|(field, array)| cast(array, field.data_type())).collect::<Result<_, _>>()?;
@@ -228,7 +228,7 @@ fn taken(columns: &SchemaRef, batch: &RecordBatch) -> Result<RecordBatch, ArrowE
     RecordBatch::try_new_with_options(columns.clone(), arrays, &rows)
 }
 
-/// A statement that runs, and what ends it.
+/// A running statement, with its cancel signal, deadline and remaining row limit.
 struct RunningQuery {
     _seat: ConnectionSlot,
     cancels: watch::Receiver<u64>,

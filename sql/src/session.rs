@@ -1,48 +1,54 @@
-//! Settings and the transaction block of one connection.
+//! The settings and transaction state of one connection.
 //!
-//! Statements here never write, so a transaction block only has a state: none, open, or failed. Settings are remembered as
-//! text. Only a few mean anything: `statement_timeout` stops statements, `idle_in_transaction_session_timeout` connections that hold
-//! cursors and say nothing, `client_encoding` must be UTF8, and the reported
-//! ones are told to the client at each change. `SET LOCAL` lasts until the block ends.
+//! SQL never writes rows, so a transaction block is only a state: none, open or failed. Settings are stored as text,
+//! and only a few have an effect:
+//!
+//! * `statement_timeout` cancels long statements.
+//! * `idle_in_transaction_session_timeout` closes connections that are idle in a transaction block and may hold
+//!   portals.
+//! * `galoo.rewrite` enables the rollup rewrite.
+//! * `client_encoding` must be UTF8.
+//!
+//! Changes to reported settings are sent to the client. `SET LOCAL` lasts until the transaction block ends.
 
 use std::{collections::BTreeMap, time::Duration};
 
 use crate::SqlError;
 
-/// Names that a connection may set. One more is refused with 54000.
+/// Maximum number of settings per connection. Further ones are rejected with 54000.
 const SETTINGS_MAX: usize = 500;
 
-/// Bytes of a setting's name or value. Over it `SET` is refused with 22023.
+/// Maximum length of a setting's name or value. A longer one is rejected with 22023.
 const SETTING_BYTES_MAX: usize = 8 << 10;
 
-/// Whether rollups answer aggregates over events.
+/// The setting that enables rewriting aggregates over events to read rollups.
 const REWRITE: &str = "galoo.rewrite";
 
-/// The version that clients read; the number is the Postgres whose dialect is closest.
+/// The value of `server_version`. The number is the Postgres version with the closest dialect.
 pub(crate) const SERVER_VERSION: &str = concat!("16.0 (Galoo ", env!("CARGO_PKG_VERSION"), ")");
 
-/// What `select version()` answers. Tools look for `PostgreSQL NUMBER` at its beginning.
+/// The result of `select version()`. Tools expect it to start with `PostgreSQL NUMBER`.
 pub(crate) const VERSION_TEXT: &str = concat!("PostgreSQL 16.0 (Galoo ", env!("CARGO_PKG_VERSION"), ")");
 
-/// Where a connection stands in a transaction block.
+/// The transaction state of a connection.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum TransactionState {
-    /// Each statement stands for itself.
+    /// Outside a transaction block.
     None,
     /// After `BEGIN`.
     Open,
-    /// After `BEGIN` and an error: only the end of the block is accepted.
+    /// After an error in a transaction block. Only `COMMIT` and `ROLLBACK` are accepted.
     Failed,
 }
 
-/// Whom the client said to be, and its process id here.
+/// The user, database and process id of a session.
 #[derive(Debug, Clone)]
 pub struct Identity {
     /// The user name.
     pub user: String,
     /// The database that the client connected to.
     pub database: String,
-    /// Whether the database is a game; the others only have a catalog.
+    /// Whether the database is a game. Other databases have only a catalog.
     pub is_game: bool,
     /// The process id of the connection; 0 for a protocol without connections.
     pub pid: i32,
@@ -57,11 +63,11 @@ pub enum Scope {
     Local,
 }
 
-/// A setting that exists without being set.
+/// A built-in setting and its default value.
 struct BuiltinSetting {
     name: &'static str,
     value: &'static str,
-    /// Whether its changes are told to the client.
+    /// Whether the setting can be changed, and whether changes are reported to the client.
     kind: Kind,
 }
 
@@ -126,7 +132,7 @@ const KNOWN: &[BuiltinSetting] = &[
     quiet("work_mem", "4MB"),
 ];
 
-/// Settings that are told to the client at startup.
+/// The settings that are reported to the client at startup.
 pub const REPORTED_AT_STARTUP: &[&str] = &[
     "server_version",
     "server_encoding",
@@ -150,7 +156,7 @@ pub struct Settings {
     local: BTreeMap<String, String>,
 }
 
-/// A change that the client must be told: name and value.
+/// The name and new value of a setting whose change must be reported to the client, if any.
 pub type ParameterChange = Option<(&'static str, String)>;
 
 fn known(name: &str) -> Option<&'static BuiltinSetting> {
@@ -162,14 +168,14 @@ fn unknown(name: &str) -> SqlError {
 }
 
 impl Settings {
-    /// Takes a setting of the startup message; it is what `RESET` goes back to.
+    /// Applies a setting from the startup message. `RESET` restores this value.
     pub fn set_at_startup(&mut self, name: &str, value: &str) -> Result<(), SqlError> {
         let value = self.check(name, value)?;
         self.startup.insert(name.to_ascii_lowercase(), value);
         Ok(())
     }
 
-    /// Sets a setting.
+    /// Validates and applies a `SET`.
     pub fn set(&mut self, scope: Scope, name: &str, value: &str) -> Result<ParameterChange, SqlError> {
         let value = self.check(name, value)?;
         let key = name.to_ascii_lowercase();
@@ -185,7 +191,7 @@ impl Settings {
         Ok(known(name).filter(|known| known.kind == Kind::Reported).map(|known| (known.name, value)))
     }
 
-    /// Sets a setting back to what it was at startup.
+    /// Restores a setting to its startup value.
     pub fn reset(&mut self, name: &str) -> Result<ParameterChange, SqlError> {
         let key = name.to_ascii_lowercase();
         self.local.remove(&key);
@@ -196,18 +202,18 @@ impl Settings {
         Ok(reported.and_then(|known| self.get(known.name).map(|value| (known.name, value))))
     }
 
-    /// Sets all settings back to what they were at startup.
+    /// Restores all settings to their startup values.
     pub fn reset_all(&mut self) {
         self.session.clear();
         self.local.clear();
     }
 
-    /// Ends a transaction block: what was set for it alone is gone.
+    /// Discards `SET LOCAL` values at the end of a transaction block.
     pub fn end_block(&mut self) {
         self.local.clear();
     }
 
-    /// The value of a setting, if it is known or was set.
+    /// Returns the value of a setting, or `None` if it is neither built in nor set.
     pub fn get(&self, name: &str) -> Option<String> {
         let key = name.to_ascii_lowercase();
         [&self.local, &self.session, &self.startup]
@@ -216,12 +222,12 @@ impl Settings {
             .or_else(|| known(name).map(|known| known.value.to_owned()))
     }
 
-    /// The value of a setting, or the error of `SHOW`.
+    /// Returns the value of a setting for `SHOW`, or error 42704 if it is unknown.
     pub fn show(&self, name: &str) -> Result<String, SqlError> {
         self.get(name).ok_or_else(|| unknown(name))
     }
 
-    /// All settings, in the order of their names.
+    /// Returns all settings, sorted by name.
     pub fn all(&self) -> Vec<(String, String)> {
         let mut all: BTreeMap<String, String> =
             KNOWN.iter().map(|known| (known.name.to_owned(), known.value.to_owned())).collect();
@@ -232,22 +238,22 @@ impl Settings {
         all.into_iter().collect()
     }
 
-    /// The time that a statement may take.
+    /// Returns `statement_timeout`, or `None` if it is disabled.
     pub fn statement_timeout(&self) -> Option<Duration> {
         self.limit("statement_timeout")
     }
 
-    /// How long a client may leave a transaction block open without a word.
+    /// Returns how long a client may be idle in a transaction block, or `None` if there is no limit.
     pub fn idle_timeout(&self) -> Option<Duration> {
         self.limit("idle_in_transaction_session_timeout")
     }
 
-    /// A time, of which 0 is none.
+    /// Returns a duration setting, or `None` if it is zero or invalid.
     fn limit(&self, name: &str) -> Option<Duration> {
         duration(&self.get(name)?).ok().filter(|limit| !limit.is_zero())
     }
 
-    /// Whether rollups may answer aggregates over events.
+    /// Whether the rollup rewrite is enabled.
     pub(crate) fn rewrites(&self) -> bool {
         self.get(REWRITE).and_then(|text| boolean(&text)).unwrap_or(true)
     }
@@ -287,7 +293,7 @@ impl Settings {
                 return Err(invalid().with_hint("valid values are on and off"));
             }
             Some(known) if known.name == "DateStyle" && !value.to_ascii_uppercase().contains("ISO") => {
-                // Dates are always written in ISO 8601; a client that was told otherwise would misread them.
+                // Dates are always sent in ISO 8601. A client would misread them if another style were reported.
                 return Ok("ISO, MDY".to_owned());
             }
             _ => {}
@@ -296,7 +302,7 @@ impl Settings {
     }
 }
 
-/// Reads a truth value as Postgres does, but for abbreviations.
+/// Parses a boolean as Postgres does, except that abbreviations are not accepted.
 fn boolean(text: &str) -> Option<bool> {
     match text.to_ascii_lowercase().as_str() {
         "on" | "true" | "yes" | "1" => Some(true),
@@ -305,7 +311,7 @@ fn boolean(text: &str) -> Option<bool> {
     }
 }
 
-/// Reads a time as Postgres does: a number with `us`, `ms`, `s`, `min`, `h` or `d`, milliseconds without a unit.
+/// Parses a duration as Postgres does: a number with `us`, `ms`, `s`, `min`, `h` or `d`. The default unit is `ms`.
 fn duration(text: &str) -> Result<Duration, ()> {
     let text = text.trim();
     let split = text.find(|c: char| !c.is_ascii_digit() && c != '.').unwrap_or(text.len());
@@ -320,7 +326,7 @@ fn duration(text: &str) -> Result<Duration, ()> {
         "d" => 86_400e3,
         _ => return Err(()),
     } * number;
-    // Postgres' own bound: the value must fit 31 bits.
+    // As in Postgres, the value in milliseconds must fit in 31 bits.
     if millis > f64::from(i32::MAX) {
         return Err(());
     }

@@ -1,9 +1,9 @@
-//! Cutting text into statements and telling their kinds apart.
+//! Splits SQL text into statements and classifies them.
 //!
-//! The text is cut by the tokenizer of the SQL parser, so a `;` in a string, a quoted name, a comment or a dollar-quoted
-//! body cuts nothing. A statement is then known by its first words. Everything that only Postgres' sessions know (`SET`,
-//! `BEGIN`, ...) is answered here and never reaches DataFusion; everything that would write is refused here; the rest is a
-//! query. Pure: no clock, no connection.
+//! Splitting uses the SQL tokenizer, so a `;` inside a string, quoted identifier, comment or dollar-quoted body does
+//! not end a statement. A statement is classified by its leading keywords. Session statements (`SET`, `BEGIN`, ...) are
+//! recognized here and never reach DataFusion, writes are rejected here, and everything else is a query. The module is
+//! pure: it uses no clock and no connection.
 
 mod users;
 
@@ -17,21 +17,21 @@ use datafusion::sql::sqlparser::{
 pub use self::users::{Password, UserChange};
 use crate::{SqlError, copy::export::Export, error::read_only, session::Scope};
 
-/// Statements of one simple query. Over it the text is refused with 54000.
+/// Maximum number of statements in one simple query. A longer query is rejected with 54000.
 const STATEMENTS_MAX: usize = 10_000;
 
-/// One statement: its text without the `;`, and its tokens without spaces and comments.
+/// One statement: its text without the `;`, and its tokens without whitespace and comments.
 #[derive(Debug, Clone)]
 pub struct RawStatement {
     /// The SQL text.
     pub text: String,
     /// The tokens of `text`.
     pub tokens: Vec<Token>,
-    /// The time behind a closing `AS OF`, which is in neither.
+    /// The time in a trailing `AS OF` clause. The clause is removed from `text` and `tokens`.
     pub(crate) as_of: Option<String>,
 }
 
-/// What a statement is.
+/// The classification of a statement.
 #[derive(Debug, Clone, PartialEq)]
 pub enum Kind {
     /// `BEGIN` or `START TRANSACTION`, with its tag.
@@ -40,24 +40,24 @@ pub enum Kind {
     Commit,
     /// `ROLLBACK` or `ABORT`.
     Rollback,
-    /// `ROLLBACK TO SAVEPOINT`: the block is good again.
+    /// `ROLLBACK TO SAVEPOINT`, which recovers a failed transaction block.
     RollbackTo,
     /// `SAVEPOINT`.
     Savepoint,
     /// `RELEASE SAVEPOINT`.
     Release,
-    /// Value `None` is `DEFAULT`.
+    /// `SET`.
     Set {
         /// How long the new value lasts.
         scope: Scope,
         /// The name of the setting.
         name: String,
-        /// The new value.
+        /// The new value, or `None` for `DEFAULT`.
         value: Option<String>,
     },
-    /// Accepted without effect, with its tag.
+    /// A statement that is accepted but has no effect, with its command tag.
     Nothing(&'static str),
-    /// `None` resets all.
+    /// `RESET`, with the name of the setting, or `None` for `RESET ALL`.
     Reset(Option<String>),
     /// `SHOW`, with the name of the setting.
     Show(String),
@@ -65,29 +65,29 @@ pub enum Kind {
     ShowAll,
     /// `DISCARD`: resets the session.
     DiscardAll,
-    /// `None` forgets all prepared statements.
+    /// `DEALLOCATE`, with the name of the prepared statement, or `None` for `DEALLOCATE ALL`.
     Deallocate(Option<String>),
-    /// `CLOSE`: cursors are not declared here, so only `CLOSE ALL` succeeds.
+    /// `CLOSE ALL`. Cursors cannot be declared, so no other `CLOSE` succeeds.
     CloseAll,
-    /// Begins with `CREATE`, `ALTER` or `DROP`: the backend is asked first, then it is refused with this.
+    /// `CREATE`, `ALTER` or `DROP`, with the error to return if the backend does not recognize the statement.
     Define(SqlError),
-    /// Its text holds a password.
+    /// A user management statement. Its text may contain a password and must not be shown.
     User(Result<UserChange, SqlError>),
     /// An invalid or unsupported statement, with the error to return.
     Refused(SqlError),
-    /// `COPY` to a folder.
+    /// `COPY` to a directory.
     Export(Box<Export>),
-    /// Everything else, `COPY` to the client too: DataFusion plans it.
+    /// Any other statement, including `COPY ... TO STDOUT`. DataFusion plans it.
     Query,
 }
 
 impl Kind {
-    /// Whether this may run in a failed transaction block.
+    /// Whether the statement may run in a failed transaction block.
     pub fn ends_failed_block(&self) -> bool {
         matches!(self, Self::Commit | Self::Rollback | Self::RollbackTo)
     }
 
-    /// What others may see of a statement's text.
+    /// Returns the statement text to show in activity views, with passwords removed.
     pub fn shown<'a>(&self, text: &'a str) -> Cow<'a, str> {
         match self {
             Self::User(Ok(change)) => change.to_string().into(),
@@ -97,7 +97,7 @@ impl Kind {
     }
 }
 
-/// Cuts a text into its statements; empty ones are left out.
+/// Splits SQL text into statements, and skips empty ones.
 pub fn split(sql: &str) -> Result<Vec<RawStatement>, SqlError> {
     let tokens = Tokenizer::new(&PostgreSqlDialect {}, sql).tokenize_with_location()?;
     let mut offsets = Offsets::new(sql);
@@ -119,7 +119,7 @@ pub fn split(sql: &str) -> Result<Vec<RawStatement>, SqlError> {
     Ok(pieces)
 }
 
-/// Takes the only statement of a text.
+/// Returns the only statement in `sql`, or an error if there is not exactly one.
 pub(crate) fn one(sql: &str) -> Result<RawStatement, SqlError> {
     let mut pieces = split(sql)?;
     match (pieces.pop(), pieces.is_empty()) {
@@ -128,7 +128,7 @@ pub(crate) fn one(sql: &str) -> Result<RawStatement, SqlError> {
     }
 }
 
-/// Takes a statement whose tokens are at these places of its text.
+/// Appends one statement to `pieces` and drains `tokens`, which pairs each token with its byte offset in `text`.
 fn finish(pieces: &mut Vec<RawStatement>, text: &str, tokens: &mut Vec<(Token, usize)>) -> Result<(), SqlError> {
     if tokens.is_empty() {
         return Ok(());
@@ -149,7 +149,8 @@ fn finish(pieces: &mut Vec<RawStatement>, text: &str, tokens: &mut Vec<(Token, u
     Ok(())
 }
 
-/// Finds a closing `AS OF [SYSTEM TIME] 'time'`: the place of its first token, and the time. No other SQL ends so.
+/// Finds a trailing `AS OF [SYSTEM TIME] 'time'`, and returns the index of its first token and the time. Returns
+/// `(tokens.len(), None)` if there is none. No other SQL ends this way.
 fn as_of(tokens: &[Token]) -> (usize, Option<String>) {
     let words = Keywords(tokens);
     let Some((Token::SingleQuotedString(time), before)) = tokens.split_last() else { return (tokens.len(), None) };
@@ -161,7 +162,7 @@ fn as_of(tokens: &[Token]) -> (usize, Option<String>) {
     }
 }
 
-/// The query for which a statement of Galoo's own stands.
+/// Expands `SHOW ROLLUPS` or `VERIFY ROLLUP` to the equivalent query. Returns `None` for other statements.
 fn long_form(tokens: &[Token]) -> Result<Option<String>, SqlError> {
     let words = Keywords(tokens);
     if words.is(0, "show") && words.is(1, "rollups") && tokens.len() == 2 {
@@ -192,7 +193,7 @@ fn long_form(tokens: &[Token]) -> Result<Option<String>, SqlError> {
     Ok(Some(format!("SELECT * FROM verify_rollup({})", arguments.join(", "))))
 }
 
-/// Byte offsets of locations that are asked for in rising order.
+/// Converts tokenizer locations to byte offsets. Locations must be passed in ascending order.
 pub(crate) struct Offsets<'a> {
     chars: std::iter::Peekable<std::str::CharIndices<'a>>,
     bytes: usize,
@@ -222,7 +223,7 @@ impl<'a> Offsets<'a> {
     }
 }
 
-/// Tells what a statement is.
+/// Classifies a statement by its leading keywords.
 pub fn classify(piece: &RawStatement) -> Kind {
     match kind_of(piece) {
         kind if piece.as_of.is_none() || kind == Kind::Query => kind,
@@ -264,7 +265,7 @@ fn kind_of(piece: &RawStatement) -> Kind {
         "unlisten" => Kind::Nothing("UNLISTEN"),
         "close" if words.is(1, "all") => Kind::CloseAll,
         "close" => Kind::Refused(SqlError::new("34000", format!("cursor \"{}\" does not exist", words.at(1)))),
-        "declare" | "fetch" | "move" => Kind::Refused(unsupported("cursors").with_hint(
+        "declare" | "fetch" | "move" => Kind::Refused(unsupported("an SQL cursor").with_hint(
             "use a portal with a fetch size (the extended protocol): rows are streamed and never held in memory",
         )),
         "insert" | "update" | "delete" | "merge" | "truncate" => {
@@ -350,11 +351,11 @@ fn show(words: &Keywords<'_>) -> Kind {
     }
 }
 
-/// The tokens of a statement, read as words.
+/// Keyword matching over the tokens of a statement.
 pub(crate) struct Keywords<'a>(pub(crate) &'a [Token]);
 
 impl Keywords<'_> {
-    /// The word at an index in lower case; empty if there is none, or if it is quoted.
+    /// Returns the word at `index` in lower case, or an empty string if that token is not an unquoted word.
     pub(crate) fn at(&self, index: usize) -> String {
         match self.0.get(index) {
             Some(Token::Word(word)) if word.quote_style.is_none() => word.value.to_ascii_lowercase(),
@@ -366,7 +367,7 @@ impl Keywords<'_> {
         self.at(index) == word
     }
 
-    /// Reads a name that may have dots, and returns the index after it.
+    /// Parses a dotted name at `index`, and returns it with the index of the next token.
     fn name(&self, index: usize) -> (String, usize) {
         let mut name = match self.0.get(index) {
             Some(Token::Word(word)) => word.value.clone(),
@@ -381,7 +382,7 @@ impl Keywords<'_> {
     }
 }
 
-/// The text that a token stands for: a string without its quotes.
+/// Returns the text of a token, without the quotes of a string or identifier.
 pub(crate) fn text_of(token: &Token) -> String {
     match token {
         Token::Word(word) => word.value.clone(),

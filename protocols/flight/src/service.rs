@@ -1,7 +1,8 @@
-//! Arrow Flight SQL: a game's tables as Arrow batches, for ADBC, JDBC and whoever speaks it.
+//! The Arrow Flight SQL service, which returns query results as Arrow batches to ADBC, JDBC and other clients.
 //!
-//! It takes the same SQL as the Postgres front ([`galoo_sql::Queries`]). The header `database` names the game; without, it is the only one that
-//! there is. Nothing is kept between calls: a ticket and a prepared statement's handle are the statement itself, with its values.
+//! It accepts the same SQL as the Postgres protocol ([`galoo_sql::Queries`]). The `database` header selects the game,
+//! and may be omitted if there is exactly one. The service is stateless: a ticket or prepared statement handle contains
+//! the SQL text and the parameter values.
 
 use std::{
     net::{Ipv4Addr, SocketAddr},
@@ -47,24 +48,24 @@ use tonic::{Request, Response, Status, Streaming, metadata::MetadataMap};
 
 use crate::QueryGate;
 
-/// The header that names the game.
+/// The request header that selects the game.
 const DATABASE: &str = "database";
-/// Messages that are made before the client takes them.
+/// Maximum number of encoded messages buffered ahead of the client.
 const MESSAGES_AHEAD_MAX: usize = 2;
 
-/// The service.
+/// The Flight SQL service of one node.
 #[derive(Clone)]
 pub(super) struct FlightSqlServer {
     pub(super) node_handle: Arc<NodeHandle>,
     pub(super) gate: QueryGate,
 }
 
-/// A statement with its values, as a client holds it.
+/// A statement and its parameter values, serialized into a ticket or prepared statement handle.
 #[derive(Clone, PartialEq, Message)]
 struct Handle {
     #[prost(string, tag = "1")]
     sql: String,
-    /// One row, as an Arrow stream; empty without parameters.
+    /// One row of parameter values as an Arrow IPC stream. Empty if there are no parameters.
     #[prost(bytes = "vec", tag = "2")]
     values: Vec<u8>,
 }
@@ -92,32 +93,32 @@ fn of_arrow(error: ArrowError) -> Status {
     FlightError::from(error).into()
 }
 
-/// Sends what another thread makes.
+/// Encodes `rows` in a task on the current runtime and returns the stream of Flight messages.
 fn sent(schema: SchemaRef, rows: SendableRecordBatchStream) -> DataStream {
     let rows = rows.map_err(|error| FlightError::from(status_of(&SqlError::from(error))));
     let mut messages = FlightDataEncoderBuilder::new().with_schema(schema).build(rows).map_err(Status::from);
     let (sender, receiver) = mpsc::channel(MESSAGES_AHEAD_MAX);
     let encoding = SpawnedTask::spawn(async move {
         while let Some(message) = messages.next().await {
-            // Nobody wants the rest.
+            // The client has dropped the stream.
             if sender.send(message).await.is_err() {
                 break;
             }
         }
     });
     Box::pin(ReceiverStream::new(receiver).inspect(move |_| {
-        // It ends when the stream is dropped.
+        // The stream owns the encoding task, so dropping the stream aborts the task.
         let _held = &encoding;
     }))
 }
 
-/// Sends a relation that is at hand.
+/// Returns a response with a single in-memory batch.
 fn relation(batch: Result<RecordBatch, FlightError>) -> Response<DataStream> {
     let messages = FlightDataEncoderBuilder::new().build(stream::once(async { batch }));
     Response::new(Box::pin(messages.map_err(Status::from)))
 }
 
-/// Tells where the answer to a command is: here, for whoever comes with the same command.
+/// Builds a `FlightInfo` with one endpoint, which directs the client to redeem `ticket` at this server.
 fn info(
     request: Request<FlightDescriptor>,
     ticket: &impl ProstMessageExt,
@@ -142,7 +143,7 @@ impl Handle {
         self.encode_to_vec().into()
     }
 
-    /// Takes the values of `$1`, `$2` and so on.
+    /// Binds the values of `$1`, `$2` and so on from a batch with exactly one row.
     fn bind(&mut self, batch: &RecordBatch) -> RpcResult<()> {
         if batch.num_rows() != 1 {
             let message = format!("parameter batch has {} rows; expected exactly one", batch.num_rows());
@@ -169,7 +170,7 @@ impl Handle {
 }
 
 impl FlightSqlServer {
-    /// Runs what a client asks for on the threads of queries.
+    /// Runs `work` on the query runtime and charges its CPU time to `client`.
     async fn run<T: Send + 'static, F: Future<Output = Result<T, SqlError>> + Send + 'static>(
         &self,
         client: Option<SocketAddr>,
@@ -210,7 +211,7 @@ impl FlightSqlServer {
     }
 }
 
-/// What is told of the server.
+/// The server metadata that `GetSqlInfo` returns.
 static SERVER: LazyLock<Result<SqlInfoData, FlightError>> = LazyLock::new(|| {
     let mut known = SqlInfoDataBuilder::new();
     known.append(SqlInfo::FlightSqlServerName, "Galoo");
@@ -231,7 +232,7 @@ fn server() -> RpcResult<&'static SqlInfoData> {
 impl FlightSqlService for FlightSqlServer {
     type FlightService = Self;
 
-    /// Lets everybody in, as all fronts do.
+    /// Accepts every client. Flight SQL has no authentication.
     async fn do_handshake(
         &self,
         _: Request<Streaming<HandshakeRequest>>,
@@ -313,7 +314,7 @@ impl FlightSqlService for FlightSqlServer {
         self.answer(&request, &query.prepared_statement_handle).await
     }
 
-    /// `CREATE ROLLUP` and the like; no rows are changed here.
+    /// Runs a statement such as `CREATE ROLLUP`. SQL never modifies rows, so the update count is always 0.
     async fn do_put_statement_update(
         &self,
         update: CommandStatementUpdate,
@@ -372,7 +373,8 @@ impl FlightSqlService for FlightSqlServer {
         query: CommandGetTables,
         request: Request<Ticket>,
     ) -> RpcResult<Response<DataStream>> {
-        // All games' tables would be a cut of each: the one that is asked for, or else the connection's.
+        // Listing all games would need a read snapshot of each, so list only the requested catalog, or else the
+        // caller's game.
         let game = match query.catalog.clone().filter(|game| !game.is_empty()) {
             Some(game) => game,
             None => self.asker(request.metadata(), None)?.game,
@@ -420,5 +422,5 @@ impl FlightSqlService for FlightSqlServer {
     async fn register_sql_info(&self, _: i32, _: &SqlInfo) {}
 }
 
-/// What all tables are called in lists.
+/// The table type reported for every table.
 const TABLE: &str = "TABLE";

@@ -15,10 +15,10 @@ use tower::util::BoxCloneSyncService;
 
 type Calls = BoxCloneSyncService<http::Request<Body>, http::Response<Body>, Infallible>;
 
-/// What answers queries that come over gRPC.
+/// The runtime and the handlers for queries that arrive over gRPC.
 #[derive(Clone)]
 pub struct QueryThreads {
-    /// Parts of other nodes' queries.
+    /// Runs stages of other nodes' distributed queries.
     pub(super) parts: Calls,
     pub(super) sql: Arc<Queries>,
     runtime: Handle,
@@ -26,12 +26,13 @@ pub struct QueryThreads {
 }
 
 impl QueryThreads {
-    /// Takes what runs parts of queries and what answers whole ones, where both run, and how much.
+    /// Creates the query threads. `worker` runs distributed stages and `sql` runs whole queries, both on `runtime` and
+    /// within the CPU limit of `share`.
     pub fn new(worker: Worker, sql: Queries, runtime: Handle, share: Arc<Share>) -> Self {
         Self { parts: BoxCloneSyncService::new(worker.into_worker_server()), sql: Arc::new(sql), runtime, share }
     }
 
-    /// Does work for a client, or for another node.
+    /// Spawns `work` on the query runtime and charges its CPU time to `client`, which may be another node.
     pub(super) fn spawn<T: Send + 'static>(
         &self,
         client: Option<SocketAddr>,

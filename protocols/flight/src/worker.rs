@@ -1,4 +1,4 @@
-//! Parts of other nodes' queries, run on the threads of this one's queries.
+//! The worker service, which runs stages of other nodes' distributed queries on this node's query runtime.
 
 use std::{
     convert::Infallible,
@@ -15,7 +15,7 @@ use tower::{Service, ServiceExt};
 
 use crate::{QueryGate, QueryThreads};
 
-/// The service of datafusion-distributed, for nodes of the same cluster alone.
+/// The worker service of `datafusion-distributed`, restricted to nodes of the same cluster.
 #[derive(Clone)]
 pub(super) struct QueryService {
     pub(super) node_handle: Arc<NodeHandle>,
@@ -47,7 +47,7 @@ impl Service<http::Request<Body>> for QueryService {
         let node = request.extensions().get().and_then(TcpConnectInfo::remote_addr);
         Box::pin(async move {
             let answer = match threads {
-                // What a call starts to run runs where the call does.
+                // Tasks that the call spawns inherit its runtime, so run the call itself on the query runtime.
                 Ok(threads) => threads.spawn(node, threads.parts.clone().oneshot(request)).await.ok(),
                 Err(status) => Some(Ok(status.into_http())),
             };

@@ -1,4 +1,4 @@
-//! The admin service: games, status, checksums.
+//! The `galoo.admin.v1.Admin` service: games, rollups, users, placement, status and checksums.
 
 use galoo_auth::{Verifier, check_user_name};
 use galoo_node::{
@@ -24,7 +24,7 @@ use galoo_proto::{
 };
 use tonic::{Request, Response, Status};
 
-/// How long a call that makes a cluster waits for the asked node to serve.
+/// How long `InitCluster` waits for this node to start serving.
 const START_WAIT: std::time::Duration = std::time::Duration::from_secs(15);
 
 pub(super) struct AdminService(pub(super) Service);
@@ -141,7 +141,7 @@ impl Admin for AdminService {
 
     async fn status(&self, request: Request<StatusRequest>) -> Result<Response<StatusResponse>, Status> {
         if self.0.node_handle().begun().is_none() {
-            // A node that waits for its cluster has no more to tell.
+            // A node that is still waiting for its cluster knows only its identity and addresses.
             let Config { grpc, pg, http, .. } = self.0.node_handle().config();
             let identity = self.0.node_handle().identity();
             return Ok(Response::new(StatusResponse {
@@ -164,7 +164,8 @@ impl Admin for AdminService {
 
     async fn init_cluster(&self, _: Request<InitClusterRequest>) -> Result<Response<InitClusterResponse>, Status> {
         let formed = self.0.node_handle().init_cluster().await?;
-        // The nodes start now. Whoever made the cluster wants to use it next; a node that is slow starts all the same.
+        // The nodes are starting now. Wait, because the caller will use the cluster next. A timeout is not an error: a
+        // slow node still starts.
         let mut serving = self.0.node_handle().serving();
         let _ = tokio::time::timeout(START_WAIT, serving.wait_for(|serving| *serving)).await;
         Ok(Response::new(formed))

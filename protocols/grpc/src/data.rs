@@ -85,7 +85,7 @@ impl Data for DataService {
             let _ = stopping.wait_for(|stopping| *stopping).await;
         };
         let requests = request.into_inner().take_until(Box::pin(stopped));
-        // `then` hands batches over one after the other; `buffered` awaits their answers in the same order.
+        // `then` submits the batches in order, and `buffered` yields their responses in the same order.
         let begun = requests.then(move |request| {
             let node = node.clone();
             async move { Ok::<_, Status>(node.begin_append(request?).await) }

@@ -1,7 +1,7 @@
-//! gRPC: the data, admin and peer services, reflection and health.
+//! The gRPC server: the data, admin and peer services, reflection and health.
 //!
-//! All are served from the first moment; health says `SERVING` once clients are let through. Connections that bring Raft's
-//! messages share the port ([`transport::taken_out`]).
+//! All services are registered from the start. Health reports `SERVING` once the node accepts client requests. Raft
+//! connections share the port ([`transport::taken_out`]).
 
 mod admin;
 mod data;
@@ -25,9 +25,9 @@ use tower::util::MapResponseLayer;
 const STREAM_WINDOW_BYTES: u32 = 4 << 20;
 /// HTTP/2 flow-control window of a connection.
 const CONNECTION_WINDOW_BYTES: u32 = 16 << 20;
-/// Calls of one connection that run at once; further ones wait at the client.
+/// Maximum concurrent calls per connection. Further calls queue at the client.
 const STREAMS_MAX: u32 = 256;
-/// A connection from which nothing came for so long is asked whether it stands.
+/// Interval of the TCP and HTTP/2 keepalive probes on an idle connection.
 const KEEP_ALIVE: Duration = Duration::from_secs(30);
 
 /// Serves until `stopped` resolves, then waits for running calls. `extra` holds other services that share the port.
@@ -85,12 +85,15 @@ pub async fn serve(
     Ok(())
 }
 
-/// What tonic says of a request that does not decode, and of one over [`GRPC_MESSAGE_BYTES_MAX`], as it stands in a header.
+/// Prefixes of tonic's percent-encoded `grpc-message` header for a request that does not decode and for one that
+/// exceeds [`GRPC_MESSAGE_BYTES_MAX`].
 const UNDECODABLE: &str = "failed%20to%20decode%20Protobuf%20message";
 const TOO_LARGE: &str = "Error,%20decoded%20message%20length%20too%20large:";
 
-/// A request that does not decode (a text that is not UTF-8) is `INVALID_ARGUMENT`: tonic calls it `INTERNAL`, which
-/// clients try again. One that is too large is so too, and is called what it is.
+/// Reports undecodable requests (such as invalid UTF-8) and oversized requests as `INVALID_ARGUMENT`.
+///
+/// tonic reports a decoding failure as `INTERNAL`, which clients retry. An oversized request also gets a clearer
+/// message.
 fn blames_caller(mut response: http::Response<Body>) -> http::Response<Body> {
     let headers = response.headers_mut();
     let Some(said) = headers.get(Status::GRPC_MESSAGE).and_then(|message| message.to_str().ok()) else {

@@ -1,5 +1,6 @@
-//! HTTP: metrics for Prometheus at `/metrics`, liveness at `/healthz`, and rollups as they change, for web pages:
-//! `/games/GAME/rollups/TABLE/live` sends each bucket as a server-sent event
+//! The HTTP endpoints: Prometheus metrics at `/metrics`, liveness at `/healthz`, and live rollups for web pages.
+//!
+//! `/games/GAME/rollups/TABLE/live` sends each changed bucket as a server-sent event
 //! (<https://html.spec.whatwg.org/multipage/server-sent-events.html>).
 
 use std::{convert::Infallible, future::Future, sync::Arc};
@@ -48,7 +49,7 @@ pub async fn serve(
     axum::serve(listener, routes).with_graceful_shutdown(stopped).await
 }
 
-/// What a web page is told of a call that failed.
+/// Maps a gRPC error to an HTTP status code and response body.
 fn refusal(status: &Status) -> (StatusCode, String) {
     let code = match status.code() {
         Code::NotFound => StatusCode::NOT_FOUND,
@@ -59,7 +60,7 @@ fn refusal(status: &Status) -> (StatusCode, String) {
     (code, format!("{}\n", status.message()))
 }
 
-/// Sends a rollup's buckets, from the time of `?from_ms=` on.
+/// Streams a rollup's buckets, starting at the optional `?from_ms=` timestamp.
 async fn live(
     State(Context { node_handle, allow_origin }): State<Context>,
     Path((game, table)): Path<(String, String)>,
@@ -81,7 +82,7 @@ async fn live(
     Ok((headers, Sse::new(events).keep_alive(KeepAlive::default())))
 }
 
-/// A bucket, or why no more follows.
+/// Encodes a bucket, or the error that ends the stream, as a server-sent event.
 fn event(bucket: Result<RollupBucket, NodeError>) -> Event {
     match bucket {
         Ok(RollupBucket { bucket_ms, rows }) => Event::default().event("bucket").data(bucket_json(bucket_ms, &rows)),

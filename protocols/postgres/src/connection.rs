@@ -1,7 +1,7 @@
-//! The loop over a connection's messages; the simple protocol.
+//! The message loop of a connection, and the simple query protocol.
 //!
-//! A text of the simple protocol is parsed whole before its first statement runs, and an error stops the rest. What
-//! Postgres' sessions know (`SET`, `BEGIN`, ...) is carried out here, for both protocols.
+//! A simple query is parsed completely before its first statement runs, and an error skips the remaining statements.
+//! Session statements (`SET`, `BEGIN`, ...) are executed here for both the simple and the extended protocol.
 
 use std::{
     collections::HashMap,
@@ -38,7 +38,7 @@ use super::{
     wire::{self, Frontend},
 };
 
-/// Time for the last words to a client whose connection ends.
+/// Timeout for sending the final error to a client before its connection is closed.
 const CLOSE_TIMEOUT: Duration = Duration::from_secs(2);
 
 /// One client's connection.
@@ -52,17 +52,17 @@ pub(super) struct Connection {
     pub(super) sender: ConnectionWriter,
     pub(super) statements: HashMap<String, Arc<Prepared>>,
     pub(super) portals: HashMap<String, Portal>,
-    /// After an error in the extended protocol all messages up to `Sync` are passed over.
+    /// Set after an error in the extended protocol: all messages up to the next `Sync` are discarded.
     skips_to_sync: bool,
 }
 
-/// What a statement that is no query answers.
+/// The result of a statement that is not a query.
 pub(super) enum CommandResult {
     Tag(String),
     Rows(Box<RecordBatch>, &'static str),
 }
 
-/// Serves one client from its first byte to its last. `waiting` is its place among those that are not let in yet.
+/// Serves one connection until it closes. `waiting` is the permit that the connection holds during its handshake.
 pub(super) async fn run(
     socket: TcpStream,
     peer: SocketAddr,
@@ -70,7 +70,7 @@ pub(super) async fn run(
     stopped: watch::Receiver<bool>,
     waiting: OwnedSemaphorePermit,
 ) {
-    // Answers are written whole, so waiting for more to send only delays them.
+    // Responses are already batched, so Nagle's algorithm would only add latency.
     let _ = socket.set_nodelay(true);
     let mut shutdown = stopped.clone();
     let greeted = tokio::select! {
@@ -111,7 +111,7 @@ impl Connection {
             if !self.link.is_ahead() {
                 self.sender.flush().await?;
             }
-            // Cursors of an open block hold what they read, and their places among the statements that run.
+            // Portals in an open transaction block hold read snapshots and concurrency permits, so limit the idle time.
             let idle = if self.block == TransactionState::None { None } else { self.settings().idle_timeout() };
             let frame = self.link.next_frame();
             let (tag, body) = match idle {
@@ -123,7 +123,7 @@ impl Connection {
             };
             let message = match wire::parse(tag, body) {
                 Ok(message) => message,
-                // The frame is whole, only its text is not; the next frame can be read.
+                // The framing is intact and only the text is invalid UTF-8, so the connection can continue.
                 Err(error) if error.code == "22021" => {
                     self.fail(&error);
                     if tag == b'Q' {
@@ -175,7 +175,7 @@ impl Connection {
         }
     }
 
-    /// Tells the client of an error; in a transaction block, the block has failed.
+    /// Queues an error for the client and marks an open transaction block as failed.
     fn fail(&mut self, error: &SqlError) {
         self.sender.outbox.error("ERROR", error);
         if self.block == TransactionState::Open {
@@ -183,7 +183,8 @@ impl Connection {
         }
     }
 
-    /// Ends a query of the simple protocol or a `Sync`. Outside a block that ends a transaction, and so all portals.
+    /// Finishes a simple query or a `Sync`. Outside a transaction block this ends the implicit transaction and closes
+    /// all portals.
     fn end_of_request(&mut self) {
         if self.block == TransactionState::None {
             self.portals.clear();
@@ -249,7 +250,8 @@ impl Connection {
         Ok(())
     }
 
-    /// Starts the clock of a statement, for others to see, and refuses it if the transaction block has failed.
+    /// Records the statement in the activity registry and starts its timeout. Rejects it (25P02) if the transaction
+    /// block has failed, unless it ends the block.
     pub(super) fn begin_statement(&mut self, kind: &Kind, text: &str) -> Result<(), SqlError> {
         let (timeout, application) = {
             let settings = self.settings();
@@ -266,7 +268,7 @@ impl Connection {
         Ok(())
     }
 
-    /// Carries out a statement that is no query.
+    /// Executes a statement that is not a query.
     pub(super) async fn run_other(&mut self, kind: &Kind, text: &str) -> Result<CommandResult, Failure> {
         let tag = match kind {
             Kind::Begin(tag) => {
@@ -378,7 +380,7 @@ impl Connection {
         Ok(CommandResult::Tag(tag))
     }
 
-    /// A cursor over the rows of a query, as it wants them sent.
+    /// Creates a cursor over a query's rows, with its `COPY` options and the row limit.
     pub(super) fn cursor(
         &self,
         parsed: &Parsed,
@@ -386,12 +388,12 @@ impl Connection {
         fields: Arc<Vec<FieldInfo>>,
         stream: SendableRecordBatchStream,
     ) -> Cursor {
-        // The catalog is as large as it is.
+        // Catalog queries are exempt from the row limit.
         let rows_max = if parsed.is_of_catalog() { usize::MAX } else { self.shared.sql.limits.rows_max };
         Cursor::new(columns, fields, stream).copying(parsed.copy.clone()).limited(rows_max)
     }
 
-    /// A cursor over rows that are already here.
+    /// Creates a cursor over an in-memory batch.
     pub(super) fn cursor_of(&self, batch: RecordBatch, formats: &[i16]) -> Result<Cursor, SqlError> {
         let columns = Columns::new(&batch.schema(), &OutputNames::default());
         let fields = columns.describe(formats)?;
@@ -422,17 +424,17 @@ impl Connection {
     }
 }
 
-/// The tag of a query.
+/// Returns a query's command tag, which includes the row count for `SELECT` and `COPY`.
 pub(super) fn tag_of(word: &str, rows: usize) -> String {
     if ["SELECT", "COPY"].contains(&word) { format!("{word} {rows}") } else { word.to_owned() }
 }
 
-/// The error of a prepared statement that is not there.
+/// Returns the error (26000) for an unknown prepared statement.
 pub(super) fn no_statement(name: &str) -> SqlError {
     SqlError::new("26000", format!("prepared statement \"{name}\" does not exist"))
 }
 
-/// A small table of texts.
+/// Builds a small batch of string columns.
 pub(super) fn table(columns: &[(&str, Vec<String>)]) -> Result<Box<RecordBatch>, SqlError> {
     let arrays =
         columns.iter().map(|(name, values)| (*name, Arc::new(StringArray::from_iter_values(values)) as ArrayRef));

@@ -1,11 +1,12 @@
-//! `COPY ... TO STDOUT`: the rows of a query as a file, in the three formats of Postgres (documentation, COPY).
+//! Encodes `COPY ... TO STDOUT` in the text, CSV and binary formats (PostgreSQL documentation, COPY).
 //!
-//! psql's `\copy` and the drivers' bulk readers use it. Rows are made as any others; here their values are put together anew.
+//! psql's `\copy` and the bulk readers of drivers use it. Values are first encoded as for a `DataRow`, and this module
+//! reformats them.
 
 use bytes::{BufMut, BytesMut};
 use galoo_sql::copy::{Copy, Format};
 
-/// What a file of the binary format begins with: its signature, no flags, no extension.
+/// The header of the binary format: the signature, no flags and no header extension.
 const SIGNATURE: &[u8] = b"PGCOPY\n\xff\r\n\0\0\0\0\0\0\0\0\0";
 
 /// Returns the format codes in which a `COPY` needs its values: 0 is text, 1 is binary.
@@ -17,17 +18,17 @@ pub(super) fn value_formats(copy: &Copy) -> &'static [i16] {
 pub(super) struct CopyEncoder(pub(super) Copy);
 
 impl CopyEncoder {
-    /// Whether what stands before the rows is of one piece with the first of them.
+    /// Whether the format is binary, in which case the header is sent in the same message as the first row.
     pub(super) fn is_binary(&self) -> bool {
         self.0.format == Format::Binary
     }
 
-    /// The formats in which values are made, as a `Bind` asks for them.
+    /// Returns the format codes in which the values must be encoded, in the form that `Bind` uses.
     pub(super) fn value_formats(&self) -> &'static [i16] {
         value_formats(&self.0)
     }
 
-    /// What stands before the rows.
+    /// Writes the binary header, or the line of column names if `HEADER` is set.
     pub(super) fn begin<'a>(&self, names: impl Iterator<Item = &'a str>, out: &mut BytesMut) {
         match self.0.format {
             Format::Binary => out.put_slice(SIGNATURE),
@@ -36,7 +37,7 @@ impl CopyEncoder {
         }
     }
 
-    /// A row whose values, each with its length, are encoded as a row of an answer has them.
+    /// Writes one row. `values` holds length-prefixed values, as in a `DataRow`.
     pub(super) fn row(&self, columns: usize, mut values: &[u8], out: &mut BytesMut) {
         if self.0.format == Format::Binary {
             out.put_u16(u16::try_from(columns).unwrap_or(u16::MAX));
@@ -45,7 +46,7 @@ impl CopyEncoder {
         }
         let cells = std::iter::from_fn(|| {
             let (length, rest) = values.split_first_chunk::<4>()?;
-            // Null has a length below 0.
+            // A negative length means null.
             let Ok(length) = usize::try_from(i32::from_be_bytes(*length)) else {
                 values = rest;
                 return Some(None);
@@ -57,7 +58,7 @@ impl CopyEncoder {
         self.line(cells, out);
     }
 
-    /// What stands behind the rows.
+    /// Writes the trailer, which only the binary format has.
     pub(super) fn end(&self, out: &mut BytesMut) {
         if self.0.format == Format::Binary {
             out.put_i16(-1);
@@ -119,7 +120,7 @@ impl CopyEncoder {
 mod tests {
     use super::*;
 
-    /// A row of an answer.
+    /// Encodes cells as the values of a `DataRow`.
     fn values(cells: &[Option<&str>]) -> BytesMut {
         let mut values = BytesMut::new();
         for cell in cells {
@@ -146,7 +147,7 @@ mod tests {
         assert_eq!(written(csv, &cells), "a,\"b,c\"\na\tb\\,,\"x,\"\"y\"\"\n\",\"\"\n");
         let csv = "COPY (SELECT 1) TO STDOUT (FORMAT csv, DELIMITER ';', NULL 'none', QUOTE '''')";
         assert_eq!(written(csv, &[Some("a,b"), None, Some("none"), Some("it's")]), "a,b;none;'none';'it''s'\n");
-        // As psql writes its \copy.
+        // The form that psql generates for \copy.
         assert_eq!(written("COPY  ( SELECT 1 ) TO STDOUT csv header", &[Some("1")]), "a,\"b,c\"\n1\n");
         let copy = CopyEncoder(Copy::parse("COPY t TO STDOUT (FORMAT binary)").unwrap().1);
         let mut out = BytesMut::new();

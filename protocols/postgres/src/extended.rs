@@ -1,9 +1,10 @@
-//! Prepared statements and portals: the extended protocol.
+//! The extended query protocol: prepared statements and portals.
 //!
-//! `Parse` only parses. A statement is planned when something of the plan is asked for: its parameters' types at `Bind` or
-//! `Describe`, its columns at `Describe`, or its rows. A plan made for a portal is kept and run, so that the usual
-//! `Parse Bind Describe Execute Sync` costs one context; a prepared statement keeps types and its plan, never a cut, and each
-//! execution reads a fresh one. Portals live until their transaction ends, each with the cut that it reads.
+//! `Parse` only parses. A statement is planned when the plan is first needed: for parameter types at `Bind` or
+//! `Describe`, for columns at `Describe`, or for rows. A portal keeps and executes its plan, so the usual `Parse Bind
+//! Describe Execute Sync` sequence creates one DataFusion context. A prepared statement caches its types and plan but
+//! never a read snapshot, so each execution reads a new one. A portal holds its read snapshot and lives until its
+//! transaction ends.
 
 use std::sync::{Arc, Mutex, PoisonError};
 
@@ -27,11 +28,11 @@ use super::{
 /// A prepared statement.
 pub(super) struct Prepared {
     what: PreparedKind,
-    /// The types of parameters that the client named; 0 is none.
+    /// The parameter type OIDs that the client specified. 0 means unspecified.
     oids: Vec<u32>,
     /// The highest `$n` in its text.
     parameter_count: usize,
-    /// What a `Describe` has told the client, and what later rows must therefore be.
+    /// The parameters and columns that `Describe` reported to the client. Later results must match them.
     described: Mutex<Option<(Vec<Parameter>, Columns)>>,
 }
 
@@ -41,7 +42,7 @@ enum PreparedKind {
     Query(Box<Parsed>),
 }
 
-/// A prepared statement with its values, ready to run or running.
+/// A prepared statement with bound parameter values, ready to run or running.
 pub(super) struct Portal {
     prepared: Arc<Prepared>,
     values: Option<ParamValues>,
@@ -215,7 +216,7 @@ impl Connection {
         Ok(())
     }
 
-    /// Describes a statement that is no query: `SHOW` has a column, the others have nothing.
+    /// Describes a statement that is not a query. Only `SHOW` returns columns.
     fn describe_other(&mut self, kind: &Kind, formats: &[i16]) -> Result<(), SqlError> {
         let names: &[&str] = match kind {
             Kind::Show(name) => &[name.as_str()],
@@ -232,7 +233,7 @@ impl Connection {
     }
 
     pub(super) async fn execute(&mut self, name: &str, rows_max: usize) -> Result<(), Failure> {
-        // Out of the map while it runs: its own COMMIT may clear the map, and an error ends it.
+        // Remove the portal while it runs: its own COMMIT may clear the map, and an error must close it.
         let mut portal = self.portals.remove(name).ok_or_else(|| no_portal(name))?;
         let prepared = portal.prepared.clone();
         let kind = prepared.kind();
@@ -288,7 +289,7 @@ impl Connection {
 }
 
 impl Portal {
-    /// Takes a plan for the portal: puts the values in, and fixes the columns.
+    /// Attaches a plan to the portal, substitutes the parameter values and fixes the result columns.
     fn ready(&mut self, planned: Planned, parsed: &Parsed) -> Result<(), SqlError> {
         let mut planned = planned;
         if let Some(values) = &self.values {

@@ -1,14 +1,16 @@
-//! The Postgres front: any Postgres client can read a game with SQL.
+//! The Postgres wire protocol, through which any Postgres client can query a game with SQL.
 //!
-//! It speaks protocol 3.0 (simple and extended, text and binary) over TCP and TLS. A *database* is a game. Every statement gets a DataFusion context of its own from the [`SqlBackend`], that is one
-//! consistent cut; rows are streamed from it to the socket as they come, so that memory stays bounded by a few batches.
+//! The server implements protocol 3.0 (simple and extended, text and binary) over TCP and TLS. A *database* is a game.
+//! Each statement gets its own DataFusion context from the [`SqlBackend`], over one consistent read snapshot. Rows are
+//! streamed to the socket as they are produced, so a result uses only a few batches of memory.
 //!
-//! Promises:
-//! * Nothing a client sends stops the server: a broken frame ends its own connection, a panic in a statement is its error.
-//! * Tables are read-only here. What would write is refused with a message that names the API that writes.
-//! * A statement ends when its client cancels it, when `statement_timeout` passes, when the server stops, or when the client
-//!   goes away.
-//! * A value is never sent wrapped or cut: what has no Postgres type is sent as text.
+//! Invariants:
+//! * No client input stops the server. A malformed frame closes only its connection, and a panic fails only its
+//!   statement.
+//! * Tables are read-only. A write is rejected with a message that names the API to use instead.
+//! * A statement stops when the client cancels it, `statement_timeout` expires, the server shuts down or the client
+//!   disconnects.
+//! * A value is never wrapped or truncated. A value without a Postgres type is sent as text.
 //!
 //! Parsing, planning, settings and the catalog are in [`galoo_sql`]; passwords and certificates are in [`galoo_auth`].
 //!
@@ -48,10 +50,11 @@ use tokio::{
     task::JoinSet,
 };
 
-/// Clients that are not let in yet, or asked for something else than that. Over it a connection is closed without a word.
+/// Maximum number of connections in the handshake, including cancel requests. Further connections are closed without a
+/// response.
 const WAITING_MAX: usize = 1_000;
 
-/// The wait after a failed `accept` (out of file descriptors, mostly), so that the loop does not spin.
+/// Backoff after a failed `accept` (usually out of file descriptors), so that the loop does not spin.
 const ACCEPT_RETRY: Duration = Duration::from_millis(100);
 
 /// The state that all connections of one listener share.
@@ -62,12 +65,12 @@ struct Shared {
     room: Arc<Semaphore>,
 }
 
-/// Serves Postgres clients until `shutdown` is ready, then ends all connections with SQLSTATE 57P01, also those whose
-/// statement runs.
+/// Serves Postgres clients until `shutdown` resolves, then terminates all connections with SQLSTATE 57P01, including
+/// those with a running statement.
 ///
-/// Returns after the last connection has ended, or after [`PgLimits::shutdown_grace`]. A failure to accept one client
-/// is logged and not an error. Others can look at what the connections do in `activity`. Clients that ask for TLS get it with the certificate
-/// `tls`.
+/// Returns when the last connection has closed, or after [`PgLimits::shutdown_grace`]. A failed `accept` is logged and
+/// is not an error. Connections and their statements are registered in `activity`. Clients that request TLS are served
+/// with the certificate in `tls`.
 pub async fn serve(
     listener: TcpListener,
     backend: Arc<dyn SqlBackend>,
@@ -116,7 +119,7 @@ pub async fn serve(
     Ok(())
 }
 
-/// Logs a connection that ended by a panic; all other ends are silent.
+/// Logs a connection task that panicked. Other outcomes are not logged.
 fn log_end(ended: Result<(), tokio::task::JoinError>) {
     if let Err(error) = ended
         && error.is_panic()

@@ -1,10 +1,10 @@
-//! Waiting: for a message, or for work under cancel, timeout and hang-up.
+//! Socket I/O of a connection, interrupted by cancellation, timeout, shutdown or disconnection.
 //!
-//! A connection waits in two ways only. Between statements it waits for bytes or for the server's shutdown. Within one it
-//! waits for the engine or for the socket to take rows, and at the same time for what may end the statement early: a
-//! cancel request, `statement_timeout`, the server's shutdown, or the client hanging up. Bytes that arrive meanwhile
-//! (pipelined messages) are kept, up to [`AHEAD_BYTES_MAX`]; over it the client's next bytes wait in the kernel, and a
-//! hang-up behind them is seen only after the statement.
+//! Between statements, a connection waits for input or for server shutdown. During a statement, it waits for the query
+//! engine or for the socket to accept rows, and also for any event that ends the statement early: a cancel request,
+//! `statement_timeout`, shutdown or a client disconnect. Pipelined messages that arrive meanwhile are buffered up to
+//! [`AHEAD_BYTES_MAX`]. Beyond that limit, input stays in the kernel, and a disconnect is detected only after the
+//! statement.
 
 use std::{future::Future, panic::AssertUnwindSafe, pin::pin, time::Duration};
 
@@ -25,23 +25,23 @@ use tokio_util::either::Either;
 
 use super::wire::{self, Outbox};
 
-/// Bytes read ahead while a statement runs.
+/// Limit on input buffered while a statement runs.
 const AHEAD_BYTES_MAX: usize = 64 << 10;
 
-/// Bytes that wait in the outbox before they are written. Rows over it wait until the socket has taken what is there.
+/// Outbox size at which row encoding pauses until the outbox has been flushed.
 const OUTBOX_BYTES_MAX: usize = 64 << 10;
 
-/// What a client is reached through: its socket, or an encrypted channel over it.
+/// A client connection: plain TCP or TLS.
 pub(super) type Stream = Either<TcpStream, Box<TlsStream<TcpStream>>>;
 
 /// Why a statement or a connection ends.
 #[derive(Debug)]
 pub(super) enum Failure {
-    /// The statement failed; its client is told, and the connection goes on.
+    /// The statement failed. The error is sent to the client, and the connection stays open.
     Statement(SqlError),
-    /// The connection cannot go on; its client is told why.
+    /// The error is sent to the client, and the connection is closed.
     Fatal(SqlError),
-    /// The client is gone.
+    /// The client has disconnected.
     Disconnected,
 }
 
@@ -57,7 +57,7 @@ impl From<std::io::Error> for Failure {
     }
 }
 
-/// The reading half of a connection, and what may interrupt it.
+/// The read half of a connection, with the signals that can interrupt a statement.
 pub(super) struct ConnectionReader {
     reader: ReadHalf<Stream>,
     inbox: BytesMut,
@@ -67,13 +67,13 @@ pub(super) struct ConnectionReader {
     deadline: Option<Instant>,
 }
 
-/// The writing half of a connection.
+/// The write half of a connection.
 pub(super) struct ConnectionWriter {
     pub(super) outbox: Outbox,
     writer: WriteHalf<Stream>,
 }
 
-/// Splits a client's stream after its startup. `inbox` is what was read beyond the startup.
+/// Splits a connection after the handshake. `inbox` holds the bytes already read past the handshake.
 pub(super) fn split(
     stream: Stream,
     inbox: BytesMut,
@@ -89,9 +89,9 @@ pub(super) fn split(
 }
 
 impl ConnectionReader {
-    /// Returns the next frame, and ends at shutdown.
+    /// Returns the next frame, or a fatal error at shutdown.
     ///
-    /// Cancel-safe: a frame is taken only when it is whole.
+    /// Cancel-safe: a frame is consumed only when it is complete.
     pub(super) async fn next_frame(&mut self) -> Result<(u8, Bytes), Failure> {
         loop {
             if *self.shutdown.borrow() {
@@ -109,20 +109,20 @@ impl ConnectionReader {
         }
     }
 
-    /// Whether a next frame is already here, so that answers can wait to be written together.
+    /// Whether another complete frame is buffered, in which case the flush can be deferred to batch responses.
     pub(super) fn is_ahead(&self) -> bool {
         wire::has_frame(&self.inbox)
     }
 
-    /// Marks the beginning of a statement: older cancel requests do not count, and its time starts.
+    /// Starts a statement: discards earlier cancel requests and sets the deadline.
     pub(super) fn begin_statement(&mut self, timeout: Option<Duration>) {
         self.cancels.mark_unchanged();
         self.deadline = timeout.map(|timeout| Instant::now() + timeout);
     }
 
-    /// Waits for `work`, and drops it at a cancel request, at the deadline, at shutdown or when the client hangs up.
+    /// Runs `work`, and drops it on a cancel request, at the deadline, at shutdown or when the client disconnects.
     ///
-    /// A panic of `work` is an error (XX000) of the statement, not of the server.
+    /// A panic in `work` fails the statement with XX000 and does not affect the server.
     pub(super) async fn guard<T>(&mut self, work: impl Future<Output = Result<T, Failure>>) -> Result<T, Failure> {
         let mut work = pin!(AssertUnwindSafe(work).catch_unwind());
         loop {
@@ -147,30 +147,30 @@ impl ConnectionReader {
 }
 
 impl ConnectionWriter {
-    /// Whether rows should wait for the socket.
+    /// Whether the outbox must be flushed before more rows are encoded.
     pub(super) fn is_full(&self) -> bool {
         self.outbox.bytes.len() >= OUTBOX_BYTES_MAX
     }
 
-    /// Writes all that waits. Cancel-safe: what was written is gone from the outbox, what was not is still in it.
+    /// Writes the whole outbox. Cancel-safe: exactly the unwritten bytes remain in the outbox.
     pub(super) async fn flush(&mut self) -> Result<(), Failure> {
         while !self.outbox.bytes.is_empty() {
             if self.writer.write_buf(&mut self.outbox.bytes).await? == 0 {
                 return Err(Failure::Disconnected);
             }
         }
-        // An encrypted channel may still hold some of it.
+        // The TLS layer may still buffer some of the bytes.
         Ok(self.writer.flush().await?)
     }
 
-    /// Writes all that waits, and says that nothing follows.
+    /// Flushes the outbox and shuts down the write half.
     pub(super) async fn finish(&mut self) -> Result<(), Failure> {
         self.flush().await?;
         Ok(self.writer.shutdown().await?)
     }
 }
 
-/// The end of a connection whose server stops.
+/// Returns the fatal error (57P01) for server shutdown.
 fn terminated() -> Failure {
     Failure::Fatal(SqlError::new("57P01", "terminating connection due to administrator command"))
 }

@@ -1,4 +1,4 @@
-//! Who is let in: anybody while there are no users, then whoever knows a user's password.
+//! Client authentication: trust while no users exist, and SCRAM-SHA-256 passwords once one does.
 
 use std::net::{IpAddr, SocketAddr};
 
@@ -15,7 +15,7 @@ use super::{
     wire::{self, violation},
 };
 
-/// Lets a client in, or says why not.
+/// Authenticates a client, or returns the error to send to it.
 pub(super) async fn admit(
     stream: &mut Stream,
     startup: &mut Startup,
@@ -46,7 +46,7 @@ pub(super) async fn admit(
     Ok(())
 }
 
-/// Whether a client may come in without a password: on the node's own machine, or if the node is open to others.
+/// Allows a login without a password if the client is on the loopback interface or `open_to_others` is set.
 fn trust(peer: IpAddr, open_to_others: bool) -> Result<(), SqlError> {
     if open_to_others || peer.to_canonical().is_loopback() {
         return Ok(());
@@ -55,9 +55,9 @@ fn trust(peer: IpAddr, open_to_others: bool) -> Result<(), SqlError> {
     Err(SqlError::new("28000", message).with_hint("create a user with `galoo user set NAME`"))
 }
 
-/// Sends what waits, and reads what the client says about its password.
+/// Flushes the outbox and reads the client's next SASL message.
 async fn answer(stream: &mut Stream, startup: &mut Startup) -> Result<Bytes, SqlError> {
-    // It will not read this.
+    // The client has disconnected, so it never sees this error.
     let gone = || SqlError::new("08006", "connection to client lost");
     stream.write_all_buf(&mut startup.outbox.bytes).await.map_err(|_| gone())?;
     stream.flush().await.map_err(|_| gone())?;

@@ -1,10 +1,11 @@
-//! The type `numeric` on the wire, of any precision.
+//! The wire encoding of the `numeric` type, at any precision.
 //!
 //! ```text
 //! binary = groups u16 | weight i16 | sign u16 (0x4000 is minus) | scale u16 | groups x u16
 //! ```
-//! A group is four decimal digits; the first group counts `10000 ^ weight`. (`src/backend/utils/adt/numeric.c`,
-//! `numeric_send`.) The crate behind `arrow-pg` holds 96 bits only; this holds what Arrow's 256 bits hold.
+//! A group holds four decimal digits, and the first group is multiplied by `10000 ^ weight` (see `numeric_send` in
+//! PostgreSQL's `src/backend/utils/adt/numeric.c`). The decimal crate that `arrow-pg` uses is limited to 96 bits,
+//! whereas this encoding covers Arrow's 256-bit decimals.
 
 use std::error::Error;
 

@@ -1,8 +1,8 @@
-//! Types and values of `$1`.
+//! Types and values of statement parameters (`$1`, `$2`, ...).
 //!
-//! A parameter's type is the client's if it named one, else what DataFusion infers from the statement, else text. Values of
-//! types that the client named are taken as they are and coerced by DataFusion like a literal of that type; a value
-//! without a named type is read as the inferred one. Text is read by Arrow's casts, binary by `arrow-pg`.
+//! A parameter has the type that the client specified, or else the type that DataFusion infers, or else text. A value
+//! with a specified type is decoded as that type, and DataFusion coerces it like a literal. Any other value is decoded
+//! as the inferred type. Arrow's casts parse the text format, and `arrow-pg` decodes the binary format.
 
 use std::{collections::HashMap, sync::Arc};
 
@@ -28,24 +28,24 @@ use pgwire::{
 
 use super::wire::{Bind, codec_error, violation};
 
-/// The oid that clients send for "you tell me".
+/// The OID of the `unknown` type, which clients send to let the server infer the type.
 const UNKNOWN_OID: u32 = 705;
 
-/// Precision with which a decimal parameter enters a plan: the most that 128 bits hold.
+/// The precision given to decimal parameters: the maximum of a 128-bit decimal.
 const DECIMAL_PRECISION: u8 = 38;
 
-/// What is known of one parameter.
+/// The type information of one parameter.
 #[derive(Debug, Clone)]
 pub(super) struct Parameter {
-    /// The type that the client named, or that it is told.
+    /// The type that the client specified, or else the type reported to it.
     pub(super) kind: Type,
-    /// Whether the client named it.
+    /// Whether the client specified the type.
     is_named: bool,
-    /// What DataFusion inferred.
+    /// The type that DataFusion inferred, if any.
     inferred: Option<DataType>,
 }
 
-/// Finds the parameters of a plan. `oids` are the types that the client named; 0 is none.
+/// Returns the parameters of a plan. `oids` are the types that the client specified, with 0 for unspecified.
 pub(super) fn of_plan(plan: &LogicalPlan, oids: &[u32], oid_lists: &[String]) -> Result<Vec<Parameter>, SqlError> {
     let fields = plan.get_parameter_fields()?;
     let count = fields.keys().filter_map(|id| index_of(id)).max().unwrap_or(0).max(oids.len());
@@ -69,8 +69,8 @@ pub(super) fn of_plan(plan: &LogicalPlan, oids: &[u32], oid_lists: &[String]) ->
     Ok(parameters)
 }
 
-/// Finds what DataFusion infers not: a parameter under a cast has the type of the cast, and one that stands for a whole
-/// array, as in `x = any($1)`, is a list of what it is compared with.
+/// Infers the parameter types that DataFusion does not. A cast parameter has the type of the cast, and an array
+/// parameter, as in `x = any($1)`, is a list of the other operand's type.
 fn found_in(plan: &LogicalPlan) -> Result<HashMap<String, FieldRef>, SqlError> {
     let mut found = HashMap::new();
     plan.apply_with_subqueries(|node| {
@@ -97,7 +97,7 @@ fn found_in(plan: &LogicalPlan) -> Result<HashMap<String, FieldRef>, SqlError> {
     Ok(found)
 }
 
-/// The parameters whose types the client named itself.
+/// Builds parameters from the client's type OIDs alone, without a plan.
 pub(super) fn named(oids: &[u32]) -> Vec<Parameter> {
     let one = |oid: &u32| match Type::from_oid(*oid) {
         Some(kind) if *oid != UNKNOWN_OID => Parameter { kind, is_named: true, inferred: None },
@@ -106,18 +106,18 @@ pub(super) fn named(oids: &[u32]) -> Vec<Parameter> {
     oids.iter().map(one).collect()
 }
 
-/// Whether all types are known without a plan.
+/// Whether the client specified all `count` types, so that no plan is needed to find them.
 pub(super) fn are_named(oids: &[u32], count: usize) -> bool {
     oids.len() == count && named(oids).iter().all(|parameter| parameter.is_named)
 }
 
-/// The type that a client is told for an inferred one.
+/// Returns the Postgres type to report for an inferred field.
 fn told(field: &FieldRef) -> Type {
     if field.metadata().get(PG_OID_ALIAS_KEY).is_some_and(|kind| kind == "oid") {
         return Type::OID;
     }
     match field.data_type() {
-        // Clients send integers for it, and few can send a numeric in its place.
+        // Clients bind integers here, and few of them can encode an integer as `numeric`.
         DataType::UInt64 => Type::INT8,
         kind => match into_pg_type(kind) {
             Ok(kind) if kind != Type::UNKNOWN => kind,
@@ -130,7 +130,7 @@ fn index_of(id: &str) -> Option<usize> {
     id.strip_prefix('$')?.parse().ok()
 }
 
-/// Reads the values of a `Bind`.
+/// Decodes the parameter values of a `Bind` message.
 pub(super) fn decode(bind: &Bind, parameters: &[Parameter]) -> Result<ParamValues, SqlError> {
     let formats = &bind.parameter_formats;
     if formats.len() > 1 && formats.len() != bind.parameters.len() {
@@ -189,7 +189,7 @@ fn decode_one(bytes: &Bytes, is_binary: bool, parameter: &Parameter) -> Result<S
             return cast_text(&utf8(bytes)?, &target, kind);
         }
     }
-    // The two lists have the same bytes.
+    // `oid[]` is encoded like `int4[]`.
     let kind = if *kind == Type::OID_ARRAY { &Type::INT4_ARRAY } else { kind };
     let bind = extendedquery::Bind::new(None, None, vec![i16::from(is_binary)], vec![Some(bytes.clone())], Vec::new());
     let statement = StoredStatement::new(String::new(), (), vec![Some(kind.clone())]);
@@ -205,7 +205,8 @@ fn is_binary_type(kind: &DataType) -> bool {
     matches!(kind, DataType::Binary | DataType::LargeBinary | DataType::BinaryView | DataType::FixedSizeBinary(_))
 }
 
-/// Gives a decimal the precision that its scale needs; a whole one becomes an integer if it fits.
+/// Widens a decimal to the maximum precision, so that its scale fits. A decimal with scale 0 becomes an `Int64` if it
+/// is in range.
 fn widen(value: ScalarValue) -> ScalarValue {
     match value {
         ScalarValue::Decimal128(Some(value), _, 0) if i64::try_from(value).is_ok() => {
@@ -246,7 +247,7 @@ fn decimal_text(text: &str) -> Result<ScalarValue, SqlError> {
         Ok(scale) if is_plain && scale <= DECIMAL_PRECISION.cast_signed() => {
             cast_text(text, &DataType::Decimal128(DECIMAL_PRECISION, scale), &Type::NUMERIC)
         }
-        // NaN, infinities, exponents and more digits than 128 bits hold.
+        // NaN, infinities, exponents and scales beyond a 128-bit decimal.
         _ => cast_text(text, &DataType::Float64, &Type::NUMERIC),
     }
 }
@@ -260,7 +261,7 @@ fn cast_text(text: &str, target: &DataType, kind: &Type) -> Result<ScalarValue, 
     ScalarValue::try_from_array(&array, 0).map_err(|_| invalid())
 }
 
-/// The Arrow type of a Postgres type whose text Arrow reads as Postgres does.
+/// Returns the Arrow type for a Postgres type, if Arrow parses its text format as Postgres does.
 fn arrow_type(kind: &Type) -> Option<DataType> {
     Some(match *kind {
         Type::BOOL => DataType::Boolean,
@@ -271,7 +272,7 @@ fn arrow_type(kind: &Type) -> Option<DataType> {
         Type::FLOAT8 => DataType::Float64,
         Type::DATE => DataType::Date32,
         Type::TIME => DataType::Time64(TimeUnit::Microsecond),
-        // Times are stored in UTC without a zone; an offset in the text is honoured.
+        // Timestamps are stored in UTC without a time zone. An offset in the text is applied.
         Type::TIMESTAMP | Type::TIMESTAMPTZ => DataType::Timestamp(TimeUnit::Microsecond, None),
         Type::TEXT | Type::VARCHAR | Type::BPCHAR | Type::NAME | Type::JSON | Type::JSONB | Type::UUID => {
             DataType::Utf8

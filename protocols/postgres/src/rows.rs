@@ -1,10 +1,15 @@
-//! From record batches to rows on the wire.
+//! Encodes record batches as protocol rows.
 //!
-//! Each column has a wire type, fixed when the statement is described: what `arrow-pg` encodes right is left to it; small
-//! and large variants are widened to a neighbour that Postgres has (an `Int8` is a `smallint`); a `UInt64` is a `bigint`, as
-//! clients expect of counts and positions, and a value that does not fit is an error (22003) that names the way out, never
-//! a wrapped number; what Postgres has no type for (maps, structs, lists of lists) is sent as text. Nulls are written here, since
-//! `arrow-pg` forgets them in intervals, and the commonest values in [`text`], since it takes its time over them.
+//! Each column has a wire type, which is fixed when the statement is described:
+//!
+//! * Types that `arrow-pg` encodes correctly are left to it.
+//! * Other widths map to the nearest Postgres type. For example, `Int8` becomes `smallint`.
+//! * `UInt64` becomes `bigint`, which clients expect for counts and positions. A value that does not fit is an error
+//!   (22003) with a hint, and is never wrapped.
+//! * Types that Postgres lacks (maps, structs, nested lists) are sent as text.
+//!
+//! Nulls are encoded here because `arrow-pg` ignores them in intervals. The most common types are encoded in [`text`]
+//! because `arrow-pg` is slow for them.
 
 use std::{fmt::Display, sync::Arc};
 
@@ -35,7 +40,7 @@ use super::{
     wire::{codec_error, violation},
 };
 
-/// What stands for the length of a value that is null.
+/// The value length that denotes null.
 const NULL: i32 = -1;
 
 /// Returns the format codes of a query's columns: those that `Bind` requested, unless the query is a `COPY`.
@@ -48,7 +53,8 @@ pub(super) fn result_formats<'a>(parsed: &Parsed, requested: &'a [i16]) -> &'a [
 
 /// Converts result columns to the fields of a `RowDescription` message.
 pub(super) trait Describe {
-    /// Describes the columns in the formats that a `Bind` asked for: none, one for all, or one each.
+    /// Describes the columns in the formats that `Bind` requested: no code (text), one for all columns, or one per
+    /// column.
     fn describe(&self, formats: &[i16]) -> Result<Arc<Vec<FieldInfo>>, SqlError>;
 }
 
@@ -76,7 +82,7 @@ impl Describe for Columns {
     }
 }
 
-/// Casts a batch's column to its wire type; text is the last resort.
+/// Casts a column to its wire type, and falls back to formatting it as text.
 fn to_wire(array: &ArrayRef, kind: &DataType) -> Result<ArrayRef, SqlError> {
     if array.data_type() == kind {
         return Ok(array.clone());
@@ -99,7 +105,7 @@ fn to_wire(array: &ArrayRef, kind: &DataType) -> Result<ArrayRef, SqlError> {
     Ok(Arc::new(texts.collect::<Result<StringArray, _>>()?))
 }
 
-/// A result that is being read.
+/// A query result that is being sent to the client.
 pub(super) struct Cursor {
     columns: Columns,
     fields: Arc<Vec<FieldInfo>>,
@@ -107,17 +113,17 @@ pub(super) struct Cursor {
     batch: Vec<(ArrayRef, Option<text::TextEncoder>)>,
     next_row: usize,
     copy: Option<CopyEncoder>,
-    /// Rows that were sent, and how many may be.
+    /// Rows sent so far, which must not exceed `rows_max`.
     sent: usize,
     rows_max: usize,
 }
 
-/// How far a cursor got.
+/// The outcome of one [`Cursor::send`] call.
 #[derive(Debug, PartialEq, Eq)]
 pub(super) enum Progress {
-    /// All rows are sent; the number counts those of this call.
+    /// The result is exhausted. Holds the number of rows that this call sent.
     Done(usize),
-    /// The wanted number of rows is sent.
+    /// The requested number of rows was sent, and more remain.
     Suspended,
 }
 
@@ -126,22 +132,22 @@ impl Cursor {
         Self { columns, fields, stream, batch: Vec::new(), next_row: 0, copy: None, sent: 0, rows_max: usize::MAX }
     }
 
-    /// Ends with an error behind so many rows.
+    /// Makes the cursor fail (54000) if the result has more than `rows_max` rows. `COPY` is exempt.
     pub(super) fn limited(self, rows_max: usize) -> Self {
         Self { rows_max, ..self }
     }
 
-    /// Sends the rows as a file, if it is said how.
+    /// Sends the rows as `COPY` data if `copy` is set.
     pub(super) fn copying(self, copy: Option<Copy>) -> Self {
         Self { copy: copy.map(CopyEncoder), ..self }
     }
 
-    /// The columns as they are described to the client.
+    /// Returns the columns as described to the client.
     pub(super) fn fields(&self) -> &[FieldInfo] {
         &self.fields
     }
 
-    /// Sends up to `rows_max` rows. Memory: one batch, and the outbox' limit or one row, whichever is more.
+    /// Sends up to `rows_max` rows. Holds one batch in memory, plus the larger of the outbox limit and one row.
     pub(super) async fn send(
         &mut self,
         link: &mut ConnectionReader,
@@ -151,13 +157,13 @@ impl Cursor {
         let mut encoder = DataRowEncoder::new(self.fields.clone());
         let mut values = BytesMut::new();
         let mut sent = 0;
-        // A file is sent in one piece.
+        // A `COPY` cannot be suspended.
         let rows_max = if self.copy.is_some() { usize::MAX } else { rows_max };
         let mut head = BytesMut::new();
         if let Some(copy) = &self.copy {
             sender.outbox.copy_begins(copy.value_formats()[0], self.fields.len());
             copy.begin(self.fields.iter().map(FieldInfo::name), &mut head);
-            // Drivers read a binary file's head with what follows it, and a text's lines one by one.
+            // Drivers expect the binary header in the same message as the data after it, but one text line per message.
             if !copy.is_binary() {
                 sender.outbox.copy_data(|out| out.put(head.split()));
             }
@@ -207,7 +213,7 @@ impl Cursor {
     }
 
     fn rows_here(&self) -> usize {
-        // A result without columns is sent without rows.
+        // A result without columns is sent with no rows.
         self.batch.first().map_or(0, |(array, _)| array.len())
     }
 
@@ -227,7 +233,7 @@ impl Cursor {
         Ok(())
     }
 
-    /// Appends the values of the next row, each with its length. `encoder` is for those that [`text`] leaves alone.
+    /// Appends the length-prefixed values of the next row. `encoder` handles the types that [`text`] does not.
     fn encode_row(&mut self, values: &mut BytesMut, encoder: &mut DataRowEncoder) -> Result<(), SqlError> {
         let row = self.next_row;
         for (((array, writer), field), info) in self.batch.iter_mut().zip(&self.columns.fields).zip(self.fields.iter())

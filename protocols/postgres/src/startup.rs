@@ -1,8 +1,9 @@
-//! From the first byte to the first `ReadyForQuery`.
+//! The connection handshake, up to the first `ReadyForQuery`.
 //!
-//! A client may first ask for encryption: by TLS, if the node has a certificate, and never by GSS. Then it sends a startup message or a
-//! cancel request. Once it is let in ([`login`]) it learns whether its database is there, which must be a game or one of the empty
-//! ones that tools connect to first. A client that asks for a protocol newer than 3.0 is told 3.0.
+//! A client may first request encryption. TLS is accepted if the node has a certificate, and GSS is always declined.
+//! The client then sends a startup message or a cancel request. Only after authentication ([`login`]) does it learn
+//! whether its database exists. The database must be a game or one of the empty databases that tools connect to first.
+//! A request for a newer 3.x protocol is negotiated down to 3.0.
 
 use std::{collections::BTreeMap, net::SocketAddr, time::Duration};
 
@@ -26,35 +27,35 @@ use super::{
     wire::{Outbox, violation},
 };
 
-/// Time for a startup. Over it the connection is closed.
+/// Time limit for the handshake, after which the connection is closed.
 const STARTUP_TIMEOUT: Duration = Duration::from_secs(10);
 
-/// Bytes of a startup message, as in Postgres. Over it the connection is closed.
+/// Maximum size of a startup message, as in Postgres. A larger one closes the connection.
 pub(super) const STARTUP_BYTES_MAX: usize = 10_000;
 
-/// Requests for encryption before a startup message, one of each kind. Over it the connection is closed.
+/// Maximum number of encryption requests before the startup message (one TLS, one GSS). One more closes the connection.
 const ENCRYPTION_REQUESTS_MAX: usize = 2;
 
 const CANCEL_CODE: u32 = 80_877_102;
 const TLS_CODE: u32 = 80_877_103;
 const GSS_CODE: u32 = 80_877_104;
 
-/// A client that has introduced itself.
+/// A client that has completed the handshake.
 pub(super) struct Client {
     pub(super) user: String,
     pub(super) database: String,
     pub(super) is_game: bool,
     pub(super) settings: Settings,
-    /// Its place among the connections.
+    /// The permit that counts this connection against the connection limit.
     pub(super) room: OwnedSemaphorePermit,
-    /// What it sent after its startup message.
+    /// Bytes received after the handshake.
     pub(super) inbox: BytesMut,
-    /// What it must be told before all else.
+    /// Messages that must be sent before any others.
     pub(super) outbox: Outbox,
 }
 
-/// Reads up to the startup message, and lets the client in. `None` means that the connection has done what it was for, or has failed, and
-/// its client has been told all that there is.
+/// Runs the handshake, including authentication. Returns `None` after a cancel request or a failure, in which case any
+/// error has already been sent to the client.
 pub(super) async fn greet(socket: TcpStream, peer: SocketAddr, shared: &Shared) -> Option<(Client, Stream)> {
     let greeting = async {
         let (mut stream, startup) = hear(socket, shared).await?;
@@ -89,17 +90,17 @@ async fn tell(stream: &mut Stream, error: &SqlError) {
     .await;
 }
 
-/// What a client wants of a connection.
+/// The outcome of reading a client's first packets.
 enum StartupRequest {
-    /// To go on encrypted, as it has been told to.
+    /// The server accepted a TLS request, and the TLS handshake comes next.
     Encryption(TlsAcceptor),
-    /// To ask.
+    /// The client sent a startup message.
     Startup(Startup),
-    /// Nothing more: it is gone, or what it wanted is done.
+    /// The client disconnected, or sent a cancel request that has been handled.
     Nothing,
 }
 
-/// A startup message, with what came after it and what is to be answered first.
+/// A parsed startup message, with the bytes received after it and the pending responses.
 pub(super) struct Startup {
     parameters: BTreeMap<String, String>,
     pub(super) inbox: BytesMut,
@@ -117,14 +118,15 @@ impl Startup {
         Self { parameters, inbox, outbox }
     }
 
-    /// Whom the client says to be.
+    /// Returns the user name that the client claims.
     pub(super) fn user(&self) -> Result<&str, SqlError> {
         let user = self.parameters.get("user").map(String::as_str);
         user.ok_or_else(|| SqlError::new("28000", "no user name specified in startup packet"))
     }
 }
 
-/// Reads up to the startup message, over TLS if the client wants that. `None`: it is gone, or what it wanted is done.
+/// Reads up to the startup message, switching to TLS if the client requests it. Returns `None` if the client
+/// disconnected or sent a cancel request.
 async fn hear(mut socket: TcpStream, shared: &Shared) -> Option<(Stream, Result<Startup, SqlError>)> {
     let (stream, wish) = match read_wish(&mut socket, shared, shared.tls.as_deref()).await {
         Ok(StartupRequest::Encryption(acceptor)) => {
@@ -153,7 +155,7 @@ async fn read_wish(
         };
         match code {
             TLS_CODE | GSS_CODE => {
-                // Bytes sent ahead of the answer could only be an attack on the upgrade (CVE-2021-23222).
+                // Plaintext sent before our response can only be an attack on the TLS upgrade (CVE-2021-23222).
                 if !inbox.is_empty() {
                     return Err(violation("received unencrypted data after an encryption request"));
                 }
@@ -187,7 +189,7 @@ async fn read_wish(
     Err(violation("too many encryption requests"))
 }
 
-/// Reads a packet without a tag: its code and the rest of it. `None` is the end of the connection.
+/// Reads an untagged packet and returns its code and body, or `None` if the connection was closed.
 async fn read_packet(
     stream: &mut (impl AsyncRead + Unpin),
     inbox: &mut BytesMut,
@@ -212,7 +214,7 @@ async fn read_packet(
     }
 }
 
-/// Reads pairs of names and values, each ended by a zero byte, with one more zero byte at the end.
+/// Parses null-terminated name and value pairs, followed by one more null byte.
 fn parameters(body: &[u8]) -> Result<BTreeMap<String, String>, SqlError> {
     let mut parameters = BTreeMap::new();
     let text =
@@ -258,7 +260,7 @@ fn introduce(startup: Startup, room: OwnedSemaphorePermit, shared: &Shared) -> R
     Ok(Client { user, database, is_game, settings, room, inbox, outbox })
 }
 
-/// Reads `-c name=value` and `--name=value`; a backslash keeps a space in a value.
+/// Parses the `options` startup parameter: `-c name=value` and `--name=value`. A backslash escapes a space.
 fn options(text: &str) -> Vec<(String, String)> {
     let mut words = vec![String::new()];
     let mut chars = text.chars();

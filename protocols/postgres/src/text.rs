@@ -1,7 +1,8 @@
-//! The values that most results are made of, as text: integers, booleans, texts, and times.
+//! Fast text encoding of the most common result types: integers, booleans, strings and timestamps.
 //!
-//! What is written is what `arrow-pg` writes, without its formatters: those cost more than finding a row of a rollup. Only times
-//! end as in Postgres, with the last digit that is not 0. Everything else, and every binary value, is left to it.
+//! The output matches that of `arrow-pg`, whose formatters cost more than reading a rollup row. The one difference is
+//! that timestamps omit trailing zeros in the fraction, as in Postgres. All other types, and the binary format, are
+//! left to `arrow-pg`.
 
 use bytes::BytesMut;
 use datafusion::arrow::{
@@ -15,15 +16,16 @@ use pgwire::api::results::{FieldFormat, FieldInfo};
 
 const DAY_MINUTES: i64 = 1_440;
 
-/// The zone of all times that have one.
+/// The time zone of every timestamp that has one.
 const UTC: &str = "+00:00";
 
-/// Appends the value of a row with its length. Returns false, and appends nothing, if it is null or left to others.
+/// Appends the length-prefixed value at a row index. Returns false and appends nothing if the value is null or must be
+/// encoded by `arrow-pg`.
 pub(super) type TextEncoder = Box<dyn FnMut(&mut BytesMut, usize) -> bool + Send + Sync>;
 
-/// Returns what writes the values of a column, if they are of these kinds: its type is looked at once, and not for every row.
+/// Returns an encoder for the column if its type is supported. The type is dispatched once, not for each row.
 pub(super) fn writer(array: &ArrayRef, field: &Field, info: &FieldInfo) -> Option<TextEncoder> {
-    // A mark on a field gives its values a form of their own.
+    // Field metadata can change how values are formatted.
     if info.format() != FieldFormat::Text || !field.metadata().is_empty() {
         return None;
     }
@@ -61,7 +63,7 @@ fn integers<T: ArrowPrimitiveType<Native: Into<i64>>>(array: &ArrayRef) -> TextE
 fn times<T: ArrowTimestampType, const SECOND: i64>(array: &ArrayRef) -> TextEncoder {
     let times = array.as_primitive::<T>().clone();
     let zone: &[u8] = if times.timezone().is_some() { b"+00" } else { b"" };
-    // Most times are of the same minute as the one before.
+    // Cache the date and minute, because most timestamps share them with the previous row.
     let (mut minute, mut known) = (i64::MIN, None);
     Box::new(move |out, row| {
         let value = times.value(row);
@@ -70,13 +72,13 @@ fn times<T: ArrowTimestampType, const SECOND: i64>(array: &ArrayRef) -> TextEnco
             known = minute_text(minute);
         }
         let Some(known) = known.filter(|_| times.is_valid(row)) else { return false };
-        // As many digits as there are, cut behind the sixth.
+        // Truncate to microseconds.
         let micros = (value.rem_euclid(60 * SECOND) * 1_000_000 / SECOND) as u32;
         let mut seconds = *b":00.000000";
         for (at, number) in [(1, micros / 1_000_000), (4, micros / 10_000), (6, micros / 100), (8, micros)] {
             seconds[at..][..2].copy_from_slice(&digits(number));
         }
-        // A point behind which nothing is goes too.
+        // Strip trailing zeros, and the decimal point too if the fraction is zero.
         let zeros = seconds[4..].iter().rev().position(|digit| *digit != b'0').unwrap_or(7);
         out.extend_from_slice(&((known.len() + seconds.len() - zeros + zone.len()) as i32).to_be_bytes());
         out.extend_from_slice(&known);
@@ -90,7 +92,7 @@ fn times<T: ArrowTimestampType, const SECOND: i64>(array: &ArrayRef) -> TextEnco
 }
 
 fn put_bytes(out: &mut BytesMut, bytes: &[u8]) {
-    // Not `BufMut`, whose every call is one of `memmove`.
+    // Avoid `BufMut`, which calls `memmove` for every write.
     out.extend_from_slice(&i32::try_from(bytes.len()).unwrap_or(i32::MAX).to_be_bytes());
     out.extend_from_slice(bytes);
 }
@@ -117,13 +119,13 @@ fn put_integer(out: &mut BytesMut, value: i64) {
     put_bytes(out, &digits[at..]);
 }
 
-/// The last two digits of a number.
+/// Returns the last two decimal digits of `number` in ASCII.
 fn digits(number: u32) -> [u8; 2] {
     let pair = (number % 100) as u8;
     [b'0' + pair / 10, b'0' + pair % 10]
 }
 
-/// Returns `YYYY-MM-DD HH:MM` of a minute since 1970; `None` for years that do not have four digits.
+/// Formats minutes since the Unix epoch as `YYYY-MM-DD HH:MM`. Returns `None` outside the years 0 to 9999.
 fn minute_text(minute: i64) -> Option<[u8; 16]> {
     let (year, month, date) = civil(minute.div_euclid(DAY_MINUTES))?;
     let (minute, mut text) = (minute.rem_euclid(DAY_MINUTES) as u32, *b"0000-00-00 00:00");
@@ -133,11 +135,12 @@ fn minute_text(minute: i64) -> Option<[u8; 16]> {
     Some(text)
 }
 
-/// Returns year, month and day of a day since 1970 (Hinnant, "chrono-compatible low-level date algorithms", 2014).
+/// Converts days since the Unix epoch to year, month and day (Hinnant, "chrono-compatible low-level date algorithms",
+/// 2014).
 fn civil(day: i64) -> Option<(u32, u32, u32)> {
-    /// Days of 400 years.
+    /// Days in a 400-year Gregorian cycle.
     const ERA_DAYS: i64 = 146_097;
-    // Counted from 0000-03-01, so that a leap day ends a year.
+    // Count from 0000-03-01, so that the leap day is the last day of a year.
     let day = day.checked_add(719_468)?;
     let (era, in_era) = (day.div_euclid(ERA_DAYS), day.rem_euclid(ERA_DAYS) as u32);
     let year = (in_era - in_era / 1_460 + in_era / 36_524 - in_era / 146_096) / 365;
@@ -167,7 +170,7 @@ mod tests {
     use super::*;
     use crate::rows::Describe;
 
-    /// The columns of these arrays in text, and what is appended for each row of each.
+    /// Compares each encoded row with the output of `arrow-pg`, and returns how many rows the fast encoder handled.
     fn check(array: ArrayRef) -> usize {
         let schema = Schema::new(vec![Field::new("c", array.data_type().clone(), true)]);
         let columns = Columns::new(&schema, &OutputNames::default());
@@ -206,7 +209,7 @@ mod tests {
 
     #[test]
     fn times_are_written_as_arrow_pg_writes_them() {
-        // Leap days, ends of years and centuries, before 1970, and every day of 30 years or so.
+        // Leap days, year and century boundaries, times before 1970, and every day of about 30 years.
         let mut seconds: Vec<i64> = (-4_000..8_000).map(|day| day * 86_407).chain(-130..130).collect();
         seconds.extend([-62_167_219_200, -62_135_596_801, 951_782_399, 951_782_400, 4_107_542_399, 253_402_300_799]);
         let count = seconds.len();
@@ -232,7 +235,7 @@ mod tests {
         let mut expected = BytesMut::new();
         ["2000-02-29 00:00:00+00", "1970-01-01 00:00:00.12+00"].iter().for_each(|text| put_text(&mut expected, text));
         assert_eq!(out, expected);
-        // Years of more digits are left to it.
+        // Years outside 0 to 9999 are left to `arrow-pg`.
         assert_eq!(check(Arc::new(TimestampSecondArray::from(vec![253_402_300_800, -62_167_219_201]))), 0);
     }
 

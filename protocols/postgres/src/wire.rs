@@ -1,27 +1,27 @@
-//! Bytes of the protocol, in and out (PostgreSQL documentation, chapter 55.7).
+//! Framing, decoding and encoding of protocol messages (PostgreSQL documentation, section 55.7).
 //!
 //! ```text
-//! message   = tag u8 | length u32 big endian, with itself, without the tag | body
-//! first one = length u32 | code u32 | body            (no tag)
+//! message       = tag u8 | length u32 (big endian; includes itself, excludes the tag) | body
+//! first message = length u32 | code u32 | body            (no tag)
 //! ```
-//! Reading never trusts a length or a count: what does not fit its frame is a protocol violation (08P01), text that is not
-//! UTF-8 is 22021. Nothing here waits.
+//! The decoder validates every length and count. Data that does not fit its frame is a protocol violation (08P01), and
+//! invalid UTF-8 is 22021. This module does no I/O.
 
 use bytes::{Buf, BufMut, Bytes, BytesMut};
 use galoo_sql::{SqlError, session::TransactionState};
 use pgwire::{api::results::FieldInfo, error::PgWireError};
 
-/// Bytes of a tag and a length.
+/// Size of the tag and length fields.
 const HEADER_BYTES: usize = 5;
 
-/// What a `Describe` or `Close` names.
+/// The kind of object that a `Describe` or `Close` message refers to.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(super) enum Target {
     Statement,
     Portal,
 }
 
-/// A `Bind`: values for a prepared statement.
+/// A `Bind` message, which creates a portal from a prepared statement and parameter values.
 #[derive(Debug, PartialEq, Eq)]
 pub(super) struct Bind {
     pub(super) portal: String,
@@ -31,7 +31,7 @@ pub(super) struct Bind {
     pub(super) result_formats: Vec<i16>,
 }
 
-/// A message of the client after startup.
+/// A message from the client after the handshake.
 #[derive(Debug, PartialEq, Eq)]
 pub(super) enum Frontend {
     Query(String),
@@ -50,11 +50,11 @@ pub(super) enum Frontend {
     Flush,
     Sync,
     Terminate,
-    /// A message of `COPY`, which no statement here begins. Postgres ignores it outside a copy, and so does this.
+    /// A message that is ignored, such as `COPY FROM` data. Postgres also ignores such data outside a copy.
     Stray,
 }
 
-/// Takes the next whole frame off `inbox`: its tag and body. `None` means that more bytes are needed.
+/// Removes the next complete frame from `inbox` and returns its tag and body, or `None` if more bytes are needed.
 pub(super) fn next_frame(inbox: &mut BytesMut, bytes_max: usize) -> Result<Option<(u8, Bytes)>, SqlError> {
     if inbox.len() < HEADER_BYTES {
         return Ok(None);
@@ -82,7 +82,7 @@ pub(super) fn next_frame(inbox: &mut BytesMut, bytes_max: usize) -> Result<Optio
     Ok(Some((tag, frame)))
 }
 
-/// Whether [`next_frame`] would find a whole frame.
+/// Whether `inbox` holds a complete frame for [`next_frame`].
 pub(super) fn has_frame(inbox: &[u8]) -> bool {
     match inbox.get(1..).and_then(|rest| rest.first_chunk::<4>()) {
         Some(length) => inbox.len() > u32::from_be_bytes(*length) as usize,
@@ -90,7 +90,7 @@ pub(super) fn has_frame(inbox: &[u8]) -> bool {
     }
 }
 
-/// Reads the body of a frame.
+/// Decodes the body of a frame.
 pub(super) fn parse(tag: u8, body: Bytes) -> Result<Frontend, SqlError> {
     let mut body = Body(body);
     let message = match tag {
@@ -132,19 +132,20 @@ pub(super) fn parse(tag: u8, body: Bytes) -> Result<Frontend, SqlError> {
     }
 }
 
-/// Reads a client's first answer to [`Outbox::authentication_sasl`]: the mechanism that it chose, and what that says.
+/// Decodes `SASLInitialResponse`, the reply to [`Outbox::authentication_sasl`], into the selected mechanism and its
+/// first message.
 pub(super) fn sasl_first(body: Bytes) -> Result<(String, String), SqlError> {
     let mut body = Body(body);
     Ok((body.string()?, text(&body.value()?.unwrap_or_default())?))
 }
 
-/// Reads bytes that must be text.
+/// Decodes UTF-8, or fails with 22021.
 pub(super) fn text(bytes: &[u8]) -> Result<String, SqlError> {
     let text = std::str::from_utf8(bytes).map(str::to_owned);
     text.map_err(|_| SqlError::new("22021", "invalid byte sequence for encoding \"UTF8\""))
 }
 
-/// A `08P01`.
+/// Returns a protocol violation error (08P01).
 pub(super) fn violation(message: impl Into<String>) -> SqlError {
     SqlError::new("08P01", message)
 }
@@ -176,7 +177,7 @@ fn status_letter(block: TransactionState) -> u8 {
     }
 }
 
-/// A body that is read from its front.
+/// A bounds-checked reader over a message body.
 struct Body(Bytes);
 
 impl Body {
@@ -231,7 +232,7 @@ impl Body {
     }
 }
 
-/// Messages for the client, in the order in which they are to be sent.
+/// Encoded messages that are waiting to be sent to the client, in order.
 #[derive(Default)]
 pub(super) struct Outbox {
     pub(super) bytes: BytesMut,
@@ -250,7 +251,7 @@ impl Outbox {
         self.message(b'R', |out| out.put_u32(0));
     }
 
-    /// Asks for a proof by this mechanism.
+    /// Queues `AuthenticationSASL`, which offers one mechanism.
     pub(super) fn authentication_sasl(&mut self, mechanism: &str) {
         self.message(b'R', |out| {
             out.put_u32(10);
@@ -259,7 +260,7 @@ impl Outbox {
         });
     }
 
-    /// What the mechanism has to say; after the last message the client is in.
+    /// Queues `AuthenticationSASLContinue`, or `AuthenticationSASLFinal` if `is_last` is set.
     pub(super) fn authentication_sasl_message(&mut self, text: &str, is_last: bool) {
         self.message(b'R', |out| {
             out.put_u32(if is_last { 12 } else { 11 });
@@ -267,7 +268,7 @@ impl Outbox {
         });
     }
 
-    /// Says that 3.0 is the newest version here, and which options of the protocol are not known.
+    /// Queues `NegotiateProtocolVersion` with version 3.0 and the unrecognized protocol options.
     pub(super) fn protocol_version(&mut self, unknown_options: &[&str]) {
         self.message(b'v', |out| {
             out.put_u32(3 << 16);
@@ -356,7 +357,7 @@ impl Outbox {
         });
     }
 
-    /// Says that a file follows, of so many columns, as text (0) or binary (1).
+    /// Queues `CopyOutResponse`. `format` is 0 for text and 1 for binary.
     pub(super) fn copy_begins(&mut self, format: i16, columns: usize) {
         self.message(b'H', |out| {
             out.put_u8(u8::from(format != 0));
@@ -366,11 +367,11 @@ impl Outbox {
         });
     }
 
-    /// Adds a piece of a file; none for an empty one.
+    /// Queues a `CopyData` message, unless `piece` writes nothing.
     pub(super) fn copy_data(&mut self, piece: impl FnOnce(&mut BytesMut)) {
         let before = self.bytes.len();
         self.message(b'd', piece);
-        // The tag and the length.
+        // Only the tag and the length were written.
         if self.bytes.len() == before + 5 {
             self.bytes.truncate(before);
         }
@@ -380,7 +381,7 @@ impl Outbox {
         self.message(b'c', |_| ());
     }
 
-    /// Adds a row whose values, each with its length, are already encoded.
+    /// Queues a `DataRow` from values that are already encoded and length-prefixed.
     pub(super) fn data_row(&mut self, columns: usize, values: &[u8]) {
         self.message(b'D', |out| {
             out.extend_from_slice(&u16::try_from(columns).unwrap_or(u16::MAX).to_be_bytes());
@@ -390,7 +391,7 @@ impl Outbox {
 }
 
 fn put_string(out: &mut BytesMut, text: &str) {
-    // A zero byte would end the string early and break the frame.
+    // A null byte would terminate the string early and corrupt the frame.
     out.extend(text.bytes().filter(|byte| *byte != 0));
     out.put_u8(0);
 }
@@ -407,7 +408,7 @@ fn put_report(out: &mut BytesMut, severity: &str, report: &SqlError) {
     out.put_u8(0);
 }
 
-/// The size of a type's values in `pg_type.typlen`, -1 if it varies.
+/// Returns the type's `pg_type.typlen`: its size in bytes, or -1 for a variable size.
 fn type_bytes(oid: u32) -> i16 {
     match oid {
         16 | 18 => 1,

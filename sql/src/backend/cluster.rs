@@ -1,4 +1,4 @@
-//! Other nodes, for queries that have parts done there.
+//! Gives distributed queries access to the other nodes of the cluster.
 
 use std::sync::Arc;
 
@@ -9,7 +9,7 @@ use galoo_proto::{Keyspace, NodeId};
 use galoo_query::distributed::Cluster;
 use galoo_storage::view::View;
 
-/// The node's cluster.
+/// The [`Cluster`] implementation of a node.
 pub struct NodeCluster(pub Arc<Node>);
 
 impl Cluster for NodeCluster {

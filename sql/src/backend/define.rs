@@ -1,4 +1,4 @@
-//! Statements that define something: rollups, views, and the metrics that are made of both.
+//! DDL for rollups, views and game metrics, which are a predefined set of rollups and views.
 
 use datafusion::sql::sqlparser::ast::SelectItem;
 use galoo_node::NodeError;
@@ -35,7 +35,7 @@ fn passed(done: Result<(), NodeError>, is_harmless: impl Fn(&NodeError) -> bool)
 }
 
 impl NodeSql {
-    /// Carries out a statement and returns its command tag; `None` for one that defines nothing of ours.
+    /// Executes a DDL statement and returns its command tag, or `None` if Galoo does not support the statement.
     pub(super) async fn define_any(&self, game: &str, sql: &str) -> Result<Option<String>, SqlError> {
         let tag = if let Some(statement) = metrics::Statement::parse(sql).map_err(define_error)? {
             match statement {
@@ -86,7 +86,7 @@ impl NodeSql {
         self.node.create_rollup(game, more).await.map_err(|error| sql_error(&error))
     }
 
-    /// Refuses more columns of a rollup when a view might show something else then.
+    /// Rejects new rollup columns that could change the result of a dependent view.
     fn check_views(&self, game: &str, rollup: &Rollup, more: &Rollup) -> Result<(), SqlError> {
         let added: Vec<_> = more.columns.iter().skip(rollup.columns.len()).map(|column| column.name.as_str()).collect();
         for view in self.node.named_queries(game) {
@@ -138,7 +138,7 @@ impl NodeSql {
         self.node.create_view(game, view, replace).await.map_err(|error| sql_error(&error))
     }
 
-    /// Refuses a view in the place of another one when those that read that one would not find what they name.
+    /// Rejects a view replacement if any direct or indirect dependent view would no longer plan.
     async fn check_readers(&self, game: &str, cut: ReadSnapshot, new: &ViewDefinition) -> Result<(), SqlError> {
         let others = cut.views.iter().filter(|other| other.name != new.name).cloned();
         let views: Vec<_> = others.chain([new.clone()]).collect();
@@ -156,13 +156,16 @@ impl NodeSql {
         Ok(())
     }
 
-    /// A game's rollups, as this node knows them.
+    /// Returns a game's rollups from this node's routing table.
     fn rollups(&self, game: &str) -> Vec<Rollup> {
         self.node.router().game(game).map_or_else(Vec::new, |game| game.rollups.clone())
     }
 
-    /// Makes all parts of the metrics. What an earlier statement made stays, and views are made anew, so that asking again finishes what was
-    /// interrupted; nothing is made if somebody's own rollup or view has a name of theirs, or if one of their rollups cannot be kept.
+    /// Creates the rollups and views of the game metrics.
+    ///
+    /// Existing metric rollups are kept and views are replaced, so repeating the statement completes an interrupted
+    /// run. Nothing is created if a user-defined rollup or view has one of the names, or if an existing metric rollup
+    /// has different options.
     async fn create_metrics(&self, game: &str, parts: Vec<MetricObject>) -> Result<&'static str, SqlError> {
         let (known_rollups, known_views) = (self.rollups(game), self.node.named_queries(game));
         let taken = |name: &str, what: &str| SqlError::new("42P07", format!("relation {name:?} already exists {what}"));
@@ -194,7 +197,7 @@ impl NodeSql {
         Ok("CREATE GAME METRICS")
     }
 
-    /// Drops the metrics, if nobody's own view reads them.
+    /// Drops the game metrics, unless a user-defined view depends on them.
     async fn drop_metrics(&self, game: &str) -> Result<&'static str, SqlError> {
         let (mut rollups, views) = (self.rollups(game), self.node.named_queries(game));
         rollups.retain(|rollup| rollup.is_metric);

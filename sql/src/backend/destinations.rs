@@ -1,4 +1,4 @@
-//! Where `COPY (query) TO 'folder'` writes.
+//! Resolves the target of `COPY (query) TO 'directory'` to an object store.
 
 use std::{path::Path as DiskPath, sync::Arc};
 
@@ -6,19 +6,20 @@ use object_store::{ObjectStore, aws::AmazonS3Builder, local::LocalFileSystem, pa
 
 use crate::SqlError;
 
-/// A folder that a statement may write to.
+/// A directory that a statement may write to.
 pub struct ExportDir {
-    /// Its store.
+    /// The object store that contains the directory.
     pub store: Arc<dyn ObjectStore>,
-    /// Where it is there.
+    /// The path within `store`.
     pub path: Path,
-    /// What other programs call it.
+    /// The absolute `file://` or `s3://` URI, for use by other programs.
     pub uri: String,
 }
 
-/// Opens the folder that a statement names: one below `below` on this node's disk, or `s3://bucket/folder`.
+/// Opens `target`, which is either a subdirectory of `below` on this node's disk or `s3://bucket/prefix`.
 ///
-/// How a bucket is reached is said as AWS' own tools are told, in the environment of the server (`AWS_ACCESS_KEY_ID`, `AWS_ENDPOINT`, ...).
+/// S3 access is configured by the standard AWS variables in the server's environment (`AWS_ACCESS_KEY_ID`,
+/// `AWS_ENDPOINT`, ...).
 pub fn open(target: &str, below: &DiskPath) -> Result<ExportDir, SqlError> {
     let invalid = |why: &str| SqlError::new("22023", format!("COPY TO {target:?}: {why}"));
     let failed = |error: object_store::Error| SqlError::new("58030", format!("COPY TO {target:?}: {error}"));

@@ -1,8 +1,9 @@
-//! `COPY events TO 'folder' (FORMAT iceberg)`: a game's events as an Iceberg table, which grows by what came since the last time.
+//! `COPY events TO 'directory' (FORMAT iceberg)`: publishes a game's events incrementally to an Iceberg table.
 //!
-//! How far it is stands in the table, and changes at once with its rows: so each event is in it once, whoever asks, and whatever dies on the
-//! way. Of the players of each shard that is a sequence number. A shard that was split goes on with the numbers of the one that it was, so that
-//! what is known of many players holds for each of them.
+//! Progress is stored in a table property and committed atomically with the rows. Each event is therefore published
+//! exactly once, even with concurrent publishers or crashes. Progress is one sequence number per shard token range.
+//! After a split, the child shard continues its parent's sequence numbers, so the progress of a range also holds for
+//! each subrange.
 
 use std::{
     collections::{BTreeMap, HashMap},
@@ -36,25 +37,26 @@ use super::{
 };
 use crate::SqlError;
 
-/// The table's property that says how far it is.
+/// The Iceberg table property that stores the progress.
 const PUBLISHED: &str = "galoo.published";
-/// Events that are added at a time, about: what was added stays when a later part fails.
+/// Approximate number of events per commit. Committed batches survive the failure of a later one.
 const EVENTS_ADDED: u64 = 16_000_000;
-/// So many times they are read, about: one event may be of long ago.
+/// Approximate limit on the time ranges scanned per batch. Without it, one very old event would cause many scans.
 const TIMES_MAX: i64 = 100;
 const DAY_MS: i64 = 86_400_000;
 
-/// Which events a table has.
+/// The publishing progress: which events the table contains.
 #[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
 struct Published {
     cluster: String,
     game: u64,
-    /// By the first token of a range of players, up to the next one, the last sequence number.
+    /// The last published sequence number of each token range, keyed by its first token. A range ends at the next key.
     seqs: BTreeMap<u64, u64>,
 }
 
 impl Published {
-    /// The next part of some shards that goes into the table: whole chunks and segments, which are read once.
+    /// Selects the next batch to publish. It consists of whole chunks and segments, so no two batches read the same
+    /// one.
     fn next(&self, shards: &[View]) -> galoo_storage::Result<PublishBatch> {
         let (published, seqs) = (Self { seqs: BTreeMap::new(), ..self.clone() }, Vec::new());
         let mut part = PublishBatch { published, seqs, times_ms: None, is_last: true };
@@ -83,19 +85,20 @@ impl Published {
     }
 }
 
-/// What is added at once.
+/// The events that one Iceberg commit adds.
 struct PublishBatch {
-    /// What the table has then.
+    /// The progress after the commit.
     published: Published,
     seqs: Vec<ShardSeqs>,
-    /// The first and the last event's time, about; `None` without events.
+    /// Approximate minimum and maximum event time, or `None` if the batch has no events.
     times_ms: Option<(i64, i64)>,
-    /// Nothing was left behind it.
+    /// Whether no unpublished events remain after this batch.
     is_last: bool,
 }
 
 impl PublishBatch {
-    /// Times of whole days, one after the other, each of so many: the table writes a file for each of them.
+    /// Splits the batch's time span into consecutive ranges of at least `days` whole days. The table writes one file
+    /// per day.
     fn times(&self, days: usize) -> impl Iterator<Item = Range<i64>> + Send + use<> {
         let (from_ms, to_ms) = self.times_ms.unwrap_or((0, -1));
         let days = i64::try_from(days).unwrap_or(1).max((to_ms - from_ms) / DAY_MS / TIMES_MAX + 1);
@@ -106,7 +109,7 @@ impl PublishBatch {
 }
 
 impl NodeSql {
-    /// Adds what is stored of a game's events and not in the table of a folder yet; returns how many there were.
+    /// Appends the game's unpublished events to the Iceberg table at `target`, and returns their number.
     pub(super) async fn publish_events(&self, game: &str, target: &str) -> Result<u64, SqlError> {
         let _seat = self.seat(game).await?;
         let dir = destinations::open(target, &self.copies)?;
@@ -122,7 +125,7 @@ impl NodeSql {
         }
     }
 
-    /// Adds the next part; returns how many events it has, and whether it is the last one.
+    /// Publishes the next batch. Returns its number of events and whether it was the last batch.
     async fn publish_next(&self, game: &str, target: &str, table: &mut Table) -> Result<(u64, bool), SqlError> {
         let cut = self.read_snapshot(game, None).await?;
         let (shards, router) = (cut.shards.clone(), self.node.router());
@@ -187,7 +190,7 @@ impl NodeSql {
     }
 }
 
-/// Reads the events of some times, one time after the other.
+/// Scans the events of each time range in order.
 fn rows_of(
     context: SessionContext,
     events: Arc<EventsTable>,
@@ -205,7 +208,7 @@ fn rows_of(
     stream::iter(times).then(read).try_flatten().boxed()
 }
 
-/// The table's columns, each property with its name.
+/// Returns the events schema, with each property column's property name in its field metadata.
 fn schema_of(events: &EventsTable) -> Schema {
     let schema = events.schema();
     let fields = schema.fields().iter().map(|field| match events.column(field.name()) {
@@ -217,7 +220,8 @@ fn schema_of(events: &EventsTable) -> Schema {
     Schema::new(fields.collect::<Vec<_>>())
 }
 
-/// Publishes, every so often, the events of the games whose first shard this node leads, each as the table `GAME/events` of a folder.
+/// Periodically publishes the events of each game whose first shard this node leads to the table `GAME/events` in
+/// `dir`.
 pub async fn publish(sql: Arc<NodeSql>, dir: String, every: Duration, mut stopping: watch::Receiver<bool>) {
     let stopped = async move {
         let _ = stopping.wait_for(|stopping| *stopping).await;

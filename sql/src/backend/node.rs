@@ -30,25 +30,25 @@ use super::{
 };
 use crate::{Activity, QueryConfig, SessionRequest, SqlBackend, SqlError, statement::UserChange};
 
-/// The node's SQL.
+/// The SQL backend of a node.
 pub struct NodeSql {
     pub(super) node: Arc<Node>,
     engine: Arc<Engine>,
     activity: Arc<Activity>,
     share: Arc<Share>,
-    /// Statements that read a game at once.
+    /// Maximum number of concurrent statements per game.
     running_max: usize,
-    /// Where queries may be copied to on this node's disk.
+    /// The local directory below which `COPY` may write files.
     pub(super) copies: PathBuf,
-    /// By game: room for those that run.
+    /// One semaphore per game, which enforces `running_max`.
     running: Mutex<HashMap<String, Arc<Semaphore>>>,
 }
 
-/// A statement waits so long for others of its game to end.
+/// How long a statement waits for a concurrency permit before it fails with 53400.
 const RUNNING_WAIT: Duration = Duration::from_secs(10);
 
 impl NodeSql {
-    /// Takes the node, what its queries share, who sees what they do, and their limits.
+    /// Creates the backend from the node, the shared query engine, the activity registry and the query limits.
     pub fn new(node: Arc<Node>, engine: Arc<Engine>, activity: Arc<Activity>, limits: &QueryConfig) -> Self {
         let (running_max, copies) = (limits.running_max, limits.copies.clone());
         let limiter = node.clone();
@@ -56,12 +56,12 @@ impl NodeSql {
         Self { node, engine, activity, share, running_max, copies, running: Mutex::default() }
     }
 
-    /// What queries may take of the processors, over whichever front they come.
+    /// Returns the CPU limiter that the queries of all protocols share.
     pub fn share(&self) -> &Arc<Share> {
         &self.share
     }
 
-    /// Waits until few enough statements read a game.
+    /// Acquires one of the game's concurrency permits, waiting up to [`RUNNING_WAIT`].
     pub(super) async fn seat(&self, game: &str) -> Result<OwnedSemaphorePermit, SqlError> {
         let room = {
             let mut running = self.running.lock().expect("the per-game semaphore lock is not poisoned");
@@ -99,7 +99,7 @@ pub(super) fn sql_error(error: &NodeError) -> SqlError {
     SqlError { code, message: error.to_string(), hint: None }
 }
 
-/// Refuses more bytes of copies where there is no room for them on this node's disk.
+/// Fails with 53100 if this node's disk is too full for more export data.
 pub(super) fn disk_capacity(node: &Node) -> Result<(), SqlError> {
     node.disk_capacity().map_err(|full| sql_error(&NodeError::ResourceExhausted(full.into())))
 }
@@ -114,13 +114,14 @@ fn code_of_storage(failure: &galoo_storage::Error) -> &'static str {
 }
 
 impl NodeSql {
-    /// One cut of a game's shards, as they are or as they were; empty for a game that is not there.
+    /// Opens a read snapshot of a game's shards, current or as of `as_of_ms`. It has no shards if the game does not
+    /// exist.
     pub(super) async fn read_snapshot(&self, game: &str, as_of_ms: Option<i64>) -> Result<ReadSnapshot, SqlError> {
         let shards = match self.games().iter().any(|known| known == game) {
             true => self.node.game_views(game).await.map_err(|error| sql_error(&error))?,
             false => Vec::new(),
         };
-        // The last moment of that millisecond.
+        // Use the highest HLC timestamp within that millisecond.
         let as_of = as_of_ms.map(|ms| Hlc(Hlc::from_millis(u64::try_from(ms).unwrap_or(0) + 1).0 - 1));
         Ok(ReadSnapshot { shards: shards.into(), views: self.node.named_queries(game).into(), as_of })
     }
@@ -153,14 +154,14 @@ impl SqlBackend for NodeSql {
     }
 
     async fn context(&self, game: &str, wanted: SessionRequest) -> Result<SessionContext, SqlError> {
-        // How things are can be asked however many statements run.
+        // System table queries need no permit, so that an operator can still inspect a saturated node.
         let seat = if wanted.reads_tables { Some(self.seat(game).await?) } else { None };
         let cut = self.read_snapshot(game, wanted.as_of_ms).await?;
         let (shards, is_past) = (cut.shards.clone(), cut.as_of.is_some());
         let context = self.context_of(game, cut)?;
-        // It is free once nothing reads the context any more.
+        // The permit is released when the last user of the context drops it.
         context.state_ref().write().config_mut().set_extension(Arc::new(seat));
-        // What the cluster tells of itself has no past.
+        // System tables have no history, so `AS OF` queries do not get them.
         if let Some(catalog) = context.catalog(game).filter(|_| !shards.is_empty() && !is_past) {
             let tables = Arc::new(SystemTables::new(self.node.clone(), self.activity.clone(), game, shards));
             context.register_udtf(VERIFY_ROLLUP, tables.clone());

@@ -1,6 +1,6 @@
-//! The schema `galoo` of every game: what the cluster tells of itself, as tables.
+//! The system tables in each game's `galoo` schema, which expose the state of the cluster.
 //!
-//! A table's columns are known before anything is asked; its rows are made when it is read.
+//! The table schemas are static. Rows are computed only when a table is scanned.
 
 use std::{
     fmt,
@@ -38,13 +38,13 @@ use tokio::task::spawn_blocking;
 
 use crate::activity::{Activity, Session as Connection};
 
-/// The schema's name.
+/// The name of the system schema.
 pub const GALOO: &str = "galoo";
 
-/// The function that compares a table of a rollup with the events.
+/// The name of the table function that verifies a rollup table against the raw events.
 pub const VERIFY_ROLLUP: &str = "verify_rollup";
 
-/// A column: its name, its type, and what a row has in it.
+/// A column definition: its name, its type, and a function that extracts its value from a row.
 type Column<R> = (&'static str, DataType, fn(&R) -> ScalarValue);
 
 const TIME: DataType = DataType::Timestamp(TimeUnit::Millisecond, None);
@@ -57,7 +57,7 @@ fn time(at_ms: i64) -> ScalarValue {
     ScalarValue::TimestampMillisecond(Some(at_ms), None)
 }
 
-/// A time that 0 says nothing of.
+/// Converts Unix milliseconds to a timestamp, with 0 as null.
 fn known_time(at_ms: u64) -> ScalarValue {
     ScalarValue::TimestampMillisecond(i64::try_from(at_ms).ok().filter(|at_ms| *at_ms > 0), None)
 }
@@ -117,7 +117,7 @@ fn shards() -> Vec<Column<ShardStatus>> {
     ]
 }
 
-/// Events that are stored together, and the shard.
+/// A shard id and one of that shard's chunks or segments.
 type StoredSource = (u64, Source);
 
 fn segments() -> Vec<Column<StoredSource>> {
@@ -135,7 +135,7 @@ fn segments() -> Vec<Column<StoredSource>> {
     ]
 }
 
-/// A table of a rollup.
+/// One tier of a rollup, which is one SQL table.
 struct RollupTier {
     rollup: Rollup,
     table: String,
@@ -155,7 +155,7 @@ fn rollups() -> Vec<Column<RollupTier>> {
         }),
         ("events", DataType::Int64, |tier| int(tier.status.events)),
         ("events_behind", DataType::Int64, |tier| int(tier.status.events.saturating_sub(tier.status.covered))),
-        // Buckets before it are as they stay, but for events that come late.
+        // Earlier buckets are final, except for late events.
         ("last_bucket", TIME, |tier| ScalarValue::TimestampMillisecond(tier.status.last_bucket_ms, None)),
         ("late_events", DataType::Int64, |tier| int(tier.status.late)),
         ("events_in_other", DataType::Int64, |tier| tier.status.other.map_or(ScalarValue::Int64(None), int)),
@@ -170,10 +170,10 @@ fn rollups() -> Vec<Column<RollupTier>> {
     ]
 }
 
-/// A property, and how many events there are in all.
+/// A property and the game's total number of events.
 type PropertyCount = (PropertyStatus, u64);
 
-/// Events in which a property has a value.
+/// Returns the number of events in which the property has a value.
 fn events_with(property: &PropertyStatus) -> u64 {
     let PropertyStatus { bools, ints, floats, strings, objects_and_arrays, other_numbers, .. } = property;
     bools + ints + floats + strings + objects_and_arrays + other_numbers
@@ -193,7 +193,7 @@ fn properties() -> Vec<Column<PropertyCount>> {
         }),
         ("misfits", DataType::Int64, |(property, _)| int(property.misfits)),
         ("first_seen", TIME, |(property, _)| known_time(property.first_seen_ms)),
-        // Of the last one the hour is known.
+        // The last-seen time has a resolution of one hour, so it can precede the first-seen time.
         ("last_seen", TIME, |(property, _)| known_time(property.last_seen_ms.max(property.first_seen_ms))),
     ]
 }
@@ -202,7 +202,7 @@ fn seconds(took: Duration) -> ScalarValue {
     took.as_secs_f64().into()
 }
 
-/// Statements on this node, each with its connection.
+/// Returns the columns of `queries` and `slow_queries`: statements on this node, with their connections.
 fn queries() -> Vec<Column<Connection>> {
     vec![
         ("pid", DataType::Int32, |one| one.pid.into()),
@@ -240,7 +240,7 @@ fn batch_of<R>(columns: &[Column<R>], rows: &[R]) -> Result<RecordBatch> {
     Ok(RecordBatch::try_new(schema_of(columns), arrays.collect::<Result<Vec<ArrayRef>>>()?)?)
 }
 
-/// What there is to read.
+/// Identifies a system table.
 #[derive(Clone, Debug, PartialEq)]
 enum Table {
     Nodes,
@@ -250,11 +250,11 @@ enum Table {
     Properties,
     Queries,
     SlowQueries,
-    /// The answer of `verify_rollup`.
+    /// The result of `verify_rollup`.
     Verified(VerifyRollupRequest),
 }
 
-/// The tables with their names.
+/// The system tables by name.
 const TABLES: [(&str, Table); 7] = [
     ("nodes", Table::Nodes),
     ("shards", Table::Shards),
@@ -279,7 +279,7 @@ impl Table {
     }
 }
 
-/// The schema of one game, over one cut of its shards.
+/// The system schema of one game, over one read snapshot of its shards.
 #[derive(Clone)]
 pub struct SystemTables {
     node: Arc<Node>,
@@ -295,7 +295,7 @@ impl fmt::Debug for SystemTables {
 }
 
 impl SystemTables {
-    /// Takes whom to ask.
+    /// Creates the system schema of `game`. `views` is the read snapshot of its shards.
     pub fn new(node: Arc<Node>, activity: Arc<Activity>, game: &str, views: Arc<[View]>) -> Self {
         Self { node, activity, game: game.to_owned(), views }
     }
@@ -335,7 +335,7 @@ impl SystemTables {
         }
     }
 
-    /// Reads something of the store, on a thread that may wait for it.
+    /// Runs a storage read on the blocking thread pool.
     async fn read<R: Send + 'static>(
         &self,
         rows: fn(&Self) -> galoo_storage::Result<Vec<R>>,
@@ -383,7 +383,7 @@ impl SchemaProvider for SystemTables {
     }
 }
 
-/// `verify_rollup(table [, from, to])`.
+/// Implements `verify_rollup(table [, from, to])`.
 impl TableFunctionImpl for SystemTables {
     fn call_with_args(&self, args: TableFunctionArgs<'_, '_>) -> Result<Arc<dyn TableProvider>> {
         let texts = args.exprs().iter().map(|expr| match expr {
@@ -400,7 +400,7 @@ impl TableFunctionImpl for SystemTables {
         };
         let (table, from_ms, to_ms) = match texts.as_deref() {
             Some([table]) => (*table, None, None),
-            // Buckets that begin at the last time count, as with BETWEEN.
+            // The upper bound is inclusive, as with BETWEEN: a bucket that starts at `to` is verified.
             Some([table, from, to]) => (*table, at(from)?, at(to)?.map(|to_ms| to_ms.saturating_add(1))),
             _ => {
                 return plan_err!(
@@ -413,7 +413,7 @@ impl TableFunctionImpl for SystemTables {
     }
 }
 
-/// One of them. Nothing is asked before it is read.
+/// One system table. It fetches no data until it is scanned.
 #[derive(Clone, Debug)]
 struct SystemTable {
     of: SystemTables,

@@ -1,4 +1,5 @@
-//! Keeps the rollups that dashboards read [warm](galoo_storage::rollup::read::warm) while events come.
+//! A background task that keeps the cache [warm](galoo_storage::rollup::read::warm) for repeatedly read rollups, such
+//! as those of dashboards, while events arrive.
 
 use std::{
     sync::Arc,
@@ -11,12 +12,12 @@ use galoo_storage::{rollup::read::warm::RecentRead, view::CancelCheck};
 use tokio::{sync::watch, time::sleep};
 use tracing::debug;
 
-/// Between two rounds, at least: a reader folds the events of so long.
+/// Minimum pause between two passes. A query still has to fold in the events that arrived since the last pass.
 const ROUND: Duration = Duration::from_millis(50);
-/// It rests for so many times as long as a round took, so that it takes a third of one processor at most.
+/// The pause after a pass, as a multiple of its duration. This limits the task to a third of one CPU.
 const REST: u32 = 2;
 
-/// Works until `stopped` resolves.
+/// Runs the warmer until `stopped` becomes true.
 pub async fn run(node: Arc<Node>, share: Arc<Share>, mut stopped: watch::Receiver<bool>) {
     let rounds = async {
         loop {
@@ -46,7 +47,7 @@ fn round(node: &Node, mut reads: Vec<RecentRead>, asked: &CancelCheck) {
             .collect();
         let warmed = views.and_then(|views| Ok(of_game.iter().try_for_each(|read| read.warm(&views, cache))?));
         if let Err(failure) = warmed {
-            // A shard has left. Of anything worse the next reader is told.
+            // Usually a shard has moved off this node. The next query reports any more serious error.
             debug!(%failure, "rollup cache warming failed");
         }
     }

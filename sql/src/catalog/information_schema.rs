@@ -1,7 +1,7 @@
-//! The SQL standard's view of a game: `information_schema`, with Postgres' names for types.
+//! The `information_schema` of a game, with Postgres type names.
 //!
-//! DataFusion's own has Arrow's names for types and lacks columns that tools ask for. This one has the relations that tools
-//! read; those for which a game has nothing (keys, constraints, routines) are there and empty.
+//! DataFusion's built-in version uses Arrow type names and lacks columns that tools query. This one has the relations
+//! that tools read. Those that do not apply to a game (keys, constraints, routines) exist but are empty.
 
 use std::sync::Arc;
 
@@ -22,7 +22,7 @@ use crate::catalog::{
 
 pub(crate) const INFORMATION_SCHEMA: &str = "information_schema";
 
-/// Relations and their columns (`relation` says what `#` means).
+/// The relations and their columns. The `relation` module defines the type prefixes, such as `#`.
 const RELATIONS: &[Relation] = &[
     (
         "tables",
@@ -173,7 +173,7 @@ const RELATIONS: &[Relation] = &[
     ),
 ];
 
-/// The relations of one statement.
+/// The `information_schema` as seen by one statement.
 #[derive(Debug)]
 pub(crate) struct InformationSchema {
     database: String,
@@ -185,14 +185,14 @@ impl InformationSchema {
         Self { database: database.to_owned(), schemas }
     }
 
-    /// Each table of the game, with its schema and its name.
+    /// Iterates over the game's tables, keyed by schema name and table name.
     fn all(&self) -> impl Iterator<Item = ((&str, &str), &(SchemaRef, TableType))> {
         self.schemas.iter().flat_map(|(schema, tables)| {
             tables.iter().map(move |(name, table)| ((schema.as_str(), name.as_str()), table))
         })
     }
 
-    /// The relations themselves, for `pg_class`.
+    /// Returns the relations of `information_schema` itself, for listing in `pg_class`.
     pub(crate) fn tables() -> Tables {
         RELATIONS.iter().map(|(name, columns)| ((*name).to_owned(), (schema_of(columns), TableType::View))).collect()
     }
@@ -284,7 +284,7 @@ impl InformationSchema {
     }
 }
 
-/// The name of a type in the SQL standard, as Postgres prints it.
+/// Returns the SQL-standard name of a type, as Postgres prints it.
 fn standard_name(kind: &Type) -> String {
     let name = match *kind {
         Type::BOOL => "boolean",

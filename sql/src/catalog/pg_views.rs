@@ -1,7 +1,8 @@
-//! The schema `pg_catalog`: the tables of `datafusion-pg-catalog`, and the views that it lacks.
+//! The `pg_catalog` schema: the tables of `datafusion-pg-catalog`, plus the views that it lacks.
 //!
-//! Those views are about a running server: its settings, locks, sessions. Tools join them without need, so most are there
-//! and empty. `public` is wrapped too: as in Postgres, a name that a game has no table for is looked up in `pg_catalog`.
+//! The added views describe a running server, such as its settings, locks and sessions. Tools often join them without
+//! needing their rows, so most exist but are empty. This module also wraps `public`: as in Postgres, a name that is not
+//! a table of the game is looked up in `pg_catalog`.
 
 use std::{
     sync::Arc,
@@ -26,7 +27,7 @@ use crate::{
     },
 };
 
-/// Views and their columns (`relation` says what `#` means).
+/// The views and their columns. The `relation` module defines the type prefixes, such as `#`.
 const VIEWS: &[Relation] = &[
     (
         "pg_settings",
@@ -50,7 +51,8 @@ const VIEWS: &[Relation] = &[
             "pending_restart",
         ],
     ),
-    // The crate's have texts for lists of columns, which cannot be unnested. A game has no keys and no indexes to show.
+    // The crate's `pg_index` and `pg_constraint` store column lists as text, which cannot be unnested. A game has no
+    // keys or indexes, so empty views replace them.
     (
         "pg_index",
         &[
@@ -179,7 +181,7 @@ const VIEWS: &[Relation] = &[
     ("pg_transform", &["#oid", "#trftype", "#trflang", "trffromsql", "trftosql"]),
 ];
 
-/// Columns that tables lack and tools ask for, always null: integers (`#`) and lists of texts.
+/// Columns that tools query but the crate's tables lack. They are always null, and are integers (`#`) or text lists.
 const MORE_COLUMNS: &[Relation] = &[
     ("pg_class", &["relacl", "reloptions", "#tableoid"]),
     ("pg_collation", &["colliculocale"]),
@@ -237,7 +239,7 @@ impl PgCatalog {
     }
 }
 
-/// A connection's row of `pg_stat_activity`.
+/// Returns a connection's row in `pg_stat_activity`.
 fn row_of(session: &Session) -> Row {
     let micros = |at: SystemTime| at.duration_since(UNIX_EPOCH).unwrap_or_default().as_micros().to_string();
     let mut row = vec![
@@ -288,7 +290,7 @@ impl SchemaProvider for PgCatalog {
     }
 }
 
-/// `public`, and behind it `pg_catalog`.
+/// The `public` schema, with a fallback to `pg_catalog` for names that start with `pg_`.
 #[derive(Debug)]
 pub(crate) struct Public {
     pub(crate) tables: Arc<dyn SchemaProvider>,

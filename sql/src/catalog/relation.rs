@@ -1,8 +1,8 @@
-//! Small relations written down as text: names of columns, and rows that name the columns that they fill.
+//! Builds small in-memory relations from column names and rows of strings.
 //!
-//! `information_schema` and the views of `pg_catalog` that nobody else has are made of these. The first character of a
-//! column's name may give its type: `#` is an integer, `?` a boolean, `~` a time (its microseconds since 1970), `@` a list of integers; all others are text. What a
-//! row does not name is null, and lists always are.
+//! It is used for `information_schema` and for the `pg_catalog` views that `datafusion-pg-catalog` lacks. A prefix on a
+//! column name gives its type: `#` integer, `?` boolean, `~` timestamp (Unix microseconds) and `@` integer list. A
+//! column without a prefix is text. Columns that a row omits are null, and list columns are always null.
 
 use std::sync::Arc;
 
@@ -21,10 +21,10 @@ use datafusion::{
 /// A relation's name and columns.
 pub(crate) type Relation = (&'static str, &'static [&'static str]);
 
-/// Columns and values of one row.
+/// One row, as pairs of column name (with its prefix) and value.
 pub(crate) type Row = Vec<(&'static str, String)>;
 
-/// The schema of a list of columns.
+/// Returns the schema for a list of prefixed column names.
 pub(crate) fn schema_of(columns: &[&str]) -> SchemaRef {
     let fields: Vec<Field> = columns
         .iter()
@@ -42,7 +42,7 @@ pub(crate) fn schema_of(columns: &[&str]) -> SchemaRef {
     Arc::new(Schema::new(fields))
 }
 
-/// A table with these columns and rows.
+/// Builds an in-memory table from columns and rows.
 pub(crate) fn table_of(columns: &[&str], rows: &[Row]) -> Result<Arc<dyn TableProvider>> {
     let schema = schema_of(columns);
     let arrays = columns.iter().zip(schema.fields()).map(|(column, field)| {

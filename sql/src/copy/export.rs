@@ -1,8 +1,9 @@
-//! `COPY (query) TO 'folder'`: the rows of a query as files that other engines read, on the node's disk or in an object store.
+//! `COPY (query) TO 'directory'`: exports query results as files, to the node's disk or to an object store.
 //!
-//! Rows that have a time are cut by day, a folder each (`date=2026-05-01/part-0.parquet`, as Hive names them). `_copy.json` beside them tells the
-//! query, the moment at which the game is read, and each file that is whole: the same statement goes on where an earlier one was stopped, at the same
-//! moment. A query over what has no past (a rollup, the cluster's tables) is written anew. A folder with a whole copy is left as it is.
+//! Rows with a time column are partitioned by day in Hive layout (`date=2026-05-01/part-0.parquet`). The manifest,
+//! `_copy.json`, records the query, the `AS OF` time at which the game is read, and every completed file. Repeating the
+//! statement resumes an interrupted export at the same `AS OF` time. An export of tables without history (rollups,
+//! system tables) restarts from the beginning instead. A completed export is never overwritten.
 
 use std::{
     collections::BTreeMap,
@@ -43,27 +44,27 @@ use crate::{
     statement::{Offsets, one},
 };
 
-/// What tells of the copy, beside its files.
+/// The file name of the manifest in the export directory.
 const MANIFEST: &str = "_copy.json";
-/// Bytes of a row group of Parquet that are held before they are written.
+/// Size at which a buffered Parquet row group is flushed.
 const ROW_GROUP_BYTES_MAX: usize = 32 << 20;
-/// Days of one copy.
+/// Maximum number of days that one export may span.
 const DAYS_MAX: i64 = 20_000;
 const DAY_MS: i64 = 86_400_000;
-/// By which column rows are cut into days, where a query has it and says no other.
+/// The default partitioning column, used if the query has it and `PARTITION_BY` is not given.
 const EVENT_TIME: &str = "event_time";
-/// What `COPY events` copies.
+/// The query that `COPY events` stands for.
 const EVENTS: &str = "SELECT * FROM events";
 
-/// A `COPY` to a folder.
+/// A parsed `COPY ... TO 'directory'` statement.
 #[derive(Debug, Clone, PartialEq)]
 pub struct Export {
     query: String,
     target: String,
-    /// It is an Iceberg table that grows, and not files.
+    /// Whether to append to an Iceberg table instead of writing plain files.
     is_table: bool,
     format: Format,
-    /// The column that says each row's day; `None`: `event_time` if there is one.
+    /// The column that partitions rows by day. `None` means `event_time`, if the query has that column.
     partition_by: Option<String>,
 }
 
@@ -85,21 +86,21 @@ impl fmt::Display for Format {
     }
 }
 
-/// How far a copy is.
+/// The definition and progress of an export, stored as `_copy.json`.
 #[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]
 struct Manifest {
     query: String,
     format: Format,
     partition_by: Option<String>,
-    /// The moment at which the game is read, if all that is read has a past.
+    /// The `AS OF` time of all reads, or `None` if the query reads a table without history.
     as_of: Option<String>,
-    /// Files that are whole, with their rows.
+    /// The row count of each completed file.
     files: BTreeMap<String, u64>,
     is_whole: bool,
 }
 
 impl Export {
-    /// Reads a `COPY` whose target is a text; `None` for any other.
+    /// Parses a `COPY` whose target is a string literal. Returns `None` for any other statement.
     pub(crate) fn parse(sql: &str) -> Option<Result<Self, SqlError>> {
         let tokens = Tokenizer::new(&PostgreSqlDialect {}, sql).tokenize_with_location().ok()?;
         let tokens: Vec<_> = tokens.into_iter().filter(|one| !matches!(one.token, Token::Whitespace(_))).collect();
@@ -182,7 +183,7 @@ fn failed(error: impl fmt::Display) -> SqlError {
     SqlError::new("58030", format!("could not access export file: {error}"))
 }
 
-/// A copy that runs.
+/// A running export.
 struct ExportJob<'a> {
     shared: &'a Shared,
     identity: &'a Identity,
@@ -191,11 +192,11 @@ struct ExportJob<'a> {
     store: Arc<dyn ObjectStore>,
     dir: Path,
     manifest: Manifest,
-    /// Its columns, as Postgres names them.
+    /// The column names, as Postgres would report them.
     names: Vec<String>,
 }
 
-/// Writes the files, and returns how many rows the copy has.
+/// Runs or resumes an export, and returns its total number of rows.
 pub async fn run(
     shared: &Shared,
     identity: &Identity,
@@ -257,7 +258,8 @@ pub async fn run(
 }
 
 impl ExportJob<'_> {
-    /// The moment at which all is read: the query's own, or now. `None` where something has no past.
+    /// Chooses the `AS OF` time of the export: the query's own, or else the current time. Returns `None` if the query
+    /// reads a table without history.
     async fn moment(&self) -> Result<Option<String>, SqlError> {
         let own = one(&self.manifest.query)?.as_of;
         let moment = own.as_deref().map_or_else(|| Ok(Utc::now().timestamp_millis()), plan::time_of)?;
@@ -270,7 +272,8 @@ impl ExportJob<'_> {
         Ok(Some(moment))
     }
 
-    /// Plans the query, or one over its rows, at a moment.
+    /// Plans the query at `as_of`. If `over` is given, plans that outer query instead, with the export's query in place
+    /// of its `{}`.
     async fn plan(&self, over: Option<&str>, as_of: Option<&str>) -> Result<(Parsed, Planned), SqlError> {
         let mut piece = one(&self.manifest.query)?;
         if let Some(over) = over {
@@ -287,7 +290,7 @@ impl ExportJob<'_> {
         plan::execute(self.shared, planned).await
     }
 
-    /// Writes down how far the copy is.
+    /// Writes the manifest.
     async fn note(&self) -> Result<(), SqlError> {
         let text =
             serde_json::to_vec_pretty(&self.manifest).map_err(|error| SqlError::new("XX000", error.to_string()))?;
@@ -313,13 +316,13 @@ impl ExportJob<'_> {
             let rows = self.rows(Some(&over)).await?;
             self.file(name, rows).await?;
         }
-        // Rows without a time.
+        // Rows with a null time go to Hive's default partition.
         let name = format!("date=__HIVE_DEFAULT_PARTITION__/part-0.{}", self.manifest.format);
         let rows = self.rows(Some(&format!("SELECT * FROM {{}} WHERE {column} IS NULL"))).await?;
         self.file(name, rows).await
     }
 
-    /// The column that says each row's day.
+    /// Returns the partitioning column, if any, and records the output column names.
     async fn column(&mut self) -> Result<Option<String>, SqlError> {
         let (parsed, planned) = self.plan(None, self.manifest.as_of.as_deref()).await?;
         self.names =
@@ -340,7 +343,7 @@ impl ExportJob<'_> {
         }
     }
 
-    /// The days of all rows, counted from 1970 on.
+    /// Returns the range of days that the rows span, in days since the Unix epoch.
     async fn days(&self, column: &str) -> Result<std::ops::Range<i64>, SqlError> {
         let mut rows = self.rows(Some(&format!("SELECT min({column}), max({column}) FROM {{}}"))).await?;
         let Some(batch) = rows.next().await.transpose()? else { return Ok(0..0) };
@@ -357,7 +360,7 @@ impl ExportJob<'_> {
         Ok(first..last + 1)
     }
 
-    /// Writes a file, unless there are no rows, and notes it once it is whole.
+    /// Writes one file and records it in the manifest once it is complete. Writes nothing if there are no rows.
     async fn file(&mut self, name: String, mut rows: SendableRecordBatchStream) -> Result<(), SqlError> {
         let mut first = None;
         while let Some(batch) = rows.next().await.transpose()? {
@@ -393,7 +396,7 @@ impl ExportJob<'_> {
     }
 }
 
-/// A file that is being written; nobody sees it before it is whole.
+/// A file that is being written. It becomes visible only when it is closed.
 enum File {
     Parquet(Box<AsyncArrowWriter<BufWriter>>),
     Csv { out: BufWriter, has_header: bool },
@@ -407,7 +410,7 @@ impl File {
             Format::Ndjson => Self::Ndjson(BufWriter::new(store, path)),
             Format::Parquet => {
                 let properties = WriterProperties::builder().set_compression(Compression::ZSTD(ZstdLevel::default()));
-                // Types are Parquet's own: not every reader knows Arrow's.
+                // Omit the Arrow schema and use only Parquet types, because not every reader supports Arrow's.
                 let options =
                     ArrowWriterOptions::new().with_properties(properties.build()).with_skip_arrow_metadata(true);
                 let out = BufWriter::new(store, path);

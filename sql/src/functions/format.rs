@@ -1,4 +1,4 @@
-//! `format` with the patterns of Postgres (documentation, String Functions): `%s`, `%I`, `%L` and `%%`.
+//! The Postgres `format` function, with `%s`, `%I`, `%L` and `%%` (PostgreSQL documentation, String Functions).
 
 use std::{fmt::Write, sync::Arc};
 
@@ -12,7 +12,7 @@ use datafusion::{
     logical_expr::{ColumnarValue, ScalarFunctionArgs, ScalarUDFImpl, Signature, Volatility},
 };
 
-/// The function.
+/// Implements `format(pattern, ...)`.
 #[derive(Debug, PartialEq, Eq, Hash)]
 pub(crate) struct Format(Signature);
 
@@ -26,7 +26,7 @@ fn refused(why: String) -> DataFusionError {
     DataFusionError::Plan(format!("format: {why}"))
 }
 
-/// Puts a row's values into a pattern; null is nothing, but for `%L`.
+/// Substitutes one row's values into `pattern`. A null is empty for `%s`, `NULL` for `%L` and an error for `%I`.
 fn fill(pattern: &str, mut values: impl Iterator<Item = Option<String>>) -> Result<String> {
     let mut text = String::with_capacity(pattern.len());
     let mut chars = pattern.chars();

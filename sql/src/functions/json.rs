@@ -1,7 +1,7 @@
-//! `json_build_object(key, value, ...)`: a JSON text from pairs.
+//! `json_build_object(key, value, ...)`: builds JSON text from key and value pairs.
 //!
-//! DataFusion makes no JSON. This function is here because tools build their answers about the catalog with it; it is
-//! right for any statement. Numbers and booleans stay what they are, everything else is a string.
+//! DataFusion cannot produce JSON. Tools use this function in catalog queries, but it works in any statement. Numbers,
+//! booleans and nulls keep their type, and all other values become strings.
 
 use std::sync::Arc;
 
@@ -15,7 +15,7 @@ use datafusion::{
     logical_expr::{ColumnarValue, ScalarFunctionArgs, ScalarUDFImpl, Signature, TypeSignature, Volatility},
 };
 
-/// The function.
+/// Implements `json_build_object`.
 #[derive(Debug, PartialEq, Eq, Hash)]
 pub(crate) struct JsonBuildObject {
     signature: Signature,

@@ -1,7 +1,7 @@
-//! The aggregate of the rewrites: the value of at most one row.
+//! The `single_value` aggregate, which the catalog rewrites wrap around scalar subqueries.
 //!
-//! DataFusion takes a subquery about an outer row only as an aggregate. This one keeps what the subquery means: the value
-//! of its one row, null without a row, and an error (21000) for more.
+//! DataFusion supports a correlated scalar subquery only if it is an aggregate. This aggregate preserves the subquery's
+//! semantics: the value of the only row, null for no rows, and an error (21000) for more than one.
 
 use std::sync::Arc;
 
@@ -24,7 +24,7 @@ use crate::SqlError;
 /// The aggregate's name.
 pub(crate) const NAME: &str = "single_value";
 
-/// `single_value(any)`.
+/// Implements `single_value(any)`.
 #[derive(Debug, PartialEq, Eq, Hash)]
 pub(crate) struct SingleValue {
     signature: Signature,
@@ -49,7 +49,7 @@ impl AggregateUDFImpl for SingleValue {
         types.first().cloned().ok_or_else(|| DataFusionError::Plan(format!("{NAME} takes one argument")))
     }
 
-    /// The argument's field with its metadata: an object id stays one.
+    /// Keeps the argument's field metadata, so that an OID stays an OID.
     fn return_field(&self, fields: &[FieldRef]) -> Result<FieldRef> {
         let types: Vec<DataType> = fields.iter().map(|field| field.data_type().clone()).collect();
         let metadata = fields.first().map(|field| field.metadata().clone()).unwrap_or_default();
@@ -67,7 +67,7 @@ impl AggregateUDFImpl for SingleValue {
     }
 }
 
-/// The row that was seen.
+/// Holds the value of the only row seen so far, if any.
 #[derive(Debug)]
 struct SingleValueAccumulator {
     kind: DataType,

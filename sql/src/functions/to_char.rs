@@ -1,8 +1,8 @@
-//! `to_char(time, pattern)` with Postgres' patterns.
+//! `to_char(timestamp, pattern)` with Postgres template patterns.
 //!
-//! DataFusion's function of this name takes other patterns (`%Y`), and hands `YYYY` back as it is: a wrong answer without
-//! an error. This one reads Postgres' patterns (documentation, table 9.27), and takes a pattern with a `%` as DataFusion's.
-//! Numbers are refused.
+//! DataFusion's `to_char` uses `strftime` patterns (`%Y`) and returns `YYYY` unchanged, which is a silently wrong
+//! result. This version implements the Postgres patterns (PostgreSQL documentation, table 9.27), and treats a pattern
+//! that contains `%` as DataFusion does. Numbers are rejected.
 
 use std::sync::Arc;
 
@@ -20,14 +20,14 @@ use datafusion::{
 
 use crate::SqlError;
 
-/// Patterns, longer ones before those that begin them.
+/// The supported patterns. Each is listed before any pattern that is a prefix of it.
 const PATTERNS: &[&str] = &[
     "YYYY", "IYYY", "YYY", "IYY", "YY", "IY", "Y", "MONTH", "MON", "MM", "MI", "MS", "DDD", "DD", "DAY", "DY", "D",
     "HH24", "HH12", "HH", "SSSSS", "SS", "US", "FF1", "FF2", "FF3", "FF4", "FF5", "FF6", "AM", "PM", "WW", "W", "IW",
     "ID", "Q", "CC", "TZ", "OF",
 ];
 
-/// Formats a time by a pattern of Postgres.
+/// Formats a timestamp with a Postgres template pattern.
 pub(crate) fn format(time: NaiveDateTime, pattern: &str) -> String {
     let mut out = String::new();
     let mut rest = pattern;
@@ -113,7 +113,7 @@ fn field(time: NaiveDateTime, name: &str, written: &str, pads: bool) -> String {
     }
 }
 
-/// The function.
+/// Implements `to_char`.
 #[derive(Debug, PartialEq, Eq, Hash)]
 pub(crate) struct ToChar {
     signature: Signature,
@@ -162,7 +162,7 @@ impl ScalarUDFImpl for ToChar {
                 if !pattern.contains('%') {
                     return Some(format(time, pattern));
                 }
-                // An unknown `%` is an error of `write`, never of `to_string`, which would panic.
+                // Use `write_fmt`, which returns an error for an unknown `%` specifier. `to_string` would panic.
                 let mut out = String::new();
                 std::fmt::Write::write_fmt(&mut out, format_args!("{}", time.format(pattern))).ok()?;
                 Some(out)
@@ -175,7 +175,7 @@ impl ScalarUDFImpl for ToChar {
     }
 }
 
-/// `to_char` with Postgres' patterns; DataFusion's function of that name takes others.
+/// Returns a `to_char` function that uses Postgres template patterns, unlike DataFusion's function of that name.
 pub fn to_char() -> ScalarUDF {
     ScalarUDF::new_from_impl(ToChar::new())
 }

@@ -1,8 +1,9 @@
-//! The plan that a prepared statement keeps between its executions.
+//! The plan cache of a prepared statement.
 //!
-//! It is the logical plan with names and types resolved, and is optimized for the values and the cut of each execution, as Postgres' custom plans are:
-//! which rollup answers and what `now()` is depends on them. Of its tables it has the columns alone, so it holds no cut, and is made anew once one of
-//! them has others. Nothing is kept of a statement that reads a view or a function.
+//! The cache holds the logical plan with names and types resolved. Like a Postgres custom plan, it is optimized again
+//! for each execution, because the rollup rewrite and the value of `now()` depend on the parameter values and the read
+//! snapshot. The cached plan refers only to table schemas, so it pins no read snapshot, and it is rebuilt when one of
+//! those schemas changes. Statements that read a view or a table function are not cached.
 
 use std::{
     collections::HashMap,
@@ -23,7 +24,7 @@ use datafusion::{
 
 type Sources = HashMap<TableReference, Arc<dyn TableSource>>;
 
-/// The place for a statement's plan.
+/// Holds the cached plan of one statement. Clones share the plan.
 #[derive(Debug, Clone, Default)]
 pub(crate) struct PlanCache(Arc<Mutex<Option<Arc<CachedPlan>>>>);
 
@@ -34,7 +35,7 @@ struct CachedPlan {
 }
 
 impl PlanCache {
-    /// The plan over the tables of a session, if there is one that fits them.
+    /// Returns the cached plan bound to the tables of `session`, or `None` if there is none or a schema has changed.
     pub(crate) async fn over(&self, session: &SessionState) -> Option<LogicalPlan> {
         let kept = self.0.lock().unwrap_or_else(PoisonError::into_inner).clone()?;
         let mut sources = Sources::new();
@@ -44,7 +45,7 @@ impl PlanCache {
         reading(&kept.plan, &sources)
     }
 
-    /// Keeps the plan that was made of a statement in a session, if it can be used in others.
+    /// Caches the plan of `statement` if other sessions can reuse it, and otherwise clears the cache.
     pub(crate) async fn keep(&self, session: &SessionState, statement: &Statement, plan: &LogicalPlan) {
         let kept = async {
             let (mut tables, mut sources) = (Vec::new(), Sources::new());
@@ -60,7 +61,7 @@ impl PlanCache {
     }
 }
 
-/// The table of a name, unless it is a view: that is a part of the plan.
+/// Resolves a base table. Returns `None` for a view, because its definition is inlined into the plan.
 async fn table(session: &SessionState, name: &TableReference) -> Option<Arc<dyn TableSource>> {
     let schema = session.schema_for_ref(name.clone()).ok()?;
     schema.table_type(name.table()).await.ok()?.filter(|kind| *kind == TableType::Base)?;
@@ -68,7 +69,7 @@ async fn table(session: &SessionState, name: &TableReference) -> Option<Arc<dyn 
     table.get_logical_plan().is_none().then(|| provider_as_source(table))
 }
 
-/// The same plan over other tables of the same names; `None` if it reads anything else.
+/// Rebinds the plan's table scans to `sources` by name. Returns `None` if the plan reads anything else.
 fn reading(plan: &LogicalPlan, sources: &Sources) -> Option<LogicalPlan> {
     let mut reads_more = false;
     let plan = plan.clone().transform_down_with_subqueries(|mut node| {
@@ -77,7 +78,7 @@ fn reading(plan: &LogicalPlan, sources: &Sources) -> Option<LogicalPlan> {
                 Some(source) => scan.source = source.clone(),
                 None => reads_more = true,
             },
-            // It reads itself under a name that a table may have too.
+            // A recursive query scans itself under a name that a table may also have.
             LogicalPlan::RecursiveQuery(_) => reads_more = true,
             _ => {}
         }

@@ -1,8 +1,9 @@
-//! The same question, asked by many at once, is answered once.
+//! Query coalescing: identical concurrent queries share one execution.
 //!
-//! A dashboard that fifty people watch asks the same fifty times. Where every processor has a question to answer, whoever asks what is being answered to
-//! somebody else waits for that to end, and then one asks for all who waited. So an answer was begun after everybody who gets it had asked: each sees all that
-//! was acknowledged before.
+//! A dashboard with fifty viewers sends the same query fifty times. When every CPU is running a query, a query that is
+//! identical to a running one waits for it to finish. The waiting queries form a *flight*, and the flight leader then
+//! executes once for all of them. A shared execution thus starts after every member of its flight has arrived, so each
+//! member sees all writes that were acknowledged before it was submitted.
 
 use std::{
     collections::HashMap,
@@ -18,14 +19,14 @@ use datafusion::{
 };
 use tokio::{sync::watch, time::timeout};
 
-/// Nobody waits longer for somebody else's answer to end before one for themselves is begun.
+/// How long a flight leader waits for the running executions to finish before it starts anyway.
 const WAIT_MAX: Duration = Duration::from_millis(250);
-/// Nor for somebody who asks for others too to begin. Once they do, waiting takes no longer than to ask.
+/// How long a flight member waits for its leader to start. After that, waiting is no slower than executing the query.
 const JOINED_MAX: Duration = Duration::from_secs(1);
-/// Whoever waited for others so often without an answer asks alone.
+/// Number of flights that a query joins without getting a result before it executes on its own.
 const TRIES: usize = 2;
 
-/// What is asked. The same text may mean another thing in another game, to another user, or with another setting.
+/// Identifies identical queries. The same text can have a different result for another game, user or setting.
 #[derive(Debug, Clone, PartialEq, Eq, Hash)]
 pub(crate) struct QueryKey {
     pub(crate) user: String,
@@ -34,7 +35,7 @@ pub(crate) struct QueryKey {
     pub(crate) rewrites: bool,
 }
 
-/// An answer for all who asked.
+/// A complete result, shared by the members of a flight.
 pub(crate) struct SharedResult {
     pub(crate) session: Arc<SessionState>,
     pub(crate) plan: LogicalPlan,
@@ -42,44 +43,45 @@ pub(crate) struct SharedResult {
     pub(crate) batches: Vec<RecordBatch>,
 }
 
-/// What connections of a front are being answered.
+/// Tracks the running and waiting queries of one protocol.
 pub(crate) struct QueryCoalescer {
     asked: Mutex<HashMap<QueryKey, InFlightQuery>>,
-    /// So many are answered beside each other before anybody waits.
+    /// Number of queries that run concurrently before coalescing starts. Defaults to the number of CPUs.
     at_once: usize,
 }
 
-/// A question that is being answered.
+/// The state of one distinct query that is running or waiting.
 struct InFlightQuery {
-    /// To so many, each for themselves.
+    /// Number of running executions.
     running: usize,
-    /// When the last of them began.
+    /// When the latest execution started.
     began: Instant,
-    /// Those who wait for them to end.
+    /// The flight that is waiting for the running executions to finish.
     next: Option<Arc<Flight>>,
 }
 
-/// Some who get one answer.
+/// A group of identical queries that share one execution.
 struct Flight(watch::Sender<State>);
 
 #[derive(Clone)]
 enum State {
-    /// It waits for the one before.
+    /// The flight is waiting for earlier executions to finish.
     Waits,
     Begins,
-    /// It is being answered.
+    /// The leader is executing the query.
     Runs,
-    /// Without an answer everybody asks alone.
+    /// The flight has ended. Without a result, its members retry or execute on their own.
     Ended(Option<Arc<SharedResult>>),
 }
 
-/// What somebody who asks is to do.
+/// The outcome of coalescing: either a shared result, or the duty to execute the query.
 pub(crate) enum CoalesceOutcome {
     Shared(Arc<SharedResult>),
     Execute(FlightLeader),
 }
 
-/// Asks, perhaps for others too. They ask alone when it is dropped without an answer.
+/// The query that executes on behalf of its flight. If it is dropped without a result, the other members retry or
+/// execute on their own.
 pub(crate) struct FlightLeader {
     questions: Arc<QueryCoalescer>,
     question: QueryKey,
@@ -87,7 +89,7 @@ pub(crate) struct FlightLeader {
     has_begun: bool,
 }
 
-/// How somebody comes to a question.
+/// The role of a new query: it runs immediately, leads the next flight, or joins that flight.
 enum FlightRole {
     First,
     Next(Arc<Flight>),
@@ -121,7 +123,7 @@ impl QueryCoalescer {
         }
     }
 
-    /// Waits for whoever is being answered the same, if as many questions are being answered as there are processors.
+    /// Admits a query. If all CPUs are busy and an identical query is running, waits to lead or join the next flight.
     pub(crate) async fn ask(self: &Arc<Self>, question: QueryKey) -> CoalesceOutcome {
         let lead =
             |round| FlightLeader { questions: self.clone(), question: question.clone(), round, has_begun: false };
@@ -159,12 +161,12 @@ impl FlightLeader {
         CoalesceOutcome::Execute(self)
     }
 
-    /// Says to those who wait that it is being answered.
+    /// Notifies the flight's members that execution has started.
     pub(crate) fn run(&self) {
         self.round.0.send_replace(State::Runs);
     }
 
-    /// Whether others wait for the answer. Nobody joins them any more.
+    /// Whether other queries are waiting for the result. The flight accepts no new members at this point.
     pub(crate) fn is_awaited(&self) -> bool {
         self.round.0.receiver_count() > 0
     }
@@ -175,7 +177,7 @@ impl FlightLeader {
 }
 
 impl InFlightQuery {
-    /// Lets nobody join a round any more.
+    /// Closes the flight `round` to new members.
     fn leave(&mut self, round: &Arc<Flight>) {
         self.next.take_if(|next| Arc::ptr_eq(next, round));
     }
@@ -254,7 +256,7 @@ mod tests {
         };
         assert!(second.is_awaited());
         second.run();
-        // Whoever comes now waits for the next one.
+        // A query that arrives now waits for the next flight.
         let fourth = spawn();
         tokio::task::yield_now().await;
         second.answer(answer());
@@ -266,7 +268,7 @@ mod tests {
         tokio::task::yield_now().await;
         let sixth = spawn();
         tokio::task::yield_now().await;
-        // One that gives up leaves the others alone.
+        // When a leader is cancelled, a member of its flight executes the query itself.
         fifth.abort();
         assert!(matches!(sixth.await, Ok(CoalesceOutcome::Execute(_))));
         drop((fourth, other));

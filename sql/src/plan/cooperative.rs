@@ -1,10 +1,10 @@
-//! Plans that yield: a statement must leave the processor often enough to be stopped, and to let others run.
+//! Cooperative execution: makes plans yield often enough to be cancelled and to let other tasks run.
 //!
-//! DataFusion's operators yield when their leaves have been asked often enough. A join can turn one batch of a leaf into
-//! millions of rows, or compare millions of pairs without finding one, and does not yield meanwhile: such a statement
-//! cannot be cancelled, and holds a thread of the runtime. So joins are made to count towards the budget of their task, and
-//! joins that compare all pairs get their input in small slices with a yield after each. What is more than a scan runs in a task of
-//! its own, so that the connection hears a cancel request at once, whatever the plan does.
+//! DataFusion yields only after a number of polls of a plan's leaves. A join can expand one input batch into millions
+//! of rows, or compare millions of pairs without a match, and never yield. Such a statement cannot be cancelled and
+//! blocks a runtime thread. This module therefore makes joins consume their task's cooperative budget, and feeds
+//! nested-loop and cross joins small slices with a yield per slice. Any plan other than a bare scan runs in its own
+//! task, so that the connection handles a cancel request immediately.
 
 use std::{fmt, sync::Arc};
 
@@ -23,16 +23,16 @@ use datafusion::{
 };
 use futures::{StreamExt, stream};
 
-/// Rows of a slice. Each is compared with all rows of the other side before the next yield.
+/// Rows per slice. Each is compared with every row of the other join side before the next yield.
 const SLICE_ROWS: usize = 64;
 
-/// Batches that wait between the plan and the connection. Over it the plan waits for the client.
+/// Batches buffered between the plan and the connection. When the buffer is full, the plan waits for the client.
 const BATCHES_AHEAD_MAX: usize = 1;
 
-/// Runs a plan; dropping the stream stops it at its next yield.
+/// Executes a plan. Dropping the stream stops the plan at its next yield.
 pub(crate) fn run(plan: Arc<dyn ExecutionPlan>, context: Arc<TaskContext>) -> Result<SendableRecordBatchStream> {
     if plan.children().is_empty() {
-        // A scan alone yields between its batches.
+        // A bare scan already yields between batches.
         return execute_stream(plan, context);
     }
     let mut batches = execute_stream(with_pauses(plan)?, context)?;
@@ -40,7 +40,7 @@ pub(crate) fn run(plan: Arc<dyn ExecutionPlan>, context: Arc<TaskContext>) -> Re
     let sender = task.tx();
     task.spawn(async move {
         while let Some(batch) = batches.next().await {
-            // A closed channel means that the client has what it wanted.
+            // The receiver was dropped, so the client needs no more rows.
             if sender.send(batch).await.is_err() {
                 break;
             }
@@ -50,7 +50,7 @@ pub(crate) fn run(plan: Arc<dyn ExecutionPlan>, context: Arc<TaskContext>) -> Re
     Ok(task.build())
 }
 
-/// Puts pauses into a plan where it may run long without one.
+/// Adds yield points to joins and unnests, which can otherwise run for a long time without yielding.
 fn with_pauses(plan: Arc<dyn ExecutionPlan>) -> Result<Arc<dyn ExecutionPlan>> {
     plan.transform_up(|node| {
         let is_all_pairs = matches!(node.name(), "NestedLoopJoinExec" | "CrossJoinExec");
@@ -70,7 +70,7 @@ fn with_pauses(plan: Arc<dyn ExecutionPlan>) -> Result<Arc<dyn ExecutionPlan>> {
     .data()
 }
 
-/// Hands its input on in slices, with a yield after each.
+/// Passes its input through in slices of [`SLICE_ROWS`] rows, and yields once per slice.
 #[derive(Debug)]
 struct YieldingExec {
     input: Arc<dyn ExecutionPlan>,

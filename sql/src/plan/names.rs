@@ -1,24 +1,24 @@
-//! What Postgres calls a column that has no name.
+//! Names unaliased result columns as Postgres does.
 //!
-//! DataFusion names an unnamed column by its expression (`count(*)`, `Int64(1)`), and refuses two equal ones. Postgres
-//! names it after its function (`count`), its cast, or `?column?`, and takes equal ones. So equal unnamed expressions get
-//! names of their own for the plan, and the names that clients see are computed here from the text.
+//! DataFusion names such a column after its expression (`count(*)`, `Int64(1)`) and rejects duplicates. Postgres names
+//! it after its function (`count`) or cast, or calls it `?column?`, and allows duplicates. Duplicate expressions
+//! therefore get unique aliases for planning, and the names that clients see are computed here from the syntax tree.
 
 use std::collections::HashSet;
 
 use datafusion::sql::sqlparser::ast::{Expr, FunctionArguments, Ident, ObjectNamePart, SelectItem, SetExpr, Statement};
 
-/// The names of a statement's columns, as far as they are known without the tables.
+/// The output column names that can be derived from a statement without its table schemas.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub struct OutputNames {
-    /// Names of the columns from the first on, up to a `*`.
+    /// The names of the columns before the first `*`.
     first: Vec<Option<String>>,
-    /// Names of the columns after the last `*`; empty without one.
+    /// The names of the columns after the last `*`. Empty if there is no `*`.
     last: Vec<Option<String>>,
 }
 
 impl OutputNames {
-    /// The name of column `index` of `count`, if it is not the plan's own.
+    /// Returns the name of column `index` out of `count`, or `None` if the plan's name applies.
     pub(crate) fn get(&self, index: usize, count: usize) -> Option<&str> {
         let from_end = count - index;
         if let Some(name) = self.first.get(index) {
@@ -29,7 +29,7 @@ impl OutputNames {
     }
 }
 
-/// Computes the names of a statement, and renames equal unnamed expressions of its outermost `SELECT`.
+/// Computes a statement's output names, and aliases duplicate unnamed expressions in its outermost `SELECT`.
 pub(crate) fn prepare(statement: &mut Statement) -> OutputNames {
     let Statement::Query(query) = statement else {
         return OutputNames::default();
@@ -95,7 +95,8 @@ fn column_name(expr: &Expr) -> Option<String> {
     })
 }
 
-/// The name of an unnamed expression (Postgres' `FigureColname`); `None` for a column, which keeps its own.
+/// Returns the name of an unaliased expression, like `FigureColname` in Postgres. Returns `None` for a column
+/// reference, which keeps its name.
 fn unnamed(expr: &Expr) -> Option<String> {
     if column_name(expr).is_some() {
         return None;
@@ -144,7 +145,7 @@ fn figure(expr: &Expr) -> Option<String> {
     Some(name.to_owned())
 }
 
-/// The catalog's name of a type as it is written in SQL.
+/// Maps a SQL type name to its catalog name, for example `integer` to `int4`.
 fn cast_name(sql: &str) -> Option<String> {
     let lower = sql.to_ascii_lowercase();
     let plain = lower.split('(').next()?.trim();

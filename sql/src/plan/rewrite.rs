@@ -1,7 +1,8 @@
-//! Rewrites of statements about the catalog, besides those of `datafusion-pg-catalog`.
+//! Rewrites of catalog queries, in addition to those of `datafusion-pg-catalog`.
 //!
-//! Each takes away one form that tools send and DataFusion cannot plan, and keeps its answer. All but that of `LIKE` are for
-//! the catalog only: what they take for null is null there in every database.
+//! Each rewrite replaces a construct that tools send and DataFusion cannot plan, without changing the result. All
+//! except the `LIKE` rewrite apply only to catalog queries, where the expressions that they replace with null are null
+//! in every Galoo database.
 
 use std::ops::ControlFlow;
 
@@ -17,7 +18,7 @@ use datafusion::sql::sqlparser::{
 
 use crate::functions::single_value;
 
-/// Aggregates: a subquery over one gives one row already.
+/// Aggregate functions. A subquery that selects one of them already returns a single row.
 const AGGREGATES: &[&str] = &[
     "any_value",
     "array_agg",
@@ -41,13 +42,13 @@ const AGGREGATES: &[&str] = &[
     "var_samp",
 ];
 
-/// Relations that have no rows in any database here.
+/// Catalog relations that are empty in every Galoo database.
 const ALWAYS_EMPTY: &[&str] = &["pg_attrdef", "pg_sequence", "pg_constraint", "pg_index", "pg_inherits", "pg_trigger"];
 
-/// Further ones, of which tools make lists.
+/// Further empty relations, which tools read in `array(subquery)` expressions.
 const NEVER_LISTED: &[&str] = &["pg_auth_members", "pg_enum", "pg_policy"];
 
-/// What lists of options, privileges and a policy's roles name; all of these are null or have no rows.
+/// Substrings that identify an array subquery over options, privileges or policy roles. Those are always null or empty.
 const NULL_LISTS: &[&str] = &["options", "acl", "polroles"];
 
 /// Rewrites a statement in place.
@@ -55,7 +56,8 @@ pub(crate) fn apply(statement: &mut Statement) {
     let _ = VisitMut::visit(statement, &mut Rewrites);
 }
 
-/// Takes a name that is cast to a function for its text, as which the catalog has it: `typinput = 'pg_catalog.array_in'::regproc`.
+/// Replaces a string that is cast to `regproc` with the unqualified function name, because the catalog stores function
+/// references as text. Example: `typinput = 'pg_catalog.array_in'::regproc`.
 pub(crate) fn name_functions(statement: &mut Statement) {
     let _ = visit_expressions_mut(statement, |expr| {
         if let Expr::Cast { expr: name, data_type, .. } = expr
@@ -70,7 +72,8 @@ pub(crate) fn name_functions(statement: &mut Statement) {
     });
 }
 
-/// Finds parameters that are cast to a list of object ids: clients know that type, and not the integers that it is here.
+/// Returns the parameters that are cast to `oid[]`. Clients expect that type, although it is an integer list
+/// internally.
 pub(crate) fn oid_lists(statement: &Statement) -> Vec<String> {
     let mut found = Vec::new();
     let _ = visit_expressions(statement, |expr| {
@@ -85,7 +88,8 @@ pub(crate) fn oid_lists(statement: &Statement) -> Vec<String> {
     found
 }
 
-/// Finds a function whose argument is a query: DataFusion would plan it without the query.
+/// Returns the name of a function whose argument is a subquery, if there is one. DataFusion would silently drop the
+/// subquery.
 pub(crate) fn function_of_a_query(statement: &Statement) -> Option<String> {
     let find = |expr: &Expr| match expr {
         Expr::Function(function) if matches!(function.args, FunctionArguments::Subquery(_)) => {
@@ -96,7 +100,7 @@ pub(crate) fn function_of_a_query(statement: &Statement) -> Option<String> {
     visit_expressions(statement, find).break_value()
 }
 
-/// Rewrites the one form that plain statements need too: `LIKE` with an escape character of its own.
+/// Applies the only rewrite that non-catalog statements need too: `LIKE` with a custom escape character.
 pub(crate) fn apply_to_plain(statement: &mut impl VisitMut) {
     let _ = statement.visit(&mut Escapes);
 }
@@ -153,9 +157,9 @@ impl VisitorMut for Rewrites {
     }
 }
 
-/// `EXISTS` as a value, which DataFusion plans only as a condition.
+/// Rewrites `EXISTS` in a select list to a count comparison, because DataFusion plans `EXISTS` only as a predicate.
 struct ExistsRewriter {
-    /// How many queries the expression is in: conditions of those are left alone.
+    /// The subquery nesting depth. `EXISTS` inside a subquery is left unchanged.
     depth: usize,
 }
 
@@ -185,10 +189,10 @@ impl VisitorMut for ExistsRewriter {
     }
 }
 
-/// A query for the number of another one's rows.
+/// Returns SQL that counts the rows of `query`.
 fn count_of(query: &Query) -> String {
     let mut counting = query.clone();
-    // Order changes a number of rows only with a limit.
+    // Ordering does not affect the row count, and a query with a limit is wrapped unchanged below.
     counting.order_by = None;
     if let SetExpr::Select(select) = counting.body.as_mut()
         && is_row_by_row(select)
@@ -208,7 +212,7 @@ fn item_of(item: &SelectItem) -> Option<&Expr> {
     }
 }
 
-/// Whether a `SELECT` has a row for each row that it reads and wants.
+/// Whether a `SELECT` has no `GROUP BY`, `DISTINCT` or `HAVING`.
 fn is_row_by_row(select: &Select) -> bool {
     let is_ungrouped = matches!(&select.group_by, GroupByExpr::Expressions(exprs, _) if exprs.is_empty());
     is_ungrouped && select.distinct.is_none() && select.having.is_none()
@@ -222,9 +226,11 @@ fn has_aggregate(expr: &Expr) -> bool {
     visit_expressions(expr, is_aggregate).is_break()
 }
 
-/// Whether a scalar subquery is null here: it reads first of all a relation that is always empty; or climbs with a `WITH` of
-/// its own from a domain to its base type, and there are no domains; or is psql's for the collation of a column that is not
-/// its type's, and there are none.
+/// Whether a scalar subquery is always null in Galoo, which is true in three cases:
+///
+/// * Its first relation is always empty.
+/// * It is a recursive query from a domain to its base type, and there are no domains.
+/// * It is psql's query for a column whose collation differs from that of its type, and there are no such columns.
 fn reads_nothing(query: &Query) -> bool {
     if query.with.as_ref().is_some_and(|with| with.recursive) {
         return query.to_string().to_ascii_lowercase().contains("typbasetype");
@@ -241,13 +247,14 @@ fn reads_nothing(query: &Query) -> bool {
             || (name == "pg_collation" && condition.ends_with("a.attcollation <> t.typcollation")))
 }
 
-/// The name of the first relation that a `SELECT` reads, without `pg_catalog`; empty without one.
+/// Returns the name of the first relation in `FROM` without the `pg_catalog.` prefix, or an empty string if there is
+/// none.
 fn first_relation(select: &Select) -> String {
     let first = select.from.first().map(|from| from.relation.to_string().to_ascii_lowercase()).unwrap_or_default();
     first.strip_prefix("pg_catalog.").unwrap_or(&first).split(' ').next().unwrap_or_default().to_owned()
 }
 
-/// Whether a list of what a query gives is null here, as far as tools ask for lists.
+/// Whether `array(query)` can be replaced with null. Recognizes only the forms that tools send.
 fn lists_nothing(query: &Query) -> bool {
     let SetExpr::Select(select) = query.body.as_ref() else { return false };
     let name = first_relation(select);
@@ -257,7 +264,8 @@ fn lists_nothing(query: &Query) -> bool {
         || NULL_LISTS.iter().any(|word| text.contains(word))
 }
 
-/// A scalar subquery about an outer row must be an aggregate in DataFusion: of at most one value.
+/// Wraps a scalar subquery's value in `single_value`, because DataFusion requires a correlated scalar subquery to be an
+/// aggregate.
 fn aggregate(query: &mut Query) {
     if query.limit_clause.is_some() || query.order_by.is_some() {
         return;
@@ -279,7 +287,7 @@ fn aggregate(query: &mut Query) {
     }
 }
 
-/// DataFusion escapes with a backslash only: the pattern is changed to that.
+/// Rewrites a `LIKE` pattern to use a backslash as its escape character, the only one that DataFusion supports.
 fn escape_with_backslash(pattern: &mut Expr, escape: &mut Option<ValueWithSpan>) {
     let Some(Value::SingleQuotedString(char)) = escape.as_ref().map(|escape| &escape.value) else { return };
     if char == "\\" {
@@ -309,7 +317,7 @@ fn instead_of(function: &Function) -> Option<Expr> {
             if let ([array, _], true) = (list.args.as_slice(), is_one_of(function, &["generate_subscripts"])) {
                 return parse(&format!("unnest(range(1, cast(coalesce(array_length({array}), 0) as bigint) + 1))"));
             }
-            // Nothing has a comment, whatever it is asked for with.
+            // No object has a comment, so the arguments are irrelevant.
             if is_one_of(function, &["col_description", "obj_description", "shobj_description"]) {
                 return parse("cast(null as text)");
             }

@@ -1,6 +1,6 @@
-//! Statements about users: `CREATE USER`, `ALTER USER` and `DROP USER`, in which `ROLE` is the same.
+//! Parses `CREATE USER`, `ALTER USER` and `DROP USER`. `ROLE` is a synonym for `USER`.
 //!
-//! A user has a name and a password, and may do whatever the front lets anybody do.
+//! A user has only a name and a password. There are no privileges, so every user may run every statement.
 
 use std::fmt;
 
@@ -12,7 +12,7 @@ use crate::{
     statement::{Keywords, syntax_error, text_of},
 };
 
-/// A password as a statement has it: in plain text, or hashed by the client.
+/// A password from a statement: either plain text or a verifier that the client computed.
 #[derive(Clone, PartialEq, Eq)]
 pub struct Password(String);
 
@@ -23,24 +23,24 @@ impl fmt::Debug for Password {
 }
 
 impl Password {
-    /// What is kept of it. Hashing it takes a millisecond or two.
+    /// Returns the verifier to store. Hashing a plain-text password takes 1 to 2 ms.
     pub fn verifier(&self) -> Verifier {
         self.0.parse().unwrap_or_else(|_| Verifier::of(&self.0))
     }
 }
 
-/// What a statement does to a user. As text it is the statement without the password.
+/// A parsed user management statement. Its `Display` output omits the password.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum UserChange {
-    /// Makes a user who must not be there yet.
+    /// Creates a user, who must not exist yet.
     Create(String, Password),
-    /// Gives a user who must be there another password.
+    /// Changes the password of an existing user.
     Alter(String, Password),
-    /// Takes a user away; whoever is connected stays so.
+    /// Drops a user. The user's open connections stay open.
     Drop {
         /// The user's name.
         name: String,
-        /// It is well if there is none.
+        /// Whether to succeed if the user does not exist.
         if_exists: bool,
     },
 }
@@ -57,7 +57,7 @@ impl fmt::Display for UserChange {
 }
 
 impl UserChange {
-    /// What a client is told when it is done.
+    /// Returns the command tag.
     pub fn tag(&self) -> &'static str {
         match self {
             Self::Create(..) => "CREATE ROLE",
@@ -66,7 +66,7 @@ impl UserChange {
         }
     }
 
-    /// Reads a statement; `None` for one that is about something else.
+    /// Parses a user management statement. Returns `None` for any other statement.
     pub(crate) fn parse(tokens: &[Token]) -> Option<Result<Self, SqlError>> {
         let words = Keywords(tokens);
         let verb = words.at(0);
@@ -92,7 +92,7 @@ impl UserChange {
                 _ => Err(syntax_error("DROP USER takes one name")),
             };
         }
-        // Users may log in here anyhow, and passwords are always encrypted.
+        // Ignore options without effect: every user may log in, and passwords are always hashed.
         let is_idle = |token: &&Token| ["with", "login", "encrypted"].iter().any(|word| is_word(token, word));
         let options: Vec<_> = options.iter().filter(|token| !is_idle(token)).collect();
         let password = match options.as_slice() {
@@ -143,7 +143,7 @@ mod tests {
     fn a_password_is_hashed_unless_the_client_did() {
         let kept = Verifier::of("secret");
         assert_eq!(Password(kept.to_string()).verifier(), kept);
-        assert_ne!(Password("secret".to_owned()).verifier(), kept, "the salt is another one");
+        assert_ne!(Password("secret".to_owned()).verifier(), kept, "a new hash uses a different salt");
     }
 
     #[test]

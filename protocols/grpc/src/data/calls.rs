@@ -1,4 +1,4 @@
-//! A client's calls over one stream: many run at once, and each is answered when it is done.
+//! Multiplexes a client's calls over one stream. Calls run concurrently, and responses are sent in completion order.
 
 use futures::{
     FutureExt, Stream, StreamExt,
@@ -13,15 +13,15 @@ use tonic::{Status, Streaming};
 
 use super::{DataService, call_error};
 
-/// Calls of one stream that run at once, but for those that came with the last of them; further ones wait in the
-/// network's window.
+/// Limit on concurrent calls per stream, which the last batch read may exceed. Further calls wait in the HTTP/2
+/// flow-control window.
 const RUNNING_MAX: usize = 1_024;
-/// Bytes of answers that travel together, but for the last one.
+/// Size limit of a response batch, which its last response may exceed.
 const BATCH_BYTES_MAX: usize = 1 << 20;
 
-/// Answers calls until the client ends the stream, or the node stops; what runs by then is answered.
+/// Serves calls until the client closes the stream or the node stops. Calls in flight at that point still complete.
 ///
-/// While the connection takes no answers, no further call is looked at.
+/// No new calls are read while the connection does not accept responses (backpressure).
 pub(super) fn serve(
     service: DataService,
     calls: Streaming<CallBatch>,
@@ -37,21 +37,21 @@ pub(super) fn serve(
 struct CallStream {
     service: DataService,
     calls: Streaming<CallBatch>,
-    /// Whether calls may come.
+    /// Whether more calls may arrive.
     open: bool,
     stopped: BoxFuture<'static, ()>,
     running: FuturesUnordered<BoxFuture<'static, CallAnswer>>,
 }
 
 impl CallStream {
-    /// The answers that are there next, together; none when no call runs any more and none will come.
+    /// Returns the next batch of completed responses, or `None` once the stream is closed and no call is running.
     async fn answers(&mut self) -> Option<AnswerBatch> {
         loop {
             tokio::select! {
                 Some(first) = self.running.next() => {
                     let mut bytes = first.encoded_len();
                     let mut answers = vec![first];
-                    // What is done already goes along.
+                    // Add the responses that are already complete to the same batch.
                     while bytes < BATCH_BYTES_MAX && let Some(Some(next)) = self.running.next().now_or_never() {
                         bytes += next.encoded_len();
                         answers.push(next);
@@ -77,7 +77,7 @@ async fn answer(service: DataService, Call { id, request }: Call) -> CallAnswer 
     let done = match request {
         Some(Append(request)) => service.append_batch(request).await.map(call_answer::Result::Append),
         Some(Mutate(request)) => service.mutate_player(request).await.map(call_answer::Result::Mutate),
-        // In a box: the future of every call would hold the room of one that asks another node.
+        // Boxed, because otherwise every call's future would be as large as that of a forwarded `Get`.
         Some(Get(request)) => {
             Box::pin(service.0.get(RequestContext::default(), request)).await.map(call_answer::Result::Get)
         }
