@@ -36,7 +36,7 @@ const BEGINNING: &[u8] = b"{\"line\":";
 #[derive(Debug, thiserror::Error)]
 pub enum DeadLetterError {
     /// Something else stands where the file should. Name another file.
-    #[error("{} holds no rejected lines of an import and is not replaced", path.display())]
+    #[error("{} is not a dead-letter file and will not be overwritten: choose another path", path.display())]
     NotOurs {
         /// The path.
         path: PathBuf,

@@ -49,7 +49,7 @@ fn a_file_that_no_import_wrote_is_never_touched() {
     let error = DeadLetters::new(&path).err().unwrap();
     assert_eq!(
         error.to_string(),
-        format!("{} holds no rejected lines of an import and is not replaced", path.display())
+        format!("{} is not a dead-letter file and will not be overwritten: choose another path", path.display())
     );
     assert!(matches!(DeadLetters::new(dir.path()), Err(DeadLetterError::NotOurs { .. })));
     assert!(matches!(DeadLetters::new(Path::new("..")), Err(DeadLetterError::NotOurs { .. })));

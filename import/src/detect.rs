@@ -109,13 +109,13 @@ pub enum DetectError {
     #[error(transparent)]
     FieldName(#[from] FieldNameError),
     /// No line is a JSON object, so there is nothing to tell by.
-    #[error("no JSON object among the first lines to tell the {role} field by: give {}", role.option())]
+    #[error("cannot detect the {role} field: the first lines contain no JSON object; specify {}", role.option())]
     NoLines {
         /// The first role that is not given.
         role: Role,
     },
     /// None of the known names fits in any line.
-    #[error("no known {role} field in any of {sampled} lines; top-level fields are {seen}: give {}", role.option())]
+    #[error("cannot detect the {role} field in {sampled} lines (top-level fields: {seen}); specify {}", role.option())]
     Unknown {
         /// The role that no field fits.
         role: Role,
@@ -126,8 +126,8 @@ pub enum DetectError {
     },
     /// The field that the first line with any has does not fit in nearly all lines.
     #[error(
-        "{role} field {field}, the first that is known, fits in only {lines} of {sampled} lines; top-level fields are \
-         {seen}: give {}",
+        "detected {role} field {field} is valid in only {lines} of {sampled} lines (top-level fields: \
+         {seen}); specify {}",
         role.option()
     )]
     Rare {
@@ -143,7 +143,7 @@ pub enum DetectError {
         seen: FieldsSeen,
     },
     /// The field that an option names stands in none of the lines.
-    #[error("{} {field} is in none of {sampled} lines; top-level fields are {seen}", role.option())]
+    #[error("{} {field} was not found in {sampled} lines (top-level fields: {seen})", role.option())]
     Absent {
         /// The role that the option is for.
         role: Role,
@@ -155,7 +155,7 @@ pub enum DetectError {
         seen: FieldsSeen,
     },
     /// The values of the time field are not of one unit.
-    #[error("unit of time field {field} cannot be told by values like {shown}: give --time-unit")]
+    #[error("cannot detect the unit of time field {field} from values like {shown}; specify --time-unit")]
     TimeUnit {
         /// The field.
         field: String,
@@ -195,8 +195,8 @@ pub enum FieldReason {
 impl fmt::Display for FieldReason {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match self {
-            FieldReason::Given => f.write_str("given"),
-            FieldReason::Fits { lines, sampled } => write!(f, "fits in {lines} of the first {sampled} lines"),
+            FieldReason::Given => f.write_str("specified"),
+            FieldReason::Fits { lines, sampled } => write!(f, "valid in {lines} of the first {sampled} lines"),
         }
     }
 }
@@ -217,10 +217,10 @@ pub enum UnitReason {
 impl fmt::Display for UnitReason {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         f.write_str(match self {
-            UnitReason::Given => "given",
-            UnitReason::Suffix => "by the suffix of its name",
-            UnitReason::Magnitude => "by the magnitude of its numbers",
-            UnitReason::Text => "by its texts",
+            UnitReason::Given => "specified",
+            UnitReason::Suffix => "from the field name's suffix",
+            UnitReason::Magnitude => "from the magnitude of the values",
+            UnitReason::Text => "the values are strings",
         })
     }
 }
@@ -243,7 +243,7 @@ impl fmt::Display for Detection {
         writeln!(f, "player field: {player} ({why_player})")?;
         writeln!(f, "time field: {time} ({why_time}), unit {time_unit} ({})", self.why_unit)?;
         write!(f, "type field: {event_type} ({why_type})")?;
-        event_id.as_ref().map_or(Ok(()), |event_id| write!(f, "\nid field: {event_id} (given)"))
+        event_id.as_ref().map_or(Ok(()), |event_id| write!(f, "\nid field: {event_id} (specified)"))
     }
 }
 

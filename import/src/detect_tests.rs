@@ -64,8 +64,8 @@ fn a_field_must_fit_in_nearly_all_lines() {
     assert_eq!(fields(&lines(5)).0, "player_id");
     assert_eq!(
         auto(&lines(6)).unwrap_err().to_string(),
-        "player field player_id, the first that is known, fits in only 94 of 100 lines; top-level fields are player_id, \
-         user_id, ts, type: give --player-field"
+        "detected player field player_id is valid in only 94 of 100 lines (top-level fields: player_id, \
+         user_id, ts, type); specify --player-field"
     );
     // Lines that are no objects have no say, and those behind the sample are not read.
     let torn = [["{", "[]", "1", ""]; 50].concat();
@@ -113,9 +113,9 @@ fn options_come_first_and_their_fields_are_not_used_twice() {
 fn a_detection_prints_what_it_chose_and_why() {
     let line: &[u8] = br#"{"player_id":"a","ts_ms":1280526899000,"what":"x"}"#;
     let found = detect(options(None, None, "auto", Some("what")), [line, line]).unwrap();
-    let expected = "player field: player_id (fits in 2 of the first 2 lines)\n\
-                    time field: ts_ms (fits in 2 of the first 2 lines), unit ms (by the suffix of its name)\n\
-                    type field: what (given)";
+    let expected = "player field: player_id (valid in 2 of the first 2 lines)\n\
+                    time field: ts_ms (valid in 2 of the first 2 lines), unit ms (from the field name's suffix)\n\
+                    type field: what (specified)";
     assert_eq!(found.to_string(), expected);
 }
 
@@ -126,40 +126,40 @@ fn what_cannot_be_told_is_an_error_with_the_option_to_give() {
     let none = MappingOptions::default;
     assert_eq!(
         message(none(), &[r#"{"hero":"a","ts":1280526899,"type":"x"}"#]),
-        "no known player field in any of 1 lines; top-level fields are hero, ts, type: give --player-field"
+        "cannot detect the player field in 1 lines (top-level fields: hero, ts, type); specify --player-field"
     );
     assert_eq!(
         message(none(), &[r#"{"player":"a","time":35,"type":"x"}"#]),
-        "no known time field in any of 1 lines; top-level fields are player, time, type: give --time-field"
+        "cannot detect the time field in 1 lines (top-level fields: player, time, type); specify --time-field"
     );
     assert_eq!(
         message(none(), &["{}"]),
-        "no known player field in any of 1 lines; top-level fields are none: give --player-field"
+        "cannot detect the player field in 1 lines (top-level fields: none); specify --player-field"
     );
     assert_eq!(
         message(none(), &["{", "7"]),
-        "no JSON object among the first lines to tell the player field by: give --player-field"
+        "cannot detect the player field: the first lines contain no JSON object; specify --player-field"
     );
     assert_eq!(
         message(options(Some("plyer"), None, "auto", None), &[r#"{"player":"a"}"#]),
-        "--player-field plyer is in none of 1 lines; top-level fields are player"
+        "--player-field plyer was not found in 1 lines (top-level fields: player)"
     );
     assert_eq!(
         message(options(None, Some("time"), "auto", None), &[r#"{"player":"a","time":35,"type":"x"}"#]),
-        "unit of time field time cannot be told by values like 35: give --time-unit"
+        "cannot detect the unit of time field time from values like 35; specify --time-unit"
     );
     let mixed = [r#"{"player":"a","t":1280526899,"type":"x"}"#, r#"{"player":"a","t":1280526899000,"type":"x"}"#];
     assert_eq!(
         message(options(None, Some("t"), "auto", None), &mixed),
-        "unit of time field t cannot be told by values like 1280526899: give --time-unit"
+        "cannot detect the unit of time field t from values like 1280526899; specify --time-unit"
     );
     assert_eq!(
         message(options(Some("a"), Some("b"), "auto", Some("c")), &[]),
-        "unit of time field b cannot be told by values like none: give --time-unit"
+        "cannot detect the unit of time field b from values like none; specify --time-unit"
     );
     assert_eq!(
         message(options(Some(""), None, "auto", None), &[]),
-        "name of the player field has 0 bytes, --player-field takes 1 to 1024"
+        "player field name is 0 bytes long; --player-field accepts 1 to 1024 bytes"
     );
     let wide: Vec<String> = (0..100).map(|n| format!("\"f{n}\":{n}")).collect();
     let told = message(none(), &[&format!("{{{}}}", wide.join(","))]);

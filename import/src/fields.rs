@@ -84,7 +84,7 @@ impl fmt::Display for Fields {
 
 /// A field's name has no legal length. Name another.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
-#[error("name of the {role} field has {bytes} bytes, {} takes 1 to {max}", role.option())]
+#[error("{role} field name is {bytes} bytes long; {} accepts 1 to {max} bytes", role.option())]
 pub struct FieldNameError {
     /// What the field is for.
     pub role: Role,
@@ -171,7 +171,7 @@ mod tests {
             assert_eq!(found.map(|found| (found.value.text, found.member)), expected, "{name} in {line}");
         }
         let error = FieldPath::new(Role::Time, "").unwrap_err().to_string();
-        assert_eq!(error, "name of the time field has 0 bytes, --time-field takes 1 to 1024");
+        assert_eq!(error, "time field name is 0 bytes long; --time-field accepts 1 to 1024 bytes");
     }
 
     #[test]

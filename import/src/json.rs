@@ -21,7 +21,7 @@ pub const MEMBERS_MAX: usize = crate::mapping::PROPERTIES_MAX + 3;
 #[derive(Debug, Clone, Copy, PartialEq, Eq, thiserror::Error)]
 pub enum JsonError {
     /// The line is no JSON.
-    #[error("not JSON at byte {at}: {problem}")]
+    #[error("invalid JSON at byte {at}: {problem}")]
     Syntax {
         /// Offset of the byte in the line, from 0.
         at: usize,
@@ -37,7 +37,7 @@ pub enum JsonError {
         max: usize,
     },
     /// The line is JSON, and no object.
-    #[error("a JSON {kind}, not an object")]
+    #[error("expected a JSON object, found {kind}")]
     NotAnObject {
         /// What it is.
         kind: Kind,
@@ -54,7 +54,7 @@ pub enum JsonError {
 #[derive(Debug, Clone, Copy, PartialEq, Eq, thiserror::Error)]
 pub enum SyntaxError {
     /// The line ends inside a value.
-    #[error("the line ends early")]
+    #[error("unexpected end of line")]
     UnexpectedEnd,
     /// Something else stands where a value must.
     #[error("expected a value")]
@@ -69,7 +69,7 @@ pub enum SyntaxError {
     #[error("expected a comma or the closing bracket")]
     Comma,
     /// Something stands behind the value.
-    #[error("text behind the value")]
+    #[error("trailing characters after the value")]
     TrailingData,
     /// A number that JSON does not know, `01` or `1.` for example.
     #[error("malformed number")]
@@ -223,7 +223,7 @@ impl Members {
     /// # Errors
     /// See [`JsonError`].
     pub fn read(&mut self, line: &str) -> Result<(), JsonError> {
-        assert!(u32::try_from(line.len()).is_ok(), "a line of {} bytes is above every limit", line.len());
+        assert!(u32::try_from(line.len()).is_ok(), "line length {} does not fit in a u32", line.len());
         self.list.clear();
         let mut scanner = Scanner::new(line);
         scanner.space();

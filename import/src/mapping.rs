@@ -54,7 +54,7 @@ pub enum BadLine {
         max: usize,
     },
     /// Not UTF-8.
-    #[error("not UTF-8 at byte {at}")]
+    #[error("invalid UTF-8 at byte {at}")]
     NotUtf8 {
         /// Offset of the first byte that is not.
         at: usize,
@@ -63,7 +63,7 @@ pub enum BadLine {
     #[error(transparent)]
     Json(JsonError),
     /// A field is absent.
-    #[error("no {role} field {field}")]
+    #[error("missing {role} field {field}")]
     Missing {
         /// What it is for.
         role: Role,
@@ -99,7 +99,7 @@ pub enum BadLine {
         shown: String,
     },
     /// A time that is none in its unit.
-    #[error("time field {field} is {shown}, which is no time in {unit}")]
+    #[error("time field {field} is {shown}, which is not a valid time in {unit}")]
     NoTime {
         /// The field's name.
         field: String,
@@ -125,7 +125,7 @@ pub enum BadLine {
         max: usize,
     },
     /// Too long a property's name.
-    #[error("a property's name has {bytes} bytes, the limit is {max}: {shown}")]
+    #[error("property name has {bytes} bytes, the limit is {max}: {shown}")]
     PropertyName {
         /// Its length.
         bytes: usize,

@@ -99,12 +99,12 @@ fn one_field_may_have_two_roles() {
 fn a_bad_line_has_a_reason_that_shows_value_and_limit() {
     let long = "y".repeat(257);
     let table = [
-        ("", "not JSON at byte 0: the line ends early"),
-        ("{\"p\":1", "not JSON at byte 6: the line ends early"),
-        ("[1]", "a JSON array, not an object"),
-        (r#"{"t":5,"e":"x"}"#, "no player field p"),
-        (r#"{"p":1,"e":"x"}"#, "no time field t"),
-        (r#"{"p":1,"t":5}"#, "no type field e"),
+        ("", "invalid JSON at byte 0: unexpected end of line"),
+        ("{\"p\":1", "invalid JSON at byte 6: unexpected end of line"),
+        ("[1]", "expected a JSON object, found array"),
+        (r#"{"t":5,"e":"x"}"#, "missing player field p"),
+        (r#"{"p":1,"e":"x"}"#, "missing time field t"),
+        (r#"{"p":1,"t":5}"#, "missing type field e"),
         (r#"{"p":1.0,"t":5,"e":"x"}"#, "player field p is the decimal number 1.0, expected a string or an integer"),
         (r#"{"p":null,"t":5,"e":"x"}"#, "player field p is the null null, expected a string or an integer"),
         (r#"{"p":"a","t":true,"e":"x"}"#, "time field t is the boolean true, expected a number"),
@@ -120,7 +120,7 @@ fn a_bad_line_has_a_reason_that_shows_value_and_limit() {
             &format!(r#"{{"p":"a","t":5,"e":"{long}"}}"#),
             &format!("type field e has 257 bytes, it must have 1 to 256: \"{}...", &long[..79]),
         ),
-        (r#"{"p":"a","t":"soon","e":"x"}"#, "time field t is \"soon\", which is no time in ms"),
+        (r#"{"p":"a","t":"soon","e":"x"}"#, "time field t is \"soon\", which is not a valid time in ms"),
         (r#"{"p":"a","t":-1,"e":"x"}"#, "time field t is -1 in ms, outside 1970-01-01 to 2200-01-01"),
         (
             r#"{"p":"a","t":7258118400000,"e":"x"}"#,
@@ -141,7 +141,7 @@ fn a_bad_line_has_a_reason_that_shows_value_and_limit() {
     );
     assert_eq!(
         message(br#"{"p":"a","t":"5","e":"x"}"#, &mut texts),
-        "time field t is \"5\", which is no time in rfc3339"
+        "time field t is \"5\", which is not a valid time in rfc3339"
     );
 }
 

@@ -146,7 +146,7 @@ pub struct RunReader {
 impl RunReader {
     /// Reads runs from a source of which no line has been read.
     pub fn new(source: Source) -> RunReader {
-        assert!(source.line_last() == 0, "runs begin at line 1, not after line {}", source.line_last());
+        assert!(source.line_last() == 0, "source must be unread, but is at line {}", source.line_last());
         RunReader { source, growing: RunBuilder::with_capacity_hint(SLACK_BYTES), index_next: 0, line_next: 1 }
     }
 

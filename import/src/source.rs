@@ -65,7 +65,7 @@ pub enum SourceError {
         source: io::Error,
     },
     /// Standard input has no name to be recognised by. Give one.
-    #[error("standard input needs a name to continue under: give --source NAME")]
+    #[error("importing from standard input requires --source NAME, so that the import can be resumed")]
     StdinNeedsName,
     /// The name given by `--source` has no legal length. Give another.
     #[error("source name has {bytes} bytes, it must have 1 to {max}")]
@@ -86,7 +86,7 @@ pub enum SourceError {
         source: io::Error,
     },
     /// The compressed content is cut short or corrupt. Get the file again.
-    #[error("{name} is damaged after line {line_last}: {compression} says: {source}")]
+    #[error("{name} is corrupt after line {line_last}: {compression} error: {source}")]
     Corrupt {
         /// The input's name.
         name: String,
@@ -100,8 +100,8 @@ pub enum SourceError {
     /// The compressed content is damaged in what the file is known by, so that no line of it is taken. Get the file
     /// again, or name it by `--source` to take the lines before the damage.
     #[error(
-        "{name} is damaged and only {sure_bytes} bytes of its text are sure, of {} that it is known by, so nothing of \
-         it is taken: {compression} says: {source}",
+        "{name} is corrupt: only {sure_bytes} of the first {} bytes, which identify the file, are intact, so nothing \
+         was imported: {compression} error: {source}",
         PREFIX_BYTES_MAX
     )]
     CorruptPrefix {

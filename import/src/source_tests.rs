@@ -200,7 +200,7 @@ fn lines_long_before_a_cut_are_given_out() {
         let (lines, _, error) = read_all(source(packed[..cut].to_vec(), 1 << 16));
         assert!(whole.starts_with(&lines) && lines.len() > 100_000, "{} lines", lines.len());
         let message = error.unwrap().to_string();
-        assert!(message.starts_with(&format!("e.ndjson is damaged after line {}: ", lines.len())), "{message}");
+        assert!(message.starts_with(&format!("e.ndjson is corrupt after line {}: ", lines.len())), "{message}");
     }
 }
 

@@ -111,7 +111,7 @@ pub enum TimeUnitOption {
 
 /// A value of `--time-unit` that is none.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
-#[error("time unit {value:?} is unknown, it must be s, ms, us, ns, rfc3339 or auto")]
+#[error("unknown time unit {value:?}: expected s, ms, us, ns, rfc3339 or auto")]
 pub struct UnknownTimeUnit {
     /// What was given.
     pub value: String,
@@ -441,7 +441,7 @@ mod tests {
             assert_eq!(serde_json::to_string(&unit).unwrap(), format!("{:?}", unit.name()));
         }
         let error = "min".parse::<TimeUnitOption>().unwrap_err();
-        assert_eq!(error.to_string(), "time unit \"min\" is unknown, it must be s, ms, us, ns, rfc3339 or auto");
+        assert_eq!(error.to_string(), "unknown time unit \"min\": expected s, ms, us, ns, rfc3339 or auto");
     }
 
     proptest! {

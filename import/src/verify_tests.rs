@@ -125,7 +125,7 @@ fn lines_before_the_damaged_frame_are_given_out_and_nothing_of_a_file_that_is_no
             }
         };
         assert_eq!(source.line_last(), 30_000);
-        assert!(error.to_string().starts_with(&format!("{name} is damaged after line 30000: ")), "{error}");
+        assert!(error.to_string().starts_with(&format!("{name} is corrupt after line 30000: ")), "{error}");
 
         std::fs::write(&path, flip_unnoticed(&packed.concat(), first_packed.len() / 2)).unwrap();
         let error = Source::open(&path, None).err().expect("a damage");

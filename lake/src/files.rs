@@ -83,7 +83,7 @@ impl<'a> DataFileWriter<'a> {
         let mut first = 0;
         while first < days.len() {
             let count = days[first..].partition_point(|day| *day == days[first]);
-            let day = i32::try_from(days[first]).map_err(|_| Error::Rows("an event's time is out of range".into()))?;
+            let day = i32::try_from(days[first]).map_err(|_| Error::Rows("event time is out of range".into()))?;
             self.write_day(day, &rows.slice(first, count)).await?;
             first += count;
         }
@@ -146,7 +146,7 @@ impl<'a> DataFileWriter<'a> {
     pub(crate) async fn abandon(&mut self) {
         for OpenFile { uri, writer } in std::mem::take(&mut self.open).into_values() {
             if let Err(error) = writer.into_inner().abort().await {
-                tracing::debug!(uri, %error, "a file of an Iceberg table is not given up");
+                tracing::debug!(uri, %error, "failed to abort the upload of an Iceberg data file");
             }
         }
     }

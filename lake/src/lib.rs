@@ -45,39 +45,37 @@ pub enum Error {
     #[error(transparent)]
     Store(#[from] object_store::Error),
     /// The table's metadata are not what they should be.
-    #[error("the table's metadata: {0}")]
+    #[error("invalid table metadata: {0}")]
     Metadata(#[from] iceberg::Error),
     /// Nor is what stands in them as JSON.
-    #[error("the table's metadata: {0}")]
+    #[error("invalid table metadata: {0}")]
     Json(#[from] serde_json::Error),
     /// A data file cannot be read or written.
-    #[error("a data file: {0}")]
+    #[error("cannot read or write a data file: {0}")]
     Parquet(#[from] ParquetError),
     /// Rows do not fit.
-    #[error("rows of the table: {0}")]
+    #[error("cannot convert rows to the table's schema: {0}")]
     Arrow(#[from] ArrowError),
     /// Whoever gives the rows failed.
     #[error(transparent)]
     Rows(Box<dyn error::Error + Send + Sync>),
     /// Nothing was changed.
-    #[error("somebody else has changed the table meanwhile")]
+    #[error("the table was changed concurrently by another writer")]
     Conflict,
     /// Its newest version is not in the folder's own numbers.
-    #[error("a catalog keeps the table: there is {0}")]
+    #[error("tables managed by a catalog are not supported: found {0}")]
     Catalog(String),
     /// Others have put it there.
-    #[error("the table has a file outside of its folder: {0}")]
+    #[error("the table references a file outside its directory: {0}")]
     Outside(String),
     /// Files that others have changed cannot be written anew.
-    #[error(
-        "column {0:?} has a wider type now, but others have deleted rows of the table, added columns, or cut its files otherwise"
-    )]
+    #[error("cannot widen column {0:?}: another writer has deleted rows, added columns or changed the partitioning")]
     Changed(String),
     /// Rows have no time, or others have removed it, or how files are cut by it.
-    #[error("the table has no partition by day of event_time")]
+    #[error("the table is not partitioned by the day of event_time")]
     Days,
     /// The rows may be in the table, or not.
-    #[error("the table may have been changed, or not: {0}")]
+    #[error("the outcome of the commit is unknown: {0}")]
     Unknown(object_store::Error),
 }
 
@@ -187,7 +185,7 @@ impl Table {
     async fn hint(&self, number: u64) {
         let hint = self.dir.clone().join("metadata").join("version-hint.text");
         if let Err(error) = self.store.put(&hint, number.to_string().into()).await {
-            tracing::warn!(%hint, %error, "readers of an Iceberg table may not see its newest version");
+            tracing::warn!(%hint, %error, "failed to write the Iceberg version hint; readers may see an old version");
         }
     }
 
@@ -213,7 +211,7 @@ impl Table {
             match self.store.delete(&path).await {
                 Ok(()) | Err(object_store::Error::NotFound { .. }) => {}
                 Err(error) => {
-                    tracing::warn!(%path, %error, "a file of an Iceberg table that nobody reads cannot be deleted");
+                    tracing::warn!(%path, %error, "failed to delete an unreferenced Iceberg file");
                 }
             }
         }

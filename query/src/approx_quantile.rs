@@ -61,7 +61,7 @@ impl AggregateUDFImpl for ApproxQuantile {
         let is_number = |one: &DataType| one.is_numeric() || one.is_null();
         match types {
             [values, quantile] if is_number(values) && is_number(quantile) => Ok(vec![DataType::Float64; 2]),
-            [_, _] => Err(invalid("takes numbers")),
+            [_, _] => Err(invalid("both arguments must be numbers")),
             _ => Err(invalid(format!("takes a number and a quantile, not {} arguments", types.len()))),
         }
     }
@@ -101,11 +101,13 @@ impl Accumulator for Sketch {
     }
 
     fn merge_batch(&mut self, states: &[ArrayRef]) -> Result<()> {
-        let [sketches, wanted] = states else { return Err(invalid("a state is a sketch and a quantile")) };
+        let [sketches, wanted] = states else {
+            return Err(invalid("the aggregate state must consist of a sketch and a quantile"));
+        };
         let wanted = wanted.as_primitive::<Float64Type>();
         self.quantile = self.quantile.or_else(|| wanted.iter().flatten().next());
         for mut sketch in sketches.as_binary::<i32>().iter().flatten() {
-            let more = Quantiles::decode(&mut sketch).ok_or_else(|| invalid("a state is malformed"))?;
+            let more = Quantiles::decode(&mut sketch).ok_or_else(|| invalid("the aggregate state is malformed"))?;
             self.values.merge(&more);
         }
         Ok(())

@@ -131,7 +131,7 @@ impl Tasks {
 
 /// How a node is called where tasks are dealt out.
 fn url(node: NodeId) -> Url {
-    Url::parse(&format!("galoo://node-{}", node.0)).expect("a number makes a host's name")
+    Url::parse(&format!("galoo://node-{}", node.0)).expect("a node id forms a valid host name")
 }
 
 fn node_of(url: &Url) -> Option<NodeId> {
@@ -152,7 +152,7 @@ struct Channels(Arc<dyn Cluster>);
 #[async_trait]
 impl ChannelResolver for Channels {
     async fn get_worker_client_for_url(&self, url: &Url) -> Result<Box<dyn WorkerChannel>> {
-        let node = node_of(url).ok_or_else(|| DataFusionError::Internal(format!("{url} is no node")))?;
+        let node = node_of(url).ok_or_else(|| DataFusionError::Internal(format!("{url} is not a node URL")))?;
         Ok(create_worker_client(self.0.channel(node)?))
     }
 }
@@ -178,7 +178,7 @@ fn split(event: ScaleUpLeafNodeEvent<'_>) -> Option<Result<ScaleUpLeafNodeEventR
     let parts = parts(shards)?;
     if parts.len() != event.task_count {
         // Each task would read all of them.
-        let message = format!("a scan on {} nodes has {} tasks", parts.len(), event.task_count);
+        let message = format!("expected one task for each of {} nodes, found {} tasks", parts.len(), event.task_count);
         return Some(Err(DataFusionError::Internal(message)));
     }
     let part = |views: &Arc<[View]>| -> Result<Arc<dyn ExecutionPlan>> {

@@ -89,7 +89,7 @@ impl GameTables {
     /// A view, planned over the same cut.
     async fn view(&self, view: &ViewDefinition) -> Result<Arc<dyn TableProvider>> {
         if self.depth >= VIEW_PARTS_MAX {
-            return plan_err!("view {:?} is made of more than {VIEW_PARTS_MAX} views", view.name);
+            return plan_err!("view {:?} is nested more than {VIEW_PARTS_MAX} views deep", view.name);
         }
         let tables = Self { depth: self.depth + 1, ..self.clone() };
         let plan = tables.context()?.state().create_logical_plan(&view.query).await;

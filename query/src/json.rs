@@ -66,7 +66,7 @@ impl ScalarUDFImpl for ExtractPath {
         let is_text = |one: &DataType| one.is_string() || one.is_null();
         let is_step = |one: &DataType| is_text(one) || one.is_integer();
         if types.len() < 2 || !is_text(&types[0]) || !types.iter().all(is_step) {
-            return plan_err!("{} takes a JSON text, and names or numbers", self.name());
+            return plan_err!("{} takes a JSON text followed by keys or array indexes", self.name());
         }
         Ok(vec![DataType::Utf8View; types.len()])
     }

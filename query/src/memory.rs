@@ -68,7 +68,7 @@ impl MemoryPool for QueryMemoryPool {
         let held = self.bytes.fetch_update(Ordering::Relaxed, Ordering::Relaxed, fits).map_err(|held| {
             let consumer = reservation.consumer().name();
             DataFusionError::ResourcesExhausted(format!(
-                "{consumer} wants {bytes} bytes more; the query holds {held}, and may hold {} (query.memory_bytes_each)",
+                "{consumer} cannot allocate {bytes} bytes: the query uses {held} of {} bytes (query.memory_bytes_each)",
                 self.bytes_max
             ))
         });

@@ -116,7 +116,10 @@ fn options(parser: &mut Parser<'_>) -> Result<BTreeMap<&'static str, String>, De
         let value = parser.parse_literal_string()?;
         let Some((name, kind, _)) = OPTIONS.iter().find(|(name, ..)| *name == option) else {
             let known: Vec<_> = OPTIONS.iter().map(|(name, ..)| *name).collect();
-            return Err(DefineError::Syntax(format!("option {option:?}: there are {}", known.join(", "))));
+            return Err(DefineError::Syntax(format!(
+                "unrecognized option {option:?}: valid options are {}",
+                known.join(", ")
+            )));
         };
         values.insert(name, written(name, *kind, &value)?);
         Ok(())
@@ -127,17 +130,18 @@ fn options(parser: &mut Parser<'_>) -> Result<BTreeMap<&'static str, String>, De
 /// An option's value as it stands in SQL.
 fn written(name: &str, kind: Kind, value: &str) -> Result<String, DefineError> {
     let quoted = |text: &str| format!("'{}'", text.replace('\'', "''"));
-    let invalid = |what: &str| DefineError::Syntax(format!("option {name:?} is {value:?}; it must be {what}"));
+    let invalid =
+        |what: &str| DefineError::Syntax(format!("invalid value {value:?} for option {name:?}: expected {what}"));
     match kind {
         Kind::Column if value.is_empty() => Err(invalid("a column of events")),
         Kind::Column => Ok(format!("\"{}\"", value.replace('"', "\"\""))),
         Kind::Span if time_bucket::text_span_ms(value).is_ok() => Ok(quoted(value)),
-        Kind::Span => Err(invalid("a time, as '30 minutes'")),
+        Kind::Span => Err(invalid("an interval such as '30 minutes'")),
         Kind::Types => {
             let types: Vec<_> = value.split(',').map(str::trim).map(quoted).collect();
             let again = (1..types.len()).any(|place| types[..place].contains(&types[place]));
             if again || types.iter().any(|one| one == "''") || types.len() > TYPES_MAX {
-                return Err(invalid(&format!("1 to {TYPES_MAX} event types, divided by commas, none of them twice")));
+                return Err(invalid(&format!("1 to {TYPES_MAX} distinct event types, separated by commas")));
             }
             Ok(types.join(", "))
         }
@@ -173,7 +177,7 @@ fn part(sql: &str) -> Result<MetricObject, DefineError> {
     }
     match views::Statement::parse(sql)? {
         Some(views::Statement::Create { view, .. }) => Ok(MetricObject::View(view)),
-        _ => Err(DefineError::Syntax(format!("{sql} makes no part of the metrics"))),
+        _ => Err(DefineError::Syntax(format!("expected CREATE ROLLUP or CREATE VIEW, found {sql}"))),
     }
 }
 

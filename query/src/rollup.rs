@@ -171,7 +171,7 @@ impl RollupTable {
         limit: Option<usize>,
     ) -> Result<Arc<dyn ExecutionPlan>> {
         if self.is_past {
-            return plan_err!("AS OF: the rollup {} has no past; ask events instead", self.rollup.newest.name);
+            return plan_err!("AS OF is not supported on rollup {}: query events instead", self.rollup.newest.name);
         }
         let ordering = self.ordering(&shown, &schema);
         let reads = Arc::new(ReadStats::default());

@@ -37,7 +37,7 @@ pub(crate) fn options<'a>(
         parser.expect_token(&Token::Eq)?;
         take(&name, parser)?;
         if given.contains(&name) {
-            return Err(DefineError::Syntax(format!("option {name:?} is given twice")));
+            return Err(DefineError::Syntax(format!("option {name:?} specified more than once")));
         }
         given.push(name);
         if !parser.consume_token(&Token::Comma) {

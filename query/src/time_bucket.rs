@@ -50,7 +50,7 @@ pub(crate) fn text_span_ms(text: &str) -> Result<u64> {
     let interval = parse_interval_month_day_nano(text)?;
     let days = i64::from(interval.months / 12) * 366 + i64::from(interval.months % 12) * 31;
     let span_ms = days * 86_400_000 + span_ms(IntervalMonthDayNano { months: 0, ..interval })?;
-    u64::try_from(span_ms).ok().filter(|span| *span > 0).ok_or_else(|| invalid("it must be longer than nothing"))
+    u64::try_from(span_ms).ok().filter(|span| *span > 0).ok_or_else(|| invalid("the interval must be positive"))
 }
 
 /// Returns a bucket's width in milliseconds.
@@ -148,7 +148,7 @@ impl ScalarUDFImpl for TimeBucket {
             ColumnarValue::Scalar(ScalarValue::TimestampMillisecond(at, _)) => {
                 ColumnarValue::Scalar(ScalarValue::TimestampMillisecond(at.map(start), None))
             }
-            ColumnarValue::Scalar(_) => return Err(invalid("the second argument is no time")),
+            ColumnarValue::Scalar(_) => return Err(invalid("the second argument must be a timestamp")),
             ColumnarValue::Array(times) => {
                 let times = times.as_primitive::<TimestampMillisecondType>();
                 let starts: TimestampMillisecondArray = times.unary(start);

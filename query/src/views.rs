@@ -102,10 +102,10 @@ impl Statement {
         let named = |name: &ObjectName| table(name).ok_or_else(|| DefineError::Name(name.to_string()));
         match parsed {
             Parsed::CreateView(CreateView { materialized: true, .. }) => Err(DefineError::View(
-                "it cannot be materialized; CREATE ROLLUP keeps aggregates as events come in".into(),
+                "materialized views are not supported; use CREATE ROLLUP to maintain aggregates incrementally".into(),
             )),
             Parsed::CreateView(CreateView { temporary: true, .. }) => {
-                Err(DefineError::View("it cannot be temporary; use WITH in a query".into()))
+                Err(DefineError::View("temporary views are not supported; use WITH in the query".into()))
             }
             Parsed::CreateView(view) => Ok(Some(Self::Create {
                 view: NewView {
@@ -119,7 +119,7 @@ impl Statement {
             Parsed::Drop { object_type: ObjectType::View, if_exists, names, .. } => {
                 Ok(Some(Self::Drop { names: names.iter().map(named).collect::<Result<_, _>>()?, if_exists }))
             }
-            other => Err(DefineError::Syntax(format!("{other} is no statement about a view"))),
+            other => Err(DefineError::Syntax(format!("expected CREATE VIEW or DROP VIEW, found {other}"))),
         }
     }
 }
@@ -136,13 +136,13 @@ pub async fn plan(context: &SessionContext, new: &NewView) -> Result<ViewDefinit
     let fields: Vec<&str> = plan.schema().fields().iter().map(|field| field.name().as_str()).collect();
     if columns.len() > fields.len() {
         let (named, found) = (columns.len(), fields.len());
-        return Err(DefineError::View(format!("it names {named} columns, and its query has {found}")));
+        return Err(DefineError::View(format!("it specifies {named} column names, but its query has {found} columns")));
     }
     let mut names = column_names(query, &fields);
     names[..columns.len()].clone_from_slice(columns);
     let mut seen = HashSet::new();
     if let Some(again) = names.iter().find(|name| !seen.insert(name.as_str())) {
-        return Err(DefineError::View(format!("it has two columns {again:?}: name them with AS")));
+        return Err(DefineError::View(format!("column {again:?} specified more than once; rename one with AS")));
     }
     let query_text = if names == fields {
         text
@@ -210,9 +210,9 @@ fn reads(context: &SessionContext, query: &Query) -> Result<Vec<String>, DefineE
             reads.extend(Some(name).filter(|name| is_read && !OWN_TABLES.contains(&name.as_str())));
             ControlFlow::Continue(())
         }
-        None => {
-            ControlFlow::Break(format!("it reads {name}, and may read tables of its own game by their names alone"))
-        }
+        None => ControlFlow::Break(format!(
+            "it reads {name}, but a view must name tables of its own game, without a catalog"
+        )),
     });
     match visited {
         ControlFlow::Continue(()) => Ok(reads),
@@ -300,8 +300,8 @@ mod tests {
         for (sql, reason) in [
             ("CREATE VIEW events AS SELECT 1 AS a", "must be"),
             ("CREATE VIEW x AS SELECT nothing FROM events", "nothing"),
-            ("CREATE VIEW x AS SELECT count(*), count(price) FROM events", "two columns \"count\""),
-            ("CREATE VIEW x (a, b) AS SELECT 1 AS c", "names 2 columns"),
+            ("CREATE VIEW x AS SELECT count(*), count(price) FROM events", "column \"count\" specified more than once"),
+            ("CREATE VIEW x (a, b) AS SELECT 1 AS c", "specifies 2 column names"),
             ("CREATE VIEW x AS SELECT * FROM g.public.hours", "it reads g.public.hours"),
         ] {
             let refused = world.create_view(&new(sql)).await.expect_err(sql).to_string();

@@ -39,7 +39,7 @@ impl PhysicalExtensionCodec for ScanCodec {
         _: &dyn PhysicalProtoConverterExtension,
     ) -> Result<Arc<dyn ExecutionPlan>> {
         let scan = TableScan::decode(bytes).map_err(|error| DataFusionError::External(Box::new(error)))?;
-        let table = scan.table.ok_or_else(|| DataFusionError::Plan("a scan of no table".to_owned()))?;
+        let table = scan.table.ok_or_else(|| DataFusionError::Plan("the scan names no table".to_owned()))?;
         let keyspaces: Vec<_> = scan.keyspaces.iter().copied().map(Keyspace).collect();
         let views = self.0.served(scan.cut, &keyspaces).map_err(external)?;
         let partitions = scan.partitions.min(PARTITIONS_MAX) as usize;
@@ -56,11 +56,11 @@ impl PhysicalExtensionCodec for ScanCodec {
         let table = plan.downcast_ref::<TableExec>();
         let of_one_cut = table.and_then(|table| Some((table, table.shards()?)));
         let Some((table, shards)) = of_one_cut else {
-            return Err(DataFusionError::Internal(format!("{} is no scan of shards", plan.name())));
+            return Err(DataFusionError::Internal(format!("cannot encode {}: not a shard scan", plan.name())));
         };
         let remote_location: Vec<_> = shards.views.iter().filter_map(View::remote_location).collect();
         let Some(first) = remote_location.first().filter(|_| remote_location.len() == shards.views.len()) else {
-            return Err(DataFusionError::Internal("a scan of shards that are here was sent".to_owned()));
+            return Err(DataFusionError::Internal("cannot send a scan of local shards to another node".to_owned()));
         };
         let scan = TableScan {
             cut: first.cut,

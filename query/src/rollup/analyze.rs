@@ -60,8 +60,8 @@ impl ExprAnalyzer<'_> {
     pub(crate) fn predicates(&self, expr: &Expr) -> Result<Vec<Predicate>, DefineError> {
         let refused = || {
             unkept(format!(
-                "WHERE {expr} is not kept; columns compared with constants of their type are, by =, <>, <, <=, >, >=, IN, \
-                 NOT IN, BETWEEN and IS [NOT] NULL, joined by AND"
+                "WHERE {expr} is not supported; compare columns with constants of their type using =, <>, <, <=, >, \
+                 >=, IN, NOT IN, BETWEEN or IS [NOT] NULL, joined by AND"
             ))
         };
         let of = |column: &Expr, test: Test, constants: &[&Expr]| -> Result<Predicate, DefineError> {

@@ -29,11 +29,12 @@ pub enum DefineError {
     Syntax(String),
     /// The name is none for a rollup or a view.
     #[error(
-        "the name {0:?} must be 1 to {ROLLUP_NAME_BYTES_MAX} bytes of a-z, 0-9 and _, a letter first, and not that of a game's own table"
+        "invalid name {0:?}: it must be 1 to {ROLLUP_NAME_BYTES_MAX} bytes of a-z, 0-9 and _, start with a letter, \
+         and differ from the built-in tables"
     )]
     Name(String),
     /// A view cannot be made.
-    #[error("a view cannot be made: {0}")]
+    #[error("cannot create view: {0}")]
     View(String),
     /// The SELECT does not plan.
     #[error(transparent)]
@@ -72,14 +73,14 @@ pub async fn plan(context: &SessionContext, new: &NewRollup) -> Result<Rollup, D
     let (shown, aggregate) = match &plan {
         LogicalPlan::Projection(projection) => match projection.input.as_ref() {
             LogicalPlan::Aggregate(aggregate) => (projection.expr.as_slice(), aggregate),
-            LogicalPlan::Filter(_) => return Err(unkept("HAVING is not kept; filter when you read the rollup")),
-            _ => return Err(unkept("it is not one SELECT of aggregates with a GROUP BY")),
+            LogicalPlan::Filter(_) => return Err(unkept("HAVING is not supported; filter when you query the rollup")),
+            _ => return Err(unkept("it must be a single SELECT with aggregates and GROUP BY")),
         },
         LogicalPlan::Sort(_) | LogicalPlan::Limit(_) => {
-            return Err(unkept("ORDER BY and LIMIT are not kept; order when you read the rollup"));
+            return Err(unkept("ORDER BY and LIMIT are not supported; use them when you query the rollup"));
         }
-        LogicalPlan::Distinct(_) => return Err(unkept("DISTINCT is not kept")),
-        _ => return Err(unkept("it is not one SELECT of aggregates with a GROUP BY")),
+        LogicalPlan::Distinct(_) => return Err(unkept("DISTINCT is not supported")),
+        _ => return Err(unkept("it must be a single SELECT with aggregates and GROUP BY")),
     };
     let (predicate, source) = match aggregate.input.as_ref() {
         LogicalPlan::Filter(filter) => (Some(&filter.predicate), filter.input.as_ref()),
@@ -89,7 +90,7 @@ pub async fn plan(context: &SessionContext, new: &NewRollup) -> Result<Rollup, D
         LogicalPlan::SubqueryAlias(alias) => alias.input.as_ref(),
         other => other,
     };
-    let LogicalPlan::TableScan(scan) = source else { return Err(unkept("it must read events alone")) };
+    let LogicalPlan::TableScan(scan) = source else { return Err(unkept("it must read only the events table")) };
     if scan.table_name.table() != "events" {
         return Err(unkept(format!("it must read events, not {}", scan.table_name.table())));
     }
@@ -104,7 +105,7 @@ pub async fn plan(context: &SessionContext, new: &NewRollup) -> Result<Rollup, D
         }
     }
     if aggregate.group_expr.iter().any(|group| matches!(group, Expr::GroupingSet(_))) {
-        return Err(unkept("GROUP BY ROLLUP, CUBE and GROUPING SETS are not kept; make a rollup of each"));
+        return Err(unkept("GROUP BY ROLLUP, CUBE and GROUPING SETS are not supported; create one rollup per set"));
     }
     let (mut columns, mut bucket_ms, mut groups) = (Vec::new(), 0, Vec::new());
     for expr in shown {
@@ -113,14 +114,17 @@ pub async fn plan(context: &SessionContext, new: &NewRollup) -> Result<Rollup, D
         columns.push(Column { name: output_name(expr), kind: Some(kind) });
     }
     if let Some(hidden) = (0..aggregate.group_expr.len()).find(|place| !groups.contains(place)) {
-        return Err(unkept(format!("the group {} is not among the columns", aggregate.group_expr[hidden])));
+        return Err(unkept(format!(
+            "GROUP BY expression {} must appear in the select list",
+            aggregate.group_expr[hidden]
+        )));
     }
     let (version, statement, name) = (PLAIN_VERSION, new.text(), name.clone());
     let groups_max = options.max_groups.unwrap_or(0);
     let rest = Rollup { erasure: options.erasure.unwrap_or_default().into(), ..Rollup::default() };
     let rollup = Rollup { version, name, statement, event_types, predicates, columns, groups_max, ..rest };
     if !rollup.columns.iter().any(|column| matches!(column.kind, Some(Kind::Bucket(_)))) {
-        return Err(unkept("GROUP BY needs time_bucket('width', event_time)"));
+        return Err(unkept("GROUP BY must include time_bucket('width', event_time)"));
     }
     let tiers = tiers(bucket_ms, options)?;
     checked(Rollup { tiers, ..rollup })
@@ -144,7 +148,7 @@ pub async fn extend(context: &SessionContext, known: &Rollup, added: &[SelectIte
     let planned = plan(context, &new).await?;
     let added = planned.columns.get(known.columns.len()..).unwrap_or_default();
     if let Some(other) = added.iter().find(|column| !matches!(column.kind, Some(Kind::Aggregate(_)))) {
-        return Err(unkept(format!("{:?} is no aggregate; nothing else can be added", other.name)));
+        return Err(unkept(format!("{:?} is not an aggregate; only aggregates can be added", other.name)));
     }
     // What was there keeps the types that it has.
     let columns = [known.columns.as_slice(), added].concat();
@@ -158,7 +162,7 @@ fn tiers(bucket_ms: i64, options: &Options) -> Result<Vec<Tier>, DefineError> {
     if let Some((first, written)) = widths.first()
         && *first != bucket_ms
     {
-        return Err(unkept(format!("the first of its tiers is {written:?}, not the width of its time bucket")));
+        return Err(unkept(format!("the first tier ({written:?}) must equal the width of the time bucket")));
     }
     let widths = if widths.is_empty() { vec![bucket_ms] } else { widths.into_iter().map(|(width, _)| width).collect() };
     let spans = options.retention.iter().flatten().map(|span| match span.as_str() {
@@ -168,7 +172,7 @@ fn tiers(bucket_ms: i64, options: &Options) -> Result<Vec<Tier>, DefineError> {
     let spans = spans.collect::<Result<Vec<_>, DataFusionError>>()?;
     if !spans.is_empty() && spans.len() != widths.len() {
         return Err(unkept(format!(
-            "{} retentions for {} tiers; give one for each, or 'none'",
+            "{} retention periods for {} tiers; specify one period or 'none' for each tier",
             spans.len(),
             widths.len()
         )));
@@ -189,7 +193,7 @@ fn kind(
     bucket_ms: &mut i64,
 ) -> Result<(Kind, Option<usize>), DefineError> {
     let Expr::Column(column) = unaliased(expr) else {
-        return Err(unkept(format!("{expr} is computed from aggregates; compute it when you read the rollup")));
+        return Err(unkept(format!("{expr} is computed from aggregates; compute it when you query the rollup")));
     };
     let place = aggregate.schema.index_of_column(column)?;
     let Some(group) = aggregate.group_expr.get(place) else {
@@ -470,7 +474,7 @@ mod tests {
             ),
             (
                 "SELECT time_bucket('1 hour', event_time) AS b, count(*) AS n FROM events GROUP BY 1, event_type",
-                "not among the columns",
+                "must appear in the select list",
             ),
             (
                 "SELECT time_bucket('1 hour', event_time) AS b, count(*) AS n FROM events WHERE price > 3.5 GROUP BY 1",
@@ -502,7 +506,7 @@ mod tests {
             ),
             (
                 "SELECT time_bucket('1 hour', event_time) AS b, count(*) AS n FROM events GROUP BY 1 WITH (tiers = '1 minute')",
-                "the first of its tiers",
+                "the first tier",
             ),
             (
                 "SELECT time_bucket('1 hour', event_time) AS b, count(*) AS n FROM events GROUP BY 1 WITH (tiers = '1 hour, 90 minutes')",
@@ -514,7 +518,7 @@ mod tests {
             ),
             (
                 "SELECT time_bucket('1 hour', event_time) AS b, count(*) AS n FROM events GROUP BY 1 WITH (retention = '1 day, none')",
-                "2 retentions for 1 tiers",
+                "2 retention periods for 1 tiers",
             ),
             (
                 "SELECT time_bucket('1 hour', event_time) AS b, count(*) AS n FROM events GROUP BY 1 WITH (retention = '1 minute')",

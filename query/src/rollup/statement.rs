@@ -67,7 +67,7 @@ impl NewRollup {
     /// The same with more columns behind the others.
     pub(super) fn with(self, added: &[SelectItem]) -> Result<Self, DefineError> {
         let mut query = syntax::parser(&self.select)?.parse_query()?;
-        let SetExpr::Select(select) = query.body.as_mut() else { return Err(unkept("it is not one SELECT")) };
+        let SetExpr::Select(select) = query.body.as_mut() else { return Err(unkept("it must be a single SELECT")) };
         select.projection.extend_from_slice(added);
         Ok(Self { select: text_of(&query), ..self })
     }
@@ -111,14 +111,16 @@ impl Options {
                 "erasure" => {
                     let written = parser.parse_literal_string()?;
                     let policy = Erasure::from_str_name(&written.to_uppercase()).ok_or_else(|| {
-                        ParserError::ParserError(format!("erasure {written:?}: there are keep, subtract and recompute"))
+                        ParserError::ParserError(format!(
+                            "invalid erasure {written:?}: use keep, subtract or recompute"
+                        ))
                     })?;
                     options.erasure = Some(policy);
                 }
                 "max_groups" => options.max_groups = Some(parser.parse_literal_uint()?),
                 other => {
-                    let known = "there are tiers, max_groups, retention and erasure";
-                    return Err(ParserError::ParserError(format!("option {other:?}: {known}")).into());
+                    let known = "valid options are tiers, max_groups, retention and erasure";
+                    return Err(ParserError::ParserError(format!("unrecognized option {other:?}: {known}")).into());
                 }
             }
             Ok(())
