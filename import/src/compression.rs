@@ -1,12 +1,12 @@
-//! What a file's bytes are under: plain, gzip or zstd, told by their first bytes and never by the file's name.
+//! Detects an input's compression (none, gzip or zstd) from its magic bytes, never from its name, and decompresses it.
 //!
-//! A gzip file may have many members and a zstd file many frames (`pigz`, `pzstd`, `cat a.gz b.gz`); both are read to
-//! their end. What follows the last member or frame must be another one: garbage there is damage, not an end.
+//! A gzip file may have many members and a zstd file many frames (`pigz`, `pzstd`, `cat a.gz b.gz`). All of them are
+//! read. Trailing bytes that are not another member or frame are reported as corruption.
 //!
-//! Two limits of the formats to know. The checksum of gzip stands at the end of a member and the one of zstd (which is
-//! optional) at the end of a frame, so bytes are given out before the sum over them is checked; for a file that can be
-//! read twice `verify` says beforehand how many of them are sure. And zstd needs the window that the writer chose, at
-//! most 128 MiB (the library refuses more); `zstd -19` and below choose 8 MiB or less.
+//! The formats impose two limits. First, the checksum comes at the end of a gzip member or zstd frame (in zstd it is
+//! optional), so the decompressor returns bytes before it has verified them. For a seekable file, the `verify` module
+//! determines in advance how many bytes are intact. Second, zstd allocates the window that the writer chose, up to the
+//! library's limit of 128 MiB. `zstd -19` and below use 8 MiB or less.
 
 use std::{
     fmt,
@@ -19,25 +19,25 @@ use std::{
 
 use crate::verify::Corruption;
 
-/// Bytes of the file as it lies on the disk that are read at once.
+/// Size of the read buffer for compressed input.
 pub(super) const READ_BYTES: usize = 128 << 10;
 
-/// First bytes that are enough to tell the formats apart.
+/// Number of leading bytes needed to detect the format.
 const MAGIC_BYTES: usize = 4;
 
 /// How the input is compressed.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Compression {
-    /// The bytes are the text itself.
+    /// Not compressed.
     Plain,
-    /// RFC 1952, one or many members.
+    /// RFC 1952, with one or more members.
     Gzip,
-    /// RFC 8878, one or many frames, skippable ones among them.
+    /// RFC 8878, with one or more frames, including skippable frames.
     Zstd,
 }
 
 impl Compression {
-    /// Tells the format by the first bytes of a file; fewer than four bytes are welcome.
+    /// Detects the format from the first bytes of a file. `head` may be shorter than four bytes.
     pub fn of(head: &[u8]) -> Compression {
         match head {
             [0x1f, 0x8b, 0x08, ..] => Compression::Gzip,
@@ -59,7 +59,7 @@ impl fmt::Display for Compression {
     }
 }
 
-/// Counts what is read of the input as it lies on the disk; one thread reads, any thread looks.
+/// Counts the raw (compressed) bytes read from an input. One thread reads the input; any thread may read the count.
 #[derive(Debug, Default)]
 pub struct Meter {
     bytes_read: AtomicU64,
@@ -72,13 +72,13 @@ impl Meter {
         self.bytes_read.load(Ordering::Relaxed)
     }
 
-    /// Whether the file itself could not be read, as opposed to its content being damaged.
+    /// Whether reading the input failed with an I/O error, as opposed to its content being corrupt.
     pub fn failed(&self) -> bool {
         self.failed.load(Ordering::Relaxed)
     }
 }
 
-/// Passes reads on and counts them in a [`Meter`].
+/// A reader that records its reads in a [`Meter`].
 struct Metered<R> {
     inner: R,
     meter: Arc<Meter>,
@@ -101,22 +101,22 @@ impl<R: Read> Read for Metered<R> {
     }
 }
 
-/// The text of an input, decompressed as it is read.
+/// An input that is decompressed as it is read.
 pub struct Decoded {
-    /// What the first bytes said.
+    /// The detected compression.
     pub compression: Compression,
-    /// How far the input is read.
+    /// Progress through the raw input.
     pub meter: Arc<Meter>,
     reader: Box<dyn Read + Send>,
-    /// The damage before which reading ends, with the sure bytes that are left.
+    /// Known corruption at which reading stops. Its `sure_bytes` counts down the intact bytes that remain.
     damage: Option<Corruption>,
 }
 
 impl Decoded {
-    /// Looks at the first bytes of `input` and sets up the right reader.
+    /// Detects the compression of `input` and creates the matching decompressor.
     ///
     /// # Errors
-    /// What reading those bytes said, or that the decompressor could not be made.
+    /// The first bytes cannot be read, or the decompressor cannot be created.
     pub fn new(input: Box<dyn Read + Send>) -> io::Result<Decoded> {
         let meter = Arc::new(Meter::default());
         let mut metered = Metered { inner: input, meter: Arc::clone(&meter) };
@@ -134,12 +134,12 @@ impl Decoded {
         Ok(Decoded { compression, meter, reader, damage: None })
     }
 
-    /// Lets an input of which nothing was read end before a damage, with its error.
+    /// Makes reads stop before known corruption and return its error. Must be called before the first read.
     pub(super) fn end_before(&mut self, damage: Corruption) {
         self.damage = Some(damage);
     }
 
-    /// Reads decompressed bytes into `room`; 0 only at the end of the input.
+    /// Reads decompressed bytes into `room`. Returns 0 only at the end of the input.
     pub fn read(&mut self, room: &mut [u8]) -> io::Result<usize> {
         let Some(Corruption { sure_bytes, error }) = &mut self.damage else {
             return read_some(&mut self.reader, room);
@@ -154,7 +154,7 @@ impl Decoded {
     }
 }
 
-/// Reads what there is, also after an interruption.
+/// Reads once, retrying if the read is interrupted.
 fn read_some(reader: &mut impl Read, room: &mut [u8]) -> io::Result<usize> {
     loop {
         match reader.read(room) {
@@ -164,7 +164,7 @@ fn read_some(reader: &mut impl Read, room: &mut [u8]) -> io::Result<usize> {
     }
 }
 
-/// Makes the zstd reader, which reads frame after frame.
+/// Creates a zstd decoder that reads all frames.
 fn zstd_reader<R: BufRead + Send + 'static>(input: R) -> io::Result<impl Read + Send> {
     zstd::stream::read::Decoder::with_buffer(input)
 }

@@ -1,16 +1,17 @@
-//! Lines that are no events, kept in a file beside the import so that they can be looked at, mended and sent again.
+//! The dead-letter file, which records rejected lines so that the user can inspect, fix and import them again.
 //!
 //! ```text
-//! {"line":17,"reason":"no player field player_id","text":"{\"ts\":1}"}
+//! {"line":17,"reason":"missing player field player_id","text":"{\"ts\":1}"}
 //! ```
 //!
-//! One JSON object a line: the line's number in the input, why it is bad, and its text, cut to 64 KiB, with U+FFFD for
-//! what is not UTF-8.
+//! Each line is a JSON object with the input line number, the reason and the line's text. The text is truncated to 64
+//! KiB, and invalid UTF-8 is replaced with U+FFFD.
 //!
-//! The file holds the bad lines of *one* import. They gather in a temporary file beside it, which takes its place in
-//! one step when the import has ended ([`DeadLetters::finish`]): a reader sees the old lines or the new ones, an import
-//! that is repeated does not double them, and one that fails leaves the old file alone. Without a bad line no file is
-//! made, and one that an earlier import left is removed. A file that no import wrote is never touched.
+//! The file holds the bad lines of *one* import. They are written to a temporary file in the same directory, which
+//! atomically replaces the old file in [`DeadLetters::finish`]. A reader therefore sees either the old or the new
+//! lines, a repeated import does not duplicate them, and a failed import leaves the old file unchanged. An import
+//! without bad lines creates no file and removes the file of an earlier import. A file that was not written by an
+//! import is never modified.
 
 use std::{
     fmt::Display,
@@ -23,37 +24,37 @@ use serde::Serialize;
 
 use crate::source::LINE_HEAD_BYTES;
 
-/// Bytes of a bad line that are kept.
+/// Maximum number of bytes recorded of a bad line.
 pub const TEXT_BYTES_MAX: usize = 64 << 10;
 
-/// The source keeps enough of a line that is too long.
+/// The source must retain at least as much of an overlong line as is recorded here.
 const _: () = assert!(TEXT_BYTES_MAX <= LINE_HEAD_BYTES);
 
-/// What every file of dead letters begins with.
+/// The prefix that identifies a dead-letter file.
 const BEGINNING: &[u8] = b"{\"line\":";
 
-/// Why dead letters cannot be kept. The events are not affected.
+/// An error writing the dead-letter file. Imported events are not affected.
 #[derive(Debug, thiserror::Error)]
 pub enum DeadLetterError {
-    /// Something else stands where the file should. Name another file.
+    /// The path holds something other than a dead-letter file. Choose another path.
     #[error("{} is not a dead-letter file and will not be overwritten: choose another path", path.display())]
     NotOurs {
         /// The path.
         path: PathBuf,
     },
-    /// The file system refused.
+    /// A file system operation failed.
     #[error("cannot {what} {}: {source}", path.display())]
     File {
-        /// What was tried.
+        /// The operation, as a verb.
         what: &'static str,
-        /// The file it was tried on.
+        /// The file or directory.
         path: PathBuf,
-        /// What the system said.
+        /// The underlying I/O error.
         source: io::Error,
     },
 }
 
-/// One bad line, as it stands in the file.
+/// One record of the dead-letter file.
 #[derive(Serialize)]
 struct DeadLetter<'a> {
     line: u64,
@@ -61,28 +62,28 @@ struct DeadLetter<'a> {
     text: &'a str,
 }
 
-/// The bad lines of one import, in the order in which they are added.
+/// Writes the bad lines of one import, in the order in which they are added.
 pub struct DeadLetters {
     path: PathBuf,
     temporary: PathBuf,
-    /// Open from the first bad line on.
+    /// The temporary file, created at the first bad line.
     writer: Option<BufWriter<File>>,
     count: u64,
 }
 
-/// The name of the file for an input, unless an option names another: in the current folder, after the input.
+/// Returns the default dead-letter path: `NAME.rejected.ndjson` in the current directory.
 pub fn default_path(input_name: &str) -> PathBuf {
-    // A name given by --source may hold what a path takes for folders.
+    // A name from --source may contain path separators.
     let name = input_name.replace(['/', '\0'], "_");
     PathBuf::from(format!("{name}.rejected.ndjson"))
 }
 
 impl DeadLetters {
-    /// Prepares to keep bad lines at `path`; no file is made yet.
+    /// Prepares to record bad lines at `path`, without creating a file yet.
     ///
     /// # Errors
-    /// [`DeadLetterError::NotOurs`] when something stands there that is not empty and no import wrote, the import's
-    /// own input for example.
+    /// [`DeadLetterError::NotOurs`] if `path` exists and is neither an empty file nor a dead-letter file, for example
+    /// if it is the import's own input.
     pub fn new(path: &Path) -> Result<DeadLetters, DeadLetterError> {
         is_ours(path)?;
         let name = path.file_name().ok_or_else(|| DeadLetterError::NotOurs { path: path.to_owned() })?;
@@ -92,15 +93,15 @@ impl DeadLetters {
         Ok(DeadLetters { path: path.to_owned(), temporary, writer: None, count: 0 })
     }
 
-    /// Bad lines so far.
+    /// Returns the number of bad lines added so far.
     pub fn count(&self) -> u64 {
         self.count
     }
 
-    /// Adds a bad line: its number, why it is bad, and the line or its head.
+    /// Records a bad line with its line number, the reason, and its text or the start of its text.
     ///
     /// # Errors
-    /// [`DeadLetterError::File`], when the disk is full for example.
+    /// [`DeadLetterError::File`], for example if the disk is full.
     pub fn add(&mut self, line: u64, reason: &dyn Display, text: &[u8]) -> Result<(), DeadLetterError> {
         let writer = match &mut self.writer {
             Some(writer) => writer,
@@ -119,13 +120,13 @@ impl DeadLetters {
         Ok(())
     }
 
-    /// Puts the file in its place, durably, and returns its path; `None` when there was no bad line and there is no
-    /// file.
+    /// Durably moves the file into place and returns its path. If there was no bad line, removes any earlier
+    /// dead-letter file and returns `None`.
     ///
     /// # Errors
-    /// [`DeadLetterError`]; the file that was there is still there then.
+    /// See [`DeadLetterError`]. A failure before the rename leaves the previous file unchanged.
     pub fn finish(mut self) -> Result<Option<PathBuf>, DeadLetterError> {
-        // Somebody may have put another file there in the meantime.
+        // Another process may have created a different file at the path since the import started.
         let exists = is_ours(&self.path)?;
         let Some(writer) = self.writer.as_mut() else {
             if exists {
@@ -142,17 +143,17 @@ impl DeadLetters {
     }
 }
 
-/// An import that did not end leaves no temporary file.
+/// Removes the temporary file of an import that did not finish.
 impl Drop for DeadLetters {
     fn drop(&mut self) {
         if self.writer.is_some() {
-            // There is nobody to tell; the file is named so that a person knows it for what it is.
+            // `drop` cannot report an error. A leftover file is recognizable by its `.tmp` suffix.
             let _ = fs::remove_file(&self.temporary);
         }
     }
 }
 
-/// Says whether a file stands at `path`, and refuses one that no import wrote.
+/// Returns whether a dead-letter file (or an empty file) exists at `path`. Fails if anything else is there.
 fn is_ours(path: &Path) -> Result<bool, DeadLetterError> {
     let mut file = match File::open(path) {
         Ok(file) => file,
@@ -168,7 +169,7 @@ fn is_ours(path: &Path) -> Result<bool, DeadLetterError> {
     if beginning.is_empty() || beginning == BEGINNING { Ok(true) } else { Err(not_ours()) }
 }
 
-/// Makes the names in a file's folder durable.
+/// Syncs the directory that contains `path`, making a rename or removal durable.
 fn sync_dir(path: &Path) -> Result<(), DeadLetterError> {
     let dir = match path.parent() {
         Some(dir) if !dir.as_os_str().is_empty() => dir,
@@ -177,19 +178,19 @@ fn sync_dir(path: &Path) -> Result<(), DeadLetterError> {
     File::open(dir).and_then(|dir| dir.sync_all()).map_err(file_error("sync", dir))
 }
 
-/// Says which step failed on which file.
+/// Returns a function that adds the operation and the path to an I/O error.
 fn file_error(what: &'static str, path: &Path) -> impl FnOnce(io::Error) -> DeadLetterError {
     let path = path.to_owned();
     move |source| DeadLetterError::File { what, path, source }
 }
 
-/// Cuts a text to the bytes that are kept, not inside a character.
+/// Truncates `text` to at most [`TEXT_BYTES_MAX`] bytes without splitting a UTF-8 character.
 fn cut(text: &[u8]) -> &[u8] {
     if text.len() <= TEXT_BYTES_MAX {
         return text;
     }
     let kept = &text[..TEXT_BYTES_MAX];
-    // A character that the cut takes the end of began in the last three bytes.
+    // A character split by the truncation starts within the last three bytes.
     let Some(back) = kept.iter().rev().take(3).position(|byte| *byte >= 0xc0) else { return kept };
     let start = TEXT_BYTES_MAX - 1 - back;
     match std::str::from_utf8(&kept[start..]) {

@@ -1,4 +1,4 @@
-//! Tests of [`super`]: the file holds the bad lines of one import, whole or not at all.
+//! Tests that the dead-letter file holds the bad lines of one import and is replaced atomically.
 
 use super::*;
 

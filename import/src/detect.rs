@@ -1,16 +1,16 @@
-//! Chooses the player, time and type fields of an input, from options where they are given and from lines where not.
+//! Chooses an input's player, time and type fields, from the command-line options or else from a sample of its lines.
 //!
-//! A field is chosen by the first line that has one of the names that game logs commonly use, with a value that fits:
-//! so `time: 35`, the second of a match, does not win over a `timestamp` that is one. Of several in that line the first
-//! in a fixed order wins. A time's unit is told by the suffix of the field's name, else by the magnitude of its number
-//! in that line, else it is RFC 3339 text.
+//! For each role, the first line that has a commonly used field name with a valid value decides. For example, `time:
+//! 35` (seconds into a match) is not a plausible timestamp, so it does not win over a valid `timestamp` field. If that
+//! line has several candidates, a fixed order of preference decides. The time unit comes from the suffix of the field's
+//! name, or else from the magnitude of its value in that line. Strings are also tried as RFC 3339.
 //!
-//! The first lines that are JSON objects, at most [`SAMPLE_LINES_MAX`], must agree: what was chosen has to fit in
-//! nearly all of them. So lines that are appended to a short file can refuse a choice but never change it, and what was
-//! imported under it stays what it is.
+//! The chosen field must be valid in 95% of the sample, which is the first [`SAMPLE_LINES_MAX`] lines that are JSON
+//! objects. Appending lines to a short file can therefore make detection fail, but can never change the choice, so
+//! lines that were already imported keep their meaning.
 //!
-//! Nothing is guessed silently: the [`Detection`] prints what was chosen and why, and what cannot be told is an error
-//! that lists the fields seen and the option to give.
+//! Detection is never silent. A [`Detection`] prints each choice with its reason, and an error lists the fields that
+//! were seen and the option to specify.
 
 use std::fmt;
 
@@ -21,16 +21,16 @@ use crate::{
     timestamp::{EVENT_TIME_MS, TimeUnit, TimeUnitOption},
 };
 
-/// Lines that are looked at.
+/// Maximum number of lines sampled.
 pub const SAMPLE_LINES_MAX: usize = 1_000;
 
-/// Names of fields that an error lists; more are left out.
+/// Maximum number of field names listed in an error.
 pub const FIELDS_SEEN_MAX: usize = 40;
 
-/// Percent of the sampled lines in which a chosen field must fit.
+/// Percentage of the sampled lines in which a chosen field must be valid.
 const NEARLY_ALL_PERCENT: usize = 95;
 
-/// Names of player fields, the best first.
+/// Candidate names for the player field, in order of preference.
 const PLAYER_NAMES: &[&str] = &[
     "player_id",
     "playerId",
@@ -52,7 +52,7 @@ const PLAYER_NAMES: &[&str] = &[
     "username",
 ];
 
-/// Names of time fields, the best first.
+/// Candidate names for the time field, in order of preference.
 const TIME_NAMES: &[&str] = &[
     "ts_ms",
     "ts",
@@ -72,11 +72,11 @@ const TIME_NAMES: &[&str] = &[
     "@timestamp",
 ];
 
-/// Names of type fields, the best first.
+/// Candidate names for the type field, in order of preference.
 const TYPE_NAMES: &[&str] =
     &["event_type", "type", "event", "eventType", "event_name", "eventName", "action", "kind", "name"];
 
-/// What the options say about the fields.
+/// The command-line options that select fields.
 #[derive(Debug, Clone, Default)]
 pub struct MappingOptions {
     /// `--player-field`.
@@ -87,7 +87,7 @@ pub struct MappingOptions {
     pub time_unit: TimeUnitOption,
     /// `--type-field`.
     pub type_field: Option<String>,
-    /// `--id-field`; no id is looked for without it.
+    /// `--id-field`. The id field is never detected automatically.
     pub id_field: Option<String>,
 }
 
@@ -102,69 +102,69 @@ impl MappingOptions {
     }
 }
 
-/// Why fields cannot be chosen. Give the option that the message names.
+/// Why the fields cannot be chosen. The message names the option to specify.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 pub enum DetectError {
-    /// An option holds a name of no legal length.
+    /// An option's field name is empty or too long.
     #[error(transparent)]
     FieldName(#[from] FieldNameError),
-    /// No line is a JSON object, so there is nothing to tell by.
+    /// The sample contains no JSON object.
     #[error("cannot detect the {role} field: the first lines contain no JSON object; specify {}", role.option())]
     NoLines {
-        /// The first role that is not given.
+        /// The first role whose field was not specified.
         role: Role,
     },
-    /// None of the known names fits in any line.
+    /// No candidate name has a valid value in any sampled line.
     #[error("cannot detect the {role} field in {sampled} lines (top-level fields: {seen}); specify {}", role.option())]
     Unknown {
-        /// The role that no field fits.
+        /// The role for which no field was found.
         role: Role,
-        /// Lines looked at.
+        /// Number of lines sampled.
         sampled: usize,
-        /// The fields of these lines.
+        /// The top-level fields in the sample.
         seen: FieldsSeen,
     },
-    /// The field that the first line with any has does not fit in nearly all lines.
+    /// The detected field is valid in too few of the sampled lines.
     #[error(
         "detected {role} field {field} is valid in only {lines} of {sampled} lines (top-level fields: \
          {seen}); specify {}",
         role.option()
     )]
     Rare {
-        /// The role that the field is for.
+        /// The field's role.
         role: Role,
-        /// The field.
+        /// The field's name.
         field: String,
-        /// Lines in which it fits.
+        /// Number of lines in which the field is valid.
         lines: usize,
-        /// Lines looked at.
+        /// Number of lines sampled.
         sampled: usize,
-        /// The fields of these lines.
+        /// The top-level fields in the sample.
         seen: FieldsSeen,
     },
-    /// The field that an option names stands in none of the lines.
+    /// The field named by an option occurs in no sampled line.
     #[error("{} {field} was not found in {sampled} lines (top-level fields: {seen})", role.option())]
     Absent {
-        /// The role that the option is for.
+        /// The field's role.
         role: Role,
-        /// The name given.
+        /// The specified name.
         field: String,
-        /// Lines looked at.
+        /// Number of lines sampled.
         sampled: usize,
-        /// The fields of these lines.
+        /// The top-level fields in the sample.
         seen: FieldsSeen,
     },
-    /// The values of the time field are not of one unit.
+    /// The values of the time field have no consistent, recognizable unit.
     #[error("cannot detect the unit of time field {field} from values like {shown}; specify --time-unit")]
     TimeUnit {
-        /// The field.
+        /// The field's name.
         field: String,
-        /// One of its values, cut.
+        /// An example value, truncated.
         shown: String,
     },
 }
 
-/// Names of top-level fields in the order in which they were met, at most [`FIELDS_SEEN_MAX`].
+/// Top-level field names in order of first occurrence, at most [`FIELDS_SEEN_MAX`].
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub struct FieldsSeen(pub Vec<String>);
 
@@ -181,13 +181,13 @@ impl fmt::Display for FieldsSeen {
 /// Why a field was chosen.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum FieldReason {
-    /// An option names it.
+    /// An option specified it.
     Given,
-    /// The first line that has a known name with a value that fits has it.
+    /// It was the first candidate with a valid value.
     Fits {
-        /// Lines in which it does.
+        /// Number of lines in which the field is valid.
         lines: usize,
-        /// Lines looked at.
+        /// Number of lines sampled.
         sampled: usize,
     },
 }
@@ -204,13 +204,13 @@ impl fmt::Display for FieldReason {
 /// Why a unit was chosen.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum UnitReason {
-    /// An option names it.
+    /// `--time-unit` specified it.
     Given,
-    /// The field's name ends with it.
+    /// The field's name ends with the unit.
     Suffix,
-    /// The first number is an instant of our days in it.
+    /// The first value is a plausible timestamp in this unit.
     Magnitude,
-    /// The values are texts.
+    /// The values are RFC 3339 strings.
     Text,
 }
 
@@ -225,14 +225,14 @@ impl fmt::Display for UnitReason {
     }
 }
 
-/// What was chosen, and why; prints as a line a field.
+/// The chosen fields and the reasons for them. Displays as one line per field.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Detection {
-    /// The fields.
+    /// The chosen fields.
     pub fields: Fields,
-    /// Why each, in the order of [`Role::ALL`].
+    /// The reason for each field, in the order of [`Role::ALL`].
     pub why: [FieldReason; 3],
-    /// Why the time unit.
+    /// The reason for the time unit.
     pub why_unit: UnitReason,
 }
 
@@ -247,22 +247,22 @@ impl fmt::Display for Detection {
     }
 }
 
-/// How often a name was met in the sample.
+/// Statistics of one candidate field over the sample.
 #[derive(Debug)]
 struct FieldStats {
     path: FieldPath,
     present: usize,
-    /// Lines in which the value fits the role; for a time, those in the unit of the first of them.
+    /// Number of lines in which the value is valid for the role. For a time field, only values in `unit` count.
     fits: usize,
-    /// The first of these lines.
+    /// The first sampled line with a valid value, counted from 1.
     first_fit: Option<usize>,
-    /// For a time: its unit in that line.
+    /// For a time field, the unit of the first valid value.
     unit: Option<TimeUnit>,
-    /// The first value that was met.
+    /// The first value seen, truncated.
     example: Option<String>,
 }
 
-/// Looks at lines, and chooses.
+/// Samples lines and chooses the fields.
 #[derive(Debug)]
 pub struct Detector {
     options: MappingOptions,
@@ -273,10 +273,10 @@ pub struct Detector {
 }
 
 impl Detector {
-    /// Begins with an empty sample.
+    /// Creates a detector with an empty sample.
     ///
     /// # Errors
-    /// When an option holds a name of no legal length.
+    /// An option's field name is empty or too long.
     pub fn new(options: MappingOptions) -> Result<Detector, DetectError> {
         let tallies = [
             tallies(Role::Player, &options, PLAYER_NAMES)?,
@@ -287,12 +287,12 @@ impl Detector {
         Ok(Detector { options, tallies, sampled: 0, seen: Vec::new(), members: Members::default() })
     }
 
-    /// Says whether further lines would change nothing.
+    /// Returns whether the sample is complete, so that further lines are ignored.
     pub fn is_full(&self) -> bool {
         self.sampled == SAMPLE_LINES_MAX
     }
 
-    /// Looks at a line; one that is no JSON object is passed over.
+    /// Adds a line to the sample. A line that is not a JSON object is skipped.
     pub fn observe(&mut self, line: &[u8]) {
         let Ok(line) = std::str::from_utf8(line) else { return };
         if self.is_full() || self.members.read(line).is_err() {
@@ -326,7 +326,7 @@ impl Detector {
         }
     }
 
-    /// Chooses.
+    /// Chooses the fields from the sample.
     ///
     /// # Errors
     /// See [`DetectError`].
@@ -341,7 +341,7 @@ impl Detector {
         Ok(Detection { fields, why: [why_player, why_time, why_type], why_unit })
     }
 
-    /// Chooses a role's field among those that no other role has.
+    /// Chooses the field for `role`. Detection skips fields that another role uses.
     fn choose(&self, role: Role, chosen: &[&FieldStats]) -> Result<(&FieldStats, FieldReason), DetectError> {
         let tallies = &self.tallies[role as usize];
         let (sampled, seen) = (self.sampled, || FieldsSeen(self.seen.clone()));
@@ -360,7 +360,7 @@ impl Detector {
             chosen.iter().all(|other| other.path.name() != name)
                 && Role::ALL.into_iter().all(|role| self.options.given(role) != Some(name))
         };
-        // The first name of those that fit first.
+        // The candidate that is valid earliest wins. Ties go to the preferred name.
         let first = tallies.iter().filter(free).filter(|tally| tally.fits > 0).min_by_key(|tally| tally.first_fit);
         let Some(tally) = first else {
             return Err(DetectError::Unknown { role, sampled, seen: seen() });
@@ -395,7 +395,7 @@ impl Detector {
     }
 }
 
-/// Chooses the fields by these lines.
+/// Chooses the fields from a sample of `lines`.
 ///
 /// # Errors
 /// See [`DetectError`].
@@ -413,7 +413,7 @@ pub fn detect<'a>(
     detector.decide()
 }
 
-/// The names to count for a role: the one given, or all that are known.
+/// Returns empty statistics for a role's candidates: the specified name, or else all `known` names.
 fn tallies(role: Role, options: &MappingOptions, known: &[&str]) -> Result<Vec<FieldStats>, DetectError> {
     let tally = |path| FieldStats { path, present: 0, fits: 0, first_fit: None, unit: None, example: None };
     match options.given(role) {
@@ -426,7 +426,7 @@ fn nearly_all(lines: usize, of: usize) -> bool {
     lines * 100 >= of * NEARLY_ALL_PERCENT
 }
 
-/// Says whether a value can be a player id or an event type.
+/// Returns whether a value is a valid player id or event type.
 fn text_fits(role: Role, value: Value<'_>) -> bool {
     let max = if role == Role::Player { PLAYER_ID_BYTES_MAX } else { EVENT_TYPE_BYTES_MAX };
     match value.kind {
@@ -435,7 +435,7 @@ fn text_fits(role: Role, value: Value<'_>) -> bool {
     }
 }
 
-/// Returns the unit in which a value of `field` is an instant that the store takes.
+/// Returns the unit in which a value of `field` is a valid event time, if there is one.
 fn unit_of(field: &str, value: Value<'_>, option: TimeUnitOption) -> Option<TimeUnit> {
     let text = time_text(value)?;
     let number = matches!(value.kind, Kind::Integer | Kind::Decimal);
@@ -445,7 +445,7 @@ fn unit_of(field: &str, value: Value<'_>, option: TimeUnitOption) -> Option<Time
         TimeUnitOption::Auto if !number && TimeUnit::Rfc3339.milliseconds(&text).is_some() => TimeUnit::Rfc3339,
         TimeUnitOption::Auto => match TimeUnit::of_suffix(field) {
             Some(unit) => unit,
-            // Read as milliseconds a number keeps its whole part.
+            // Parsing the number as milliseconds yields its integer part.
             None => TimeUnit::of_magnitude(TimeUnit::Milliseconds.milliseconds(&text)?)?,
         },
     };

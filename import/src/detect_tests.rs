@@ -1,4 +1,4 @@
-//! Tests of [`super`]: which fields win, which unit, and what is said when nothing does.
+//! Tests the choice of fields and time units, and the error messages when detection fails.
 
 use super::*;
 
@@ -16,7 +16,7 @@ fn auto(lines: &[&str]) -> Result<Detection, DetectError> {
     detect(MappingOptions::default(), lines.iter().map(|line| line.as_bytes()))
 }
 
-/// (player, time, unit, type) of what is detected.
+/// Returns the detected (player, time, unit, type).
 fn fields(lines: &[&str]) -> (String, String, &'static str, String) {
     let Fields { player, time, time_unit, event_type, .. } = auto(lines).unwrap().fields;
     (player, time, time_unit.name(), event_type)
@@ -40,14 +40,14 @@ fn the_first_known_name_that_fits_in_a_line_wins() {
             ("account", "created_at", "rfc3339", "kind"),
         ),
         (r#"{"date":"2019-01-02","event_name":"x","actor":"q"}"#, ("actor", "date", "rfc3339", "event_name")),
-        // The second of a match is no instant.
+        // Seconds into a match are not a plausible timestamp.
         (r#"{"time":35,"timestamp":1280526899.25,"type":"x","player":"q"}"#, ("player", "timestamp", "s", "type")),
         (r#"{"ts":"1280526899000","type":"x","player":{"id":"q"}}"#, ("player.id", "ts", "ms", "type")),
-        // A name serves one role.
+        // A field is used for only one role.
         (r#"{"at":1280526899,"name":"n","action":"x"}"#, ("name", "at", "s", "action")),
-        // An empty id is none.
+        // An empty id is invalid.
         (r#"{"player_id":"","user_id":"u","at":1280526899,"name":"x"}"#, ("user_id", "at", "s", "name")),
-        // The suffix says more than the magnitude.
+        // The suffix takes precedence over the magnitude.
         (r#"{"player":"p","event_time_ms":1280526899,"type":"x"}"#, ("player", "event_time_ms", "ms", "type")),
     ];
     for (line, (player, time, unit, event_type)) in table {
@@ -67,7 +67,7 @@ fn a_field_must_fit_in_nearly_all_lines() {
         "detected player field player_id is valid in only 94 of 100 lines (top-level fields: player_id, \
          user_id, ts, type); specify --player-field"
     );
-    // Lines that are no objects have no say, and those behind the sample are not read.
+    // Lines that are not objects are ignored, as are lines after the sample.
     let torn = [["{", "[]", "1", ""]; 50].concat();
     assert_eq!(fields(&[torn, lines(5)].concat()).0, "player_id");
     let mut many = vec![with; SAMPLE_LINES_MAX];
@@ -83,9 +83,9 @@ fn lines_that_are_appended_change_no_choice() {
     for appended in [0, 1, 50, 5_000] {
         assert_eq!(fields(&[vec![user], vec![both; appended]].concat()), expected, "{appended} lines appended");
     }
-    // A line without any known field leaves the choice to the next one that has some.
+    // If a line has no valid candidate, the next line that has one decides.
     assert_eq!(fields(&[vec![r#"{"time":35}"#, user], vec![both; 50]].concat()), expected);
-    // What is appended may not fit: it is refused, and nothing else is chosen.
+    // Appended lines that do not match cause an error, not a different choice.
     let other = r#"{"player_id":"p","time":1280526899,"type":"x"}"#;
     let error = auto(&[vec![user], vec![other; 50]].concat()).unwrap_err();
     assert!(matches!(&error, DetectError::Rare { role: Role::Player, field, .. } if field == "user"), "{error}");
@@ -104,7 +104,7 @@ fn options_come_first_and_their_fields_are_not_used_twice() {
     assert_eq!(found.fields.player, "name");
     let found = detect(options(None, None, "ms", None), [line]).unwrap();
     assert_eq!((found.fields.time.as_str(), found.fields.time_unit), ("ts", TimeUnit::Milliseconds));
-    // With everything given there is nothing to look at.
+    // No sample is needed if every field is specified.
     let found = detect(options(Some("a"), Some("b"), "ns", Some("c")), []).unwrap();
     assert_eq!(found.fields.to_string(), r#"player="a" time="b" unit=ns type="c""#);
 }

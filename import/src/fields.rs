@@ -1,8 +1,8 @@
-//! The fields of a line that an event is made of: who, when and what, and which one if it has an id.
+//! The input fields that make up an event: player, time, type and an optional event id.
 //!
-//! A field is named by its key at the top level, or by a dotted path into nested objects (`user.id`). A top-level key
-//! that is called exactly like the path comes first, line by line. A field at the top level is taken out of the
-//! properties; one inside an object stays in its place, and so does the id: the store does not give it back.
+//! A field is named by a top-level key or by a dotted path into nested objects (`user.id`). In each line, a top-level
+//! key that equals the whole path takes precedence. A top-level field is removed from the event's properties. A nested
+//! field stays in the properties, and so does the id, because the store does not return event ids.
 
 use std::fmt;
 
@@ -13,27 +13,27 @@ use crate::{
     timestamp::TimeUnit,
 };
 
-/// Bytes of a field's name or path; an empty or longer one is refused.
+/// Maximum length of a field's name or path. Empty names are rejected too.
 pub const FIELD_NAME_BYTES_MAX: usize = 1 << 10;
 
-/// What a field is used as.
+/// The purpose of a field.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Hash)]
 pub enum Role {
-    /// Who: the player id.
+    /// The player id.
     Player,
-    /// When: the event time.
+    /// The event time.
     Time,
-    /// What: the event type.
+    /// The event type.
     Type,
-    /// Which: the event's id. It is never guessed.
+    /// The event id. It is never detected automatically.
     EventId,
 }
 
 impl Role {
-    /// The roles that every input has, in the order in which fields are chosen.
+    /// The required roles, in the order in which their fields are chosen.
     pub const ALL: [Role; 3] = [Role::Player, Role::Time, Role::Type];
 
-    /// The option that names the field.
+    /// Returns the command-line option that specifies this role's field.
     pub fn option(self) -> &'static str {
         match self {
             Role::Player => "--player-field",
@@ -55,25 +55,26 @@ impl fmt::Display for Role {
     }
 }
 
-/// Which fields an import uses, all of them decided.
+/// The fields that an import uses.
 ///
-/// With other fields the same lines are other events, which the store refuses under the numbers that it knows.
+/// Different fields turn the same lines into different events. The store rejects those if it has already stored a batch
+/// with the same number.
 #[derive(Debug, Clone, PartialEq, Eq, Hash, Serialize, Deserialize)]
 pub struct Fields {
     /// Name or path of the player field.
     pub player: String,
     /// Name or path of the time field.
     pub time: String,
-    /// How the time field is written.
+    /// The unit of the time field.
     pub time_unit: TimeUnit,
     /// Name or path of the type field.
     pub event_type: String,
-    /// Name or path of the field that holds events' ids, if there is one.
+    /// Name or path of the event id field, if any.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub event_id: Option<String>,
 }
 
-/// The fields in one line, the same for the same fields and for no others.
+/// Formats the fields on one line. Two values have the same text only if they are equal.
 impl fmt::Display for Fields {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         let Fields { player, time, time_unit, event_type, event_id } = self;
@@ -82,15 +83,15 @@ impl fmt::Display for Fields {
     }
 }
 
-/// A field's name has no legal length. Name another.
+/// A field's name is empty or too long.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 #[error("{role} field name is {bytes} bytes long; {} accepts 1 to {max} bytes", role.option())]
 pub struct FieldNameError {
-    /// What the field is for.
+    /// The field's role.
     pub role: Role,
-    /// Length of the name.
+    /// Length of the name in bytes.
     pub bytes: usize,
-    /// The longest legal one.
+    /// The maximum length in bytes.
     pub max: usize,
 }
 
@@ -99,23 +100,23 @@ pub struct FieldNameError {
 pub struct FieldValue<'a> {
     /// The value.
     pub value: Value<'a>,
-    /// The place of its top-level member when it is a member itself, and not inside one.
+    /// The index of the member in the line, or `None` if the field is nested.
     pub member: Option<usize>,
 }
 
-/// A field's name, taken apart.
+/// A parsed field name or dotted path.
 #[derive(Debug, Clone)]
 pub struct FieldPath {
     name: String,
-    /// The parts between the dots when there is a dot.
+    /// The path's components. Empty if the name has no dot.
     parts: Vec<String>,
 }
 
 impl FieldPath {
-    /// Takes a name apart.
+    /// Parses a field name.
     ///
     /// # Errors
-    /// When it is empty or above [`FIELD_NAME_BYTES_MAX`].
+    /// The name is empty or longer than [`FIELD_NAME_BYTES_MAX`].
     pub fn new(role: Role, name: &str) -> Result<FieldPath, FieldNameError> {
         if !(1..=FIELD_NAME_BYTES_MAX).contains(&name.len()) {
             return Err(FieldNameError { role, bytes: name.len(), max: FIELD_NAME_BYTES_MAX });
@@ -123,18 +124,18 @@ impl FieldPath {
         Ok(FieldPath::known(name))
     }
 
-    /// Takes apart a name that has a legal length.
+    /// Parses a name whose length is known to be valid.
     pub(super) fn known(name: &str) -> FieldPath {
         let parts = if name.contains('.') { name.split('.').map(str::to_owned).collect() } else { Vec::new() };
         FieldPath { name: name.to_owned(), parts }
     }
 
-    /// The name as it was given.
+    /// Returns the original name.
     pub fn name(&self) -> &str {
         &self.name
     }
 
-    /// Returns the field's value in a line whose members are known.
+    /// Returns the field's value in `line`, from which `members` must have been read.
     pub fn find<'a>(&self, line: &'a str, members: &Members) -> Option<FieldValue<'a>> {
         if let Some(place) = members.position(line, &self.name) {
             return Some(FieldValue { value: members.list()[place].value(line), member: Some(place) });

@@ -1,12 +1,12 @@
-//! Who an input is, so that a second import of it continues the first instead of doubling it.
+//! Identifies an input, so that importing it again resumes the earlier import instead of duplicating it.
 //!
-//! A file is known by its base name and its first MiB *after* decompression: packing it again does not make it another
-//! file, and moving it to another folder does not either. A file that is smaller than that may be appended to later,
-//! and then its first MiB differs. So an identity says over how many bytes it was taken, and an input is compared with
-//! earlier identities over *their* bytes: see [`matches()`] and [`choose`].
+//! A file is identified by its base name and its first MiB *after* decompression, so neither recompressing it nor
+//! moving it to another directory changes its identity. A file smaller than 1 MiB may be appended to later, which
+//! changes its first MiB. An identity therefore records the length of the hashed prefix, and an input is compared with
+//! each earlier identity over *that* length: see [`matches()`] and [`choose`].
 //!
-//! It promises no more than that the beginnings are equal. That the rest is, is proved run by run by the store, which
-//! refuses other content under a number that it knows.
+//! A match shows only that the prefixes are equal. The store checks the rest run by run: it rejects different content
+//! under a batch number that it has already stored.
 //!
 //! ```text
 //! file:{base name}:{prefix bytes, decimal}:{xxh3-64 of the prefix, 16 hex digits}
@@ -17,35 +17,35 @@ use std::path::Path;
 
 use xxhash_rust::xxh3::xxh3_64;
 
-/// Decompressed bytes that an identity is taken over at most.
+/// Maximum number of decompressed bytes hashed for an identity.
 pub const PREFIX_BYTES_MAX: usize = 1 << 20;
 
-/// What a file is known by.
+/// The identity of a file: its name and a hash of its prefix.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Identity {
-    /// The file's base name; bytes that are not UTF-8 stand as U+FFFD.
+    /// The file's base name, with invalid UTF-8 replaced by U+FFFD.
     pub name: String,
-    /// Decompressed bytes that the hash covers: the first MiB, or all that could be decompressed.
+    /// Length of the hashed prefix: 1 MiB, or everything that could be decompressed if that is less.
     pub prefix_bytes: u64,
-    /// xxh3-64 of these bytes.
+    /// xxh3-64 of the prefix.
     pub prefix_hash: u64,
 }
 
 impl Identity {
-    /// Takes the identity of a file whose decompressed content begins with `prefix`.
+    /// Computes the identity of a file whose decompressed content begins with `prefix`.
     pub fn of(name: &str, prefix: &[u8]) -> Identity {
         let prefix = &prefix[..prefix.len().min(PREFIX_BYTES_MAX)];
         Identity { name: name.to_owned(), prefix_bytes: prefix.len() as u64, prefix_hash: xxh3_64(prefix) }
     }
 
-    /// Writes the identity as the key under which progress is kept.
+    /// Returns the key under which the import's progress is stored.
     pub fn source_key(&self) -> String {
         format!("file:{}:{}:{:016x}", self.name, self.prefix_bytes, self.prefix_hash)
     }
 
-    /// Reads a key that [`Identity::source_key`] wrote; `None` for anything else, `source:` keys among it.
+    /// Parses a key written by [`Identity::source_key`]. Returns `None` for anything else, including `source:` keys.
     pub fn parse(key: &str) -> Option<Identity> {
-        // A name may hold colons; the two fields after it cannot.
+        // The name may contain colons, but the two fields after it cannot.
         let (rest, hash) = key.strip_prefix("file:")?.rsplit_once(':')?;
         let (name, bytes) = rest.rsplit_once(':')?;
         let digits = |text: &str| text.bytes().all(|b| b.is_ascii_digit());
@@ -60,7 +60,7 @@ impl Identity {
         })
     }
 
-    /// Says whether an input that begins with `prefix` begins with what this identity was taken over.
+    /// Returns whether `prefix` starts with the bytes that this identity hashed.
     fn begins(&self, prefix: &[u8]) -> bool {
         match usize::try_from(self.prefix_bytes) {
             Ok(bytes) if bytes <= prefix.len() => xxh3_64(&prefix[..bytes]) == self.prefix_hash,
@@ -69,15 +69,16 @@ impl Identity {
     }
 }
 
-/// Says whether the input that begins with `prefix` (its first MiB, or all of it) is the one of an earlier `key`,
-/// perhaps grown since. Names are not compared; a key that is not a file's matches nothing.
+/// Returns whether an input is the file identified by `key`, possibly appended to since.
+///
+/// `prefix` is the input's first MiB, or all of it. Names are not compared. Only `file:` keys can match.
 pub fn matches(prefix: &[u8], key: &str) -> bool {
     Identity::parse(key).is_some_and(|earlier| earlier.begins(prefix))
 }
 
-/// Chooses the earlier key that the input continues: of those with its name that match, the one over most bytes.
+/// Chooses the earlier key to resume under: the matching key with the same name and the longest prefix.
 ///
-/// `None` means an input never seen before; its own [`Identity::source_key`] names it.
+/// Returns `None` for a new input, which then uses its own [`Identity::source_key`].
 pub fn choose(keys: &[String], name: &str, prefix: &[u8]) -> Option<String> {
     keys.iter()
         .filter_map(|key| Some((key, Identity::parse(key)?)))
@@ -86,7 +87,7 @@ pub fn choose(keys: &[String], name: &str, prefix: &[u8]) -> Option<String> {
         .map(|(key, _)| key.clone())
 }
 
-/// Returns the base name of `path`, which a file is known by.
+/// Returns the base name of `path`, as used in its identity.
 pub fn base_name(path: &Path) -> String {
     match path.file_name() {
         Some(name) => name.to_string_lossy().into_owned(),

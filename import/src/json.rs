@@ -1,45 +1,45 @@
-//! One pass over a line that proves it to be a JSON object and notes where its top-level members stand.
+//! Validates that a line is a JSON object and locates its top-level members, in a single pass.
 //!
-//! No tree is built and no text is copied: mapping takes three members out and passes the texts of all others on as
-//! they came, numbers with every digit. What is accepted is what `serde_json` accepts as a `Value` (RFC 8259, numbers
-//! within the range of an `f64`, no lone surrogate escapes, at most [`NESTING_MAX`] levels), so that no reader behind
-//! this one finds a flaw that this one passed; a property test holds the two against each other.
+//! No tree is built and no text is copied. Mapping extracts three members and passes the others through verbatim, so
+//! numbers keep all their digits. The parser accepts exactly the input that `serde_json` accepts as a `Value` (RFC
+//! 8259, numbers within the range of an `f64`, no lone surrogate escapes, at most [`NESTING_MAX`] levels), so a later
+//! parser cannot reject a line that passed here. A property test compares the two.
 //!
-//! A key that stands twice counts once: at its first place, with its last value.
+//! A duplicate key counts once, at its first position and with its last value.
 
 use std::{borrow::Cow, fmt};
 
 use crate::scanner::Scanner;
 
-/// Levels of objects and arrays, the line's own object among them; a deeper line is bad. `serde_json` has this limit.
+/// Maximum nesting depth of objects and arrays, including the line's own object. It matches `serde_json`'s limit.
 pub const NESTING_MAX: usize = 127;
 
-/// Distinct top-level keys of a line: 256 properties and three that mapping takes out. A line with more is bad.
+/// Maximum number of distinct top-level keys in a line: 256 properties plus the three fields that mapping extracts.
 pub const MEMBERS_MAX: usize = crate::mapping::PROPERTIES_MAX + 3;
 
-/// Why a line is no object that can be taken apart.
+/// Why a line cannot be parsed as a JSON object.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, thiserror::Error)]
 pub enum JsonError {
-    /// The line is no JSON.
+    /// The line is not valid JSON.
     #[error("invalid JSON at byte {at}: {problem}")]
     Syntax {
-        /// Offset of the byte in the line, from 0.
+        /// Zero-based byte offset in the line.
         at: usize,
-        /// What is wrong there.
+        /// The kind of syntax error.
         problem: SyntaxError,
     },
-    /// The line nests too deep.
+    /// The line is nested too deeply.
     #[error("nested deeper than {max} levels at byte {at}")]
     Nesting {
-        /// Offset of the bracket that goes too deep.
+        /// Byte offset of the bracket that exceeds the limit.
         at: usize,
         /// The limit.
         max: usize,
     },
-    /// The line is JSON, and no object.
+    /// The line is valid JSON, but not an object.
     #[error("expected a JSON object, found {kind}")]
     NotAnObject {
-        /// What it is.
+        /// The kind of value found.
         kind: Kind,
     },
     /// The object has too many keys.
@@ -50,42 +50,42 @@ pub enum JsonError {
     },
 }
 
-/// What is wrong at a byte of a line.
+/// The kind of a JSON syntax error.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, thiserror::Error)]
 pub enum SyntaxError {
     /// The line ends inside a value.
     #[error("unexpected end of line")]
     UnexpectedEnd,
-    /// Something else stands where a value must.
+    /// A value was expected.
     #[error("expected a value")]
     Value,
-    /// Something else stands where a key must.
+    /// A quoted key was expected.
     #[error("expected a key in quotes")]
     Key,
-    /// No colon between a key and its value.
+    /// A colon was expected between a key and its value.
     #[error("expected a colon")]
     Colon,
-    /// No comma and no closing bracket after a value.
+    /// A comma or closing bracket was expected after a value.
     #[error("expected a comma or the closing bracket")]
     Comma,
-    /// Something stands behind the value.
+    /// Characters follow the top-level value.
     #[error("trailing characters after the value")]
     TrailingData,
-    /// A number that JSON does not know, `01` or `1.` for example.
+    /// An invalid number, such as `01` or `1.`.
     #[error("malformed number")]
     Number,
-    /// A number that no `f64` comes near.
+    /// A number outside the range of an `f64`.
     #[error("number out of range")]
     NumberRange,
     /// A byte below 0x20 in a string.
     #[error("control character in a string")]
     Control,
-    /// A backslash before something that it cannot stand before, or half of a surrogate pair.
+    /// An invalid escape sequence or a lone surrogate.
     #[error("malformed escape")]
     Escape,
 }
 
-/// Kinds of JSON values, as far as mapping tells them apart.
+/// The kinds of JSON value that mapping distinguishes.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Kind {
     /// A string without escapes.
@@ -120,17 +120,17 @@ impl fmt::Display for Kind {
     }
 }
 
-/// A value in a line: its kind and its text as it came.
+/// A JSON value in a line, with its original text.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct Value<'a> {
-    /// Its kind.
+    /// The value's kind.
     pub kind: Kind,
-    /// Its text, quotes and brackets included.
+    /// The original text, including quotes and brackets.
     pub text: &'a str,
 }
 
 impl<'a> Value<'a> {
-    /// Returns what a string says; `None` for other kinds.
+    /// Returns the unescaped content of a string, or `None` for other kinds.
     pub fn string(&self) -> Option<Cow<'a, str>> {
         match self.kind {
             Kind::PlainString => Some(Cow::Borrowed(inside(self.text))),
@@ -139,14 +139,14 @@ impl<'a> Value<'a> {
         }
     }
 
-    /// Returns the value of `key` in an object, the last one if it stands there twice.
+    /// Returns the value of `key` if this is an object. For a duplicate key, returns the last value.
     pub fn member(&self, key: &str) -> Option<Value<'a>> {
         if self.kind != Kind::Object {
             return None;
         }
         let mut found = None;
         let mut scanner = Scanner::new(self.text);
-        // The text is part of a line that was read whole before: there is no flaw to report.
+        // The whole line has already been validated, so this cannot fail.
         let _ = scanner.object(1, |member| {
             if member.name(self.text) == key {
                 found = Some(member);
@@ -157,21 +157,21 @@ impl<'a> Value<'a> {
     }
 }
 
-/// Takes the quotes off.
+/// Strips the surrounding quotes.
 fn inside(quoted: &str) -> &str {
     &quoted[1..quoted.len() - 1]
 }
 
-/// Returns what a string with escapes says.
+/// Unescapes a quoted string.
 fn unescape(quoted: &str) -> Cow<'_, str> {
     match serde_json::from_str(quoted) {
         Ok(said) => Cow::Owned(said),
-        // Not met: the scanner accepts only what serde_json does.
+        // Unreachable: the scanner accepts only strings that serde_json accepts.
         Err(_) => Cow::Borrowed(inside(quoted)),
     }
 }
 
-/// Where a member of an object stands in its text.
+/// The byte offsets of an object member's key and value.
 #[derive(Debug, Clone, Copy)]
 pub struct Member {
     pub(super) key_start: u32,
@@ -180,29 +180,29 @@ pub struct Member {
     pub(super) value_start: u32,
     pub(super) value_end: u32,
     pub(super) kind: Kind,
-    /// Tells most names apart; only [`Members::read`] sets it.
+    /// A cheap hash of the name, to skip most comparisons. Only [`Members::read`] sets it.
     pub(super) fingerprint: u32,
 }
 
 impl Member {
-    /// The key's text in `line`, quotes included.
+    /// Returns the key's text in `line`, including quotes.
     pub fn key_text<'a>(&self, line: &'a str) -> &'a str {
         &line[self.key_start as usize..self.key_end as usize]
     }
 
-    /// What the key says.
+    /// Returns the unescaped key.
     pub fn name<'a>(&self, line: &'a str) -> Cow<'a, str> {
         let quoted = self.key_text(line);
         if self.key_escaped { unescape(quoted) } else { Cow::Borrowed(inside(quoted)) }
     }
 
-    /// Its value in `line`.
+    /// Returns the member's value in `line`.
     pub fn value<'a>(&self, line: &'a str) -> Value<'a> {
         Value { kind: self.kind, text: &line[self.value_start as usize..self.value_end as usize] }
     }
 }
 
-/// Four bytes of a key that differ for most keys that differ: its length and its first, middle and last byte.
+/// Computes a cheap hash of a key from its length and its first, middle and last bytes.
 fn fingerprint(name: &[u8]) -> u32 {
     match name {
         [] => 0,
@@ -211,14 +211,14 @@ fn fingerprint(name: &[u8]) -> u32 {
     }
 }
 
-/// The top-level members of a line, in order; one value serves many lines, so that none of them allocates.
+/// The top-level members of a line, in order. Reuse one instance across lines to avoid allocations.
 #[derive(Debug, Clone, Default)]
 pub struct Members {
     list: Vec<Member>,
 }
 
 impl Members {
-    /// Reads a line whole and notes its members. After an error the members are those before it, and mean nothing.
+    /// Validates `line` and records its members. After an error the recorded members are incomplete.
     ///
     /// # Errors
     /// See [`JsonError`].
@@ -248,12 +248,12 @@ impl Members {
         scanner.end()
     }
 
-    /// The members in order.
+    /// Returns the members in order.
     pub fn list(&self) -> &[Member] {
         &self.list
     }
 
-    /// Returns the place of the member that is called `name`.
+    /// Returns the index of the member called `name`.
     pub fn position(&self, line: &str, name: &str) -> Option<usize> {
         let fingerprint = fingerprint(name.as_bytes());
         self.list.iter().position(|member| member.fingerprint == fingerprint && member.name(line) == name)

@@ -1,4 +1,4 @@
-//! Tests of [`super`]: what is accepted is what `serde_json` accepts, and members stand where it finds them.
+//! Tests that the parser accepts the same input as `serde_json` and finds the same members.
 
 use proptest::prelude::*;
 
@@ -9,7 +9,7 @@ fn read(line: &str) -> Result<Members, JsonError> {
     members.read(line).map(|()| members)
 }
 
-/// Holds the scanner against `serde_json` on one line.
+/// Checks that the scanner and `serde_json` agree on one line.
 fn agrees(line: &str) -> Result<(), TestCaseError> {
     let parsed: Result<serde_json::Value, _> = serde_json::from_str(line);
     match (read(line), parsed) {
@@ -159,7 +159,7 @@ fn a_line_of_too_many_keys_is_refused_at_once() {
     assert_eq!(read(&repeated).unwrap().list().len(), 1);
 }
 
-/// A JSON value as text, with white space where it may stand.
+/// Generates the text of a JSON value, with optional whitespace.
 fn json() -> impl Strategy<Value = String> {
     let leaf = prop_oneof![
         Just("null".to_owned()),
@@ -194,7 +194,7 @@ proptest! {
 
     #[test]
     fn damaged_values_agree_with_serde_json(line in json(), place in any::<prop::sample::Index>(), with in "[\\[\\]{},:\"\\\\0-9eE.a-u \u{1}-]{0,2}") {
-        // Cut out a character, or put something in its place.
+        // Delete or replace one character.
         let places: Vec<usize> = line.char_indices().map(|(at, _)| at).collect();
         let at = places[place.index(places.len())];
         let next = line[at..].chars().next().map_or(at, |c| at + c.len_utf8());

@@ -1,16 +1,20 @@
-//! The reading half of `galoo import FILE`: from bytes on a disk or a pipe to events that a batch can carry.
+//! The input side of `galoo import FILE`: turns the bytes of a file or pipe into events.
 //!
 //! ```text
-//! compression -> source -> runs -> mapping -> (batches: not here)
+//! compression -> source -> runs -> mapping -> (batches: built by the caller)
 //!   bytes         lines    runs    events
-//!      |           |                  \-> dead_letter (lines that are no event)
+//!      |           |                  \-> dead_letter (rejected lines)
 //!    verify    identity
 //! ```
 //!
-//! Promises: the same content gives the same lines, runs and events, whatever the compression, the buffer sizes and
-//! the machine; memory is bounded by constants of these files; nothing is dropped without a count and a reason. These
-//! rooms know no cluster, no client and no clock: sending, retrying and resuming belong to their caller
-//! (`server/src/cli/load.rs`).
+//! Invariants:
+//!
+//! - The same content yields the same lines, runs and events, regardless of compression, buffer sizes and machine.
+//! - Memory use is bounded by constants in this crate.
+//! - No line is dropped without being counted and given a reason.
+//!
+//! The crate has no cluster, client or clock. Sending, retrying and resuming belong to the caller
+//! (`cli/src/import.rs`).
 
 pub mod compression;
 pub mod dead_letter;
@@ -25,7 +29,8 @@ pub mod source;
 pub mod timestamp;
 mod verify;
 
-/// Returns a file of the shared data (`GALOO_SHARED`, by default beside the clone); prints why a test is skipped without.
+/// Returns the path of a test data set under `GALOO_SHARED` (default: `shared` next to the clone). If the file is
+/// missing, prints that the test is skipped and returns `None`.
 #[cfg(test)]
 fn shared_data(name: &str) -> Option<std::path::PathBuf> {
     let beside = concat!(env!("CARGO_MANIFEST_DIR"), "/../../shared");

@@ -1,17 +1,18 @@
-//! A line becomes an event, or a reason why it cannot.
+//! Converts a line into an event, or reports why the line is invalid.
 //!
-//! The player, time and type fields are taken out; everything else (an id too) is the event's properties, as the text that came:
-//! members in their order, numbers with their digits, nested objects untouched; only white space around top-level
-//! members goes. Every limit that the store has on an event is checked here, so that one bad line costs itself and not
-//! its batch.
+//! The player, time and type fields are extracted. Everything else, including the id field, becomes the event's
+//! properties verbatim: members keep their order, numbers their digits and nested objects their text. Only whitespace
+//! around top-level members is removed. All of the store's limits on an event are checked here, so that a bad line is
+//! rejected on its own instead of failing its batch.
 //!
-//! Mapping is a pure function of the line and the [`Fields`]. A [`Mapping`] also keeps room between lines and the range
-//! of the times that it mapped, so each thread has its own clone; ranges merge in any order. It costs well below a
-//! microsecond for a line of 150 bytes on one core.
+//! Mapping is a pure function of the line and the [`Fields`]. A [`Mapping`] also holds a reusable buffer and the range
+//! of event times seen, so each thread needs its own clone. The ranges can be merged in any order. A 150-byte line
+//! takes well under a microsecond on one core.
 
 use std::borrow::Cow;
 
-/// The store's limits: a line beyond one is bad. Player id, event type and properties count towards an event's bytes.
+/// The store's limits. A line that exceeds one is rejected. An event's size is the sum of its player id, event type and
+/// properties.
 pub use galoo_proto::limits::{
     EVENT_BYTES_MAX, EVENT_ID_BYTES_MAX, EVENT_PROPERTIES_MAX as PROPERTIES_MAX, EVENT_TYPE_BYTES_MAX,
     PLAYER_ID_BYTES_MAX, PROPERTY_NAME_BYTES_MAX,
@@ -24,143 +25,143 @@ use crate::{
     timestamp::{EVENT_TIME_MS, TimeUnit},
 };
 
-/// Characters of a value that a reason shows.
+/// Maximum number of characters of a value shown in an error message.
 const SHOWN_CHARS_MAX: usize = 80;
 
-/// An event that a batch can carry.
+/// A validated event, ready to be added to a batch.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct MappedEvent {
-    /// Who: 1 to [`PLAYER_ID_BYTES_MAX`] bytes.
+    /// The player id, 1 to [`PLAYER_ID_BYTES_MAX`] bytes.
     pub player_id: String,
-    /// When: milliseconds since 1970 UTC, within [`EVENT_TIME_MS`].
+    /// Milliseconds since the Unix epoch, within [`EVENT_TIME_MS`].
     pub event_time_ms: i64,
-    /// What: 1 to [`EVENT_TYPE_BYTES_MAX`] bytes.
+    /// The event type, 1 to [`EVENT_TYPE_BYTES_MAX`] bytes.
     pub event_type: String,
-    /// The rest: the text of a JSON object.
+    /// The remaining members, as the text of a JSON object.
     pub properties: String,
-    /// Which: at most [`EVENT_ID_BYTES_MAX`] bytes; empty where the line has none.
+    /// The event id, at most [`EVENT_ID_BYTES_MAX`] bytes. Empty if the line has none.
     pub event_id: String,
 }
 
-/// Why a line is no event. The line goes to the dead letters; the import goes on.
+/// Why a line was rejected. The line goes to the dead-letter file and the import continues.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 pub enum BadLine {
-    /// Longer than any line that is read.
+    /// The line is too long.
     #[error("line has {bytes} bytes, the limit is {max}")]
     LineBytes {
-        /// Its length.
+        /// The line's length in bytes.
         bytes: u64,
         /// The limit.
         max: usize,
     },
-    /// Not UTF-8.
+    /// The line is not valid UTF-8.
     #[error("invalid UTF-8 at byte {at}")]
     NotUtf8 {
-        /// Offset of the first byte that is not.
+        /// Offset of the first invalid byte.
         at: usize,
     },
-    /// Not a JSON object.
+    /// The line is not a JSON object.
     #[error(transparent)]
     Json(JsonError),
-    /// A field is absent.
+    /// A required field is missing.
     #[error("missing {role} field {field}")]
     Missing {
-        /// What it is for.
+        /// The field's role.
         role: Role,
-        /// Its name.
+        /// The field's name.
         field: String,
     },
     /// A field has a value of the wrong kind.
     #[error("{role} field {field} is the {kind} {shown}, expected {expected}")]
     WrongKind {
-        /// What it is for.
+        /// The field's role.
         role: Role,
-        /// Its name.
+        /// The field's name.
         field: String,
-        /// The kind that it has.
+        /// The kind of value found.
         kind: Kind,
-        /// Its value, cut.
+        /// The value, truncated.
         shown: String,
-        /// The kinds that it may have.
+        /// A description of the allowed kinds.
         expected: &'static str,
     },
-    /// A player id or an event type of no legal length.
+    /// A player id, event type or event id is empty or too long.
     #[error("{role} field {field} has {bytes} bytes, it must have 1 to {max}: {shown}")]
     Length {
-        /// What it is for.
+        /// The field's role.
         role: Role,
-        /// Its name.
+        /// The field's name.
         field: String,
-        /// Its length.
+        /// The value's length in bytes.
         bytes: usize,
         /// The limit.
         max: usize,
-        /// Its value, cut.
+        /// The value, truncated.
         shown: String,
     },
-    /// A time that is none in its unit.
+    /// The time cannot be parsed in the configured unit.
     #[error("time field {field} is {shown}, which is not a valid time in {unit}")]
     NoTime {
         /// The field's name.
         field: String,
-        /// Its value, cut.
+        /// The value, truncated.
         shown: String,
-        /// How it should be written.
+        /// The expected unit.
         unit: TimeUnit,
     },
-    /// A time that the store does not take.
+    /// The time is outside the range that the store accepts.
     #[error("time field {field} is {shown} in {unit}, outside 1970-01-01 to 2200-01-01")]
     TimeRange {
         /// The field's name.
         field: String,
-        /// Its value, cut.
+        /// The value, truncated.
         shown: String,
-        /// How it is written.
+        /// The value's unit.
         unit: TimeUnit,
     },
-    /// Too many properties.
+    /// The line has too many properties.
     #[error("more than {max} properties")]
     Properties {
         /// The limit.
         max: usize,
     },
-    /// Too long a property's name.
+    /// A property name is too long.
     #[error("property name has {bytes} bytes, the limit is {max}: {shown}")]
     PropertyName {
-        /// Its length.
+        /// The name's length in bytes.
         bytes: usize,
         /// The limit.
         max: usize,
-        /// The name, cut.
+        /// The name, truncated.
         shown: String,
     },
-    /// Too large an event.
+    /// The event is too large.
     #[error("event has {bytes} bytes, the limit is {max}")]
     EventBytes {
-        /// Its length.
+        /// The event's size in bytes.
         bytes: usize,
         /// The limit.
         max: usize,
     },
 }
 
-/// The earliest and the latest time of some events.
+/// The time range of a set of events.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct EventTimes {
-    /// The earliest, in milliseconds since 1970.
+    /// The earliest time, in milliseconds since the Unix epoch.
     pub min_ms: i64,
-    /// The latest, in milliseconds since 1970.
+    /// The latest time, in milliseconds since the Unix epoch.
     pub max_ms: i64,
 }
 
 impl EventTimes {
-    /// The times of both.
+    /// Returns the smallest range that contains both ranges.
     pub fn merge(self, other: EventTimes) -> EventTimes {
         EventTimes { min_ms: self.min_ms.min(other.min_ms), max_ms: self.max_ms.max(other.max_ms) }
     }
 }
 
-/// Makes events of lines.
+/// Converts lines into events.
 #[derive(Debug, Clone)]
 pub struct Mapping {
     fields: Fields,
@@ -173,10 +174,10 @@ pub struct Mapping {
 }
 
 impl Mapping {
-    /// Prepares to map lines with these fields.
+    /// Creates a mapping that uses `fields`.
     ///
     /// # Errors
-    /// When a field's name has no legal length.
+    /// A field's name is empty or too long.
     pub fn new(fields: Fields) -> Result<Mapping, FieldNameError> {
         Ok(Mapping {
             player: FieldPath::new(Role::Player, &fields.player)?,
@@ -189,17 +190,17 @@ impl Mapping {
         })
     }
 
-    /// The fields that it uses.
+    /// Returns the fields that this mapping uses.
     pub fn fields(&self) -> &Fields {
         &self.fields
     }
 
-    /// The times of the events that it mapped; `None` before the first.
+    /// Returns the time range of the events mapped so far, or `None` before the first event.
     pub fn times(&self) -> Option<EventTimes> {
         self.times
     }
 
-    /// Maps a line of a run; `None` for a blank one, which is neither good nor bad.
+    /// Maps a line of a run. Returns `None` for a blank line, which is neither an event nor an error.
     pub fn map_line(&mut self, line: Line<'_>) -> Option<Result<MappedEvent, BadLine>> {
         match line {
             Line::Text(text) => Some(self.map(text)),
@@ -208,10 +209,10 @@ impl Mapping {
         }
     }
 
-    /// Maps a line, given without its line end.
+    /// Maps a line, given without its line terminator.
     ///
     /// # Errors
-    /// See [`BadLine`]: the first thing that is wrong, in the order of its kinds.
+    /// The first problem found. See [`BadLine`].
     pub fn map(&mut self, line: &[u8]) -> Result<MappedEvent, BadLine> {
         if line.len() > LINE_BYTES_MAX {
             return Err(BadLine::LineBytes { bytes: line.len() as u64, max: LINE_BYTES_MAX });
@@ -249,7 +250,7 @@ impl Mapping {
         })
     }
 
-    /// Reads the time field.
+    /// Parses the time field into milliseconds since the Unix epoch.
     fn time_of(&self, value: Value<'_>) -> Result<i64, BadLine> {
         let unit = self.fields.time_unit;
         let field = || self.time.name().to_owned();
@@ -277,7 +278,7 @@ impl Mapping {
         Ok(milliseconds)
     }
 
-    /// Writes the members that are not taken as an object.
+    /// Builds the properties object from the members whose indexes are not in `taken`.
     fn properties(&self, line: &str, taken: [Option<usize>; 3]) -> Result<String, BadLine> {
         let mut properties = String::with_capacity(line.len());
         properties.push('{');
@@ -291,7 +292,7 @@ impl Mapping {
             }
             count += 1;
             let key = member.key_text(line);
-            // With its quotes and escapes the text is never shorter than the name.
+            // The quoted, escaped key is never shorter than the name, so short keys need no unescaping.
             if key.len() > PROPERTY_NAME_BYTES_MAX {
                 let bytes = serde_json::from_str::<String>(key).map_or(key.len(), |name| name.len());
                 if bytes > PROPERTY_NAME_BYTES_MAX {
@@ -310,7 +311,7 @@ impl Mapping {
     }
 }
 
-/// The text to read a time from: a number's own, or what a string says; `None` for other kinds.
+/// Returns the text to parse a time from: a number's digits or a string's content. Returns `None` for other kinds.
 pub(super) fn time_text(value: Value<'_>) -> Option<Cow<'_, str>> {
     match value.kind {
         Kind::Integer | Kind::Decimal => Some(Cow::Borrowed(value.text)),
@@ -318,12 +319,12 @@ pub(super) fn time_text(value: Value<'_>) -> Option<Cow<'_, str>> {
     }
 }
 
-/// Finds a field that must be there.
+/// Finds a required field.
 fn find<'a>(role: Role, path: &FieldPath, line: &'a str, members: &Members) -> Result<FieldValue<'a>, BadLine> {
     path.find(line, members).ok_or_else(|| BadLine::Missing { role, field: path.name().to_owned() })
 }
 
-/// Reads a player's or an event's id (a string, or an integer as its text) or an event type (a string).
+/// Extracts a player id or event id (a string, or an integer's digits) or an event type (a string).
 fn text_of<'a>(role: Role, path: &FieldPath, value: Value<'a>) -> Result<Cow<'a, str>, BadLine> {
     let (text, max, expected) = match (role, value.kind) {
         (Role::Player, Kind::Integer) => (Some(Cow::Borrowed(value.text)), PLAYER_ID_BYTES_MAX, ""),
@@ -343,7 +344,7 @@ fn text_of<'a>(role: Role, path: &FieldPath, value: Value<'a>) -> Result<Cow<'a,
     Ok(text)
 }
 
-/// Cuts a text that a person reads.
+/// Truncates a text for display in a message.
 pub(super) fn shown(text: &str) -> String {
     match text.char_indices().nth(SHOWN_CHARS_MAX) {
         Some((end, _)) => format!("{}...", &text[..end]),

@@ -1,4 +1,4 @@
-//! Tests of [`super`]: what is taken out, what stays as it came, and what is refused with which reason.
+//! Tests which fields are extracted, which text is preserved, and why lines are rejected.
 
 use proptest::prelude::*;
 
@@ -160,12 +160,12 @@ fn the_limits_are_exact() {
     for count in [257, 258, 1000] {
         assert_eq!(plain().map(with_properties(count).as_bytes()), Err(BadLine::Properties { max: 256 }));
     }
-    // A field inside an object takes none of the properties away.
+    // A nested field stays in the properties, so its parent counts towards the limit.
     let inside = with_properties(256).replace(r#""p":"a""#, r#""p":{"q":1}"#);
     let mut nested = mapping("p.q", "t", TimeUnit::Milliseconds, "e");
     assert_eq!(nested.map(inside.as_bytes()), Err(BadLine::Properties { max: 256 }));
 
-    // {"s":"..."} and two bytes for the player and the type.
+    // The overhead is 10 bytes: 8 for {"s":""} and 2 for the player and the type.
     let with_bytes = |bytes: usize| format!(r#"{{"p":"a","t":0,"e":"x","s":"{}"}}"#, "s".repeat(bytes - 10));
     assert!(plain().map(with_bytes(EVENT_BYTES_MAX).as_bytes()).is_ok());
     let above = EVENT_BYTES_MAX + 1;
@@ -207,7 +207,7 @@ fn the_sc2_file_maps_whole_and_loses_nothing() {
         for (number, line) in lines.lines() {
             let event = mapping.map_line(line).unwrap().unwrap();
             events += 1;
-            // One line in a hundred is proved by another parser.
+            // Check one line in a hundred against serde_json.
             if number % 100 == 0 {
                 let Line::Text(text) = line else { panic!("line {number} is text") };
                 let mut expected: serde_json::Map<String, serde_json::Value> = serde_json::from_slice(text).unwrap();
@@ -232,7 +232,7 @@ proptest! {
         for (key, value) in &rest {
             object.insert(key.clone(), value.clone().into());
         }
-        // The fields' own names are not among the rest.
+        // The properties must not use the names of the extracted fields.
         for name in ["p", "t", "e"] {
             object.remove(name);
         }

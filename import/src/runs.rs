@@ -1,14 +1,14 @@
-//! Lines grouped into runs: the unit that is sent, numbered and repeated.
+//! Groups lines into runs. A run is the unit that is numbered, sent as one batch and retried.
 //!
-//! A run is 1,000 lines, or fewer where their bytes would exceed 3 MiB. Where it is cut depends on the text of the
-//! file alone, never on an option, a buffer or a thread: so the number of a run names the same lines on every import
-//! of the same file, and a repeated run is recognised by its number. Blank and bad lines count like others.
+//! A run has 1,000 lines, or fewer if they would exceed 3 MiB. Run boundaries depend only on the file's content, never
+//! on options, buffers or threads. A run number therefore identifies the same lines in every import of a file, and a
+//! duplicate run is recognized by its number. Blank and bad lines count like any other.
 //!
-//! The last run may be cut by nothing but the end of the input. Such a run says [`Run::may_grow`]: when the file is
-//! appended to and imported again, its number names more lines than before, or a longer last one.
+//! The last run may be ended only by the end of the input, and then reports [`Run::may_grow`]. If the file is appended
+//! to and imported again, the same run number covers more lines or a longer last line.
 //!
-//! Out of a damaged input come the whole runs before the damage, then the error. The run that the damage cuts is never
-//! given out: repaired, the same number would name other lines.
+//! A corrupt input yields the complete runs before the corruption, then the error. The interrupted run is never
+//! returned, because its number would cover different lines once the file is repaired.
 
 use std::sync::Arc;
 
@@ -16,25 +16,25 @@ use bytes::Bytes;
 
 use crate::source::{End, LINE_BYTES_MAX, LINE_HEAD_BYTES, Line, Source, SourceError};
 
-/// Lines of a run; the next one begins another.
+/// Maximum number of lines in a run.
 pub const RUN_LINES_MAX: usize = 1_000;
 
-/// Raw bytes of a run's lines, without line ends; a line that would exceed it begins another run.
+/// Maximum total length of a run's lines, excluding line terminators. A line that would exceed it starts a new run.
 ///
-/// Three quarters of a batch's 4 MiB: the envelope of 1,000 events fits beside them. Only a run of a single line that
-/// is too long exceeds it, and of that line no more than a head is kept.
+/// This is three quarters of the 4 MiB batch limit, which leaves space for the framing of 1,000 events. Only a run that
+/// consists of one overlong line can exceed it, and only the start of that line is retained.
 pub const RUN_BYTES_MAX: u64 = 3 << 20;
 
-/// Every line that can be an event fits into a run.
+/// Every line that can be an event fits in a run.
 const _: () = assert!(LINE_BYTES_MAX as u64 <= RUN_BYTES_MAX);
 
-/// Offsets in a run's text fit into 32 bits: kept bytes are at most the raw ones or a head.
+/// Offsets into a run's text fit in 32 bits: it holds at most the raw lines or the start of one overlong line.
 const _: () = assert!(RUN_BYTES_MAX + (LINE_HEAD_BYTES as u64) < u32::MAX as u64);
 
-/// Room that a run's text gets above the length of the run before it.
+/// Capacity reserved for a run's text beyond the length of the previous run.
 const SLACK_BYTES: usize = 16 << 10;
 
-/// What a span of a run's text is.
+/// The kind of line that a span refers to.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 enum SpanKind {
     Text,
@@ -42,17 +42,17 @@ enum SpanKind {
     TooLong,
 }
 
-/// Where a line stands in the run's text.
+/// The position of a line in the run's text.
 #[derive(Debug, Clone, Copy)]
 struct Span {
     start: u32,
     end: u32,
     kind: SpanKind,
-    /// Length of the line as it came; more than the span for a blank or a too long one.
+    /// The line's original length. Blank and overlong lines are not stored in full, so this can exceed the span.
     bytes: u64,
 }
 
-/// A group of adjacent lines in one buffer; a clone shares it.
+/// Consecutive lines in one buffer. Clones share the buffer.
 #[derive(Debug, Clone)]
 pub struct Run {
     index: u64,
@@ -64,32 +64,32 @@ pub struct Run {
 }
 
 impl Run {
-    /// The run's number in its file, from 0.
+    /// Returns the run's zero-based number within its input.
     pub fn index(&self) -> u64 {
         self.index
     }
 
-    /// Number of its first line, from 1.
+    /// Returns the one-based number of the run's first line.
     pub fn line_first(&self) -> u64 {
         self.line_first
     }
 
-    /// Number of its lines: 1 to [`RUN_LINES_MAX`].
+    /// Returns the number of lines, from 1 to [`RUN_LINES_MAX`].
     pub fn line_count(&self) -> usize {
         self.spans.len()
     }
 
-    /// Raw bytes of its lines, without line ends.
+    /// Returns the total original length of the lines, excluding line terminators.
     pub fn bytes(&self) -> u64 {
         self.bytes
     }
 
-    /// Whether the input ended before the run was full, so that the same number may name more text later.
+    /// Returns whether the input ended before the run was complete, so that its number may cover more text later.
     pub fn may_grow(&self) -> bool {
         self.may_grow
     }
 
-    /// Its lines in order, each with its number.
+    /// Returns the lines in order, each with its line number.
     pub fn lines(&self) -> impl ExactSizeIterator<Item = (u64, Line<'_>)> {
         self.spans.iter().enumerate().map(|(offset, span)| {
             let text = &self.text[span.start as usize..span.end as usize];
@@ -103,7 +103,7 @@ impl Run {
     }
 }
 
-/// A run in the making.
+/// Accumulates the lines of a run.
 #[derive(Debug, Default)]
 struct RunBuilder {
     text: Vec<u8>,
@@ -112,12 +112,12 @@ struct RunBuilder {
 }
 
 impl RunBuilder {
-    /// Makes an empty one with room for about as much text as the run before it had.
+    /// Creates an empty builder with capacity for `text_bytes` of text.
     fn with_capacity_hint(text_bytes: usize) -> RunBuilder {
         RunBuilder { text: Vec::with_capacity(text_bytes), spans: Vec::with_capacity(RUN_LINES_MAX), bytes: 0 }
     }
 
-    /// Says whether a line of `bytes` belongs to this run and not to the next.
+    /// Returns whether a line of length `bytes` fits in this run.
     fn fits(&self, bytes: u64) -> bool {
         self.spans.is_empty() || (self.spans.len() < RUN_LINES_MAX && self.bytes + bytes <= RUN_BYTES_MAX)
     }
@@ -144,21 +144,21 @@ pub struct RunReader {
 }
 
 impl RunReader {
-    /// Reads runs from a source of which no line has been read.
+    /// Creates a reader. Panics if a line has already been read from `source`.
     pub fn new(source: Source) -> RunReader {
         assert!(source.line_last() == 0, "source must be unread, but is at line {}", source.line_last());
         RunReader { source, growing: RunBuilder::with_capacity_hint(SLACK_BYTES), index_next: 0, line_next: 1 }
     }
 
-    /// The source that is read.
+    /// Returns the underlying source.
     pub fn source(&self) -> &Source {
         &self.source
     }
 
-    /// Returns the next run, or `None` at the end, and for good after an error.
+    /// Returns the next run, or `None` at the end of the input and after an error.
     ///
     /// # Errors
-    /// As [`Source::next_line`], once, after all whole runs before it.
+    /// The error of [`Source::next_line`], returned once, after all complete runs that precede it.
     pub fn next_run(&mut self) -> Result<Option<Run>, SourceError> {
         loop {
             let Some(line) = self.source.next_line().inspect_err(|_| self.growing = RunBuilder::default())? else {
@@ -179,7 +179,7 @@ impl RunReader {
         }
     }
 
-    /// Gives out what the end of the input left, which may grow.
+    /// Returns the lines left at the end of the input as a run that may grow.
     fn last_run(&mut self) -> Option<Run> {
         let last = std::mem::take(&mut self.growing);
         if last.spans.is_empty() {
@@ -188,7 +188,7 @@ impl RunReader {
         Some(Run { may_grow: true, ..self.emit_run(last) })
     }
 
-    /// Numbers a run that is whole.
+    /// Finishes a run and assigns its number.
     fn emit_run(&mut self, run: RunBuilder) -> Run {
         let (index, line_first) = (self.index_next, self.line_next);
         self.index_next += 1;
@@ -215,7 +215,7 @@ mod tests {
         std::iter::from_fn(|| reader.next_run().unwrap()).collect()
     }
 
-    /// (index, first line, lines, bytes, may grow) of each run.
+    /// Returns (index, first line, lines, bytes, may grow) for each run.
     fn shape(runs: &[Run]) -> Vec<(u64, u64, usize, u64, bool)> {
         runs.iter().map(|run| (run.index(), run.line_first(), run.line_count(), run.bytes(), run.may_grow())).collect()
     }
@@ -294,7 +294,7 @@ mod tests {
         ) {
             let mut content: Vec<u8> = Vec::new();
             for (index, length) in lines.iter().take(2500).enumerate() {
-                // A few huge lines are enough to cut by bytes.
+                // A few huge lines are enough to reach the byte limit.
                 let length = if index % 50 == 0 { *length } else { *length % 30 };
                 content.extend(std::iter::repeat_n(b'a' + (index % 26) as u8, length));
                 content.push(b'\n');

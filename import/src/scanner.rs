@@ -1,12 +1,12 @@
-//! The grammar of JSON (RFC 8259), passed over byte by byte without building anything.
+//! A validating JSON (RFC 8259) scanner that builds no values.
 //!
-//! A value is proved and measured, not read: the scanner says of what kind it is and where it ends, and shows the
-//! members of the outermost object. Nesting recurses, and is bounded by [`NESTING_MAX`]. That it accepts exactly what
-//! `serde_json` does is tested in [`crate::json`], its only user.
+//! The scanner reports each value's kind and extent, and visits the members of the outermost object. Its recursion is
+//! bounded by [`NESTING_MAX`]. Its only user, [`crate::json`], tests that it accepts exactly the same input as
+//! `serde_json`.
 
 use crate::json::{JsonError, Kind, Member, NESTING_MAX, SyntaxError};
 
-/// Digits of a number that is surely within the range of an `f64` when it has no exponent.
+/// A number of at most this length without an exponent is always within the range of an `f64`.
 const PLAIN_NUMBER_BYTES_MAX: usize = 308;
 
 /// Bytes that end the plain part of a string: the quote, the backslash, and control characters.
@@ -22,32 +22,32 @@ const STRING_STOPS: [bool; 256] = {
     stops
 };
 
-/// A place in a text that is known to be UTF-8.
+/// A cursor over UTF-8 text.
 pub(super) struct Scanner<'a> {
     text: &'a str,
     at: usize,
 }
 
 impl<'a> Scanner<'a> {
-    /// Stands before the first byte of `text`.
+    /// Creates a scanner at the start of `text`.
     pub(super) fn new(text: &'a str) -> Scanner<'a> {
         Scanner { text, at: 0 }
     }
 
-    /// The byte here; `None` at the end of the text.
+    /// Returns the current byte, or `None` at the end of the text.
     #[inline]
     pub(super) fn peek(&self) -> Option<u8> {
         self.text.as_bytes().get(self.at).copied()
     }
 
-    /// Says what is wrong here, or that the line ends here.
+    /// Returns a syntax error at the current position. At the end of the text, it is always `UnexpectedEnd`.
     #[cold]
     fn flaw(&self, problem: SyntaxError) -> JsonError {
         let problem = if self.at >= self.text.len() { SyntaxError::UnexpectedEnd } else { problem };
         JsonError::Syntax { at: self.at, problem }
     }
 
-    /// Passes white space.
+    /// Skips whitespace.
     #[inline]
     pub(super) fn space(&mut self) {
         while let Some(b' ' | b'\t' | b'\r' | b'\n') = self.peek() {
@@ -55,7 +55,7 @@ impl<'a> Scanner<'a> {
         }
     }
 
-    /// Passes one byte that must stand here.
+    /// Consumes `byte`, or fails with `problem`.
     #[inline]
     fn expect(&mut self, byte: u8, problem: SyntaxError) -> Result<(), JsonError> {
         if self.peek() != Some(byte) {
@@ -65,13 +65,13 @@ impl<'a> Scanner<'a> {
         Ok(())
     }
 
-    /// Passes what may stand behind the outermost value.
+    /// Checks that only whitespace follows the outermost value.
     pub(super) fn end(&mut self) -> Result<(), JsonError> {
         self.space();
         if self.at < self.text.len() { Err(self.flaw(SyntaxError::TrailingData)) } else { Ok(()) }
     }
 
-    /// Passes a value inside `depth` levels.
+    /// Consumes a value that is enclosed in `depth` objects and arrays.
     pub(super) fn value(&mut self, depth: usize) -> Result<Kind, JsonError> {
         match self.peek() {
             Some(b'"') => self.string(),
@@ -85,7 +85,7 @@ impl<'a> Scanner<'a> {
         }
     }
 
-    /// Passes `true`, `false` or `null`.
+    /// Consumes `true`, `false` or `null`.
     fn word(&mut self, word: &str, kind: Kind) -> Result<Kind, JsonError> {
         if !self.text.as_bytes()[self.at..].starts_with(word.as_bytes()) {
             return Err(JsonError::Syntax { at: self.at, problem: SyntaxError::Value });
@@ -94,7 +94,7 @@ impl<'a> Scanner<'a> {
         Ok(kind)
     }
 
-    /// Passes the opening bracket of level `depth`.
+    /// Consumes the opening bracket of nesting level `depth`.
     fn enter(&mut self, depth: usize) -> Result<(), JsonError> {
         if depth > NESTING_MAX {
             return Err(JsonError::Nesting { at: self.at, max: NESTING_MAX });
@@ -104,7 +104,7 @@ impl<'a> Scanner<'a> {
         Ok(())
     }
 
-    /// Passes an object that is level `depth` and shows each member.
+    /// Consumes an object at nesting level `depth` and calls `each` for every member.
     pub(super) fn object(
         &mut self,
         depth: usize,
@@ -151,7 +151,7 @@ impl<'a> Scanner<'a> {
         }
     }
 
-    /// Passes an array that is level `depth`.
+    /// Consumes an array at nesting level `depth`.
     fn array(&mut self, depth: usize) -> Result<(), JsonError> {
         self.enter(depth)?;
         if self.peek() == Some(b']') {
@@ -175,7 +175,7 @@ impl<'a> Scanner<'a> {
         }
     }
 
-    /// Passes a string, from its opening quote.
+    /// Consumes a string, starting at its opening quote.
     #[inline]
     fn string(&mut self) -> Result<Kind, JsonError> {
         let bytes = self.text.as_bytes();
@@ -198,7 +198,7 @@ impl<'a> Scanner<'a> {
         }
     }
 
-    /// Passes an escape, or the two of a surrogate pair.
+    /// Consumes an escape sequence, or both sequences of a surrogate pair.
     fn escape(&mut self) -> Result<(), JsonError> {
         self.at += 1;
         match self.peek() {
@@ -221,7 +221,7 @@ impl<'a> Scanner<'a> {
         }
     }
 
-    /// Passes a `u` and four hex digits, and returns their value.
+    /// Consumes a `u` and four hex digits, and returns their value.
     fn hex(&mut self) -> Result<u32, JsonError> {
         let mut value = 0;
         for _ in 0..4 {
@@ -233,7 +233,7 @@ impl<'a> Scanner<'a> {
         Ok(value)
     }
 
-    /// Passes one digit or more.
+    /// Consumes one or more digits.
     fn digits(&mut self) -> Result<(), JsonError> {
         if !matches!(self.peek(), Some(b'0'..=b'9')) {
             return Err(self.flaw(SyntaxError::Number));
@@ -244,7 +244,7 @@ impl<'a> Scanner<'a> {
         Ok(())
     }
 
-    /// Passes a number that an `f64` comes near.
+    /// Consumes a number, which must be within the range of an `f64`.
     fn number(&mut self) -> Result<Kind, JsonError> {
         let start = self.at;
         let (mut kind, mut exponent) = (Kind::Integer, false);
@@ -280,7 +280,7 @@ impl<'a> Scanner<'a> {
     }
 }
 
-/// Takes no note of a member.
+/// A member callback that does nothing.
 fn ignore(_: Member) -> Result<(), JsonError> {
     Ok(())
 }

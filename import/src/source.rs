@@ -1,20 +1,21 @@
-//! Lines out of a file or a pipe, as slices of one buffer, with no allocation for a line.
+//! Reads lines from a file or pipe as slices of one buffer, without allocating per line. It does not parse JSON.
 //!
-//! A line ends with LF or CRLF; the last one may end with the input. A UTF-8 byte order mark at the start is dropped.
-//! Every line has a number from 1, the blank ones too. A line above [`LINE_BYTES_MAX`] is passed over in bounded
-//! memory and given out as what it is: its length and its first [`LINE_HEAD_BYTES`].
+//! A line ends with LF, CRLF or the end of the input. A leading UTF-8 byte order mark is dropped. Lines are numbered
+//! from 1, including blank ones. A line longer than [`LINE_BYTES_MAX`] is skipped in bounded memory and returned as its
+//! length and its first [`LINE_HEAD_BYTES`] bytes.
 //!
-//! Promises: whole lines before a damage are given out before the error, and the torn line at the damage never is. The
-//! error names the input, the last whole line and what the decompressor said. Lines are the same for the same
-//! decompressed content, however it was packed and in whatever pieces it came. Memory: the first MiB (kept for
-//! [`crate::identity`]), a buffer of some hundred KiB that grows to 1.6 MiB for a longest line, the decompressor.
+//! Invariants:
 //!
-//! A compressed file is decoded to its end before its first line is given out (`verify`), as some damage shows only
-//! there: lines that it may have changed are never given out. A file that is known by its first MiB and damaged in it
-//! gives out nothing: what it is known by is not sure. A pipe cannot be read twice, so lines before its damage may be
-//! wrong.
+//! - Complete lines before a corruption are returned before the error. The torn line never is. The error names the
+//!   input, the last complete line and the decompressor's error.
+//! - The same decompressed content yields the same lines, regardless of compression and read sizes.
+//! - Memory is bounded by the first MiB (retained for [`crate::identity`]), the decompressor, and a buffer of a few
+//!   hundred KiB that grows to 1.6 MiB for the longest lines.
 //!
-//! It does not know JSON.
+//! Some corruption shows only in a trailing checksum, so a compressed file is decoded in full (see `verify`) before its
+//! first line is returned, and lines that may be affected are never returned. A file that is identified by its first
+//! MiB and is corrupt within it yields no lines, because its identity is unreliable. A pipe cannot be read twice, so
+//! the lines returned before its corruption is detected may be wrong.
 
 use std::{
     fs::File,
@@ -33,72 +34,72 @@ use crate::{
     verify::{Corruption, find_corruption},
 };
 
-/// Longest line that is read as a line. A longer one is a bad line: it is skipped, counted and reported.
+/// Maximum line length. A longer line is skipped, counted and reported as a bad line.
 ///
-/// An event has at most 1 MiB; 64 KiB more leave room for white space and escapes that mapping takes away.
+/// An event has at most 1 MiB. The extra 64 KiB allow for whitespace and escapes that mapping removes.
 pub const LINE_BYTES_MAX: usize = (1 << 20) + (64 << 10);
 
-/// First bytes of a line that is too long which are kept to show it.
+/// Number of leading bytes of an overlong line that are retained for reporting.
 pub const LINE_HEAD_BYTES: usize = 64 << 10;
 
-/// Bytes of a name given by `--source`; an empty or longer one is refused.
+/// Maximum length of a `--source` name. Empty names are rejected too.
 pub const SOURCE_NAME_BYTES_MAX: usize = 256;
 
-/// Bytes of text that are asked of the decompressor at once.
+/// Number of bytes requested from the decompressor at a time.
 const CHUNK_BYTES: usize = 256 << 10;
 
-/// The head of a line that is too long is in the buffer by the time its length is known.
+/// The head of an overlong line is already in the buffer when the line is found to be too long.
 const _: () = assert!(LINE_HEAD_BYTES < LINE_BYTES_MAX);
 
 /// The byte order mark that some editors put before UTF-8 text.
 const BYTE_ORDER_MARK: &[u8] = b"\xef\xbb\xbf";
 
-/// Why lines cannot be had.
+/// An error opening or reading an input.
 #[derive(Debug, thiserror::Error)]
 pub enum SourceError {
-    /// The file cannot be opened. Fix the path or the rights.
+    /// The file cannot be opened. Check the path and the permissions.
     #[error("cannot open {}: {source}", path.display())]
     Open {
-        /// The path as it was given.
+        /// The path as specified.
         path: PathBuf,
-        /// What the system said.
+        /// The underlying I/O error.
         source: io::Error,
     },
-    /// Standard input has no name to be recognised by. Give one.
+    /// Standard input has no identity to resume under. Specify `--source`.
     #[error("importing from standard input requires --source NAME, so that the import can be resumed")]
     StdinNeedsName,
-    /// The name given by `--source` has no legal length. Give another.
+    /// The `--source` name is empty or too long.
     #[error("source name has {bytes} bytes, it must have 1 to {max}")]
     SourceName {
-        /// Its length.
+        /// The name's length in bytes.
         bytes: usize,
-        /// The longest legal one.
+        /// The maximum length in bytes.
         max: usize,
     },
-    /// The file or pipe broke off under the reader. Running again may help.
+    /// Reading the file or pipe failed. A retry may succeed.
     #[error("cannot read {name} after line {line_last}: {source}")]
     Read {
         /// The input's name.
         name: String,
-        /// Number of the last whole line, 0 if there is none.
+        /// Number of the last complete line, or 0 if there is none.
         line_last: u64,
-        /// What the system said.
+        /// The underlying I/O error.
         source: io::Error,
     },
-    /// The compressed content is cut short or corrupt. Get the file again.
+    /// The compressed content is truncated or corrupt. Obtain an intact copy of the file.
     #[error("{name} is corrupt after line {line_last}: {compression} error: {source}")]
     Corrupt {
         /// The input's name.
         name: String,
-        /// The format that is damaged.
+        /// The compression format.
         compression: Compression,
-        /// Number of the last whole line, 0 if there is none.
+        /// Number of the last complete line, or 0 if there is none.
         line_last: u64,
-        /// What the decompressor said.
+        /// The decompressor's error.
         source: io::Error,
     },
-    /// The compressed content is damaged in what the file is known by, so that no line of it is taken. Get the file
-    /// again, or name it by `--source` to take the lines before the damage.
+    /// The compressed content is corrupt within the prefix that identifies the file, so no line is imported. Obtain an
+    /// intact copy, or specify `--source` to import the lines before the corruption.
     #[error(
         "{name} is corrupt: only {sure_bytes} of the first {} bytes, which identify the file, are intact, so nothing \
          was imported: {compression} error: {source}",
@@ -107,36 +108,36 @@ pub enum SourceError {
     CorruptPrefix {
         /// The file's name.
         name: String,
-        /// The format that is damaged.
+        /// The compression format.
         compression: Compression,
-        /// Bytes of text before the damage.
+        /// Number of intact decompressed bytes before the corruption.
         sure_bytes: u64,
-        /// What the decompressor said.
+        /// The decompressor's error.
         source: io::Error,
     },
 }
 
-/// One line, without its line end.
+/// One line, without its terminator.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Line<'a> {
-    /// A line with something on it, at most [`LINE_BYTES_MAX`] bytes.
+    /// A non-blank line of at most [`LINE_BYTES_MAX`] bytes.
     Text(&'a [u8]),
-    /// A line of nothing but spaces and tabs: neither good nor bad.
+    /// A line that contains only whitespace. It is neither an event nor an error.
     Blank {
-        /// Its length.
+        /// The line's length in bytes.
         bytes: u64,
     },
-    /// A bad line: longer than [`LINE_BYTES_MAX`].
+    /// A bad line that is longer than [`LINE_BYTES_MAX`].
     TooLong {
-        /// Its first [`LINE_HEAD_BYTES`] bytes.
+        /// The first [`LINE_HEAD_BYTES`] bytes.
         head: &'a [u8],
-        /// Its length.
+        /// The line's full length in bytes.
         bytes: u64,
     },
 }
 
 impl Line<'_> {
-    /// Length of the line as it came, without its line end.
+    /// Returns the line's original length, without its terminator.
     pub fn bytes(&self) -> u64 {
         match self {
             Line::Text(text) => text.len() as u64,
@@ -153,14 +154,14 @@ pub struct Source {
     total_bytes: Option<u64>,
     decoded: Decoded,
     prefix: Bytes,
-    /// Bytes of the prefix that are passed on to the buffer already.
+    /// Number of prefix bytes already copied to the buffer.
     prefix_taken: usize,
-    /// Why no more can be read, kept until the lines before it are given out.
+    /// An error from reading the prefix, deferred until the lines before it have been returned.
     failure: Option<io::Error>,
     buffer: Vec<u8>,
-    /// Bytes of the buffer that are read and not given out.
+    /// The range of the buffer that has been filled but not yet returned.
     unread: Range<usize>,
-    /// First bytes of a line that did not fit into the buffer.
+    /// The first bytes of an overlong line.
     long_head: Vec<u8>,
     line_last: u64,
     ended: End,
@@ -169,24 +170,24 @@ pub struct Source {
 /// Whether the input has ended, and how.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum End {
-    /// It has not, or not been seen to.
+    /// The end has not been reached yet.
     NotYet,
-    /// After a line end, or it is empty.
+    /// The input ended after a line terminator, or is empty.
     AfterLineEnd,
-    /// In the middle of a line: what is appended to the input later may make this line longer.
+    /// The input ended within a line, so appending to it may lengthen that line.
     InsideLine,
-    /// By an error.
+    /// Reading stopped with an error.
     Failed,
 }
 
 impl Source {
-    /// Opens the file at `path`, or standard input when it is `-`, and reads its first MiB. A compressed file is
-    /// decoded to its end before.
+    /// Opens the file at `path`, or standard input if it is `-`, and reads its first MiB. A compressed file is first
+    /// decoded in full to check for corruption.
     ///
     /// # Errors
     /// [`SourceError::Open`], [`SourceError::StdinNeedsName`], [`SourceError::SourceName`],
-    /// [`SourceError::CorruptPrefix`], or [`SourceError::Read`] when the file cannot be read. Other damage is told
-    /// later, after the lines before it.
+    /// [`SourceError::CorruptPrefix`], or [`SourceError::Read`] if the file cannot be read. Other corruption is
+    /// reported later, after the lines that precede it.
     pub fn open(path: &Path, source_name: Option<&str>) -> Result<Source, SourceError> {
         if path.as_os_str() == "-" {
             if source_name.is_none() {
@@ -207,10 +208,10 @@ impl Source {
         Source::before(damage, &name, Box::new(file), Some(metadata.len()), source_name)
     }
 
-    /// Reads lines from `input`; `name` is shown in errors and is the identity's name.
+    /// Creates a source that reads from `input`. `name` is used in errors and in the identity.
     ///
     /// # Errors
-    /// As [`Source::open`], but that all damage is told later.
+    /// As for [`Source::open`], except that all corruption is reported later, while reading lines.
     pub fn from_reader(
         name: &str,
         input: Box<dyn Read + Send>,
@@ -220,7 +221,7 @@ impl Source {
         Source::before(None, name, input, total_bytes, source_name)
     }
 
-    /// Reads the lines before a damage.
+    /// Creates a source that stops before the known corruption `damage`, if any.
     fn before(
         damage: Option<Corruption>,
         name: &str,
@@ -261,17 +262,17 @@ impl Source {
         })
     }
 
-    /// The input's name: its base name, or `standard input`.
+    /// Returns the input's base name, or `standard input`.
     pub fn name(&self) -> &str {
         &self.name
     }
 
-    /// What the input is known by.
+    /// Returns the input's identity.
     pub fn identity(&self) -> &Identity {
         &self.identity
     }
 
-    /// The key to keep progress under when no earlier one matches: the name given by `--source`, else the identity.
+    /// Returns the progress key to use if no earlier key matches: the `--source` name, or else the identity.
     pub fn source_key(&self) -> String {
         match &self.source_name {
             Some(name) => format!("source:{name}"),
@@ -279,27 +280,27 @@ impl Source {
         }
     }
 
-    /// The first MiB of the decompressed input, or all of it: what earlier keys are compared with.
+    /// Returns the first MiB of the decompressed input, or all of it, for comparison with earlier keys.
     pub fn prefix(&self) -> Bytes {
         self.prefix.clone()
     }
 
-    /// How the input is compressed.
+    /// Returns the input's compression.
     pub fn compression(&self) -> Compression {
         self.decoded.compression
     }
 
-    /// Counts the bytes read of the input as it lies on the disk, for a progress bar.
+    /// Returns the counter of raw bytes read, for a progress bar.
     pub fn meter(&self) -> Arc<Meter> {
         Arc::clone(&self.decoded.meter)
     }
 
-    /// Length of the input as it lies on the disk; `None` for a pipe.
+    /// Returns the size of the file on disk, or `None` for a pipe.
     pub fn total_bytes(&self) -> Option<u64> {
         self.total_bytes
     }
 
-    /// Number of the last line given out, 0 before the first.
+    /// Returns the number of the last line returned, or 0 before the first.
     pub fn line_last(&self) -> u64 {
         self.line_last
     }
@@ -309,15 +310,15 @@ impl Source {
         self.ended
     }
 
-    /// Returns the next line, or `None` at the end, and for good after an error.
+    /// Returns the next line, or `None` at the end of the input and after an error.
     ///
     /// # Errors
-    /// [`SourceError::Read`] or [`SourceError::Corrupt`], once, after all whole lines before it.
+    /// [`SourceError::Read`] or [`SourceError::Corrupt`], returned once, after all complete lines that precede it.
     pub fn next_line(&mut self) -> Result<Option<Line<'_>>, SourceError> {
         if self.ended != End::NotYet {
             return Ok(None);
         }
-        // No line end stands in the first `searched` unread bytes.
+        // The first `searched` unread bytes contain no LF.
         let mut searched = 0;
         loop {
             let unread = &self.buffer[self.unread.clone()];
@@ -328,7 +329,7 @@ impl Source {
                 return Ok(Some(classify(&self.buffer[line])));
             }
             searched = unread.len();
-            // One byte more than the limit may be the CR of a line end.
+            // Allow one extra byte, which may be the CR of a CRLF.
             if searched > LINE_BYTES_MAX + 1 {
                 return self.skip_long_line().map(Some);
             }
@@ -338,7 +339,7 @@ impl Source {
         }
     }
 
-    /// Gives out what stands after the last line end.
+    /// Returns the unterminated last line, if there is one.
     fn last_line(&mut self) -> Option<Line<'_>> {
         let line = self.unread.clone();
         self.unread.start = line.end;
@@ -351,7 +352,7 @@ impl Source {
         Some(classify(&self.buffer[line]))
     }
 
-    /// Passes over a line whose unread part is above the limit already, and keeps its head.
+    /// Skips the rest of a line that already exceeds the limit, and retains its head.
     fn skip_long_line(&mut self) -> Result<Line<'_>, SourceError> {
         self.long_head.clear();
         let head = self.unread.start..self.unread.start + LINE_HEAD_BYTES;
@@ -380,9 +381,9 @@ impl Source {
         Ok(Line::TooLong { head: &self.long_head, bytes })
     }
 
-    /// Adds text to the unread part of the buffer, which it may move; `false` at the end of the input.
+    /// Appends text to the unread part of the buffer, which may move. Returns `false` at the end of the input.
     fn fill(&mut self) -> Result<bool, SourceError> {
-        // What is unread here is the beginning of one line: moving it costs little.
+        // The unread part is at most one partial line, so moving it is cheap.
         self.buffer.copy_within(self.unread.clone(), 0);
         self.unread = 0..self.unread.len();
         let room = self.unread.end..self.unread.end + CHUNK_BYTES;
@@ -407,7 +408,7 @@ impl Source {
         Ok(count > 0)
     }
 
-    /// Says what an error of the reader means.
+    /// Ends the input and classifies the error as an I/O failure or as corruption.
     fn fail(&mut self, source: io::Error) -> SourceError {
         self.ended = End::Failed;
         let (name, line_last, compression) = (self.name.clone(), self.line_last, self.decoded.compression);
@@ -419,7 +420,7 @@ impl Source {
     }
 }
 
-/// Reads the first MiB of text, or what there is before the end or an error.
+/// Reads the first MiB of text, stopping early at the end of the input or at an error.
 fn read_prefix(decoded: &mut Decoded) -> (Vec<u8>, Option<io::Error>) {
     let mut prefix = vec![0; PREFIX_BYTES_MAX];
     let mut length = 0;
@@ -439,7 +440,7 @@ fn read_prefix(decoded: &mut Decoded) -> (Vec<u8>, Option<io::Error>) {
     (prefix, failure)
 }
 
-/// Says what a line is, given without its LF.
+/// Classifies a line, given without its LF.
 fn classify(line: &[u8]) -> Line<'_> {
     let line = line.strip_suffix(b"\r").unwrap_or(line);
     let bytes = line.len() as u64;

@@ -1,4 +1,4 @@
-//! Tests of [`super`]: lines are the same however they are packed, and damage is told after what is whole.
+//! Tests that lines do not depend on compression, and that corruption is reported after the complete lines.
 
 use std::io::Write;
 
@@ -7,7 +7,7 @@ use proptest::prelude::*;
 
 use super::*;
 
-/// A line that owns what it holds.
+/// An owned copy of a `Line`.
 #[derive(Debug, Clone, PartialEq, Eq)]
 enum OwnedLine {
     Text(Vec<u8>),
@@ -25,7 +25,7 @@ impl From<Line<'_>> for OwnedLine {
     }
 }
 
-/// Gives its content in pieces of a few bytes, then fails if it shall.
+/// A reader that returns at most `piece` bytes at a time, and then `failure` if it is set.
 struct ChunkedReader {
     content: io::Cursor<Vec<u8>>,
     piece: usize,
@@ -74,7 +74,7 @@ fn zstd_with_sum(content: &[u8]) -> Vec<u8> {
     encoder.finish().unwrap()
 }
 
-/// Lines by the plainest means.
+/// Splits lines with a simple reference implementation.
 fn model(content: &[u8]) -> Vec<OwnedLine> {
     let content = content.strip_prefix(BYTE_ORDER_MARK).unwrap_or(content);
     let mut pieces: Vec<&[u8]> = content.split(|byte| *byte == b'\n').collect();
@@ -84,7 +84,7 @@ fn model(content: &[u8]) -> Vec<OwnedLine> {
     pieces.into_iter().map(|line| classify(line).into()).collect()
 }
 
-/// `count` numbered lines, long enough for many blocks.
+/// Generates `count` numbered lines that compress poorly enough to fill many blocks.
 fn numbered(count: usize) -> Vec<u8> {
     (0..count).flat_map(|n| format!("{{\"n\":{n},\"x\":{}}}\n", n.wrapping_mul(2_654_435_761)).into_bytes()).collect()
 }
@@ -269,7 +269,7 @@ proptest! {
         content in proptest::collection::vec(prop_oneof![Just(b'\n'), Just(b'\r'), Just(b' '), any::<u8>()], 0..400),
         piece in 1_usize..50,
     ) {
-        // What begins like a packed file is not plain text.
+        // Content that starts with a compression magic number is not plain text.
         prop_assume!(Compression::of(&content) == Compression::Plain);
         let (lines, _, error) = read_all(source(content.clone(), piece));
         prop_assert!(error.is_none());

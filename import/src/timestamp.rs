@@ -1,16 +1,16 @@
-//! Instants as game logs write them, made into milliseconds since 1970-01-01 UTC.
+//! Parses the timestamp formats of game logs into milliseconds since the Unix epoch.
 //!
-//! Numbers count seconds, milliseconds, microseconds or nanoseconds, with any fraction and exponent, and are read
-//! digit by digit: no float rounds them. Texts are RFC 3339 (section 5.6) and its usual relatives: a space for the
-//! `T`, `+0100` and `+01` for the offset, no offset for UTC, a date alone for its midnight. What is finer than a
-//! millisecond is floored. A leap second (`:60`) is the first moment of the next minute, as POSIX counts.
+//! Numbers count seconds, milliseconds, microseconds or nanoseconds, with any fraction and exponent. They are parsed
+//! digit by digit to avoid floating-point rounding. Strings follow RFC 3339 (section 5.6) with common extensions: a
+//! space instead of `T`, offsets such as `+0100` and `+01`, no offset for UTC, and a bare date for midnight. Precision
+//! below a millisecond is rounded down. A leap second (`:60`) is the first instant of the next minute, as in POSIX.
 
 use std::{fmt, ops::Range, str::FromStr};
 
 use galoo_proto::limits::{EVENT_TIME_MS_END, EVENT_TIME_MS_MIN};
 use serde::{Deserialize, Serialize};
 
-/// Milliseconds of an event: 1970-01-01 to 2200-01-01 UTC.
+/// The valid range of event times in milliseconds: 1970-01-01 to 2200-01-01 UTC.
 pub const EVENT_TIME_MS: Range<i64> = EVENT_TIME_MS_MIN..EVENT_TIME_MS_END;
 
 const DAY_MS: i64 = 86_400_000;
@@ -18,7 +18,7 @@ const DAY_MS: i64 = 86_400_000;
 const _: () = assert!(EVENT_TIME_MS.start == days_from_civil(1970, 1, 1) * DAY_MS);
 const _: () = assert!(EVENT_TIME_MS.end == days_from_civil(2200, 1, 1) * DAY_MS);
 
-/// How a time field is written.
+/// The unit or format of a time field.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Hash, Serialize, Deserialize)]
 pub enum TimeUnit {
     /// Seconds since 1970.
@@ -33,7 +33,7 @@ pub enum TimeUnit {
     /// Nanoseconds since 1970.
     #[serde(rename = "ns")]
     Nanoseconds,
-    /// A text such as `2019-01-02T03:04:05.123Z`.
+    /// A string such as `2019-01-02T03:04:05.123Z`.
     #[serde(rename = "rfc3339")]
     Rfc3339,
 }
@@ -43,7 +43,7 @@ impl TimeUnit {
     pub const ALL: [TimeUnit; 5] =
         [TimeUnit::Seconds, TimeUnit::Milliseconds, TimeUnit::Microseconds, TimeUnit::Nanoseconds, TimeUnit::Rfc3339];
 
-    /// The unit's name as `--time-unit` takes it.
+    /// Returns the unit's name as accepted by `--time-unit`.
     pub fn name(self) -> &'static str {
         match self {
             TimeUnit::Seconds => "s",
@@ -66,9 +66,10 @@ impl TimeUnit {
         }
     }
 
-    /// Returns the unit in which a number is an instant after 2001; `None` below 10^9, where it may count anything.
+    /// Returns the unit in which `number` is a plausible timestamp. Returns `None` below 10^9 (the year 2001 in
+    /// seconds), where it could be any counter.
     ///
-    /// Each border (10^11, 10^14, 10^17) is in the year 5138 in the coarser unit and in 1973 in the finer one.
+    /// Each threshold (10^11, 10^14, 10^17) is in the year 5138 in the coarser unit and in 1973 in the finer one.
     pub fn of_magnitude(number: i64) -> Option<TimeUnit> {
         match number {
             ..1_000_000_000 => None,
@@ -79,9 +80,9 @@ impl TimeUnit {
         }
     }
 
-    /// Reads an instant that is written in this unit; `None` when the text is no number, or no RFC 3339.
+    /// Parses a timestamp in this unit into milliseconds. Returns `None` if the text is malformed.
     ///
-    /// A number beyond what 64 bits of milliseconds hold becomes the nearest that they do.
+    /// A number outside the range of an `i64` saturates.
     pub fn milliseconds(self, text: &str) -> Option<i64> {
         match self {
             TimeUnit::Seconds => decimal(text, 3),
@@ -102,18 +103,18 @@ impl fmt::Display for TimeUnit {
 /// A value of `--time-unit`.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
 pub enum TimeUnitOption {
-    /// To be told from the field's name and values.
+    /// Detect the unit from the field's name and values.
     #[default]
     Auto,
-    /// As given.
+    /// Use the specified unit.
     Given(TimeUnit),
 }
 
-/// A value of `--time-unit` that is none.
+/// An invalid value of `--time-unit`.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 #[error("unknown time unit {value:?}: expected s, ms, us, ns, rfc3339 or auto")]
 pub struct UnknownTimeUnit {
-    /// What was given.
+    /// The specified value.
     pub value: String,
 }
 
@@ -132,13 +133,13 @@ impl FromStr for TimeUnitOption {
     }
 }
 
-/// Digits of a number that count; those behind them are below every unit.
+/// Maximum number of significant digits. Further digits cannot affect the result in any unit.
 const DIGITS_MAX: u32 = 30;
 
-/// Reads a decimal number times 10^`shift`, floored; numbers out of range become the nearest of the type.
+/// Parses a decimal number and multiplies it by 10^`shift`, rounding down and saturating.
 fn decimal(text: &str, shift: i32) -> Option<i64> {
     let bytes = text.as_bytes();
-    // Nearly every time is a row of digits that cannot overflow.
+    // Fast path: nearly every timestamp is a plain integer that cannot overflow.
     if (1..=15).contains(&bytes.len()) && bytes.iter().all(u8::is_ascii_digit) {
         let number = bytes.iter().fold(0, |sum, digit| sum * 10 + i64::from(digit - b'0'));
         return Some(if shift < 0 {
@@ -187,7 +188,7 @@ fn decimal(text: &str, shift: i32) -> Option<i64> {
     Some(signed.clamp(i128::from(i64::MIN), i128::from(i64::MAX)) as i64)
 }
 
-/// Reads an exponent; one that is out of all proportion becomes 100,000.
+/// Parses an exponent, clamping its magnitude to 100,000.
 fn exponent_of(text: &str) -> Option<i32> {
     let digits = text.strip_prefix(['+', '-']).unwrap_or(text);
     if digits.is_empty() || !digits.bytes().all(|byte| byte.is_ascii_digit()) {
@@ -200,7 +201,7 @@ fn exponent_of(text: &str) -> Option<i32> {
 /// Returns the days from 1970-01-01 to a date of the Gregorian calendar (H. Hinnant, "chrono-compatible low-level date
 /// algorithms", `days_from_civil`).
 const fn days_from_civil(year: i64, month: i64, day: i64) -> i64 {
-    // A year begins in March here, so that the leap day is its last.
+    // Years start in March here, so that the leap day is the last day of the year.
     let year = if month <= 2 { year - 1 } else { year };
     let era = year.div_euclid(400);
     let year_of_era = year.rem_euclid(400);
@@ -209,7 +210,7 @@ const fn days_from_civil(year: i64, month: i64, day: i64) -> i64 {
     era * 146_097 + day_of_era - 719_468
 }
 
-/// Returns the days of a month.
+/// Returns the number of days in a month.
 fn days_in_month(year: i64, month: i64) -> i64 {
     match month {
         2 if year % 4 == 0 && (year % 100 != 0 || year % 400 == 0) => 29,
@@ -219,11 +220,11 @@ fn days_in_month(year: i64, month: i64) -> i64 {
     }
 }
 
-/// What is left of a text that is read from its front.
+/// The unparsed remainder of a text.
 struct TextCursor<'a>(&'a [u8]);
 
 impl TextCursor<'_> {
-    /// Takes exactly `count` digits.
+    /// Consumes exactly `count` digits and returns their value.
     fn digits(&mut self, count: usize) -> Option<i64> {
         let (taken, rest) = self.0.split_at_checked(count)?;
         let mut number = 0;
@@ -237,7 +238,7 @@ impl TextCursor<'_> {
         Some(number)
     }
 
-    /// Takes one byte out of `choice`.
+    /// Consumes one byte if it is in `choice`.
     fn one_of(&mut self, choice: &[u8]) -> Option<u8> {
         let (first, rest) = self.0.split_first()?;
         if !choice.contains(first) {
@@ -248,7 +249,7 @@ impl TextCursor<'_> {
     }
 }
 
-/// Reads an RFC 3339 text; see the head of the file for what else is understood.
+/// Parses an RFC 3339 timestamp, with the extensions listed in the module documentation.
 fn rfc3339(text: &str) -> Option<i64> {
     let mut rest = TextCursor(text.as_bytes());
     let year = rest.digits(4)?;
@@ -280,12 +281,12 @@ fn rfc3339(text: &str) -> Option<i64> {
     if !rest.0.is_empty() {
         return None;
     }
-    // A leap second's fraction would run into the next minute's own: all of it is that minute's first moment.
+    // Drop a leap second's fraction, which would overlap with the first second of the next minute.
     let fraction = if second == 60 { 0 } else { fraction };
     Some(midnight + ((hour * 60 + minute - offset) * 60 + second) * 1000 + fraction)
 }
 
-/// Takes one or more digits behind the point and returns their whole milliseconds.
+/// Consumes one or more fractional digits and returns their value in whole milliseconds.
 fn fraction_ms(rest: &mut TextCursor<'_>) -> Option<i64> {
     let (mut milliseconds, mut worth) = (rest.digits(1)? * 100, 10);
     while let Some(digit) = rest.digits(1) {
@@ -295,7 +296,7 @@ fn fraction_ms(rest: &mut TextCursor<'_>) -> Option<i64> {
     Some(milliseconds)
 }
 
-/// Takes what says how far the clock is ahead of UTC; nothing means not at all.
+/// Consumes a UTC offset and returns it in minutes. A missing offset means UTC.
 fn offset_minutes(rest: &mut TextCursor<'_>) -> Option<i64> {
     if rest.0.is_empty() || rest.one_of(b"Zz").is_some() {
         return Some(0);
@@ -447,7 +448,7 @@ mod tests {
     proptest! {
         #[test]
         fn an_instant_reads_back_at_any_offset(instant in EVENT_TIME_MS, offset in -23 * 60_i64..=23 * 60) {
-            // The clock on the wall there, written by walking the calendar.
+            // Compute the local date independently, by stepping through the calendar.
             let local = instant + offset * 60_000;
             let (mut day, in_day) = (local.div_euclid(DAY_MS), local.rem_euclid(DAY_MS));
             let mut year = 1969;
@@ -478,7 +479,7 @@ mod tests {
 
         #[test]
         fn decimals_agree_with_integers(number in any::<i64>(), places in 0_usize..12) {
-            // number / 10^places seconds, floored to milliseconds.
+            // The value is number / 10^places seconds, rounded down to milliseconds.
             let (sign, size) = (if number < 0 { "-" } else { "" }, number.unsigned_abs());
             let text = if places == 0 {
                 format!("{sign}{size}")

@@ -1,16 +1,16 @@
-//! Decodes a compressed file to its end before anything of it is taken, to know how much of its text is sure.
+//! Decodes a compressed file in full before importing it, to determine how much of its text is intact.
 //!
-//! A decompressor gives out text before it has read the sum over it, so what a flipped bit did may show only at the end
-//! of a frame, far behind the wrong text. What is sure:
+//! A decompressor returns text before it has read the checksum, so a flipped bit may show only at the end of a frame,
+//! long after the wrong text.
 //!
-//! | what is wrong | what is sure |
+//! | fault | intact text |
 //! |---|---|
-//! | the end is cut off | all text before it |
-//! | a zstd block cannot be decoded | all text before it: nothing of a bad block is given out |
-//! | the sum or the length of a zstd frame, or anything in gzip | the text before the damaged frame or member |
+//! | the file is truncated | all text before the truncation |
+//! | a zstd block cannot be decoded | all text before the block, since a bad block yields no output |
+//! | wrong checksum or length of a zstd frame; any other gzip error | the text before the corrupt frame or member |
 //!
-//! It does not see what the formats do not show: a wrong text in a zstd frame that has no sum, and a damage behind
-//! which the decompressor runs over the end of the file, which looks like a cut. Memory: the decompressor and two
+//! Two faults cannot be detected: wrong text in a zstd frame without a checksum, and corruption that makes the
+//! decompressor run past the end of the file, which looks like truncation. Memory use is the decompressor and two
 //! buffers.
 
 use std::io::{self, BufRead, BufReader, Read, Seek, SeekFrom};
@@ -20,31 +20,32 @@ use zstd::{stream::read::Decoder, zstd_safe};
 
 use crate::compression::{Compression, READ_BYTES};
 
-/// Bytes of text that are decoded at once. What zstd has of them when it meets a bad block is lost with that block.
+/// Number of bytes decoded at a time. When zstd hits a bad block, the output of the same read is lost too.
 const DECODE_BUFFER_BYTES: usize = 64 << 10;
 
-/// Longest header of a zstd frame (RFC 8878, 3.1.1.1).
+/// Maximum size of a zstd frame header (RFC 8878, 3.1.1.1).
 const FRAME_HEADER_BYTES_MAX: u64 = 18;
 
-/// A zstd frame whose length is wrong says so at its end: a damaged block moves the end by less than this.
+/// An error within this distance of a zstd frame's declared length is treated as a length mismatch of the whole frame.
+/// A corrupt block moves the end of the frame by less than this.
 const LENGTH_DOUBT_BYTES: u64 = 1 << 20;
 
-/// What zstd returns when the sum over a frame is wrong: minus `ZSTD_error_checksum_wrong`, a number that it keeps.
+/// The zstd error code for a wrong frame checksum: the negation of `ZSTD_error_checksum_wrong`, whose value is stable.
 const ZSTD_CHECKSUM_WRONG: usize = 22_usize.wrapping_neg();
 
-/// A damage that was found by decoding a file to its end.
+/// Corruption found by decoding a file in full.
 #[derive(Debug)]
 pub(super) struct Corruption {
-    /// Bytes of text before it that are as they were written.
+    /// Number of decompressed bytes before the corruption that are known to be intact.
     pub(super) sure_bytes: u64,
-    /// What the decompressor said.
+    /// The decompressor's error.
     pub(super) error: io::Error,
 }
 
-/// Looks for a damage in a compressed file, from its beginning; `None` when it is whole, or not compressed.
+/// Scans a file from its start for corruption. Returns `None` if it is intact or not compressed.
 ///
 /// # Errors
-/// What the system said when the file could not be read.
+/// The file cannot be read.
 pub(super) fn find_corruption<R: Read + Seek>(file: R) -> io::Result<Option<Corruption>> {
     let mut packed = BufReader::with_capacity(READ_BYTES, file);
     let compression = Compression::of(packed.fill_buf()?);
@@ -74,7 +75,7 @@ pub(super) fn find_corruption<R: Read + Seek>(file: R) -> io::Result<Option<Corr
     Ok(None)
 }
 
-/// Decodes to the end of a frame or member; returns the bytes of its text and how it ended.
+/// Decodes one frame or member. Returns the number of decompressed bytes and the outcome.
 fn decode(mut frame: impl Read, room: &mut [u8]) -> (u64, io::Result<()>) {
     let mut bytes = 0;
     loop {
@@ -87,7 +88,7 @@ fn decode(mut frame: impl Read, room: &mut [u8]) -> (u64, io::Result<()>) {
     }
 }
 
-/// Returns the bytes of text that the zstd frame at `start` says it has, if it does.
+/// Returns the decompressed size declared by the zstd frame at offset `start`, if it declares one.
 fn frame_length<R: Read + Seek>(packed: &mut BufReader<R>, start: u64) -> io::Result<Option<u64>> {
     packed.seek(SeekFrom::Start(start))?;
     let mut header = Vec::new();
@@ -95,7 +96,7 @@ fn frame_length<R: Read + Seek>(packed: &mut BufReader<R>, start: u64) -> io::Re
     Ok(zstd_safe::get_frame_content_size(&header).unwrap_or(None))
 }
 
-/// Says whether an error behind `bytes` bytes of a zstd frame is about the block there, and not about the whole frame.
+/// Returns whether an error after `bytes` bytes of a zstd frame concerns only the current block, not the whole frame.
 fn is_of_a_block(error: &io::Error, bytes: u64, frame_length: Option<u64>) -> bool {
     let is_at_end = frame_length.is_some_and(|length| length.abs_diff(bytes) <= LENGTH_DOUBT_BYTES);
     !is_at_end && error.to_string() != zstd_safe::get_error_name(ZSTD_CHECKSUM_WRONG)

@@ -1,4 +1,4 @@
-//! Tests of [`super`]: no text that a damage changed is sure, and what stands before it is.
+//! Tests that corrupted text is never reported as intact, and that the text before it is.
 
 use std::io::{Cursor, Write};
 
@@ -11,7 +11,7 @@ use crate::{
     source::{Source, SourceError},
 };
 
-/// So many lines with matches and with digits, about 60 bytes each.
+/// Generates `count` lines that mix repetitive text with pseudo-random digits.
 fn lines(count: usize) -> Vec<u8> {
     let line = |n: usize| format!("{{\"player\":\"p{}\",\"x\":{},\"n\":{n}}}\n", n % 97, n.wrapping_mul(2_654_435_761));
     (0..count).flat_map(|n| line(n).into_bytes()).collect()
@@ -23,7 +23,7 @@ fn gzip(text: &[u8]) -> Vec<u8> {
     encoder.finish().unwrap()
 }
 
-/// A frame as `zstd FILE` writes it: with its length and a sum.
+/// Builds a frame as `zstd FILE` does, with a declared length and a checksum.
 fn zstd_frame(text: &[u8]) -> Vec<u8> {
     let mut encoder = zstd::stream::Encoder::new(Vec::new(), 3).unwrap();
     encoder.include_checksum(true).unwrap();
@@ -42,7 +42,7 @@ fn flip(packed: &[u8], bit: usize) -> Vec<u8> {
     flipped
 }
 
-/// Flips the first bit behind byte `from` that nothing but a checksum shows.
+/// Flips the first bit from byte `from` onwards whose change only the checksum detects.
 fn flip_unnoticed(packed: &[u8], from: usize) -> Vec<u8> {
     let unnoticed =
         |flipped: &Vec<u8>| damage(flipped).is_some_and(|found| found.error.to_string().contains("checksum"));
@@ -88,7 +88,7 @@ fn no_flipped_bit_makes_wrong_text_sure() {
     let mut some_is_sure = false;
     for bit in (packed.len() * 2..packed.len() * 8).step_by(packed.len() / 50) {
         let flipped = flip(&packed, bit);
-        // Without a damage the bit chose an equal text.
+        // If no corruption is found, the flipped bit decodes to the same text.
         let found = damage(&flipped);
         let mut decoded = Decoded::new(Box::new(Cursor::new(flipped))).unwrap();
         if let Some(found) = found {
@@ -134,7 +134,7 @@ fn lines_before_the_damaged_frame_are_given_out_and_nothing_of_a_file_that_is_no
         std::fs::write(&path, cut).unwrap();
         let error = Source::open(&path, None).err().expect("a damage");
         assert!(matches!(&error, SourceError::CorruptPrefix { sure_bytes, .. } if *sure_bytes > 0), "{error}");
-        // A name that is given does not depend on the content.
+        // A `--source` name does not depend on the content, so the intact lines can be imported.
         let mut named = Source::open(&path, Some("season 4")).unwrap();
         assert!(named.next_line().unwrap().is_some());
     }

@@ -1,4 +1,4 @@
-//! The table's columns, and how they follow those of the rows that come.
+//! Schema evolution: maps the columns of incoming rows to the table's Iceberg fields, adding and widening fields.
 
 use std::{
     collections::{BTreeMap, HashMap, HashSet},
@@ -18,29 +18,31 @@ use serde_json::value::RawValue;
 
 use crate::{EVENT_TIME, Error, Result};
 
-/// What the table is cut by: no column has its name.
+/// The name of the partition field. No column may use it.
 pub(crate) const DAY: &str = "event_time_day";
-/// The table's property that says which column of the rows each of its fields is. Others may rename fields, and add some.
+/// The table property that maps field ids to source column names. It is needed because other writers may rename and add
+/// fields.
 pub(crate) const SOURCES: &str = "galoo.columns";
-/// In the metadata of a field of rows: its name among the event's properties.
+/// The Arrow field metadata key whose value is the name of the event property that the column holds.
 pub const PROPERTY: &str = "galoo.property";
-/// The column with all properties of an event, a JSON object.
+/// The column that holds all of an event's properties as a JSON object.
 const PROPERTIES: &str = "properties";
 
-/// The table's columns once rows of a schema are in it.
+/// The table's columns after evolving its schema to hold the incoming rows.
 pub(crate) struct Columns {
     pub(crate) schema: TableSchema,
-    /// Those that come with rows, as data files have them.
+    /// The Arrow schema of the data files, which contain only the fields that Galoo writes.
     pub(crate) arrow: SchemaRef,
-    /// Each with its field's number and its name in the rows.
+    /// The field id and source column name of each field in `arrow`.
     own: Vec<(i32, String)>,
-    /// Which of them has the events' times.
+    /// The index of the event time column in `own`.
     pub(crate) time: usize,
-    /// The same of those that the table had, also where others have dropped one since: it does not come back.
+    /// The field ids and source column names recorded in the table. This includes fields that another writer has
+    /// dropped, so that they are not added again.
     known: BTreeMap<i32, String>,
-    /// Names among an event's properties, by name in the rows.
+    /// Maps source column names to event property names.
     properties: HashMap<String, String>,
-    /// Fields that were replaced by wider ones: by the old number the new one.
+    /// Maps the id of each widened field to the id of its replacement.
     pub(crate) widened: HashMap<i32, i32>,
 }
 
@@ -64,7 +66,7 @@ fn arrow_type(field: &NestedField) -> DataType {
     }
 }
 
-/// A type that holds the values of both.
+/// Returns a type that can hold the values of both types.
 fn wider(one: &PrimitiveType, other: PrimitiveType) -> PrimitiveType {
     match (one, &other) {
         _ if *one == other => other,
@@ -80,7 +82,7 @@ fn id_of(field: &Field) -> Option<i32> {
 }
 
 impl Columns {
-    /// Takes the table as it is, if there is one, and the schema of rows that come.
+    /// Evolves the schema of `table`, if it exists, to hold rows with the schema `rows`.
     pub(crate) fn of(table: Option<&TableMetadata>, rows: &Schema) -> Result<Self> {
         let mut last_id = table.map_or(0, TableMetadata::last_column_id);
         let mut next_id = || {
@@ -109,13 +111,13 @@ impl Columns {
         let mut names: HashSet<String> = fields.iter().map(|field| field.name.to_lowercase()).collect();
         names.insert(DAY.to_owned());
         for comes in rows.fields().iter().filter(|comes| !sources.values().any(|known| known == comes.name())) {
-            // Readers that do not tell `Level` from `level` get two names.
+            // Some readers are case-insensitive, so names must differ by more than case.
             let (mut name, mut others) = (comes.name().clone(), 1);
             while !names.insert(name.to_lowercase()) {
                 others += 1;
                 name = format!("{}_{others}", comes.name());
             }
-            // Rows that are there have none of it.
+            // A field added to an existing table must be optional, because existing rows have no value for it.
             let is_required = !comes.is_nullable() && table.is_none();
             let field = NestedField::new(next_id(), name, Type::Primitive(type_of(comes.data_type())), is_required);
             own.push((field.id, comes.name().clone()));
@@ -133,32 +135,33 @@ impl Columns {
         Ok(Self { schema, arrow, own, time, known: sources, properties, widened })
     }
 
-    /// What the table remembers of its columns.
+    /// Returns the new value of the [`SOURCES`] property.
     pub(crate) fn sources(&self) -> Result<String> {
         let mut sources = self.known.clone();
         sources.extend(self.own.iter().cloned());
         Ok(serde_json::to_string(&sources)?)
     }
 
-    /// Numbers of the fields that data files have, in their order.
+    /// Returns the ids of the fields in data files, in column order.
     pub(crate) fn ids(&self) -> impl Iterator<Item = i32> {
         self.own.iter().map(|(id, _)| *id)
     }
 
-    /// The number of the field with the events' times.
+    /// Returns the id of the event time field.
     pub(crate) fn time_id(&self) -> i32 {
         self.own[self.time].0
     }
 
-    /// Gives rows the table's columns.
+    /// Converts incoming rows to the schema of the data files.
     pub(crate) fn conform(&self, rows: &RecordBatch) -> Result<RecordBatch> {
         self.make(rows.num_rows(), |place| rows.column_by_name(&self.own[place].1))
     }
 
-    /// Gives rows of one of the table's files its columns; `None` if others have written some that are not ours. What no field names any more
-    /// stays behind.
+    /// Converts rows from an existing data file to the current schema, omitting dropped fields. Returns `None` if the
+    /// file has columns that another writer added.
     ///
-    /// What is text now is taken from the events' JSON: a number may have been written otherwise than its column does.
+    /// A column widened to text is rebuilt from the events' JSON, because the original spelling of a number may differ
+    /// from the formatted column value.
     pub(crate) fn renew(&self, rows: &RecordBatch) -> Result<Option<RecordBatch>> {
         let new_id = |field: &Arc<Field>| id_of(field).map(|id| self.widened.get(&id).copied().unwrap_or(id));
         let ids: Vec<_> = rows.schema_ref().fields().iter().map(new_id).collect();
@@ -192,7 +195,7 @@ impl Columns {
     }
 }
 
-/// A member of each of some JSON objects: a string as it is, anything else as JSON.
+/// Extracts the member `name` from each JSON object: a string as its content, any other value as JSON.
 fn texts(objects: &StringViewArray, name: &str) -> Result<StringViewArray> {
     let text = |object: &str| -> serde_json::Result<Option<String>> {
         let mut members: HashMap<String, &RawValue> = serde_json::from_str(object)?;

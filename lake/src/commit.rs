@@ -1,4 +1,5 @@
-//! A change of the table: manifests, their list, and the version that names it.
+//! Commits a change to the table: writes the manifests, the manifest list and the next metadata version, and expires
+//! old snapshots.
 
 use std::collections::{HashMap, HashSet};
 
@@ -19,17 +20,18 @@ use crate::{
     columns::{Columns, DAY, SOURCES},
 };
 
-/// So many small manifests are put together into one.
+/// The number of small manifests at which they are merged into one.
 const MANIFESTS_MERGED: usize = 100;
-/// One that is larger stays as it is.
+/// Manifests of at least this size are not merged, unless files are being replaced.
 const MANIFEST_BYTES_MAX: i64 = 8 << 20;
-/// Snapshots are kept for so long, and so many: who reads one has it as long, and as far back a reader can ask.
+/// Snapshots expire after this age or beyond `SNAPSHOTS_MAX`. This bounds both time travel and how long a reader can
+/// use a snapshot.
 const SNAPSHOT_AGE_MS_MAX: i64 = 5 * 86_400_000;
 const SNAPSHOTS_MAX: usize = 1_000;
-/// The sequence number of what is being added: readers take the snapshot's.
+/// The sequence number of newly added files. Readers inherit the snapshot's sequence number instead.
 const UNASSIGNED: i64 = -1;
 
-/// What a change leaves out of the table, once it has taken place.
+/// The snapshots that a commit expires, and the files to delete once it has succeeded.
 #[derive(Default)]
 struct Expired {
     snapshots: Vec<i64>,
@@ -37,7 +39,8 @@ struct Expired {
 }
 
 impl Table {
-    /// Adds files in the place of others, with the columns that they have. Notes each file that it begins.
+    /// Commits a version that adds the files `added`, removes the files `replaced`, uses the schema of `columns` and
+    /// sets one property. Records each file that it starts to write in `begun`, for cleanup after a failure.
     pub(crate) async fn commit(
         &self,
         columns: &Columns,
@@ -57,7 +60,7 @@ impl Table {
         let expired = self.expired(now_ms).await?;
         let properties = HashMap::from([(name.to_owned(), value), (SOURCES.to_owned(), columns.sources()?)]);
         builder = builder.set_properties(properties)?.remove_snapshots(&expired.snapshots);
-        // Manifests name the columns as they are from now on.
+        // The manifests must be written with the new schema.
         let metadata = builder.clone().build()?.metadata;
         let wanted: HashSet<_> = metadata.snapshots().filter_map(|snapshot| snapshot.schema_id()).collect();
         let others = metadata.schemas_iter().map(|schema| schema.schema_id());
@@ -69,7 +72,7 @@ impl Table {
         }
         let built = builder.build()?;
         let number = self.current.as_ref().map_or(1, |current| current.number + 1);
-        // Versions that are long gone leave room for one of their number.
+        // Old metadata files are deleted, so a successful create alone does not prove that this version is new.
         if self.newest().await?.is_some_and(|newest| newest >= number) {
             return Err(Error::Conflict);
         }
@@ -81,12 +84,12 @@ impl Table {
         Ok(Version { number, metadata: built.metadata })
     }
 
-    /// Creates a version, unless somebody else has.
+    /// Creates a metadata file atomically. Fails with a conflict if another writer created it first.
     async fn create(&self, path: &Path, text: Vec<u8>) -> Result<()> {
         let Err(error) = self.store.put_opts(path, text.clone().into(), PutMode::Create.into()).await else {
             return Ok(());
         };
-        // What was stored may have been answered with an error, or not at all.
+        // The write may have succeeded despite the error or timeout, so read the file back.
         let found = match self.store.get(path).await {
             Ok(found) => found.bytes().await,
             Err(error) => Err(error),
@@ -98,18 +101,18 @@ impl Table {
         }
     }
 
-    /// How files are cut: others may have changed how theirs are.
+    /// Returns the partition spec by day, or `None` for a new table. Other writers may have added other specs.
     pub(crate) fn days(&self) -> Result<Option<&PartitionSpecRef>> {
         self.current.as_ref().map(|current| days_of(&current.metadata)).transpose()
     }
 
-    /// Whether a manifest is of data files that are cut as ours are.
+    /// Returns whether a manifest lists data files that use Galoo's partition spec.
     pub(crate) fn is_ours(&self, manifest: &ManifestFile) -> Result<bool> {
         let spec = self.days()?.map(|spec| spec.spec_id());
         Ok(manifest.content == ManifestContentType::Data && Some(manifest.partition_spec_id) == spec)
     }
 
-    /// Writes the manifests of a snapshot and their list.
+    /// Writes the manifests and the manifest list of a new snapshot.
     async fn snapshot(
         &self,
         metadata: &TableMetadata,
@@ -121,7 +124,7 @@ impl Table {
         let id = (Uuid::new_v4().as_u128() as i64) & i64::MAX;
         let (sequence, parent) = (metadata.next_sequence_number(), metadata.current_snapshot());
         let mut counts = Counts::of(parent);
-        // Written in memory first: they are small, and the store is ours.
+        // The files are small, so build them in memory and upload them through the table's own object store.
         let memory = FileIO::new_with_memory();
         let writer = |place: &str| -> Result<ManifestWriter> {
             let (schema, spec) = (metadata.current_schema().clone(), days_of(metadata)?.as_ref().clone());
@@ -178,7 +181,7 @@ impl Table {
         Ok(())
     }
 
-    /// The manifests of the table as it is.
+    /// Returns the manifests of the current snapshot.
     pub(crate) async fn manifests(&self) -> Result<Vec<ManifestFile>> {
         match self.current.as_ref().and_then(|current| current.metadata.current_snapshot()) {
             Some(snapshot) => self.manifests_of(snapshot).await,
@@ -191,7 +194,7 @@ impl Table {
         Ok(ManifestList::parse_with_version(&bytes, FormatVersion::V2)?.consume_entries().into_iter().collect())
     }
 
-    /// What a manifest says of its files, with what it leaves to its list.
+    /// Returns a manifest's entries, with the inherited snapshot ids and sequence numbers filled in.
     pub(crate) async fn entries(&self, manifest: &ManifestFile) -> Result<Vec<ManifestEntry>> {
         let (entries, _) = Manifest::parse_avro(&self.fetch(&manifest.manifest_path).await?)?.into_parts();
         let whole = entries.into_iter().map(|entry| {
@@ -210,7 +213,8 @@ impl Table {
         Ok(self.store.get(&self.path(uri)?).await?.bytes().await?)
     }
 
-    /// Snapshots that are too old, and the files that no newer one has. A table with branches, tags or a past that was taken back keeps all.
+    /// Returns the snapshots to expire and the files that only they reference. Nothing expires in a table that has
+    /// branches or tags, or that was rolled back.
     async fn expired(&self, now_ms: i64) -> Result<Expired> {
         let Some(Version { metadata, .. }) = &self.current else { return Ok(Expired::default()) };
         let mut snapshots: Vec<_> = metadata.snapshots().collect();
@@ -226,7 +230,7 @@ impl Table {
         {
             return Ok(Expired::default());
         }
-        // One snapshot follows the other: what the oldest that is kept has not, no newer one has of those before it.
+        // History is linear, so a manifest missing from the oldest retained snapshot is in no newer one either.
         let mut lists = Vec::new();
         for snapshot in &snapshots[..=old] {
             lists.push(self.manifests_of(snapshot).await?);
@@ -235,7 +239,7 @@ impl Table {
         let mut expired = Expired::default();
         for (place, (snapshot, manifests)) in snapshots.iter().zip(lists).enumerate() {
             for manifest in manifests {
-                // Files that a snapshot has replaced are those of older ones.
+                // Files that a snapshot deleted are referenced only by older snapshots.
                 if manifest.added_snapshot_id == snapshot.snapshot_id() && manifest.has_deleted_files() {
                     let files = self.entries(&manifest).await?.into_iter().filter(|entry| !entry.is_alive());
                     expired.files.extend(files.map(|entry| entry.data_file.file_path().to_owned()));
@@ -257,13 +261,13 @@ impl Table {
 
 fn first_version(columns: &Columns, location: String) -> Result<TableMetadataBuilder> {
     let days = UnboundPartitionSpec::builder().add_partition_field(columns.time_id(), DAY, Transform::Day)?.build();
-    // Whoever compacts the table shall count values, too: those tell which files have any of a column.
+    // Ask other writers, such as compactors, to record value counts too. Widening uses them to skip files.
     let properties = HashMap::from([("write.metadata.metrics.default".to_owned(), "counts".to_owned())]);
     let (schema, order) = (columns.schema.clone(), SortOrder::unsorted_order());
     Ok(TableMetadataBuilder::new(schema, days, order, location, FormatVersion::V2, properties)?)
 }
 
-/// How a table's files are cut by day.
+/// Finds the table's partition spec by day.
 fn days_of(metadata: &TableMetadata) -> Result<&PartitionSpecRef> {
     let mut specs = metadata.partition_specs_iter();
     let is_by_day = |spec: &&PartitionSpecRef| match spec.fields() {
@@ -273,25 +277,25 @@ fn days_of(metadata: &TableMetadata) -> Result<&PartitionSpecRef> {
     specs.find(is_by_day).ok_or(Error::Days)
 }
 
-/// Whether nothing but the table itself names a snapshot.
+/// Returns whether the table has no branches or tags besides the main branch.
 fn has_one_ref(metadata: &TableMetadata) -> Result<bool> {
     let metadata = serde_json::to_value(metadata)?;
     Ok(metadata["refs"].as_object().is_none_or(|refs| refs.len() <= 1))
 }
 
-/// What a snapshot's summary counts.
+/// The file and row counts of a snapshot summary.
 struct Counts {
     files: [u64; 3],
     rows: [u64; 3],
 }
 
-/// Places in [`Counts`].
+/// Indexes into the arrays of [`Counts`].
 const TOTAL: usize = 0;
 const ADDED: usize = 1;
 const REPLACED: usize = 2;
 
 impl Counts {
-    /// Goes on from the snapshot before.
+    /// Starts from the totals of the parent snapshot.
     fn of(parent: Option<&SnapshotRef>) -> Self {
         let total = |name: &str| {
             let count = parent.and_then(|parent| parent.summary().additional_properties.get(name)?.parse().ok());

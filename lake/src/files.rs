@@ -1,4 +1,4 @@
-//! Data files: Parquet, none with rows of two days.
+//! Writes the Parquet data files. Each file holds rows of a single day.
 
 use std::{
     collections::{BTreeMap, HashMap},
@@ -28,26 +28,26 @@ use crate::{
     days_at_once,
 };
 
-/// A file that is larger is closed, and another one begun.
+/// A file is closed once it reaches this size, and a new one is started.
 const FILE_BYTES_MAX: usize = 256 << 20;
-/// Bytes of rows of one file that are held until they are written.
+/// Maximum size of a row group, which is buffered in memory until it is written.
 const ROW_GROUP_BYTES_MAX: usize = 64 << 20;
-/// Bytes that are written to the store at a time.
+/// Size of one part of a multipart upload.
 const PART_BYTES: usize = 8 << 20;
-/// Bytes that all open files hold; beyond it the one that holds most is closed.
+/// Memory limit for all open files. Above it, the file that buffers the most is closed.
 const HELD_BYTES_MAX: usize = 256 << 20;
 const DAY_MICROS: i64 = 86_400_000_000;
 
-/// Writes data files, one for each day at a time.
+/// Writes data files, with at most one open file per day.
 pub(crate) struct DataFileWriter<'a> {
     table: &'a Table,
     columns: &'a Columns,
-    /// How they are cut.
+    /// The id of the partition spec.
     spec: i32,
-    /// By day since 1970.
+    /// The open files, keyed by days since the Unix epoch.
     open: BTreeMap<i32, OpenFile>,
     written: Vec<DataFile>,
-    /// URIs of all that were begun.
+    /// The URIs of all files started, for cleanup after a failure.
     begun: &'a mut Vec<String>,
 }
 
@@ -57,20 +57,20 @@ struct OpenFile {
 }
 
 impl OpenFile {
-    /// Bytes that it holds, about.
+    /// Returns the approximate number of bytes buffered in memory.
     fn held(&self) -> usize {
         self.writer.memory_size() + self.writer.bytes_written().min(PART_BYTES)
     }
 }
 
 impl<'a> DataFileWriter<'a> {
-    /// Notes each file that it begins.
+    /// Creates a writer that records the URI of each file it starts in `begun`.
     pub(crate) fn new(table: &'a Table, columns: &'a Columns, begun: &'a mut Vec<String>) -> Result<Self> {
         let spec = table.days()?.map_or(0, |spec| spec.spec_id());
         Ok(Self { table, columns, spec, open: BTreeMap::new(), written: Vec::new(), begun })
     }
 
-    /// Writes rows that have the table's columns.
+    /// Writes rows that already have the schema of the data files.
     pub(crate) async fn write(&mut self, rows: &RecordBatch) -> Result<()> {
         let times = rows.column(self.columns.time).as_primitive::<TimestampMicrosecondType>();
         let days: Int64Array = times.unary(|time| time.div_euclid(DAY_MICROS));
@@ -96,7 +96,7 @@ impl<'a> DataFileWriter<'a> {
 
     async fn write_day(&mut self, day: i32, rows: &RecordBatch) -> Result<()> {
         if !self.open.contains_key(&day) {
-            // Most rows of an earlier day have come.
+            // Close the earliest day first, since most of its rows have probably arrived.
             while self.open.len() >= days_at_once(self.columns.arrow.fields().len())
                 && let Some(first) = self.open.first_key_value().map(|(day, _)| *day)
             {
@@ -116,7 +116,7 @@ impl<'a> DataFileWriter<'a> {
             .set_compression(Compression::ZSTD(ZstdLevel::default()))
             .set_max_row_group_bytes(Some(ROW_GROUP_BYTES_MAX))
             .build();
-        // Types are Parquet's own: not every reader knows Arrow's.
+        // Omit the Arrow schema and use plain Parquet types, because not every reader understands Arrow's.
         let options = ArrowWriterOptions::new().with_properties(properties).with_skip_arrow_metadata(true);
         self.begun.push(uri.clone());
         let out = BufWriter::with_capacity(self.table.store.clone(), self.table.path(&uri)?, PART_BYTES);
@@ -124,7 +124,7 @@ impl<'a> DataFileWriter<'a> {
         Ok(OpenFile { uri, writer })
     }
 
-    /// Ends the file of a day.
+    /// Closes the open file of `day`, if any.
     async fn end(&mut self, day: i32) -> Result<()> {
         let Some(OpenFile { uri, mut writer }) = self.open.remove(&day) else { return Ok(()) };
         let metadata = writer.finish().await?;
@@ -133,7 +133,7 @@ impl<'a> DataFileWriter<'a> {
         Ok(())
     }
 
-    /// Ends all files, and returns what the table says of each.
+    /// Closes all open files and returns the manifest metadata of every file written.
     pub(crate) async fn close(&mut self) -> Result<Vec<DataFile>> {
         let days: Vec<_> = self.open.keys().copied().collect();
         for day in days {
@@ -142,7 +142,7 @@ impl<'a> DataFileWriter<'a> {
         Ok(std::mem::take(&mut self.written))
     }
 
-    /// Gives up all files that are not whole.
+    /// Aborts the uploads of all open files.
     pub(crate) async fn abandon(&mut self) {
         for OpenFile { uri, writer } in std::mem::take(&mut self.open).into_values() {
             if let Err(error) = writer.into_inner().abort().await {
@@ -151,7 +151,7 @@ impl<'a> DataFileWriter<'a> {
         }
     }
 
-    /// What the table says of a file, so that readers need not open it.
+    /// Builds a file's manifest metadata, with the statistics that let readers skip the file.
     fn describe(&self, metadata: &ParquetMetaData, day: i32, uri: String, bytes: u64) -> Result<DataFile> {
         let schema = &self.columns.schema;
         let fields: Vec<_> = self.columns.ids().filter_map(|id| schema.field_by_id(id)).collect();
@@ -164,7 +164,8 @@ impl<'a> DataFileWriter<'a> {
                 *values.entry(field.id).or_default() += column.num_values().unsigned_abs();
                 let Some(statistics) = column.statistics() else { continue };
                 *nulls.entry(field.id).or_default() += statistics.null_count_opt().unwrap_or_default();
-                // Of properties, which most readers do not look for, bounds would take more than they spare.
+                // Record bounds only for required fields. Few readers filter on properties, so their bounds would cost
+                // more than they save.
                 if let (true, Some((low, high))) =
                     (field.required, bounds(field.field_type.as_primitive_type(), statistics))
                 {

@@ -1,15 +1,17 @@
-//! Events as an Iceberg table, which Spark, DuckDB and others read without asking Galoo.
+//! Writes events to an Iceberg table, which Spark, DuckDB and other engines can read without Galoo.
 //!
-//! A [`Table`] is a folder of an object store, and needs no catalog: `metadata/v7.metadata.json` is its seventh version, and whoever creates
-//! the eighth has changed it, all at once (as Hadoop tables do). Rows are only ever added, as Parquet files of a day each, and with them, in the
-//! same change, a property that tells what was added. So that a table can grow every few minutes for years, small manifests are put together, and
-//! versions that are days old go.
+//! A [`Table`] is a directory in an object store and needs no catalog. As with Hadoop tables,
+//! `metadata/v7.metadata.json` is version 7, and a writer commits atomically by creating version 8. Galoo only appends
+//! rows, as Parquet files partitioned by day. The same commit sets a table property that records the progress. Small
+//! manifests are merged and snapshots expire after a few days, so a table can take a commit every few minutes for
+//! years.
 //!
-//! Columns get new fields, and types that only widen: integers to floats, anything else to text. Where Iceberg cannot do that by itself, the
-//! files that have values of the old type are written anew.
+//! The schema evolves by adding fields and widening types: integers to floats, and anything else to text. Iceberg does
+//! not support these promotions, so the files that hold values of the old type are rewritten.
 //!
-//! Format: <https://iceberg.apache.org/spec/>, version 2. Others may change the table meanwhile: compact it, delete rows, add columns. Lake knows no
-//! shards: what a row is and which are new, the caller knows.
+//! The format is version 2 of <https://iceberg.apache.org/spec/>. Other writers may compact the table, delete rows and
+//! add columns concurrently. This crate knows nothing about shards: the caller defines the rows and decides which are
+//! new.
 
 mod columns;
 mod commit;
@@ -27,78 +29,80 @@ use parquet::errors::ParquetError;
 pub use crate::columns::PROPERTY;
 use crate::{columns::Columns, files::DataFileWriter};
 
-/// Days of which rows may come at once. Each has a file that is being written, and each column of that takes some memory.
+/// Returns how many days can be written concurrently for a table with `columns` columns, from 1 to 32.
+///
+/// Each day has an open file, and each column of an open file uses memory.
 pub fn days_at_once(columns: usize) -> usize {
     (COLUMNS_AT_ONCE / columns.max(1)).clamp(1, 32)
 }
 
-/// Columns that are written at once, of all files together.
+/// Target for the total number of columns across all open files.
 const COLUMNS_AT_ONCE: usize = 2_000;
-/// By which column files are cut into days.
+/// The column by which files are partitioned into days.
 const EVENT_TIME: &str = "event_time";
 
 /// Why a table cannot be read or written.
 #[derive(Debug, thiserror::Error)]
 #[non_exhaustive]
 pub enum Error {
-    /// The object store refused something.
+    /// An object store operation failed.
     #[error(transparent)]
     Store(#[from] object_store::Error),
-    /// The table's metadata are not what they should be.
+    /// The table's Iceberg metadata is invalid.
     #[error("invalid table metadata: {0}")]
     Metadata(#[from] iceberg::Error),
-    /// Nor is what stands in them as JSON.
+    /// The JSON in the table's metadata is invalid.
     #[error("invalid table metadata: {0}")]
     Json(#[from] serde_json::Error),
     /// A data file cannot be read or written.
     #[error("cannot read or write a data file: {0}")]
     Parquet(#[from] ParquetError),
-    /// Rows do not fit.
+    /// The rows cannot be converted to the table's schema.
     #[error("cannot convert rows to the table's schema: {0}")]
     Arrow(#[from] ArrowError),
-    /// Whoever gives the rows failed.
+    /// The source of the rows failed, or a row is invalid.
     #[error(transparent)]
     Rows(Box<dyn error::Error + Send + Sync>),
-    /// Nothing was changed.
+    /// Another writer committed first. The table was not changed by this commit.
     #[error("the table was changed concurrently by another writer")]
     Conflict,
-    /// Its newest version is not in the folder's own numbers.
+    /// The directory has metadata files written by a catalog, so the current version cannot be determined.
     #[error("tables managed by a catalog are not supported: found {0}")]
     Catalog(String),
-    /// Others have put it there.
+    /// Another writer added a file outside the table's directory.
     #[error("the table references a file outside its directory: {0}")]
     Outside(String),
-    /// Files that others have changed cannot be written anew.
+    /// A column must be widened, but its files cannot be rewritten because another writer changed the table.
     #[error("cannot widen column {0:?}: another writer has deleted rows, added columns or changed the partitioning")]
     Changed(String),
-    /// Rows have no time, or others have removed it, or how files are cut by it.
+    /// The rows have no event time, or another writer removed that column or the partition spec by day.
     #[error("the table is not partitioned by the day of event_time")]
     Days,
-    /// The rows may be in the table, or not.
+    /// The commit may or may not have succeeded.
     #[error("the outcome of the commit is unknown: {0}")]
     Unknown(object_store::Error),
 }
 
-/// What a change of the table comes to.
+/// The result of a table operation.
 pub type Result<T> = std::result::Result<T, Error>;
 
-/// An Iceberg table in a folder.
+/// An Iceberg table in a directory of an object store.
 pub struct Table {
     store: Arc<dyn ObjectStore>,
     dir: Path,
-    /// The folder as readers name it.
+    /// The directory's URI, as readers refer to it.
     location: String,
     current: Option<Version>,
 }
 
-/// A version of the table.
+/// A numbered version of the table's metadata.
 struct Version {
     number: u64,
     metadata: TableMetadata,
 }
 
 impl Table {
-    /// Opens the table of a folder, whose URI is `location`; there may be none yet.
+    /// Opens the table in `dir`, whose URI is `location`. The table need not exist yet.
     pub async fn open(store: Arc<dyn ObjectStore>, dir: Path, location: &str) -> Result<Self> {
         let mut table = Self { store, dir, location: location.trim_end_matches('/').to_owned(), current: None };
         if let Some(number) = table.newest().await? {
@@ -110,23 +114,26 @@ impl Table {
         Ok(table)
     }
 
-    /// Whether there is none yet.
+    /// Returns whether the table has not been created yet.
     pub fn is_new(&self) -> bool {
         self.current.is_none()
     }
 
-    /// A property of the table.
+    /// Returns the value of a table property.
     pub fn property(&self, name: &str) -> Option<&str> {
         self.current.as_ref()?.metadata.properties().get(name).map(String::as_str)
     }
 
-    /// Adds rows, which have a time each, and sets a property with them. Returns how many there were. Rows of more than [`days_at_once`] days should come
-    /// one such time after the other: they make fewer files.
+    /// Appends rows and sets a table property in one atomic commit. Returns the number of rows.
     ///
-    /// A field of the schema may say in its metadata ([`PROPERTY`]) which member of the column `properties` it is.
+    /// Every row must have an event time. Rows that span more than [`days_at_once`] days should arrive in consecutive
+    /// windows of that many days, which produces fewer files.
+    ///
+    /// A field of `schema` may name, under the metadata key [`PROPERTY`], the member of the `properties` column that it
+    /// holds.
     ///
     /// # Errors
-    /// Nothing was added then, but with [`Error::Unknown`].
+    /// After any error except [`Error::Unknown`], no rows were added.
     pub async fn append<S>(&mut self, schema: &Schema, rows: S, property: (&str, String), now_ms: i64) -> Result<u64>
     where
         S: Stream<Item = Result<RecordBatch>> + Send,
@@ -164,14 +171,14 @@ impl Table {
         }
     }
 
-    /// The number of the newest version.
+    /// Returns the number of the newest metadata version, or `None` if there is no table.
     async fn newest(&self) -> Result<Option<u64>> {
         let names = self.store.list(Some(&self.dir.clone().join("metadata"))).map_ok(|found| found.location);
         let names: Vec<Path> = names.try_collect().await?;
         let mut newest = None;
         for path in &names {
             let Some(name) = path.filename().and_then(|name| name.strip_suffix(".metadata.json")) else { continue };
-            // Others begin a version under a name of no number; catalogs number theirs as `00001-...`.
+            // Other writers stage a version under an unnumbered name. Catalogs number theirs as `00001-...`.
             let is_number = |text: &str| text.len() >= 5 && text.bytes().all(|byte| byte.is_ascii_digit());
             if name.split_once('-').is_some_and(|(number, _)| is_number(number)) {
                 return Err(Error::Catalog(path.to_string()));
@@ -181,7 +188,8 @@ impl Table {
         Ok(newest)
     }
 
-    /// Says where readers look which version is the newest one. Whoever comes next does so, too.
+    /// Writes the version hint that points readers to the newest version. A failure is only logged, because the next
+    /// open or commit writes the hint again.
     async fn hint(&self, number: u64) {
         let hint = self.dir.clone().join("metadata").join("version-hint.text");
         if let Err(error) = self.store.put(&hint, number.to_string().into()).await {
@@ -193,19 +201,19 @@ impl Table {
         self.dir.clone().join("metadata").join(format!("v{number}.metadata.json"))
     }
 
-    /// The URI of a file, by its place in the folder.
+    /// Returns the URI of a file, given its path relative to the table's directory.
     fn uri(&self, place: &str) -> String {
         format!("{}/{place}", self.location)
     }
 
-    /// Where a file is that the table names. Others may spell its URI otherwise.
+    /// Converts a URI from the table's metadata to an object store path. Other writers may use another scheme.
     fn path(&self, uri: &str) -> Result<Path> {
         let place = bare(uri).strip_prefix(bare(&self.location)).and_then(|place| place.strip_prefix('/'));
         let place = place.ok_or_else(|| Error::Outside(uri.to_owned()))?;
         Ok(place.split('/').fold(self.dir.clone(), Path::join))
     }
 
-    /// Deletes files that nothing names any more. What cannot be deleted stays in nobody's way.
+    /// Deletes unreferenced files. A failure is only logged, because a leftover file is harmless.
     async fn delete(&self, uris: &[String]) {
         for path in uris.iter().filter_map(|uri| self.path(uri).ok()) {
             match self.store.delete(&path).await {
@@ -218,7 +226,7 @@ impl Table {
     }
 }
 
-/// A URI without its scheme: `file:/x`, `file:///x` and `/x` are one place, `s3://x` and `s3a://x` another.
+/// Strips the scheme from a URI, so that `file:/x`, `file:///x` and `/x` compare equal, as do `s3://x` and `s3a://x`.
 fn bare(uri: &str) -> &str {
     let rest = uri.split_once(':').filter(|(scheme, _)| !scheme.contains('/')).map_or(uri, |(_, rest)| rest);
     rest.trim_start_matches('/')
@@ -246,7 +254,7 @@ mod tests {
             Table::open(Arc::new(store), Path::from("game/events"), "file:///lake/game/events").await.expect("opens")
         }
 
-        /// Adds an event a day, with a level each.
+        /// Appends one event per day, each with a level.
         async fn add(&mut self, days: std::ops::Range<i64>, levels: impl Array + 'static) -> Result<u64> {
             let mut table = self.open().await;
             let times = TimestampMillisecondArray::from_iter_values(days.map(|day| day * DAY_MS + 5));
@@ -269,7 +277,7 @@ mod tests {
             all
         }
 
-        /// Levels of all rows, as their column's type writes them.
+        /// Returns the levels of all rows, formatted according to their column's type, sorted.
         async fn levels(&self) -> Vec<String> {
             let (table, mut levels) = (self.open().await, Vec::new());
             for file in self.files().await {
@@ -285,7 +293,7 @@ mod tests {
             levels
         }
 
-        /// Files in the folder, of any kind.
+        /// Counts the files under the directory whose names end with `kind`.
         fn on_disk(&self, kind: &str) -> usize {
             let mut dirs = vec![self.dir.path().to_owned()];
             let mut found = Vec::new();
@@ -313,7 +321,7 @@ mod tests {
         assert_eq!(world.open().await.property("galoo.seq"), Some((world.now_ms).to_string().as_str()));
         assert_eq!(world.add(5..6, Float64Array::from(vec![0.5])).await.expect("added"), 1);
         assert_eq!(world.levels().await, ["-", "0.5", "1.0", "2.0", "3.0"]);
-        // Of the file without values nothing was written anew.
+        // The file that has only nulls was not rewritten.
         assert_eq!((world.files().await.len(), world.on_disk(".parquet")), (5, 8));
         assert_eq!(world.add(5..6, StringArray::from(vec!["six"])).await.expect("added"), 1);
         assert_eq!(world.add(5..6, Int64Array::from(vec![7])).await.expect("added"), 1);

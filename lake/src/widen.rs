@@ -1,4 +1,4 @@
-//! Files that have values of a type that is too narrow now are written anew.
+//! Rewrites the data files that hold values of a column whose type has been widened.
 
 use std::collections::HashSet;
 
@@ -8,7 +8,7 @@ use parquet::arrow::arrow_reader::ParquetRecordBatchReaderBuilder;
 use crate::{Error, Result, Table, columns::Columns, files::DataFileWriter};
 
 impl Table {
-    /// Writes the rows of such files into others; returns the URIs of those that are replaced.
+    /// Copies the rows of the affected files into `files`, and returns the URIs of the files that they replace.
     pub(crate) async fn widen(&self, columns: &Columns, files: &mut DataFileWriter<'_>) -> Result<HashSet<String>> {
         let mut replaced = HashSet::new();
         let Some(name) = columns.widened.values().next().and_then(|id| columns.schema.name_by_field_id(*id)) else {
@@ -36,8 +36,10 @@ impl Table {
     }
 }
 
-/// Whether a file may have values of a field. A file counts the values of every column that it has; the table's properties ask others to do so, too.
-/// Of a file without any counts nothing is known.
+/// Returns whether a file may hold non-null values of a field.
+///
+/// Galoo records value counts for every column of a file, and a table property asks other writers to do the same. A
+/// file without any counts may hold any field.
 fn may_have(file: &DataFile, field: i32) -> bool {
     match (file.value_counts().get(&field), file.null_value_counts().get(&field)) {
         (Some(values), Some(nulls)) => values > nulls,

@@ -1,6 +1,7 @@
-//! `approx_quantile(x, q)`: the value below which a share `q` of all values lies, within 1 % of itself.
+//! `approx_quantile(x, q)`: the `q`-quantile of `x`, with a relative error of at most 1%.
 //!
-//! The same sketch as in rollups, so that a rollup shows what its SELECT gives to the last digit, in any order of events.
+//! It uses the same sketch as rollups, so a rollup returns exactly the same value as its SELECT, regardless of the
+//! order of events.
 
 use std::{mem::size_of_val, sync::Arc};
 
@@ -27,7 +28,7 @@ struct ApproxQuantile {
     signature: Signature,
 }
 
-/// Makes the function.
+/// Creates the aggregate function.
 pub(crate) fn function() -> AggregateUDF {
     AggregateUDF::new_from_impl(ApproxQuantile { signature: Signature::user_defined(Volatility::Immutable) })
 }
@@ -36,7 +37,7 @@ fn invalid(reason: impl std::fmt::Display) -> DataFusionError {
     DataFusionError::Plan(format!("{NAME}: {reason}"))
 }
 
-/// Reads a quantile.
+/// Converts the argument `q` to a float and checks that it is between 0 and 1.
 pub(crate) fn quantile(value: &ScalarValue) -> Result<f64> {
     match value.cast_to(&DataType::Float64)? {
         ScalarValue::Float64(Some(quantile)) if (0.0..=1.0).contains(&quantile) => Ok(quantile),
@@ -76,7 +77,7 @@ impl AggregateUDFImpl for ApproxQuantile {
     }
 }
 
-/// Values, and which quantile of them is wanted: known once a row was seen.
+/// The accumulator: a quantile sketch and the requested quantile, which is known after the first row.
 #[derive(Debug, Default)]
 struct Sketch {
     values: Quantiles,

@@ -1,11 +1,12 @@
-//! A query's scans, done on the nodes that have the shards.
+//! Distributed execution: runs a query's scans on the nodes that hold the shards.
 //!
-//! A cut of a game may have shards of other nodes: each keeps its part of the cut for the one that asks. What a scan reads there, the filters,
-//! projections and partial aggregates above it are sent to that node, run in the very same cut, and their rows come back over Arrow Flight
-//! ([`fragments`]). Everything else (final aggregates, joins, windows) runs where the query was asked. How plans are sent, rows come back,
-//! and the work ends when nobody wants it any more is datafusion-distributed's.
+//! A game's read snapshot may include shards on other nodes, each of which serves its part of the snapshot to the
+//! coordinator (the node that received the query). The scan of those shards is sent to their node, together with the
+//! filters, projections and partial aggregates above it ([`fragments`]). It runs on the same snapshot and returns its
+//! rows over Arrow Flight. Everything else (final aggregates, joins, windows) runs on the coordinator.
+//! datafusion-distributed handles plan transfer, result streaming and cancellation.
 //!
-//! Each part of a plan has one task a node, the first here: a scan knows which of its shards are where ([`parts`]).
+//! Each plan fragment has one task per node, and the first task is local. [`parts`] groups a scan's shards by node.
 
 mod codec;
 mod fragments;
@@ -41,29 +42,29 @@ use crate::{
     scan::{self, Shards, TableExec},
 };
 
-/// Between two [sweeps](sweep).
+/// The interval between two [sweeps](sweep).
 const SWEEP: Duration = Duration::from_secs(1);
 
-/// The other nodes, as queries that read their shards need them.
+/// The access to other nodes that distributed queries need.
 pub trait Cluster: Send + Sync + 'static {
-    /// This node.
+    /// Returns this node's id.
     fn here(&self) -> NodeId;
 
-    /// A connection to another node, for the service that runs parts of queries there.
+    /// Returns a connection to the query worker service of another node.
     ///
     /// # Errors
-    /// There is none at the moment.
+    /// No connection is currently available.
     fn channel(&self, node: NodeId) -> Result<BoxCloneSyncChannel>;
 
-    /// Shards of a cut that this node keeps for another one, each by its keyspace.
+    /// Returns the shards with the given keyspaces from snapshot `cut`, which this node serves to another node.
     ///
     /// # Errors
-    /// The cut is not kept any more.
+    /// The snapshot has been released.
     fn served(&self, cut: u64, keyspaces: &[Keyspace]) -> galoo_storage::Result<Vec<View>>;
 }
 
-/// Makes the session that plans queries over several nodes, of what all queries of this one share; and what runs parts of others' queries here, each
-/// with so many bytes of memory at most.
+/// Derives from the node's shared session a session that plans distributed queries, and a worker that runs other nodes'
+/// fragments. Each task of the worker may use `memory_bytes_each` bytes.
 pub(crate) fn open(
     session: &Arc<SessionState>,
     cluster: &Arc<dyn Cluster>,
@@ -88,9 +89,10 @@ pub(crate) fn open(
     (Arc::new(distributed.build()), worker)
 }
 
-/// Has a worker let go of tasks that have ended, and with them of the snapshots that they read. Never returns.
+/// Periodically makes `worker` release its finished tasks and the snapshots that they hold. Never returns.
 ///
-/// Its cache drops them only when it is used again, which on a quiet node is never. So it is asked for a task that nobody has.
+/// The worker's cache evicts tasks only when it is accessed, which may never happen on an idle node. The sweep forces
+/// an access by requesting a task that does not exist.
 pub async fn sweep(worker: Worker) {
     loop {
         sleep(SWEEP).await;
@@ -104,10 +106,10 @@ pub async fn sweep(worker: Worker) {
     }
 }
 
-/// What all queries of a node share, its functions among it: every node has the same.
+/// The session state that all queries of a node share. Its functions are the same on every node.
 type SharedSession = Weak<SessionState>;
 
-/// What parts of other nodes' queries run in.
+/// Creates the sessions in which other nodes' fragments run.
 struct Tasks {
     shared: SharedSession,
     cluster: Arc<dyn Cluster>,
@@ -115,7 +117,8 @@ struct Tasks {
 }
 
 impl Tasks {
-    /// Makes the session of a task: all functions, the scans of shards that are lent, and a part of the memory.
+    /// Creates a task's session, with the shared functions, the codec for scans of served snapshots and a per-query
+    /// memory limit.
     fn session(&self, context: WorkerQueryContext) -> Result<SessionState> {
         let stopping = || DataFusionError::Execution("the node is stopping".to_owned());
         let shared = self.shared.upgrade().ok_or_else(stopping)?;
@@ -129,7 +132,7 @@ impl Tasks {
     }
 }
 
-/// How a node is called where tasks are dealt out.
+/// Returns the URL that identifies a node in task routing.
 fn url(node: NodeId) -> Url {
     Url::parse(&format!("galoo://node-{}", node.0)).expect("a node id forms a valid host name")
 }
@@ -138,7 +141,7 @@ fn node_of(url: &Url) -> Option<NodeId> {
     Some(NodeId(url.host_str()?.strip_prefix("node-")?.parse().ok()?))
 }
 
-/// All tasks are routed by where their shards are: no other node is asked for.
+/// A resolver that lists only this node. Tasks are routed by shard location, so no other worker is needed.
 struct LocalResolver(Url);
 
 impl WorkerResolver for LocalResolver {
@@ -157,8 +160,10 @@ impl ChannelResolver for Channels {
     }
 }
 
-/// The shards of a scan by where they are; `None` if all are here. The first part is this node's, also when it has none of them: what runs
-/// as one task is not sent.
+/// Groups a scan's shards by node. Returns `None` if all are local.
+///
+/// The first group is this node's, even if it is empty, because a fragment with a single task would not be sent to
+/// another node.
 pub(crate) fn parts(shards: &Shards) -> Option<Vec<Arc<[View]>>> {
     let mut parts: Vec<(Option<u64>, Vec<View>)> = vec![(None, Vec::new())];
     for view in shards.views.iter() {
@@ -171,13 +176,13 @@ pub(crate) fn parts(shards: &Shards) -> Option<Vec<Arc<[View]>>> {
     (parts.len() > 1).then(|| parts.into_iter().map(|(_, views)| views.into()).collect())
 }
 
-/// Makes of a scan one for each part.
+/// Splits a scan into one scan per node.
 fn split(event: ScaleUpLeafNodeEvent<'_>) -> Option<Result<ScaleUpLeafNodeEventResponse>> {
     let table = event.plan.downcast_ref::<TableExec>()?;
     let shards = table.shards()?;
     let parts = parts(shards)?;
     if parts.len() != event.task_count {
-        // Each task would read all of them.
+        // Without a split, every task would read all shards.
         let message = format!("expected one task for each of {} nodes, found {} tasks", parts.len(), event.task_count);
         return Some(Err(DataFusionError::Internal(message)));
     }
@@ -189,7 +194,7 @@ fn split(event: ScaleUpLeafNodeEvent<'_>) -> Option<Result<ScaleUpLeafNodeEventR
     Some(leaf.map(|leaf| ScaleUpLeafNodeEventResponse::new(Arc::new(leaf))))
 }
 
-/// Sends each task to the node that has its shards.
+/// Routes each task to the node that holds its shards.
 fn route(event: &RouteTasksEvent<'_>, here: &Url) -> Option<Result<RouteTasksEventResponse>> {
     let mut urls = None;
     let found = event.plan.apply(|plan| {

@@ -1,4 +1,4 @@
-//! The table `events`: a row an event, a column a property.
+//! The `events` table, with one row per event and one column per property.
 
 #[cfg(test)]
 mod tests;
@@ -43,36 +43,36 @@ use crate::{
     stream::Partition,
 };
 
-/// So few columns are decoded for all rows of a page sooner than its rows are tested and picked out first.
+/// With at most this many columns, decoding a whole page is faster than first selecting its matching rows.
 const NARROW_COLUMNS_MAX: usize = 4;
 
-/// A game's events over one cut of its shards.
+/// A game's events in one read snapshot.
 #[derive(Clone)]
 pub struct EventsTable {
     pub(crate) views: Arc<[View]>,
-    /// What may answer for it.
+    /// The rollups that the rollup rewrite may use instead of this table.
     pub(crate) rollups: Arc<Rollups>,
     pub(crate) cache: Arc<RollupCache>,
-    /// Why none of them answers the aggregate that reads it, once that is known.
+    /// Why no rollup can answer the aggregate over this table, once the rewrite has tried. Shown in EXPLAIN.
     pub(crate) unanswered: Option<Arc<str>>,
     pub(crate) seqs: Vec<ShardSeqs>,
-    /// No others are wanted than the newest so many.
+    /// If set, the query needs only this number of the newest events.
     newest: Option<u32>,
     layout: Arc<Layout>,
     partitions: usize,
 }
 
-/// The columns of the table, by the properties that the shards know.
+/// The table's columns, derived from the shards' property catalogs.
 struct Layout {
     columns: Vec<Column>,
     schema: SchemaRef,
 }
 
-/// Layouts of the games that were read lately, each with the revisions of the shards' properties that it is of.
+/// A cache of table layouts by set of shards. An entry is valid while the shards' property revisions are unchanged.
 #[derive(Clone)]
 pub(crate) struct Layouts(Cache<Vec<Keyspace>, (Vec<u64>, Arc<Layout>)>);
 
-/// Columns and shards of all games whose layouts are kept.
+/// The capacity of the layout cache, as the total number of columns and shards in its entries.
 const LAYOUTS_MAX: u64 = 100_000;
 
 impl Default for Layouts {
@@ -120,8 +120,10 @@ impl std::fmt::Debug for EventsTable {
     }
 }
 
-/// The column of a property: its own name, or `prop.NAME` for one that the store uses, also behind such a prefix. No two
-/// properties have the same column.
+/// Returns the column name of a property.
+///
+/// This is the property's own name, unless it is a built-in column name with any number of `prop.` prefixes, in which
+/// case another `prop.` is prepended. No two properties map to the same column.
 fn column_name(property: &str) -> String {
     let mut root = property;
     while let Some(rest) = root.strip_prefix(PROPERTY_PREFIX) {
@@ -131,7 +133,7 @@ fn column_name(property: &str) -> String {
 }
 
 impl EventsTable {
-    /// Makes the table; its columns are the properties that the shards know at this moment.
+    /// Creates the table, with a column for each property in the shards' catalogs.
     pub(crate) fn new(
         views: Arc<[View]>,
         rollups: Arc<Rollups>,
@@ -143,17 +145,17 @@ impl EventsTable {
         Ok(Self { views, rollups, cache, unanswered: None, seqs: Vec::new(), newest: None, layout, partitions })
     }
 
-    /// The same table, which knows why it is read.
+    /// Returns a copy that records why no rollup was used.
     pub(crate) fn unanswered_for(&self, reason: &str) -> Self {
         Self { unanswered: Some(reason.into()), ..self.clone() }
     }
 
-    /// The same table, which may leave out all but the newest so many events that pass its filters.
+    /// Returns a copy that may omit all but the newest `count` events that pass its filters.
     pub(crate) fn newest(&self, count: usize) -> Self {
         Self { newest: u32::try_from(count).ok(), ..self.clone() }
     }
 
-    /// Takes the place of the one table that a plan reads.
+    /// Substitutes this table for the single table that `plan` scans.
     pub(crate) fn read_by(self, plan: LogicalPlan) -> Result<Transformed<LogicalPlan>> {
         let source = provider_as_source(Arc::new(self));
         plan.transform_down(|plan| {
@@ -163,20 +165,20 @@ impl EventsTable {
         })
     }
 
-    /// What shards can test of a filter on properties.
+    /// Returns the property predicates of `filter` that shards can evaluate.
     fn predicates(&self, filter: &Expr) -> Vec<Predicate> {
         let mut predicates = ExprAnalyzer(self).predicates(filter).unwrap_or_default();
         predicates.retain(|predicate| properties::condition(predicate).is_some());
         predicates
     }
 
-    /// Of some shards only events with these sequence numbers, and all of the others.
+    /// Returns a copy that reads only the given sequence ranges of the listed shards, and all events of other shards.
     #[must_use]
     pub fn with_seqs(&self, seqs: Vec<ShardSeqs>) -> Self {
         Self { seqs, rollups: Arc::default(), ..self.clone() }
     }
 
-    /// Returns what a column of the table is made from.
+    /// Returns the storage column behind the table column `name`.
     pub fn column(&self, name: &str) -> Option<&Column> {
         self.layout.schema.index_of(name).ok().map(|place| &self.layout.columns[place])
     }
@@ -229,7 +231,7 @@ impl TableProvider for EventsTable {
     }
 }
 
-/// A column of the table, as Arrow has it.
+/// Returns the Arrow field of a table column.
 fn field((name, column): (&String, &Column)) -> Field {
     Field::new(name, column.data_type(), matches!(column, Column::Property { .. }))
 }
@@ -242,7 +244,7 @@ fn message_of(name: &str, column: &Column) -> EventsColumn {
         Column::Seq => (ColumnSource::Seq, "", ValueKind::Any),
         Column::IngestTime => (ColumnSource::IngestTime, "", ValueKind::Any),
         Column::Property { name, column_type } => (ColumnSource::Property, name.as_str(), column_type.kind()),
-        // The table has no others.
+        // The table never has `Members` or `IngestHlc` columns.
         Column::Properties | Column::Members(_) | Column::IngestHlc => (ColumnSource::Properties, "", ValueKind::Any),
     };
     let (name, property) = (name.to_owned(), property.to_owned());
@@ -264,11 +266,11 @@ fn column_of(message: &EventsColumn) -> Column {
     }
 }
 
-/// A source of a shard, and which of its events are wanted.
+/// One source (a segment or chunk) of a shard, with the filter to apply to it.
 pub(crate) type ScanSource = (View, Source, Arc<EventFilter>);
 
-/// Deals the sources of all shards out to the partitions, the largest first to the one with the fewest rows. What is read of them is
-/// counted.
+/// Distributes the sources of all shards over the partitions, largest first, each to the partition with the fewest
+/// rows. Reads of the sources are counted in `reads`.
 fn deal(
     shards: &[View],
     partitions: usize,
@@ -296,7 +298,7 @@ fn deal(
     Ok(dealt.into_iter().map(|(_, sources)| sources).collect())
 }
 
-/// Reads the events of some shards.
+/// Builds the execution plan that scans the events of `shards`.
 pub(crate) fn read(
     scan: &EventsScan,
     shards: &[View],

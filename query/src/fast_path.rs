@@ -1,7 +1,7 @@
-//! Queries that a table answers as it lies, past the optimizer: to plan them takes longer than to answer.
+//! Fast paths that bypass the optimizer, for queries that take longer to plan than to execute.
 //!
-//! Those are the first or last events of one [`player`], and the rows of a [`rollup`] in its own order. Each is recognised in the plan as it was
-//! written; whatever is not exactly of its shape is planned as usual.
+//! There are two: the first or last events of one [`player`], and the rows of a [`rollup`] in their stored order. Both
+//! are matched against the unoptimized logical plan. Any query that does not match exactly is planned as usual.
 
 mod player;
 mod rollup;
@@ -22,10 +22,11 @@ use datafusion::{
 use self::player::PlayerEvents;
 use crate::RollupTable;
 
-/// Makes what runs a statement, of the plan that [`SessionState::statement_to_plan`] gave.
+/// Creates the physical plan for a logical plan from [`SessionState::statement_to_plan`], using a fast path if
+/// possible.
 ///
 /// # Errors
-/// Those of [`SessionState::create_physical_plan`].
+/// The errors of [`SessionState::create_physical_plan`].
 pub async fn physical_plan(session: &SessionState, plan: &LogicalPlan) -> Result<Arc<dyn ExecutionPlan>> {
     let mut plan = plan.clone();
     let explained = match &mut plan {
@@ -49,13 +50,14 @@ pub async fn physical_plan(session: &SessionState, plan: &LogicalPlan) -> Result
     let plan = session.optimize(&plan)?;
     let mut session = Cow::Borrowed(session);
     if reads_one_rollup(&plan) {
-        // Its rows come in one partition, and are aggregated there: to spread what is left takes three more tasks, which wait for a processor each.
+        // A rollup has one partition, so aggregate there. Repartitioning would add three tasks that each wait for a
+        // CPU.
         session.to_mut().config_mut().options_mut().optimizer.repartition_aggregations = false;
     }
     session.query_planner().create_physical_plan(&plan, session.as_ref()).await
 }
 
-/// Whether a plan is one chain of steps over a rollup.
+/// Returns whether a plan is a linear chain of operators over one rollup.
 fn reads_one_rollup(plan: &LogicalPlan) -> bool {
     match plan.inputs().as_slice() {
         [] => table(plan).is_some_and(|table| table.downcast_ref::<RollupTable>().is_some()),
@@ -64,7 +66,7 @@ fn reads_one_rollup(plan: &LogicalPlan) -> bool {
     }
 }
 
-/// The table that a plan is, perhaps under another name.
+/// Returns the table if `plan` is a table scan, possibly with an alias.
 fn table(plan: &LogicalPlan) -> Option<Arc<dyn TableProvider>> {
     let scan = match plan {
         LogicalPlan::SubqueryAlias(alias) => &alias.input,
@@ -74,7 +76,7 @@ fn table(plan: &LogicalPlan) -> Option<Arc<dyn TableProvider>> {
     source_as_provider(&scan.source).ok()
 }
 
-/// What is below the nodes that only choose, compute and name columns.
+/// Returns the first node of `plan` that is not a projection.
 fn below_names(plan: &LogicalPlan) -> &LogicalPlan {
     match plan {
         LogicalPlan::Projection(projection) => below_names(&projection.input),
@@ -82,7 +84,7 @@ fn below_names(plan: &LogicalPlan) -> &LogicalPlan {
     }
 }
 
-/// Which of a plan's columns an expression over it is.
+/// Returns the index of the output column of `plan` that `expr` refers to, or `None` if `expr` is not a column.
 pub(crate) fn column_index_in(plan: &LogicalPlan, expr: &Expr) -> Option<usize> {
     match expr {
         Expr::Alias(alias) => column_index_in(plan, &alias.expr),
@@ -90,7 +92,7 @@ pub(crate) fn column_index_in(plan: &LogicalPlan, expr: &Expr) -> Option<usize> 
     }
 }
 
-/// The name that a column of such a query has in its table; `None` if it is computed.
+/// Returns the name in the scanned table of output column `place`, or `None` if the column is computed.
 fn origin(plan: &LogicalPlan, place: usize) -> Option<&str> {
     match plan {
         LogicalPlan::TableScan(scan) => Some(scan.projected_schema.field(place).name()),
@@ -99,7 +101,7 @@ fn origin(plan: &LogicalPlan, place: usize) -> Option<&str> {
     }
 }
 
-/// The number of a LIMIT or an OFFSET; a parameter may be of any width.
+/// Returns the value of a literal LIMIT or OFFSET. A bound parameter may have any integer width.
 fn number(expr: &Expr) -> Option<usize> {
     match expr.as_literal()? {
         ScalarValue::Int16(number) => (*number)?.try_into().ok(),
@@ -109,7 +111,8 @@ fn number(expr: &Expr) -> Option<usize> {
     }
 }
 
-/// The filters that a predicate comes to: times are texts or sums until then.
+/// Coerces and simplifies a predicate and splits it into conjuncts. This folds strings and arithmetic into timestamp
+/// literals.
 fn simplified(session: &SessionState, predicate: &Expr, schema: &DFSchemaRef) -> Option<Vec<Expr>> {
     let context = SimplifyContext::builder()
         .with_schema(schema.clone())

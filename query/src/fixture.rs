@@ -1,4 +1,4 @@
-//! One shard in memory, for the tests of its tables.
+//! A test fixture that runs queries against a single in-memory shard.
 
 use std::{collections::BTreeMap, sync::Arc};
 
@@ -50,7 +50,7 @@ pub(crate) fn event(player: &str, event_time_ms: i64, event_type: &str, properti
     }
 }
 
-/// One shard in memory.
+/// An in-memory shard with a query engine.
 pub(crate) struct Fixture {
     pub(crate) engine: Arc<dyn galoo_storage::engine::Engine>,
     shard: Shard,
@@ -71,7 +71,7 @@ impl Fixture {
         Self { engine, shard, files, queries, views: Vec::new(), _dir: dir }
     }
 
-    /// A shard with 600 events.
+    /// Creates a shard with 600 events.
     pub(crate) fn new() -> Self {
         let mut world = Self::empty();
         let events = (0..600i64).map(|i| {
@@ -109,7 +109,7 @@ impl Fixture {
         }));
     }
 
-    /// Puts integers into a player's cells, named by family and qualifier.
+    /// Writes integers to a player's cells, given as (family, qualifier, value).
     pub(crate) fn put(&mut self, player: &str, cells: &[(&str, &str, i64)]) {
         let mutations = cells.iter().map(|(family, qualifier, value)| Mutation {
             family: (*family).to_owned(),
@@ -150,21 +150,22 @@ impl Fixture {
         Ok(())
     }
 
-    /// Puts a rollup with more aggregates in the place of one that is there.
+    /// Runs an `ALTER ROLLUP` statement, defining the new version under `id`.
     pub(crate) async fn alter(&mut self, id: u64, statement: &str) -> Result<(), DefineError> {
         let Some(Statement::Alter { name, added, .. }) = Statement::parse(statement)? else {
             panic!("{statement} alters none");
         };
         let rollups = self.view().rollups().expect("reads");
         let known = rollups.iter().rfind(|rollup| rollup.name == name).expect("a rollup of that name");
-        // As whoever gives the numbers has it.
+        // Clear the fields that the shard fills in, to match the meta group's copy of the definition.
         let known = Rollup { events_from_ms: 0, defined_hlc: 0, ..known.clone() };
         let rollup = define::extend(&self.context(), &known, &added).await?;
         self.apply(Body::DefineRollup(Rollup { id, ..rollup }));
         Ok(())
     }
 
-    /// Ends the rollups whose place others took, where these are as far; returns when each ended, or nothing where it went.
+    /// Ends the replaced rollup versions whose successors have caught up. Returns the end time of each, or `None` for a
+    /// version that was dropped.
     pub(crate) fn end_rollups(&mut self) -> Vec<Option<i64>> {
         let views = [self.view()];
         let all = RollupVersions::all(&views).expect("reads");
@@ -179,14 +180,14 @@ impl Fixture {
         endings.into_iter().map(|(_, ends_ms)| ends_ms).collect()
     }
 
-    /// Makes a view that queries find from then on.
+    /// Creates a view that later queries can use.
     pub(crate) async fn create_view(&mut self, view: &NewView) -> Result<ViewDefinition, DefineError> {
         let view = views::plan(&self.context(), view).await?;
         self.views.push(view.clone());
         Ok(view)
     }
 
-    /// Drops events of earlier times.
+    /// Drops the events before `time_ms`.
     pub(crate) fn drop_before(&mut self, time_ms: i64) {
         self.apply(Body::DropEventsBefore(DropEventsBefore { time_ms }));
     }
@@ -197,14 +198,14 @@ impl Fixture {
         ChunkId(chunk)
     }
 
-    /// Seals the open chunk and builds a segment of it.
+    /// Seals the open chunk and builds a segment from it.
     pub(crate) fn build(&mut self) {
         let chunk = self.seal();
         let record = build_segment(&self.view(), &self.files, KEYSPACE, chunk, chunk).expect("builds");
         assert!(commit_segment(&self.engine, KEYSPACE, &record).expect("commits"));
     }
 
-    /// Seals the open chunk and covers what is sealed in all rollups.
+    /// Seals the open chunk and materializes all sealed events in every rollup.
     pub(crate) fn materialize(&mut self) {
         self.seal();
         for rollup in self.view().rollups().expect("reads").iter() {
@@ -218,21 +219,21 @@ impl Fixture {
         }
     }
 
-    /// The rows of a query as text, sorted, without the help of any rollup.
+    /// Returns a query's rows as sorted text, with the rollup rewrite disabled.
     pub(crate) async fn raw(&self, sql: &str) -> Vec<String> {
         let mut rows = self.with_setting("galoo.rewrite", "false", sql).await;
         rows.sort();
         rows
     }
 
-    /// The rows of a query as text, with a setting.
+    /// Returns a query's rows as text, with one session setting changed.
     pub(crate) async fn with_setting(&self, name: &str, value: &str, sql: &str) -> Vec<String> {
         let context = self.context();
         context.state_ref().write().config_mut().options_mut().set(name, value).expect("a setting");
         Self::ask(&context, sql).await
     }
 
-    /// The rows of a query as text, in the order in which they come.
+    /// Returns a query's rows as text, in result order.
     pub(crate) async fn ordered(&self, sql: &str) -> Vec<String> {
         Self::ask(&self.context(), sql).await
     }
@@ -244,7 +245,7 @@ impl Fixture {
         Self::lines(&collect(plan, session.task_ctx()).await.expect("runs"))
     }
 
-    /// The same of DataFusion's own plan, whatever the query.
+    /// Returns a query's rows as text, in result order, without using the fast paths.
     pub(crate) async fn planned(&self, sql: &str) -> Vec<String> {
         Self::lines(&self.context().sql(sql).await.expect("plans").collect().await.expect("runs"))
     }
@@ -254,7 +255,7 @@ impl Fixture {
         text.lines().skip(3).filter(|line| line.starts_with('|')).map(str::to_owned).collect()
     }
 
-    /// The rows of a query as text, sorted.
+    /// Returns a query's rows as sorted text.
     pub(crate) async fn rows(&self, sql: &str) -> Vec<String> {
         let mut rows = self.ordered(sql).await;
         rows.sort();

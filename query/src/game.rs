@@ -1,4 +1,7 @@
-//! A game's tables, each made when a statement names it: what a table of all properties costs, only those pay who read it.
+//! The schema provider for a game's tables.
+//!
+//! Each table is created only when a statement names it, so statements that do not read a wide table do not pay for
+//! building its schema.
 
 use std::{
     collections::BTreeSet,
@@ -29,10 +32,11 @@ const STATE: &str = "state";
 const STATE_VERSIONS: &str = "state_versions";
 const PLAYERS: &str = "players";
 
-/// Names of the tables that every game has.
+/// The names of the built-in tables that every game has.
 pub(crate) const OWN_TABLES: [&str; 4] = [EVENTS, STATE, STATE_VERSIONS, PLAYERS];
 
-/// The rollups of some shards, read when they are first wanted: that looks into each shard, and most statements need none.
+/// The rollup definitions of a set of shards. They are loaded lazily, because loading reads every shard and most
+/// statements need none.
 #[derive(Default)]
 pub(crate) struct Rollups {
     shards: Arc<[View]>,
@@ -53,29 +57,29 @@ impl Rollups {
     }
 }
 
-/// The tables over one cut of a game's shards; none without shards.
+/// A game's tables in one read snapshot. A snapshot without shards has no tables.
 #[derive(Clone)]
 pub(crate) struct GameTables {
     pub(crate) game: Arc<str>,
     pub(crate) cut: ReadSnapshot,
     pub(crate) rollups: Arc<Rollups>,
-    /// A session without a catalog, of which others are made.
+    /// The base session, without a catalog, from which query sessions are cloned.
     pub(crate) session: Arc<SessionState>,
     pub(crate) cache: Arc<RollupCache>,
     pub(crate) layouts: Layouts,
     pub(crate) partitions: usize,
-    /// Views that are being planned, each for the one before. The meta group keeps none that reads itself.
+    /// The nesting depth of the views being planned. The meta group rejects cyclic views.
     pub(crate) depth: usize,
 }
 
 impl GameTables {
-    /// Makes a session in which these are the tables.
+    /// Creates a session whose default schema contains these tables.
     pub(crate) fn context(self) -> Result<SessionContext> {
         let (session, game) = (self.session.clone(), self.game.clone());
         crate::context(&session, &game, Arc::new(self))
     }
 
-    /// The events, those that were stored until the time of the cut.
+    /// Returns the `events` table. With `AS OF`, it contains only events ingested up to that time.
     fn events(&self) -> Result<Arc<dyn TableProvider>> {
         let (shards, rollups, cache) = (self.cut.shards.clone(), self.rollups.clone(), self.cache.clone());
         let events = Arc::new(EventsTable::new(shards, rollups, cache, &self.layouts, self.partitions)?);
@@ -86,7 +90,7 @@ impl GameTables {
         Ok(Arc::new(ViewTable::new(plan, None)))
     }
 
-    /// A view, planned over the same cut.
+    /// Plans a view over the same snapshot.
     async fn view(&self, view: &ViewDefinition) -> Result<Arc<dyn TableProvider>> {
         if self.depth >= VIEW_PARTS_MAX {
             return plan_err!("view {:?} is nested more than {VIEW_PARTS_MAX} views deep", view.name);
@@ -101,12 +105,13 @@ impl GameTables {
         self.cut.views.iter().find(|view| view.name == name)
     }
 
-    /// The rollup that has a table, and which of its tiers that is.
+    /// Returns the rollup and the tier index of the table `name`.
     fn find_tier(&self, name: &str) -> Result<Option<(RollupVersions, usize)>> {
         RollupVersions::of_table(&self.cut.shards, name).map_err(external)
     }
 
-    /// DataFusion's lists cannot fail, and leave out a rollup that cannot be read: who names it hears why.
+    /// Returns whether `name` is a rollup table. DataFusion's table listings cannot fail, so they omit an unreadable
+    /// rollup. A query that names it gets the error.
     fn is_tier(&self, name: &str) -> bool {
         matches!(self.find_tier(name), Ok(Some(_)))
     }
@@ -138,7 +143,7 @@ impl SchemaProvider for GameTables {
             return Ok(None);
         }
         let (shards, as_of) = (self.cut.shards.clone(), self.cut.as_of);
-        // A rollup or view of such a name would hide the game's own table, and is not made.
+        // Rollups and views cannot be created under these names, so they never shadow a built-in table.
         match name {
             EVENTS => return Ok(Some(self.events()?)),
             STATE => return Ok(Some(Arc::new(StateTable::cells(shards, as_of, self.partitions)))),
@@ -173,7 +178,7 @@ mod tests {
 
     use crate::fixture::{Fixture, KEYSPACE, event};
 
-    /// Names that the store uses, and what would collide with how they are written.
+    /// Covers properties named like built-in columns, and names that would collide with their prefixed form.
     #[tokio::test]
     async fn every_property_has_a_column_of_its_own() {
         let mut world = Fixture::empty();
@@ -237,7 +242,7 @@ mod tests {
         assert!(error.to_string().contains("0 tiers"), "{error}");
     }
 
-    /// A row that does not decode is in the way of whoever reads it, and of nobody else.
+    /// A corrupt row fails only the queries that read it.
     #[tokio::test]
     async fn state_of_some_players_is_read_without_the_others() {
         let mut world = Fixture::empty();

@@ -1,7 +1,9 @@
-//! Values within JSON texts, as Postgres finds them: `->` and `json_extract_path` give JSON, `->>` and `json_extract_path_text` text.
+//! PostgreSQL's JSON path operators: `->` and `json_extract_path` return JSON, while `->>` and `json_extract_path_text`
+//! return text.
 //!
-//! A step is a member's name, or an element's number: from 0, or from the end if it is negative. What is not there is null, and so is anything within a
-//! text that is no JSON: a property may be an object in one event and a word in the next. Numbers keep their digits.
+//! A path step is an object key or an array index. Indexes start at 0, and negative indexes count from the end. A
+//! missing value yields null. So does input that is not JSON, because a property may be an object in one event and a
+//! plain string in the next. Numbers keep all their digits.
 
 use std::{borrow::Cow, collections::HashMap, sync::Arc};
 
@@ -21,7 +23,7 @@ use datafusion::{
 };
 use serde_json::value::RawValue;
 
-/// Makes the functions and their operators known.
+/// Registers the functions and their operators.
 pub(crate) fn register(session: &mut dyn FunctionRegistry) -> Result<()> {
     for gives in [ReturnKind::Json, ReturnKind::Text] {
         session.register_udf(Arc::new(function(gives)))?;
@@ -32,7 +34,7 @@ pub(crate) fn register(session: &mut dyn FunctionRegistry) -> Result<()> {
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
 enum ReturnKind {
     Json,
-    /// A string without its quotes, and null for JSON's.
+    /// Strings are unquoted, and JSON null becomes SQL null.
     Text,
 }
 
@@ -88,7 +90,7 @@ impl ScalarUDFImpl for ExtractPath {
     }
 }
 
-/// A member of an object, or an element of an array.
+/// Returns the object member or array element that `step` selects.
 fn within<'a>(json: &'a str, step: &str) -> Option<&'a str> {
     if json.trim_start().starts_with('{') {
         return serde_json::from_str::<HashMap<String, &RawValue>>(json).ok()?.remove(step).map(RawValue::get);
@@ -98,7 +100,7 @@ fn within<'a>(json: &'a str, step: &str) -> Option<&'a str> {
     elements.get(from.checked_add_signed(number)?).copied().map(RawValue::get)
 }
 
-/// Plans the operators as the functions.
+/// Plans `->` and `->>` as calls to the corresponding functions.
 #[derive(Debug)]
 struct ArrowOperatorPlanner;
 

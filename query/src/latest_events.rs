@@ -1,8 +1,9 @@
-//! `ORDER BY event_time DESC LIMIT n` reads the newest events alone.
+//! Makes `ORDER BY event_time DESC LIMIT n` read only the newest events.
 //!
-//! A rule tells the scan how many are wanted. Each of its partitions, on whichever node, then looks at nothing but times, the newest source first, until
-//! it knows from when on its own newest ones are; of those it reads all columns. DataFusion sorts what comes. That is right only where the scan lets no
-//! event through that a filter drops later: so for filters on player, type and time.
+//! An optimizer rule passes `n` to the scan. Each partition, local or remote, first reads only the event times, newest
+//! source first, until it knows the time of its `n`th newest event. It then reads all columns from that time onwards,
+//! and DataFusion sorts the result. This is correct only if no later filter drops an event that the scan returns, so
+//! the rule applies only with exact filters on player, type and time.
 
 use std::{cmp::Reverse, collections::BinaryHeap, sync::Arc};
 
@@ -18,10 +19,10 @@ use galoo_storage::scan::{Column, EventFilter};
 
 use crate::{EventsTable, events::ScanSource, fast_path::column_index_in, pushdown};
 
-/// For more events than so many all are read.
+/// The largest LIMIT to which the rule applies. Larger limits read all events.
 const NEWEST_MAX: usize = 1 << 20;
 
-/// The rule. It comes behind those that push filters and limits down.
+/// The optimizer rule. It must run after filter and limit pushdown.
 #[derive(Debug)]
 pub(crate) struct LatestEventsRule;
 
@@ -41,7 +42,7 @@ impl OptimizerRule for LatestEventsRule {
     }
 }
 
-/// The table that is enough for a sort, if that wants the newest events of one scan.
+/// Returns the limited table if `sort` selects the newest events of a single scan.
 fn newest_for(sort: &Sort) -> Option<EventsTable> {
     let count = sort.fetch.filter(|count| *count <= NEWEST_MAX)?;
     let (mut below, mut filters) = (sort.input.as_ref(), Vec::new());
@@ -53,7 +54,7 @@ fn newest_for(sort: &Sort) -> Option<EventsTable> {
                 filters.extend(split_conjunction(&filter.predicate));
                 &filter.input
             }
-            // Filters above these two would name other columns than the scan's.
+            // Filters above an alias or a projection would refer to different columns than the scan's.
             LogicalPlan::SubqueryAlias(alias) if filters.is_empty() => &alias.input,
             LogicalPlan::Projection(projection) if filters.is_empty() => {
                 place = column_index_in(&projection.input, projection.expr.get(place)?)?;
@@ -69,7 +70,7 @@ fn newest_for(sort: &Sort) -> Option<EventsTable> {
     (is_by_time && is_exact && scan.fetch.is_none()).then(|| events.newest(count))
 }
 
-/// Narrows the parts of a scan to the time of their newest so many events, with all that are as old as the last of them.
+/// Narrows the filters of `parts` to the time range of their newest `count` events, including ties.
 pub(crate) fn narrow(parts: &mut [ScanSource], count: usize) -> galoo_storage::Result<()> {
     let since = |filter: &EventFilter, from_ms: i64| {
         Arc::new(EventFilter { time_ms: filter.time_ms.start.max(from_ms)..filter.time_ms.end, ..filter.clone() })
@@ -84,7 +85,7 @@ pub(crate) fn narrow(parts: &mut [ScanSource], count: usize) -> galoo_storage::R
             for time_ms in batch?.column(0).as_primitive::<TimestampMillisecondType>().values() {
                 if *time_ms > from_ms {
                     newest.push(Reverse(*time_ms));
-                    // The oldest of as many as are wanted is the bound, and is not kept.
+                    // The oldest of the `count` newest times becomes the lower bound and leaves the heap.
                     if newest.len() >= count {
                         from_ms = newest.pop().map_or(from_ms, |Reverse(oldest)| oldest);
                     }

@@ -1,16 +1,18 @@
-//! Galoo's SQL: a game's tables on DataFusion.
+//! Galoo's SQL engine, which exposes a game's data as DataFusion tables.
 //!
-//! [`Engine::context`] makes a DataFusion session over views of a game's shards: one consistent cut, taken by the caller after
-//! everything acknowledged was applied. Tables: `events` ([`events`]), `state`, `state_versions` and `players` ([`state`]), and each
-//! [`rollup`], made when they are named ([`game`]). Filters on player, time, type and properties are pushed down to the shards
-//! ([`pushdown`]); DataFusion checks them again. So is a wish for the [`latest_events`] events. Some queries need no plan ([`fast_path`]).
-//! EXPLAIN says what a [`scan`] reads, and why no rollup answers.
+//! [`Engine::context`] creates a DataFusion session over a consistent read snapshot of a game's shards. The caller
+//! takes the snapshot after all acknowledged writes have been applied. The tables are `events` ([`events`]), `state`,
+//! `state_versions` and `players` ([`state`]), and each [`rollup`]. They are created on first use ([`game`]).
 //!
-//! [`views`] are queries under a name, and [`metrics`] a set of rollups and views that every game team wants. Beside writes, long queries have a
-//! [`share`] of the processors.
+//! Filters on player, time, type and properties are pushed down to the shards ([`pushdown`]), and DataFusion applies
+//! them again. A limit to the newest events is pushed down too ([`latest_events`]). Some queries bypass the optimizer
+//! ([`fast_path`]). EXPLAIN shows the data that a [`scan`] reads and why no rollup was used.
 //!
-//! Query knows no Raft and no network: it reads [`View`]s. Of a cut that has shards of other nodes, scans and partial aggregates are done
-//! there ([`distributed`]).
+//! [`views`] are named queries, and [`metrics`] is a predefined set of rollups and views for common game analytics.
+//! [`share`] limits the CPU time of long queries to protect writes.
+//!
+//! This crate knows nothing about Raft or node transport: it reads [`View`]s. If a snapshot includes remote shards,
+//! their scans and partial aggregates run on the nodes that hold them ([`distributed`]).
 
 mod approx_quantile;
 pub mod distributed;
@@ -66,32 +68,33 @@ use crate::{
 };
 pub use crate::{events::EventsTable, fast_path::physical_plan, rollup::RollupTable, share::Share, state::StateTable};
 
-/// Names of the columns that the store itself gives to `events`; a property of such a name is the column `prop.NAME`.
+/// The built-in columns of `events`. A property with one of these names becomes the column `prop.NAME`.
 pub const EVENT_COLUMNS: [&str; 6] = ["player_id", "event_time", "event_type", "seq", "ingest_time", "properties"];
 
-/// Before the name of a property that the store uses for a column of its own.
+/// The column name prefix for a property whose name collides with a built-in column.
 const PROPERTY_PREFIX: &str = "prop.";
 
-/// The schema of a game's tables.
+/// The SQL schema that contains a game's tables.
 const PUBLIC: &str = "public";
 
-/// Files that a sort which has spilled merges at once. Without a bound the first partition to merge takes all memory, and the next one fails.
+/// Maximum number of spill files that a sort merges at once. Without a limit, the first partition to merge takes all
+/// the memory and the next one fails.
 const MERGED_FILES_MAX: usize = 4;
 
-/// Memory and threads of all queries of a node together.
+/// Resource limits for all queries of a node.
 #[derive(Clone, Debug)]
 pub struct Options {
-    /// Bytes that sorts, joins and aggregates may hold; beyond it they spill to disk or are refused.
+    /// Total memory for sorts, joins and aggregates, in bytes. Above it they spill to disk or fail.
     pub memory_bytes_max: usize,
-    /// Bytes of them that one query may hold.
+    /// The part of that memory that one query may use, in bytes.
     pub memory_bytes_each: usize,
-    /// Partitions that one query works on at once.
+    /// The number of partitions that one query processes in parallel.
     pub partitions: usize,
-    /// Where to go on once that is full; the system's folder for temporary files if it is not said.
+    /// Where queries spill to disk. `None` uses the system's temporary directory.
     pub spill: Option<Spill>,
 }
 
-/// Room for what queries sort, join and aggregate beyond their memory.
+/// The directory and size limit for the spill files of sorts, joins and aggregates.
 #[derive(Clone, Debug)]
 pub struct Spill {
     dir: PathBuf,
@@ -99,7 +102,8 @@ pub struct Spill {
 }
 
 impl Spill {
-    /// Empties the folder: what an earlier process left there is nobody's. It may be a disk of its own.
+    /// Creates the directory and deletes any files left by an earlier process. The directory itself is retained,
+    /// because it may be a mount point.
     pub fn new(dir: &Path, bytes_max: u64) -> std::io::Result<Self> {
         std::fs::create_dir_all(dir)?;
         for left in std::fs::read_dir(dir)? {
@@ -120,39 +124,41 @@ impl Default for Options {
     }
 }
 
-/// One cut of a game's shards, and what is read over it.
+/// A consistent snapshot of a game's shards, with the game's views.
 #[derive(Clone, Default)]
 pub struct ReadSnapshot {
-    /// The shards; without any there are no tables.
+    /// The shards. A snapshot without shards has no tables.
     pub shards: Arc<[View]>,
-    /// Queries under a name.
+    /// The game's SQL views.
     pub views: Arc<[ViewDefinition]>,
-    /// Events that were stored by this time, as far as they are kept, and state as it was then.
+    /// The time of an `AS OF` query, which sees the retained events ingested up to that time and the state at that
+    /// time.
     pub as_of: Option<Hlc>,
 }
 
 impl ReadSnapshot {
-    /// The shards alone, as they are.
+    /// Creates a snapshot of `shards` without views or an `AS OF` time.
     pub fn of(shards: &[View]) -> Self {
         Self { shards: shards.into(), ..Self::default() }
     }
 }
 
-/// What all queries of a node share.
+/// The state that all queries of a node share.
 pub struct Engine {
-    /// A session without a catalog: functions, optimizer, memory pool and the place to spill to. Every context is a copy.
+    /// The base session with the functions, optimizer, memory pool and spill directory, but no catalog. Every context
+    /// is a clone of it.
     session: Arc<SessionState>,
     options: Options,
-    /// What reads of rollups leave for the next ones.
+    /// The cache for rollup reads.
     cache: Arc<RollupCache>,
     layouts: Layouts,
-    /// For cuts that have shards of other nodes.
+    /// The base session for snapshots that include remote shards.
     distributed: Option<Arc<SessionState>>,
 }
 
 impl Engine {
-    /// Makes the memory pool and the place to spill to. Reads of rollups leave in `cache` what the next ones can use; `functions` are known
-    /// to every query, in the place of others of their names.
+    /// Creates the engine with its memory pool and spill directory. Rollup reads use `cache`. `functions` are available
+    /// to every query and override built-in functions of the same name.
     pub fn new(options: Options, cache: Arc<RollupCache>, functions: Vec<ScalarUDF>) -> Result<Self> {
         let consumers = NonZeroUsize::new(5).unwrap_or(NonZeroUsize::MIN);
         let pool = TrackConsumersPool::new(FairSpillPool::new(options.memory_bytes_max), consumers);
@@ -162,15 +168,16 @@ impl Engine {
             runtime = runtime.with_temp_file_path(dir).with_max_temp_directory_size(*bytes_max);
         }
         let runtime = runtime.build_arc()?;
-        // No plan reads or writes files, whoever sent it.
+        // No plan may access local files, including plans received from other nodes.
         let files = Url::parse("file://").map_err(|error| DataFusionError::External(Box::new(error)))?;
         runtime.object_store_registry.deregister_store(&files)?;
         let config = SessionConfig::new()
-            // A view means what its query does: dialects differ in how operators bind.
+            // Views are parsed by this session and must mean the same as their original query. Dialects differ in
+            // operator precedence.
             .set_str("datafusion.sql_parser.dialect", "postgresql")
             .with_information_schema(true)
             .with_target_partitions(options.partitions)
-            // Tables that are worth it have several partitions themselves.
+            // Tables that benefit from parallelism already have several partitions.
             .with_round_robin_repartition(false)
             .with_create_default_catalog_and_schema(false)
             .with_option_extension(QuerySettings::default());
@@ -190,44 +197,44 @@ impl Engine {
         Ok(Self { session: Arc::new(session), options, cache, layouts: Layouts::default(), distributed: None })
     }
 
-    /// Has parts of queries done on the nodes that have the shards; and returns what runs parts of other nodes' queries here.
+    /// Enables distributed execution. Also returns the worker that runs other nodes' query fragments on this node.
     pub fn in_cluster(self, cluster: &Arc<dyn Cluster>) -> (Self, Worker) {
         let (session, worker) = distributed::open(&self.session, cluster, self.options.memory_bytes_each);
         (Self { distributed: Some(session), ..self }, worker)
     }
 
-    /// Bytes that queries hold to sort, join and aggregate, and may hold.
+    /// Returns the bytes currently reserved for sorts, joins and aggregates, and their limit.
     pub fn query_memory(&self) -> (usize, usize) {
         (self.session.runtime_env().memory_pool.reserved(), self.options.memory_bytes_max)
     }
 
-    /// Leaves queries no more of the disk than is free.
+    /// Caps the spill limit so that queries can use at most `bytes_free` more bytes of disk.
     pub fn limit_spill(&self, bytes_free: u64) {
         let Some(Spill { bytes_max, .. }) = self.options.spill else { return };
         let disk = &self.session.runtime_env().disk_manager;
         let limit = bytes_max.min(disk.used_disk_space().saturating_add(bytes_free));
         if limit != disk.max_temp_directory_size() {
-            // It fails only where there is no folder.
+            // This fails only if no spill directory is configured.
             let _ = disk.set_max_temp_directory_size(limit);
         }
     }
 
-    /// Makes what a query of a session runs in: with a part of the memory.
+    /// Creates the execution context for one query, with the per-query memory limit.
     pub fn task(&self, session: &SessionState) -> Arc<TaskContext> {
         let task = TaskContext::from(session);
         let memory = memory::part_of(&task.runtime_env(), self.options.memory_bytes_each);
         Arc::new(task.with_runtime(memory))
     }
 
-    /// Makes a session whose catalog is the game.
+    /// Creates a session whose catalog is the game.
     ///
     /// # Errors
-    /// The rollups of other nodes' shards cannot be read.
+    /// The snapshot includes remote shards, and the rollup definitions cannot be read.
     pub fn context(&self, game: &str, cut: ReadSnapshot) -> Result<SessionContext> {
         let rollups = Rollups::of(cut.shards.clone());
         let is_spread = cut.shards.iter().any(|view| view.remote_location().is_some());
         if is_spread {
-            // A node that is lost must not look like a game without rollups to who lists its tables.
+            // Table listings ignore errors, so fail here. Otherwise a lost node would look like a game without rollups.
             rollups.all()?;
         }
         let session = self.distributed.as_ref().filter(|_| is_spread).unwrap_or(&self.session).clone();
@@ -236,12 +243,12 @@ impl Engine {
     }
 }
 
-/// Makes a session with one catalog, in which names without a schema mean those of this one.
+/// Creates a session with a single catalog, whose default schema is `public`.
 fn context(session: &SessionState, catalog_name: &str, public: Arc<dyn SchemaProvider>) -> Result<SessionContext> {
     let catalog = MemoryCatalogProvider::new();
     catalog.register_schema(PUBLIC, public)?;
     let mut session = session.clone();
-    // A copy shares the list of what it is a copy of.
+    // A cloned session shares the original's catalog list, so replace the list.
     session.register_catalog_list(Arc::new(MemoryCatalogProviderList::new()));
     let names = &mut session.config_mut().options_mut().catalog;
     (names.default_catalog, names.default_schema) = (catalog_name.to_owned(), PUBLIC.to_owned());

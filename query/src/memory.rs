@@ -1,4 +1,4 @@
-//! What one query may hold of the memory of all.
+//! Limits one query's share of the node's memory pool.
 
 use std::{
     fmt,
@@ -16,7 +16,8 @@ use datafusion::{
     },
 };
 
-/// A part of a pool. What would go beyond it is refused, so that whoever asks spills to disk, or fails.
+/// A per-query limit on top of the shared pool. An allocation above the limit is rejected, so the operator spills to
+/// disk or fails.
 #[derive(Debug)]
 struct QueryMemoryPool {
     of: Arc<dyn MemoryPool>,
@@ -24,7 +25,7 @@ struct QueryMemoryPool {
     bytes_max: usize,
 }
 
-/// Gives a query a part of the memory, and everything else of the environment.
+/// Returns a copy of the runtime environment whose memory pool is limited to `bytes_max`.
 pub(crate) fn part_of(all: &RuntimeEnv, bytes_max: usize) -> Arc<RuntimeEnv> {
     let part = QueryMemoryPool { of: all.memory_pool.clone(), bytes: AtomicUsize::new(0), bytes_max };
     Arc::new(RuntimeEnv { memory_pool: Arc::new(part), ..all.clone() })
@@ -60,7 +61,7 @@ impl MemoryPool for QueryMemoryPool {
     }
 
     fn try_grow(&self, reservation: &MemoryReservation, bytes: usize) -> Result<()> {
-        // To spill takes memory too: who has much to spill leaves the last quarter for that.
+        // Spilling needs memory too, so a large spillable consumer must leave the last quarter free.
         let quarter = self.bytes_max / 4;
         let has_much = reservation.consumer().can_spill() && reservation.size() > quarter / 2;
         let bytes_max = self.bytes_max - if has_much { quarter } else { 0 };

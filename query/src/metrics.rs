@@ -1,7 +1,11 @@
-//! `CREATE GAME METRICS`: the rollups and views that most game teams want, made with one statement.
+//! `CREATE GAME METRICS`, which creates the rollups and views for common game analytics in one statement.
 //!
-//! What each of them means is written down beside it, in the SQL of `metrics/`. Names of event types and properties are options, because
-//! every game has its own: a part that needs a property is made when the statement names it.
+//! The definitions are SQL templates in `metrics/`, where comments describe each metric. Event types and property names
+//! differ between games, so they are options. A template that needs a property is used only if the statement names that
+//! property.
+//!
+//! Lines that start with `--` are removed from the templates before they are split at `;` and filled in, so comments
+//! are never stored. A comment must be on a line of its own.
 
 use std::collections::BTreeMap;
 
@@ -22,7 +26,7 @@ pub enum Statement {
     Drop,
 }
 
-/// A rollup or a view of the metrics; each reads only those before it.
+/// A rollup or view of the game metrics. Each depends only on objects earlier in the list.
 #[derive(Clone, Debug, PartialEq)]
 pub enum MetricObject {
     /// A rollup.
@@ -32,7 +36,7 @@ pub enum MetricObject {
 }
 
 impl MetricObject {
-    /// Its name.
+    /// Returns the object's name.
     pub fn name(&self) -> &str {
         match self {
             Self::Rollup(rollup) => &rollup.name,
@@ -41,18 +45,18 @@ impl MetricObject {
     }
 }
 
-/// What an option's value is.
+/// The type of an option's value.
 #[derive(Clone, Copy, PartialEq)]
 enum Kind {
-    /// Event types, divided by commas.
+    /// A comma-separated list of event types.
     Types,
     /// A column of `events`.
     Column,
-    /// A time.
+    /// A time interval.
     Span,
 }
 
-/// Every option, with its value where it need not be given.
+/// The name, type and default value of every option.
 const OPTIONS: [(&str, Kind, Option<&str>); 12] = [
     ("login", Kind::Types, Some("login")),
     ("logout", Kind::Types, Some("logout")),
@@ -70,10 +74,10 @@ const OPTIONS: [(&str, Kind, Option<&str>); 12] = [
 
 const FUNNEL: &str = "funnel";
 
-/// An option names at most this many event types; so many steps has a funnel.
+/// Maximum number of event types in one option, and therefore of steps in a funnel.
 const TYPES_MAX: usize = 20;
 
-/// The SQL of each part, and the options without which it is not made.
+/// The SQL templates, each with the options that it requires.
 const PARTS: [(&[&str], &str); 7] = [
     (&[], include_str!("metrics/activity.sql")),
     (&[], include_str!("metrics/sessions.sql")),
@@ -85,10 +89,10 @@ const PARTS: [(&[&str], &str); 7] = [
 ];
 
 impl Statement {
-    /// Reads a statement; `None` when it is not about game metrics.
+    /// Parses a statement. Returns `None` if it is not about game metrics.
     ///
     /// # Errors
-    /// It does not parse, or an option is unknown or has no such value.
+    /// The statement has a syntax error, an unknown option or an invalid option value.
     pub fn parse(sql: &str) -> Result<Option<Self>, DefineError> {
         let mut parser = syntax::parser(sql)?;
         let creates = parser.parse_keyword(Keyword::CREATE);
@@ -107,7 +111,7 @@ impl Statement {
     }
 }
 
-/// Reads what stands in parentheses, as it is put into the SQL.
+/// Parses the `WITH` clause and returns the options, including defaults, as SQL fragments.
 fn options(parser: &mut Parser<'_>) -> Result<BTreeMap<&'static str, String>, DefineError> {
     let defaults = OPTIONS.iter().filter_map(|(name, kind, value)| Some((*name, written(name, *kind, (*value)?))));
     let mut values =
@@ -127,7 +131,7 @@ fn options(parser: &mut Parser<'_>) -> Result<BTreeMap<&'static str, String>, De
     Ok(values)
 }
 
-/// An option's value as it stands in SQL.
+/// Validates an option's value and quotes it as a SQL fragment.
 fn written(name: &str, kind: Kind, value: &str) -> Result<String, DefineError> {
     let quoted = |text: &str| format!("'{}'", text.replace('\'', "''"));
     let invalid =
@@ -148,7 +152,7 @@ fn written(name: &str, kind: Kind, value: &str) -> Result<String, DefineError> {
     }
 }
 
-/// The parts that these options make.
+/// Returns the rollups and views to create for these options.
 fn parts(values: &BTreeMap<&str, String>) -> Result<Vec<MetricObject>, DefineError> {
     let wanted = PARTS.iter().filter(|(needs, _)| needs.iter().all(|option| values.contains_key(option)));
     let lines = wanted.flat_map(|(_, sql)| sql.lines()).filter(|line| !line.trim_start().starts_with("--"));
@@ -158,7 +162,7 @@ fn parts(values: &BTreeMap<&str, String>) -> Result<Vec<MetricObject>, DefineErr
     statements.chain(funnel).map(|sql| part(&sql)).collect()
 }
 
-/// Puts the options' values where `{their names}` are.
+/// Replaces each `{name}` placeholder with the option's value.
 fn filled(sql: &str, values: &BTreeMap<&str, String>) -> String {
     let (mut text, mut rest) = (String::new(), sql);
     while let Some((before, (name, after))) =
@@ -181,7 +185,8 @@ fn part(sql: &str) -> Result<MetricObject, DefineError> {
     }
 }
 
-/// How many players took each step, and all steps before it first. Steps are event types as they stand in SQL.
+/// Builds the funnel query, which counts the players who reached each step after all earlier steps. `steps` is a
+/// comma-separated list of quoted event types.
 fn funnel(steps: &str) -> String {
     let names: Vec<&str> = steps.split(", ").collect();
     let places = 1..=names.len();
@@ -212,7 +217,7 @@ mod tests {
     const MINUTE_MS: i64 = 60_000;
     const DAY_MS: i64 = 86_400_000;
 
-    /// Makes the metrics of a statement over what the shard holds.
+    /// Creates the rollups and views of a `CREATE GAME METRICS` statement in the fixture.
     async fn with_metrics(world: &mut Fixture, sql: &str) {
         let Some(Statement::Create(parts)) = Statement::parse(sql).expect("parses") else { panic!("{sql} makes none") };
         for (id, part) in (1..).zip(parts) {
@@ -227,11 +232,11 @@ mod tests {
         row.split('|').map(str::trim).filter(|cell| !cell.is_empty()).collect()
     }
 
-    /// Players 0 to 999, of whom player p is active on each (1 + p % 10)th day of thirty.
+    /// There are 1,000 players over 30 days. Player p is active every (1 + p % 10) days.
     #[tokio::test]
     async fn days_and_retention_are_those_of_the_players() {
         let mut world = Fixture::empty();
-        // A shard to which nothing was written is not open yet.
+        // A shard cannot be read before its first write.
         world.put("p0", &[("s", "gold", 1)]);
         with_metrics(&mut world, "CREATE GAME METRICS").await;
         assert!(world.rows("SELECT * FROM daily_players").await.is_empty(), "nobody was there");
@@ -259,7 +264,7 @@ mod tests {
         }
     }
 
-    /// Player p logs in at minute p, and out an hour later.
+    /// Player p logs in at minute p and logs out an hour later.
     #[tokio::test]
     async fn concurrent_players_are_those_between_login_and_logout() {
         let mut world = Fixture::empty();
@@ -273,7 +278,7 @@ mod tests {
         assert_eq!(found, (0..1060).map(expected).collect::<Vec<_>>());
     }
 
-    /// What is bought, who joins which guild, what is scored, and how far players come.
+    /// Covers purchases, guild membership, scores, levels and funnels.
     #[tokio::test]
     async fn money_levels_scores_and_funnels_are_counted() {
         let mut world = Fixture::empty();
@@ -289,7 +294,7 @@ mod tests {
             vec![event(player, 5, "purchase", &properties); times * 52]
         };
         world.append(bought.into_iter().flat_map(buy).collect());
-        // To leave a guild that there is not is refused, and still logged.
+        // The game rejects leaving a guild that does not exist, but still logs the event.
         for (player, kind, guild, members, times) in [
             ("user1.comcast.com", "join_guild", "house_stark", 1, 4),
             ("user1.comcast.com", "leave_guild", "house_stark", -1, 3),
@@ -315,7 +320,7 @@ mod tests {
             event("bob", 7, "match", r#"{"points":9}"#),
             event("cid", 7, "match", r#"{"points":1}"#),
         ];
-        // Who has a step before the one ahead of it has not taken it.
+        // A step that occurs before the previous step does not count.
         events.extend([event("dan", 1, "level_complete", ""), event("dan", 2, "level_start", "")]);
         world.append(events);
         let options = "price = 'price', item = 'item', level = 'level', score = 'points', funnel = 'level_start, level_complete, match'";
@@ -375,7 +380,7 @@ mod tests {
             let sql = format!("CREATE GAME METRICS WITH ({options})");
             assert!(matches!(parse(&sql), Err(DefineError::Syntax(_))), "{options}");
         }
-        // What stands in an option stays what it is.
+        // Option values are not expanded as placeholders or interpreted as SQL.
         let Ok(Some(Statement::Create(parts))) =
             parse("CREATE GAME METRICS WITH (login = '{logout}', logout = 'a''); DROP')")
         else {
@@ -387,7 +392,7 @@ mod tests {
     proptest! {
         #![proptest_config(ProptestConfig { cases: galoo_harness::tier::pick(4, 24), ..ProptestConfig::default() })]
 
-        /// Days and sessions are those that one gets by walking through each player's events.
+        /// Compares daily activity and sessions with a model that iterates over each player's events.
         #[test]
         fn days_and_sessions_are_what_walking_through_events_gives(
             steps in prop::collection::vec((0usize..5, prop::sample::select(vec![1i64, 29, 30, 31, 200, 2_000, 12_000, 50_000]), 0usize..5), 1..80),

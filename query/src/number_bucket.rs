@@ -1,7 +1,8 @@
-//! `number_bucket(width, x)`: the start of the range of numbers that holds `x`, so that numbers make groups.
+//! `number_bucket(width, x)`: the start of the range that contains `x`, for grouping by numbers.
 //!
-//! Ranges are `[n * width, (n + 1) * width)`: of integers for an integer width, of floats for a float one. What lies in no
-//! range (a start below all integers, a float of more than 2^53 widths) is null.
+//! Ranges are `[n * width, (n + 1) * width)`. The result is an integer if both arguments are integers, and a float
+//! otherwise. It is null if the start cannot be represented: below the smallest integer, or for a float of more than
+//! 2^53 widths.
 
 use std::sync::Arc;
 
@@ -25,7 +26,7 @@ struct NumberBucket {
     signature: Signature,
 }
 
-/// Makes the function.
+/// Creates the scalar function.
 pub(crate) fn function() -> ScalarUDF {
     ScalarUDF::new_from_impl(NumberBucket { signature: Signature::user_defined(Volatility::Immutable) })
 }
@@ -42,8 +43,8 @@ fn width(value: &ScalarValue) -> Result<Width> {
     }
 }
 
-/// Returns the width and the number of an expression that is a bucket of numbers. A float has a float width, also if it is
-/// written without a fraction.
+/// Returns the width and the operand if `expr` is a call to `number_bucket`. `number` returns the operand's type. A
+/// float operand always gets a float width, even if the width is written as an integer.
 pub(crate) fn of(expr: &Expr, number: impl Fn(&Expr) -> Option<DataType>) -> Result<Option<(Width, &Expr)>> {
     let Expr::ScalarFunction(call) = expr else { return Ok(None) };
     let [Expr::Literal(found, _), over] = call.args.as_slice() else { return Ok(None) };

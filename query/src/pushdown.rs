@@ -1,7 +1,8 @@
-//! Which filters on `events` a shard can use: conjunctions over player, time, type and [`properties`].
+//! Filter pushdown for `events`: conjunctions of conditions on player, time, type and [`properties`].
 //!
-//! What is pushed down only narrows what is read; DataFusion applies every filter again, so that an approximation here
-//! costs time and never a wrong answer. Only [`is_exact`] must be right: who reads the newest events, or one player's, relies on it.
+//! A pushed-down filter only narrows the scan. DataFusion applies every filter again, so an over-approximation costs
+//! time but never gives a wrong result. The exception is [`is_exact`], which must be precise because the newest-events
+//! rule and the player fast path rely on it.
 
 pub(crate) mod properties;
 
@@ -15,19 +16,19 @@ use galoo_storage::scan::EventFilter;
 
 const EVENT_TIME: &str = "event_time";
 
-/// Returns whether a filter narrows what is read.
+/// Returns whether a filter narrows the scan.
 pub(crate) fn is_useful(filter: &Expr) -> bool {
     let mut narrowed = EventFilter::default();
     narrow(&mut narrowed, filter, EVENT_TIME);
     narrowed != EventFilter::default()
 }
 
-/// Returns whether a shard lets just those events through that pass a filter.
+/// Returns whether a shard returns exactly the events that pass `filter`.
 pub(crate) fn is_exact(filter: &Expr) -> bool {
     event_times(filter).is_some() || matches!(alternatives(filter), Some(("player_id" | "event_type", _)))
 }
 
-/// Answers DataFusion for each filter: one that narrows what is read is taken, and checked again by DataFusion.
+/// Reports pushdown support to DataFusion: inexact for each filter that narrows the scan, unsupported otherwise.
 pub(crate) fn decide(filters: &[&Expr], narrows: impl Fn(&Expr) -> bool) -> Vec<TableProviderFilterPushDown> {
     let decide = |filter: &&Expr| match narrows(filter) {
         true => TableProviderFilterPushDown::Inexact,
@@ -36,19 +37,19 @@ pub(crate) fn decide(filters: &[&Expr], narrows: impl Fn(&Expr) -> bool) -> Vec<
     filters.iter().map(decide).collect()
 }
 
-/// Returns what the conjunction of the filters lets a shard skip.
+/// Converts the conjunction of `filters` to a storage filter.
 pub(crate) fn event_filter(filters: &[Expr]) -> EventFilter {
     let mut all = EventFilter::default();
     filters.iter().for_each(|filter| narrow(&mut all, filter, EVENT_TIME));
     all
 }
 
-/// Returns for which times of events a filter holds, in milliseconds, if it says nothing else.
+/// Returns the range of event times, in milliseconds, if `filter` is purely a range condition on `event_time`.
 pub(crate) fn event_times(filter: &Expr) -> Option<Range<i64>> {
     times(filter, EVENT_TIME)
 }
 
-/// The same of any column of times.
+/// Returns the range in milliseconds if `filter` is purely a range condition on the timestamp column `name`.
 pub(crate) fn times(filter: &Expr, name: &str) -> Option<Range<i64>> {
     let is_time = |expr: &Expr| literal(expr).and_then(millis).is_some();
     let is_column = |expr: &Expr| matches!(expr, Expr::Column(column) if column.name == name);
@@ -66,7 +67,7 @@ pub(crate) fn times(filter: &Expr, name: &str) -> Option<Range<i64>> {
     says_it_all.then(|| time_range(std::slice::from_ref(filter), name))
 }
 
-/// Returns the times of a column, in milliseconds, that the conjunction of the filters lets through.
+/// Returns the range of a timestamp column, in milliseconds, that the conjunction of `filters` allows.
 pub(crate) fn time_range(filters: &[Expr], column: &str) -> Range<i64> {
     let mut all = EventFilter::default();
     filters.iter().for_each(|filter| narrow(&mut all, filter, column));
@@ -103,8 +104,9 @@ fn narrow(all: &mut EventFilter, filter: &Expr, time: &str) {
     }
 }
 
-/// The column of which a filter says that it is one of some texts, and nothing else: by `=`, by `IN`, or by both joined by OR, as the
-/// optimizer writes a short `IN`.
+/// Returns the column and the values if `filter` only tests that one column equals one of several strings.
+///
+/// It recognizes `=`, `IN`, and an `OR` of these, which is how the optimizer rewrites a short `IN`.
 pub(crate) fn alternatives(filter: &Expr) -> Option<(&str, Vec<String>)> {
     let constant = |expr: &Expr| literal(expr).and_then(text);
     match filter {
@@ -128,7 +130,7 @@ pub(crate) fn alternatives(filter: &Expr) -> Option<(&str, Vec<String>)> {
 fn column(expr: &Expr) -> Option<&str> {
     match expr {
         Expr::Column(column) => Some(&column.name),
-        // A cast of a column between representations of the same text keeps its values.
+        // A cast between string representations preserves the values.
         Expr::Cast(cast) if cast.field.data_type().is_string() => column(&cast.expr),
         _ => None,
     }
@@ -145,7 +147,7 @@ fn text(value: &ScalarValue) -> Option<String> {
     value.try_as_str().flatten().map(str::to_owned)
 }
 
-/// Milliseconds of a timestamp, and whether it lies behind their start.
+/// Returns a timestamp in milliseconds, rounded down, and whether it has a sub-millisecond remainder.
 fn millis(value: &ScalarValue) -> Option<(i64, bool)> {
     let divided = |value: i64, by: i64| (value.div_euclid(by), value.rem_euclid(by) != 0);
     match value {
@@ -177,7 +179,7 @@ fn compare(all: &mut EventFilter, column: &str, op: Operator, value: &ScalarValu
     }
 }
 
-/// Keeps to texts of a list, and to those of an earlier list.
+/// Restricts the players or event types to `texts`, intersecting with any earlier restriction.
 fn one_of(all: &mut EventFilter, column: &str, texts: Vec<String>) {
     let kept = match column {
         "player_id" => &mut all.players,

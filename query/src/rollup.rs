@@ -1,4 +1,4 @@
-//! A rollup as a table: a row a bucket and group, merged over all shards of one cut.
+//! A rollup as a table, with one row per bucket and group, merged over all shards of a read snapshot.
 
 pub(crate) mod analyze;
 pub mod define;
@@ -39,23 +39,23 @@ use galoo_storage::{
 
 use crate::{pushdown, scan::TableExec, stream::Partition};
 
-/// Rows of a batch.
+/// Maximum number of rows in a batch.
 const BATCH_ROWS: usize = 8_192;
-/// Of one with sketches, which have kilobytes each.
+/// Maximum number of rows in a batch with sketches, which take kilobytes each.
 const BATCH_SKETCHES: usize = 128;
 
-/// A rollup over one cut of its shards.
+/// One tier of a rollup in one read snapshot.
 #[derive(Clone)]
 pub struct RollupTable {
     views: Arc<[View]>,
-    /// With those whose place it took: they may have buckets that it lacks.
+    /// The rollup and its earlier versions, which may hold buckets that the newest version lacks.
     rollup: RollupVersions,
     tier: usize,
     cache: Arc<RollupCache>,
     schema: SchemaRef,
-    /// It is asked for another time than now, of which cells say nothing.
+    /// Whether the query uses `AS OF`, which rollups cannot serve because their cells have no history.
     is_past: bool,
-    /// It is read for some of its buckets alone, and with what lies around them.
+    /// If set, only this range of buckets is read, and the events at its edges are folded in.
     time: Option<(Range<i64>, Arc<Edges>)>,
 }
 
@@ -81,10 +81,10 @@ fn aggregate_type(aggregate: &Aggregate) -> DataType {
 }
 
 impl RollupTable {
-    /// Makes the table of a rollup's tier.
+    /// Creates the table for one tier of a rollup.
     pub fn new(views: Arc<[View]>, rollup: RollupVersions, tier: usize, cache: Arc<RollupCache>) -> Self {
         let definition = &rollup.newest;
-        // Buckets of an earlier one have nothing of what was added.
+        // Aggregates added by `ALTER ROLLUP` are null in the buckets of earlier versions.
         let added_from = rollup.earlier.iter().map(|one| one.aggregates.len()).min().unwrap_or(usize::MAX);
         let field = |(name, shown): &(String, OutputColumn)| match shown {
             OutputColumn::Bucket => Field::new(name, TIME, false),
@@ -104,17 +104,17 @@ impl RollupTable {
         Self { views, rollup, tier, cache, schema, is_past: false, time: None }
     }
 
-    /// The same table, which says that it has no past when it is read.
+    /// Marks the table as part of an `AS OF` query, so that reading it fails.
     pub(crate) fn of_the_past(self) -> Self {
         Self { is_past: true, ..self }
     }
 
-    /// The same table of these buckets and what lies around them.
+    /// Restricts the table to `buckets_ms` plus the events in `edges`.
     pub(crate) fn of_time(self, buckets_ms: Range<i64>, edges: Arc<Edges>) -> Self {
         Self { time: Some((buckets_ms, edges)), ..self }
     }
 
-    /// The same table with sketches in the place of what is read out of them.
+    /// Makes the table return encoded sketches instead of their estimates.
     pub(crate) fn with_sketches(self) -> Self {
         let definition = &self.rollup.newest;
         let fields = self.schema.fields().iter().zip(&definition.columns).map(|(field, (name, shown))| match shown {
@@ -126,17 +126,17 @@ impl RollupTable {
         Self { schema: Arc::new(Schema::new(fields.collect::<Vec<_>>())), ..self }
     }
 
-    /// By what rows come, ascending and nulls first: bucket and groups. If the player is one of the groups they come by player first, of
-    /// which no column shows the order.
+    /// Returns the sort order of the rows: bucket, then groups, ascending with nulls first. It is empty for a rollup
+    /// grouped by player, whose rows come in an order of players that no column reflects.
     pub(crate) fn order(&self) -> impl Iterator<Item = OutputColumn> {
         let definition = &self.rollup.newest;
-        // Of a bucket, `other` comes last, and its groups are null.
+        // With a group limit, the overflow group comes last in its bucket although its group columns are null.
         let groups = if definition.groups_max.is_some() { 0 } else { definition.groups.len() };
         let is_shown = !definition.groups_by_player();
         std::iter::once(OutputColumn::Bucket).chain((0..groups).map(OutputColumn::Group)).filter(move |_| is_shown)
     }
 
-    /// That order, as far as the columns that are wanted show it.
+    /// Returns the longest prefix of the sort order that the columns in `shown` contain.
     fn ordering(&self, shown: &[OutputColumn], schema: &Schema) -> Option<LexOrdering> {
         let places = self.order().map_while(|wanted| shown.iter().position(|shown| *shown == wanted));
         let options = SortOptions { descending: false, nulls_first: true };
@@ -144,7 +144,7 @@ impl RollupTable {
         LexOrdering::new(places.map(|place| PhysicalSortExpr::new(column(place), options)))
     }
 
-    /// How many events are not in the cells yet that answer for the latest of some buckets.
+    /// Returns the number of unmaterialized events in the rollup version that serves the latest of `buckets_ms`.
     fn behind(&self, aggregates: usize, buckets_ms: &Range<i64>) -> galoo_storage::Result<u64> {
         let stretches = self.rollup.stretches(&self.views, self.tier, aggregates, buckets_ms)?;
         let Some((latest, _)) = stretches.last() else { return Ok(0) };
@@ -152,7 +152,7 @@ impl RollupTable {
         self.views.iter().map(behind).sum()
     }
 
-    /// What is read, and how many events are not in the cells yet: they are added.
+    /// Describes the scan for EXPLAIN, including the number of unmaterialized events that the read adds.
     fn details(&self, aggregates: usize, buckets_ms: &Range<i64>) -> String {
         let behind = self.behind(aggregates, buckets_ms);
         let behind = behind.map_or_else(|error| error.to_string(), |events| format!("{events} events are added"));
@@ -161,7 +161,8 @@ impl RollupTable {
         format!("rollup {} of {} shards, {behind}{edges}", self.rollup.newest.table(self.tier), self.views.len())
     }
 
-    /// Reads some columns of some buckets, and what lies around them; `schema` names the columns.
+    /// Builds the execution plan that reads the columns `shown` of `buckets`, plus the events in `edges`. `schema`
+    /// names the output columns.
     pub(crate) fn read(
         &self,
         shown: Vec<OutputColumn>,
@@ -203,7 +204,7 @@ impl RollupTable {
         Ok(Arc::new(TableExec::new(schema, vec![partition], ordering, limit, Arc::new(details), reads)?))
     }
 
-    /// What the column of a name shows.
+    /// Returns the meaning of the column with this name.
     pub(crate) fn shown(&self, column: &str) -> Option<OutputColumn> {
         self.rollup.newest.columns.iter().find(|(name, _)| name == column).map(|(_, shown)| *shown)
     }
@@ -214,10 +215,10 @@ impl RollupTable {
     }
 }
 
-/// Rows of a read, batch by batch: of the columns that are wanted.
+/// An iterator that converts rollup rows to record batches.
 struct Batches {
     definition: Arc<Definition>,
-    /// The wanted columns.
+    /// The projected columns.
     shown: Vec<OutputColumn>,
     schema: SchemaRef,
     rows: RollupRows,
@@ -239,7 +240,7 @@ impl Batches {
                     OutputColumn::Bucket => column.append_int(Some(row.bucket_ms()?)),
                     OutputColumn::Group(place) => column.append(&groups[*place]),
                     OutputColumn::IsOther => column.append(&Value::Bool(row.is_other())),
-                    // It was added later.
+                    // The aggregate was added in a later version of the rollup.
                     OutputColumn::Aggregate(place) if *place >= self.definition.aggregates.len() => {
                         column.append(&Value::Null)
                     }
@@ -268,7 +269,7 @@ impl Iterator for Batches {
     }
 }
 
-/// A column that is being filled; what does not have its type is null.
+/// An array builder for one column. A value of another type is appended as null.
 enum Builder {
     Time(TimestampMillisecondBuilder),
     Int(Int64Builder),
@@ -370,7 +371,7 @@ mod tests {
     use super::*;
     use crate::fixture::Fixture;
 
-    /// It ends while it folds what is not covered, and leaves nothing behind that the next one would take for whole.
+    /// A read cancelled while folding unmaterialized events must not leave a partial result in the cache.
     #[tokio::test]
     async fn a_read_can_be_cancelled() {
         let mut world = Fixture::new();

@@ -1,4 +1,5 @@
-//! A scan of one of a game's tables, which says in EXPLAIN what it reads, and in EXPLAIN ANALYZE what that came to.
+//! The execution plan node for scans of a game's tables. It describes the scan in EXPLAIN and reports read statistics
+//! in EXPLAIN ANALYZE.
 
 use std::{
     fmt,
@@ -29,25 +30,25 @@ use galoo_storage::{scan::ReadStats, view::View};
 
 use crate::{events, state};
 
-/// A task that has taken a scan's batches for so long yields before the next one. Only then can it be cancelled, or its thread serve others; Tokio's
-/// own budget counts batches, however long each takes.
+/// A task that has consumed a scan's batches for this long yields, so that it can be cancelled and its thread can run
+/// other tasks. Tokio's own budget counts batches, regardless of how long each takes.
 const TIME_SLICE_MAX: Duration = Duration::from_millis(10);
 
-/// Tells more of a scan; asked only when somebody looks.
+/// Describes a scan for EXPLAIN. It is called only when the plan is displayed.
 pub(crate) type Details = Arc<dyn Fn() -> String + Send + Sync>;
 
-/// A scan: DataFusion's own of streams, with words and counts beside.
+/// A scan: DataFusion's `StreamingTableExec` with a description and read statistics.
 #[derive(Clone)]
 pub(crate) struct TableExec {
     streams: Arc<dyn ExecutionPlan>,
     details: Details,
     reads: Arc<ReadStats>,
-    /// Rows that are looked at, if it is known.
+    /// The number of rows before filtering, if known.
     rows: Option<u64>,
     shards: Option<Shards>,
 }
 
-/// What a scan reads of which shards: enough to do it where they are.
+/// The description of a scan and its shards, sufficient to run it on the nodes that hold them.
 #[derive(Clone)]
 pub(crate) struct Shards {
     pub(crate) table: Arc<Table>,
@@ -56,27 +57,27 @@ pub(crate) struct Shards {
 }
 
 impl Shards {
-    /// Whether any of them is on another node.
+    /// Returns whether any shard is on another node.
     pub(crate) fn has_remote(&self) -> bool {
         self.views.iter().any(|view| view.remote_location().is_some())
     }
 }
 
-/// The shards that may hold something of some players; all without.
+/// Returns the shards whose token ranges contain one of `players`, or all shards if `players` is `None`.
 pub(crate) fn of_players(views: &Arc<[View]>, players: Option<&Texts>) -> Arc<[View]> {
     let Some(players) = players else { return views.clone() };
     let tokens: Vec<_> = players.texts.iter().map(|player| Token::of(player)).collect();
     views.iter().filter(|view| tokens.iter().any(|token| view.range().contains(*token))).cloned().collect()
 }
 
-/// Reads a table of some shards.
+/// Builds the execution plan that scans `table` on the shards `views`.
 pub(crate) fn read(
     table: &Arc<Table>,
     views: &Arc<[View]>,
     partitions: usize,
     rows_max: Option<usize>,
 ) -> Result<TableExec> {
-    // What has one partition would have one on each node, and whoever limits or sorts it as a whole would not know.
+    // With one partition, DataFusion would treat a limit or sort as global, although it would run once per node.
     let is_spread = views.iter().any(|view| view.remote_location().is_some());
     let partitions = if is_spread { partitions.max(2) } else { partitions };
     let scan = match table.as_ref() {
@@ -87,7 +88,7 @@ pub(crate) fn read(
 }
 
 impl TableExec {
-    /// Makes the scan of some partitions, which count what they read.
+    /// Creates a scan over `partitions`, which record their reads in `reads`.
     pub(crate) fn new(
         schema: SchemaRef,
         partitions: Vec<Arc<dyn PartitionStream>>,
@@ -100,18 +101,18 @@ impl TableExec {
         Ok(Self { streams, details, reads, rows: None, shards: None })
     }
 
-    /// Tells how many rows there are, before any filter.
+    /// Sets the number of rows before filtering, for the optimizer's statistics.
     pub(crate) fn holding(self, rows: u64) -> Self {
         Self { rows: Some(rows), ..self }
     }
 
-    /// Says more in EXPLAIN.
+    /// Appends a note to the description in EXPLAIN.
     pub(crate) fn noting(self, note: &str) -> Self {
         let (details, note) = (self.details.clone(), note.to_owned());
         Self { details: Arc::new(move || format!("{}, {note}", details())), ..self }
     }
 
-    /// What it reads of which shards, if it can be done for some of them apart.
+    /// Returns the scan's table and shards, if the scan can be split by shard.
     pub(crate) fn shards(&self) -> Option<&Shards> {
         self.shards.as_ref()
     }
@@ -216,7 +217,7 @@ impl ExecutionPlan for TableExec {
     }
 
     fn try_swapping_with_projection(&self, projection: &ProjectionExec) -> Result<Option<Arc<dyn ExecutionPlan>>> {
-        // A scan that is done elsewhere reads what its shards' table says.
+        // A remote scan is rebuilt from `shards.table`, which would not include the projection.
         if self.shards.as_ref().is_some_and(Shards::has_remote) {
             return Ok(None);
         }

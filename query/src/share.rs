@@ -1,9 +1,9 @@
 //! Limits the CPU time of long queries while the node reports that writes are slow.
 //!
 //! A low thread priority does not protect writes: the kernel lets any thread finish its time slice, and a virtual disk
-//! needs CPU time too. Queries therefore sleep. Their CPU time is charged piece by piece (one poll of a future, one batch
-//! of a scan), first to the client's own allowance, which covers a dashboard, and then to the limit that all clients share.
-//! A client that has exhausted its allowance sleeps until the shared limit has paid for its last piece.
+//! needs CPU time too. Queries therefore sleep. Their CPU time is charged piece by piece (one poll of a future, one
+//! batch of a scan), first to the client's own allowance, which covers a dashboard, and then to the limit that all
+//! clients share. A client that has exhausted its allowance sleeps until the shared limit has paid for its last piece.
 //!
 //! The allowances and the shared limit are token buckets. Each is stored as the time at which its debt is repaid (the
 //! virtual scheduling algorithm of ITU-T I.371).
@@ -26,19 +26,19 @@ use moka::sync::Cache;
 use nix::time::{ClockId, clock_gettime};
 use tokio::time::{Sleep, sleep_until};
 
-/// A client may use one part in so many of a processor without waiting.
+/// A client's allowance is one CPU divided by this number, which is 4% of a CPU.
 const ALLOWANCE_PARTS: u32 = 25;
-/// It saves that up over so long: 100 ms of a processor.
+/// The period over which unused allowance accumulates. It amounts to a burst of 100 ms of CPU time.
 const SAVED_MAX: Duration = Duration::from_millis(2_500);
-/// Who has used up its allowance saves again after pauses of its own of so long, at the latest.
+/// A client that has exhausted its allowance starts to accumulate it again after at most this much idle time.
 const PAUSE: Duration = Duration::from_millis(100);
-/// Nobody rests longer for one piece; so late at most a statement hears that it is cancelled.
+/// The longest sleep after one piece of work. It also bounds how late a sleeping statement notices cancellation.
 const REST_MAX: Duration = Duration::from_secs(1);
-/// Clients that are remembered; one that is not has its whole allowance.
+/// Maximum number of clients tracked. An evicted client starts again with a full allowance.
 const CLIENTS_MAX: u64 = 4_096;
 
 tokio::task_local! {
-    /// For whom a task works.
+    /// The client that the current task is charged to.
     static CLIENT: Client;
 }
 
@@ -53,7 +53,7 @@ pub struct Share {
 impl Share {
     /// `limit_percent` returns the percentage of all CPUs that long queries may currently use; 100 means no limit.
     pub fn new(limit_percent: impl Fn() -> u32 + Send + Sync + 'static) -> Arc<Self> {
-        // Once is enough for a process.
+        // The tracer is process-wide, so later calls fail harmlessly.
         let _was_set = set_join_set_tracer(&Inherit);
         Arc::new(Self {
             cpus: thread::available_parallelism().map_or(1, usize::from) as f64,
@@ -69,7 +69,8 @@ impl Share {
         (percent < 100).then(|| self.cpus * f64::from(percent.max(1)) / 100.0)
     }
 
-    /// Does blocking work that statements may wait for, as a brief one of a new client. It asks between its pieces, and never rests.
+    /// Runs blocking work that statements may be waiting for. It is charged to a new client at each cancellation check,
+    /// but never sleeps.
     pub async fn run_awaited(self: &Arc<Self>, work: impl FnOnce(&CancelCheck) + Send + 'static) {
         let client = Client { share: self.clone(), allowance: Arc::new(Mutex::new(Instant::now())) };
         let work = move || {
@@ -83,7 +84,8 @@ impl Share {
         let _stopping = tokio::task::spawn_blocking(work).await;
     }
 
-    /// Does work for the client at an address, or for the node itself. What DataFusion spawns of it is the same client's.
+    /// Runs `work` and charges it to the client at an address, or to the node itself if `client` is `None`. Tasks that
+    /// DataFusion spawns are charged to the same client.
     pub fn run<F: Future>(
         self: &Arc<Self>,
         client: Option<SocketAddr>,
@@ -109,22 +111,22 @@ impl Ledger {
         }
         self.paid_at = (self.paid_at.max(now - took) + took.div_f64(cpus)).min(now + REST_MAX);
         let until = self.paid_at.max(now);
-        // To rest is no pause of its own.
+        // Forced sleep does not count as idle time, so it does not refill the allowance.
         *allowance = (*allowance).min(now + SAVED_MAX + PAUSE) + (until - now);
         until
     }
 }
 
-/// Somebody who asks.
+/// A client whose queries are charged for their CPU time.
 #[derive(Clone)]
 pub(crate) struct Client {
     share: Arc<Share>,
-    /// When it is whole again.
+    /// The time at which the allowance is full again.
     allowance: Arc<Mutex<Instant>>,
 }
 
 impl Client {
-    /// For whom this task works, if it is counted.
+    /// Returns the client that the current task is charged to, if any.
     pub(crate) fn current() -> Option<Self> {
         CLIENT.try_with(Self::clone).ok()
     }
@@ -145,12 +147,12 @@ impl Client {
         pieces.await
     }
 
-    /// Begins blocking work on this thread.
+    /// Starts accounting for blocking work on the current thread.
     pub(crate) fn pieces(self) -> Pieces {
         Pieces { began: Mutex::new(thread_time()), thread: thread::current().id(), client: self }
     }
 
-    /// Counts a piece that began at some time of this thread's; returns until when to rest.
+    /// Charges the CPU time that this thread has used since `began`. Returns until when to sleep.
     fn count_since(&self, began: Duration) -> Instant {
         let Some(cpus) = self.share.limit_cpus() else { return Instant::now() };
         let took = thread_time().saturating_sub(began);
@@ -158,17 +160,17 @@ impl Client {
     }
 }
 
-/// A client's work on one thread of scans.
+/// Accounts for a client's blocking scan work on one thread.
 pub(crate) struct Pieces {
     client: Client,
-    /// A view that asks may be dropped on another one.
+    /// The working thread. A view's cancellation check holds this value and may be dropped on another thread.
     thread: ThreadId,
-    /// The thread's time when this piece began.
+    /// The thread's CPU time at the start of the current piece.
     began: Mutex<Duration>,
 }
 
 impl Pieces {
-    /// Ends a piece and begins the next; returns until when to rest.
+    /// Charges the current piece and starts the next. Returns until when to sleep.
     pub(crate) fn count(&self) -> Instant {
         let mut began = lock(&self.began);
         let until = self.client.count_since(*began);
@@ -176,7 +178,7 @@ impl Pieces {
         until
     }
 
-    /// The same, and rests.
+    /// Charges the current piece and sleeps as required.
     pub(crate) fn rest(&self) {
         thread::sleep(self.count().saturating_duration_since(Instant::now()));
     }
@@ -194,12 +196,12 @@ fn lock<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
     mutex.lock().unwrap_or_else(PoisonError::into_inner)
 }
 
-/// How long this thread has had a processor.
+/// Returns the CPU time that the current thread has used.
 fn thread_time() -> Duration {
     clock_gettime(ClockId::CLOCK_THREAD_CPUTIME_ID).map_or(Duration::ZERO, Duration::from)
 }
 
-/// Makes a task that DataFusion spawns work for the same client as the one that spawns it.
+/// Charges each task that DataFusion spawns to the same client as its parent.
 struct Inherit;
 
 type Done = Box<dyn Any + Send>;
@@ -212,7 +214,7 @@ impl JoinSetTracer for Inherit {
         }
     }
 
-    /// Scans count their batches themselves.
+    /// Blocking tasks are not wrapped, because scans charge their own batches.
     fn trace_block(&self, work: Box<dyn FnOnce() -> Done + Send>) -> Box<dyn FnOnce() -> Done + Send> {
         work
     }
@@ -227,8 +229,8 @@ mod tests {
     const MS: Duration = Duration::from_millis(1);
     const CPUS: f64 = 0.5;
 
-    /// Clients that each work and pause for so many milliseconds in turn, for a hundred seconds, with a share of half a processor. Returns of each
-    /// the seconds that it worked, and whether it ever rested.
+    /// Simulates clients that alternate (work, pause) in milliseconds for 100 seconds, under a limit of half a CPU.
+    /// Returns for each client the seconds worked and whether it ever slept.
     fn worked(clients: &[(u32, u32)]) -> Vec<(u64, bool)> {
         let start = Instant::now();
         let mut ledger = Ledger { paid_at: start };

@@ -1,4 +1,5 @@
-//! The tables `state`, a row a cell, `state_versions`, a row for each value that a cell keeps, and `players`, a row a player and a column a qualifier.
+//! The tables over player state: `state` has one row per cell, `state_versions` one row per retained version of a cell,
+//! and `players` one row per player with one column per qualifier.
 
 use std::{
     collections::{BTreeMap, BTreeSet},
@@ -36,7 +37,7 @@ use crate::{
 
 const PLAYER_ID: &str = "player_id";
 
-/// A game's state over one cut of its shards, as it is or as it was at a time.
+/// A game's player state in one read snapshot, either current or as of an earlier time.
 #[derive(Clone)]
 pub struct StateTable {
     views: Arc<[View]>,
@@ -54,7 +55,7 @@ impl std::fmt::Debug for StateTable {
     }
 }
 
-/// A cell's value as text; null has none.
+/// Formats a cell's value as text. Returns `None` for null.
 fn kind_text(kind: &Kind) -> Option<String> {
     Some(match kind {
         Kind::Null(_) => return None,
@@ -93,7 +94,7 @@ impl StateTable {
         Self { views, as_of, partitions, by_player, all_versions: false, columns: columns.into(), schema }
     }
 
-    /// The table `state`: player_id, family, qualifier, value (as text), version (commit HLC).
+    /// Creates the `state` table: `player_id`, `family`, `qualifier`, `value` (as text) and `version` (the commit HLC).
     pub fn cells(views: Arc<[View]>, as_of: Option<Hlc>, partitions: usize) -> Self {
         let columns = vec![
             column(PLAYER_ID, Source::PlayerId, ValueKind::String),
@@ -105,13 +106,15 @@ impl StateTable {
         Self::new(views, as_of, partitions, false, columns)
     }
 
-    /// The table `state_versions`: the same columns, of all values that their families keep.
+    /// Creates the `state_versions` table, which has the columns of `state` and a row for every retained version.
     pub fn versions(views: Arc<[View]>, as_of: Option<Hlc>, partitions: usize) -> Self {
         Self { all_versions: true, ..Self::cells(views, as_of, partitions) }
     }
 
-    /// The table `players`: a column a qualifier, `family:qualifier` where two families have one of the name. A name that
-    /// another column has already gets the family before it once more.
+    /// Creates the `players` table, with one column per qualifier.
+    ///
+    /// A qualifier that occurs in several families is named `family:qualifier`. If a name is already taken, the family
+    /// is prefixed again until it is unique.
     pub fn players(views: Arc<[View]>, as_of: Option<Hlc>, partitions: usize) -> Result<Self> {
         let mut known: BTreeMap<(String, String), Kinds> = BTreeMap::new();
         for view in views.iter() {
@@ -139,7 +142,7 @@ impl StateTable {
     }
 }
 
-/// Reads the state of some shards.
+/// Builds the execution plan that scans the state of `shards`.
 pub(crate) fn read(scan: &StateScan, shards: &[View], partitions: usize, rows_max: Option<usize>) -> Result<TableExec> {
     let schema = Arc::new(Schema::new(scan.columns.iter().map(field).collect::<Vec<_>>()));
     let partitions = partitions.max(1);
@@ -165,7 +168,7 @@ pub(crate) fn read(scan: &StateScan, shards: &[View], partitions: usize, rows_ma
 
 fn batch(scan: &StateScan, schema: &SchemaRef, rows: &[RowCells]) -> galoo_storage::Result<RecordBatch> {
     let rows = rows.iter().filter(|row| !row.cells.is_empty());
-    // Of each row of the table its player, and its cell unless it has all.
+    // One entry per output row: the player, and the cell unless the table has one row per player.
     let shown: Vec<(&RowCells, Option<&Cell>)> = match scan.by_player {
         true => rows.map(|row| (row, None)).collect(),
         false => rows.flat_map(|row| row.cells.iter().map(move |cell| (row, Some(cell)))).collect(),
@@ -192,7 +195,7 @@ fn texts<'a>(texts: impl Iterator<Item = Option<&'a str>>) -> ArrayRef {
     Arc::new(texts.collect::<StringViewArray>())
 }
 
-/// Values as the type of a column; null where it does not hold them.
+/// Builds an array of the column's type. Values that do not fit the type become null.
 #[expect(clippy::cast_precision_loss, reason = "a float column is chosen only where every integer is exact")]
 fn values<'a>(column: &StateColumn, values: impl Iterator<Item = Option<&'a Value>>) -> ArrayRef {
     let kinds = values.map(|value| value.and_then(|value| value.kind.as_ref()));

@@ -1,4 +1,4 @@
-//! Partitions that read shards on blocking threads, a bounded number of batches ahead.
+//! Table partitions that read shards on blocking threads, with bounded read-ahead.
 
 use std::{fmt, sync::Arc};
 
@@ -15,17 +15,18 @@ use galoo_storage::{
 
 use crate::{external, share::Client};
 
-/// Batches that wait to be taken; a reader that is further ahead pauses.
+/// Maximum number of buffered batches. The reader blocks when the buffer is full.
 const BATCHES_AHEAD_MAX: usize = 4;
 
 type Open = Arc<dyn Fn(&CancelCheck, &TaskContext) -> Result<Batches> + Send + Sync>;
 
-/// One partition of a table: opens its batches anew for every execution. Who works long without giving one asks meanwhile whether to go on.
+/// One partition of a table. Each execution calls `open` again. A reader that works for a long time without producing a
+/// batch must call the cancellation check.
 pub(crate) struct Partition {
     schema: SchemaRef,
     name: String,
     open: Open,
-    /// Whether it rests when it asks, and not only between its batches.
+    /// Whether CPU throttling may also sleep in cancellation checks, not only between batches.
     pauses_within: bool,
 }
 
@@ -38,7 +39,7 @@ impl Partition {
         Self::in_task(schema, name, move |asked, _| open(asked).map_err(external))
     }
 
-    /// The same of work that takes some of its query's memory.
+    /// Creates a partition whose reader gets the task context, so that it can reserve query memory.
     pub(crate) fn in_task(
         schema: SchemaRef,
         name: String,
@@ -47,7 +48,7 @@ impl Partition {
         Self { schema, name, open: Arc::new(open), pauses_within: true }
     }
 
-    /// The same of work that other queries may wait for.
+    /// Disables sleeping within a batch, for work that other queries may be waiting for.
     pub(crate) fn awaited_by_others(self) -> Self {
         Self { pauses_within: false, ..self }
     }
@@ -81,7 +82,7 @@ impl PartitionStream for Partition {
             let within = proceed.clone();
             let asked: CancelCheck = Arc::new(move || within(pauses_within));
             for batch in open(&asked, &task)? {
-                // The query ended: nobody wants the rest.
+                // Stop if the query has ended and dropped the receiver.
                 if batches.blocking_send(Ok(batch.map_err(external)?)).is_err() || proceed(true) == Step::Cancel {
                     break;
                 }

@@ -1,4 +1,4 @@
-//! What statements of Galoo's own share: names, options, their end, and queries as text.
+//! Parsing shared by Galoo's own statements: identifiers, `WITH` options, the end of a statement, and query formatting.
 
 use std::ops::ControlFlow;
 
@@ -12,17 +12,17 @@ use datafusion::sql::sqlparser::{
 
 use crate::rollup::define::DefineError;
 
-/// Begins to read a statement.
+/// Creates a parser for `sql` in the PostgreSQL dialect.
 pub(crate) fn parser(sql: &str) -> Result<Parser<'_>, DefineError> {
     Ok(Parser::new(&PostgreSqlDialect {}).try_with_sql(sql)?)
 }
 
-/// A name as it is stored: lower case, unless it is quoted.
+/// Normalizes an identifier: lower case, unless it is quoted.
 pub(crate) fn spelled(name: &Ident) -> String {
     if name.quote_style.is_some() { name.value.clone() } else { name.value.to_lowercase() }
 }
 
-/// Reads `WITH (name = value, ...)`, if it stands there; `take` reads the value behind a name.
+/// Parses an optional `WITH (name = value, ...)` clause. `take` parses the value of each option.
 pub(crate) fn options<'a>(
     parser: &mut Parser<'a>,
     mut take: impl FnMut(&str, &mut Parser<'a>) -> Result<(), DefineError>,
@@ -48,7 +48,7 @@ pub(crate) fn options<'a>(
     Ok(())
 }
 
-/// Refuses what stands behind a statement.
+/// Checks that nothing but an optional semicolon follows the statement.
 pub(crate) fn end(parser: &mut Parser<'_>) -> Result<(), DefineError> {
     let _ended = parser.consume_token(&Token::SemiColon);
     match parser.peek_token().token {
@@ -57,10 +57,10 @@ pub(crate) fn end(parser: &mut Parser<'_>) -> Result<(), DefineError> {
     }
 }
 
-/// Writes a query down.
+/// Formats a query as SQL text.
 ///
-/// The parser's own printer takes a quote that stands beside another one, or behind a backslash, for escaped already; in Postgres' strings
-/// none is. So all are doubled before it sees them.
+/// sqlparser's formatter treats a quote next to another quote, or after a backslash, as already escaped, which is wrong
+/// for parsed PostgreSQL strings. All quotes are therefore doubled before formatting.
 pub(crate) fn text_of(query: &Query) -> String {
     struct Quotes;
 

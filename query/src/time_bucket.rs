@@ -1,4 +1,4 @@
-//! `time_bucket(width, time)`: the start of the bucket that holds a time, as TimescaleDB's.
+//! `time_bucket(width, time)`: the start of the bucket that contains `time`, as in TimescaleDB.
 
 use std::sync::Arc;
 
@@ -17,7 +17,7 @@ use galoo_storage::rollup::{BUCKET_MS_MAX, bucket_start};
 /// The function's name.
 pub(crate) const NAME: &str = "time_bucket";
 
-/// The type of times that it takes and gives.
+/// The type of the function's time argument and result.
 const TIME: DataType = DataType::Timestamp(TimeUnit::Millisecond, None);
 
 #[derive(Debug, PartialEq, Eq, Hash)]
@@ -25,7 +25,7 @@ struct TimeBucket {
     signature: Signature,
 }
 
-/// Makes the function.
+/// Creates the scalar function.
 pub(crate) fn function() -> ScalarUDF {
     ScalarUDF::new_from_impl(TimeBucket { signature: Signature::user_defined(Volatility::Immutable) })
 }
@@ -34,7 +34,7 @@ fn invalid(reason: impl std::fmt::Display) -> DataFusionError {
     DataFusionError::Plan(format!("{NAME}: {reason}"))
 }
 
-/// Returns how long an interval is.
+/// Returns the length of an interval in milliseconds. Fails for months and for fractions of a millisecond.
 fn span_ms(interval: IntervalMonthDayNano) -> Result<i64> {
     if interval.months != 0 {
         return Err(invalid("months and years have no fixed width; give days or weeks"));
@@ -45,7 +45,8 @@ fn span_ms(interval: IntervalMonthDayNano) -> Result<i64> {
     Ok(i64::from(interval.days) * 86_400_000 + interval.nanoseconds / 1_000_000)
 }
 
-/// Returns how long the interval of a text is at most, above 0: a year has 366 days, and a month 31.
+/// Parses a positive interval and returns its maximum length in milliseconds, counting a year as 366 days and a month
+/// as 31.
 pub(crate) fn text_span_ms(text: &str) -> Result<u64> {
     let interval = parse_interval_month_day_nano(text)?;
     let days = i64::from(interval.months / 12) * 366 + i64::from(interval.months % 12) * 31;
@@ -56,7 +57,7 @@ pub(crate) fn text_span_ms(text: &str) -> Result<u64> {
 /// Returns a bucket's width in milliseconds.
 ///
 /// # Errors
-/// A width with months or years, of no whole milliseconds, or out of range.
+/// The width contains months or years, is not a whole number of milliseconds, or is out of range.
 fn width_ms(interval: IntervalMonthDayNano) -> Result<i64> {
     let width = span_ms(interval)?;
     if !(1..=BUCKET_MS_MAX).contains(&width) {
@@ -65,12 +66,12 @@ fn width_ms(interval: IntervalMonthDayNano) -> Result<i64> {
     Ok(width)
 }
 
-/// Returns the width that an interval's text names.
+/// Parses an interval as a bucket width in milliseconds.
 pub(crate) fn text_width_ms(text: &str) -> Result<i64> {
     width_ms(parse_interval_month_day_nano(text)?)
 }
 
-/// Returns the width that a literal names: an interval, or its text.
+/// Returns the bucket width in milliseconds of an interval or string literal.
 pub(crate) fn literal_width_ms(value: &ScalarValue) -> Result<i64> {
     if let Some(text) = value.try_as_str().flatten() {
         return text_width_ms(text);
@@ -81,7 +82,7 @@ pub(crate) fn literal_width_ms(value: &ScalarValue) -> Result<i64> {
     }
 }
 
-/// Returns the width of a `date_trunc` unit that has a fixed one and starts where a bucket does.
+/// Returns the width in milliseconds of a `date_trunc` unit, if it is fixed and aligned with time buckets.
 pub(crate) fn unit_width_ms(unit: &str) -> Option<i64> {
     Some(match unit {
         "second" => 1_000,
@@ -93,7 +94,8 @@ pub(crate) fn unit_width_ms(unit: &str) -> Option<i64> {
     })
 }
 
-/// Returns the time of an expression that gives the start of a month, a quarter or a year: each is whole days.
+/// Returns the time argument if `expr` is a `date_trunc` to a month, quarter or year, all of which consist of whole
+/// days.
 pub(crate) fn of_days(expr: &Expr) -> Option<&Expr> {
     let Expr::ScalarFunction(call) = expr else { return None };
     let [Expr::Literal(unit, _), time] = call.args.as_slice() else { return None };
@@ -101,7 +103,8 @@ pub(crate) fn of_days(expr: &Expr) -> Option<&Expr> {
     (call.func.name() == "date_trunc" && ["month", "quarter", "year"].contains(&unit.as_str())).then_some(time)
 }
 
-/// Returns the width and the time of an expression that is a time bucket.
+/// Returns the width and the time argument if `expr` is a call to `time_bucket` or `date_trunc`. Fails if the width is
+/// invalid or not fixed.
 pub(crate) fn of(expr: &Expr) -> Result<Option<(i64, &Expr)>> {
     let Expr::ScalarFunction(call) = expr else { return Ok(None) };
     let [Expr::Literal(width, _), time] = call.args.as_slice() else { return Ok(None) };

@@ -1,4 +1,4 @@
-//! `CREATE VIEW` and `DROP VIEW`: a query under a name, planned anew whenever it is read.
+//! `CREATE VIEW` and `DROP VIEW`. A view is a named query that is planned again each time it is read.
 
 use std::{collections::HashSet, ops::ControlFlow};
 
@@ -32,32 +32,32 @@ pub enum Statement {
     Create {
         /// The view.
         view: NewView,
-        /// It takes the place of one of that name.
+        /// Whether to replace an existing view of the same name.
         replace: bool,
-        /// One of that name is no error.
+        /// Whether to succeed if the view already exists.
         if_not_exists: bool,
     },
     /// `DROP VIEW [IF EXISTS] name, ...`
     Drop {
         /// The views' names.
         names: Vec<String>,
-        /// That there is none is no error.
+        /// Whether to succeed if a view does not exist.
         if_exists: bool,
     },
 }
 
-/// A view as a statement describes it.
+/// A parsed view definition that has not been planned yet.
 #[derive(Clone, Debug, PartialEq)]
 pub struct NewView {
-    /// Its name.
+    /// The view's name.
     pub name: String,
-    /// Names of its first columns, if they are not those of the query.
+    /// Explicit names for the leading columns. The other columns keep the query's names.
     pub columns: Vec<String>,
-    /// What it stands for.
+    /// The view's query.
     pub query: Box<Query>,
 }
 
-/// The name of a table of the game; `None` for one of another schema, or with more parts.
+/// Returns the name of a table in the game's schema, or `None` if `name` has another schema or a catalog.
 fn table(name: &ObjectName) -> Option<String> {
     let parts: Option<Vec<String>> = name.0.iter().map(|part| part.as_ident().map(spelled)).collect();
     match parts?.as_slice() {
@@ -67,7 +67,8 @@ fn table(name: &ObjectName) -> Option<String> {
     }
 }
 
-/// Names of a query's columns where it gives none: a function's result has its name, as in Postgres.
+/// Returns the default column names of a query. As in PostgreSQL, an unaliased function call is named after the
+/// function.
 fn column_names(query: &Query, fields: &[&str]) -> Vec<String> {
     let items = match query.body.as_ref() {
         SetExpr::Select(select) if select.projection.len() == fields.len() => select.projection.as_slice(),
@@ -81,10 +82,10 @@ fn column_names(query: &Query, fields: &[&str]) -> Vec<String> {
 }
 
 impl Statement {
-    /// Reads a statement; `None` when it is about no view.
+    /// Parses a statement. Returns `None` if it is not about views.
     ///
     /// # Errors
-    /// It does not parse, or asks for what views do not have.
+    /// The statement has a syntax error or uses an unsupported feature.
     pub fn parse(sql: &str) -> Result<Option<Self>, DefineError> {
         let mut words = syntax::parser(sql)?;
         if words.parse_keyword(Keyword::CREATE) {
@@ -124,10 +125,10 @@ impl Statement {
     }
 }
 
-/// Makes the definition of a view over the game that `context` is of, once its query plans.
+/// Plans a view's query against the game of `context` and builds the view's definition.
 ///
 /// # Errors
-/// Says why a view cannot have that name, that query or those columns.
+/// The name, the query or the column names are invalid.
 pub async fn plan(context: &SessionContext, new: &NewView) -> Result<ViewDefinition, DefineError> {
     let NewView { name, columns, query } = new;
     check_name(name)?;
@@ -154,8 +155,8 @@ pub async fn plan(context: &SessionContext, new: &NewView) -> Result<ViewDefinit
     Ok(ViewDefinition { name: name.clone(), query: query_text, reads: reads(context, query)?, is_metric: false })
 }
 
-/// Whether a view might show something else, or nothing, when a table that it reads gets more columns: it has all that there are, or names one of these
-/// without saying whose it is.
+/// Returns whether adding the columns `added` to a table that the view reads could change or break the view. That is
+/// the case if the view selects `*`, or uses one of these names without a table qualifier.
 pub fn is_changed_by(view: &ViewDefinition, added: &[&str]) -> Result<bool, DefineError> {
     struct Changed<'a>(&'a [&'a str]);
 
@@ -186,7 +187,7 @@ pub fn is_changed_by(view: &ViewDefinition, added: &[&str]) -> Result<bool, Defi
                     && relations.into_iter().any(|relation| !matches!(relation, TableFactor::Derived { .. }))
             }
             SetExpr::SetOperation { left, right, .. } => has_wildcard(left) || has_wildcard(right),
-            // It is visited itself.
+            // The visitor reaches nested queries on its own.
             _ => false,
         }
     }
@@ -195,12 +196,12 @@ pub fn is_changed_by(view: &ViewDefinition, added: &[&str]) -> Result<bool, Defi
     Ok(query.visit(&mut Changed(added)).is_break())
 }
 
-/// The rollups' tables and views that a query names, each as often as it does.
+/// Returns the rollup tables and views that a query references, once per reference.
 fn reads(context: &SessionContext, query: &Query) -> Result<Vec<String>, DefineError> {
     let catalogs = context.catalog_names().into_iter().filter_map(|name| context.catalog(&name));
     let known: HashSet<String> =
         catalogs.filter_map(|catalog| catalog.schema(PUBLIC)).flat_map(|schema| schema.table_names()).collect();
-    // Without names that the query gives to parts of itself.
+    // This list excludes the names of the query's own CTEs.
     let statement = PlannedStatement::Statement(Box::new(Parsed::Query(Box::new(query.clone()))));
     let (tables, _) = resolve_table_references(&statement, true)?;
     let mut reads = Vec::new();
@@ -260,7 +261,7 @@ mod tests {
         }
     }
 
-    /// A view shows what its query gives, also through other views, and with the columns that it names.
+    /// A view returns the rows of its query, including through other views, under its declared column names.
     #[tokio::test]
     async fn a_view_is_read_as_its_query() {
         let mut world = Fixture::new();

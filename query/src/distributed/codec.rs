@@ -1,4 +1,4 @@
-//! How a scan travels: which shards of which cut, and what is read of them.
+//! The wire encoding of a scan: the snapshot, the shards, and the columns and filters to read.
 
 use std::{fmt, sync::Arc};
 
@@ -18,7 +18,7 @@ use crate::{
     scan::{self, TableExec},
 };
 
-/// Writes scans of shards of another node, and reads those of shards that are lent here.
+/// Encodes scans of another node's shards, and decodes scans of snapshots that this node serves.
 pub(super) struct ScanCodec(pub(super) Arc<dyn Cluster>);
 
 impl fmt::Debug for ScanCodec {
@@ -27,7 +27,7 @@ impl fmt::Debug for ScanCodec {
     }
 }
 
-/// Partitions that another node may have a scan read at once.
+/// Maximum number of partitions that another node may request for one scan.
 const PARTITIONS_MAX: u32 = 1_024;
 
 impl PhysicalExtensionCodec for ScanCodec {

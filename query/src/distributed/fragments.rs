@@ -1,4 +1,4 @@
-//! Which parts of a plan are sent to the nodes that have the shards.
+//! Decides which fragments of a plan run on the nodes that hold the shards.
 
 use std::sync::Arc;
 
@@ -27,16 +27,18 @@ use datafusion_distributed::NetworkCoalesceExec;
 use super::{SharedSession, parts};
 use crate::scan::TableExec;
 
-/// Sends each scan of shards that are elsewhere, with all above it that works row by row or makes partial aggregates.
+/// An optimizer rule that distributes each scan of remote shards, together with the row-wise operators and partial
+/// aggregates above it.
 #[derive(Debug)]
 pub(super) struct SendFragments(pub(super) SharedSession);
 
-/// A plan, and on how many nodes it can run as it is: one that is sent is done.
+/// A plan and the number of nodes on which it can run. The number is `None` if the plan is local or its remote
+/// fragments are already behind a network boundary.
 type PlacedPlan = (Arc<dyn ExecutionPlan>, Option<usize>);
 
 impl PhysicalOptimizerRule for SendFragments {
     fn optimize(&self, plan: Arc<dyn ExecutionPlan>, _: &ConfigOptions) -> Result<Arc<dyn ExecutionPlan>> {
-        // EXPLAIN ANALYZE runs what is below it.
+        // EXPLAIN ANALYZE executes its input.
         if let Some(analyze) = plan.downcast_ref::<AnalyzeExec>() {
             let input = self.whole(analyze.input().clone())?;
             return with_children(plan, vec![input]);
@@ -54,7 +56,7 @@ impl PhysicalOptimizerRule for SendFragments {
 }
 
 impl SendFragments {
-    /// A whole plan, which ends in one partition if any part of it is sent.
+    /// Distributes a complete plan. If any fragment is sent to another node, the result has a single partition.
     fn whole(&self, plan: Arc<dyn ExecutionPlan>) -> Result<Arc<dyn ExecutionPlan>> {
         let before = plan.clone();
         let plan = sent(self.place(plan)?)?;
@@ -81,7 +83,7 @@ impl SendFragments {
         Ok((if is_same { plan } else { with_children(plan, children)? }, None))
     }
 
-    /// Whether a plan can run on each node over that node's rows alone, and gives no more than it gets.
+    /// Returns whether an operator can run on each node over that node's rows alone, without increasing their number.
     fn is_distributable(&self, plan: &Arc<dyn ExecutionPlan>) -> Result<bool> {
         let by_kind = plan.is::<FilterExec>()
             || plan.is::<ProjectionExec>()
@@ -95,7 +97,7 @@ impl SendFragments {
         Ok(by_kind && self.is_known(plan)?)
     }
 
-    /// Whether the other nodes know all functions of a plan: a session may have some of its own.
+    /// Returns whether other nodes know all functions that an operator calls. A session may define its own.
     fn is_known(&self, plan: &Arc<dyn ExecutionPlan>) -> Result<bool> {
         let Some(shared) = self.0.upgrade() else { return Ok(false) };
         let mut is_known = true;
@@ -118,7 +120,7 @@ fn with_children(
     plan.replace_children(children, ReplaceChildrenOptions::new(ChildrenPropertiesMode::Recompute))
 }
 
-/// Has a plan run on its nodes, and takes what comes back.
+/// Puts a network boundary above a distributable plan, which runs it on its nodes and collects the results.
 fn sent((plan, nodes): PlacedPlan) -> Result<Arc<dyn ExecutionPlan>> {
     let Some(nodes) = nodes else { return Ok(plan) };
     Ok(Arc::new(NetworkCoalesceExec::try_new(plan, nodes, 1)?))

@@ -1,4 +1,4 @@
-//! A query over two nodes answers as over one, whatever of it is done where.
+//! Tests that a query over two nodes returns the same result as on one, wherever its fragments run.
 
 use std::{
     sync::{Arc, Mutex},
@@ -29,7 +29,7 @@ use crate::{
 
 const SNAPSHOT: u64 = 7;
 
-/// A node that is reached at a port, if at any, and lends a shard, if it has one.
+/// A mock cluster member, with an optional connection to node 2 and the shards that it serves.
 struct Node {
     number: u64,
     other: Option<Channel>,
@@ -60,7 +60,7 @@ fn engine(node: Node, partitions: usize) -> (Engine, Worker) {
     (engine, worker)
 }
 
-/// A game with two shards, asked on one node and on two.
+/// A game with two shards, with one session that has both locally and one that reads a shard remotely.
 struct TwoNodeFixture {
     one: SessionContext,
     two: SessionContext,
@@ -68,7 +68,7 @@ struct TwoNodeFixture {
 }
 
 impl TwoNodeFixture {
-    /// Each query works on so many partitions at once.
+    /// Creates the fixture, with `partitions` partitions per query.
     async fn new(partitions: usize) -> Self {
         let (here, mut there) = (Fixture::new(), Fixture::empty());
         let events = (0..500i64).map(|i| {
@@ -98,7 +98,7 @@ async fn ask(context: &SessionContext, sql: &str) -> Vec<String> {
     let rows = rows.unwrap_or_else(|error| panic!("{sql}: {error}"));
     let text = pretty_format_batches(&rows).expect("prints").to_string();
     let mut lines: Vec<_> = text.lines().filter(|line| line.starts_with('|')).map(str::to_owned).collect();
-    // An order within parentheses is none of the answer's.
+    // An ORDER BY inside parentheses does not order the result.
     let is_ordered = sql.rsplit(')').next().is_some_and(|end| end.contains("ORDER BY"));
     if !is_ordered && !sql.starts_with("EXPLAIN") {
         lines.sort();
@@ -151,7 +151,7 @@ async fn answer_as_one(TwoNodeFixture { one, two, engines: _engines }: TwoNodeFi
     }
 }
 
-/// A plan that came from elsewhere could name any file.
+/// A plan received from another node could name any file.
 #[tokio::test]
 async fn no_plan_reads_files() {
     let (engine, _) = engine(Node { number: 1, other: None, served: Mutex::default() }, 2);
@@ -159,7 +159,7 @@ async fn no_plan_reads_files() {
     assert!(engine.session.runtime_env().object_store(files).is_err());
 }
 
-/// What travels are groups, and not the events that they are made of.
+/// Only the aggregated groups cross the network, not the events.
 #[tokio::test]
 async fn aggregates_are_made_where_the_events_are() {
     let TwoNodeFixture { one, two, engines: _engines } = TwoNodeFixture::new(2).await;
@@ -187,6 +187,6 @@ async fn events_that_make_too_many_cells_are_left_to_who_asks() {
     let by_minute = "SELECT time_bucket('1 minute', event_time) AS minute, count(*) AS n FROM events GROUP BY 1";
     world.define(1, "r", by_minute).await.expect("defined");
     let cells = |seqs| fold_for_peer(&world.view(), RollupId(1), seqs).expect("folds").map(|folded| folded.cells.len());
-    // Each bucket has a cell for its checksum too.
+    // Each bucket has an extra cell for its checksum.
     assert_eq!([cells(11..=20), cells(1..=60_000)], [Some(2 * 10), None]);
 }

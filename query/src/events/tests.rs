@@ -1,4 +1,4 @@
-//! What is pruned is measured, and changes no answer.
+//! Tests that pruning is reported and never changes a result.
 
 use std::sync::LazyLock;
 
@@ -14,7 +14,7 @@ use crate::{
 
 const EVENTS: i64 = 20_000;
 
-/// Three segments of several pages and a chunk, one after the other in time. One player alone wins, and has much gold.
+/// Three multi-page segments and one chunk, in time order. Only one player has `win` events and a large `gold` value.
 static WORLD: LazyLock<(Runtime, Fixture)> = LazyLock::new(|| {
     let mut world = Fixture::empty();
     let mixed = ["5", "\"5\"", "\"axe\"", "true", "[1]", "null", "2.5", "\"\""];
@@ -78,14 +78,14 @@ proptest! {
             format!("SELECT event_time AS t, seq FROM events AS e WHERE true{filters} ORDER BY t DESC, seq LIMIT {limit} OFFSET 2"),
             format!("SELECT gold AS event_time, seq FROM events AS e WHERE true{filters} ORDER BY 1 DESC, seq LIMIT {limit}"),
         ] {
-            // Nothing is pushed through a limit.
+            // The subquery's LIMIT prevents all pushdown.
             let of_all = sql.replace("events", "(SELECT * FROM events LIMIT 1000000)");
             prop_assert_eq!(runtime.block_on(world.ordered(&sql)), runtime.block_on(world.ordered(&of_all)), "{}", sql);
         }
     }
 }
 
-/// Queries of the fast path, and their neighbours that are none.
+/// Covers queries that take the fast path and similar queries that must not.
 #[test]
 fn a_players_events_need_no_sort() {
     let (runtime, world) = &*WORLD;
@@ -159,7 +159,7 @@ fn explain_analyze_tells_what_was_pruned() {
         assert_eq!(counted(&format!("WHERE {filter}"), "pages"), 0, "{filter}");
     }
     assert_eq!(counted("WHERE event_time < '1970-01-01T01:00:00'", "segments_pruned"), 2);
-    // The partition that does not have the chunk reads one.
+    // The partition without the chunk still reads one segment.
     assert_eq!(counted("ORDER BY event_time DESC LIMIT 10", "segments_pruned"), 2);
 }
 

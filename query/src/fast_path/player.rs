@@ -1,11 +1,13 @@
-//! The first or the last events of one player are read without an optimizer, a filter or a sort.
+//! The fast path for the first or last events of one player, which needs no optimizer, filter or sort.
 //!
 //! ```sql
-//! SELECT columns FROM events WHERE player_id = 'ann' [AND times and types] ORDER BY event_time [DESC] [, seq [DESC]] LIMIT n [OFFSET m]
+//! SELECT columns FROM events WHERE player_id = 'ann' [AND times and types]
+//! ORDER BY event_time [DESC] [, seq [DESC]] LIMIT n [OFFSET m]
 //! ```
 //!
-//! A game's backend asks that all day, and to plan it takes longer than to answer. The shard has the events in that order already
-//! ([`View::player_batch`]). Anything else, or a shard on another node, is planned as usual.
+//! Game backends send this query constantly, and planning it takes longer than executing it. The shard already stores
+//! the events in this order ([`View::player_batch`]). Any other query, or a query for a remote shard, is planned as
+//! usual.
 
 use std::{fmt, iter, sync::Arc};
 
@@ -29,7 +31,7 @@ use galoo_storage::{
 use super::{below_names, column_index_in, number, origin, simplified, table};
 use crate::{EventsTable, external, pushdown, scan::TableExec, stream::Partition};
 
-/// The answer to such a query.
+/// A query that matched the player fast path.
 #[derive(Clone)]
 pub(super) struct PlayerEvents {
     view: View,
@@ -38,13 +40,14 @@ pub(super) struct PlayerEvents {
     schema: SchemaRef,
     direction: Direction,
     skip: usize,
-    /// With those that are skipped.
+    /// The number of events to read, including the `skip` events of the OFFSET.
     count: usize,
     shards_pruned: usize,
 }
 
 impl PlayerEvents {
-    /// `None` for any other query, and for one that fails: the usual planner says why.
+    /// Matches `plan` against the fast path. Returns `None` for any other query, and for an invalid one, so that the
+    /// regular planner reports the error.
     pub(super) fn of(session: &SessionState, plan: &LogicalPlan) -> Option<Self> {
         let LogicalPlan::Limit(limit) = plan else { return None };
         let LogicalPlan::Sort(sort) = below_names(&limit.input) else { return None };
@@ -101,7 +104,7 @@ impl PlayerEvents {
     }
 }
 
-/// What lets just those events through that pass a predicate, if there is such a thing.
+/// Returns an event filter that is exactly equivalent to `predicate`, if there is one.
 fn exactly(session: &SessionState, predicate: &Expr, schema: &DFSchemaRef) -> Option<EventFilter> {
     let mut filters = Vec::new();
     for filter in split_conjunction(predicate) {
@@ -120,7 +123,7 @@ impl fmt::Debug for PlayerEvents {
     }
 }
 
-/// For EXPLAIN, which reads all of it.
+/// Used only by EXPLAIN, which applies no projection, filter or limit.
 #[async_trait]
 impl TableProvider for PlayerEvents {
     fn schema(&self) -> SchemaRef {

@@ -1,4 +1,4 @@
-//! Rows of a rollup in its own order, as a panel asks for them.
+//! The fast path for the rows of a rollup in their stored order, as dashboard panels request them.
 //!
 //! ```sql
 //! SELECT columns FROM rollup [WHERE times of the bucket] [ORDER BY bucket [, groups]] [LIMIT n]
@@ -17,7 +17,7 @@ use galoo_storage::rollup::OutputColumn;
 use super::{below_names, column_index_in, number, origin, simplified, table};
 use crate::{RollupTable, pushdown};
 
-/// Makes what reads such a query; `None` for any other.
+/// Returns the execution plan if `plan` matches the fast path, and `None` otherwise.
 pub(super) fn read(session: &SessionState, plan: &LogicalPlan) -> Option<Result<Arc<dyn ExecutionPlan>>> {
     let (limit, below) = match plan {
         LogicalPlan::Limit(limit) if limit.skip.is_none() => (Some(number(limit.fetch.as_deref()?)?), &*limit.input),
@@ -43,7 +43,7 @@ pub(super) fn read(session: &SessionState, plan: &LogicalPlan) -> Option<Result<
     Some(rollup.read(shown, schema, buckets_ms, Arc::default(), limit))
 }
 
-/// Whether a rollup's rows come in the order that is asked for.
+/// Returns whether the rollup's stored order satisfies `sort`.
 fn is_sorted_so(rollup: &RollupTable, sort: &Sort) -> bool {
     let keys = sort.expr.iter().map(|key| -> Option<OutputColumn> {
         let place = column_index_in(&sort.input, &key.expr)?;
@@ -53,7 +53,7 @@ fn is_sorted_so(rollup: &RollupTable, sort: &Sort) -> bool {
     sort.fetch.is_none() && keys.eq(rollup.order().take(sort.expr.len()).map(Some))
 }
 
-/// The buckets that pass a filter, if it says nothing else.
+/// Returns the range of buckets that pass `filter`, or `None` if it has any other condition.
 fn buckets_ms(session: &SessionState, rollup: &RollupTable, filter: &Filter) -> Option<Range<i64>> {
     let filters = simplified(session, &filter.predicate, filter.input.schema())?;
     let is_of_buckets = filters.iter().all(|filter| pushdown::times(filter, rollup.bucket_column()).is_some());
@@ -70,7 +70,7 @@ mod tests {
         ("event_type AS g, item AS h", " WITH (max_groups = 2)"),
     ];
 
-    /// Each with whether it goes past the optimizer, for each of those rollups.
+    /// Each query, and whether it takes the fast path for each of `ROLLUPS`.
     const QUERIES: [(&str, [bool; 3]); 14] = [
         ("* FROM r", [true; 3]),
         ("n AS m, b, n FROM r AS t", [true; 3]),

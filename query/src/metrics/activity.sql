@@ -1,17 +1,17 @@
--- A player is active on a UTC day on which an event of theirs happened.
+-- A player is active on a UTC day if they have an event on that day.
 CREATE ROLLUP player_days AS
 SELECT time_bucket('1 day', event_time) AS day, player_id, count(*) AS events,
     min(event_time) AS first_event, max(event_time) AS last_event
 FROM events GROUP BY 1, 2;
 
--- Who was active on each day from the first to the last, and on it or the 6 (the 29) days before. New is who never was before. Days that
--- are still to come, by clocks that are wrong, do not count.
+-- Active players on each day from the first to the last, and in the 7 and 30 days ending on that day. A player is new
+-- on their first active day. Future days, caused by wrong client clocks, are excluded.
 CREATE VIEW daily_players AS
 WITH seen AS (
     SELECT day, lag(day) OVER player AS before, lead(day) OVER player AS next
     FROM player_days WHERE day <= now() WINDOW player AS (PARTITION BY player_id ORDER BY day)
 ), changes AS (
-    -- A player counts from an active day on, and no more once so many days have passed without another one.
+    -- A player enters a window on an active day, and leaves it after 7 or 30 days without another active day.
     SELECT day + span AS day,
         CASE WHEN days = 0 THEN 1 ELSE 0 END AS active,
         CASE WHEN days = 0 AND before IS NULL THEN 1 ELSE 0 END AS new,
@@ -28,7 +28,8 @@ SELECT day, active AS players, new AS new_players, active - new AS returning_pla
     sum(week) OVER (ORDER BY day) AS players_of_7_days, sum(month) OVER (ORDER BY day) AS players_of_30_days
 FROM days WHERE day <= (SELECT max(day) FROM player_days WHERE day <= now());
 
--- Of the players who were new on a day, the percentage that was active exactly so many days later, null while that day is not over.
+-- For each day's cohort of new players, the percentage who were active exactly N days later. It is null until that day
+-- is over.
 CREATE VIEW retention AS
 WITH seen AS (
     SELECT day, min(day) OVER (PARTITION BY player_id) AS cohort FROM player_days WHERE day <= now()
@@ -49,7 +50,7 @@ SELECT cohort, players,
     CASE WHEN now() >= cohort + INTERVAL '29 days' THEN 100.0 * on_28 / players END AS day_28
 FROM counted;
 
--- A row a player, for ever: what it says stays when the events are dropped.
+-- One row per player. The row remains after the player's events are dropped.
 CREATE VIEW player_lifetimes AS
 SELECT player_id, min(first_event) AS first_event, max(last_event) AS last_event, count(*) AS active_days, sum(events) AS events
 FROM player_days GROUP BY player_id;

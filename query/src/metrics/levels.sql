@@ -1,9 +1,9 @@
--- How often each level was begun, failed and completed on each UTC day, and by how many players.
+-- Starts, failures and completions per level and UTC day, each with the number of distinct players.
 CREATE ROLLUP level_days AS
 SELECT time_bucket('1 day', event_time) AS day, {level} AS level, event_type, count(*) AS events, count(DISTINCT player_id) AS players
 FROM events WHERE event_type IN ({level_start}, {level_fail}, {level_complete}) GROUP BY 1, 2, 3;
 
--- The same since the beginning, with the percentage of starts that were completed.
+-- All-time starts, failures and completions per level, with completions as a percentage of starts.
 CREATE VIEW levels AS
 WITH counted AS (
     SELECT level, coalesce(sum(events) FILTER (WHERE event_type IN ({level_start})), 0) AS starts,

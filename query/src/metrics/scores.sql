@@ -2,7 +2,7 @@
 CREATE ROLLUP player_scores AS
 SELECT time_bucket('1 day', event_time) AS day, player_id, max({score}) AS score FROM events WHERE {score} IS NOT NULL GROUP BY 1, 2;
 
--- The players by their best score since the beginning. Equal ones share a rank.
+-- Players ranked by their all-time best score. Equal scores share a rank.
 CREATE VIEW leaderboard AS
 WITH best AS (
     SELECT player_id, max(score) AS score FROM player_scores GROUP BY player_id

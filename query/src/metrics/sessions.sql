@@ -1,8 +1,8 @@
--- A session begins with a login, with the first event behind a logout, or behind a gap of {session_gap} that is not between a login and its
--- logout. It ends with its last event.
+-- A session starts with a login, with the first event after a logout, or after a gap of more than {session_gap} that is
+-- not between a login and its logout. It ends with its last event.
 CREATE VIEW sessions AS
 WITH marks AS (
-    -- The logins that a logout follows, and all logouts.
+    -- All logins and logouts. is_closed marks a login that is followed by a logout.
     SELECT player_id, seq, event_type IN ({login})
             AND lead(event_type) OVER (PARTITION BY player_id ORDER BY event_time, seq) IN ({logout}) AS is_closed
     FROM events WHERE event_type IN ({login}, {logout})
@@ -26,7 +26,7 @@ WITH marks AS (
 SELECT player_id, session, min(event_time) AS started, max(event_time) AS ended, count(*) AS events
 FROM numbered GROUP BY player_id, session;
 
--- How many players had begun a session and not ended it at the end of each minute in which one did either.
+-- The number of players with an open session at the end of each minute in which a session started or ended.
 CREATE VIEW concurrent_players AS
 WITH changes AS (
     SELECT date_trunc('minute', CASE WHEN change = 1 THEN started ELSE ended END) AS minute, change

@@ -1,4 +1,4 @@
-//! What an aggregate over `events` says, in the words of a rollup's definition.
+//! Translates the groups, aggregates and predicates of a query over `events` into those of a rollup definition.
 
 use arrow::datatypes::{DataType, TimeUnit};
 use datafusion::{
@@ -16,20 +16,21 @@ use galoo_storage::{properties::ColumnType, scan};
 use super::define::{DefineError, unkept};
 use crate::{EventsTable, approx_quantile, number_bucket, time_bucket};
 
-/// The function that estimates how many there are.
+/// The name of DataFusion's approximate distinct count.
 pub(super) const APPROX_DISTINCT: &str = "approx_distinct";
 
-/// What a group of an aggregate is.
+/// A GROUP BY expression.
 pub(super) enum GroupExpr {
-    /// Buckets of time of this width, in milliseconds.
+    /// A time bucket of this width, in milliseconds.
     Bucket(i64),
-    /// Anything else.
+    /// Any other group.
     Group(Group),
 }
 
-/// Reads expressions over `events`.
+/// Analyzes expressions over `events`.
 ///
-/// All its methods fail with the reason why a rollup cannot be kept for such an expression.
+/// Every method fails with the reason why a rollup cannot maintain the expression. The rollup rewrite shows the reasons
+/// for groups and aggregates in EXPLAIN.
 pub(crate) struct ExprAnalyzer<'a>(pub(crate) &'a EventsTable);
 
 impl ExprAnalyzer<'_> {
@@ -56,7 +57,7 @@ impl ExprAnalyzer<'_> {
         Ok((operand, data_type.unwrap_or(DataType::Null)))
     }
 
-    /// Reads one of the conditions that WHERE joins by AND.
+    /// Translates one conjunct of a WHERE clause.
     pub(crate) fn predicates(&self, expr: &Expr) -> Result<Vec<Predicate>, DefineError> {
         let refused = || {
             unkept(format!(
@@ -72,7 +73,7 @@ impl ExprAnalyzer<'_> {
         };
         let is = |column: &Expr, value: bool| of(column, Test::Is, &[&Expr::Literal(value.into(), None)]);
         Ok(match expr {
-            // As IN is written by the optimizer.
+            // The optimizer rewrites a short IN list as an OR.
             Expr::BinaryExpr(BinaryExpr { left, op: Operator::Or, right }) => {
                 let (mut left, right) = (self.predicates(left)?, self.predicates(right)?);
                 match (left.as_mut_slice(), right.as_slice()) {
@@ -191,7 +192,7 @@ pub(super) fn unaliased(expr: &Expr) -> &Expr {
     }
 }
 
-/// An argument as it was before DataFusion made floats of its integers.
+/// Removes the cast to float that DataFusion adds to an integer argument.
 fn before_float(expr: &Expr) -> &Expr {
     match expr {
         Expr::Cast(cast) if *cast.field.data_type() == DataType::Float64 => &cast.expr,
@@ -199,7 +200,7 @@ fn before_float(expr: &Expr) -> &Expr {
     }
 }
 
-/// Whether an order is that of `event_time`, and of `seq` within it.
+/// Returns whether the order is ascending by `event_time`, optionally followed by `seq`.
 fn is_by_time(order: &[Sort]) -> bool {
     let names = order.iter().map(|sort| match &sort.expr {
         Expr::Column(column) if sort.asc => column.name.as_str(),
@@ -216,12 +217,13 @@ fn constant(expr: &Expr) -> Option<&ScalarValue> {
     }
 }
 
-/// A constant as one of a column's type, if it is the same value there.
+/// Converts a constant to a literal of a column's type, if the conversion is lossless.
 fn literal(value: &ScalarValue, data_type: &DataType) -> Option<Literal> {
     let is_text = |data_type: &DataType| data_type.is_string();
     let is_time = matches!(data_type, DataType::Timestamp(..));
     let cast = value.cast_to(data_type).ok()?;
-    // A text is a time as it is written, to the millisecond, and nothing else.
+    // A string is a valid time only if it has no precision below a millisecond. No other conversion to or from a string
+    // is allowed.
     let nanoseconds = DataType::Timestamp(TimeUnit::Nanosecond, None);
     let is_same = is_time
         && is_text(&value.data_type())

@@ -1,7 +1,7 @@
-//! The definition that the SELECT of a `CREATE ROLLUP` makes.
+//! Builds a rollup definition from the SELECT of a `CREATE ROLLUP`.
 //!
-//! The SELECT is planned as any other, so that names and types are checked by the same rules; the plan must then be one
-//! aggregate over `events` that can be kept event by event. Whatever else it does is refused with the reason.
+//! The SELECT is planned like any other query, so names and types are checked by the same rules. The plan must be a
+//! single aggregate over `events` that can be maintained incrementally. Anything else is rejected with a reason.
 
 use datafusion::{
     error::DataFusionError,
@@ -21,28 +21,28 @@ use super::{
 };
 use crate::{EventsTable, game::OWN_TABLES, pushdown, time_bucket};
 
-/// Why a rollup cannot be made.
+/// Why a rollup or a view cannot be defined.
 #[derive(Debug, thiserror::Error)]
 pub enum DefineError {
-    /// The statement does not parse.
+    /// The statement has a syntax error or an invalid option.
     #[error("{0}")]
     Syntax(String),
-    /// The name is none for a rollup or a view.
+    /// The name is not valid for a rollup or a view.
     #[error(
         "invalid name {0:?}: it must be 1 to {ROLLUP_NAME_BYTES_MAX} bytes of a-z, 0-9 and _, start with a letter, \
          and differ from the built-in tables"
     )]
     Name(String),
-    /// A view cannot be made.
+    /// The view's definition is invalid.
     #[error("cannot create view: {0}")]
     View(String),
-    /// The SELECT does not plan.
+    /// DataFusion cannot plan the SELECT.
     #[error(transparent)]
     Plan(#[from] DataFusionError),
-    /// The SELECT cannot be kept incrementally.
+    /// The SELECT cannot be maintained incrementally.
     #[error("a rollup cannot be kept for this SELECT: {0}")]
     Unsupported(String),
-    /// Nor can the definition that it makes.
+    /// The storage layer rejects the resulting definition.
     #[error("a rollup cannot be kept for this SELECT: {0}")]
     Invalid(#[from] InvalidRollup),
 }
@@ -65,7 +65,7 @@ pub(crate) fn check_name(name: &str) -> Result<(), DefineError> {
     if fits { Ok(()) } else { Err(DefineError::Name(name.to_owned())) }
 }
 
-/// Makes the definition of a SELECT over the game that `context` is of; its number is not given yet.
+/// Builds the definition of a rollup over the game of `context`. The rollup's id is not assigned yet.
 pub async fn plan(context: &SessionContext, new: &NewRollup) -> Result<Rollup, DefineError> {
     let NewRollup { name, select, options } = new;
     check_name(name)?;
@@ -130,7 +130,8 @@ pub async fn plan(context: &SessionContext, new: &NewRollup) -> Result<Rollup, D
     checked(Rollup { tiers, ..rollup })
 }
 
-/// Checks a definition. Where a player is to be subtracted and cannot be, from a minimum or a set, the buckets are made anew instead.
+/// Validates a definition. If erasure by subtraction is impossible, as for a minimum or a set, the policy falls back to
+/// recomputing the buckets.
 fn checked(mut rollup: Rollup) -> Result<Rollup, DefineError> {
     match Definition::parse(&rollup) {
         Ok(_) => Ok(rollup),
@@ -142,7 +143,7 @@ fn checked(mut rollup: Rollup) -> Result<Rollup, DefineError> {
     }
 }
 
-/// Makes the definition of a rollup that takes the place of a known one: with more aggregates behind its columns, and else the same.
+/// Builds the next version of the rollup `known`, with the aggregates `added` appended to its columns.
 pub async fn extend(context: &SessionContext, known: &Rollup, added: &[SelectItem]) -> Result<Rollup, DefineError> {
     let new = NewRollup::known(known)?.with(added)?;
     let planned = plan(context, &new).await?;
@@ -150,7 +151,7 @@ pub async fn extend(context: &SessionContext, known: &Rollup, added: &[SelectIte
     if let Some(other) = added.iter().find(|column| !matches!(column.kind, Some(Kind::Aggregate(_)))) {
         return Err(unkept(format!("{:?} is not an aggregate; only aggregates can be added", other.name)));
     }
-    // What was there keeps the types that it has.
+    // Existing columns keep their original types, even if a property's type has changed since.
     let columns = [known.columns.as_slice(), added].concat();
     let (version, statement, replaces) = (FORMAT_VERSION, new.text(), known.id);
     checked(Rollup { version, id: 0, statement, columns, replaces, ..known.clone() })
@@ -185,7 +186,8 @@ fn tiers(bucket_ms: i64, options: &Options) -> Result<Vec<Tier>, DefineError> {
         .collect())
 }
 
-/// Returns what a column shows, and the place of its group if it is one.
+/// Returns the kind of an output column and, for a group or bucket, its index in the GROUP BY. For a bucket, also sets
+/// `bucket_ms`.
 fn kind(
     reading: &ExprAnalyzer<'_>,
     aggregate: &AggregatePlan,
@@ -210,7 +212,7 @@ fn kind(
     Ok((kind, Some(place)))
 }
 
-/// The name of a column: its alias, or what Postgres would call it.
+/// Returns a column's alias, or the name that PostgreSQL would give it.
 fn output_name(expr: &Expr) -> String {
     match expr {
         Expr::Alias(alias) => alias.name.clone(),
@@ -279,7 +281,8 @@ mod tests {
          FROM events GROUP BY 1, 2",
     ];
 
-    /// P4: a rollup shows what its SELECT gives, before, between and after covering, and not once a cell is wrong.
+    /// A rollup equals its SELECT before, during and after materialization (P4, rollup = raw). The comparison must fail
+    /// once a cell is corrupt.
     #[tokio::test]
     async fn a_rollup_shows_what_its_select_gives() {
         let mut world = Fixture::new();
@@ -300,7 +303,7 @@ mod tests {
             .rows("SELECT events FROM r1 WHERE bucket >= '1970-01-01T03:00:00' AND bucket < '1970-01-01T04:00:00'");
         assert_eq!(part.await.len(), 3);
 
-        // One bit of one stored cell: the count of events.
+        // Flip one bit of the event count in a stored cell.
         let cells = galoo_storage::key::rollup_cells(KEYSPACE, galoo_proto::RollupId(1));
         let snapshot = world.engine.snapshot();
         let mut rows = snapshot.rows(Family::Rollups, &cells.start..&cells.end, Direction::Forward).expect("reads");
@@ -310,13 +313,14 @@ mod tests {
         let mut batch = WriteBatch::default();
         batch.put(Family::Rollups, key, value);
         world.engine.write(batch).expect("writes");
-        // Nothing writes a cell like that, so what is kept in memory does not see it: a restart does.
+        // The write bypassed the shard, so the cache hides it until the engine is restarted.
         assert_eq!(world.rows("SELECT * FROM r1").await, world.raw(SELECTS[0]).await);
         world.queries = Engine::new(Options::default(), Arc::default(), Vec::new()).expect("engine");
         assert_ne!(world.rows("SELECT * FROM r1").await, world.raw(SELECTS[0]).await, "the proof sees nothing");
     }
 
-    /// P4 of a rollup that got more aggregates, at any moment; buckets whose events are gone keep what they had.
+    /// An altered rollup equals its SELECT at every step (P4, rollup = raw). Buckets whose events were dropped keep
+    /// their values.
     #[tokio::test]
     async fn an_altered_rollup_shows_what_its_select_gives() {
         const HOUR_MS: i64 = 3_600_000;
@@ -369,8 +373,7 @@ mod tests {
         }
     }
 
-    /// A rollup's rows come by bucket and groups: asked for in that order they are not sorted again, and any other order is
-    /// right too.
+    /// Rows come ordered by bucket and groups, so that order needs no sort. Any other order must be correct too.
     #[tokio::test]
     async fn rows_come_in_the_order_that_is_asked_for() {
         let mut world = Fixture::new();
@@ -404,7 +407,7 @@ mod tests {
         }
     }
 
-    /// Each tier is a table; of its rows those of too many groups are one, and nothing is lost.
+    /// Each tier is a table. Groups above the limit are merged into one overflow row, so the totals are preserved.
     #[tokio::test]
     async fn tiers_are_tables_and_groups_are_bounded() {
         let mut world = Fixture::new();
@@ -428,7 +431,7 @@ mod tests {
                     (world.rows(&format!("SELECT * FROM {table}")).await, world.raw(&select(width)).await);
                 assert_eq!(kept, raw, "{table} at step {step}");
             }
-            // Of three types in every hour two are kept by themselves, the same ones everywhere.
+            // Each hour has three event types. The same two keep their own rows in every bucket.
             let raw = format!("SELECT b, sum(n) AS n, sum(s) AS s FROM ({}) GROUP BY b", select("1 hour"));
             let kept = "SELECT b, sum(n) AS n, sum(s) AS s FROM bound_1h GROUP BY b";
             assert_eq!(world.rows(kept).await, world.raw(&raw).await, "at step {step}");
@@ -526,7 +529,7 @@ mod tests {
             ),
             (
                 "SELECT time_bucket('1 hour', event_time) AS b, player_id, count(*) AS n FROM events GROUP BY 1, 2 WITH (erasure = 'recompute')",
-                "always go",
+                "always deleted",
             ),
             (
                 "SELECT time_bucket('1 hour', event_time) AS b, first_value(player_id ORDER BY event_time, seq) AS opener FROM events GROUP BY 1",

@@ -1,16 +1,19 @@
-//! Answers to aggregates over `events` from rollups: an optimizer rule.
+//! The rollup rewrite: an optimizer rule that answers aggregates over `events` from rollups.
 //!
 //! ```text
 //! SELECT time_bucket('1 day', event_time), sum(price) FROM events WHERE event_time >= '2026-03-01 10:30' GROUP BY 1
 //!
-//! = sum of   the buckets of a rollup that lie in that time as a whole: of its widest tier that has any
-//!   and      the events before the first of them, for which another tier or rollup may answer in turn
+//! = sum of   the rollup buckets that lie entirely in the time range, from the widest tier that has any
+//!   and      the events before the first such bucket, which may be rewritten to another tier or rollup in turn
 //! ```
 //!
-//! A rollup answers where it counts the same events, and its buckets and groups divide those that are asked for. Quantiles and estimates of
-//! players are merged from [`sketches`]. First and last values are answered for exactly its own buckets and groups; `count(distinct player_id)` too, and
-//! only where it has counted them one by one. So the answer is the events' own (P4), but that floats are summed exactly. A
-//! rollup is not asked where that is more work: it folds first what it has not covered, and those by player are read as a whole.
+//! A rollup matches if it counts the same events and its buckets and groups subdivide those of the query. Quantiles and
+//! approximate player counts are merged from [`sketches`]. First and last values need exactly the rollup's own buckets
+//! and groups. So does `count(distinct player_id)`, which also needs the rollup's counts to be exact. The result
+//! therefore equals that of the raw events (P4, rollup = raw), except that rollups sum floats exactly.
+//!
+//! A rollup is not used if it would cost more than the scan: it must first fold its unmaterialized events, and a rollup
+//! grouped by player is always read in full.
 
 mod plan;
 mod sketches;
@@ -46,15 +49,17 @@ use super::analyze::{APPROX_DISTINCT, ExprAnalyzer, GroupExpr, unaliased};
 use crate::{EventsTable, external, pushdown, time_bucket};
 
 const DAY_MS: i64 = 86_400_000;
-/// Where sketches are merged the events at the edges of a time are always folded into them; with more than so many the tier does not answer.
+/// When sketches are merged, the events at the edges of the time range must be folded into them. A tier with at least
+/// this many edge events is not used.
 const SKETCHED_EVENTS_MAX: u64 = 1 << 20;
 
 extensions_options! {
-    /// Settings of Galoo's queries.
+    /// Galoo's session settings for queries.
     pub struct QuerySettings {
-        /// Whether rollups answer aggregates over `events`.
+        /// Whether aggregates over `events` are rewritten to use rollups.
         pub rewrite: bool, default = true
-        /// Fewer events at the edges of a time are folded into a rollup's buckets. To scan more costs less than that, but has to be planned.
+        /// Below this count, the events at the edges of the time range are folded into the rollup's buckets. Otherwise
+        /// they are scanned, which is cheaper per event but must be planned.
         pub folded_events_max: u64, default = 8_192
     }
 }
@@ -63,7 +68,7 @@ impl ConfigExtension for QuerySettings {
     const PREFIX: &'static str = "galoo";
 }
 
-/// The rule. It comes behind the one that works out constants, and before those that push filters down.
+/// The optimizer rule. It must run after constant folding and before filter pushdown.
 #[derive(Debug)]
 pub(crate) struct RollupRewriteRule;
 
@@ -73,7 +78,7 @@ impl OptimizerRule for RollupRewriteRule {
     }
 
     fn apply_order(&self) -> Option<ApplyOrder> {
-        // What a rollup leaves to the events is looked at again.
+        // Top-down order applies the rule again to the aggregates over the remaining edge events.
         Some(ApplyOrder::TopDown)
     }
 
@@ -98,7 +103,7 @@ fn answer(aggregate: &AggregatePlan, settings: &QuerySettings) -> Result<Option<
     let LogicalPlan::TableScan(scan) = source else { return Ok(None) };
     let Ok(provider) = source_as_provider(&scan.source) else { return Ok(None) };
     let Some(events) = provider.downcast_ref::<EventsTable>() else { return Ok(None) };
-    // A scan that leaves anything out was optimized before, and not answered.
+    // A scan with a projection, filter or limit has been through an earlier pass, which found no match.
     let was_seen = scan.projection.is_some() || !scan.filters.is_empty() || scan.fetch.is_some();
     if was_seen || events.unanswered.is_some() || events.rollups.all()?.is_empty() {
         return Ok(None);
@@ -111,7 +116,7 @@ fn answer(aggregate: &AggregatePlan, settings: &QuerySettings) -> Result<Option<
     }
 }
 
-/// Why no rollup answers, or a certain one does not.
+/// Why a particular rollup, or any rollup, cannot answer the query.
 type Reason = Cow<'static, str>;
 
 fn best_answer(
@@ -141,33 +146,33 @@ fn best_answer(
     Ok(Err(reasons.join("; ").into()))
 }
 
-/// What is asked of `events`.
+/// An aggregate query over `events`, in the terms of rollup definitions.
 struct AggregateQuery<'a> {
     aggregate: &'a AggregatePlan,
     events: &'a EventsTable,
-    /// Of which times the events are, Unix milliseconds.
+    /// The range of event times, in Unix milliseconds.
     time_ms: Range<i64>,
-    /// Whether that was said.
+    /// Whether the query has a filter on the event time.
     is_of_some_time: bool,
-    /// What else holds of them.
+    /// The remaining conjuncts of the WHERE clause.
     conditions: Vec<Condition<'a>>,
     groups: Vec<GroupKey>,
     aggregates: Vec<Aggregate>,
-    /// Whether an estimate of the number of players will do.
+    /// Whether the query accepts an estimate for its distinct player counts.
     takes_estimates: bool,
 }
 
 struct Condition<'a> {
     expr: &'a Expr,
-    /// The same in the words of a definition; empty where it has none.
+    /// The equivalent rollup predicates. Empty if the condition cannot be expressed as such.
     predicates: Vec<Predicate>,
-    /// The types of the events that it lets through, if it says nothing else.
+    /// The accepted event types, if the condition tests only the event type.
     event_types: Option<Vec<String>>,
 }
 
-/// What makes a group.
+/// A GROUP BY key of the query.
 enum GroupKey {
-    /// Times: all of some milliseconds are in one group, counted as buckets are.
+    /// A function of the event time that is constant within each bucket of width `step_ms`.
     Times {
         step_ms: i64,
         is_bucket: bool,
@@ -175,33 +180,33 @@ enum GroupKey {
     Group(Group),
 }
 
-/// A rollup that answers a question.
+/// A rollup tier that can answer the query.
 struct RollupMatch {
-    /// The rollup, with one aggregate for each that is asked for, or parts of them.
+    /// The rollup, projected to the query's aggregates or to their mergeable parts.
     definition: Arc<Definition>,
     tier: usize,
-    /// Its buckets that are in the time that is asked for as a whole.
+    /// The buckets that lie entirely within the query's time range.
     buckets_ms: Range<i64>,
-    /// What lies around them, if the rollup is read with that; else the events there are asked.
+    /// The edges of the time range, if they are folded into the rollup read. If `None`, their events are scanned.
     edges: Option<Arc<Edges>>,
-    /// Conditions on its groups.
+    /// Filters to apply to the rollup's group columns.
     filters: Vec<Expr>,
-    /// Whether it has exactly the groups that are asked for.
+    /// Whether the tier has exactly the query's buckets and groups, so that no further aggregation is needed.
     is_whole: bool,
 }
 
 impl RollupMatch {
-    /// Wide buckets are better, then few groups.
+    /// Ranks the match. Wider buckets are better, then fewer groups.
     fn rank(&self) -> (i64, Reverse<usize>) {
         (self.definition.tiers[self.tier].bucket_ms, Reverse(self.definition.groups.len()))
     }
 }
 
 impl<'a> AggregateQuery<'a> {
-    /// Reads what a rollup might answer.
+    /// Analyzes the query, or returns why no rollup can answer it.
     fn read(aggregate: &'a AggregatePlan, filters: Vec<&'a Expr>, events: &'a EventsTable) -> Result<Self, Reason> {
         let reading = ExprAnalyzer(events);
-        // Before that there are none.
+        // Events before this time have been dropped.
         let from_ms = events.views.iter().map(|view| view.state().events_from_ms).min().filter(|from| *from > 0);
         let (mut time_ms, mut conditions) = (from_ms.unwrap_or(i64::MIN)..i64::MAX, Vec::new());
         let mut is_of_some_time = false;
@@ -222,7 +227,7 @@ impl<'a> AggregateQuery<'a> {
                     )
             };
             let texts = pushdown::alternatives(expr);
-            // Events of one player are found faster than in any rollup.
+            // Looking up a player's events is faster than reading any rollup.
             if matches!(texts, Some(("player_id", _))) {
                 return Err("events of some players are found faster".into());
             }
@@ -256,7 +261,7 @@ impl<'a> AggregateQuery<'a> {
             };
             let parse = |expr: &Expr| Aggregate::parse(&reading.function(expr).map_err(text)?).map_err(text);
             let read = match total(function) {
-                // Part of an average that is added up.
+                // The sum in an average of integers, which is computed as a float.
                 Some(of_integers) => match parse(&of_integers)? {
                     Aggregate::Sum(operand) => Aggregate::Total(operand),
                     _ => return Err(format!("{expr} is computed").into()),
@@ -269,7 +274,7 @@ impl<'a> AggregateQuery<'a> {
         Ok(Self { aggregate, events, time_ms, is_of_some_time, conditions, groups, aggregates, takes_estimates })
     }
 
-    /// How a rollup answers, if it does.
+    /// Matches the query against one rollup, or returns why the rollup cannot answer it.
     fn answer(&self, definition: &Definition, folded_max: u64) -> Result<Result<RollupMatch, Reason>> {
         let not = |reason: &'static str| Ok(Err(reason.into()));
         let Some(filters) = self.filters(definition) else { return not("it counts other events") };
@@ -281,14 +286,15 @@ impl<'a> AggregateQuery<'a> {
             |group: &Group| self.groups.iter().any(|wanted| matches!(wanted, GroupKey::Group(one) if one == group));
         let asks_for_groups =
             self.groups.iter().any(|wanted| matches!(wanted, GroupKey::Group(_))) || !filters.is_empty();
-        // Some of its groups are not kept by themselves; or it has more of them than there are players.
+        // Reject a rollup that lacks one of the query's groups, may have merged it into the overflow group, or is
+        // grouped by player when the query is not.
         if !self.groups.iter().all(has)
             || definition.groups_max.is_some() && asks_for_groups
             || definition.groups.iter().any(|group| group.operand == Operand::PlayerId && !wants(group))
         {
             return not("it has other groups");
         }
-        // Cells of groups by player are in the players' order, and all are read.
+        // Cells grouped by player are stored in player order, so a time filter would still read all of them.
         if definition.groups_by_player() && self.is_of_some_time {
             return not("its groups are in the order of players, not of time");
         }
@@ -343,7 +349,7 @@ impl<'a> AggregateQuery<'a> {
         not(reason)
     }
 
-    /// Whether the buckets of an answer have counted players one by one.
+    /// Returns whether all matched buckets have exact distinct player counts rather than estimates.
     fn is_exact(&self, answer: &RollupMatch) -> Result<bool> {
         let (definition, buckets_ms) = (answer.definition.clone(), answer.buckets_ms.clone());
         let parts = Parts::of(&definition, 0..definition.aggregates.len());
@@ -359,7 +365,8 @@ impl<'a> AggregateQuery<'a> {
         Ok(true)
     }
 
-    /// What is left to filter in the groups of a rollup so that it counts the same events; `None` if they cannot tell.
+    /// Returns the filters on the rollup's groups that make it count the same events as the query, or `None` if no such
+    /// filters exist.
     fn filters(&self, definition: &Definition) -> Option<Vec<Expr>> {
         let is_known = |condition: &Condition, predicate: &Predicate| condition.predicates.contains(predicate);
         if !definition.predicates.iter().all(|one| self.conditions.iter().any(|condition| is_known(condition, one))) {
@@ -382,7 +389,7 @@ impl<'a> AggregateQuery<'a> {
         left.map(|condition| self.of_groups(condition.expr, definition)).collect()
     }
 
-    /// An expression over columns of `events` as one over a rollup's groups.
+    /// Rewrites an expression over `events` to use the rollup's group columns. Returns `None` if one is missing.
     fn of_groups(&self, expr: &Expr, definition: &Definition) -> Option<Expr> {
         let mut is_kept = true;
         let found = expr.clone().transform(|expr| {
@@ -402,7 +409,7 @@ fn text(reason: impl ToString) -> Reason {
     reason.to_string().into()
 }
 
-/// The sum of integers that a sum of floats is made of, if it is.
+/// Returns `sum(x)` if `function` is `sum(CAST(x AS DOUBLE))`.
 fn total(function: &AggregateFunction) -> Option<Expr> {
     let [Expr::Cast(cast)] = function.params.args.as_slice() else { return None };
     let is_total = function.func.name() == "sum" && *cast.field.data_type() == DataType::Float64;

@@ -1,4 +1,4 @@
-//! `CREATE ROLLUP`, `ALTER ROLLUP` and `DROP ROLLUP`: what a statement says.
+//! Parses `CREATE ROLLUP`, `ALTER ROLLUP` and `DROP ROLLUP`.
 
 use std::fmt;
 
@@ -20,51 +20,51 @@ pub enum Statement {
     Create {
         /// The rollup.
         rollup: NewRollup,
-        /// One of that name is no error.
+        /// Whether to succeed if the rollup already exists.
         if_not_exists: bool,
     },
     /// `ALTER ROLLUP [IF EXISTS] name ADD [COLUMN] aggregate [AS name], ADD ...`
     Alter {
         /// The rollup's name.
         name: String,
-        /// What is added.
+        /// The aggregates to add.
         added: Vec<SelectItem>,
-        /// That there is none is no error.
+        /// Whether to succeed if the rollup does not exist.
         if_exists: bool,
     },
     /// `DROP ROLLUP [IF EXISTS] name`
     Drop {
         /// The rollup's name.
         name: String,
-        /// That there is none is no error.
+        /// Whether to succeed if the rollup does not exist.
         if_exists: bool,
     },
 }
 
-/// A rollup as a statement describes it.
+/// A parsed rollup definition that has not been planned yet.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct NewRollup {
-    /// Its name.
+    /// The rollup's name.
     pub name: String,
-    /// The SELECT.
+    /// The text of the SELECT.
     pub select: String,
-    /// What follows it.
+    /// The options from the `WITH` clause.
     pub options: Options,
 }
 
 impl NewRollup {
-    /// What is kept of the statement.
+    /// Returns the text that is stored with the rollup: the SELECT and its options.
     pub fn text(&self) -> String {
         format!("{}{}", self.select, self.options)
     }
 
-    /// The rollup as its statement described it.
+    /// Parses the stored statement of an existing rollup.
     pub(super) fn known(rollup: &Rollup) -> Result<Self, DefineError> {
         let (select, options) = definition(&mut syntax::parser(&rollup.statement)?)?;
         Ok(Self { name: rollup.name.clone(), select, options })
     }
 
-    /// The same with more columns behind the others.
+    /// Appends columns to the select list.
     pub(super) fn with(self, added: &[SelectItem]) -> Result<Self, DefineError> {
         let mut query = syntax::parser(&self.select)?.parse_query()?;
         let SetExpr::Select(select) = query.body.as_mut() else { return Err(unkept("it must be a single SELECT")) };
@@ -73,20 +73,20 @@ impl NewRollup {
     }
 }
 
-/// What a rollup has beside its SELECT.
+/// The options in a rollup's `WITH` clause.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Options {
-    /// Widths of its buckets, `tiers = '1 minute, 1 hour, 1 day'`: the first is that of the SELECT.
+    /// The bucket widths, as in `tiers = '1 minute, 1 hour, 1 day'`. The first must be the SELECT's width.
     pub tiers: Option<Vec<String>>,
-    /// Of a bucket at most so many groups are kept by themselves, `max_groups = 1000`.
+    /// The maximum number of groups per bucket, as in `max_groups = 1000`. The rest go to the overflow group.
     pub max_groups: Option<u64>,
-    /// How long buckets are kept, `retention = '7 days, 90 days, none'`: of each tier, `none` for ever.
+    /// The retention period of each tier, as in `retention = '7 days, 90 days, none'`. `none` means forever.
     pub retention: Option<Vec<String>>,
-    /// What becomes of a player's part when the player is forgotten, `erasure = 'subtract'`.
+    /// How an erased player's contribution is treated, as in `erasure = 'subtract'`.
     pub erasure: Option<Erasure>,
 }
 
-/// As after a SELECT.
+/// Formats the options as a `WITH` clause with a leading space, or as nothing if none is set.
 impl fmt::Display for Options {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         let texts = |name: &str, texts: &Vec<String>| format!("{name} = '{}'", texts.join(", "));
@@ -129,13 +129,13 @@ impl Options {
     }
 }
 
-/// Reads a SELECT with what follows it.
+/// Parses a SELECT and its `WITH` clause.
 fn definition(parser: &mut Parser<'_>) -> Result<(String, Options), DefineError> {
     let select = text_of(&*parser.parse_query()?);
     Ok((select, Options::parse(parser)?))
 }
 
-/// Reads what is added to a rollup.
+/// Parses the `ADD` clauses of an `ALTER ROLLUP`.
 fn added(parser: &mut Parser<'_>) -> Result<Vec<SelectItem>, ParserError> {
     let mut added = Vec::new();
     loop {
@@ -153,7 +153,7 @@ fn texts(parser: &mut Parser<'_>) -> Result<Vec<String>, ParserError> {
 }
 
 impl Statement {
-    /// Reads a statement; `None` when it is about no rollup.
+    /// Parses a statement. Returns `None` if it is not about rollups.
     pub fn parse(sql: &str) -> Result<Option<Self>, DefineError> {
         let mut parser = syntax::parser(sql)?;
         let verbs = [Keyword::CREATE, Keyword::ALTER, Keyword::DROP];
@@ -168,7 +168,7 @@ impl Statement {
         let name = spelled(&parser.parse_identifier()?);
         let statement = match verb {
             Keyword::CREATE => {
-                // Before its name, as in Postgres, or behind it.
+                // IF NOT EXISTS may come before the name, as in PostgreSQL, or after it.
                 let if_not_exists = lenient || parser.parse_keywords(wanted);
                 parser.expect_keyword(Keyword::AS)?;
                 let (select, options) = definition(&mut parser)?;

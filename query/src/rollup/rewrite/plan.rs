@@ -1,4 +1,4 @@
-//! The plan of an answer: the buckets of a rollup, the events at the edges of the time that is asked for, and both together.
+//! Builds the rewritten plan, which combines a rollup's buckets with the events at the edges of the time range.
 
 use std::{ops::Range, sync::Arc};
 
@@ -18,7 +18,7 @@ use galoo_storage::rollup::{Aggregate, definition::versions::RollupVersions};
 use super::{AggregateQuery, GroupKey, RollupMatch, sketches};
 use crate::rollup::{RollupTable, aggregate_type, analyze::unaliased};
 
-// Names that no property has, most likely.
+// Internal column names, chosen to be unlikely to collide with a property.
 pub(super) const BUCKET: &str = "bucket #";
 
 pub(super) fn group_name(place: usize) -> String {
@@ -37,7 +37,7 @@ fn time(at_ms: i64) -> Expr {
     lit(ScalarValue::TimestampMillisecond(Some(at_ms), None))
 }
 
-/// What is added up or merged of an aggregate; `None` of one that does not add up.
+/// Returns the mergeable parts of an aggregate, or `None` if it cannot be merged across buckets and groups.
 pub(super) fn parts(aggregate: &Aggregate) -> Option<Vec<Aggregate>> {
     match aggregate {
         Aggregate::Avg(operand) => {
@@ -49,7 +49,7 @@ pub(super) fn parts(aggregate: &Aggregate) -> Option<Vec<Aggregate>> {
 }
 
 impl AggregateQuery<'_> {
-    /// The plan that gives the same rows, with the rollup in the place of the events that it has.
+    /// Builds an equivalent plan that reads the rollup instead of the events that it contains.
     pub(super) fn plan(&self, answer: &RollupMatch) -> Result<LogicalPlan> {
         let mut all = self.kept_rows(answer)?;
         let (asked, answered) = (&self.time_ms, &answer.buckets_ms);
@@ -82,8 +82,8 @@ impl AggregateQuery<'_> {
                         merged.next();
                         first / count
                     }
-                    // Without groups there is a row also where nothing is counted. Plans above it take a count for never null, and
-                    // DataFusion knows that of this form.
+                    // Without GROUP BY there is a row even for empty input. Parent plans assume that a count is not
+                    // nullable, and DataFusion infers that for this form of CASE.
                     (Aggregate::Count(_) | Aggregate::DistinctPlayers, _) => {
                         when(first.clone().is_not_null(), first).otherwise(lit(0_i64))?
                     }
@@ -131,7 +131,7 @@ impl AggregateQuery<'_> {
         rows.project(shown.into_iter().map(|(expr, name)| expr.alias(name)).collect::<Vec<_>>())
     }
 
-    /// The same of the events of some time.
+    /// Aggregates the raw events in `time_ms` into rows with the same columns as the rollup's rows.
     fn raw_rows(&self, answer: &RollupMatch, time_ms: &Range<i64>) -> Result<LogicalPlan> {
         let input = within(LogicalPlanBuilder::from(self.aggregate.input.clone()), "event_time", time_ms, &[])?;
         let aggregates = match answer.is_whole {
@@ -158,7 +158,7 @@ impl AggregateQuery<'_> {
     }
 }
 
-/// Rows whose times lie in a range, and of which some filters hold.
+/// Filters `rows` by `filters` and by the timestamp column `of` being in `time_ms`.
 fn within(rows: LogicalPlanBuilder, of: &str, time_ms: &Range<i64>, filters: &[Expr]) -> Result<LogicalPlanBuilder> {
     let from = (time_ms.start != i64::MIN).then(|| column(of).gt_eq(time(time_ms.start)));
     let to = (time_ms.end != i64::MAX).then(|| column(of).lt(time(time_ms.end)));
@@ -168,7 +168,7 @@ fn within(rows: LogicalPlanBuilder, of: &str, time_ms: &Range<i64>, filters: &[E
     }
 }
 
-/// The [`parts`] of an aggregate over the events.
+/// Returns the expressions that compute the [`parts`] of an aggregate from raw events.
 fn raw_parts(expr: &Expr, aggregate: &Aggregate) -> Vec<Expr> {
     let (Aggregate::Avg(_), Expr::AggregateFunction(function)) = (aggregate, unaliased(expr)) else {
         return vec![expr.clone()];

@@ -1,4 +1,5 @@
-//! The aggregate that merges a rollup's sketches: players and quantiles of wider buckets, or of fewer groups, than it has.
+//! The aggregate function that merges a rollup's sketches, for player counts and quantiles over wider buckets or fewer
+//! groups than the rollup has.
 
 use std::sync::Arc;
 
@@ -18,7 +19,8 @@ use galoo_storage::rollup::{
 
 use crate::{external, rollup::aggregate_type};
 
-/// The value of an aggregate over all sketches of a column; `None` if it has no sketch.
+/// Returns an expression that merges the column `sketches` and evaluates `aggregate` on the result. Returns `None` if
+/// the aggregate has no sketch.
 pub(super) fn merged(aggregate: &Aggregate, sketches: &Expr) -> Option<Expr> {
     let empty = Sketch::new(aggregate)?;
     let begin: AccumulatorFactoryFunction = Arc::new(move |_| Ok(Box::new(SketchAccumulator(empty.clone()))));

@@ -1,4 +1,4 @@
-//! A rollup answers as the events do, and says when it does not.
+//! Tests that the rewrite returns the same results as the raw events, and explains why it does not apply.
 
 use std::{
     sync::LazyLock,
@@ -22,7 +22,7 @@ const ROLLUPS: [&str; 5] = [
     "SELECT time_bucket('1 hour', event_time) AS t, player_id, count(*) AS n FROM events GROUP BY 1, 2",
 ];
 
-/// Twelve days of events, of which the first hours were dropped and most are covered, and its rollups.
+/// Creates the rollups over twelve days of events. The first hours are dropped, and most events are materialized.
 async fn world_with(rollups: &[&str]) -> Fixture {
     let mut world = Fixture::empty();
     for part in 0..3_i64 {
@@ -106,7 +106,7 @@ fn select(groups: &[&str], aggregates: &[&str], conditions: &[&str]) -> String {
     format!("SELECT {} FROM events{filter}{by}", shown.collect::<Vec<_>>().join(", "))
 }
 
-/// The question, and whether a rollup answers it.
+/// Returns the query's SQL and whether it is rewritten to use a rollup.
 async fn asked(world: &Fixture, groups: &[&str], aggregates: &[&str], conditions: &[&str]) -> (String, bool) {
     let sql = select(groups, aggregates, conditions);
     let plan = world.ordered(&format!("EXPLAIN {sql}")).await.concat();
@@ -116,7 +116,7 @@ async fn asked(world: &Fixture, groups: &[&str], aggregates: &[&str], conditions
 proptest! {
     #![proptest_config(ProptestConfig::with_cases(galoo_harness::tier::pick(40, 500)))]
 
-    /// P4: whatever is asked, the answer is that of the events.
+    /// Any query returns the same result as over the raw events (P4, rollup = raw).
     #[test]
     fn rollups_answer_as_the_events_do(
         groups in subsequence(GROUPS.to_vec(), 0..3),
@@ -128,7 +128,7 @@ proptest! {
             let (sql, _) = asked(world, &groups, &aggregates, &conditions).await;
             let raw = world.raw(&sql).await;
             prop_assert_eq!(&world.rows(&sql).await, &raw, "{}", sql);
-            // As where many events are at the edges.
+            // Force the edge events to be scanned, as happens when there are many.
             let mut scanned = world.with_setting("galoo.folded_events_max", "0", &sql).await;
             scanned.sort();
             prop_assert_eq!(scanned, raw, "{}", sql);
@@ -140,7 +140,8 @@ proptest! {
 proptest! {
     #![proptest_config(ProptestConfig::with_cases(galoo_harness::tier::pick(10, 100)))]
 
-    /// P4: and whatever the rollup is. It is asked for some of what it has, in any buckets.
+    /// Any rollup returns the same result as the raw events (P4, rollup = raw), for a subset of its groups and
+    /// aggregates and any bucket width.
     #[test]
     fn any_rollup_answers_as_the_events_do(
         tiers in subsequence(vec!["1 minute", "10 minutes", "1 hour", "1 day"], 1..4),
@@ -157,7 +158,7 @@ proptest! {
         WORLD.0.block_on(async {
             let world = world_with(&[&rollup]).await;
             prop_assert_eq!(world.rows(&sql).await, world.raw(&sql).await, "{}\n{}", rollup, sql);
-            // What it was made of it does answer.
+            // A rollup always answers its own SELECT.
             let plan = world.ordered(&format!("EXPLAIN {own}")).await.concat();
             prop_assert!(plan.contains("TableScan: r"), "{}\n{}", rollup, plan);
             prop_assert_eq!(world.rows(&own).await, world.raw(&own).await, "{}", rollup);
@@ -166,7 +167,7 @@ proptest! {
     }
 }
 
-/// Some of a list, and some of those.
+/// Generates a subsequence of `all` and a subsequence of that.
 fn with_some(
     all: &[&'static str],
     least: usize,
@@ -187,7 +188,7 @@ fn sketches_are_merged_over_buckets_and_groups() {
             runtime.block_on(async {
                 let (sql, is_answered) = asked(world, groups, &aggregates, &conditions).await;
                 assert!(is_answered, "{sql}");
-                // So few are counted one by one.
+                // The sketches count this few players exactly.
                 let exact = sql.replace("approx_distinct(", "count(distinct ");
                 assert_eq!(world.rows(&sql).await, world.raw(&exact).await, "{sql}");
             });
@@ -195,11 +196,11 @@ fn sketches_are_merged_over_buckets_and_groups() {
     }
 }
 
-/// Which rollup answers, from its widest tier that can, and what is left to the events.
+/// Checks which rollup is chosen, that its widest usable tier is used, and when raw events are still scanned.
 #[test]
 fn the_widest_buckets_answer() {
     let (runtime, world) = &*WORLD;
-    // With the events at the edges folded in, and where they are too many for that.
+    // Returns the scanned tables twice: with the edge events folded, and with them scanned.
     let from = |groups: &[&str], aggregates: &[&str], conditions: &[&str]| {
         let scans = |plan: &str| {
             let scans = plan.split("TableScan: ").skip(1).filter_map(|scan| scan.split([' ', '|']).next());
@@ -230,7 +231,7 @@ fn the_widest_buckets_answer() {
     assert_eq!(from(&["player_id"], &["count(*)"], &["player_id = 'p1'"]), ["events"; 2]);
 }
 
-/// EXPLAIN says why the events are read, and what was read of them, or how fresh a rollup is.
+/// EXPLAIN shows why events are scanned and how much was read, or how many events a rollup has not materialized.
 #[test]
 fn a_plan_says_why_no_rollup_answers() {
     let (runtime, world) = &*WORLD;
@@ -247,7 +248,7 @@ fn a_plan_says_why_no_rollup_answers() {
     assert!(plan.contains("chunks=3") && plan.contains("bytes_read="), "{plan}");
 }
 
-/// What the rule leaves alone, and what has to be planned around it.
+/// Covers queries that the rule must skip, and rewritten aggregates nested in larger plans.
 #[test]
 fn other_queries_are_answered_as_before() {
     let (runtime, world) = &*WORLD;
@@ -271,7 +272,7 @@ fn other_queries_are_answered_as_before() {
     }
 }
 
-/// Who asks again has nothing to fold of what came meanwhile, and sees it.
+/// After cache warming, a repeated query sees new events without having to fold them.
 #[tokio::test]
 async fn a_rollup_that_is_read_again_is_kept_warm() {
     let mut world = world_with(&ROLLUPS[..1]).await;
@@ -292,7 +293,7 @@ async fn a_rollup_that_is_read_again_is_kept_warm() {
     assert!(cache.last_reads().expected(Instant::now() + Duration::from_secs(100)).is_empty());
 }
 
-/// A bucket with more players than are kept one by one has an estimate of them.
+/// A bucket with too many players to count exactly has an estimate, which only `approx_distinct` may use.
 #[tokio::test]
 async fn an_estimate_answers_whoever_takes_one() {
     let mut world = Fixture::empty();
