@@ -46,7 +46,7 @@ pub enum MachineError {
     #[error(transparent)]
     Meta(#[from] MetaDecodeError),
     /// A log entry does not decode.
-    #[error("the entry is damaged or of a newer version")]
+    #[error("the log entry is corrupt or has a newer format version")]
     Entry,
     /// The log could not be asked where a shard is that joins the group.
     #[error(transparent)]
@@ -238,7 +238,12 @@ impl MetaMachine {
         let mut outcomes = Vec::new();
         let mut changed = WriteBatch::default();
         for entry in entries {
-            assert!(entry.index == self.applied + 1, "INV-S2: {} applied after {}", entry.index, self.applied);
+            assert!(
+                entry.index == self.applied + 1,
+                "INV-S2: entry {} applied after entry {}",
+                entry.index,
+                self.applied
+            );
             self.applied = entry.index;
             for command in &entry.commands {
                 let (outcome, changes) = self.state.apply(command)?;

@@ -62,7 +62,7 @@ pub type RecordChange = (Vec<u8>, Option<Vec<u8>>);
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum MetaDecodeError {
     /// It does not decode.
-    #[error("{what} does not decode: {reason}")]
+    #[error("cannot decode {what}: {reason}")]
     Malformed {
         /// What was read.
         what: &'static str,
@@ -70,7 +70,7 @@ pub enum MetaDecodeError {
         reason: String,
     },
     /// It is of a newer format.
-    #[error("meta command has format version {found}; this version knows up to {FORMAT_VERSION}")]
+    #[error("meta command has format version {found}, but this binary supports up to {FORMAT_VERSION}; upgrade Galoo")]
     Newer {
         /// Its version.
         found: u32,

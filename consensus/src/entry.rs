@@ -23,7 +23,7 @@ impl EntryBuilder {
         if self.bytes.is_empty() {
             self.bytes.push(VERSION);
         }
-        let length = u32::try_from(command.len()).expect("a command is bounded far below 4 GiB before it comes here");
+        let length = u32::try_from(command.len()).expect("callers limit commands to far less than 4 GiB");
         self.bytes.extend_from_slice(&length.to_le_bytes());
         self.bytes.extend_from_slice(command);
     }

@@ -110,7 +110,7 @@ pub enum Error {
     #[error("shared log: {0}")]
     CorruptFile(#[from] log_store::shared::CorruptLogFile),
     /// What the shared log holds of a group contradicts itself or the state machine.
-    #[error("{group} is damaged: {reason}")]
+    #[error("{group} is corrupt: {reason}")]
     Corrupt {
         /// The group.
         group: GroupId,

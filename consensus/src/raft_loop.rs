@@ -485,7 +485,7 @@ impl RaftLoop {
         index: u64,
         keyspace: u64,
     ) -> Result<Result<Option<Vec<Ticket>>, LogTruncated>> {
-        assert!(self.turning.is_empty(), "INV-C1: {group} is moved while a turn is written");
+        assert!(self.turning.is_empty(), "INV-C1: {group} relocated while a ready batch is being written");
         let replica = self.replicas.get(&group).ok_or(Error::UnknownGroup(group))?;
         match replica.leads_on_from(index) {
             Err(cut) => return Ok(Err(cut)),
@@ -512,7 +512,7 @@ impl RaftLoop {
     ///
     /// `now` is what the clock says after everything was handed in that this turn takes: leases go by it.
     pub fn ready_batch(&mut self, now: BootTime) -> ReadyBatch {
-        assert!(self.turning.is_empty(), "INV-C1: a turn begins before the last one was written");
+        assert!(self.turning.is_empty(), "INV-C1: ready batch started before the previous one was written");
         self.clock = now;
         let mut ready_batch = ReadyBatch::default();
         self.busy.sort_unstable();

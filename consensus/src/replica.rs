@@ -176,11 +176,13 @@ impl Replica {
         let last = store.bounds(group)?.map_or(record.truncated_index, |(_, last)| last);
         if last < applied || last < hard_state.commit {
             let commit = hard_state.commit;
-            return Err(damaged(format!("the log ends at {last}, but {commit} is committed and {applied} applied")));
+            return Err(damaged(format!(
+                "the Raft log ends at index {last}, but the commit index is {commit} and the applied index is {applied}"
+            )));
         }
         if applied < record.truncated_index {
             return Err(damaged(format!(
-                "the log starts behind {}, but only {applied} is applied",
+                "the Raft log is truncated up to index {}, but the applied index is only {applied}",
                 record.truncated_index
             )));
         }
@@ -494,7 +496,7 @@ impl Replica {
     fn install_write(&mut self, ready: &Ready, first: &mut ReplicaEffects) -> GroupWrite {
         let metadata = ready.snapshot().get_metadata();
         let keyspace = self.installing.take();
-        assert!(keyspace.is_some(), "INV-C2: {} takes a snapshot whose state is in no place", self.group);
+        assert!(keyspace.is_some(), "INV-C2: {} installs a snapshot that has no keyspace", self.group);
         let keyspace = keyspace.unwrap_or_default();
         let record = GroupRecord {
             destroyed: false,
@@ -613,7 +615,11 @@ impl Replica {
         if index < start + entries_min {
             return Ok(());
         }
-        assert!(index <= offered && index <= self.applied, "INV-C3: {} is cut at {index}", self.group);
+        assert!(
+            index <= offered && index <= self.applied,
+            "INV-C3: {} truncates its log at {index}, above the applied index or a snapshot offer",
+            self.group
+        );
         let group = self.group;
         let truncated_term = self.node.store().term(index).map_err(|source| Error::Raft { group, source })?;
         let record = &mut self.node.mut_store().record;
@@ -626,7 +632,7 @@ impl Replica {
 
 /// The log does not reach back to where a state ends.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
-#[error("the log was cut at {truncated_index}, above the state's {index}")]
+#[error("the Raft log is truncated up to index {truncated_index}, beyond the state's applied index {index}")]
 pub struct LogTruncated {
     /// What the state has applied.
     pub index: u64,
@@ -647,6 +653,6 @@ pub enum Rejection {
     #[error("the leader is not ready")]
     NotReady,
     /// Too many bytes wait to be committed.
-    #[error("more than {PROPOSAL_BYTES_MAX} bytes wait to be committed")]
+    #[error("uncommitted proposals exceed the limit of {PROPOSAL_BYTES_MAX} bytes; retry later")]
     Full,
 }

@@ -78,7 +78,7 @@ pub struct SnapshotFetch {
 
 /// The offer was not taken: the group is not led here, or its log does not reach from what is offered onwards.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
-#[error("the snapshot is not offered: the group is not led here, or its log was cut above it")]
+#[error("snapshot offer rejected: this node does not lead the group, or the snapshot is too old")]
 pub struct OfferRejected;
 
 /// An offer while it stands.

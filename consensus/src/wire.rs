@@ -16,7 +16,7 @@ pub fn encode(message: &Message) -> Vec<u8> {
     let mut bytes = Vec::with_capacity(CRC_BYTES + message.compute_size() as usize);
     bytes.extend_from_slice(&[0; CRC_BYTES]);
     // Writing to memory does not fail: a message has no required fields.
-    message.write_to_vec(&mut bytes).expect("a message can be written to memory");
+    message.write_to_vec(&mut bytes).expect("encoding a Raft message into memory cannot fail");
     let crc = crc(&bytes[CRC_BYTES..]);
     bytes[..CRC_BYTES].copy_from_slice(&crc.to_le_bytes());
     bytes

@@ -20,10 +20,10 @@ pub struct Forecast {
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum DrainError {
     /// There is no such node.
-    #[error("there is no node {0}")]
+    #[error("node {0} does not exist")]
     Unknown(NodeId),
     /// The others are fewer than a game has replicas.
-    #[error("game {game} has {replicas} replicas; {nodes} nodes would be left")]
+    #[error("game {game} needs {replicas} replicas, but only {nodes} nodes would be left; add a node first")]
     TooFewNodes {
         /// The game.
         game: GameId,
@@ -33,7 +33,7 @@ pub enum DrainError {
         nodes: usize,
     },
     /// A shard cannot change its members.
-    #[error("{shard} has lost its majority and cannot leave {node}")]
+    #[error("shard {shard} has lost its quorum and cannot move off node {node}")]
     NoQuorum {
         /// The shard.
         shard: ShardId,
@@ -42,7 +42,8 @@ pub enum DrainError {
     },
     /// The others have no room.
     #[error(
-        "{replicas} replicas with {bytes} bytes would stay on {node}; the other nodes have {bytes_free} bytes free"
+        "cannot move {replicas} replicas ({bytes} bytes) off node {node}: the other nodes have {bytes_free} bytes \
+         free in total; add a node or free disk space"
     )]
     InsufficientCapacity {
         /// The node.

@@ -354,11 +354,11 @@ impl<'a> Planner<'a> {
         if gain.dead > 0 {
             format!("{} is dead", source.id)
         } else if gain.draining > 0 {
-            format!("{} is drained", source.id)
+            format!("{} is draining", source.id)
         } else if gain.zones > 0 {
             format!("zone {} has fewer replicas than {}", target.view.zone, source.view.zone)
         } else if gain.home > 0 {
-            format!("{} gets all of {}", target.id, self.games[shard.game].id)
+            format!("{} is the home node of game {}", target.id, self.games[shard.game].id)
         } else {
             compare(source, target, |node| node.replicas, shard.replica, ["bytes", "replicas"])
         }
@@ -376,7 +376,7 @@ impl<'a> Planner<'a> {
             let (source, target, shard) = (&self.nodes[from], &self.nodes[to], &self.shards[shard]);
             let reason = match gain.is_only_even() {
                 true => compare(source, target, |node| node.leaderships, shard.leadership, ["load", "leaderships"]),
-                false if source.view.state == NodeState::Draining => format!("{} is drained", source.id),
+                false if source.view.state == NodeState::Draining => format!("{} is draining", source.id),
                 false => format!("{} is slow", source.id),
             };
             steps.push(Step { change: Change::Leader, shard: shard.id, from: source.id, to: target.id, reason });

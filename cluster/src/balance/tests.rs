@@ -60,12 +60,12 @@ fn each_step_has_its_reason() {
         (
             "a drained node is left",
             "n1 a, n2 a, n3 a drained, n4 a, s2 g1 1 2 3",
-            "s2 moves from n3 to n4: n3 is drained",
+            "s2 moves from n3 to n4: n3 is draining",
         ),
         (
             "its leaderships leave it where its replicas cannot",
             "n1 a drained, n2 a, n3 a, s2 g1 1* 2 3",
-            "s2 led by n2, not n1: n1 is drained",
+            "s2 led by n2, not n1: n1 is draining",
         ),
         (
             "a slow node keeps its replicas, and leads nothing",
@@ -76,7 +76,7 @@ fn each_step_has_its_reason() {
         (
             "the dead come before the drained",
             "n1 a, n2 a, n3 a drained, n4 a dead, n5 a, s2 g1 1 2 4, s3 g2 1 2 3",
-            "s2 moves from n4 to n5: n4 is dead\ns3 moves from n3 to n5: n3 is drained",
+            "s2 moves from n4 to n5: n4 is dead\ns3 moves from n3 to n5: n3 is draining",
         ),
         (
             "zones have one replica each",
@@ -87,7 +87,7 @@ fn each_step_has_its_reason() {
         (
             "a replica stays in its zone when its node is drained",
             "n1 a, n2 b, n3 c drained, n4 a, n5 c, s2 g1 1 2 3",
-            "s2 moves from n3 to n5: n3 is drained",
+            "s2 moves from n3 to n5: n3 is draining",
         ),
         (
             "a game has a node with all of it",
@@ -277,23 +277,26 @@ fn a_drain_is_forecast_or_refused_with_numbers() {
     let forecast = drain(&four, NodeId(3), &limits).expect("there is a fourth");
     assert_eq!(forecast.bytes, 2 * GIB);
     let steps = [
-        "s2 moves from n3 to n4: n3 is drained",
-        "s3 moves from n3 to n4: n3 is drained",
+        "s2 moves from n3 to n4: n3 is draining",
+        "s3 moves from n3 to n4: n3 is draining",
         "s2 led by n2, not n1: n2 has 0 % of n1's load",
     ];
     assert_eq!(print(&forecast.steps), steps.join("\n"));
     let refused = |view: &View, node| drain(view, NodeId(node), &limits).expect_err("no room").to_string();
-    assert_eq!(refused(&four, 5), "there is no node n5");
-    assert_eq!(refused(&view("n1 a, n2 a, n3 a, s2 g1 1 2 3"), 3), "game g1 has 3 replicas; 2 nodes would be left");
+    assert_eq!(refused(&four, 5), "node n5 does not exist");
+    assert_eq!(
+        refused(&view("n1 a, n2 a, n3 a, s2 g1 1 2 3"), 3),
+        "game g1 needs 3 replicas, but only 2 nodes would be left; add a node first"
+    );
     assert_eq!(
         refused(&view("n1 a, n2 a dead, n3 a dead, n4 a, n5 a, n6 a, s2 g1 1 2 3"), 1),
-        "s2 has lost its majority and cannot leave n1"
+        "shard s2 has lost its quorum and cannot move off node n1"
     );
     let mut full = four.clone();
     full.nodes
         .insert(NodeId(4), NodeLoad { zone: "a".to_owned(), state: NodeState::Live, bytes_free: GIB, slow: false });
     assert!(
-        refused(&full, 3).starts_with("1 replicas with 1073741824 bytes would stay on n3"),
+        refused(&full, 3).starts_with("cannot move 1 replicas (1073741824 bytes) off node n3"),
         "{}",
         refused(&full, 3)
     );

@@ -31,7 +31,7 @@ impl MemoryLog {
     }
 
     fn lock(&self) -> MutexGuard<'_, BTreeMap<GroupId, Group>> {
-        self.groups.lock().expect("a thread that held the log panicked")
+        self.groups.lock().expect("memory log lock poisoned")
     }
 }
 

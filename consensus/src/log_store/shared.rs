@@ -85,7 +85,7 @@ impl SharedLog {
     /// Drops entries that were cut and are back: the engine may forget that it dropped entries which it had moved from
     /// file to file before. The group's record says where it was cut.
     fn cut_again(&self) -> Result<()> {
-        let mut batch = self.batch.lock().expect("nobody else has the log yet");
+        let mut batch = self.batch.lock().expect("the log is not shared yet");
         for (group, record) in self.groups()? {
             if self.engine.first_index(group.0).is_some_and(|first| first <= record.truncated_index) {
                 batch.add_command(group.0, Command::Compact { index: record.truncated_index + 1 });
@@ -102,7 +102,8 @@ impl SharedLog {
     /// Returns the groups that hold on to old files: cutting their logs lets more go.
     pub fn purge(&self) -> Result<Vec<GroupId>> {
         // One purge at a time: what is marked is what its own has synced.
-        let mut synced = self.synced.lock().expect("a purge that panicked left the log unknown: the node stops");
+        let mut synced =
+            self.synced.lock().expect("an earlier purge panicked and left the Raft log in an unknown state");
         let groups = self.engine.purge_expired_files()?;
         synced.advance()?;
         Ok(groups.into_iter().map(GroupId).collect())
@@ -121,13 +122,13 @@ impl SharedLog {
             // Not all was read.
             _ => return scrubbed,
         };
-        *self.damaged.lock().expect("nobody panics with the damaged file in hand") = damaged;
+        *self.damaged.lock().expect("scrub result lock poisoned") = damaged;
         scrubbed
     }
 
     /// What the last scrub found damaged, as long as its file is there: the log does not open with it.
     pub fn damaged(&self) -> Option<CorruptLogFile> {
-        let damaged = self.damaged.lock().expect("nobody panics with the damaged file in hand").clone();
+        let damaged = self.damaged.lock().expect("scrub result lock poisoned").clone();
         damaged.filter(|damaged| damaged.path.exists())
     }
 
@@ -141,7 +142,7 @@ impl LogStore for SharedLog {
     fn groups(&self) -> Result<Vec<(GroupId, GroupRecord)>> {
         let mut groups = Vec::new();
         for group in self.engine.raft_groups().into_iter().map(GroupId) {
-            let reason = "the log holds entries and no record of it".to_owned();
+            let reason = "the Raft log has entries for the group but no group record".to_owned();
             let record = self.record(group)?.ok_or(Error::Corrupt { group, reason })?;
             groups.push((group, record));
         }
@@ -150,7 +151,7 @@ impl LogStore for SharedLog {
 
     fn record(&self, group: GroupId) -> Result<Option<GroupRecord>> {
         let Some(bytes) = self.engine.get(group.0, RECORD) else { return Ok(None) };
-        let reason = || "its record does not decode".to_owned();
+        let reason = || "the group record cannot be decoded".to_owned();
         GroupRecord::decode(&bytes).map(Some).ok_or_else(|| Error::Corrupt { group, reason: reason() })
     }
 
@@ -159,7 +160,7 @@ impl LogStore for SharedLog {
     }
 
     fn write(&self, writes: &[(GroupId, GroupWrite)]) -> Result<()> {
-        let mut batch = self.batch.lock().expect("a write that panicked left the log unknown: the node stops");
+        let mut batch = self.batch.lock().expect("an earlier write panicked and left the Raft log in an unknown state");
         for (group, write) in writes {
             if write.clear {
                 batch.add_command(group.0, Command::Clean);
@@ -191,7 +192,9 @@ impl LogStore for SharedLog {
             // the file. The next look finds them where they are then.
             match self.engine.fetch_entries_to::<RaftEntry>(group.0, low, high, bytes_max, &mut entries) {
                 Ok(_) => return Ok(entries),
-                Err(error) if tries > 0 => warn!(%group, low, high, %error, "entries could not be read; tried again"),
+                Err(error) if tries > 0 => {
+                    warn!(%group, low, high, %error, "failed to read Raft log entries; retrying")
+                }
                 Err(error) => return Err(error.into()),
             }
         }

@@ -81,7 +81,7 @@ pub(super) fn check(dir: &Path, synced: SyncPosition) -> Result<()> {
         let last = files.keys().next_back().copied();
         // A later one may have taken its place.
         if ending == MOVED && last.unwrap_or(0) < synced.file {
-            let missing = format!("{}: file {} of moved records is missing", dir.display(), synced.file);
+            let missing = format!("{}: rewrite file {} is missing", dir.display(), synced.file);
             return Err(Error::Log(missing));
         }
         for (number, path) in &files {
@@ -92,7 +92,7 @@ pub(super) fn check(dir: &Path, synced: SyncPosition) -> Result<()> {
                 let whole = valid_bytes(&bytes, *number);
                 let marked = if *number == synced.file { synced.bytes } else { 0 };
                 if (whole as u64) < marked {
-                    found = Some((whole, "a record does not read that was synced"));
+                    found = Some((whole, "invalid record in the synced part of the file"));
                 } else if found.take().is_some() {
                     cut_off(path, whole)?;
                 }
@@ -167,7 +167,7 @@ fn cut_off(path: &Path, bytes: usize) -> Result<()> {
         file.set_len(bytes as u64)?;
         file.sync_all()
     };
-    cut().map_err(|error: std::io::Error| Error::Log(format!("cut {}: {error}", path.display())))
+    cut().map_err(|error: std::io::Error| Error::Log(format!("truncate {}: {error}", path.display())))
 }
 
 /// Where a file is damaged, and how. Of the last file what is behind its last whole record does not count.
@@ -175,7 +175,7 @@ fn damage(bytes: &[u8], number: u64, is_last: bool) -> Option<(usize, &'static s
     let Some((start, signature)) = header(bytes, number) else {
         // Either signature: the damaged header does not say which.
         let holds = [0, number as u32].into_iter().any(|signature| next_valid(bytes, 0, signature).is_some());
-        return (holds || !is_last).then_some((0, "it does not begin as a file of the log"));
+        return (holds || !is_last).then_some((0, "invalid file header"));
     };
     let at = end_of_valid(bytes, start, signature);
     let rest = &bytes[at..];
@@ -183,9 +183,9 @@ fn damage(bytes: &[u8], number: u64, is_last: bool) -> Option<(usize, &'static s
         return None;
     }
     if next_valid(bytes, at, signature).is_some() {
-        return Some((at, "a record does not read, and whole ones come behind"));
+        return Some((at, "invalid record followed by valid records"));
     }
-    (!is_last).then_some((at, "a record does not read, and files come behind"))
+    (!is_last).then_some((at, "invalid record in a file that is not the newest"))
 }
 
 /// How many bytes a file begins with that are a file of the log and its records.

@@ -60,7 +60,7 @@ impl SyncMarker {
     pub(super) fn advance(&mut self) -> Result<()> {
         let Some((file, path)) = check::files(&self.dir, check::MOVED)?.pop_last() else { return Ok(()) };
         let looks = fs::metadata(&path).and_then(|data| Ok((file, data.len(), data.modified()?)));
-        let looks = looks.map_err(|error| failed("look at", &path, &error))?;
+        let looks = looks.map_err(|error| failed("stat", &path, &error))?;
         if self.looked == Some(looks) {
             return Ok(());
         }
