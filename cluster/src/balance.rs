@@ -1,19 +1,19 @@
-//! Which replica moves where, and which leadership goes where: [`balance`] looks at a cluster and names the next steps.
+//! The balancer: [`balance`] takes a view of the cluster and returns the next replica moves and leadership transfers.
 //!
-//! There is one cost, a list of numbers of which the first is the most important, and a step is taken only if it makes
-//! the list smaller, compared from the left:
+//! It minimizes one cost, a tuple that is compared lexicographically, and takes a step only if the step lowers it. From
+//! most to least important, the terms are:
 //!
-//! 1. replicas on dead nodes, where the shard keeps a majority ([`without_majority`] names the others)
-//! 2. replicas on draining nodes
-//! 3. replicas of one shard in one zone
-//! 4. shards that their game's *home* lacks: the node that has the whole game, see `planner::Game::home`
-//! 5. the squares of what each live node has of all bytes and of all replicas
+//! 1. Replicas on dead nodes, of shards that still have a quorum ([`without_majority`] lists the others).
+//! 2. Replicas on draining nodes.
+//! 3. Replicas of one shard that share a zone.
+//! 4. Shards missing from their game's *home node*, which holds the entire game (see `planner::Game::home`).
+//! 5. The sum of squares of each live node's share of all bytes and of all replicas.
 //!
-//! Leaderships go the same way: off draining nodes and slow ones, then evenly by load and number. So no step makes a more important
-//! thing worse, and steps end by themselves. What keeps them from swinging with the loads is [`Hysteresis`].
+//! Leaderships are balanced in the same way: first off draining and slow nodes, then evenly by load and count. No step
+//! worsens a more important term, so balancing terminates. [`Hysteresis`] prevents oscillation as loads change.
 //!
-//! Nodes are compared in pairs between which a replica may move, never with the mean of all: where zones differ in size
-//! some nodes are above it for good. What moves already counts where it goes to.
+//! Nodes are compared in pairs between which a replica may move, never with the cluster mean: if zones differ in size,
+//! some nodes are always above the mean. A replica that is already moving counts at its destination.
 
 use std::collections::BTreeMap;
 
@@ -35,72 +35,73 @@ pub use slow::slow;
 
 pub use self::status::view;
 
-/// A cluster as the balancer sees it. Every node that a shard names is among the nodes.
+/// The balancer's view of a cluster. Every node that a shard refers to must be in `nodes`.
 #[derive(Clone, Debug, Default)]
 pub struct View {
-    /// All nodes, dead ones too.
+    /// All nodes, including dead ones.
     pub nodes: BTreeMap<NodeId, NodeLoad>,
     /// All shards.
     pub shards: BTreeMap<ShardId, ShardLoad>,
 }
 
-/// A node.
+/// The balancer's view of a node.
 #[derive(Clone, Debug)]
 pub struct NodeLoad {
-    /// Where it stands: nodes of one zone may fail together.
+    /// The node's failure domain. Nodes in one zone may fail together.
     pub zone: String,
-    /// What may be asked of it.
+    /// The node's availability.
     pub state: NodeState,
-    /// Bytes of replicas that it can still take.
+    /// The bytes of replicas that the node can still accept.
     pub bytes_free: u64,
-    /// It had better not lead, see [`slow()`].
+    /// Whether the node is too slow to lead. See [`slow()`].
     pub slow: bool,
 }
 
-/// What may be asked of a node.
+/// A node's availability for replicas and leaderships.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum NodeState {
-    /// It takes replicas and leads.
+    /// The node accepts replicas and leaderships.
     Live,
-    /// It works, and shall be left by everything.
+    /// The node is running, but its replicas and leaderships must move elsewhere.
     Draining,
-    /// It does not answer and is not expected back.
+    /// The node is unreachable and not expected to return.
     Dead,
 }
 
-/// A shard.
+/// The balancer's view of a shard.
 #[derive(Clone, Debug)]
 pub struct ShardLoad {
-    /// Its game.
+    /// The shard's game.
     pub game: GameId,
-    /// The nodes that vote.
+    /// The current voters.
     pub voters: Vec<NodeId>,
-    /// The nodes that shall vote; others than the voters while a replica moves.
+    /// The target voters. They differ from `voters` while a replica is moving.
     pub wanted: Vec<NodeId>,
-    /// The node that leads, if it is known.
+    /// The leader, if known.
     pub leader: Option<NodeId>,
-    /// Bytes of one replica.
+    /// The size of one replica.
     pub bytes: u64,
-    /// Reads and writes a second, smoothed.
+    /// Reads and writes per second, smoothed.
     pub load: u64,
 }
 
-/// How much is done at once, and for which gain.
+/// The balancer's concurrency limits and thresholds.
 #[derive(Clone, Debug)]
 pub struct Limits {
-    /// Replicas that move at once.
+    /// The most concurrent replica moves in the cluster.
     pub moves_max: usize,
-    /// Replicas that move to one node at once. Others wait for their place rather than take a second best.
+    /// The most concurrent moves to one node. Further moves wait instead of taking a second-best node.
     pub moves_to_node_max: usize,
-    /// Leaderships handed over by one call.
+    /// The most leadership transfers per call.
     pub leads_max: usize,
-    /// The difference between two nodes from which on they are made even, in percent of what a node carries on average.
+    /// The difference between two nodes at which rebalancing starts, as a percentage of the average node's load.
     pub uneven_percent: u32,
-    /// The difference at which that ends.
+    /// The difference at which rebalancing stops, in the same unit.
     pub even_percent: u32,
-    /// Nodes that have fewer bytes than this on average are hardly made even by bytes: a move would cost more than it gains.
+    /// If nodes hold fewer bytes than this on average, size counts for less, because a move would cost more than it
+    /// gains.
     pub bytes_min: u64,
-    /// A game of at most so many bytes is kept whole on one node; one that is whole somewhere, until it has twice as many.
+    /// The largest game that gets a home node. A game that is already complete on one node may grow to twice this size.
     pub home_bytes_max: u64,
 }
 
@@ -118,46 +119,46 @@ impl Default for Limits {
     }
 }
 
-/// What [`balance`] is in the middle of: the caller keeps it from call to call, and a new caller begins with the default.
+/// The state that the caller keeps between calls to [`balance`]. A new caller starts with the default.
 ///
-/// Nodes are made even from a large difference down to a small one, so that loads have to drift by what lies between
-/// before anything moves again.
+/// Rebalancing starts at a large difference and continues down to a small one, so loads must drift by the gap between
+/// the two before anything moves again.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct Hysteresis {
-    /// Replicas are being made even.
+    /// Whether replicas are being rebalanced.
     pub replicas: bool,
-    /// Leaders are being made even.
+    /// Whether leaderships are being rebalanced.
     pub leaders: bool,
 }
 
-/// What a step changes.
+/// The kind of a balancing step.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Change {
-    /// A replica moves.
+    /// A replica moves to another node.
     Replica,
-    /// The leadership goes to another voter.
+    /// Leadership is transferred to another voter.
     Leader,
 }
 
-/// One step, and why it is taken.
+/// One balancing step and its reason.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Step {
-    /// What changes.
+    /// The kind of step.
     pub change: Change,
-    /// The shard.
+    /// The affected shard.
     pub shard: ShardId,
-    /// The node that has it.
+    /// The node that gives up the replica or leadership.
     pub from: NodeId,
-    /// The node that gets it.
+    /// The node that receives it.
     pub to: NodeId,
-    /// Why, in words: `n4 is drained`.
+    /// A human-readable reason, such as `n4 is draining`.
     pub reason: String,
 }
 
-/// The next steps, the most important first; at most one a shard, and none for a shard that moves already unless the
-/// node that it moves to has died.
+/// Returns the next steps, most important first.
 ///
-/// Takes time in proportion to the replicas, and to the live nodes for each shard that has something to gain.
+/// There is at most one step per shard. A shard that is already moving gets none, unless its destination has died. The
+/// cost is linear in the number of replicas, plus the number of live nodes for each shard that could gain from a move.
 pub fn balance(view: &View, limits: &Limits, hysteresis: &mut Hysteresis) -> Vec<Step> {
     let mut board = planner::Planner::new(view, limits);
     let mut steps = board.move_replicas(&mut hysteresis.replicas);
@@ -165,7 +166,7 @@ pub fn balance(view: &View, limits: &Limits, hysteresis: &mut Hysteresis) -> Vec
     steps
 }
 
-/// The shards of which no majority lives: they cannot change their members, and a person must look.
+/// Returns the shards that have lost their quorum. They cannot change their membership and need an operator.
 pub fn without_majority(view: &View) -> impl Iterator<Item = ShardId> {
     view.shards.iter().filter(|(_, shard)| !has_majority(view, shard)).map(|(id, _)| *id)
 }
@@ -176,7 +177,7 @@ fn has_majority(view: &View, shard: &ShardLoad) -> bool {
 }
 
 impl View {
-    /// Begins a step: a replica's move is under way until [`View::finish`], a leadership is handed over at once.
+    /// Starts a step in this view. A replica move lasts until [`View::finish`], and a leadership transfer is immediate.
     pub fn begin(&mut self, step: &Step) {
         let Some(shard) = self.shards.get_mut(&step.shard) else { return };
         match step.change {
@@ -187,7 +188,8 @@ impl View {
         }
     }
 
-    /// Ends a shard's move: those who shall vote do. A leader that has left is followed by the newcomer.
+    /// Completes a shard's move in this view: the target voters become the voters. If the leader has left, the new
+    /// replica leads.
     pub fn finish(&mut self, shard: ShardId) {
         let Some(shard) = self.shards.get_mut(&shard) else { return };
         let before = std::mem::replace(&mut shard.voters, shard.wanted.clone());

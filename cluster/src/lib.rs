@@ -1,10 +1,12 @@
-//! Galoo's decisions over many nodes, and the state machines that a node replicates.
+//! Cluster metadata, routing and placement, and the state machines that a node replicates.
 //!
-//! The meta group replicates one state machine, [`meta::MetaState`]: games, their shards and where these live, and the
-//! nodes. [`router`] turns it into who must be asked for a player, [`replicas`] into what a node does about its own, and
-//! [`balance`] says which replica should move. All are functions of what they are given, without I/O. [`machine`] puts the meta
-//! group's state and the shards' on an engine, as [`galoo_consensus::StateMachine`]. There is no clock, no thread and no network,
-//! and the engine is the caller's: the simulator links the same code as the server.
+//! The meta group replicates [`meta::MetaState`]: the games, their shards and placement, and the nodes. From that
+//! state, [`router`] finds the shard of a player, [`replicas`] derives the actions that a node must take on its own
+//! replicas, and [`balance`] decides which replicas should move. These are pure functions of their inputs. [`machine`]
+//! stores the states of the meta group and the shards in an engine, as a [`galoo_consensus::StateMachine`].
+//!
+//! The crate has no clock, threads or network, and the caller supplies the engine, so the simulator runs the same code
+//! as the server.
 
 pub mod balance;
 pub mod machine;
@@ -14,7 +16,7 @@ pub mod router;
 
 use galoo_proto::ShardId;
 
-/// The meta group's number: a shard's group has the shard's number, and shards are numbered from 2.
+/// The id of the meta group. A shard's group has the id of its primary shard, and shard ids start at 2.
 pub const META_GROUP: u64 = 1;
-/// The first shard's id.
+/// The lowest shard id.
 pub const FIRST_SHARD: ShardId = ShardId(META_GROUP + 1);

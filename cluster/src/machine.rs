@@ -1,6 +1,6 @@
-//! The state machines that a node replicates: its shards and the meta group, behind one type.
+//! The state machines that a node replicates, shards and the meta group, behind one type.
 //!
-//! Here states meet the engine that keeps them: what is applied becomes rows of a batch, which the caller writes.
+//! Applying an entry adds rows to a write batch, which the caller writes to the engine.
 
 use std::{collections::BTreeMap, fmt, sync::Arc};
 
@@ -16,45 +16,46 @@ use tokio::sync::watch;
 
 use crate::meta::{MetaDecodeError, MetaState, RecordChange};
 
-/// The meta group's first keyspace; shards' start behind it. A snapshot moves the group to another one.
+/// The meta group's initial keyspace. Shard keyspaces come after it. Installing a snapshot moves the group to another
+/// keyspace.
 pub const META_KEYSPACE: Keyspace = Keyspace(0);
 
 /// A replicated state machine.
 pub enum Machine {
-    /// A shard's.
+    /// The state machine of a shard.
     Shard(Box<Shard>),
-    /// The meta group's.
+    /// The state machine of the meta group.
     Meta(Box<MetaMachine>),
 }
 
-/// What applying a command answers.
+/// The result of applying a command.
 #[derive(Clone, Debug)]
 pub enum ApplyOutcome {
-    /// Of a shard.
+    /// The result of a shard command.
     Shard(Outcome),
-    /// Of the meta group.
+    /// The result of a meta command.
     Meta(MetaOutcome),
 }
 
-/// What stops a machine.
+/// A fatal error that stops a state machine.
 #[derive(Debug, thiserror::Error)]
 pub enum MachineError {
-    /// The store failed, or a command does not decode.
+    /// Storage failed, or a shard command cannot be decoded.
     #[error(transparent)]
     Storage(#[from] galoo_storage::Error),
-    /// A meta command or record does not decode.
+    /// A meta command or record cannot be decoded.
     #[error(transparent)]
     Meta(#[from] MetaDecodeError),
-    /// A log entry does not decode.
+    /// A log entry cannot be decoded.
     #[error("the log entry is corrupt or has a newer format version")]
     Entry,
-    /// The log could not be asked where a shard is that joins the group.
+    /// The Raft log failed while looking up the keyspace of a shard that merges into the group.
     #[error(transparent)]
     Log(#[from] galoo_consensus::Error),
 }
 
 impl MachineError {
-    /// Whether what the engine stores is damaged.
+    /// Returns whether the error indicates corruption in the storage engine.
     pub fn is_corruption(&self) -> bool {
         matches!(self, Self::Storage(galoo_storage::Error::CorruptEngine(_)))
     }
@@ -95,7 +96,7 @@ impl StateMachine for Machine {
 }
 
 impl Machine {
-    /// The keyspace that holds its state.
+    /// Returns the keyspace that holds the machine's state.
     pub fn keyspace(&self) -> Keyspace {
         match self {
             Self::Shard(shard) => shard.keyspace(),
@@ -103,17 +104,18 @@ impl Machine {
         }
     }
 
-    /// Whether it is a shard that stands still: nothing more is applied of its group's log, and whoever reads it looks for it elsewhere.
+    /// Returns whether this is a shard that is frozen for a merge. Such a shard applies no more entries from its
+    /// group's log, and its reads are rerouted.
     pub fn is_frozen(&self) -> bool {
         matches!(self, Self::Shard(shard) if shard.is_frozen())
     }
 
-    /// Whether it is a shard in the group of another one.
+    /// Returns whether this is a co-located shard: one that belongs to another shard's group.
     pub fn is_colocated(&self) -> bool {
         matches!(self, Self::Shard(shard) if shard.is_colocated())
     }
 
-    /// Freezes the state as it is between two commands.
+    /// Exports a snapshot of the state, taken between two commands.
     pub fn freeze(&self, engine: &dyn Engine, files: &SegmentFiles) -> Result<Export, MachineError> {
         Ok(match self {
             Self::Shard(shard) => Export::of_shards(engine.snapshot_pinned(), shard.keyspace(), files)?,
@@ -121,7 +123,7 @@ impl Machine {
         })
     }
 
-    /// The same machine on the state in another keyspace.
+    /// Reopens this machine on the state in another keyspace.
     pub fn moved(&mut self, keyspace: Keyspace) -> Result<Self, MachineError> {
         Ok(match self {
             Self::Shard(shard) => Self::Shard(Box::new(shard.moved(keyspace)?)),
@@ -134,7 +136,7 @@ fn unpacked<'e>(entries: &'e [Entry<'e>]) -> impl Iterator<Item = (u64, &'e [&'e
     entries.iter().map(|entry| (entry.index, entry.commands.as_slice()))
 }
 
-/// Machines by number: each shard has its own, whatever group it is in.
+/// The open state machines by id. Each shard has its own, even if it shares a group.
 pub type Machines = BTreeMap<GroupId, Machine>;
 
 struct OpenShards<'a>(&'a mut Machines);
@@ -164,7 +166,7 @@ pub fn stage(
     Ok((answers, shards.into_iter().map(|shard| GroupId(shard.0)).collect()))
 }
 
-/// The meta group's state with the engine that keeps its records.
+/// The meta group's state machine: a [`MetaState`] and the engine that stores its records.
 ///
 /// ```text
 /// meta family   keyspace u64 | 0x01             -> applied index u64 (big-endian)
@@ -196,7 +198,7 @@ impl fmt::Debug for MetaMachine {
 }
 
 impl MetaMachine {
-    /// Writes the first records of a cluster that is being formed, durably, in place of those of an earlier attempt.
+    /// Durably writes the initial records of a cluster at bootstrap, replacing those of an earlier attempt.
     pub fn form(engine: &dyn Engine, records: Vec<RecordChange>) -> Result<(), MachineError> {
         let mut batch = WriteBatch::default();
         batch.delete_range(Family::Meta, key(META_KEYSPACE, RECORD, &[])..key(META_KEYSPACE, RECORD + 1, &[]));
@@ -205,7 +207,7 @@ impl MetaMachine {
         Ok(engine.flush()?)
     }
 
-    /// Opens the state and returns where its changes can be watched.
+    /// Loads the state from `keyspace`. Returns the machine and a channel that receives each published state.
     pub fn open(
         engine: Arc<dyn Engine>,
         keyspace: Keyspace,
@@ -227,7 +229,7 @@ impl MetaMachine {
         Ok((state, index(engine.get(Family::Meta, &key(keyspace, APPLIED, &[]))?)))
     }
 
-    /// The same machine, with those who watch it, on the state in another keyspace.
+    /// Reopens this machine on the state in another keyspace, keeping its watchers.
     fn moved(&self, keyspace: Keyspace) -> Result<Self, MachineError> {
         let (state, applied) = Self::load(self.engine.as_ref(), keyspace)?;
         self.changed.send_replace(Arc::new(state.clone()));
@@ -294,7 +296,7 @@ mod tests {
     const COLOCATED: GroupId = GroupId(3);
     const UNRELATED: GroupId = GroupId(4);
 
-    /// The machines of a group of two shards, as a node opens them.
+    /// Opens the machines of a group of two shards, as a node would.
     fn open(engine: &Arc<dyn Engine>, files: &Arc<SegmentFiles>) -> BTreeMap<GroupId, Machine> {
         let (keyspace, shard) = (Keyspace(100), ShardId(FIRST.0));
         let first = Shard::open(engine.clone(), files.clone(), keyspace, shard, GameId(1), TokenRange::FULL);
@@ -304,7 +306,7 @@ mod tests {
         colocated_shards.into_iter().chain([first]).map(machine).collect()
     }
 
-    /// A command whose answer tells what the shard has applied so far: the highest of these times.
+    /// Encodes a command whose outcome reveals the highest `time_ms` that the shard has applied so far.
     fn drop_before(time_ms: i64, shard: GroupId) -> Vec<u8> {
         let body = Body::DropEventsBefore(DropEventsBefore { time_ms });
         let mut command = Command { version: 1, hlc: 0, body: Some(body) }.encode_to_vec();
@@ -338,7 +340,8 @@ mod tests {
         answers.iter().map(time).collect()
     }
 
-    /// Each command reaches its shard, in order, and a shard that was written further than its group goes on from there.
+    /// Each command reaches its shard in order. A shard whose stored state is ahead of its group's skips the entries
+    /// that it has already applied.
     #[test]
     fn commands_of_a_group_reach_their_shards() {
         let (engine, dir) = (MemoryEngine::default(), tempfile::tempdir().expect("folder"));
@@ -356,14 +359,14 @@ mod tests {
             .map(|(ms, to)| drop_before(ms, to));
         let answers = stage(&mut machines, 1, &all, &mut batch);
         assert_eq!(dropped(&answers), [Some(7), Some(5), None, Some(7), Some(6)]);
-        // The next entry has nothing for the fellow.
+        // The next entry has no command for the co-located shard.
         assert_eq!(dropped(&stage(&mut machines, 2, &[drop_before(8, FIRST)], &mut batch)), [Some(8)]);
         engine.write(batch).expect("writes");
         let applied =
             |machines: &BTreeMap<GroupId, Machine>| [FIRST, COLOCATED].map(|shard| machines[&shard].applied());
         assert_eq!(applied(&machines), [2, 1]);
 
-        // What the fellow has of the third entry is written, the rest is lost.
+        // Only the co-located shard's part of the third entry is written. The rest is lost.
         let third = [drop_before(20, COLOCATED), drop_before(10, FIRST)];
         let mut lost = WriteBatch::default();
         stage(&mut machines, 3, &third, &mut lost);

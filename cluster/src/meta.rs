@@ -1,7 +1,7 @@
-//! The meta group's state machine: games, their shards, rollups, views and declarations, nodes, and users.
+//! The meta group's state: games with their shards, rollups, views and declarations, and the cluster's nodes and users.
 //!
-//! The state is a set of records (key to protobuf message). [`MetaState::apply`] changes it in memory and returns the
-//! records that changed, so that whoever keeps it writes them in one batch with the applied index.
+//! The state is a set of records, each a key and a protobuf message. [`MetaState::apply`] updates the state in memory
+//! and returns the changed records, which the caller writes in one batch with the applied index.
 
 pub(crate) mod members;
 mod merges;
@@ -32,47 +32,47 @@ pub use self::{
 };
 use crate::FIRST_SHARD;
 
-/// The newest format of [`MetaCommand`] that this version knows.
+/// The newest [`MetaCommand`] format that this binary supports.
 pub const FORMAT_VERSION: u32 = 7;
 
-/// What the meta group knows.
+/// The cluster metadata that the meta group replicates.
 #[derive(Clone, Debug, Default, PartialEq)]
 pub struct MetaState {
     games: BTreeMap<String, GameRecord>,
     shards: BTreeMap<ShardId, ShardRecord>,
     nodes: BTreeMap<NodeId, NodeRecord>,
     rollups: BTreeMap<RollupId, RollupRecord>,
-    /// By game and name.
+    /// Declared families, by game and name.
     families: BTreeMap<(GameId, String), FamilyDefinition>,
     /// Declared properties, by game.
     properties: BTreeMap<GameId, PropertyDeclarations>,
-    /// By game and name.
+    /// Views, by game and name.
     views: BTreeMap<(GameId, String), ViewDefinition>,
-    /// By name.
+    /// Users, by name.
     users: BTreeMap<String, UserRecord>,
     next: NextIds,
-    /// Counts the commands that changed anything: caches compare it.
+    /// The number of commands that changed the state since it was loaded. Caches compare it to detect changes.
     version: u64,
 }
 
-/// A record that a command changed; `None` removes it.
+/// The key and new value of a changed record. A value of `None` deletes the record.
 pub type RecordChange = (Vec<u8>, Option<Vec<u8>>);
 
-/// Why a stored record or a command cannot be used.
+/// The reason why a stored record or a command cannot be decoded.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum MetaDecodeError {
-    /// It does not decode.
+    /// The bytes are malformed.
     #[error("cannot decode {what}: {reason}")]
     Malformed {
-        /// What was read.
+        /// The kind of record or command.
         what: &'static str,
-        /// What is wrong.
+        /// The decoder's error message.
         reason: String,
     },
-    /// It is of a newer format.
+    /// The command has a newer format than this binary supports.
     #[error("meta command has format version {found}, but this binary supports up to {FORMAT_VERSION}; upgrade Galoo")]
     Newer {
-        /// Its version.
+        /// The command's format version.
         found: u32,
     },
 }
@@ -96,7 +96,7 @@ fn decode<M: Message + Default>(what: &'static str, bytes: &[u8]) -> Result<M, M
 }
 
 impl MetaState {
-    /// Rebuilds the state from its records, in any order.
+    /// Rebuilds the state from its records, given in any order.
     pub fn load<'a>(records: impl IntoIterator<Item = (&'a [u8], &'a [u8])>) -> Result<Self, MetaDecodeError> {
         let mut state = Self::default();
         for (key, value) in records {
@@ -133,71 +133,71 @@ impl MetaState {
         Ok(state)
     }
 
-    /// The records of a cluster that is formed of these nodes.
+    /// Returns the initial records of a cluster that is bootstrapped with `nodes`.
     pub fn formed(nodes: impl IntoIterator<Item = NodeRecord>) -> Vec<RecordChange> {
         let record = |node: NodeRecord| (key(NODE, &node.id.to_be_bytes()), Some(node.encode_to_vec()));
         nodes.into_iter().map(record).collect()
     }
 
-    /// All games, by name.
+    /// Returns all games in name order.
     pub fn games(&self) -> impl Iterator<Item = &GameRecord> {
         self.games.values()
     }
 
-    /// A game by its name.
+    /// Looks up a game by name.
     pub fn game(&self, name: &str) -> Option<&GameRecord> {
         self.games.get(name)
     }
 
-    /// All shards, by id.
+    /// Returns all shards in id order.
     pub fn shards(&self) -> impl Iterator<Item = &ShardRecord> {
         self.shards.values()
     }
 
-    /// A shard.
+    /// Looks up a shard by id.
     pub fn shard(&self, shard: ShardId) -> Option<&ShardRecord> {
         self.shards.get(&shard)
     }
 
-    /// The first shard of the group that a shard is in, whose number the group has.
+    /// Returns the primary shard of the group that `shard` belongs to. Its id is also the group's id.
     pub fn group_of(&self, shard: ShardId) -> ShardId {
         self.shards.get(&shard).map_or(shard, group)
     }
 
-    /// The other shards in the group that has a shard's number.
+    /// Returns the other shards in the group whose primary shard is `first`.
     pub fn colocated_shards(&self, first: ShardId) -> impl Iterator<Item = &ShardRecord> {
         self.shards.values().filter(move |shard| shard.group == first.0)
     }
 
-    /// Whether a shard was there and is no more.
+    /// Returns whether `shard` existed and has been dropped.
     ///
-    /// A state that lags behind does not know newer shards: that one is missing does not mean that it was dropped.
+    /// A lagging state does not know newer shards, so a missing shard is not necessarily a dropped one.
     pub fn was_dropped(&self, shard: ShardId) -> bool {
         let is_planned = |other: &ShardRecord| other.planned.is_some_and(|planned| planned.shard == shard.0);
         shard.0 < self.next.shard && !self.shards.contains_key(&shard) && !self.shards.values().any(is_planned)
     }
 
-    /// A game's declared families, by name.
+    /// Returns a game's declared families in name order.
     pub fn families(&self, game: GameId) -> impl Iterator<Item = &FamilyDefinition> {
         self.families.range((game, String::new())..(GameId(game.0 + 1), String::new())).map(|(_, family)| family)
     }
 
-    /// A family of a game, if it is declared.
+    /// Looks up a declared family of a game.
     pub fn family(&self, game: GameId, name: &str) -> Option<&FamilyDefinition> {
         self.families.get(&(game, name.to_owned()))
     }
 
-    /// Whether a state as old as this one knows everything about declarations up to a revision.
+    /// Returns whether this state is recent enough to include all declarations up to `revision`.
     pub fn knows_family_revision(&self, revision: u64) -> bool {
         revision < self.next.family
     }
 
-    /// What a game declares of its properties, if it ever did.
+    /// Returns a game's property declarations, or `None` if it has never declared a property.
     pub fn properties(&self, game: GameId) -> Option<&PropertyDeclarations> {
         self.properties.get(&game)
     }
 
-    /// Whether a game is the same in another state, with its rollups, families and properties.
+    /// Returns whether `other` has the same record, rollups, families and properties for `game`.
     pub fn defines_as(&self, other: &Self, game: &GameRecord) -> bool {
         let id = GameId(game.id);
         other.game(&game.name) == Some(game)
@@ -206,22 +206,22 @@ impl MetaState {
             && self.properties(id) == other.properties(id)
     }
 
-    /// All nodes, by id.
+    /// Returns all nodes in id order.
     pub fn nodes(&self) -> impl Iterator<Item = &NodeRecord> {
         self.nodes.values()
     }
 
-    /// A node.
+    /// Looks up a node by id.
     pub fn node(&self, node: NodeId) -> Option<&NodeRecord> {
         self.nodes.get(&node)
     }
 
-    /// Grows with every command that changed anything.
+    /// Returns a counter that grows with every command that changes the state.
     pub fn version(&self) -> u64 {
         self.version
     }
 
-    /// Applies a command and returns its outcome, equal on every replica, and the records that it changed.
+    /// Applies an encoded command. Returns its outcome, which is the same on every replica, and the changed records.
     pub fn apply(&mut self, command: &[u8]) -> Result<(MetaOutcome, Vec<RecordChange>), MetaDecodeError> {
         let command: MetaCommand = decode("meta command", command)?;
         if command.version > FORMAT_VERSION {
@@ -282,11 +282,11 @@ impl MetaState {
         let CreateGame { name, shards, replicas: copies, .. } = create;
         let game = GameRecord { id: id.0, name, shards, replicas: copies, ..Default::default() };
         let mut changes = vec![(key(GAME, game.name.as_bytes()), Some(game.encode_to_vec()))];
-        // Neighbours share a group, each of about as many.
+        // Adjacent shards share a group, and the groups are of roughly equal size.
         let groups = if create.groups == 0 { create.shards } else { create.groups.min(create.shards) }.max(1) as usize;
         let together = (create.shards as usize).div_ceil(groups);
         for (place, range) in TokenRange::cut(create.shards).into_iter().enumerate() {
-            // Round robin: each node gets its share of replicas, and of first voters.
+            // Round robin gives each node an equal share of replicas and of first voters.
             let voters = (0..replicas).map(|replica| nodes[(place / together + replica) % nodes.len()]).collect();
             let id = first + place as u64;
             let (start, end) = (range.start, range.end);
@@ -383,7 +383,7 @@ impl MetaState {
     }
 }
 
-/// The key of what has a name in its game.
+/// Returns the record key of an object that is identified by game and name.
 fn named_key(prefix: &[u8], (game, name): &(GameId, String)) -> Vec<u8> {
     [prefix, &game.0.to_be_bytes(), name.as_bytes()].concat()
 }
@@ -440,7 +440,8 @@ mod tests {
         MetaState::load(records.iter().map(|(key, value)| (key.as_slice(), value.as_slice()))).expect("loads")
     }
 
-    /// The state of a cluster of one node, and what applies a command to it: it loads from its records as it is.
+    /// Returns the state of a one-node cluster, and a function that applies a command and checks that the records
+    /// reload to the same state.
     pub(super) fn of_one_node() -> (MetaState, impl FnMut(&mut MetaState, Body) -> MetaOutcome) {
         let mut records = HashMap::new();
         write(&mut records, MetaState::formed([node(1)]));
@@ -456,8 +457,8 @@ mod tests {
     }
 
     proptest! {
-        /// Whatever is created and dropped: the state loads from its records as it was, ids are never used again, and
-        /// the shards of every game cover the ring.
+        /// After any sequence of creates and drops, the records reload to the same state, no id is reused, and the
+        /// shards of every game cover the token ring.
         #[test]
         fn records_hold_the_state(steps in prop::collection::vec((0u8..4, 1u32..9, 1u32..5), 0..20)) {
             let mut records = HashMap::new();
@@ -490,7 +491,7 @@ mod tests {
         }
     }
 
-    /// A node that restarts with an old state must not destroy the shards that were made since.
+    /// A node that restarts with an old state must not destroy shards that were created later.
     #[test]
     fn an_old_state_takes_no_newer_shard_for_dropped() {
         let mut state = MetaState::default();
@@ -503,7 +504,7 @@ mod tests {
         assert!(shards.iter().all(|shard| state.was_dropped(*shard)));
     }
 
-    /// Each declaration has a revision of its own, also when its game is dropped; it loads from its record.
+    /// Each declaration gets a unique revision, even across dropped games, and reloads from its record.
     #[test]
     fn families_are_declared_anew_and_go_with_their_game() {
         let (mut state, mut apply) = of_one_node();
@@ -538,7 +539,7 @@ mod tests {
         assert_eq!((known(&state, 1), known(&state, 2)), (vec![], vec![("bag".to_owned(), 9, 2)]));
     }
 
-    /// All declarations of a game are one record, each change with a revision above all before.
+    /// All property declarations of a game are one record, and each change gets a higher revision.
     #[test]
     fn properties_are_declared_one_by_one_and_kept_together() {
         let (mut state, mut apply) = of_one_node();

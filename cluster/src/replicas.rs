@@ -1,14 +1,16 @@
-//! What a node's replicas lack to be what the cluster wants: functions of the meta group's state and the node's log.
+//! Reconciles a node's replicas with the target placement, as functions of the meta state and the node's Raft log.
 //!
-//! The first members of a shard begin with an empty log, however late: without a majority of them the group never begins. Everybody
-//! else joins, empty, and votes for nobody until its leader has sent it a state, and so does a first member that has let its replica
-//! go. Whether it is to hold one at all a node can only tell from a state that is current: one that restarts may see the cluster as
-//! it was long ago.
+//! The initial members of a shard start with an empty log, however late they start, because the group needs a quorum of
+//! them. Any other node joins without a state and does not vote until the leader has sent it a snapshot. So does an
+//! initial member that has deleted its replica. A node may decide whether to hold a replica only from a current meta
+//! state, because after a restart its state may be arbitrarily old.
 //!
-//! A group holds one shard or several; the node has a replica of all of them or of none, and only the first is told of here.
+//! A group holds one or more shards. A node has replicas of all of them or of none, and actions name only the group's
+//! primary shard.
 //!
-//! A shard that was split off is made by whoever holds the one that it comes from, when that one's log says so. A first member that has
-//! jumped over that place of the log has promised nothing yet: it votes for those who made the shard, and not for itself.
+//! Each replica of a parent shard creates the child shard when it applies the split. An initial member of the child
+//! that skipped that entry through a snapshot has acknowledged nothing in the child's group. It votes for the members
+//! that created the child, but does not campaign.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -30,29 +32,30 @@ use crate::{
     meta::{MetaState, first_range},
 };
 
-/// What a node does about its replica of a shard.
+/// The action that a node must take on its replica of a shard.
 #[derive(Clone, Debug, PartialEq)]
 pub enum ReplicaAction {
-    /// It has one, which is to be open: here, as its log knows it.
+    /// Open the existing replica, which has this record in the log.
     Open(GroupRecord),
-    /// It is one of the shard's first members, who are these; learners to whom a snapshot must bring the state.
+    /// Create the replica as one of these initial members. They are listed as learners if this node needs a snapshot to
+    /// get the initial state.
     Create(Members),
-    /// It joins those who hold the shard.
+    /// Join the shard's existing group.
     Join,
-    /// Nothing yet: it will have one when it comes to the place in the log at which the shard was split off.
+    /// Wait. The replica will be created when this node applies the split in the parent's log.
     Wait,
-    /// It lets its replica go, which is here.
+    /// Destroy the replica, which has this record in the log.
     Destroy(GroupRecord),
-    /// It tells that it has let its replica go: until then it cannot hold one again.
+    /// Report to the meta group that the replica is destroyed. Until then the node cannot host the shard again.
     ReportRemoved,
 }
 
-/// What `me` does about its replicas, whose `records` its log holds, and their states its engine.
+/// Returns the actions that node `me` must take, given the group `records` in its log and the states in its `engine`.
 ///
-/// `is_current` tells that `state` has all that was committed when the node started, or more.
+/// `is_current` means that `state` includes everything that was committed when the node started.
 ///
 /// # Errors
-/// The engine's.
+/// Fails if the engine cannot be read.
 pub fn todo(
     state: &MetaState,
     me: NodeId,
@@ -73,7 +76,7 @@ pub fn todo(
     for (group, record) in records.iter().filter(|(group, record)| **group != GroupId(META_GROUP) && !record.destroyed)
     {
         let shard = ShardId(group.0);
-        // A state that lags does not know newer shards.
+        // A lagging state does not know about newer shards or placements.
         let is_left = is_current && state.shard(shard).is_some_and(|shard| !hosts(shard).contains(&me.0));
         if is_left || state.was_dropped(shard) {
             todo.push((shard, ReplicaAction::Destroy(record.clone())));
@@ -93,7 +96,7 @@ struct LocalNode<'a> {
 }
 
 impl LocalNode<'_> {
-    /// How the node comes to a replica that it lacks.
+    /// Decides how the node obtains a replica that it lacks.
     fn new_replica(&self, shard: &ShardRecord) -> galoo_storage::Result<ReplicaAction> {
         let first = first(shard).to_vec();
         let was_here = self.records.contains_key(&GroupId(shard.id));
@@ -106,11 +109,12 @@ impl LocalNode<'_> {
         })
     }
 
-    /// Whether the node comes to the place in a shard's log at which another one is split off, or has come to it.
+    /// Returns whether this node will apply, or has applied, the entry in the log of `parent` that splits off `child`.
     fn will_split(&self, parent: ShardId, child: &ShardRecord) -> galoo_storage::Result<bool> {
         let merge = self.state.shard(parent).and_then(|parent| parent.merge).unwrap_or_default();
         if merge.number > child.id && self.state.group_of(parent) != parent {
-            // It was said in the log that the parent had before it joined another group, and had come to by then wherever that was.
+            // The split was in the parent's own log, before the parent merged into another group. Every replica had
+            // applied it by the time of the merge.
             return Ok(false);
         }
         let first = self.state.group_of(parent);
@@ -126,30 +130,34 @@ impl LocalNode<'_> {
         if record.destroyed {
             return Ok(false);
         }
-        // The new shard's group is made once that is durable.
+        // The child's group is created once the child's state is durable.
         let is_made = range_in(self.engine, keyspace_of_child(ShardId(child.id)))?.is_some();
         Ok(match range_in(self.engine, Keyspace(record.keyspace))? {
             Some(first) => {
                 let mut range = first;
                 for colocated_shard in read_colocated(self.engine, Keyspace(record.keyspace))? {
                     if colocated_shard.shard == parent {
-                        // One that was never opened has no state yet.
+                        // A shard that was never opened has no state yet.
                         range = range_in(self.engine, colocated_shard.keyspace)?.unwrap_or(colocated_shard.range);
                     }
                 }
                 is_made || range.contains(Token(child.start))
             }
-            // It begins with the whole log, or waits for a state that may be from before or from after.
+            // The replica either replays the whole log, or waits for a snapshot that may be from before or after the
+            // split.
             None => record.truncated_index == 0 && record.has_state(),
         })
     }
 }
 
-/// Says which others are in the group of a shard that is in a keyspace here, if it begins there, each in one of the next: those that were split
-/// off since have groups of their own, and those that have joined come with the log.
+/// Records the co-located shards of a new group in `keyspace`, and assigns them the keyspaces that follow it. Does
+/// nothing if `keyspace` already holds a state.
+///
+/// Only the group's initial shards are recorded. Shards that were split off have their own groups, and shards that were
+/// merged in arrive through the log.
 ///
 /// # Errors
-/// The engine's.
+/// Fails if the engine cannot be read or written.
 pub fn record_colocated(
     state: &MetaState,
     first: ShardId,
@@ -168,10 +176,10 @@ pub fn record_colocated(
     Ok(())
 }
 
-/// Keyspaces that no group refers to: states that were left, or were not whole yet, when the node stopped.
+/// Returns the keyspaces that no group refers to: states that were abandoned or incomplete when the node stopped.
 ///
 /// # Errors
-/// The engine's.
+/// Fails if the engine cannot be read.
 pub fn orphan_keyspaces(
     records: &[(GroupId, GroupRecord)],
     engine: &dyn Engine,
@@ -181,12 +189,12 @@ pub fn orphan_keyspaces(
     for place in named.clone() {
         named.extend(read_colocated(engine, place)?.iter().map(|colocated_shard| colocated_shard.keyspace));
     }
-    // The meta group's first state may be older than its record.
+    // The meta group's initial state may have been written before its record.
     if !records.iter().any(|(group, _)| *group == GroupId(META_GROUP)) {
         named.insert(META_KEYSPACE);
     }
     let mut orphan_keyspaces = keyspaces_but(engine, &named)?;
-    // The log may not know yet of shards that were split off.
+    // The log may not have records yet for the children of recent splits.
     let is_new = |child: &Child| records.iter().all(|(group, _)| *group != GroupId(child.shard.0));
     for place in named {
         if orphan_keyspaces.is_empty() {
@@ -199,8 +207,8 @@ pub fn orphan_keyspaces(
     Ok(orphan_keyspaces)
 }
 
-/// What the log knows of a shard that was split off: its own begins where that of the shard that it comes from was. All who made it say
-/// the same.
+/// Returns the initial group record of a split's child. Its log starts at the parent's index of the split, so every
+/// replica computes the same record.
 pub fn record_of(child: &Child) -> GroupRecord {
     GroupRecord {
         keyspace: child.keyspace.0,
@@ -211,11 +219,12 @@ pub fn record_of(child: &Child) -> GroupRecord {
     }
 }
 
-/// The meta group's voters: more would make each change slower, and no safer in practice.
+/// The most voters in the meta group. More would slow down every change without adding safety in practice.
 const META_VOTERS_MAX: usize = 5;
 
-/// Who shall be in the meta group, which is now of `members`: every node follows it, and up to five vote, an odd number of them
-/// once there are three.
+/// Returns the meta group's target membership, given its current `members`.
+///
+/// Every node replicates the group. Up to five nodes vote, an odd number once there are at least three.
 pub fn meta_members(state: &MetaState, members: &Members) -> Members {
     let of_state = |wanted| state.nodes().filter(move |node| node.state() == wanted).map(|node| node.id);
     let stays = |node: &&NodeRecord| node.state() != NodeState::NodeRemoved;
@@ -227,7 +236,7 @@ pub fn meta_members(state: &MetaState, members: &Members) -> Members {
     let (voting, others): (Vec<u64>, Vec<u64>) = active.into_iter().partition(|node| members.voters.contains(node));
     let mut voters: Vec<u64> = voting.into_iter().chain(others).take(count).collect();
     if voters.is_empty() {
-        // All are drained: somebody must keep the cluster.
+        // All nodes are draining, but the meta group needs a voter.
         voters.extend(state.nodes().find(stays).map(|node| node.id));
     }
     voters.sort_unstable();

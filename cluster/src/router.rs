@@ -1,4 +1,4 @@
-//! Who must be asked for a player: the shard map of every game, made from the meta group's state.
+//! Routes players to shards, using a shard map per game that is built from the meta state.
 
 use std::{collections::HashMap, sync::Arc};
 
@@ -6,20 +6,20 @@ use galoo_proto::{GameId, ShardId, Token, TokenRange, meta::GameRecord, rollup::
 
 use crate::meta::{MetaState, range};
 
-/// A game as the router knows it.
+/// The routing information of one game.
 #[derive(Clone, Debug, PartialEq)]
 pub struct Game {
-    /// Its record.
+    /// The game's metadata record.
     pub record: GameRecord,
-    /// Its shards.
+    /// The game's shards, by token range.
     pub shards: ShardRanges,
-    /// The group of each of them, in the same order.
+    /// The group of each shard, in the order of `shards`.
     pub groups: Vec<ShardId>,
-    /// Its rollups, by id, but for those whose place others took.
+    /// The game's rollups in id order, excluding versions that have been replaced.
     pub rollups: Vec<Rollup>,
 }
 
-/// The shard maps of all games at one version of the meta group's state.
+/// The shard maps of all games at one version of the meta state.
 #[derive(Clone, Debug, Default)]
 pub struct Router {
     games: HashMap<String, Arc<Game>>,
@@ -27,7 +27,7 @@ pub struct Router {
 }
 
 impl Router {
-    /// Makes the maps.
+    /// Builds the shard maps from `state`.
     pub fn new(state: &MetaState) -> Self {
         let mut games = HashMap::new();
         for record in state.games() {
@@ -43,17 +43,17 @@ impl Router {
         Self { games, version: state.version() }
     }
 
-    /// The version of the meta group's state that the maps are of.
+    /// Returns the version of the meta state that the maps were built from.
     pub fn version(&self) -> u64 {
         self.version
     }
 
-    /// A game by its name.
+    /// Looks up a game by name.
     pub fn game(&self, name: &str) -> Option<&Arc<Game>> {
         self.games.get(name)
     }
 
-    /// The names of all games, sorted.
+    /// Returns the names of all games, sorted.
     pub fn names(&self) -> Vec<String> {
         let mut names: Vec<_> = self.games.keys().cloned().collect();
         names.sort();
@@ -61,15 +61,15 @@ impl Router {
     }
 }
 
-/// A batch, cut by shard.
+/// A batch, partitioned by shard.
 #[derive(Debug)]
 pub struct PartitionedBatch<'g> {
     game: &'g Game,
-    /// Of each element its shard's position and its own place, sorted.
+    /// Each element's shard position and batch index, sorted.
     sorted: Vec<PackedPosition>,
 }
 
-/// A shard's position in the upper half, an element's place in the lower: numbers are sorted faster than pairs.
+/// A shard position in the upper 32 bits and a batch index in the lower 32 bits. Integers sort faster than pairs.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 struct PackedPosition(u64);
 
@@ -82,24 +82,24 @@ impl PackedPosition {
 /// One shard's part of a [`PartitionedBatch`].
 #[derive(Clone, Copy, Debug)]
 pub struct ShardPart<'c> {
-    /// The shard.
+    /// The shard's id.
     pub shard: ShardId,
-    /// Its group.
+    /// The primary shard of its group.
     pub group: ShardId,
-    /// Its tokens.
+    /// The shard's token range.
     pub range: TokenRange,
     placed: &'c [PackedPosition],
 }
 
 impl<'c> ShardPart<'c> {
-    /// The places of its elements in the batch, in order.
+    /// Returns the batch indexes of this part's elements, in ascending order.
     pub fn places(&self) -> impl ExactSizeIterator<Item = usize> + use<'c> {
         self.placed.iter().map(|placed| placed.0 as u32 as usize)
     }
 }
 
 impl PartitionedBatch<'_> {
-    /// The parts, in order of their shards' tokens.
+    /// Returns the parts in token order.
     pub fn parts(&self) -> impl Iterator<Item = ShardPart<'_>> {
         self.sorted.chunk_by(|one, next| one.position() == next.position()).map(|placed| {
             let position = placed[0].position();
@@ -110,7 +110,7 @@ impl PartitionedBatch<'_> {
 }
 
 impl Game {
-    /// Cuts a batch by shard, given the player of each of its elements: fewer than 2^32.
+    /// Partitions a batch by shard, given the player of each element. The batch must have fewer than 2^32 elements.
     pub fn partition<'p>(&self, players: impl Iterator<Item = &'p str>) -> PartitionedBatch<'_> {
         let position = |player| self.shards.position(Token::of(player)) as u64;
         let placed = players.enumerate().map(|(place, player)| PackedPosition(position(player) << 32 | place as u64));

@@ -1,7 +1,7 @@
-//! What the meta group keeps, and what its log holds, stays readable, byte for byte.
+//! Golden tests: the meta group's stored records and log commands keep their exact encoding and stay readable.
 //!
-//! The bytes stand in `golden`, a folder for each version of the group's commands: `GALOO_BLESS=1` writes those of this version,
-//! when a change of the format is meant.
+//! The `golden` directory has one subdirectory per command format version. After an intended format change, run with
+//! `GALOO_BLESS=1` to write the files of the current version.
 
 use std::{collections::BTreeSet, fs, path::Path, sync::Arc};
 
@@ -32,7 +32,7 @@ fn node(id: u64) -> NodeRecord {
     NodeRecord { id, grpc_addr: format!("10.0.0.{id}:7400"), zone: format!("zone{}", id % 2), ..Default::default() }
 }
 
-/// Every kind of command, some twice, and some that are refused. What is left has a record of every kind.
+/// Returns every kind of command, including repeated and rejected ones. The final state has every kind of record.
 fn commands() -> Vec<Vec<u8>> {
     let game = || "sc2".to_owned();
     let create =
@@ -146,7 +146,7 @@ fn state(engine: &Arc<dyn Engine>) -> MetaState {
     MetaState::clone(&watched.borrow())
 }
 
-/// Applies commands to a cluster that was just formed; returns what keeps its state, and the answers.
+/// Applies commands to a newly bootstrapped cluster. Returns the engine that holds its state, and the outcomes.
 fn applied(commands: &[Vec<u8>]) -> (Arc<dyn Engine>, Vec<MetaOutcome>) {
     let engine: Arc<dyn Engine> = Arc::new(MemoryEngine::default());
     MetaMachine::form(engine.as_ref(), MetaState::formed((1..=3).map(node))).expect("forms");
@@ -164,8 +164,8 @@ fn applied(commands: &[Vec<u8>]) -> (Arc<dyn Engine>, Vec<MetaOutcome>) {
     (engine, answers.into_iter().map(outcome).collect())
 }
 
-/// Every row and every command with its answer is byte for byte what it was; what older versions wrote is read, and their log
-/// leads to the answers of then.
+/// Every row, command and outcome matches its golden bytes. The rows of older versions still load, and replaying their
+/// commands gives the original outcomes.
 #[test]
 fn every_record_and_command_is_as_it_was() {
     let commands = commands();

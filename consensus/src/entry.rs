@@ -1,24 +1,24 @@
-//! The bytes of a log entry: the commands that were proposed together.
+//! The encoding of a log entry: a batch of commands that were proposed together.
 //!
 //! ```text
 //! version u8 = 1 | (length u32 (little-endian) | command) ...
 //! ```
 //!
-//! Proposals of a group that wait at the same time travel, are written and are applied as one entry: the price of an
-//! entry is paid once for all of them. A new leader's first entry is empty and holds no command.
+//! Concurrent proposals to a group are replicated, written and applied as one entry, so they share the per-entry
+//! overhead. A new leader's first entry is empty and holds no command.
 
 const VERSION: u8 = 1;
-/// Bytes in front of each command.
+/// The size of the length prefix of each command.
 const LENGTH_BYTES: usize = 4;
 
-/// An entry while commands are added to it.
+/// Builds an entry from commands.
 #[derive(Debug, Default)]
 pub(crate) struct EntryBuilder {
     bytes: Vec<u8>,
 }
 
 impl EntryBuilder {
-    /// Adds a command behind the others.
+    /// Appends a command.
     pub(crate) fn push(&mut self, command: &[u8]) {
         if self.bytes.is_empty() {
             self.bytes.push(VERSION);
@@ -28,7 +28,7 @@ impl EntryBuilder {
         self.bytes.extend_from_slice(command);
     }
 
-    /// Bytes of the entry so far.
+    /// Returns the entry's current size in bytes.
     pub(crate) fn len(&self) -> usize {
         self.bytes.len()
     }
@@ -38,7 +38,7 @@ impl EntryBuilder {
     }
 }
 
-/// Returns an entry's commands in order; `None` when the bytes are no entry, or one of a newer version.
+/// Returns an entry's commands in order, or `None` if the entry is malformed or has an unknown version.
 pub fn commands(entry: &[u8]) -> Option<Vec<&[u8]>> {
     let Some((version, mut rest)) = entry.split_first() else { return Some(Vec::new()) };
     if *version != VERSION {

@@ -1,7 +1,7 @@
-//! raft-rs's view of one group: its part of the shared log, its record, and what is offered to those behind the cut.
+//! The raft-rs `Storage` of one group: its part of the shared log, its record and its current snapshot offer.
 //!
-//! The newest entries are also in memory: what was just written is handed out to be applied, and its term looked up,
-//! without reading the log back.
+//! The newest entries are also cached in memory, so applying a recent entry or looking up its term does not read the
+//! log.
 
 use std::{
     cell::RefCell,
@@ -22,7 +22,7 @@ use crate::{
     snapshot::ActiveOffer,
 };
 
-/// Bytes of one group's newest entries in memory; beyond it the oldest are read from the log.
+/// The byte limit of one group's entry cache. Beyond it the oldest entries are evicted and read from the log.
 const RECENT_BYTES_MAX: usize = 4 << 20;
 
 pub(crate) struct GroupLog {
@@ -31,19 +31,20 @@ pub(crate) struct GroupLog {
     pub(crate) record: GroupRecord,
     hard_state: HardState,
     pub(crate) standing: Option<ActiveOffer>,
-    /// Nodes for which raft-rs asked for a snapshot while none was offered. It asks through a shared reference.
+    /// Nodes for which raft-rs requested a snapshot while none was offered. A `RefCell`, because `Storage::snapshot`
+    /// takes `&self`.
     pub(crate) wanted: RefCell<BTreeSet<u64>>,
     recent: EntryCache,
 }
 
-/// The log's newest entries, without a gap up to the last one. May be empty.
+/// A contiguous, possibly empty suffix of the log.
 #[derive(Default)]
 struct EntryCache {
     entries: VecDeque<Entry>,
     bytes: usize,
-    /// The index and the term of the entry before them, if it was here: whoever appends to it asks for its term.
+    /// The index and term of the last evicted entry. An append that follows that entry needs its term.
     before: Option<(u64, u64)>,
-    /// What was applied when they were last looked through: nobody is likely to ask for it again.
+    /// The applied index at the previous tick. Entries up to it are unlikely to be read again.
     applied: u64,
 }
 
@@ -52,7 +53,7 @@ impl EntryCache {
         self.entries.front().map(|entry| entry.index)
     }
 
-    /// The log's last index, if it is known here.
+    /// Returns the log's last index, if the cache knows it.
     fn last(&self) -> Option<u64> {
         self.entries.back().map(|last| last.index).or(self.before.map(|(index, _)| index))
     }
@@ -94,7 +95,7 @@ impl EntryCache {
         }
     }
 
-    /// The entries `[low, high)`, if they are all here.
+    /// Returns the entries `[low, high)`, if all of them are cached.
     fn range(&self, low: u64, high: u64) -> Option<impl Iterator<Item = &Entry>> {
         let begin = usize::try_from(low.checked_sub(self.first()?)?).ok()?;
         let end = begin + usize::try_from(high.checked_sub(low)?).ok()?;
@@ -115,24 +116,24 @@ impl GroupLog {
         }
     }
 
-    /// Takes what is being written.
+    /// Caches entries that are about to be written.
     pub(crate) fn writing(&mut self, entries: &[Entry]) {
         self.recent.append(entries);
     }
 
-    /// Lets go of what was applied a tick ago.
+    /// Evicts the entries that were already applied at the previous tick.
     pub(crate) fn tick(&mut self, applied: u64) {
         let before = std::mem::replace(&mut self.recent.applied, applied);
         self.recent.drop_through(before);
     }
 
-    /// Lets go of all entries that are in memory, which are in the log.
+    /// Evicts all cached entries and frees their memory. They remain in the log.
     pub(crate) fn rest(&mut self) {
         self.recent.drop_through(u64::MAX);
         self.recent.entries.shrink_to_fit();
     }
 
-    /// Forgets what is in memory: the log does not hold it any more.
+    /// Resets the cache after the group's log was cleared.
     pub(crate) fn cleared(&mut self) {
         self.recent = EntryCache::default();
     }

@@ -1,20 +1,24 @@
-//! How much of its log a leader keeps for voters that lag.
+//! Decides how much log a leader retains for lagging voters.
 //!
-//! A voter within the limits is waited for: it catches up from the log. One further behind is not, or a dead node would
-//! fill the disks of the others. Two are waited for although they are further behind, as long as they move: one that has
-//! just installed a snapshot (else the log would run away from it while it pulls, and it would pull for ever), and every
-//! voter of a new leader, who does not know yet how far it is.
+//! The leader retains the log for a voter within the lag limits, so that the voter can catch up without a snapshot. It
+//! does not for a voter further behind, or a dead node would fill the disks of the others. There are two exceptions,
+//! which last as long as the voter makes progress:
+//!
+//! - A voter that has just installed a snapshot. Otherwise the log could be truncated past each snapshot during its
+//!   transfer, and the voter would never catch up.
+//! - Every voter of a new leader, which does not know their progress yet.
 
 use std::collections::{BTreeMap, VecDeque};
 
 use crate::snapshot::Limits;
 
-/// Bytes of entries between two marks.
+/// The bytes of entries between two samples of the log's size.
 const SAMPLE_INTERVAL_BYTES: u64 = 1 << 20;
 
 #[derive(Default)]
 pub(crate) struct LagTracker {
-    /// Bytes that were appended since the process started, and how many up to which index, every [`SAMPLE_INTERVAL_BYTES`].
+    /// Bytes appended since the process started. `marks` samples this count, with the log index, every
+    /// [`SAMPLE_INTERVAL_BYTES`].
     bytes: u64,
     marks: VecDeque<(u64, u64)>,
     waited_for: BTreeMap<u64, LaggingVoter>,
@@ -27,7 +31,7 @@ struct LaggingVoter {
 }
 
 impl LagTracker {
-    /// Counts entries that were appended, up to `index`.
+    /// Records that `bytes` of entries were appended, ending at `index`.
     pub(crate) fn appended(&mut self, index: u64, bytes: u64) {
         self.bytes += bytes;
         if self.marks.back().is_none_or(|(_, at)| self.bytes - at >= SAMPLE_INTERVAL_BYTES) {
@@ -35,25 +39,26 @@ impl LagTracker {
         }
     }
 
-    /// Forgets what was cut.
+    /// Drops the samples that are obsolete once the log is truncated up to `index`.
     pub(crate) fn truncate_log(&mut self, index: u64) {
         while self.marks.get(1).is_some_and(|(marked, _)| *marked <= index) {
             self.marks.pop_front();
         }
     }
 
-    /// Bytes behind an index, to within [`SAMPLE_INTERVAL_BYTES`].
+    /// Returns the bytes appended after `index`, accurate to [`SAMPLE_INTERVAL_BYTES`].
     fn bytes_after(&self, index: u64) -> u64 {
         let below = self.marks.partition_point(|(marked, _)| *marked <= index);
         self.bytes - below.checked_sub(1).map_or(0, |mark| self.marks[mark].1)
     }
 
-    /// Waits for a voter, however far behind, as long as it moves.
+    /// Exempts a voter from the lag limits for as long as it makes progress.
     pub(crate) fn wait_for(&mut self, voter: u64, matched: u64, now: u64) {
         self.waited_for.insert(voter, LaggingVoter { since: now, matched, moved_at: now });
     }
 
-    /// Looks at the voters' progress once a tick.
+    /// Updates the progress of exempt voters and ends the exemptions that are complete or expired. Called once per
+    /// tick.
     pub(crate) fn observe(&mut self, matched: &[(u64, u64)], last: u64, now: u64, limits: &Limits) {
         self.waited_for.retain(|voter, wait| {
             let Some((_, matched)) = matched.iter().find(|(other, _)| other == voter) else { return false };
@@ -65,15 +70,15 @@ impl LagTracker {
         });
     }
 
-    /// Nobody is waited for beyond the limits.
+    /// Ends all exemptions from the lag limits.
     pub(crate) fn forget(&mut self) {
         self.waited_for.clear();
     }
 
-    /// Up to which index the log is not needed by a voter that is waited for.
+    /// Returns the highest index that can be truncated without hurting a voter that is within the limits or exempt.
     pub(crate) fn held(&self, matched: &[(u64, u64)], start: u64, last: u64, limits: &Limits) -> u64 {
         let waited = matched.iter().filter(|(voter, matched)| {
-            // A leader knows nothing of a voter that has not answered it; it is no further behind than the log goes.
+            // A voter that has not responded yet has `matched` 0. Measure its lag from the start of the log.
             let matched = (*matched).max(start);
             let near =
                 last - matched.min(last) <= limits.lag_entries_max && self.bytes_after(matched) <= limits.lag_bytes_max;

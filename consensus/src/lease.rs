@@ -1,24 +1,25 @@
-//! Leases: how long a leader knows by itself that nobody has taken its place, and reads without asking.
+//! Leader leases, which let a leader serve linearizable reads without contacting a quorum.
 //!
-//! A member that hears its leader's heartbeat *promises* to stay with it: for a while it neither votes for another nor
-//! campaigns, nor does it after a restart, when it does not know any more what it promised. A leader whose heartbeat a
-//! majority has answered is the only one until such promises end:
+//! A replica that receives a heartbeat makes a *lease promise*: for a fixed time it neither votes for another node nor
+//! campaigns. It does the same after a restart, because it has forgotten its promises. Once a quorum has acknowledged a
+//! heartbeat, no other leader can be elected until those promises expire:
 //!
 //! ```text
-//! leader      sent |----- lease -----|                       reads ask nobody
-//! member             heard |----- promise -----|             another may be elected
+//! leader      sent |----- lease -----|                       reads are served locally
+//! follower           received |----- promise -----|          afterwards another leader may be elected
 //! ```
 //!
-//! Both ends are measured by the machine's boot clock, never by ticks, which may come late. The lease runs from when the
-//! heartbeat was sent, the promise from a moment after it was heard, so that only the clocks' speeds have to agree.
-//! A read is answered by a clock that was looked at after it had been asked for: nobody else has committed
-//! anything by then, and so what is committed here is all that it must see, however long it takes from there on. That holds for what
-//! splits or merges a group, too: a read waits until it is applied.
+//! Both intervals are measured with the machine's boot clock, never in ticks, which may be late. The lease starts when
+//! the heartbeat is sent and the promise starts after it is received, so only the rates of the clocks must agree.
 //!
-//! A leader that tells another to take over at once (`TimeoutNow`) releases all from their promises, and has no lease in that term
-//! any more.
+//! A read checks the lease against a clock reading taken after the read arrived. No other leader has committed anything
+//! at that time, so the local commit index covers all writes that the read must see, however long the read then takes.
+//! This includes entries that split or merge the group: the read waits until they are applied.
 //!
-//! Readers on other threads go by [`Leases`], and so wait for no turn, nor for the disk that one is written to.
+//! A leadership transfer (`TimeoutNow`) releases all replicas from their promises, so the leader has no lease for the
+//! rest of that term.
+//!
+//! Readers on other threads use [`Leases`], so they wait for neither a ready batch nor its disk write.
 
 use std::{
     collections::BTreeMap,
@@ -27,18 +28,17 @@ use std::{
 
 use crate::{GroupId, members::Members};
 
-/// How long a member stays with a leader that it has heard, in milliseconds. Shorter than the shortest election timeout, or it would
-/// hold elections up.
+/// The duration of a lease promise. It must be shorter than the shortest election timeout, or it would delay elections.
 const PROMISE_MS: u64 = 900;
-/// How long a leader goes by what was answered, in milliseconds from when it sent it.
+/// The duration of a lease, from the time the acknowledged heartbeat was sent.
 const LEASE_MS: u64 = 800;
-/// A clock may be so much too fast or too slow.
+/// The largest tolerated error in a clock's rate, in either direction.
 const DRIFT_PERCENT: u64 = 5;
-/// The fastest clock keeps its promise until after the slowest one's lease has ended.
+/// A promise on the fastest clock must outlast the lease on the slowest clock.
 const _: () = assert!(LEASE_MS * (100 + DRIFT_PERCENT) < PROMISE_MS * (100 - DRIFT_PERCENT));
 
-/// Milliseconds since a machine started, those included in which it slept (`CLOCK_BOOTTIME`). Clocks of two machines have nothing
-/// to do with each other.
+/// Milliseconds since the machine booted, including time spent suspended (`CLOCK_BOOTTIME`). Values from different
+/// machines are not comparable.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub struct BootTime(pub u64);
 
@@ -51,12 +51,12 @@ impl BootTime {
     }
 }
 
-/// What a member has promised to whoever leads it.
+/// A replica's promise to its leader not to campaign or vote for another node.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum LeasePromise {
-    /// It has heard its leader, and tells it so with its next turn: the promise begins then.
+    /// A heartbeat was received. The promise starts with the next ready batch, which sends the response.
     Heard,
-    /// It stays with it until then.
+    /// The promise holds until this time.
     Until(BootTime),
 }
 
@@ -68,7 +68,7 @@ impl LeasePromise {
         }
     }
 
-    /// The one of two promises that holds longer.
+    /// Returns the promise that lasts longer.
     pub(crate) fn later(self, other: Self) -> Self {
         match (self, other) {
             (Self::Until(one), Self::Until(another)) => Self::Until(one.max(another)),
@@ -76,7 +76,8 @@ impl LeasePromise {
         }
     }
 
-    /// Gives what was heard its end. `now` is later than that, and earlier than the answer.
+    /// Starts the timer of a `Heard` promise. `now` must be after the heartbeat arrived and before the response is
+    /// sent.
     pub(crate) fn begin(&mut self, now: BootTime) {
         if *self == Self::Heard {
             *self = Self::Until(now.after(PROMISE_MS));
@@ -84,13 +85,13 @@ impl LeasePromise {
     }
 }
 
-/// What a leader knows of the promises to it, in one term.
+/// The promises that a leader has received in one term.
 #[derive(Default)]
 pub(crate) struct Lease {
     term: u64,
-    /// When the newest heartbeat was sent that each member has answered.
+    /// For each member, the send time of the newest heartbeat that it has acknowledged.
     answered: BTreeMap<u64, BootTime>,
-    /// Another was told to take over.
+    /// Whether a leadership transfer was started in this term.
     is_transferring: bool,
 }
 
@@ -102,18 +103,18 @@ impl Lease {
         self
     }
 
-    /// Takes a member's answer to a heartbeat.
+    /// Records that `member` acknowledged the heartbeat sent at `sent_at`.
     pub(crate) fn answered(&mut self, term: u64, member: u64, sent_at: BootTime) {
         let newest = self.in_term(term).answered.entry(member).or_default();
         *newest = sent_at.max(*newest);
     }
 
-    /// All are released from their promises for as long as the term lasts.
+    /// Gives up the lease for the rest of `term`, because a leadership transfer releases all promises.
     pub(crate) fn hand_over(&mut self, term: u64) {
         self.in_term(term).is_transferring = true;
     }
 
-    /// Before which time nobody but `leader`, which leads in this term, can have been elected.
+    /// Returns the end of the lease of `leader` in `term`: no other leader can be elected before this time.
     pub(crate) fn end(&self, term: u64, leader: u64, members: &Members) -> BootTime {
         if members.voters.is_empty() || (self.is_transferring && self.term == term) {
             return BootTime::START;
@@ -126,14 +127,14 @@ impl Lease {
         let of_majority = |voters: &[u64]| {
             let ends = || voters.iter().map(of_member);
             let is_of_most = |end: &BootTime| 2 * ends().filter(|other| other >= end).count() > voters.len();
-            // Nobody votes in the outgoing half of a configuration that is not joint.
+            // A configuration that is not joint has no outgoing voters, so that half does not limit the lease.
             ends().filter(is_of_most).max().unwrap_or(BootTime::NEVER)
         };
         of_majority(&members.voters).min(of_majority(&members.outgoing))
     }
 }
 
-/// What a leader with a lease has committed, and until when it knows that this is all.
+/// A leaseholder's term and commit index, and the end of its lease.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) struct LeaseState {
     pub(crate) term: u64,
@@ -141,18 +142,18 @@ pub(crate) struct LeaseState {
     pub(crate) end: BootTime,
 }
 
-/// The leases of a node's leaders, for any thread; clones share them.
+/// The leases of the groups that this node leads, readable from any thread. Clones share the same state.
 ///
-/// Each half of a turn brings them up to date before its messages and entries leave the loop. So whatever a leader has committed or given up since,
-/// nobody knows of it yet: it is as if the read had come before.
+/// Each half of a ready batch updates the leases before its messages and entries leave the loop. Any later commit or
+/// loss of a lease is therefore not yet visible outside the loop, and a read can be ordered before it.
 #[derive(Clone, Debug, Default)]
 pub struct Leases(Arc<RwLock<BTreeMap<GroupId, LeaseState>>>);
 
 impl Leases {
-    /// The index that a linearizable read of a group must see; `None` if [`RaftLoop::read`](crate::raft_loop::RaftLoop::read) must be asked,
-    /// which also renews the lease of a group that sleeps.
+    /// Returns the index that a linearizable read of `group` must see, if the group's lease is valid at `now`.
     ///
-    /// `now` is what the clock showed after the read was asked for.
+    /// `now` must be read from the clock after the read arrived. On `None`, call
+    /// [`RaftLoop::read`](crate::raft_loop::RaftLoop::read), which also renews the lease of a hibernating group.
     pub fn read_index(&self, group: GroupId, now: BootTime) -> Option<u64> {
         let leased = *self.0.read().unwrap_or_else(PoisonError::into_inner).get(&group)?;
         (now < leased.end).then_some(leased.committed)

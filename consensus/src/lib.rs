@@ -1,22 +1,30 @@
-//! Galoo's consensus: many Raft groups of one node over one shared log.
+//! Multi-Raft: all Raft groups of one node, over one shared log.
 //!
-//! [`raft_loop::RaftLoop`] is the driver's heart and takes time, messages and chance as values. A *turn* has two halves:
-//! [`RaftLoop::ready_batch`](raft_loop::RaftLoop::ready_batch) gathers what all groups with work want to send and to write; the caller
-//! sends the messages, serves the reads and applies the entries that need no disk, writes everything with **one** sync
-//! ([`log_store::LogStore::write`]), and calls [`RaftLoop::written`](raft_loop::RaftLoop::written), which gives the messages and the
-//! committed entries that had to wait. What must be durable before what:
+//! [`raft_loop::RaftLoop`] drives the groups. It takes time, messages and its random seed as values. Each *ready batch*
+//! (a Raft `Ready` for every group that has work) is processed in two halves:
 //!
-//! - a vote and a term, before any message that speaks of them (raft-rs puts those into the second half);
-//! - an entry, before this node counts it as its own; a leader's appends to others go out *before* its own write returns;
-//! - a commit index, before nothing: it is written along with what must be, and learned again after a crash;
-//! - a group's record (it exists, or is destroyed), before anything else of the group;
-//! - a pulled state, in a place of its own, before the one write that switches the group to it ([`raft_loop::SnapshotFetch`]).
+//! 1. [`RaftLoop::ready_batch`](raft_loop::RaftLoop::ready_batch) collects the messages and writes of all groups. The
+//!    caller sends the messages, serves the reads, applies the entries that are already durable, and persists all
+//!    writes with **one** sync ([`log_store::LogStore::write`]).
+//! 2. [`RaftLoop::written`](raft_loop::RaftLoop::written) returns the messages and committed entries that had to wait
+//!    for that sync.
 //!
-//! A group in which nothing happens sleeps: it sends nothing, and no time passes for it. Its nodes tell each other that they live
-//! ([`GroupId::NODES`]), once for all groups, and by that its leader keeps its lease.
+//! The durability rules are:
 //!
-//! The shared log is the authority on which groups exist on the node. Consensus names no game, no player, no engine and
-//! no network: it replicates opaque bytes for whoever implements [`StateMachine`].
+//! - A vote and a term are durable before any message that depends on them is sent (raft-rs puts such messages in the
+//!   second half).
+//! - An entry is durable before this node counts itself towards the entry's quorum. A leader sends appends to its
+//!   followers *before* its own write returns.
+//! - The commit index never forces a sync. It is written along with other changes and learned again after a crash.
+//! - A group's record, which says that the group exists or is destroyed, is durable before any of its other data.
+//! - A fetched snapshot is durable in its own keyspace before the single write that switches the group to it
+//!   ([`raft_loop::SnapshotFetch`]).
+//!
+//! An idle group hibernates: it sends no messages and receives no ticks. Nodes exchange one liveness message for all
+//! groups ([`GroupId::NODES`]), which keeps the leases of hibernating leaders valid.
+//!
+//! The shared log is the source of truth for which groups exist on the node. This crate knows nothing about games,
+//! players, the storage engine or the network. It replicates opaque bytes for an implementation of [`StateMachine`].
 
 pub mod entry;
 mod group_log;
@@ -34,12 +42,12 @@ use std::fmt;
 
 pub use lease::{BootTime, Leases};
 
-/// A Raft group, by the number that all its members use.
+/// Identifies a Raft group. All members of the group use the same id.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub struct GroupId(pub u64);
 
 impl GroupId {
-    /// No group's: what nodes tell each other of themselves travels under it.
+    /// The reserved id that carries node liveness messages. No group has it.
     pub const NODES: Self = Self(0);
 }
 
@@ -49,89 +57,91 @@ impl fmt::Display for GroupId {
     }
 }
 
-/// Names a proposal or a read from the time it is asked until it is answered. The caller gives it.
+/// A caller-chosen id that matches a proposal or a read to its result.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub struct Ticket(pub u64);
 
-/// An entry that a majority holds, to be applied.
+/// A committed log entry that is ready to be applied.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Committed {
-    /// Its place in the log.
+    /// The entry's log index.
     pub index: u64,
-    /// The commands that were proposed together ([`entry::commands`]); empty for a new leader's first entry.
+    /// The commands that were proposed together (see [`entry::commands`]). Empty for a new leader's first entry.
     pub data: bytes::Bytes,
-    /// The commands' tickets in order, where they were proposed on this node.
+    /// The tickets of the commands, in order, if they were proposed on this node.
     pub tickets: Vec<Ticket>,
 }
 
-/// An entry to be applied.
+/// A decoded log entry, as passed to the state machine.
 #[derive(Clone, Debug)]
 pub struct Entry<'a> {
-    /// Its place in the log.
+    /// The entry's log index.
     pub index: u64,
-    /// Its commands.
+    /// The entry's commands, in order.
     pub commands: Vec<&'a [u8]>,
 }
 
-/// What is replicated: applies entries in order and says how far that survives a crash.
+/// A replicated state machine: applies entries in order and reports how far its state is durable.
 ///
-/// Runs on a thread of its own and owns its state. Entries are *staged*: their effects are worked out and put into a
-/// batch, which the caller writes, for several machines at once. All of a batch survives a crash or none. An error, and a
-/// batch that could not be written, stop the group on this node.
+/// It runs on its own thread and owns its state. Entries are *staged*: the machine evaluates them and adds their
+/// effects to a batch. The caller writes the batch, which may cover several machines, atomically. An error or a failed
+/// batch write stops the group on this node.
 pub trait StateMachine: Send {
-    /// What a command answers.
+    /// The result of one command.
     type Answer: Send;
-    /// Changes that are written together.
+    /// A set of changes that is written atomically.
     type Batch;
-    /// What stops the machine.
+    /// A fatal error that stops the machine.
     type Error: std::error::Error + Send + Sync + 'static;
 
-    /// Index of the last staged entry.
+    /// Returns the index of the last staged entry.
     fn applied(&self) -> u64;
 
-    /// Works out the entries behind the last one, and returns an answer for each of their commands, in order.
-    /// Deterministic in (state, entries), however many come together. After an error the batch is as it was.
+    /// Evaluates `entries`, which follow the last staged entry, and returns one result per command, in order.
+    ///
+    /// The effects depend only on the state and the entries, not on how the entries are split across calls. An error
+    /// leaves `batch` unchanged.
     fn stage(&mut self, entries: &[Entry<'_>], batch: &mut Self::Batch) -> Result<Vec<Self::Answer>, Self::Error>;
 
-    /// Shows what was staged to those who watch, once the batch is written.
+    /// Makes the staged changes visible to readers and watchers. Called after the batch is written.
     fn publish(&mut self);
 
-    /// Index up to which entries need not be applied again, neither after a crash nor by another node.
+    /// Returns the index up to which entries never need to be applied again, either after a crash or by another node.
     fn persisted(&self) -> Result<u64, Self::Error>;
 }
 
-/// A failure of consensus on this node.
+/// A consensus failure on this node.
 #[derive(Debug, thiserror::Error)]
 pub enum Error {
-    /// The shared log failed: nothing more can be promised by this node.
+    /// The shared log failed, so this node can no longer guarantee durability.
     #[error("shared log: {0}")]
     Log(String),
-    /// A file of the shared log is not what was written.
+    /// A file of the shared log is corrupt.
     #[error("shared log: {0}")]
     CorruptFile(#[from] log_store::shared::CorruptLogFile),
-    /// What the shared log holds of a group contradicts itself or the state machine.
+    /// A group's data in the shared log is inconsistent with itself or with the state machine.
     #[error("{group} is corrupt: {reason}")]
     Corrupt {
-        /// The group.
+        /// The affected group.
         group: GroupId,
-        /// What is wrong.
+        /// A description of the inconsistency.
         reason: String,
     },
-    /// The Raft library refused a call: a message or record that no healthy member makes.
+    /// raft-rs rejected a message or record that no healthy replica would produce.
     #[error("{group}: {source}")]
     Raft {
-        /// The group.
+        /// The affected group.
         group: GroupId,
-        /// What it said.
+        /// The error from raft-rs.
         source: raft::Error,
     },
-    /// The group is not on this node.
+    /// The group is not open on this node.
     #[error("{0} is not on this node")]
     UnknownGroup(GroupId),
-    /// The group was destroyed on this node and does not come back.
+    /// The group was destroyed on this node and cannot be reopened.
     #[error("{0} was destroyed on this node")]
     Destroyed(GroupId),
 }
 
-/// Shorthand for results of this crate.
+/// The result type of this crate.
 pub type Result<T, E = Error> = std::result::Result<T, E>;

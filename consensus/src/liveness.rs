@@ -1,20 +1,22 @@
-//! What nodes tell each other of themselves, so that groups can sleep.
+//! Node liveness: the node-level heartbeats that let groups hibernate.
 //!
-//! A group in which nothing happens sends nothing (`replica/sleep.rs`). That its leader's node lives, and that the others stay
-//! with it, is told for all such groups together, by one small message from each node to each other one and interval:
+//! A hibernating group sends no messages (see `replica/hibernation.rs`). Instead, each node sends one small message per
+//! heartbeat interval to each peer. For all hibernating groups at once, it shows that the sender is alive and still
+//! supports the receiver's leases:
 //!
 //! ```text
 //! MsgHeartbeat of GroupId::NODES
-//!     term           the sender's life: another number once it may not know any more which groups sleep
-//!     index          its pledge to the receiver: another number once a member woke that the receiver may think asleep
-//!     log_term       when it was sent, by the sender's boot clock
-//!     commit         the newest `log_term` that the sender has from the receiver,
-//!     reject_hint    and the receiver's life then
+//!     term           the sender's node epoch; changes when the sender may have forgotten which groups hibernate
+//!     index          the sender's count of lease support withdrawals from the receiver; grows when a replica wakes
+//!                    that the receiver may believe to be hibernating
+//!     log_term       the send time, by the sender's boot clock
+//!     commit         the newest `log_term` that the sender has received from the receiver
+//!     reject_hint    the receiver's node epoch at that time
 //! ```
 //!
-//! Whoever sends such a message stays with the receiver for a while, in every group that the receiver leads and that sleeps:
-//! what a heartbeat does for a group that is awake ([`crate::lease`]). The leader knows by life and pledge whether that still
-//! holds for a member that once said that it sleeps.
+//! The sender makes a lease promise for every hibernating group that the receiver leads, as a heartbeat response does
+//! for an active group ([`crate::lease`]). The leader compares the epoch and the withdrawal count to check that this
+//! promise still covers a follower that reported earlier that it hibernates.
 
 use std::collections::BTreeMap;
 
@@ -26,7 +28,7 @@ use crate::{
     raft_loop::Timing,
 };
 
-/// Names what a node promises to another one for all groups that sleep.
+/// Identifies one period of a node's support for the leases of another node's hibernating groups.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub(crate) struct LeaseSupport {
     epoch: u64,
@@ -34,28 +36,28 @@ pub(crate) struct LeaseSupport {
 }
 
 impl LeaseSupport {
-    /// The pledge under which a member said that it sleeps.
+    /// Returns the lease support under which a follower reported that it hibernates.
     pub(crate) fn of(message: &Message) -> Self {
         Self { epoch: message.log_term, withdrawn: message.reject_hint }
     }
 }
 
-/// Another node.
+/// The liveness state of another node.
 struct Peer {
-    /// What it said last.
+    /// The lease support in the peer's latest message.
     support: LeaseSupport,
-    /// When it sent that, by its clock.
+    /// The send time of that message, by the peer's clock.
     heard: BootTime,
-    /// When the newest message left here that it has answered, by this node's clock.
+    /// The send time of the newest message that the peer has acknowledged, by this node's clock.
     answered: BootTime,
     silent_ticks: usize,
-    /// To all groups that it leads and that sleep.
+    /// This node's lease promise for all hibernating groups that the peer leads.
     promise: LeasePromise,
-    /// How often this node withdrew that from one of them.
+    /// The number of times this node has withdrawn its lease support from the peer.
     withdrawn: u64,
 }
 
-/// All other nodes with which this one shares groups.
+/// Tracks the liveness of all nodes that share a group with this node.
 pub(crate) struct NodeLiveness {
     node: u64,
     epoch: u64,
@@ -66,12 +68,12 @@ pub(crate) struct NodeLiveness {
     peers: BTreeMap<u64, Peer>,
 }
 
-/// What became of another node.
+/// The change in a peer's liveness that a message reveals.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum LivenessChange {
-    /// It goes on as it did.
+    /// The peer is still live and in the same epoch.
     Unchanged,
-    /// It was silent, or may not know any more which groups sleep.
+    /// The peer was silent or has a new epoch, so it may have forgotten which groups hibernate.
     SupportReset,
 }
 
@@ -82,7 +84,7 @@ impl NodeLiveness {
         Self { node, epoch, heartbeat_ticks, silent_ticks_max, ticks: 0, is_due: false, peers }
     }
 
-    /// This node does not know any more of some group that it sleeps.
+    /// Starts a new node epoch, because this node has lost the hibernation state of a group.
     pub(crate) fn forget(&mut self) {
         self.epoch = self.epoch.wrapping_add(1);
     }
@@ -98,13 +100,13 @@ impl NodeLiveness {
         })
     }
 
-    /// Whether a node is silent. One of which nothing is known is given the time to say something.
+    /// Returns whether a node has been silent for an election timeout. An unknown node is timed from this call.
     pub(crate) fn is_silent(&mut self, node: u64) -> bool {
         let ticks_max = self.silent_ticks_max;
         self.peer(node).silent_ticks >= ticks_max
     }
 
-    /// Takes a node's life from what it says.
+    /// Records that a message with this node epoch arrived from `node`.
     pub(crate) fn meet(&mut self, node: u64, epoch: u64) -> LivenessChange {
         let was_silent = self.is_silent(node);
         let peer = self.peer(node);
@@ -112,12 +114,12 @@ impl NodeLiveness {
         if peer.support.epoch == epoch {
             return if was_silent { LivenessChange::SupportReset } else { LivenessChange::Unchanged };
         }
-        // Its clock may have begun anew as well.
+        // The peer may have rebooted, which resets its clock.
         (peer.support, peer.heard, peer.answered) = (LeaseSupport { epoch, withdrawn: 0 }, BootTime(0), BootTime(0));
         LivenessChange::SupportReset
     }
 
-    /// Takes what another node says of itself.
+    /// Handles a peer's liveness message.
     pub(crate) fn hear(&mut self, message: &Message) -> LivenessChange {
         let fate = self.meet(message.from, message.term);
         let epoch = self.epoch;
@@ -133,7 +135,7 @@ impl NodeLiveness {
         fate
     }
 
-    /// Returns the nodes that have just been silent for too long.
+    /// Advances time by one tick and returns the nodes that have just become silent.
     pub(crate) fn tick(&mut self) -> Vec<u64> {
         self.ticks += 1;
         self.is_due |= self.ticks.is_multiple_of(self.heartbeat_ticks);
@@ -147,7 +149,9 @@ impl NodeLiveness {
         silent
     }
 
-    /// What is to be told to others. Promises begin with the turn after what was heard, and before it is answered.
+    /// Starts the pending lease promises and returns the liveness messages that are due.
+    ///
+    /// A promise thus starts after the peer's message was received and before it is acknowledged.
     pub(crate) fn ready_batch(&mut self, now: BootTime) -> Vec<Message> {
         self.peers.values_mut().for_each(|peer| peer.promise.begin(now));
         if !std::mem::take(&mut self.is_due) {
@@ -170,7 +174,7 @@ impl NodeLiveness {
         self.peers.iter().map(tell).collect()
     }
 
-    /// Puts into messages that speak of sleep whose they are, and under which pledge.
+    /// Stamps outgoing hibernation messages with this node's epoch and withdrawal count.
     pub(crate) fn sign(&self, messages: &mut [(GroupId, Message)]) {
         for (_, message) in messages.iter_mut().filter(|(_, message)| is_hibernation_message(message)) {
             message.log_term = self.epoch;
@@ -178,26 +182,26 @@ impl NodeLiveness {
         }
     }
 
-    /// What this node has promised to a leader's node for the groups that sleep.
+    /// Returns this node's lease promise for the hibernating groups that `leader` leads.
     pub(crate) fn promise(&self, leader: u64) -> LeasePromise {
         self.peers.get(&leader).map_or(LeasePromise::Until(BootTime(0)), |peer| peer.promise)
     }
 
-    /// A member goes its own way that its leader may think asleep.
+    /// Withdraws lease support from `leader`, because a replica woke that `leader` may believe to be hibernating.
     pub(crate) fn withdraw(&mut self, leader: u64) {
         if let Some(peer) = self.peers.get_mut(&leader) {
             peer.withdrawn += 1;
         }
     }
 
-    /// When the newest message was sent that a node has answered while it stood by this pledge.
+    /// Returns the send time of the newest message that `node` has acknowledged, if `support` is still current.
     pub(crate) fn answered(&self, node: u64, support: LeaseSupport) -> Option<BootTime> {
         self.peers.get(&node).filter(|peer| peer.support == support).map(|peer| peer.answered)
     }
 }
 
-/// Whether a leader calls its group to sleep with a message, or a member answers that it sleeps: both name the log's last index,
-/// which heartbeats otherwise do not.
+/// Returns whether a message is a leader's request to hibernate or a follower's confirmation. Both carry the log's last
+/// index, which ordinary heartbeats leave at 0.
 pub(crate) fn is_hibernation_message(message: &Message) -> bool {
     matches!(message.get_msg_type(), MessageType::MsgHeartbeat | MessageType::MsgHeartbeatResponse)
         && message.index != 0

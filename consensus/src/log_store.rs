@@ -1,7 +1,7 @@
-//! The log that all groups of a node share, and the authority on which groups the node holds.
+//! The Raft log that all groups of a node share. It is the source of truth for which groups the node holds.
 //!
-//! Two stores implement it: [`shared`] (raft-engine, one `fdatasync` a write) and [`memory`] (for the simulator: what
-//! was written survives a crash, because a write returns only when it is durable).
+//! There are two implementations. [`shared`] uses raft-engine, with one `fdatasync` per write. [`memory`] is for the
+//! simulator. Its contents survive a simulated crash, because a write returns only once it is durable.
 
 pub mod memory;
 pub mod shared;
@@ -10,41 +10,44 @@ use raft::eraftpb::{Entry, HardState};
 
 use crate::{GroupId, Result, members::Members};
 
-/// What the log keeps of a group beside its entries.
+/// A group's metadata, stored in the log next to its entries.
 ///
 /// ```text
-/// version u8 = 3 | destroyed u8 | place u64 | cut index u64 | cut term u64 | members index u64 | lives u64
-///                | voters | outgoing | learners                      each: count u32 | node u64 ...   (little-endian)
+/// version u8 = 3 | destroyed u8 | keyspace u64 | truncated index u64 | truncated term u64 | members index u64
+///                | incarnations u64 | voters | outgoing | learners
+/// each node list: count u32 | node u64 ...                                        (all integers little-endian)
 /// ```
 ///
-/// Version 2 has no lives; version 1 has no members index either, and voters alone.
+/// Version 2 has no `incarnations`. Version 1 also has no `members_index`, and its only node list is `voters`.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct GroupRecord {
-    /// The group was removed from this node: it is never made here again (a tombstone).
+    /// Whether this record is a tombstone. The group was removed from this node and can only be joined again, never
+    /// created.
     pub destroyed: bool,
-    /// Where the node keeps the group's state; opaque to consensus.
+    /// The keyspace that holds the group's state. Opaque to this crate.
     pub keyspace: u64,
-    /// Last index that was cut off the front of the log.
+    /// The last index that was truncated from the front of the log.
     pub truncated_index: u64,
-    /// The term of that entry.
+    /// The term of the entry at `truncated_index`.
     pub truncated_term: u64,
-    /// Who is in it.
+    /// The group's membership.
     pub members: Members,
-    /// The entry that made them the members; 0 for the first ones.
+    /// The index of the entry that set `members`, or 0 for the initial membership.
     pub members_index: u64,
-    /// How often the group was removed from this node.
+    /// The number of times the group was removed from this node.
     pub incarnations: u64,
 }
 
 const RECORD_VERSION: u8 = 3;
 
 impl GroupRecord {
-    /// Whether its place holds a state of the group: a newcomer has none, and knows no voters, until its first snapshot.
+    /// Returns whether the keyspace holds a state. A joining replica has no state and no voters until its first
+    /// snapshot.
     pub fn has_state(&self) -> bool {
         !self.members.voters.is_empty()
     }
 
-    /// Encodes the record as above.
+    /// Encodes the record in the current version of the layout of [`GroupRecord`].
     pub fn encode(&self) -> Vec<u8> {
         let mut bytes = vec![RECORD_VERSION, u8::from(self.destroyed)];
         for number in [self.keyspace, self.truncated_index, self.truncated_term, self.members_index, self.incarnations]
@@ -58,7 +61,7 @@ impl GroupRecord {
         bytes
     }
 
-    /// Decodes a record; `None` when it is malformed or of a newer version.
+    /// Decodes a record. Returns `None` if it is malformed or has a newer version.
     pub fn decode(mut bytes: &[u8]) -> Option<Self> {
         fn number(bytes: &mut &[u8]) -> Option<u64> {
             let (head, tail) = bytes.split_first_chunk::<8>()?;
@@ -96,39 +99,39 @@ impl GroupRecord {
     }
 }
 
-/// What one write changes of one group.
+/// The changes to one group in a log write.
 #[derive(Clone, Debug, Default)]
 pub struct GroupWrite {
-    /// The group's record.
+    /// A new record for the group.
     pub record: Option<GroupRecord>,
-    /// Term, vote and commit index.
+    /// A new term, vote and commit index.
     pub hard_state: Option<HardState>,
-    /// Entries to append; from the first one's index on, older entries are replaced.
+    /// Entries to append. They replace all existing entries from the first one's index onwards.
     pub entries: Vec<Entry>,
-    /// Entries at or below are dropped.
+    /// Truncates the log up to and including this index.
     pub truncate_to: Option<u64>,
-    /// Everything of the group but its record is dropped, before anything else of this write is done.
+    /// Deletes the group's entries and hard state before the rest of this write is applied.
     pub clear: bool,
 }
 
-/// The shared log.
+/// Durable storage for the Raft logs of all groups on a node.
 pub trait LogStore: Send + Sync {
-    /// Returns every group that was ever made here, destroyed ones included.
+    /// Returns every group that was ever created on this node, including destroyed ones.
     fn groups(&self) -> Result<Vec<(GroupId, GroupRecord)>>;
 
-    /// Returns a group's record; `None` when it was never made here.
+    /// Returns a group's record, or `None` if the group was never created on this node.
     fn record(&self, group: GroupId) -> Result<Option<GroupRecord>>;
 
-    /// Returns a group's term, vote and commit index as they were last written.
+    /// Returns a group's last written term, vote and commit index.
     fn hard_state(&self, group: GroupId) -> Result<Option<HardState>>;
 
-    /// Makes all changes durable together, with one sync: after a crash all of them are there or none. Groups appear once.
+    /// Makes all `writes` durable atomically, with one sync. Each group must appear at most once.
     fn write(&self, writes: &[(GroupId, GroupWrite)]) -> Result<()>;
 
-    /// Returns the entries `[low, high)` that fit into `bytes_max` (and at least one). All are in the log.
+    /// Returns the entries `[low, high)` that fit in `bytes_max`, but at least one. The whole range must be in the log.
     fn entries(&self, group: GroupId, low: u64, high: u64, bytes_max: Option<u64>) -> Result<Vec<Entry>>;
 
-    /// Returns the first and the last index in the log; `None` when it holds no entry.
+    /// Returns the first and last index of a group's log, or `None` if it has no entries.
     fn bounds(&self, group: GroupId) -> Result<Option<(u64, u64)>>;
 }
 
@@ -171,7 +174,7 @@ mod tests {
         entries.iter().map(|entry| (entry.index, entry.term)).collect()
     }
 
-    /// Appends, replaces, cuts, destroys: both stores hold the same afterwards, the shared log also after a reopening.
+    /// Both stores hold the same data after appends, overwrites, truncation and destruction, also after a reopen.
     #[test]
     fn stores_agree() {
         let dir = tempfile::tempdir().expect("folder");
@@ -197,7 +200,7 @@ mod tests {
             vec![(a, GroupWrite { hard_state: Some(hard.clone()), ..entries(vec![entry(4, 2)]) })],
             vec![(a, GroupWrite { record: Some(cut.clone()), truncate_to: Some(2), ..Default::default() })],
             vec![(b, GroupWrite { record: Some(gone.clone()), clear: true, ..Default::default() })],
-            // A snapshot is switched to, and entries behind it come with it.
+            // A snapshot is installed in the same write as the entries that follow it.
             vec![(c, GroupWrite { record: Some(record.clone()), ..entries(vec![entry(1, 1), entry(2, 1)]) })],
             vec![(c, GroupWrite { hard_state: Some(hard.clone()), ..Default::default() })],
             vec![(c, switch)],

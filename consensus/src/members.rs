@@ -1,38 +1,41 @@
-//! Who is in a group, and how that changes while it works.
+//! Group membership and online membership changes.
 //!
-//! A leader is told who shall be in it ([`crate::raft_loop::RaftLoop::want`]) and works towards that, one change of the
-//! configuration at a time, each of which is safe to be asked for again whoever leads by then:
+//! The caller gives the leader a target membership ([`crate::raft_loop::RaftLoop::want`]). The leader moves towards it
+//! one configuration change at a time, and any later leader can safely retry each step:
 //!
-//! ```text
-//! a newcomer follows as a learner         it gets the state from a snapshot: it replays no log from before it was a member
-//! once it has nearly all of the log       it votes, and who leaves does not any more, in one joint change (Raft, 4.3)
-//! once that is committed                  the joint configuration is left
-//! ```
+//! 1. A new node is added as a learner. It gets its state from a snapshot and never replays the log from before it
+//!    became a member.
+//! 2. Once the learner has nearly caught up, one joint configuration change (Raft, 4.3) promotes it and removes the
+//!    departing voters.
+//! 3. Once that change is committed, the group leaves the joint configuration.
 //!
-//! A leader that is to leave hands its leadership over first.
+//! A leader that is to be removed transfers its leadership first.
 
 use raft::eraftpb::{ConfChangeSingle, ConfChangeTransition, ConfChangeType, ConfChangeV2, ConfState};
 
-/// The members of a group.
+/// The membership of a Raft group.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Members {
-    /// Who votes. Nobody: this member has no state yet, and waits for a snapshot.
+    /// The voters. Empty if this replica has no state yet and is waiting for a snapshot.
     pub voters: Vec<u64>,
-    /// While the members change: who voted before, a majority of whom must agree too.
+    /// In a joint configuration, the previous voters, whose majority is also required. Otherwise empty.
     pub outgoing: Vec<u64>,
-    /// Who follows and does not vote. Where nobody votes: the first members of a group that begins with a state, which this member
-    /// lacks. It may vote for those who have it; a newcomer, who knows nobody, may not.
+    /// The members that replicate the log but do not vote.
+    ///
+    /// If `voters` is empty, this instead lists the initial members of a group that starts from a state that this
+    /// replica lacks. Such a replica may vote for the members that have the state. A joining replica, which knows no
+    /// members, may not.
     pub learners: Vec<u64>,
 }
 
 impl Members {
-    /// Members that all vote, in any order.
+    /// Returns a membership that consists of `voters`, given in any order.
     pub fn voting(mut voters: Vec<u64>) -> Self {
         voters.sort_unstable();
         Self { voters, ..Self::default() }
     }
 
-    /// Whether a node is one of them, voting or not.
+    /// Returns whether `node` is a voter, an outgoing voter or a learner.
     pub fn contains(&self, node: u64) -> bool {
         [&self.voters, &self.outgoing, &self.learners].iter().any(|nodes| nodes.contains(&node))
     }
@@ -57,7 +60,7 @@ impl Members {
         state
     }
 
-    /// What `leader` does next so that those are members that are wanted; `is_near` tells who has nearly all of its log.
+    /// Returns the next step of `leader` towards `wanted`. `is_near` reports whether a node has nearly caught up.
     pub(crate) fn next(&self, wanted: &Self, leader: u64, is_near: impl Fn(u64) -> bool) -> MembershipStep {
         let without = |nodes: &[u64], others: &[u64]| -> Vec<u64> {
             nodes.iter().copied().filter(|node| !others.contains(node)).collect()
@@ -78,7 +81,7 @@ impl Members {
             return match heir {
                 Some(heir) => MembershipStep::TransferLeader(*heir),
                 None if new.is_empty() => MembershipStep::Wait,
-                // Nobody who votes stays: the new ones vote with those who leave first.
+                // No current voter can take over, so promote the new voters before removing the old ones.
                 None => MembershipStep::Change(change(&joins.collect::<Vec<_>>())),
             };
         }
@@ -93,19 +96,19 @@ impl Members {
     }
 }
 
-/// What a leader does about who is wanted.
+/// A leader's next step towards the target membership.
 #[derive(Clone, Debug, PartialEq)]
 pub(crate) enum MembershipStep {
-    /// Nothing: they are the members.
+    /// The membership already matches the target.
     Converged,
-    /// Nothing until somebody has caught up.
+    /// Wait for a member to catch up.
     Wait,
-    /// It lets another lead.
+    /// Transfer leadership to this node.
     TransferLeader(u64),
     Change(ConfChangeV2),
 }
 
-/// Several changes at once go through a joint configuration, which is left by a change of its own.
+/// Builds a configuration change. More than one change enters a joint configuration, which must be left explicitly.
 fn change(changes: &[(u64, ConfChangeType)]) -> ConfChangeV2 {
     let mut change = ConfChangeV2::default();
     let singles = changes.iter().map(|(node, kind)| {
@@ -135,7 +138,7 @@ mod tests {
         let three = members(&[1, 2, 3], &[], &[]);
         let with_learner = members(&[1, 2, 3], &[], &[4]);
         let change = |changes: &[_]| MembershipStep::Change(change(changes));
-        /// Members, who shall vote, who leads, who is near, and what comes next.
+        /// The members, the target voters, the leader, the caught-up nodes and the expected step.
         type Case<'a> = (&'a Members, &'a [u64], u64, &'a [u64], MembershipStep);
         let cases: [Case<'_>; 11] = [
             (&three, &[1, 2, 3], 1, &[], MembershipStep::Converged),

@@ -1,4 +1,5 @@
-//! All groups of a node, turn by turn. No clock, no thread, no disk, no network: the caller has them.
+//! The Raft loop: drives all groups of a node, one ready batch at a time. The caller owns the clock, the threads, the
+//! disk and the network.
 
 use std::{
     collections::{BTreeMap, BTreeSet, VecDeque},
@@ -19,19 +20,22 @@ pub use crate::{
     snapshot::{Limits, OfferRejected, SnapshotFetch, SnapshotOffer},
 };
 
-/// Questions for a vote that are kept for groups that are not here; beyond it the oldest goes, as if the network had lost it.
+/// The most pre-vote requests buffered for groups that are not open here. Beyond it the oldest is dropped, like a lost
+/// message.
 const EARLY_MAX: usize = 16;
 
-/// Elections and heartbeats, in ticks, and the seed of all chance.
+/// Election and heartbeat timing, the random seed and the node epoch.
 #[derive(Clone, Copy, Debug)]
 pub struct Timing {
-    /// A follower that hears nothing campaigns after `election_ticks` to twice as many.
+    /// A follower campaigns after between `election_ticks` and twice as many ticks without a leader message. Default:
+    /// 10.
     pub election_ticks: usize,
-    /// A leader sends a heartbeat every so many ticks.
+    /// The number of ticks between a leader's heartbeats. Default: 2.
     pub heartbeat_ticks: usize,
-    /// Draws election timeouts.
+    /// The seed for randomized election timeouts.
     pub seed: u64,
-    /// Another number, far from all before, whenever the node's process starts: others learn by it that it did.
+    /// The initial node epoch. It must be far from all earlier values on each process start, so that peers detect the
+    /// restart.
     pub epoch: u64,
 }
 
@@ -42,7 +46,7 @@ impl Default for Timing {
 }
 
 impl Timing {
-    /// A function of seed, group, node and term alone.
+    /// Returns a randomized election timeout in ticks, determined only by the seed, group, node and term.
     pub(crate) fn election_timeout(&self, group: GroupId, node: u64, term: u64) -> usize {
         let mut state = self.seed ^ group.0.rotate_left(17) ^ node.rotate_left(31) ^ term.rotate_left(47);
         let spread = self.election_ticks as u64;
@@ -50,7 +54,7 @@ impl Timing {
     }
 }
 
-/// The next number of a sequence (Steele et al. 2014).
+/// Returns the next number of the `SplitMix64` generator (Steele et al. 2014).
 pub(crate) fn splitmix64(state: &mut u64) -> u64 {
     *state = state.wrapping_add(0x9e37_79b9_7f4a_7c15);
     let mut mixed = *state;
@@ -59,78 +63,79 @@ pub(crate) fn splitmix64(state: &mut u64) -> u64 {
     mixed ^ (mixed >> 31)
 }
 
-/// First half of a turn.
+/// The first half of a ready batch: the log writes, and the work that need not wait for them.
 #[derive(Default)]
 pub struct ReadyBatch {
-    /// Messages that may go out before anything is written: to node, of group.
+    /// Messages that may be sent before the write, each with its group.
     pub messages: Vec<(GroupId, Message)>,
-    /// Reads that may be served now: what they must see is committed.
+    /// Reads whose read index is confirmed.
     pub reads: Vec<Read>,
-    /// Entries that may be applied at once, in order, by group: an earlier turn has written them here.
+    /// Entries that may be applied immediately, by group and in order. An earlier batch has made them durable here.
     pub committed: Vec<(GroupId, Vec<Committed>)>,
-    /// What to write, with one sync, before [`RaftLoop::written`].
+    /// The writes to persist, with one sync, before calling [`RaftLoop::written`].
     pub writes: Vec<(GroupId, GroupWrite)>,
 }
 
 impl ReadyBatch {
-    /// Whether nobody had work.
+    /// Returns whether the batch has no messages and no writes.
     pub fn is_empty(&self) -> bool {
         self.messages.is_empty() && self.writes.is_empty()
     }
 }
 
-/// A read that sees everything that was acknowledged before it was asked for, once its group has applied an index.
+/// A confirmed read. Once its group has applied `index`, it sees every write acknowledged before the read arrived.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Read {
-    /// The group that is read.
+    /// The group to read.
     pub group: GroupId,
-    /// What the caller named it.
+    /// The caller's ticket for the read.
     pub ticket: Ticket,
-    /// The index that must be applied before.
+    /// The index that must be applied before the read is served.
     pub index: u64,
-    /// How the leader knew that it is the leader.
+    /// How the leader confirmed its leadership.
     pub grant: ReadAuthority,
 }
 
-/// How a leader knows that nobody has taken its place.
+/// The way in which a leader confirmed its leadership for a read.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum ReadAuthority {
-    /// By itself: a majority has promised to stay with it for a while.
+    /// The leader holds a valid lease.
     Lease,
-    /// A majority answered that it leads still.
+    /// A quorum acknowledged a heartbeat sent for the read (Raft's read index protocol).
     Quorum,
 }
 
-/// Second half of a turn.
+/// The second half of a ready batch: the work that had to wait for the log write.
 #[derive(Default)]
 pub struct Effects {
-    /// Messages that had to wait for the write.
+    /// Messages that may be sent now that the write is durable.
     pub messages: Vec<(GroupId, Message)>,
-    /// Entries to apply behind those of [`ReadyBatch::committed`], in order, by group.
+    /// Entries to apply after those of [`ReadyBatch::committed`], by group and in order.
     pub committed: Vec<(GroupId, Vec<Committed>)>,
-    /// Reads whose leader is another now: to be asked for again.
+    /// Reads that failed because this node lost leadership. The caller should retry them.
     pub reads_lost: Vec<Ticket>,
-    /// Proposals that were never and will never be applied.
+    /// Proposals that definitely failed: they will never be applied.
     pub lost: Vec<Ticket>,
-    /// Proposals of which this node does not learn whether they are applied.
+    /// Proposals whose outcome this node cannot determine.
     pub unknown: Vec<Ticket>,
-    /// Members whose role changed.
+    /// Replicas whose role changed.
     pub roles: Vec<(GroupId, Role)>,
-    /// A follower (the second) needs a snapshot, and none is offered: freeze the state and [`RaftLoop::offer`] it. Comes
-    /// again and again until then.
+    /// `(group, follower)` pairs for which a snapshot is needed but none is offered. The caller should export one and
+    /// call [`RaftLoop::offer`]. The request repeats until then.
     pub snapshots_wanted: Vec<(GroupId, u64)>,
-    /// Offers that ended: what was frozen for them can go. A group that is destroyed or opened anew tells none.
+    /// Offers that have ended, whose snapshots the caller can release. The offer of a group that is destroyed or
+    /// reopened ends without being reported.
     pub released: Vec<(GroupId, SnapshotOffer)>,
-    /// A state that this node's member needs: pull it, then [`RaftLoop::install`] or [`RaftLoop::abandon`].
+    /// Snapshots that local replicas need. Fetch each one, then call [`RaftLoop::install`] or [`RaftLoop::abandon`].
     pub fetch: Vec<(GroupId, SnapshotFetch)>,
-    /// The group's state is the one at this place (the second) with this index applied (the third): swap the state
-    /// machine before anything of `committed` is applied. What was at the old place can go.
+    /// Installed snapshots, as `(group, keyspace, applied index)`. The caller must switch the state machine to the
+    /// keyspace before applying `committed`, and can then delete the old keyspace.
     pub installed: Vec<(GroupId, u64, u64)>,
-    /// Places whose state is not needed any more, although [`RaftLoop::install`] was asked: it can go.
+    /// Keyspaces that were passed to [`RaftLoop::install`] but are not needed. The caller can delete them.
     pub discarded: Vec<(GroupId, u64)>,
 }
 
-/// All groups of a node.
+/// Drives all Raft groups of a node.
 pub struct RaftLoop {
     node: u64,
     log: Arc<dyn LogStore>,
@@ -138,21 +143,22 @@ pub struct RaftLoop {
     limits: Limits,
     replicas: BTreeMap<GroupId, Replica>,
     destroyed: BTreeSet<GroupId>,
-    /// Groups that something was done to since their last turn, some more than once: no other has work.
+    /// Groups touched since their last ready batch, possibly with duplicates. No other group has work.
     busy: Vec<GroupId>,
-    /// Groups that time passes for: the others sleep.
+    /// Groups that receive ticks. All others hibernate.
     awake: BTreeSet<GroupId>,
-    /// Questions for a vote whose group is not here: nodes make a new one moments apart, and the first asks at once.
+    /// Pre-vote requests for groups that are not open yet. Nodes create a new group moments apart, and the first one
+    /// campaigns immediately.
     early: VecDeque<(GroupId, Message)>,
     nodes: NodeLiveness,
     leases: Leases,
-    /// When the last turn began.
+    /// The start time of the last ready batch.
     clock: BootTime,
     turning: Vec<(GroupId, ReplicaEffects)>,
 }
 
 impl RaftLoop {
-    /// Takes the node's log. Groups are opened one by one.
+    /// Creates a loop over the node's log. The caller then opens each group with [`RaftLoop::open`].
     pub fn new(node: u64, log: Arc<dyn LogStore>, timing: Timing) -> Result<Self> {
         let destroyed =
             log.groups()?.into_iter().filter(|(_, record)| record.destroyed).map(|(group, _)| group).collect();
@@ -161,18 +167,18 @@ impl RaftLoop {
         Ok(Self { node, log, timing, limits, replicas, destroyed, busy, awake, early, nodes, leases, clock, turning })
     }
 
-    /// Sets limits other than the default for the groups that are opened from here on.
+    /// Overrides the default limits for groups that are opened afterwards.
     pub fn with_limits(self, limits: Limits) -> Self {
         Self { limits, ..self }
     }
 
-    /// Makes a group on this node, durably, unless it exists; then opens it.
+    /// Opens a group, first creating it durably if it does not exist on this node.
     ///
-    /// `record` says who votes and where the state is; an existing group keeps its own. `applied` is what its state
-    /// machine has applied durably.
+    /// `record` gives the membership and keyspace of a new group. An existing group keeps its stored record. `applied`
+    /// is the index that the state machine has applied durably.
     ///
     /// # Errors
-    /// [`Error::Destroyed`] for a group that was removed here: it never comes back, but may be joined again.
+    /// [`Error::Destroyed`] if the group was removed from this node. Only [`RaftLoop::join`] can add it again.
     pub fn open(&mut self, group: GroupId, record: GroupRecord, applied: u64) -> Result<()> {
         if self.destroyed.contains(&group) {
             return Err(Error::Destroyed(group));
@@ -195,8 +201,8 @@ impl RaftLoop {
         asked.map_or(Ok(()), |(_, message)| self.step(group, message))
     }
 
-    /// Joins a group that exists elsewhere, with an empty state at `keyspace`: waits for its leader, and for a snapshot. One that is
-    /// open already stays.
+    /// Joins an existing group with an empty state in `keyspace`. The new replica waits for a snapshot from the leader.
+    /// Does nothing if the group is already open.
     pub fn join(&mut self, group: GroupId, keyspace: u64) -> Result<()> {
         if self.destroyed.remove(&group) {
             let incarnations = self.log.record(group)?.unwrap_or_default().incarnations;
@@ -206,7 +212,7 @@ impl RaftLoop {
         self.open(group, GroupRecord { keyspace, ..Default::default() }, 0)
     }
 
-    /// A group to which something is done.
+    /// Returns a group's replica for modification: updates its clock and lease, and marks it busy.
     fn replica(&mut self, group: GroupId) -> Option<&mut Replica> {
         let replica = self.replicas.get_mut(&group)?;
         replica.clock = self.clock;
@@ -215,7 +221,7 @@ impl RaftLoop {
         Some(replica)
     }
 
-    /// Ends a member on this node. Others must not count on it that it sleeps.
+    /// Closes a replica. If it was hibernating, starts a new node epoch so that peers stop relying on that.
     fn close(&mut self, group: GroupId) -> Option<(GroupRecord, Vec<Ticket>)> {
         let replica = self.replicas.remove(&group)?;
         self.leases.set(group, None);
@@ -225,21 +231,20 @@ impl RaftLoop {
         Some(replica.close())
     }
 
-    /// Removes a group from this node; the tombstone is durable on return. Returns the proposals of which this node does not
-    /// learn whether they are applied.
+    /// Removes a group from this node and writes a durable tombstone. Returns the proposals whose outcome is unknown.
     pub fn destroy(&mut self, group: GroupId) -> Result<Vec<Ticket>> {
         let tickets = self.close(group).map(|(_, tickets)| tickets);
         self.destroyed.insert(group);
         let known = self.log.record(group)?.unwrap_or_default();
         let record = GroupRecord { destroyed: true, incarnations: known.incarnations + 1, ..known };
-        // Should it ever join again, it votes once in a term, and a leader of this one goes on.
+        // Keep the term and vote. If the node rejoins, it must not vote twice in a term or disrupt the current leader.
         let hard_state = self.log.hard_state(group)?.map(|known| HardState { commit: 0, ..known });
         self.log
             .write(&[(group, GroupWrite { record: Some(record), hard_state, clear: true, ..Default::default() })])?;
         Ok(tickets.unwrap_or_default())
     }
 
-    /// A tick of time, for every group that does not sleep.
+    /// Advances time by one tick for every group that is not hibernating.
     pub fn tick(&mut self) {
         self.awake.retain(|group| {
             let Some(replica) = self.replicas.get_mut(group) else { return false };
@@ -256,12 +261,12 @@ impl RaftLoop {
         }
     }
 
-    /// Whether a group sleeps, as far as this node's member knows: nothing happens in it, and nothing is sent for it.
+    /// Returns whether this node's replica of `group` is hibernating.
     pub fn is_hibernating(&self, group: GroupId) -> bool {
         self.replicas.get(&group).is_some_and(Replica::is_hibernating)
     }
 
-    /// Wakes the members whose leader is on a node that is silent, or has started anew.
+    /// Wakes the followers whose leader is on `node`, which has gone silent or restarted.
     fn wake_under(&mut self, node: u64) {
         let promise = self.nodes.promise(node);
         for (group, replica) in &mut self.replicas {
@@ -274,7 +279,7 @@ impl RaftLoop {
         self.nodes.withdraw(node);
     }
 
-    /// Wakes what sleeps together with a node that may not know it any more.
+    /// Wakes all hibernating groups that depend on `node`, if it may have forgotten that they hibernate.
     fn meet(&mut self, node: u64, fate: LivenessChange) {
         if fate == LivenessChange::Unchanged {
             return;
@@ -289,7 +294,8 @@ impl RaftLoop {
         }
     }
 
-    /// Takes a message of a peer. One for a group that is not here is dropped, but for a first question for a vote.
+    /// Handles a message from a peer. A message for a group that is not open is dropped, except that pre-vote requests
+    /// are buffered.
     pub fn step(&mut self, group: GroupId, message: Message) -> Result<()> {
         if group == GroupId::NODES {
             let fate = self.nodes.hear(&message);
@@ -318,7 +324,7 @@ impl RaftLoop {
         self.replica(group).map_or(Ok(()), |replica| replica.step(message))
     }
 
-    /// Wakes a member to which somebody speaks who does not sleep.
+    /// Wakes a hibernating replica that received a message from an active peer.
     fn wake(&mut self, group: GroupId, by: WakeReason) {
         let Some(replica) = self.replicas.get_mut(&group) else { return };
         let Some(leader) = replica.hibernating_leader() else { return replica.note_activity() };
@@ -328,157 +334,164 @@ impl RaftLoop {
         }
     }
 
-    /// Proposes a command; the ticket comes back with its entry, or among the lost.
+    /// Proposes a command. The ticket is returned with the committed entry, or in [`Effects::lost`] or
+    /// [`Effects::unknown`].
     ///
-    /// What a group is asked for between two turns becomes one entry.
+    /// Proposals to a group between two ready batches are packed into one entry, up to a size limit.
     pub fn propose(&mut self, group: GroupId, ticket: Ticket, data: &[u8]) -> Result<(), Rejection> {
         self.replica(group).ok_or(Rejection::NotLeader { leader: 0 })?.propose(ticket, data)
     }
 
-    /// The leases of the groups that are led here: most reads need nothing else.
+    /// Returns the leases of the groups that this node leads. Most reads need nothing else.
     pub fn leases(&self) -> &Leases {
         &self.leases
     }
 
-    /// Asks for a linearizable read; the ticket comes back with the index that must be applied first: with the next turn while the
-    /// leader has a lease, or else when a majority has answered.
+    /// Starts a linearizable read. The ticket is returned with the read index: in the next ready batch if the leader
+    /// has a lease, otherwise once a quorum has responded.
     ///
-    /// With the leadership it is lost, and comes back among [`Effects::reads_lost`]; a leader that reaches nobody finds that out
-    /// late, so that the caller has a deadline.
+    /// If the node loses leadership, the ticket is returned in [`Effects::reads_lost`]. A partitioned leader is slow to
+    /// notice this, so the caller needs its own deadline.
     pub fn read(&mut self, group: GroupId, ticket: Ticket) -> Result<(), Rejection> {
         self.replica(group).ok_or(Rejection::NotLeader { leader: 0 })?.read(ticket)
     }
 
-    /// Has a group's leader, if it is here, work towards these members, tick by tick, until it is told otherwise or leads in
-    /// another term than this one. Nodes that are new [join](Self::join) it.
+    /// Sets a group's target membership. While this node leads in `term`, it moves towards the target one step per
+    /// tick. New nodes must [join](Self::join) the group.
     ///
-    /// Whoever says so must know what was wanted when the term began, or later: a leader that goes by less would undo what the
-    /// one before it has done.
+    /// `members` must be at least as recent as the start of `term`. With an older target, the leader would undo its
+    /// predecessor's changes.
     pub fn want(&mut self, group: GroupId, term: u64, members: &Members) {
         if let Some(replica) = self.replica(group) {
             replica.want(term, members.clone());
         }
     }
 
-    /// The members of a group, as far as this node has heard.
+    /// Returns a group's membership as known to this node.
     pub fn members(&self, group: GroupId) -> Option<&Members> {
         self.replicas.get(&group).map(Replica::members)
     }
 
-    /// The members of a group that is led here and [wants](Self::want) no others, once a majority of them knows who they are. Whoever
-    /// was one before can go then, whatever becomes of this node.
+    /// Returns the membership of a group that this node leads, once it matches the [target](Self::want) and a quorum
+    /// knows that it is committed. Former members can then be removed, even if this node fails.
     pub fn converged_members(&self, group: GroupId) -> Option<&Members> {
         self.replicas.get(&group).and_then(Replica::converged_members)
     }
 
-    /// Has this node's member of a group campaign at once, and for a second whenever nobody leads: the others may not have the group
-    /// yet.
+    /// Makes this node's replica campaign now, and on each of the next 10 ticks (about a second) while there is no
+    /// leader. The retries cover peers that have not created the group yet.
     pub fn campaign(&mut self, group: GroupId) {
         if let Some(replica) = self.replica(group) {
             replica.campaign_fast();
         }
     }
 
-    /// Asks a group's leader, if it is here, to hand over to another node.
+    /// Transfers a group's leadership to node `to`, if this node is the leader.
     pub fn transfer_leader(&mut self, group: GroupId, to: u64) {
         if let Some(replica) = self.replica(group) {
             replica.transfer_leader(to);
         }
     }
 
-    /// Tells that a message of a group did not reach a node: its leader sends the same entries again once that answers.
+    /// Reports that a group's message did not reach `node`. The leader resends the entries once the node responds.
     pub fn report_unreachable(&mut self, group: GroupId, node: u64) {
         if let Some(replica) = self.replica(group) {
             replica.report_unreachable(node);
         }
     }
 
-    /// Tells that a group's state machine has applied up to `index`.
+    /// Reports that a group's state machine has applied all entries up to `index`.
     pub fn applied(&mut self, group: GroupId, index: u64) {
         if let Some(replica) = self.replica(group) {
             replica.applied(index);
         }
     }
 
-    /// Lets a group's log go at or below `persisted`, if that is at least `entries_min` entries; written with the next turn.
+    /// Truncates a group's log up to `persisted`, unless that removes fewer than `entries_min` entries. The next ready
+    /// batch writes the truncation.
     ///
-    /// What a voter still needs stays, if it is not further behind than [`Limits`] say, and what lies above an offer.
+    /// Entries are retained if a voter within [`Limits`] needs them, or if they follow an offered snapshot.
     pub fn truncate_log(&mut self, group: GroupId, persisted: u64, entries_min: u64) -> Result<()> {
         let Some(replica) = self.replicas.get_mut(&group) else { return Ok(()) };
         replica.truncate_log(persisted, entries_min)?;
-        // All groups are asked to, again and again: most have nothing to cut.
+        // The caller tries all groups periodically, and most have nothing to truncate.
         if replica.has_work() {
             self.busy.push(group);
         }
         Ok(())
     }
 
-    /// The node whose groups they are.
+    /// Returns this node's id.
     pub fn node(&self) -> u64 {
         self.node
     }
 
-    /// Where the state of a group is.
+    /// Returns the keyspace that holds a group's state.
     pub fn keyspace(&self, group: GroupId) -> Option<u64> {
         self.replicas.get(&group).map(Replica::keyspace)
     }
 
-    /// Offers a frozen state to the followers that need one; it takes the place of an offer that stands.
+    /// Offers a snapshot to the followers that need one, replacing any active offer.
     ///
-    /// The state stays frozen until the offer comes back among [`Effects::released`].
+    /// The caller must retain the snapshot until the offer is returned in [`Effects::released`].
     ///
     /// # Errors
-    /// [`OfferRejected`] when the group is not led here or the log was cut above the offer: what was frozen can go.
+    /// [`OfferRejected`] if this node is not the leader, or the snapshot predates the log's start or the last
+    /// membership change. The caller can then release the snapshot.
     pub fn offer(&mut self, group: GroupId, offer: SnapshotOffer) -> Result<(), OfferRejected> {
         self.replica(group).ok_or(OfferRejected)?.offer(offer)
     }
 
-    /// Tells that somebody pulls from what a group offers: it is not given up for being idle.
+    /// Reports that a follower is fetching the group's offered snapshot, which resets the offer's idle timeout.
     pub fn renew(&mut self, group: GroupId) {
         if let Some(replica) = self.replica(group) {
             replica.renew();
         }
     }
 
-    /// Ends a group's offer. Who waits for it is asked again what it needs.
+    /// Withdraws a group's snapshot offer. Followers that are waiting for it are probed again.
     pub fn withdraw(&mut self, group: GroupId) {
         if let Some(replica) = self.replica(group) {
             replica.withdraw();
         }
     }
 
-    /// Tells that the state of [`Effects::fetch`] with this index is durable at a place of its own.
+    /// Reports that the snapshot at `index`, requested by [`Effects::fetch`], is durable in its own `keyspace`.
     ///
-    /// The place comes back among [`Effects::installed`], once the switch to it is durable, or [`Effects::discarded`].
+    /// The keyspace is returned in [`Effects::installed`] once the switch to it is durable, or in
+    /// [`Effects::discarded`].
     pub fn install(&mut self, group: GroupId, index: u64, keyspace: u64) -> Result<()> {
         self.replica(group).ok_or(Error::UnknownGroup(group))?.install(index, keyspace);
         Ok(())
     }
 
-    /// Tells that the state of [`Effects::fetch`] could not be pulled. It is asked for again if it is still needed.
+    /// Reports that the snapshot requested by [`Effects::fetch`] could not be fetched. It is requested again if still
+    /// needed.
     pub fn abandon(&mut self, group: GroupId) {
         if let Some(replica) = self.replica(group) {
             replica.abandon();
         }
     }
 
-    /// Keeps what is behind `index` in a group's log, or lets it go again: a state with it applied is on its way, to take the
-    /// place of the one here.
+    /// Prevents truncation of a group's log above `index`, while a replacement state at that index is being fetched.
+    /// `None` lifts the restriction.
     pub fn keep_from(&mut self, group: GroupId, index: Option<u64>) {
         if let Some(replica) = self.replica(group) {
             replica.kept_from = index;
         }
     }
 
-    /// Puts the state at `keyspace`, which has `index` applied and is durable, in the place of the one here, durably; it may be
-    /// older or newer. To be called between two turns.
+    /// Durably replaces a group's state with the one in `keyspace`, which is durable and has applied `index`. The new
+    /// state may be older or newer than the current one. Must be called between ready batches.
     ///
-    /// The member rests until [`RaftLoop::open`] with `index`; it then hands out again what comes behind. Returns the
-    /// proposals of which this node does not learn whether they are applied, or `None` while the index is not committed here
-    /// or a snapshot is on its way: nothing is done then. An offer ends without being told.
+    /// The replica is closed until the caller calls [`RaftLoop::open`] with `index`, and then delivers the entries
+    /// after `index` again. An active snapshot offer ends without being reported.
+    ///
+    /// Returns the proposals whose outcome is unknown. Returns `None` and does nothing if `index` is not yet committed
+    /// here or a snapshot is pending.
     ///
     /// # Errors
-    /// [`LogTruncated`], when the log does not lead on from there any more.
+    /// [`LogTruncated`] if the log no longer has the entries after `index`.
     pub fn relocate(
         &mut self,
         group: GroupId,
@@ -498,19 +511,20 @@ impl RaftLoop {
         Ok(Ok(Some(tickets)))
     }
 
-    /// The role of this node's member of a group.
+    /// Returns the role of this node's replica of `group`.
     pub fn role(&self, group: GroupId) -> Option<Role> {
         self.replicas.get(&group).map(Replica::role)
     }
 
-    /// Whether something was done to a group since its last turn. A turn is due then, and after a tick or a message.
+    /// Returns whether any group was touched since its last ready batch. A batch is due in that case, and after every
+    /// tick or message.
     pub fn is_busy(&self) -> bool {
         !self.busy.is_empty()
     }
 
-    /// Gathers the first half of all groups' turns. Empty when nobody has work.
+    /// Starts a ready batch for all groups that have work. The result is empty if none has.
     ///
-    /// `now` is what the clock says after everything was handed in that this turn takes: leases go by it.
+    /// Leases depend on `now`, which must be read from the clock after all inputs of this batch were passed in.
     pub fn ready_batch(&mut self, now: BootTime) -> ReadyBatch {
         assert!(self.turning.is_empty(), "INV-C1: ready batch started before the previous one was written");
         self.clock = now;
@@ -526,7 +540,7 @@ impl RaftLoop {
                 ready_batch.messages.extend(messages.into_iter().map(|message| (group, message)));
                 let read = |(ticket, index, grant)| Read { group, ticket, index, grant };
                 ready_batch.reads.extend(std::mem::take(&mut first.reads).into_iter().map(read));
-                // New members, or a new place, are durable before anything behind them is applied.
+                // A new membership or keyspace must be durable before any later entry is applied.
                 if write.record.is_none() && !first.committed.is_empty() {
                     ready_batch.committed.push((group, std::mem::take(&mut first.committed)));
                 }
@@ -546,7 +560,7 @@ impl RaftLoop {
         ready_batch
     }
 
-    /// Ends the turn: its writes are durable.
+    /// Completes the ready batch. Call it once the batch's writes are durable.
     pub fn written(&mut self) -> Effects {
         let (mut effects, leases) = (Effects::default(), self.leases.clone());
         for (group, first) in std::mem::take(&mut self.turning) {

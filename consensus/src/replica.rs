@@ -1,4 +1,4 @@
-//! One group's member on this node: the Raft state and who waits for what.
+//! This node's replica of one group: the raft-rs state machine with its pending proposals and reads.
 
 mod hibernation;
 mod incarnation;
@@ -32,29 +32,29 @@ use crate::{
     snapshot::{Limits, PendingSnapshot, SnapshotFetch, SnapshotOffer},
 };
 
-/// Bytes of proposals of one group that are not committed; beyond it proposals are refused.
+/// The byte limit of one group's uncommitted proposals. Beyond it proposals are rejected.
 pub(crate) const PROPOSAL_BYTES_MAX: u64 = 64 << 20;
-/// Bytes of entries in one message to a follower.
+/// The byte limit of the entries in one message to a follower.
 const MESSAGE_BYTES_MAX: u64 = 1 << 20;
-/// Messages with entries that a follower has not answered; beyond it the leader waits.
+/// The most unacknowledged append messages per follower. Beyond it the leader pauses replication to that follower.
 const INFLIGHT_MESSAGES_MAX: usize = 256;
-/// Bytes of entries that one turn hands out to be applied.
+/// The byte limit of the committed entries that one raft-rs `Ready` delivers.
 const COMMITTED_BYTES_MAX: u64 = 8 << 20;
 
-/// Bytes of commands that become one entry, but for the last command.
+/// An entry is closed once it reaches this size. Its last command may exceed the limit.
 const ENTRY_BYTES_MAX: usize = 512 << 10;
 
-/// A member whose group is new elsewhere campaigns in so many ticks.
+/// The number of ticks for which a replica of a new group retries its campaign.
 const FAST_CAMPAIGN_TICKS: u32 = 10;
 
-/// Proposals on this node whose entry is not committed yet.
+/// An uncommitted entry that was proposed on this node.
 struct PendingEntry {
     index: u64,
     term: u64,
     tickets: Vec<Ticket>,
 }
 
-/// Proposals that wait for the next turn, to become one entry.
+/// Proposals that the next ready batch packs into one entry.
 #[derive(Default)]
 struct ProposalBatch {
     entry: EntryBuilder,
@@ -66,79 +66,80 @@ pub(crate) struct Replica {
     node: RawNode<GroupLog>,
     timing: Timing,
     limits: Limits,
-    /// Ticks since the start.
+    /// Ticks since the replica was opened.
     now: u64,
-    /// When the last turn of all groups began.
+    /// The start time of the loop's last ready batch.
     pub(crate) clock: BootTime,
-    /// To whoever leads this member.
+    /// This replica's lease promise to its leader.
     promise: LeasePromise,
-    /// To this member, while it leads.
+    /// The promises that this replica has received as leader.
     lease: Lease,
-    /// What readers were last shown of that.
+    /// The lease as last published to readers.
     shown: Option<LeaseState>,
     waiting: ProposalBatch,
-    /// Proposals that raft-rs did not take, to be told with the next turn.
+    /// Proposals that raft-rs dropped, to be reported in the next ready batch.
     dropped: Vec<Ticket>,
     pending: VecDeque<PendingEntry>,
-    /// Reads that wait for the next turn, to ask the followers together.
+    /// Reads that the next ready batch confirms together.
     reads: Vec<Ticket>,
-    /// Those that have asked, by the number of their round.
+    /// Reads that are waiting for a quorum, by read index round.
     rounds: VecDeque<(u64, Vec<Ticket>)>,
     round: u64,
-    /// A `Ready` whose writes are under way.
+    /// The `Ready` whose writes are in progress.
     ready: Option<Ready>,
-    /// The state machine's last applied index, as far as it told.
+    /// The last applied index that the state machine reported.
     applied: u64,
     role: Role,
     lag: LagTracker,
-    /// The last commit that the followers were told in a message of its own, and when, in ticks.
+    /// The last commit index that was broadcast in its own message. `told_at` is the tick of that broadcast.
     told: u64,
     told_at: u64,
-    /// The log's new start, which is in the record and not written yet.
+    /// A truncated index that is in the in-memory record but not yet written.
     cut: Option<u64>,
-    /// Offers that ended and were not told yet.
+    /// Snapshot offers that have ended but are not yet reported.
     released: Vec<SnapshotOffer>,
-    /// Since when raft-rs waits for a follower to answer a snapshot.
+    /// For each follower, the tick since which raft-rs has been waiting for its response to a snapshot.
     sent_at: BTreeMap<u64, u64>,
     held: Option<PendingSnapshot>,
-    /// Where the state of the snapshot is that raft-rs has taken.
+    /// The keyspace of the snapshot that raft-rs has accepted.
     installing: Option<u64>,
-    /// Places whose state raft-rs did not need any more, not told yet.
+    /// Keyspaces of snapshots that raft-rs did not need, not yet reported.
     discarded: Vec<u64>,
-    /// Who shall be the members, while this one leads in a term.
+    /// The target membership, and the term in which it is valid.
     wanted_members: Option<(u64, Members)>,
-    /// The term, the last change of the members, and an entry that was proposed when that was committed.
+    /// The term, the index of the last membership change, and the index of the entry proposed after that change was
+    /// committed.
     members_announced: (u64, u64, u64),
-    /// The record has other members than what is written of it.
+    /// Whether the in-memory record has a membership that is not yet written.
     members_changed: bool,
-    /// The last entry that was handed out, or that the state held from the beginning.
+    /// The index of the last entry delivered to the state machine, or the applied index at open.
     handed_out: u64,
-    /// Committed entries from one on that changes the members: they are handed out once the record is written.
+    /// Committed entries from a membership change onwards. They are delivered once the new record is written.
     held_back: Vec<Entry>,
-    /// Answers that raft-rs does not give.
+    /// Outgoing responses that this crate generates itself, outside raft-rs.
     answers: Vec<Message>,
-    /// How often members were let go, of those who were, as a leader has heard.
+    /// The highest incarnation number that this replica, as leader, has seen from each rejoined member.
     incarnations: BTreeMap<u64, i64>,
-    /// What is behind this index stays in the log: a state with it applied is on its way.
+    /// Entries after this index are not truncated, because a replacement state at this index is being fetched.
     pub(crate) kept_from: Option<u64>,
-    /// In so many ticks it campaigns whenever nobody leads.
+    /// The remaining ticks in which this replica campaigns whenever there is no leader.
     fast_campaign_ticks: u32,
     sleep: Hibernation,
     call: HibernationRound,
 }
 
-/// What a member is, for those who route to it.
+/// A replica's view of its group's leadership, used for routing.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct Role {
-    /// The leader's node, 0 when it is not known.
+    /// The leader's node id, or 0 if unknown.
     pub leader: u64,
-    /// The member's term.
+    /// The replica's current term.
     pub term: u64,
-    /// Whether this member leads.
+    /// Whether this replica is the leader.
     pub leads: bool,
 }
 
-/// The second half of a replica's turn.
+/// The effects of one replica's ready batch.
 #[derive(Default)]
 pub(crate) struct ReplicaEffects {
     pub(crate) messages: Vec<Message>,
@@ -156,7 +157,7 @@ pub(crate) struct ReplicaEffects {
 }
 
 impl Replica {
-    /// Opens a member on what the log holds of it. `applied` is what its state machine has applied durably.
+    /// Opens a replica from the log. `applied` is the index that its state machine has applied durably.
     pub(crate) fn open(
         node: u64,
         group: GroupId,
@@ -167,10 +168,10 @@ impl Replica {
         limits: Limits,
     ) -> Result<Self> {
         let damaged = |reason: String| Error::Corrupt { group, reason };
-        // Term 0 is no member's: raft-rs panics there with pre-vote and priorities.
+        // Start at term 1, because raft-rs panics in term 0 with pre-vote and priorities.
         let first = HardState { term: 1, ..Default::default() };
         let known = store.hard_state(group)?;
-        // It does not know any more what it promised. One without a past has promised nothing.
+        // A restarted replica has forgotten its lease promise and must assume a fresh one. A new replica has made none.
         let promise = if known.is_some() { LeasePromise::Heard } else { LeasePromise::Until(BootTime(0)) };
         let mut hard_state = known.unwrap_or(first);
         let last = store.bounds(group)?.map_or(record.truncated_index, |(_, last)| last);
@@ -186,8 +187,8 @@ impl Replica {
                 record.truncated_index
             )));
         }
-        // Who the members are is written once it is committed; the commit itself may not be. The members of before, who made it
-        // so, may not be asked any more.
+        // A membership is written only after it is committed, but the commit index may not have been written. The
+        // former members that committed it may be gone, so it cannot be committed again.
         hard_state.commit = hard_state.commit.max(applied).max(record.members_index);
         let sole = record.members == Members::voting(vec![node]);
         let config = Config {
@@ -201,10 +202,10 @@ impl Replica {
             max_committed_size_per_ready: COMMITTED_BYTES_MAX,
             check_quorum: true,
             pre_vote: true,
-            // `broadcast_commit` does it.
+            // `broadcast_commit` does this at a lower rate.
             skip_bcast_commit: true,
-            // Not `batch_append`: it appends to an earlier message although a probe has moved on between, and a follower
-            // takes entries with a gap (found by the simulator). Proposals are packed before they come here.
+            // `batch_append` stays off. It can extend an earlier message after a probe has moved on, and the follower
+            // then accepts entries with a gap. Proposals are already batched before they reach raft-rs.
             ..Config::default()
         };
         let log = GroupLog::new(store, group, record, hard_state);
@@ -256,22 +257,22 @@ impl Replica {
         Ok(replica)
     }
 
-    /// Campaigns where nobody leads, and in some ticks to come.
+    /// Campaigns now and on each of the next `FAST_CAMPAIGN_TICKS` ticks, as long as there is no leader.
     pub(crate) fn campaign_fast(&mut self) {
-        // Whoever sleeps has a leader.
+        // A hibernating replica already has a leader.
         self.fast_campaign_ticks = if self.is_hibernating() { 0 } else { FAST_CAMPAIGN_TICKS };
         self.campaign();
     }
 
     fn campaign(&mut self) {
         if self.node.raft.leader_id == 0 && !self.promise.holds(self.clock) {
-            // One that cannot be elected goes on as it was.
+            // A replica that cannot be elected keeps its state.
             let _ = self.node.campaign();
         }
     }
 
-    /// Sets after how many silent ticks this member campaigns: raft-rs draws that from the thread's generator, and it must be a
-    /// function of the seed instead. Whoever has promised to stay with a leader does not, however fast they come.
+    /// Sets the election timeout from the seed, because raft-rs would draw it from the thread's RNG. While a lease
+    /// promise holds, also keeps the timeout from expiring, however fast ticks arrive.
     fn set_timeout(&mut self) {
         let (keeps, raft) = (self.promise.holds(self.clock), &mut self.node.raft);
         let timeout = self.timing.election_timeout(self.group, raft.id, raft.term);
@@ -283,7 +284,7 @@ impl Replica {
 
     pub(crate) fn tick(&mut self, nodes: &mut NodeLiveness) {
         self.now += 1;
-        // raft-rs looks at it when it ticks, and only then.
+        // raft-rs reads the timeout only when it ticks.
         self.set_timeout();
         self.node.tick();
         if self.fast_campaign_ticks > 0 {
@@ -311,7 +312,7 @@ impl Replica {
         let word = HibernationMessage::of(&message);
         self.update_lease(&mut message);
         if message.get_msg_type() == MessageType::MsgSnapshot && self.needs(&message) {
-            // One at a time; the leader sends it again as long as it is needed.
+            // Fetch one snapshot at a time. The leader resends the message for as long as it is needed.
             self.held.get_or_insert_with(|| PendingSnapshot::new(message));
             return Ok(());
         }
@@ -319,7 +320,7 @@ impl Replica {
         self.broadcast_commit();
         word.into_iter().for_each(|word| self.handle_hibernation_message(&word));
         match stepped {
-            // Messages of former members and out of turn are dropped, as a lossy network would.
+            // Drop messages from former members and unexpected messages, as a lossy network would.
             Ok(()) | Err(raft::Error::StepPeerNotFound | raft::Error::StepLocalMsg | raft::Error::ProposalDropped) => {
                 Ok(())
             }
@@ -344,7 +345,7 @@ impl Replica {
         Ok(())
     }
 
-    /// Hands what waits to raft-rs as one entry.
+    /// Proposes the batched commands to raft-rs as one entry.
     fn propose_waiting(&mut self) {
         let ProposalBatch { entry, tickets } = std::mem::take(&mut self.waiting);
         if tickets.is_empty() {
@@ -359,8 +360,8 @@ impl Replica {
         }
     }
 
-    /// Tells the followers what is committed, once a tick. What is committed close behind travels with the entries after
-    /// it, or is told with the next tick, instead of in messages of its own.
+    /// Broadcasts the commit index at most once per tick. Further commits in that tick are piggybacked on later appends
+    /// or broadcast in the next tick.
     fn broadcast_commit(&mut self) {
         let raft = &mut self.node.raft;
         let committed = raft.raft_log.committed;
@@ -370,12 +371,13 @@ impl Replica {
         }
     }
 
-    /// Asks for the index that a linearizable read must see.
+    /// Queues a linearizable read for the next ready batch.
     pub(crate) fn read(&mut self, ticket: Ticket) -> Result<(), Rejection> {
         if self.node.raft.state != StateRole::Leader {
             return Err(Rejection::NotLeader { leader: self.node.raft.leader_id });
         }
-        // Until an entry of its own term is committed a leader does not know what is: raft-rs drops the read silently.
+        // A leader does not know the commit index until it commits an entry in its own term. Until then, raft-rs would
+        // drop the read silently.
         if !self.node.raft.commit_to_current_term() {
             return Err(Rejection::NotReady);
         }
@@ -383,8 +385,8 @@ impl Replica {
         Ok(())
     }
 
-    /// Answers all reads that wait, under a lease, or asks the followers once for them whether this member leads still. They are
-    /// lost with the leadership.
+    /// Confirms all queued reads under the lease, or starts one read index round for them. Fails all reads if this
+    /// replica is no longer the leader.
     fn answer_reads(&mut self, first: &mut ReplicaEffects) {
         let mut tickets = std::mem::take(&mut self.reads);
         if self.node.raft.state != StateRole::Leader {
@@ -432,7 +434,8 @@ impl Replica {
         self.role
     }
 
-    /// First half of a turn: messages that need no disk, and what to write.
+    /// Starts a ready batch. Returns the messages that need not wait for the disk, the log write and the effects so
+    /// far.
     pub(crate) fn ready_batch(&mut self) -> (Vec<Message>, GroupWrite, ReplicaEffects) {
         self.promise.begin(self.clock);
         self.propose_waiting();
@@ -449,7 +452,7 @@ impl Replica {
             first.fetch = Some(held.fetch());
         }
         let held_back = std::mem::take(&mut self.held_back);
-        // A snapshot that was taken meanwhile holds them, and the members behind them.
+        // A snapshot accepted in the meantime already includes these entries and the resulting membership.
         if self.node.snap().is_none() {
             self.commit(held_back, &mut first);
         }
@@ -484,7 +487,7 @@ impl Replica {
         (messages, write, first)
     }
 
-    /// What makes the cut of the log durable, if there is one to write.
+    /// Returns the write that persists a pending log truncation or membership change. It is empty if there is none.
     fn truncation_write(&mut self) -> GroupWrite {
         let cut = self.cut.take();
         let changed = std::mem::take(&mut self.members_changed) || cut.is_some();
@@ -492,7 +495,7 @@ impl Replica {
         GroupWrite { record, truncate_to: cut, ..Default::default() }
     }
 
-    /// What switches the group to the state that was pulled: all of it or, after a crash, nothing.
+    /// Returns the write that atomically switches the group to the fetched snapshot.
     fn install_write(&mut self, ready: &Ready, first: &mut ReplicaEffects) -> GroupWrite {
         let metadata = ready.snapshot().get_metadata();
         let keyspace = self.installing.take();
@@ -511,18 +514,18 @@ impl Replica {
         self.node.mut_store().record = record.clone();
         self.cut = None;
         self.lag = LagTracker::default();
-        // Whether what this node proposed is among what the snapshot jumps over is not known here.
+        // This node cannot tell whether the snapshot includes its own pending proposals.
         while let Some(pending) = self.pending.pop_front_if(|pending| pending.index <= metadata.index) {
             first.unknown.extend(pending.tickets);
         }
         self.node.mut_store().cleared();
         first.installed = Some((keyspace, metadata.index));
-        // A clear takes the hard state with it.
+        // Clearing the log also deletes the hard state, so write it again.
         let hard_state = Some(self.node.raft.hard_state());
         GroupWrite { record: Some(record), hard_state, clear: true, ..Default::default() }
     }
 
-    /// Second half, once everything is written: what had to wait for it.
+    /// Completes a ready batch whose write is durable, and adds the effects that had to wait for it.
     pub(crate) fn written(&mut self, mut first: ReplicaEffects) -> ReplicaEffects {
         let Some(mut ready) = self.ready.take() else { return first };
         first.messages.append(&mut self.outgoing(ready.take_persisted_messages()));
@@ -530,8 +533,8 @@ impl Replica {
         self.broadcast_commit();
         first.messages.append(&mut self.outgoing(light.take_messages()));
         if let Some((_, index)) = first.installed {
-            // The state is durable in its place. raft-rs campaigns over what lies above the applied index, and the log
-            // begins here.
+            // The snapshot is durable, so it counts as applied. Before campaigning, raft-rs scans the entries above the
+            // applied index, and the log now starts here.
             self.applied(index);
         }
         let mut entries = light.take_committed_entries();
@@ -550,8 +553,8 @@ impl Replica {
         first
     }
 
-    /// Hands out committed entries with the tickets that wait for them; a ticket whose place went to another term's
-    /// entry is lost: its command was never and will never be applied.
+    /// Delivers committed entries with their tickets. If an entry of another term took a proposal's index, the proposal
+    /// is reported as lost: it will never be applied.
     fn commit(&mut self, entries: Vec<Entry>, out: &mut ReplicaEffects) {
         for entry in entries {
             let mut tickets = Vec::new();
@@ -572,18 +575,19 @@ impl Replica {
         }
     }
 
-    /// Whether another state than the one here, with `index` applied, can take its place: the log leads on from there.
+    /// Returns whether a state that has applied `index` can replace the current one now. Fails if the log no longer has
+    /// the entries after `index`.
     pub(crate) fn leads_on_from(&self, index: u64) -> Result<bool, LogTruncated> {
         let truncated_index = self.node.store().record.truncated_index;
         if index < truncated_index {
             return Err(LogTruncated { index, truncated_index });
         }
         let is_idle = self.ready.is_none() && self.cut.is_none() && self.held.is_none() && self.installing.is_none();
-        // What is committed and not handed out may change the members.
+        // A committed entry that is not yet delivered may change the membership.
         Ok(is_idle && index <= self.handed_out)
     }
 
-    /// Ends this member, until it is opened again; returns its record, and the proposals of which it learns nothing more.
+    /// Closes the replica. Returns its record and the proposals whose outcome is unknown.
     pub(crate) fn close(mut self) -> (GroupRecord, Vec<Ticket>) {
         let mut tickets: Vec<Ticket> = self.pending.drain(..).flat_map(|pending| pending.tickets).collect();
         tickets.append(&mut self.waiting.tickets);
@@ -591,18 +595,18 @@ impl Replica {
         (self.node.store().record.clone(), tickets)
     }
 
-    /// The voters and the index that each is known to hold, as far as this leader can tell.
+    /// Returns each member, learners included, with the index that this leader knows it to have matched.
     fn voters(&self) -> Vec<(u64, u64)> {
         self.node.raft.prs().iter().map(|(voter, progress)| (*voter, progress.matched)).collect()
     }
 
-    /// Where its state is.
+    /// Returns the keyspace that holds the group's state.
     pub fn keyspace(&self) -> u64 {
         self.node.store().record.keyspace
     }
 
-    /// Cuts the log at or below `index`, which is applied durably, as far as nobody who is waited for needs it; not
-    /// when that drops fewer than `entries_min`.
+    /// Truncates the log up to `index`, which must be applied durably, but retains the entries that lagging members or
+    /// snapshots need. Does nothing if fewer than `entries_min` entries would be removed.
     pub(crate) fn truncate_log(&mut self, index: u64, entries_min: u64) -> Result<()> {
         let (log, start) = (&self.node.raft.raft_log, self.node.store().record.truncated_index);
         let held = if self.node.raft.state == StateRole::Leader {
@@ -630,29 +634,29 @@ impl Replica {
     }
 }
 
-/// The log does not reach back to where a state ends.
+/// The log no longer has the entries that follow a state's applied index.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
 #[error("the Raft log is truncated up to index {truncated_index}, beyond the state's applied index {index}")]
 pub struct LogTruncated {
-    /// What the state has applied.
+    /// The state's applied index.
     pub index: u64,
-    /// Where the log begins.
+    /// The last index that was truncated from the log.
     pub truncated_index: u64,
 }
 
-/// Why a proposal or read was not taken. Nothing was done.
+/// The reason why a proposal or read was rejected. The request had no effect.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum Rejection {
-    /// Another node leads; 0 when it is not known which.
+    /// This node does not lead the group. Retry on `leader`.
     #[error("this node does not lead the group")]
     NotLeader {
-        /// The leader's node.
+        /// The leader's node id, or 0 if unknown.
         leader: u64,
     },
-    /// The leader has no entry of its own term committed yet: try again in a moment.
+    /// The leader has not yet committed an entry in its own term. Retry shortly.
     #[error("the leader is not ready")]
     NotReady,
-    /// Too many bytes wait to be committed.
+    /// The group's uncommitted proposals are at their byte limit. Retry after a delay.
     #[error("uncommitted proposals exceed the limit of {PROPOSAL_BYTES_MAX} bytes; retry later")]
     Full,
 }

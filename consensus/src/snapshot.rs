@@ -1,24 +1,26 @@
-//! State for a follower that needs what was cut off the log: offered by the leader, pulled by the follower.
+//! Snapshots for a follower that needs truncated entries. The leader offers a snapshot, and the follower fetches it.
 //!
 //! ```text
 //!  leader's caller            leader                      follower                  follower's caller
 //!                     <- wanted (to)
-//!  freezes its state,
+//!  exports a snapshot,
 //!  offer(index, data) ->
 //!                               MsgSnapshot(index, data) ->
 //!                                                          holds it, fetch ->
-//!                     <........................ pulls the frozen state .....................
-//!  renew() with each part                                                             makes it durable in a
-//!                                                                                     fresh place,
-//!                                                          <- install(index, place)
-//!                                                          one synced write: place, cut, clear, commit
+//!                     <........................ fetches the snapshot .......................
+//!  renew() for each part                                                              makes it durable in a
+//!                                                                                     new keyspace,
+//!                                                          <- install(index, keyspace)
+//!                                                          one synced write: keyspace, truncation, clear, commit
 //!                               <- MsgAppendResponse       installed ->               swaps the state machine
 //!  <- released
 //! ```
 //!
-//! Consensus carries no state itself: `data` names the frozen state for whoever pulls it. What is offered is committed,
-//! so it may be installed whoever leads by then. An offer ends when all that were sent it have it, when nobody pulls for
-//! a while, or when its caller withdraws it; a follower that still waits is then probed again, and a new offer is made.
+//! This crate never transfers the state itself: `data` only identifies the snapshot for the node that fetches it. A
+//! snapshot holds only committed data, so it may be installed even after a leader change.
+//!
+//! An offer ends when all its recipients have installed it, when it times out, or when the caller withdraws it. A
+//! follower that is still waiting is then probed again, which leads to a new offer.
 
 use std::{cell::RefCell, collections::BTreeSet};
 
@@ -27,22 +29,24 @@ use raft::eraftpb::{Message, Snapshot};
 
 use crate::members::Members;
 
-/// How much log is kept for those that lag, how long an offer stands, and when a group sleeps.
+/// Limits on log retention for lagging voters, on the lifetime of snapshot offers, and on idle time before hibernation.
 #[derive(Clone, Copy, Debug)]
 pub struct Limits {
-    /// A voter that is more entries behind is not waited for: the log is cut, and it gets a snapshot.
+    /// The log is not retained for a voter that lags by more entries, and the voter gets a snapshot. Default: 100,000.
     pub lag_entries_max: u64,
-    /// The same in bytes of entries, counted from the start of the process.
+    /// The same limit in bytes of entries, counting only those appended since the process started. Default: 128 MiB.
     pub lag_bytes_max: u64,
-    /// An offer from which nobody pulls for so many ticks is given up. A voter that has just installed a snapshot, and
-    /// every voter of a new leader, is waited for until it has made no progress for as long.
+    /// An offer expires after this many ticks without a fetch. Default: 600.
+    ///
+    /// A voter that has just installed a snapshot, and every voter of a new leader, is exempt from the lag limits until
+    /// it has made no progress for this many ticks.
     pub idle_ticks_max: u64,
-    /// An offer is given up after so many ticks however busy it is, and a voter that catches up is not waited for any
-    /// longer: the log does not grow for ever.
+    /// The longest lifetime of an offer, and of an exemption from the lag limits. This bounds the log's growth.
+    /// Default: 36,000.
     pub offer_ticks_max: u64,
-    /// A follower that was sent a snapshot is asked again after so many ticks: the message or the answer may be lost.
+    /// A follower that was sent a snapshot is probed after this many ticks, in case a message was lost. Default: 20.
     pub resend_ticks: u64,
-    /// A group in which nothing has happened for so many ticks goes to sleep.
+    /// A group hibernates after this many idle ticks. Default: 50.
     pub hibernate_ticks: u64,
 }
 
@@ -54,42 +58,43 @@ impl Default for Limits {
     }
 }
 
-/// A frozen state that followers may pull.
+/// A snapshot that followers may fetch.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct SnapshotOffer {
-    /// The index that the state has applied.
+    /// The snapshot's applied index.
     pub index: u64,
-    /// Names the frozen state; opaque to consensus.
+    /// Identifies the snapshot. Opaque to this crate.
     pub data: Bytes,
 }
 
-/// A state that this node's member needs and is to pull.
+/// A snapshot that this node's replica needs and that the caller must fetch.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct SnapshotFetch {
-    /// The node that offers it.
+    /// The node that offers the snapshot.
     pub from: u64,
-    /// The index that the state has applied.
+    /// The snapshot's applied index.
     pub index: u64,
-    /// The term of that entry.
+    /// The term of the entry at `index`.
     pub term: u64,
-    /// The offer's data.
+    /// The offer's [`SnapshotOffer::data`].
     pub data: Bytes,
 }
 
-/// The offer was not taken: the group is not led here, or its log does not reach from what is offered onwards.
+/// The offer was rejected: this node is not the leader, or the snapshot predates the log's start or the last membership
+/// change.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
 #[error("snapshot offer rejected: this node does not lead the group, or the snapshot is too old")]
 pub struct OfferRejected;
 
-/// An offer while it stands.
+/// The leader's state for its current snapshot offer.
 pub(crate) struct ActiveOffer {
     pub(crate) offer: SnapshotOffer,
     term: u64,
-    /// The members as of its index.
+    /// The membership at the snapshot's index.
     members: Members,
     made_at: u64,
     used_at: u64,
-    /// Nodes that were sent it and are not known to have it.
+    /// Nodes that were sent the offer and are not yet known to have installed it.
     sent: RefCell<BTreeSet<u64>>,
 }
 
@@ -106,7 +111,7 @@ impl ActiveOffer {
         now - self.used_at > limits.idle_ticks_max || now - self.made_at > limits.offer_ticks_max
     }
 
-    /// What raft-rs sends to a follower.
+    /// Returns the raft-rs snapshot to send to `to`, and records `to` as a recipient.
     pub(crate) fn send(&self, to: u64) -> Snapshot {
         self.sent.borrow_mut().insert(to);
         let mut snapshot = Snapshot { data: self.offer.data.clone(), ..Default::default() };
@@ -116,7 +121,8 @@ impl ActiveOffer {
         snapshot
     }
 
-    /// Takes the nodes among `has`, who hold the offered index, off those that wait; tells whether that was the last.
+    /// Removes the nodes in `has`, which have reached the offered index, from the waiting recipients. Returns the
+    /// removed nodes and whether they were the last ones.
     pub(crate) fn served(&mut self, has: &[u64]) -> (Vec<u64>, bool) {
         let sent = self.sent.get_mut();
         let served: Vec<u64> = has.iter().copied().filter(|node| sent.remove(node)).collect();
@@ -125,12 +131,12 @@ impl ActiveOffer {
     }
 }
 
-/// A snapshot message that waits for its state to be pulled.
+/// A snapshot message that is held back until its data has been fetched.
 pub(crate) struct PendingSnapshot {
     pub(crate) message: Message,
-    /// The caller was told to pull.
+    /// Whether the fetch was reported to the caller.
     pub(crate) told: bool,
-    /// Where the state is, once it is durable there.
+    /// The keyspace that holds the snapshot, once it is durable.
     pub(crate) keyspace: Option<u64>,
 }
 

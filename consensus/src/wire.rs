@@ -1,4 +1,4 @@
-//! Raft messages as bytes between nodes.
+//! The wire format of Raft messages between nodes.
 //!
 //! ```text
 //! crc u32 of the rest (little-endian, CRC-32) | raft-rs's eraftpb.Message, protobuf
@@ -11,31 +11,33 @@ use raft::eraftpb::MessageType;
 
 const CRC_BYTES: usize = 4;
 
-/// Encodes a message.
+/// Encodes a message with its checksum.
 pub fn encode(message: &Message) -> Vec<u8> {
     let mut bytes = Vec::with_capacity(CRC_BYTES + message.compute_size() as usize);
     bytes.extend_from_slice(&[0; CRC_BYTES]);
-    // Writing to memory does not fail: a message has no required fields.
+    // Encoding into a `Vec` cannot fail, because the message has no required fields.
     message.write_to_vec(&mut bytes).expect("encoding a Raft message into memory cannot fail");
     let crc = crc(&bytes[CRC_BYTES..]);
     bytes[..CRC_BYTES].copy_from_slice(&crc.to_le_bytes());
     bytes
 }
 
-/// CRC-32 of bytes that travel between nodes.
+/// Returns the CRC-32 used for data that is sent between nodes.
 pub fn crc(bytes: &[u8]) -> u32 {
     crc32fast::hash(bytes)
 }
 
-/// Decodes a message, whose entries share the bytes; `None` when it is damaged.
+/// Decodes a message without copying its entries. Returns `None` if it is corrupt.
 pub fn decode(bytes: &Bytes) -> Option<Message> {
     let (stated, body) = bytes.split_first_chunk::<CRC_BYTES>()?;
     let parse = || Message::parse_from_carllerche_bytes(&bytes.slice(CRC_BYTES..)).ok();
     (crc(body) == u32::from_le_bytes(*stated)).then(parse).flatten()
 }
 
-/// Whether a message is of a leader's log: it brings entries, or tells behind those before it what is committed. One that
-/// overtakes another is refused, and the leader sends everything since again.
+/// Returns whether a message is a log append, which carries entries or a new commit index.
+///
+/// Appends should be delivered in order. A follower rejects one that overtakes another, and the leader then resends
+/// everything from that point.
 pub fn is_append(message: &Message) -> bool {
     message.get_msg_type() == MessageType::MsgAppend
 }

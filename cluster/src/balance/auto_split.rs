@@ -1,38 +1,39 @@
-//! Which shards are to be split because they have grown, and where.
+//! Decides whether and where to split a shard automatically.
 //!
-//! One that holds much is split in the middle of what it holds; one that is written to a lot in the middle of who is written. A player
-//! who is most of that ends up alone: then nothing is gained any more, and the shard stays as it is.
+//! A large shard is split at the middle of its data. A write-heavy shard is split at the median of its recent writes. A
+//! player who causes most of the writes ends up alone in a shard, which is then not split further.
 
 use galoo_proto::{Token, TokenRange};
 
-/// Of what is written, the larger part of a shard that is split may have so many percent: otherwise little is gained.
+/// A split by load is worthwhile only if the busier half gets at most this percentage of the writes.
 const LARGER_PERCENT_MAX: usize = 90;
-/// Players that must be known to judge by them.
+/// The fewest sampled writes that are needed to choose a split point.
 const PLAYERS_MIN: usize = 32;
 
-/// What a shard's leader knows of it.
+/// A shard's statistics, as measured by its leader.
 #[derive(Clone, Debug)]
 pub struct ShardStats {
-    /// The tokens of its players.
+    /// The shard's token range.
     pub range: TokenRange,
-    /// Bytes of one replica.
+    /// The size of one replica.
     pub bytes: u64,
-    /// Events and changes a second, for a while now.
+    /// The sustained rate of events and state changes per second.
     pub writes: u64,
-    /// The players of some of the last ones.
+    /// The player tokens of a sample of recent writes.
     pub tokens: Vec<Token>,
 }
 
-/// Where a shard is cut.
+/// The point at which to split a shard.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum SplitPoint {
-    /// In the middle of what it holds.
+    /// At the middle of the shard's data.
     Middle,
-    /// Before the players with this token.
+    /// At this token, which becomes the first of the new shard.
     At(Token),
 }
 
-/// Says where a shard is to be split that holds more than `bytes_max`, or takes more than `writes_max` a second.
+/// Returns the split point of a shard that exceeds `bytes_max` or `writes_max` writes per second. Returns `None` if it
+/// is within both limits or a split would not spread the load.
 pub fn cut(shard: &ShardStats, bytes_max: u64, writes_max: u64) -> Option<SplitPoint> {
     if shard.bytes > bytes_max {
         return Some(SplitPoint::Middle);
@@ -43,7 +44,7 @@ pub fn cut(shard: &ShardStats, bytes_max: u64, writes_max: u64) -> Option<SplitP
         return None;
     }
     tokens.sort_unstable();
-    // Before or behind a player: the larger part is as small as can be.
+    // Try the points just before and just after each player, and pick the one that minimizes the busier half.
     let starts = tokens.iter().flat_map(|token| [*token, token.wrapping_add(1)]);
     let starts = starts.filter(|start| *start != shard.range.start && shard.range.contains(Token(*start)));
     let larger = |start: &u64| {
@@ -77,7 +78,7 @@ mod tests {
         );
     }
 
-    /// Of a hundred writes, seventy are of one player: in two steps the player is alone, and stays so.
+    /// One player causes 70 of 100 writes. Two splits isolate that player, and no further split follows.
     #[test]
     fn a_player_who_is_most_of_it_gets_a_shard_alone() {
         let hot = |range: std::ops::Range<u64>| {

@@ -1,63 +1,63 @@
-//! What would happen: the balancer's steps to the end, for an operator who asks before he drains a node or adds one.
+//! Dry runs: simulates the balancer to completion, so that an operator can preview draining or adding a node.
 
 use galoo_proto::{GameId, NodeId, ShardId};
 
 use super::{Change, Hysteresis, Limits, NodeLoad, NodeState, Step, View, balance, without_majority};
 
-/// Rounds of steps that a forecast looks ahead. Each is everything that is worth it at once, so a few are enough.
+/// The most rounds that a forecast simulates. Each round takes all worthwhile steps at once, so a few are enough.
 const ROUNDS_MAX: usize = 100;
 
-/// Steps to the end, if nothing else changes.
+/// All steps that the balancer would take if nothing else changed.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Forecast {
     /// The steps, in order.
     pub steps: Vec<Step>,
-    /// Bytes of the replicas that move.
+    /// The total size of the replicas that would move.
     pub bytes: u64,
 }
 
-/// Why a node cannot be drained.
+/// The reason why a node cannot be drained.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum DrainError {
-    /// There is no such node.
+    /// The node does not exist.
     #[error("node {0} does not exist")]
     Unknown(NodeId),
-    /// The others are fewer than a game has replicas.
+    /// Fewer live nodes would remain than a game has replicas.
     #[error("game {game} needs {replicas} replicas, but only {nodes} nodes would be left; add a node first")]
     TooFewNodes {
-        /// The game.
+        /// The affected game.
         game: GameId,
-        /// Replicas of its shards.
+        /// The number of replicas per shard.
         replicas: usize,
-        /// Live nodes beside the one that is drained.
+        /// The number of live nodes, excluding the one to drain.
         nodes: usize,
     },
-    /// A shard cannot change its members.
+    /// A shard on the node has lost its quorum and cannot change its membership.
     #[error("shard {shard} has lost its quorum and cannot move off node {node}")]
     NoQuorum {
-        /// The shard.
+        /// The shard without a quorum.
         shard: ShardId,
-        /// The node.
+        /// The node to drain.
         node: NodeId,
     },
-    /// The others have no room.
+    /// The other nodes do not have enough free space.
     #[error(
         "cannot move {replicas} replicas ({bytes} bytes) off node {node}: the other nodes have {bytes_free} bytes \
          free in total; add a node or free disk space"
     )]
     InsufficientCapacity {
-        /// The node.
+        /// The node to drain.
         node: NodeId,
-        /// Replicas that would stay.
+        /// The number of replicas that could not move.
         replicas: usize,
-        /// Their bytes.
+        /// The total size of those replicas.
         bytes: u64,
-        /// Free bytes of all live nodes, in pieces too small for these replicas.
+        /// The total free bytes of all live nodes. No eligible node has enough for any of those replicas.
         bytes_free: u64,
     },
 }
 
-/// What draining a node would do, or why it cannot be drained.
+/// Forecasts the steps that drain `node`, or returns the reason why it cannot be drained.
 pub fn drain(view: &View, node: NodeId, limits: &Limits) -> Result<Forecast, DrainError> {
     let mut view = view.clone();
     view.nodes.get_mut(&node).ok_or(DrainError::Unknown(node))?.state = NodeState::Draining;
@@ -85,7 +85,7 @@ pub fn drain(view: &View, node: NodeId, limits: &Limits) -> Result<Forecast, Dra
     Ok(forecast)
 }
 
-/// What one more node would do.
+/// Forecasts the steps that follow from adding `node`.
 pub fn join(view: &View, node: NodeId, load: NodeLoad, limits: &Limits) -> Forecast {
     let mut view = view.clone();
     view.nodes.insert(node, load);
@@ -96,7 +96,7 @@ fn run(view: &mut View, limits: &Limits) -> Forecast {
     let limits =
         Limits { moves_max: usize::MAX, moves_to_node_max: usize::MAX, leads_max: usize::MAX, ..limits.clone() };
     let (mut forecast, mut hysteresis) = (Forecast::default(), Hysteresis::default());
-    // What moves already arrives first.
+    // Moves that are already in progress complete first.
     let moving = view.shards.iter().filter(|(_, shard)| shard.voters != shard.wanted);
     let mut moving: Vec<ShardId> = moving.map(|(id, _)| *id).collect();
     for _ in 0..ROUNDS_MAX {

@@ -1,35 +1,38 @@
-//! Which shard is to join its neighbour's group: one that was split off, once both are small and little is asked of them.
+//! Decides which shards to merge into a neighbour's Raft group: those created by a split, once both groups are small
+//! and cold.
 //!
-//! The groups that a game was made with stay apart: whoever made them knows what is to come.
+//! The groups that a game was created with are never merged automatically, because the operator sized them for the
+//! expected load.
 
 use std::collections::BTreeMap;
 
 use galoo_proto::{ShardId, limits::GROUP_SHARDS_MAX};
 
-/// Log entries a second of two groups that are merged, at most.
+/// The highest combined load of two groups that are merged, in log entries per second.
 const LOAD_MAX: u64 = 10;
 
-/// A shard among those of its game.
+/// One shard of a game, as input to [`merges`].
 #[derive(Clone, Copy, Debug)]
 pub struct Neighbour {
-    /// The shard.
+    /// The shard's id.
     pub shard: ShardId,
-    /// The first shard of its group.
+    /// The primary shard of its group.
     pub group: ShardId,
-    /// Bytes of one replica.
+    /// The size of one replica.
     pub bytes: u64,
-    /// Log entries a second.
+    /// Log entries per second.
     pub load: u64,
-    /// Whether it was split off from another one.
+    /// Whether a split created the shard.
     pub was_split_off: bool,
-    /// It is being moved, split or merged.
+    /// Whether the shard is being moved, split or merged.
     pub is_busy: bool,
 }
 
-/// Names shards that are to join a neighbour's group, each with a shard of that one. The shards are a game's, in the order of their tokens;
-/// two groups that become one hold `bytes_max` together at most.
+/// Returns the proposed merges as `(shard, neighbour)` pairs, in which `shard` should join the group of `neighbour`.
+///
+/// `shards` are the shards of one game in token order. A merged group holds at most `bytes_max` bytes.
 pub fn merges(shards: &[Neighbour], bytes_max: u64) -> Vec<(ShardId, ShardId)> {
-    // Shards, bytes and load of each group, and whether any of it is busy.
+    // For each group: the shard count, bytes, load, and whether any of its shards is busy.
     let mut groups: BTreeMap<ShardId, (u32, u64, u64, bool)> = BTreeMap::new();
     for shard in shards {
         let (count, bytes, load, is_busy) = groups.entry(shard.group).or_default();
@@ -57,7 +60,7 @@ pub fn merges(shards: &[Neighbour], bytes_max: u64) -> Vec<(ShardId, ShardId)> {
 mod tests {
     use super::*;
 
-    /// Shards 2, 3, ...; of each the group, bytes, load, and whether it was split off.
+    /// Returns the merges for shards 2, 3, ..., each given as `(group, bytes, load, was_split_off)`.
     fn merged(shards: &[(u64, u64, u64, bool)]) -> Vec<(u64, u64)> {
         let neighbour = |(shard, (group, bytes, load, was_split_off)): (u64, &(u64, u64, u64, bool))| Neighbour {
             shard: ShardId(shard),

@@ -1,4 +1,4 @@
-//! The balancer's board: a view with its sums, which stay right while steps are chosen on it.
+//! The balancer's planner: a cluster view with per-node totals, which it keeps up to date as it chooses steps.
 
 use std::{
     cmp::{Ordering, Reverse},
@@ -9,10 +9,10 @@ use galoo_proto::{GameId, NodeId, ShardId};
 
 use super::{Change, Limits, NodeLoad, NodeState, ShardLoad, Step, View, has_majority};
 
-/// A node by its place on the board.
+/// An index into `Planner::nodes`.
 type NodeIndex = usize;
 
-/// Bytes and number of replicas, or load and number of leaderships: each in parts of what a live node has on average.
+/// Either `[bytes, replica count]` or `[load, leadership count]`, each as a fraction of the average per live node.
 type Weight = [f64; 2];
 
 pub(super) struct Planner<'a> {
@@ -22,9 +22,9 @@ pub(super) struct Planner<'a> {
     zones: Vec<Vec<NodeIndex>>,
     shards: Vec<Shard<'a>>,
     games: Vec<Game>,
-    /// No live node has less than this of either kind.
+    /// The minimum of each replica weight component over all live nodes.
     least: Weight,
-    /// What the live node has that has least of both together.
+    /// The replica weight of the live node with the smallest sum of both components.
     emptiest: Weight,
 }
 
@@ -32,15 +32,15 @@ struct Node<'a> {
     id: NodeId,
     view: &'a NodeLoad,
     zone: usize,
-    /// What its replicas weigh, with those on their way here.
+    /// The weight of the node's replicas, including incoming ones.
     replicas: Weight,
-    /// What its leaderships weigh.
+    /// The weight of the node's leaderships.
     leaderships: Weight,
-    /// What it can take beside those on their way here.
+    /// The free bytes that remain once the incoming replicas have arrived.
     bytes_free: u64,
-    /// Replicas on their way here.
+    /// The number of incoming replicas.
     arriving: usize,
-    /// Bytes of the games that are at home here.
+    /// The total bytes of the games whose home node this is.
     at_home: u64,
 }
 
@@ -48,13 +48,13 @@ struct Shard<'a> {
     id: ShardId,
     view: &'a ShardLoad,
     game: usize,
-    /// Where its replicas are or shall be; none if it has no majority, so that it is left alone.
+    /// The nodes of the target replicas. Empty if the shard has no quorum, so that it is never moved.
     replicas: Vec<NodeIndex>,
-    /// Where a replica is on its way to.
+    /// The destination of a move in progress.
     arriving: Option<NodeIndex>,
-    /// What each of its replicas weighs.
+    /// The weight of each replica.
     replica: Weight,
-    /// What its leadership weighs.
+    /// The weight of the leadership.
     leadership: Weight,
 }
 
@@ -62,28 +62,28 @@ struct Game {
     id: GameId,
     shards: usize,
     bytes: u64,
-    /// What each node has of it.
+    /// Each node's share of the game, by node index.
     parts: Vec<GameUsage>,
-    /// The live node that has the whole game, or shall have: nothing leaves it but for a more important reason than
-    /// evenness, and what has to move goes there first.
+    /// The live node that holds, or should hold, every shard of the game. Replicas never leave it merely to even out
+    /// load, and it is the preferred destination of moves.
     ///
-    /// A node with all shards of a game answers queries over it without asking another. Where none has them all, it is the one that
-    /// lacks fewest and has room for the rest; among equals the one that is home to fewest bytes. A large game has none: it would fill
-    /// a node, and is read from several ([`Limits::home_bytes_max`]).
+    /// Such a node can run a query over the game without remote reads. If no node has all shards, the home is the one
+    /// that lacks the fewest and has space for the rest. Ties go to the node that is home to the fewest bytes. A large
+    /// game has no home, because it would fill a node ([`Limits::home_bytes_max`]).
     home: Option<NodeIndex>,
 }
 
 #[derive(Clone, Copy, Default)]
 struct GameUsage {
-    /// Shards whose replica is here to stay.
+    /// The number of shards whose replica is on the node and is not moving away.
     settled: usize,
-    /// Shards whose replica is here or on its way.
+    /// The number of shards whose replica is on the node or incoming.
     shards: usize,
-    /// Their bytes.
+    /// The total size of those shards.
     bytes: u64,
 }
 
-/// By how much a move makes each number of the cost smaller, the most important first.
+/// The amount by which a move lowers each term of the cost, most important first.
 #[derive(Clone, Copy, Debug, Default, PartialEq, PartialOrd)]
 struct Gain {
     dead: i32,
@@ -93,7 +93,7 @@ struct Gain {
     even: f64,
 }
 
-/// A step that could be taken.
+/// A possible step.
 #[derive(Clone, Copy)]
 struct Candidate {
     gain: Gain,
@@ -101,12 +101,12 @@ struct Candidate {
     to: NodeIndex,
 }
 
-/// What becomes more even when something leaves one node for another: half of the difference in the sum of all squares.
+/// Returns the gain in evenness from moving `weight` between two nodes: half the reduction in the sum of squares.
 fn evened(weight: Weight, from: Weight, to: Weight) -> f64 {
     (0..2).map(|kind| weight[kind] * (from[kind] - to[kind] - weight[kind])).sum()
 }
 
-/// Adds a weight to a sum, or takes it off with a `sign` of -1.
+/// Adds `weight` to `sum`, or subtracts it if `sign` is -1.
 fn add(sum: &mut Weight, sign: f64, weight: Weight) {
     for kind in 0..2 {
         sum[kind] += sign * weight[kind];
@@ -202,7 +202,7 @@ impl<'a> Planner<'a> {
         self.shards.push(shard);
     }
 
-    /// Finds the home of a game anew.
+    /// Recomputes a game's home node.
     fn find_home(&mut self, game: usize) {
         let game = &mut self.games[game];
         if let Some(home) = game.home.take() {
@@ -225,13 +225,13 @@ impl<'a> Planner<'a> {
         }
     }
 
-    /// Whether something becomes so much more even that it is worth a step.
+    /// Returns whether the gain `evened` justifies a step. The threshold is lower while rebalancing is under way.
     fn is_uneven(&self, evened: f64, weight: Weight, is_under_way: bool) -> bool {
         let percent = if is_under_way { self.limits.even_percent } else { self.limits.uneven_percent };
         evened > 0.0 && evened >= (weight[0] + weight[1]) * f64::from(percent) / 100.0
     }
 
-    /// The shards that have something to gain, those with most first.
+    /// Returns the indexes of the shards that have a gain, largest gain first.
     fn ranked(&self, gain: impl Fn(&Shard) -> Option<Gain>) -> Vec<usize> {
         let gains = self.shards.iter().enumerate().filter_map(|(place, shard)| Some((gain(shard)?, place)));
         let mut gains: Vec<_> = gains.collect();
@@ -241,7 +241,7 @@ impl<'a> Planner<'a> {
 
     pub(super) fn move_replicas(&mut self, is_under_way: &mut bool) -> Vec<Step> {
         let goes_on = *is_under_way;
-        // What is on its way to a dead node never arrives.
+        // A move to a dead node never completes.
         let arrives = |place: &NodeIndex| self.nodes[*place].view.state != NodeState::Dead;
         let mut moving = self.shards.iter().filter(|shard| shard.arriving.as_ref().is_some_and(arrives)).count();
         *is_under_way &= moving > 0;
@@ -249,7 +249,7 @@ impl<'a> Planner<'a> {
         let moves_max = self.limits.moves_max.min(live.saturating_mul(self.limits.moves_to_node_max));
         let (mut steps, mut waiting) = (Vec::new(), 0);
         for shard in self.ranked(|shard| self.promise(shard, goes_on)) {
-            // Where so many wait to make nodes even, the nodes with least are busy, and the next call will do.
+            // If this many rebalancing moves are waiting, the emptiest nodes are busy. Leave the rest to the next call.
             if moving >= moves_max || waiting > moves_max {
                 break;
             }
@@ -266,8 +266,9 @@ impl<'a> Planner<'a> {
         steps
     }
 
-    /// What a move of a shard might gain: nothing for most shards of a cluster at rest, and where it is only evenness what
-    /// the emptiest node would, without a look at all nodes.
+    /// Estimates the gain from moving a replica of `shard`. It is `None` for most shards of a balanced cluster.
+    ///
+    /// If only evenness can improve, the estimate uses the emptiest node instead of examining all nodes.
     fn promise(&self, shard: &Shard, goes_on: bool) -> Option<Gain> {
         let in_zone = |zone| shard.replicas.iter().filter(|place| self.nodes[**place].zone == zone).count();
         let zones = (0..self.zones.len()).filter(|zone| !self.zones[*zone].is_empty());
@@ -286,16 +287,16 @@ impl<'a> Planner<'a> {
         is_worth_a_look.then_some(Gain { even: even(self.emptiest)?, ..Gain::default() })
     }
 
-    /// Whether a replica may leave its node.
+    /// Returns whether the shard's replica on `from` may move.
     fn is_free(&self, shard: &Shard, from: NodeIndex) -> bool {
         match shard.arriving {
-            // A move is not changed while it can succeed.
+            // A move in progress is redirected only if it cannot succeed.
             Some(arriving) => from == arriving && self.nodes[arriving].view.state == NodeState::Dead,
             None => Some(from) != self.games[shard.game].home,
         }
     }
 
-    /// The best move of a shard's replicas, if one is worth it.
+    /// Returns the best move of one of the shard's replicas, if any is worthwhile.
     fn best_move(&self, shard: &Shard, goes_on: bool) -> Option<Candidate> {
         let takes = |to: &NodeIndex| !shard.replicas.contains(to) && self.nodes[*to].bytes_free >= shard.view.bytes;
         let lightest = |zone: &Vec<NodeIndex>| {
@@ -328,7 +329,7 @@ impl<'a> Planner<'a> {
         }
     }
 
-    /// Takes a move, and counts it as if it were done.
+    /// Turns a candidate into a step and updates the totals as if the move had completed.
     fn take(&mut self, shard: usize, Candidate { gain, from, to }: Candidate) -> Step {
         let reason = self.reason(shard, gain, from, to);
         let shard = &mut self.shards[shard];
@@ -387,7 +388,7 @@ impl<'a> Planner<'a> {
         steps
     }
 
-    /// The best other leader of a shard, if one is worth it. While a replica moves the leadership stays.
+    /// Returns the best leadership transfer for a shard, if any is worthwhile. There is none while a replica is moving.
     fn best_leader(&self, shard: &Shard, goes_on: bool) -> Option<Candidate> {
         let from =
             shard.view.leader.filter(|_| shard.arriving.is_none()).and_then(|leader| place(&self.nodes, leader))?;
@@ -397,7 +398,7 @@ impl<'a> Planner<'a> {
         let even = |to: &NodeIndex| evened(shard.leadership, self.nodes[from].leaderships, self.nodes[*to].leaderships);
         let to = others.min_by(|a, b| even(b).total_cmp(&even(a)))?;
         let gain = Gain { draining: i32::from(!leads_well(&from)), even: even(&to), ..Gain::default() };
-        // Where the leader is dead the others elect one by themselves.
+        // If the leader is dead, the other replicas elect a new one themselves.
         let is_worth_it = state(from) != NodeState::Dead
             && (!leads_well(&from) || self.is_uneven(gain.even, shard.leadership, goes_on));
         is_worth_it.then_some(Candidate { gain, from, to })
@@ -405,13 +406,13 @@ impl<'a> Planner<'a> {
 }
 
 impl Gain {
-    /// Whether nothing is gained but evenness.
+    /// Returns whether evenness is the only term that changes.
     fn is_only_even(&self) -> bool {
         Gain { even: 0.0, ..*self } == Gain::default()
     }
 }
 
-/// Says by which kind of weight one node has most less than another.
+/// Formats a step's reason, using the weight component in which `target` is furthest below `source`.
 fn compare(source: &Node, target: &Node, of: fn(&Node) -> Weight, weight: Weight, names: [&str; 2]) -> String {
     let (more, less) = (of(source), of(target));
     let kind = usize::from(weight[1] * (more[1] - less[1]) > weight[0] * (more[0] - less[0]));

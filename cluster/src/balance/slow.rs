@@ -1,4 +1,4 @@
-//! Which nodes are slow: their disks, beside those of the others.
+//! Detects nodes whose disks are slow compared with those of the other nodes.
 
 use std::{
     collections::{BTreeMap, BTreeSet},
@@ -7,17 +7,17 @@ use std::{
 
 use galoo_proto::NodeId;
 
-/// A write of the log that takes less is slow nowhere: callers hardly notice.
+/// A log write latency below this never counts as slow, because clients hardly notice it.
 const SLOW_MIN: Duration = Duration::from_millis(50);
-/// A write is slow that takes so many times as long as on most nodes.
+/// A node is slow if its log write latency is at least this multiple of the median.
 const SLOW_TIMES: u32 = 5;
 
-/// The nodes that had better not lead: a write of the log takes much longer there than on most. Where it takes long everywhere,
-/// as under a load that is too much for all, no node is slow.
+/// Returns the nodes that should not lead, because their log write latency is far above the median. If all nodes have a
+/// high latency, as under overload, none is slow.
 pub fn slow(writes: &BTreeMap<NodeId, Duration>) -> BTreeSet<NodeId> {
     let mut sorted: Vec<Duration> = writes.values().copied().collect();
     sorted.sort_unstable();
-    // Of two nodes the quicker one's.
+    // The lower median: with two nodes, the faster one's latency.
     let Some(usual) = sorted.get(sorted.len().saturating_sub(1) / 2).copied() else { return BTreeSet::new() };
     let is_slow = |took: Duration| took >= SLOW_MIN && took >= usual * SLOW_TIMES;
     writes.iter().filter(|(_, took)| is_slow(**took)).map(|(node, _)| *node).collect()

@@ -10,7 +10,7 @@ use galoo_proto::{
 
 use super::{NodeLoad, NodeState, ShardLoad, View};
 
-/// The cluster as its status shows it. A node that is not reached is dead where `is_dead` says so.
+/// Converts a status response into a view. A node counts as dead if it is removed or `is_dead` returns true for it.
 pub fn view(status: &StatusResponse, is_dead: impl Fn(&NodeStatus) -> bool) -> View {
     let state = |node: &NodeStatus| match node.state() {
         meta::NodeState::NodeRemoved => NodeState::Dead,
@@ -24,7 +24,7 @@ pub fn view(status: &StatusResponse, is_dead: impl Fn(&NodeStatus) -> bool) -> V
     });
     let games: HashMap<&str, GameId> = status.games.iter().map(|game| (game.name.as_str(), GameId(game.id))).collect();
     let ids = |nodes: &[u64]| nodes.iter().copied().map(NodeId).collect::<Vec<_>>();
-    // What is placed is a group: its first shard stands for all.
+    // The unit of placement is the group, represented by its primary shard.
     let mut bytes: HashMap<u64, u64> = HashMap::new();
     for shard in &status.shards {
         *bytes.entry(shard.group).or_default() += shard.segment_bytes + shard.chunk_bytes;

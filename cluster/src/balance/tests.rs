@@ -6,8 +6,10 @@ use super::*;
 
 const GIB: u64 = 1 << 30;
 
-/// A cluster in words: `n1 a` is a live node in zone a, `n1 a drained`, `n1 a dead` and `n1 a slow` are others; `s2 g1 1 2 3` is a
-/// shard with those voters, `s2 g1 1 2 3>4` one whose last replica moves to n4, and `s2 g1 1* 2 3` one that n1 leads.
+/// Parses a comma-separated description of a cluster.
+///
+/// - `n1 a` is a live node in zone `a`. A third word, `drained`, `dead` or `slow`, sets another state.
+/// - `s2 g1 1 2 3` is a shard of game 1 with these voters. `3>4` is a replica moving to n4, and `1*` is the leader.
 fn view(words: &str) -> View {
     let mut view = View::default();
     for line in words.split(',').map(str::trim) {
@@ -107,7 +109,7 @@ fn each_step_has_its_reason() {
     }
 }
 
-/// Of two nodes with two replicas each, one has all the bytes.
+/// Two nodes have two replicas each, but one of them has all the bytes.
 #[test]
 fn few_bytes_are_no_reason_to_move() {
     let mut view = view("n1 a, n2 a, s2 g1 1, s3 g2 1, s4 g3 2, s5 g4 2");
@@ -122,7 +124,7 @@ fn few_bytes_are_no_reason_to_move() {
     assert_eq!(moves(40 * GIB), "s2 moves from n1 to n2: n2 has 0 % of n1's bytes");
 }
 
-/// What each node has of one game at rest, which three of four nodes had.
+/// Balances a game that starts on three of four nodes. Returns the nodes' replica counts, sorted.
 fn spread(home_bytes_max: u64) -> Vec<usize> {
     let shards: Vec<_> = (2..14).map(|shard| format!("s{shard} g1 1 2 3")).collect();
     let mut view = view(&format!("n1 a, n2 a, n3 a, n4 a, {}", shards.join(", ")));
@@ -156,7 +158,7 @@ fn shards_without_a_majority_are_named() {
     assert_eq!(without_majority(&view).collect::<Vec<_>>(), [ShardId(2), ShardId(3)]);
 }
 
-/// The numbers that no step may raise without making one before it smaller, counted anew.
+/// Computes the balancer's cost tuple independently of the planner.
 fn cost(view: &View) -> (usize, usize, usize, usize, f64) {
     let movable: Vec<_> = view.shards.values().filter(|shard| has_majority(view, shard)).collect();
     let on =
@@ -187,7 +189,7 @@ fn cost(view: &View) -> (usize, usize, usize, usize, f64) {
     )
 }
 
-/// The games that a live node has as a whole.
+/// Returns the games that are complete on at least one live node.
 fn whole(view: &View) -> BTreeSet<GameId> {
     let has = |node, shard: &ShardLoad| shard.voters.contains(node) && shard.wanted.contains(node);
     let is_whole = |game: &GameId| {
@@ -225,8 +227,8 @@ prop_compose! {
 proptest! {
     #![proptest_config(ProptestConfig::with_cases(galoo_harness::tier::pick(200, 2_000)))]
 
-    /// Whatever the cluster, also when a node dies meanwhile: each step makes the cost smaller, no game loses its last
-    /// whole node, moves stay within their limits, nothing comes back to where it was, and it ends.
+    /// For any cluster, even if a node dies midway: every move lowers the cost, no game loses its last complete copy,
+    /// moves stay within the limits, no placement repeats, and balancing terminates.
     #[test]
     fn steps_end(mut view in views(), slow in 1..5_usize, (death, dies) in (0..20, 1..9_u64)) {
         let limits = Limits { moves_max: 5, bytes_min: 0, ..Limits::default() };

@@ -1,17 +1,21 @@
-//! Which nodes there are, and which of them shall hold each shard.
+//! Cluster membership and the placement of shards on nodes.
 //!
-//! What is wanted stands here; the leader of a shard's group works towards it, and tells when it is so:
+//! The meta state stores each shard's target placement. The leader of the shard's group moves towards it and reports
+//! when it is reached:
 //!
 //! ```text
-//!                voters   wanted   hosts      leaving   generation
-//! at first       1 2 3    -        -          -         0
-//! set            1 2 3    2 3 4    1 2 3 4    -         1            n4 joins; a command that knows another generation is refused
-//! set again      1 2 3    1 2 3    1 2 3 4    -         2            the move is taken back: n4 may vote already
-//! settled        1 2 3    -        -          4         2            n4 lets its replica go
-//! gone           1 2 3    -        -          -         2            n4 can hold one again
+//! command          voters   wanted   hosts      leaving   generation
+//! (initially)      1 2 3    -        -          -         0
+//! SetReplicas      1 2 3    2 3 4    1 2 3 4    -         1            n4 joins
+//! SetReplicas      1 2 3    1 2 3    1 2 3 4    -         2            the move is reverted; n4 may already vote
+//! SettleReplicas   1 2 3    -        -          4         2            n4 deletes its replica
+//! ReplicaGone      1 2 3    -        -          -         2            n4 may hold a replica again
 //! ```
 //!
-//! A node that lags sees all of this late. Were it a member again before it has let go of what it had, it would let go of a vote.
+//! A command that names another generation is rejected.
+//!
+//! A lagging node sees these changes late. If it could be added again before it had deleted its old replica, it would
+//! delete a replica that votes. `leaving` prevents this.
 
 use std::collections::BTreeSet;
 
@@ -27,25 +31,25 @@ use prost::Message;
 
 use super::{MetaState, NEXT, NODE, RecordChange, SHARD, key, merges::merging, refused};
 
-/// Commands of earlier versions let nodes go without waiting for their word.
+/// The first command version that fills `leaving`. Older commands do not wait for a node to confirm the deletion.
 const LEAVING_VERSION: u32 = 3;
 
-/// The nodes that may hold a replica of a shard: all others have none, or let it go.
+/// Returns the nodes that may hold a replica of `shard`. Any other node must delete its replica.
 pub fn hosts(shard: &ShardRecord) -> &[u64] {
     if shard.hosts.is_empty() { &shard.voters } else { &shard.hosts }
 }
 
-/// The nodes that shall hold a shard.
+/// Returns the target placement of `shard`.
 pub fn wanted(shard: &ShardRecord) -> &[u64] {
     if shard.wanted.is_empty() { &shard.voters } else { &shard.wanted }
 }
 
-/// The members that a shard's group began with.
+/// Returns the initial members of the shard's group.
 pub fn first(shard: &ShardRecord) -> &[u64] {
     if shard.first.is_empty() { &shard.voters } else { &shard.first }
 }
 
-/// The first shard of the group that a shard is in.
+/// Returns the primary shard of the group that `shard` belongs to.
 pub fn group(shard: &ShardRecord) -> ShardId {
     ShardId(if shard.group == 0 { shard.id } else { shard.group })
 }
@@ -63,7 +67,8 @@ pub(super) fn shard_change(shard: &ShardRecord) -> RecordChange {
 }
 
 impl MetaState {
-    /// Takes where a node of the cluster is; any other is refused: membership is not changed by telling an address.
+    /// Updates a node's address and zone. Rejects an unknown node, because an address update must not change the
+    /// membership.
     pub(super) fn update_node(&mut self, node: &NodeRecord) -> (MetaOutcome, Vec<RecordChange>) {
         let Some(known) = self.nodes.get_mut(&NodeId(node.id)) else {
             return refused(Reason::NodeUnknown, 0, node.id);
@@ -156,7 +161,8 @@ impl MetaState {
         (outcome, self.sync_colocated_placement(id))
     }
 
-    /// Has a group's other shards be where the first one is, which has changed.
+    /// Copies the placement of the primary shard `first` to its co-located shards. Returns the records of the whole
+    /// group.
     fn sync_colocated_placement(&mut self, first: ShardId) -> Vec<RecordChange> {
         let Some(ShardRecord { voters, wanted, hosts, .. }) = self.shards.get(&first).cloned() else {
             return Vec::new();
@@ -188,7 +194,7 @@ impl MetaState {
         if version >= LEAVING_VERSION {
             shard.leaving.append(&mut hosts);
         }
-        // Whoever is removed does not come back to tell.
+        // A removed node will never confirm the deletion.
         let nodes = &self.nodes;
         let is_here = |node: &u64| nodes.get(&NodeId(*node)).is_some_and(|node| node.state() != NodeState::NodeRemoved);
         shard.leaving.retain(|node| !shard.voters.contains(node) && is_here(node));
@@ -211,7 +217,7 @@ impl MetaState {
         (shard_outcome(shard.clone()), changes)
     }
 
-    /// Forgets removed nodes that hold nothing any more.
+    /// Deletes the records of removed nodes that no longer host any replica.
     pub(super) fn forget_removed(&mut self) -> Vec<RecordChange> {
         let mut gone: BTreeSet<u64> =
             self.nodes.values().filter(|node| node.state() == NodeState::NodeRemoved).map(|node| node.id).collect();
@@ -225,7 +231,7 @@ impl MetaState {
             (key(NODE, &node.to_be_bytes()), None)
         };
         let mut changes: Vec<RecordChange> = gone.into_iter().map(forget).collect();
-        // Nobody gets its number.
+        // Node ids are never reused.
         if self.next.node <= last {
             self.next.node = last + 1;
             changes.push((NEXT.to_vec(), Some(self.next.encode_to_vec())));
@@ -244,7 +250,7 @@ mod tests {
         NodeRecord { id, grpc_addr: format!("n{id}"), ..Default::default() }
     }
 
-    /// A state of so many nodes, with a game of one shard with three replicas.
+    /// Returns a state with `count` nodes and one game that has one shard with three replicas.
     fn of_nodes(count: u64) -> MetaState {
         let records = MetaState::formed((1..=count).map(node));
         let records = records.iter().filter_map(|(key, value)| Some((key.as_slice(), value.as_deref()?)));
@@ -253,7 +259,7 @@ mod tests {
         state
     }
 
-    /// Applies a command; the records that it changes must make the same state.
+    /// Applies a command, and checks that the state changes only if records change.
     fn apply(state: &mut MetaState, body: Body) -> Option<meta_outcome::Result> {
         let command = MetaCommand { version: super::super::FORMAT_VERSION, hlc: 0, body: Some(body) };
         let before = state.clone();
@@ -328,7 +334,7 @@ mod tests {
         assert_eq!(reason(apply(&mut state, create)), Some(Reason::TooFewNodes), "two that take something new");
     }
 
-    /// A number is given once, also after its node is gone; who asks again gets the same one.
+    /// A node id is never reused, even after the node is removed. A retried admission returns the same id.
     #[test]
     fn nodes_are_admitted_under_numbers_of_their_own() {
         let mut state = of_nodes(3);
@@ -342,7 +348,7 @@ mod tests {
         assert_eq!([admit(&mut state, 7), admit(&mut state, 7), admit(&mut state, 8)], [4, 4, 5]);
         apply(&mut state, Body::SetNodeState(SetNodeState { node: 5, state: NodeState::NodeRemoved.into() }));
         assert_eq!(admit(&mut state, 9), 6);
-        // Also one that was there from the beginning.
+        // The same holds for the id of a node from bootstrap.
         let mut state = of_nodes(4);
         apply(&mut state, Body::SetNodeState(SetNodeState { node: 4, state: NodeState::NodeRemoved.into() }));
         assert!(state.node(NodeId(4)).is_none());

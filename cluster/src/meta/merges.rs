@@ -1,15 +1,18 @@
-//! Merges: a shard leaves its group for that of another one, on the same nodes.
+//! Merges: a shard leaves its own Raft group and joins another shard's group on the same nodes.
+//!
+//! For merge number 7, of s3 into the group of s2:
 //!
 //! ```text
-//!             group   merge                n1 n2 n3                                  answers for s3
-//! at first    -       -                    hold s3 and s2, each in a group           s3's leader
-//! planned     -       7 into s2            s3 moves to where s2 is, and stands still nobody, for a moment
-//! decided     s2      7 into s2, decided   go on with it where s2's log says so      nobody, then s2's leader
-//! done        s2      7 into s2, done      hold one group                            s2's leader
+//! step        group   merge                the nodes                                s3 is served by
+//! initially   -       -                    hold s2 and s3 in separate groups        s3's leader
+//! planned     -       7 into s2            move s3 to s2's nodes, then freeze it    no node, once it is frozen
+//! decided     s2      7 into s2, decided   resume s3 at s2's merge entry            no node, then s2's leader
+//! done        s2      7 into s2, done      hold one group                           s2's leader
 //! ```
 //!
-//! It is decided when every replica stands still. From then on until the log of `s2` says so that group stays where it is: whoever comes to
-//! that place of the log has the shard, and whoever joins the group later gets a state from behind it.
+//! A merge is decided once every replica is frozen. From then until the merge entry is in the log of `s2`, that group
+//! cannot move. Every replica that applies the entry therefore has the shard, and any replica added later gets a
+//! snapshot from after the entry.
 
 use std::collections::BTreeSet;
 
@@ -29,13 +32,13 @@ use super::{
     refused,
 };
 
-/// The merge of a shard that is under way, if one is.
+/// Returns the shard's merge, if one is in progress.
 pub fn merging(shard: &ShardRecord) -> Option<&Merge> {
     shard.merge.as_ref().filter(|merge| merge.step() != MergeStep::MergeDone)
 }
 
 impl MetaState {
-    /// Whether a shard and another one are on the same nodes, and neither is to move.
+    /// Returns whether two shards are on the same nodes and neither is moving.
     pub fn are_together(&self, shard: &ShardRecord, other: u64) -> bool {
         let nodes = |shard: &ShardRecord| shard.voters.iter().copied().collect::<BTreeSet<u64>>();
         let stays = |shard: &ShardRecord| shard.wanted.is_empty();
@@ -44,14 +47,14 @@ impl MetaState {
             .is_some_and(|other| stays(shard) && stays(other) && nodes(shard) == nodes(other))
     }
 
-    /// A shard that is about to join a group, or to leave it.
+    /// Returns a shard whose unfinished merge enters or leaves the group of `first`, if any.
     pub(super) fn merges_with(&self, first: ShardId) -> Option<u64> {
         let is_one =
             |shard: &&ShardRecord| merging(shard).is_some_and(|merge| merge.into == first.0 || shard.id == first.0);
         self.shards.values().find(is_one).map(|shard| shard.id)
     }
 
-    /// A shard that was decided to join a group whose log may not say so yet.
+    /// Returns a shard whose merge into the group of `first` is decided but may not be in that group's log yet.
     pub(super) fn joins(&self, first: ShardId) -> Option<u64> {
         let is_one = |merge: &Merge| merge.into == first.0 && merge.step() == MergeStep::MergeDecided;
         self.shards.values().find(|shard| shard.merge.as_ref().is_some_and(is_one)).map(|shard| shard.id)
@@ -90,7 +93,7 @@ impl MetaState {
         self.change(id, changes, |shard| shard.merge = Some(merge))
     }
 
-    /// Changes a shard that is there.
+    /// Modifies a shard's record and appends it to `changes`. Rejects an unknown shard.
     fn change(
         &mut self,
         shard: ShardId,
@@ -103,7 +106,7 @@ impl MetaState {
         (shard_outcome(shard.clone()), changes)
     }
 
-    /// A shard with the merge that a command names.
+    /// Returns a shard and its merge, if that merge has the number `merge`.
     fn merged(&self, shard: u64, merge: u64) -> Option<(ShardRecord, Merge)> {
         let shard = self.shards.get(&ShardId(shard))?;
         shard.merge.filter(|known| known.number == merge).map(|merge| (shard.clone(), merge))
@@ -160,7 +163,7 @@ mod tests {
 
     use super::*;
 
-    /// Two games on four nodes: of two shards on n1 n2 n3 and n2 n3 n4, and of one on n1 n2 n3.
+    /// Returns two games on four nodes. One has shards on n1 n2 n3 and on n2 n3 n4, and the other has one on n1 n2 n3.
     fn state() -> MetaState {
         let node = |id| NodeRecord { id, grpc_addr: format!("n{id}"), ..NodeRecord::default() };
         let records = MetaState::formed((1..=4).map(node));

@@ -1,7 +1,7 @@
-//! Rollups: each has a number that is never used again, and tables whose names no other one has.
+//! Rollup definitions. A rollup's id is never reused, and its table names are unique within the game.
 //!
-//! With more aggregates it is another rollup, which takes the place of the one before, and its name. That one stays until it is said to have ended, and
-//! for good where it has buckets that the other one lacks.
+//! Adding aggregates creates a new rollup version, which replaces the previous one and takes its name. The old version
+//! stays until the cutover ends it, or permanently if it has buckets that the new version lacks.
 
 use galoo_proto::{
     GameId, RollupId,
@@ -13,10 +13,10 @@ use prost::Message;
 
 use super::{MetaState, NEXT, ROLLUP, RecordChange, key, refused};
 
-/// The first format of a rollup that can end.
+/// The first rollup format version that supports `ends_ms`.
 const ENDS_VERSION: u32 = 2;
 
-/// A record's rollup.
+/// Returns the id of the rollup in `record`.
 pub(super) fn rollup_id(record: &RollupRecord) -> RollupId {
     RollupId(record.rollup.as_ref().map_or(0, |rollup| rollup.id))
 }
@@ -26,17 +26,17 @@ fn rollup_outcome(record: RollupRecord) -> MetaOutcome {
 }
 
 impl MetaState {
-    /// A game's rollups, by id, also those whose place others took.
+    /// Returns a game's rollups in id order, including versions that have been replaced.
     pub fn rollups(&self, game: GameId) -> impl Iterator<Item = &Rollup> {
         self.rollups.values().filter(move |one| one.game == game.0).filter_map(|one| one.rollup.as_ref())
     }
 
-    /// Whether a rollup was there and is no more.
+    /// Returns whether `rollup` existed and has been dropped.
     pub fn was_rollup_dropped(&self, rollup: RollupId) -> bool {
         rollup.0 < self.next.rollup && !self.rollups.contains_key(&rollup)
     }
 
-    /// Makes a rollup, which may take the place of another one.
+    /// Creates a rollup, or a new version of an existing one.
     pub(super) fn create_rollup(&mut self, create: CreateRollup) -> (MetaOutcome, Vec<RecordChange>) {
         let Some(game) = self.games.get(&create.game) else { return refused(Reason::GameUnknown, 0, 0) };
         let game = game.id;
@@ -71,7 +71,7 @@ impl MetaState {
         (rollup_outcome(record), changes)
     }
 
-    /// Why a rollup cannot take the place that it wants, if it cannot.
+    /// Returns the reason why `rollup` cannot replace the version that it names, if any.
     fn replacement_error(&self, game: GameId, rollup: &Rollup) -> Option<Reason> {
         let mut all = self.rollups(game);
         let Some(known) = all.find(|known| known.id == rollup.replaces && known.name == rollup.name) else {
@@ -81,7 +81,7 @@ impl MetaState {
         (known.is_replaced(self.rollups(game)) || !is_filled).then_some(Reason::RollupIsChanging)
     }
 
-    /// Drops a rollup, and all whose place it took.
+    /// Drops a rollup with all its versions.
     pub(super) fn drop_rollup(&mut self, drop: &DropRollup) -> (MetaOutcome, Vec<RecordChange>) {
         let Some(game) = self.games.get(&drop.game) else { return refused(Reason::GameUnknown, 0, 0) };
         let id = GameId(game.id);
@@ -96,7 +96,8 @@ impl MetaState {
         (rollup_outcome(records.into_iter().next_back().unwrap_or_default()), changes)
     }
 
-    /// Ends a rollup whose place another one took; once more changes nothing.
+    /// Ends a replaced rollup version at `ends_ms`, or deletes it if that is `None`. An end that is already set never
+    /// changes.
     pub(super) fn end_rollup(&mut self, end: &EndRollup) -> (MetaOutcome, Vec<RecordChange>) {
         let Some(game) = self.games.get(&end.game) else { return refused(Reason::GameUnknown, 0, 0) };
         let (game, id) = (GameId(game.id), RollupId(end.id));
@@ -109,7 +110,7 @@ impl MetaState {
             self.rollups.get(&id).and_then(|record| record.rollup.as_ref()).map_or(0, |rollup| rollup.replaces);
         if end.ends_ms.is_none() {
             if self.rollups.contains_key(&RollupId(before)) {
-                // That one would be shown again.
+                // Deleting this version would expose the one that it replaced.
                 return refused(Reason::RollupIsChanging, 0, 0);
             }
             return (rollup_outcome(self.rollups.remove(&id).unwrap_or_default()), vec![(place, None)]);
@@ -133,7 +134,7 @@ mod tests {
 
     use super::{super::tests::*, *};
 
-    /// A rollup's number is never used again, also when its game is dropped; it loads from its record.
+    /// A rollup id is never reused, even after its game is dropped, and rollups reload from their records.
     #[test]
     fn rollups_come_and_go_with_their_game() {
         let (mut state, mut apply) = of_one_node();
@@ -146,7 +147,7 @@ mod tests {
         apply(&mut state, game());
         apply(&mut state, rollup("hours"));
         assert_eq!(reason(&apply(&mut state, rollup("hours"))), Some(Reason::RollupExists));
-        // Tables of tiers are names too, on both sides.
+        // The table names of tiers conflict too, whichever rollup is created first.
         let tiered = |name: &str| {
             let tiers = [1_000, 86_400_000].map(|bucket_ms| Tier { bucket_ms, ..Tier::default() }).to_vec();
             let rollup = Some(Rollup { name: name.into(), tiers, ..Default::default() });
@@ -169,7 +170,7 @@ mod tests {
         assert_eq!(id(&state), None);
     }
 
-    /// What takes a rollup's place has its name; both go with it.
+    /// A new version has the name of the version that it replaces, and dropping that name drops both.
     #[test]
     fn a_rollup_takes_the_place_of_another() {
         let (mut state, mut apply) = of_one_node();

@@ -1,14 +1,15 @@
-//! Splits of shards: planned here, made ready by the shard's nodes, and decided here.
+//! Shard splits. The meta group plans a split, the shard's nodes prepare it, and the meta group decides it.
 //!
 //! ```text
-//!             n1 n2 n3 hold                       players are routed to
-//! at first    s2 [0, 8)                           s2
+//! step        n1 n2 n3 hold                       players are routed to
+//! initially   s2 [0, 8)                           s2
 //! planned     s2 [0, 8)   and fill s9 [4, 8)      s2
 //! split       s2 [0, 4)   s9 [4, 8)               s2, s9
 //! ```
 //!
-//! Once it is decided there is no way back: whoever leads the shard has its log say the same, and until then nobody answers for the new
-//! shard's players. A shard's replicas stay where they are while it is to be split, so that both have the same nodes.
+//! A decided split cannot be undone. The parent's leader appends it to the parent's log, and until then the child's
+//! players are unavailable. A shard's replicas cannot move while a split is planned, so parent and child are on the
+//! same nodes.
 
 use std::cmp::Reverse;
 
@@ -27,12 +28,12 @@ use super::{
     refused,
 };
 
-/// The tokens of a shard's players.
+/// Returns the shard's current token range.
 pub fn range(shard: &ShardRecord) -> TokenRange {
     TokenRange { start: shard.start, end: shard.end }
 }
 
-/// The tokens that its players had before any were split off: whoever begins with its log begins with these.
+/// Returns the shard's token range before any split. A replica that replays the log from the start begins with it.
 pub fn first_range(shard: &ShardRecord) -> TokenRange {
     TokenRange { start: shard.start, end: shard.first_end.unwrap_or(shard.end) }
 }
@@ -101,19 +102,19 @@ impl MetaState {
         (shard_outcome(shard.clone()), vec![shard_change(shard)])
     }
 
-    /// Splits that shards' logs do not know of, with the shard that each is for, in the order in which they are to be told. `has` tells
-    /// whether a shard still has the players with a token.
+    /// Returns the decided splits that their parents have not applied yet, as `(parent, split)` pairs in the order in
+    /// which to propose them. `has` reports whether a shard still owns a token.
     pub fn splits_due(&self, has: impl Fn(ShardId, Token) -> bool) -> Vec<(ShardId, Split)> {
         let is_due = |child: &&ShardRecord| child.parent != 0 && has(ShardId(child.parent), Token(child.start));
         let split = |child: &ShardRecord| (ShardId(child.parent), split_off(child));
         let mut due: Vec<_> = self.shards.values().filter(is_due).map(split).collect();
-        // Each takes everything behind its first token.
+        // A split takes all tokens from its start onwards, so the highest start goes first.
         due.sort_by_key(|(_, split)| Reverse(split.start));
         due
     }
 }
 
-/// What a shard's log is told when another one is split off from it.
+/// Returns the command for the parent's log that splits off `child`.
 pub fn split_off(child: &ShardRecord) -> Split {
     let TokenRange { start, end } = first_range(child);
     Split { shard: child.id, start, end, nodes: first(child).to_vec() }
@@ -129,7 +130,7 @@ mod tests {
 
     const SHARD: ShardId = ShardId(2);
 
-    /// A game of one shard on three of four nodes.
+    /// Returns a state with one game, whose only shard is on three of four nodes.
     fn state() -> MetaState {
         let node = |id| NodeRecord { id, grpc_addr: format!("n{id}"), ..NodeRecord::default() };
         let records = MetaState::formed((1..=4).map(node));
@@ -183,7 +184,7 @@ mod tests {
         assert_eq!(apply(&mut state, plan(4)), Err(Reason::ShardIsBusy), "it moves");
     }
 
-    /// A shard that is behind by two splits is told one after the other, each with the range that it makes.
+    /// A shard that lags by two splits receives them in order, each with the range that it creates.
     #[test]
     fn a_shards_log_is_told_of_its_splits_in_order() {
         let mut state = state();

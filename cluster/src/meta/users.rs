@@ -1,4 +1,4 @@
-//! Users: who may ask over the Postgres protocol. They belong to the cluster, not to a game.
+//! The user accounts of the Postgres protocol. Users belong to the cluster, not to a game.
 
 use galoo_proto::{
     limits::USERS_MAX,
@@ -13,12 +13,12 @@ fn outcome(user: UserRecord) -> MetaOutcome {
 }
 
 impl MetaState {
-    /// All users, by name.
+    /// Returns all users in name order.
     pub fn users(&self) -> impl ExactSizeIterator<Item = &UserRecord> {
         self.users.values()
     }
 
-    /// A user.
+    /// Looks up a user by name.
     pub fn user(&self, name: &str) -> Option<&UserRecord> {
         self.users.get(name)
     }

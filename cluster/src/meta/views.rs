@@ -1,5 +1,5 @@
-//! Views: queries under a name. The meta group does not read SQL, but it knows which tables a view names, so that nothing is dropped
-//! that one still reads, and none reads itself.
+//! SQL views. The meta group does not parse SQL, but it records the tables that each view reads. It uses them to reject
+//! cycles and to prevent dropping a table that a view depends on.
 
 use galoo_proto::{
     GameId,
@@ -15,17 +15,18 @@ fn outcome(game: GameId, view: Option<ViewDefinition>) -> MetaOutcome {
 }
 
 impl MetaState {
-    /// A game's views, by name.
+    /// Returns a game's views in name order.
     pub fn views(&self, game: GameId) -> impl Iterator<Item = &ViewDefinition> {
         self.views.range((game, String::new())..(GameId(game.0 + 1), String::new())).map(|(_, view)| view)
     }
 
-    /// A view of a game.
+    /// Looks up a view of a game by name.
     pub fn view(&self, game: GameId, name: &str) -> Option<&ViewDefinition> {
         self.views.get(&(game, name.to_owned()))
     }
 
-    /// What keeps some tables and views from being dropped together: one of them, and another view that reads it.
+    /// Returns a dependency that prevents dropping all of `dropped`: one of those names, and a remaining view that
+    /// reads it.
     pub fn reader_of(&self, game: GameId, dropped: &[String]) -> Option<(&str, &str)> {
         let mut others = self.views(game).filter(|view| !dropped.contains(&view.name));
         others.find_map(|view| {
@@ -33,13 +34,13 @@ impl MetaState {
         })
     }
 
-    /// Whether a rollup of the game has this table.
+    /// Returns whether `name` is a table of one of the game's rollups.
     fn is_rollup_table(&self, game: GameId, name: &str) -> bool {
         self.rollups(game).any(|rollup| rollup.tables().any(|table| table == name))
     }
 
-    /// Whether all is there that a view reads, and the views that it is made of are not too many: one that reads itself is
-    /// made of more than any number.
+    /// Returns whether all dependencies of `view` exist and it expands to at most `VIEW_PARTS_MAX` views. A cycle
+    /// always exceeds that limit.
     fn is_whole(&self, game: GameId, view: &ViewDefinition) -> bool {
         let (mut left, mut parts) = (vec![view], 0);
         while let Some(view) = left.pop() {
@@ -68,7 +69,7 @@ impl MetaState {
         }
         let place = (game, view.name.clone());
         let before = self.views.insert(place.clone(), view.clone());
-        // Others may read this one.
+        // Check all views, because others may depend on this one.
         if !self.views(game).all(|view| self.is_whole(game, view)) {
             match before {
                 Some(before) => self.views.insert(place, before),
@@ -150,7 +151,7 @@ mod tests {
             assert_eq!(reason(&apply(&mut state, body.clone())), refusal, "{body:?}");
         }
         let names = |state: &MetaState| state.views(GameId(1)).map(|view| view.name.clone()).collect::<Vec<_>>();
-        // Each is made of the one before and itself; what would make another one too large is refused too.
+        // Each view reads the previous one. A change that makes another view too large is rejected too.
         let mut last = "a".to_owned();
         for parts in 2..=VIEW_PARTS_MAX {
             let name = format!("v{parts}");

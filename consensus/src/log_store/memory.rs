@@ -1,4 +1,4 @@
-//! The shared log in memory: every write is durable at once.
+//! An in-memory shared log for tests and the simulator. Every write counts as durable immediately.
 
 use std::{
     collections::BTreeMap,
@@ -18,14 +18,14 @@ struct Group {
     entries: BTreeMap<u64, Entry>,
 }
 
-/// The log; clones share it, so that a restarted node finds what it wrote.
+/// An in-memory [`LogStore`]. Clones share their contents, so a restarted node finds its earlier writes.
 #[derive(Clone, Default)]
 pub struct MemoryLog {
     groups: Arc<Mutex<BTreeMap<GroupId, Group>>>,
 }
 
 impl MemoryLog {
-    /// Returns a log of its own that holds the same.
+    /// Returns an independent copy of the log.
     pub fn fork(&self) -> Self {
         Self { groups: Arc::new(Mutex::new(self.lock().clone())) }
     }

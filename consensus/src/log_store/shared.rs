@@ -1,9 +1,11 @@
-//! The shared log on raft-engine. The one module that names `raft_engine`.
+//! The shared log, implemented on raft-engine. No other module uses `raft_engine`.
 //!
-//! All groups append to the same files; a write is one record and one `fdatasync`. Records larger than a threshold are
-//! LZ4-compressed by the engine, and each has a CRC. The engine drops a bad record at the end of the last file as a torn
-//! tail; that it was the last one is checked before ([`check`]), and whether it was synced against the state machines when
-//! groups are opened ([`crate::Error::Corrupt`]).
+//! All groups append to the same files. A write is one record and one `fdatasync`. Each record has a CRC, and the
+//! engine compresses records above a size threshold with LZ4.
+//!
+//! The engine drops an invalid record at the end of the last file as a torn write. Two checks guard against losing data
+//! that way: [`check`] verifies beforehand that no valid record follows, and opening a group verifies that its log
+//! reaches the state machine's applied index ([`crate::Error::Corrupt`]).
 
 mod check;
 mod sync_marker;
@@ -22,11 +24,11 @@ use crate::{Error, GroupId, Result};
 const RECORD: &[u8] = b"record";
 const HARD_STATE: &[u8] = b"hard_state";
 
-/// A purge moves entries twice at most: from the append files, and from those that it rewrites.
+/// Attempts per read. A purge moves an entry at most twice: out of an append file, then out of a rewrite file.
 const READ_TRIES_MAX: u32 = 4;
-/// Batches of so many bytes are compressed: on smaller ones it costs more than it spares.
+/// The smallest batch that is compressed. For smaller batches, compression costs more than it saves.
 const COMPRESSED_BYTES_MIN: u64 = 32 << 10;
-/// Log files are closed at this size, or at an eighth of the log's.
+/// Log files are rotated at this size, or at an eighth of the log's size if that is smaller.
 const FILE_BYTES_MAX: u64 = 64 << 20;
 
 #[derive(Clone)]
@@ -46,20 +48,21 @@ impl From<raft_engine::Error> for Error {
     }
 }
 
-/// The log in a folder of the node.
+/// The on-disk [`LogStore`], in one directory of the node.
 pub struct SharedLog {
     engine: Engine,
-    /// Empty between two writes; its memory is used again.
+    /// A reusable write buffer. Empty between writes.
     batch: Mutex<LogBatch>,
     synced: Mutex<SyncMarker>,
-    /// What the last scrub found.
+    /// The corruption that the last scrub found, if any.
     damaged: Mutex<Option<CorruptLogFile>>,
 }
 
 impl SharedLog {
-    /// Opens the log in a folder, and makes it when the folder is empty.
+    /// Opens the log in `dir`, creating it if necessary.
     ///
-    /// Above half of `bytes`, [`SharedLog::purge`] rewrites what is still needed of the oldest files and removes them.
+    /// Once the log exceeds half of `bytes`, [`SharedLog::purge`] rewrites the live entries of the oldest files and
+    /// deletes those files.
     pub fn open(dir: &Path, bytes: u64) -> Result<Self> {
         std::fs::create_dir_all(dir).map_err(|error| Error::Log(format!("create {}: {error}", dir.display())))?;
         let config = Config {
@@ -75,15 +78,17 @@ impl SharedLog {
         check::check(dir, synced.mark())?;
         let engine = Engine::open(config)?;
         let log = Self { engine, batch: Mutex::default(), synced: Mutex::new(synced), damaged: Mutex::default() };
-        // The engine syncs the folder after each file but the first.
+        // The engine syncs the directory after creating each file except the first.
         let synced = File::open(dir).and_then(|dir| dir.sync_all());
         synced.map_err(|error| Error::Log(format!("sync {}: {error}", dir.display())))?;
         log.cut_again()?;
         Ok(log)
     }
 
-    /// Drops entries that were cut and are back: the engine may forget that it dropped entries which it had moved from
-    /// file to file before. The group's record says where it was cut.
+    /// Repeats log truncations that were lost in a restart.
+    ///
+    /// The engine can forget the truncation of entries that it had rewritten to another file. The group's record has
+    /// the true truncated index.
     fn cut_again(&self) -> Result<()> {
         let mut batch = self.batch.lock().expect("the log is not shared yet");
         for (group, record) in self.groups()? {
@@ -97,11 +102,11 @@ impl SharedLog {
         Ok(())
     }
 
-    /// Removes log files that hold nothing that is still needed.
+    /// Deletes log files that hold no live data.
     ///
-    /// Returns the groups that hold on to old files: cutting their logs lets more go.
+    /// Returns the groups that pin old files. Truncating their logs lets a later purge delete more.
     pub fn purge(&self) -> Result<Vec<GroupId>> {
-        // One purge at a time: what is marked is what its own has synced.
+        // The lock serializes purges, so the marker covers only data that this purge has synced.
         let mut synced =
             self.synced.lock().expect("an earlier purge panicked and left the Raft log in an unknown state");
         let groups = self.engine.purge_expired_files()?;
@@ -109,30 +114,32 @@ impl SharedLog {
         Ok(groups.into_iter().map(GroupId).collect())
     }
 
-    /// Reads the files that are not written any more, and checks them as [`SharedLog::open`] would. `throttle` is asked after each
-    /// piece, with its bytes, and may take its time, or break it off.
+    /// Reads the closed log files and verifies them as [`SharedLog::open`] does.
+    ///
+    /// `throttle` is called after each chunk with its size in bytes. It may block, or return `Break` to stop the scrub.
     ///
     /// # Errors
-    /// [`Error::CorruptFile`] for the first record that is not what was written.
+    /// [`Error::CorruptFile`] for the first corrupt record.
     pub fn scrub(&self, throttle: &mut dyn FnMut(usize) -> ControlFlow<()>) -> Result<ControlFlow<()>> {
         let scrubbed = check::scrub(Path::new(self.engine.path()), throttle);
         let damaged = match &scrubbed {
             Ok(ControlFlow::Continue(())) => None,
             Err(Error::CorruptFile(damaged)) => Some(damaged.clone()),
-            // Not all was read.
+            // The scrub is incomplete, so keep the previous result.
             _ => return scrubbed,
         };
         *self.damaged.lock().expect("scrub result lock poisoned") = damaged;
         scrubbed
     }
 
-    /// What the last scrub found damaged, as long as its file is there: the log does not open with it.
+    /// Returns the corruption that the last scrub found, if the file still exists. The log cannot be reopened while it
+    /// does.
     pub fn damaged(&self) -> Option<CorruptLogFile> {
         let damaged = self.damaged.lock().expect("scrub result lock poisoned").clone();
         damaged.filter(|damaged| damaged.path.exists())
     }
 
-    /// Bytes of the log's files, about: each counts as the size at which it is closed.
+    /// Returns the approximate size of the log's files in bytes. Each file counts as its rotation size.
     pub fn bytes(&self) -> u64 {
         self.engine.get_used_size() as u64
     }
@@ -188,8 +195,8 @@ impl LogStore for SharedLog {
         loop {
             tries -= 1;
             let mut entries = Vec::new();
-            // The engine looks up where entries are, and reads them there; a purge between the two moves them and removes
-            // the file. The next look finds them where they are then.
+            // The engine locates the entries and then reads them. A purge in between can move them and delete the file.
+            // A retry finds the new location.
             match self.engine.fetch_entries_to::<RaftEntry>(group.0, low, high, bytes_max, &mut entries) {
                 Ok(_) => return Ok(entries),
                 Err(error) if tries > 0 => {

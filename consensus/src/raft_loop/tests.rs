@@ -7,7 +7,7 @@ use super::*;
 use crate::log_store::memory::MemoryLog;
 
 const GROUP: GroupId = GroupId(1);
-/// Little log is kept, so that whoever is away for a moment needs a snapshot.
+/// Low lag limits, so that a follower needs a snapshot after a short absence.
 const LIMITS: Limits = Limits {
     lag_entries_max: 10,
     lag_bytes_max: 1 << 20,
@@ -17,27 +17,27 @@ const LIMITS: Limits = Limits {
     hibernate_ticks: 50,
 };
 
-/// Nodes without a network between them but the test's hands.
+/// An in-process cluster whose messages the test delivers itself.
 struct TestCluster {
     loops: Vec<RaftLoop>,
     applied: Vec<Vec<(u64, Vec<u8>)>>,
-    /// The last entry that each has applied, commands or not.
+    /// Each node's applied index, including entries without commands.
     through: Vec<u64>,
     reads: Vec<(usize, Read)>,
     reads_lost: Vec<Ticket>,
     lost: Vec<Ticket>,
     cut_off: BTreeSet<u64>,
     told: SnapshotEvents,
-    /// What all clocks show.
+    /// The time on all nodes' clocks.
     now: BootTime,
-    /// The groups of all messages, but for those of nodes that are cut off.
+    /// The group of each message sent, except for those from partitioned nodes.
     sent: Vec<GroupId>,
 }
 
-/// A tick, by the clock.
+/// The duration of a tick.
 const TICK_MS: u64 = 100;
 
-/// What the callers were told of snapshots: where, and what.
+/// The snapshot effects reported so far, each with the position of its node.
 #[derive(Default)]
 struct SnapshotEvents {
     wanted: Vec<(usize, u64)>,
@@ -81,7 +81,7 @@ impl TestCluster {
         Self { loops, applied, through, reads, reads_lost, lost, cut_off, told, now, sent }
     }
 
-    /// The first half of one node's turn.
+    /// Starts a ready batch on one node.
     fn ready_batch(&mut self, at: usize) -> ReadyBatch {
         self.loops[at].ready_batch(self.now)
     }
@@ -91,7 +91,7 @@ impl TestCluster {
         self.loops.iter_mut().for_each(RaftLoop::tick);
     }
 
-    /// Runs turns and carries messages until nothing moves.
+    /// Runs ready batches and delivers messages until no work is left.
     fn settle(&mut self) {
         loop {
             let mut messages = Vec::new();
@@ -131,7 +131,7 @@ impl TestCluster {
         }
     }
 
-    /// Asks a node to read; returns how it was answered in the same turn, if it was.
+    /// Starts a read on a node. Returns its read authority if the same ready batch confirms it.
     fn ask(&mut self, at: usize) -> Option<ReadAuthority> {
         let shown = self.loops[at].leases().read_index(GROUP, self.now);
         self.loops[at].read(GROUP, Ticket(77)).expect("it believes that it leads");
@@ -212,7 +212,7 @@ fn followers_are_told_of_commits_once_a_tick() {
     let mut nodes = TestCluster::new(3);
     let leader = nodes.leader();
     let follower = (leader + 1) % 3;
-    // Twice, an odd number of ticks apart: in every other one a heartbeat tells it too.
+    // Run twice, an odd number of ticks apart, because a heartbeat also carries the commit index every other tick.
     for round in 1..=2 {
         for _ in 0..round {
             nodes.tick();
@@ -225,7 +225,7 @@ fn followers_are_told_of_commits_once_a_tick() {
             seen.push((nodes.applied[leader].len(), nodes.applied[follower].len()));
         }
         let before = nodes.applied[leader].len() - 3;
-        // The first is told at once, the second by the entry after it, the third not yet.
+        // The first commit is broadcast at once, the second rides on the next append, and the third is still pending.
         assert_eq!(seen, [(before + 1, before + 1), (before + 2, before + 1), (before + 3, before + 2)]);
         nodes.tick();
         nodes.settle();
@@ -233,7 +233,7 @@ fn followers_are_told_of_commits_once_a_tick() {
     }
 }
 
-/// Whoever reads between two turns is answered by one round of questions.
+/// All reads between two ready batches share one read index round.
 #[test]
 fn reads_of_a_turn_ask_together() {
     let mut nodes = TestCluster::new(3);
@@ -252,9 +252,9 @@ fn reads_of_a_turn_ask_together() {
     nodes.settle();
     let tickets: Vec<_> = nodes.reads.iter().map(|(_, read)| read.ticket.0).collect();
     assert_eq!(tickets, (1..=50).collect::<Vec<_>>());
-    // What they answered was a lease, which ends.
+    // The responses also granted a lease. Let it expire.
     nodes.now.0 += 10 * TICK_MS;
-    // One that nobody answers is told to look for another leader, once this one knows that it reaches nobody.
+    // A read without a quorum is reported as lost once the leader notices that it is partitioned.
     nodes.cut_off.insert(leader as u64 + 1);
     nodes.loops[leader].read(GROUP, Ticket(51)).expect("it still leads");
     for _ in 0..30 {

@@ -1,24 +1,29 @@
-//! A member's part in sleep: a group in which nothing happens sends nothing, and costs nothing while time passes.
+//! Hibernation: an idle group sends no messages and receives no ticks.
 //!
 //! ```text
-//! leader     nothing has happened for a while, and everybody has the whole log
-//!            MsgHeartbeat(index) ->                 has it, knows that it is committed, and has applied it: sleeps
-//!                                                   <- MsgHeartbeatResponse(index)
-//!            all have answered: sleeps
+//! leader                                          follower
+//! the group has been idle for a while,
+//! and all members have the whole log
+//!                  MsgHeartbeat(index) ->         has committed and applied `index`: hibernates
+//!                  <- MsgHeartbeatResponse(index)
+//! all have confirmed: hibernates
 //! ```
 //!
-//! A member whose node is silent is not waited for, if a majority sleeps: it is served when the node is heard again.
+//! If a quorum hibernates, the leader does not wait for a member whose node is silent. That member catches up when its
+//! node is live again.
 //!
-//! Whoever sleeps has no ticks. What is proposed wakes the leader, and whatever it sends then wakes the others. A member wakes by
-//! itself when its leader's node is silent or has started anew, and when somebody who does not sleep asks for its vote. A group
-//! whose members disagree about it is awake soon: whoever is awake and hears nothing from its leader asks it, and that wakes all.
+//! A proposal wakes the leader, and the leader's messages then wake the followers. A follower also wakes when its
+//! leader's node goes silent or restarts, and when an active peer requests its vote. Disagreements are short: an active
+//! follower that receives nothing from its leader probes it, which wakes the whole group.
 //!
-//! Sleep changes nothing about what is safe in Raft. Leases are another matter: they hold by what nodes tell each other
-//! ([`crate::liveness`]), and so a leader must never count on a member that woke without its doing. Three things see to that:
+//! Hibernation does not affect Raft's safety, but it does affect leases. A hibernating leader's lease relies on node
+//! liveness ([`crate::liveness`]), so the leader must never count a follower that woke without its knowledge. Three
+//! rules ensure this:
 //!
-//! - a leader goes to sleep by answers to heartbeats only that it sent after the last one that wakes;
-//! - a member is woken by its leader's heartbeats only if they were sent after the one that it sleeps by;
-//! - a member that wakes for another reason has its node withdraw its pledge to the leader's, and keeps what it has promised.
+//! - A leader counts only confirmations of heartbeats that it sent after its last waking heartbeat.
+//! - A heartbeat wakes a follower only if it was sent after the heartbeat that made the follower hibernate.
+//! - A follower that wakes for any other reason withdraws its node's lease support from the leader's node, and honours
+//!   the promise already made.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -34,51 +39,51 @@ use crate::{
     members::MembershipStep,
 };
 
-/// Whether a member sleeps.
+/// A replica's hibernation state.
 #[derive(Default)]
 pub(super) enum Hibernation {
     #[default]
     Awake,
-    /// It leads others who sleep, under these pledges.
+    /// A hibernating leader, with the lease support under which each follower confirmed.
     Leader(BTreeMap<u64, LeaseSupport>),
-    /// It sleeps by a heartbeat that its leader sent at this time.
+    /// A hibernating follower. `called_at` is the send time of the leader's request, by the leader's clock.
     Follower { leader: u64, called_at: BootTime },
 }
 
-/// What a leader knows of a group that is to sleep.
+/// A leader's progress in putting its group into hibernation.
 #[derive(Default)]
 pub(super) struct HibernationRound {
-    /// The term that it leads in. What was said in another one is void.
+    /// The leader's term. Confirmations from other terms are void.
     term: u64,
-    /// The tick at which something happened last.
+    /// The tick of the last activity.
     busy_at: u64,
-    /// The log's last index, once nothing has happened for long enough.
+    /// The log's last index, set once the group has been idle for long enough.
     index: Option<u64>,
-    /// Who sleeps.
+    /// The followers that have confirmed, with their lease support.
     asleep: BTreeMap<u64, LeaseSupport>,
-    /// When the last heartbeat was sent that wakes.
+    /// The send time of the last heartbeat that wakes followers.
     woke_at: BootTime,
 }
 
-/// What a message does to a member.
+/// The effect of an incoming message on a replica's hibernation.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum WakeReason {
-    /// It is taken, and whoever sleeps goes on.
+    /// The message is processed without waking the replica.
     Taken,
-    /// It comes late, or says nothing new to whoever sleeps.
+    /// The message is dropped, because it is stale or irrelevant to a hibernating replica.
     Dropped,
-    /// The leader is awake.
+    /// The replica wakes, because its leader is active.
     Leader,
-    /// Somebody is awake, and the leader may not know it.
+    /// The replica wakes, because another peer is active. The leader may be unaware of this.
     Other,
 }
 
-/// When a heartbeat was sent, or the one that is answered.
+/// Returns the send time of a heartbeat, or of the heartbeat that a response acknowledges.
 fn sent_at(message: &Message) -> BootTime {
     BootTime(message.context.last_chunk::<8>().map_or(0, |sent_at| u64::from_le_bytes(*sent_at)))
 }
 
-/// A leader's call to sleep, or a member's answer that it does.
+/// A leader's request to hibernate, or a follower's confirmation.
 pub(super) struct HibernationMessage {
     kind: MessageType,
     from: u64,
@@ -101,13 +106,13 @@ impl HibernationMessage {
     }
 }
 
-/// Both roles.
+/// Hibernation logic for both leaders and followers.
 impl Replica {
     pub(crate) fn is_hibernating(&self) -> bool {
         !matches!(self.sleep, Hibernation::Awake)
     }
 
-    /// What a message does to this member, should it sleep.
+    /// Returns the effect of `message` on this replica's hibernation.
     pub(crate) fn wake_reason(&self, message: &Message) -> WakeReason {
         let (kind, term) = (message.get_msg_type(), self.node.raft.term);
         match self.sleep {
@@ -144,7 +149,7 @@ impl Replica {
         self.node.raft.raft_log.last_index()
     }
 
-    /// Whether this member has handed out, written and applied its whole log, and owes nobody an answer.
+    /// Returns whether this replica has committed, persisted and applied its whole log, and has no pending work.
     fn is_quiescent(&self) -> bool {
         let (log, last) = (&self.node.raft.raft_log, self.last_index());
         let has_all = [log.committed, log.persisted, self.handed_out, self.applied].iter().all(|index| *index == last);
@@ -157,7 +162,7 @@ impl Replica {
             && self.fast_campaign_ticks == 0
     }
 
-    /// Takes what was said of sleep, behind all else that the message brought.
+    /// Handles a hibernation request or confirmation. Called after raft-rs has processed the same message.
     pub(super) fn handle_hibernation_message(&mut self, word: &HibernationMessage) {
         if word.kind == MessageType::MsgHeartbeat {
             self.hibernate_on_request(word);
@@ -171,7 +176,7 @@ impl Replica {
 
     fn hibernate(&mut self, sleep: Hibernation) {
         self.sleep = sleep;
-        // What is kept to be quick is not needed soon.
+        // Free caches and buffers, which will not be needed soon.
         self.node.mut_store().rest();
         self.pending.shrink_to_fit();
         let raft = &mut self.node.raft;
@@ -180,21 +185,21 @@ impl Replica {
     }
 }
 
-/// A leader.
+/// The leader's side of hibernation.
 impl Replica {
-    /// Something happens in the group: whoever leads it is awake.
+    /// Records activity in the group: restarts the idle timer and wakes a hibernating leader.
     pub(crate) fn note_activity(&mut self) {
         (self.call.busy_at, self.call.index) = (self.now, None);
         self.call.asleep.clear();
         if matches!(self.sleep, Hibernation::Leader(_)) {
             self.sleep = Hibernation::Awake;
-            // It has asked nobody for long whether they are there.
+            // The leader has sent no heartbeats for a long time, so give the quorum check a full timeout.
             self.node.raft.election_elapsed = 0;
             self.node.ping();
         }
     }
 
-    /// Whether nothing happens, and nobody lacks anything who is not away.
+    /// Returns whether the group has no pending work and every member outside `away` has the whole log.
     fn is_idle(&self, away: &BTreeSet<u64>) -> bool {
         let (raft, log, last) = (&self.node.raft, self.node.store(), self.last_index());
         let is_wanted = |(term, wanted): &(u64, _)| {
@@ -219,7 +224,8 @@ impl Replica {
             })
     }
 
-    /// Calls the group to sleep once nothing has happened for long enough, and sleeps once all others do; looks once a tick.
+    /// Requests hibernation once the group has been idle for long enough, and hibernates once the followers have
+    /// confirmed. Called once per tick.
     pub(super) fn tick_hibernation(&mut self, nodes: &mut NodeLiveness) {
         let raft = &self.node.raft;
         if raft.state != StateRole::Leader {
@@ -239,7 +245,8 @@ impl Replica {
         let has_majority = 2 * voters.iter().filter(|voter| is_hibernating(voter)).count() > voters.len();
         if has_majority && members().all(|member| is_hibernating(&member) || away.contains(&member)) {
             self.call.index = None;
-            // Who lags now is silent, and without ticks a wait for it would never end.
+            // Any member that still lags is silent, and without ticks its exemption from the lag limits would never
+            // expire.
             self.lag.forget();
             let asleep = std::mem::take(&mut self.call.asleep);
             self.hibernate(Hibernation::Leader(asleep));
@@ -248,7 +255,8 @@ impl Replica {
         }
     }
 
-    /// Puts the call into a heartbeat that leaves, if there is one; any other heartbeat wakes.
+    /// Marks an outgoing heartbeat as a hibernation request if a round is in progress. Any other heartbeat wakes the
+    /// followers.
     pub(super) fn request_hibernation(&mut self, heartbeat: &mut Message) {
         match self.call.index {
             Some(index) if self.call.term == heartbeat.term && self.clock > self.call.woke_at => {
@@ -261,12 +269,12 @@ impl Replica {
         }
     }
 
-    /// Whether this member leads a group that sleeps, and another node has a member of it.
+    /// Returns whether this replica is the hibernating leader of a group that has `node` as a member.
     pub(crate) fn leads_hibernating(&self, node: u64) -> bool {
         matches!(self.sleep, Hibernation::Leader(_)) && self.members().contains(node)
     }
 
-    /// Takes over what the others' nodes have promised while the group sleeps.
+    /// Extends a hibernating leader's lease using the liveness acknowledgements of its followers' nodes.
     pub(crate) fn renew_lease(&mut self, nodes: &NodeLiveness) {
         let Hibernation::Leader(asleep) = &self.sleep else { return };
         for (member, support) in asleep {
@@ -277,9 +285,9 @@ impl Replica {
     }
 }
 
-/// A follower.
+/// The follower's side of hibernation.
 impl Replica {
-    /// Asks a leader of which nothing is heard whether it sleeps, and wakes it with that; looks once a tick.
+    /// Probes a silent leader, which wakes it if it is hibernating. Called once per tick.
     pub(super) fn probe_leader(&mut self) {
         let (raft, patience) = (&self.node.raft, self.timing.election_ticks.div_ceil(2));
         let is_silent = raft.election_elapsed > 0 && raft.election_elapsed.is_multiple_of(patience);
@@ -291,7 +299,7 @@ impl Replica {
         }
     }
 
-    /// Sleeps when its leader calls it to, and it lacks nothing.
+    /// Hibernates at the leader's request, if this replica has the whole log and is quiescent.
     fn hibernate_on_request(&mut self, call: &HibernationMessage) {
         let raft = &self.node.raft;
         let follows = (raft.state, raft.leader_id, raft.term) == (StateRole::Follower, call.from, call.term);
@@ -304,19 +312,20 @@ impl Replica {
         }
     }
 
-    /// Puts into an answer to the leader that this member sleeps, if it does.
+    /// Marks a heartbeat response to the leader as a confirmation, if this replica is hibernating.
     pub(super) fn report_hibernating(&self, answer: &mut Message) {
         if matches!(self.sleep, Hibernation::Follower { leader, .. } if leader == answer.to) {
             answer.index = self.last_index();
         }
     }
 
-    /// The leader by whose word this member sleeps.
+    /// Returns the leader, if this replica is a hibernating follower.
     pub(crate) fn hibernating_leader(&self) -> Option<u64> {
         if let Hibernation::Follower { leader, .. } = self.sleep { Some(leader) } else { None }
     }
 
-    /// Wakes, and keeps what its node has promised. It soon campaigns when that is over, unless it hears from a leader.
+    /// Wakes the replica and takes over its node's lease `promise`. Once that has expired, the replica soon campaigns
+    /// unless a leader contacts it.
     pub(crate) fn wake(&mut self, promise: LeasePromise) {
         self.sleep = Hibernation::Awake;
         self.promise = self.promise.later(promise);

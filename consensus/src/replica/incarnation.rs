@@ -1,8 +1,11 @@
-//! Lives of a member: one that was let go and is let in again begins with nothing, in the same term or a later one.
+//! Replica incarnations. A replica that is removed and added again starts with an empty log and a higher incarnation
+//! number, in the same term or a later one.
 //!
-//! Its answers say how often that was. A leader forgets what it knew of a member with the first answer of another life, and passes over
-//! answers of earlier ones that come late: what they speak of is gone. Until that first answer it may take a newcomer for what it was,
-//! which is why nobody votes on the strength of what is below the change that let it in (`members`).
+//! Append responses carry the incarnation number in their `priority` field. The leader resets its progress for a
+//! replica on the first response from a new incarnation, and ignores late responses from older ones, whose log no
+//! longer exists. Until that first response the leader may credit the new replica with the old one's progress. A
+//! learner is therefore promoted only once it has matched the membership change that added it (see
+//! `replica/members.rs`).
 
 use raft::{
     INVALID_INDEX, StateRole,
@@ -12,12 +15,13 @@ use raft::{
 use super::Replica;
 
 impl Replica {
-    /// How often this member was let go, as its answers say it.
+    /// Returns this replica's incarnation number: the number of times the group was removed from this node.
     pub(super) fn incarnation(&self) -> i64 {
         self.node.store().record.incarnations.cast_signed()
     }
 
-    /// Whether an answer is of a life that has ended.
+    /// Returns whether `message` is a response from an older incarnation. Resets the sender's progress if it is from a
+    /// newer one.
     pub(super) fn is_stale_incarnation(&mut self, message: &Message) -> bool {
         let raft = &mut self.node.raft;
         if message.get_msg_type() != MessageType::MsgAppendResponse
@@ -40,7 +44,8 @@ impl Replica {
         message.priority < known
     }
 
-    /// A leader may tell a member that more is committed than it has, because it had more before.
+    /// Caps a heartbeat's commit index at the last local index. The leader may still assume the longer log of an
+    /// earlier incarnation.
     pub(super) fn clip_commit(&self, message: &mut Message) {
         if message.get_msg_type() == MessageType::MsgHeartbeat && self.incarnation() > 0 {
             message.commit = message.commit.min(self.node.raft.raft_log.last_index());

@@ -1,6 +1,7 @@
-//! A member's part in leases: what it promises to its leader, and what is promised to it.
+//! The replica's side of leases: its promise as a follower, and its lease as a leader.
 //!
-//! A heartbeat carries when it was sent, behind whatever raft-rs has put into its context, and comes back with its answer.
+//! The leader appends the send time to the raft-rs context of each heartbeat, and the follower echoes it in its
+//! response.
 
 use raft::{
     CAMPAIGN_TRANSFER, StateRole,
@@ -11,15 +12,14 @@ use super::Replica;
 use crate::lease::{BootTime, LeasePromise, LeaseState, Leases};
 
 impl Replica {
-    /// Whether a candidate asks for a vote that is promised to the leader. One that the leader itself has told to take over
-    /// gets it.
+    /// Returns whether `message` is a vote request that the lease promise forbids. Leadership transfers are exempt.
     pub(super) fn is_refused_vote(&self, message: &Message) -> bool {
         matches!(message.get_msg_type(), MessageType::MsgRequestVote | MessageType::MsgRequestPreVote)
             && message.context != CAMPAIGN_TRANSFER
             && self.promise.holds(self.clock)
     }
 
-    /// Takes from a message what it says of leases.
+    /// Updates the promise or the lease from an incoming message, and strips the send time from a heartbeat response.
     pub(super) fn update_lease(&mut self, message: &mut Message) {
         let (term, leads) = (self.node.raft.term, self.node.raft.state == StateRole::Leader);
         match message.get_msg_type() {
@@ -37,7 +37,7 @@ impl Replica {
         }
     }
 
-    /// Puts into messages that leave what leases need to know of them, and whose answers they are.
+    /// Adds the lease, hibernation and incarnation fields to outgoing messages.
     pub(super) fn outgoing(&mut self, mut messages: Vec<Message>) -> Vec<Message> {
         let incarnation = self.incarnation();
         for message in &mut messages {
@@ -55,17 +55,17 @@ impl Replica {
         messages
     }
 
-    /// Its lease, if it knows by itself that it is the only leader, and what is committed.
+    /// Returns the lease, if this replica is a leader with a valid lease and has committed an entry in its term.
     pub(super) fn leased(&self) -> Option<LeaseState> {
         let raft = Some(&self.node.raft).filter(|raft| raft.state == StateRole::Leader)?;
         let (term, committed) = (raft.term, raft.raft_log.committed);
         let end = self.lease.end(term, raft.id, self.members());
-        // It stays so for the term, and to ask may mean to read the log.
+        // This stays true for the whole term, and `commit_to_current_term` may have to read the log.
         let knows_commit = || self.shown.is_some_and(|shown| shown.term == term) || raft.commit_to_current_term();
         (self.clock < end && knows_commit()).then_some(LeaseState { term, committed, end })
     }
 
-    /// Shows readers its lease as it is now, or that it has none.
+    /// Publishes the current lease, or its absence, to readers on other threads.
     pub(crate) fn show_lease(&mut self, leases: &Leases) {
         let leased = self.leased();
         if std::mem::replace(&mut self.shown, leased) != leased {

@@ -1,4 +1,4 @@
-//! A member's part in changes of the members: what a leader asks for, and what all take once it is committed.
+//! The replica's side of membership changes: the leader proposes them, and every replica applies them once committed.
 
 use protobuf::Message as _;
 use raft::{
@@ -9,21 +9,23 @@ use raft::{
 use super::Replica;
 use crate::members::{Members, MembershipStep};
 
-/// A newcomer votes once it lacks no more entries than so many.
+/// A learner is promoted once it lags by at most this many entries.
 const NEAR_ENTRIES: u64 = 1_000;
 
 impl Replica {
-    /// Takes a committed change of the members, unless the record has it. The record is written before the entry, or any behind
-    /// it, is handed out: what is applied never knows of more members than the log.
+    /// Applies a committed membership change, unless the record already includes it.
+    ///
+    /// The record is written before this entry or any later one is delivered, so the state machine is never ahead of
+    /// the log's membership.
     pub(super) fn change_members(&mut self, entry: &Entry) {
         if entry.index <= self.node.store().record.members_index {
             return;
         }
         let change = ConfChangeV2::parse_from_bytes(&entry.data);
-        // One that does not fit the members is refused by all alike.
+        // All replicas reject an invalid change in the same way.
         let Some(state) = change.ok().and_then(|change| self.node.apply_conf_change(&change).ok()) else { return };
         if state.learners.iter().any(|node| !self.members().learners.contains(node)) {
-            // Whoever is new has no use for a state from before.
+            // A new learner cannot use a snapshot from before it was added.
             self.withdraw();
         }
         let record = &mut self.node.mut_store().record;
@@ -33,7 +35,7 @@ impl Replica {
             && !state.voters.contains(&raft.id)
             && !state.voters_outgoing.contains(&raft.id)
         {
-            // raft-rs cannot lead a group that it is not in.
+            // raft-rs does not support a leader that is not a voter.
             raft.become_follower(raft.term, 0);
         }
     }
@@ -50,16 +52,16 @@ impl Replica {
         &self.node.store().record.members
     }
 
-    /// The members, once this member leads and a majority of them knows that they are the members: should it die then, the others
-    /// do not ask whoever was one before.
+    /// Returns the membership, if this replica leads and a quorum knows that the membership is committed. If the leader
+    /// then fails, the others do not depend on former members.
     pub(crate) fn converged_members(&self) -> Option<&Members> {
         let (raft, (term, change, told)) = (&self.node.raft, self.members_announced);
         let is_told = (term, change) == (raft.term, self.node.store().record.members_index);
         (raft.state == StateRole::Leader && is_told && raft.raft_log.committed >= told).then(|| self.members())
     }
 
-    /// Tells the members who they are, once in a term: whoever has the entry that is proposed here knows that what is before it is
-    /// committed.
+    /// Proposes an empty entry, once per term and membership. A follower that receives it also learns that the
+    /// membership change is committed.
     fn broadcast_members(&mut self) {
         let (term, change) = (self.node.raft.term, self.node.store().record.members_index);
         if (self.members_announced.0, self.members_announced.1) != (term, change)
@@ -69,18 +71,18 @@ impl Replica {
         }
     }
 
-    /// Takes the next step towards the members that are wanted, once a tick.
+    /// Takes the next step towards the target membership. Called once per tick.
     pub(super) fn reconcile_members(&mut self) {
         let (raft, members) = (&self.node.raft, self.members());
-        // What it was told in an earlier term may be older than what another leader was told since.
+        // A target from an earlier term may be older than one that another leader has received since.
         let wanted = self.wanted_members.as_ref().filter(|(term, _)| *term == raft.term).map(|(_, members)| members);
-        // Whoever leads ends a change that was begun.
+        // Every leader completes a joint change that is in progress, even without a target.
         let begun = (!members.outgoing.is_empty()).then_some(members);
         let leads = raft.state == StateRole::Leader && raft.commit_to_current_term() && !raft.has_pending_conf();
         let Some(wanted) = wanted.or(begun).filter(|_| leads) else { return };
         let last = raft.raft_log.last_index();
-        // A newcomer that was a member before may be thought to have what it had then: an answer of that time came late. It had
-        // nothing from behind the change that let it in again.
+        // A late response from an earlier incarnation can make a rejoined learner look caught up. That incarnation
+        // cannot have matched the change that added the learner again, so require that index.
         let first = self.node.store().record.members_index.max(1);
         let is_near = |node| {
             raft.prs().get(node).is_some_and(|progress| {
@@ -91,7 +93,7 @@ impl Replica {
             MembershipStep::Wait => {}
             MembershipStep::Converged => self.broadcast_members(),
             MembershipStep::TransferLeader(to) => self.node.transfer_leader(to),
-            // One that is not taken is asked for again with the next tick.
+            // A dropped proposal is retried on the next tick.
             MembershipStep::Change(change) => drop(self.node.propose_conf_change(Vec::new(), change)),
         }
     }

@@ -1,4 +1,4 @@
-//! A member's part in snapshots: what a leader offers, what a follower needs.
+//! The replica's side of snapshots: the leader offers them, and the follower fetches and installs them.
 
 use raft::{
     INVALID_INDEX, ProgressState, SnapshotStatus, StateRole,
@@ -9,11 +9,11 @@ use raft::{
 use super::Replica;
 use crate::snapshot::{ActiveOffer, OfferRejected, SnapshotOffer};
 
-/// Snapshots: what a leader offers.
+/// The leader's side of snapshots.
 impl Replica {
     pub(crate) fn offer(&mut self, offer: SnapshotOffer) -> Result<(), OfferRejected> {
         let log = self.node.store();
-        // A state from before the last change of the members would go with the wrong ones.
+        // A snapshot from before the last membership change would be sent with the wrong membership.
         let first = log.record.truncated_index.max(log.record.members_index);
         if self.node.raft.state != StateRole::Leader || offer.index < first {
             return Err(OfferRejected);
@@ -39,14 +39,14 @@ impl Replica {
         }
     }
 
-    /// Looks after the offer and those who wait for it, once a tick.
+    /// Maintains the snapshot offer and the followers that wait for it. Called once per tick.
     pub(super) fn tick_offer(&mut self) {
         let (now, limits) = (self.now, self.limits);
         let leads = self.node.raft.state == StateRole::Leader;
         if leads {
             let voters = self.voters();
             self.lag.observe(&voters, self.node.raft.raft_log.last_index(), now, &limits);
-            // Who has a state needs no other: raft-rs would send them one after the other.
+            // A follower that has a state needs no further snapshot. raft-rs would otherwise keep sending them.
             for (_, progress) in self.node.raft.mut_prs().iter_mut().filter(|(_, progress)| progress.matched > 0) {
                 progress.pending_request_snapshot = INVALID_INDEX;
             }
@@ -71,8 +71,10 @@ impl Replica {
         }
     }
 
-    /// Probes those who were sent a snapshot `after` ticks ago from its index onwards: who has it goes on, who has not
-    /// is sent one again. raft-rs would wait for their answer for ever.
+    /// Probes each follower that was sent a snapshot at least `after` ticks ago, starting at the snapshot's index.
+    ///
+    /// A follower that has installed it resumes replication, and any other is sent a snapshot again. raft-rs alone
+    /// would wait for the response forever.
     fn probe_again(&mut self, after: u64) {
         let mut waiting = Vec::new();
         for (voter, progress) in self.node.raft.prs().iter() {
@@ -89,8 +91,10 @@ impl Replica {
         }
     }
 
-    /// A rejection by a follower of what it is known to hold comes late. raft-rs, while it probes, would fall back below
-    /// what matched, and wait for ever for the answer to what it sends then (raft-rs #555).
+    /// Returns whether `message` is a late rejection of entries that the follower is known to have.
+    ///
+    /// While probing, raft-rs would move back below the matched index and then wait forever for a response (raft-rs
+    /// #555).
     pub(super) fn is_stale_rejection(&self, message: &Message) -> bool {
         let raft = &self.node.raft;
         message.get_msg_type() == MessageType::MsgAppendResponse
@@ -105,16 +109,18 @@ impl Replica {
     }
 }
 
-/// Snapshots: what a follower needs.
+/// The follower's side of snapshots.
 impl Replica {
-    /// Answers a leader in the place of raft-rs while this member has no state. It replays no log, which says nothing of the first
-    /// members, and asks for a snapshot; it votes for nobody, whom those might count, unless it is one of them.
+    /// Intercepts messages while this replica has no state. Returns whether `message` was consumed.
+    ///
+    /// Such a replica cannot replay the log, which does not contain the initial membership, so it requests a snapshot.
+    /// It also does not vote unless it is an initial member, because a candidate might count the vote.
     pub(super) fn is_for_newcomer(&mut self, message: &Message) -> bool {
         if self.node.raft.prs().iter().next().is_some() {
             return false;
         }
         match message.get_msg_type() {
-            // raft-rs tells a leader of the past.
+            // raft-rs itself responds to a leader from an older term.
             MessageType::MsgAppend if message.term < self.node.raft.term => false,
             MessageType::MsgAppend => {
                 let mut answer = Message {
@@ -137,7 +143,7 @@ impl Replica {
         }
     }
 
-    /// Whether a snapshot's state must be pulled; raft-rs answers all others at once.
+    /// Returns whether the snapshot in `message` must be fetched. raft-rs responds to all other snapshots immediately.
     pub(super) fn needs(&self, message: &Message) -> bool {
         let (raft, metadata) = (&self.node.raft, message.get_snapshot().get_metadata());
         message.term >= raft.term
@@ -159,7 +165,8 @@ impl Replica {
         }
     }
 
-    /// Hands a snapshot whose state is durable to raft-rs, unless the group is between two leaders.
+    /// Passes the pending snapshot to raft-rs once it is durable. A snapshot from an older term waits until a leader is
+    /// known.
     pub(crate) fn try_install(&mut self) {
         let raft = &self.node.raft;
         let Some(keyspace) = self.held.as_ref().and_then(|held| held.keyspace) else { return };
@@ -167,7 +174,7 @@ impl Replica {
             return;
         };
         if held.message.term < raft.term {
-            // What it holds is committed, and so it is what the leader of a later term would send.
+            // The snapshot holds only committed data, so the current leader could equally have sent it.
             (held.message.term, held.message.from) = (raft.term, raft.leader_id);
         }
         let taken = raft.leader_id != raft.id && self.node.step(held.message).is_ok();
@@ -181,7 +188,7 @@ impl Replica {
 
 #[cfg(test)]
 impl Replica {
-    /// What a leader knows of a follower: the index that matched, and the next one to send.
+    /// Returns the leader's matched index and next index for a follower.
     pub(crate) fn progress(&self, node: u64) -> (u64, u64) {
         let progress = self.node.raft.prs().get(node).expect("a member");
         (progress.matched, progress.next_idx)

@@ -1,23 +1,25 @@
-//! The log's files, read before the engine reads them.
+//! Verifies the log's files before raft-engine opens them.
 //!
-//! The engine takes whatever does not read at the end of its last file for the record that a crash cut short, and cuts the
-//! file there: also where a whole record, which was synced and answered, comes behind. In files before the last one it
-//! does so with a last record whose entries do not read. A log that loses what it promised in silence is worse than one
-//! that does not open: here every record of every file is checked, and only what is behind the last whole record of the
-//! last file may be cut off. That the last record itself is damaged, and was not cut short, cannot be told. Of the files
-//! into which records are moved, what is behind the mark of [`super::sync_marker`] may be in any state: it is where it was, too,
-//! and is cut off here, since the engine would take a record whose entries are torn for the newer copy. What is before the
-//! mark must be there.
+//! The engine treats any invalid data in its last file as a torn write and truncates the file there, even if a valid
+//! record follows that was synced and acknowledged. In earlier files it does the same for a final record with invalid
+//! entries. Silently losing acknowledged writes is worse than failing to open, so this module checks every record of
+//! every file. Only data after the last valid record of the last file may be discarded. Corruption of the very last
+//! record cannot be distinguished from a torn write.
+//!
+//! In the rewrite files, data after the sync marker ([`super::sync_marker`]) may be in any state, because the original
+//! records still exist. This module truncates it from the first invalid record on, since the engine would take a record
+//! with torn entries for the newer copy. Data before the marker must be valid.
 //!
 //! ```text
-//! file     magic | version u64 (1 or 2) | alignment u64 (of version 2; 0) | record ... (zeros, or what an older file left)
-//! record   length u56, compression u8 | footer's offset u64 | entries, CRC-32 u32 (unless empty) | footer, CRC-32 u32
+//! file     magic | version u64 (1 or 2) | alignment u64 (version 2 only; 0) | record ... | zeros or recycled data
+//! record   length u56, compression u8 | footer offset u64 | entries, CRC-32 u32 (unless empty) | footer, CRC-32 u32
 //! ```
-//! (integers big-endian but for CRCs; a footer's CRC is XORed with the file's number in version 2; raft-engine 0.4,
-//! `log_batch.rs`, `file_pipe_log/format.rs`)
 //!
-//! While the log is open the files before the last one are read again now and then ([`scrub`]). They do not change, but they go:
-//! the engine removes them, or takes them for new files under other names.
+//! Integers are big-endian, except for the CRCs. In version 2 a footer's CRC is XORed with the file number. See
+//! `log_batch.rs` and `file_pipe_log/format.rs` in raft-engine 0.4.
+//!
+//! While the log is open, [`scrub`] periodically rereads all files but the last. These files never change, but they can
+//! disappear: the engine deletes them or recycles them under a new name.
 
 use std::{
     collections::BTreeMap,
@@ -32,32 +34,32 @@ use crate::{Error, Result};
 
 const MAGIC: &[u8] = b"RAFT-LOG-FILE-HEADER-9986AB3E47F320B394C8E84916EB0ED5";
 const RECORD_HEADER_BYTES: usize = 16;
-/// Bytes whose CRCs are compared, at most, to find a whole record behind one that does not read: about a second.
+/// The most bytes to checksum while searching for a valid record after an invalid one. Takes about a second.
 const SCANNED_BYTES_MAX: usize = 4 << 30;
-/// Bytes that are scrubbed at a time.
+/// The size of the chunks that a scrub reads.
 const PIECE_BYTES: u64 = 256 << 10;
-/// Linux' number of an input or output error.
+/// The Linux error number for an I/O error.
 const EIO: i32 = 5;
-/// Digits of a file's number, which its name begins with.
+/// The number of digits in the file number that starts a file name.
 const NUMBER_DIGITS: usize = 16;
-/// Log files that are appended to.
+/// The extension of append files, which receive new records.
 const APPENDED: &str = ".raftlog";
-/// Those into which older records are moved.
+/// The extension of rewrite files, to which a purge moves old records.
 pub(super) const MOVED: &str = ".rewrite";
 
-/// A file of the log that is not what was written.
+/// A corrupt file of the shared log.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 #[error("{path} is corrupt at offset {offset}: {reason}", path = path.display())]
 pub struct CorruptLogFile {
-    /// The file.
+    /// The path of the file.
     pub path: PathBuf,
-    /// Where the first record begins that does not read.
+    /// The byte offset of the first invalid record.
     pub offset: u64,
-    /// What is wrong.
+    /// A description of the corruption.
     pub reason: String,
 }
 
-/// The log's files whose names end so, by their numbers.
+/// Returns the log files with the extension `ending`, by file number.
 pub(super) fn files(dir: &Path, ending: &str) -> Result<BTreeMap<u64, PathBuf>> {
     let failed = |error: std::io::Error| Error::Log(format!("list {}: {error}", dir.display()));
     let mut files = BTreeMap::new();
@@ -71,15 +73,16 @@ pub(super) fn files(dir: &Path, ending: &str) -> Result<BTreeMap<u64, PathBuf>> 
     Ok(files)
 }
 
-/// Checks the files of a log, in which what was moved is synced up to `synced`, and cuts off what was being moved.
+/// Verifies all files of a log and truncates the torn tail of an interrupted rewrite. `synced` is the position of the
+/// sync marker.
 ///
 /// # Errors
-/// [`Error::CorruptFile`] for the first record that is not what was written.
+/// [`Error::CorruptFile`] for the first corrupt record.
 pub(super) fn check(dir: &Path, synced: SyncPosition) -> Result<()> {
     for ending in [APPENDED, MOVED] {
         let files = files(dir, ending)?;
         let last = files.keys().next_back().copied();
-        // A later one may have taken its place.
+        // The marked file itself may be gone, but only if a later file has replaced it.
         if ending == MOVED && last.unwrap_or(0) < synced.file {
             let missing = format!("{}: rewrite file {} is missing", dir.display(), synced.file);
             return Err(Error::Log(missing));
@@ -107,11 +110,11 @@ pub(super) fn check(dir: &Path, synced: SyncPosition) -> Result<()> {
     Ok(())
 }
 
-/// Checks the files of an open log that are not written any more: all but the last of each kind. `throttle` is asked after each
-/// piece that was read, with its bytes.
+/// Verifies the closed files of an open log: all but the last file of each kind. `throttle` is called after each chunk
+/// with its size in bytes.
 ///
 /// # Errors
-/// [`Error::CorruptFile`] for the first record that is not what was written.
+/// [`Error::CorruptFile`] for the first corrupt record.
 pub(super) fn scrub(dir: &Path, throttle: &mut dyn FnMut(usize) -> ControlFlow<()>) -> Result<ControlFlow<()>> {
     for ending in [APPENDED, MOVED] {
         let mut closed = files(dir, ending)?;
@@ -124,11 +127,12 @@ pub(super) fn scrub(dir: &Path, throttle: &mut dyn FnMut(usize) -> ControlFlow<(
                     damage(&bytes, number, false).map(|(offset, reason)| (offset, reason.to_owned()))
                 }
                 Err(error) if error.kind() == ErrorKind::NotFound => None,
-                // The device cannot read its sector.
+                // The device cannot read a sector of the file.
                 Err(error) if error.raw_os_error() == Some(EIO) => Some((bytes.len(), error.to_string())),
                 Err(error) => return Err(Error::Log(format!("read {}: {error}", path.display()))),
             };
-            // One that is still there did not change while it was read: it gets its other name before it is written.
+            // If the file still exists, it did not change during the read: the engine renames a file before recycling
+            // it.
             if let Some((offset, reason)) = found
                 && path.exists()
             {
@@ -139,7 +143,7 @@ pub(super) fn scrub(dir: &Path, throttle: &mut dyn FnMut(usize) -> ControlFlow<(
     Ok(ControlFlow::Continue(()))
 }
 
-/// Reads a file piece by piece.
+/// Reads a file into `bytes`, calling `throttle` after each chunk.
 fn read(
     path: &Path,
     bytes: &mut Vec<u8>,
@@ -157,7 +161,7 @@ fn read(
     }
 }
 
-/// Cuts off what is behind so many bytes of a file; removes one that has not even a beginning.
+/// Truncates a file to a length of `bytes`. Deletes it if that is 0, which means that it has no valid header.
 fn cut_off(path: &Path, bytes: usize) -> Result<()> {
     let cut = || {
         if bytes == 0 {
@@ -170,10 +174,10 @@ fn cut_off(path: &Path, bytes: usize) -> Result<()> {
     cut().map_err(|error: std::io::Error| Error::Log(format!("truncate {}: {error}", path.display())))
 }
 
-/// Where a file is damaged, and how. Of the last file what is behind its last whole record does not count.
+/// Returns the offset and description of a file's corruption, if any. The last file may have a torn tail.
 fn damage(bytes: &[u8], number: u64, is_last: bool) -> Option<(usize, &'static str)> {
     let Some((start, signature)) = header(bytes, number) else {
-        // Either signature: the damaged header does not say which.
+        // Try both signatures, because the corrupt header does not give the version.
         let holds = [0, number as u32].into_iter().any(|signature| next_valid(bytes, 0, signature).is_some());
         return (holds || !is_last).then_some((0, "invalid file header"));
     };
@@ -188,7 +192,7 @@ fn damage(bytes: &[u8], number: u64, is_last: bool) -> Option<(usize, &'static s
     (!is_last).then_some((at, "invalid record in a file that is not the newest"))
 }
 
-/// How many bytes a file begins with that are a file of the log and its records.
+/// Returns the length of a file's valid prefix: its header and the valid records that follow it.
 pub(super) fn valid_bytes(bytes: &[u8], number: u64) -> usize {
     header(bytes, number).map_or(0, |(start, signature)| end_of_valid(bytes, start, signature))
 }
@@ -201,12 +205,12 @@ fn end_of_valid(bytes: &[u8], start: usize, signature: u32) -> usize {
     at
 }
 
-/// Where records begin, and what their footers' CRCs are XORed with.
+/// Parses a file header. Returns the offset of the first record and the signature that footer CRCs are XORed with.
 fn header(bytes: &[u8], number: u64) -> Option<(usize, u32)> {
     let mut rest = bytes.strip_prefix(MAGIC)?;
     match take_u64(&mut rest)? {
         1 => Some((bytes.len() - rest.len(), 0)),
-        // What a file of more than 2^32 files before it is signed with is these bits too.
+        // The signature is the low 32 bits of the file number.
         2 => take_u64(&mut rest).map(|_| (bytes.len() - rest.len(), number as u32)),
         _ => None,
     }
@@ -218,8 +222,10 @@ fn take_u64(bytes: &mut &[u8]) -> Option<u64> {
     Some(u64::from_be_bytes(*head))
 }
 
-/// The first place from `from` on at which a whole record begins. What was written may look like the beginnings of many long
-/// ones: where reading them would take too long, one of them counts as whole.
+/// Returns the first offset at or after `from` at which a valid record starts.
+///
+/// User data can resemble the headers of many long records. If checking them exceeds `SCANNED_BYTES_MAX`, the current
+/// candidate counts as valid.
 fn next_valid(bytes: &[u8], from: usize, signature: u32) -> Option<usize> {
     let mut left = SCANNED_BYTES_MAX;
     (from..bytes.len()).find(|at| {
@@ -229,7 +235,7 @@ fn next_valid(bytes: &[u8], from: usize, signature: u32) -> Option<usize> {
     })
 }
 
-/// Lengths of the record that bytes begin with, and of what is before its footer, if it fits.
+/// Returns the length and footer offset of the record at the start of `bytes`, if its header is plausible.
 fn lengths(bytes: &[u8]) -> Option<(usize, usize)> {
     let mut rest = bytes;
     let (packed, footer) = (take_u64(&mut rest)?, take_u64(&mut rest)?);
@@ -238,7 +244,7 @@ fn lengths(bytes: &[u8]) -> Option<(usize, usize)> {
     fits.then_some((length, footer))
 }
 
-/// The length of the record that bytes begin with, if it is whole.
+/// Returns the length of the record at the start of `bytes`, if the record is valid.
 fn whole(bytes: &[u8], signature: u32) -> Option<usize> {
     let (length, footer) = lengths(bytes)?;
     let (entries, footer) = (&bytes[RECORD_HEADER_BYTES..footer], &bytes[footer..length]);
@@ -246,7 +252,7 @@ fn whole(bytes: &[u8], signature: u32) -> Option<usize> {
     holds.then_some(length)
 }
 
-/// Whether bytes end with the CRC of those before.
+/// Returns whether `bytes` ends with the CRC of the preceding bytes, XORed with `signature`.
 fn has_crc(bytes: &[u8], signature: u32) -> bool {
     match bytes.split_last_chunk::<4>() {
         Some((content, crc)) if !content.is_empty() => crc32fast::hash(content) == u32::from_le_bytes(*crc) ^ signature,
@@ -268,7 +274,7 @@ mod tests {
     const LOG_BYTES: u64 = 1 << 18;
     const GROUPS: u64 = 3;
 
-    /// Everything that a log holds, or why it cannot be read.
+    /// Returns the log's entire contents as text.
     fn content(log: &SharedLog) -> Result<Vec<String>> {
         let mut said = Vec::new();
         for (group, record) in log.groups()? {
@@ -294,8 +300,8 @@ mod tests {
         }
     }
 
-    /// A flipped byte, or a file cut short, is found; or it is as if the last write had never been, or harmless. What was
-    /// synced before the last write is never missing in silence.
+    /// A flipped bit or a truncated file is detected, is harmless, or looks like a torn tail. A flipped bit never
+    /// silently loses a write before the last one.
     #[test]
     fn nothing_but_the_last_write_is_ever_missing() {
         let (dir, work) = (tempfile::tempdir().expect("folder"), tempfile::tempdir().expect("folder"));
@@ -308,7 +314,7 @@ mod tests {
                 without_last = content(&log).expect("reads");
             }
             let write = |group| {
-                // Some are compressed.
+                // Some records are large enough to be compressed.
                 let words = if group == 1 && index % 10 == 0 { 5_000 } else { splitmix64(&mut seed) % 60 };
                 let data: Vec<u8> = (0..words).flat_map(|_| (splitmix64(&mut seed) % 99).to_le_bytes()).collect();
                 let entry = Entry { index, term: 1, data: data.into(), ..Default::default() };
@@ -348,7 +354,7 @@ mod tests {
                 Err(_) => found += 1,
                 Ok(said) if said == all => harmless += 1,
                 Ok(said) if round % 16 == 0 => {
-                    // A file that was cut: only the last one may be, and what is left is a beginning.
+                    // A truncation goes unreported only in the last file, and it leaves a prefix of the log.
                     assert!(said.iter().all(|one| all.contains(one) || one.contains(" is ")), "byte {at} of {path:?}");
                     cut += 1;
                 }
@@ -362,12 +368,12 @@ mod tests {
         assert!(found > rounds * 2 / 3 && cut > 0, "{found} found, {harmless} harmless, {cut} cut");
     }
 
-    /// What is damaged in a file that is written no more is found while the log is open. One that goes while it is read is no
-    /// damage, whatever is written into it by then.
+    /// A scrub of an open log finds corruption in closed files. A file that is recycled during the read is not
+    /// reported.
     #[test]
     fn closed_files_are_scrubbed_while_the_log_is_written() {
         let dir = tempfile::tempdir().expect("folder");
-        // Files of two pieces.
+        // Each file spans two scrub chunks.
         let log = SharedLog::open(dir.path(), 16 * PIECE_BYTES).expect("opens");
         let (mut seed, mut last) = (1, 0);
         let mut fill = |count| {
@@ -413,7 +419,7 @@ mod tests {
         assert_eq!(read().expect("is whole"), bytes);
         assert_eq!(log.damaged(), None);
 
-        // The first file goes, and is written anew under another name, when half of it is read.
+        // The first file is purged and recycled under a new name when half of it has been read.
         let first = closed.values().next().expect("a file");
         let mut pieces = 0;
         let scrubbed = log.scrub(&mut |_| {
@@ -433,11 +439,11 @@ mod tests {
         assert!(pieces > 1);
     }
 
-    /// A power cut while records are moved tears any of them, and all are where they came from. Once they are synced and
-    /// marked, a damaged one is a loss, and found.
+    /// A power loss during a rewrite may tear any rewritten record without losing data. Once the records are synced and
+    /// marked, corruption is data loss and is detected.
     #[test]
     fn what_was_moved_may_be_torn_until_it_is_marked() {
-        // Several records in one file, and one in the second of two.
+        // First several records in one rewrite file, then one record in the second of two files.
         check_moved(20, 0);
         check_moved(30, 1);
     }
@@ -448,7 +454,7 @@ mod tests {
         let log = SharedLog::open(dir.path(), bytes).expect("opens");
         let mut seed = 5;
         for index in 1..=90 {
-            // The first group is quiet; the second one's entries go.
+            // Group 1 goes idle and keeps its entries. Group 2 is truncated continuously.
             let write = |group| {
                 let data: Vec<u8> = (0..3_000).flat_map(|_| splitmix64(&mut seed).to_le_bytes()).collect();
                 let record =
@@ -477,7 +483,7 @@ mod tests {
             let at = start + usize::try_from(splitmix64(&mut seed)).unwrap_or(0) % (end - start);
             let mut bad = good.clone();
             bad[at] ^= 1 << (round % 8);
-            // The purge has not come to its end.
+            // The purge was interrupted.
             copy(before.path(), work.path());
             for (_, path) in files(dir.path(), MOVED).expect("lists") {
                 fs::copy(&path, work.path().join(path.file_name().expect("a name"))).expect("copies");
@@ -486,17 +492,17 @@ mod tests {
             fs::write(&torn, &bad).expect("writes");
             let said = SharedLog::open(work.path(), bytes).and_then(|log| content(&log));
             assert_eq!(said.expect("opens"), all, "byte {at} of {}", good.len());
-            // It has.
+            // The purge completed.
             copy(dir.path(), work.path());
             fs::write(&torn, &bad).expect("writes");
             match SharedLog::open(work.path(), bytes).and_then(|log| content(&log)) {
-                // How a record is packed is in no CRC.
+                // No CRC covers a record's compression byte.
                 Ok(said) => assert_eq!(said, all, "byte {at} of {}", good.len()),
                 Err(_) => found += 1,
             }
         }
         assert!(found > 195, "{found} found");
-        // A file is synced when the next one is begun: what is damaged in one before the last was not torn.
+        // A file is synced before the next one is started, so invalid data in an earlier file is not a torn write.
         let mut harmless = 0;
         for (closed, path) in &moved_files {
             let good = fs::read(path).expect("reads");

@@ -1,4 +1,4 @@
-//! A process that writes the log is killed at any moment, again and again: what it was told to be durable is there.
+//! Crash tests of the shared log: a writer process is killed repeatedly, and every acknowledged write must survive.
 
 use std::{
     collections::BTreeMap,
@@ -23,13 +23,13 @@ use crate::{
 
 const DIR: &str = "GALOO_TEST_LOG_FOLDER";
 const SEED: &str = "GALOO_TEST_LOG_SEED";
-/// Small, so that files are closed, rewritten and removed all the time.
+/// Small, so that files are constantly rotated, rewritten and deleted.
 const LOG_BYTES: u64 = 1 << 20;
 const GROUPS: u64 = 5;
-/// Writes between two purges.
+/// The number of writes between two purges.
 const PURGE_WRITES: u64 = 5;
 
-/// A group as its log says: the last index, where it was cut, and the commit index of its hard state.
+/// A group's last index, truncated index and commit index, as stored in the log.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 struct GroupState {
     last: u64,
@@ -58,7 +58,7 @@ fn held(log: &SharedLog, group: u64) -> GroupState {
 
 fn entry(index: u64) -> Entry {
     let mut seed = index;
-    // Now and then one that is larger than a file of the log.
+    // Some entries are larger than a log file.
     let words = if random(&mut seed, 8) == 0 { 20_000 } else { 100 };
     let data: Vec<u8> = (0..words).flat_map(|_| random(&mut seed, u64::MAX).to_le_bytes()).collect();
     Entry { index, term: 1 + index / 7, data: data.into(), ..Default::default() }
@@ -68,12 +68,12 @@ fn random(state: &mut u64, below: u64) -> u64 {
     splitmix64(state) % below
 }
 
-/// A purge moves entries and removes the files that they were in, also of entries that are being read.
+/// Reads succeed while a purge moves the entries being read and deletes their files.
 #[test]
 fn entries_are_read_while_they_are_moved() {
     let dir = tempfile::tempdir().expect("a folder");
     let log = SharedLog::open(dir.path(), LOG_BYTES).expect("opens");
-    // What of each group is not cut; who reads keeps it from being cut, and not from being moved.
+    // Each group's live index range. The read lock prevents truncation, but not rewriting by a purge.
     let kept = RwLock::new([(1, 0); GROUPS as usize]);
     let done = AtomicBool::new(false);
     std::thread::scope(|scope| {
@@ -111,7 +111,7 @@ fn entries_are_read_while_they_are_moved() {
     });
 }
 
-/// The process that is killed: group 1 is written rarely, the others all the time; each is cut now and then.
+/// The child process that is killed. It writes group 1 rarely and the others constantly, and truncates each at random.
 #[test]
 fn writer() {
     let Ok(dir) = std::env::var(DIR) else { return };
@@ -125,7 +125,7 @@ fn writer() {
         let mut said = std::io::stdout();
         for round in 1.. {
             if round % PURGE_WRITES == 0 {
-                // Not if one is under way.
+                // Skipped if a purge is already pending.
                 let _ = purge.try_send(());
             }
             let mut writes = Vec::new();
@@ -157,7 +157,7 @@ fn writer() {
                 .map(|(GroupId(group), _)| (group, groups[group]))
                 .map(|(group, GroupState { last, cut, commit })| format!("held {group} {last} {cut} {commit}\n"))
                 .collect();
-            // Who listened is gone: so is the test.
+            // The parent test has exited.
             if said.write_all(lines.as_bytes()).and_then(|()| said.flush()).is_err() {
                 break;
             }
@@ -202,7 +202,7 @@ fn what_was_written_survives_the_death_of_its_process() {
     }
 }
 
-/// The engine moves a quiet group's entries to another file, they are cut, and the file that says so goes: they stay cut.
+/// Truncated entries stay gone, even if the engine had rewritten them and then deletes the file with the truncation.
 #[test]
 fn cut_entries_stay_gone() {
     let dir = tempfile::tempdir().expect("folder");

@@ -1,9 +1,9 @@
-//! How far the files are on the disk into which the engine moves records: a mark beside them.
+//! The sync marker: a small file that records how far raft-engine's rewrite files are durable.
 //!
-//! A purge moves records without syncing each, syncs them all, and only then removes the files that they came from. After
-//! a power cut a moved record may be torn and a later one whole, and both are where they came from. After the purge a
-//! record that does not read is a loss. The files alone do not tell one from the other; the mark, made durable behind each
-//! purge, does: what is before it was synced.
+//! A purge rewrites records without syncing each one, syncs them all, and only then deletes the source files. After a
+//! power loss during a purge, a rewritten record may be torn while a later one is valid, which is harmless because the
+//! source files still exist. After the purge, an invalid record is data loss. The log files alone cannot distinguish
+//! the two cases, so the marker is made durable after each purge: everything before it was synced.
 //!
 //! ```text
 //! synced   file u64 | bytes u64 | CRC-32 u32    (little-endian)
@@ -22,14 +22,14 @@ use crate::{Error, Result};
 const NAME: &str = "synced";
 const DRAFT: &str = "synced.draft";
 
-/// Moved records of earlier files, and of this one up to so many bytes, are on the disk.
+/// A position in the rewrite files. All files before `file`, and the first `bytes` bytes of `file`, are durable.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub(super) struct SyncPosition {
     pub(super) file: u64,
     pub(super) bytes: u64,
 }
 
-/// The mark of a log, and where it was looked last.
+/// A log's sync marker, with the number, length and modification time of the last rewrite file that it examined.
 pub(super) struct SyncMarker {
     dir: PathBuf,
     mark: SyncPosition,
@@ -41,7 +41,7 @@ fn failed(what: &str, path: &Path, error: &io::Error) -> Error {
 }
 
 impl SyncMarker {
-    /// Reads the mark of the log in a folder; before the first purge there is none.
+    /// Reads the marker of the log in `dir`. Before the first purge there is no marker file, and the position is zero.
     pub(super) fn read(dir: &Path) -> Result<Self> {
         let path = dir.join(NAME);
         let mark = match fs::read(&path) {
@@ -56,7 +56,8 @@ impl SyncMarker {
         self.mark
     }
 
-    /// A purge is done: all that was moved is synced.
+    /// Advances the marker to the end of the newest rewrite file. Called after a purge, which syncs all rewritten
+    /// records.
     pub(super) fn advance(&mut self) -> Result<()> {
         let Some((file, path)) = check::files(&self.dir, check::MOVED)?.pop_last() else { return Ok(()) };
         let looks = fs::metadata(&path).and_then(|data| Ok((file, data.len(), data.modified()?)));
@@ -64,7 +65,7 @@ impl SyncMarker {
         if self.looked == Some(looks) {
             return Ok(());
         }
-        // A purge that moved nothing synced nothing, and a new file's beginning may not be on the disk.
+        // A purge that rewrote nothing has synced nothing, so a new file's header may not be durable yet.
         File::open(&path).and_then(|file| file.sync_data()).map_err(|error| failed("sync", &path, &error))?;
         let content = fs::read(&path).map_err(|error| failed("read", &path, &error))?;
         let mark = SyncPosition { file, bytes: check::valid_bytes(&content, file) as u64 };
@@ -103,7 +104,7 @@ fn decode(bytes: &[u8]) -> Option<SyncPosition> {
 mod tests {
     use super::*;
 
-    /// The mark is byte for byte as it was, and no damage makes another one of it.
+    /// The encoding matches its golden bytes, and no bit flip or truncation decodes as another position.
     #[test]
     fn a_mark_is_as_it_was() {
         let (mark, golden) = (

@@ -1,4 +1,4 @@
-//! Stories of groups in which nothing happens, and of what wakes them.
+//! Tests of how groups hibernate and wake.
 
 use raft::eraftpb::MessageType;
 
@@ -7,7 +7,7 @@ use super::*;
 const SLEEPY: Limits = Limits { hibernate_ticks: 3, ..LIMITS };
 
 impl TestCluster {
-    /// A group that sleeps, with one command, and who leads it.
+    /// Returns a hibernating group with one applied command, and its leader.
     fn asleep(count: u64) -> (Self, usize) {
         let mut nodes = Self::with_limits(count, SLEEPY);
         let leader = nodes.leader();
@@ -17,7 +17,7 @@ impl TestCluster {
         (nodes, leader)
     }
 
-    /// Lets ticks pass; returns how many messages the group sent, and how many the nodes.
+    /// Runs `ticks` ticks. Returns the number of group messages and of liveness messages that were sent.
     fn pass(&mut self, ticks: usize) -> (usize, usize) {
         self.sent.clear();
         for _ in 0..ticks {
@@ -28,13 +28,13 @@ impl TestCluster {
         (sent(GROUP), sent(GroupId::NODES))
     }
 
-    /// The members that do not sleep, of those that are not cut off.
+    /// Returns the replicas that are neither hibernating nor partitioned.
     fn awake(&self) -> Vec<usize> {
         let is_awake = |at: &usize| !self.cut_off.contains(&(*at as u64 + 1)) && !self.loops[*at].is_hibernating(GROUP);
         (0..self.loops.len()).filter(is_awake).collect()
     }
 
-    /// Who leads, of those that are not cut off.
+    /// Returns the leaders that are not partitioned.
     fn leaders(&self) -> Vec<usize> {
         let leads = |at: &usize| {
             !self.cut_off.contains(&(*at as u64 + 1)) && self.loops[*at].role(GROUP).is_some_and(|role| role.leads)
@@ -42,7 +42,7 @@ impl TestCluster {
         (0..self.loops.len()).filter(leads).collect()
     }
 
-    /// Starts a node's process anew on its log.
+    /// Restarts a node from its log.
     fn restart(&mut self, at: usize, epoch: u64) {
         let log = self.loops[at].log.clone();
         let timing = Timing { seed: 7, epoch, ..Timing::default() };
@@ -81,7 +81,7 @@ fn a_follower_that_dies_wakes_nobody_and_is_served_when_it_comes_back() {
     nodes.cut_off.insert(dead as u64 + 1);
     assert_eq!(nodes.pass(100).0, 0);
     assert_eq!(nodes.awake(), [0; 0]);
-    // The others do not wait for it before they sleep again.
+    // The others hibernate again without waiting for the dead follower.
     nodes.loops[leader].propose(GROUP, Ticket(1), b"second").expect("proposed");
     nodes.pass(20);
     assert_eq!(nodes.awake(), [0; 0]);
@@ -111,7 +111,7 @@ fn a_new_leader_that_sleeps_keeps_no_log_for_a_dead_node_beyond_the_limits() {
     assert_eq!(nodes.loops[leader].log.groups().expect("reads")[0].1.truncated_index, last);
 }
 
-/// Both when it is silent, and when it is back before anybody misses it.
+/// Covers both a leader that goes silent and one that restarts before its peers notice.
 #[test]
 fn a_leader_that_dies_or_starts_anew_is_replaced() {
     let (mut nodes, old) = TestCluster::asleep(3);
@@ -129,7 +129,7 @@ fn a_leader_that_dies_or_starts_anew_is_replaced() {
     assert_eq!((nodes.awake(), nodes.leaders().len()), (vec![], 1));
 }
 
-/// It sleeps, and nobody tells it that the others have another leader.
+/// A partitioned, hibernating leader never learns of its successor, so its lease must expire first.
 #[test]
 fn a_leader_that_is_cut_off_asleep_does_not_read_by_itself() {
     let (mut nodes, old) = TestCluster::asleep(3);
@@ -143,7 +143,7 @@ fn a_leader_that_is_cut_off_asleep_does_not_read_by_itself() {
     assert_eq!(nodes.ask(old), None);
 }
 
-/// Nobody else hears of it that a member woke by itself: its leader must not go by what the member's node promises.
+/// The leader is not notified when a follower wakes on its own, yet it must stop counting that node's lease support.
 #[test]
 fn a_member_that_wakes_by_itself_is_not_counted_on() {
     let (mut nodes, leader) = TestCluster::asleep(3);
@@ -154,7 +154,7 @@ fn a_member_that_wakes_by_itself_is_not_counted_on() {
         assert!(!nodes.loops[follower].is_hibernating(GROUP));
     }
     for _ in 0..9 {
-        // What the nodes tell each other arrives, what is of the group does not.
+        // Deliver liveness messages, but drop the group's messages.
         nodes.now.0 += TICK_MS;
         nodes.loops.iter_mut().for_each(RaftLoop::tick);
         for at in 0..3 {
@@ -171,7 +171,7 @@ fn a_member_that_wakes_by_itself_is_not_counted_on() {
     assert_eq!(nodes.ask(leader), None);
 }
 
-/// What the members said of sleep to a leader that was replaced does not count when it leads again.
+/// Hibernation confirmations from an earlier term do not count when the same node leads again.
 #[test]
 fn a_leader_that_comes_back_calls_to_sleep_anew() {
     let mut nodes = TestCluster::with_limits(3, SLEEPY);

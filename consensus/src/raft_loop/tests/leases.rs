@@ -1,11 +1,11 @@
-//! Stories of leaders that read by themselves, and of when they must not.
+//! Tests of when a leader may and may not serve reads under its lease.
 
 use raft::eraftpb::MessageType;
 
 use super::*;
 
 impl TestCluster {
-    /// A group whose leader has a lease, with one command.
+    /// Returns a group with one applied command, and its leader, which holds a lease.
     fn with_lease() -> (Self, usize) {
         let mut nodes = Self::new(3);
         let leader = nodes.leader();
@@ -32,7 +32,7 @@ fn a_leader_with_a_lease_asks_nobody() {
     assert_eq!(ready_batch.messages, []);
 }
 
-/// A sole voter commits in the second half of a turn.
+/// A sole voter commits in the second half of a ready batch.
 #[test]
 fn readers_are_shown_what_is_committed_before_it_is_handed_out() {
     let mut nodes = TestCluster::new(1);
@@ -67,7 +67,7 @@ fn what_readers_must_see_is_applied_while_the_next_entry_is_written() {
     assert_eq!(nodes.loops[leader].leases().read_index(GROUP, nodes.now), Some(second.index));
 }
 
-/// It is stopped for two seconds. The others have another leader by then, which has committed more.
+/// The leader is paused while the others elect a new leader and commit another entry.
 #[test]
 fn a_leader_that_was_paused_does_not_read_by_itself() {
     let (mut nodes, old) = TestCluster::with_lease();
@@ -83,7 +83,7 @@ fn a_leader_that_was_paused_does_not_read_by_itself() {
     assert_eq!(nodes.ask(old), None);
 }
 
-/// As many ticks as one likes may come at once: what counts is the time that has passed.
+/// Ticks may arrive in bursts. Only elapsed clock time ends a lease promise.
 #[test]
 fn nobody_is_elected_while_a_lease_holds() {
     let (mut nodes, old) = TestCluster::with_lease();
@@ -103,7 +103,7 @@ fn nobody_is_elected_while_a_lease_holds() {
     assert!((600..=800).contains(&leased_ms), "{leased_ms}");
 }
 
-/// The new leader is elected while those who elect it have promised to stay with the old one.
+/// In a leadership transfer, the new leader is elected while the promises to the old one still hold.
 #[test]
 fn a_leader_that_hands_over_reads_by_itself_no_more() {
     let (mut nodes, old) = TestCluster::with_lease();
@@ -123,7 +123,7 @@ fn a_leader_that_hands_over_reads_by_itself_no_more() {
     assert_eq!(nodes.ask(old), None);
 }
 
-/// A member has promised something and does not know it any more.
+/// A restarted replica must honour a lease promise that it no longer remembers.
 #[test]
 fn a_member_that_starts_anew_votes_for_nobody_at_first() {
     let (mut nodes, leader) = TestCluster::with_lease();

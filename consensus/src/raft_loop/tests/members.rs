@@ -1,4 +1,4 @@
-//! Stories of members that come and go.
+//! Tests of membership changes.
 
 use std::collections::BTreeMap;
 
@@ -8,13 +8,13 @@ use raft::eraftpb::{Entry, MessageType};
 use super::*;
 use crate::members::Members;
 
-/// Nodes of which the first three are the members; the others have joined, and nobody knows them.
+/// A cluster whose first three nodes are the members. The other nodes have called `join` but are not yet added.
 struct Scenario {
     nodes: TestCluster,
     proposed: u64,
     now: u64,
     wanted: Members,
-    /// States that are on their way: to whom, and the tick at which they are there.
+    /// Snapshot transfers in progress: the recipient, the snapshot and the tick at which it arrives.
     pulls: Vec<(usize, SnapshotFetch, u64)>,
 }
 
@@ -37,13 +37,13 @@ impl Scenario {
         self.wanted = Members::voting(voters.to_vec());
     }
 
-    /// The node that leads, by the latest term that anybody has heard of.
+    /// Returns the leader with the highest term.
     fn leader(&self) -> Option<usize> {
         let terms = self.nodes.loops.iter().enumerate().filter_map(|(at, raft)| Some((raft.role(GROUP)?, at)));
         terms.filter(|(role, _)| role.leads).max_by_key(|(role, _)| role.term).map(|(_, at)| at)
     }
 
-    /// Passes a tick, in which a command is proposed, and carries the states that somebody needs.
+    /// Runs one tick, in which it proposes a command and advances the snapshot transfers.
     fn tick(&mut self) {
         self.nodes.now.0 += TICK_MS;
         for raft in &mut self.nodes.loops {
@@ -61,7 +61,7 @@ impl Scenario {
             let offer = SnapshotOffer { index: self.nodes.through[at], data: Bytes::new() };
             let _ = self.nodes.loops[at].offer(GROUP, offer);
         }
-        // Longer than a leader waits before it asks again.
+        // A transfer takes longer than the leader's resend interval.
         let (now, takes) = (self.now, LIMITS.resend_ticks + 5);
         self.now += 1;
         let begun = std::mem::take(&mut self.nodes.told.fetch).into_iter().map(|(at, fetch)| (at, fetch, now + takes));
@@ -72,7 +72,7 @@ impl Scenario {
         }
         self.nodes.settle();
         for (at, _, index) in std::mem::take(&mut self.nodes.told.installed) {
-            // Whoever has applied as much: the commands of an entry are the same everywhere.
+            // Copy the state from any node that has applied as far, since an entry is the same on all nodes.
             let whole = (0..self.nodes.loops.len()).filter(|other| *other != at && self.nodes.through[*other] >= index);
             let from = whole.max_by_key(|other| self.nodes.applied[*other].len()).expect("somebody offered it");
             let mut state: Vec<_> = self.nodes.applied[from].iter().filter(|(of, _)| *of <= index).cloned().collect();
@@ -82,7 +82,7 @@ impl Scenario {
         }
     }
 
-    /// Passes ticks until these are the members and all of them have applied the same.
+    /// Runs ticks until the membership is `voters`, then checks that all of them have applied the same commands.
     fn settles(&mut self, voters: &[u64]) {
         let members = Members::voting(voters.to_vec());
         for _ in 0..600 {
@@ -120,7 +120,7 @@ impl Scenario {
         self.nodes.loops.iter().all(|other| index(other) <= index(&self.nodes.loops[at]))
     }
 
-    /// Removes a member that is none any more, and lets it join again.
+    /// Destroys the replica of a former member and joins the group again.
     fn join_again(&mut self, at: usize) {
         self.nodes.loops[at].destroy(GROUP).expect("destroyed");
         self.pulls.retain(|(of, ..)| *of != at);
@@ -129,7 +129,7 @@ impl Scenario {
         self.nodes.loops[at].join(GROUP, 2).expect("joins");
     }
 
-    /// No entry is another on another node.
+    /// Checks that all nodes applied the same commands at each index.
     fn check(&self) {
         let mut known: BTreeMap<(u64, usize), &[u8]> = BTreeMap::new();
         for applied in &self.nodes.applied {
@@ -152,14 +152,15 @@ fn a_newcomer_takes_the_place_of_a_voter_also_of_the_leader() {
     scenario.settles(&others);
     scenario.check();
     assert!(scenario.nodes.applied[3].len() > 20, "the newcomer has all that was before");
-    // It comes back, and nobody took it for what it was.
+    // The old leader rejoins and must not be credited with its earlier progress.
     scenario.join_again(usize::try_from(leader - 1).expect("small"));
     scenario.want(&[1, 2, 3, 4]);
     scenario.settles(&[1, 2, 3, 4]);
     scenario.check();
 }
 
-/// Whoever is not a member any more is gone as soon as the leader says so, and then the leader dies for good: the others go on.
+/// The group survives if the former member disappears as soon as the leader reports convergence, and the leader then
+/// fails permanently.
 #[test]
 fn members_go_on_without_who_changed_them() {
     for lost in 0..20 {
@@ -174,7 +175,7 @@ fn members_go_on_without_who_changed_them() {
         while scenario.nodes.loops[leader].converged_members(GROUP) != Some(&expected) {
             ticks += 1;
             assert!(ticks < 600, "they are never settled");
-            // A member that hears nothing for a while, at another moment each time, does not learn what the others know.
+            // Partition one member briefly, at a different moment in each run, so that it misses part of the change.
             match ticks % 20 {
                 at if at == lost => drop(scenario.nodes.cut_off.insert(if leader == 2 { 2 } else { 3 })),
                 at if at == (lost + 5) % 20 => scenario.nodes.cut_off.clear(),
@@ -193,7 +194,7 @@ fn members_go_on_without_who_changed_them() {
     }
 }
 
-/// What a member answered before it was let go arrives late, when it is back with nothing: nobody votes on the strength of that.
+/// A late response from an earlier incarnation must not cause the empty, rejoined replica to be promoted.
 #[test]
 fn what_was_said_before_does_not_count_for_who_comes_back() {
     let mut scenario = Scenario::new(3);
@@ -219,7 +220,7 @@ fn what_was_said_before_does_not_count_for_who_comes_back() {
     }
     let matched = |scenario: &Scenario| scenario.nodes.loops[leader].replicas[&GROUP].progress(number(back)).0;
     assert_eq!(matched(&scenario), late.index, "the leader cannot know better yet");
-    // The first answer of its new life, which asks for a state.
+    // The new incarnation's first response, which requests a snapshot.
     let first = Message { priority: 1, reject: true, request_snapshot: 1, index: late.index, ..late.clone() };
     for answer in [first, late] {
         scenario.nodes.loops[leader].step(GROUP, answer).expect("steps");
@@ -231,8 +232,8 @@ fn what_was_said_before_does_not_count_for_who_comes_back() {
     scenario.check();
 }
 
-/// The members of before committed the change, and the record of it was written; the commit was not. Those who are members now
-/// need not commit it again: one of them may wait for this very state.
+/// The old members committed the change and the record was written, but the commit index was not. The new members must
+/// not have to commit it again, because one of them may be waiting for a snapshot of this very state.
 #[test]
 fn a_change_of_members_is_known_to_be_committed_after_a_crash() {
     let log = Arc::new(MemoryLog::default());
@@ -265,7 +266,8 @@ fn a_group_moves_to_other_nodes_altogether() {
     scenario.check();
 }
 
-/// A group that was split off begins with a state: who has none yet votes for who has it, never leads, and is sent it.
+/// A group created by a split starts from a state. A member that lacks the state votes for one that has it, does not
+/// become leader, and receives a snapshot.
 #[test]
 fn members_without_the_first_state_vote_and_do_not_lead() {
     for with_state in 0..3 {
@@ -293,8 +295,8 @@ fn members_without_the_first_state_vote_and_do_not_lead() {
     }
 }
 
-/// Members change at any moment, while nodes start anew and are cut off: no entry is lost or another, and the group comes to
-/// rest with the members that are wanted last.
+/// Under random membership changes, restarts and partitions, no entry is lost or diverges, and the group converges on
+/// the last target.
 #[test]
 fn members_change_under_faults() {
     for seed in 0..galoo_harness::tier::pick(20_u64, 100) {
@@ -316,7 +318,7 @@ fn members_change_under_faults() {
                 _ => {}
             }
             scenario.tick();
-            // Who is gone for good joins again; a leader that others have left behind does not know who that is.
+            // Removed nodes rejoin. A stale leader does not know which nodes were removed.
             if let Some(leader) = scenario.leader().filter(|leader| scenario.knows_last_members(*leader)) {
                 let members = scenario.nodes.loops[leader].members(GROUP).expect("here").clone();
                 let is_gone = |node: &u64| {

@@ -1,4 +1,4 @@
-//! Stories of a follower that needs what was cut off the log.
+//! Tests of snapshots for a follower that needs truncated entries, and of replacing a replica's state.
 
 use bytes::Bytes;
 use raft::eraftpb::MessageType;
@@ -12,7 +12,7 @@ struct Scenario {
 }
 
 impl Scenario {
-    /// A follower is cut off, `count` commands are committed without it, and the leader's log is cut.
+    /// Partitions a follower, commits `count` commands without it, and truncates the leader's log.
     fn without_a_follower(count: u64) -> Self {
         let mut nodes = TestCluster::with_limits(3, LIMITS);
         let leader = nodes.leader();
@@ -21,7 +21,7 @@ impl Scenario {
         scenario.ticks(20);
         scenario.nodes.cut_off.insert(behind as u64 + 1);
         (0..count).for_each(|number| scenario.propose(number));
-        // A new leader waits for all, for a while.
+        // A new leader retains the log for all voters for a while.
         scenario.ticks(20);
         let last = scenario.last();
         scenario.nodes.loops[leader].truncate_log(GROUP, last, 1).expect("cut");
@@ -74,7 +74,7 @@ impl Scenario {
         self.nodes.loops[at].log.record(GROUP).expect("record").expect("here")
     }
 
-    /// Ends the process of the node that is behind; a new one opens what the log holds.
+    /// Restarts the lagging node from its log.
     fn restart(&mut self, applied: u64) {
         let log = self.nodes.loops[self.behind].log.clone();
         let raft = RaftLoop::new(self.behind as u64 + 1, log, Timing { seed: 8, ..Timing::default() }).expect("new");
@@ -163,14 +163,14 @@ fn a_crash_leaves_the_old_state_or_the_new_whole() {
     let hard_state =
         |scenario: &Scenario| scenario.nodes.loops[behind].log.hard_state(GROUP).expect("reads").expect("is kept");
     let term = hard_state(&scenario).term;
-    // The turn is not written.
+    // Crash before the ready batch is written.
     scenario.nodes.loops[behind].install(GROUP, index, 42).expect("here");
     assert!(scenario.nodes.ready_batch(behind).writes.iter().any(|(_, write)| write.clear));
     scenario.restart(applied);
     assert_eq!(scenario.record(behind), old);
     scenario.ticks(10);
     let fetch = scenario.fetched();
-    // The turn is written, and nobody is told.
+    // Crash after the ready batch is written, but before its effects are processed.
     scenario.nodes.loops[behind].install(GROUP, fetch.index, 43).expect("here");
     let ready_batch = scenario.nodes.ready_batch(behind);
     scenario.nodes.loops[behind].log.write(&ready_batch.writes).expect("write");
@@ -214,7 +214,7 @@ fn a_place_that_is_not_needed_is_handed_back() {
 #[test]
 fn a_state_from_a_leader_that_is_gone_is_installed_all_the_same() {
     let mut scenario = Scenario::without_a_follower(30);
-    // The next leader cannot help with entries either.
+    // Truncate the next leader's log too, so that it cannot send the entries either.
     let (next, last) = ((scenario.leader + 2) % 3, scenario.last());
     scenario.nodes.loops[next].truncate_log(GROUP, last, 1).expect("cut");
     scenario.heal();
@@ -255,7 +255,7 @@ fn what_a_snapshot_jumps_over_has_an_unknown_outcome() {
 }
 
 impl Scenario {
-    /// All is well, and `count` commands are applied everywhere.
+    /// Returns a healthy group in which all nodes have applied `count` commands.
     fn with_commands(count: u64) -> Self {
         let mut nodes = TestCluster::with_limits(3, LIMITS);
         let leader = nodes.leader();
@@ -269,7 +269,7 @@ impl Scenario {
         self.nodes.loops[at].relocate(GROUP, index, keyspace).expect("writes").expect("the log reaches back")
     }
 
-    /// Goes on from a state with `index` applied.
+    /// Reopens a replica on a state that has applied `index`.
     fn reopen(&mut self, at: usize, index: u64) {
         self.nodes.applied[at].retain(|(applied, _)| *applied <= index);
         self.nodes.loops[at].open(GROUP, GroupRecord::default(), index).expect("opens");
@@ -277,7 +277,7 @@ impl Scenario {
     }
 }
 
-/// A member's state is damaged: it goes on from another's, which is older, and misses and repeats nothing.
+/// A replica with a corrupt state continues from an older copy, without skipping or repeating an entry.
 #[test]
 fn a_state_is_replaced_by_an_older_one_and_the_log_leads_on() {
     let mut scenario = Scenario::with_commands(9);
@@ -290,13 +290,13 @@ fn a_state_is_replaced_by_an_older_one_and_the_log_leads_on() {
     assert_eq!(scenario.relocate(at, last + 1, 42), None, "it is not committed yet");
     assert_eq!(scenario.relocate(at, index, 42), Some(vec![]));
     assert_eq!((scenario.record(at).keyspace, scenario.record(at).truncated_index), (42, index));
-    // The others go on meanwhile, and what they send is lost here.
+    // The others continue in the meantime, and their messages to this replica are lost.
     scenario.propose(100);
     scenario.reopen(at, index);
     scenario.propose(101);
     scenario.ticks(3);
     assert_eq!(scenario.nodes.applied[at], scenario.nodes.applied[scenario.leader]);
-    // As after a crash.
+    // A state from before the log's start is rejected.
     let refused = scenario.nodes.loops[at].relocate(GROUP, index - 1, 43).expect("reads");
     assert_eq!(refused, Err(LogTruncated { index: index - 1, truncated_index: index }));
     assert_eq!(scenario.record(at).keyspace, 42);
@@ -318,7 +318,7 @@ fn a_leader_whose_state_is_replaced_does_not_know_what_became_of_proposals() {
     assert_eq!(scenario.nodes.applied[old].last().map(|(_, data)| data.clone()), Some(b"101".to_vec()));
 }
 
-/// raft-rs #555: the leader would send entries below what matched and never hear of it again.
+/// Without the guard for raft-rs #555, the leader would resend entries below the matched index and stall.
 #[test]
 fn a_late_rejection_of_what_matched_changes_nothing() {
     let mut nodes = TestCluster::new(3);
@@ -332,7 +332,7 @@ fn a_late_rejection_of_what_matched_changes_nothing() {
     let (matched, next) = progress(&nodes);
     assert!(matched > 4 && next == matched + 1);
     let role = nodes.loops[leader].role(GROUP).expect("here");
-    // The follower is unreachable for a moment, so that the leader probes.
+    // Report the follower as unreachable, so that the leader starts probing.
     nodes.loops[leader].report_unreachable(GROUP, follower);
     let mut late = Message { from: follower, to: leader as u64 + 1, term: role.term, ..Default::default() };
     late.set_msg_type(MessageType::MsgAppendResponse);
