@@ -1,4 +1,4 @@
-//! `galoo bench`: Galoo's own load, through the harness that its peers are measured with.
+//! `galoo bench`: measures a cluster with the same load generator that is used to benchmark other databases.
 
 use clap::{Args, Subcommand};
 use galoo_client::{Client, Producer};
@@ -12,10 +12,10 @@ use crate::load_loop::{Load, Report, closed_loop};
 
 #[derive(Subcommand)]
 pub enum BenchCommand {
-    /// Append batches of events, each with a producer's number
+    /// Append batches of events, with producer batch numbers for deduplication
     #[command(after_help = "Example: galoo bench append --game bench --batch 100 --in-flight 64")]
     Append(AppendArgs),
-    /// Read a player's state, linearizable
+    /// Read player state with linearizable reads
     #[command(after_help = "Example: galoo bench get --game bench --in-flight 1 --connections 1")]
     Get(GetArgs),
 }
@@ -24,16 +24,16 @@ pub enum BenchCommand {
 pub struct AppendArgs {
     #[command(flatten)]
     connection: Connection,
-    /// The game; made with the defaults if it is missing
+    /// Game name; the game is created with the default settings if it does not exist
     #[arg(long, default_value = "bench")]
     game: String,
-    /// Events of a call
+    /// Events per request
     #[arg(long, default_value_t = 100)]
     batch: u64,
-    /// Bytes of an event: player, type and properties
+    /// Size of an event in bytes (player id, type and properties)
     #[arg(long, default_value_t = 200)]
     event_bytes: usize,
-    /// Batches have no numbers, so that shards keep nothing to know a repeat by
+    /// Send batches without batch numbers, so that shards keep no deduplication state
     #[arg(long)]
     without_producers: bool,
     #[command(flatten)]
@@ -44,17 +44,17 @@ pub struct AppendArgs {
 pub struct GetArgs {
     #[command(flatten)]
     connection: Connection,
-    /// The game; made with the defaults if it is missing
+    /// Game name; the game is created with the default settings if it does not exist
     #[arg(long, default_value = "bench")]
     game: String,
-    /// Players with a state of one cell, written first
+    /// Number of players to read; one cell is written for each before the measurement
     #[arg(long, default_value_t = 1_000)]
     players: u64,
     #[command(flatten)]
     load: Load,
 }
 
-/// Runs a load and prints its report.
+/// Runs a benchmark and prints its report.
 pub(super) async fn run(command: BenchCommand) -> Result<(), Failure> {
     let (connection, report) = match command {
         BenchCommand::Append(args) => (args.connection.clone(), append(args).await?),
@@ -69,7 +69,7 @@ pub(super) async fn run(command: BenchCommand) -> Result<(), Failure> {
     ))
 }
 
-/// Opens the load's connections, of which each client has one to each node, and makes the game.
+/// Creates enough clients for `load.connections` (each client connects to every node), and the game if it is missing.
 async fn clients(connection: &Connection, game: &str, load: Load) -> Result<Vec<Client>, Failure> {
     let nodes = connection.addr.split(',').count();
     let mut clients = Vec::new();
@@ -80,7 +80,7 @@ async fn clients(connection: &Connection, game: &str, load: Load) -> Result<Vec<
     Ok(clients)
 }
 
-/// Players that a worker appends events of.
+/// Number of distinct players in each worker's events.
 const PLAYERS: u64 = 1_000;
 
 async fn append(args: AppendArgs) -> Result<Report, Failure> {
@@ -131,14 +131,14 @@ async fn get(args: GetArgs) -> Result<Report, Failure> {
     let game = args.game;
     let report = closed_loop(args.load, move |worker, number| {
         let (client, game) = (clients[worker % clients.len()].clone(), game.clone());
-        // Far apart from call to call, so that no cache of the last row helps.
+        // Scatter consecutive reads across players, so that a cache of the last row does not help.
         let player = number.wrapping_mul(0x9e37_79b9_7f4a_7c15) % players;
         async move {
             let player_id = format!("bench-{player}");
             let (family, qualifier) = ("bench".to_owned(), "n".to_owned());
             let request = GetRequest { game, player_id, family, qualifier, ..Default::default() };
             let cells = client.get(request).await?;
-            anyhow::ensure!(cells.len() == 1, "bench-{player} has {} cells", cells.len());
+            anyhow::ensure!(cells.len() == 1, "expected 1 cell for bench-{player}, found {}", cells.len());
             Ok(())
         }
     });

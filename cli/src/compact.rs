@@ -1,4 +1,4 @@
-//! `galoo compact`: begins it on every node and waits until all are done.
+//! `galoo compact`: starts a manual compaction on every node and waits for all of them to finish.
 
 use std::{io::IsTerminal, time::Duration};
 
@@ -9,14 +9,15 @@ use serde_json::json;
 
 use super::{Connection, Failure, output};
 
-/// Between two questions how far it is.
+/// Interval between progress requests.
 const POLL_INTERVAL: Duration = Duration::from_millis(500);
 
 #[derive(Args)]
 pub struct CompactArgs {
+    /// Game name
     #[arg(long)]
     game: String,
-    /// Begin, and do not wait
+    /// Start the compaction and return without waiting
     #[arg(long)]
     no_wait: bool,
     #[command(flatten)]
@@ -37,7 +38,7 @@ pub(super) async fn compact(args: CompactArgs) -> Result<(), Failure> {
     while !args.no_wait && left(&told) > 0 {
         if std::io::stderr().is_terminal() {
             let segments: u64 = told.iter().map(|told| told.segments).sum();
-            output::say(format_args!("{} replicas to go, {segments} segments", left(&told)));
+            output::say(format_args!("{} replicas remaining, {segments} segments", left(&told)));
         }
         tokio::time::sleep(POLL_INTERVAL).await;
         for (client, told) in clients.iter().zip(&mut told) {
@@ -46,7 +47,7 @@ pub(super) async fn compact(args: CompactArgs) -> Result<(), Failure> {
     }
     let failed: u64 = told.iter().map(|told| told.shards_failed).sum();
     if failed > 0 {
-        let said = "replicas could not be compacted; their nodes' logs say why";
+        let said = "replicas could not be compacted; see the logs of their nodes";
         return Err(Failure::Failed(anyhow::anyhow!("{failed} {said}")));
     }
     if args.connection.json {

@@ -1,4 +1,4 @@
-//! Events and state from the command line: append, get, put, scan, tail.
+//! The commands that read and write events and player state: `append`, `get`, `put`, `scan` and `tail`.
 
 use std::{
     ffi::OsString,
@@ -27,7 +27,7 @@ use serde_json::json;
 
 use super::{Connection, Failure, output};
 
-/// A player's id: clap itself does not say which argument is not UTF-8.
+/// Returns a parser for player ids. Unlike clap's own error for invalid UTF-8, its error names the argument.
 pub(super) fn player_id() -> impl TypedValueParser<Value = String> {
     let text = |id: OsString| {
         let said = |id: OsString| format!("player_id is {id:?}; an id is 1 to {PLAYER_ID_BYTES_MAX} bytes of UTF-8");
@@ -38,20 +38,22 @@ pub(super) fn player_id() -> impl TypedValueParser<Value = String> {
 
 #[derive(Args)]
 pub struct AppendArgs {
-    /// The player
+    /// Player id
     #[arg(value_parser = player_id())]
     player: String,
-    /// The event's type
+    /// Event type
     event_type: String,
-    /// A JSON object
+    /// Event properties, as a JSON object
     #[arg(long, default_value = "{}")]
     properties: String,
-    /// Unix milliseconds [default: now]
+    /// Event time in Unix milliseconds [default: now]
     #[arg(long, allow_negative_numbers = true)]
     time: Option<i64>,
-    /// Your name for the event: one of the player's with the same id that was stored within a day is not stored again
+    /// Deduplication id: the event is skipped if the player has an event with this id within the game's event id window
+    /// (24h by default)
     #[arg(long, default_value = "", hide_default_value = true, value_name = "ID")]
     event_id: String,
+    /// Game name
     #[arg(long)]
     game: String,
     #[command(flatten)]
@@ -71,7 +73,7 @@ pub(super) async fn append(args: AppendArgs) -> Result<(), Failure> {
     if args.connection.json {
         output::line(json!({"events_stored": stored.stored}))
     } else if stored.stored == 0 {
-        output::line("an event with this id was stored before")
+        output::line("duplicate: an event with this id is already stored")
     } else {
         output::line(format_args!("stored {} event", stored.stored))
     }
@@ -79,33 +81,34 @@ pub(super) async fn append(args: AppendArgs) -> Result<(), Failure> {
 
 #[derive(Args)]
 pub struct GetArgs {
-    /// The player
+    /// Player id
     #[arg(value_parser = player_id())]
     player: String,
-    /// FAMILY or FAMILY:QUALIFIER [default: everything]
+    /// FAMILY or FAMILY:QUALIFIER [default: all cells]
     cell: Option<String>,
-    /// Of the family, qualifiers that begin so
+    /// Read only the family's qualifiers with this prefix
     #[arg(long, requires = "cell", conflicts_with_all = ["from", "to"])]
     prefix: Option<String>,
-    /// Of the family, qualifiers from this one on
+    /// Read only the family's qualifiers from this one (inclusive)
     #[arg(long, requires = "cell")]
     from: Option<String>,
-    /// Of the family, qualifiers before this one
+    /// Read only the family's qualifiers before this one (exclusive)
     #[arg(long, requires = "cell")]
     to: Option<String>,
-    /// As it was at this time (Unix milliseconds)
+    /// Read the state as of this time (Unix milliseconds)
     #[arg(long, value_name = "MS")]
     as_of: Option<u64>,
-    /// So many values of each cell, the newest first, as far as its family keeps them
+    /// Number of versions to read per cell, newest first; limited by the versions that the family retains
     #[arg(long, value_name = "COUNT", default_value_t = 1)]
     versions: u32,
+    /// Game name
     #[arg(long)]
     game: String,
     #[command(flatten)]
     connection: Connection,
 }
 
-/// A cell as JSON.
+/// Returns the JSON form of a cell.
 pub(super) fn cell_json(cell: &galoo_proto::value::Cell) -> serde_json::Value {
     let value = cell.value.as_ref().map(output::value_json);
     let expires_ms = Some(cell.expires_ms).filter(|expires_ms| *expires_ms > 0);
@@ -118,13 +121,13 @@ pub(super) fn cell_json(cell: &galoo_proto::value::Cell) -> serde_json::Value {
     })
 }
 
-/// Parts FAMILY:QUALIFIER; without a colon it is a family.
+/// Splits `FAMILY:QUALIFIER`. Without a colon, the qualifier is empty.
 fn cell_name(cell: &str) -> (String, String) {
     let (family, qualifier) = cell.split_once(':').unwrap_or((cell, ""));
     (family.to_owned(), qualifier.to_owned())
 }
 
-/// The last moment of a millisecond.
+/// Returns the last HLC timestamp within the Unix millisecond `ms`.
 fn end_of(ms: u64) -> Result<Hlc, Failure> {
     let next = ms.checked_add(1).filter(|next| *next < 1 << 48);
     let next =
@@ -166,68 +169,68 @@ pub(super) async fn get(args: GetArgs) -> Result<(), Failure> {
 #[command(group(ArgGroup::new("change").required(true).args(["value", "increment", "append", "add", "remove", "delete"])))]
 #[command(group(ArgGroup::new("condition").args(["if_absent", "if_exists", "if_equals", "if_version"])))]
 pub struct PutArgs {
-    /// The player
+    /// Player id
     #[arg(value_parser = player_id())]
     player: String,
-    /// FAMILY:QUALIFIER
+    /// Cell to change, as FAMILY:QUALIFIER
     #[arg(required_unless_present = "delete")]
     cell: Option<String>,
-    /// The new value: JSON (a number, true, null, "text", an object); anything else is taken as text. Where the family is
-    /// declared with a kind: that
+    /// New value, parsed as the family's declared kind if it has one, otherwise as JSON, otherwise as a string
     #[arg(allow_negative_numbers = true)]
     value: Option<String>,
-    /// Add to an integer instead
+    /// Add this amount to an integer cell
     #[arg(long, value_name = "BY", allow_negative_numbers = true)]
     increment: Option<i64>,
-    /// Refuse to go below
+    /// Reject the increment if the result would be below this value
     #[arg(long, requires = "increment", allow_negative_numbers = true)]
     floor: Option<i64>,
-    /// Refuse to go above
+    /// Reject the increment if the result would be above this value
     #[arg(long, requires = "increment", allow_negative_numbers = true)]
     ceiling: Option<i64>,
-    /// Add to the end of a list instead
+    /// Append this value to a list
     #[arg(long, value_name = "VALUE", allow_negative_numbers = true)]
     append: Option<String>,
-    /// Keep so many elements of the list, the newest [default: all]
+    /// Keep only this many of the list's newest elements [default: all]
     #[arg(long, value_name = "COUNT", requires = "append", value_parser = clap::value_parser!(u32).range(1..))]
     keep: Option<u32>,
-    /// Add to a set instead
+    /// Add this value to a set
     #[arg(long, value_name = "VALUE", allow_negative_numbers = true)]
     add: Option<String>,
-    /// Remove from a set instead
+    /// Remove this value from a set
     #[arg(long, value_name = "VALUE", allow_negative_numbers = true)]
     remove: Option<String>,
-    /// Delete instead: the cell, with FAMILY alone all of the family, with neither all of the player
+    /// Delete the cell, the whole family (FAMILY alone), or all of the player's cells (no cell argument)
     #[arg(long)]
     delete: bool,
-    /// Only if the cell is not there
+    /// Apply only if the cell does not exist
     #[arg(long)]
     if_absent: bool,
-    /// Only if the cell is there
+    /// Apply only if the cell exists
     #[arg(long)]
     if_exists: bool,
-    /// Only if the cell has this value
+    /// Apply only if the cell has this value
     #[arg(long, value_name = "VALUE", allow_negative_numbers = true)]
     if_equals: Option<String>,
-    /// Only if the cell (when all of the player is deleted: the row) was last changed by this version; 0: if it is not there
+    /// Apply only if the cell (or the row, when deleting all cells) has this version; 0 means that it does not exist
     #[arg(long, value_name = "VERSION")]
     if_version: Option<u64>,
-    /// The new value expires so long after: 500ms, 90s, 15m, 12h, 30d; or never [default: as the family says]
+    /// Time to live of the new value: 500ms, 90s, 15m, 12h, 30d or never [default: the family's TTL]
     #[arg(long, value_name = "TIME", conflicts_with = "delete", value_parser = duration_or_never_ms)]
     ttl: Option<u64>,
-    /// Store an event of this type with the change
+    /// Store an event of this type atomically with the change
     #[arg(long, value_name = "TYPE")]
     event: Option<String>,
-    /// The event's properties, a JSON object
+    /// Properties of that event, as a JSON object
     #[arg(long, requires = "event", default_value = "{}")]
     properties: String,
+    /// Game name
     #[arg(long)]
     game: String,
     #[command(flatten)]
     connection: Connection,
 }
 
-/// Reads a value as people type it, of the kind that its family holds.
+/// Parses a command-line value as `kind`, the declared kind of its family.
 fn parse_value(text: &str, kind: ValueKind) -> Result<Value, Failure> {
     let json = || serde_json::from_str::<serde_json::Value>(text).ok();
     let parsed = match kind {
@@ -240,10 +243,10 @@ fn parse_value(text: &str, kind: ValueKind) -> Result<Value, Failure> {
         ValueKind::Json => json().map(|_| Kind::Json(text.to_owned())),
     };
     let kind = match kind {
-        ValueKind::Bytes => "bytes, in hexadecimal digits".to_owned(),
+        ValueKind::Bytes => "bytes (as hexadecimal digits)".to_owned(),
         kind => kind.as_str_name().to_lowercase(),
     };
-    let said = || Failure::Refused(format!("value is {text:?}; its family holds {kind}"));
+    let said = || Failure::Refused(format!("value is {text:?}, but its family is declared as {kind}"));
     parsed.map(|kind| Value { kind: Some(kind) }).ok_or_else(said)
 }
 
@@ -253,7 +256,7 @@ fn bytes_of_hex(text: &str) -> Option<Vec<u8>> {
     digits.chunks(2).map(|pair| u8::try_from(pair[0] * 16 + pair[1]).ok()).collect()
 }
 
-/// Reads a value of any kind.
+/// Parses a value of unknown kind: as JSON if possible, otherwise as a string.
 fn guessed_value(text: &str) -> Value {
     let kind = match serde_json::from_str::<serde_json::Value>(text) {
         Ok(serde_json::Value::Null) => Kind::Null(Null::Null.into()),
@@ -270,9 +273,7 @@ fn guessed_value(text: &str) -> Value {
     Value { kind: Some(kind) }
 }
 
-/// The change that the arguments ask for, of the cell that they name.
-///
-/// The elements of a list or set are of any kind.
+/// Builds the mutation that `args` describe. `kind` applies only to a put; list and set elements may be of any kind.
 fn mutation(args: &PutArgs, kind: ValueKind, family: String, qualifier: String) -> Result<Mutation, Failure> {
     let null = i32::from(Null::Null);
     let change = if args.delete {
@@ -345,38 +346,38 @@ pub(super) async fn put(args: PutArgs) -> Result<(), Failure> {
 
 #[derive(Args)]
 pub struct ScanArgs {
-    /// Only this player's events, in order of time
+    /// Read only this player's events, in time order
     #[arg(long, value_parser = player_id())]
     player: Option<String>,
-    /// From this time on (Unix milliseconds)
+    /// Start of the event time range, inclusive (Unix milliseconds)
     #[arg(long, allow_negative_numbers = true)]
     from: Option<i64>,
-    /// Before this time (Unix milliseconds)
+    /// End of the event time range, exclusive (Unix milliseconds)
     #[arg(long, allow_negative_numbers = true)]
     to: Option<i64>,
-    /// Only events of this type; may be given several times
+    /// Read only events of this type; repeatable
     #[arg(long = "type")]
     event_types: Vec<String>,
-    /// Only events of which this holds: NAME=VALUE, !=, <, <=, >, >=, NAME (it is there) or !NAME (it is not); may be given
-    /// several times
+    /// Filter by property: NAME=VALUE (or !=, <, <=, >, >=), NAME (exists) or !NAME (is absent); repeatable
     #[arg(long = "where", value_name = "CONDITION", value_parser = condition)]
     conditions: Vec<PropertyCondition>,
-    /// Only these properties, separated by commas
+    /// Print only these properties (comma-separated)
     #[arg(long, value_name = "NAMES", value_delimiter = ',')]
     properties: Option<Vec<String>>,
-    /// At most so many events; 0: all
+    /// Maximum number of events; 0 means no limit
     #[arg(long, default_value_t = 0)]
     limit: u64,
-    /// The newest events first; of all players shard by shard
+    /// Print the newest events first; without --player, shard by shard
     #[arg(long)]
     newest_first: bool,
+    /// Game name
     #[arg(long)]
     game: String,
     #[command(flatten)]
     connection: Connection,
 }
 
-/// Reads a condition of a property.
+/// Parses a `--where` condition.
 fn condition(text: &str) -> Result<PropertyCondition, String> {
     let null = i32::from(Null::Null);
     let found = text.find(['=', '!', '<', '>']).filter(|at| *at > 0);
@@ -388,7 +389,7 @@ fn condition(text: &str) -> Result<PropertyCondition, String> {
         return Ok(PropertyCondition { name: name.to_owned(), test: Some(test) });
     };
     let (name, rest) = text.split_at(at);
-    // Longer signs first.
+    // Two-character operators come first, so that `<=` is not parsed as `<`.
     let signs = ["!=", "<=", ">=", "=", "<", ">"];
     let signed = signs.iter().find_map(|sign| Some((*sign, guessed_value(rest.strip_prefix(sign)?))));
     let asked = signed.map(|(sign, value)| match sign {
@@ -399,7 +400,7 @@ fn condition(text: &str) -> Result<PropertyCondition, String> {
         ">" => Asked::Greater(value),
         _ => Asked::Equals(value),
     });
-    let test = asked.ok_or_else(|| "it must be NAME=VALUE, !=, <, <=, >, >=, NAME or !NAME".to_owned())?;
+    let test = asked.ok_or_else(|| "expected NAME=VALUE (or !=, <, <=, >, >=), NAME or !NAME".to_owned())?;
     Ok(PropertyCondition { name: name.to_owned(), test: Some(test) })
 }
 
@@ -455,34 +456,35 @@ pub(super) async fn scan(args: ScanArgs) -> Result<(), Failure> {
 
 #[derive(Args)]
 pub struct TailArgs {
-    /// Begin with the first event instead of the next one
+    /// Start at the first stored event instead of the next new one
     #[arg(long)]
     from_start: bool,
-    /// Begin behind this event of a shard, as in s3:120; may be given for several
+    /// Start after this position in a shard, such as s3:120; repeatable
     #[arg(long, value_name = "SHARD:SEQ", value_parser = position)]
     after: Vec<ShardPosition>,
-    /// End behind this event of a shard, and read no other; may be given for several
+    /// Stop after this position in a shard, and read only the shards named this way; repeatable
     #[arg(long, value_name = "SHARD:SEQ", value_parser = position)]
     through: Vec<ShardPosition>,
-    /// End behind the events that are stored by now
+    /// Stop after the events that are already stored
     #[arg(long)]
     until_now: bool,
-    /// End after so many events; 0: never
+    /// Stop after this many events; 0 means no limit
     #[arg(long, default_value_t = 0)]
     limit: usize,
+    /// Game name
     #[arg(long)]
     game: String,
     #[command(flatten)]
     connection: Connection,
 }
 
-/// Reads the place of an event.
+/// Parses a shard position such as `s3:120`.
 fn position(text: &str) -> Result<ShardPosition, String> {
     let read = |(shard, seq): (&str, &str)| {
         let shard = shard.strip_prefix('s').unwrap_or(shard).parse().ok()?;
         Some(ShardPosition { shard, seq: seq.parse().ok()? })
     };
-    text.split_once(':').and_then(read).ok_or_else(|| "it must be SHARD:SEQ, as in s3:120".to_owned())
+    text.split_once(':').and_then(read).ok_or_else(|| "expected SHARD:SEQ, such as s3:120".to_owned())
 }
 
 pub(super) async fn tail(args: TailArgs) -> Result<(), Failure> {
@@ -492,7 +494,7 @@ pub(super) async fn tail(args: TailArgs) -> Result<(), Failure> {
     let ends = until_now || !request.through.is_empty();
     let mut pages = client.tail(request).await?.boxed();
     if !ends && std::io::stderr().is_terminal() {
-        output::say("following; Ctrl-C ends");
+        output::say("waiting for events; press Ctrl-C to stop");
     }
     let mut left = if args.limit == 0 { usize::MAX } else { args.limit };
     while let Some(page) = pages.next().await {
@@ -530,7 +532,7 @@ mod tests {
         let words = [&["galoo", "put", "--game", "g", "ann", "s:x"], change].concat();
         match Cli::try_parse_from(&words).map(|cli| cli.command) {
             Ok(Command::Put(args)) => args,
-            Ok(_) => panic!("{words:?} is no put"),
+            Ok(_) => panic!("{words:?} is not a put command"),
             Err(error) => panic!("{words:?}: {error}"),
         }
     }

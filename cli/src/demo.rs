@@ -1,10 +1,12 @@
-//! `galoo demo`: a cluster of three on this machine, a million events, a node killed on the way, the answers, and the
-//! proofs that nothing went wrong.
+//! `galoo demo`: starts a local three-node cluster, loads events while it kills and restarts a node, runs queries, and
+//! verifies the results.
 //!
-//! The nodes are processes of this same binary with folders and ports of their own; the demo speaks to them as anybody
-//! would: with the client library, the command line and SQL over the Postgres protocol. It ends its processes and removes
-//! their folders however it ends itself, unless it was asked to keep them or a proof failed. It ends also when nobody reads
-//! what it says any more.
+//! The nodes are child processes of this binary, each with its own data directory and ports. The demo uses only public
+//! interfaces: the client library, the command line and the Postgres protocol. It stops the nodes when it finishes,
+//! fails, receives a signal or finds standard output closed. It then removes their directories, unless `--keep` is set
+//! or the run failed.
+//!
+//! The human-readable output fits one screen (35 lines). `--json` reports more queries and all their rows.
 
 mod checks;
 mod cluster;
@@ -41,48 +43,48 @@ pub struct DemoArgs {
     /// Load this file (NDJSON, plain, gzip or zstd) instead of a simulated game
     #[arg(long, value_name = "FILE")]
     data: Option<PathBuf>,
-    /// Events of the simulated game
+    /// Number of events to simulate
     #[arg(long, default_value_t = 1_000_000, conflicts_with = "data")]
     events: u64,
-    /// Where the simulation's chance comes from
+    /// Random seed of the simulation
     #[arg(long, default_value_t = 1, conflicts_with = "data")]
     seed: u64,
-    /// End after the proofs, with exit code 1 when one failed, instead of serving until Ctrl-C
+    /// Exit after the checks instead of serving until Ctrl-C; the exit code is 1 if a check failed
     #[arg(long)]
     once: bool,
-    /// Make the nodes' folders in this one [default: the system's folder for temporary files]
-    #[arg(long, value_name = "FOLDER")]
+    /// Create the nodes' data directories under this directory [default: the system's temporary directory]
+    #[arg(long, value_name = "DIR")]
     dir: Option<PathBuf>,
-    /// Keep the nodes' folders
+    /// Keep the nodes' data directories on exit
     #[arg(long)]
     keep: bool,
-    /// Print one JSON object in the end
+    /// Print one JSON object at the end, with the complete results of all queries
     #[arg(long)]
     json: bool,
 }
 
-/// The demo's game.
+/// Name of the game that the demo creates.
 const GAME: &str = "demo";
-/// The rollup that is kept while events come in.
+/// Name of the rollup that is maintained during the load.
 const ROLLUP: &str = "per_hour";
-/// What the rollup holds, asked of the raw events.
+/// The rollup's query. It is also run on the raw events to check the rollup.
 const ROLLUP_SELECT: &str = "SELECT time_bucket('1 hour', event_time) AS bucket, event_type, count(*) AS events, \
                              count(distinct player_id) AS players FROM events GROUP BY 1, 2";
-/// The leader is killed when so much is loaded, in thousandths.
+/// Progress of the load, in thousandths, at which a leader is killed.
 const KILL_AT_PERMILLE: u64 = 400;
-/// A replica that is so long behind has failed to catch up.
+/// Time limit for a replica to catch up.
 const CATCH_UP_MAX: Duration = Duration::from_secs(120);
-/// How often a node is asked how far it is.
+/// Interval between status requests.
 const POLL_INTERVAL: Duration = Duration::from_millis(100);
 
-/// Runs the demo until it is over, until Ctrl-C, or until nobody reads what it says.
+/// Runs the demo until it finishes, a signal arrives or standard output is closed.
 pub(super) async fn run(args: DemoArgs) -> Result<(), Failure> {
     let mut signals = Signals::new()?;
     let mut builder = tempfile::Builder::new();
     builder.prefix("galoo-demo-");
     let directory = match &args.dir {
-        Some(dir) => builder.tempdir_in(dir).with_context(|| format!("cannot make a folder in {}", dir.display())),
-        None => builder.tempdir().context("cannot make a temporary folder"),
+        Some(dir) => builder.tempdir_in(dir).with_context(|| format!("cannot create a directory in {}", dir.display())),
+        None => builder.tempdir().context("cannot create a temporary directory"),
     }?;
     let mut cluster = Cluster::new(directory.path())?;
     let mut tell = Reporter::new(args.json);
@@ -90,11 +92,11 @@ pub(super) async fn run(args: DemoArgs) -> Result<(), Failure> {
         done = story(&args, &mut cluster, &mut tell) => Some(done),
         () = signals.any() => None,
     };
-    // Who reads no further ends it as a signal does.
+    // A closed standard output is treated like a signal.
     let done = done.filter(|done| !matches!(done, Err(Failure::BrokenPipe)));
     if let Some(Ok(())) = &done
         && !args.once
-        && tell.line("The cluster is up until Ctrl-C.").is_ok()
+        && tell.line("The cluster is running. Press Ctrl-C to stop it.").is_ok()
     {
         signals.any().await;
     }
@@ -102,15 +104,15 @@ pub(super) async fn run(args: DemoArgs) -> Result<(), Failure> {
     cluster.stop();
     if args.keep || matches!(done, Some(Err(_))) {
         let kept = directory.keep();
-        // They are kept whether somebody reads it or not.
-        let _ = tell.line(&format!("The nodes' folders and logs are kept in {}", kept.display()));
+        // The directories are kept even if this line cannot be printed.
+        let _ = tell.line(&format!("The nodes' data directories and logs are kept in {}", kept.display()));
     } else {
-        directory.close().context("cannot remove the nodes' folders")?;
+        directory.close().context("cannot remove the data directories")?;
     }
     done.unwrap_or_else(|| Err(anyhow::anyhow!("interrupted").into()))
 }
 
-/// What ends the demo from outside.
+/// The signals that stop the demo.
 struct Signals {
     interrupt: Signal,
     terminate: Signal,
@@ -135,7 +137,7 @@ async fn story(args: &DemoArgs, cluster: &mut Cluster, tell: &mut Reporter) -> R
         Some(file) => Source::File(file.clone()),
         None => Source::Game(Config::new(args.seed, args.events)),
     };
-    tell.line(&format!("Galoo demo: {}\n", source.title()))?;
+    tell.line(&format!("Galoo demo: {}", source.title()))?;
     let client = formed(cluster, tell).await?;
     let (meter, progress) = loader::meter(&source, tell)?;
     let started = Instant::now();
@@ -145,14 +147,13 @@ async fn story(args: &DemoArgs, cluster: &mut Cluster, tell: &mut Reporter) -> R
     if let Err(Failure::BrokenPipe) = disaster {
         return disaster;
     }
-    let loaded = load.join_next().await.context("the load")?.context("the load")??;
+    let loaded = load.join_next().await.context("the load task is missing")?.context("the load task failed")??;
     tell.end();
     told(&loaded, started, tell)?;
     disaster?;
     let mut sql = Sql::connect(cluster.pg()).await?;
-    tell.heading(&format!("Answers, asked through the Postgres protocol of {}", cluster.last_started()))?;
-    queries::all(&mut sql, tell).await?;
-    tell.heading("Proofs")?;
+    queries::all(&mut sql, &cluster.last_started(), tell).await?;
+    tell.heading("Checks")?;
     checks::rollup_is_raw(&mut sql, tell).await?;
     checks::acknowledged_is_stored(&mut sql, &loaded, tell).await?;
     checks::same_everywhere(cluster, &loaded, tell).await?;
@@ -160,7 +161,7 @@ async fn story(args: &DemoArgs, cluster: &mut Cluster, tell: &mut Reporter) -> R
     tell.verdict()
 }
 
-/// Starts the nodes, makes a cluster of them, a game and its rollup.
+/// Starts the nodes, initializes the cluster, and creates the game and its rollup.
 async fn formed(cluster: &mut Cluster, tell: &mut Reporter) -> Result<Client, Failure> {
     let started = Instant::now();
     cluster.start().await?;
@@ -168,35 +169,33 @@ async fn formed(cluster: &mut Cluster, tell: &mut Reporter) -> Result<Client, Fa
     let game = client.create_game(GAME, 0, 0).await?;
     let mut sql = Sql::connect(cluster.pg()).await?;
     sql.rows(&format!("CREATE ROLLUP {ROLLUP} AS {ROLLUP_SELECT}")).await?;
-    tell.table("nodes", "nodes", &["node", "gRPC", "Postgres", "HTTP", "process"], cluster.rows())?;
+    tell.table("nodes", &["node", "gRPC", "Postgres", "HTTP", "process"], cluster.rows(), usize::MAX)?;
     let (shards, replicas) = (game.shards, game.replicas);
     tell.line(&format!(
-        "Three nodes formed a cluster, made the game {GAME} with {shards} shards of {replicas} replicas each and the \
-         rollup {ROLLUP} in {}.\n",
+        "Three nodes formed a cluster in {}: game {GAME}, {shards} shards with {replicas} replicas, rollup {ROLLUP}.\n",
         seconds(started.elapsed())
     ))?;
     Ok(client)
 }
 
-/// Kills the node that leads a shard, sees the load go on, starts the node again and sees it catch up.
+/// Kills a shard leader during the load, measures the outage, restarts the node and waits for it to catch up.
 async fn disaster(
     cluster: &mut Cluster,
     tell: &mut Reporter,
     mut progress: watch::Receiver<loader::Progress>,
 ) -> Result<(), Failure> {
-    // The load ends first where there is little of it: the node dies all the same.
+    // A small load may finish first. The node is killed in that case too.
     let _ = progress.wait_for(|progress| progress.permille >= KILL_AT_PERMILLE).await;
     let (victim, shard, leads, shards) = cluster.leader().await?;
     let process = cluster.kill(victim).await?;
     let before = *progress.borrow();
     tell.line(&format!(
-        "{} events in: kill -9 {process}, which is {}; it led s{shard} and {} of {shards} shards.",
-        grouped(before.events),
+        "Killed {} (kill -9 {process}) after {} events. It led {leads} of {shards} shards, including s{shard}.",
         cluster.name(victim),
-        leads,
+        grouped(before.events),
     ))?;
     let pause = longest_pause(&mut progress, before.events + loader::ON_THE_WAY_MAX).await;
-    tell.line(&format!("The load goes on by itself: the longest wait for an answer was {}.", seconds(pause)))?;
+    tell.line(&format!("The load continued. The longest wait for an acknowledgement was {}.", seconds(pause)))?;
     let target = cluster.applied().await?;
     cluster.start_again(victim).await?;
     let back = Instant::now();
@@ -213,7 +212,7 @@ async fn disaster(
         json!({"killed": cluster.name(victim), "pause_s": pause.as_secs_f64(), "behind": lag,
                "caught_up_s": back.elapsed().as_secs_f64()}),
         &format!(
-            "{} is back, {} log entries behind the others' {}, and has caught up after {}.",
+            "Restarted {}. It was missing {} of {} log entries and caught up in {}.",
             cluster.name(victim),
             grouped(lag),
             grouped(index),
@@ -222,7 +221,7 @@ async fn disaster(
     )
 }
 
-/// Returns the longest time without an acknowledgement until `events` are acknowledged or the load is over.
+/// Returns the longest gap between acknowledgements until `events` are acknowledged or the load ends.
 async fn longest_pause(progress: &mut watch::Receiver<loader::Progress>, events: u64) -> Duration {
     let (mut last, mut longest) = (Instant::now(), Duration::ZERO);
     while progress.borrow().events < events && progress.changed().await.is_ok() {
@@ -232,32 +231,32 @@ async fn longest_pause(progress: &mut watch::Receiver<loader::Progress>, events:
     longest
 }
 
-/// Says what was loaded and how fast.
+/// Reports the size and throughput of the load.
 fn told(loaded: &Loaded, started: Instant, tell: &mut Reporter) -> Result<(), Failure> {
     let elapsed = started.elapsed().as_secs_f64();
-    #[expect(clippy::cast_precision_loss, clippy::cast_possible_truncation, clippy::cast_sign_loss, reason = "a rate")]
+    #[expect(clippy::cast_precision_loss, clippy::cast_possible_truncation, clippy::cast_sign_loss, reason = "display")]
     let rate = (loaded.events as f64 / elapsed) as u64;
     let changes = match loaded.changes {
         0 => String::new(),
-        changes => format!(" and {} changes of players' state", grouped(changes)),
+        changes => format!(" and {} state mutations", grouped(changes)),
     };
     tell.fact(
         "load",
         json!({"events": loaded.events, "changes": loaded.changes, "seconds": elapsed, "events_per_s": rate}),
         &format!(
-            "{} events{changes} are acknowledged after {elapsed:.1} s: {} events/s, outage and all.",
+            "Loaded {} events{changes} in {elapsed:.1} s: {} events/s, including the outage.",
             grouped(loaded.events),
             grouped(rate)
         ),
     )
 }
 
-/// Says how to reach the cluster.
+/// Prints commands that connect to the cluster.
 fn connect(cluster: &Cluster, tell: &mut Reporter) -> Result<(), Failure> {
     let (grpc, pg) = (cluster.grpc(), cluster.pg());
     let galoo = cluster.binary().display();
     tell.heading("Connect")?;
     tell.line(&format!("  psql \"host={} port={} dbname={GAME} user=galoo\"", pg.ip(), pg.port()))?;
     tell.line(&format!("  {galoo} sql --addr {grpc} --game {GAME}"))?;
-    tell.line(&format!("  {galoo} status --addr {grpc}\n"))
+    tell.line(&format!("  {galoo} status --addr {grpc}"))
 }

@@ -1,4 +1,4 @@
-//! `galoo family`: set, list, drop.
+//! `galoo family`: declares, lists and drops the column families of player state.
 
 use clap::{Subcommand, ValueEnum};
 use galoo_proto::{
@@ -12,20 +12,21 @@ use super::{Connection, Failure, output};
 
 #[derive(Subcommand)]
 pub enum FamilyCommand {
-    /// Declare a family of cells, or declare it anew; it holds for what is written from then on
+    /// Declare a column family or replace its declaration; applies to later writes
     #[command(after_help = "Example: galoo family set --game rpg inventory --versions 3 --ttl 30d --kind int")]
     Set {
-        /// Its name, 1 to 64 bytes
+        /// Family name, 1 to 64 bytes
         name: String,
-        /// Keep so many newest values of each cell
+        /// Number of versions to keep per cell
         #[arg(long, default_value_t = 1, value_name = "COUNT", value_parser = clap::value_parser!(u32).range(1..=i64::from(CELL_VERSIONS_MAX)))]
         versions: u32,
-        /// What is written expires so long after: 500ms, 90s, 15m, 12h, 30d [default: never]
+        /// Time to live of written values: 500ms, 90s, 15m, 12h, 30d [default: never]
         #[arg(long, value_name = "TIME", value_parser = duration_ms)]
         ttl: Option<u64>,
-        /// What its values are: `galoo put` takes text as that
+        /// Kind of the values, which `galoo put` uses to parse its input
         #[arg(long, default_value = "any")]
         kind: Kind,
+        /// Game name
         #[arg(long)]
         game: String,
         #[command(flatten)]
@@ -34,16 +35,18 @@ pub enum FamilyCommand {
     /// List a game's declared families
     #[command(after_help = "Example: galoo family list --game rpg")]
     List {
+        /// Game name
         #[arg(long)]
         game: String,
         #[command(flatten)]
         connection: Connection,
     },
-    /// Take a declaration back: what is written from then on has one version and does not expire. The cells stay
+    /// Drop a family's declaration but keep its cells; later writes have one version and do not expire
     #[command(after_help = "Example: galoo family drop --game rpg inventory")]
     Drop {
-        /// Its name
+        /// Family name
         name: String,
+        /// Game name
         #[arg(long)]
         game: String,
         #[command(flatten)]
@@ -92,7 +95,7 @@ pub(super) async fn run(command: FamilyCommand) -> Result<(), Failure> {
                 output::line(object(&family))
             } else {
                 let (name, versions, ttl) = (&family.name, family.versions_max, duration_text(family.ttl_ms));
-                output::line(format_args!("family {name} of {game} keeps {versions} versions; values expire: {ttl}"))
+                output::line(format_args!("declared family {name} in {game}: {versions} versions, expiry {ttl}"))
             }
         }
         FamilyCommand::List { game, connection } => {
@@ -113,7 +116,7 @@ pub(super) async fn run(command: FamilyCommand) -> Result<(), Failure> {
             if connection.json {
                 output::line(json!({"dropped": name}))
             } else {
-                output::line(format_args!("family {name} of {game} is not declared any more; its cells stay"))
+                output::line(format_args!("dropped the declaration of family {name} in {game}; its cells are kept"))
             }
         }
     }

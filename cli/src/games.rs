@@ -1,4 +1,4 @@
-//! `galoo game`: create, alter, list, drop.
+//! `galoo game`: creates, alters, lists and drops games.
 
 use clap::Subcommand;
 use galoo_proto::{
@@ -12,33 +12,34 @@ use super::{Connection, Failure, output};
 
 #[derive(Subcommand)]
 pub enum GameCommand {
-    /// Make a game
+    /// Create a game
     #[command(after_help = "Example: galoo game create sc2 --shards 8")]
     Create {
-        /// Its name: a letter a to z, then letters, digits or _, at most 64 bytes
+        /// Game name: a lowercase letter followed by lowercase letters, digits or _, at most 64 bytes
         name: String,
-        /// Token ranges that it is cut into
+        /// Number of shards, 1 to 1024 [default: 8]
         #[arg(long, default_value_t = 0, hide_default_value = true, value_name = "N")]
         shards: u32,
-        /// Copies of each shard: 1, 3 or 5
+        /// Replicas per shard: 1, 3 or 5 [default: 3, or 1 on a single node]
         #[arg(long, default_value_t = 0, hide_default_value = true, value_name = "N")]
         replicas: u32,
-        /// Groups that share a log, a leader and their nodes; one for each shard, but 64 at most
+        /// Number of Raft groups; the shards of a group share a log, a leader and nodes [default: one per shard, at
+        /// most 64]
         #[arg(long, default_value_t = 0, hide_default_value = true, value_name = "N")]
         groups: u32,
         #[command(flatten)]
         connection: Connection,
     },
-    /// Change how a game is kept. What is dropped does not come back; rollups keep what they hold
+    /// Change a game's retention settings; expired events cannot be restored, and rollups keep their data
     #[command(after_help = "Example: galoo game alter sc2 --retention 90d --event-id-window 2h")]
     Alter {
-        /// Its name
+        /// Game name
         name: String,
-        /// Drop events so long after their time: 90s, 15m, 12h, 30d; never
+        /// Delete events this long after their event time: 90s, 15m, 12h, 30d or never
         #[arg(long, value_name = "TIME", value_parser = duration_or_never_ms)]
         #[arg(required_unless_present = "event_id_window")]
         retention: Option<u64>,
-        /// Store no event with an id again that was stored so long ago: 15m, 12h, up to 31d [default: 24h]
+        /// How long event ids are remembered for deduplication: 15m, 12h, up to 31d (24h in a new game)
         #[arg(long, value_name = "TIME", value_parser = duration_ms)]
         event_id_window: Option<u64>,
         #[command(flatten)]
@@ -50,10 +51,10 @@ pub enum GameCommand {
         #[command(flatten)]
         connection: Connection,
     },
-    /// Drop a game with everything in it
+    /// Drop a game and all its data
     #[command(after_help = "Example: galoo game drop sc2")]
     Drop {
-        /// Its name
+        /// Game name
         name: String,
         #[command(flatten)]
         connection: Connection,
@@ -68,7 +69,7 @@ fn object(game: &Game) -> serde_json::Value {
     })
 }
 
-/// For how long an event's id is known.
+/// Returns the game's event id window in milliseconds, with 0 resolved to the default.
 fn window_ms(game: &Game) -> u64 {
     if game.event_id_window_ms == 0 { EVENT_ID_WINDOW_MS_DEFAULT } else { game.event_id_window_ms }
 }
@@ -93,7 +94,7 @@ pub(super) async fn run(command: GameCommand) -> Result<(), Failure> {
             } else {
                 let (after, window) = (duration_text(game.events_retention_ms), duration_text(window_ms(&game)));
                 output::line(format_args!(
-                    "game {} drops events after: {after}; knows their ids for: {window}",
+                    "altered game {}: events expire: {after}; event id window: {window}",
                     game.name
                 ))
             }
@@ -108,7 +109,7 @@ pub(super) async fn run(command: GameCommand) -> Result<(), Failure> {
                     let (after, window) = (duration_text(game.events_retention_ms), duration_text(window_ms(&game)));
                     vec![game.name, shards, replicas, after, window]
                 };
-                let titles = ["game", "shards", "replicas", "drops events after", "knows event ids for"];
+                let titles = ["game", "shards", "replicas", "events expire", "event id window"];
                 output::table(&titles, games.into_iter().map(row))
             }
         }

@@ -1,7 +1,8 @@
-//! `galoo import`: sends a file's runs as numbered batches, so that a repeated import stores nothing twice.
+//! `galoo import`: loads an NDJSON file exactly once, even if the import is repeated.
 //!
-//! A run's number is the batch's number and the file's identity the producer, whatever the options: an import that was
-//! killed goes on where it was, and so does one of a file that was appended to.
+//! The file is read in runs of consecutive lines, and each run is sent as one batch. The producer id comes from the
+//! file's identity and the batch number is the run's index, regardless of the options. A repeated import therefore
+//! stores only what is missing, whether the first one was killed or the file has since been appended to.
 
 use std::{
     io::IsTerminal,
@@ -34,48 +35,50 @@ use super::{Connection, Failure, output};
 
 #[derive(Args)]
 pub struct ImportArgs {
-    /// The file: NDJSON, plain, gzip or zstd; `-` for standard input
+    /// NDJSON file (plain, gzip or zstd), or `-` for standard input
     file: PathBuf,
+    /// Game name
     #[arg(long)]
     game: String,
-    /// Names the source instead of the file's name and content; standard input needs it
+    /// Name that identifies the input for deduplication instead of the file's name and content; required for standard
+    /// input
     ///
-    /// A compressed file is read twice: first to its end, to see what of it is sure, then to import that. Standard input
-    /// can be read only once: what comes before a damage of it is stored, although it may be wrong where the damage
-    /// shows only in a checksum.
+    /// A compressed file is read twice: once to verify it, and once to import the verified part. Standard input can be
+    /// read only once, so lines that precede corruption are stored, and they may be wrong if only a checksum reveals
+    /// the corruption.
     #[arg(long)]
     source: Option<String>,
-    /// The field that holds the player [default: detected]
+    /// Field that contains the player id [default: detected]
     #[arg(long)]
     player_field: Option<String>,
-    /// The field that holds the time [default: detected]
+    /// Field that contains the event time [default: detected]
     #[arg(long)]
     time_field: Option<String>,
-    /// Its unit: s, ms, us, ns, rfc3339 or auto
+    /// Unit of the time field: s, ms, us, ns, rfc3339 or auto
     #[arg(long, default_value = "auto")]
     time_unit: TimeUnitOption,
-    /// The field that holds the event's type [default: detected]
+    /// Field that contains the event type [default: detected]
     #[arg(long)]
     type_field: Option<String>,
-    /// The field that holds an id of the event, if it has one: an event with an id that its player has an event with,
-    /// stored within a day, is not stored, whichever file or client brought that
+    /// Field that contains an event id; an event is skipped if any file or client stored the same id for the player
+    /// within the game's event id window (24h by default)
     #[arg(long)]
     id_field: Option<String>,
-    /// Where bad lines go [default: FILE.rejected.ndjson in the current folder]
+    /// File that receives invalid lines [default: FILE.rejected.ndjson in the current directory]
     #[arg(long)]
     rejected: Option<PathBuf>,
     #[command(flatten)]
     connection: Connection,
 }
 
-/// Batches on their way at once.
+/// Maximum number of batches in flight.
 const WINDOW: usize = 32;
-/// Mapped runs that wait to be sent.
+/// Maximum number of parsed runs that wait to be sent.
 const RUNS_AHEAD_MAX: usize = 8;
-/// Between two pictures of what turns while a file is looked at.
+/// Redraw interval of the spinner.
 const SPINNER_TICK: Duration = Duration::from_millis(100);
 
-/// A run, mapped.
+/// A run of lines, parsed into events and invalid lines.
 struct Batch {
     number: u64,
     may_grow: bool,
@@ -84,7 +87,7 @@ struct Batch {
     bad: Vec<(u64, String, Vec<u8>)>,
 }
 
-/// What an import did.
+/// The counters of an import.
 #[derive(Default)]
 pub(super) struct Report {
     lines: u64,
@@ -106,7 +109,7 @@ fn source_failure(error: SourceError) -> Failure {
     Failure::Refused(error.to_string())
 }
 
-/// Says of a run whose number is known with other content what may have happened.
+/// Converts an append error, adding the likely causes if the batch number was already used for different content.
 fn append_failure(error: galoo_client::Error) -> Failure {
     let is_conflict = matches!(
         &error,
@@ -114,15 +117,15 @@ fn append_failure(error: galoo_client::Error) -> Failure {
     );
     match Failure::from(error) {
         Failure::Refused(message) if is_conflict => Failure::Refused(format!(
-            "{message}: either the beginning of the file was changed, or it was first imported with other fields (give \
-             the same --player-field, --time-field, --time-unit, --type-field and --id-field again), or --source named \
+            "{message}: either the start of the file has changed, or it was first imported with different fields (pass \
+             the same --player-field, --time-field, --time-unit, --type-field and --id-field), or this --source was used for \
              another file"
         )),
         failure => failure,
     }
 }
 
-/// Finds the fields in the first run.
+/// Detects the field names and the time unit from the first run.
 fn detected(args: &ImportArgs, first: Option<&Run>) -> Result<Detection, Failure> {
     let options = MappingOptions {
         player_field: args.player_field.clone(),
@@ -165,7 +168,7 @@ fn map_run(mapping: &mut Mapping, run: &Run) -> Batch {
     batch
 }
 
-/// Reads and maps runs on a thread of its own; returns the times seen and how the source ended.
+/// Reads and parses runs on a blocking thread. Returns the range of event times and the read error, if any.
 fn read_runs(
     mut first: Option<Run>,
     mut runs: RunReader,
@@ -187,7 +190,7 @@ fn read_runs(
     }
 }
 
-/// How far an import is: what was acknowledged, and how much of the file was read.
+/// The progress of an import: lines parsed, events acknowledged and bytes read from the file.
 #[derive(Clone, Copy, Debug, Default)]
 pub(super) struct Progress {
     pub(super) lines: u64,
@@ -195,10 +198,10 @@ pub(super) struct Progress {
     pub(super) bytes: u64,
 }
 
-/// A file whose fields are known: what is left is to send it.
+/// An opened input whose fields have been detected, ready to be sent.
 pub(super) struct Import {
     pub(super) detection: Detection,
-    /// Of the file, before decompression; none for standard input.
+    /// File size before decompression, or `None` for standard input.
     pub(super) total_bytes: Option<u64>,
     args: ImportArgs,
     name: String,
@@ -209,19 +212,19 @@ pub(super) struct Import {
     runs: RunReader,
 }
 
-/// What became of an import.
+/// The result of an import.
 pub(super) struct Imported {
     pub(super) report: Report,
     source: String,
     fields: Fields,
     times: Option<EventTimes>,
     rejected: Option<PathBuf>,
-    /// How the source ended; what came before is stored.
+    /// The read error that ended the import early, if any. The events before it are stored.
     ended: Result<(), Failure>,
 }
 
 impl ImportArgs {
-    /// Returns what imports `file` with everything detected, bad lines going to `rejected`.
+    /// Returns arguments that import `file` with all fields detected and write invalid lines to `rejected`.
     pub(super) fn detecting(file: PathBuf, game: String, rejected: PathBuf, connection: Connection) -> Self {
         let (source, player_field, time_field, type_field, id_field) = (None, None, None, None, None);
         let (time_unit, rejected) = (TimeUnitOption::default(), Some(rejected));
@@ -230,7 +233,7 @@ impl ImportArgs {
 }
 
 impl Import {
-    /// Opens the file and finds its fields; a compressed one is read to its end before.
+    /// Opens the input and detects its fields. A compressed file is first read to its end to verify it.
     pub(super) fn open(args: ImportArgs) -> Result<Self, Failure> {
         let source = Source::open(&args.file, args.source.as_deref()).map_err(source_failure)?;
         let (name, prefix, meter) = (source.identity().name.clone(), source.prefix(), source.meter());
@@ -241,7 +244,7 @@ impl Import {
         Ok(Self { detection, total_bytes, args, name, prefix, meter, own_key, first, runs })
     }
 
-    /// Sends everything to a game that exists, and tells how far it is after each run.
+    /// Sends all events to an existing game, and calls `tell` with the progress after each run.
     pub(super) async fn send(self, client: &Client, mut tell: impl FnMut(Progress)) -> Result<Imported, Failure> {
         let Self { detection, args, name, prefix, meter, own_key, first, runs, .. } = self;
         let source = if args.source.is_some() {
@@ -264,7 +267,7 @@ impl Import {
             report.lines += batch.lines;
             report.bad_lines += batch.bad.len() as u64;
             for (line, reason, text) in &batch.bad {
-                dead_letters.add(*line, reason, text).context("dead letters")?;
+                dead_letters.add(*line, reason, text).context("cannot write the file of rejected lines")?;
             }
             if !batch.events.is_empty() {
                 let sent = stream.send(batch.number, batch.events, batch.may_grow).await;
@@ -274,8 +277,8 @@ impl Import {
             tell(Progress { lines: report.lines, events, bytes: meter.bytes_read() });
         }
         report.take(&stream.finish().await.map_err(append_failure)?);
-        let (times, ended) = reader.await.context("the reading thread")?;
-        let rejected = dead_letters.finish().context("dead letters")?;
+        let (times, ended) = reader.await.context("the reader thread failed")?;
+        let rejected = dead_letters.finish().context("cannot write the file of rejected lines")?;
         Ok(Imported { report, source, fields, times, rejected, ended: ended.map_err(source_failure) })
     }
 }
@@ -287,7 +290,7 @@ pub(super) async fn run(args: ImportArgs) -> Result<(), Failure> {
     let opened = Import::open(args);
     spinner.finish_and_clear();
     let import = opened?;
-    // Whether somebody reads this or not, the import goes on.
+    // The import continues even if standard output is closed.
     let say = |text: String| if quiet { Ok(()) } else { output::line(text) };
     let _ = say(import.detection.to_string());
     let client = connection.connect().await?;
@@ -297,7 +300,7 @@ pub(super) async fn run(args: ImportArgs) -> Result<(), Failure> {
     let bar = progress_bar(import.total_bytes, quiet);
     let tell = |progress: Progress| {
         bar.set_position(progress.bytes);
-        #[expect(clippy::cast_precision_loss, reason = "a rate for people")]
+        #[expect(clippy::cast_precision_loss, reason = "the rate is only displayed")]
         let rate = progress.events as f64 / started.elapsed().as_secs_f64();
         bar.set_message(format!("{} lines, {rate:.0} events/s", progress.lines));
     };
@@ -324,30 +327,30 @@ impl Imported {
         }
         if let Some(times) = times {
             let (from, to) = (output::time_text(times.min_ms), output::time_text(times.max_ms));
-            output::line(format_args!("times from {from} to {to}"))?;
+            output::line(format_args!("event times from {from} to {to}"))?;
         }
         let (stored, duplicates, lines) = (report.stored, report.duplicates, report.lines);
         output::line(format_args!(
-            "stored {stored} events ({duplicates} were stored before) of {lines} lines in {seconds:.1} s"
+            "stored {stored} events ({duplicates} duplicates skipped) from {lines} lines in {seconds:.1} s"
         ))?;
         match rejected {
-            Some(path) => output::line(format_args!("{} bad lines: {}", report.bad_lines, path.display())),
+            Some(path) => output::line(format_args!("wrote {} invalid lines to {}", report.bad_lines, path.display())),
             None => Ok(()),
         }
     }
 
-    /// Returns the report of an import whose source was whole.
+    /// Returns the counters, or the read error if the input was not read completely.
     pub(super) fn whole(self) -> Result<Report, Failure> {
         self.ended.map(|()| self.report)
     }
 }
 
-/// Turns while a compressed file is read to its end.
+/// Returns the spinner that is shown while a compressed file is verified.
 fn spinner(args: &ImportArgs) -> ProgressBar {
     if args.connection.json || args.file.as_os_str() == "-" || !std::io::stderr().is_terminal() {
         return ProgressBar::hidden();
     }
-    let spinner = ProgressBar::new_spinner().with_message("looking whether the file is whole");
+    let spinner = ProgressBar::new_spinner().with_message("checking the integrity of the file");
     spinner.enable_steady_tick(SPINNER_TICK);
     spinner
 }

@@ -1,12 +1,14 @@
-//! The client commands of `galoo`, and the demo. Each command has `--help` with an example, `--json`, and one of these exit codes:
+//! The client commands of `galoo`, and the demo.
+//!
+//! Each command has `--help` with an example, accepts `--json`, and exits with one of these codes:
 //!
 //! | code | meaning |
 //! |---|---|
-//! | 0 | done; also when whoever reads the output goes away |
-//! | 1 | failed: the message says what |
-//! | 2 | wrong usage |
-//! | 3 | refused: bad input, or the state of things (exists already, does not exist, a precondition) |
-//! | 4 | no node answered, or the outcome is unknown: the same command may be tried again |
+//! | 0 | success, or standard output was closed by its reader |
+//! | 1 | failure; the message gives the cause |
+//! | 2 | usage error |
+//! | 3 | rejected: invalid input or conflicting state (already exists, does not exist, precondition failed) |
+//! | 4 | cluster unavailable or outcome unknown; the command can be retried |
 
 mod bench;
 mod cluster;
@@ -37,19 +39,19 @@ use tonic::Code;
 /// The commands that are clients of a cluster.
 #[derive(Subcommand)]
 pub enum Command {
-    /// Make a cluster
+    /// Initialize a cluster
     #[command(subcommand, after_help = "Example: galoo cluster init --addr 127.0.0.1:7400")]
     Cluster(cluster::ClusterCommand),
-    /// Make, list and drop games
+    /// Create, alter, list and drop games
     #[command(subcommand, after_help = "Example: galoo game create sc2 --shards 8")]
     Game(games::GameCommand),
-    /// Declare families of cells: how many versions, how long
+    /// Declare column families of player state, with their versions and TTL
     #[command(subcommand, after_help = "Example: galoo family set --game rpg inventory --versions 3 --ttl 30d")]
     Family(families::FamilyCommand),
-    /// Show the properties of events, and declare what their values are
+    /// List event properties and declare their types
     #[command(subcommand, after_help = "Example: galoo property list --game sc2")]
     Property(properties::PropertyCommand),
-    /// Load events from NDJSON (plain, gzip or zstd; `-` reads standard input)
+    /// Import events from NDJSON (plain, gzip or zstd; `-` reads standard input)
     #[command(after_help = "Example: galoo import --game sc2 sc2.ndjson.zst")]
     Import(import::ImportArgs),
     /// Store one event
@@ -61,65 +63,65 @@ pub enum Command {
     /// Change a cell of a player's state
     #[command(after_help = "Example: galoo put --game rpg ann inventory:gold 100")]
     Put(data::PutArgs),
-    /// Read events: a player's in order of time, or a game's shard by shard
+    /// Read a player's events in time order, or a game's events shard by shard
     #[command(after_help = "Example: galoo scan --game rpg --player ann --newest-first --limit 10")]
     Scan(data::ScanArgs),
-    /// Print everything that is known of a player, as NDJSON: cells, events, and rows of rollups that name the player
+    /// Export all data about a player as NDJSON: cells, events and rollup rows
     #[command(after_help = "\
-Each line is an object with one member, in this order:
-  {\"cell\": ...}        a value of the state, with all older ones that are listed
-  {\"event\": ...}       an event, in order of time
-  {\"rollup_row\": ...}  a row of the player in a rollup's \"table\", with its \"columns\"; times are Unix milliseconds
+Each line is an object with one key. The lines come in this order:
+  {\"cell\": ...}        a value of the player's state, including the retained older versions
+  {\"event\": ...}       an event, in time order
+  {\"rollup_row\": ...}  a rollup row for the player, with \"table\" and \"columns\"; times are Unix milliseconds
 
 Example: galoo export --game rpg ann > ann.ndjson")]
     Export(privacy::ExportArgs),
-    /// Forget a player: state and events, for good; says what was in each place, and when nothing is left there
+    /// Permanently erase a player's state and events, and print a receipt
     #[command(after_help = "\
 Example: galoo forget --game rpg ann
-Whether files still hold something: galoo forget --game rpg ann --pending")]
+Check whether files still contain the player: galoo forget --game rpg ann --pending")]
     Forget(privacy::ForgetArgs),
-    /// List a game's rollups, and prove them against the events
+    /// List, verify and watch a game's rollups
     #[command(subcommand, after_help = "Example: galoo rollup verify --game sc2 per_hour")]
     Rollup(rollups::RollupCommand),
     /// Follow events as they are stored
     #[command(after_help = "Example: galoo tail --game rpg --from-start")]
     Tail(data::TailArgs),
-    /// Ask SQL: interactively, with -c, or from a pipe, up to the first statement that fails
+    /// Run SQL interactively, from -c or from a pipe; scripts stop at the first error
     #[command(after_help = "Example: galoo sql --game rpg -c 'select event_type, count(*) from events group by 1'")]
     Sql(sql::SqlArgs),
-    /// Answer the questions of a SQL file, as CSV, Markdown, or a web page with charts
+    /// Run the queries of a SQL file and print the results as CSV, Markdown or HTML with charts
     #[command(after_help = "Example: galoo report daily.sql --game sc2 --format html > daily.html")]
     Report(report::ReportArgs),
-    /// Say who may ask SQL, and with which password
+    /// Manage SQL users and their passwords
     #[command(subcommand, after_help = "Example: galoo user set grafana")]
     User(users::UserCommand),
     /// Show nodes, games and shards
     #[command(after_help = "Example: galoo status --json")]
     Status(status::StatusArgs),
-    /// List the nodes of the cluster
+    /// List, add, drain and remove nodes
     #[command(subcommand, after_help = "Example: galoo node list")]
     Node(nodes::NodeCommand),
-    /// List shards, and say who leads them
+    /// List, move, split and merge shards, and transfer their leadership
     #[command(subcommand, after_help = "Example: galoo shard transfer-leader s3 --to n2")]
     Shard(shards::ShardCommand),
-    /// Measure this cluster under a load of reads or writes
+    /// Benchmark the cluster with reads or writes
     #[command(subcommand, after_help = "Example: galoo bench append --game bench --batch 100 --in-flight 64")]
     Bench(bench::BenchCommand),
     /// Show the checksum of each shard of a game
     #[command(after_help = "Example: galoo checksum --game rpg")]
     Checksum(status::ChecksumArgs),
-    /// Compact a game on every node: what is stored by now becomes segments, and these as few as can be
+    /// Compact a game's stored events into as few segments as possible, on every node
     #[command(after_help = "Example: galoo compact --game rpg")]
     Compact(compact::CompactArgs),
-    /// Show what Galoo does: three nodes here, a million events, a node killed on the way, answers and proofs
+    /// Start a local three-node cluster, load a million events, kill a node, and verify the results
     #[command(after_help = "Example: galoo demo --once")]
     Demo(demo::DemoArgs),
 }
 
-/// What every command that talks to a node takes.
+/// The options of every command that connects to a node.
 #[derive(Args, Clone)]
 pub struct Connection {
-    /// The gRPC address of any node, or of several separated by commas: the first that answers is asked
+    /// gRPC address of any node, or a comma-separated list of which the first reachable one is used
     #[arg(long, default_value = "127.0.0.1:7400", env = "GALOO_ADDR")]
     addr: String,
     /// Print JSON
@@ -133,20 +135,20 @@ impl Connection {
     }
 }
 
-/// Why a command failed, by its exit code.
+/// The reason that a command failed. Each variant has its own exit code.
 #[derive(Debug, thiserror::Error)]
 pub enum Failure {
-    /// Exit code 1.
+    /// An unexpected error (exit code 1).
     #[error("{0:#}")]
     Failed(#[from] anyhow::Error),
-    /// Exit code 3.
+    /// The input is invalid or conflicts with the current state (exit code 3).
     #[error("{0}")]
     Refused(String),
-    /// Exit code 4.
+    /// The cluster is unavailable or the outcome is unknown (exit code 4).
     #[error("{0}")]
     Unreachable(String),
-    /// Exit code 0, and nothing is said: whoever read the output wants no more.
-    #[error("nobody reads the output")]
+    /// The reader closed standard output. The command exits silently with code 0.
+    #[error("standard output was closed")]
     BrokenPipe,
 }
 

@@ -1,4 +1,6 @@
-//! The harness: a closed loop of workers, each with one call in flight, for a fixed time; the same for Galoo and its peers.
+//! A closed-loop load generator: each worker keeps one call in flight for a fixed time.
+//!
+//! The benchmarks of Galoo and of the databases that it is compared with all use it.
 
 use std::{
     future::Future,
@@ -10,58 +12,58 @@ use clap::Args;
 use serde::Serialize;
 use tonic::transport::{Channel, Endpoint};
 
-/// How much load, and for how long.
+/// The concurrency, rate and duration of a benchmark.
 #[derive(Args, Clone, Copy, Debug)]
 pub struct Load {
-    /// Connections that the calls share, over all nodes
+    /// Total number of connections, across all nodes
     #[arg(long, default_value_t = 9)]
     pub connections: usize,
-    /// Calls in flight, over all connections
+    /// Total number of calls in flight, across all connections
     #[arg(long, default_value_t = 64)]
     pub in_flight: usize,
-    /// Calls a second, at most; without, as many as are answered
+    /// Maximum calls per second [default: unlimited]
     #[arg(long)]
     pub rate: Option<f64>,
-    /// Seconds that are measured
+    /// Duration of the measurement in seconds
     #[arg(long, default_value_t = 10.0)]
     pub seconds: f64,
-    /// Seconds before that, which are not
+    /// Duration of the warm-up before the measurement, in seconds
     #[arg(long, default_value_t = 1.0)]
     pub warm_up_seconds: f64,
 }
 
-/// What a load measured.
+/// The results of a benchmark.
 #[derive(Clone, Debug, Serialize)]
 pub struct Report {
-    /// Calls that were answered within the measured time.
+    /// Calls that completed during the measurement.
     pub calls: u64,
-    /// The measured time.
+    /// Duration of the measurement in seconds.
     pub seconds: f64,
-    /// Calls a second.
+    /// Throughput during the measurement.
     pub calls_per_second: f64,
-    /// Half of the calls were answered within so many milliseconds.
+    /// Median latency in milliseconds.
     pub p50_ms: f64,
-    /// 99 of 100 calls were.
+    /// 99th percentile latency in milliseconds.
     pub p99_ms: f64,
 }
 
-/// Opens the connections of a load to addresses in turn.
+/// Opens `load.connections` connections, assigned to `addrs` round-robin.
 ///
 /// # Errors
-/// An address that does not answer.
+/// Fails if an address is invalid or unreachable.
 pub async fn connect(load: Load, addrs: &[String]) -> anyhow::Result<Vec<Channel>> {
     let mut channels = Vec::with_capacity(load.connections);
     for addr in addrs.iter().cycle().take(load.connections.max(1)) {
         let endpoint = Endpoint::from_shared(format!("http://{addr}"))?.tcp_nodelay(true);
-        channels.push(endpoint.connect().await.with_context(|| format!("connect to {addr}"))?);
+        channels.push(endpoint.connect().await.with_context(|| format!("cannot connect to {addr}"))?);
     }
     Ok(channels)
 }
 
-/// Runs a load: worker `i` makes call after call of `call(i, n)`, its `n`th one.
+/// Runs a benchmark in which worker `i` awaits `call(i, n)` for `n` = 0, 1, 2 and so on.
 ///
 /// # Errors
-/// The first call that fails ends the load: a figure of a load with failures is none.
+/// Fails if any call fails, because results that include failed calls would be misleading.
 pub async fn closed_loop<F>(
     load: Load,
     call: impl Fn(usize, u64) -> F + Clone + Send + 'static,
@@ -70,10 +72,10 @@ where
     F: Future<Output = anyhow::Result<()>> + Send,
 {
     if load.in_flight == 0 || load.seconds <= 0.0 {
-        bail!("--in-flight and --seconds must be above 0");
+        bail!("--in-flight and --seconds must be greater than 0");
     }
     if load.rate.is_some_and(|rate| rate <= 0.0) {
-        bail!("--rate must be above 0");
+        bail!("--rate must be greater than 0");
     }
     let start = Instant::now();
     let begin = start + Duration::from_secs_f64(load.warm_up_seconds.max(0.0));
@@ -93,7 +95,8 @@ where
                 }
                 call(worker, number).await?;
                 let now = Instant::now();
-                // Whenever it began: where each takes seconds, most of those that were answered began before.
+                // Count calls by completion time. When calls take seconds, most of those that complete during the
+                // measurement started before it.
                 if (begin..=end).contains(&now) {
                     micros.push(u32::try_from((now - started).as_micros()).unwrap_or(u32::MAX));
                 }
@@ -106,9 +109,9 @@ where
         all.extend(worker.await??);
     }
     all.sort_unstable();
-    let Some(last) = all.len().checked_sub(1) else { bail!("no call was answered in {} s", load.seconds) };
+    let Some(last) = all.len().checked_sub(1) else { bail!("no call completed within {} s", load.seconds) };
     let at = |part: usize| f64::from(all[last * part / 100]) / 1e3;
-    #[expect(clippy::cast_precision_loss, reason = "a rate")]
+    #[expect(clippy::cast_precision_loss, reason = "the rate need not be exact")]
     let calls_per_second = all.len() as f64 / load.seconds;
     let (p50_ms, p99_ms) = (at(50), at(99));
     Ok(Report { calls: all.len() as u64, seconds: load.seconds, calls_per_second, p50_ms, p99_ms })

@@ -1,4 +1,4 @@
-//! `galoo shard merge`: what the plan says, and how far it is.
+//! `galoo shard merge`: prints the plan, starts the merge and waits for it.
 
 use std::time::Duration;
 
@@ -10,18 +10,18 @@ use super::{
     shards::{OperationArgs, cost, id, named, shard_of},
 };
 
-/// Between two looks whether it is done.
+/// Interval between status requests.
 const LOOK_EVERY: Duration = Duration::from_millis(100);
 
 #[derive(Args)]
 pub struct MergeArgs {
-    /// The shard, such as s3
+    /// Shard to merge, such as s3
     #[arg(value_parser = |text: &str| id(text, 's'))]
     shard: u64,
-    /// A shard whose group it joins
+    /// Shard whose Raft group it joins
     #[arg(long, value_parser = |text: &str| id(text, 's'), required_unless_present = "cancel")]
     into: Option<u64>,
-    /// Give up a merge that is not done yet
+    /// Cancel a merge that has not completed
     #[arg(long, conflicts_with = "into")]
     cancel: bool,
     #[command(flatten)]
@@ -35,7 +35,7 @@ pub(super) async fn merge(args: MergeArgs) -> Result<(), Failure> {
         client.cancel_merge(shard).await?;
         return match connection.json {
             true => output::line(json!({"shard": shard, "cancelled": true})),
-            false => output::line(format_args!("s{shard} stays in its group")),
+            false => output::line(format_args!("cancelled the merge of s{shard}")),
         };
     };
     let (known, other) = (shard_of(&client, shard).await?, shard_of(&client, into).await?);
@@ -43,9 +43,9 @@ pub(super) async fn merge(args: MergeArgs) -> Result<(), Failure> {
     let newcomers = other.voters.iter().filter(|node| !known.voters.contains(node)).count() as u64;
     let bytes = (known.segment_bytes + known.chunk_bytes) * newcomers;
     if !connection.json {
-        let cost = if newcomers == 0 { "nothing travels".to_owned() } else { cost(bytes) };
+        let cost = if newcomers == 0 { "no data moves".to_owned() } else { cost(bytes) };
         let (from, to) = (named(&known.voters), named(&other.voters));
-        output::line(format_args!("s{shard} joins the group of s{group}: {from} -> {to}; {cost}"))?;
+        output::line(format_args!("merge s{shard} into the group of s{group}: {from} -> {to}; {cost}"))?;
     }
     if !dry_run {
         client.merge_shard(shard, into).await?;
@@ -56,13 +56,13 @@ pub(super) async fn merge(args: MergeArgs) -> Result<(), Failure> {
         let known = shard_of(&client, shard).await?;
         merging = known.merging_into != 0;
         if !merging && known.group != group {
-            let why = "is every node up that holds it?";
-            return Err(Failure::Refused(format!("the merge of s{shard} was given up; {why}")));
+            let why = "check that every node with a replica of it is up";
+            return Err(Failure::Refused(format!("the merge of s{shard} was cancelled; {why}")));
         }
     }
     match connection.json {
         true => output::line(json!({"shard": shard, "group": group, "bytes": bytes, "merging": merging})),
         false if merging || dry_run => Ok(()),
-        false => output::line(format_args!("s{shard} is in the group of s{group}")),
+        false => output::line(format_args!("merged s{shard} into the group of s{group}")),
     }
 }

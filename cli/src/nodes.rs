@@ -1,7 +1,7 @@
-//! `galoo node`: which nodes there are, how they come and go, and what that moves.
+//! `galoo node`: lists, adds, drains and removes nodes.
 //!
-//! What is to be done stands in the cluster, which goes on with it whoever dies meanwhile, this command too. Its plan comes from
-//! the balancer's own rules.
+//! Placement changes are stored in the replicated metadata, so they continue if a node fails or the command is
+//! interrupted. The printed plan is computed with the balancer's own rules.
 
 use std::time::Duration;
 
@@ -20,32 +20,32 @@ use super::{
     shards::{OperationArgs, cost, id},
 };
 
-/// Between two looks how far it is.
+/// Interval between status requests.
 const LOOK_EVERY: Duration = Duration::from_millis(500);
 
 #[derive(Subcommand)]
 pub enum NodeCommand {
-    /// List the nodes, with how many replicas each has and leads, and how many entries it is behind
+    /// List the nodes with their replica count, leader count and lag in log entries
     #[command(after_help = "Example: galoo node list --json")]
     List {
         #[command(flatten)]
         connection: Connection,
     },
-    /// Wait for a node that joins, and until replicas have moved there
-    #[command(after_help = "Start the node with --join and the addresses of the cluster first.\n\n\
+    /// Wait for a new node to join and for replicas to move to it
+    #[command(after_help = "First start the new node with --join and the addresses of the cluster.\n\n\
                             Example: galoo node add 10.0.0.4:7400")]
     Add(AddArgs),
-    /// Move everything off a node, which goes on working; returns once it holds nothing
+    /// Move all replicas off a node while it keeps serving, and wait until it is empty
     #[command(after_help = "Example: galoo node drain n4 --dry-run")]
     Drain(DrainArgs),
-    /// Take a node out of the cluster for good, once it holds nothing or is dead
+    /// Permanently remove a drained or dead node from the cluster
     #[command(after_help = "Example: galoo node remove n4")]
     Remove(RemoveArgs),
 }
 
 #[derive(Args)]
 pub struct AddArgs {
-    /// Where the node speaks gRPC
+    /// gRPC address of the new node
     #[arg(id = "node_addr", value_name = "ADDR")]
     addr: String,
     #[command(flatten)]
@@ -54,10 +54,10 @@ pub struct AddArgs {
 
 #[derive(Args)]
 pub struct DrainArgs {
-    /// The node, such as n4
+    /// Node to drain, such as n4
     #[arg(value_parser = |text: &str| id(text, 'n'))]
     node: u64,
-    /// Let it take part again
+    /// Stop draining and make the node active again
     #[arg(long)]
     cancel: bool,
     #[command(flatten)]
@@ -66,10 +66,10 @@ pub struct DrainArgs {
 
 #[derive(Args)]
 pub struct RemoveArgs {
-    /// The node, such as n4
+    /// Node to remove, such as n4
     #[arg(value_parser = |text: &str| id(text, 'n'))]
     node: u64,
-    /// It does not come back: replace what it held from the other replicas
+    /// Declare the node permanently down and rebuild its replicas from the other nodes
     #[arg(long)]
     dead: bool,
     #[command(flatten)]
@@ -91,29 +91,29 @@ pub(super) async fn node(command: NodeCommand) -> Result<(), Failure> {
     }
 }
 
-/// The cluster as the balancer sees it; who does not answer now is taken for dead.
+/// Converts the status to the balancer's view of the cluster, treating unreachable nodes as dead.
 fn view(status: &StatusResponse) -> balance::View {
     balance::view(status, |node| !node.reachable)
 }
 
 fn node_of(status: &StatusResponse, node: u64) -> Result<&NodeStatus, Failure> {
     let known = status.nodes.iter().find(|known| known.id == node);
-    known.ok_or_else(|| Failure::Refused(format!("this cluster has no node n{node}")))
+    known.ok_or_else(|| Failure::Refused(format!("node n{node} does not exist in this cluster")))
 }
 
-/// Tells what would move, and why.
+/// Prints the planned moves and their reasons, unless the output is JSON.
 fn tell(forecast: &Forecast, json: bool) -> Result<(), Failure> {
     if json {
         return Ok(());
     }
     for balance::Step { change, shard, from, to, reason } in &forecast.steps {
-        let what = if *change == balance::Change::Replica { "moves" } else { "is led" };
+        let what = if *change == balance::Change::Replica { "replica" } else { "leader" };
         output::line(format_args!("{shard} {what} {from} -> {to}: {reason}"))?;
     }
     output::line(format_args!("{} steps, {}", forecast.steps.len(), cost(forecast.bytes)))
 }
 
-/// Waits until something is done, of which `left` says how much is left, in words; nothing when it is done.
+/// Polls the status until `left` returns `None`. Prints its description of the remaining work whenever that changes.
 async fn wait(client: &Client, mut left: impl FnMut(&StatusResponse) -> Option<String>) -> Result<(), Failure> {
     let mut told = String::new();
     while let Some(left) = left(&client.status().await?) {
@@ -141,7 +141,7 @@ async fn add(args: AddArgs) -> Result<(), Failure> {
     let is_it = |known: &&NodeStatus| known.grpc_addr == addr && known.reachable;
     wait(&client, |status| {
         node = status.nodes.iter().find(is_it).map(|known| known.id);
-        node.is_none().then(|| format!("no node at {addr} has joined yet"))
+        node.is_none().then(|| format!("waiting for the node at {addr} to join"))
     })
     .await?;
     let node = node.unwrap_or_default();
@@ -151,11 +151,11 @@ async fn add(args: AddArgs) -> Result<(), Failure> {
             let load = view.nodes.get(&NodeId(node))?.clone();
             let steps = balance::join(&view, NodeId(node), load, &Limits::default()).steps.len();
             let moving = status.shards.iter().filter(|shard| !shard.wanted.is_empty()).count();
-            (steps + moving > 0).then(|| format!("{moving} shards move, {steps} steps are left"))
+            (steps + moving > 0).then(|| format!("{moving} shards moving, {steps} steps remaining"))
         })
         .await?;
     }
-    end(&connection, json!({"node": node, "addr": addr}), Some(format!("n{node} at {addr} takes part")))
+    end(&connection, json!({"node": node, "addr": addr}), Some(format!("n{node} at {addr} is active")))
 }
 
 async fn drain(args: DrainArgs) -> Result<(), Failure> {
@@ -167,7 +167,7 @@ async fn drain(args: DrainArgs) -> Result<(), Failure> {
         if !dry_run {
             client.set_node_state(node, NodeState::NodeActive).await?;
         }
-        return end(&connection, json!({"node": node, "draining": false}), Some(format!("n{node} takes part")));
+        return end(&connection, json!({"node": node, "draining": false}), Some(format!("n{node} is active")));
     }
     let forecast = balance::drain(&view(&status), NodeId(node), &Limits::default());
     let forecast = forecast.map_err(|refusal| Failure::Refused(refusal.to_string()))?;
@@ -181,13 +181,13 @@ async fn drain(args: DrainArgs) -> Result<(), Failure> {
         return end(&connection, plan, None);
     }
     wait(&client, |status| held(status, node)).await?;
-    end(&connection, plan, Some(format!("n{node} holds nothing")))
+    end(&connection, plan, Some(format!("n{node} has no replicas")))
 }
 
-/// What a node still holds, in words.
+/// Describes how many replicas a node has or is assigned, or returns `None` if there are none.
 fn held(status: &StatusResponse, node: u64) -> Option<String> {
     let holds = status.shards.iter().filter(|shard| shard.voters.contains(&node) || shard.wanted.contains(&node));
-    Some(holds.count()).filter(|count| *count > 0).map(|count| format!("n{node} holds {count} replicas still"))
+    Some(holds.count()).filter(|count| *count > 0).map(|count| format!("n{node} still has {count} replicas"))
 }
 
 async fn remove(args: RemoveArgs) -> Result<(), Failure> {
@@ -198,29 +198,31 @@ async fn remove(args: RemoveArgs) -> Result<(), Failure> {
     let holds = held(&status, node);
     match (&holds, known.reachable) {
         (Some(holds), _) if !dead => {
-            let refused = format!("{holds}: drain it first, or say --dead if it does not come back");
+            let refused = format!("{holds}: drain it first, or pass --dead if it is permanently down");
             return Err(Failure::Refused(refused));
         }
-        (_, true) if dead => return Err(Failure::Refused(format!("n{node} is alive: drain it, then remove it"))),
+        (_, true) if dead => {
+            return Err(Failure::Refused(format!("n{node} is reachable: drain it, then remove it without --dead")));
+        }
         _ => {}
     }
     let lost: Vec<String> = without_majority(&view(&status)).map(|shard| shard.to_string()).collect();
     if holds.is_some() && !lost.is_empty() {
-        let refused = format!("no majority of {} is there: start more of its nodes first", lost.join(", "));
+        let refused = format!("no quorum for {}: start more of the nodes with replicas first", lost.join(", "));
         return Err(Failure::Refused(refused));
     }
     if dry_run {
-        return end(&connection, json!({"node": node}), Some(holds.unwrap_or(format!("n{node} holds nothing"))));
+        return end(&connection, json!({"node": node}), Some(holds.unwrap_or(format!("n{node} has no replicas"))));
     }
     client.set_node_state(node, NodeState::NodeRemoved).await?;
     if !detach {
         let is_there = |status: &StatusResponse| status.nodes.iter().any(|known| known.id == node);
         wait(&client, |status| is_there(status).then(|| held(status, node).unwrap_or_default())).await?;
     }
-    end(&connection, json!({"node": node}), Some(format!("n{node} is no node of the cluster any more")))
+    end(&connection, json!({"node": node}), Some(format!("removed n{node} from the cluster")))
 }
 
-/// Says what came of it: for programs, or in words.
+/// Prints the result: `json` with `--json`, otherwise `words`.
 fn end(connection: &Connection, json: Value, words: Option<String>) -> Result<(), Failure> {
     match (connection.json, words) {
         (true, _) => output::line(json),

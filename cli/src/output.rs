@@ -1,4 +1,4 @@
-//! What commands print: tables for people, one JSON value a line for programs.
+//! Command output: aligned tables by default, and one JSON value per line with `--json`.
 
 use std::{
     fmt::Display,
@@ -12,12 +12,12 @@ use serde_json::json;
 
 use super::Failure;
 
-/// Prints a line; fails with [`Failure::BrokenPipe`] when whoever read the output is gone.
+/// Prints a line to standard output. Fails with [`Failure::BrokenPipe`] if the reader has closed it.
 pub fn line(text: impl Display) -> Result<(), Failure> {
     printed(writeln!(std::io::stdout(), "{text}"))
 }
 
-/// What writing to standard output came to.
+/// Converts the result of a write to standard output, distinguishing a closed pipe from other errors.
 pub(crate) fn printed(written: std::io::Result<()>) -> Result<(), Failure> {
     written.map_err(|error| match error.kind() {
         ErrorKind::BrokenPipe => Failure::BrokenPipe,
@@ -25,12 +25,12 @@ pub(crate) fn printed(written: std::io::Result<()>) -> Result<(), Failure> {
     })
 }
 
-/// Says something beside the output; where nobody hears it, nothing is lost.
+/// Prints a line to standard error, ignoring write errors.
 pub fn say(text: impl Display) {
     let _ = writeln!(std::io::stderr(), "{text}");
 }
 
-/// Prints rows under a header, columns aligned; fails as [`line()`] does.
+/// Prints a table with aligned columns. Fails like [`line()`].
 pub fn table(header: &[&str], rows: impl IntoIterator<Item = Vec<String>>) -> Result<(), Failure> {
     let mut table = Table::new();
     table.load_preset(NOTHING).set_header(header);
@@ -40,7 +40,7 @@ pub fn table(header: &[&str], rows: impl IntoIterator<Item = Vec<String>>) -> Re
     line(table)
 }
 
-/// An event as one JSON object; the properties' text stays as it is.
+/// Formats an event as one JSON object. The text of its properties is copied verbatim.
 pub fn event_json(stored: &StoredEvent) -> String {
     let event = stored.event.clone().unwrap_or_default();
     let properties = if event.properties.is_empty() { "{}" } else { &event.properties };
@@ -54,7 +54,7 @@ pub fn event_json(stored: &StoredEvent) -> String {
     )
 }
 
-/// A time as people read it.
+/// Formats Unix milliseconds as a UTC date and time.
 pub fn time_text(unix_ms: i64) -> String {
     chrono::DateTime::from_timestamp_millis(unix_ms)
         .map_or_else(|| unix_ms.to_string(), |time| time.format("%Y-%m-%d %H:%M:%S%.3f").to_string())

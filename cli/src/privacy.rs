@@ -1,4 +1,4 @@
-//! `galoo export` and `galoo forget`: everything that is known of a player, and the end of it.
+//! `galoo export` and `galoo forget`: export and erase all data about a player.
 
 use std::io::Write;
 
@@ -20,16 +20,17 @@ use super::{
 
 #[derive(Args)]
 pub struct ExportArgs {
-    /// The player
+    /// Player id
     #[arg(value_parser = player_id())]
     player: String,
+    /// Game name
     #[arg(long)]
     game: String,
     #[command(flatten)]
     connection: Connection,
 }
 
-/// Prints cells, events and rows of rollups as NDJSON, each line under what it is.
+/// Prints a player's cells, events and rollup rows as NDJSON. Each line has one key that names its kind.
 pub(super) async fn export(args: ExportArgs) -> Result<(), Failure> {
     let request = ExportPlayerRequest { game: args.game, player_id: args.player };
     let mut pages = args.connection.connect().await?.export_player(request).await?.boxed();
@@ -45,19 +46,20 @@ pub(super) async fn export(args: ExportArgs) -> Result<(), Failure> {
     Ok(())
 }
 
-/// A row of a rollup's table as one JSON object; the columns stay in their order.
+/// Formats a rollup row as one JSON object, preserving the column order.
 fn row_json(RollupRow { table, columns }: &RollupRow) -> String {
     format!(r#"{{"table":{},"columns":{}}}"#, json!(table), output::columns_json(columns))
 }
 
 #[derive(Args)]
 pub struct ForgetArgs {
-    /// The player
+    /// Player id
     #[arg(value_parser = player_id(), required_unless_present = "pending")]
     player: Option<String>,
-    /// Forget nobody: list the players of whom nodes still hold what is hidden, or that one
+    /// Erase nothing; list the forgotten players (or only this one) whose data is not yet physically removed
     #[arg(long)]
     pending: bool,
+    /// Game name
     #[arg(long)]
     game: String,
     #[command(flatten)]
@@ -83,14 +85,17 @@ pub(super) async fn forget(args: ForgetArgs) -> Result<(), Failure> {
         }));
     }
     let at = output::time_text(forgotten_at_ms.cast_signed());
-    output::line(format_args!("forgot {player} at {at}, up to #{} of s{}", receipt.through_seq, receipt.shard))?;
+    output::line(format_args!(
+        "forgot {player} at {at}, through event #{} of s{}",
+        receipt.through_seq, receipt.shard
+    ))?;
     let row = |ErasedPlace { place, count, done, clean }| {
         vec![place, count.map_or_else(String::new, |count: u64| count.to_string()), done, clean]
     };
-    output::table(&["place", "held", "what is done", "no byte is left"], receipt.places.into_iter().map(row))
+    output::table(&["location", "count", "action", "physically removed"], receipt.places.into_iter().map(row))
 }
 
-/// Asks every node, for all forgotten players or for one.
+/// Prints the pending erasures of every node, for all players or only for `player`.
 async fn pending(client: &Client, game: &str, player: Option<&str>, json: bool) -> Result<(), Failure> {
     let mut nodes = client.topology().await?.nodes;
     nodes.sort_by_key(|node| node.id);
@@ -107,7 +112,7 @@ async fn pending(client: &Client, game: &str, player: Option<&str>, json: bool) 
         };
         output::line(serde_json::Value::from(told.iter().map(object).collect::<Vec<_>>()))
     } else if told.is_empty() {
-        output::line("no node holds anything that is hidden")
+        output::line("no pending erasures")
     } else {
         let row = |(node, erasure): (u64, galoo_proto::admin::Erasure)| {
             let at = output::time_text(Hlc(erasure.hlc).millis().cast_signed());

@@ -1,4 +1,4 @@
-//! `galoo property`: list, declare, drop.
+//! `galoo property`: lists event properties, and declares or drops their types.
 
 use clap::{Subcommand, ValueEnum};
 use galoo_proto::{
@@ -11,32 +11,35 @@ use super::{Connection, Failure, output};
 
 #[derive(Subcommand)]
 pub enum PropertyCommand {
-    /// List the properties of a game's events, with what their values are; reads what the files' footers do not say
+    /// List a game's event properties with value counts by type; reads event data where the file footers are not enough
     #[command(after_help = "Example: galoo property list --game sc2")]
     List {
+        /// Game name
         #[arg(long)]
         game: String,
         #[command(flatten)]
         connection: Connection,
     },
-    /// Declare what a property's values are meant to be: its column has that type, whatever comes. A value that is of
-    /// another kind stays in its event, is null in the column and is counted
+    /// Declare the type of a property's SQL column; values of another type stay in their events, appear as null in the
+    /// column, and are counted
     #[command(after_help = "Example: galoo property declare --game sc2 gold int")]
     Declare {
-        /// The property, 1 to 256 bytes
+        /// Property name, 1 to 256 bytes
         name: String,
-        /// What its values are; `float` takes integers within 2^53 too
+        /// Type of the values; `float` also accepts integers within 2^53
         kind: Kind,
+        /// Game name
         #[arg(long)]
         game: String,
         #[command(flatten)]
         connection: Connection,
     },
-    /// Take a declaration back; the events stay as they are
+    /// Drop a property's declaration; the events are unchanged
     #[command(after_help = "Example: galoo property drop --game sc2 gold")]
     Drop {
-        /// The property
+        /// Property name
         name: String,
+        /// Game name
         #[arg(long)]
         game: String,
         #[command(flatten)]
@@ -63,7 +66,7 @@ impl From<Kind> for ValueKind {
     }
 }
 
-/// How many values there are of each kind, but for null, by the kind's name.
+/// Returns the name and value count of each kind that occurs, except null.
 fn kinds(property: &PropertyStatus) -> Vec<(&'static str, u64)> {
     let PropertyStatus { bools, ints, floats, strings, objects_and_arrays, other_numbers, .. } = *property;
     let all = [
@@ -77,8 +80,8 @@ fn kinds(property: &PropertyStatus) -> Vec<(&'static str, u64)> {
     all.into_iter().filter(|(_, count)| *count > 0).collect()
 }
 
-/// The share of events without the property, or with null.
-#[expect(clippy::cast_precision_loss, reason = "a share for people")]
+/// Returns the fraction of events in which the property is missing or null.
+#[expect(clippy::cast_precision_loss, reason = "the share is only displayed")]
 fn null_share(property: &PropertyStatus, events: u64) -> f64 {
     let values: u64 = kinds(property).iter().map(|(_, count)| count).sum();
     events.saturating_sub(values) as f64 / events.max(1) as f64
@@ -108,7 +111,7 @@ pub(super) async fn run(command: PropertyCommand) -> Result<(), Failure> {
             if connection.json {
                 output::line(json!({"declared": name, "kind": kind}))
             } else {
-                output::line(format_args!("property {name} of {game} is declared {kind}"))
+                output::line(format_args!("declared property {name} in {game} as {kind}"))
             }
         }
         PropertyCommand::Drop { name, game, connection } => {
@@ -117,7 +120,7 @@ pub(super) async fn run(command: PropertyCommand) -> Result<(), Failure> {
             if connection.json {
                 output::line(json!({"dropped": name}))
             } else {
-                output::line(format_args!("property {name} of {game} is not declared any more; its values stay"))
+                output::line(format_args!("dropped the declaration of property {name} in {game}; its values are kept"))
             }
         }
     }
@@ -137,6 +140,6 @@ async fn list(game: &str, connection: &Connection) -> Result<(), Failure> {
         let (first, last) = (time(one.first_seen_ms), time(one.last_seen_ms));
         vec![one.name, one.column_type, values.join(", "), share, misfits, first, last]
     };
-    let titles = ["property", "column", "values", "null", "misfits", "first seen", "last seen (hour)"];
+    let titles = ["property", "column", "values", "null", "type mismatches", "first seen", "last seen (hour)"];
     output::table(&titles, told.properties.into_iter().map(row))
 }

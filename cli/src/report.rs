@@ -1,4 +1,4 @@
-//! `galoo report`: the questions of a SQL file and their answers, to send to somebody: as CSV, Markdown, or a web page with charts.
+//! `galoo report`: runs the queries of a SQL file and renders the results as CSV, Markdown or HTML with charts.
 
 mod chart;
 
@@ -13,13 +13,14 @@ use super::{
     sql::{Session, SessionArgs},
 };
 
-/// Rows of an answer; a report is for people.
+/// Maximum number of rows per query. Reports are meant for reading, not for bulk export.
 const ROWS_MAX: usize = 100_000;
 
 #[derive(Args)]
 pub struct ReportArgs {
-    /// A file of queries; a comment before one is its title
+    /// SQL file; the comment before a query becomes its title
     file: PathBuf,
+    /// Output format
     #[arg(long, value_enum, default_value_t = Format::Md)]
     format: Format,
     #[command(flatten)]
@@ -28,20 +29,20 @@ pub struct ReportArgs {
 
 #[derive(Clone, Copy, ValueEnum)]
 enum Format {
-    /// RFC 4180; an empty line between answers
+    /// RFC 4180, with an empty line between results
     Csv,
     /// Markdown tables
     Md,
-    /// One page without anything beside it, with a chart of each answer that has numbers
+    /// A self-contained page with a chart for each numeric result
     Html,
 }
 
-/// A query's answer.
+/// The result of one query.
 pub(super) struct QueryResult {
     title: String,
     header: Vec<String>,
     types: Vec<Type>,
-    /// Cells as text; null has none.
+    /// Cells as text, with `None` for null.
     rows: Vec<Vec<Option<String>>>,
 }
 
@@ -51,7 +52,7 @@ pub(super) async fn run(args: ReportArgs) -> Result<(), Failure> {
     let mut answers = Vec::new();
     for statement in super::sql::statements(&text).into_iter().filter(|statement| !is_comment(statement)) {
         let (header, rows) = session.ask(statement, ROWS_MAX).await?;
-        // What answers no rows, as SET does, is no question.
+        // Statements without a result set, such as SET, do not appear in the report.
         if header.is_empty() {
             continue;
         }
@@ -71,7 +72,7 @@ fn is_comment(statement: &str) -> bool {
     statement.lines().all(|line| line.trim().is_empty() || line.trim_start().starts_with("--"))
 }
 
-/// The comment before a query.
+/// Returns the text of the comment lines that precede a query.
 fn title(statement: &str) -> String {
     let lines = statement.lines().map(str::trim).skip_while(|line| line.is_empty());
     let lines = lines.map_while(|line| line.strip_prefix("--")).map(str::trim);
@@ -89,7 +90,7 @@ fn csv(answer: &QueryResult) -> String {
     let line = |cells: Vec<String>| cells.join(",") + "\r\n";
     let mut text = line(answer.header.iter().map(|name| cell(name)).collect());
     for row in &answer.rows {
-        // An empty string is quoted, so that it is not null.
+        // Quote empty strings to distinguish them from null.
         let cells = row.iter().map(|one| {
             one.as_deref().map_or_else(String::new, |text| if text.is_empty() { "\"\"".to_owned() } else { cell(text) })
         });
@@ -118,7 +119,7 @@ fn escaped(text: &str) -> String {
     text.replace('&', "&amp;").replace('<', "&lt;").replace('>', "&gt;").replace('"', "&quot;")
 }
 
-/// How the page looks; it follows the reader's light or dark.
+/// The page's style sheet. It follows the browser's light or dark color scheme.
 const STYLE: &str = "\
 :root { color-scheme: light dark; font: 15px/1.5 system-ui, sans-serif }
 body { max-width: 60rem; margin: 2rem auto; padding: 0 1rem }
@@ -128,7 +129,7 @@ th, td { padding: .2rem .8rem; text-align: left; border-bottom: 1px solid #8884 
 svg { width: 100%; height: auto } text { fill: currentColor; font-size: 12px }
 details summary { cursor: pointer }";
 
-/// Rows that stand open below a chart.
+/// A table below a chart is collapsed if it has more rows than this.
 const ROWS_OPEN: usize = 20;
 
 fn page(title: &str, answers: &[QueryResult]) -> String {
@@ -148,7 +149,7 @@ fn page(title: &str, answers: &[QueryResult]) -> String {
                 cells.enumerate().map(|(place, text)| format!("<{tag}{}>{}</{tag}>", class(place), escaped(text)));
             format!("<tr>{}</tr>\n", cells.collect::<String>())
         };
-        // Writing to a string does not fail.
+        // Writing to a `String` cannot fail.
         let _ = write!(
             page,
             "<h2>{}</h2>\n{chart}<details{open}><summary>{count} rows</summary>\n<table>\n",
@@ -188,7 +189,7 @@ mod tests {
         assert!(is_comment("\n-- the end\n") && !is_comment("-- x\nselect 1"));
     }
 
-    /// A time with numbers is drawn as lines, a name with numbers as bars, and nothing else is drawn.
+    /// Time series become line charts, named values become bar charts, and other results get no chart.
     #[test]
     fn what_has_numbers_is_drawn() {
         let days = answer(

@@ -1,4 +1,4 @@
-//! `galoo rollup`: list, verify, watch.
+//! `galoo rollup`: lists, verifies and watches rollups.
 
 use clap::Subcommand;
 use futures::TryStreamExt;
@@ -13,39 +13,44 @@ use super::{Connection, Failure, output};
 
 #[derive(Subcommand)]
 pub enum RollupCommand {
-    /// List a game's rollups, and how many of the asked node's events each has in its cells; the others are added when it is
-    /// read. Where max_groups bounds the groups of a bucket it is told of how many events the group is not kept
+    /// List a game's rollups and their materialization progress on the connected node
+    ///
+    /// Events that are not yet materialized are aggregated at read time. For a rollup with a group limit, the list also
+    /// shows how many events are in the overflow group.
     #[command(after_help = "Example: galoo rollup list --game sc2")]
     List {
+        /// Game name
         #[arg(long)]
         game: String,
         #[command(flatten)]
         connection: Connection,
     },
-    /// Compare a rollup's table with what the events give: reads all events of that time
+    /// Compare a rollup table with the raw events; reads every event in the time range
     #[command(after_help = "Example: galoo rollup verify --game sc2 per_hour_1d")]
     Verify {
-        /// One of its tables
+        /// Name of the rollup table
         table: String,
+        /// Game name
         #[arg(long)]
         game: String,
-        /// Buckets from this time on (Unix milliseconds)
+        /// Start of the bucket range, inclusive (Unix milliseconds)
         #[arg(long, value_name = "TIME", allow_negative_numbers = true)]
         from: Option<i64>,
-        /// Buckets before this time (Unix milliseconds)
+        /// End of the bucket range, exclusive (Unix milliseconds)
         #[arg(long, value_name = "TIME", allow_negative_numbers = true)]
         to: Option<i64>,
         #[command(flatten)]
         connection: Connection,
     },
-    /// Show a rollup's table, and each of its buckets anew whenever it changes, until Ctrl-C
+    /// Print a rollup table, then print each bucket again when it changes, until Ctrl-C
     #[command(after_help = "Example: galoo rollup watch --game sc2 per_minute")]
     Watch {
-        /// One of its tables
+        /// Name of the rollup table
         table: String,
+        /// Game name
         #[arg(long)]
         game: String,
-        /// Buckets from this time on (Unix milliseconds); by default the last hundred
+        /// Start of the bucket range (Unix milliseconds) [default: the last 100 buckets]
         #[arg(long, value_name = "TIME", allow_negative_numbers = true)]
         from: Option<i64>,
         #[command(flatten)]
@@ -85,7 +90,7 @@ async fn list(game: &str, connection: &Connection) -> Result<(), Failure> {
         let other = rollup.other.map_or_else(String::new, |other| other.to_string());
         vec![rollup.name, rollup.tables.join(", "), covered, other, rollup.statement]
     });
-    output::table(&["rollup", "tables", "events covered", "in other", "statement"], rows)
+    output::table(&["rollup", "tables", "events materialized", "in overflow group", "statement"], rows)
 }
 
 async fn watch(request: WatchRollupRequest, connection: &Connection) -> Result<(), Failure> {
@@ -135,8 +140,8 @@ async fn verify(request: VerifyRollupRequest, connection: &Connection) -> Result
     }
     let first: Vec<_> = told.different_ms.iter().take(5).map(|bucket| output::time_text(*bucket)).collect();
     Err(Failure::Failed(anyhow::anyhow!(
-        "{} buckets of {table} are not what the events give, from {} on; \
-         where it declares no erasure, events of players who were forgotten since it was made count as such",
+        "{} buckets of {table} differ from the raw events, starting with {}; \
+         if the rollup has no erasure policy, players forgotten since its creation also cause differences",
         told.different,
         first.join(", ")
     )))

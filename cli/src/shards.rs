@@ -1,4 +1,4 @@
-//! `galoo shard`: where shards are, and who leads them.
+//! `galoo shard`: lists shards, moves replicas and transfers leadership. Splits and merges have their own modules.
 
 use std::time::Duration;
 
@@ -15,24 +15,25 @@ use super::{
     splits::{SplitArgs, split},
 };
 
-/// Between two looks whether another node leads, and for how long.
+/// Interval between status requests.
 const LOOK_EVERY: Duration = Duration::from_millis(100);
+/// Time limit for a leadership transfer.
 const LOOK_FOR: Duration = Duration::from_secs(10);
-/// What a node pulls of a replica at most.
+/// The rate limit of a snapshot transfer, used to estimate how long a move takes.
 const PULL_BYTES_PER_SECOND: u64 = 64 << 20;
 
-/// How much moves, and for how long at least.
+/// Describes a transfer of `bytes` and its minimum duration.
 pub(super) fn cost(bytes: u64) -> String {
     format!("{bytes} bytes, about {} s", bytes.div_ceil(PULL_BYTES_PER_SECOND))
 }
 
-/// How something that takes a while is done.
+/// The options of long-running cluster operations.
 #[derive(Args)]
 pub struct OperationArgs {
-    /// Only tell what would be done
+    /// Print the plan without changing anything
     #[arg(long)]
     pub(super) dry_run: bool,
-    /// Do not wait until it is done
+    /// Start the operation and return without waiting
     #[arg(long)]
     pub(super) detach: bool,
     #[command(flatten)]
@@ -41,43 +42,43 @@ pub struct OperationArgs {
 
 #[derive(Subcommand)]
 pub enum ShardCommand {
-    /// List the shards, with their leaders and replicas
+    /// List the shards with their leaders and replicas
     #[command(after_help = "Example: galoo shard list --game rpg")]
     List {
-        /// Only those of a game
+        /// List only this game's shards
         #[arg(long)]
         game: Option<String>,
         #[command(flatten)]
         connection: Connection,
     },
-    /// Move a replica to another node; returns once it is there
+    /// Move a replica to another node and wait for completion
     #[command(
-        after_help = "The cluster goes on with it whoever dies meanwhile, this command too; --cancel takes it back.\n\n\
+        after_help = "The move continues if a node fails or this command is interrupted. Use --cancel to revert it.\n\n\
                             Example: galoo shard move s3 --from n1 --to n4 --dry-run"
     )]
     Move(MoveArgs),
-    /// Split a shard in two, on the same nodes; returns once it is done
+    /// Split a shard in two on the same nodes and wait for completion
     #[command(
-        after_help = "Nothing that is written or read meanwhile fails. The balancer then moves what there is too much of on a node.\n\n\
+        after_help = "Reads and writes continue during the split. The balancer then moves replicas off overloaded nodes.\n\n\
                             Example: galoo shard split s3\n         galoo shard split s3 --player 'p7' --alone"
     )]
     Split(SplitArgs),
-    /// Have a shard join the group of another one, which costs less than one of its own; returns once it has
-    #[command(after_help = "Both have one log, one leader and the same nodes from then on, and keep their players. \
-                            What is split off from one later gets a group of its own. Nothing that is written or read meanwhile fails.\n\n\
+    /// Move a shard into another shard's Raft group to reduce overhead, and wait for completion
+    #[command(after_help = "Both shards keep their players, and share one Raft log, one leader and the same nodes. \
+                            A shard that is split off later gets its own group. Reads and writes continue during the merge.\n\n\
                             Example: galoo shard merge s5 --into s4 --dry-run")]
     Merge(MergeArgs),
-    /// Have another replica lead a shard; returns once it does
+    /// Transfer a shard's leadership to another replica and wait for completion
     #[command(after_help = "Example: galoo shard transfer-leader s3 --to n2")]
     TransferLeader(TransferArgs),
 }
 
 #[derive(Args)]
 pub struct TransferArgs {
-    /// The shard, such as s3
+    /// Shard, such as s3
     #[arg(value_parser = |text: &str| id(text, 's'))]
     shard: u64,
-    /// A node that has a replica of it, such as n2
+    /// New leader, such as n2; it must have a replica of the shard
     #[arg(long, value_parser = |text: &str| id(text, 'n'))]
     to: u64,
     #[command(flatten)]
@@ -86,26 +87,26 @@ pub struct TransferArgs {
 
 #[derive(Args)]
 pub struct MoveArgs {
-    /// The shard, such as s3
+    /// Shard, such as s3
     #[arg(value_parser = |text: &str| id(text, 's'))]
     shard: u64,
-    /// The node that shall hold it no more
+    /// Node to move the replica from, such as n1
     #[arg(long, value_parser = |text: &str| id(text, 'n'), required_unless_present = "cancel")]
     from: Option<u64>,
-    /// The node that shall hold it
+    /// Node to move the replica to, such as n4
     #[arg(long, value_parser = |text: &str| id(text, 'n'), required_unless_present = "cancel")]
     to: Option<u64>,
-    /// Have its replicas be where they were before the move that is under way
+    /// Cancel the move in progress and restore the previous placement
     #[arg(long, conflicts_with_all = ["from", "to"])]
     cancel: bool,
     #[command(flatten)]
     way: OperationArgs,
 }
 
-/// Reads a number with or without its letter.
+/// Parses an id with an optional prefix letter, such as `s3` or `3`.
 pub(super) fn id(text: &str, letter: char) -> Result<u64, String> {
     let number = text.strip_prefix(letter).unwrap_or(text);
-    number.parse().map_err(|_| format!("it is not a number behind an {letter}, such as {letter}3"))
+    number.parse().map_err(|_| format!("expected an id such as {letter}3 or 3"))
 }
 
 pub(super) async fn shard(command: ShardCommand) -> Result<(), Failure> {
@@ -142,11 +143,12 @@ async fn move_replica(args: MoveArgs) -> Result<(), Failure> {
     let mut nodes = if cancel { known.voters.clone() } else { now.clone() };
     if let (Some(from), Some(to)) = (from, to) {
         let place = nodes.iter().position(|node| *node == from);
-        let refused = || Failure::Refused(format!("n{from} has no replica of s{shard}: {} have one", named(now)));
+        let refused =
+            || Failure::Refused(format!("n{from} has no replica of s{shard}; its replicas are on {}", named(now)));
         nodes[place.ok_or_else(refused)?] = to;
         nodes.sort_unstable();
         if now.contains(&to) {
-            return Err(Failure::Refused(format!("n{to} has a replica of s{shard} already")));
+            return Err(Failure::Refused(format!("n{to} already has a replica of s{shard}")));
         }
     }
     let bytes = known.segment_bytes + known.chunk_bytes;
@@ -185,8 +187,10 @@ async fn transfer(args: TransferArgs) -> Result<(), Failure> {
             };
         }
         if began.elapsed() >= LOOK_FOR {
-            let leader = if known.leader == 0 { "nobody".to_owned() } else { format!("n{}", known.leader) };
-            let message = format!("{leader} leads s{shard} still; is n{to} up, and not far behind?");
+            let leader = if known.leader == 0 { "none".to_owned() } else { format!("n{}", known.leader) };
+            let message = format!(
+                "leader transfer of s{shard} timed out (leader: {leader}); check that n{to} is up and not lagging"
+            );
             return Err(Failure::Unreachable(message));
         }
         if let Some(leader) = nodes.iter().find(|node| node.id == known.leader) {
@@ -195,7 +199,7 @@ async fn transfer(args: TransferArgs) -> Result<(), Failure> {
                 Err(failure) => Err(failure),
             };
             match asked {
-                // Another leads by now, or none: the next look tells.
+                // The leader has changed or is gone. The next status shows which.
                 Err(error) if error.is_surely_not_done() => {}
                 asked => asked?,
             }
@@ -247,7 +251,7 @@ pub(super) fn shard_row(shard: ShardStatus) -> Vec<String> {
     ]
 }
 
-/// Tokens by their first digits, which tell shards apart.
+/// Formats a token range with the first four hexadecimal digits of each bound.
 fn range(start: u64, end: u64) -> String {
     let digits = |token: u64| format!("{:04x}", token >> 48);
     format!("{}-{}", digits(start), if end == 0 { "end".to_owned() } else { digits(end) })

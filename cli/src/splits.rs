@@ -1,4 +1,4 @@
-//! `galoo shard split`: what the plan says, and how far it is.
+//! `galoo shard split`: prints the plan, starts the split and waits for it.
 
 use std::time::{Duration, Instant};
 
@@ -12,26 +12,26 @@ use super::{
     shards::{OperationArgs, id, shard_of},
 };
 
-/// Between two looks whether it is done.
+/// Interval between status requests.
 const LOOK_EVERY: Duration = Duration::from_millis(100);
-/// By then every node has heard of a plan, or it was given up.
+/// Time for a planned split to reach every node. A split that stays invisible for longer was cancelled.
 const PROPAGATION_WAIT: Duration = Duration::from_secs(10);
 
 #[derive(Args)]
 pub struct SplitArgs {
-    /// The shard, such as s3
+    /// Shard to split, such as s3
     #[arg(value_parser = |text: &str| id(text, 's'))]
     shard: u64,
-    /// The new shard's first token, 16 hexadecimal digits; without, it is split in the middle of what it holds
+    /// First token of the new shard, as 16 hexadecimal digits [default: the middle of the shard's data]
     #[arg(long, value_parser = token, conflicts_with = "player")]
     at: Option<u64>,
-    /// A player who goes to the new shard, with all whose tokens are higher
+    /// Split at this player's token; the player and all higher tokens go to the new shard
     #[arg(long)]
     player: Option<String>,
-    /// Split it again behind the player, who then has a shard alone
+    /// Split again after the player, so that the player has a dedicated shard
     #[arg(long, requires = "player")]
     alone: bool,
-    /// Give up a split that is not done yet
+    /// Cancel a split that has not completed
     #[arg(long, conflicts_with_all = ["at", "player"])]
     cancel: bool,
     #[command(flatten)]
@@ -39,8 +39,7 @@ pub struct SplitArgs {
 }
 
 fn token(text: &str) -> Result<u64, String> {
-    u64::from_str_radix(text, 16)
-        .map_err(|_| "it is not a token of hexadecimal digits, such as 8000000000000000".to_owned())
+    u64::from_str_radix(text, 16).map_err(|_| "expected a hexadecimal token, such as 8000000000000000".to_owned())
 }
 
 pub(super) async fn split(args: SplitArgs) -> Result<(), Failure> {
@@ -50,17 +49,17 @@ pub(super) async fn split(args: SplitArgs) -> Result<(), Failure> {
         client.cancel_split(shard).await?;
         return match way.connection.json {
             true => output::line(json!({"shard": shard, "cancelled": true})),
-            false => output::line(format_args!("s{shard} stays as it is")),
+            false => output::line(format_args!("cancelled the split of s{shard}")),
         };
     }
     let start = at.or_else(|| player.as_deref().map(|player| Token::of(player).0));
     let known = shard_of(&client, shard).await?;
-    // One whose first player is meant has nobody before.
+    // If the shard already starts at the player's token, the first split is unnecessary.
     let child =
         if alone && start == Some(known.start) { Some(shard) } else { split_at(&client, &known, start, &way).await? };
     let (Some(start), Some(child), true) = (start, child, alone && !way.dry_run) else { return Ok(()) };
     if way.detach {
-        output::say(format!("split s{child} once more when it is there, behind the player: --at {:016x}", start + 1));
+        output::say(format!("to isolate the player, split s{child} again once it exists: --at {:016x}", start + 1));
         return Ok(());
     }
     let known = shard_of(&client, child).await?;
@@ -70,7 +69,7 @@ pub(super) async fn split(args: SplitArgs) -> Result<(), Failure> {
     }
 }
 
-/// Splits a shard once; returns the new one, if there is one.
+/// Splits a shard once. Returns the new shard's id, or `None` for a dry run.
 async fn split_at(
     client: &Client,
     known: &ShardStatus,
@@ -78,14 +77,14 @@ async fn split_at(
     way: &OperationArgs,
 ) -> Result<Option<u64>, Failure> {
     let shard = known.shard;
-    // Whoever leads it knows what it holds.
+    // Send the request to the leader, which has the data to choose a split point.
     let leader = client.status().await?.nodes.into_iter().find(|node| node.id == known.leader);
-    let leader = leader.ok_or_else(|| Failure::Unreachable(format!("nobody leads s{shard} at the moment")))?;
+    let leader = leader.ok_or_else(|| Failure::Unreachable(format!("s{shard} has no leader; retry later")))?;
     let (child, start) = Client::connect(&leader.grpc_addr).await?.split_shard(shard, start, way.dry_run).await?;
     let bytes = known.segment_bytes + known.chunk_bytes;
     if !way.connection.json {
-        let what = if child == 0 { "would be split".to_owned() } else { format!("gives s{child} its players") };
-        output::line(format_args!("s{shard} {what} from {start:016x} on; it holds {bytes} bytes, and none travel"))?;
+        let what = if child == 0 { "would be split".to_owned() } else { format!("is splitting off s{child}") };
+        output::line(format_args!("s{shard} {what} at token {start:016x}; it has {bytes} bytes and no data moves"))?;
     }
     let is_done =
         |shards: &[ShardStatus]| shards.iter().any(|one| one.shard == child && one.leader != 0 && one.applied > 0);
@@ -97,7 +96,7 @@ async fn split_at(
         if is_planned || shards.iter().any(|one| one.shard == child) {
             missing_since = None;
         } else if missing_since.get_or_insert_with(Instant::now).elapsed() >= PROPAGATION_WAIT {
-            // The nodes that answered have all heard of it by now.
+            // Every node that responded would have learned of the split by now.
             return Err(Failure::Refused(format!("the split of s{shard} was cancelled")));
         }
         splitting = !is_done(&shards);
@@ -110,7 +109,7 @@ async fn split_at(
             )?;
         }
         false if splitting || way.dry_run => {}
-        false => output::line(format_args!("s{child} has them"))?,
+        false => output::line(format_args!("split completed: created s{child}"))?,
     }
     Ok(Some(child).filter(|child| *child != 0))
 }

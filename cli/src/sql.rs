@@ -1,8 +1,7 @@
-//! `galoo sql`: SQL over the node's Postgres protocol: one command with `-c`, a script from a pipe or a file, or line by
-//! line with history.
+//! `galoo sql`: a SQL client for the node's Postgres protocol.
 //!
-//! Statements run one after the other. A command and a script end at the first that fails, as `psql -v ON_ERROR_STOP=1`
-//! does.
+//! It runs a command given with `-c`, a script from standard input, or an interactive prompt with history. Statements
+//! run in order. Commands and scripts stop at the first error, like `psql -v ON_ERROR_STOP=1`.
 
 use std::{error::Error as _, io::IsTerminal, net::SocketAddr};
 
@@ -22,19 +21,20 @@ use super::{Connection, Failure, output};
 
 #[derive(Args)]
 pub struct SqlArgs {
-    /// Run this and end
+    /// Run this SQL and exit
     #[arg(short, long)]
     command: Option<String>,
     #[command(flatten)]
     asked: SessionArgs,
 }
 
-/// What is asked in SQL, and by whom.
+/// The options of a SQL session.
 #[derive(Args)]
 pub struct SessionArgs {
+    /// Game name
     #[arg(long)]
     pub(super) game: String,
-    /// Who asks, where the cluster has users; the password is taken from PGPASSWORD
+    /// User name, if the cluster has users; the password is read from PGPASSWORD
     #[arg(long, default_value = "galoo", env = "PGUSER")]
     user: String,
     #[command(flatten)]
@@ -50,8 +50,8 @@ pub(super) async fn run(args: SqlArgs) -> Result<(), Failure> {
     }
 }
 
-/// Where a node that serves the Postgres protocol on this address is found: a node that serves all of its addresses, on
-/// one of those that it was asked at.
+/// Returns the hosts to try for a node whose Postgres listener is bound to `pg`. For a wildcard address, these are the
+/// hosts of `asked`, the comma-separated gRPC addresses.
 fn hosts(pg: SocketAddr, asked: &str) -> Vec<String> {
     if !pg.ip().is_unspecified() {
         return vec![pg.ip().to_string()];
@@ -63,7 +63,7 @@ fn hosts(pg: SocketAddr, asked: &str) -> Vec<String> {
 fn failure(error: tokio_postgres::Error) -> Failure {
     match error.as_db_error() {
         Some(db) => failure_of(db.code().code(), format!("{} ({})", db.message(), db.code().code())),
-        // What this side would not send: no password was given.
+        // A client-side error that is not an I/O error, such as a missing password.
         None if error.source().is_some_and(|cause| !cause.is::<std::io::Error>()) => {
             Failure::Refused(error.to_string())
         }
@@ -71,32 +71,34 @@ fn failure(error: tokio_postgres::Error) -> Failure {
     }
 }
 
-/// Sorts a node's error by the class of its SQLSTATE.
+/// Maps a server error to a [`Failure`] by its SQLSTATE class.
 fn failure_of(sqlstate: &str, message: String) -> Failure {
     match sqlstate.get(..2) {
-        // The connection, an unknown outcome, too few resources, somebody's intervention: another try may do.
+        // Connection exception, unknown outcome, insufficient resources or operator intervention: a retry may succeed.
         Some("08" | "40" | "53" | "57") => Failure::Unreachable(message),
-        // The system below, or the node itself.
+        // System error or internal error.
         Some("58" | "XX") => Failure::Failed(anyhow!(message)),
         _ => Failure::Refused(message),
     }
 }
 
-/// A connection, and how its answers are printed.
+/// A Postgres connection and the output format for its results.
 pub(super) struct Session {
     client: tokio_postgres::Client,
     json: bool,
 }
 
-/// The names of an answer's columns, and its rows as text.
+/// A result's column names and its rows as text.
 type Rows = (Vec<String>, Vec<Vec<Option<String>>>);
 
 impl Session {
-    /// Connects to the Postgres protocol of the node that is asked.
+    /// Gets the node's Postgres address over gRPC and connects to it.
     pub(super) async fn open(SessionArgs { game, user, connection }: &SessionArgs) -> Result<Self, Failure> {
         let status = connection.connect().await?.status().await?;
-        let address: SocketAddr =
-            status.pg_addr.parse().with_context(|| format!("the node's Postgres address {:?}", status.pg_addr))?;
+        let address: SocketAddr = status
+            .pg_addr
+            .parse()
+            .with_context(|| format!("the node reported an invalid Postgres address {:?}", status.pg_addr))?;
         let mut config = tokio_postgres::Config::new();
         for host in hosts(address, &connection.addr) {
             config.host(host);
@@ -110,13 +112,13 @@ impl Session {
         Ok(Self { client, json: connection.json })
     }
 
-    /// Runs one statement, which answers so many rows at most.
+    /// Runs one statement. Fails if it returns more than `rows_max` rows.
     pub(super) async fn ask(&self, statement: &str, rows_max: usize) -> Result<Rows, Failure> {
         let (mut header, mut rows) = Rows::default();
         let mut messages = Box::pin(self.client.simple_query_raw(statement).await.map_err(failure)?);
         while let Some(message) = messages.try_next().await.map_err(failure)? {
             if rows.len() > rows_max {
-                return Err(Failure::Refused(format!("an answer has more than {rows_max} rows: use LIMIT")));
+                return Err(Failure::Refused(format!("a result has more than {rows_max} rows; add a LIMIT")));
             }
             match message {
                 SimpleQueryMessage::RowDescription(columns) => {
@@ -131,10 +133,10 @@ impl Session {
         Ok((header, rows))
     }
 
-    /// Runs the statements of a text, up to the first that fails.
+    /// Runs the statements in `text` and prints their results, stopping at the first error.
     async fn run(&self, text: &str) -> Result<(), Failure> {
         for statement in statements(text) {
-            // Answers to simple queries do not tell the types of their columns.
+            // The client library does not expose column types for simple queries.
             let types = if self.json { self.types(statement).await? } else { Vec::new() };
             let (header, rows) = self.ask(statement, usize::MAX).await?;
             if self.json {
@@ -150,19 +152,19 @@ impl Session {
         Ok(())
     }
 
-    /// The types of a statement's columns.
+    /// Prepares a statement to get the types of its columns.
     pub(super) async fn types(&self, statement: &str) -> Result<Vec<Type>, Failure> {
         let prepared = self.client.prepare(statement).await.map_err(failure)?;
         Ok(prepared.columns().iter().map(|column| column.type_().clone()).collect())
     }
 
-    /// Runs what comes from standard input, also what no `;` ends.
+    /// Runs the statements from standard input, including a final one without `;`.
     async fn script(&self) -> Result<(), Failure> {
         let mut lines = std::io::stdin().lines();
         let mut text = String::new();
-        // Reading blocks this thread; the connection runs on the others.
+        // The read blocks this thread, so the connection task runs on other threads.
         while let Some(line) = block_in_place(|| lines.next()) {
-            match entered(&mut text, &line.context("standard input")?) {
+            match entered(&mut text, &line.context("cannot read standard input")?) {
                 InputState::Incomplete => {}
                 InputState::Complete => {
                     self.run(&text).await?;
@@ -174,18 +176,18 @@ impl Session {
         self.run(&text).await
     }
 
-    /// Runs what a person types; an error ends nothing.
+    /// Runs the interactive prompt. A failed statement does not end the session.
     async fn interactive(&self, game: &str) -> Result<(), Failure> {
-        let mut editor = DefaultEditor::new().context("the terminal")?;
+        let mut editor = DefaultEditor::new().context("cannot open the terminal")?;
         let history = std::env::var_os("HOME").map(|home| std::path::Path::new(&home).join(".galoo_history"));
         if let Some(history) = &history {
-            // There is none before the first session.
+            // The file does not exist before the first session.
             let _ = editor.load_history(history);
         }
         let mut text = String::new();
         loop {
             let prompt = if text.is_empty() { format!("{game}=> ") } else { format!("{game}-> ") };
-            // Reading blocks this thread; the connection runs on the others.
+            // The read blocks this thread, so the connection task runs on other threads.
             let line = match block_in_place(|| editor.readline(&prompt)) {
                 Ok(line) => line,
                 Err(ReadlineError::Interrupted) => {
@@ -216,16 +218,16 @@ impl Session {
     }
 }
 
-/// What a text is after a further line.
+/// The state of the input buffer after a line was added.
 enum InputState {
-    /// More is to come.
+    /// More lines are needed.
     Incomplete,
-    /// It ends with `;`.
+    /// The buffer ends with `;` and can be run.
     Complete,
     Quit,
 }
 
-/// Adds a line to a text.
+/// Appends a line to the input buffer and returns the buffer's state.
 fn entered(text: &mut String, line: &str) -> InputState {
     text.push_str(line);
     text.push('\n');
@@ -242,7 +244,8 @@ fn entered(text: &mut String, line: &str) -> InputState {
     }
 }
 
-/// Cuts a text at every `;` that is in no string, name or comment. What cannot be cut is for the node to refuse.
+/// Splits `text` at each `;` outside strings, quoted identifiers and comments. Text that cannot be tokenized is
+/// returned whole, so that the server reports the error.
 pub(super) fn statements(text: &str) -> Vec<&str> {
     let Ok(tokens) = Tokenizer::new(&PostgreSqlDialect {}, text).tokenize_with_location() else { return vec![text] };
     let ends = tokens.iter().filter(|token| token.token == Token::SemiColon).map(|token| token.span.start);
@@ -261,14 +264,14 @@ pub(super) fn statements(text: &str) -> Vec<&str> {
     found
 }
 
-/// A row as a JSON object with its columns in their order.
+/// Formats a row as a JSON object, preserving the column order.
 fn object(header: &[String], types: &[Type], row: &[Option<String>]) -> String {
     let columns = header.iter().zip(types).zip(row);
     let members = columns.map(|((name, kind), text)| format!("{}:{}", json!(name), cell(kind, text.as_deref())));
     format!("{{{}}}", members.collect::<Vec<_>>().join(","))
 }
 
-/// A cell as JSON: integers, finite floats, booleans and null as such, all else as its text.
+/// Converts a cell to JSON. Integers, finite floats, booleans and null keep their type; other values become strings.
 fn cell(kind: &Type, text: Option<&str>) -> Value {
     let Some(text) = text else { return Value::Null };
     let value = match *kind {

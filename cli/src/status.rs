@@ -25,16 +25,17 @@ pub(super) async fn status(args: StatusArgs) -> Result<(), Failure> {
     output::line(format_args!("galoo {}  cluster {}  node n{}", status.version, status.cluster_id, status.node_id))?;
     output::line(format_args!("grpc {}  pg {}  http {}\n", status.grpc_addr, status.pg_addr, status.http_addr))?;
     output::table(&nodes::NODE_COLUMNS, status.nodes.into_iter().map(nodes::node_row))?;
-    status.damaged.iter().try_for_each(|damage| output::line(format_args!("\ndamaged here: {damage}")))?;
+    status.damaged.iter().try_for_each(|damage| output::line(format_args!("\ncorruption on this node: {damage}")))?;
     output::line("")?;
     output::table(&shards::SHARD_COLUMNS, status.shards.into_iter().map(shards::shard_row))
 }
 
 #[derive(Args)]
 pub struct ChecksumArgs {
+    /// Game name
     #[arg(long)]
     game: String,
-    /// The replicas of the node at --addr as they are: two are equal at equal applied indexes
+    /// Checksum the local replicas of the node at --addr; checksums are comparable only at equal applied indexes
     #[arg(long)]
     local: bool,
     #[command(flatten)]

@@ -1,4 +1,4 @@
-//! `galoo user`: set, list, drop.
+//! `galoo user`: manages the users of the Postgres protocol.
 
 use std::io::IsTerminal;
 
@@ -12,11 +12,13 @@ use super::{Connection, Failure, output};
 
 #[derive(Subcommand)]
 pub enum UserCommand {
-    /// Make a user, or give one another password: it is asked for, or read from the first line of a pipe. From the first user on,
-    /// whoever asks SQL needs one
+    /// Create a user or change a user's password
+    ///
+    /// The password is read from a prompt, or from the first line of a pipe. Once a user exists, every SQL client must
+    /// authenticate.
     #[command(after_help = "Example: galoo user set grafana < password.txt")]
     Set {
-        /// The user's name, 1 to 63 bytes
+        /// User name, 1 to 63 bytes
         name: String,
         #[command(flatten)]
         connection: Connection,
@@ -27,10 +29,10 @@ pub enum UserCommand {
         #[command(flatten)]
         connection: Connection,
     },
-    /// Drop a user; without the last one, nobody is asked for a password any more
+    /// Drop a user; dropping the last one turns password authentication off
     #[command(after_help = "Example: galoo user drop grafana")]
     Drop {
-        /// The user's name
+        /// User name
         name: String,
         #[command(flatten)]
         connection: Connection,
@@ -40,13 +42,13 @@ pub enum UserCommand {
 pub(super) async fn run(command: UserCommand) -> Result<(), Failure> {
     match command {
         UserCommand::Set { name, connection } => {
-            // Reading blocks this thread. The node gets nothing that would do for the password.
+            // The read blocks this thread. Only the SCRAM verifier is sent, which cannot be used as the password.
             let verifier = Verifier::of(&block_in_place(|| password(&name))?);
             connection.connect().await?.set_user(&name, &verifier.to_string()).await?;
             if connection.json {
                 output::line(json!({"user": name}))
             } else {
-                output::line(format_args!("user {name} may ask SQL with this password"))
+                output::line(format_args!("set the password of user {name}"))
             }
         }
         UserCommand::List { connection } => {
@@ -62,22 +64,22 @@ pub(super) async fn run(command: UserCommand) -> Result<(), Failure> {
             if connection.json {
                 output::line(json!({"dropped": name}))
             } else {
-                output::line(format_args!("user {name} is dropped"))
+                output::line(format_args!("dropped user {name}"))
             }
         }
     }
 }
 
-/// Reads a new password: twice from a terminal, which does not show it, or the first line of a pipe.
+/// Reads a new password: twice without echo from a terminal, or from the first line of a pipe.
 fn password(name: &str) -> Result<String, Failure> {
     let mut password = String::new();
     if std::io::stdin().is_terminal() {
-        password = rpassword::prompt_password(format!("Password for {name}: ")).context("the terminal")?;
-        if rpassword::prompt_password("The same again: ").context("the terminal")? != password {
-            return Err(Failure::Refused("the two passwords differ".to_owned()));
+        password = rpassword::prompt_password(format!("Password for {name}: ")).context("cannot read the password")?;
+        if rpassword::prompt_password("Repeat the password: ").context("cannot read the password")? != password {
+            return Err(Failure::Refused("the passwords do not match".to_owned()));
         }
     } else {
-        std::io::stdin().read_line(&mut password).context("standard input")?;
+        std::io::stdin().read_line(&mut password).context("cannot read standard input")?;
     }
     match password.trim_end_matches(['\r', '\n']) {
         "" => Err(Failure::Refused("the password is empty".to_owned())),

@@ -1,7 +1,7 @@
-//! One stream of calls to a node, which all callers share: those that wait together travel together.
+//! Multiplexes the calls of all callers over one gRPC stream to a node, sending queued calls in batches.
 //!
-//! A call is either surely not sent (its stream could not be opened), or answered, or its outcome is unknown because the
-//! stream broke under it. Whether to make it again is for the caller to say.
+//! A call ends in one of three ways: it was definitely not sent, it received a response, or its outcome is unknown
+//! because the stream failed after it was sent. This module never retries; the caller decides.
 
 use std::{
     collections::HashMap,
@@ -19,21 +19,21 @@ use tonic::{Code, transport::Channel};
 
 use crate::{Error, Result};
 
-/// Calls that wait to be sent; beyond it callers wait.
+/// Maximum number of queued calls. Further callers wait.
 const WAITING_MAX: usize = 1_024;
-/// Bytes of calls that travel together, but for the last one.
+/// A batch takes no more calls once it reaches this size, so its last call may exceed it.
 const BATCH_BYTES_MAX: usize = 1 << 20;
 
 type Reply = oneshot::Sender<Result<call_answer::Result>>;
 
-/// The callers' end of a stream. The stream ends when the last of them is gone, or when it breaks.
+/// A handle to a call stream. The stream closes when it fails or the last handle is dropped.
 #[derive(Clone)]
 pub(crate) struct Calls {
     waiting: mpsc::Sender<Waiting>,
 }
 
 impl Calls {
-    /// Opens a stream to a node; it connects by itself.
+    /// Opens a stream to a node. A background task establishes the connection.
     pub(crate) fn open(data: DataClient<Channel>) -> Self {
         let (waiting, received) = mpsc::channel(WAITING_MAX);
         let sent = Sent::default();
@@ -42,16 +42,16 @@ impl Calls {
         Self { waiting }
     }
 
-    /// Whether the stream has ended.
+    /// Returns whether the stream has closed.
     pub(crate) fn is_broken(&self) -> bool {
         self.waiting.is_closed()
     }
 
-    /// Makes a call and waits for its answer.
+    /// Sends a call and waits for its response.
     pub(crate) async fn call(&self, request: call::Request) -> Result<call_answer::Result> {
         let (reply, answer) = oneshot::channel();
         let waiting = Waiting { request: Some(request), reply: Some(reply) };
-        // A call that finds the stream broken is dropped, and answered by that.
+        // If the stream is closed, the call is dropped, which sends its error reply.
         let _ = self.waiting.send(waiting).await;
         match answer.await.unwrap_or(Err(Error::StreamEnded))? {
             call_answer::Result::Error(error) => {
@@ -62,7 +62,7 @@ impl Calls {
     }
 }
 
-/// A call that was not handed to the connection yet. Dropped, it is answered: it was surely not sent.
+/// A queued call. Dropping it replies with `UNAVAILABLE`, because it was definitely not sent.
 struct Waiting {
     request: Option<call::Request>,
     reply: Option<Reply>,
@@ -71,13 +71,13 @@ struct Waiting {
 impl Drop for Waiting {
     fn drop(&mut self) {
         if let Some(reply) = self.reply.take() {
-            let message = "the connection to the node broke before the call was sent".to_owned();
+            let message = "the connection to the node failed before the request was sent".to_owned();
             let _ = reply.send(Err(Error::Status { code: Code::Unavailable, message }));
         }
     }
 }
 
-/// Who waits for an answer, by the call's number.
+/// The reply channels of the calls in flight, by call id.
 #[derive(Clone, Default)]
 struct Sent(Arc<Mutex<Replies>>);
 
@@ -85,16 +85,17 @@ struct Sent(Arc<Mutex<Replies>>);
 struct Replies {
     waiting: HashMap<u64, Reply>,
     last_id: u64,
-    /// Nothing is answered any more.
+    /// The stream has closed, so no more responses will arrive.
     ended: bool,
 }
 
 impl Sent {
     fn lock(&self) -> MutexGuard<'_, Replies> {
-        self.0.lock().expect("nobody panics with the replies in hand")
+        self.0.lock().expect("the lock on pending replies is poisoned")
     }
 
-    /// Makes a call of what waited, unless nobody waits for it any more or the stream has ended.
+    /// Assigns an id to a queued call and registers its reply channel. Returns `None` if the caller has cancelled it or
+    /// the stream has closed.
     fn call(&self, mut waiting: Waiting) -> Option<Call> {
         let mut replies = self.lock();
         if replies.ended {
@@ -111,7 +112,7 @@ impl Sent {
         let mut replies = self.lock();
         for answer in batch.answers {
             let Some(reply) = replies.waiting.remove(&answer.id) else { continue };
-            let _ = reply.send(answer.result.ok_or(Error::Malformed("an answer without a result")));
+            let _ = reply.send(answer.result.ok_or(Error::Malformed("the call has no result")));
         }
     }
 
@@ -124,7 +125,7 @@ impl Sent {
     }
 }
 
-/// What waits, as batches for the connection.
+/// The request stream, which drains the queue into batches.
 struct Outgoing {
     received: mpsc::Receiver<Waiting>,
     sent: Sent,
@@ -152,8 +153,8 @@ impl Stream for Outgoing {
 
 async fn run(mut data: DataClient<Channel>, outgoing: Outgoing, sent: Sent) {
     let broken = match data.calls(outgoing).await {
-        // A node's own refusal has no cause behind it, and the node has done nothing of the stream. A connection that broke
-        // says nothing of the calls that had left on it, although its code may be that of a refusal.
+        // A status without a source came from the node, which rejected the stream before executing any call. A
+        // transport error can have the same code, but leaves the outcome of the calls already sent unknown.
         Err(status) if status.source().is_none() => Error::from(status),
         Err(_) => Error::StreamEnded,
         Ok(answers) => {
@@ -164,7 +165,7 @@ async fn run(mut data: DataClient<Channel>, outgoing: Outgoing, sent: Sent) {
             Error::StreamEnded
         }
     };
-    tracing::debug!(%broken, "a stream of calls ended");
+    tracing::debug!(%broken, "call stream closed");
     sent.end(&broken);
 }
 
@@ -183,7 +184,7 @@ mod tests {
     async fn fails(addr: SocketAddr) -> Error {
         let channel = Endpoint::from_shared(format!("http://{addr}")).expect("an address").connect_lazy();
         let request = GetRequest { player_id: PLAYER.to_owned(), ..Default::default() };
-        Calls::open(DataClient::new(channel)).call(call::Request::Get(request)).await.expect_err("nobody answers")
+        Calls::open(DataClient::new(channel)).call(call::Request::Get(request)).await.expect_err("no node responds")
     }
 
     #[tokio::test]
@@ -203,7 +204,7 @@ mod tests {
             let (mut seen, mut bytes) = (Vec::new(), [0; 4_096]);
             while !seen.windows(PLAYER.len()).any(|window| window == PLAYER.as_bytes()) {
                 let count = connection.read(&mut bytes).await.expect("reads");
-                assert!(count > 0, "the client left before it called");
+                assert!(count > 0, "the client disconnected before it sent the request");
                 seen.extend_from_slice(&bytes[..count]);
             }
         };

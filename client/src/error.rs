@@ -1,69 +1,69 @@
-//! What a call can fail with, by what the caller does next.
+//! The client's errors, organised by what the caller should do next.
 
 use galoo_proto::command::Rejection;
 use tonic::{Code, Status};
 
-/// Shorthand for results of this crate.
+/// The result type of this crate.
 pub type Result<T, E = Error> = std::result::Result<T, E>;
 
-/// A failed call.
+/// The reason that a request failed.
 #[derive(Clone, Debug, thiserror::Error)]
 pub enum Error {
-    /// No node answers at the address.
+    /// The connection to a node failed. The request was not sent.
     #[error("cannot connect to {addr}: {reason}")]
     Unreachable {
-        /// The address.
+        /// The node's address.
         addr: String,
-        /// What the system said.
+        /// The underlying connection error.
         reason: String,
     },
-    /// The node answered with an error.
+    /// The request failed with a gRPC status.
     #[error("{message}")]
     Status {
-        /// Its kind.
+        /// The gRPC status code.
         code: Code,
-        /// Its words.
+        /// The status message.
         message: String,
     },
-    /// A part of a batch was not stored and can be sent again.
+    /// One shard's part of a batch was not stored and can be retried.
     #[error("{message}")]
     PartRetry {
-        /// The shard.
+        /// The shard that the part belongs to.
         shard: u64,
-        /// Why; it names the shard.
+        /// The cause, including the shard's name.
         message: String,
     },
-    /// A part of a batch may or may not be stored: send it again under the same number, or look.
+    /// One shard's part of a batch may or may not be stored. Retry with the same batch number, or read to find out.
     #[error("{message}")]
     OutcomeUnknown {
-        /// The shard.
+        /// The shard that the part belongs to.
         shard: u64,
-        /// Why; it names the shard.
+        /// The cause, including the shard's name.
         message: String,
     },
-    /// A part of a batch will never be stored.
+    /// One shard's part of a batch was rejected. Retrying does not help.
     #[error("s{shard}: {message}")]
     Rejected {
-        /// The shard.
+        /// The shard that rejected the part.
         shard: u64,
-        /// Why, in words.
+        /// A description of the rejection.
         message: String,
-        /// Why.
+        /// The machine-readable reason.
         rejection: Box<Rejection>,
     },
-    /// The node's answer lacks something that it must have.
-    #[error("malformed answer: {0}")]
+    /// The node's response lacks a required field or has the wrong type.
+    #[error("malformed response: {0}")]
     Malformed(&'static str),
-    /// The stream that the call was sent on ended: it may or may not be done.
-    #[error("the connection ended before the call was answered; its outcome is unknown")]
+    /// The stream closed after the request was sent, so its outcome is unknown.
+    #[error("the connection closed before the response arrived; the outcome is unknown")]
     StreamEnded,
 }
 
 impl Error {
-    /// Whether the same request, if it is safe to repeat, may succeed later.
+    /// Returns whether a retry may succeed. The caller must still ensure that the request is idempotent.
     pub fn is_retryable(&self) -> bool {
         match self {
-            // Cancelled and Internal are what the HTTP/2 library makes of a connection that dies under a call.
+            // The HTTP/2 library reports a connection that fails during a call as Cancelled or Internal.
             Self::Status { code, .. } => {
                 matches!(
                     code,
@@ -83,8 +83,10 @@ impl Error {
 }
 
 impl Error {
-    /// Whether the request surely had no effect: nodes say `UNAVAILABLE` and `RESOURCE_EXHAUSTED` of nothing else, and
-    /// the HTTP/2 library says it of a request that never left.
+    /// Returns whether the request definitely had no effect.
+    ///
+    /// Nodes return `UNAVAILABLE` and `RESOURCE_EXHAUSTED` only in that case, and the HTTP/2 library returns them only
+    /// for a request that was never sent.
     pub fn is_surely_not_done(&self) -> bool {
         match self {
             Self::Status { code, .. } => matches!(code, Code::Unavailable | Code::ResourceExhausted),
@@ -93,7 +95,7 @@ impl Error {
         }
     }
 
-    /// Whether the node, or the way to it, is better left for another one.
+    /// Returns whether the error suggests a problem with the node or the connection, so another node should be tried.
     pub(crate) fn is_of_connection(&self) -> bool {
         match self {
             Self::Status { code, .. } => {

@@ -1,11 +1,12 @@
-//! Galoo's client library: games, events and state over gRPC.
+//! Galoo's client library: manages games and reads and writes events and player state over gRPC.
 //!
-//! A [`Client`] keeps one HTTP/2 connection a node that all its calls share, and appends, changes and reads of state share
-//! one stream of it, so that those that wait together travel together; clones share them too. It asks the node that
-//! leads a player's shard, as far as it knows, and any other when that one fails: every node hands a call on. What is
-//! safe to repeat is repeated within a deadline: reads, and writes that carry a producer's number ([`Producer`]), which
-//! take effect once however often they are sent. A write without one is repeated only when it was surely not done;
-//! otherwise its outcome is unknown, and that is an error of its own.
+//! A [`Client`] and its clones share one HTTP/2 connection per node. Appends, mutations and state reads are multiplexed
+//! over one stream of that connection, so concurrent calls are batched. A request goes to the cached leader of the
+//! player's shard, and to another node if that fails, because every node forwards requests.
+//!
+//! Idempotent requests are retried for up to 60 seconds. These are reads, and writes that carry a batch number from a
+//! [`Producer`], which take effect once however often they are sent (P3, exactly once). Other writes are retried only
+//! if they definitely failed; otherwise the error reports that the outcome is unknown.
 
 mod calls;
 mod error;
@@ -31,36 +32,36 @@ pub use self::{
     producer::{Answer, AppendStream, Producer, Stored},
 };
 
-/// A call that is not answered after this is given up or repeated.
+/// Timeout of a single attempt.
 const CALL_TIMEOUT: Duration = Duration::from_secs(30);
-/// What may be repeated is repeated for this long.
+/// Total time for which a request is retried.
 const RETRY_FOR: Duration = Duration::from_secs(60);
-/// Delay before the first repetition; it doubles up to [`RETRY_DELAY_MAX`], each time with up to half of it at random.
+/// Delay before the first retry. It doubles up to [`RETRY_DELAY_MAX`], and each wait adds up to 50% of jitter.
 const RETRY_DELAY: Duration = Duration::from_millis(20);
-/// Longest delay between two repetitions.
+/// Maximum delay between retries, before jitter.
 const RETRY_DELAY_MAX: Duration = Duration::from_secs(1);
 
-/// Connections to a cluster's nodes.
+/// A client of a Galoo cluster. Clones are cheap and share the connections.
 #[derive(Clone)]
 pub struct Client {
     nodes: Arc<Nodes>,
 }
 
-/// Whom a call is for.
+/// The node that a request is sent to first.
 #[derive(Clone, Copy)]
 pub(crate) enum To<'a> {
     /// Any node.
     Anyone,
-    /// The node that leads a player's shard.
+    /// The leader of a player's shard.
     LeaderOf { game: &'a str, player: &'a str },
 }
 
-/// When a call that failed is made again.
+/// The retry policy of a request.
 #[derive(Clone, Copy, PartialEq, Eq)]
 pub(crate) enum Repeat {
-    /// It takes effect once however often it is made.
+    /// Retry after any retryable error, because the request is idempotent.
     Always,
-    /// Only when it surely had no effect.
+    /// Retry only if the request definitely had no effect.
     IfNotDone,
 }
 
@@ -73,7 +74,7 @@ impl Repeat {
     }
 }
 
-/// Delays between repetitions: they double, each with up to half of it at random, until the time is over.
+/// Exponential backoff with jitter and a deadline.
 pub(crate) struct Backoff {
     deadline: tokio::time::Instant,
     delay: Duration,
@@ -84,7 +85,7 @@ impl Backoff {
         Self { deadline: tokio::time::Instant::now() + RETRY_FOR, delay: RETRY_DELAY }
     }
 
-    /// Waits before the next repetition; false when the time is over.
+    /// Sleeps before the next retry. Returns `false` at once if the retry would start after the deadline.
     pub(crate) async fn wait(&mut self) -> bool {
         if tokio::time::Instant::now() + self.delay >= self.deadline {
             return false;
@@ -96,13 +97,13 @@ impl Backoff {
 }
 
 impl Client {
-    /// Connects to a cluster through the gRPC addresses of one or some of its nodes, such as
-    /// `127.0.0.1:7400,127.0.0.1:7410`: the first that answers is enough.
+    /// Connects to a cluster through a comma-separated list of gRPC addresses, such as `127.0.0.1:7400,127.0.0.1:7410`.
+    /// One reachable node is enough.
     pub async fn connect(addrs: &str) -> Result<Self> {
         Ok(Self { nodes: Arc::new(Nodes::connect(addrs).await?) })
     }
 
-    /// Tries one node after the other until it succeeds, fails for good, or the time is over.
+    /// Runs `call` with one node address after another until it succeeds, fails permanently or reaches the deadline.
     async fn at<T, F: Future<Output = Result<T>>>(
         &self,
         to: To<'_>,
@@ -117,7 +118,7 @@ impl Client {
             };
             match call(addr.clone()).await {
                 Err(error) if error.is_of_connection() || repeat.allows(&error) => {
-                    tracing::debug!(%error, addr, "failed");
+                    tracing::debug!(%error, addr, "request failed");
                     self.nodes.failed(&addr);
                     if !repeat.allows(&error) || !backoff.wait().await {
                         return Err(error);
@@ -129,12 +130,12 @@ impl Client {
         Err(Error::StreamEnded)
     }
 
-    /// Makes a call of a node's stream of calls.
+    /// Sends one request over a node's call stream, with a timeout.
     async fn call(&self, addr: &str, request: call::Request) -> Result<call_answer::Result> {
         within_timeout(self.nodes.calls(addr)?.call(request)).await
     }
 
-    /// Asks the data service the same until it answers, as [`Client::at`] does.
+    /// Calls a method of the data service, retrying like [`Client::at`].
     async fn ask<R: Clone, T, F: Future<Output = Result<Response<T>, Status>>>(
         &self,
         to: To<'_>,
@@ -149,7 +150,7 @@ impl Client {
         .await
     }
 
-    /// Asks the admin service of the first given node that can be reached.
+    /// Calls a method of the admin service on the first reachable node among those passed to [`Client::connect`].
     async fn admin<R: Clone, T, F: Future<Output = Result<Response<T>, Status>>>(
         &self,
         request: &R,
@@ -167,15 +168,15 @@ impl Client {
         }
     }
 
-    /// Makes a game; 0 shards or replicas stand for the defaults.
+    /// Creates a game. Pass 0 for `shards` or `replicas` to use the default.
     pub async fn create_game(&self, name: &str, shards: u32, replicas: u32) -> Result<admin::Game> {
         self.create_game_in(0, name, shards, replicas).await
     }
 
-    /// Makes a game with the defaults, and returns it; `None` if there is one of that name.
+    /// Creates a game with the default settings and returns it, or returns `None` if it already exists.
     pub async fn create_game_if_missing(&self, name: &str) -> Result<Option<admin::Game>> {
         let created = match self.create_game(name, 0, 0).await {
-            // A leader died with the call. Whether that made the game or not, the next one tells.
+            // The outcome is unknown, for example because the leader failed. A second attempt resolves it.
             Err(error) if error.is_retryable() && !error.is_surely_not_done() => self.create_game(name, 0, 0).await,
             created => created,
         };
@@ -185,15 +186,15 @@ impl Client {
         }
     }
 
-    /// As [`Client::create_game`], with the shards in so many groups; 0 stands for the default.
+    /// Like [`Client::create_game`], but distributes the shards over `groups` Raft groups. Pass 0 for the default.
     pub async fn create_game_in(&self, groups: u32, name: &str, shards: u32, replicas: u32) -> Result<admin::Game> {
         let request = admin::CreateGameRequest { name: name.to_owned(), shards, replicas, groups };
         let game =
             self.admin(&request, |mut admin, request| async move { admin.create_game(request).await }).await?.game;
-        game.ok_or(Error::Malformed("a created game without its record"))
+        game.ok_or(Error::Malformed("CreateGame returned no game"))
     }
 
-    /// All games.
+    /// Lists all games.
     pub async fn list_games(&self) -> Result<Vec<admin::Game>> {
         Ok(self
             .admin(&admin::ListGamesRequest {}, |mut admin, request| async move { admin.list_games(request).await })
@@ -201,43 +202,43 @@ impl Client {
             .games)
     }
 
-    /// Changes how a game is kept; what the request leaves out stays as it is.
+    /// Changes a game's retention settings. Fields that the request omits are unchanged.
     pub async fn alter_game(&self, request: admin::AlterGameRequest) -> Result<admin::Game> {
         let game =
             self.admin(&request, |mut admin, request| async move { admin.alter_game(request).await }).await?.game;
-        game.ok_or(Error::Malformed("an altered game without its record"))
+        game.ok_or(Error::Malformed("AlterGame returned no game"))
     }
 
-    /// Drops a game with everything in it.
+    /// Drops a game and all its data.
     pub async fn drop_game(&self, name: &str) -> Result<()> {
         let request = admin::DropGameRequest { name: name.to_owned() };
         self.admin(&request, |mut admin, request| async move { admin.drop_game(request).await }).await.map(|_| ())
     }
 
-    /// Forgets a player of a game: returns what became of everything that was there.
+    /// Erases a player's state and events, and returns a receipt that lists each location of the player's data.
     pub async fn forget_player(&self, game: &str, player_id: &str) -> Result<admin::ForgetPlayerResponse> {
         let request = admin::ForgetPlayerRequest { game: game.to_owned(), player_id: player_id.to_owned() };
         self.admin(&request, |mut admin, request| async move { admin.forget_player(request).await }).await
     }
 
-    /// Forgotten players of whom a node's replicas of a game may still hold events.
+    /// Lists the forgotten players whose events may still be in the connected node's files.
     pub async fn list_erasures(&self, game: &str) -> Result<admin::ListErasuresResponse> {
         let request = admin::ListErasuresRequest { game: game.to_owned() };
         self.admin(&request, |mut admin, request| async move { admin.list_erasures(request).await }).await
     }
 
-    /// A game's rollups, and how far a node's replicas have covered each.
+    /// Lists a game's rollups and their materialization progress on the connected node.
     pub async fn list_rollups(&self, game: &str) -> Result<admin::ListRollupsResponse> {
         let request = admin::ListRollupsRequest { game: game.to_owned() };
         self.admin(&request, |mut admin, request| async move { admin.list_rollups(request).await }).await
     }
 
-    /// Compares a rollup's table with what the events give; all events of its time are read.
+    /// Compares a rollup table with the raw events. This reads every event in the time range.
     pub async fn verify_rollup(&self, request: admin::VerifyRollupRequest) -> Result<admin::VerifyRollupResponse> {
         self.admin(&request, |mut admin, request| async move { admin.verify_rollup(request).await }).await
     }
 
-    /// Declares what a property's values are meant to be; of kind ANY: takes that back.
+    /// Declares the type of a property. The kind `ANY` removes the declaration.
     pub async fn declare_property(&self, game: &str, property: PropertyDefinition) -> Result<()> {
         let request = admin::DeclarePropertyRequest { game: game.to_owned(), property: Some(property) };
         self.admin(&request, |mut admin, request| async move { admin.declare_property(request).await })
@@ -245,51 +246,51 @@ impl Client {
             .map(|_| ())
     }
 
-    /// The properties of a game's events, with how many values each has of each kind.
+    /// Lists a game's event properties with their value counts by type.
     pub async fn list_properties(&self, game: &str) -> Result<admin::ListPropertiesResponse> {
         let request = admin::ListPropertiesRequest { game: game.to_owned() };
         self.admin(&request, |mut admin, request| async move { admin.list_properties(request).await }).await
     }
 
-    /// Declares a family of a game's cells, or declares it anew.
+    /// Declares a column family or replaces its declaration.
     pub async fn define_family(&self, game: &str, family: FamilyDefinition) -> Result<FamilyDefinition> {
         let request = admin::DefineFamilyRequest { game: game.to_owned(), family: Some(family) };
         let family =
             self.admin(&request, |mut admin, request| async move { admin.define_family(request).await }).await?.family;
-        family.ok_or(Error::Malformed("a declared family without its definition"))
+        family.ok_or(Error::Malformed("DefineFamily returned no family"))
     }
 
-    /// A game's declared families, by name.
+    /// Lists a game's declared families, sorted by name.
     pub async fn list_families(&self, game: &str) -> Result<Vec<FamilyDefinition>> {
         let request = admin::ListFamiliesRequest { game: game.to_owned() };
         Ok(self.admin(&request, |mut admin, request| async move { admin.list_families(request).await }).await?.families)
     }
 
-    /// Takes a family's declaration back; its cells stay.
+    /// Drops a family's declaration but keeps its cells.
     pub async fn drop_family(&self, game: &str, name: &str) -> Result<()> {
         let request = admin::DropFamilyRequest { game: game.to_owned(), name: name.to_owned() };
         self.admin(&request, |mut admin, request| async move { admin.drop_family(request).await }).await.map(|_| ())
     }
 
-    /// Makes a user of the Postgres protocol, or gives one another password, of which this is the verifier.
+    /// Creates a SQL user or changes the user's password. `verifier` is the password's SCRAM-SHA-256 verifier.
     pub async fn set_user(&self, name: &str, verifier: &str) -> Result<()> {
         let request = admin::SetUserRequest { name: name.to_owned(), verifier: verifier.to_owned() };
         self.admin(&request, |mut admin, request| async move { admin.set_user(request).await }).await.map(|_| ())
     }
 
-    /// The names of all users of the Postgres protocol.
+    /// Lists the names of all SQL users.
     pub async fn list_users(&self) -> Result<Vec<String>> {
         let request = admin::ListUsersRequest {};
         Ok(self.admin(&request, |mut admin, request| async move { admin.list_users(request).await }).await?.names)
     }
 
-    /// Drops a user of the Postgres protocol.
+    /// Drops a SQL user.
     pub async fn drop_user(&self, name: &str) -> Result<()> {
         let request = admin::DropUserRequest { name: name.to_owned() };
         self.admin(&request, |mut admin, request| async move { admin.drop_user(request).await }).await.map(|_| ())
     }
 
-    /// The given node's view of itself and the cluster.
+    /// Returns the status of the connected node and of the cluster.
     pub async fn status(&self) -> Result<admin::StatusResponse> {
         self.admin(
             &admin::StatusRequest { local: false },
@@ -298,108 +299,116 @@ impl Client {
         .await
     }
 
-    /// The checksum of each shard of a game.
+    /// Returns the checksum of each shard of a game.
     pub async fn checksum(&self, game: &str) -> Result<Vec<admin::ShardChecksum>> {
         let request = admin::ChecksumRequest { game: game.to_owned(), local: false };
         Ok(self.admin(&request, |mut admin, request| async move { admin.checksum(request).await }).await?.shards)
     }
 
-    /// The checksums of the given node's replicas of a game as they are, each at its own applied index.
+    /// Returns the checksums of the connected node's replicas of a game, each at its own applied index.
     pub async fn local_checksum(&self, game: &str) -> Result<Vec<admin::ShardChecksum>> {
         let request = admin::ChecksumRequest { game: game.to_owned(), local: true };
         Ok(self.admin(&request, |mut admin, request| async move { admin.checksum(request).await }).await?.shards)
     }
 
-    /// Compacts the given node's replicas of a game, or tells how far that is.
+    /// Returns the progress of a manual compaction on the connected node, after starting one if `begin` is set.
     pub async fn compact(&self, game: &str, begin: bool) -> Result<admin::CompactResponse> {
         let request = admin::CompactRequest { game: game.to_owned(), begin };
         self.admin(&request, |mut admin, request| async move { admin.compact(request).await }).await
     }
 
-    /// Has the given node, which leads a shard, hand its leadership over to another one; the topology shows when it has.
+    /// Starts a leadership transfer to node `to`. The connected node must lead the shard. Poll [`Client::topology`] for
+    /// the result.
     pub async fn transfer_leader(&self, shard: u64, to: u64) -> Result<()> {
         let request = admin::TransferLeaderRequest { shard, to };
         self.admin(&request, |mut admin, request| async move { admin.transfer_leader(request).await }).await.map(|_| ())
     }
 
-    /// Has a shard's replicas be on these nodes; the status shows when they are.
+    /// Starts moving a shard's replicas to `nodes`. Poll [`Client::status`] for completion.
     pub async fn set_replicas(&self, shard: u64, nodes: Vec<u64>) -> Result<()> {
         let request = admin::SetReplicasRequest { shard, nodes };
         self.admin(&request, |mut admin, request| async move { admin.set_replicas(request).await }).await.map(|_| ())
     }
 
-    /// Has a shard, of which the given node has a replica, be split at a token, or in the middle; the status shows when it is. Returns the
-    /// new shard, 0 of a dry run, and its first token.
+    /// Starts splitting a shard at the token `start`, or in the middle of its data. Poll [`Client::status`] for
+    /// completion.
+    ///
+    /// The connected node must have a replica of the shard. Returns the new shard's id (0 for a dry run) and its first
+    /// token.
     pub async fn split_shard(&self, shard: u64, start: Option<u64>, dry_run: bool) -> Result<(u64, u64)> {
         let request = admin::SplitShardRequest { shard, start, dry_run };
         let split = self.admin(&request, |mut admin, request| async move { admin.split_shard(request).await }).await?;
         Ok((split.child, split.start))
     }
 
-    /// Gives up a split that is not done yet.
+    /// Cancels a split that has not completed.
     pub async fn cancel_split(&self, shard: u64) -> Result<()> {
         let request = admin::CancelSplitRequest { shard };
         self.admin(&request, |mut admin, request| async move { admin.cancel_split(request).await }).await.map(|_| ())
     }
 
-    /// Has a shard join the group of another one; the status shows when it has.
+    /// Starts moving `shard` into the Raft group of the shard `into`. Poll [`Client::status`] for completion.
     pub async fn merge_shard(&self, shard: u64, into: u64) -> Result<()> {
         let request = admin::MergeShardRequest { shard, into };
         self.admin(&request, |mut admin, request| async move { admin.merge_shard(request).await }).await.map(|_| ())
     }
 
-    /// Gives up a merge that is not done yet.
+    /// Cancels a merge that has not completed.
     pub async fn cancel_merge(&self, shard: u64) -> Result<()> {
         let request = admin::CancelMergeRequest { shard };
         self.admin(&request, |mut admin, request| async move { admin.cancel_merge(request).await }).await.map(|_| ())
     }
 
-    /// Says whether a node takes part, is to be emptied, or does not come back.
+    /// Marks a node as active, draining or removed.
     pub async fn set_node_state(&self, node: u64, state: NodeState) -> Result<()> {
         let request = admin::SetNodeStateRequest { node, state: state.into() };
         self.admin(&request, |mut admin, request| async move { admin.set_node_state(request).await }).await.map(|_| ())
     }
 
-    /// Where nodes, games and shards are.
+    /// Returns the node addresses, and the token range, leader and replicas of every shard.
     pub async fn topology(&self) -> Result<admin::TopologyResponse> {
         self.admin(&admin::TopologyRequest {}, |mut admin, request| async move { admin.topology(request).await }).await
     }
 
-    /// Makes a cluster of the nodes that the given one was started to join, or finds it made.
+    /// Initializes a cluster from the nodes in the connected node's `--join` list. This is idempotent.
     pub async fn init_cluster(&self) -> Result<admin::InitClusterResponse> {
         self.admin(&admin::InitClusterRequest {}, |mut admin, request| async move { admin.init_cluster(request).await })
             .await
     }
 
-    /// Stores a batch once, without deduplication: it is repeated only while nothing of it was stored for sure.
+    /// Appends a batch of events.
+    ///
+    /// If `request.producer` is set, retries are deduplicated. Otherwise the batch is retried only if no part of it can
+    /// have been stored.
     pub async fn append(&self, request: data::AppendRequest) -> Result<Stored> {
         let repeat = if request.producer.is_some() { Repeat::Always } else { Repeat::IfNotDone };
-        // A part that failed is no reason to store the others again.
+        // Without deduplication, resending the batch for one failed part would duplicate the other parts.
         producer::stored(&self.append_batch(&request, repeat).await?)
     }
 
-    /// Sends a batch until it is answered; with every part refused for the moment, nothing is stored. One that may be
-    /// repeated is, until every part of it is decided.
+    /// Sends a batch and retries it according to `repeat`. An idempotent batch is retried until every part is stored or
+    /// rejected. Any batch is retried if all its parts failed transiently, because nothing was stored.
     pub(crate) async fn append_batch(
         &self,
         request: &data::AppendRequest,
         repeat: Repeat,
     ) -> Result<data::AppendResponse> {
-        // The node that leads the first event's shard hands the other shards' parts on.
+        // The leader of the first event's shard forwards the parts of the other shards.
         let player = request.events.first().map(|event| event.player_id.as_str());
         let to = player.map_or(To::Anyone, |player| To::LeaderOf { game: &request.game, player });
         let once = |addr: String| async move {
             match self.call(&addr, call::Request::Append(request.clone())).await? {
                 call_answer::Result::Append(response) => producer::decided(response, repeat),
-                _ => Err(Error::Malformed("another answer than to an append")),
+                _ => Err(Error::Malformed("expected an Append result")),
             }
         };
         self.at(to, repeat, once).await
     }
 
-    /// Changes one player's state atomically, and stores the events with it; the inner error says why nothing was changed.
+    /// Atomically changes one player's state and stores the request's events. The inner error is a rejection, such as a
+    /// failed precondition, and means that nothing changed.
     ///
-    /// Without a producer it is repeated only when it was surely not done.
+    /// Without a producer, the request is retried only if it definitely had no effect.
     pub async fn mutate(&self, request: data::MutateRequest) -> Result<Result<Mutated, Rejection>> {
         let repeat = if request.producer.is_some() { Repeat::Always } else { Repeat::IfNotDone };
         let to = To::LeaderOf { game: &request.game, player: &request.player_id };
@@ -407,36 +416,36 @@ impl Client {
         let once = |addr: String| async move {
             match self.call(&addr, call::Request::Mutate(request.clone())).await? {
                 call_answer::Result::Mutate(response) => Ok(response.result),
-                _ => Err(Error::Malformed("another answer than to a change")),
+                _ => Err(Error::Malformed("expected a Mutate result")),
             }
         };
         match self.at(to, repeat, once).await? {
             Some(mutate_response::Result::Mutated(mutated)) => Ok(Ok(mutated)),
             Some(mutate_response::Result::Rejected(rejection)) => Ok(Err(rejection)),
-            None => Err(Error::Malformed("a mutation without a result")),
+            None => Err(Error::Malformed("Mutate returned no result")),
         }
     }
 
-    /// Reads the selected cells of a player, linearizable.
+    /// Reads the selected cells of a player. The read is linearizable.
     pub async fn get(&self, request: data::GetRequest) -> Result<Vec<Cell>> {
         let to = To::LeaderOf { game: &request.game, player: &request.player_id };
         let request = &request;
         let once = |addr: String| async move {
             match self.call(&addr, call::Request::Get(request.clone())).await? {
                 call_answer::Result::Get(response) => Ok(response.cells),
-                _ => Err(Error::Malformed("another answer than to a read")),
+                _ => Err(Error::Malformed("expected a Get result")),
             }
         };
         self.at(to, Repeat::Always, once).await
     }
 
-    /// Reads the same of many players, in their order; linearizable for each of them.
+    /// Reads the same cells of several players, in request order. The read is linearizable per player.
     pub async fn get_many(&self, request: data::GetManyRequest) -> Result<Vec<data::PlayerCells>> {
         let ask = |mut data: DataClient<Channel>, request| async move { data.get_many(request).await };
         Ok(self.ask(To::Anyone, Repeat::Always, &request, ask).await?.players)
     }
 
-    /// One player's events in order of time.
+    /// Streams one player's events in time order.
     pub async fn scan_player(
         &self,
         request: data::ScanPlayerRequest,
@@ -446,8 +455,8 @@ impl Client {
         Ok(self.ask(to, Repeat::Always, &request, ask).await?.map_err(Error::from))
     }
 
-    /// Everything that is known of one player: cells with all values that are listed, then events in order of time, then rows
-    /// of rollups that name the player.
+    /// Streams all data about one player: cells with their retained versions, then events in time order, then the
+    /// rollup rows that name the player.
     pub async fn export_player(
         &self,
         request: data::ExportPlayerRequest,
@@ -457,7 +466,7 @@ impl Client {
         Ok(self.ask(to, Repeat::Always, &request, ask).await?.map_err(Error::from))
     }
 
-    /// A game's events, shard by shard in order of seq, or the other way round.
+    /// Streams a game's events shard by shard in sequence order, or in the reverse order.
     pub async fn scan_game(
         &self,
         request: data::ScanGameRequest,
@@ -466,7 +475,8 @@ impl Client {
         Ok(self.ask(To::Anyone, Repeat::Always, &request, ask).await?.map_err(Error::from))
     }
 
-    /// Events as they are stored, in order of seq within each shard. The first answer says where each shard begins.
+    /// Streams events as they are stored, in sequence order within each shard. The first response contains the start
+    /// position of each shard.
     pub async fn tail(
         &self,
         request: data::TailRequest,
@@ -475,7 +485,7 @@ impl Client {
         Ok(self.ask(To::Anyone, Repeat::Always, &request, ask).await?.map_err(Error::from))
     }
 
-    /// A rollup's table as it changes: first its buckets, then each of them anew within a second of being another one.
+    /// Streams a rollup table: first its current buckets, then each bucket again within a second of a change.
     pub async fn watch_rollup(
         &self,
         request: data::WatchRollupRequest,
@@ -484,14 +494,15 @@ impl Client {
         Ok(self.ask(To::Anyone, Repeat::Always, &request, ask).await?.map_err(Error::from))
     }
 
-    /// Registers a producer and returns when that was: the first time, for a named source (see [`Producer::register`]).
+    /// Registers a producer and returns the registration timestamp. A named source always gets its first timestamp (see
+    /// [`Producer::register`]).
     pub async fn register_producer(&self, game: &str, producer_id: &str) -> Result<Hlc> {
         let request = data::RegisterProducerRequest { game: game.to_owned(), producer_id: producer_id.to_owned() };
         let ask = |mut data: DataClient<Channel>, request| async move { data.register_producer(request).await };
         Ok(Hlc(self.ask(To::Anyone, Repeat::Always, &request, ask).await?.registered_at))
     }
 
-    /// Ids of registered producers of a group (for a file `file:NAME`).
+    /// Lists the ids of the registered producers in a group. The group of an imported file is `file:NAME`.
     pub async fn list_producers(&self, game: &str, group: &str) -> Result<Vec<String>> {
         let request = data::ListProducersRequest { game: game.to_owned(), group: group.to_owned() };
         let ask = |mut data: DataClient<Channel>, request| async move { data.list_producers(request).await };
@@ -499,12 +510,13 @@ impl Client {
     }
 }
 
-/// Awaits a call for a bounded time.
+/// Awaits a gRPC call for at most [`CALL_TIMEOUT`].
 pub(crate) async fn call<T>(call: impl Future<Output = Result<Response<T>, Status>>) -> Result<T> {
     within_timeout(async { Ok(call.await?.into_inner()) }).await
 }
 
 async fn within_timeout<T>(call: impl Future<Output = Result<T>>) -> Result<T> {
-    let late = || Error::Status { code: Code::DeadlineExceeded, message: format!("no answer within {CALL_TIMEOUT:?}") };
+    let late =
+        || Error::Status { code: Code::DeadlineExceeded, message: format!("no response within {CALL_TIMEOUT:?}") };
     tokio::time::timeout(CALL_TIMEOUT, call).await.unwrap_or_else(|_| Err(late()))
 }

@@ -1,7 +1,7 @@
-//! The nodes of a cluster as a client knows them: one multiplexed connection a node, and a cached map of who leads what.
+//! The client's connections, one per node, and its cache of shard leaders.
 //!
-//! The map only saves a hop: any node takes any call and hands it to the leader. So a stale map is never wrong, and a
-//! node that fails is simply left for another one.
+//! The cache only saves a network hop, because any node forwards a request to the leader. A stale entry therefore never
+//! causes a wrong result, and the client simply tries another node after a failure.
 
 use std::{
     collections::HashMap,
@@ -21,18 +21,18 @@ use tonic::transport::{Channel, Endpoint};
 
 use crate::{Error, Result, calls::Calls};
 
-/// A connection that is not made in this time counts as failed.
+/// Timeout for establishing a connection.
 const CONNECT_TIMEOUT: Duration = Duration::from_secs(5);
-/// Asking for the map takes no longer; without one any node is asked.
+/// Timeout for fetching the topology. Without a topology, requests go to any node.
 const TOPOLOGY_TIMEOUT: Duration = Duration::from_secs(2);
-/// A map is asked for again when it is older, or at once after a failure.
+/// The topology is refreshed after this time, and on the next request after a failure.
 const TOPOLOGY_AGE_MAX: Duration = Duration::from_secs(10);
-/// A map without the game that is looked for is asked for again, but not more often.
+/// Minimum interval between refreshes when the topology lacks the requested game.
 const TOPOLOGY_AGE_MIN: Duration = Duration::from_millis(500);
 
-/// All nodes that the client knows.
+/// The nodes that the client knows and its connections to them.
 pub(crate) struct Nodes {
-    /// The addresses that the caller gave.
+    /// The seed addresses that the caller passed to `connect`.
     given: Vec<String>,
     state: Mutex<State>,
 }
@@ -43,11 +43,11 @@ struct State {
     calls: HashMap<String, Calls>,
     map: Map,
     asked_at: Option<Instant>,
-    /// Counts up when the node that it points at fails.
+    /// Round-robin position of the current node. It advances when that node fails.
     turn: usize,
 }
 
-/// Where things are.
+/// The cached topology.
 #[derive(Default)]
 struct Map {
     addrs: HashMap<u64, String>,
@@ -56,7 +56,7 @@ struct Map {
 
 struct Game {
     shards: ShardRanges,
-    /// A shard's leader, or else one of its voters.
+    /// The leader of each shard, or one of its voters if the leader is unknown.
     nodes: HashMap<ShardId, u64>,
 }
 
@@ -96,7 +96,7 @@ fn endpoint(addr: &str) -> Result<Endpoint> {
 }
 
 impl Nodes {
-    /// Connects to the first of the given addresses (separated by commas) that answers.
+    /// Connects to the first reachable address in a comma-separated list.
     pub(crate) async fn connect(addrs: &str) -> Result<Self> {
         let given: Vec<String> = addrs.split(',').map(|addr| addr.trim().to_owned()).collect();
         let mut failed = None;
@@ -113,24 +113,24 @@ impl Nodes {
                 }
             }
         }
-        Err(failed.unwrap_or(Error::Malformed("an empty list of addresses")))
+        Err(failed.unwrap_or(Error::Malformed("the list of addresses is empty")))
     }
 
     fn lock(&self) -> MutexGuard<'_, State> {
-        self.state.lock().expect("nobody panics with the connections in hand")
+        self.state.lock().expect("the lock on the connections is poisoned")
     }
 
-    /// How many addresses the caller gave.
+    /// Returns the number of seed addresses.
     pub(crate) fn given(&self) -> usize {
         self.given.len()
     }
 
-    /// The given address whose turn it is.
+    /// Returns the current seed address.
     pub(crate) fn chosen(&self) -> String {
         self.given[self.lock().turn % self.given.len()].clone()
     }
 
-    /// Any node: the one whose turn it is.
+    /// Returns the current address among all known nodes, both seeds and discovered ones.
     pub(crate) fn any(&self) -> String {
         let state = self.lock();
         let mut known: Vec<_> = state.map.addrs.values().filter(|addr| !self.given.contains(addr)).collect();
@@ -139,7 +139,7 @@ impl Nodes {
         known[state.turn % known.len()].clone()
     }
 
-    /// The node that leads a player's shard, as far as the map knows.
+    /// Returns the cached leader of a player's shard, or any node if it is unknown. Refreshes a stale topology first.
     pub(crate) async fn leader_of(&self, game: &str, player: &str) -> String {
         let fresh = |state: &State| {
             let age_max = if state.map.games.contains_key(game) { TOPOLOGY_AGE_MAX } else { TOPOLOGY_AGE_MIN };
@@ -153,9 +153,9 @@ impl Nodes {
         known.unwrap_or_else(|| self.any())
     }
 
-    /// Asks a node for the map; keeps the old one when it does not answer.
+    /// Fetches the topology from a node. Keeps the cached one on failure.
     async fn ask(&self) {
-        // Before it is answered: callers that come meanwhile need not ask too.
+        // Set before the response arrives, so that concurrent callers do not fetch it too.
         self.lock().asked_at = Some(Instant::now());
         let addr = self.any();
         let Ok(mut admin) = self.admin(&addr) else { return };
@@ -165,7 +165,7 @@ impl Nodes {
         }
     }
 
-    /// Leaves a node that failed, and forgets who leads what.
+    /// Records a failure: moves on to the next node if `addr` is the current one, and marks the topology as stale.
     pub(crate) fn failed(&self, addr: &str) {
         let its_turn = self.any() == addr;
         let mut state = self.lock();
@@ -173,7 +173,7 @@ impl Nodes {
         state.asked_at = None;
     }
 
-    /// The connection to a node; it is made by the first call and made again by itself.
+    /// Returns the channel to a node. It connects on first use and reconnects automatically.
     fn channel(&self, addr: &str) -> Result<Channel> {
         let mut state = self.lock();
         if let Some(channel) = state.channels.get(addr) {
@@ -184,7 +184,7 @@ impl Nodes {
         Ok(channel)
     }
 
-    /// The stream of calls to a node; it is opened by the first call, and again when it has broken.
+    /// Returns the call stream to a node, opening a new one on first use and after a failure.
     pub(crate) fn calls(&self, addr: &str) -> Result<Calls> {
         if let Some(calls) = self.lock().calls.get(addr).filter(|calls| !calls.is_broken()) {
             return Ok(calls.clone());

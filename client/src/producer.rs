@@ -1,4 +1,4 @@
-//! Exactly-once appends: a producer's numbered batches over one ordered stream.
+//! Idempotent appends (P3, exactly once): a producer sends numbered batches over one ordered stream.
 
 use std::collections::VecDeque;
 
@@ -14,16 +14,16 @@ use tonic::Streaming;
 
 use crate::{Backoff, Client, Error, Repeat, Result};
 
-/// What became of a batch.
+/// The event counts of an acknowledged batch.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct Stored {
-    /// Events that were stored now.
+    /// Events that this request stored.
     pub stored: u64,
-    /// Events that had been stored before.
+    /// Events that were skipped because they were already stored.
     pub duplicates: u64,
 }
 
-/// Reads the answers of a batch's parts: all stored, or the first error.
+/// Sums the results of a batch's parts, or returns the first error.
 pub(crate) fn stored(response: &AppendResponse) -> Result<Stored> {
     if let Some(error) = &response.error {
         let code = tonic::Code::from_i32(error.code);
@@ -48,31 +48,32 @@ pub(crate) fn stored(response: &AppendResponse) -> Result<Stored> {
                     Code::OutcomeUnknown | Code::Unspecified => Error::OutcomeUnknown { shard, message },
                 });
             }
-            None => return Err(Error::Malformed("a part without a result")),
+            None => return Err(Error::Malformed("a part of the batch has no result")),
         }
     }
     Ok(all)
 }
 
-/// Returns a batch's answer if there is nothing left to try: an error is worth another try, as far as `repeat` allows it.
+/// Returns the response if it is final, or an error if the batch should be retried under the policy `repeat`.
 pub(crate) fn decided(response: AppendResponse, repeat: Repeat) -> Result<AppendResponse> {
     let refused = |part: &AppendPart| matches!(&part.result, Some(append_part::Result::Error(error)) if error.code() == Code::Retry);
     match stored(&response) {
-        // Nothing of it is stored.
+        // No part was stored, so a retry is safe even without deduplication.
         Err(Error::PartRetry { message, .. }) if response.parts.iter().all(refused) => {
             Err(Error::Status { code: tonic::Code::Unavailable, message })
         }
-        // What was stored is known by its number: the parts that were not, or perhaps not, are worth another try.
+        // The batch number deduplicates the stored parts, so a retry affects only the others.
         Err(error) if repeat == Repeat::Always && error.is_retryable() => Err(error),
         _ => Ok(response),
     }
 }
 
-/// A registered producer of one game.
+/// A producer that is registered with one game. Shards deduplicate its writes by batch number.
 ///
-/// It never registers again by itself. A shard forgets producers that were not used for long and refuses their batches from
-/// then on (`PRODUCER_EXPIRED`): whether one that has no answer was stored is not known. Whoever registers the producer again
-/// goes on with numbers that it never used, and sends no batch of before: that could be stored twice.
+/// A shard evicts producers that have been idle for a long time and then rejects their batches with `PRODUCER_EXPIRED`.
+/// The outcome of any unacknowledged batch is then unknown. The producer never registers again automatically. After
+/// registering again, the caller must use new batch numbers and must not resend earlier batches, which could be stored
+/// twice.
 #[derive(Clone)]
 pub struct Producer {
     client: Client,
@@ -83,23 +84,26 @@ pub struct Producer {
 }
 
 impl Producer {
-    /// Registers a producer: each time anew, unless it is a named source.
+    /// Registers a producer. Each call creates a new registration, except for a named source.
     ///
-    /// The id of a named source begins with `source:`, and it is found as it first was. So a process may send again what an
-    /// earlier one left unanswered. One that was forgotten goes on under another name.
+    /// A named source has an id that starts with `source:` and always gets its first registration back, so a restarted
+    /// process can resend unacknowledged batches. A named source that has been evicted must continue under a new name.
     pub async fn register(client: &Client, game: &str, producer_id: &str) -> Result<Self> {
         let registered_at = client.register_producer(game, producer_id).await?;
         let (game, producer_id) = (game.to_owned(), producer_id.to_owned());
         Ok(Self { client: client.clone(), game, producer_id, epoch: 0, registered_at })
     }
 
-    /// Takes the place of whoever uses the producer under a lower epoch, such as a process that is thought dead: each shard
-    /// refuses those (`PRODUCER_FENCED`) from the first batch on that it gets of this one. Numbers go on across epochs.
+    /// Sets the epoch, which fences other users of this producer id, such as a process that is presumed dead.
+    ///
+    /// Once a shard has received a batch with this epoch, it rejects lower epochs with `PRODUCER_FENCED`. Batch numbers
+    /// continue across epochs.
     pub fn with_epoch(self, epoch: u64) -> Self {
         Self { epoch, ..self }
     }
 
-    /// Returns what a request of this producer carries. `acked_below` is at most `number`.
+    /// Returns the batch id to attach to a request. All batches below `acked_below`, which is at most `number`, must
+    /// have been acknowledged.
     pub fn stamp(&self, number: u64, acked_below: u64) -> BatchId {
         BatchId {
             producer_id: self.producer_id.clone(),
@@ -111,7 +115,7 @@ impl Producer {
         }
     }
 
-    /// Opens a stream of batches; at most `window` of them are unanswered at a time.
+    /// Opens an append stream with at most `window` unacknowledged batches.
     pub async fn stream(&self, window: usize) -> Result<AppendStream> {
         let window = window.max(1);
         let lane = Lane::open(&self.client, window).await?;
@@ -119,7 +123,7 @@ impl Producer {
     }
 }
 
-/// One stream to one node.
+/// An open `AppendStream` RPC to one node.
 struct Lane {
     addr: String,
     requests: mpsc::Sender<AppendRequest>,
@@ -136,18 +140,18 @@ impl Lane {
     }
 }
 
-/// The answer to one batch of a stream.
+/// The acknowledgement of one batch of a stream.
 #[derive(Clone, Debug)]
 pub struct Answer {
-    /// The batch's number.
+    /// The batch number.
     pub number: u64,
-    /// What became of it.
+    /// The numbers of stored and duplicate events.
     pub stored: Stored,
 }
 
-/// Batches on their way, answered in the order in which they were sent.
+/// A pipeline of batches that are acknowledged in the order in which they were sent.
 ///
-/// When the stream or its node breaks, what is not answered goes to another node under the same numbers.
+/// If the stream or its node fails, the unacknowledged batches are resent to another node with the same numbers.
 pub struct AppendStream {
     producer: Producer,
     lane: Option<Lane>,
@@ -156,10 +160,10 @@ pub struct AppendStream {
 }
 
 impl AppendStream {
-    /// Sends a batch under a number above all sent before, once there is room for it.
+    /// Sends a batch, first waiting if the window is full. `number` must be greater than all earlier numbers.
     ///
-    /// Returns the answers that came in meanwhile. `may_grow` marks a batch that a later run may send again with more
-    /// events behind these.
+    /// Returns the acknowledgements received while waiting. Set `may_grow` if a later run may resend this batch with
+    /// more events appended.
     pub async fn send(&mut self, number: u64, events: Vec<Event>, may_grow: bool) -> Result<Vec<Answer>> {
         let mut answers = Vec::new();
         while self.waiting.len() >= self.window {
@@ -170,14 +174,14 @@ impl AppendStream {
         let stamp = BatchId { may_grow, ..self.producer.stamp(number, acked_below) };
         let request = AppendRequest { game: self.producer.game.clone(), producer: Some(stamp), events };
         if let Some(lane) = &self.lane {
-            // A broken stream shows when its answer is awaited; the batch is then sent again with the others.
+            // A failed stream is detected when the response is awaited, and the batch is then resent.
             let _ = lane.requests.send(request.clone()).await;
         }
         self.waiting.push_back(request);
         Ok(answers)
     }
 
-    /// Waits for the answers to everything that was sent.
+    /// Waits for all outstanding acknowledgements and returns them.
     pub async fn finish(mut self) -> Result<Vec<Answer>> {
         let mut answers = Vec::new();
         while !self.waiting.is_empty() {
@@ -186,7 +190,7 @@ impl AppendStream {
         Ok(answers)
     }
 
-    /// Awaits the oldest batch's answer; a batch that failed in passing is sent again until it is stored.
+    /// Waits for the oldest batch's acknowledgement, retrying after transient failures.
     async fn answer(&mut self) -> Result<Answer> {
         let mut backoff = Backoff::new();
         let response = loop {
@@ -200,7 +204,7 @@ impl AppendStream {
                 Err(error) => error,
             };
             if let Some(lane) = self.lane.take() {
-                tracing::debug!(%error, addr = lane.addr, "the stream of batches broke");
+                tracing::debug!(%error, addr = lane.addr, "append stream failed");
                 self.producer.client.nodes.failed(&lane.addr);
             }
             if !error.is_retryable() || !backoff.wait().await {
@@ -208,8 +212,8 @@ impl AppendStream {
             }
             self.reopen().await;
         };
-        // A batch waits until it is decided, and its stream is put back only then: whoever gives up here, or is told of a failure,
-        // goes on with a new one, which is sent all that waits.
+        // The batch stays queued, and the stream stays detached, until the outcome is final. If this future is
+        // cancelled or fails with a retryable error, the next call opens a new stream and resends the whole queue.
         let lane = self.lane.take();
         let request = self.waiting.front().ok_or(Error::StreamEnded)?;
         let number = request.producer.as_ref().map_or(0, |stamp| stamp.number);
@@ -224,7 +228,7 @@ impl AppendStream {
         Ok(Answer { number, stored: decided? })
     }
 
-    /// Opens a stream to another node and sends again what waits for an answer, in order.
+    /// Opens a stream to another node and resends all unacknowledged batches in order.
     async fn reopen(&mut self) {
         let Ok(lane) = Lane::open(&self.producer.client, self.window).await else { return };
         for request in &self.waiting {
@@ -235,7 +239,7 @@ impl AppendStream {
         self.lane = Some(lane);
     }
 
-    /// Sends one batch by itself until it is stored.
+    /// Sends one batch outside the stream, with retries.
     async fn store(&self, request: &AppendRequest) -> Result<Stored> {
         stored(&self.producer.client.append_batch(request, Repeat::Always).await?)
     }
@@ -262,7 +266,7 @@ mod tests {
     fn a_batch_is_sent_again_until_each_part_is_decided() {
         let (stored, unknown, retry, rejected) =
             (None, Some(Code::OutcomeUnknown), Some(Code::Retry), Some(Code::Rejected));
-        // Parts; whether it is sent again with a producer's number, and without one.
+        // Each case has the parts' results, then whether the batch is retried with and without a batch number.
         let cases: [(&[_], bool, bool); 7] = [
             (&[stored, stored], false, false),
             (&[stored, unknown], true, false),

@@ -11,7 +11,7 @@ pub fn duration_ms(text: &str) -> Result<u64, String> {
     let (count, unit) = text.split_at(digits);
     let unit_ms = UNITS.iter().find(|(name, _)| *name == unit).map(|(_, unit_ms)| *unit_ms);
     let ms = count.parse::<u64>().ok().zip(unit_ms).and_then(|(count, unit_ms)| count.checked_mul(unit_ms));
-    let said = "it must be a number with ms, s, m, h or d, from 1ms to 36500d";
+    let said = "expected an integer with the unit ms, s, m, h or d, from 1ms to 36500d";
     ms.filter(|ms| (1..=TTL_MS_MAX).contains(ms)).ok_or_else(|| said.to_owned())
 }
 

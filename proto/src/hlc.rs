@@ -41,7 +41,7 @@ mod tests {
     #[test]
     fn next_is_above_both_the_last_stamp_and_the_wall_clock() {
         let last = Hlc::from_millis(1_000);
-        assert_eq!(last.next(999), Hlc(last.0 + 1), "the wall clock went backwards: the counter moves on");
+        assert_eq!(last.next(999), Hlc(last.0 + 1), "the wall clock went backwards: the counter advances");
         assert_eq!(last.next(2_000), Hlc::from_millis(2_000));
         assert_eq!(Hlc(last.0 + 0xffff).next(1_000).millis(), 1_001, "a full counter carries into the milliseconds");
     }

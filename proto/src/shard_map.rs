@@ -43,7 +43,7 @@ impl TokenRange {
     ///
     /// `count` is at least 1.
     pub fn cut(count: u32) -> Vec<Self> {
-        assert!(count >= 1, "a ring is cut into at least one range");
+        assert!(count >= 1, "the token ring needs at least one range");
         let bound = |i: u32| ((u128::from(i) << 64) / u128::from(count)) as u64;
         (0..count).map(|i| Self { start: bound(i), end: if i + 1 == count { 0 } else { bound(i + 1) } }).collect()
     }
@@ -93,7 +93,7 @@ impl ShardRanges {
     pub fn position(&self, token: Token) -> usize {
         let position = self.0.partition_point(|(range, _)| range.start <= token.0) - 1;
         let (range, shard) = self.0[position];
-        assert!(range.contains(token), "INV-M1: {range} of {shard} does not hold {token}");
+        assert!(range.contains(token), "INV-M1: {range} of {shard} does not contain {token}");
         position
     }
 

@@ -17,7 +17,7 @@ use crate::{
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum Invalid {
     /// A text that may not be empty is.
-    #[error("{field} is empty; it has 1 to {bytes_max} bytes")]
+    #[error("{field} is empty; it must have 1 to {bytes_max} bytes")]
     Empty {
         /// The field's name.
         field: &'static str,
@@ -55,7 +55,7 @@ pub enum Invalid {
         value: i64,
     },
     /// A name has characters that it may not have.
-    #[error("{field} is {value:?}; it must match {pattern}")]
+    #[error("{field} is {value:?}; expected {pattern}")]
     Pattern {
         /// The field's name.
         field: &'static str,
@@ -65,13 +65,13 @@ pub enum Invalid {
         pattern: &'static str,
     },
     /// Fields exclude each other.
-    #[error("{fields} are given; only one of them may be")]
+    #[error("{fields} are set; at most one is allowed")]
     Together {
         /// Their names.
         fields: &'static str,
     },
     /// A bound is on the wrong side of another.
-    #[error("{field} is {low} to {high}: it is empty")]
+    #[error("{field} is {low} to {high}; the lower bound must not exceed the upper bound")]
     Bounds {
         /// The field's name.
         field: &'static str,
@@ -228,12 +228,14 @@ pub fn change(request: &MutateRequest) -> Result<(), Invalid> {
     for mutation in &request.mutations {
         let deletes = matches!(mutation.change, Some(Change::DeleteFamily(_) | Change::DeleteRow(_)));
         if deletes && !whole.insert(mutation.family.as_str()) {
-            return Err(Invalid::Together { fields: "two delete_row, or two delete_family of one family," });
+            return Err(Invalid::Together {
+                fields: "two delete_row mutations, or two delete_family mutations of one family,",
+            });
         }
     }
     let bytes = request.encoded_len();
     if bytes > BATCH_BYTES_MAX {
-        return Err(Invalid::TooLong { field: "the change", bytes, bytes_max: BATCH_BYTES_MAX });
+        return Err(Invalid::TooLong { field: "the request", bytes, bytes_max: BATCH_BYTES_MAX });
     }
     for event in &request.events {
         if event.player_id != request.player_id {
@@ -242,7 +244,8 @@ pub fn change(request: &MutateRequest) -> Result<(), Invalid> {
         }
         if !event.event_id.is_empty() {
             // Part of a change cannot be left out: it is told from its repeat by its producer's number.
-            let (value, pattern) = (event.event_id.clone(), "nothing in a change; it has its producer's number");
+            let (value, pattern) =
+                (event.event_id.clone(), "no id, because mutations are deduplicated by their producer's batch number");
             return Err(Invalid::Pattern { field: "events.event_id", value, pattern });
         }
     }
@@ -273,7 +276,9 @@ fn bounds(field: &'static str, low: Option<i64>, high: Option<i64>) -> Result<()
 fn mutation(mutation: &value::Mutation) -> Result<(), Invalid> {
     let unnamed = |field, value: &str| match value.is_empty() {
         true => Ok(()),
-        false => Err(Invalid::Pattern { field, value: value.to_owned(), pattern: "nothing, with what is deleted" }),
+        false => {
+            Err(Invalid::Pattern { field, value: value.to_owned(), pattern: "an empty string for this kind of delete" })
+        }
     };
     match &mutation.change {
         Some(Change::DeleteRow(_)) => {
@@ -302,11 +307,11 @@ fn mutation(mutation: &value::Mutation) -> Result<(), Invalid> {
         None => Ok(()),
     };
     if !matches!(mutation.change, Some(Change::Increment(_))) {
-        only_with(mutation.floor.map(|floor| floor.to_string()), "mutations.floor", "nothing without increment")?;
-        only_with(mutation.ceiling.map(|max| max.to_string()), "mutations.ceiling", "nothing without increment")?;
+        only_with(mutation.floor.map(|floor| floor.to_string()), "mutations.floor", "no value without increment")?;
+        only_with(mutation.ceiling.map(|max| max.to_string()), "mutations.ceiling", "no value without increment")?;
     }
     if deletes {
-        only_with(mutation.ttl_ms.map(|ttl_ms| ttl_ms.to_string()), "mutations.ttl_ms", "nothing where it deletes")?;
+        only_with(mutation.ttl_ms.map(|ttl_ms| ttl_ms.to_string()), "mutations.ttl_ms", "no value for a delete")?;
     }
     ttl("mutations.ttl_ms", mutation.ttl_ms.unwrap_or(0))
 }
@@ -378,7 +383,7 @@ pub fn event_filter(filter: &EventFilter) -> Result<(), Invalid> {
 /// Checks a value that properties are compared with.
 fn comparable(value: &value::Value) -> Result<(), Invalid> {
     use value::value::Kind;
-    let (field, pattern) = ("filter.properties.value", "null, a bool, an int, a float that is a number, or a string");
+    let (field, pattern) = ("filter.properties.value", "null, a bool, an int, a float other than NaN, or a string");
     let refused = |value: &str| Err(Invalid::Pattern { field, value: value.to_owned(), pattern });
     match &value.kind {
         None => Err(Invalid::Missing { field }),

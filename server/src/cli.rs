@@ -16,8 +16,8 @@ struct Cli {
     command: Command,
 }
 
-const EXIT_CODES: &str = "Exit codes: 0 done, 1 failed, 2 wrong usage, 3 refused (bad input or the state of things), \
-                          4 no node answered or the outcome is unknown (the same command may be tried again)";
+const EXIT_CODES: &str = "Exit codes: 0 success, 1 failure, 2 usage error, 3 rejected (invalid input or conflicting state), \
+                          4 cluster unavailable or outcome unknown (the command can be retried)";
 
 #[derive(Subcommand)]
 enum Command {
@@ -26,7 +26,7 @@ enum Command {
     Server(serve::ServerArgs),
     #[command(flatten)]
     Client(galoo_cli::Command),
-    /// Look into the data folder of a node that is stopped; nothing there is changed
+    /// Inspect the data directory of a stopped node without modifying it
     #[command(subcommand, after_help = "Example: galoo debug check /var/lib/galoo")]
     Debug(debug::DebugCommand),
     /// Print a shell completion script
@@ -37,7 +37,7 @@ enum Command {
     Man(generate::ManArgs),
 }
 
-/// Ends the help of a command, and of all commands below it, with the exit codes.
+/// Appends the exit codes to the help of a command and of all its subcommands.
 fn with_exit_codes(command: clap::Command) -> clap::Command {
     let example = command.get_after_help().map(|example| format!("{example}\n\n")).unwrap_or_default();
     command.after_help(format!("{example}{EXIT_CODES}")).mut_subcommands(with_exit_codes)
@@ -48,7 +48,7 @@ fn command() -> clap::Command {
     with_exit_codes(Cli::command())
 }
 
-/// Runs the command that the process was given.
+/// Parses the process's arguments and runs the command.
 pub fn run() -> ExitCode {
     let matches = command().get_matches();
     let cli = Cli::from_arg_matches(&matches).unwrap_or_else(|error| error.exit());
@@ -83,14 +83,14 @@ pub fn run() -> ExitCode {
 mod tests {
     use super::*;
 
-    /// Checks the help of a command and of all commands below it; returns how many they are.
+    /// Checks the help of a command and of all its subcommands, and returns the number of commands checked.
     fn helped(mut command: clap::Command) -> usize {
         for help in [command.render_help(), command.render_long_help()] {
             let help = help.to_string();
             assert!(help.contains("Example: galoo "), "{} has no example: {help}", command.get_name());
             assert!(help.contains(EXIT_CODES), "{} has no exit codes: {help}", command.get_name());
         }
-        // Rendering has added clap's own `help`, which is about the others.
+        // Rendering adds clap's `help` subcommand, which has no example.
         let below = command.get_subcommands().filter(|command| command.get_name() != "help").cloned();
         1 + below.map(helped).sum::<usize>()
     }

@@ -1,4 +1,6 @@
-//! How a node is configured: defaults, then the file, then the environment and flags (clap reads both).
+//! Loads and validates the server's configuration.
+//!
+//! Flags and environment variables (both read by clap) override the configuration file, which overrides the defaults.
 
 mod memory;
 
@@ -20,17 +22,17 @@ use serde::Deserialize;
 pub struct Config {
     /// The node's settings, including the listen addresses.
     pub node: galoo_node::Config,
-    /// Web pages from there may read what HTTP serves; without, those that a proxy serves from the same origin.
+    /// The CORS origin that may read HTTP responses. With `None`, only same-origin pages can, such as behind a proxy.
     pub http_allow_origin: Option<HeaderValue>,
-    /// What queries may take beside memory.
+    /// The resource limits of queries.
     pub queries: QueryConfig,
-    /// Where events are published; `None`: nowhere.
+    /// The Iceberg publishing settings, or `None` if publishing is disabled.
     pub iceberg: Option<Iceberg>,
-    /// The certificate with which the Postgres protocol is served to clients that ask for TLS.
+    /// The certificate for Postgres clients that request TLS.
     pub tls: Option<Arc<Tls>>,
 }
 
-/// The configuration file (TOML): every field may be missing; unknown ones are refused.
+/// The TOML configuration file. Every key is optional, and unknown keys are rejected.
 ///
 /// ```toml
 /// zone = "a"
@@ -48,7 +50,7 @@ pub struct File {
     http_allow_origin: Option<String>,
     zone: Option<String>,
     join: Option<Vec<String>>,
-    /// What all parts may keep in memory together.
+    /// The total memory budget, shared by the memtables, caches and queries.
     memory_bytes: Option<u64>,
     cluster: ClusterFile,
     storage: StorageFile,
@@ -124,12 +126,12 @@ struct IcebergFile {
     every_ms: Option<u64>,
 }
 
-/// Where the events of all games are published as Iceberg tables, and how often.
+/// The settings for publishing each game's events as an Iceberg table.
 #[derive(Clone, Debug)]
 pub struct Iceberg {
-    /// The table of a game is `GAME/events` there.
+    /// The base location. A game's table is at `GAME/events` below it.
     pub dir: String,
-    /// Between two times.
+    /// The interval between publications.
     pub every: Duration,
 }
 
@@ -151,7 +153,7 @@ fn queries(
     let timeout_ms = within("query.timeout_ms", file.timeout_ms, 0, 0, (1 << 31) - 1)?;
     let memory_max = memory_bytes as u64;
     let each = file.memory_bytes_each;
-    // Of all memory, so much that a few others go on beside it.
+    // By default one query may use three quarters of the query memory, which leaves some for concurrent queries.
     let memory_bytes_each = within("query.memory_bytes_each", each, memory_max / 4 * 3, 1 << 20, memory_max)?;
     let running_max = within("query.running_max", file.running_max, 64, 1, 10_000)?;
     within("query.brief_cpu_percent", file.brief_cpu_percent, 0, 0, 100)?;
@@ -169,7 +171,7 @@ fn queries(
     })
 }
 
-/// What the command line or the environment gave; it wins over the file.
+/// Settings from flags or environment variables, which override the file.
 #[derive(Clone, Debug, Default)]
 pub struct Overrides {
     /// `--data-dir`.
@@ -184,92 +186,98 @@ pub struct Overrides {
     pub zone: Option<String>,
     /// `--join`.
     pub join: Option<Vec<String>>,
-    /// `--insecure`: binds beyond loopback are allowed.
+    /// `--insecure`: allows listeners on non-loopback addresses.
     pub insecure: bool,
 }
 
-/// What is wrong with a configuration.
+/// An invalid configuration.
 #[derive(Debug, thiserror::Error)]
 pub enum ConfigError {
     /// The file could not be read.
-    #[error("config {path}: {source}", path = path.display())]
+    #[error("cannot read config {path}: {source}", path = path.display())]
     Read {
-        /// The file.
+        /// The file's path.
         path: PathBuf,
-        /// What the system said.
+        /// The I/O error.
         source: std::io::Error,
     },
-    /// The file does not parse.
-    #[error("config {path}: {reason}", path = path.display())]
+    /// The file is not valid TOML or has an unknown key or a value of the wrong type.
+    #[error("invalid config {path}: {reason}", path = path.display())]
     Parse {
-        /// The file.
+        /// The file's path.
         path: PathBuf,
-        /// What is wrong, with its line.
+        /// The parser's message, including the line.
         reason: String,
     },
     /// A required value is missing.
-    #[error("{0} is missing: give it as a flag, in the environment or in the config file")]
+    #[error("{0} is missing; set it as a flag, in the environment or in the config file")]
     Missing(&'static str),
     /// A value is outside its limits.
     #[error("{field} is {value}; it must be {min} to {max}")]
     Range {
-        /// The value's name.
+        /// The configuration key.
         field: &'static str,
-        /// What was given.
+        /// The configured value.
         value: u64,
-        /// The least.
+        /// The minimum, inclusive.
         min: u64,
-        /// The most.
+        /// The maximum, inclusive.
         max: u64,
     },
-    /// The addresses to form a cluster of do not make one.
-    #[error("--join names {value:?}: {reason}")]
+    /// The `--join` list is invalid.
+    #[error("invalid --join value {value:?}: {reason}")]
     Join {
-        /// What was given.
+        /// The invalid address or list.
         value: String,
-        /// What is wrong.
+        /// The rule that it violates.
         reason: &'static str,
     },
-    /// The zone is no name.
-    #[error("--zone is {value:?} ({bytes} bytes); it must be at most {ZONE_BYTES_MAX} printable ASCII bytes, no space")]
+    /// The zone name is too long or contains invalid characters.
+    #[error(
+        "--zone is {value:?} ({bytes} bytes); it must be at most {ZONE_BYTES_MAX} printable ASCII bytes, no spaces"
+    )]
     Zone {
-        /// Its beginning.
+        /// The name, truncated to the limit.
         value: String,
-        /// All its bytes.
+        /// The full length of the name in bytes.
         bytes: usize,
     },
-    /// What shall be an origin is none.
-    #[error("http_allow_origin is {0:?}; it must be an origin, as \"https://dashboard.example\", or \"*\" for any")]
+    /// `http_allow_origin` is not a valid origin.
+    #[error("http_allow_origin is {0:?}; it must be an origin such as \"https://dashboard.example\", or \"*\" for any")]
     Origin(String),
-    /// Two values do not fit each other.
+    /// One value exceeds another value that is its upper limit.
     #[error("{low} is {low_value}; it must be at most {high}, which is {high_value}")]
     Order {
-        /// The value that must not be more.
+        /// The key that must not exceed `high`.
         low: &'static str,
-        /// What it is.
+        /// The value of `low`.
         low_value: u64,
-        /// The value that must not be less.
+        /// The key that is the upper limit.
         high: &'static str,
-        /// What it is.
+        /// The value of `high`.
         high_value: u64,
     },
     /// The certificate cannot be used.
     #[error("tls: {0}")]
     Tls(#[from] TlsError),
-    /// The parts of the memory do not fit into the whole.
-    #[error("memory_bytes is {whole}; what is set of its parts, and the least of the others, take at least {needed}")]
+    /// The components need more memory than `memory_bytes` allows.
+    #[error(
+        "memory_bytes is {whole}, which is too small: the configured limits and the minimums of the other components need at least {needed} bytes"
+    )]
     Memory {
-        /// What was given.
+        /// The configured `memory_bytes`.
         whole: u64,
-        /// What its parts take at least.
+        /// The minimum that the components need, in bytes.
         needed: u64,
     },
-    /// An address would be open to others.
-    #[error("{field} is {addr}: without authentication only loopback is served; give --insecure to open it to anybody")]
+    /// An unauthenticated listener has a non-loopback address and `--insecure` is not set.
+    #[error(
+        "{field} is {addr}, but this listener has no authentication; use a loopback address, or pass --insecure to allow remote clients"
+    )]
     NotLoopback {
-        /// The flag.
+        /// The listener's flag.
         field: &'static str,
-        /// The address.
+        /// The configured address.
         addr: SocketAddr,
     },
 }
@@ -291,7 +299,7 @@ fn within(field: &'static str, value: Option<u64>, default: u64, min: u64, max: 
     }
 }
 
-/// A cluster is formed of at most so many nodes, which are all there before it begins; others join later.
+/// Maximum number of `--join` addresses. All founding nodes must be up to initialize a cluster; more can join later.
 const JOIN_MAX: usize = 9;
 
 fn join(addrs: Vec<String>) -> Result<Vec<String>, ConfigError> {
@@ -299,19 +307,22 @@ fn join(addrs: Vec<String>) -> Result<Vec<String>, ConfigError> {
     for (place, addr) in addrs.iter().enumerate() {
         let port = addr.rsplit_once(':').filter(|(host, _)| !host.is_empty()).and_then(|(_, port)| port.parse().ok());
         match port {
-            None => return wrong(addr, "it must be HOST:PORT"),
-            Some(0u16) => return wrong(addr, "the port must be the one that the node serves"),
-            Some(_) if addrs[..place].contains(addr) => return wrong(addr, "it is given twice"),
+            None => return wrong(addr, "expected HOST:PORT"),
+            Some(0u16) => return wrong(addr, "the port must be the node's gRPC port, not 0"),
+            Some(_) if addrs[..place].contains(addr) => return wrong(addr, "the address is listed twice"),
             Some(_) => {}
         }
     }
     if addrs.len() > JOIN_MAX {
-        return wrong(&addrs.join(","), "a cluster is formed of at most 9 nodes");
+        return wrong(
+            &addrs.join(","),
+            "at most 9 addresses are allowed; add more nodes after the cluster is initialized",
+        );
     }
     Ok(addrs)
 }
 
-/// Longest name of a failure zone.
+/// Maximum length of a failure zone's name.
 const ZONE_BYTES_MAX: usize = 64;
 
 fn zone(zone: String) -> Result<String, ConfigError> {
@@ -321,16 +332,16 @@ fn zone(zone: String) -> Result<String, ConfigError> {
     Err(ConfigError::Zone { value: zone.chars().take(ZONE_BYTES_MAX).collect(), bytes: zone.len() })
 }
 
-/// An origin as browsers name it (RFC 6454).
+/// Parses a web origin (RFC 6454) or `*`.
 fn origin(text: &str) -> Result<HeaderValue, ConfigError> {
     let value = HeaderValue::from_str(text).ok().filter(|_| text == "*" || text.contains("://"));
     value.ok_or_else(|| ConfigError::Origin(text.to_owned()))
 }
 
-/// Refuses sizes of which one makes another meaningless.
+/// Rejects a chunk size or minimum segment size that exceeds the maximum segment size.
 fn ordered(policy: &Policy) -> Result<(), ConfigError> {
     let high_value = policy.segment_bytes_max;
-    // A chunk is a part of one segment, and what is built at once is held in memory.
+    // A chunk must fit in one segment, and a segment is built in memory.
     for (low, low_value) in
         [("storage.segment_bytes_min", policy.segment_bytes_min), ("storage.seal_bytes", policy.seal_bytes)]
     {
@@ -345,7 +356,7 @@ const MIB: u64 = 1 << 20;
 const GIB: u64 = 1 << 30;
 
 impl Config {
-    /// Puts file, environment and flags together and checks every value.
+    /// Merges the file with the overrides and the defaults, and validates every value.
     pub fn new(file: File, given: Overrides) -> Result<Self, ConfigError> {
         let data_dir = given.data_dir.clone().or(file.data_dir.clone()).ok_or(ConfigError::Missing("--data-dir"))?;
         let node = node(&file, &given, galoo_node::Config::new(data_dir))?;
@@ -480,7 +491,7 @@ mod tests {
         assert_eq!(with(&["127.0.0.1:1", "node2:7400"]).expect("valid").len(), 2);
         for wrong in [&["127.0.0.1"][..], &["127.0.0.1:0"], &[":1"], &["a:1", "a:1"], &["a:70000"]] {
             let error = with(wrong).expect_err("refused").to_string();
-            assert!(error.contains("--join names"), "{error}");
+            assert!(error.contains("invalid --join value"), "{error}");
         }
         let many: Vec<_> = (1..=10).map(|port| format!("a:{port}")).collect();
         assert!(with(&many.iter().map(String::as_str).collect::<Vec<_>>()).is_err());

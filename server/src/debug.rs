@@ -1,6 +1,7 @@
-//! `galoo debug`: what a node's data folder holds, while no node runs there. Nothing in it is changed.
+//! `galoo debug`: read-only inspection of a stopped node's data directory.
 //!
-//! The engine is read as it was flushed; what was applied since is in the log, and a node applies it again when it starts.
+//! The commands see the storage engine as of its last flush. Entries applied after that exist only in the Raft log, and
+//! the node replays them when it starts.
 
 use std::{
     path::{Path, PathBuf},
@@ -26,7 +27,7 @@ use galoo_storage::{
 };
 use serde_json::json;
 
-/// Rows and events that are shown when it is not said how many.
+/// The default of `--limit`.
 const LIMIT: usize = 100;
 
 #[derive(Subcommand)]
@@ -34,50 +35,51 @@ pub(super) enum DebugCommand {
     /// List the shards
     #[command(after_help = "Example: galoo debug shards /var/lib/galoo")]
     Shards(DataDirArgs),
-    /// List a shard's chunks and segments, in order of their events
+    /// List a shard's chunks and segments in sequence order
     #[command(after_help = "Example: galoo debug sources /var/lib/galoo --shard 3")]
     Sources(ShardArgs),
-    /// Show a shard's rows in a family of the engine, with what keys and values say
+    /// Print a shard's decoded rows from one column family of the storage engine
     #[command(after_help = "Example: galoo debug rows /var/lib/galoo --shard 3 --family cells --limit 10")]
     Rows {
         #[command(flatten)]
         shard: ShardArgs,
-        /// meta, cells, history, chunks, producers or rollups
+        /// Column family: meta, cells, history, chunks, producers or rollups
         #[arg(long, value_parser = family)]
         family: Family,
-        /// At most so many
+        /// Maximum number of rows
         #[arg(long, default_value_t = LIMIT)]
         limit: usize,
     },
-    /// Show a shard's events, one JSON object a line
+    /// Print a shard's events, one JSON object per line
     #[command(after_help = "Example: galoo debug events /var/lib/galoo --shard 3 --after 1000 --limit 10")]
     Events {
         #[command(flatten)]
         shard: ShardArgs,
-        /// Events behind this sequence number
+        /// Start after this sequence number
         #[arg(long, default_value_t = 0)]
         after: u64,
-        /// What the file of this segment holds, in its order, also events that are not read any more
+        /// Print the contents of this segment file in file order, including expired and erased events
         #[arg(long, value_name = "ID", conflicts_with = "after")]
         segment: Option<u64>,
-        /// At most so many
+        /// Maximum number of events
         #[arg(long, default_value_t = LIMIT)]
         limit: usize,
     },
     /// Show the checksum of each shard, as `galoo checksum` does
     #[command(after_help = "Example: galoo debug checksum /var/lib/galoo")]
     Checksum(DataDirArgs),
-    /// List the Raft groups of the log: it is read in a copy, in the system's folder for temporary files
+    /// List the Raft groups in the log; works on a copy in the system's temporary directory
     #[command(after_help = "Example: galoo debug log /var/lib/galoo")]
     Log(DataDirArgs),
-    /// Read everything and say what is wrong; exit code 1 if anything is
+    /// Read all data and report corruption; the exit code is 1 if any is found
     #[command(after_help = "Example: galoo debug check /var/lib/galoo")]
     Check(DataDirArgs),
 }
 
 #[derive(Args)]
 pub(super) struct DataDirArgs {
-    /// The node's data folder
+    /// The node's data directory
+    #[arg(value_name = "DATA_DIR")]
     folder: PathBuf,
     /// Print JSON
     #[arg(long)]
@@ -88,14 +90,14 @@ pub(super) struct DataDirArgs {
 pub(super) struct ShardArgs {
     #[command(flatten)]
     folder: DataDirArgs,
-    /// The shard's number
+    /// Shard id, such as 3
     #[arg(long)]
     shard: u64,
 }
 
 fn family(name: &str) -> Result<Family, String> {
     let known = || Family::ALL.map(Family::name).join(", ");
-    Family::ALL.into_iter().find(|family| family.name() == name).ok_or_else(|| format!("there are {}", known()))
+    Family::ALL.into_iter().find(|family| family.name() == name).ok_or_else(|| format!("expected one of {}", known()))
 }
 
 pub(super) fn run(command: DebugCommand) -> Result<(), Failure> {
@@ -113,9 +115,9 @@ pub(super) fn run(command: DebugCommand) -> Result<(), Failure> {
     }
 }
 
-/// A data folder that is looked into, and that no node can open meanwhile.
+/// A data directory opened read-only and locked, so that no node can start on it.
 struct OfflineStore {
-    /// Locked as long as this lives.
+    /// Holds the directory lock.
     _dir: DataDir,
     engine: Arc<dyn Engine>,
     files: Arc<SegmentFiles>,
@@ -134,12 +136,14 @@ impl OfflineStore {
 
     fn view(&self, keyspace: Keyspace) -> Result<View, Failure> {
         let view = View::open(self.engine.snapshot(), keyspace, self.files.clone()).map_err(failed)?;
-        view.ok_or_else(|| Failure::Refused(format!("{keyspace} holds no shard")))
+        view.ok_or_else(|| Failure::Refused(format!("keyspace {keyspace} contains no shard")))
     }
 
     fn keyspace(&self, shard: u64) -> Result<Keyspace, Failure> {
         let found = self.inspector.shards().iter().find(|(_, state)| state.shard == shard);
-        found.map(|(keyspace, _)| *keyspace).ok_or_else(|| Failure::Refused(format!("there is no shard s{shard} here")))
+        found
+            .map(|(keyspace, _)| *keyspace)
+            .ok_or_else(|| Failure::Refused(format!("this data directory has no replica of s{shard}")))
     }
 }
 
@@ -149,7 +153,10 @@ fn failed(error: impl Into<anyhow::Error>) -> Failure {
 
 fn locked(path: &Path) -> Result<DataDir, Failure> {
     if !path.join("node.json").is_file() {
-        return Err(Failure::Refused(format!("{} is no data folder of a node: it has no node.json", path.display())));
+        return Err(Failure::Refused(format!(
+            "{} is not a Galoo data directory: node.json is missing",
+            path.display()
+        )));
     }
     let folder = DataDir::open(path).map_err(|error| Failure::Refused(error.to_string()))?;
     folder.identity().map_err(|error| Failure::Refused(error.to_string()))?;
@@ -280,8 +287,8 @@ fn checksum(args: &DataDirArgs) -> Result<(), Failure> {
 
 fn log(args: &DataDirArgs) -> Result<(), Failure> {
     let folder = locked(&args.folder)?;
-    // Opening a log changes it.
-    let copy = tempfile::tempdir().context("cannot make a folder for the log's copy")?;
+    // Opening the log modifies it, so open a copy.
+    let copy = tempfile::tempdir().context("cannot create a temporary directory for a copy of the log")?;
     let log = folder.join("log");
     for entry in std::fs::read_dir(&log).with_context(|| format!("cannot list {}", log.display()))? {
         let path = entry.context("cannot list the log")?.path();
@@ -312,7 +319,7 @@ fn log(args: &DataDirArgs) -> Result<(), Failure> {
         let numbers = [record.keyspace, record.truncated_index, last, hard.term, hard.vote, hard.commit];
         [vec![group.0.to_string()], numbers.map(|number| number.to_string()).to_vec(), vec![voters]].concat()
     });
-    output::table(&["group", "keyspace", "cut", "last", "term", "vote", "commit", "voters"], rows)
+    output::table(&["group", "keyspace", "truncated", "last", "term", "vote", "commit", "voters"], rows)
 }
 
 fn check(args: &DataDirArgs) -> Result<(), Failure> {
@@ -332,6 +339,6 @@ fn check(args: &DataDirArgs) -> Result<(), Failure> {
     }
     match checked.findings {
         0 => Ok(()),
-        some => Err(Failure::Failed(anyhow::anyhow!("{some} findings"))),
+        some => Err(Failure::Failed(anyhow::anyhow!("check failed with {some} findings"))),
     }
 }

@@ -1,7 +1,8 @@
-//! `galoo server`: starts a node and its fronts, and stops them in order.
+//! `galoo server`: starts a node and its listeners, and shuts them down in order.
 //!
-//! gRPC comes first: a node that was started to `--join` others prints `galoo waiting` and waits on it until a cluster is
-//! made, and a node of a cluster hears its peers on it while it starts. `galoo ready` is printed once clients are served.
+//! gRPC is served first, because a starting node needs it to hear from its peers. An uninitialized node that was
+//! started with `--join` prints `galoo waiting` until it belongs to a cluster. `galoo ready` is printed once the node
+//! serves clients.
 
 use std::{net::SocketAddr, path::PathBuf};
 
@@ -20,32 +21,33 @@ use crate::{
 
 #[derive(Args)]
 pub(super) struct ServerArgs {
-    /// Where the node keeps its data
+    /// Data directory of the node
     #[arg(long, env = "GALOO_DATA_DIR")]
     data_dir: Option<PathBuf>,
-    /// Address of the gRPC API; port 0 takes a free one [default: 127.0.0.1:7400]
+    /// Listen address of the gRPC API; port 0 picks a free port [default: 127.0.0.1:7400]
     #[arg(long, env = "GALOO_GRPC")]
     grpc: Option<SocketAddr>,
-    /// Address of the Postgres protocol [default: 127.0.0.1:5433]
+    /// Listen address of the Postgres protocol [default: 127.0.0.1:5433]
     #[arg(long, env = "GALOO_PG")]
     pg: Option<SocketAddr>,
-    /// Address of metrics and health [default: 127.0.0.1:7480]
+    /// Listen address of the HTTP API, metrics and health checks [default: 127.0.0.1:7480]
     #[arg(long, env = "GALOO_HTTP")]
     http: Option<SocketAddr>,
-    /// The node's failure zone
+    /// Failure zone of the node
     #[arg(long, env = "GALOO_ZONE")]
     zone: Option<String>,
-    /// Join the cluster of the nodes at these gRPC addresses; or form one of them, this one among them, when `galoo cluster
-    /// init` says so. A node that belongs to a cluster needs it no more
+    /// gRPC addresses of the cluster to join, or of all founding nodes (including this one) for `galoo cluster init`;
+    /// not needed once the node belongs to a cluster
     #[arg(long, env = "GALOO_JOIN", value_delimiter = ',', value_name = "A1,A2,A3")]
     join: Option<Vec<String>>,
-    /// A configuration file (TOML); flags and environment win over it
+    /// Configuration file (TOML); flags and environment variables override it
     #[arg(long, env = "GALOO_CONFIG")]
     config: Option<PathBuf>,
-    /// Serve gRPC and HTTP beyond loopback although anybody may then read and write, and SQL to other machines without users too
+    /// Allow gRPC and HTTP on non-loopback addresses, and remote SQL clients while no user exists; any client that can
+    /// connect can then read and write all data
     #[arg(long)]
     insecure: bool,
-    /// Print JSON: the log's lines, and what is said on standard output
+    /// Print logs and status lines as JSON
     #[arg(long)]
     json: bool,
 }
@@ -81,7 +83,7 @@ fn config(args: &ServerArgs) -> Result<Config, ConfigError> {
     Config::new(file, given)
 }
 
-/// Says on standard output what the node does now, and where: supervisors and scripts wait for it.
+/// Prints the node's state and addresses to standard output. Supervisors and scripts wait for this line.
 fn announce(state: &str, config: &galoo_node::Config, json: bool) {
     let galoo_node::Config { grpc, pg, http, .. } = config;
     if json {

@@ -103,7 +103,8 @@ pub struct Server {
 }
 
 impl Server {
-    /// Binds the ports, opens the data directory, and serves gRPC and HTTP. Clients get `UNAVAILABLE` until `start` returns.
+    /// Binds the ports, opens the data directory, and serves gRPC and HTTP. Clients get `UNAVAILABLE` until `start`
+    /// returns.
     ///
     /// Port 0 picks a free port; the configuration of [`Server::node_handle`] has the bound addresses.
     pub async fn open(mut config: Config, threads: &Threads) -> anyhow::Result<Self> {

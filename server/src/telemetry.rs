@@ -1,4 +1,4 @@
-//! Logs and metrics: structured lines on standard error, counters for Prometheus.
+//! Sets up structured logging to standard error and the Prometheus metrics recorder.
 
 use std::{
     env::{self, VarError},
@@ -9,18 +9,18 @@ use std::{
 use metrics_exporter_prometheus::{BuildError, PrometheusBuilder, PrometheusHandle};
 use tracing_subscriber::{EnvFilter, filter::LevelFilter};
 
-/// The environment variable that chooses levels.
+/// The environment variable that contains the log filter.
 const LEVELS: &str = "GALOO_LOG";
 
-/// Why levels do not read.
+/// An invalid log filter in `GALOO_LOG`.
 #[derive(Debug, thiserror::Error)]
-#[error("{LEVELS} is {value:?}: {reason}; it must be levels such as info or galoo=debug")]
+#[error("{LEVELS} is {value:?}: {reason}; expected a log filter such as info or galoo=debug")]
 pub struct LevelsError {
     value: String,
     reason: String,
 }
 
-/// Refuses a `GALOO_LOG` that does not read.
+/// Checks that `GALOO_LOG` is unset or a valid log filter.
 pub fn check_levels() -> Result<(), LevelsError> {
     match env::var(LEVELS) {
         Ok(value) => check(&value),
@@ -36,13 +36,13 @@ fn check(value: &str) -> Result<(), LevelsError> {
     EnvFilter::builder().parse(value).map(drop).map_err(|error| wrong(error.to_string()))
 }
 
-/// Starts logging. `GALOO_LOG` chooses levels (such as `info` or `galoo=debug`; parts that do not read are told and passed
-/// over); `json` makes each line an object.
+/// Starts logging with the filter in `GALOO_LOG`, such as `info` or `galoo=debug`. Invalid directives are reported and
+/// ignored. With `json`, each line is a JSON object.
 pub fn start_logs(default: LevelFilter, json: bool) {
     let filter = EnvFilter::builder().with_default_directive(default.into()).with_env_var(LEVELS).from_env_lossy();
     let colours = std::io::stderr().is_terminal();
     let lines = tracing_subscriber::fmt().with_env_filter(filter).with_ansi(colours).with_writer(std::io::stderr);
-    // A second start in one process keeps the first.
+    // If logging is already initialized in this process, keep the existing subscriber.
     let _ = if json { lines.json().try_init() } else { lines.try_init() };
 }
 

@@ -1,4 +1,4 @@
-//! The demo's proofs: what the store answers against what is known otherwise.
+//! The demo's correctness checks, which compare the cluster's results with independently computed ones.
 
 use std::{collections::HashMap, time::Instant};
 
@@ -15,7 +15,7 @@ use super::{
 };
 use crate::{Failure, output};
 
-/// Proves that the rollup says what the same aggregate over the raw events says.
+/// Checks that the rollup equals the same aggregate over the raw events (P4, rollup = raw).
 pub(super) async fn rollup_is_raw(sql: &mut Sql, tell: &mut Reporter) -> Result<(), Failure> {
     let asked = Instant::now();
     let kept = sql.rows(&format!("SELECT bucket, event_type, events, players FROM {ROLLUP} ORDER BY 1, 2")).await?;
@@ -28,18 +28,18 @@ pub(super) async fn rollup_is_raw(sql: &mut Sql, tell: &mut Reporter) -> Result<
     let differing = kept.iter().zip(&raw).filter(|(one, other)| one != other).count() + kept.len().abs_diff(raw.len());
     let found = if differing == 0 {
         format!(
-            "{} rows of {ROLLUP} ({}) are those of the raw events ({})",
+            "{} rows of {ROLLUP} ({}) match the same query on the raw events ({})",
             grouped(kept.len() as u64),
             seconds(kept_in),
             seconds(raw_in)
         )
     } else {
-        format!("{differing} rows differ, of {} and {}", kept.len(), raw.len())
+        format!("{differing} rows differ (rollup: {} rows, raw events: {} rows)", kept.len(), raw.len())
     };
     tell.proof("rollup = raw", differing == 0 && !kept.is_empty(), &found)
 }
 
-/// Proves that everything acknowledged is there, once, and nothing else.
+/// Checks that every acknowledged write is stored exactly once and that nothing else is stored (P3, exactly once).
 pub(super) async fn acknowledged_is_stored(sql: &mut Sql, loaded: &Loaded, tell: &mut Reporter) -> Result<(), Failure> {
     let mut differences = Vec::new();
     let mut compare = |what: &str, expected: String, stored: String| {
@@ -47,7 +47,7 @@ pub(super) async fn acknowledged_is_stored(sql: &mut Sql, loaded: &Loaded, tell:
             differences.push(format!("{what}: acknowledged {expected}, stored {stored}"));
         }
     };
-    // The events themselves are asked.
+    // Disable the rollup rewrite so that the queries read the raw events.
     sql.rows("SET galoo.rewrite = off").await?;
     let stored = sql.number("SELECT count(*) FROM events").await?;
     compare("events", loaded.events.to_string(), stored.to_string());
@@ -64,9 +64,9 @@ pub(super) async fn acknowledged_is_stored(sql: &mut Sql, loaded: &Loaded, tell:
         compare("daily active", expected.join(" "), days.join(" "));
         let stored = sql.rows("SELECT player_id, family, qualifier, value FROM state").await?;
         let wrong = differing_cells(state, &stored);
-        compare("cells of state that differ", "0".to_owned(), wrong.to_string());
+        compare("mismatched state cells", "0".to_owned(), wrong.to_string());
         found = format!(
-            "{found} by type, player and day, {} cells of {} players",
+            "{found} by type, player and day, {} state cells of {} players",
             grouped(state.cells()),
             grouped(state.players())
         );
@@ -82,7 +82,7 @@ fn most_active(tally: &Tally) -> String {
     format!("{rows:?}")
 }
 
-/// A cell's value as SQL shows it.
+/// Formats a cell value as SQL returns it.
 fn text(value: &Value) -> String {
     match &value.kind {
         Some(Kind::String(text) | Kind::Json(text)) => text.clone(),
@@ -90,7 +90,7 @@ fn text(value: &Value) -> String {
     }
 }
 
-/// Counts the cells that are missing, too many, or of another value.
+/// Counts the cells that are missing, unexpected or have a different value.
 fn differing_cells(state: &StateTally, stored: &[Vec<String>]) -> u64 {
     let by_name = |row: &'_ Vec<String>| ((row[0].clone(), row[1].clone(), row[2].clone()), row[3].clone());
     let mut stored: HashMap<_, _> = stored.iter().map(by_name).collect();
@@ -104,12 +104,12 @@ fn differing_cells(state: &StateTally, stored: &[Vec<String>]) -> u64 {
     wrong + stored.len() as u64
 }
 
-/// Proves that every node holds the same: the replicas of each shard have applied the same commands to the same content.
+/// Checks that the replicas of each shard reach the same applied index and checksum (P5, replicas agree).
 pub(super) async fn same_everywhere(cluster: &Cluster, loaded: &Loaded, tell: &mut Reporter) -> Result<(), Failure> {
     let since = Instant::now();
     loop {
         let nodes = cluster.checksums().await?;
-        let (first, others) = nodes.split_first().context("no nodes")?;
+        let (first, others) = nodes.split_first().context("the cluster has no nodes")?;
         let same = others.iter().all(|other| other == first);
         let counted =
             nodes.iter().all(|node| node.values().map(|replica| replica.events).sum::<u64>() == loaded.events);
@@ -117,14 +117,14 @@ pub(super) async fn same_everywhere(cluster: &Cluster, loaded: &Loaded, tell: &m
             let found = format!("{} shards have equal checksums on {} nodes", first.len(), nodes.len());
             return tell.proof("same everywhere", true, &found);
         }
-        // Replicas that have applied as much and differ will never be the same.
+        // Replicas that differ at the same applied index have diverged, so waiting would not help.
         let differ = others.iter().flatten().find(|(shard, replica)| {
             first.get(shard).is_some_and(|one| one.applied == replica.applied && one != *replica)
         });
         if differ.is_some() || since.elapsed() > CATCH_UP_MAX {
             let found = match differ {
                 Some((shard, replica)) => format!("the replicas of s{shard} differ at index {}", replica.applied),
-                None => format!("the nodes hold {nodes:?}, after {}", seconds(since.elapsed())),
+                None => format!("the replicas did not converge within {}: {nodes:?}", seconds(since.elapsed())),
             };
             return tell.proof("same everywhere", false, &found);
         }
@@ -168,7 +168,7 @@ mod tests {
     const KEYSPACE: Keyspace = Keyspace(1);
     const PER_HOUR: RollupId = RollupId(1);
 
-    /// The demo's game, in one shard in memory.
+    /// The demo's game as a single in-memory shard.
     #[derive(Clone)]
     struct OneShard {
         engine: Arc<dyn Engine>,
@@ -178,7 +178,7 @@ mod tests {
 
     impl OneShard {
         fn new(dir: &Path) -> Self {
-            let files = Arc::new(SegmentFiles::new(dir).expect("a folder"));
+            let files = Arc::new(SegmentFiles::new(dir).expect("a directory"));
             Self { engine: Arc::new(MemoryEngine::default()), files, queries: queries() }
         }
 
@@ -218,7 +218,7 @@ mod tests {
         shard.apply(index, &[&command.encode_to_vec()]).expect("applies");
     }
 
-    /// Stores events of ten hours, and the rollup, which covers them.
+    /// Stores ten hours of events, and defines and materializes the rollup.
     async fn load(game: &OneShard) {
         let open =
             Shard::open(game.engine.clone(), game.files.clone(), KEYSPACE, ShardId(2), GameId(1), TokenRange::FULL);
@@ -242,11 +242,11 @@ mod tests {
         apply(&mut shard, Body::Seal(Seal { chunk }));
         let covered =
             materialize::prepare_one(&game.view(), &definition, Priority::Materialize, &StepLimits::default());
-        let covered = covered.expect("prepares").expect("something to cover");
+        let covered = covered.expect("prepares").expect("events to materialize");
         assert!(materialize::commit(&game.engine, KEYSPACE, covered).expect("commits"));
     }
 
-    /// Changes one bit of one stored cell of the rollup: its count of events.
+    /// Flips one bit in the event count of one stored rollup cell.
     fn corrupt(game: &OneShard) {
         let cells = key::rollup_cells(KEYSPACE, PER_HOUR);
         let snapshot = game.engine.snapshot();
@@ -259,7 +259,7 @@ mod tests {
         game.engine.write(batch).expect("writes");
     }
 
-    /// The proofs that fail when the game is asked through the Postgres protocol.
+    /// Serves the game over the Postgres protocol, runs the rollup check, and returns the names of the failed checks.
     async fn failed(game: &OneShard) -> Vec<&'static str> {
         let listener = tokio::net::TcpListener::bind("127.0.0.1:0").await.expect("binds");
         let address = listener.local_addr().expect("an address");
@@ -275,12 +275,12 @@ mod tests {
 
     #[tokio::test]
     async fn one_wrong_bit_in_a_rollup_fails_the_proof() {
-        let dir = tempfile::tempdir().expect("a folder");
+        let dir = tempfile::tempdir().expect("a directory");
         let mut game = OneShard::new(dir.path());
         load(&game).await;
         assert_eq!(failed(&game).await, [""; 0]);
         corrupt(&game);
-        // Nothing writes a cell like that, so what is kept in memory does not see it: a restart does.
+        // The direct write bypassed the rollup cache. A new query engine simulates a restart.
         game.queries = queries();
         assert_eq!(failed(&game).await, ["rollup = raw"]);
     }

@@ -1,5 +1,4 @@
-//! The demo's cluster: three processes of this binary, and what the demo asks them: who leads, who is behind, what each
-//! one holds.
+//! The demo's cluster: controls three child processes and queries their leaders, lag and checksums.
 
 use std::{
     collections::BTreeMap,
@@ -13,73 +12,74 @@ use serde_json::Value;
 
 use super::GAME;
 
-/// Nodes of the demo.
+/// Number of nodes in the demo.
 const NODES: usize = 3;
 
-/// The demo's nodes, by their place from 0: a node's number in the cluster is one more.
+/// The demo's nodes, addressed by zero-based index.
 pub(super) struct Cluster {
     dir: PathBuf,
     nodes: galoo_harness::Cluster,
     last_started: usize,
 }
 
-/// A node's number in the cluster.
+/// Returns the node id for a zero-based index.
 fn id(node: usize) -> u64 {
     node as u64 + 1
 }
 
 impl Cluster {
-    /// Chooses folders and ports; starts nothing.
+    /// Chooses data directories and ports without starting any process.
     pub(super) fn new(dir: &Path) -> anyhow::Result<Self> {
-        let galoo = Galoo::new(std::env::current_exe().context("where this binary is")?);
+        let galoo = Galoo::new(std::env::current_exe().context("cannot find the path of this binary")?);
         let nodes = galoo_harness::Cluster::new(galoo, dir, NODES)?.in_groups_of_their_own();
         Ok(Self { dir: dir.to_owned(), nodes, last_started: 0 })
     }
 
-    /// Starts all nodes and makes a cluster of them.
+    /// Starts all nodes and initializes the cluster.
     pub(super) async fn start(&mut self) -> anyhow::Result<()> {
         self.nodes.form().await
     }
 
-    /// Kills a node as `kill -9` does, and returns the process that it was.
+    /// Kills a node with SIGKILL and returns its process id.
     pub(super) async fn kill(&mut self, node: usize) -> anyhow::Result<u32> {
-        self.nodes.kill(&[node]).await?.pop().context("the node does not run")
+        self.nodes.kill(&[node]).await?.pop().context("the node is not running")
     }
 
-    /// Starts a killed node on its folder.
+    /// Restarts a killed node on its existing data directory.
     pub(super) async fn start_again(&mut self, node: usize) -> anyhow::Result<()> {
         self.nodes.start_again(&[node]).await?;
         self.last_started = node;
         Ok(())
     }
 
-    /// Ends every process that still runs.
+    /// Stops all running nodes.
     pub(super) fn stop(&mut self) {
         self.nodes.end();
     }
 
-    /// The game's shards, as a node that runs sees them.
+    /// Returns the status of the game's shards, as reported by a running node.
     async fn shards(&self) -> anyhow::Result<Vec<Value>> {
         let runs = |node: &usize| self.nodes.process_id(*node).is_some();
-        let up = (0..NODES).find(runs).context("no node runs")?;
+        let up = (0..NODES).find(runs).context("no node is running")?;
         let status = self.nodes.status(up).await?;
         let shards = status["shards"].as_array().cloned().unwrap_or_default();
         let shards: Vec<_> = shards.into_iter().filter(|shard| shard["game"] == GAME).collect();
         if shards.is_empty() { bail!("the game has no shards") } else { Ok(shards) }
     }
 
-    /// Finds the node that leads the game's first shard that is led: its place, the shard, how many shards it leads, of how
-    /// many.
+    /// Finds the first shard that has a leader. Returns the leader's index, the shard id, the number of shards that
+    /// this node leads, and the total number of shards.
     pub(super) async fn leader(&self) -> anyhow::Result<(usize, u64, usize, usize)> {
         let shards = self.shards().await?;
         let led = shards.iter().find(|shard| shard["leader"].as_u64().is_some_and(|leader| leader != 0));
         let led = led.context("no shard has a leader")?;
         let leads = shards.iter().filter(|shard| shard["leader"] == led["leader"]).count();
-        let node = (0..NODES).find(|node| led["leader"] == id(*node)).context("a leader that is no node")?;
+        let node =
+            (0..NODES).find(|node| led["leader"] == id(*node)).context("the leader is not one of the demo's nodes")?;
         Ok((node, led["shard"].as_u64().unwrap_or(0), leads, shards.len()))
     }
 
-    /// The log index of each shard that its furthest replica has applied.
+    /// Returns the highest applied index of each shard across its replicas.
     pub(super) async fn applied(&self) -> anyhow::Result<BTreeMap<u64, u64>> {
         let furthest = |shard: &Value| {
             let replicas = shard["replicas"].as_array().into_iter().flatten();
@@ -89,7 +89,7 @@ impl Cluster {
         Ok(shards.iter().filter_map(|shard| Some((shard["shard"].as_u64()?, furthest(shard)))).collect())
     }
 
-    /// How many commands below `target` a node has still to apply.
+    /// Returns how many log entries a node must still apply to reach `target`, summed over all shards.
     pub(super) async fn behind(&self, node: usize, target: &BTreeMap<u64, u64>) -> anyhow::Result<u64> {
         let mut behind = 0;
         for shard in self.shards().await? {
@@ -102,7 +102,7 @@ impl Cluster {
         Ok(behind)
     }
 
-    /// The replicas of each node, by shard.
+    /// Returns the checksums of each node's replicas, by shard id.
     pub(super) async fn checksums(&self) -> anyhow::Result<Vec<BTreeMap<u64, Replica>>> {
         let mut all = Vec::new();
         for node in 0..NODES {
@@ -111,12 +111,12 @@ impl Cluster {
         Ok(all)
     }
 
-    /// Where all nodes speak gRPC, as clients take it.
+    /// Returns the gRPC addresses of all nodes, comma-separated.
     pub(super) fn addresses(&self) -> String {
         self.nodes.addresses()
     }
 
-    /// A row for each node.
+    /// Returns one table row per node: name, addresses and process id.
     pub(super) fn rows(&self) -> Vec<Vec<String>> {
         let row = |(place, node): (usize, &galoo_harness::Node)| {
             let addresses = [node.grpc, node.pg, node.http].map(|address| address.to_string());
@@ -130,17 +130,17 @@ impl Cluster {
         format!("n{}", id(node))
     }
 
-    /// The name of the node that was started last.
+    /// Returns the name of the most recently started node.
     pub(super) fn last_started(&self) -> String {
         self.name(self.last_started)
     }
 
-    /// Where the node that was started last speaks the Postgres protocol.
+    /// Returns the Postgres address of the most recently started node.
     pub(super) fn pg(&self) -> SocketAddr {
         self.nodes.nodes()[self.last_started].pg
     }
 
-    /// Where the node that was started last speaks gRPC.
+    /// Returns the gRPC address of the most recently started node.
     pub(super) fn grpc(&self) -> String {
         self.nodes.grpc(self.last_started)
     }

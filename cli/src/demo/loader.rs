@@ -1,8 +1,8 @@
-//! The demo's load: events in numbered batches over one stream, changes of state in lanes, each counted when it is
-//! acknowledged.
+//! The demo's load: appends events over one stream, applies state mutations in parallel lanes, and counts each write
+//! when it is acknowledged.
 //!
-//! A player's changes keep their order, because a player has one lane and a lane one unanswered change. Everything carries
-//! a producer's number, so that the outage in the middle loses nothing and stores nothing twice.
+//! A player's mutations stay in order because each player maps to one lane and each lane has one mutation in flight.
+//! Every write carries a producer batch number, so retries during the outage neither lose nor duplicate data.
 
 use std::{
     collections::VecDeque,
@@ -33,25 +33,25 @@ use crate::{
     import::{Import, ImportArgs},
 };
 
-/// Events of a batch.
+/// Events per batch.
 const BATCH_EVENTS: usize = 1_000;
-/// Batches on their way at once.
+/// Maximum number of batches in flight.
 const WINDOW: usize = 32;
-/// More events than this are never unanswered at a time.
+/// An upper bound on the number of unacknowledged events.
 pub(super) const ON_THE_WAY_MAX: u64 = (BATCH_EVENTS * WINDOW * 2) as u64;
-/// Batches and changes that wait to be sent.
+/// Maximum number of generated batches and mutations that wait to be sent.
 const PIECES_AHEAD_MAX: usize = 64;
-/// Changes of state on their way at once.
+/// Number of lanes, which is the maximum number of mutations in flight.
 const LANES: usize = 64;
-/// Changes that wait in a lane.
+/// Maximum number of mutations queued in one lane.
 const LANE_CHANGES_MAX: usize = 16;
 
-/// What the demo loads.
+/// The data that the demo loads.
 #[derive(Clone)]
 pub(super) enum Source {
     /// A simulated game.
     Game(Config),
-    /// A file, through the import.
+    /// An NDJSON file, loaded like `galoo import` does.
     File(PathBuf),
 }
 
@@ -59,26 +59,26 @@ impl Source {
     pub(super) fn title(&self) -> String {
         match self {
             Self::Game(config) => format!(
-                "three nodes, {} events of {} players of an invented game (seed {}), one kill -9",
+                "three nodes, {} events from {} simulated players (seed {}), one kill -9",
                 grouped(config.events),
                 grouped(u64::from(config.players)),
                 config.seed
             ),
-            Self::File(file) => format!("three nodes, the events of {}, one kill -9", file.display()),
+            Self::File(file) => format!("three nodes, events from {}, one kill -9", file.display()),
         }
     }
 }
 
-/// How far the load is.
+/// The progress of the load.
 #[derive(Clone, Copy, Debug, Default)]
 pub(super) struct Progress {
     /// Acknowledged events.
     pub(super) events: u64,
-    /// Of the whole, in thousandths.
+    /// Completed fraction of the load, in thousandths.
     pub(super) permille: u64,
 }
 
-/// Tells how far the load is: to the bar, and to whoever waits for a part of it.
+/// Publishes the load's progress to the progress bar and to a watch channel.
 pub(super) struct Meter {
     progress: watch::Sender<Progress>,
     bar: ProgressBar,
@@ -87,14 +87,14 @@ pub(super) struct Meter {
 }
 
 impl Meter {
-    /// So many events are acknowledged; `position` is events of a game or bytes of a file.
+    /// Records that `events` are acknowledged. `position` is in events for a simulation and in bytes for a file.
     fn reached(&self, events: u64, position: u64) {
         self.bar.set_position(position);
         #[expect(
             clippy::cast_precision_loss,
             clippy::cast_possible_truncation,
             clippy::cast_sign_loss,
-            reason = "a rate"
+            reason = "the rate is only displayed"
         )]
         let rate = (events as f64 / self.started.elapsed().as_secs_f64()) as u64;
         self.bar.set_message(format!("{} events, {} events/s", grouped(events), grouped(rate)));
@@ -103,7 +103,7 @@ impl Meter {
     }
 }
 
-/// Makes the meter of a load, with a bar where people watch a terminal.
+/// Creates the meter for a load. Its progress bar is shown only for human-readable output on a terminal.
 pub(super) fn meter(source: &Source, tell: &mut Reporter) -> anyhow::Result<(Meter, watch::Receiver<Progress>)> {
     let total = match source {
         Source::Game(config) => config.events,
@@ -121,24 +121,25 @@ pub(super) fn meter(source: &Source, tell: &mut Reporter) -> anyhow::Result<(Met
     Ok((Meter { progress, bar, total, started: Instant::now() }, watched))
 }
 
-/// What was acknowledged.
+/// The writes that the cluster acknowledged.
 pub(super) struct Loaded {
     pub(super) events: u64,
-    /// Changes of players' state.
+    /// Number of state mutations.
     pub(super) changes: u64,
-    /// The counts and the state of a simulated game.
+    /// The expected event counts and player state. Only a simulation has them.
     pub(super) tally: Option<(Tally, StateTally)>,
 }
 
-/// Loads everything; `folder` takes the bad lines of a file.
+/// Loads all data from `source`. Invalid lines of a file are written to `rejected.ndjson` in `dir`.
 pub(super) async fn load(source: Source, client: Client, dir: PathBuf, meter: Meter) -> Result<Loaded, Failure> {
     match source {
         Source::Game(config) => simulated(config, client, meter).await,
         Source::File(file) => {
-            // The connection is the client's; only the options are asked of it.
+            // The import uses `client`, so this address is never used.
             let connection = Connection { addr: String::new(), json: true };
             let args = ImportArgs::detecting(file, GAME.to_owned(), dir.join("rejected.ndjson"), connection);
-            let import = tokio::task::spawn_blocking(|| Import::open(args)).await.context("the file")??;
+            let import =
+                tokio::task::spawn_blocking(|| Import::open(args)).await.context("the reader thread failed")??;
             let imported = import.send(&client, |progress| meter.reached(progress.events, progress.bytes)).await?;
             let report = imported.whole()?;
             Ok(Loaded { events: report.stored + report.duplicates, changes: 0, tally: None })
@@ -146,13 +147,13 @@ pub(super) async fn load(source: Source, client: Client, dir: PathBuf, meter: Me
     }
 }
 
-/// What the simulation's thread hands over.
+/// A unit of work produced by the simulation thread.
 enum LoadItem {
     Events(Vec<Event>),
     State(StateChange),
 }
 
-/// Plays the game on a thread of its own.
+/// Runs the simulation on a blocking thread and sends its output to `pieces`.
 fn play(config: Config, pieces: &mpsc::Sender<LoadItem>) -> anyhow::Result<()> {
     let mut events = Vec::with_capacity(BATCH_EVENTS);
     for step in Simulation::new(config)? {
@@ -171,13 +172,13 @@ fn play(config: Config, pieces: &mpsc::Sender<LoadItem>) -> anyhow::Result<()> {
         }
     }
     if !events.is_empty() {
-        // Nobody takes it only when the load has failed already.
+        // The receiver is closed only if the load has already failed.
         let _ = pieces.blocking_send(LoadItem::Events(events));
     }
     Ok(())
 }
 
-/// Numbered batches on their way, counted when they are acknowledged.
+/// The batches in flight, and the tally of the acknowledged ones.
 struct Batches {
     next: u64,
     waiting: VecDeque<Vec<Event>>,
@@ -195,10 +196,12 @@ impl Batches {
 
     fn acknowledged(&mut self, answers: Vec<Answer>) -> Result<(), Failure> {
         for answer in answers {
-            let batch = self.waiting.pop_front().context("an answer to no batch")?;
+            let batch = self.waiting.pop_front().context("received a response without a pending batch")?;
             let stored = answer.stored.stored + answer.stored.duplicates;
             if stored != batch.len() as u64 {
-                return Err(anyhow!("batch {} of {} events: {stored} stored", answer.number, batch.len()).into());
+                return Err(
+                    anyhow!("batch {} has {} events, but {stored} were stored", answer.number, batch.len()).into()
+                );
             }
             batch.iter().for_each(|event| self.tally.fold(event));
             self.meter.reached(self.tally.events(), self.tally.events());
@@ -207,10 +210,10 @@ impl Batches {
     }
 }
 
-/// The state as it is acknowledged.
+/// The number of acknowledged mutations and the state that they produce.
 type Acknowledged = Arc<Mutex<(u64, StateTally)>>;
 
-/// One lane: its changes, one after the other.
+/// Applies one lane's mutations sequentially.
 async fn lane(
     client: Client,
     producer: Producer,
@@ -229,7 +232,7 @@ async fn lane(
         };
         let mutated = client.mutate(request).await?;
         if let Err(rejection) = mutated {
-            return Err(anyhow!("a change of {} was refused: {}", change.player_id, rejection.detail).into());
+            return Err(anyhow!("a mutation of player {} was rejected: {}", change.player_id, rejection.detail).into());
         }
         number += 1;
         let mut state = acknowledged.lock().unwrap_or_else(PoisonError::into_inner);
@@ -261,7 +264,7 @@ async fn simulated(config: Config, client: Client, meter: Meter) -> Result<Loade
                 change.player_id.hash(&mut hash);
                 let lane = usize::try_from(hash.finish() % LANES as u64).unwrap_or(0);
                 if lanes[lane].send(change).await.is_err() {
-                    // The lane has failed: its error is taken below.
+                    // The lane has failed. Joining its task below returns the error.
                     break;
                 }
             }
@@ -270,9 +273,9 @@ async fn simulated(config: Config, client: Client, meter: Meter) -> Result<Loade
     batches.acknowledged(stream.finish().await?)?;
     drop((lanes, pieces));
     while let Some(ended) = running.join_next().await {
-        ended.context("a lane")??;
+        ended.context("a mutation task failed")??;
     }
-    played.await.context("the simulation")??;
+    played.await.context("the simulation thread failed")??;
     let (changes, state) = std::mem::take(&mut *state.lock().unwrap_or_else(PoisonError::into_inner));
     Ok(Loaded { events: batches.tally.events(), changes, tally: Some((batches.tally, state)) })
 }

@@ -1,4 +1,4 @@
-//! What the demo says: short lines and tables for people as they come, or one JSON object in the end.
+//! The demo's output: lines and short tables as it runs, or one JSON object at the end.
 
 use std::time::Duration;
 
@@ -7,12 +7,12 @@ use serde_json::{Map, Value, json};
 
 use crate::{Failure, output};
 
-/// Columns that hold counts.
+/// Names of the columns that contain counts and are right-aligned.
 const COUNTS: [&str; 2] = ["events", "players"];
 
-/// The demo's voice.
+/// Prints the demo's results, or collects them for `--json`.
 pub(crate) struct Reporter {
-    /// With `--json`: what is printed in the end.
+    /// The object to print at the end, or `None` for human-readable output.
     object: Option<Map<String, Value>>,
     bar: ProgressBar,
     proofs: Vec<(&'static str, bool)>,
@@ -23,32 +23,34 @@ impl Reporter {
         Self { object: json.then(Map::new), bar: ProgressBar::hidden(), proofs: Vec::new() }
     }
 
-    /// Shows this bar below everything that is said, until [`Reporter::end`].
+    /// Keeps a progress bar below all output until [`Reporter::end`].
     pub(super) fn show(&mut self, bar: &ProgressBar) {
         self.bar = bar.clone();
     }
 
-    /// Takes the bar away.
+    /// Removes the progress bar.
     pub(super) fn end(&mut self) {
         self.bar.finish_and_clear();
         self.bar = ProgressBar::hidden();
     }
 
-    /// Whether people read along.
+    /// Returns whether the output is human-readable rather than JSON.
     pub(super) fn is_human_output(&self) -> bool {
         self.object.is_none()
     }
 
-    /// Says a line to people. Fails with [`Failure::BrokenPipe`] when nobody reads any more, as all that follows does.
+    /// Prints a line, unless the output is JSON. Like every method that prints, it fails with [`Failure::BrokenPipe`]
+    /// if standard output is closed.
     pub(super) fn line(&self, text: &str) -> Result<(), Failure> {
         if self.is_human_output() { self.bar.suspend(|| output::line(text)) } else { Ok(()) }
     }
 
+    /// Prints a blank line and a section heading.
     pub(super) fn heading(&self, text: &str) -> Result<(), Failure> {
-        self.line(&format!("\n{text}\n"))
+        self.line(&format!("\n{text}"))
     }
 
-    /// A line for people, a member for programs.
+    /// Prints `text`, or records `value` under the JSON key `name`.
     pub(super) fn fact(&mut self, name: &str, value: Value, text: &str) -> Result<(), Failure> {
         self.line(text)?;
         if let Some(object) = &mut self.object {
@@ -57,52 +59,57 @@ impl Reporter {
         Ok(())
     }
 
-    /// A table under its title, with the columns of counts to the right; a member for programs.
+    /// Prints the first `rows_shown` rows as a table, or records all rows under the JSON key `name`.
     pub(super) fn table(
         &mut self,
         name: &str,
-        title: &str,
         header: &[&str],
         mut rows: Vec<Vec<String>>,
+        rows_shown: usize,
     ) -> Result<(), Failure> {
-        let Some(object) = &mut self.object else {
-            let counted = header.iter().enumerate().filter(|(_, name)| COUNTS.contains(name));
-            counted.for_each(|(column, _)| align(&mut rows, column));
-            self.line(title)?;
-            self.bar.suspend(|| output::table(header, rows))?;
-            return self.line("");
-        };
+        if !self.is_human_output() {
+            self.record(name, header, rows);
+            return Ok(());
+        }
+        rows.truncate(rows_shown);
+        let counted = header.iter().enumerate().filter(|(_, name)| COUNTS.contains(name));
+        counted.for_each(|(column, _)| align(&mut rows, column));
+        self.bar.suspend(|| output::table(header, rows))
+    }
+
+    /// Records rows under the JSON key `name`, as objects keyed by `header`. Does nothing for human-readable output.
+    pub(super) fn record(&mut self, name: &str, header: &[&str], rows: Vec<Vec<String>>) {
+        let Some(object) = &mut self.object else { return };
         let row = |row: Vec<String>| {
             let names = header.iter().map(|name| (*name).to_owned());
             Value::from(names.zip(row.into_iter().map(Value::from)).collect::<Map<_, _>>())
         };
         object.insert(name.to_owned(), rows.into_iter().map(row).collect());
-        Ok(())
     }
 
-    /// A proof, and what it found.
+    /// Reports the result of a check. `name` is also its JSON key.
     pub(super) fn proof(&mut self, name: &'static str, holds: bool, found: &str) -> Result<(), Failure> {
         self.proofs.push((name, holds));
-        let mark = if holds { "holds " } else { "FAILED" };
+        let mark = if holds { "ok    " } else { "FAILED" };
         self.fact(name, json!({"holds": holds, "found": found}), &format!("  {mark}  {name}: {found}"))
     }
 
-    /// Prints the object, and fails when a proof did.
+    /// Prints the JSON object, if any, and fails if a check failed.
     pub(super) fn verdict(&mut self) -> Result<(), Failure> {
         if let Some(object) = &self.object {
             output::line(Value::from(object.clone()))?;
         }
         let failed = self.failed();
-        if failed.is_empty() { Ok(()) } else { Err(anyhow::anyhow!("not proved: {}", failed.join(", ")).into()) }
+        if failed.is_empty() { Ok(()) } else { Err(anyhow::anyhow!("checks failed: {}", failed.join(", ")).into()) }
     }
 
-    /// The proofs that failed.
+    /// Returns the names of the failed checks.
     pub(super) fn failed(&self) -> Vec<&'static str> {
         self.proofs.iter().filter(|(_, holds)| !holds).map(|(name, _)| *name).collect()
     }
 }
 
-/// Groups the digits of a column's numbers and makes them end below each other.
+/// Adds thousands separators to the numbers in a column and right-aligns them.
 fn align(rows: &mut [Vec<String>], column: usize) {
     let cells = || rows.iter().filter_map(|row| row.get(column));
     let shown: Vec<_> = cells().map(|cell| cell.parse().map_or_else(|_| cell.clone(), grouped)).collect();
@@ -111,7 +118,7 @@ fn align(rows: &mut [Vec<String>], column: usize) {
     cells.zip(shown).for_each(|(cell, shown)| *cell = format!("{shown:>width$}"));
 }
 
-/// Writes a number with its digits in groups.
+/// Formats a number with thousands separators.
 pub(super) fn grouped(number: u64) -> String {
     let digits = number.to_string();
     let mut text = String::with_capacity(digits.len() + digits.len() / 3);
@@ -124,7 +131,7 @@ pub(super) fn grouped(number: u64) -> String {
     text
 }
 
-/// Writes a duration in the unit that suits it.
+/// Formats a duration in milliseconds if it is under a second, otherwise in seconds.
 pub(super) fn seconds(duration: Duration) -> String {
     match duration.as_millis() {
         millis @ 0..1_000 => format!("{millis} ms"),

@@ -1,4 +1,4 @@
-//! A chart of an answer, as SVG: lines over time, or bars by name.
+//! Renders a query result as SVG: a line chart over time, or a bar chart by name.
 
 use std::fmt::Write;
 
@@ -9,22 +9,22 @@ use super::{QueryResult, escaped, is_number};
 
 const WIDTH: f64 = 900.0;
 const HEIGHT: f64 = 260.0;
-/// Room for the numbers on the left.
+/// Left margin, for the y-axis labels.
 const LEFT: f64 = 70.0;
-/// Room for the legend above and the times below.
+/// Margin on the other sides, for the legend above and the time labels below.
 const EDGE: f64 = 24.0;
-/// Columns that are drawn; one more would be hard to tell apart.
+/// One color per plotted column. Further columns are omitted because they would be hard to distinguish.
 const COLORS: [&str; 6] = ["#3b7dd8", "#e07b39", "#3fa34d", "#b04ac7", "#c9a227", "#d64550"];
-/// Names that get a bar, the first ones.
+/// Maximum number of bars. Further rows are omitted.
 const BARS_MAX: usize = 40;
-/// Numbers beside the lines.
+/// Number of intervals on the y-axis.
 const TICKS: usize = 4;
 
 fn number(cell: &Option<String>) -> Option<f64> {
     cell.as_ref()?.parse().ok().filter(|number: &f64| number.is_finite())
 }
 
-/// Draws an answer whose first column is a time or a name, and that has numbers.
+/// Returns a chart if the first column is a time or a name and at least one other column is numeric.
 pub(super) fn draw(answer: &QueryResult) -> Option<String> {
     let numbers: Vec<usize> = (1..answer.types.len()).filter(|place| is_number(&answer.types[*place])).collect();
     let numbers = &numbers[..numbers.len().min(COLORS.len())];
@@ -38,16 +38,16 @@ pub(super) fn draw(answer: &QueryResult) -> Option<String> {
     }
 }
 
-/// A time as Postgres writes it, in seconds.
+/// Parses a Postgres timestamp or date into Unix seconds.
 fn seconds(text: &str) -> Option<f64> {
     let text = text.trim_end_matches("+00");
     let time = NaiveDateTime::parse_from_str(text, "%Y-%m-%d %H:%M:%S%.f");
     let time = time.or_else(|_| NaiveDateTime::parse_from_str(&format!("{text} 00:00:00"), "%Y-%m-%d %H:%M:%S"));
-    #[expect(clippy::cast_precision_loss, reason = "places on a chart")]
+    #[expect(clippy::cast_precision_loss, reason = "chart coordinates need not be exact")]
     time.ok().map(|time| time.and_utc().timestamp_millis() as f64 / 1_000.0)
 }
 
-/// The range of some numbers; never empty.
+/// Returns the minimum and maximum, widened by 1 if they are equal.
 fn range(numbers: impl Iterator<Item = f64>) -> (f64, f64) {
     let (low, high) = numbers.fold((f64::MAX, f64::MIN), |(low, high), number| (low.min(number), high.max(number)));
     if low < high { (low, high) } else { (low, low + 1.0) }
@@ -58,14 +58,14 @@ fn lines(answer: &QueryResult, numbers: &[usize]) -> Option<String> {
     let mut timed: Vec<_> = timed.collect();
     timed.sort_by(|one, other| one.0.total_cmp(&other.0));
     let all = timed.iter().flat_map(|(_, row)| numbers.iter().filter_map(|place| number(&row[*place])));
-    // Heights are compared, so that they begin at nothing.
+    // The y-axis includes zero so that heights are comparable.
     let (low, high) = range(all.chain([0.0]));
     let (first, last) = range(timed.iter().map(|(at, _)| *at));
     let x = |at: f64| LEFT + (at - first) / (last - first) * (WIDTH - LEFT - EDGE);
     let y = |value: f64| HEIGHT - EDGE - (value - low) / (high - low) * (HEIGHT - 2.0 * EDGE);
     let mut svg = format!("<svg viewBox=\"0 0 {WIDTH} {HEIGHT}\" role=\"img\">\n");
     for tick in 0..=TICKS {
-        #[expect(clippy::cast_precision_loss, reason = "a handful")]
+        #[expect(clippy::cast_precision_loss, reason = "the count is small")]
         let value = low + (high - low) * tick as f64 / TICKS as f64;
         let (at, right) = (y(value), WIDTH - EDGE);
         let label = if high - low >= 10.0 { format!("{value:.0}") } else { format!("{value:.2}") };
@@ -86,7 +86,7 @@ fn lines(answer: &QueryResult, numbers: &[usize]) -> Option<String> {
     for (color, place) in COLORS.iter().zip(numbers) {
         let name = &answer.header[*place];
         let _ = writeln!(svg, "<text x=\"{legend:.0}\" y=\"14\" style=\"fill:{color}\">{}</text>", escaped(name));
-        #[expect(clippy::cast_precision_loss, reason = "a name")]
+        #[expect(clippy::cast_precision_loss, reason = "names are short")]
         let wide = name.chars().count() as f64 * 7.5 + 20.0;
         legend += wide;
     }
@@ -102,7 +102,7 @@ fn bars(answer: &QueryResult, place: usize) -> Option<String> {
     let rows = &answer.rows[..answer.rows.len().min(BARS_MAX)];
     let (_, high) = range(rows.iter().filter_map(|row| number(&row[place])).chain([0.0]));
     let (names, step) = (200.0, 20.0);
-    #[expect(clippy::cast_precision_loss, reason = "a handful")]
+    #[expect(clippy::cast_precision_loss, reason = "the count is small")]
     let height = rows.len() as f64 * step + 4.0;
     let mut svg = format!("<svg viewBox=\"0 0 {WIDTH} {height}\" role=\"img\">\n");
     let mut top = 2.0;

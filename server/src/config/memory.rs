@@ -1,39 +1,40 @@
-//! One budget for what a node keeps in memory, and its parts.
+//! Divides a node's memory budget among its memtables, caches and queries.
 //!
-//! Each part can be set by itself. Without a whole, those that are not are what they usually are. With one (`memory_bytes`),
-//! they share what the others leave: each gets the least that it works with, and of the rest as much as it usually has more.
-//! What work under way holds for a moment comes on top; where callers bring it, it is bounded before it is taken.
+//! Each component's limit can be set individually. Without a total (`memory_bytes`), the other components use their
+//! defaults. With a total, each of them gets its minimum plus a share of the remainder, in proportion to the difference
+//! between its default and its minimum. Short-lived memory of work in progress is not part of the budget; for client
+//! requests it is limited before it is allocated.
 
 use galoo_node::config::Memory;
 
 use super::{ConfigError, GIB, MIB, QueryFile, StorageFile, within};
 
-/// A part as it is configured.
+/// One component's configuration key, configured value, minimum and default.
 struct BudgetItem {
     field: &'static str,
     set: Option<u64>,
-    /// It does not work with less.
+    /// The minimum in bytes.
     least: u64,
-    /// What it is if nothing is said.
+    /// The default in bytes.
     usual: u64,
 }
 
 impl BudgetItem {
-    /// What it surely takes.
+    /// Returns the bytes reserved for the component: its configured value, or else its minimum.
     fn needs(&self) -> u64 {
         self.set.unwrap_or(self.least)
     }
 
-    /// How much more it usually has, if it is not set.
+    /// Returns the component's weight in dividing the remainder, which is 0 if it has a configured value.
     fn share(&self) -> u64 {
         if self.set.is_some() { 0 } else { self.usual - self.least }
     }
 }
 
-/// The most that a part, or the whole, can be set to.
+/// The maximum for one component and for the total.
 const BYTES_MAX: u64 = 1_024 * GIB;
 
-/// Shares out the whole, if it is given.
+/// Computes each component's limit from the optional total `whole` and the individually configured limits.
 pub(super) fn divide(whole: Option<u64>, storage: &StorageFile, query: &QueryFile) -> Result<Memory, ConfigError> {
     let default = Memory::default();
     let part = |field, set, least, usual: usize| BudgetItem { field, set, least, usual: usual as u64 };
@@ -82,7 +83,7 @@ mod tests {
         queries: 384 << 20,
     };
 
-    /// Bytes that all parts may keep together.
+    /// Returns the sum of all components' limits.
     fn whole(memory: &Memory) -> usize {
         let Memory {
             memtables,
@@ -107,14 +108,14 @@ mod tests {
     fn parts_share_what_those_that_are_set_leave() {
         let none = StorageFile::default();
         assert_eq!(memory(None, &none).expect("valid"), USUAL);
-        assert_eq!(memory(Some(1_280), &none).expect("valid"), USUAL, "the same whole");
+        assert_eq!(memory(Some(1_280), &none).expect("valid"), USUAL, "the total equals the sum of the defaults");
         let pages = StorageFile { page_cache_bytes: Some(0), memtable_bytes: Some(GIB), ..StorageFile::default() };
         let set = Memory { memtables: 1 << 30, segment_pages: 0, ..USUAL };
-        assert_eq!(memory(None, &pages).expect("valid"), set, "the others are what they are");
+        assert_eq!(memory(None, &pages).expect("valid"), set, "the other components keep their defaults");
         for whole_mib in [50, 51, 500, 1_280, 3_000, 64 * 1_024] {
             let found = memory(Some(whole_mib), &none).expect("valid");
             let left = (whole_mib << 20) - whole(&found) as u64;
-            assert!(left < 8, "{left} bytes of {whole_mib} MiB are nobody's: {found:?}");
+            assert!(left < 8, "{left} bytes of {whole_mib} MiB are unassigned: {found:?}");
         }
         let found = memory(Some(1_500), &pages).expect("valid");
         assert_eq!((found.memtables, found.segment_pages, (1_500 << 20) - whole(&found) < 8), (1 << 30, 0, true));
