@@ -20,7 +20,7 @@ fn main() -> Result<(), Box<dyn Error>> {
     let descriptors = protox::compile(FILES, ["proto"])?;
     let out = PathBuf::from(env::var("OUT_DIR")?);
     fs::write(out.join("galoo.descriptors"), descriptors.encode_to_vec())?;
-    // What is only handed on shares the memory that it came in.
+    // These fields are only forwarded. As `Bytes` they share the receive buffer instead of being copied.
     tonic_prost_build::configure()
         .bytes(".galoo.peer.v1.ProposeRequest.command")
         .bytes(".galoo.peer.v1.RaftMessage.message")

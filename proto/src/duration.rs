@@ -1,11 +1,11 @@
-//! Durations as text (`90s`, `30d`), as the command line and the system tables show them.
+//! Parses and formats durations such as `90s` and `30d`, for the command line and the system tables.
 
 use crate::limits::TTL_MS_MAX;
 
-/// What a time is counted in, in milliseconds.
+/// The unit suffixes and their lengths in milliseconds.
 const UNITS: [(&str, u64); 5] = [("ms", 1), ("s", 1_000), ("m", 60_000), ("h", 3_600_000), ("d", 86_400_000)];
 
-/// Reads a length of time with its unit: 500ms, 90s, 15m, 12h, 30d.
+/// Parses a duration such as `500ms`, `90s`, `15m`, `12h` or `30d` into milliseconds, from 1 to [`TTL_MS_MAX`].
 pub fn duration_ms(text: &str) -> Result<u64, String> {
     let digits = text.bytes().take_while(u8::is_ascii_digit).count();
     let (count, unit) = text.split_at(digits);
@@ -15,12 +15,12 @@ pub fn duration_ms(text: &str) -> Result<u64, String> {
     ms.filter(|ms| (1..=TTL_MS_MAX).contains(ms)).ok_or_else(|| said.to_owned())
 }
 
-/// Reads a length of time, or `never`: 0.
+/// Like [`duration_ms`], but also parses `never` as 0.
 pub fn duration_or_never_ms(text: &str) -> Result<u64, String> {
     if text == "never" { Ok(0) } else { duration_ms(text).map_err(|said| format!("{said}, or never")) }
 }
 
-/// A length of time in the largest unit that says it in whole numbers; 0 is none.
+/// Formats milliseconds in the largest unit that divides them exactly. Formats 0 as `never`.
 pub fn duration_text(ms: u64) -> String {
     let whole = UNITS.iter().rev().find(|(_, unit_ms)| ms.is_multiple_of(*unit_ms));
     match whole {

@@ -1,28 +1,28 @@
-//! Hybrid logical clock stamps: wall-clock milliseconds that never go backwards.
+//! Hybrid logical clock (HLC) timestamps, which follow the wall clock but never decrease.
 //!
-//! A stamp is a `u64`, 48 bits of Unix milliseconds above 16 bits of counter (Kulkarni et al., "Logical Physical
-//! Clocks", 2014). Order of stamps is order of the numbers. The clock itself is a value: time is an argument.
+//! A timestamp is a `u64` with 48 bits of Unix milliseconds above a 16-bit counter (Kulkarni et al., "Logical Physical
+//! Clocks", 2014), so timestamps compare as integers. This module never reads the clock; callers pass the time in.
 
 use std::fmt;
 
 const COUNTER_BITS: u32 = 16;
 
-/// A hybrid logical clock stamp.
+/// A hybrid logical clock timestamp.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub struct Hlc(pub u64);
 
 impl Hlc {
-    /// Returns the first stamp of a millisecond; milliseconds beyond 48 bits (the year 10889) saturate.
+    /// Returns the first timestamp of a millisecond. Saturates beyond 48 bits (the year 10889).
     pub fn from_millis(unix_ms: u64) -> Self {
         Self(unix_ms.min(u64::MAX >> COUNTER_BITS) << COUNTER_BITS)
     }
 
-    /// Returns the stamp's Unix milliseconds.
+    /// Returns the timestamp's Unix milliseconds.
     pub fn millis(self) -> u64 {
         self.0 >> COUNTER_BITS
     }
 
-    /// Returns the least stamp above this one and not before `unix_ms`.
+    /// Returns the smallest timestamp that is greater than this one and not before `unix_ms`.
     pub fn next(self, unix_ms: u64) -> Self {
         Self(self.0.saturating_add(1)).max(Self::from_millis(unix_ms))
     }

@@ -1,4 +1,4 @@
-//! Ids and units as types, so that a shard's number is never taken for a node's.
+//! Newtypes for ids, so that the compiler rejects a shard id where a node id is expected.
 
 use std::fmt;
 
@@ -19,39 +19,40 @@ macro_rules! id {
 }
 
 id!(
-    /// A game: a tenant and namespace. Never used again. Prints `g7`.
+    /// The id of a game, which is a tenant and a namespace. Never reused. Displays as `g7`.
     GameId, "g"
 );
 id!(
-    /// A shard: a token range of one game, one Raft group. Never used again. Prints `s7`.
+    /// The id of a shard, which is a token range of one game replicated by a Raft group. Never reused. Displays as
+    /// `s7`.
     ShardId, "s"
 );
 id!(
-    /// A node: one server process with its data folder. From 1. Prints `n7`.
+    /// The id of a node, which is a server process with its data directory. Starts at 1. Displays as `n7`.
     NodeId, "n"
 );
 id!(
-    /// A node-local key prefix that holds a replica's data. Prints `k7`.
+    /// The node-local key prefix of a replica's data. Displays as `k7`.
     Keyspace, "k"
 );
 id!(
-    /// A chunk: a contiguous seq range of one shard, numbered from 1. Prints `c7`.
+    /// The id of a chunk, which is a contiguous range of a shard's events. Starts at 1. Displays as `c7`.
     ChunkId, "c"
 );
 id!(
-    /// A segment file of a keyspace, numbered from 1, local to the replica. Prints `seg7`.
+    /// The id of a segment file, local to a replica's keyspace. Starts at 1. Displays as `seg7`.
     SegmentId, "seg"
 );
 id!(
-    /// A rollup of a game. Never used again in the cluster. Prints `r7`.
+    /// The id of a rollup. Never reused within a cluster. Displays as `r7`.
     RollupId, "r"
 );
 id!(
-    /// An event's sequence number: dense in its shard, from 1. Prints `#7`.
+    /// An event's sequence number. Each shard assigns them consecutively from 1. Displays as `#7`.
     Seq, "#"
 );
 
-/// The hash of a player id that decides its shard: xxh3-64 of the id's bytes.
+/// The hash that determines a player's shard: xxh3-64 of the player id's bytes.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub struct Token(pub u64);
 
@@ -68,10 +69,10 @@ impl fmt::Display for Token {
     }
 }
 
-/// Returns the group that a producer id belongs to, whose token decides the shard of its registration.
+/// Returns the group of a producer id. The group's token determines which shard stores the registration.
 ///
-/// The sources of files, `file:NAME:BYTES:HASH`, share the group `file:NAME`, so that one shard can list the earlier
-/// imports of a file. Any other producer is a group of its own.
+/// File sources, `file:NAME:BYTES:HASH`, share the group `file:NAME`, so that one shard can list the earlier imports of
+/// a file. Any other producer's group is its own id.
 pub fn producer_group(producer_id: &str) -> &str {
     if !producer_id.starts_with("file:") {
         return producer_id;

@@ -7,7 +7,7 @@ use crate::{
     value::{Value, value::Kind},
 };
 
-/// A cell's value as JSON; bytes as hexadecimal digits.
+/// Converts a cell value to JSON. Bytes become a hexadecimal string.
 pub fn value_json(value: &Value) -> serde_json::Value {
     match &value.kind {
         None | Some(Kind::Null(_)) => serde_json::Value::Null,
@@ -20,7 +20,7 @@ pub fn value_json(value: &Value) -> serde_json::Value {
     }
 }
 
-/// Columns of a row as one JSON object, in their order.
+/// Formats a rollup row's columns as one JSON object, preserving their order.
 pub fn columns_json(columns: &[RollupColumn]) -> String {
     let column = |RollupColumn { name, value }: &RollupColumn| {
         format!("{}:{}", json!(name), value.as_ref().map_or(serde_json::Value::Null, value_json))
@@ -28,7 +28,7 @@ pub fn columns_json(columns: &[RollupColumn]) -> String {
     format!("{{{}}}", columns.iter().map(column).collect::<Vec<_>>().join(","))
 }
 
-/// A bucket of a rollup as one JSON object.
+/// Formats a rollup bucket and its rows as one JSON object.
 pub fn bucket_json(bucket_ms: i64, rows: &[RollupRow]) -> String {
     let rows: Vec<_> = rows.iter().map(|row| columns_json(&row.columns)).collect();
     format!(r#"{{"bucket_ms":{bucket_ms},"rows":[{}]}}"#, rows.join(","))

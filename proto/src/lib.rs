@@ -1,9 +1,8 @@
-//! Galoo's vocabulary: messages, ids, limits, the token ring and the shard map.
+//! The types that Galoo's crates share: protobuf messages, ids, limits, the token ring and the shard map.
 //!
-//! Everything that more than one room must agree on lives here, and nothing that does I/O: the crate knows no disk, no
-//! network, no clock and no thread. The `.proto` files under `proto/` own the formats; the modules here own what a
-//! message cannot say, which is ids and units as types ([`ids`]), the public limits and the one check of each
-//! ([`limits`], [`validate`]), time stamps ([`hlc`]) and token ownership ([`shard_map`]).
+//! This crate does no I/O and uses no clock or thread. The `.proto` files under `proto/` define the wire and storage
+//! formats. The modules add what protobuf cannot express: typed ids ([`ids`]), the public limits and their validation
+//! ([`limits`], [`validate`]), timestamps ([`hlc`]) and token ownership ([`shard_map`]).
 
 pub mod duration;
 pub mod hlc;
@@ -18,7 +17,7 @@ pub use hlc::Hlc;
 pub use ids::{ChunkId, GameId, Keyspace, NodeId, RollupId, SegmentId, Seq, ShardId, Token};
 pub use shard_map::TokenRange;
 
-/// What prost and tonic make of the `.proto` files, in the modules that their packages name.
+/// The code that prost and tonic generate from the `.proto` files, in modules that match the package names.
 #[allow(missing_docs, clippy::all, clippy::unwrap_used, reason = "generated; the .proto files hold the docs")]
 mod galoo {
     pub mod value {
@@ -63,21 +62,21 @@ mod galoo {
     }
 }
 
-/// Operators to nodes (`admin.proto`).
+/// The administration API (`admin.proto`).
 pub use galoo::admin::v1 as admin;
-/// What enters a data shard's replicated log (`command.proto`).
+/// The commands in a data shard's Raft log (`command.proto`).
 pub use galoo::command::v1 as command;
-/// Clients to nodes (`data.proto`).
+/// The data API (`data.proto`).
 pub use galoo::data::v1 as data;
-/// What enters the meta group's replicated log (`meta.proto`).
+/// The commands and records of the meta group (`meta.proto`).
 pub use galoo::meta::v1 as meta;
-/// Nodes to nodes (`peer.proto`).
+/// The internal protocol between nodes (`peer.proto`).
 pub use galoo::peer::v1 as peer;
-/// What a shard keeps about itself in RocksDB (`record.proto`).
+/// The records that a shard persists in RocksDB (`record.proto`).
 pub use galoo::record::v1 as record;
-/// What a rollup is (`rollup.proto`).
+/// Rollup definitions (`rollup.proto`).
 pub use galoo::rollup::v1 as rollup;
-/// Events, cells and their changes (`value.proto`).
+/// Events, cells and mutations (`value.proto`).
 pub use galoo::value::v1 as value;
 
 impl From<meta::GameRecord> for admin::Game {

@@ -1,125 +1,126 @@
-//! Every public limit of Galoo, in one place. [`crate::validate`] checks them; what happens beyond one is said there.
+//! Galoo's public limits. [`crate::validate`] checks those that depend only on the request.
 
-/// A player id has 1 to this many bytes of UTF-8.
+/// Maximum length of a player id, which is non-empty UTF-8.
 pub const PLAYER_ID_BYTES_MAX: usize = 256;
-/// An event type has 1 to this many bytes.
+/// Maximum length of an event type, which is non-empty.
 pub const EVENT_TYPE_BYTES_MAX: usize = 256;
-/// An event's type and properties together have at most this many bytes.
+/// Maximum combined size of an event's type and properties.
 pub const EVENT_BYTES_MAX: usize = 1 << 20;
-/// An event's id, which is its client's, has at most this many bytes.
+/// Maximum length of a client-supplied event id.
 pub const EVENT_ID_BYTES_MAX: usize = 128;
-/// An event's id is known for so long after it was stored, where the game does not say otherwise: a day, in milliseconds.
+/// Default time for which an event id is remembered for deduplication: one day.
 pub const EVENT_ID_WINDOW_MS_DEFAULT: u64 = 86_400_000;
-/// An event's id is known for at least this long, in milliseconds.
+/// Minimum event id window: one second.
 pub const EVENT_ID_WINDOW_MS_MIN: u64 = 1_000;
-/// An event's id is known for at most this long: 31 days, in milliseconds.
+/// Maximum event id window: 31 days.
 pub const EVENT_ID_WINDOW_MS_MAX: u64 = 31 * 86_400_000;
-/// An event has at most this many properties.
+/// Maximum number of properties in an event.
 pub const EVENT_PROPERTIES_MAX: usize = 256;
-/// A scan has at most this many conditions of properties.
+/// Maximum number of property conditions in a scan.
 pub const CONDITIONS_MAX: usize = 100;
-/// A condition names at most this many values.
+/// Maximum number of values in an `any_of` condition.
 pub const CONDITION_VALUES_MAX: usize = 1_000;
-/// A property's name has at most this many bytes.
+/// Maximum length of a property name.
 pub const PROPERTY_NAME_BYTES_MAX: usize = 256;
-/// JSON in events and cells nests at most this deep.
+/// Maximum nesting depth of JSON in events and cells.
 pub const JSON_DEPTH_MAX: usize = 128;
-/// Event times are at or after 1970-01-01, in Unix milliseconds.
+/// Inclusive lower bound of event times: 1970-01-01 in Unix milliseconds.
 pub const EVENT_TIME_MS_MIN: i64 = 0;
-/// Event times are before 2200-01-01, in Unix milliseconds.
+/// Exclusive upper bound of event times: 2200-01-01 in Unix milliseconds.
 pub const EVENT_TIME_MS_END: i64 = 7_258_118_400_000;
-/// An append batch holds at most this many events.
+/// Maximum number of events in an append batch.
 pub const BATCH_EVENTS_MAX: usize = 10_000;
-/// An append batch holds at most this many bytes (player ids, types and properties).
+/// Maximum size of an append batch, counting player ids, event types, properties and event ids.
 pub const BATCH_BYTES_MAX: usize = 4 << 20;
-/// A gRPC message: a full batch and its envelope.
+/// Maximum size of a gRPC message, which must fit a full batch and its encoding overhead.
 pub const GRPC_MESSAGE_BYTES_MAX: usize = 8 << 20;
-/// A family's name has 1 to this many bytes.
+/// Maximum length of a family name, which is non-empty.
 pub const FAMILY_BYTES_MAX: usize = 64;
-/// A game declares at most this many families.
+/// Maximum number of declared families in a game.
 pub const FAMILIES_MAX: usize = 100;
-/// A family keeps 1 to this many values of a cell.
+/// Maximum number of versions that a family keeps per cell.
 pub const CELL_VERSIONS_MAX: u32 = 100;
-/// What is written expires after at most this long: 100 years of 365 days, in milliseconds.
+/// Maximum time to live: 100 years of 365 days.
 pub const TTL_MS_MAX: u64 = 100 * 365 * 86_400_000;
-/// Events are kept for at least this long after their time, in milliseconds, and at most for [`TTL_MS_MAX`].
+/// Minimum event retention: one second. The maximum is [`TTL_MS_MAX`].
 pub const RETENTION_MS_MIN: u64 = 1_000;
-/// A shard takes no further player to forget while it still removes the events of so many.
+/// Maximum number of players with pending erasures in a shard. Further requests to forget a player are rejected.
 pub const ERASURES_MAX: usize = 10_000;
-/// A node forgets a player again at most so many times while it still removes events of earlier times.
+/// Maximum number of pending erasures of the same player. A node rejects further ones.
 pub const ERASURE_TIMES_MAX: usize = 64;
-/// A qualifier has 1 to this many bytes.
+/// Maximum length of a qualifier, which is non-empty.
 pub const QUALIFIER_BYTES_MAX: usize = 1 << 10;
-/// A cell's value has at most this many bytes.
+/// Maximum size of a cell value.
 pub const CELL_BYTES_MAX: usize = 1 << 20;
-/// A list or set has at most this many bytes of JSON: each change of it writes it anew.
+/// Maximum JSON size of a list or set. It is small because every change rewrites the whole value.
 pub const LIST_BYTES_MAX: usize = 64 << 10;
-/// A player's state has at most this many cells.
+/// Maximum number of cells in a player's state.
 pub const ROW_CELLS_MAX: u64 = 100_000;
-/// A player's state has at most this many bytes, keys and values as they are stored: it is deleted in one command.
+/// Maximum stored size of a player's state, keys included. One command must be able to delete all of it.
 pub const ROW_BYTES_MAX: u64 = 16 << 20;
-/// One call reads at most this many players.
+/// Maximum number of players in one `GetMany` request.
 pub const PLAYERS_READ_MAX: usize = 1_000;
-/// A read of players' state answers at most this many bytes of cells.
+/// Maximum size of the cells that one state read returns.
 pub const CELLS_READ_BYTES_MAX: usize = 4 << 20;
-/// One mutation of a player changes at most this many cells and has at most this many preconditions.
+/// Maximum number of mutations in one request, and also of preconditions.
 pub const MUTATIONS_MAX: usize = 1_000;
-/// A game's name has 1 to this many bytes.
+/// Maximum length of a game name, which is non-empty.
 pub const GAME_NAME_BYTES_MAX: usize = 64;
-/// A cluster has at most this many games.
+/// Maximum number of games in a cluster.
 pub const GAMES_MAX: usize = 1_000;
-/// A cluster has at most this many nodes.
+/// Maximum number of nodes in a cluster.
 pub const NODES_MAX: usize = 1_000;
-/// A shard has at most this many replicas.
+/// Maximum number of replicas of a shard.
 pub const REPLICAS_MAX: usize = 7;
-/// A node holds at most this many shards.
+/// Maximum number of shards on a node.
 pub const SHARDS_MAX: usize = 10_000;
-/// A group has at most this many shards.
+/// Maximum number of shards in a Raft group.
 pub const GROUP_SHARDS_MAX: u32 = 64;
-/// A game is created with at most this many shards.
+/// Maximum number of shards that a game is created with.
 pub const GAME_SHARDS_MAX: u32 = 1_024;
-/// A game has at most this many rollups.
+/// Maximum number of rollups in a game.
 pub const ROLLUPS_MAX: usize = 64;
-/// A rollup has at most this many groups and aggregates.
+/// Maximum number of grouping and aggregate columns in a rollup.
 pub const ROLLUP_COLUMNS_MAX: usize = 64;
-/// A rollup has buckets of at most this many widths.
+/// Maximum number of bucket widths in a rollup.
 pub const ROLLUP_TIERS_MAX: usize = 4;
-/// A rollup has at most this many predicates, with this many literals each.
+/// Maximum number of predicates in a rollup, and also of literals in a predicate.
 pub const ROLLUP_PREDICATES_MAX: usize = 64;
-/// A rollup that bounds its groups keeps at most this many of a bucket.
+/// Maximum value of a rollup's group limit per bucket.
 pub const ROLLUP_GROUPS_MAX: u64 = 1_000_000;
-/// A rollup's name has 1 to this many bytes.
+/// Maximum length of a rollup name, which is non-empty.
 pub const ROLLUP_NAME_BYTES_MAX: usize = 63;
-/// A game has at most this many views.
+/// Maximum number of views in a game.
 pub const VIEWS_MAX: usize = 200;
-/// A view is made of at most so many views, itself and those that it reads, each counted as often as it is named.
+/// Maximum number of views that a view expands to, counting itself and every reference to another view.
 pub const VIEW_PARTS_MAX: usize = 32;
-/// A view's query has at most this many bytes.
+/// Maximum size of a view's query.
 pub const VIEW_BYTES_MAX: usize = 64 << 10;
-/// A cluster has at most this many users of the Postgres protocol.
+/// Maximum number of SQL users in a cluster.
 pub const USERS_MAX: usize = 1_000;
-/// So many properties of a game get a column of their own; a shard records as many names.
+/// Maximum number of a game's properties that get their own column, and of names in a shard's property catalog.
 pub const PROPERTIES_MAX: u64 = 2_000;
-/// A game declares the kinds of at most this many properties.
+/// Maximum number of declared properties in a game.
 pub const DECLARED_PROPERTIES_MAX: usize = 1_000;
-/// A producer id has 1 to this many bytes.
+/// Maximum length of a producer id, which is non-empty.
 pub const PRODUCER_ID_BYTES_MAX: usize = 512;
-/// A batch names a registration at most so many milliseconds ahead of the clock of the node that takes it.
+/// Maximum time by which a batch's registration timestamp may be ahead of the receiving node's clock.
 pub const CLOCKS_APART_MS_MAX: u64 = 60_000;
-/// A producer's numbers reach at most this far above its floor.
+/// Size of the window of batch numbers that a shard accepts above a producer's `acked_below`.
 pub const PRODUCER_WINDOW: u64 = 4_096;
-/// A shard remembers at most this many producers; a further one evicts the one that was used longest ago.
+/// Maximum number of producers that a shard tracks. A new producer then evicts the least recently used one.
 pub const PRODUCERS_MAX: u64 = 65_536;
-/// A producer takes no further batch while the answers that it may ask for again have so many bytes.
+/// Size of a producer's stored outcomes at which its further batches are rejected.
 pub const PRODUCER_OUTCOME_BYTES_MAX: u64 = 16 << 20;
-/// A shard that keeps so many bytes of answers for all producers evicts those that were used longest ago, up to
-/// [`EVICTIONS_MAX`] for a batch, until it keeps less: where many that hold next to nothing come first, it keeps up to twice
-/// as much for a while.
+/// Size of all stored outcomes at which a shard evicts the least recently used producers.
+///
+/// Each batch evicts at most [`EVICTIONS_MAX`] producers. If many small producers are evicted first, the size can
+/// temporarily reach twice this limit.
 pub const OUTCOME_BYTES_MAX: u64 = 1 << 30;
-/// Producers that one batch evicts at most.
+/// Maximum number of producers that one batch evicts.
 pub const EVICTIONS_MAX: usize = 256;
-/// A shard keeps the registrations of at most this many named sources; a further one is refused.
+/// Maximum number of named sources that a shard stores. Further registrations are rejected.
 pub const SOURCES_MAX: u64 = 1_000_000;
 
-/// A full batch fits into a gRPC message with room for its envelope.
+/// A full batch and its encoding overhead must fit in one gRPC message.
 const _: () = assert!(BATCH_BYTES_MAX + BATCH_EVENTS_MAX * 32 < GRPC_MESSAGE_BYTES_MAX);

@@ -1,17 +1,17 @@
-//! Who holds which token: token ranges and the ranges of a game's shards.
+//! Token ranges, and the mapping from a token to the shard that owns it.
 //!
-//! The shards of a game cover the whole ring `[0, 2^64)` without gap or overlap (INV-M1); lookup is a binary search.
+//! The shards of a game cover the whole ring `[0, 2^64)` without gaps or overlaps (INV-M1). Lookup is a binary search.
 
 use std::{fmt, ops::RangeInclusive};
 
 use crate::{ShardId, ids::Token};
 
-/// A half-open token range `[start, end)`; `end` 0 stands for 2^64.
+/// A half-open token range `[start, end)`. An `end` of 0 means 2^64.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash, PartialOrd, Ord)]
 pub struct TokenRange {
-    /// First token.
+    /// The first token.
     pub start: u64,
-    /// Token behind the last; 0 stands for 2^64.
+    /// The exclusive end. 0 means 2^64.
     pub end: u64,
 }
 
@@ -19,29 +19,29 @@ impl TokenRange {
     /// The whole ring.
     pub const FULL: Self = Self { start: 0, end: 0 };
 
-    /// Returns whether the range holds a token.
+    /// Returns whether the range contains a token.
     pub fn contains(&self, token: Token) -> bool {
         self.start <= token.0 && (self.end == 0 || token.0 < self.end)
     }
 
-    /// Whether the range holds all of these tokens.
+    /// Returns whether the range contains all of `tokens`.
     pub fn holds(&self, tokens: &RangeInclusive<u64>) -> bool {
         self.contains(Token(*tokens.start())) && self.contains(Token(*tokens.end()))
     }
 
-    /// Whether another range ends inside of this one, or with it.
+    /// Returns whether the range contains the last token of `other`.
     pub fn holds_end_of(&self, other: &Self) -> bool {
         self.contains(Token(other.end.wrapping_sub(1)))
     }
 
-    /// Whether the range holds any of these tokens.
+    /// Returns whether the range overlaps `tokens`.
     pub fn meets(&self, tokens: &RangeInclusive<u64>) -> bool {
         self.start <= *tokens.end() && (self.end == 0 || *tokens.start() < self.end)
     }
 
-    /// Cuts the ring into `count` ranges that differ by at most one token in length.
+    /// Partitions the ring into `count` ranges whose lengths differ by at most one token.
     ///
-    /// `count` is at least 1.
+    /// Panics if `count` is 0.
     pub fn cut(count: u32) -> Vec<Self> {
         assert!(count >= 1, "the token ring needs at least one range");
         let bound = |i: u32| ((u128::from(i) << 64) / u128::from(count)) as u64;
@@ -72,9 +72,7 @@ impl From<crate::command::TokenRange> for TokenRange {
 pub struct ShardRanges(Vec<(TokenRange, ShardId)>);
 
 impl ShardRanges {
-    /// Takes the shards of a game.
-    ///
-    /// Returns `None` when they do not cover the ring exactly once.
+    /// Sorts a game's shards by token. Returns `None` unless they cover the ring exactly once.
     pub fn new(mut shards: Vec<(TokenRange, ShardId)>) -> Option<Self> {
         shards.sort_unstable();
         let first = shards.first()?.0.start == 0;
@@ -83,12 +81,12 @@ impl ShardRanges {
         (first && last && joined).then_some(Self(shards))
     }
 
-    /// Returns the shard that holds a token, and its range.
+    /// Returns the shard that owns a token, and its range.
     pub fn find(&self, token: Token) -> (ShardId, TokenRange) {
         self.at(self.position(token))
     }
 
-    /// Returns where in token order the shard is that holds a token.
+    /// Returns the index, in token order, of the shard that owns a token.
     #[inline]
     pub fn position(&self, token: Token) -> usize {
         let position = self.0.partition_point(|(range, _)| range.start <= token.0) - 1;

@@ -1,7 +1,7 @@
-//! The one check of each public limit, for clients and servers alike.
+//! Validates requests against the public limits. Clients and servers share these checks.
 //!
-//! Every refusal names the field, the value and the limit. What passes here is trusted further in: the state machine
-//! checks these limits no more.
+//! Every error names the field, the value and the limit (P9, clear errors). The state machine trusts validated requests
+//! and does not check these limits again.
 
 use std::collections::HashSet;
 
@@ -13,15 +13,15 @@ use crate::{
     value::{self, mutation::Change},
 };
 
-/// A field of a request that is outside its limits.
+/// A request field that is invalid or exceeds a limit.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum Invalid {
-    /// A text that may not be empty is.
+    /// A required string is empty.
     #[error("{field} is empty; it must have 1 to {bytes_max} bytes")]
     Empty {
         /// The field's name.
         field: &'static str,
-        /// Its limit.
+        /// The maximum length.
         bytes_max: usize,
     },
     /// A field has too many bytes.
@@ -29,48 +29,48 @@ pub enum Invalid {
     TooLong {
         /// The field's name.
         field: &'static str,
-        /// What it has.
+        /// The actual length.
         bytes: usize,
-        /// Its limit.
+        /// The maximum length.
         bytes_max: usize,
     },
-    /// A list has too many or no elements.
+    /// A list has too few or too many elements.
     #[error("{field} has {count} elements; it must have {min} to {max}")]
     Count {
         /// The field's name.
         field: &'static str,
-        /// What it has.
+        /// The actual number of elements.
         count: usize,
-        /// The least.
+        /// The minimum, inclusive.
         min: usize,
-        /// The most.
+        /// The maximum, inclusive.
         max: usize,
     },
-    /// A time is out of range.
+    /// An event time is out of range.
     #[error(
         "event_time_ms is {value}; it must be at least {EVENT_TIME_MS_MIN} and below {EVENT_TIME_MS_END} (1970 to 2200, in milliseconds)"
     )]
     Time {
-        /// The time given.
+        /// The event time in Unix milliseconds.
         value: i64,
     },
-    /// A name has characters that it may not have.
+    /// A value does not have the expected form.
     #[error("{field} is {value:?}; expected {pattern}")]
     Pattern {
         /// The field's name.
         field: &'static str,
-        /// What was given.
+        /// The actual value.
         value: String,
-        /// What it must be.
+        /// A regular expression or a description of the valid values.
         pattern: &'static str,
     },
-    /// Fields exclude each other.
+    /// Mutually exclusive fields are set together.
     #[error("{fields} are set; at most one is allowed")]
     Together {
-        /// Their names.
+        /// The fields' names.
         fields: &'static str,
     },
-    /// A bound is on the wrong side of another.
+    /// A lower bound exceeds its upper bound.
     #[error("{field} is {low} to {high}; the lower bound must not exceed the upper bound")]
     Bounds {
         /// The field's name.
@@ -85,9 +85,9 @@ pub enum Invalid {
     TooLarge {
         /// The field's name.
         field: &'static str,
-        /// What was given.
+        /// The actual value.
         value: u64,
-        /// Its limit.
+        /// The maximum, inclusive.
         max: u64,
     },
     /// A required field is missing.
@@ -96,14 +96,14 @@ pub enum Invalid {
         /// The field's name.
         field: &'static str,
     },
-    /// A JSON text is not what it must be.
+    /// A field contains invalid JSON.
     #[error("{field} is not valid: {reason} (got {value:?})")]
     Json {
         /// The field's name.
         field: &'static str,
-        /// The text, cut.
+        /// The text, truncated.
         value: String,
-        /// What is wrong.
+        /// The reason that it is invalid.
         reason: String,
     },
 }
@@ -136,7 +136,7 @@ pub fn game_name(value: &str) -> Result<(), Invalid> {
     Ok(())
 }
 
-/// Checks for how long a game's events are kept, in milliseconds; 0 is for ever.
+/// Checks a game's event retention in milliseconds. 0 means forever.
 pub fn events_retention(retention_ms: u64) -> Result<(), Invalid> {
     if (1..RETENTION_MS_MIN).contains(&retention_ms) {
         let value = retention_ms.to_string();
@@ -145,7 +145,7 @@ pub fn events_retention(retention_ms: u64) -> Result<(), Invalid> {
     ttl("events_retention_ms", retention_ms)
 }
 
-/// Checks for how long an event's id is known, in milliseconds; 0 is for the default.
+/// Checks a game's event id window in milliseconds. 0 means the default.
 pub fn event_id_window(window_ms: u64) -> Result<(), Invalid> {
     if (1..EVENT_ID_WINDOW_MS_MIN).contains(&window_ms) {
         let value = window_ms.to_string();
@@ -157,7 +157,7 @@ pub fn event_id_window(window_ms: u64) -> Result<(), Invalid> {
     Ok(())
 }
 
-/// Checks an event's ids, time and sizes. Its properties' JSON is checked where it is parsed.
+/// Checks an event's ids, time and sizes. The JSON of its properties is checked when it is parsed.
 pub fn event(event: &value::Event) -> Result<(), Invalid> {
     player_id(&event.player_id)?;
     text("event_type", &event.event_type, EVENT_TYPE_BYTES_MAX)?;
@@ -180,7 +180,7 @@ pub fn event_bytes(event: &value::Event) -> usize {
     event.player_id.len() + event.event_type.len() + event.properties.len() + event.event_id.len()
 }
 
-/// Checks the size of a batch; its events are checked one by one.
+/// Checks a batch's event count and total size. Check each event separately with [`event`].
 pub fn batch(events: &[value::Event]) -> Result<(), Invalid> {
     if events.len() > BATCH_EVENTS_MAX {
         return Err(Invalid::Count { field: "events", count: events.len(), min: 0, max: BATCH_EVENTS_MAX });
@@ -192,7 +192,7 @@ pub fn batch(events: &[value::Event]) -> Result<(), Invalid> {
     Ok(())
 }
 
-/// Checks a cell's address.
+/// Checks a cell's family and qualifier.
 pub fn cell(family: &str, qualifier: &str) -> Result<(), Invalid> {
     text("family", family, FAMILY_BYTES_MAX)?;
     text("qualifier", qualifier, QUALIFIER_BYTES_MAX)
@@ -213,7 +213,7 @@ pub fn cell_value(value: &value::Value) -> Result<(), Invalid> {
     Ok(())
 }
 
-/// Checks the shape of a player's change; its events are checked like a batch's.
+/// Checks a mutate request. The caller must also check its events like those of an append batch.
 pub fn change(request: &MutateRequest) -> Result<(), Invalid> {
     player_id(&request.player_id)?;
     let count = |field, count, min| {
@@ -243,7 +243,7 @@ pub fn change(request: &MutateRequest) -> Result<(), Invalid> {
             return Err(Invalid::Pattern { field: "events.player_id", value, pattern });
         }
         if !event.event_id.is_empty() {
-            // Part of a change cannot be left out: it is told from its repeat by its producer's number.
+            // The request is atomic, so a duplicate event could not be skipped on its own.
             let (value, pattern) =
                 (event.event_id.clone(), "no id, because mutations are deduplicated by their producer's batch number");
             return Err(Invalid::Pattern { field: "events.event_id", value, pattern });
@@ -350,7 +350,7 @@ pub fn property(property: &value::PropertyDefinition) -> Result<(), Invalid> {
     }
 }
 
-/// Checks what a scan lets through.
+/// Checks a scan's filter.
 pub fn event_filter(filter: &EventFilter) -> Result<(), Invalid> {
     use data::property_condition::Test;
     let count = |field, count: usize, min, max| {
@@ -394,7 +394,7 @@ fn comparable(value: &value::Value) -> Result<(), Invalid> {
     }
 }
 
-/// Checks which properties a scan answers with.
+/// Checks a scan's projection.
 pub fn projection(projection: &Projection) -> Result<(), Invalid> {
     let count = projection.properties.len();
     if count > EVENT_PROPERTIES_MAX {
@@ -409,7 +409,7 @@ pub fn get(request: &GetRequest) -> Result<(), Invalid> {
     selection(request)
 }
 
-/// Checks a read of many players, and returns what is read of each.
+/// Checks a read of several players, and returns the cell selection that applies to each.
 pub fn get_many(request: &GetManyRequest) -> Result<&GetRequest, Invalid> {
     let count = request.player_ids.len();
     if !(1..=PLAYERS_READ_MAX).contains(&count) {
@@ -423,7 +423,7 @@ pub fn get_many(request: &GetManyRequest) -> Result<&GetRequest, Invalid> {
     selection(of_each).map(|()| of_each)
 }
 
-/// Checks which cells a read asks for.
+/// Checks a read's cell selection.
 fn selection(request: &GetRequest) -> Result<(), Invalid> {
     if request.versions > CELL_VERSIONS_MAX {
         let (value, max) = (request.versions.into(), CELL_VERSIONS_MAX.into());
