@@ -118,8 +118,8 @@ fn append_failure(error: galoo_client::Error) -> Failure {
     match Failure::from(error) {
         Failure::Refused(message) if is_conflict => Failure::Refused(format!(
             "{message}: either the start of the file has changed, or it was first imported with different fields (pass \
-             the same --player-field, --time-field, --time-unit, --type-field and --id-field), or this --source was used for \
-             another file"
+             the same --player-field, --time-field, --time-unit, --type-field and --id-field), or this --source \
+             was used for another file"
         )),
         failure => failure,
     }

@@ -58,14 +58,14 @@ pub enum ShardCommand {
     )]
     Move(MoveArgs),
     /// Split a shard in two on the same nodes and wait for completion
-    #[command(
-        after_help = "Reads and writes continue during the split. The balancer then moves replicas off overloaded nodes.\n\n\
-                            Example: galoo shard split s3\n         galoo shard split s3 --player 'p7' --alone"
-    )]
+    #[command(after_help = "Reads and writes continue during the split. \
+                      The balancer then moves replicas off overloaded nodes.\n\n\
+                            Example: galoo shard split s3\n         galoo shard split s3 --player 'p7' --alone")]
     Split(SplitArgs),
     /// Move a shard into another shard's Raft group to reduce overhead, and wait for completion
     #[command(after_help = "Both shards keep their players, and share one Raft log, one leader and the same nodes. \
-                            A shard that is split off later gets its own group. Reads and writes continue during the merge.\n\n\
+                            A shard that is split off later gets its own group. \
+                            Reads and writes continue during the merge.\n\n\
                             Example: galoo shard merge s5 --into s4 --dry-run")]
     Merge(MergeArgs),
     /// Transfer a shard's leadership to another replica and wait for completion

@@ -16,7 +16,8 @@ struct Cli {
     command: Command,
 }
 
-const EXIT_CODES: &str = "Exit codes: 0 success, 1 failure, 2 usage error, 3 rejected (invalid input or conflicting state), \
+const EXIT_CODES: &str = "Exit codes: 0 success, 1 failure, 2 usage error, \
+                          3 rejected (invalid input or conflicting state), \
                           4 cluster unavailable or outcome unknown (the command can be retried)";
 
 #[derive(Subcommand)]

@@ -262,7 +262,8 @@ pub enum ConfigError {
     Tls(#[from] TlsError),
     /// The components need more memory than `memory_bytes` allows.
     #[error(
-        "memory_bytes is {whole}, which is too small: the configured limits and the minimums of the other components need at least {needed} bytes"
+        "memory_bytes is {whole}, which is too small: the configured limits and the minimums of the other \
+         components need at least {needed} bytes"
     )]
     Memory {
         /// The configured `memory_bytes`.
@@ -272,7 +273,8 @@ pub enum ConfigError {
     },
     /// An unauthenticated listener has a non-loopback address and `--insecure` is not set.
     #[error(
-        "{field} is {addr}, but this listener has no authentication; use a loopback address, or pass --insecure to allow remote clients"
+        "{field} is {addr}, but this listener has no authentication; use a loopback address, \
+         or pass --insecure to allow remote clients"
     )]
     NotLoopback {
         /// The listener's flag.
@@ -490,7 +492,7 @@ mod tests {
         };
         assert_eq!(with(&["127.0.0.1:1", "node2:7400"]).expect("valid").len(), 2);
         for wrong in [&["127.0.0.1"][..], &["127.0.0.1:0"], &[":1"], &["a:1", "a:1"], &["a:70000"]] {
-            let error = with(wrong).expect_err("refused").to_string();
+            let error = with(wrong).expect_err("invalid").to_string();
             assert!(error.contains("invalid --join value"), "{error}");
         }
         let many: Vec<_> = (1..=10).map(|port| format!("a:{port}")).collect();
@@ -505,7 +507,7 @@ mod tests {
         }
         for wrong in ["a b".to_owned(), "a\n".to_owned(), "é".to_owned(), "z".repeat(5_000)] {
             let bytes = wrong.len();
-            let error = with(wrong).expect_err("refused").to_string();
+            let error = with(wrong).expect_err("invalid").to_string();
             assert!(error.contains("--zone is") && error.contains(&format!("{bytes} bytes")), "{error}");
             assert!(error.contains("at most 64 printable ASCII bytes") && error.len() < 200, "{error}");
         }
@@ -518,7 +520,7 @@ mod tests {
             ("segment_bytes_min = 1024\nsegment_bytes_max = 2048\nseal_bytes = 4096", "seal_bytes is 4096"),
         ] {
             let file: File = toml::from_str(&format!("[storage]\n{text}")).expect("parses");
-            let error = Config::new(file, given()).expect_err("refused").to_string();
+            let error = Config::new(file, given()).expect_err("invalid").to_string();
             assert!(error.contains(low) && error.contains("segment_bytes_max, which is 2048"), "{error}");
         }
     }

@@ -64,7 +64,7 @@ mod tests {
         for right in ["", "info", "warn,galoo=debug", "galoo::node=trace"] {
             check(right).expect(right);
         }
-        let error = check("galoo=loud").expect_err("refused").to_string();
+        let error = check("galoo=loud").expect_err("invalid").to_string();
         assert!(error.contains("GALOO_LOG is \"galoo=loud\"") && error.contains("such as info"), "{error}");
     }
 }

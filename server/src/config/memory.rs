@@ -125,11 +125,11 @@ mod tests {
     #[test]
     fn parts_that_take_more_than_the_whole_are_refused() {
         let large = StorageFile { block_cache_bytes: Some(GIB), ..StorageFile::default() };
-        let error = memory(Some(1_000), &large).expect_err("refused").to_string();
+        let error = memory(Some(1_000), &large).expect_err("invalid").to_string();
         assert!(error.contains("memory_bytes is 1048576000") && error.contains("at least 1125122048"), "{error}");
         assert!(memory(Some(49), &StorageFile::default()).is_err(), "too little for any node");
         let small = StorageFile { chunk_index_bytes: Some(1), ..StorageFile::default() };
-        let error = memory(None, &small).expect_err("refused").to_string();
+        let error = memory(None, &small).expect_err("invalid").to_string();
         assert!(error.contains("storage.chunk_index_bytes is 1; it must be 16777216"), "{error}");
     }
 }
