@@ -5,8 +5,8 @@
 //! time, so that the journal has the order in which they happened; syncs run beside them. Which file a descriptor means is
 //! asked of the system each time, so that copies of descriptors and renames need no care. Not seen are writes through
 //! memory maps, io_uring and the C library's own streams: the store has none of them on files that matter.
-#![allow(unsafe_code, reason = "it takes the place of C functions")]
-#![allow(clippy::missing_safety_doc, reason = "as safe as the C functions whose names they have")]
+#![allow(unsafe_code, reason = "interposes C library functions")]
+#![allow(clippy::missing_safety_doc, reason = "same safety contracts as the C functions they replace")]
 
 #[path = "../src/disk/journal.rs"]
 mod journal;
@@ -48,10 +48,10 @@ static RECORDER: LazyLock<Option<Recorder>> = LazyLock::new(|| {
     let flags = libc::O_CREAT | libc::O_APPEND | libc::O_WRONLY | libc::O_CLOEXEC;
     // SAFETY: the path ends with a zero.
     let journal = unsafe { syscall(libc::SYS_openat, libc::AT_FDCWD, path.as_ptr(), flags, 0o644) };
-    assert!(journal >= 0, "the journal cannot be opened");
+    assert!(journal >= 0, "failed to open the journal");
     // SAFETY: a descriptor of a file.
     let position = unsafe { syscall(libc::SYS_lseek, journal, 0, libc::SEEK_END) };
-    let position = Mutex::new(u64::try_from(position).expect("a file's length"));
+    let position = Mutex::new(u64::try_from(position).expect("failed to seek to the end of the journal"));
     let hang = std::env::var_os(HANG_VARIABLE).map(PathBuf::from);
     Some(Recorder { dir: dir.into(), hang, journal: journal as c_int, position })
 });
@@ -80,7 +80,7 @@ impl Recorder {
         while !rest.is_empty() {
             // SAFETY: the bytes live.
             let written = unsafe { syscall(libc::SYS_write, self.journal, rest.as_ptr(), rest.len()) };
-            assert!(written > 0, "the journal cannot be written");
+            assert!(written > 0, "failed to write the journal");
             rest = &rest[written as usize..];
         }
         *position += bytes.len() as u64;
@@ -286,7 +286,7 @@ mod c {
         ($($(#[$meta:meta])* fn $name:ident($($argument:ident: $type:ty),*) -> $result:ty = $body:expr;)*) => {
             $(#[unsafe(no_mangle)] unsafe extern "C" fn $name($($argument: $type),*) -> $result {
                 // SAFETY: as the caller of the C function says.
-                #[allow(unused_unsafe, reason = "some take no memory")]
+                #[allow(unused_unsafe, reason = "some functions take no pointers")]
                 unsafe { $body }
             })*
         };

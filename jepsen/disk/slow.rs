@@ -1,6 +1,6 @@
 //! A library for `LD_PRELOAD` that makes a disk slow: while there is the file that `GALOO_DISK_SLOW` names, with `PART MS` in it,
 //! every sync of a file whose path has that part takes so many milliseconds longer.
-#![allow(unsafe_code, reason = "it takes the place of C functions")]
+#![allow(unsafe_code, reason = "interposes C library functions")]
 
 use std::{
     ffi::{OsString, c_int, c_long},

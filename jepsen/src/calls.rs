@@ -31,7 +31,7 @@ pub fn event(id: &str, player: &str, event_time_ms: i64, event_type: &str, gold:
 /// When it has none.
 pub fn id_of(event: &Event) -> Result<String> {
     let properties: serde_json::Value = serde_json::from_str(&event.properties)?;
-    Ok(properties["id"].as_str().context("an event without an id")?.to_owned())
+    Ok(properties["id"].as_str().context("event has no id property")?.to_owned())
 }
 
 /// A player's counter, one higher.
@@ -55,7 +55,7 @@ pub fn count_of(game: &str, player: &str) -> GetRequest {
 pub fn int(value: Option<&Value>) -> Result<u64> {
     match value.and_then(|value| value.kind.as_ref()) {
         Some(Kind::Int(value)) => Ok(u64::try_from(*value)?),
-        other => bail!("no count: {other:?}"),
+        other => bail!("expected an integer counter, found {other:?}"),
     }
 }
 
@@ -69,9 +69,9 @@ pub async fn stored(client: &Client, game: &str) -> Result<BTreeMap<(u64, u64), 
     let mut events = BTreeMap::new();
     while let Some(page) = pages.try_next().await? {
         for stored in page.events {
-            let id = id_of(&stored.event.context("a place without an event")?)?;
+            let id = id_of(&stored.event.context("stored event has no payload")?)?;
             if let Some(other) = events.insert((stored.shard, stored.seq), id) {
-                bail!("s{} has #{} twice, once as {other}", stored.shard, stored.seq);
+                bail!("shard {} has two events with sequence number {}, one with id {other}", stored.shard, stored.seq);
             }
         }
     }

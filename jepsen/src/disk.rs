@@ -60,7 +60,7 @@ impl Loss {
             Self::Some(rng) => match rng.below(3) {
                 0 => 0,
                 1 => count,
-                _ => usize::try_from(rng.below(count as u64 + 1)).expect("at most the count"),
+                _ => usize::try_from(rng.below(count as u64 + 1)).expect("the value is at most `count`"),
             },
         }
     }
@@ -79,7 +79,7 @@ impl Journal {
     /// # Errors
     /// When the file cannot be read.
     pub fn read(path: &Path) -> Result<Self> {
-        let bytes = fs::read(path).with_context(|| format!("the journal {}", path.display()))?;
+        let bytes = fs::read(path).with_context(|| format!("failed to read journal {}", path.display()))?;
         let (mut records, mut positions, mut rest) = (Vec::new(), vec![0], &bytes[..]);
         while let Some(record) = decode(&mut rest) {
             records.push(record);
@@ -116,7 +116,7 @@ impl Journal {
         let mut disk = Disk::default();
         for (record, position) in self.records[..count].iter().zip(&self.positions) {
             disk.take(record, *position)
-                .with_context(|| format!("record at {position}: {:?} {}", record.kind, record.path))?;
+                .with_context(|| format!("failed to replay record at {position}: {:?} {}", record.kind, record.path))?;
         }
         disk.write(&mut loss, dir)
     }
@@ -129,12 +129,12 @@ impl Journal {
 pub fn files(dir: &Path) -> Result<BTreeMap<String, Vec<u8>>> {
     let (mut found, mut waiting) = (BTreeMap::new(), vec![dir.to_owned()]);
     while let Some(path) = waiting.pop() {
-        for entry in fs::read_dir(&path).with_context(|| format!("the folder {}", path.display()))? {
+        for entry in fs::read_dir(&path).with_context(|| format!("failed to read directory {}", path.display()))? {
             let path = entry?.path();
             if path.is_dir() {
                 waiting.push(path);
             } else {
-                let name = path.strip_prefix(dir)?.to_str().context("a name that is UTF-8")?.to_owned();
+                let name = path.strip_prefix(dir)?.to_str().context("file name is not valid UTF-8")?.to_owned();
                 found.insert(name, fs::read(&path)?);
             }
         }
@@ -202,13 +202,13 @@ fn parent(path: &str) -> (&str, String) {
 
 impl Disk {
     fn find(&self, path: &str) -> Result<Id> {
-        self.names.get(path).copied().with_context(|| format!("there is no {path}"))
+        self.names.get(path).copied().with_context(|| format!("{path} does not exist"))
     }
 
     fn change(&mut self, path: &str, position: u64, change: impl FnOnce(String) -> DirChange) -> Result<()> {
         let (dir, name) = parent(path);
         let dir = self.find(dir)?;
-        let Content::Directory(changes) = &mut self.nodes[dir].content else { bail!("{path} is in a file") };
+        let Content::Directory(changes) = &mut self.nodes[dir].content else { bail!("the parent of {path} is not a directory") };
         changes.push((position, change(name)));
         Ok(())
     }
@@ -222,14 +222,14 @@ impl Disk {
 
     fn take(&mut self, record: &Record, position: u64) -> Result<()> {
         let path = record.path.as_str();
-        let other = || String::from_utf8(record.data.clone()).context("a path");
+        let other = || String::from_utf8(record.data.clone()).context("target path is not valid UTF-8");
         let number = usize::try_from(record.number)?;
         match record.kind {
             Kind::Create => self.make(path, position, Content::File(Vec::new())),
             Kind::MakeDir => self.make(path, position, Content::Directory(Vec::new())),
             Kind::Write | Kind::Resize | Kind::Sync if !self.names.contains_key(path) => {
                 // It goes on after its name is gone, and goes with whoever has it open.
-                if path.ends_with(" (deleted)") { Ok(()) } else { bail!("nobody made it") }
+                if path.ends_with(" (deleted)") { Ok(()) } else { bail!("the file was never created") }
             }
             Kind::Write => self.piece(path, position, FileChange::Bytes { offset: number, bytes: record.data.clone() }),
             Kind::Resize => self.piece(path, position, FileChange::Length(number)),
@@ -246,7 +246,7 @@ impl Disk {
                 let moved: Vec<_> =
                     self.names.keys().filter(|name| *name == path || name.starts_with(&inside)).cloned().collect();
                 for name in moved {
-                    let node = self.names.remove(&name).expect("it was just there");
+                    let node = self.names.remove(&name).expect("the name was just listed");
                     self.names.insert(format!("{to}{}", &name[path.len()..]), node);
                 }
                 self.change(&to, position, |name| DirChange::Move { from, name, node })
@@ -257,7 +257,7 @@ impl Disk {
                 self.change(&to, position, |name| DirChange::Add { name, node })
             }
             Kind::Remove => {
-                self.names.remove(path).context("there is none")?;
+                self.names.remove(path).context("the removed path does not exist")?;
                 self.change(path, position, |name| DirChange::Remove { name })
             }
         }
@@ -265,7 +265,7 @@ impl Disk {
 
     fn piece(&mut self, path: &str, position: u64, piece: FileChange) -> Result<()> {
         let node = self.find(path)?;
-        let Content::File(pieces) = &mut self.nodes[node].content else { bail!("{path} is a folder") };
+        let Content::File(pieces) = &mut self.nodes[node].content else { bail!("{path} is a directory") };
         pieces.push((position, piece));
         Ok(())
     }
@@ -372,8 +372,8 @@ mod tests {
 
     /// The files that are left, with what is in them.
     fn left(journal: &Journal, count: usize, loss: Loss) -> BTreeMap<String, Vec<u8>> {
-        let dir = tempfile::tempdir().expect("a folder");
-        journal.leave(count, loss, dir.path()).expect("leaves something");
+        let dir = tempfile::tempdir().expect("a directory");
+        journal.leave(count, loss, dir.path()).expect("replays the journal");
         files(dir.path()).expect("reads")
     }
 

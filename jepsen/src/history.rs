@@ -97,7 +97,7 @@ impl Counter {
     /// An increment was acknowledged with the counter's new value.
     pub fn incremented(&mut self, begun: LowerBound, value: u64) {
         if value <= begun.0 {
-            self.wrong.push(format!("an increment returned {value} after {} was known", begun.0));
+            self.wrong.push(format!("an increment returned {value} after {} was observed", begun.0));
         }
         self.told("an increment", value);
         *self.returned.entry(value).or_default() += 1;
@@ -111,7 +111,7 @@ impl Counter {
     /// A linearizable read was answered.
     pub fn was_read(&mut self, begun: LowerBound, value: u64) {
         if value < begun.0 {
-            self.wrong.push(format!("a read returned {value} after {} was known", begun.0));
+            self.wrong.push(format!("a read returned {value} after {} was observed", begun.0));
         }
         self.told("a read", value);
     }
@@ -132,7 +132,7 @@ impl Counter {
             wrong.push(format!("the counter is {value}; {acknowledged} were acknowledged, {unknown} are unknown"));
         }
         if value < self.highest {
-            wrong.push(format!("the counter is {value}; a client was told {}", self.highest));
+            wrong.push(format!("the counter is {value}; a client observed {}", self.highest));
         }
         let twice = self.returned.iter().filter(|(_, times)| **times > 1);
         wrong.extend(twice.map(|(returned, times)| format!("{times} increments returned {returned}")));

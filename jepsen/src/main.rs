@@ -62,7 +62,7 @@ struct Sim {
 
 fn scenario(name: &str) -> Result<&'static Scenario, String> {
     let known = || SCENARIOS.iter().map(|scenario| scenario.name).collect::<Vec<_>>().join(", ");
-    Scenario::named(name).ok_or_else(|| format!("there are {}", known()))
+    Scenario::named(name).ok_or_else(|| format!("unknown scenario; expected one of {}", known()))
 }
 
 fn bug_name(bug: Bug) -> String {
@@ -147,7 +147,7 @@ fn sim(args: &Sim) -> ExitCode {
     });
     println!("{all}");
     if args.scenario.is_some() && all.sprung == 0 && violations == 0 {
-        println!("the scenario never came about: run more seeds");
+        println!("the scenario was never triggered: run more seeds");
         return ExitCode::FAILURE;
     }
     let (simulated, seconds) = (all.simulated_ms / 1_000, began.elapsed().as_secs_f64());

@@ -13,9 +13,9 @@ pub use galoo_harness::{Cluster, Replica};
 pub fn binary() -> Result<PathBuf> {
     let named = std::env::var_os("GALOO_BIN").map(PathBuf::from);
     let built = || {
-        let test = std::env::current_exe().context("where this test is")?;
+        let test = std::env::current_exe().context("failed to locate the test executable")?;
         // target/PROFILE/deps/NAME
-        let profile = test.ancestors().nth(2).context("a test outside of a target folder")?;
+        let profile = test.ancestors().nth(2).context("the test executable is not in a Cargo target directory")?;
         anyhow::Ok(profile.join("galoo"))
     };
     let binary = named.map_or_else(built, Ok)?;
@@ -29,7 +29,7 @@ pub fn binary() -> Result<PathBuf> {
 pub async fn start(dir: &Path, count: usize, config: &str) -> Result<Cluster> {
     let file = dir.join("galoo.toml");
     std::fs::write(&file, config)?;
-    let file = file.to_str().context("a folder whose name is UTF-8")?;
+    let file = file.to_str().context("directory name is not valid UTF-8")?;
     let mut cluster = Cluster::new(Galoo::new(binary()?), dir, count)?.with_arguments(&["--config", file]);
     cluster.form().await?;
     Ok(cluster)

@@ -180,19 +180,19 @@ mod tests {
     fn histories_are_told_apart() {
         let (open, linearizable) = (None, Verdict::Linearizable);
         let histories: &[(&str, Vec<Call>, Verdict)] = &[
-            ("nothing", vec![], linearizable),
+            ("empty history", vec![], linearizable),
             (
-                "one after the other",
+                "sequential calls",
                 vec![call(Put(1), 0, 1), call(Read(Some(1)), 2, 3), call(Delete, 4, 5), call(Read(None), 6, 7)],
                 linearizable,
             ),
             (
-                "a read that is stale",
+                "stale read",
                 vec![call(Put(1), 0, 1), call(Put(2), 2, 3), call(Read(Some(1)), 4, 5)],
                 Verdict::Broken(2),
             ),
             (
-                "reads while it is written see either",
+                "reads concurrent with a write see either value",
                 vec![call(Put(1), 0, 9), call(Read(None), 1, 2), call(Read(Some(1)), 3, 4)],
                 linearizable,
             ),
@@ -202,43 +202,43 @@ mod tests {
                 Verdict::Broken(2),
             ),
             (
-                "two writes at once, seen in one order",
+                "concurrent writes seen in one order",
                 vec![call(Put(1), 0, 5), call(Put(2), 1, 4), call(Read(Some(1)), 6, 7)],
                 linearizable,
             ),
             (
-                "two writes at once, seen in both",
+                "concurrent writes seen in both orders",
                 vec![call(Put(1), 0, 5), call(Put(2), 1, 4), call(Read(Some(1)), 6, 7), call(Read(Some(2)), 8, 9)],
                 Verdict::Broken(3),
             ),
             (
-                "no answer, and it took effect late",
+                "no response, late effect",
                 vec![call(Put(1), 0, open), call(Read(None), 1, 2), call(Read(Some(1)), 3, 4)],
                 linearizable,
             ),
             (
-                "no answer, and no effect",
+                "no response, no effect",
                 vec![call(Put(1), 0, open), call(Read(None), 1, 2), call(Read(None), 3, 4)],
                 linearizable,
             ),
             (
-                "no answer, and an effect that goes again",
+                "no response, effect disappears",
                 vec![call(Put(1), 0, open), call(Read(Some(1)), 1, 2), call(Read(None), 3, 4)],
                 Verdict::Broken(2),
             ),
             (
-                "only one of two takes it",
+                "one of two swaps succeeds",
                 vec![call(swap(None, 1, Ok(())), 0, 5), call(swap(None, 2, Err(Some(1))), 1, 4)],
                 linearizable,
             ),
             (
-                "both take it",
+                "both swaps succeed",
                 vec![call(swap(None, 1, Ok(())), 0, 5), call(swap(None, 2, Ok(())), 1, 4)],
                 Verdict::Broken(0),
             ),
-            ("refused for what it wants", vec![call(swap(None, 1, Err(None)), 0, 1)], Verdict::Broken(0)),
-            ("each adds", vec![call(add(2), 0, 5), call(add(1), 1, 4)], linearizable),
-            ("one is lost", vec![call(add(1), 0, 5), call(add(1), 1, 4)], Verdict::Broken(0)),
+            ("swap fails on its expected value", vec![call(swap(None, 1, Err(None)), 0, 1)], Verdict::Broken(0)),
+            ("both increments apply", vec![call(add(2), 0, 5), call(add(1), 1, 4)], linearizable),
+            ("lost increment", vec![call(add(1), 0, 5), call(add(1), 1, 4)], Verdict::Broken(0)),
         ];
         for (what, calls, verdict) in histories {
             assert_eq!(check(calls, STEPS_MAX), *verdict, "{what}");
@@ -284,7 +284,7 @@ mod tests {
                         }
                         Put(_) | Delete => {}
                     }
-                    value = access.take(value).expect("the answer is the register's");
+                    value = access.take(value).expect("the result matches the register");
                     *is_done = true;
                 }
                 Some(place) => {

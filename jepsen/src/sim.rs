@@ -163,10 +163,10 @@ impl fmt::Display for Report {
         } = self;
         write!(
             f,
-            "{games} games, {acknowledged} commands, {reads} reads, {leased} allowed under a lease ({asleep} asleep), {asked} by a majority, \
-             {is_hibernating} sleeps, {terms} terms, \
-             {snapshots} snapshots, {rebuilds} rebuilds, {crashes} crashes, {lost} nodes lost, {changes} changes of members, {splits} splits, {merges} merges, \
-             {sprung} traps sprung, {undecided} registers undecided"
+            "{games} games, {acknowledged} commands, {reads} reads, {leased} by lease ({asleep} while hibernating), {asked} by quorum, \
+             {is_hibernating} hibernations, {terms} terms, \
+             {snapshots} snapshots, {rebuilds} rebuilds, {crashes} crashes, {lost} nodes lost, {changes} membership changes, {splits} splits, {merges} merges, \
+             {sprung} scenario triggers, {undecided} registers undecided"
         )
     }
 }
@@ -249,7 +249,7 @@ pub fn run(seed: u64, settings: &Settings) -> Result<Report, Failure> {
     let done = catch_unwind(run).map_err(|panic| {
         let text = panic.downcast_ref::<String>().cloned();
         let text = text.or_else(|| panic.downcast_ref::<&str>().map(|text| (*text).to_owned()));
-        Failure::Assertion(text.unwrap_or_else(|| "without words".to_owned()))
+        Failure::Assertion(text.unwrap_or_else(|| "panic without a message".to_owned()))
     });
     Ok(done??)
 }
@@ -258,7 +258,7 @@ fn run_unguarded(seed: u64, settings: &Settings) -> Result<Report, Violation> {
     let Settings { bug, clients, calls, scenario, tell } = settings.clone();
     let mut rng = SimRng::new(seed);
     // No chunk becomes a segment: the folder gets no file.
-    let files = SegmentFiles::new(&std::env::temp_dir()).map_err(|error| Violation(format!("no folder: {error}")))?;
+    let files = SegmentFiles::new(&std::env::temp_dir()).map_err(|error| Violation(format!("failed to open the segment directory: {error}")))?;
     let files = Arc::new(files);
     let losses = scenario.is_some_and(|scenario| scenario.loses_nodes);
     let count = (*rng.of(&NODES)).max(if losses { LOSING_NODES_MIN } else { 0 });
@@ -378,11 +378,11 @@ impl World {
         let nodes: Vec<String> = self.nodes.iter().map(Node::describe).collect();
         let waiting = self.clients.iter().filter(|client| !client.is_done()).count();
         let whole = match self.newest_state() {
-            Some(state) if !self.is_whole() => format!("replicas are not where they are wanted: {state:?}, "),
+            Some(state) if !self.is_whole() => format!("replica placement has not converged: {state:?}, "),
             _ => String::new(),
         };
         Err(Violation(format!(
-            "the cluster does not come to rest: {waiting} clients wait, {whole}{}",
+            "the cluster did not converge: {waiting} clients have pending calls, {whole}{}",
             nodes.join("; ")
         )))
     }
@@ -407,7 +407,7 @@ impl World {
         self.trace.report.splits = metas[0].shards().filter(|shard| shard.parent != 0).count() as u64;
         self.trace.report.merges = metas[0].shards().filter(|shard| shard.merge.is_some()).count() as u64;
         self.oracle.final_meta(&metas[0], self.present().map(|node| node.id))?;
-        let first = self.nodes.iter().find(|node| !node.is_lost).expect("a node is left");
+        let first = self.nodes.iter().find(|node| !node.is_lost).expect("at least one node remains");
         self.oracle.final_state(&metas[0], first)?;
         self.trace.report.undecided = self.oracle.registers()?;
         Ok(())

@@ -285,7 +285,7 @@ impl World {
             if let Operation::Access { player, access, .. } = *operation
                 && self.rng.one_in(ABANDON_ONE_IN)
             {
-                self.trace.note(self.now, ("gives up", client.id));
+                self.trace.note(self.now, ("abandons", client.id));
                 self.oracle.accessed(player, *began, access, None);
                 client.calls.remove(call);
                 return false;

@@ -111,7 +111,7 @@ impl World {
                         message.commit = u64::MAX;
                     }
                     if let Some(process) = &mut self.nodes[at].process {
-                        process.raft.step(group, *message).expect("no message of a member is refused");
+                        process.raft.step(group, *message).expect("Raft accepts every message from a member");
                         process.is_woken = true;
                     }
                 }
@@ -235,7 +235,7 @@ impl World {
                 asleep.remove(group);
             } else if asleep.insert(*group) {
                 let leads = raft.role(*group).is_some_and(|role| role.leads);
-                self.trace.note(self.now, ("sleeps", at, group.0, leads));
+                self.trace.note(self.now, ("hibernates", at, group.0, leads));
                 self.trace.report.is_hibernating += u64::from(leads);
             }
         }
@@ -259,7 +259,7 @@ impl World {
     /// Writes what a turn of the loop has to write, and does what comes behind it.
     fn finish_ready_batch(&mut self, at: usize, writes: &[(GroupId, GroupWrite)]) -> Result<(), Violation> {
         if needs_disk(writes) {
-            self.nodes[at].disk.log.write(writes).expect("the log in memory writes");
+            self.nodes[at].disk.log.write(writes).expect("in-memory log write succeeds");
         }
         if self.faults && self.rng.one_in(2 * self.hardship) {
             self.crash(at);
@@ -342,14 +342,14 @@ impl World {
             let node = &mut self.nodes[at];
             let Some(process) = &mut node.process else { continue };
             let Some(machine) = process.machines.get_mut(&group) else { continue };
-            let moved = machine.moved(Keyspace(place)).expect("a pulled state opens");
-            assert!(moved.applied() == index, "the place holds {}, not {index}", moved.applied());
+            let moved = machine.moved(Keyspace(place)).expect("the transferred snapshot opens");
+            assert!(moved.applied() == index, "the snapshot's applied index is {}, expected {index}", moved.applied());
             let old = std::mem::replace(machine, moved).keyspace();
             // What the snapshot jumps over is not applied any more; its proposers learn nothing.
             process.queue.retain(|(of, entry)| *of != group || entry.index > index);
             process.close_colocated(group);
             node.open_colocated(group);
-            destroy_keyspace(&node.disk.engine, old).expect("the engine writes");
+            destroy_keyspace(&node.disk.engine, old).expect("engine write succeeds");
             self.trace.report.snapshots += 1;
             self.trace.note(now, ("installed", at, group.0, index));
             if group == META {
@@ -360,7 +360,7 @@ impl World {
         let node = &mut self.nodes[at];
         for (_, place) in effects.discarded {
             self.trace.note(now, ("discarded", at));
-            destroy_keyspace(&node.disk.engine, Keyspace(place)).expect("the engine writes");
+            destroy_keyspace(&node.disk.engine, Keyspace(place)).expect("engine write succeeds");
         }
         let id = node.id;
         self.hand_out(at, effects.committed)?;
@@ -441,7 +441,7 @@ impl World {
             let mut joins = false;
             if let Machine::Shard(first) = machine {
                 for shard in entries.iter().flat_map(|entry| &entry.commands).filter_map(|command| joiner(command)) {
-                    let record = node.disk.log.record(GroupId(shard.0)).expect("the log reads");
+                    let record = node.disk.log.record(GroupId(shard.0)).expect("log read succeeds");
                     record.into_iter().for_each(|record| first.invite(shard, Keyspace(record.keyspace)));
                     joins = true;
                 }
@@ -466,7 +466,7 @@ impl World {
                     self.oracle.applied(shard, command, outcome)?;
                 }
             }
-            node.disk.engine.write(batch).expect("the engine writes");
+            node.disk.engine.write(batch).expect("engine write succeeds");
             touched.iter().for_each(|(shard, _)| node.open_children(*shard));
             let refused = if joins { node.open_colocated(group) } else { Vec::new() };
             let Some(process) = &mut node.process else { return Ok(()) };
@@ -529,15 +529,15 @@ impl World {
         let node = &mut self.nodes[at];
         let Some(process) = &mut node.process else { return };
         if flush {
-            node.disk.engine.flush().expect("the engine in memory flushes");
+            node.disk.engine.flush().expect("in-memory flush succeeds");
             for (group, machine) in &process.machines {
-                let persisted = machine.persisted().expect("the engine reads");
-                process.raft.truncate_log(*group, persisted, 1).expect("the log cuts");
+                let persisted = machine.persisted().expect("engine read succeeds");
+                process.raft.truncate_log(*group, persisted, 1).expect("log truncation succeeds");
             }
         }
         if compact {
             for family in [Family::Cells, Family::History] {
-                node.disk.engine.compact(family, None).expect("the engine in memory compacts");
+                node.disk.engine.compact(family, None).expect("in-memory compaction succeeds");
             }
         }
         if damaged && to != node.id {

@@ -70,7 +70,7 @@ impl SimLog {
                 GroupWrite { hard_state: write.hard_state.clone(), entries, ..Default::default() }
             };
             let torn: Vec<_> = writes.iter().map(|(group, write)| (*group, torn(write))).collect();
-            self.live().write(&torn).expect("the log in memory writes");
+            self.live().write(&torn).expect("in-memory log write succeeds");
         }
     }
 

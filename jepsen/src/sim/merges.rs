@@ -108,8 +108,8 @@ impl Node {
     /// Whether a shard stands still here for a merge, also after a crash.
     fn is_frozen_for_merge(&self, group: GroupId, merge: u64) -> bool {
         let Some(shard) = self.shard(group).filter(|_| self.is_frozen(group)) else { return false };
-        self.disk.engine.flush().expect("the engine in memory flushes");
-        is_frozen_for_merge(self.disk.engine.as_ref(), shard.keyspace(), merge).expect("the engine reads")
+        self.disk.engine.flush().expect("in-memory flush succeeds");
+        is_frozen_for_merge(self.disk.engine.as_ref(), shard.keyspace(), merge).expect("engine read succeeds")
     }
 
     /// Whether a shard was told here that a merge was given up.
@@ -129,11 +129,11 @@ impl Node {
         let Some(process) = &mut self.process else { return Vec::new() };
         let mut refused = Vec::new();
         for shard in process.open_colocated(group) {
-            let record = self.disk.log.record(GroupId(shard.0)).expect("the log reads");
+            let record = self.disk.log.record(GroupId(shard.0)).expect("log read succeeds");
             let Some(GroupRecord { keyspace: place, .. }) = record.filter(|record| !record.destroyed) else { continue };
             let own = GroupId(shard.0);
-            self.disk.engine.flush().expect("the engine in memory flushes");
-            let tickets = process.raft.destroy(own).expect("the log writes");
+            self.disk.engine.flush().expect("in-memory flush succeeds");
+            let tickets = process.raft.destroy(own).expect("log write succeeds");
             refused.extend(tickets.iter().filter_map(|ticket| process.proposals.remove(ticket)));
             process.queue.retain(|(of, _)| *of != own);
             process.waiting.retain(|(of, ..)| *of != own);
@@ -143,7 +143,7 @@ impl Node {
             let here = process.machines[&own].keyspace();
             let left = Some(Keyspace(place)).filter(|place| *place != here);
             for place in rebuilds.chain(pulled).chain(left).collect::<Vec<_>>() {
-                destroy_keyspace(&self.disk.engine, place).expect("the engine writes");
+                destroy_keyspace(&self.disk.engine, place).expect("engine write succeeds");
             }
         }
         refused

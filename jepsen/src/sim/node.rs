@@ -152,20 +152,20 @@ impl Disk {
         let mut batch = WriteBatch::default();
         for family in families {
             batch.delete_range(*family, all.clone());
-            let mut rows = before.rows(*family, &all.start..&all.end, Direction::Forward).expect("rows read");
-            while let Some((key, value)) = rows.next().expect("a row reads") {
+            let mut rows = before.rows(*family, &all.start..&all.end, Direction::Forward).expect("row scan starts");
+            while let Some((key, value)) = rows.next().expect("row read succeeds") {
                 batch.put(*family, key.to_vec(), value.to_vec());
             }
         }
-        self.engine.write(batch).expect("the engine writes");
-        self.engine.flush().expect("the engine in memory flushes");
+        self.engine.write(batch).expect("engine write succeeds");
+        self.engine.flush().expect("in-memory flush succeeds");
     }
 
     /// Forgets what a shard's producers were answered.
     fn forget_outcomes(&self, place: Keyspace) {
         let mut batch = WriteBatch::default();
         batch.delete_range(Family::Producers, key::all_outcomes(place));
-        self.engine.write(batch).expect("the engine writes");
+        self.engine.write(batch).expect("engine write succeeds");
     }
 }
 
@@ -236,7 +236,7 @@ impl Process {
     pub(crate) fn close_colocated(&mut self, group: GroupId) {
         for (shard, _) in self.colocated_shards.extract_if(.., |_, of| *of == group) {
             if let Some(Machine::Shard(mut shard)) = self.machines.remove(&shard) {
-                shard.stop_copying().expect("the engine writes");
+                shard.stop_copying().expect("engine write succeeds");
             }
         }
     }
@@ -252,7 +252,7 @@ impl Node {
     pub(crate) fn new(id: u64, nodes: u64, seed: u64, files: Arc<SegmentFiles>, bug: Bug) -> Self {
         let mut node = Self::empty(id, seed, files, bug);
         let records = MetaState::formed((1..=nodes).map(|node| node_record(node, 0)));
-        MetaMachine::form(node.disk.engine.as_ref(), records).expect("the first records");
+        MetaMachine::form(node.disk.engine.as_ref(), records).expect("the meta group bootstraps");
         node.start(0);
         node
     }
@@ -276,15 +276,15 @@ impl Node {
 
     /// `heard` is what anybody has applied of the meta group by now.
     pub(crate) fn start(&mut self, heard: u64) {
-        let records = self.disk.log.groups().expect("the log reads");
+        let records = self.disk.log.groups().expect("log read succeeds");
         let meta_place = records.iter().find(|(group, _)| *group == META).map(|(_, record)| record.keyspace);
         let meta_place = meta_place.unwrap_or(META_KEYSPACE.0);
-        for place in replicas::orphan_keyspaces(&records, self.disk.engine.as_ref()).expect("the engine reads") {
-            destroy_keyspace(&self.disk.engine, place).expect("the engine writes");
+        for place in replicas::orphan_keyspaces(&records, self.disk.engine.as_ref()).expect("engine read succeeds") {
+            destroy_keyspace(&self.disk.engine, place).expect("engine write succeeds");
         }
         let epoch = self.disk.number() << 32;
         let timing = Timing { seed: self.seed, epoch, ..Timing::default() };
-        let raft = RaftLoop::new(self.id, self.disk.log.clone(), timing).expect("the log reads");
+        let raft = RaftLoop::new(self.id, self.disk.log.clone(), timing).expect("log read succeeds");
         let mut raft = raft.with_limits(LIMITS);
         let opened = MetaMachine::open(self.disk.engine.clone(), Keyspace(meta_place));
         let (machine, meta) = opened.expect("the meta group's state opens");
@@ -329,9 +329,9 @@ impl Node {
         let Some(process) = &self.process else { return };
         let state = process.meta.borrow().clone();
         let is_current = process.machines[&META].applied() >= process.current_from;
-        let records = self.disk.log.groups().expect("the log reads").into_iter().collect();
+        let records = self.disk.log.groups().expect("log read succeeds").into_iter().collect();
         let todo = replicas::todo(&state, NodeId(self.id), &records, self.disk.engine.as_ref(), is_current);
-        let todo = todo.expect("the engine reads");
+        let todo = todo.expect("engine read succeeds");
         let goes_on = todo.iter().any(|(_, todo)| matches!(todo, ReplicaAction::Wait | ReplicaAction::Destroy(_)));
         let mut gone = Vec::new();
         for (shard, todo) in todo {
@@ -339,7 +339,7 @@ impl Node {
                 ReplicaAction::Wait => {}
                 ReplicaAction::ReportRemoved => gone.extend(state.shard(shard).map(|of| (of.id, of.generation))),
                 ReplicaAction::Destroy(_) => self.destroy(GroupId(shard.0)),
-                todo => self.open(state.shard(shard).expect("it is this node's"), todo),
+                todo => self.open(state.shard(shard).expect("the shard is in the metadata"), todo),
             }
         }
         if let Some(process) = &mut self.process {
@@ -377,7 +377,7 @@ impl Node {
                 }
                 opened.push(group);
             } else {
-                destroy_keyspace(&self.disk.engine, child.keyspace).expect("the engine writes");
+                destroy_keyspace(&self.disk.engine, child.keyspace).expect("engine write succeeds");
             }
         }
         for group in opened {
@@ -410,7 +410,7 @@ impl Node {
         }
         if record.as_ref().is_some_and(GroupRecord::has_state) {
             let (state, first) = (process.meta.borrow(), ShardId(shard.id));
-            replicas::record_colocated(&state, first, keyspace, engine.as_ref()).expect("the engine writes");
+            replicas::record_colocated(&state, first, keyspace, engine.as_ref()).expect("engine write succeeds");
         }
         let machine =
             Shard::open(engine, self.disk.files.clone(), keyspace, ShardId(shard.id), GameId(shard.game), range);
@@ -438,7 +438,7 @@ impl Node {
     /// Lets a replica go, with all that was stored.
     fn destroy(&mut self, group: GroupId) {
         let Some(process) = &mut self.process else { return };
-        let unknown = process.raft.destroy(group).expect("the log writes");
+        let unknown = process.raft.destroy(group).expect("log write succeeds");
         process.proposals.retain(|ticket, _| !unknown.contains(ticket));
         process.queue.retain(|(of, _)| *of != group);
         process.waiting.retain(|(of, ..)| *of != group);
@@ -446,13 +446,13 @@ impl Node {
         process.close_colocated(group);
         let mut machine = process.machines.remove(&group);
         if let Some(Machine::Shard(shard)) = &mut machine {
-            shard.stop_copying().expect("the engine writes");
+            shard.stop_copying().expect("engine write succeeds");
         }
         let machine = machine.map(|machine| machine.keyspace());
         let rebuilds = process.rebuilds.extract_if(.., |rebuild| rebuild.group == group).map(|rebuild| rebuild.place);
         let pulled = process.pulls.remove(&group).map(|pull| pull.place);
         for place in rebuilds.chain(pulled).chain(machine).collect::<Vec<_>>() {
-            destroy_keyspace(&self.disk.engine, place).expect("the engine writes");
+            destroy_keyspace(&self.disk.engine, place).expect("engine write succeeds");
         }
     }
 
@@ -503,7 +503,7 @@ impl Node {
     /// The last index of a group's log here.
     pub(crate) fn last_index(&self, group: GroupId) -> u64 {
         let applied = self.process.as_ref().and_then(|process| process.machines.get(&group)).map(Machine::applied);
-        let last = self.disk.log.bounds(group).expect("the log reads").map(|(_, last)| last);
+        let last = self.disk.log.bounds(group).expect("log read succeeds").map(|(_, last)| last);
         applied.max(last).unwrap_or_default()
     }
 
@@ -518,7 +518,7 @@ impl Node {
     pub(crate) fn is_idle(&self) -> bool {
         let Some(process) = &self.process else { return false };
         let is_whole = |(group, machine): (&GroupId, &Machine)| {
-            let bounds = self.disk.log.bounds(*group).expect("the log reads");
+            let bounds = self.disk.log.bounds(*group).expect("log read succeeds");
             process.raft.is_hibernating(*group)
                 && process.raft.role(*group).is_some_and(|role| role.leader != 0)
                 && bounds.is_none_or(|(_, last)| last <= machine.applied())
@@ -537,13 +537,13 @@ impl Node {
             let record = self.disk.log.record(*group);
             let range = if let Machine::Shard(shard) = machine { Some(shard.range()) } else { None };
             format!(
-                "\n    {group} {range:?} applied {}, log {bounds:?}, sleeps {is_hibernating}, {role:?}, {record:?}",
+                "\n    {group} {range:?} applied {}, log {bounds:?}, hibernating {is_hibernating}, {role:?}, {record:?}",
                 machine.applied()
             )
         };
         let groups: Vec<String> = process.machines.iter().map(of).collect();
         let pulls: Vec<_> = process.pulls.keys().collect();
-        format!("node {}: {}, pulls {pulls:?}, {} entries to apply", self.id, groups.join(", "), process.queue.len())
+        format!("node {}: {}, transfers {pulls:?}, {} entries to apply", self.id, groups.join(", "), process.queue.len())
     }
 
     /// The meta group's state as it is stored.
@@ -559,7 +559,7 @@ impl Node {
         let known = process.meta.borrow().clone();
         let same =
             stored.games().eq(known.games()) && stored.shards().eq(known.shards()) && stored.nodes().eq(known.nodes());
-        if same { Ok(stored) } else { Err(Violation(format!("P5: {known:?} is stored as {stored:?}"))) }
+        if same { Ok(stored) } else { Err(Violation(format!("P5: metadata in memory {known:?} differs from {stored:?}"))) }
     }
 
     pub(crate) fn view(&self, group: GroupId) -> Option<View> {
@@ -583,7 +583,7 @@ impl Node {
         let Some(view) = self.view(group) else { return Observation::default() };
         let player = player(of);
         let cell = |name| {
-            let cells = view.cells(&player, &Selection::Cell(FAMILY, name).into()).expect("cells read");
+            let cells = view.cells(&player, &Selection::Cell(FAMILY, name).into()).expect("cell read succeeds");
             int(cells.first().and_then(|cell| cell.value.as_ref()))
         };
         let counter = cell(COUNTER).unwrap_or_default().cast_unsigned();
@@ -593,23 +593,23 @@ impl Node {
     /// All events of a shard, in order of seq.
     pub(crate) fn all_events(&self, group: GroupId) -> Vec<StoredEvent> {
         let Some(view) = self.view(group) else { return Vec::new() };
-        view.events_after(Seq(0), EventFilter::default()).map(|event| event.expect("events read")).collect()
+        view.events_after(Seq(0), EventFilter::default()).map(|event| event.expect("event read succeeds")).collect()
     }
 
     /// The checksum of a shard, if it has applied something.
     pub(crate) fn checksum(&self, group: GroupId) -> Option<Checksum> {
-        self.view(group).map(|view| Checksum::of(&view).expect("a shard reads"))
+        self.view(group).map(|view| Checksum::of(&view).expect("shard checksum succeeds"))
     }
 
     /// Has a shard forget what its last command was stamped with.
     pub(crate) fn forget_stamp(&mut self, group: GroupId) {
         let Some(machine) = self.process.as_mut().and_then(|process| process.machines.get_mut(&group)) else { return };
         let (engine, keyspace) = (&self.disk.engine, machine.keyspace());
-        let Some(row) = engine.get(Family::Meta, &key::state(keyspace)).expect("the engine reads") else { return };
-        let state = ShardState { hlc: 1, ..ShardState::decode(row.as_slice()).expect("a shard's state") };
+        let Some(row) = engine.get(Family::Meta, &key::state(keyspace)).expect("engine read succeeds") else { return };
+        let state = ShardState { hlc: 1, ..ShardState::decode(row.as_slice()).expect("the shard state decodes") };
         let mut batch = WriteBatch::default();
         batch.put(Family::Meta, key::state(keyspace), state.encode_to_vec());
-        engine.write(batch).expect("the engine writes");
+        engine.write(batch).expect("engine write succeeds");
         *machine = machine.moved(keyspace).expect("the shard opens");
     }
 
@@ -623,7 +623,7 @@ impl Node {
         if skipped && self.id == 2 {
             return Vec::new();
         }
-        let commands = entry::commands(data).expect("an entry of this version");
+        let commands = entry::commands(data).expect("the entry has a known version");
         if self.bug == Bug::BatchIsAppliedAgain && group != META {
             let without = |command: &[u8]| {
                 let mut without = without_batch(command);
@@ -645,7 +645,7 @@ pub(crate) fn int(value: Option<&Value>) -> Option<i64> {
 }
 
 fn without_batch(command: &[u8]) -> Vec<u8> {
-    let mut command = Command::decode(command).expect("a command");
+    let mut command = Command::decode(command).expect("the command decodes");
     match &mut command.body {
         Some(Body::Append(append)) => append.batch = None,
         Some(Body::AppendParts(all)) => all.batch = None,

@@ -158,7 +158,7 @@ impl SentEvent {
     /// Somebody was told where it is.
     fn is_at(&mut self, event: u64, seq: u64) -> Result<(), Violation> {
         if self.seq != 0 && self.seq != seq {
-            return broken(format!("P3: event {event} is #{} and #{seq}", self.seq));
+            return broken(format!("P3: event {event} has two sequence numbers: {} and {seq}", self.seq));
         }
         self.seq = seq;
         Ok(())
@@ -169,7 +169,7 @@ impl Player {
     fn new(player: usize) -> Self {
         let (game, token) = (game_of(player), Token::of(&node::player(player)));
         let range = TokenRange::cut(GAME_SHARDS[game]).into_iter().find(|range| range.contains(token));
-        let range = range.expect("a ring that is cut holds every token");
+        let range = range.expect("the ranges cover every token");
         Self {
             game,
             token,
@@ -248,7 +248,7 @@ impl Oracle {
     /// An entry was handed out to be applied on a node.
     pub(crate) fn handed_out(&mut self, node: u64, group: GroupId, index: u64, hash: u64) -> Result<(), Violation> {
         if !self.entries.is(group, index, hash) {
-            return broken(format!("{group} has two entries at {index}: node {node} is to apply another than before"));
+            return broken(format!("node {node} committed a conflicting entry at index {index} of {group}"));
         }
         Ok(())
     }
@@ -268,7 +268,7 @@ impl Oracle {
     ) -> Result<bool, Violation> {
         let is_new = index > self.effects.last(group);
         if !self.effects.is(group, index, hash.unwrap_or(0)) && hash.is_some() {
-            return broken(format!("P5: entry {index} of {group} changes something else on node {node}"));
+            return broken(format!("P5: entry {index} of {group} has a different effect on node {node}"));
         }
         Ok(is_new)
     }
@@ -311,7 +311,7 @@ impl Oracle {
     pub(crate) fn holds(&mut self, node: u64, group: GroupId, found: Checksum) -> Result<(), Violation> {
         let first = *self.checksums.entry((group, found.applied)).or_insert(found);
         if first != found {
-            return broken(format!("P5: node {node} holds {found:?} of {group}, another {first:?}"));
+            return broken(format!("P5: {group} has {found:?} on node {node}, but {first:?} on another replica"));
         }
         Ok(())
     }
@@ -322,7 +322,7 @@ impl Oracle {
         let is_newest = self.leaders.range((group, term + 1)..(GroupId(group.0 + 1), 0)).next().is_none();
         let committed = self.entries.last(group);
         if is_newest && last < committed {
-            return broken(format!("P1: node {node} leads {group} in term {term} without {} to {committed}", last + 1));
+            return broken(format!("P1: node {node} leads {group} in term {term} but lacks committed entries {} to {committed}", last + 1));
         }
         let first = *self.leaders.entry((group, term)).or_insert(node);
         if first != node {
@@ -374,7 +374,7 @@ impl Oracle {
         if !found.clone().eq(expected.iter().map(|(seq, event)| (*seq, *event))) {
             let found: Vec<_> = found.collect();
             return broken(format!(
-                "P6: behind #{after} of {group}, which has {range}, are {found:?}, not {expected:?}"
+                "P6: events after #{after} of {group} (range {range}) are {found:?}, expected {expected:?}"
             ));
         }
         let followed = &mut self.streams.entry(group).or_default().followed;
@@ -384,7 +384,7 @@ impl Oracle {
             }
             if stored.ingest_hlc < followed.1 {
                 return broken(format!(
-                    "P2: #{} of {group} is stamped {}, an earlier one {}",
+                    "P2: #{} of {group} has timestamp {}, below the timestamp {} of an earlier event",
                     stored.seq, stored.ingest_hlc, followed.1
                 ));
             }
@@ -397,7 +397,7 @@ impl Oracle {
     pub(crate) fn rolled_up(&self, group: GroupId, found: &BTreeMap<i64, BucketTotals>) -> Result<(), Violation> {
         let expected = self.streams.get(&group).map(|stream| &stream.counted);
         if expected.unwrap_or(&BTreeMap::new()) != found {
-            return broken(format!("P4: the rollup of {group} says {found:?}, its events {expected:?}"));
+            return broken(format!("P4: the rollup of {group} has {found:?}, but the raw events give {expected:?}"));
         }
         Ok(())
     }
@@ -464,7 +464,7 @@ impl Oracle {
                     (events.len() as u64, (appended.first_seq + u64::from(appended.count)).saturating_sub(1));
                 let (floor, sent) = (began.last_seq, self.shard(*player).sent);
                 if u64::from(appended.count) != count || appended.first_seq <= floor || last_seq > sent {
-                    return broken(format!("P2: {operation:?} is answered {appended:?}; #{floor} before, {sent} sent"));
+                    return broken(format!("P2: {operation:?} returned {appended:?}; #{floor} observed earlier, {sent} events sent"));
                 }
                 self.players[*player].sees(last_seq);
                 for (event, seq) in events.iter().zip(appended.first_seq..) {
@@ -473,22 +473,22 @@ impl Oracle {
             }
             (Operation::Increment { player: of, .. }, Some(outcome::Result::Mutated(mutated))) => {
                 let Some(counter) = int(mutated.values.first()) else {
-                    return broken(format!("an increment answered {outcome:?}"));
+                    return broken(format!("an increment returned unexpected outcome {outcome:?}"));
                 };
                 let counter = counter.cast_unsigned();
                 let player = &mut self.players[*of];
                 if counter <= began.counter || counter > player.counter.sent {
                     let (floor, sent) = (began.counter, player.counter.sent);
-                    return broken(format!("P2: p{of} is incremented to {counter}; {floor} before, {sent} sent"));
+                    return broken(format!("P2: p{of} was incremented to {counter}; {floor} observed earlier, {sent} sent"));
                 }
                 if !player.counters.insert(counter) {
-                    return broken(format!("P3: two increments of p{of} answered {counter}"));
+                    return broken(format!("P3: two increments of p{of} returned {counter}"));
                 }
                 player.counter.tell(counter);
             }
             (Operation::Access { player, access, .. }, Some(result)) => {
                 let Some((access, holds)) = answered(*access, result) else {
-                    return broken(format!("{operation:?} is answered {outcome:?}"));
+                    return broken(format!("{operation:?} returned unexpected outcome {outcome:?}"));
                 };
                 self.accessed(*player, began, access, Some(holds));
             }
@@ -499,7 +499,7 @@ impl Oracle {
                 self.shard(*player).chunks += u64::from(sealed.closed);
             }
             (Operation::MoveGcTime { .. }, Some(outcome::Result::GcTimeMoved(_))) => {}
-            _ => return broken(format!("{operation:?} is answered {outcome:?}")),
+            _ => return broken(format!("{operation:?} returned unexpected outcome {outcome:?}")),
         }
         Ok(())
     }
@@ -510,7 +510,7 @@ impl Oracle {
             (Operation::CreateGame { game, .. }, Some(meta_outcome::Result::Game(record))) => {
                 let made = self.games.entry(*game).or_default();
                 if made.is_some() || record.name != game_name(*game) {
-                    return broken(format!("P3: {operation:?} made {record:?}, and before {made:?}"));
+                    return broken(format!("P3: {operation:?} created {record:?}; previously created: {made:?}"));
                 }
                 *made = Some(record);
                 Ok(())
@@ -533,7 +533,7 @@ impl Oracle {
             {
                 Ok(())
             }
-            (_, result) => broken(format!("{operation:?} is answered {result:?}")),
+            (_, result) => broken(format!("{operation:?} returned unexpected result {result:?}")),
         }
     }
 
@@ -542,7 +542,7 @@ impl Oracle {
         let seqs = began.last_seq..=self.shard(of).sent;
         if !counters.contains(&seen.counter) || !seqs.contains(&seen.last_seq) {
             return broken(format!(
-                "P2: a read of p{of} sees {seen:?}; known before it began, and sent: a counter of {counters:?}, #{seqs:?}"
+                "P2: a read of p{of} returned {seen:?}; expected a counter in {counters:?} and a last event in {seqs:?}"
             ));
         }
         self.accessed(of, began, Access::Read(seen.register), Some(seen.register));
@@ -556,7 +556,7 @@ impl Oracle {
     pub(crate) fn final_meta(&self, meta: &MetaState, nodes: impl Iterator<Item = u64>) -> Result<(), Violation> {
         let names: Vec<String> = self.games.keys().map(|game| game_name(*game)).collect();
         if !meta.games().map(|game| &game.name).eq(&names) {
-            return broken(format!("P1: the games are not {names:?}: {meta:?}"));
+            return broken(format!("P1: expected the games {names:?}, found {meta:?}"));
         }
         let mut shards = 0;
         for (game, told) in &self.games {
@@ -564,7 +564,7 @@ impl Oracle {
             // Splits add shards.
             let has_told = |told: &GameRecord| *record == GameRecord { shards: record.shards, ..told.clone() };
             if told.as_ref().is_some_and(|told| !has_told(told)) {
-                return broken(format!("P1: {told:?} was made, and is {record:?}"));
+                return broken(format!("P1: game was created as {told:?} but is stored as {record:?}"));
             }
             let given = TokenRange::cut(GAME_SHARDS[*game]);
             let found = meta.shards().filter(|shard| shard.game == record.id);
@@ -575,17 +575,17 @@ impl Oracle {
                 || !given.iter().all(is_cut)
                 || ShardRanges::new(found.clone()).is_none()
             {
-                return broken(format!("P1: {record:?} was given {given:?} and has {found:?}"));
+                return broken(format!("P1: {record:?} was created with the ranges {given:?} but has {found:?}"));
             }
         }
         if meta.shards().count() != shards {
-            return broken(format!("P1: the games have {shards} shards: {meta:?}"));
+            return broken(format!("P1: expected {shards} shards in total, found {meta:?}"));
         }
         let says = |said: &NodeRecord, node: &NodeRecord| (said.id, &said.grpc_addr) == (node.id, &node.grpc_addr);
         let is_said =
             |node: &NodeRecord| says(&node_record(node.id, 0), node) || self.addrs.iter().any(|said| says(said, node));
         if !meta.nodes().map(|node| node.id).eq(nodes) || !meta.nodes().all(is_said) {
-            return broken(format!("the nodes are not where they were said to be: {meta:?}"));
+            return broken(format!("node ids or addresses differ from those registered: {meta:?}"));
         }
         Ok(())
     }
@@ -602,7 +602,7 @@ impl Oracle {
                     let around = calls.iter().filter(|other| other.ended.is_none_or(|ended| ended > began));
                     let around: Vec<_> = around.filter(|other| Some(other.began) < ended).collect();
                     return broken(format!(
-                        "P2: no order of what was done to p{place} explains {access:?}: {around:?}"
+                        "P2: the register of p{place} is not linearizable at {access:?}; concurrent calls: {around:?}"
                     ));
                 }
             }
@@ -632,7 +632,7 @@ impl Oracle {
                 let Observation { counter, register, .. } = node.read(group, place);
                 if counter != sent || (register.is_some() && !is_owner) {
                     return broken(format!(
-                        "P3: {sent} increments of p{place} were acknowledged by {group}, the counter says {counter}, the register \
+                        "P3: {sent} increments of p{place} were acknowledged by {group}, but the counter is {counter} and the register is \
                          {register:?}"
                     ));
                 }

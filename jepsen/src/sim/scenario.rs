@@ -58,15 +58,15 @@ pub(crate) struct ScenarioState {
 
 /// All scenarios.
 pub const SCENARIOS: &[Scenario] = &[
-    trigger("R1", "members change again while the last change is not applied", |world| {
+    trigger("R1", "a membership change starts before the previous one is applied", |world| {
         world.each_at_random(300, Node::leads_any, |world, at| {
             world.nodes[at].lags_until = world.now + 500 + world.rng.below(2_000);
             let Some(state) = world.newest_state() else { return };
             state.shards().for_each(|shard| world.move_replicas(&state, shard));
         })
     }),
-    trigger("R2", "a node that crashes has forgotten for whom it just voted, and another asks it", ask_two_for_votes),
-    trigger("R3", "a replica that is let go before it got its state brings an old one back", |world| {
+    trigger("R2", "a node forgets its vote in a crash and votes again in the same term", ask_two_for_votes),
+    trigger("R3", "a replica removed before its first snapshot restores stale state", |world| {
         world.move_some(200);
         world.each_at_random(10, Node::lacks_state, |world, at| {
             let Some(state) = world.newest_state() else { return };
@@ -78,7 +78,7 @@ pub const SCENARIOS: &[Scenario] = &[
             world.crash(at);
         })
     }),
-    trigger("R4", "a node whose replica was removed goes on answering reads", |world| {
+    trigger("R4", "a removed replica continues to serve reads", |world| {
         let Some(state) = world.newest_state() else { return Ok(()) };
         let leaves = |node: &Node| {
             state.shards().any(|shard| hosts(shard).contains(&node.id) && !wanted(shard).contains(&node.id))
@@ -89,7 +89,7 @@ pub const SCENARIOS: &[Scenario] = &[
             world.clients.iter_mut().for_each(|client| client.turn_to(node));
         })
     }),
-    trigger("R6", "a pause between the question whether a node leads and the read serves an old value", |world| {
+    trigger("R6", "a pause between the leadership check and the read causes a stale read", |world| {
         // All ask it as soon as it goes on, and it does not hear of others yet.
         let now = world.now;
         for (at, _) in world.scenario_state.paused.extract_if(.., |(_, until)| *until <= now) {
@@ -105,7 +105,7 @@ pub const SCENARIOS: &[Scenario] = &[
     }),
     trigger(
         "asleep",
-        "a leader whose group sleeps does not learn that another took its place, and answers reads",
+        "the leader of a hibernating group serves reads after it was replaced",
         |world| {
             if world.scenario_state.lure.is_some_and(|(_, until)| world.now < until) {
                 return Ok(());
@@ -117,7 +117,7 @@ pub const SCENARIOS: &[Scenario] = &[
             })
         },
     ),
-    trigger("R7", "a node that hands its leadership over goes on answering reads", |world| {
+    trigger("R7", "a node continues to serve reads after transferring leadership", |world| {
         world.each_at_random(
             10,
             |node| node.has_reads() && node.leads_any(),
@@ -127,13 +127,13 @@ pub const SCENARIOS: &[Scenario] = &[
             },
         )
     }),
-    trigger("R9", "a node that is cut off and started anew goes its own way", |world| {
+    trigger("R9", "a partitioned node diverges after a restart", |world| {
         world.each_at_random(2_500, Node::is_up, |world, at| {
             world.cut_off(at, 6_000);
             world.crash(at);
         })
     }),
-    trigger("R10", "a new leader is trusted before it has committed anything itself", |world| {
+    trigger("R10", "a new leader serves reads before committing an entry in its term", |world| {
         for at in 0..world.nodes.len() {
             for (group, term) in world.nodes[at].terms_led() {
                 let known = world.scenario_state.terms.insert(group, term);
@@ -146,7 +146,7 @@ pub const SCENARIOS: &[Scenario] = &[
         }
         Ok(())
     }),
-    trigger("R12", "readers see what no majority has", |world| {
+    trigger("R12", "reads return uncommitted writes", |world| {
         world.each_at_random(
             40,
             |node| node.leads_any() && node.has_proposals(),
@@ -157,13 +157,13 @@ pub const SCENARIOS: &[Scenario] = &[
             },
         )
     }),
-    trigger("R15", "how far the log is applied is not written together with what it did", |world| {
+    trigger("R15", "the applied index is not written atomically with the applied state", |world| {
         world.each_at_random(100, Node::applies, |world, at| {
-            world.nodes[at].disk.engine.flush().expect("the engine in memory flushes");
+            world.nodes[at].disk.engine.flush().expect("in-memory flush succeeds");
             world.crash(at);
         })
     }),
-    trigger("R17", "acknowledged before the disk had it, then the power is lost everywhere", |world| {
+    trigger("R17", "a write is acknowledged before it is synced, then all nodes lose power", |world| {
         let acknowledged = world.trace.report.acknowledged;
         if std::mem::replace(&mut world.scenario_state.acknowledged, acknowledged) < acknowledged
             && world.rng.one_in(60)
@@ -173,14 +173,14 @@ pub const SCENARIOS: &[Scenario] = &[
         }
         Ok(())
     }),
-    loss("R18", "a record of the log cannot be read any more, and its node goes on with the rest", |world| {
+    loss("R18", "a node skips a corrupt log record and continues", |world| {
         world.lose_at_random(400, |world, at| {
             world.crash(at);
             world.nodes[at].disk.log.damage();
             world.start(at);
         })
     }),
-    loss("R19", "a disk is replaced, and who comes back under the old number has forgotten its votes", |world| {
+    loss("R19", "a node with a replaced disk rejoins under its old id without its votes", |world| {
         for node in std::mem::take(world.network.votes.get_or_insert_default()) {
             let at = usize::try_from(node - 1).unwrap_or_default();
             if world.can_lose(at) {
@@ -192,7 +192,7 @@ pub const SCENARIOS: &[Scenario] = &[
     }),
     trigger(
         "R22",
-        "a node that hung for long never catches up: by the time it has a snapshot the log behind it is cut again",
+        "a long-paused node never catches up: the log is truncated past each snapshot before it is installed",
         |world| come_back_late(world, |node, until| node.pause(until)),
     ),
     trigger("R24", "one full disk stops the whole cluster", |world| {
@@ -200,7 +200,7 @@ pub const SCENARIOS: &[Scenario] = &[
             world.nodes[at].disk.full_until = world.now + 1_000 + world.rng.below(8_000);
         })
     }),
-    trigger("R26", "a disk that has become slow keeps its leaders", |world| {
+    trigger("R26", "a node with a slow disk keeps its leaderships", |world| {
         world.each_at_random(600, Node::leads_any, |world, at| {
             world.nodes[at].disk.slow_until = world.now + 1_000 + world.rng.below(8_000);
         })
@@ -208,12 +208,12 @@ pub const SCENARIOS: &[Scenario] = &[
     trigger("R28", "a replica that lags never catches up while clients write", |world| {
         come_back_late(world, |node, until| node.lags_until = until)
     }),
-    trigger("R30", "a state is taken from a leader that was replaced long ago", take_stale_state),
-    trigger("R31", "a late rejection takes a follower's next entry back to what it has", |world| {
+    trigger("R30", "a replica is rebuilt from a stale former leader", take_stale_state),
+    trigger("R31", "a delayed rejection moves a follower's next index back to its match index", |world| {
         world.trace.report.sprung = *world.network.late_answers.get_or_insert_default();
         Ok(())
     }),
-    trigger("R32", "a node that starts again leaves a joint configuration that was not committed", |world| {
+    trigger("R32", "a restarted node leaves a joint configuration that was not committed", |world| {
         world.each_at_random(20, Node::is_between_members, |world, at| {
             world.crash(at);
             world.start(at);
@@ -224,12 +224,12 @@ pub const SCENARIOS: &[Scenario] = &[
             world.nodes[at].ahead_ms = world.rng.below(7_200_000).cast_signed() - 3_600_000;
         })
     }),
-    trigger("back", "what a replica said before it was let go counts when it comes back empty", |world| {
+    trigger("back", "responses from a removed replica count after it rejoins empty", |world| {
         world.network.late_answers.get_or_insert_default();
         world.move_some(100);
         world.each_at_random(20, Node::lacks_state, |_, _| {})
     }),
-    trigger("merged", "a shard is read as the group left it from which it has gone", |world| {
+    trigger("merged", "a merged shard is read from its stale state in the old group", |world| {
         if let Some(state) = world.newest_state().filter(|_| world.now.is_multiple_of(TICK_MS)) {
             world.plan_merges(&state, 20);
         }
@@ -239,7 +239,7 @@ pub const SCENARIOS: &[Scenario] = &[
             world.scenario_state.lure = Some((world.nodes[at].id, world.now + 1_500));
         })
     }),
-    loss("moved", "a leader is lost for good right after it has told that a replica has moved", lose_mover),
+    loss("moved", "a leader is permanently lost right after it reports a completed replica move", lose_mover),
 ];
 
 /// Leaders hand over to two at once, and whoever gives one of them its vote crashes, and is back before the other asks.
@@ -354,7 +354,7 @@ fn come_back_late(world: &mut World, harm: fn(&mut Node, u64)) -> Result<(), Vio
         Some((group, index)) if world.now >= *until => {
             let node = node.describe();
             return Err(Violation(format!(
-                "{group} had applied {index} when a node came back; ten seconds later {node}"
+                "{group} was applied to {index} when a node recovered; it still lags ten seconds later: {node}"
             )));
         }
         Some(_) => {}
@@ -403,7 +403,7 @@ impl World {
 
     fn sprung(&mut self, at: usize) {
         self.trace.report.sprung += 1;
-        self.trace.note(self.now, ("sprung", at));
+        self.trace.note(self.now, ("triggered", at));
     }
 
     /// Does something to one in so many of the nodes that run and of which something holds.

@@ -56,7 +56,7 @@ impl World {
         if process.exports.values().any(|(of, _)| *of == group) {
             return Ok(());
         }
-        let export = machine.freeze(node.disk.engine.as_ref(), &node.disk.files).expect("the engine reads");
+        let export = machine.freeze(node.disk.engine.as_ref(), &node.disk.files).expect("engine read succeeds");
         let offer = SnapshotOffer { index: machine.applied(), data: Bytes::copy_from_slice(&number.to_le_bytes()) };
         if process.raft.offer(group, offer).is_err() {
             return Ok(());
@@ -72,16 +72,16 @@ impl World {
         let groups: Vec<GroupId> = process.machines.keys().copied().collect();
         let group = groups[usize::try_from(self.rng.below(groups.len() as u64)).unwrap_or_default()];
         let (machine, disk) = (&process.machines[&group], &self.nodes[from].disk);
-        let (export, index) = (machine.freeze(disk.engine.as_ref(), &disk.files).expect("reads"), machine.applied());
+        let (export, index) = (machine.freeze(disk.engine.as_ref(), &disk.files).expect("export succeeds"), machine.applied());
         let node = &mut self.nodes[at];
         let place = Keyspace(node.disk.number());
         let files = (group != META).then(|| node.disk.files.clone());
         let export = export.with_block_bytes(*self.rng.of(&BLOCK_BYTES));
-        let mut import = Import::new(node.disk.engine.clone(), place, files).expect("a fresh place");
+        let mut import = Import::new(node.disk.engine.clone(), place, files).expect("the keyspace is empty");
         while let Some(cursor) = import.cursor().map(<[u8]>::to_vec) {
-            import.take(&export.block(&cursor).expect("a block")).expect("the block that comes next");
+            import.take(&export.block(&cursor).expect("block read succeeds")).expect("the next block imports");
         }
-        import.finish().expect("the state is whole");
+        import.finish().expect("the snapshot is complete");
         let Some(process) = &mut node.process else { return };
         process.raft.keep_from(group, Some(index));
         process.rebuilds.push(Rebuild { group, index, place, at: self.now + delay * 100 });
@@ -95,12 +95,12 @@ impl World {
             return;
         };
         let here = process.raft.keyspace(group).map(Keyspace).filter(|_| group != META);
-        let may_replace = |here| may_replace(node.disk.engine.as_ref(), place, here).expect("the engine reads");
+        let may_replace = |here| may_replace(node.disk.engine.as_ref(), place, here).expect("engine read succeeds");
         let relocated =
             if here.is_none_or(may_replace) { process.raft.relocate(group, index, place.0) } else { Ok(Ok(None)) };
         process.raft.keep_from(group, None);
         let Ok(Ok(Some(unknown))) = relocated else {
-            destroy_keyspace(&node.disk.engine, place).expect("the engine writes");
+            destroy_keyspace(&node.disk.engine, place).expect("engine write succeeds");
             return;
         };
         process.proposals.retain(|ticket, _| !unknown.contains(ticket));
@@ -112,12 +112,12 @@ impl World {
                 // What it has heard of the cluster it does not take for news when it hears it again.
                 process.current_from = process.current_from.max(machine.applied());
             }
-            let moved = machine.moved(place).expect("a pulled state opens");
+            let moved = machine.moved(place).expect("the transferred snapshot opens");
             let old = std::mem::replace(machine, moved).keyspace();
             process.close_colocated(group);
             process.raft.open(group, GroupRecord::default(), index).expect("the group opens");
             node.open_colocated(group);
-            destroy_keyspace(&node.disk.engine, old).expect("the engine writes");
+            destroy_keyspace(&node.disk.engine, old).expect("engine write succeeds");
         }
         self.trace.report.rebuilds += 1;
         self.trace.note(now, ("rebuilt", at, group.0, index));
@@ -128,11 +128,11 @@ impl World {
         let node = &mut self.nodes[at];
         let place = Keyspace(node.disk.number());
         let files = (group != META).then(|| node.disk.files.clone());
-        let import = Import::new(node.disk.engine.clone(), place, files).expect("a fresh place");
+        let import = Import::new(node.disk.engine.clone(), place, files).expect("the keyspace is empty");
         let offer = fetch.data.as_ref().try_into().map(u64::from_le_bytes).unwrap_or_default();
         let Some(process) = &mut node.process else { return };
         let pull = SnapshotTransfer { from: fetch.from, offer, index: fetch.index, place, import, ask_at: 0, tries: 0 };
-        assert!(process.pulls.insert(group, pull).is_none(), "one fetch of a group at a time");
+        assert!(process.pulls.insert(group, pull).is_none(), "a snapshot transfer is already running for this group");
     }
 
     /// Asks for the blocks that come next, and again when they do not come.
@@ -164,7 +164,7 @@ impl World {
         let Some(process) = &mut node.process else { return };
         if let Some(pull) = process.pulls.remove(&group) {
             process.raft.abandon(group);
-            destroy_keyspace(&node.disk.engine, pull.place).expect("the engine writes");
+            destroy_keyspace(&node.disk.engine, pull.place).expect("engine write succeeds");
         }
     }
 
@@ -172,7 +172,7 @@ impl World {
     pub(crate) fn serve_block(&mut self, at: usize, to: Endpoint, group: GroupId, offer: u64, cursor: Vec<u8>) {
         let node = &mut self.nodes[at];
         let Some(process) = &mut node.process else { return };
-        let block = process.exports.get(&offer).map(|(_, export)| export.block(&cursor).expect("a block"));
+        let block = process.exports.get(&offer).map(|(_, export)| export.block(&cursor).expect("block read succeeds"));
         if block.is_some() {
             process.raft.renew(group);
         }
@@ -206,10 +206,10 @@ impl World {
             let mut damaged = block.to_vec();
             let byte = usize::try_from(bit % damaged.len() as u64).unwrap_or_default();
             damaged[byte] ^= 1 << (bit >> 61);
-            assert!(pull.import.take(&damaged).is_err(), "P7: a damaged block gets in");
+            assert!(pull.import.take(&damaged).is_err(), "P7: a corrupt snapshot block was accepted");
             return;
         }
-        pull.import.take(&block).expect("the block that comes next");
+        pull.import.take(&block).expect("the next block imports");
         (pull.ask_at, pull.tries) = (0, 0);
         if pull.import.cursor().is_some() {
             return;
@@ -218,7 +218,7 @@ impl World {
         if self.bug == Bug::SnapshotWithoutProducers {
             let mut batch = WriteBatch::default();
             batch.delete_range(Family::Producers, key::keyspace_range(pull.place));
-            node.disk.engine.write(batch).expect("the engine writes");
+            node.disk.engine.write(batch).expect("engine write succeeds");
         }
         if self.bug == Bug::SnapshotWithoutTail {
             let range = key::keyspace_range(pull.place);
@@ -227,13 +227,13 @@ impl World {
             drop(rows);
             let mut batch = WriteBatch::default();
             last.into_iter().for_each(|key| batch.delete(Family::Cells, key));
-            node.disk.engine.write(batch).expect("the engine writes");
+            node.disk.engine.write(batch).expect("engine write succeeds");
         }
         let finished = match group {
             META => pull.import.finish(),
             GroupId(shard) => pull.import.finish_shard(ShardId(shard), pull.index),
         };
-        finished.expect("the state is whole");
-        process.raft.install(group, pull.index, pull.place.0).expect("the group is here");
+        finished.expect("the snapshot is complete");
+        process.raft.install(group, pull.index, pull.place.0).expect("the group is open");
     }
 }

@@ -72,7 +72,7 @@ impl World {
             if let Some(Machine::Shard(shard)) = process.machines.get_mut(&group)
                 && state.shard(child).is_none()
             {
-                shard.stop_copying().expect("the engine writes");
+                shard.stop_copying().expect("engine write succeeds");
             }
         }
         let mut decided = Vec::new();
@@ -84,7 +84,7 @@ impl World {
             };
             let (child, start) = (ShardId(planned.shard), Token(planned.start));
             process.splitting.insert(group, child);
-            let is_ready = !shard.copy_on(child, start, *self.rng.of(&PIECE_BYTES)).expect("the engine writes");
+            let is_ready = !shard.copy_on(child, start, *self.rng.of(&PIECE_BYTES)).expect("engine write succeeds");
             if is_ready
                 && process.raft.role(process.group_of(group)).is_some_and(|role| role.leads)
                 && self.rng.one_in(3)

@@ -76,8 +76,8 @@ pub(crate) fn rollup() -> Rollup {
 }
 
 fn definitions(view: &View) -> Vec<Definition> {
-    let rollups = view.rollups().expect("rollups read");
-    rollups.iter().map(|rollup| Definition::parse(rollup).expect("a rollup that a shard took")).collect()
+    let rollups = view.rollups().expect("rollup definitions load");
+    rollups.iter().map(|rollup| Definition::parse(rollup).expect("a stored rollup definition parses")).collect()
 }
 
 /// What a shard's rollup says of each bucket.
@@ -85,12 +85,12 @@ fn counted(view: &View, definition: Definition, cache: &RollupCache) -> BTreeMap
     let slice = Slice { definition: Arc::new(definition), tier: 0, buckets_ms: i64::MIN..i64::MAX, parts: Parts::ALL };
     let mut rows = RollupRows::open(std::slice::from_ref(view), &slice, cache).expect("a rollup opens");
     let mut counted = BTreeMap::new();
-    while let Some(row) = rows.next().expect("a rollup reads") {
-        let int = |aggregate| match row.value(aggregate).expect("a sum of identities") {
+    while let Some(row) = rows.next().expect("rollup read succeeds") {
+        let int = |aggregate| match row.value(aggregate).expect("the aggregate has a value") {
             Value::Int(value) => value,
             _ => 0,
         };
-        counted.insert(row.bucket_ms().expect("a bucket"), (int(0), int(1)));
+        counted.insert(row.bucket_ms().expect("the row has a bucket"), (int(0), int(1)));
     }
     counted
 }
@@ -126,7 +126,7 @@ impl World {
             let after = self.oracle.followed(*group).saturating_sub(again);
             let (mut last, mut seen) = (Hlc(u64::MAX), Vec::new());
             for event in view.events_after(Seq(after), EventFilter::default()) {
-                let event = event.expect("events read");
+                let event = event.expect("event read succeeds");
                 let before = std::mem::replace(&mut last, Hlc(event.ingest_hlc));
                 if self.bug == Bug::StreamStopsAtJump && last.millis() > before.millis().saturating_add(JUMP_MS) {
                     continue;
@@ -157,12 +157,12 @@ impl World {
             if is_here {
                 process.covered += 1;
                 let (engine, mark) = (&node.disk.engine, key::rollup_watermark(keyspace, cover.rollup()));
-                let before = engine.get(Family::Rollups, &mark).expect("the engine reads");
-                materialize::commit(engine, keyspace, cover).expect("the engine writes");
+                let before = engine.get(Family::Rollups, &mark).expect("engine read succeeds");
+                materialize::commit(engine, keyspace, cover).expect("engine write succeeds");
                 if self.bug == Bug::ChunkIsCoveredTwice {
                     let mut batch = WriteBatch::default();
                     batch.put(Family::Rollups, mark, before.unwrap_or_default());
-                    engine.write(batch).expect("the engine writes");
+                    engine.write(batch).expect("engine write succeeds");
                 }
             }
         }
@@ -185,7 +185,7 @@ impl World {
                     made.push(PendingMaterialization {
                         group: *group,
                         keyspace,
-                        cover: cover.expect("a source is covered"),
+                        cover: cover.expect("materialization succeeds"),
                     });
                     ControlFlow::Continue(())
                 },

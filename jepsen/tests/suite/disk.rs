@@ -71,7 +71,7 @@ const AT_ONCE: usize = 2;
 async fn wait_until(what: &str, done: impl AsyncFn() -> Result<bool>) -> Result<()> {
     let since = Instant::now();
     while !done().await? {
-        ensure!(since.elapsed() < WAIT_MAX, "not within {WAIT_MAX:?}: {what}");
+        ensure!(since.elapsed() < WAIT_MAX, "timed out after {WAIT_MAX:?} waiting until {what}");
         tokio::time::sleep(PAUSE).await;
     }
     Ok(())
@@ -113,7 +113,7 @@ async fn cut(
             recorded.workload.check(&client, position).await?;
             let stored = recorded.retention.check(&cluster, &client, position).await?;
             // Its events may go on getting too old.
-            ensure!(left.is_none_or(|left| stored.is_subset(&left)), "events of the season came back");
+            ensure!(left.is_none_or(|left| stored.is_subset(&left)), "expired events reappeared");
             left = Some(stored);
             if start == 1 {
                 recorded.retention.begin_again(&client, position).await?;
@@ -141,17 +141,17 @@ async fn cut(
 fn nodes(dir: &Path, then: &str, count: usize) -> Result<Cluster> {
     let file = dir.join("galoo.toml");
     fs::write(&file, format!("{CONFIG}{then}"))?;
-    let file = file.to_str().context("a folder whose name is UTF-8")?;
+    let file = file.to_str().context("directory name is not valid UTF-8")?;
     Ok(Cluster::new(Galoo::new(process::binary()?), dir, count)?.with_arguments(&["--config", file]))
 }
 
 /// A library to load into a node, which Cargo built beside this test.
 fn library(name: &str) -> Result<PathBuf> {
     let test = std::env::current_exe()?;
-    let profile = test.ancestors().nth(2).context("a test outside of a target folder")?;
+    let profile = test.ancestors().nth(2).context("the test executable is not in a Cargo target directory")?;
     let library = profile.join("examples").join(name);
     // `cargo test` builds the libraries only without target selection: `--all-targets` turns them into test executables.
-    ensure!(library.is_file(), "no {}: run `cargo build --workspace --examples` with this profile", library.display());
+    ensure!(library.is_file(), "missing {}: run `cargo build --workspace --examples` with this profile", library.display());
     Ok(library)
 }
 
@@ -199,7 +199,7 @@ async fn record(root: &Path, rng: &mut Rng) -> Result<Recording> {
     workload.proceed(&client, rng, 0..BATCHES / 2).await?;
     retention.end(&client, &workload.journal, &data).await?;
     workload.proceed(&client, rng, BATCHES / 2..BATCHES).await?;
-    ensure!(cluster.stop(0).await?.success(), "the node does not stop in order");
+    ensure!(cluster.stop(0).await?.success(), "the node did not shut down cleanly");
 
     // All of the journal makes what is there.
     let (journal, whole) = (Journal::read(&workload.journal)?, root.join("whole"));
@@ -208,12 +208,12 @@ async fn record(root: &Path, rng: &mut Rng) -> Result<Recording> {
     let (left, real) = (disk::files(&whole)?, disk::files(&data)?);
     let differs: Vec<_> = real.iter().filter(|(path, content)| left.get(*path) != Some(content)).collect();
     let names: Vec<_> = differs.iter().map(|(path, _)| path).collect();
-    ensure!(left.len() == real.len() && names.is_empty(), "not as recorded: {names:?} of {:?}", left.keys());
+    ensure!(left.len() == real.len() && names.is_empty(), "replay differs from disk in {names:?} of {:?}", left.keys());
 
     cluster.start_again(&[0]).await?;
     let client = Client::connect(&cluster.grpc(0)).await?;
     workload.proceed(&client, rng, BATCHES..BATCHES + COMPACT_EVERY).await?;
-    workload.check(&client, u64::MAX).await.context("before any cut")?;
+    workload.check(&client, u64::MAX).await.context("check before any crash")?;
     cluster.kill(&[0]).await?;
     Ok(Recording { journal: Journal::read(&workload.journal)?, workload, retention, begin, stopped })
 }
@@ -241,8 +241,8 @@ impl CrashCoverage {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn nothing_acknowledged_is_lost_wherever_the_power_is_cut() {
-    let dir = tempfile::tempdir().expect("a folder");
-    let root = &fs::canonicalize(dir.path()).expect("a folder without links");
+    let dir = tempfile::tempdir().expect("a directory");
+    let root = &fs::canonicalize(dir.path()).expect("a canonical path");
     let (seed, wanted) = (tier::number("GALOO_DISK_SEED").unwrap_or_else(|| tier::seed(1)), CrashCoverage::wanted());
     let tried_max = Duration::from_secs(tier::number("GALOO_DISK_SECONDS").unwrap_or(600));
     let mut rng = Rng::new(seed);
@@ -263,11 +263,11 @@ async fn nothing_acknowledged_is_lost_wherever_the_power_is_cut() {
     // the log is found out.
     let (half, told) = (stopped / 2, |count| journal.position(count));
     let early = cut(&root.join("early"), recorded, journal, half, Loss::Nothing, told(*stopped)).await;
-    let early = format!("{:#}", early.expect_err("what came later is missing"));
+    let early = format!("{:#}", early.expect_err("later writes are missing"));
     assert!(early.contains("events are wrong"), "{early}");
     let lying = journal.with_ignored_syncs("log/0");
     let lies = cut(&root.join("lies"), recorded, &lying, half, Loss::Unsynced, told(half)).await;
-    println!("a disk that lies: {:#}", lies.expect_err("what was acknowledged is lost"));
+    println!("a disk that ignores syncs: {:#}", lies.expect_err("acknowledged writes are lost"));
 
     let since = Instant::now();
     let in_time = cuts.iter().enumerate().take_while(|_| since.elapsed() < tried_max);
@@ -284,11 +284,11 @@ async fn nothing_acknowledged_is_lost_wherever_the_power_is_cut() {
         let (times, kills, power_cuts) = (records.len(), of("killed"), of("with"));
         println!("{times:>6} times {step}: {kills} kills, {power_cuts} power cuts, {failed} failed");
     }
-    println!("{} of {} ends tried in {:.0?}", tried.len(), cuts.len(), since.elapsed());
+    println!("{} of {} crash points tried in {:.0?}", tried.len(), cuts.len(), since.elapsed());
     let failed: Vec<_> =
         tried.into_iter().filter_map(|(_, tried)| tried.err()).map(|error| format!("{error:#}")).collect();
     if !failed.is_empty() {
         let kept = dir.keep();
-        panic!("{} ends failed; what is left is in {}: {failed:#?}", failed.len(), kept.display());
+        panic!("{} crash points failed; the disk contents are kept in {}: {failed:#?}", failed.len(), kept.display());
     }
 }

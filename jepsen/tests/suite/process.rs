@@ -105,7 +105,7 @@ impl Actor {
 
     /// A call failed: it may be tried at another node, or the test has found something.
     async fn elsewhere(&mut self, error: &Error) {
-        assert!(error.is_retryable(), "refused for good: {error}");
+        assert!(error.is_retryable(), "non-retryable error: {error}");
         self.client = None;
         tokio::time::sleep(PAUSE).await;
     }
@@ -357,7 +357,7 @@ async fn replicas_that_agree(cluster: &Cluster) -> u64 {
                 return nodes[0].values().map(|replica| replica.events).sum();
             }
         }
-        assert!(since.elapsed() < END_MAX, "the replicas did not come together: {found:?}");
+        assert!(since.elapsed() < END_MAX, "the replicas did not converge: {found:?}");
         tokio::time::sleep(PAUSE).await;
     }
 }
@@ -390,7 +390,7 @@ async fn nothing_acknowledged_is_lost_or_doubled_whoever_is_killed() {
     // Shown when the test fails.
     println!("GALOO_CHAOS_SEED={seed} GALOO_CHAOS_SECONDS={seconds}");
     let mut rng = Rng::new(seed);
-    let dir = tempfile::tempdir().expect("a folder");
+    let dir = tempfile::tempdir().expect("a directory");
     let mut cluster = process::start(dir.path(), NODES, CONFIG).await.expect("three nodes");
     let nodes: Vec<_> = (0..NODES).map(|node| cluster.grpc(node)).collect();
     let client = Client::connect(&nodes[0]).await.expect("connects");

@@ -56,7 +56,7 @@ fn run_all(seeds: &[u64], scenario: Option<&'static Scenario>) -> Vec<Report> {
         let scenario = scenario.map(|scenario| format!(" --scenario {}", scenario.name)).unwrap_or_default();
         println!("seed {seed}: {failure}\n  galoo-jepsen sim --from {seed} --seeds 1{scenario}");
     }
-    assert!(failed.is_empty(), "{} seeds broke promises, see above", failed.len());
+    assert!(failed.is_empty(), "{} seeds failed, see above", failed.len());
     results.into_iter().filter_map(|(_, result)| result.ok()).collect()
 }
 
@@ -75,11 +75,11 @@ fn seeds_keep_all_promises() {
     // A simulation in which nothing happens proves nothing.
     assert!(all.acknowledged > 50 * count && all.reads > 10 * count && all.crashes > 3 * count, "too little happens");
     assert!(all.leased > 10 * count && all.asked > count, "too few reads under a lease, or without one");
-    assert!(all.is_hibernating > 10 * count && all.asleep > count, "too few groups sleep, or are read while they do");
+    assert!(all.is_hibernating > 10 * count && all.asleep > count, "too few hibernations, or reads during one");
     assert!(all.games > count, "too few games");
     assert!(all.terms > 3 * count && all.snapshots > count, "too few leaders or snapshots");
-    assert!(all.rebuilds > count, "too few states are replaced");
-    assert!(all.changes > count, "too few members change");
+    assert!(all.rebuilds > count, "too few rebuilds");
+    assert!(all.changes > count, "too few membership changes");
     assert!(all.splits > count / 2, "too few shards are split");
 }
 
@@ -114,7 +114,7 @@ fn fresh_seeds_keep_all_promises() {
 fn a_seed_is_a_run() {
     for seed in 1_000..tier::pick(1_003, 1_006) {
         let run = || run(seed, &Settings::default());
-        assert_eq!(run(), run(), "seed {seed} differs from itself");
+        assert_eq!(run(), run(), "seed {seed} is not deterministic");
     }
 }
 

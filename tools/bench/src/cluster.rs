@@ -198,7 +198,7 @@ impl SimulatedCluster {
                 return figures;
             }
             figures.minute += 1;
-            assert!(figures.minute < MINUTES_MAX, "{name}: no end after {MINUTES_MAX} minutes");
+            assert!(figures.minute < MINUTES_MAX, "{name}: not converged after {MINUTES_MAX} minutes");
             self.pull();
         }
     }

@@ -158,9 +158,9 @@ impl BenchShard {
         self.index += 1;
         let outcomes = self.shard.apply(self.index, &[command])?;
         match outcomes.into_iter().next().and_then(|outcome| outcome.result) {
-            Some(outcome::Result::Rejected(rejection)) => bail!("rejected: {rejection:?}"),
+            Some(outcome::Result::Rejected(rejection)) => bail!("command rejected: {rejection:?}"),
             Some(_) => Ok(()),
-            None => bail!("a command without an outcome"),
+            None => bail!("command returned no outcome"),
         }
     }
 
@@ -200,14 +200,14 @@ impl BenchShard {
                     merge_segments(&self.files, view.shard(), KEYSPACE, inputs, &RetainFilter::ALL, &mut |_| {
                         Step::Continue
                     })?;
-                commit_merge(&self.engine, KEYSPACE, inputs, &merged.context("nobody cancels")?)?;
+                commit_merge(&self.engine, KEYSPACE, inputs, &merged.context("the merge was cancelled")?)?;
             }
         }
     }
 
     fn view(&self) -> Result<View> {
         let view = View::open(self.engine.snapshot(), KEYSPACE, self.files.clone())?;
-        view.context("an empty keyspace")
+        view.context("the keyspace is empty")
     }
 }
 
@@ -467,12 +467,12 @@ fn read(players: u64, folder: &Path) -> Result<Json> {
         (0..READS).try_for_each(|place| read(&order(place)))?;
         Ok(READS as f64 / begin.elapsed().as_secs_f64())
     };
-    let gets = rate(&|player| bare.get(player)?.map(drop).context("a row"))?;
+    let gets = rate(&|player| bare.get(player)?.map(drop).context("row not found"))?;
     let query = Selection::Cell("s", "name").into();
     let engine = driven.engine.as_ref();
     let newest = |player: &str| galoo_storage::view::newest(engine, KEYSPACE, player, "s", "name");
-    let reads = rate(&|player| newest(player)?.unwrap_or_default().pop().map(drop).context("a cell"))?;
-    let of_views = rate(&|player| driven.view()?.cells(player, &query)?.pop().map(drop).context("a cell"))?;
+    let reads = rate(&|player| newest(player)?.unwrap_or_default().pop().map(drop).context("cell not found"))?;
+    let of_views = rate(&|player| driven.view()?.cells(player, &query)?.pop().map(drop).context("cell not found"))?;
     Ok(json!({ "gets_per_second": gets, "reads_per_second": reads, "reads_of_views_per_second": of_views }))
 }
 
@@ -516,7 +516,7 @@ fn read_ranges(driven: &BenchShard, players: u64) -> Result<Json> {
         )?;
         micros.push(begin.elapsed().as_secs_f64() * 1e6);
         if page.events.len() < RANGE_EVENTS as usize {
-            bail!("{player} has {} events", page.events.len());
+            bail!("{player} has {} events, expected {RANGE_EVENTS}", page.events.len());
         }
     }
     micros.sort_unstable_by(f64::total_cmp);

@@ -83,14 +83,14 @@ pub async fn run(args: Failover) -> anyhow::Result<serde_json::Value> {
             }
         }
         if killed.is_none() && began.elapsed() >= WARM_UP {
-            ensure!(acknowledged > 0, "nothing is acknowledged while the leader lives");
+            ensure!(acknowledged > 0, "no write was acknowledged before the leader was killed");
             let status = Command::new("kill").args(["-9", &args.kill.to_string()]).status()?;
-            ensure!(status.success(), "the leader's process cannot be killed");
+            ensure!(status.success(), "failed to kill the leader process");
             killed = Some(Instant::now());
         }
         ensure!(killed.is_none_or(|killed| killed.elapsed() < FAILOVER_MAX), "no leader within {FAILOVER_MAX:?}");
         let (channel, game, since) = (channel.clone(), args.game.clone(), Instant::now());
         under_way.push(async move { (since, write(channel, game, number).await) });
     }
-    unreachable!("it ends when a write is acknowledged, or too late")
+    unreachable!("the loop ends only with an acknowledged write or a timeout")
 }

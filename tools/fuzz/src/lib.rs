@@ -61,8 +61,8 @@ fn golden() -> impl Iterator<Item = (Family, Vec<u8>, Vec<u8>)> {
 static INSPECTOR: LazyLock<Inspector> = LazyLock::new(|| {
     let (engine, mut batch) = (MemoryEngine::default(), WriteBatch::default());
     golden().for_each(|(family, key, value)| batch.put(family, key, value));
-    engine.write(batch).expect("memory takes it");
-    Inspector::open(Arc::new(engine), [KEYSPACE]).expect("whole rows")
+    engine.write(batch).expect("in-memory write succeeds");
+    Inspector::open(Arc::new(engine), [KEYSPACE]).expect("the golden rows are valid")
 });
 
 /// A row of the engine: family u8 | key length u8 | key | value. Its key, its value and what is in it are decoded: cells,
@@ -76,14 +76,14 @@ fn rows(bytes: &[u8]) {
 
 /// A block of a snapshot without its CRC, which is put right: what it brings is read as rows, or refused.
 fn blocks(bytes: &[u8]) {
-    let dir = tempfile::tempdir().expect("a folder");
+    let dir = tempfile::tempdir().expect("a directory");
     let engine = Arc::new(MemoryEngine::default());
-    let files = Arc::new(SegmentFiles::new(dir.path()).expect("a folder"));
-    let mut import = Import::new(engine.clone(), KEYSPACE, Some(files)).expect("is empty");
+    let files = Arc::new(SegmentFiles::new(dir.path()).expect("a directory"));
+    let mut import = Import::new(engine.clone(), KEYSPACE, Some(files)).expect("the keyspace is empty");
     let block = [bytes, &crc32fast::hash(bytes).to_le_bytes()].concat();
     let before = count(engine.as_ref());
     if import.take(&block).is_err() {
-        assert_eq!(count(engine.as_ref()), before, "a block that was refused left rows");
+        assert_eq!(count(engine.as_ref()), before, "a rejected block left rows behind");
     }
     let _ = import.finish_shard(galoo_proto::ShardId(5), 1);
 }
@@ -92,8 +92,8 @@ fn count(engine: &MemoryEngine) -> usize {
     let range = key::keyspace_range(KEYSPACE);
     let mut count = 0;
     for family in Family::ALL {
-        let mut rows = engine.rows(family, &range.start..&range.end, Direction::Forward).expect("memory reads");
-        while rows.next().expect("memory reads").is_some() {
+        let mut rows = engine.rows(family, &range.start..&range.end, Direction::Forward).expect("in-memory read succeeds");
+        while rows.next().expect("in-memory read succeeds").is_some() {
             count += 1;
         }
     }
@@ -133,8 +133,8 @@ fn properties(bytes: &[u8]) {
     let Ok(kinds) = properties::check(json) else { return };
     let mut members = Vec::new();
     for member in properties::members(json) {
-        let (name, raw) = member.expect("it was checked");
-        let value = Property::parse(raw).expect("it was checked");
+        let (name, raw) = member.expect("the properties were validated");
+        let value = Property::parse(raw).expect("the properties were validated");
         let mut written = String::new();
         value.write_json(&mut written);
         assert_eq!(Property::parse(&written).as_ref(), Some(&value), "{raw}");
@@ -155,9 +155,9 @@ fn lines(bytes: &[u8]) {
         event_type: named("e"),
         event_id: Some(named("i")),
     };
-    let mut mapping = Mapping::new(fields).expect("names");
+    let mut mapping = Mapping::new(fields).expect("the field names are valid");
     if let Ok(event) = mapping.map(bytes) {
-        properties::check(&event.properties).expect("the store takes what an import gives it");
+        properties::check(&event.properties).expect("an imported event has valid properties");
         assert!(!event.player_id.is_empty() && !event.event_type.is_empty());
     }
     drop(galoo_import::detect::detect(MappingOptions::default(), [bytes]));
@@ -190,7 +190,7 @@ mod tests {
         golden()
             .filter(|(family, ..)| *family == Family::Producers)
             .for_each(|(family, key, value)| batch.put(family, key, value));
-        engine.write(batch).expect("memory takes it");
+        engine.write(batch).expect("in-memory write succeeds");
         let export = Export::of_rows(engine.snapshot(), KEYSPACE).with_block_bytes(200);
         let block = export.block(&[]).expect("reads");
         seeds.push(("blocks", "rows".to_owned(), block[..block.len() - 4].to_vec()));
@@ -229,10 +229,10 @@ mod tests {
         for (target, name, bytes) in seeds() {
             let path = Path::new(CORPUS).join(target).join(name);
             if std::env::var_os("GALOO_BLESS").is_some() {
-                fs::create_dir_all(path.parent().expect("a folder")).expect("makes");
+                fs::create_dir_all(path.parent().expect("a directory")).expect("makes");
                 fs::write(&path, &bytes).expect("writes");
             }
-            assert!(fs::read(&path).is_ok_and(|known| known == bytes), "{} is another", path.display());
+            assert!(fs::read(&path).is_ok_and(|known| known == bytes), "{} is out of date", path.display());
         }
         let mut files = 0;
         for (name, target) in TARGETS {

@@ -174,7 +174,7 @@ impl Cluster {
 
     /// Asks a node to end, and returns how it did.
     pub async fn stop(&mut self, node: usize) -> Result<ExitStatus> {
-        let process = self.running[node].take().with_context(|| format!("node {node} does not run"))?;
+        let process = self.running[node].take().with_context(|| format!("node {node} is not running"))?;
         process.stop().await
     }
 
@@ -187,7 +187,7 @@ impl Cluster {
 
     /// Gives a node that does not run other ports.
     pub fn relocate(&mut self, node: usize) -> Result<()> {
-        assert!(self.running[node].is_none(), "node {node} runs where it is");
+        assert!(self.running[node].is_none(), "cannot change the ports of running node {node}");
         let addresses = free_addresses(3)?;
         let at = &mut self.nodes[node];
         (at.grpc, at.pg, at.http) = (addresses[0], addresses[1], addresses[2]);
@@ -200,7 +200,7 @@ impl Cluster {
     }
 
     fn process(&mut self, node: usize) -> Result<&mut Process> {
-        self.running[node].as_mut().with_context(|| format!("node {node} does not run"))
+        self.running[node].as_mut().with_context(|| format!("node {node} is not running"))
     }
 
     /// The number of a node's process, while it runs.
@@ -257,7 +257,7 @@ impl Cluster {
             Some((shard["shard"].as_u64()?, Replica { applied, events, checksum }))
         };
         let replicas = shards.as_array().and_then(|shards| shards.iter().map(replica).collect());
-        replicas.with_context(|| format!("checksums that cannot be read: {shards}"))
+        replicas.with_context(|| format!("invalid checksum output: {shards}"))
     }
 }
 

@@ -17,7 +17,7 @@ const COMMAND_MAX: Duration = Duration::from_secs(1_200);
 pub async fn output(mut command: Command, run_max: Duration) -> Result<Output> {
     command.stdin(Stdio::null()).kill_on_drop(true);
     let ended = tokio::time::timeout(run_max, command.output()).await;
-    let ended = ended.with_context(|| format!("{:?} still ran after {run_max:?}", command.as_std()))?;
+    let ended = ended.with_context(|| format!("{:?} timed out after {run_max:?}", command.as_std()))?;
     ended.with_context(|| format!("cannot run {:?}", command.as_std()))
 }
 

@@ -40,11 +40,11 @@ impl Process {
     ///
     /// Its lines are read on the Tokio runtime that this is called in.
     pub fn start(mut command: Command, log: &Path) -> Result<Self> {
-        let file = File::options().create(true).append(true).open(log).context("a process's log")?;
+        let file = File::options().create(true).append(true).open(log).context("cannot open the process log")?;
         command.stdin(Stdio::null()).stdout(Stdio::piped()).stderr(file);
         let mut child = command.spawn().with_context(|| format!("cannot start {command:?}"))?;
-        let id = child.id().context("a process without an id")?;
-        let stdout = child.stdout.take().context("a process's output")?;
+        let id = child.id().context("the child process has no id")?;
+        let stdout = child.stdout.take().context("the child process has no stdout")?;
         let (sender, lines) = mpsc::channel(LINES_MAX);
         tokio::spawn(async move {
             let mut from = BufReader::new(stdout).lines();
@@ -74,17 +74,17 @@ impl Process {
             Ok(Some(line)) => Ok(line),
             Ok(None) => {
                 let ended = tokio::time::timeout(KILL_MAX, self.child.wait()).await;
-                let how = ended.map_or("closed its output".to_owned(), |ended| format!("ended ({ended:?})"));
-                bail!("process {} {how} and did not say {begin:?}; {}", self.id, self.end_of_log())
+                let how = ended.map_or("closed its output".to_owned(), |ended| format!("exited ({ended:?})"));
+                bail!("process {} {how} and did not print {begin:?}; {}", self.id, self.end_of_log())
             }
-            Err(_) => bail!("process {} did not say {begin:?} in {STARTUP_TIMEOUT:?}; {}", self.id, self.end_of_log()),
+            Err(_) => bail!("process {} did not print {begin:?} within {STARTUP_TIMEOUT:?}; {}", self.id, self.end_of_log()),
         }
     }
 
     /// Fails when it has ended by itself.
     pub fn runs(&mut self) -> Result<()> {
         match self.child.try_wait()? {
-            Some(status) => bail!("process {} ended by itself: {status}; {}", self.id, self.end_of_log()),
+            Some(status) => bail!("process {} exited unexpectedly: {status}; {}", self.id, self.end_of_log()),
             None => Ok(()),
         }
     }
@@ -98,7 +98,7 @@ impl Process {
     /// Waits until it has ended.
     pub async fn gone(mut self) -> Result<ExitStatus> {
         let ended = tokio::time::timeout(KILL_MAX, self.child.wait()).await;
-        Ok(ended.with_context(|| format!("process {} does not end", self.id))??)
+        Ok(ended.with_context(|| format!("process {} did not exit within {KILL_MAX:?}", self.id))??)
     }
 
     /// Asks it to end (SIGTERM), and returns how it did.
@@ -111,7 +111,7 @@ impl Process {
             bail!("kill -TERM {}: {sent}", self.id);
         }
         let ended = tokio::time::timeout(STOP_MAX, self.child.wait()).await;
-        Ok(ended.with_context(|| format!("process {} lives {STOP_MAX:?} after SIGTERM", self.id))??)
+        Ok(ended.with_context(|| format!("process {} did not exit within {STOP_MAX:?} of SIGTERM", self.id))??)
     }
 
     /// The end of its log, for a person to read.
@@ -140,7 +140,7 @@ impl Drop for Process {
 pub(crate) fn end_of(log: &Path) -> String {
     let text = std::fs::read(log).unwrap_or_default();
     let end = String::from_utf8_lossy(&text[text.len().saturating_sub(LOG_SHOWN_BYTES_MAX)..]).into_owned();
-    format!("{} ends:\n{end}", log.display())
+    format!("last lines of {}:\n{end}", log.display())
 }
 
 #[cfg(test)]
@@ -159,7 +159,7 @@ mod tests {
 
     #[tokio::test]
     async fn a_process_is_heard_and_ends_with_its_handle() {
-        let dir = tempfile::tempdir().expect("folder");
+        let dir = tempfile::tempdir().expect("a directory");
         let log = dir.path().join("log");
         let mut process = shell("echo wrong >&2; echo one; echo two 2; exec sleep 1000", &log);
         assert_eq!(process.says("two").await.expect("says it"), "two 2");
@@ -171,7 +171,7 @@ mod tests {
 
         let mut ended = shell("echo broken >&2; exit 3", &log);
         let error = ended.says("ready").await.expect_err("says nothing").to_string();
-        assert!(error.contains("did not say \"ready\"") && error.contains("broken"), "{error}");
+        assert!(error.contains("did not print \"ready\"") && error.contains("broken"), "{error}");
         assert!(ended.gone().await.expect("ends").code() == Some(3));
     }
 
@@ -181,11 +181,11 @@ mod tests {
     #[tokio::test]
     async fn a_panic_that_nobody_hears_ends_every_process() {
         if std::env::var_os(PANICS).is_some() {
-            let dir = tempfile::tempdir().expect("folder");
+            let dir = tempfile::tempdir().expect("a directory");
             let log = dir.path().join("log");
             let processes = [(); 2].map(|()| shell("exec sleep 1000", &log));
             println!("process {}\nprocess {}", processes[0].id(), processes[1].id());
-            panic!("as it is meant");
+            panic!("deliberate panic");
         }
         let (unheard, errors) = std::io::pipe().expect("a pipe");
         drop(unheard);
@@ -202,7 +202,7 @@ mod tests {
 
     #[tokio::test]
     async fn a_process_is_asked_to_end_or_killed() {
-        let dir = tempfile::tempdir().expect("folder");
+        let dir = tempfile::tempdir().expect("a directory");
         let log = dir.path().join("log");
         let script = "trap 'exit 0' TERM; echo ready; while :; do sleep 0.01; done";
         let mut polite = shell(script, &log);

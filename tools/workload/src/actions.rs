@@ -72,7 +72,7 @@ impl Simulation {
     fn add_item(&mut self, player: u32, item: usize, count: i64) {
         let owned = &mut self.players[player as usize].inventory[item];
         let after = i64::from(*owned) + count;
-        *owned = u32::try_from(after).unwrap_or_else(|_| panic!("{after} of an item are owned"));
+        *owned = u32::try_from(after).unwrap_or_else(|_| panic!("item count {after} is out of range"));
         self.session(player).changes.items[item] += count;
     }
 

@@ -51,9 +51,9 @@ fn main() -> anyhow::Result<()> {
             }
         }
         let seconds = started.elapsed().as_secs_f64();
-        #[expect(clippy::cast_precision_loss, reason = "figures for people")]
+        #[expect(clippy::cast_precision_loss, reason = "approximate statistics")]
         let (rate, mean) = (events as f64 / seconds, bytes as f64 / events as f64);
-        eprintln!("{events} events of {mean:.0} bytes, {changes} changes of state, {seconds:.2} s, {rate:.0} events/s");
+        eprintln!("{events} events of {mean:.0} bytes, {changes} state changes, {seconds:.2} s, {rate:.0} events/s");
         return Ok(());
     }
     let mut out = BufWriter::with_capacity(1 << 20, std::io::stdout().lock());

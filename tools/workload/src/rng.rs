@@ -38,7 +38,7 @@ impl Rng {
 
     /// Returns a number below `end`, which is not 0 (Lemire's multiplication; its bias is below `end` / 2^64).
     pub fn below(&mut self, end: u64) -> u64 {
-        assert!(end > 0, "a number below 0 was asked for");
+        assert!(end > 0, "the upper bound must be positive");
         let product = u128::from(self.next_u64()) * u128::from(end);
         u64::try_from(product >> 64).unwrap_or(u64::MAX)
     }

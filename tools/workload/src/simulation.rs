@@ -164,7 +164,7 @@ impl Simulation {
 
     /// Records that `player` did something; there is room for it.
     pub(crate) fn emit(&mut self, player: u32, at_ms: i64, event_type: &str, properties: String) {
-        assert!(self.room > 0, "an event above the {} asked for", self.config.events);
+        assert!(self.room > 0, "generated more than the {} requested events", self.config.events);
         self.room -= 1;
         let player = &mut self.players[player as usize];
         if let Some(session) = &mut player.session {
@@ -194,7 +194,7 @@ impl Simulation {
             return;
         }
         let ahead = usize::try_from(at_ms.div_euclid(MINUTE_MS) - self.minute).unwrap_or(usize::MAX);
-        assert!(ahead < RING_MINUTES, "an action {ahead} minutes ahead; the ring holds {RING_MINUTES}");
+        assert!(ahead < RING_MINUTES, "action is {ahead} minutes ahead; the limit is {RING_MINUTES}");
         self.ring[ahead].push(Action { at_ms, order: self.scheduled, player, deed });
         self.scheduled += 1;
         self.waiting += 1;

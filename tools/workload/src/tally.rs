@@ -122,7 +122,7 @@ impl StateTally {
         if !self.players.contains_key(&change.player_id) {
             self.players.insert(change.player_id.clone(), Cells::new());
         }
-        let cells = self.players.get_mut(&change.player_id).expect("it was just made");
+        let cells = self.players.get_mut(&change.player_id).expect("the player was just inserted");
         for mutation in &change.mutations {
             let name = (mutation.family.clone(), mutation.qualifier.clone());
             match &mutation.change {
@@ -137,10 +137,10 @@ impl StateTally {
                     let cell = cells.entry(name).or_insert(Value { kind: Some(Kind::Int(0)) });
                     match &mut cell.kind {
                         Some(Kind::Int(value)) => *value += by,
-                        other => panic!("an increment of {other:?}"),
+                        other => panic!("cannot increment non-integer value {other:?}"),
                     }
                 }
-                Some(other) => panic!("the simulation does not change state by {other:?}"),
+                Some(other) => panic!("unsupported state change {other:?}"),
             }
         }
     }

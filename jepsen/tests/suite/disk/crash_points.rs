@@ -11,30 +11,30 @@ use galoo_workload::Rng;
 
 /// Steps that must be there, or the test did not see what it is for: who does what to which files, and what for.
 const NAMED: &[(&str, Kind, &str, &str)] = &[
-    ("raft", Kind::Create, "log/#.raftlog", "the log begins a file"),
-    ("raft", Kind::Write, "log/#.raftlog", "the log takes entries"),
+    ("raft", Kind::Create, "log/#.raftlog", "the log creates a file"),
+    ("raft", Kind::Write, "log/#.raftlog", "the log appends entries"),
     ("raft", Kind::Sync, "log/#.raftlog", "the log is synced"),
-    ("background", Kind::Write, "log/#.rewrite", "the log moves old entries"),
-    ("background", Kind::Sync, "log/#.rewrite", "the log syncs what it moved"),
-    ("background", Kind::Remove, "log/#.raftlog", "the log lets a file go"),
+    ("background", Kind::Write, "log/#.rewrite", "the log rewrites old entries"),
+    ("background", Kind::Sync, "log/#.rewrite", "the log syncs rewritten entries"),
+    ("background", Kind::Remove, "log/#.raftlog", "the log deletes a file"),
     ("rocksdb:high", Kind::Write, "data/#.sst", "a flush writes a file"),
     ("rocksdb:high", Kind::Sync, "data/#.sst", "a flush syncs it"),
-    ("rocksdb:high", Kind::Write, "data/MANIFEST-#", "a flush names its files"),
-    ("rocksdb:high", Kind::Sync, "data/MANIFEST-#", "a flush syncs their names"),
+    ("rocksdb:high", Kind::Write, "data/MANIFEST-#", "a flush writes the manifest"),
+    ("rocksdb:high", Kind::Sync, "data/MANIFEST-#", "a flush syncs the manifest"),
     ("rocksdb:low", Kind::Write, "data/#.sst", "the engine's compaction writes a file"),
     ("rocksdb:low", Kind::Sync, "data/#.sst", "the engine's compaction syncs it"),
-    ("rocksdb:low", Kind::Write, "data/MANIFEST-#", "the engine's compaction names its files"),
+    ("rocksdb:low", Kind::Write, "data/MANIFEST-#", "the engine's compaction writes the manifest"),
     ("rocksdb:low", Kind::Remove, "data/#.sst", "the engine's compaction removes old files"),
-    ("galoo", Kind::Rename, "data/#.dbtmp", "the engine opens another manifest"),
-    ("background", Kind::Create, "segments/k#/#.parquet", "the compactor begins a segment"),
+    ("galoo", Kind::Rename, "data/#.dbtmp", "the engine switches the manifest"),
+    ("background", Kind::Create, "segments/k#/#.parquet", "the compactor creates a segment"),
     ("background", Kind::Write, "segments/k#/#.parquet", "the compactor writes a segment"),
     ("background", Kind::Sync, "segments/k#/#.parquet", "the compactor syncs a segment"),
-    ("background", Kind::Create, "segments/k#/merged.parquet", "the merger begins a segment"),
+    ("background", Kind::Create, "segments/k#/merged.parquet", "the merger creates a segment"),
     ("background", Kind::Write, "segments/k#/merged.parquet", "the merger writes a segment"),
     ("background", Kind::Sync, "segments/k#/merged.parquet", "the merger syncs a segment"),
-    ("background", Kind::Sync, "segments/k#", "a segment's name is synced"),
-    ("galoo", Kind::Remove, "segments/k#/#.parquet", "segments that nothing names are removed"),
-    ("galoo", Kind::Remove, "segments/k#", "a dropped game's folder is removed"),
+    ("background", Kind::Sync, "segments/k#", "a segment directory is synced"),
+    ("galoo", Kind::Remove, "segments/k#/#.parquet", "unreferenced segments are removed"),
+    ("galoo", Kind::Remove, "segments/k#", "a dropped game's directory is removed"),
 ];
 
 /// What the engine tells people, and never reads.
@@ -92,7 +92,7 @@ fn name(record: &Record) -> String {
         files = files.replace("/#.", "/merged.");
     }
     let does = match record.kind {
-        Kind::Create | Kind::MakeDir => "makes",
+        Kind::Create | Kind::MakeDir => "creates",
         Kind::Write => "writes",
         Kind::Resize => "resizes",
         Kind::Sync => "syncs",
@@ -125,7 +125,7 @@ pub fn of(journal: &Journal, begin: u64, stretches: &[(&str, Range<u64>)]) -> St
     }
     let is_missing = |what_for: &&str| !steps.keys().any(|step| step.starts_with(&format!("{what_for} (")));
     let missing: Vec<_> = NAMED.iter().map(|named| named.3).filter(is_missing).collect();
-    assert!(missing.is_empty(), "these never happened: {missing:?}");
+    assert!(missing.is_empty(), "required steps are missing from the journal: {missing:?}");
     steps
 }
 

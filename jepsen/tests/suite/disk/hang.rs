@@ -63,22 +63,22 @@ async fn hang(root: &Path) -> Result<()> {
     let (writer, count) = (client.clone(), told.clone());
     let writing = tokio::spawn(async move { write(&writer, &count).await });
     let refused = || cluster.metric(0, "galoo_refused_total{reason=\"memtables\"}");
-    wait_until("writes are refused", async || Ok(refused().await? > 0.0)).await?;
+    wait_until("writes are rejected", async || Ok(refused().await? > 0.0)).await?;
     let at = told.load(Ordering::Relaxed);
-    ensure!((1..BATCHES).contains(&at), "refused behind batch {at}");
+    ensure!((1..BATCHES).contains(&at), "rejected after batch {at}");
     // It goes on as long as it lasts, and nothing else waits for it.
     let before = refused().await?;
-    wait_until("writes are refused again", async || Ok(refused().await? > before + 1.0)).await?;
+    wait_until("writes are rejected again", async || Ok(refused().await? > before + 1.0)).await?;
     let read = tokio::time::timeout(READ_MAX, client.get(calls::count_of(GAME, COUNTER))).await;
     ensure!(read.context("a read waits for the disk")??.is_empty());
     let stopped = cluster.metric(0, "galoo_engine_writes_stopped").await?;
-    ensure!(stopped == 0.0, "RocksDB holds writes up");
+    ensure!(stopped == 0.0, "RocksDB has stopped writes");
     let held = cluster.metric(0, "galoo_memory_bytes{part=\"memtables\"}").await?;
     let budget = cluster.metric(0, "galoo_memory_limit_bytes{part=\"memtables\"}").await?;
     ensure!(held > 2.0 * budget, "memtables hold {held} of {budget}");
-    ensure!(told.load(Ordering::Relaxed) == at, "stored while it was refused");
+    ensure!(told.load(Ordering::Relaxed) == at, "a batch was acknowledged during the stall");
     fs::remove_file(&hang)?;
-    tokio::time::timeout(WAIT_MAX, writing).await.context("writes do not go on")???;
+    tokio::time::timeout(WAIT_MAX, writing).await.context("writes did not resume")???;
     check(&cluster).await?;
     cluster.kill(&[0]).await?;
     cluster.start_again(&[0]).await?;
@@ -87,8 +87,8 @@ async fn hang(root: &Path) -> Result<()> {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn a_disk_that_hangs_holds_up_nobody_but_writers() {
-    let dir = tempfile::tempdir().expect("a folder");
-    let root = fs::canonicalize(dir.path()).expect("a folder without links");
+    let dir = tempfile::tempdir().expect("a directory");
+    let root = fs::canonicalize(dir.path()).expect("a canonical path");
     hang(&root).await.expect("a disk that hangs");
 }
 
@@ -109,12 +109,12 @@ async fn hang_follower(root: &Path) -> Result<()> {
     write(&client, &AtomicU64::default()).await?;
     for node in 0..HANGING {
         let refused = cluster.metric(node, "galoo_refused_total{reason=\"memtables\"}").await?;
-        ensure!(refused == 0.0, "node {node} refused {refused} writes for another's disk");
+        ensure!(refused == 0.0, "node {node} rejected {refused} writes because of another node's disk");
     }
     let events = |status: &StatusResponse| status.shards.iter().map(|shard| shard.events).sum::<u64>();
     let behind = Client::connect(&cluster.grpc(HANGING)).await?.status().await?;
     let ahead = client.status().await?;
-    ensure!(events(&behind) < events(&ahead), "the disk that hangs holds nothing up");
+    ensure!(events(&behind) < events(&ahead), "the follower with the hanging disk does not lag");
     fs::remove_file(&hang)?;
     let all_alike = async || {
         let mut replicas = Vec::new();
@@ -129,7 +129,7 @@ async fn hang_follower(root: &Path) -> Result<()> {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn a_followers_disk_that_hangs_holds_up_nobody_else() {
-    let dir = tempfile::tempdir().expect("a folder");
-    let root = fs::canonicalize(dir.path()).expect("a folder without links");
+    let dir = tempfile::tempdir().expect("a directory");
+    let root = fs::canonicalize(dir.path()).expect("a canonical path");
     hang_follower(&root).await.expect("a follower whose disk hangs");
 }

@@ -1,4 +1,4 @@
-//! A game that ends while it is recorded: its events get too old, and go as whole segments; others come, and it is dropped.
+//! A game that ends while it is recorded: its events expire, and go as whole segments; others come, and it is dropped.
 //!
 //! Wherever the node ends meanwhile: what was acknowledged is there until it was to go, what went does not return, and the
 //! game is there whole or not at all. Its rollup holds what went too.
@@ -96,7 +96,7 @@ impl RetentionWorkload {
 
     /// Stretches of the journal in which something goes.
     pub fn stretches(&self) -> [(&'static str, Range<u64>); 2] {
-        [("events get too old", self.altered..self.emptied), ("a game is dropped", self.dropping..self.gone)]
+        [("events expire", self.altered..self.emptied), ("a game is dropped", self.dropping..self.gone)]
     }
 
     /// Its files in a data folder.
@@ -109,12 +109,12 @@ impl RetentionWorkload {
     /// Compares a node with what was known while the journal was so long, and returns the ids of the events that are there.
     pub async fn check(&self, cluster: &Cluster, client: &Client, position: u64) -> Result<BTreeSet<String>> {
         if !client.list_games().await?.iter().any(|game| game.name == SEASON) {
-            ensure!(position > self.dropping, "the season is gone before anybody dropped it");
+            ensure!(position > self.dropping, "the season game is missing before it was dropped");
             let left = self.files(&cluster.nodes()[0].data)?;
-            ensure!(left.is_empty(), "the season is gone and left {left:?}");
+            ensure!(left.is_empty(), "the dropped season game left {left:?}");
             return Ok(BTreeSet::new());
         }
-        ensure!(position < self.dropped, "the season was dropped and came back");
+        ensure!(position < self.dropped, "the dropped season game reappeared");
         let mut appends = Appends::default();
         let old = self.old.iter().filter(|_| position < self.expired);
         old.chain(&self.young).for_each(|id| appends.sent(id));
@@ -124,7 +124,7 @@ impl RetentionWorkload {
         let wrong = appends.check(stored.values().map(String::as_str)).err().unwrap_or_default();
         ensure!(wrong.is_empty(), "{} events of the season are wrong: {:?}", wrong.len(), &wrong[..wrong.len().min(5)]);
         let cells = client.get(calls::count_of(SEASON, COUNTER)).await?;
-        ensure!(cells.len() == 1, "the season's state is gone, and its events are not");
+        ensure!(cells.len() == 1, "the season game has events but no player state");
         let sum = format!("SELECT sum(events) AS events FROM {TABLE}");
         let sum = ["sql", "--game", SEASON, "--addr", &cluster.grpc(0), "-c", &sum];
         let counted = cluster.galoo().json(&sum).await?["events"].as_u64().context("a sum")?;

@@ -46,7 +46,7 @@ async fn slow(root: &Path) -> Result<()> {
         anyhow::Ok(())
     });
     let leads = async |id| node(&cluster, id).await?["leads"].as_u64().context("how many shards it leads");
-    wait_until("every node leads something", async || {
+    wait_until("every node leads a shard", async || {
         Ok(leads(1).await? > 0 && leads(2).await? > 0 && leads(3).await? > 0)
     })
     .await?;

@@ -95,7 +95,7 @@ impl Workload {
         ensure!((counted..=self.increments).contains(&count), "the counter is {count}; {counted} was acknowledged");
         let (game, table) = (GAME.to_owned(), TABLE.to_owned());
         let verified = client.verify_rollup(VerifyRollupRequest { game, table, ..Default::default() }).await?;
-        ensure!(verified.different == 0, "{} buckets of the rollup are not what the events give", verified.different);
+        ensure!(verified.different == 0, "{} rollup buckets differ from the raw events", verified.different);
         // What was forgotten is in the rollup until it is taken out of it, and then it is not; that it is forgotten may
         // not have been told yet.
         let gone = self.sent.keys().filter(|id| id.ends_with(FORGOTTEN_SUFFIX)).count() as u64;
@@ -106,7 +106,7 @@ impl Workload {
             verified.events
         );
         let damaged = client.status().await?.damaged;
-        ensure!(damaged.is_empty(), "reported damaged: {damaged:?}");
+        ensure!(damaged.is_empty(), "corruption reported: {damaged:?}");
         Ok(())
     }
 }
