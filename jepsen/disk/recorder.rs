@@ -1,10 +1,10 @@
-//! A library for `LD_PRELOAD` that records what a process does to a folder: every write, rename and removal, and every
-//! `fsync` that ended. `galoo_jepsen::disk` makes of its journal what a power cut could have left.
+//! An `LD_PRELOAD` library that records every write, rename, removal and completed `fsync` in one directory.
+//! `galoo_jepsen::disk` replays the journal to reconstruct the states that a power loss could have left.
 //!
-//! It stands in front of the C library's functions and calls the system itself. Changes of the folder are made one at a
-//! time, so that the journal has the order in which they happened; syncs run beside them. Which file a descriptor means is
-//! asked of the system each time, so that copies of descriptors and renames need no care. Not seen are writes through
-//! memory maps, io_uring and the C library's own streams: the store has none of them on files that matter.
+//! The library interposes C library functions and issues the system calls itself. Changes to the directory are
+//! serialized, so the journal has them in their true order; syncs run concurrently with them. Each call resolves its
+//! descriptor through `/proc`, so duplicated descriptors and renames need no tracking. Writes through memory maps,
+//! io_uring and C stdio streams are not recorded; Galoo uses none of them for files that matter to recovery.
 #![allow(unsafe_code, reason = "interposes C library functions")]
 #![allow(clippy::missing_safety_doc, reason = "same safety contracts as the C functions they replace")]
 
@@ -22,34 +22,34 @@ use std::{
 use journal::{DIR_VARIABLE, HANG_VARIABLE, JOURNAL_VARIABLE, Kind, Record};
 use libc::{iovec, mode_t, off64_t, size_t, ssize_t, syscall};
 
-/// Paths are as long as this at most.
+/// Maximum length of a path.
 const PATH_BYTES_MAX: usize = 4_096;
-/// Names of threads are as long as this at most, with a zero behind them.
+/// Maximum length of a thread name, including the terminating NUL.
 const WORKER_BYTES_MAX: usize = 16;
 
-/// Between two looks whether a disk still hangs.
+/// Interval between checks of whether the disk still hangs.
 const HANG_STEP: Duration = Duration::from_millis(5);
-/// What a disk hangs for.
+/// Suffix of the files whose writes hang.
 const HANGS_FOR: &str = ".sst";
 
 struct Recorder {
     dir: PathBuf,
     hang: Option<PathBuf>,
     journal: c_int,
-    /// Bytes of the journal.
+    /// Length of the journal in bytes. The lock also serializes changes to the directory.
     position: Mutex<u64>,
 }
 
-/// None when the process was not told what to record.
+/// `None` if the environment does not name both a directory and a journal.
 static RECORDER: LazyLock<Option<Recorder>> = LazyLock::new(|| {
     let (dir, journal) = (std::env::var_os(DIR_VARIABLE)?, std::env::var_os(JOURNAL_VARIABLE)?);
     let mut path = journal.into_vec();
     path.push(0);
     let flags = libc::O_CREAT | libc::O_APPEND | libc::O_WRONLY | libc::O_CLOEXEC;
-    // SAFETY: the path ends with a zero.
+    // SAFETY: the path is NUL-terminated.
     let journal = unsafe { syscall(libc::SYS_openat, libc::AT_FDCWD, path.as_ptr(), flags, 0o644) };
     assert!(journal >= 0, "failed to open the journal");
-    // SAFETY: a descriptor of a file.
+    // SAFETY: the call takes no pointers.
     let position = unsafe { syscall(libc::SYS_lseek, journal, 0, libc::SEEK_END) };
     let position = Mutex::new(u64::try_from(position).expect("failed to seek to the end of the journal"));
     let hang = std::env::var_os(HANG_VARIABLE).map(PathBuf::from);
@@ -61,7 +61,7 @@ impl Recorder {
         self.position.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
-    /// Returns when the disk takes a write to a file.
+    /// Blocks while writes to `path` are set to hang.
     fn wait(&self, path: &str) {
         let hangs = || self.hang.as_ref().is_some_and(|hang| hang.exists());
         while path.ends_with(HANGS_FOR) && hangs() {
@@ -69,7 +69,7 @@ impl Recorder {
         }
     }
 
-    /// Where in the folder a path is, if it is.
+    /// Returns `path` relative to the recorded directory, or `None` if it is outside.
     fn inside(&self, path: &Path) -> Option<String> {
         Some(path.strip_prefix(&self.dir).ok()?.to_str()?.to_owned())
     }
@@ -78,7 +78,7 @@ impl Recorder {
         let bytes = Record { kind, number, path, data, worker: worker() }.encode();
         let mut rest = &bytes[..];
         while !rest.is_empty() {
-            // SAFETY: the bytes live.
+            // SAFETY: `rest` is valid for reads of its length.
             let written = unsafe { syscall(libc::SYS_write, self.journal, rest.as_ptr(), rest.len()) };
             assert!(written > 0, "failed to write the journal");
             rest = &rest[written as usize..];
@@ -87,27 +87,27 @@ impl Recorder {
     }
 }
 
-/// The name of the thread that calls.
+/// Returns the name of the calling thread.
 fn worker() -> String {
     let mut name = [0_u8; WORKER_BYTES_MAX];
-    // SAFETY: the buffer is as long as the system says that a name is.
+    // SAFETY: the buffer has the 16 bytes that `PR_GET_NAME` requires.
     unsafe { syscall(libc::SYS_prctl, libc::PR_GET_NAME, name.as_mut_ptr()) };
     name.iter().take_while(|byte| **byte != 0).map(|byte| char::from(*byte)).collect()
 }
 
-/// The file that a descriptor means.
+/// Returns the path that a file descriptor refers to.
 fn path_of(fd: c_int) -> Option<PathBuf> {
     let link = format!("/proc/self/fd/{fd}\0");
     let mut path = vec![0; PATH_BYTES_MAX];
-    // SAFETY: the link ends with a zero, and the buffer is as long as it says.
+    // SAFETY: `link` is NUL-terminated, and `path` is valid for writes of its length.
     let bytes = unsafe { syscall(libc::SYS_readlinkat, libc::AT_FDCWD, link.as_ptr(), path.as_mut_ptr(), path.len()) };
     path.truncate(usize::try_from(bytes).ok()?);
     Some(OsString::from_vec(path).into())
 }
 
-/// An absolute path without `.` and `..`; links are not followed, the folder has none.
+/// Returns the absolute path without `.` and `..`. Symbolic links are not resolved; the recorded directory has none.
 unsafe fn path_at(dir: c_int, path: *const c_char) -> Option<PathBuf> {
-    // SAFETY: as the caller of the C function says.
+    // SAFETY: the caller of the C function passes a NUL-terminated path.
     let path = Path::new(OsStr::from_bytes(unsafe { CStr::from_ptr(path) }.to_bytes()));
     let start = match (path.is_absolute(), dir) {
         (true, _) => PathBuf::new(),
@@ -125,7 +125,7 @@ unsafe fn path_at(dir: c_int, path: *const c_char) -> Option<PathBuf> {
     Some(found)
 }
 
-/// What a system call that returns 0 or more has done to the file of a descriptor is recorded, when it is in the folder.
+/// Runs a system call on `fd`, and records it if it succeeds and the file is in the recorded directory.
 fn on_file(
     fd: c_int,
     call: impl Fn() -> c_long,
@@ -151,7 +151,7 @@ fn on_file(
     done
 }
 
-/// What a system call has done to a name, and to a second one.
+/// Runs a system call on one or two paths, and records it if it succeeds and `path` is in the recorded directory.
 fn on_names(path: Option<PathBuf>, to: Option<PathBuf>, call: impl Fn() -> c_long, kind: Kind) -> c_int {
     let Some(recorder) = &*RECORDER else { return call() as c_int };
     let inside = |path: &Option<PathBuf>| recorder.inside(path.as_ref()?);
@@ -165,7 +165,7 @@ fn on_names(path: Option<PathBuf>, to: Option<PathBuf>, call: impl Fn() -> c_lon
 }
 
 unsafe fn open_at(dir: c_int, name: *const c_char, flags: c_int, mode: mode_t) -> c_int {
-    // SAFETY: as the caller of the C function says.
+    // SAFETY: the caller of the C function passes a NUL-terminated path.
     let call = || unsafe { syscall(libc::SYS_openat, dir, name, flags, mode) };
     let changes = flags & (libc::O_CREAT | libc::O_TRUNC) != 0;
     // SAFETY: as above.
@@ -188,20 +188,20 @@ unsafe fn open_at(dir: c_int, name: *const c_char, flags: c_int, mode: mode_t) -
     opened as c_int
 }
 
-/// Where a write at the descriptor's own place began.
+/// Returns the offset at which the write that just advanced the descriptor's file position began.
 fn began(fd: c_int, written: c_long) -> Option<u64> {
-    // SAFETY: takes no memory.
+    // SAFETY: the call takes no pointers.
     let place = unsafe { syscall(libc::SYS_lseek, fd, 0, libc::SEEK_CUR) };
     u64::try_from(place - written).ok()
 }
 
 unsafe fn bytes_of(from: *const c_void, count: c_long) -> Vec<u8> {
-    // SAFETY: so many bytes were read from there by the system.
+    // SAFETY: the kernel has just read `count` bytes from this address.
     unsafe { std::slice::from_raw_parts(from.cast(), count as usize) }.to_vec()
 }
 
 unsafe fn gathered(parts: *const iovec, count: c_int, bytes: c_long) -> Vec<u8> {
-    // SAFETY: the system has read them.
+    // SAFETY: the kernel has just read these `count` elements.
     let parts = unsafe { std::slice::from_raw_parts(parts, count as usize) };
     let mut all = Vec::new();
     for part in parts {
@@ -213,26 +213,27 @@ unsafe fn gathered(parts: *const iovec, count: c_int, bytes: c_long) -> Vec<u8> 
 }
 
 unsafe fn pwrite_at(fd: c_int, from: *const c_void, count: size_t, offset: off64_t) -> ssize_t {
-    // SAFETY: as the caller of the C function says.
+    // SAFETY: the caller of the C function passes a buffer of `count` bytes.
     let call = || unsafe { syscall(libc::SYS_pwrite64, fd, from, count, offset) };
     on_file(fd, call, Kind::Write, |written| Some((offset as u64, unsafe { bytes_of(from, written) }))) as ssize_t
 }
 
 fn resize(fd: c_int, length: off64_t) -> c_int {
-    // SAFETY: takes no memory.
+    // SAFETY: the call takes no pointers.
     let call = || unsafe { syscall(libc::SYS_ftruncate, fd, length) };
     on_file(fd, call, Kind::Resize, |_| Some((length as u64, Vec::new()))) as c_int
 }
 
-/// Only what makes the file longer matters; other ways of it are not used, and refused so that nothing is missed.
+/// Records an `fallocate` that can extend the file. `FALLOC_FL_KEEP_SIZE` changes no content and passes through. Other
+/// modes are unused and fail, so that no change goes unrecorded.
 fn allocate(fd: c_int, mode: c_int, offset: off64_t, length: off64_t) -> c_int {
-    // SAFETY: takes no memory.
+    // SAFETY: the call takes no pointers.
     let call = || unsafe { syscall(libc::SYS_fallocate, fd, mode, offset, length) };
     match mode {
         libc::FALLOC_FL_KEEP_SIZE => call() as c_int,
         0 => {
             let grown = |_| {
-                // SAFETY: takes no memory.
+                // SAFETY: the call takes no pointers.
                 let end = unsafe { syscall(libc::SYS_lseek, fd, 0, libc::SEEK_END) };
                 Some((u64::try_from(end).ok()?, Vec::new()))
             };
@@ -242,9 +243,9 @@ fn allocate(fd: c_int, mode: c_int, offset: off64_t, length: off64_t) -> c_int {
     }
 }
 
-/// Puts the descriptor back to where it was.
+/// Runs `call` and then restores the descriptor's file position.
 fn on_place_kept(fd: c_int, call: impl Fn() -> c_long) -> c_long {
-    // SAFETY: takes no memory.
+    // SAFETY: the call takes no pointers.
     let place = unsafe { syscall(libc::SYS_lseek, fd, 0, libc::SEEK_CUR) };
     let done = call();
     // SAFETY: as above.
@@ -253,14 +254,14 @@ fn on_place_kept(fd: c_int, call: impl Fn() -> c_long) -> c_long {
 }
 
 fn refused(error: c_int) -> c_long {
-    // SAFETY: the thread's own.
+    // SAFETY: `errno` is thread-local.
     unsafe { *libc::__errno_location() = error };
     -1
 }
 
-/// Syncs run beside writes: those that came after its begin are not in it.
+/// Runs and records a sync. Syncs run concurrently with writes, so a sync covers only the writes before its start.
 fn sync(number: c_long, fd: c_int) -> c_int {
-    // SAFETY: takes no memory.
+    // SAFETY: the call takes no pointers.
     let call = || unsafe { syscall(number, fd) };
     let Some(recorder) = &*RECORDER else { return call() as c_int };
     let inside = || recorder.inside(&path_of(fd)?);
@@ -278,21 +279,21 @@ fn sync(number: c_long, fd: c_int) -> c_int {
     done as c_int
 }
 
-/// The C library's functions under their names.
+/// The interposed C library functions.
 mod c {
     use super::*;
 
     macro_rules! functions {
         ($($(#[$meta:meta])* fn $name:ident($($argument:ident: $type:ty),*) -> $result:ty = $body:expr;)*) => {
             $(#[unsafe(no_mangle)] unsafe extern "C" fn $name($($argument: $type),*) -> $result {
-                // SAFETY: as the caller of the C function says.
+                // SAFETY: the caller upholds the contract of the C function.
                 #[allow(unused_unsafe, reason = "some functions take no pointers")]
                 unsafe { $body }
             })*
         };
     }
 
-    // `open` has a third argument only when it makes a file; passed as any other, it is only looked at then.
+    // `open` is variadic. Its `mode` is passed like a fixed argument, and is read only when a file is created.
     functions! {
         fn open(path: *const c_char, flags: c_int, mode: mode_t) -> c_int = open_at(libc::AT_FDCWD, path, flags, mode);
         fn open64(path: *const c_char, flags: c_int, mode: mode_t) -> c_int = open_at(libc::AT_FDCWD, path, flags, mode);
@@ -344,7 +345,7 @@ mod c {
             let call = || syscall(libc::SYS_mkdirat, at, path, mode);
             on_names(path_at(at, path), None, call, Kind::MakeDir)
         };
-        // Whoever copies with these falls back to reading and writing.
+        // These fail with `ENOSYS`, so callers fall back to `read` and `write`, which are recorded.
         fn copy_file_range(_from: c_int, _at: *mut off64_t, _to: c_int, _to_at: *mut off64_t, _count: size_t, _flags: c_uint) -> ssize_t =
             refused(libc::ENOSYS) as ssize_t;
         fn sendfile(_to: c_int, _from: c_int, _at: *mut off64_t, _count: size_t) -> ssize_t = refused(libc::ENOSYS) as ssize_t;

@@ -1,5 +1,7 @@
-//! A library for `LD_PRELOAD` that makes a disk slow: while there is the file that `GALOO_DISK_SLOW` names, with `PART MS` in it,
-//! every sync of a file whose path has that part takes so many milliseconds longer.
+//! An `LD_PRELOAD` library that simulates a slow disk.
+//!
+//! While the file named by `GALOO_DISK_SLOW` exists and contains `PART MS`, every sync of a file whose path contains
+//! `PART` is delayed by `MS` milliseconds.
 #![allow(unsafe_code, reason = "interposes C library functions")]
 
 use std::{
@@ -11,7 +13,7 @@ use std::{
 
 static FILE: LazyLock<Option<OsString>> = LazyLock::new(|| std::env::var_os("GALOO_DISK_SLOW"));
 
-/// How much longer a sync of the file takes.
+/// Returns the delay to add to a sync of `fd`, if any.
 fn delay(fd: c_int) -> Option<Duration> {
     let text = std::fs::read_to_string(FILE.as_ref()?).ok()?;
     let (part, ms) = text.trim().rsplit_once(' ')?;
@@ -24,17 +26,17 @@ fn sync(number: c_long, fd: c_int) -> c_int {
     if let Some(delay) = delay(fd) {
         std::thread::sleep(delay);
     }
-    // SAFETY: these take a descriptor and nothing else.
+    // SAFETY: both system calls take only a descriptor.
     unsafe { libc::syscall(number, fd) as c_int }
 }
 
-/// As the C library's.
+/// Replaces the C library's `fsync`.
 #[unsafe(no_mangle)]
 pub extern "C" fn fsync(fd: c_int) -> c_int {
     sync(libc::SYS_fsync, fd)
 }
 
-/// As the C library's.
+/// Replaces the C library's `fdatasync`.
 #[unsafe(no_mangle)]
 pub extern "C" fn fdatasync(fd: c_int) -> c_int {
     sync(libc::SYS_fdatasync, fd)

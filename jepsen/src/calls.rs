@@ -1,4 +1,4 @@
-//! What clients of a test ask of a game: events with ids of their own, counters, and what is stored in the end.
+//! Requests shared by the fault-injection tests: events with unique ids, counters, and a scan of all stored events.
 
 use std::collections::BTreeMap;
 
@@ -14,7 +14,7 @@ use galoo_proto::{
 const FAMILY: &str = "stats";
 const QUALIFIER: &str = "count";
 
-/// An event with an id in its properties.
+/// Builds an event that carries `id` in its properties.
 pub fn event(id: &str, player: &str, event_time_ms: i64, event_type: &str, gold: u64) -> Event {
     Event {
         player_id: player.to_owned(),
@@ -25,16 +25,16 @@ pub fn event(id: &str, player: &str, event_time_ms: i64, event_type: &str, gold:
     }
 }
 
-/// The id of such an event.
+/// Returns the id of an event built by [`event`].
 ///
 /// # Errors
-/// When it has none.
+/// The event has no `id` property.
 pub fn id_of(event: &Event) -> Result<String> {
     let properties: serde_json::Value = serde_json::from_str(&event.properties)?;
     Ok(properties["id"].as_str().context("event has no id property")?.to_owned())
 }
 
-/// A player's counter, one higher.
+/// Builds a request that increments a player's counter by one.
 pub fn increment(game: &str, player: &str, producer: Option<BatchId>) -> MutateRequest {
     let change = Some(Change::Increment(1));
     let one = Mutation { family: FAMILY.to_owned(), qualifier: QUALIFIER.to_owned(), change, ..Default::default() };
@@ -42,16 +42,16 @@ pub fn increment(game: &str, player: &str, producer: Option<BatchId>) -> MutateR
     MutateRequest { game, producer, player_id, mutations: vec![one], ..Default::default() }
 }
 
-/// Reads a player's counter.
+/// Builds a request that reads a player's counter.
 pub fn count_of(game: &str, player: &str) -> GetRequest {
     let (family, qualifier) = (FAMILY.to_owned(), QUALIFIER.to_owned());
     GetRequest { game: game.to_owned(), player_id: player.to_owned(), family, qualifier, ..Default::default() }
 }
 
-/// A counter's value.
+/// Decodes a counter value.
 ///
 /// # Errors
-/// When it is no count.
+/// The value is not a non-negative integer.
 pub fn int(value: Option<&Value>) -> Result<u64> {
     match value.and_then(|value| value.kind.as_ref()) {
         Some(Kind::Int(value)) => Ok(u64::try_from(*value)?),
@@ -59,10 +59,10 @@ pub fn int(value: Option<&Value>) -> Result<u64> {
     }
 }
 
-/// The ids of all stored events, by shard and seq.
+/// Returns the ids of all stored events, keyed by shard and sequence number.
 ///
 /// # Errors
-/// When the game cannot be read, or a place has two events.
+/// The scan fails, or two events of a shard have the same sequence number.
 pub async fn stored(client: &Client, game: &str) -> Result<BTreeMap<(u64, u64), String>> {
     let request = ScanGameRequest { game: game.to_owned(), ..Default::default() };
     let mut pages = std::pin::pin!(client.scan_game(request).await?);

@@ -1,12 +1,15 @@
-//! What a disk may hold after a power cut: the journal of a process's writes, replayed up to any point, without what was
-//! not synced by then.
+//! Reconstructs the possible contents of a disk after a crash by replaying a prefix of a process's write journal.
 //!
-//! `disk/recorder.rs` writes the journal. [`Journal::leave`] makes a folder of its beginning, as a kill leaves it (the
-//! system has all writes) or as a power cut may: of each file's sectors, each has what was synced and the writes behind
-//! that up to some moment of its own, so that later writes may be there and earlier ones not; of each folder's names,
-//! unsynced changes are there up to some point. That is less than ext4 or XFS promise (there a synced file is found under its
-//! name, and changes of names survive in the order in which they were made over all folders), and what POSIX does: whoever
-//! survives it needs no luck.
+//! `disk/recorder.rs` writes the journal. [`Journal::leave`] builds a directory from a prefix of it, either as after a
+//! process kill (the kernel has every write) or as after a power loss:
+//!
+//! - Each sector of a file has its synced contents plus an independent prefix of the unsynced writes, so a later write
+//!   can survive while an earlier one is lost.
+//! - Each directory has its synced entries plus a prefix of its unsynced changes.
+//!
+//! This model guarantees only what POSIX does, so code that survives it does not depend on the file system. ext4 and
+//! XFS guarantee more: a synced file is found under its name, and directory changes survive in order across
+//! directories.
 
 mod journal;
 
@@ -21,11 +24,11 @@ use anyhow::{Context, Result, bail};
 use galoo_workload::Rng;
 pub use journal::{DIR_VARIABLE, HANG_VARIABLE, JOURNAL_VARIABLE, Kind, Record};
 
-/// By the byte that a record has.
+/// Record kinds, indexed by their encoded byte.
 const KINDS: [Kind; 8] =
     [Kind::Create, Kind::MakeDir, Kind::Write, Kind::Resize, Kind::Sync, Kind::Rename, Kind::Link, Kind::Remove];
 
-/// Takes the first record off; none when it is not there to its end.
+/// Consumes the first record of `bytes`. Returns `None` if it is incomplete or invalid.
 fn decode(bytes: &mut &[u8]) -> Option<Record> {
     let mut rest = *bytes;
     let kind = *KINDS.get(usize::from(*rest.split_off_first()?))?;
@@ -37,22 +40,22 @@ fn decode(bytes: &mut &[u8]) -> Option<Record> {
     Some(Record { kind, number, path: String::from_utf8(path).ok()?, data, worker: String::from_utf8(worker).ok()? })
 }
 
-/// Disks write so many bytes whole or not at all.
+/// The unit that a disk writes atomically.
 const SECTOR_BYTES: usize = 512;
 
-/// What is not there after the end of a process.
+/// The data lost in a crash.
 #[derive(Clone, Debug)]
 pub enum Loss {
-    /// Nothing: it was killed.
+    /// No loss: the process was killed, but the machine kept running.
     Nothing,
-    /// All that was not synced.
+    /// All unsynced data.
     Unsynced,
-    /// Some of what was not synced, as chance has it.
+    /// A random part of the unsynced data.
     Some(Rng),
 }
 
 impl Loss {
-    /// How much of `count` unsynced things, or bytes, is there.
+    /// Returns how many of `count` unsynced changes survive.
     fn kept(&mut self, count: usize) -> usize {
         match self {
             Self::Nothing => count,
@@ -66,18 +69,18 @@ impl Loss {
     }
 }
 
-/// What a process did to a folder, from the empty folder on.
+/// The recorded changes to a directory that started empty.
 pub struct Journal {
     records: Vec<Record>,
-    /// Where each record begins; the last one is the journal's length.
+    /// The byte offset of each record, followed by the length of the journal.
     positions: Vec<u64>,
 }
 
 impl Journal {
-    /// Reads a journal; a last record that is not whole was not written when the process was killed.
+    /// Reads a journal. An incomplete last record, left by a kill during its write, is ignored.
     ///
     /// # Errors
-    /// When the file cannot be read.
+    /// The file cannot be read.
     pub fn read(path: &Path) -> Result<Self> {
         let bytes = fs::read(path).with_context(|| format!("failed to read journal {}", path.display()))?;
         let (mut records, mut positions, mut rest) = (Vec::new(), vec![0], &bytes[..]);
@@ -88,17 +91,17 @@ impl Journal {
         Ok(Self { records, positions })
     }
 
-    /// All records.
+    /// Returns all records in order.
     pub fn records(&self) -> &[Record] {
         &self.records
     }
 
-    /// The journal's length when so many records were in it.
+    /// Returns the length in bytes of the first `count` records.
     pub fn position(&self, count: usize) -> u64 {
         self.positions[count]
     }
 
-    /// The same on a disk that says that files whose paths begin so are synced, and does not sync them.
+    /// Returns the journal of a disk that acknowledges but ignores syncs of files whose paths start with `path`.
     pub fn with_ignored_syncs(&self, path: &str) -> Self {
         let true_ones = |(record, _): &(&Record, &u64)| record.kind != Kind::Sync || !record.path.starts_with(path);
         let kept = self.records.iter().zip(&self.positions).filter(true_ones);
@@ -108,10 +111,11 @@ impl Journal {
         Self { records, positions }
     }
 
-    /// Makes an empty folder what the first `count` records left of it.
+    /// Fills the empty directory `dir` with the state after the first `count` records and a crash with the given
+    /// `loss`.
     ///
     /// # Errors
-    /// When a record does not fit to those before it, or the folder cannot be written.
+    /// A record is inconsistent with the earlier ones, or the directory cannot be written.
     pub fn leave(&self, count: usize, mut loss: Loss, dir: &Path) -> Result<()> {
         let mut disk = Disk::default();
         for (record, position) in self.records[..count].iter().zip(&self.positions) {
@@ -122,10 +126,10 @@ impl Journal {
     }
 }
 
-/// All files below a folder, by their paths in it, with what is in them.
+/// Returns the contents of all files under `dir`, keyed by relative path.
 ///
 /// # Errors
-/// When one cannot be read.
+/// A file or directory cannot be read.
 pub fn files(dir: &Path) -> Result<BTreeMap<String, Vec<u8>>> {
     let (mut found, mut waiting) = (BTreeMap::new(), vec![dir.to_owned()]);
     while let Some(path) = waiting.pop() {
@@ -142,7 +146,7 @@ pub fn files(dir: &Path) -> Result<BTreeMap<String, Vec<u8>>> {
     Ok(found)
 }
 
-/// The place of a node in [`Disk::nodes`].
+/// An index into [`Disk::nodes`].
 type Id = usize;
 
 const ROOT: Id = 0;
@@ -152,11 +156,11 @@ enum Content {
     Directory(Vec<(u64, DirChange)>),
 }
 
-/// A file or a folder, whatever its name.
+/// An inode: a file or directory, independent of its names.
 struct Node {
-    /// All that was done to it, and when.
+    /// All changes to the inode, each with its journal position.
     content: Content,
-    /// What was done to it before that is on the disk.
+    /// Changes before this journal position are durable.
     synced: u64,
 }
 
@@ -174,7 +178,7 @@ enum DirChange {
     Remove {
         name: String,
     },
-    /// In the folder of the new name: both take effect together.
+    /// A rename, stored with the target directory. The removal and the addition take effect atomically.
     Move {
         from: (Id, String),
         name: String,
@@ -184,7 +188,7 @@ enum DirChange {
 
 struct Disk {
     nodes: Vec<Node>,
-    /// As the process sees it.
+    /// The namespace as the running process sees it.
     names: BTreeMap<String, Id>,
 }
 
@@ -208,7 +212,9 @@ impl Disk {
     fn change(&mut self, path: &str, position: u64, change: impl FnOnce(String) -> DirChange) -> Result<()> {
         let (dir, name) = parent(path);
         let dir = self.find(dir)?;
-        let Content::Directory(changes) = &mut self.nodes[dir].content else { bail!("the parent of {path} is not a directory") };
+        let Content::Directory(changes) = &mut self.nodes[dir].content else {
+            bail!("the parent of {path} is not a directory")
+        };
         changes.push((position, change(name)));
         Ok(())
     }
@@ -228,7 +234,7 @@ impl Disk {
             Kind::Create => self.make(path, position, Content::File(Vec::new())),
             Kind::MakeDir => self.make(path, position, Content::Directory(Vec::new())),
             Kind::Write | Kind::Resize | Kind::Sync if !self.names.contains_key(path) => {
-                // It goes on after its name is gone, and goes with whoever has it open.
+                // An unlinked file stays writable while it is open, and does not survive a crash.
                 if path.ends_with(" (deleted)") { Ok(()) } else { bail!("the file was never created") }
             }
             Kind::Write => self.piece(path, position, FileChange::Bytes { offset: number, bytes: record.data.clone() }),
@@ -270,7 +276,7 @@ impl Disk {
         Ok(())
     }
 
-    /// Writes what is left of it.
+    /// Writes the state that survives `loss` to `dir`.
     fn write(&self, loss: &mut Loss, dir: &Path) -> Result<()> {
         let mut changes = Vec::new();
         for (id, node) in self.nodes.iter().enumerate() {
@@ -287,7 +293,7 @@ impl Disk {
                 DirChange::Add { name, node } => _ = dirs[id].insert(name, *node),
                 DirChange::Remove { name } => _ = dirs[id].remove(name.as_str()),
                 DirChange::Move { from, name, node } => {
-                    // Where the old name's own folder never had it, the new one is there by itself.
+                    // If the old name did not survive in the source directory, only the new name is added.
                     if dirs[from.0].get(from.1.as_str()) == Some(node) {
                         dirs[from.0].remove(from.1.as_str());
                     }
@@ -316,10 +322,10 @@ impl Disk {
     }
 }
 
-/// What is left of a file.
+/// Returns the contents of a file that survive `loss`.
 fn content(pieces: &[(u64, FileChange)], synced: u64, loss: &mut Loss) -> Vec<u8> {
     let unsynced = pieces.iter().filter(|(position, _)| *position >= synced).count();
-    // How many of the unsynced changes each sector has seen: the system writes a sector as it is at some moment.
+    // The number of unsynced changes that reached each sector. The kernel writes back a sector as of one instant.
     let mut seen: HashMap<usize, usize> = HashMap::new();
     let mut content = Vec::new();
     let mut place = 0;
@@ -357,7 +363,7 @@ mod tests {
 
     use super::*;
 
-    /// A journal of records, which begin at 0, 1, 2…
+    /// Builds a journal whose records have the positions 0, 1, 2 and so on.
     fn journal(records: &[(Kind, &str, u64, &[u8])]) -> Journal {
         let record = |(kind, path, number, data): &(Kind, &str, u64, &[u8])| Record {
             kind: *kind,
@@ -370,7 +376,7 @@ mod tests {
         Journal { records: records.iter().map(record).collect(), positions }
     }
 
-    /// The files that are left, with what is in them.
+    /// Returns the surviving files and their contents.
     fn left(journal: &Journal, count: usize, loss: Loss) -> BTreeMap<String, Vec<u8>> {
         let dir = tempfile::tempdir().expect("a directory");
         journal.leave(count, loss, dir.path()).expect("replays the journal");
@@ -388,14 +394,14 @@ mod tests {
             (Kind::Write, "a", 0, b"one"),
             (Kind::Sync, "a", 2, b""),
             (Kind::Write, "a", 3, b"two"),
-            // It began before the last write.
+            // This sync began before the last write, so it does not cover it.
             (Kind::Sync, "a", 3, b""),
             (Kind::Sync, "", 5, b""),
         ]);
         assert_eq!(left(&journal, 6, Loss::Nothing), of(&[("a", b"onetwo")]));
         assert_eq!(left(&journal, 6, Loss::Unsynced), of(&[("a", b"one")]));
         assert_eq!(left(&journal, 2, Loss::Nothing), of(&[("a", b"one")]));
-        // Its name is not on the disk yet.
+        // The file's directory entry is not synced yet.
         assert_eq!(left(&journal, 5, Loss::Unsynced), of(&[]));
     }
 
@@ -433,7 +439,7 @@ mod tests {
         for seed in 0..500 {
             let content = &left(&journal, 4, Loss::Some(Rng::new(seed)))["a"];
             let at = |place: usize| content.get(place).copied();
-            // Of the second sector either nothing, the end of the first write, or the second one's begin behind it.
+            // The second sector has nothing, the end of the first write, or that and the start of the second write.
             assert!(matches!((at(599), at(600)), (None | Some(0), None | Some(0)) | (Some(1), _)));
             seen.insert((at(0), at(599), at(600), at(1_199)));
         }

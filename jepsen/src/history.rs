@@ -1,11 +1,11 @@
-//! What clients did and what they were told, and whether what is stored agrees with it.
+//! Histories of client operations, and checks that the stored data is consistent with them.
 //!
-//! Three kinds of outcome are kept apart: *acknowledged* (must count once), *unknown* (may count once or not at all), and
-//! what was never sent (must not be there). The checks are pure: they take what a test read back.
+//! An *acknowledged* operation must take effect exactly once, one with an *unknown* outcome at most once, and one that
+//! was never sent not at all. The checks are pure: the test passes in the data that it read back.
 
 use std::collections::{BTreeMap, HashMap};
 
-/// Appended events by their ids.
+/// The history of appended events, by event id.
 #[derive(Clone, Debug, Default)]
 pub struct Appends {
     /// Every id that was sent, and whether it was acknowledged.
@@ -13,26 +13,26 @@ pub struct Appends {
 }
 
 impl Appends {
-    /// An event is on its way: its outcome is unknown.
+    /// Records that an event was sent. Its outcome is unknown until it is acknowledged.
     pub fn sent(&mut self, id: &str) {
         self.sent.entry(id.to_owned()).or_insert(false);
     }
 
-    /// An event was acknowledged.
+    /// Records that an event was acknowledged.
     pub fn acknowledged(&mut self, id: &str) {
         self.sent.insert(id.to_owned(), true);
     }
 
-    /// How many events were acknowledged, and how many were not.
+    /// Returns the numbers of acknowledged and unacknowledged events.
     pub fn counts(&self) -> (usize, usize) {
         let acknowledged = self.sent.values().filter(|acknowledged| **acknowledged).count();
         (acknowledged, self.sent.len() - acknowledged)
     }
 
-    /// Compares with the ids of all stored events, as often as they are stored.
+    /// Checks the history against the ids of all stored events, including any duplicates.
     ///
     /// # Errors
-    /// One line for each id that is lost, doubled or was never sent.
+    /// One message for each id that is lost, duplicated or was never sent.
     pub fn check<'a>(&self, stored: impl IntoIterator<Item = &'a str>) -> Result<(), Vec<String>> {
         let mut times: BTreeMap<&str, u64> = BTreeMap::new();
         for id in stored {
@@ -53,29 +53,29 @@ impl Appends {
     }
 }
 
-/// Increments by one of one counter, which is 0 at first.
+/// The history of a counter that starts at 0 and is incremented by one.
 #[derive(Clone, Debug, Default)]
 pub struct Counter {
     sent: u64,
     unknown: u64,
-    /// What acknowledged increments returned, and how often.
+    /// How often each value was returned by an acknowledged increment.
     returned: BTreeMap<u64, u64>,
-    /// The highest value that any client was told.
+    /// The highest value that any client observed.
     highest: u64,
     wrong: Vec<String>,
 }
 
-/// What was certain when an operation began: the counter was at least so high.
+/// The lowest value that the counter could have when an operation began.
 #[derive(Clone, Copy, Debug)]
 pub struct LowerBound(u64);
 
 impl Counter {
-    /// The counter is at least so high: a client was told it, or so many increments are acknowledged.
+    /// Returns the counter's lower bound: the highest observed value or the number of acknowledged increments.
     fn floor(&self) -> u64 {
         self.highest.max(self.returned.values().sum())
     }
 
-    /// A client was told a value.
+    /// Records that a client observed `value`.
     fn told(&mut self, what: &str, value: u64) {
         if value > self.sent {
             self.wrong.push(format!("{what} returned {value}; only {} increments were sent", self.sent));
@@ -83,18 +83,18 @@ impl Counter {
         self.highest = self.highest.max(value);
     }
 
-    /// An increment is sent.
+    /// Records that an increment was sent.
     pub fn increment(&mut self) -> LowerBound {
         self.sent += 1;
         LowerBound(self.floor())
     }
 
-    /// A read is sent.
+    /// Returns the lower bound for a read that is about to be sent.
     pub fn read(&self) -> LowerBound {
         LowerBound(self.floor())
     }
 
-    /// An increment was acknowledged with the counter's new value.
+    /// Records that an increment was acknowledged with the new `value`.
     pub fn incremented(&mut self, begun: LowerBound, value: u64) {
         if value <= begun.0 {
             self.wrong.push(format!("an increment returned {value} after {} was observed", begun.0));
@@ -103,12 +103,12 @@ impl Counter {
         *self.returned.entry(value).or_default() += 1;
     }
 
-    /// Nobody knows what became of an increment.
+    /// Records that the outcome of an increment is unknown.
     pub fn unknown(&mut self) {
         self.unknown += 1;
     }
 
-    /// A linearizable read was answered.
+    /// Records the result of a linearizable read.
     pub fn was_read(&mut self, begun: LowerBound, value: u64) {
         if value < begun.0 {
             self.wrong.push(format!("a read returned {value} after {} was observed", begun.0));
@@ -116,15 +116,15 @@ impl Counter {
         self.told("a read", value);
     }
 
-    /// How many increments were acknowledged, and how many are unknown.
+    /// Returns the numbers of acknowledged increments and of increments with an unknown outcome.
     pub fn counts(&self) -> (u64, u64) {
         (self.returned.values().sum(), self.unknown)
     }
 
-    /// Compares with the counter's value in the end.
+    /// Checks the history against the counter's final value.
     ///
     /// # Errors
-    /// One line for each thing that cannot be.
+    /// One message for each anomaly.
     pub fn check(&self, value: u64) -> Result<(), Vec<String>> {
         let (acknowledged, unknown) = self.counts();
         let mut wrong = self.wrong.clone();
@@ -180,7 +180,7 @@ mod tests {
         let mut counter = Counter::default();
         let first = counter.increment();
         counter.incremented(first, 1);
-        // Sent together, answered in any order.
+        // Concurrent increments can complete in any order.
         let (one, other) = (counter.increment(), counter.increment());
         counter.incremented(one, 3);
         counter.incremented(other, 2);
@@ -190,7 +190,7 @@ mod tests {
         let mut stale = counter.clone();
         stale.was_read(read, 2);
         assert!(stale.check(3).is_err());
-        // What nobody acknowledged may have counted; who has read it does not read less later, and nor does anybody.
+        // An unacknowledged increment may take effect. Once a read has seen it, no later read may return less.
         let mut back = counter.clone();
         back.increment();
         back.unknown();

@@ -1,13 +1,14 @@
-//! Galoo under faults.
+//! Fault-injection testing for Galoo.
 //!
-//! - [`sim`]: three nodes in one thread on virtual time: the shipped Raft loop, state machines (shards and meta group)
-//!   and router over a log, an engine and a network that fail as a seed says.
-//! - [`process`]: a cluster of the real binary; [`history`]: what clients were told, and whether what is stored agrees.
-//!   `tests/suite/process.rs` kills and starts nodes and brings the two together; [`calls`]: what its clients ask.
-//! - [`register`]: whether what clients were told of a register is linearizable.
-//! - [`disk`]: what a power cut leaves of a node's folder. `tests/suite/disk.rs` cuts a recorded node at every kind of write.
+//! - [`sim`]: a deterministic simulator. It runs the production Raft loop, state machines (shards and meta group) and
+//!   router in one thread on virtual time, over a log, engine and network with seeded faults.
+//! - [`process`]: a cluster of real `galoo` processes, which `tests/suite/process.rs` kills and restarts.
+//! - [`calls`] and [`history`]: client requests, and checks of the stored data against their outcomes.
+//! - [`register`]: a linearizability checker for registers.
+//! - [`disk`]: the state of a data directory after a power loss. `tests/suite/disk.rs` crashes a recorded node at every
+//!   kind of write.
 //!
-//! Crash tests of one node live beside the server, in `server/tests`.
+//! Single-node crash tests are in `server/tests`.
 
 pub mod calls;
 pub mod disk;

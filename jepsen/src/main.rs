@@ -1,4 +1,4 @@
-//! `galoo-jepsen`: runs the simulator over many seeds, and any of them again.
+//! `galoo-jepsen`: runs the simulator over a range of seeds, or replays one seed.
 
 use std::{
     collections::VecDeque,
@@ -18,18 +18,18 @@ use galoo_jepsen::sim::{Bug, Failure, Report, SCENARIOS, Scenario, Settings, run
 #[global_allocator]
 static ALLOCATOR: mimalloc::MiMalloc = mimalloc::MiMalloc;
 
-/// Between two lines that tell how far it is.
+/// Interval between progress lines.
 const PROGRESS_EVERY: Duration = Duration::from_secs(10);
-/// What happened last before a failure is shown: so many things.
+/// Number of trace events shown before a failure.
 const SHOWN_MAX: usize = 40;
-/// Failures that are shown; the others are counted.
+/// Number of failures shown in detail. Further failures are only counted.
 const FAILURES_SHOWN_MAX: u64 = 5;
 
-/// Galoo under faults, in one thread and on virtual time.
+/// Deterministic fault-injection simulator for Galoo.
 #[derive(Parser)]
 #[command(version)]
 enum Command {
-    /// Run a cluster with faults for each seed; exit code 1 when a promise is broken
+    /// Simulate a cluster with faults for each seed; exit with code 1 if an invariant is violated
     Sim(Sim),
     /// List the scenarios and the deliberate bugs
     List,
@@ -37,25 +37,25 @@ enum Command {
 
 #[derive(Args)]
 struct Sim {
-    /// How many seeds
+    /// Number of seeds to run
     #[arg(long, default_value_t = 1_000, value_parser = clap::value_parser!(u64).range(1..))]
     seeds: u64,
     /// The first seed
     #[arg(long, default_value_t = 0)]
     from: u64,
-    /// How many clients there are, instead of as many as a seed says
+    /// Number of clients [default: derived from the seed]
     #[arg(long, value_parser = clap::value_parser!(u64).range(1..=1_000))]
     clients: Option<u64>,
-    /// How many calls each client may have under way, instead of as many as a seed says
+    /// Maximum concurrent calls per client [default: derived from the seed]
     #[arg(long, value_parser = clap::value_parser!(u64).range(1..=100))]
     calls: Option<u64>,
-    /// A scar of other stores as a trap, such as R6
+    /// Scenario that targets a known bug of another system, such as R6
     #[arg(long, value_parser = scenario)]
     scenario: Option<&'static Scenario>,
-    /// A deliberate mistake that the run must find
+    /// Deliberate bug to inject, which the run should detect
     #[arg(long, default_value = "none")]
     bug: Bug,
-    /// Print all that happens, with the virtual time in milliseconds; the exit code is 0 then
+    /// Print every trace event with its virtual time in milliseconds, and always exit with code 0
     #[arg(long)]
     verbose: bool,
 }
@@ -74,7 +74,7 @@ impl Sim {
         Settings { bug: self.bug, clients: self.clients, calls: self.calls, scenario: self.scenario, tell: None }
     }
 
-    /// Runs all seeds on all cores; hands each result over as it comes.
+    /// Runs the seeds on all cores, and passes each result to `take` as it completes.
     fn run_all(&self, mut take: impl FnMut(u64, Result<Report, Failure>)) {
         let (next, end) = (AtomicU64::new(self.from), self.from.saturating_add(self.seeds));
         let (sender, results) = mpsc::channel();
@@ -95,7 +95,7 @@ impl Sim {
         });
     }
 
-    /// Says how to run a seed again, and what happened last in it.
+    /// Prints a failure, the command that replays it, and its last trace events.
     fn explain(&self, seed: u64, failure: &Failure) {
         println!("seed {seed}: {failure}");
         let scenario = self.scenario.map(|scenario| format!(" --scenario {}", scenario.name)).unwrap_or_default();
@@ -112,7 +112,7 @@ impl Sim {
             }
             kept.push_back(format!("{at:>8} ms  {what:?}"));
         };
-        // The same seed is the same run.
+        // Runs are deterministic, so a second run with tracing reproduces the failure.
         let _ = run(seed, &Settings { tell: Some(Arc::new(tell)), ..self.settings() });
         last.lock().unwrap_or_else(PoisonError::into_inner).iter().for_each(|line| println!("    {line}"));
     }
@@ -156,7 +156,7 @@ fn sim(args: &Sim) -> ExitCode {
 }
 
 fn main() -> ExitCode {
-    // An assertion that fails is told with its seed.
+    // Print only the panic message. The failure is reported separately with its seed.
     std::panic::set_hook(Box::new(|panic| eprintln!("{panic}")));
     match Command::parse() {
         Command::Sim(args) => sim(&args),

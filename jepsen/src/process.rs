@@ -1,4 +1,4 @@
-//! The binary under test, and a cluster of it with a configuration.
+//! Locates the `galoo` binary under test and starts clusters of it.
 
 use std::path::{Path, PathBuf};
 
@@ -6,10 +6,10 @@ use anyhow::{Context, Result, bail};
 use galoo_harness::Galoo;
 pub use galoo_harness::{Cluster, Replica};
 
-/// Returns the binary under test: what `GALOO_BIN` names, or the `galoo` of the folder that this test was built into.
+/// Returns the binary under test: `GALOO_BIN` if set, otherwise the `galoo` in this test's Cargo profile directory.
 ///
 /// # Errors
-/// There is none: a test of nothing must not pass.
+/// The binary does not exist. The test must then fail instead of being skipped.
 pub fn binary() -> Result<PathBuf> {
     let named = std::env::var_os("GALOO_BIN").map(PathBuf::from);
     let built = || {
@@ -25,7 +25,7 @@ pub fn binary() -> Result<PathBuf> {
     Ok(binary)
 }
 
-/// Starts `count` nodes in a folder with a configuration file of this text, and makes a cluster of them.
+/// Starts `count` nodes in `dir` with `config` as their configuration file, and bootstraps a cluster.
 pub async fn start(dir: &Path, count: usize, config: &str) -> Result<Cluster> {
     let file = dir.join("galoo.toml");
     std::fs::write(&file, config)?;

@@ -1,44 +1,46 @@
-//! Whether a register is linearizable: whether what its clients were told could have come from one that does one thing at a time.
+//! A linearizability checker for the history of one register.
 //!
-//! [`check`] looks for an order in which every call takes effect between its begin and its answer, and every answer is what the
-//! register says then (Wing and Gong 1993). It goes from answer to answer, and lets calls take effect only before one that needs
-//! it (Lowe 2017, "just in time"). It does not go on twice from one state with the same calls done. What is stored under many keys is
-//! linearizable when each key is (Horn and Kroening 2015), so that each is a history of its own.
+//! [`check`] searches for a total order in which every call takes effect between its invocation and its response, and
+//! every response matches the register's value at that point (Wing and Gong 1993). The search advances from response to
+//! response and linearizes a call only when a response requires it (Lowe 2017, "just in time"). Visited states are
+//! memoized. A multi-key store is linearizable if each key is (Horn and Kroening 2015), so each key is checked
+//! separately.
 
 use std::collections::HashSet;
 
-/// What a register holds; nothing when it is absent.
+/// The value of a register, or `None` if it is absent.
 pub type Value = Option<i64>;
 
-/// What is done to a register, with the answer.
+/// An operation on a register, together with its result.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
 pub enum Access {
-    /// Sees a value.
+    /// A read that returned this value.
     Read(Value),
     /// Sets a value.
     Put(i64),
     /// Removes the value.
     Delete,
-    /// Sets a value if another is there.
+    /// Sets the value if the current value is the expected one.
     CompareAndSet {
-        /// What must be there.
+        /// The expected value.
         from: Value,
-        /// The value that is set.
+        /// The new value.
         to: i64,
-        /// Whether it was there, or what else; `None` without an answer.
+        /// `Ok` on a match, `Err` with the actual value on a mismatch, or `None` if there was no response.
         answer: Option<Result<(), Value>>,
     },
-    /// Adds to the value; one that is absent counts as 0.
+    /// Adds to the value. An absent value counts as 0.
     Add {
-        /// How much.
+        /// The amount to add.
         by: i64,
-        /// What came out; `None` without an answer.
+        /// The new value, or `None` if there was no response.
         answer: Option<i64>,
     },
 }
 
 impl Access {
-    /// Returns what the register holds behind it, if the answer fits what it held before.
+    /// Applies the operation to `value` and returns the new value, or `None` if the recorded result contradicts
+    /// `value`.
     fn take(self, value: Value) -> Option<Value> {
         match self {
             Self::Read(seen) => (seen == value).then_some(value),
@@ -56,45 +58,45 @@ impl Access {
         }
     }
 
-    /// Whether it changes nothing, wherever it fits.
+    /// Returns whether the operation leaves the register unchanged wherever it is linearized.
     fn only_reads(self) -> bool {
         matches!(self, Self::Read(_) | Self::CompareAndSet { answer: Some(Err(_)), .. })
     }
 }
 
-/// A call of a client. Times are places in the order of all begins and answers.
+/// A client call. Times are logical: positions in the order of all invocations and responses.
 #[derive(Clone, Copy, Debug)]
 pub struct Call {
-    /// What was asked for, and the answer.
+    /// The operation and its result.
     pub access: Access,
-    /// When it began.
+    /// The time of the invocation.
     pub began: u64,
-    /// When it was answered; one that never was may take effect at any time, or not at all.
+    /// The time of the response. A call without a response may take effect at any later time, or never.
     pub ended: Option<u64>,
 }
 
-/// What a check found.
+/// The result of a linearizability check.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Verdict {
-    /// There is such an order.
+    /// A valid order exists.
     Linearizable,
-    /// There is none. Up to the answer of the call at this place there is.
+    /// No valid order exists. The history is linearizable until just before the response of the call at this index.
     Broken(usize),
-    /// Too many steps, or more than [`OPEN_MAX`] calls at once.
+    /// The search reached its step limit, or more than [`OPEN_MAX`] calls were concurrent.
     Undecided,
 }
 
-/// Calls that may be under way at once, those without an answer among them.
+/// Maximum number of concurrent calls, including calls that never get a response.
 pub const OPEN_MAX: u32 = u128::BITS;
 
-/// An answer, and the calls that were under way when it came, each with its bit.
+/// A response and the calls that were pending at that time, each with its bit in `SearchState::done`.
 struct Completion {
     call: usize,
     bit: u128,
     open: Vec<(usize, u128)>,
 }
 
-/// Where a search goes on: so many answers are explained, by these calls of those under way, and this is there.
+/// A search state: the number of responses explained, the pending calls already linearized, and the register's value.
 #[derive(Clone, Copy, PartialEq, Eq, Hash)]
 struct SearchState {
     moment: usize,
@@ -102,7 +104,7 @@ struct SearchState {
     value: Value,
 }
 
-/// Looks for an order of the calls of a register that is absent at first, in so many steps at most.
+/// Checks the history of an initially absent register, visiting at most `steps_max` states.
 pub fn check(calls: &[Call], steps_max: usize) -> Verdict {
     let Some(moments) = moments(calls) else { return Verdict::Undecided };
     let mut ways = vec![SearchState { moment: 0, done: 0, value: None }];
@@ -125,7 +127,7 @@ pub fn check(calls: &[Call], steps_max: usize) -> Verdict {
         let fits = |(call, bit): &(usize, u128)| {
             calls[*call].access.take(value).map(|value| SearchState { moment, done: done | bit, value })
         };
-        // What only reads, and fits here, need not wait for another place.
+        // A read-only call that is valid here can be linearized immediately, without exploring alternatives.
         if let Some(read) = rest.clone().filter(|(call, _)| calls[*call].access.only_reads()).find_map(fits) {
             ways.push(read);
             continue;
@@ -136,7 +138,7 @@ pub fn check(calls: &[Call], steps_max: usize) -> Verdict {
     Verdict::Broken(moments[furthest].call)
 }
 
-/// The answers in order; `None` when too many calls are under way at once.
+/// Returns the responses in order, or `None` if more than [`OPEN_MAX`] calls are concurrent.
 fn moments(calls: &[Call]) -> Option<Vec<Completion>> {
     let begins = calls.iter().enumerate().map(|(call, Call { began, .. })| (*began, call, true));
     let ends = calls.iter().enumerate().filter_map(|(call, Call { ended, .. })| Some(((*ended)?, call, false)));
@@ -186,11 +188,7 @@ mod tests {
                 vec![call(Put(1), 0, 1), call(Read(Some(1)), 2, 3), call(Delete, 4, 5), call(Read(None), 6, 7)],
                 linearizable,
             ),
-            (
-                "stale read",
-                vec![call(Put(1), 0, 1), call(Put(2), 2, 3), call(Read(Some(1)), 4, 5)],
-                Verdict::Broken(2),
-            ),
+            ("stale read", vec![call(Put(1), 0, 1), call(Put(2), 2, 3), call(Read(Some(1)), 4, 5)], Verdict::Broken(2)),
             (
                 "reads concurrent with a write see either value",
                 vec![call(Put(1), 0, 9), call(Read(None), 1, 2), call(Read(Some(1)), 3, 4)],
@@ -245,7 +243,7 @@ mod tests {
         }
     }
 
-    /// What cannot be decided in time is not taken for either.
+    /// A history that exceeds a limit is undecided, not linearizable or broken.
     #[test]
     fn a_search_gives_up() {
         let begun =
@@ -257,7 +255,7 @@ mod tests {
         assert_eq!(check(&begun(i64::from(OPEN_MAX) + 1), 1_000), Verdict::Undecided);
     }
 
-    /// A history that a register gave, each client with one call at a time: it begins, takes effect and is answered.
+    /// Generates a history from a correct register. Each move advances one client's call: invoke, apply or respond.
     fn played(moves: &[(usize, u8, i64)]) -> Vec<Call> {
         let (mut value, mut calls, mut clients) = (None, Vec::<Call>::new(), vec![(None, false); 6]);
         for (time, (client, kind, to)) in (0..).zip(moves) {
@@ -293,13 +291,14 @@ mod tests {
                 }
             }
         }
-        // Nobody knows what a read without an answer saw.
+        // A read without a response has no known result.
         calls.retain(|call| call.ended.is_some() || !matches!(call.access, Read(_)));
         calls
     }
 
     proptest! {
-        /// What one register answered is linearizable; with an answer that it cannot give it is not.
+        /// The history of a correct register is linearizable, and stops being so when a read returns an impossible
+        /// value.
         #[test]
         fn a_register_is_linearizable(moves in prop::collection::vec((0..6usize, 0..6u8, 0..4i64), 0..300)) {
             let mut calls = played(&moves);

@@ -1,18 +1,22 @@
-//! A deterministic simulation of a cluster: three to seven nodes, one thread, virtual time, all chance from a seed.
+//! A deterministic simulation of a cluster of three to seven nodes: one thread, virtual time, and one random seed.
 //!
-//! Every node runs the shipped [`RaftLoop`](galoo_consensus::raft_loop::RaftLoop) and the real state machines
-//! ([`Machine`](galoo_cluster::machine::Machine): the meta group's and the shards') over an engine in memory, driven in
-//! the order in which the server drives them. Clients make games through the meta group; nodes open the shards that its
-//! state gives them, and find a player's with the real [`Router`](galoo_cluster::router::Router).
-//! The seed loses, delays, doubles and reorders messages, cuts nodes off, crashes them (memory is lost, the engine falls
-//! back to its last flush, the log keeps what was written), lets them sleep, cuts the log close so that followers need
-//! snapshots, and lets apply lag. Clients append and increment with producer numbers, repeat what has no answer, and
-//! read linearizably. The [`oracle`] knows only what clients sent and were told, and what was applied where. At the end
-//! all faults stop, and all replicas must come to the same content: every game that was made is there once with its
-//! shards, and every player's data is in the shard that owns it, and in no other, however often shards were split.
+//! Every node runs the production [`RaftLoop`](galoo_consensus::raft_loop::RaftLoop) and the state machines of the meta
+//! group and the shards ([`Machine`](galoo_cluster::machine::Machine)) over an in-memory engine, in the same order as
+//! the server. Clients create games through the meta group. Nodes open the shards that the metadata assigns to them,
+//! and route requests with the production [`Router`](galoo_cluster::router::Router).
 //!
-//! Chance alone seldom meets what other stores broke on: a [`Scenario`] waits for the moment, and springs its trap then. A
-//! [`Bug`] is put into the simulator's wrappers to prove that the oracle sees it.
+//! The simulator drops, delays, duplicates and reorders messages, partitions and pauses nodes, and delays apply. It
+//! truncates logs aggressively so that followers need snapshots. It also crashes nodes: memory is lost, the engine
+//! reverts to its last flush, and the log keeps its completed writes.
+//!
+//! Clients append and increment with producer batch numbers, retry on timeout, and read linearizably. The [`oracle`]
+//! sees only client requests and responses, and the entries that each node applies. At the end of a run all faults stop
+//! and the replicas must converge: every created game exists once with its shards, and each player's data is only in
+//! the shard that owns the player, regardless of splits.
+//!
+//! Random faults rarely reproduce the known bugs of other systems, so a [`Scenario`] waits for the critical moment and
+//! injects its fault then. A [`Bug`] is a deliberate defect in the simulator's wrappers, which proves that the oracle
+//! detects it.
 
 mod bug;
 mod clients;
@@ -53,67 +57,67 @@ use self::{
     scenario::ScenarioState,
 };
 
-/// How many nodes there may be, the usual number more often. They are numbered from 1.
+/// Cluster sizes to draw from, weighted towards three. Node ids start at 1.
 const NODES: [u64; 10] = [3, 3, 3, 3, 3, 4, 5, 5, 6, 7];
-/// One more than a shard needs, so that its replicas can move.
+/// Minimum cluster size in scenarios that lose nodes: one more than a shard needs, so that its replicas can move.
 const LOSING_NODES_MIN: u64 = 4;
-/// How many clients there may be; few leave time in which nothing happens, many meet each other.
+/// Client counts to draw from. Few clients leave idle periods, and many cause contention.
 const CLIENTS: [u64; 10] = [3, 3, 3, 3, 5, 5, 10, 10, 20, 40];
-/// How many calls each client may have under way.
+/// Limits on concurrent calls per client to draw from.
 const CALLS: [u64; 10] = [1, 1, 1, 1, 1, 1, 1, 2, 4, 8];
-/// As many players as calls that may be under way, and so many at least.
+/// Minimum number of players. Otherwise there is one player per possible concurrent call.
 const PLAYERS_MIN: usize = 4;
-/// Steps with faults; a step is ten milliseconds of virtual time.
+/// Number of steps with faults. A step is 10 ms of virtual time.
 const STEPS: u64 = 4_000;
-/// Steps without faults in which everything must come to rest.
+/// Number of fault-free steps within which the cluster must converge.
 const STEPS_TO_HEAL_MAX: u64 = 6_000;
 const STEP_MS: u64 = 10;
 
-/// What a run found.
+/// Statistics of a successful run.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Report {
-    /// A hash over all that happened, in order.
+    /// A hash of all trace events in order.
     pub trace: u64,
     /// Commands acknowledged to clients.
     pub acknowledged: u64,
-    /// Reads answered.
+    /// Reads completed.
     pub reads: u64,
-    /// Reads that a leader allowed by itself.
+    /// Reads authorized by a leader lease.
     pub leased: u64,
-    /// Reads that a leader allowed when a majority had answered.
+    /// Reads authorized by a quorum.
     pub asked: u64,
-    /// Times that a group fell asleep.
+    /// Times that a group entered hibernation.
     pub is_hibernating: u64,
-    /// Reads that a leader allowed by itself while its group slept.
+    /// Reads authorized by a lease while the group was hibernating.
     pub asleep: u64,
-    /// Games that were made.
+    /// Games created.
     pub games: u64,
-    /// Terms of groups that had a leader.
+    /// Raft terms that had a leader, over all groups.
     pub terms: u64,
-    /// Snapshots that were installed.
+    /// Snapshots installed.
     pub snapshots: u64,
-    /// States that were replaced by another node's, as if they were damaged.
+    /// Replicas rebuilt from another node's state, as after corruption.
     pub rebuilds: u64,
-    /// Nodes that crashed.
+    /// Node crashes.
     pub crashes: u64,
-    /// Nodes that were lost for good.
+    /// Nodes lost permanently.
     pub lost: u64,
-    /// Times that a group was given other members.
+    /// Membership changes requested.
     pub changes: u64,
-    /// Shards that were split off from others.
+    /// Shards created by splits.
     pub splits: u64,
-    /// Shards that joined the group of another one.
+    /// Shards merged into another shard's group.
     pub merges: u64,
-    /// Times that the scenario's trap was sprung.
+    /// Times that the scenario was triggered.
     pub sprung: u64,
-    /// Registers of which it took too long to tell whether they are linearizable.
+    /// Registers whose linearizability check reached a limit without a verdict.
     pub undecided: u64,
     /// Virtual time, in milliseconds.
     pub simulated_ms: u64,
 }
 
 impl Report {
-    /// Counts another run in; its trace is its own.
+    /// Adds the counters of another run. `trace` is left unchanged.
     pub fn add(&mut self, other: &Self) {
         let Self { trace: _, acknowledged, reads, leased, asked, games, terms, snapshots, rebuilds, crashes, .. } =
             other;
@@ -163,15 +167,16 @@ impl fmt::Display for Report {
         } = self;
         write!(
             f,
-            "{games} games, {acknowledged} commands, {reads} reads, {leased} by lease ({asleep} while hibernating), {asked} by quorum, \
-             {is_hibernating} hibernations, {terms} terms, \
-             {snapshots} snapshots, {rebuilds} rebuilds, {crashes} crashes, {lost} nodes lost, {changes} membership changes, {splits} splits, {merges} merges, \
+            "{games} games, {acknowledged} commands, {reads} reads, {leased} by lease \
+             ({asleep} while hibernating), {asked} by quorum, {is_hibernating} hibernations, {terms} terms, \
+             {snapshots} snapshots, {rebuilds} rebuilds, {crashes} crashes, {lost} nodes lost, \
+             {changes} membership changes, {splits} splits, {merges} merges, \
              {sprung} scenario triggers, {undecided} registers undecided"
         )
     }
 }
 
-/// A promise that was broken, in words.
+/// A description of a violated invariant.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 #[error("{0}")]
 pub struct Violation(pub String);
@@ -179,33 +184,33 @@ pub struct Violation(pub String);
 /// Why a run failed.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum Failure {
-    /// The oracle saw it.
+    /// The oracle detected a violation.
     #[error(transparent)]
     Invariant(#[from] Violation),
-    /// The product found it itself.
+    /// The simulated code panicked.
     #[error("an assertion failed: {0}")]
     Assertion(String),
 }
 
-/// Is told what happens: the virtual time in milliseconds, and what.
+/// A callback that receives each trace event with its virtual time in milliseconds.
 pub type TraceSink = Arc<dyn Fn(u64, &dyn Debug) + Send + Sync>;
 
-/// What a run is about, beside its seed.
+/// The parameters of a run other than its seed.
 #[derive(Clone, Default)]
 pub struct Settings {
-    /// A deliberate mistake.
+    /// The deliberate bug to inject.
     pub bug: Bug,
-    /// How many clients there are, if the seed does not say it.
+    /// The number of clients, or `None` to derive it from the seed.
     pub clients: Option<u64>,
-    /// How many calls each may have under way, if the seed does not say it.
+    /// The maximum concurrent calls per client, or `None` to derive it from the seed.
     pub calls: Option<u64>,
-    /// A trap beside what chance brings.
+    /// A scenario to run in addition to the random faults.
     pub scenario: Option<&'static Scenario>,
-    /// Who listens.
+    /// The receiver of trace events.
     pub tell: Option<TraceSink>,
 }
 
-/// What happens, as it happens: hashed for the comparison of two runs, and counted.
+/// The event trace of a run: a hash for comparing runs, and the counters of the report.
 #[derive(Default)]
 struct Trace {
     hash: Xxh3,
@@ -233,17 +238,17 @@ struct World {
     bug: Bug,
     scenario: Option<&'static Scenario>,
     scenario_state: ScenarioState,
-    /// What anybody has applied of the meta group.
+    /// The highest meta group index that any node has applied.
     heard: u64,
     faults: bool,
-    /// A node crashes, and another falls asleep, once in so many steps.
+    /// Mean number of steps between a node's crashes, and between its pauses. Other fault rates are scaled from it.
     hardship: u64,
 }
 
 /// Runs one seed.
 ///
 /// # Errors
-/// The promise that was broken, or the assertion of the product that failed.
+/// The violated invariant, or the message of a panic in the simulated code.
 pub fn run(seed: u64, settings: &Settings) -> Result<Report, Failure> {
     let run = AssertUnwindSafe(|| run_unguarded(seed, settings));
     let done = catch_unwind(run).map_err(|panic| {
@@ -257,8 +262,9 @@ pub fn run(seed: u64, settings: &Settings) -> Result<Report, Failure> {
 fn run_unguarded(seed: u64, settings: &Settings) -> Result<Report, Violation> {
     let Settings { bug, clients, calls, scenario, tell } = settings.clone();
     let mut rng = SimRng::new(seed);
-    // No chunk becomes a segment: the folder gets no file.
-    let files = SegmentFiles::new(&std::env::temp_dir()).map_err(|error| Violation(format!("failed to open the segment directory: {error}")))?;
+    // The simulator builds no segments, so nothing is written to this directory.
+    let files = SegmentFiles::new(&std::env::temp_dir())
+        .map_err(|error| Violation(format!("failed to open the segment directory: {error}")))?;
     let files = Arc::new(files);
     let losses = scenario.is_some_and(|scenario| scenario.loses_nodes);
     let count = (*rng.of(&NODES)).max(if losses { LOSING_NODES_MIN } else { 0 });
@@ -341,7 +347,7 @@ impl World {
         }
     }
 
-    /// Any node's number.
+    /// Returns a random node id.
     fn some_node(&mut self) -> u64 {
         1 + self.rng.below(self.nodes.len() as u64)
     }
@@ -352,7 +358,7 @@ impl World {
         self.nodes[place].crash();
     }
 
-    /// Ends all faults and waits until every client has its answer and all replicas hold the same.
+    /// Stops all faults, runs until all calls have completed and all replicas have converged, and checks the result.
     fn heal(&mut self) -> Result<(), Violation> {
         self.faults = false;
         self.network.stop_faults();

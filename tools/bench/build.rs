@@ -1,4 +1,4 @@
-//! Compiles the peers' `.proto` files with protox, so that no system `protoc` is needed.
+//! Compiles the benchmark's `.proto` files with protox, so that no system `protoc` is needed.
 
 use std::error::Error;
 

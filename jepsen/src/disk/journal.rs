@@ -1,45 +1,46 @@
-//! What a process did to a folder, one record after the other. The recorder includes this file by its path: it names
-//! nothing but the standard library.
+//! The record format of the journal of changes to a directory.
+//!
+//! The recorder includes this file by path, so it must depend only on the standard library.
 
-/// What was done; a record's `number`, `path` and `data` mean something else for each.
+/// The type of a change. It determines the meaning of a record's `number`, `path` and `data`.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Kind {
-    /// An empty file was made.
+    /// An empty file was created.
     Create,
-    /// A folder was made.
+    /// A directory was created.
     MakeDir,
     /// `data` was written at offset `number`.
     Write,
-    /// The file is `number` bytes long now: cut off, or longer with zeros.
+    /// The file was truncated or zero-extended to `number` bytes.
     Resize,
-    /// What was done to the file or folder before position `number` of the journal is on the disk: it was synced, and
-    /// that ended here.
+    /// A sync completed. Changes to the file or directory before journal position `number` are durable.
     Sync,
-    /// The file or folder is called `data` now.
+    /// The file or directory was renamed to `data`.
     Rename,
-    /// The file has another name, `data`.
+    /// A hard link to the file was created at `data`.
     Link,
-    /// The name of a file, or an empty folder, is gone.
+    /// A file was unlinked, or an empty directory was removed.
     Remove,
 }
 
-/// One thing that was done.
+/// One recorded change.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Record {
-    /// What it was.
+    /// The type of the change.
     pub kind: Kind,
-    /// An offset, a length or a position.
+    /// A file offset, file length or journal position, depending on `kind`.
     pub number: u64,
-    /// Relative to the folder; the folder itself has the empty path.
+    /// The path relative to the recorded directory. It is empty for the directory itself.
     pub path: String,
-    /// Bytes, or another path.
+    /// The written bytes, or the target path of a rename or link.
     pub data: Vec<u8>,
-    /// The name of the thread that did it.
+    /// The name of the thread that made the change.
     pub worker: String,
 }
 
 impl Record {
-    /// Kind, number, lengths of path, data and worker, and these; integers are little-endian.
+    /// Encodes the record as `kind u8 | number u64 | path length u64 | data length u64 | worker length u64 | path |
+    /// data | worker`. Integers are little-endian.
     pub fn encode(&self) -> Vec<u8> {
         let mut bytes = Vec::with_capacity(HEAD_BYTES + self.path.len() + self.data.len() + self.worker.len());
         bytes.push(self.kind as u8);
@@ -56,9 +57,9 @@ impl Record {
 
 const HEAD_BYTES: usize = 1 + 4 * 8;
 
-/// Names the folder whose changes are recorded, an absolute path without links.
+/// Environment variable that names the recorded directory, as an absolute path without symbolic links.
 pub const DIR_VARIABLE: &str = "GALOO_DISK_FOLDER";
-/// Names the file that records are appended to, outside of the folder.
+/// Environment variable that names the journal file, which must be outside the recorded directory.
 pub const JOURNAL_VARIABLE: &str = "GALOO_DISK_JOURNAL";
-/// Names a file: while it is there, writes to the engine's sorted files hang.
+/// Environment variable that names a flag file. While the file exists, writes to RocksDB's SST files block.
 pub const HANG_VARIABLE: &str = "GALOO_DISK_HANG";

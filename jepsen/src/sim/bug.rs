@@ -1,70 +1,70 @@
-//! Deliberate mistakes, to see whether the oracle finds them.
+//! Deliberate bugs that test the oracle.
 //!
-//! Each is made where the simulator stands around the product: in its log store, disk, clock, state machines, clients. The product has
-//! none of them, and no hook for them.
+//! Each bug is injected in the simulator's own code: its log store, disk, clock, state machine wrappers or clients.
+//! Production code has no hooks for them.
 
-/// A deliberate mistake.
+/// A deliberate bug.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, clap::ValueEnum)]
 pub enum Bug {
-    /// None.
+    /// No bug.
     #[default]
     None,
 
-    /// The log acknowledges a write before it is durable: a crash loses the last one.
+    /// The log acknowledges a write before it is durable, so a crash loses the last write.
     LogForgetsLastWrite,
-    /// The log keeps a term without the vote that was given in it.
+    /// The log persists a term without its vote.
     VoteIsNotWritten,
-    /// The log keeps who the members were, whoever they are.
+    /// The log does not persist membership changes.
     MembersAreNotWritten,
-    /// A member that let its replica go, and comes back empty, is still taken for one who may vote.
+    /// A removed replica that rejoins with an empty log still considers itself a voter.
     MemberComesBackKnowing,
-    /// The head of a record that was being written when the power went is taken for all of it.
+    /// A log record torn by a power loss is accepted as complete.
     TornRecordIsWhole,
-    /// A node takes for committed, when it starts, whatever is in its log.
+    /// A restarted node treats its entire log as committed.
     LogIsTakenForCommitted,
 
-    /// How far a shard is applied is flushed, and with it some of what that did.
+    /// The applied index is flushed with only part of the applied state.
     StateIsFlushedInParts,
-    /// A snapshot leaves out who has written what.
+    /// A snapshot omits the producer deduplication state.
     SnapshotWithoutProducers,
-    /// A snapshot says that more is applied than it holds.
+    /// A snapshot lacks data that its applied index includes.
     SnapshotWithoutTail,
-    /// A node that starts has forgotten what producers were answered.
+    /// A restarted node loses the stored outcomes of producer batches.
     OutcomesAreForgotten,
-    /// What a rollup has covered is covered again.
+    /// A rollup materializes the same chunk twice.
     ChunkIsCoveredTwice,
 
-    /// The state machine does not know that a batch was stored before.
+    /// The state machine does not deduplicate retried batches.
     BatchIsAppliedAgain,
-    /// One node skips the effect of some commands.
+    /// One node skips some shard commands.
     CommandIsSkipped,
-    /// One node skips the effect of some commands of the meta group.
+    /// One node skips some meta group commands.
     MetaCommandIsSkipped,
-    /// A game's first shard is asked for every player, and no shard looks whether it owns one.
+    /// Every player is routed to the game's first shard, and shards do not check ownership.
     FirstShardTakesAll,
-    /// A shard with a new leader goes by that one's clock, which may be behind.
+    /// After a leader change, a shard's timestamps follow the new leader's clock even if it is behind.
     StampsGoBack,
 
-    /// A node that believes it leads answers reads without asking the others.
+    /// A leader serves reads without confirming its leadership.
     ReadWithoutAsking,
-    /// A leader's lease has no end while it leads.
+    /// A leader's lease never expires.
     LeaseWithoutEnd,
-    /// A leader keeps its lease when it tells another to take over.
+    /// A leader keeps its lease during a leadership transfer.
     LeaseAfterTransfer,
-    /// While a leader's group sleeps its lease has no end.
+    /// A leader's lease never expires while its group is hibernating.
     SleepWithoutEnd,
-    /// A read is answered before what it must see is applied.
+    /// A read is served before its read index is applied.
     ReadBeforeApplied,
-    /// A shard that has left its group is read as that one left it.
+    /// A shard that is frozen for a merge serves reads from its stale state.
     FrozenIsRead,
-    /// Whoever follows a shard's events takes a stamp far ahead of the last one for a mistake.
+    /// A subscriber drops an event whose timestamp is far ahead of the previous one.
     StreamStopsAtJump,
-    /// A client that repeats a command does so under another number.
+    /// A client retries a command with a new batch number.
     RetryHasNewNumber,
 }
 
 impl Bug {
-    /// Whether the log writes other than it is asked to.
+    /// Returns whether the bug alters the content of log writes.
     pub(crate) fn is_in_what_is_logged(self) -> bool {
         matches!(self, Self::VoteIsNotWritten | Self::MembersAreNotWritten | Self::MemberComesBackKnowing)
     }

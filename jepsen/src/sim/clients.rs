@@ -1,5 +1,7 @@
-//! Clients: each has some calls under way, as the client library has: one a player, under its producer's next number, and
-//! repeated until it has an answer.
+//! Simulated clients.
+//!
+//! Like the client library, each client has several calls in flight, at most one per player. A call uses the producer's
+//! next batch number and is retried until it gets a response.
 
 use std::collections::BTreeMap;
 
@@ -25,46 +27,46 @@ use super::{
 };
 use crate::register::Access;
 
-/// Players of a further game come each time so much has passed.
+/// Interval between the starts of traffic to successive games.
 const GAME_EVERY_MS: u64 = 10_000;
-/// What a client may do, by chance: half of it reads, as a game's backend does.
+/// Range of the random draw that selects an operation. About half are reads, as in a game backend.
 const KINDS: u64 = 17;
-/// Whoever has no answer gives up once in so many times, and does not learn whether a register was changed.
+/// A client abandons one in this many retries of a register operation, which leaves its outcome unknown.
 const ABANDON_ONE_IN: u64 = 20;
 
-/// What a client asks of a node.
+/// A request from a client to a node.
 #[derive(Clone, Debug)]
 pub(crate) struct Request {
-    /// Names the attempt; the answer carries it.
+    /// Identifies the attempt. The response repeats it.
     pub(crate) number: u64,
     pub(crate) operation: Operation,
 }
 
-/// An operation of a client. It stays the same over all attempts.
+/// A client operation. It is the same in every attempt.
 #[derive(Clone, Debug, PartialEq, Eq, Hash)]
 pub(crate) enum Operation {
-    /// Events of one player; their identities are unique in the run.
+    /// Appends events for one player. Event ids are unique within the run.
     Append { producer: u64, number: u64, acked_below: u64, player: usize, events: Vec<u64> },
     /// Adds one to a player's counter.
     Increment { producer: u64, number: u64, acked_below: u64, player: usize },
-    /// Something done to a player's register.
+    /// Modifies a player's register.
     Access { producer: u64, number: u64, acked_below: u64, player: usize, access: Access },
-    /// Tells a player's shard of the rollup.
+    /// Defines the rollup on a player's shard.
     DefineRollup { player: usize },
-    /// Closes a chunk of a player's shard.
+    /// Seals a chunk of a player's shard.
     Seal { player: usize, chunk: u64 },
-    /// Gives up reading a player's shard as it was before a time.
+    /// Advances the garbage collection time of a player's shard, which ends reads as of earlier times.
     MoveGcTime { player: usize, to_ms: u64 },
-    /// A player's counter and register, and its shard's last event, linearizable.
+    /// Linearizably reads a player's counter and register, and the shard's last sequence number.
     Read { player: usize },
-    /// Makes a game, which others may ask for as well.
+    /// Creates a game. Other clients may try to create the same game.
     CreateGame { game: usize, replicas: u32, groups: u32 },
-    /// Tells the cluster where a node is.
+    /// Updates a node's address in the metadata.
     UpdateNode { node: u64, port: u64 },
 }
 
 impl Operation {
-    /// Whose shard it is for; `None` for what the meta group does.
+    /// Returns the player that the operation is routed by, or `None` for a meta group operation.
     pub(crate) fn player(&self) -> Option<usize> {
         match self {
             Self::Append { player, .. }
@@ -78,14 +80,15 @@ impl Operation {
         }
     }
 
-    /// Gives a batch another number.
+    /// Changes the batch number of a write.
     fn renumber(&mut self, to: u64) {
         if let Self::Append { number, .. } | Self::Increment { number, .. } | Self::Access { number, .. } = self {
             *number = to;
         }
     }
 
-    /// The command, stamped, for a shard of this range; `None` for a read.
+    /// Encodes the operation as a command with timestamp `hlc` for the shard that owns `range`. Returns `None` for a
+    /// read.
     pub(crate) fn command(&self, hlc: Hlc, range: TokenRange) -> Option<Vec<u8>> {
         let range = Some(range.into());
         let batch = |producer: &u64, number: &u64, acked_below: &u64| {
@@ -157,7 +160,7 @@ impl Operation {
     }
 }
 
-/// An append as a part of a batch for several shards; any other command as it is.
+/// Re-encodes an append as one part of a multi-shard batch. Other commands are returned unchanged.
 pub(crate) fn as_part(command: Vec<u8>, shard: GroupId) -> Vec<u8> {
     let decoded = Command::decode(command.as_slice());
     let Ok(Command { version, hlc, body: Some(Body::Append(append)) }) = decoded else { return command };
@@ -167,7 +170,7 @@ pub(crate) fn as_part(command: Vec<u8>, shard: GroupId) -> Vec<u8> {
     Command { version, hlc, body }.encode_to_vec()
 }
 
-/// What is answered to the part that [`as_part`] made.
+/// Extracts the outcome of the single part that [`as_part`] created. Other outcomes are returned unchanged.
 pub(crate) fn of_part(answer: machine::ApplyOutcome) -> machine::ApplyOutcome {
     match answer {
         machine::ApplyOutcome::Shard(Outcome { result: Some(outcome::Result::PartsAnswered(mut all)) }) => {
@@ -199,13 +202,13 @@ fn for_meta(hlc: Hlc, body: meta_command::Body) -> Vec<u8> {
 
 pub(crate) struct Client {
     id: u64,
-    /// The node that is asked for a shard whose leader it does not know.
+    /// The node to contact when a shard's leader is unknown.
     node: u64,
-    /// Who is known to lead each shard, and the meta group.
+    /// The last known leader of each shard, and of the meta group under `None`.
     leaders: BTreeMap<Option<ShardKey>, u64>,
     next_number: u64,
     next_event: u64,
-    /// What has no answer yet, each for another player, and how many there may be.
+    /// Pending calls, each for a different player. There are at most `calls_max`.
     calls: Vec<Call>,
     calls_max: usize,
     attempts: u64,
@@ -214,11 +217,11 @@ pub(crate) struct Client {
 
 struct Call {
     operation: Operation,
-    /// Its producer's number.
+    /// The producer's batch number.
     number: u64,
     began: OperationStart,
     shard: Option<ShardKey>,
-    /// The number of the last attempt; 0: the next one goes to whoever is known to lead.
+    /// The number of the latest attempt. If 0, the next attempt goes to the last known leader.
     attempt: u64,
     retry_at: u64,
 }
@@ -238,14 +241,14 @@ impl Client {
         }
     }
 
-    /// Asks a node at once, also what another has been asked already.
+    /// Redirects all calls to `node`, and resends the pending ones immediately.
     pub(crate) fn turn_to(&mut self, node: u64) {
         self.node = node;
         self.leaders.clear();
         self.calls.iter_mut().for_each(|call| (call.attempt, call.retry_at) = (0, 0));
     }
 
-    /// Ends what is begun and begins nothing more.
+    /// Stops the client from starting new calls. Pending calls still complete.
     pub(crate) fn finish(&mut self) {
         self.finishing = true;
     }
@@ -272,7 +275,8 @@ impl World {
         }
     }
 
-    /// Sends a call, to another node than before if that has not answered; returns false when the client gives it up instead.
+    /// Sends a call, to a random node if the previous attempt failed. Returns `false` if the client abandons it
+    /// instead.
     fn call(&mut self, place: usize, call: usize) -> bool {
         let client = &mut self.clients[place];
         let Call { operation, began, shard, attempt, retry_at, .. } = &mut client.calls[call];
@@ -307,7 +311,7 @@ impl World {
     }
 
     fn begin(&mut self, place: usize) {
-        // Some are met more often.
+        // Skew the choice towards low player numbers.
         let some = 1 + self.rng.below(self.oracle.players() as u64);
         let player = usize::try_from(self.rng.below(some)).unwrap_or_default();
         let game = game_of(player);
@@ -323,7 +327,7 @@ impl World {
         let (producer, number) = (client.id, client.next_number);
         let acked_below = client.calls.iter().map(|call| call.number).min().unwrap_or(number);
         let operation = match kind {
-            // Whoever is first says whether its shards share a group.
+            // The first client to create the game determines whether its shards share a group.
             _ if !self.oracle.is_made(game) => {
                 Operation::CreateGame { game, replicas, groups: u32::from(producer.is_multiple_of(2)) }
             }
@@ -363,7 +367,7 @@ impl World {
         let Some(place) = client.calls.iter().position(|call| call.attempt == number) else { return Ok(()) };
         let leader = match &answer {
             Response::Refused { leader } => Some(*leader),
-            // It was cut for a shard that was split since: nothing was done.
+            // The request was routed to a shard that has since split. It had no effect.
             Response::Done(answer) if is_rerouted(answer) => Some(0),
             Response::Done(_) | Response::Read(_) => None,
         };
@@ -372,7 +376,7 @@ impl World {
             if leader == 0 {
                 call.retry_at = self.now + 100 + self.rng.below(300);
             } else {
-                // The hint is followed at once.
+                // Follow the leader hint immediately.
                 (call.attempt, call.retry_at) = (0, self.now);
                 client.leaders.insert(call.shard, leader);
             }

@@ -1,4 +1,5 @@
-//! Drives a node as the server's driver does: send what needs no disk, write, send the rest, apply.
+//! Drives a simulated node in the same order as the server: send the messages that need no log write, write the log,
+//! send the remaining messages, and apply.
 
 use std::collections::BTreeSet;
 
@@ -25,12 +26,14 @@ use super::{
     node::{META, Node, Process, Requester, Response, TICK_MS},
 };
 
-/// Replicas are compared at each power of two, as an index, from here on; and whenever a state is pulled.
+/// Replica checksums are compared at every power-of-two index from this one on, and at every snapshot transfer.
 const CHECKSUMS_FROM: u64 = 16;
 
-/// A hash of what changes in some keyspaces, in whatever order; their numbers, which begin each key, are the node's own. What goes to a
-/// shard that is to be split off is changed there as well, when the node comes to it. There is none where producers are packed or unpacked: that goes by
-/// what the node has applied together, and is compared by checksums.
+/// Returns an order-independent hash of the changes that `batch` makes in `keyspaces`.
+///
+/// The keyspace id at the start of each key is node-local and is excluded. So are writes mirrored to the child of a
+/// pending split, because each node copies at its own pace. Returns `None` if the batch packs or unpacks producer rows:
+/// that depends on how the node batches entries, and only the checksums compare it.
 fn hash_of(batch: &WriteBatch, keyspaces: &[Keyspace]) -> Option<u64> {
     let packed = key::packed_producers(Keyspace(0));
     let packs = |change: &Change| match change {
@@ -38,7 +41,7 @@ fn hash_of(batch: &WriteBatch, keyspaces: &[Keyspace]) -> Option<u64> {
         _ => false,
     };
     let begins = |key: &[u8]| keyspaces.iter().any(|keyspace| key.starts_with(&keyspace.0.to_be_bytes()));
-    // Where a shard is that has joined the group is the node's own, too.
+    // The keyspace of a shard that was merged into the group is also node-local.
     let is_place = |key: &Vec<u8>| keyspaces.iter().any(|keyspace| key::colocated_shards(*keyspace).contains(key));
     let is_here = |change: &&Change| match change {
         Change::Put(_, key, _) | Change::Delete(_, key) => begins(key) && !is_place(key),
@@ -54,14 +57,14 @@ fn hash_of(batch: &WriteBatch, keyspaces: &[Keyspace]) -> Option<u64> {
     (!changes().any(packs)).then(|| changes().map(hash).fold(1, u64::wrapping_add))
 }
 
-/// Tells a follower to take over, without a word to the leader.
+/// Builds a `MsgTimeoutNow` that starts a leadership transfer without the leader's knowledge.
 fn take_over(from: u64, to: u64, term: u64) -> Message {
     let mut message = Message { from, to, term, ..Default::default() };
     message.set_msg_type(MessageType::MsgTimeoutNow);
     message
 }
 
-/// A command for a shard as it is put into its group's log.
+/// Returns a shard's command as it is proposed to its group: with a shard address, unless the shard is the primary.
 pub(crate) fn addressed(command: &mut Vec<u8>, shard: GroupId, group: GroupId) -> &[u8] {
     if shard != group {
         address(command, ShardId(shard.0));
@@ -69,7 +72,7 @@ pub(crate) fn addressed(command: &mut Vec<u8>, shard: GroupId, group: GroupId) -
     command
 }
 
-/// Whether anything is to be written to the log.
+/// Returns whether `writes` contains anything to persist.
 fn needs_disk(writes: &[(GroupId, GroupWrite)]) -> bool {
     writes.iter().any(|(_, write)| {
         write.record.is_some() || write.hard_state.is_some() || !write.entries.is_empty() || write.truncate_to.is_some()
@@ -77,7 +80,7 @@ fn needs_disk(writes: &[(GroupId, GroupWrite)]) -> bool {
 }
 
 impl World {
-    /// Hands over what has arrived.
+    /// Delivers the packets that have arrived.
     pub(crate) fn deliver(&mut self) -> Result<(), Violation> {
         while let Some((from, to, packet)) = self.network.arrived(self.now) {
             let node = match to {
@@ -90,7 +93,7 @@ impl World {
                 Endpoint::Node(node) => node,
             };
             let at = usize::try_from(node - 1).unwrap_or_default();
-            // One that was given its number a moment ago may not be there yet.
+            // A newly admitted node may not have started yet.
             if !self.nodes.get(at).is_some_and(Node::is_up) {
                 continue;
             }
@@ -107,7 +110,7 @@ impl World {
                         message.context = [context, &u64::MAX.to_le_bytes()].concat().into();
                     }
                     if self.bug == Bug::SleepWithoutEnd && group == GroupId::NODES {
-                        // It has heard even what was not sent yet.
+                        // Acknowledge liveness messages that have not been sent yet.
                         message.commit = u64::MAX;
                     }
                     if let Some(process) = &mut self.nodes[at].process {
@@ -136,7 +139,7 @@ impl World {
         let (hlc, boot_time) = (node.clock(now), node.boot_time(now));
         let Some(process) = &mut node.process else { return };
         let (shard, group) = (group, process.group_of(group));
-        // Most that is asked of the wrong node: its command is not worth making.
+        // Most misdirected requests end here, which avoids the cost of encoding their commands.
         if let Some(role) = process.raft.role(group).filter(|role| !role.leads) {
             self.answer(at, asker, Response::Refused { leader: role.leader });
             return;
@@ -187,7 +190,7 @@ impl World {
         }
     }
 
-    /// Turns the node's loop until it has no work, and applies some of what is committed.
+    /// Runs the node's Raft loop until it is idle, then applies some of the committed entries.
     pub(crate) fn drive(&mut self, at: usize) -> Result<(), Violation> {
         let (now, boot_time) = (self.now, self.nodes[at].boot_time(self.now));
         if let Some(process) = &mut self.nodes[at].process
@@ -227,7 +230,7 @@ impl World {
         Ok(())
     }
 
-    /// Counts the groups that fall asleep.
+    /// Counts the groups that have entered hibernation since the last call.
     fn count_hibernations(&mut self, at: usize) {
         let Some(Process { raft, machines, asleep, .. }) = &mut self.nodes[at].process else { return };
         for group in machines.keys() {
@@ -241,7 +244,7 @@ impl World {
         }
     }
 
-    /// Ends the writes of slow disks that have taken their time: until then their nodes do nothing else.
+    /// Completes the slow log writes whose delay has passed. A node is paused during such a write.
     pub(crate) fn end_writes(&mut self) -> Result<(), Violation> {
         for at in 0..self.nodes.len() {
             let node = &mut self.nodes[at];
@@ -256,7 +259,7 @@ impl World {
         Ok(())
     }
 
-    /// Writes what a turn of the loop has to write, and does what comes behind it.
+    /// Persists a ready batch and carries out the effects that depend on the write.
     fn finish_ready_batch(&mut self, at: usize, writes: &[(GroupId, GroupWrite)]) -> Result<(), Violation> {
         if needs_disk(writes) {
             self.nodes[at].disk.log.write(writes).expect("in-memory log write succeeds");
@@ -265,13 +268,14 @@ impl World {
             self.crash(at);
             return Ok(());
         }
-        // Where only nodes told of themselves, nothing comes behind.
+        // A batch with only node liveness messages has no effects after the write.
         let Some(process) = self.nodes[at].process.as_mut().filter(|_| !writes.is_empty()) else { return Ok(()) };
         let effects = process.raft.written();
         self.carry_out(at, effects)
     }
 
-    /// Whether the power goes, or the disk is full or slow, when a node is to write its log.
+    /// Injects a power loss, full disk or slow disk before a log write. Returns whether the write is prevented or
+    /// delayed.
     fn is_held_up(&mut self, at: usize, writes: &[(GroupId, GroupWrite)]) -> bool {
         let (now, node) = (self.now, &mut self.nodes[at]);
         if !self.faults {
@@ -286,7 +290,7 @@ impl World {
             return false;
         }
         if now < node.disk.full_until {
-            // What was written is not known: the node can promise nothing more.
+            // The state of the log is unknown after a failed write, so the node must stop.
             self.crash(at);
             return true;
         }
@@ -300,7 +304,7 @@ impl World {
         false
     }
 
-    /// Reads may be answered once what they must see is applied; they do not wait for the disk.
+    /// Queues authorized reads until their read index is applied. Reads do not wait for log writes.
     fn allow(&mut self, at: usize, reads: impl IntoIterator<Item = Read>) {
         let Some(process) = &mut self.nodes[at].process else { return };
         let mut settled = Vec::new();
@@ -321,7 +325,7 @@ impl World {
         settled.iter().for_each(|shard| self.settle(at, shard));
     }
 
-    /// Has committed entries wait to be applied.
+    /// Reports committed entries to the oracle and queues them for apply.
     fn hand_out(&mut self, at: usize, committed: Vec<(GroupId, Vec<Committed>)>) -> Result<(), Violation> {
         let Node { id, process: Some(process), .. } = &mut self.nodes[at] else { return Ok(()) };
         for (group, entries) in committed {
@@ -345,7 +349,7 @@ impl World {
             let moved = machine.moved(Keyspace(place)).expect("the transferred snapshot opens");
             assert!(moved.applied() == index, "the snapshot's applied index is {}, expected {index}", moved.applied());
             let old = std::mem::replace(machine, moved).keyspace();
-            // What the snapshot jumps over is not applied any more; its proposers learn nothing.
+            // Entries included in the snapshot are not applied, and their proposers get no response.
             process.queue.retain(|(of, entry)| *of != group || entry.index > index);
             process.close_colocated(group);
             node.open_colocated(group);
@@ -396,7 +400,7 @@ impl World {
         Ok(())
     }
 
-    /// Applies some entries, by chance; and serves the reads that waited for them.
+    /// Applies a random number of queued entries, then serves the reads that waited for them.
     fn apply(&mut self, at: usize) -> Result<(), Violation> {
         let has_work = |process: &&Process| !process.queue.is_empty() || !process.waiting.is_empty();
         let Some(process) = self.nodes[at].process.as_ref().filter(has_work) else { return Ok(()) };
@@ -418,8 +422,8 @@ impl World {
                 node.forget_stamp(group);
             }
             let mut unpacked = vec![(entry.index, node.commands(group, entry.index, &entry.data))];
-            // What two entries change together is known when others have applied each by itself. Nothing is applied together with what
-            // comes behind a shard that joins the group.
+            // Batch two entries only if the oracle already knows their separate effects from other nodes. An entry that
+            // merges a shard into the group is never batched with its successor.
             let alone = group != META && unpacked[0].1.iter().any(|command| joiner(command).is_some());
             let behind = node.process.as_mut().filter(|_| !alone).and_then(|process| {
                 let is_known = |index| group != META && self.oracle.knows_effect(group, index);
@@ -436,7 +440,7 @@ impl World {
             });
             let entries: Vec<_> = entries.collect();
             let Some(Process { raft, machines, .. }) = &mut node.process else { return Ok(()) };
-            // What was proposed to a shard's own group comes to nothing once it has joined another one.
+            // Entries of a shard's former group have no effect once the shard has been merged into another group.
             let Some(machine) = machines.get_mut(&group).filter(|machine| !machine.is_colocated()) else { continue };
             let mut joins = false;
             if let Machine::Shard(first) = machine {
@@ -489,13 +493,13 @@ impl World {
         let Process { machines, colocated_shards, waiting, .. } = process;
         let has_applied = |shard: GroupId, index: u64| {
             let group = colocated_shards.get(&shard).unwrap_or(&shard);
-            // One that stands still has applied all that it will.
+            // A frozen shard applies nothing more, so there is no reason to wait.
             machines.get(group).is_some_and(|machine| machine.applied() >= index || machine.is_frozen())
         };
         let ready: Vec<_> = waiting.extract_if(.., |(group, index, ..)| has_applied(*group, *index)).collect();
         for (group, _, asker, player) in ready {
             let node = &self.nodes[at];
-            // It went to another shard meanwhile, perhaps.
+            // The player may have moved to another shard while the read waited.
             let answer = if node.has(group, player) && (self.bug == Bug::FrozenIsRead || !node.is_frozen(group)) {
                 Response::Read(node.read(group, player))
             } else {
@@ -506,14 +510,15 @@ impl World {
         Ok(())
     }
 
-    /// Compares what a node holds of a shard with what others held at the same index.
+    /// Compares a replica's checksum with those of the other replicas at the same index.
     pub(crate) fn check(&mut self, at: usize, group: GroupId) -> Result<(), Violation> {
         let node = &self.nodes[at];
         let checksum = if group == META { None } else { node.checksum(group) };
         checksum.map_or(Ok(()), |found| self.oracle.holds(node.id, group, found))
     }
 
-    /// Flushes, drops what nobody can read, cuts the logs, hands over leaderships, and replaces states, by chance.
+    /// Runs background work at random: materialization, leadership transfer, flush, log truncation, compaction and
+    /// replica rebuilds.
     fn maintain(&mut self, at: usize) {
         let (flush, compact) = (self.rng.one_in(40), self.rng.one_in(400));
         let cover = self.rng.one_in(100);
@@ -545,7 +550,7 @@ impl World {
         }
     }
 
-    /// Has another node lead what this one leads.
+    /// Transfers all leaderships of the node at index `at` to node `to`.
     pub(crate) fn hand_over(&mut self, at: usize, to: u64) {
         let (now, node) = (self.now, &mut self.nodes[at]);
         let (from, led) = (node.id, node.terms_led());
@@ -556,7 +561,7 @@ impl World {
             process.machines.keys().for_each(|group| process.raft.transfer_leader(*group, to));
         }
         if self.rng.one_in(2) {
-            // It does not hear what becomes of it.
+            // Drop the old leader's incoming messages, so it does not learn the result of the transfer.
             self.network.part(&BTreeSet::from([from]), now + 1_000, false, true);
         }
     }

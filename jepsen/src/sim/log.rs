@@ -1,7 +1,7 @@
-//! The log store of a simulated node, and what its disk does to it.
+//! The log store of a simulated node, with its disk faults.
 //!
-//! What was written survives a crash, because a write returns only when it is durable. Here the deliberate mistakes of a log get in:
-//! what is lost, torn or written other than it was asked for shows after the next start.
+//! A write returns only when it is durable, so completed writes survive a crash. The deliberate log bugs are injected
+//! here. A lost, torn or altered write becomes visible after the next restart.
 
 use std::{
     borrow::Cow,
@@ -22,10 +22,10 @@ use super::Bug;
 pub(crate) struct SimLog {
     bug: Bug,
     live: Mutex<MemoryLog>,
-    /// What a crash leaves, and the write that it loses, where a log acknowledges too early.
+    /// With `Bug::LogForgetsLastWrite`, the log that survives a crash. It lacks the write in `last`.
     durable: MemoryLog,
     last: Mutex<Vec<(GroupId, GroupWrite)>>,
-    /// A record cannot be read any more.
+    /// Whether a record is unreadable.
     is_corrupt: AtomicBool,
 }
 
@@ -44,12 +44,12 @@ impl SimLog {
         self.live.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
-    /// A sector with a record on it goes bad.
+    /// Corrupts a record, as a bad sector does.
     pub(crate) fn damage(&self) {
         self.is_corrupt.store(true, Ordering::Relaxed);
     }
 
-    /// Reads every record, as a node does before it begins: it starts on a whole log, or not at all.
+    /// Returns whether every record is readable. A node verifies this at startup and does not start on a corrupt log.
     pub(crate) fn is_whole(&self) -> bool {
         !self.is_corrupt.load(Ordering::Relaxed)
     }
@@ -61,7 +61,8 @@ impl SimLog {
         }
     }
 
-    /// The power goes during a write: nothing of it is there, but for a record whose head is taken for all of it.
+    /// Simulates a power loss during a write. Nothing is persisted, except with `Bug::TornRecordIsWhole`, which keeps
+    /// the entries without their payloads.
     pub(crate) fn tear(&self, writes: &[(GroupId, GroupWrite)]) {
         if self.bug == Bug::TornRecordIsWhole {
             let emptied = |entry: &Entry| Entry { data: Default::default(), ..entry.clone() };
@@ -74,7 +75,7 @@ impl SimLog {
         }
     }
 
-    /// A group's part of a write, as a log with a mistake keeps it.
+    /// Returns one group's write as altered by the injected bug.
     fn mistaken(&self, group: GroupId, mut write: GroupWrite) -> Result<GroupWrite> {
         let known = self.live().record(group)?;
         match (self.bug, &mut write.record, &mut write.hard_state) {

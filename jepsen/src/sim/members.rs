@@ -1,4 +1,5 @@
-//! Replicas and the meta group's voters come and go, as operators want it by chance; nodes carry that out as the server's do.
+//! Membership changes. A simulated operator moves replicas and drains nodes at random, and the nodes reconcile the
+//! shard groups and the meta group's voters as the server does.
 
 use std::{collections::BTreeMap, sync::Arc};
 
@@ -19,23 +20,24 @@ use super::{
     node::{GAME_SHARDS, META, TICK_MS},
 };
 
-/// What a node remembers of the groups that it leads.
+/// A node's reconciliation state for the groups that it leads.
 #[derive(Default)]
 pub(crate) struct ReconcileState {
-    /// The term, and the index of the meta group that it must have applied before it goes by what is wanted.
+    /// Per group, the leader's term and the meta group index that it must apply before it acts on the desired
+    /// placement.
     since: BTreeMap<GroupId, (u64, u64)>,
-    /// It asks whether it leads still, to tell that the shard's replicas are where they are wanted.
+    /// Pending reads that confirm leadership before the node reports that a shard's membership has converged.
     pub(crate) asked: BTreeMap<Ticket, ShardRecord>,
 }
 
 impl World {
-    /// The newest state of the meta group that anybody has applied.
+    /// Returns the newest metadata that any running node has applied.
     pub(crate) fn newest_state(&self) -> Option<Arc<MetaState>> {
         let states = self.nodes.iter().filter_map(|node| Some(node.process.as_ref()?.meta.borrow().clone()));
         states.max_by_key(|state| state.version())
     }
 
-    /// Whether every node takes part and has a replica of every shard.
+    /// Returns whether every remaining node is active and has a replica of every shard, with no change in progress.
     pub(crate) fn is_whole(&self) -> bool {
         self.newest_state().is_some_and(|state| {
             let present: Vec<u64> = self.present().map(|node| node.id).collect();
@@ -50,12 +52,12 @@ impl World {
             state.nodes().map(|node| node.id).eq(present.iter().copied())
                 && state.nodes().all(takes_part)
                 && state.shards().all(is_everywhere)
-                // The meta group, and each shard, those too that were split off.
+                // The meta group and every shard, including those created by splits.
                 && self.present().all(|node| node.applied().len() == 1 + state.shards().count())
         })
     }
 
-    /// What operators want, by chance; in the end every node takes part and holds everything.
+    /// Issues random operator commands. Once faults stop, it activates every node and places every shard on all nodes.
     pub(crate) fn operate(&mut self) {
         let Some(state) = self.now.is_multiple_of(TICK_MS).then(|| self.newest_state()).flatten() else { return };
         self.replace_lost(&state);
@@ -70,7 +72,7 @@ impl World {
         if self.loses_nodes() {
             return;
         }
-        // Games are made for all nodes.
+        // Games are created with a replica on every node, so no node is drained until all games exist.
         for node in state.nodes().filter(|_| state.games().count() == GAME_SHARDS.len()) {
             let to = match (node.state(), self.faults && self.rng.one_in(self.hardship)) {
                 (NodeState::NodeActive, true) => NodeState::NodeDraining,
@@ -83,7 +85,7 @@ impl World {
         }
     }
 
-    /// Wants a shard's replicas on some of the nodes; without faults on all.
+    /// Requests a move of a shard's replicas to a random set of nodes, or to all nodes once faults have stopped.
     pub(crate) fn move_replicas(&mut self, state: &MetaState, shard: &ShardRecord) {
         let takes_part = |node: &&NodeRecord| node.state() != NodeState::NodeRemoved && !self.is_lost(node.id);
         let mut nodes: Vec<u64> = state.nodes().filter(takes_part).map(|node| node.id).collect();
@@ -105,7 +107,7 @@ impl World {
         }
     }
 
-    /// Wants a shard's replicas where they are, but for one node.
+    /// Requests the removal of one node from a shard's desired replicas, if at least two remain.
     pub(crate) fn take_back(&mut self, shard: &ShardRecord, at: usize) {
         let nodes: Vec<u64> = wanted(shard).iter().copied().filter(|node| *node != self.nodes[at].id).collect();
         if nodes.len() >= 2 {
@@ -114,7 +116,7 @@ impl World {
         }
     }
 
-    /// Has whoever believes to lead the meta group propose something; it may be lost.
+    /// Proposes a command on every node that considers itself the meta group's leader. The proposal may be lost.
     pub(crate) fn propose_to_meta(&mut self, body: &Body) {
         let now = self.now;
         for at in 0..self.nodes.len() {
@@ -126,12 +128,12 @@ impl World {
             let Some(process) = &mut node.process else { continue };
             let command = MetaCommand { version: meta::FORMAT_VERSION, hlc, body: Some(body.clone()) };
             let ticket = process.ticket();
-            // Whoever does not lead refuses.
+            // Nodes that are not the leader reject the proposal.
             let _ = process.raft.propose(META, ticket, &command.encode_to_vec());
         }
     }
 
-    /// Has the groups that a node leads work towards what is wanted of them, once a tick.
+    /// Moves the groups that a node leads towards their desired membership. Runs once per tick.
     pub(crate) fn reconcile_members(&mut self, at: usize) {
         let heard = self.heard;
         let Some(process) = &mut self.nodes[at].process else { return };
@@ -169,7 +171,8 @@ impl World {
         }
     }
 
-    /// A node leads a shard still: if its replicas are where they are wanted, that is told.
+    /// Reports a shard's replica move as complete if its membership has converged. Called after leadership is
+    /// confirmed.
     pub(crate) fn settle(&mut self, at: usize, shard: &ShardRecord) {
         let Some(process) = &self.nodes[at].process else { return };
         if process.raft.converged_members(GroupId(shard.id)) == Some(&Members::voting(shard.wanted.clone())) {

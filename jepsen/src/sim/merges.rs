@@ -1,4 +1,4 @@
-//! Shards join the groups of others, as operators want it by chance; nodes carry that out as the server's do.
+//! Group merges. A simulated operator plans them at random, and the nodes carry them out as the server does.
 
 use galoo_cluster::{
     machine::Machine,
@@ -21,13 +21,13 @@ use super::{
     node::{Node, Requester},
 };
 
-/// Once in so many ticks a shard is to join another one's group.
+/// Mean number of ticks until a merge is planned for a shard.
 pub(crate) const PLANNED_ONE_IN: u64 = 150;
-/// Once in so many ticks that is given up.
+/// Mean number of ticks until a planned merge is cancelled.
 const CANCEL_ONE_IN: u64 = 100;
 
 impl World {
-    /// Plans merges, one in so many ticks for each shard, and gives some up.
+    /// Plans a merge for each shard with probability 1/`one_in`, and cancels some planned merges.
     pub(crate) fn plan_merges(&mut self, state: &MetaState, one_in: u64) {
         let shards: Vec<&ShardRecord> = state.shards().collect();
         for shard in &shards {
@@ -46,7 +46,8 @@ impl World {
         }
     }
 
-    /// Has shards stand still, sees whether they do, has the merge decided, and tells the logs, once a tick.
+    /// Advances merges once per tick: freezes the shard, commits the decision once all replicas are frozen, and
+    /// proposes the join or thaw.
     pub(crate) fn reconcile_merges(&mut self, at: usize) {
         let Some(process) = &self.nodes[at].process else { return };
         let state = process.meta.borrow().clone();
@@ -60,7 +61,7 @@ impl World {
                 MergeStep::MergePlanned if is_still() => {
                     self.propose_to_meta(&Body::DecideMerge(DecideMerge { shard: shard.id, merge: number }));
                 }
-                // Its log is to know first what was split off from it.
+                // The shard must apply its pending splits before it is frozen.
                 MergeStep::MergePlanned
                     if self.nodes[at].shard(id).is_some_and(|known| known.range() == range(shard)) =>
                 {
@@ -85,13 +86,13 @@ impl World {
         }
     }
 
-    /// Proposes a command to a group, if it is led here.
+    /// Proposes a command to a group if this node leads it.
     fn tell(&mut self, at: usize, group: GroupId, body: command::Body) {
         let (now, node) = (self.now, &mut self.nodes[at]);
         let hlc = node.clock(now).0;
         let Some(process) = &mut node.process else { return };
         let ticket = process.ticket();
-        // One that is lost is told again.
+        // A lost proposal is repeated on a later tick.
         let command = Command { version: galoo_storage::shard::FORMAT_VERSION, hlc, body: Some(body) };
         let _ = process.raft.propose(group, ticket, &command.encode_to_vec());
     }
@@ -105,26 +106,27 @@ impl Node {
         }
     }
 
-    /// Whether a shard stands still here for a merge, also after a crash.
+    /// Returns whether this replica is durably frozen for `merge`. Flushes the engine first.
     fn is_frozen_for_merge(&self, group: GroupId, merge: u64) -> bool {
         let Some(shard) = self.shard(group).filter(|_| self.is_frozen(group)) else { return false };
         self.disk.engine.flush().expect("in-memory flush succeeds");
         is_frozen_for_merge(self.disk.engine.as_ref(), shard.keyspace(), merge).expect("engine read succeeds")
     }
 
-    /// Whether a shard was told here that a merge was given up.
+    /// Returns whether this replica has applied the cancellation of `merge`.
     fn goes_on(&self, group: GroupId, merge: u64) -> bool {
         let known = self.shard(group).and_then(|shard| shard.state().merge);
         known.is_some_and(|known| known.number >= merge && !known.frozen)
     }
 
-    /// Whether a shard may not be read: it stands still, and others may have gone on with it.
+    /// Returns whether this replica is frozen. It must not serve reads, because the shard may have advanced in its new
+    /// group.
     pub(crate) fn is_frozen(&self, group: GroupId) -> bool {
         self.process.as_ref().and_then(|process| process.machines.get(&group)).is_some_and(Machine::is_frozen)
     }
 
-    /// Opens the shards of a group that are not open yet, and lets the groups go that they were in. Returns who waits for those: nothing of
-    /// what they asked for is done.
+    /// Opens a group's co-located shards and destroys the groups that they were merged from. Returns the requesters
+    /// with proposals pending in those groups, none of which took effect.
     pub(crate) fn open_colocated(&mut self, group: GroupId) -> Vec<Requester> {
         let Some(process) = &mut self.process else { return Vec::new() };
         let mut refused = Vec::new();

@@ -1,4 +1,4 @@
-//! The network between nodes and clients: it loses, delays, doubles and reorders, and parts come off.
+//! The simulated network between nodes and clients, with loss, delay, duplication, reordering and partitions.
 
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 
@@ -8,14 +8,14 @@ use raft::eraftpb::{Message, MessageType};
 
 use super::{clients::Request, node::Response, rng::SimRng};
 
-/// Who sends or receives.
+/// The sender or receiver of a packet.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub(crate) enum Endpoint {
     Node(u64),
     Client(u64),
 }
 
-/// What is on its way.
+/// A message in flight.
 #[derive(Clone)]
 pub(crate) enum Packet {
     Raft(GroupId, Box<Message>),
@@ -24,13 +24,13 @@ pub(crate) enum Packet {
         number: u64,
         answer: Response,
     },
-    /// Asks for a block of an offered state.
+    /// Requests a block of an offered snapshot.
     SnapshotRequest {
         group: GroupId,
         offer: u64,
         cursor: Vec<u8>,
     },
-    /// The block, or nothing when the offer has ended.
+    /// A snapshot block, or `None` if the offer has ended.
     SnapshotBlock {
         group: GroupId,
         offer: u64,
@@ -41,21 +41,22 @@ pub(crate) enum Packet {
 
 pub(crate) struct Network {
     nodes: u64,
-    /// By time of arrival, in order of sending.
+    /// Packets in flight by arrival time, each queue in send order.
     packets: BTreeMap<u64, VecDeque<(Endpoint, Endpoint, Packet)>>,
-    /// Queues that are empty, to be used again.
+    /// Empty queues kept for reuse.
     spare: Vec<VecDeque<(Endpoint, Endpoint, Packet)>>,
-    /// One packet in so many is lost, and doubled.
+    /// One in `loss` packets is dropped, and one in `double` is duplicated.
     loss: u64,
     double: u64,
     delay_ms_max: u64,
-    /// Cut links, from and to, and until when.
+    /// Blocked links as `(from, to, until)`.
     cuts: Vec<(u64, u64, u64)>,
-    /// From a node: until when it reaches another one not at all, and all others with nothing but what holds no entries.
+    /// A filter `(from, other, until)` that drops all Raft messages from `from` to `other`, and all of its messages
+    /// that carry entries.
     kept_from: Option<(u64, Option<u64>, u64)>,
-    /// Who has given somebody its vote, if it is asked.
+    /// If set, collects the nodes that have granted a vote.
     pub(crate) votes: Option<BTreeSet<u64>>,
-    /// Answers to appends, and snapshots, come a second time, late; so many of these were rejections.
+    /// If set, append responses and snapshots are delivered again after a delay. Counts the rejections among them.
     pub(crate) late_answers: Option<u64>,
 }
 
@@ -66,12 +67,12 @@ impl Network {
         Self { nodes, packets, spare, loss, double, delay_ms_max, cuts, kept_from, votes, late_answers }
     }
 
-    /// There is one more node, with the number behind the last one's.
+    /// Adds a node. Its id must follow the highest existing id.
     pub(crate) fn join(&mut self, node: u64) {
         self.nodes = node;
     }
 
-    /// Cuts links between nodes, both ways or one, for a while.
+    /// Heals expired partitions and randomly starts new ones, which may be one-way.
     pub(crate) fn inject_partitions(&mut self, now: u64, rng: &mut SimRng) {
         self.cuts.retain(|(_, _, until)| *until > now);
         if rng.one_in(500) {
@@ -86,7 +87,8 @@ impl Network {
         }
     }
 
-    /// Cuts the links between some nodes and all others, but those through which these hear or are heard.
+    /// Partitions `apart` from the other nodes. `hear` keeps their incoming links, and `are_heard` their outgoing
+    /// links.
     pub(crate) fn part(&mut self, apart: &BTreeSet<u64>, until: u64, hear: bool, are_heard: bool) {
         for other in (1..=self.nodes).filter(|other| !apart.contains(other)) {
             for one in apart {
@@ -100,7 +102,7 @@ impl Network {
         }
     }
 
-    /// Keeps all that a node sends from another one, and entries from everybody.
+    /// Drops all Raft messages from `from` to `other`, and those that carry entries to any node, until the given time.
     pub(crate) fn keep_from(&mut self, from: u64, other: Option<u64>, until: u64) {
         self.kept_from = Some((from, other, until));
     }
@@ -143,7 +145,7 @@ impl Network {
         }
         let copies = u64::from(!rng.one_in(self.loss)) + u64::from(rng.one_in(self.double));
         let mut arrivals = (0..copies).map(|_| {
-            // Most arrive soon; a few are late by seconds.
+            // Most packets arrive quickly, but a few are delayed by seconds.
             let late = if rng.one_in(500) { rng.below(5_000) } else { 0 };
             now + 1 + rng.below(self.delay_ms_max) + if self.loss == u64::MAX { 0 } else { late }
         });
@@ -156,7 +158,7 @@ impl Network {
         }
     }
 
-    /// Lets a packet arrive at a time.
+    /// Schedules a packet to arrive at time `until`.
     pub(crate) fn hold(&mut self, until: u64, from: Endpoint, to: Endpoint, packet: Packet) {
         let queue = self.packets.entry(until).or_insert_with(|| self.spare.pop().unwrap_or_default());
         queue.push_back((from, to, packet));

@@ -1,4 +1,4 @@
-//! A node: what its disk keeps, and the process that a crash ends.
+//! A simulated node: its durable disk, and the process state that a crash discards.
 
 use std::{
     borrow::Cow,
@@ -53,22 +53,22 @@ use super::{
 };
 
 pub(crate) const META: GroupId = GroupId(META_GROUP);
-/// How many shards each game is asked for.
+/// The initial number of shards of each game.
 pub(crate) const GAME_SHARDS: [u32; 2] = [2, 1];
-/// Cells of each player.
+/// The column family of each player's counter and register.
 pub(crate) const FAMILY: &str = "s";
 pub(crate) const COUNTER: &str = "n";
 pub(crate) const REGISTER: &str = "r";
 pub(crate) const TICK_MS: u64 = 100;
-/// What clocks show when a run begins.
+/// The wall-clock time at the start of a run, in Unix milliseconds.
 pub(crate) const EPOCH_MS: u64 = 1_800_000_000_000;
 
-/// Keyspaces that a group takes.
+/// Number of keyspace ids reserved for each group.
 const KEYSPACES_PER_GROUP: u64 = GROUP_SHARDS_MAX as u64;
-/// No two clocks show the same.
+/// Maximum initial offset of a node's wall clock, in either direction.
 const SKEW_MS_MAX: u64 = 500;
 
-/// So tight that followers need snapshots all the time.
+/// Tight limits, so that followers often need snapshots.
 const LIMITS: Limits = Limits {
     lag_entries_max: 4,
     lag_bytes_max: 1 << 20,
@@ -82,7 +82,7 @@ pub(crate) fn player(player: usize) -> String {
     format!("p{player}")
 }
 
-/// The game of a player. They take turns, and the first four live in all shards.
+/// Returns a player's game. Players are assigned round-robin, and the first four cover all initial shards.
 pub(crate) fn game_of(player: usize) -> usize {
     player % GAME_SHARDS.len()
 }
@@ -91,15 +91,15 @@ pub(crate) fn game_name(game: usize) -> String {
     format!("g{game}")
 }
 
-/// What the meta group knows of a node after it was told that it is at this port.
+/// Returns the metadata record of a node that is registered at `port`.
 pub(crate) fn node_record(node: u64, port: u64) -> NodeRecord {
     NodeRecord { id: node, grpc_addr: format!("n{node}:{port}"), ..Default::default() }
 }
 
-/// What a node answers to a client.
+/// A node's response to a client.
 #[derive(Clone, Debug)]
 pub(crate) enum Response {
-    /// Nothing was done by this attempt; 0 when the leader is not known.
+    /// This attempt had no effect. `leader` is 0 if the leader is unknown.
     Refused {
         leader: u64,
     },
@@ -107,7 +107,7 @@ pub(crate) enum Response {
     Read(Observation),
 }
 
-/// Who asked, and the number of the attempt.
+/// A client id and an attempt number.
 pub(crate) type Requester = (u64, u64);
 
 pub(crate) struct Node {
@@ -117,35 +117,35 @@ pub(crate) struct Node {
     pub(crate) disk: Disk,
     pub(crate) process: Option<Process>,
     pub(crate) paused_until: u64,
-    /// Until when it applies nothing.
+    /// The node applies no entries until this time.
     pub(crate) lags_until: u64,
-    /// It does not come back.
+    /// Whether the node is permanently lost.
     pub(crate) is_lost: bool,
-    /// Milliseconds by which its clock is ahead, or behind.
+    /// The offset of the node's wall clock in milliseconds. It is negative if the clock is behind.
     pub(crate) ahead_ms: i64,
 }
 
-/// What survives a crash.
+/// The state that survives a crash.
 pub(crate) struct Disk {
     pub(crate) log: Arc<SimLog>,
     memory: MemoryEngine,
     pub(crate) engine: Arc<dyn Engine>,
     pub(crate) files: Arc<SegmentFiles>,
-    /// Numbers places and offers; never the same again.
+    /// The allocator for keyspace ids, offer ids and node epochs. Values are never reused.
     numbers: u64,
-    /// Until when writes of the log take long, and until when there is no room for any.
+    /// Log writes are slow until `slow_until`, and fail for lack of space until `full_until`.
     pub(crate) slow_until: u64,
     pub(crate) full_until: u64,
 }
 
 impl Disk {
-    /// The next one, with as many behind it as a group has shards.
+    /// Allocates an id, and reserves one consecutive id for each shard that a group can have.
     pub(crate) fn number(&mut self) -> u64 {
         self.numbers += KEYSPACES_PER_GROUP;
         self.numbers
     }
 
-    /// Brings some families back to what they were, as a disk that had them flushed by themselves.
+    /// Restores `families` from a pre-crash snapshot, as if they had been flushed without the other column families.
     fn restore(&self, before: &dyn Reader, families: &[Family]) {
         let all = key::keyspace_range(Keyspace(0)).start
             ..key::keyspace_range(Keyspace(self.numbers + KEYSPACES_PER_GROUP)).end;
@@ -161,7 +161,7 @@ impl Disk {
         self.engine.flush().expect("in-memory flush succeeds");
     }
 
-    /// Forgets what a shard's producers were answered.
+    /// Deletes the stored outcomes of a shard's producer batches.
     fn forget_outcomes(&self, place: Keyspace) {
         let mut batch = WriteBatch::default();
         batch.delete_range(Family::Producers, key::all_outcomes(place));
@@ -169,57 +169,57 @@ impl Disk {
     }
 }
 
-/// What a crash loses.
+/// The state that a crash discards.
 pub(crate) struct Process {
     pub(crate) raft: RaftLoop,
     pub(crate) machines: Machines,
-    /// The groups of shards that are in that of another.
+    /// The group of each co-located shard.
     pub(crate) colocated_shards: BTreeMap<GroupId, GroupId>,
     pub(crate) meta: watch::Receiver<Arc<MetaState>>,
-    /// What the meta group must have applied here until its state is known to be no older than the start.
+    /// The meta group index that this node must apply before its metadata is at least as new as at its start.
     pub(crate) current_from: u64,
     pub(crate) tended: ReconcileState,
-    /// Shards that are to be split, each with the one that is being filled.
+    /// Shards with a planned split, each with the child that is being copied.
     pub(crate) splitting: BTreeMap<GroupId, ShardId>,
-    /// Something is to be done about its replicas, also if the meta group's state does not change.
+    /// Whether replica reconciliation must run again even if the metadata does not change.
     goes_on: bool,
-    /// Shards whose replicas are gone, with their generations, which the meta group does not know yet.
+    /// Removed replicas as `(shard, generation)` that the meta group has not recorded yet.
     pub(crate) gone: Vec<(u64, u64)>,
     router: Router,
-    /// Committed and not applied yet.
+    /// Committed entries that have not been applied yet.
     pub(crate) queue: VecDeque<(GroupId, Committed)>,
     pub(crate) tickets: u64,
     pub(crate) proposals: BTreeMap<Ticket, Requester>,
     pub(crate) reads: BTreeMap<Ticket, (GroupId, Requester, usize)>,
-    /// Reads of players that wait for an index of their shard's group.
+    /// Reads that wait for their shard's group to apply the read index.
     pub(crate) waiting: Vec<(GroupId, u64, Requester, usize)>,
     pub(crate) exports: BTreeMap<u64, (GroupId, Export)>,
     pub(crate) pulls: BTreeMap<GroupId, SnapshotTransfer>,
     pub(crate) rebuilds: Vec<Rebuild>,
     pub(crate) rollups: RollupCache,
     pub(crate) covering: Vec<PendingMaterialization>,
-    /// How often cells of rollups were written.
+    /// Number of materializations committed.
     pub(crate) covered: u64,
-    /// Where each shard is, and the chunk before which all is covered.
+    /// Per shard, its keyspace and the chunk before which everything is materialized.
     pub(crate) uncovered: BTreeMap<GroupId, (Keyspace, u64)>,
-    /// Where each shard was, with how many events and what covered, when they were last followed.
+    /// Per shard, its keyspace, its last sequence number and `covered` when the subscriber last read it.
     pub(crate) followed: BTreeMap<GroupId, (Keyspace, u64, u64)>,
-    /// Groups that sleep.
+    /// Groups that are hibernating.
     pub(crate) asleep: BTreeSet<GroupId>,
     pub(crate) next_tick: u64,
-    /// A tick or a message has come since the last turn: the server's thread sleeps until then, too.
+    /// Whether a tick or message has arrived since the last ready batch. The server's Raft thread waits for the same.
     pub(crate) is_woken: bool,
-    /// What a slow disk is writing to the log.
+    /// The log write in progress on a slow disk.
     pub(crate) writing: Vec<(GroupId, GroupWrite)>,
 }
 
 impl Process {
-    /// The group that a shard is in, as far as it is here.
+    /// Returns the group that a shard belongs to on this node.
     pub(crate) fn group_of(&self, shard: GroupId) -> GroupId {
         self.colocated_shards.get(&shard).copied().unwrap_or(shard)
     }
 
-    /// Opens the shards of a group beside its first that are not open yet; returns those that were in another one before.
+    /// Opens a group's co-located shards that are not open yet. Returns those that were merged in from another group.
     pub(crate) fn open_colocated(&mut self, group: GroupId) -> Vec<ShardId> {
         let Some(Machine::Shard(first)) = self.machines.get(&group) else { return Vec::new() };
         let opened = first.open_colocated(|shard| self.colocated_shards.contains_key(&GroupId(shard.0)));
@@ -248,7 +248,7 @@ impl Process {
 }
 
 impl Node {
-    /// One of the nodes that begin the cluster.
+    /// Creates and starts one of the cluster's initial nodes.
     pub(crate) fn new(id: u64, nodes: u64, seed: u64, files: Arc<SegmentFiles>, bug: Bug) -> Self {
         let mut node = Self::empty(id, seed, files, bug);
         let records = MetaState::formed((1..=nodes).map(|node| node_record(node, 0)));
@@ -257,7 +257,7 @@ impl Node {
         node
     }
 
-    /// One that the cluster has given a number: it knows nothing else.
+    /// Creates and starts a newly admitted node, which knows only its id.
     pub(crate) fn joining(id: u64, heard: u64, seed: u64, files: Arc<SegmentFiles>, bug: Bug) -> Self {
         let mut node = Self::empty(id, seed, files, bug);
         node.start(heard);
@@ -274,7 +274,7 @@ impl Node {
         Self { id, seed, bug, disk, process, paused_until, lags_until, is_lost, ahead_ms }
     }
 
-    /// `heard` is what anybody has applied of the meta group by now.
+    /// Starts the process from the disk. `heard` is the highest meta group index that any node has applied.
     pub(crate) fn start(&mut self, heard: u64) {
         let records = self.disk.log.groups().expect("log read succeeds");
         let meta_place = records.iter().find(|(group, _)| *group == META).map(|(_, record)| record.keyspace);
@@ -324,7 +324,7 @@ impl Node {
         self.reconcile();
     }
 
-    /// Opens, joins and destroys replicas until they are what the meta group's state says, and routes by it.
+    /// Opens, joins and destroys replicas to match the metadata, and rebuilds the router.
     pub(crate) fn reconcile(&mut self) {
         let Some(process) = &self.process else { return };
         let state = process.meta.borrow().clone();
@@ -347,14 +347,14 @@ impl Node {
         }
     }
 
-    /// Looks again whether a shard has come that was split off.
+    /// Reconciles again if an action was pending, such as waiting for the child of a split.
     pub(crate) fn reconcile_again(&mut self) {
         if self.process.as_ref().is_some_and(|process| process.goes_on) {
             self.reconcile();
         }
     }
 
-    /// Makes the groups of the shards that were split off from a group's, unless they were made before.
+    /// Creates the groups for the children split off from `parent`, unless they already exist.
     pub(crate) fn open_children(&mut self, parent: GroupId) {
         let Some(process) = &mut self.process else { return };
         let Some(Machine::Shard(shard)) = process.machines.get_mut(&parent) else { return };
@@ -364,12 +364,12 @@ impl Node {
             let Some(machine) = machine.expect("the shard opens") else { continue };
             let group = GroupId(child.shard.0);
             let is_mine = match process.raft.keyspace(group) {
-                // It is open, or moved: a state that took the place of a newer one has led here again then.
+                // Already open, or rebuilt: replacing a newer state with an older one replays the split.
                 Some(place) if place == child.keyspace.0 => continue,
                 Some(_) => false,
                 None => child.nodes.contains(&self.id),
             };
-            // One that has left is not made again either.
+            // A replica that has been removed is not recreated either.
             if is_mine && process.raft.open(group, replicas::record_of(&child), machine.applied()).is_ok() {
                 process.machines.insert(group, Machine::Shard(Box::new(machine)));
                 if process.raft.role(process.group_of(parent)).is_some_and(|role| role.leads) {
@@ -428,14 +428,14 @@ impl Node {
         self.open_children_of(group);
     }
 
-    /// The same for all shards of a group.
+    /// Calls `open_children` for every shard of a group.
     fn open_children_of(&mut self, group: GroupId) {
         let all = self.process.iter().flat_map(|process| &process.colocated_shards);
         let colocated_shards: Vec<_> = all.filter(|(_, of)| **of == group).map(|(shard, _)| *shard).collect();
         colocated_shards.into_iter().chain([group]).for_each(|shard| self.open_children(shard));
     }
 
-    /// Lets a replica go, with all that was stored.
+    /// Removes a replica and deletes its data.
     fn destroy(&mut self, group: GroupId) {
         let Some(process) = &mut self.process else { return };
         let unknown = process.raft.destroy(group).expect("log write succeeds");
@@ -456,8 +456,8 @@ impl Node {
         }
     }
 
-    /// The group that does what a client asks for, and the range of its shard; `None` when this node does not know the
-    /// game yet.
+    /// Returns the shard that handles an operation and its token range, or `None` if this node does not know the game
+    /// yet.
     pub(crate) fn route(&self, operation: &Operation) -> Option<(GroupId, TokenRange)> {
         let Some(of) = operation.player() else { return Some((META, TokenRange::FULL)) };
         let shards = &self.process.as_ref()?.router.game(&game_name(game_of(of)))?.shards;
@@ -478,12 +478,12 @@ impl Node {
         }
     }
 
-    /// What it stamps a command with; the shard lifts it above all that is in its log.
+    /// Returns the timestamp for a new command. The shard raises it above all timestamps in its log.
     pub(crate) fn clock(&self, now: u64) -> Hlc {
         Hlc::from_millis((EPOCH_MS + now).saturating_add_signed(self.ahead_ms))
     }
 
-    /// What its boot clock shows, up to five percent too fast or too slow.
+    /// Returns the node's monotonic boot clock, which runs up to 5% fast or slow.
     pub(crate) fn boot_time(&self, now: u64) -> BootTime {
         BootTime(self.seed % 1_000_000 + now * (95 + self.seed % 11) / 100)
     }
@@ -500,21 +500,21 @@ impl Node {
         self.is_up() && now >= self.paused_until
     }
 
-    /// The last index of a group's log here.
+    /// Returns the last log index of a group on this node.
     pub(crate) fn last_index(&self, group: GroupId) -> u64 {
         let applied = self.process.as_ref().and_then(|process| process.machines.get(&group)).map(Machine::applied);
         let last = self.disk.log.bounds(group).expect("log read succeeds").map(|(_, last)| last);
         applied.max(last).unwrap_or_default()
     }
 
-    /// What each group on this node has applied.
+    /// Returns the applied index of each state machine on this node.
     pub(crate) fn applied(&self) -> BTreeMap<GroupId, u64> {
         let machines = self.process.iter().flat_map(|process| &process.machines);
         machines.map(|(group, machine)| (*group, machine.applied())).collect()
     }
 
-    /// Whether nothing is under way: every group sleeps, has a leader, and has applied its whole log. Without a leader it is not
-    /// known after a crash what of the log is committed.
+    /// Returns whether no work is pending and every group is hibernating, has a leader and has applied its entire log.
+    /// The leader is required because a restarted replica does not know its commit index without one.
     pub(crate) fn is_idle(&self) -> bool {
         let Some(process) = &self.process else { return false };
         let is_whole = |(group, machine): (&GroupId, &Machine)| {
@@ -537,19 +537,25 @@ impl Node {
             let record = self.disk.log.record(*group);
             let range = if let Machine::Shard(shard) = machine { Some(shard.range()) } else { None };
             format!(
-                "\n    {group} {range:?} applied {}, log {bounds:?}, hibernating {is_hibernating}, {role:?}, {record:?}",
+                "\n    {group} {range:?} applied {}, log {bounds:?}, hibernating {is_hibernating}, \
+                 {role:?}, {record:?}",
                 machine.applied()
             )
         };
         let groups: Vec<String> = process.machines.iter().map(of).collect();
         let pulls: Vec<_> = process.pulls.keys().collect();
-        format!("node {}: {}, transfers {pulls:?}, {} entries to apply", self.id, groups.join(", "), process.queue.len())
+        format!(
+            "node {}: {}, transfers {pulls:?}, {} entries to apply",
+            self.id,
+            groups.join(", "),
+            process.queue.len()
+        )
     }
 
-    /// The meta group's state as it is stored.
+    /// Returns the metadata as stored in the engine.
     ///
     /// # Errors
-    /// What this node goes by is another.
+    /// The node is down, or the stored metadata differs from the copy in memory.
     pub(crate) fn meta(&self) -> Result<Arc<MetaState>, Violation> {
         let nothing = || Violation(format!("node {} has no meta group", self.id));
         let process = self.process.as_ref().ok_or_else(nothing)?;
@@ -559,7 +565,11 @@ impl Node {
         let known = process.meta.borrow().clone();
         let same =
             stored.games().eq(known.games()) && stored.shards().eq(known.shards()) && stored.nodes().eq(known.nodes());
-        if same { Ok(stored) } else { Err(Violation(format!("P5: metadata in memory {known:?} differs from {stored:?}"))) }
+        if same {
+            Ok(stored)
+        } else {
+            Err(Violation(format!("P5: metadata in memory {known:?} differs from {stored:?}")))
+        }
     }
 
     pub(crate) fn view(&self, group: GroupId) -> Option<View> {
@@ -567,18 +577,18 @@ impl Node {
         View::open(self.disk.engine.snapshot(), keyspace, self.disk.files.clone()).expect("the view opens")
     }
 
-    /// The checksum of every shard that has applied something.
+    /// Returns the checksum of every shard that has applied at least one entry.
     pub(crate) fn checksums(&self) -> BTreeMap<GroupId, Checksum> {
         let groups = self.process.iter().flat_map(|process| process.machines.keys());
         groups.filter(|group| **group != META).filter_map(|group| Some((*group, self.checksum(*group)?))).collect()
     }
 
-    /// Whether a shard has a player, as far as it has applied its log here.
+    /// Returns whether a shard owns a player, as of this replica's applied state.
     pub(crate) fn has(&self, group: GroupId, of: usize) -> bool {
         self.shard(group).is_some_and(|shard| shard.range().contains(Token::of(&player(of))))
     }
 
-    /// Reads a player from what a shard has applied here.
+    /// Reads a player from this replica's applied state.
     pub(crate) fn read(&self, group: GroupId, of: usize) -> Observation {
         let Some(view) = self.view(group) else { return Observation::default() };
         let player = player(of);
@@ -590,18 +600,18 @@ impl Node {
         Observation { counter, register: cell(REGISTER), last_seq: view.state().last_seq }
     }
 
-    /// All events of a shard, in order of seq.
+    /// Returns all events of a shard in sequence order.
     pub(crate) fn all_events(&self, group: GroupId) -> Vec<StoredEvent> {
         let Some(view) = self.view(group) else { return Vec::new() };
         view.events_after(Seq(0), EventFilter::default()).map(|event| event.expect("event read succeeds")).collect()
     }
 
-    /// The checksum of a shard, if it has applied something.
+    /// Returns the checksum of a shard, or `None` if it has applied nothing.
     pub(crate) fn checksum(&self, group: GroupId) -> Option<Checksum> {
         self.view(group).map(|view| Checksum::of(&view).expect("shard checksum succeeds"))
     }
 
-    /// Has a shard forget what its last command was stamped with.
+    /// Resets a shard's last timestamp, for `Bug::StampsGoBack`.
     pub(crate) fn forget_stamp(&mut self, group: GroupId) {
         let Some(machine) = self.process.as_mut().and_then(|process| process.machines.get_mut(&group)) else { return };
         let (engine, keyspace) = (&self.disk.engine, machine.keyspace());
@@ -613,7 +623,7 @@ impl Node {
         *machine = machine.moved(keyspace).expect("the shard opens");
     }
 
-    /// An entry's commands as this node's state machine takes them: here a deliberate bug gets in.
+    /// Decodes an entry's commands for this node's state machine, and injects the bugs that skip or alter commands.
     pub(crate) fn commands<'e>(&self, group: GroupId, index: u64, data: &'e [u8]) -> Vec<Cow<'e, [u8]>> {
         let skipped = match self.bug {
             Bug::CommandIsSkipped => group != META && index.is_multiple_of(50),
@@ -636,7 +646,7 @@ impl Node {
     }
 }
 
-/// An integer; nothing when it is absent.
+/// Returns the integer in `value`, or `None` if it is absent or has another type.
 pub(crate) fn int(value: Option<&Value>) -> Option<i64> {
     match value?.kind {
         Some(Kind::Int(value)) => Some(value),

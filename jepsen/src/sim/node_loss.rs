@@ -1,7 +1,7 @@
-//! Nodes that are lost for good, and those that come in their place.
+//! Permanent loss and replacement of nodes.
 //!
-//! Nobody takes a lost node's number: it may have voted, and acknowledged. It is removed, and another one joins the cluster, which gives
-//! it a number of its own.
+//! A lost node's id is never reused, because the node may have voted and acknowledged entries. The node is removed from
+//! the cluster, and its replacement joins with a new id.
 
 use galoo_cluster::meta::MetaState;
 use galoo_proto::{
@@ -14,11 +14,11 @@ use super::{
     node::{GAME_SHARDS, META, Node},
 };
 
-/// Of a group that loses a member so many must be left, so that it goes on.
+/// Number of voters that must remain for a group to keep its quorum after losing one.
 const LEFT_MIN: usize = 2;
 
 impl World {
-    /// The nodes that are not lost.
+    /// Returns the nodes that are not lost.
     pub(crate) fn present(&self) -> impl Iterator<Item = &Node> {
         self.nodes.iter().filter(|node| !node.is_lost)
     }
@@ -27,7 +27,7 @@ impl World {
         !self.present().any(|present| present.id == node)
     }
 
-    /// Loses a node with all that it stored.
+    /// Permanently loses a node and its disk.
     pub(crate) fn lose(&mut self, at: usize) {
         self.crash(at);
         self.trace.note(self.now, ("lost", at));
@@ -35,7 +35,8 @@ impl World {
         self.nodes[at].is_lost = true;
     }
 
-    /// Starts a node. One whose log cannot be read as a whole does not start: it is lost, although most of it is there.
+    /// Starts a node. A node with a corrupt log does not start and counts as lost, even though most of its data is
+    /// intact.
     pub(crate) fn start(&mut self, at: usize) {
         if self.nodes[at].disk.log.is_whole() {
             self.trace.note(self.now, ("start", at));
@@ -45,7 +46,8 @@ impl World {
         }
     }
 
-    /// Whether every group goes on without a node, whatever was asked for meanwhile: nobody else is missing, and nothing moves.
+    /// Returns whether every group can survive the loss of this node: no other node is missing, and no membership
+    /// change is requested or in progress.
     pub(crate) fn can_lose(&self, at: usize) -> bool {
         let (Some(state), id) = (self.newest_state(), self.nodes[at].id) else { return false };
         let goes_on = |voters: &[u64]| !voters.contains(&id) || voters.len() > LEFT_MIN;
@@ -68,12 +70,12 @@ impl World {
             })
     }
 
-    /// Has those who are lost removed, and lets others in.
+    /// Admits a replacement for each lost node, removes the lost node, and starts the admitted nodes.
     pub(crate) fn replace_lost(&mut self, state: &MetaState) {
         let lost: Vec<u64> = self.nodes.iter().filter(|node| node.is_lost).map(|node| node.id).collect();
         for node in lost {
             if state.node(NodeId(node)).is_some_and(|node| node.state() != NodeState::NodeRemoved) {
-                // Whoever asks again under the same instance gets the same number.
+                // Admission is idempotent: the same instance gets the same node id.
                 let admit =
                     AdmitNode { grpc_addr: format!("instead of n{node}"), instance: node, ..Default::default() };
                 self.propose_to_meta(&Body::AdmitNode(admit));

@@ -1,4 +1,7 @@
-//! What must hold, known only from what clients sent and were told, and from what was handed out to be applied.
+//! The oracle, which checks invariants using only client requests and responses and the entries that nodes apply.
+//!
+//! Violations name the guarantee in `docs/guarantees.md`: P1 (durable), P2 (linearizable), P3 (exactly once), P4
+//! (rollup = raw), P5 (replicas agree) or P6 (ordered).
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -25,17 +28,17 @@ use super::{
 };
 use crate::register::{self, Access, Call, Verdict};
 
-/// What is seen of a player, and of the shard that holds it.
+/// The result of reading a player and its shard.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Hash)]
 pub(crate) struct Observation {
-    /// It only grows.
+    /// The player's counter, which never decreases.
     pub(crate) counter: u64,
     pub(crate) register: register::Value,
-    /// The shard's last event.
+    /// The sequence number of the shard's last event.
     pub(crate) last_seq: u64,
 }
 
-/// When an operation began, and what was known of its player and shard: it must see at least that.
+/// The logical start time of an operation, and the values observed before it, which are lower bounds for its result.
 #[derive(Clone, Copy, Default)]
 pub(crate) struct OperationStart {
     time: u64,
@@ -43,12 +46,12 @@ pub(crate) struct OperationStart {
     last_seq: u64,
 }
 
-/// Something of which there can only be more.
+/// Bounds on a value that never decreases.
 #[derive(Clone, Copy, Default)]
 struct MonotonicBounds {
-    /// How much was sent, acknowledged or not.
+    /// The upper bound: increments sent, whether acknowledged or not.
     sent: u64,
-    /// The most that anybody was told.
+    /// The lower bound: the highest value that any client has observed.
     told: u64,
 }
 
@@ -58,43 +61,43 @@ impl MonotonicBounds {
     }
 }
 
-/// A shard by its game and its range when the game was made: what clients know it by, also when it was split since.
+/// Identifies a shard by its game and initial token range. Clients keep using this key after the shard splits.
 pub(crate) type ShardKey = (usize, TokenRange);
 
 struct Player {
     game: usize,
     token: Token,
-    /// The range of the shard that held it when the game was made.
+    /// The token range of the player's initial shard.
     range: TokenRange,
-    /// Its events, by where they are in its shard.
+    /// The player's event ids by sequence number.
     events: BTreeMap<u64, u64>,
-    /// The most that anybody was told of its shard's last event.
+    /// The highest sequence number that any client has observed for this player's shard.
     last_seq: u64,
     counter: MonotonicBounds,
     /// Values that increments returned.
     counters: BTreeSet<u64>,
-    /// What was done to its register.
+    /// The history of the player's register.
     calls: Vec<Call>,
-    /// What somebody was told last that it holds.
+    /// The register value that a client observed most recently.
     register: register::Value,
 }
 
-/// A shard, by what clients know of it.
+/// A shard as the clients know it.
 #[derive(Default)]
 struct Shard {
     /// Events that were sent, acknowledged or not.
     sent: u64,
-    /// Chunks that were closed.
+    /// Number of sealed chunks.
     chunks: u64,
     has_rollup: bool,
 }
 
-/// What is the same on every node that has it: a hash at each index of each group, from 0 on; 0 where none is known.
+/// Per group, a hash for each log index that must be equal on all nodes. An unknown hash is 0.
 #[derive(Default)]
 struct AgreedHashes(BTreeMap<GroupId, Vec<u64>>);
 
 impl AgreedHashes {
-    /// Keeps the first hash at an index; returns whether this one is the same.
+    /// Records the first hash seen at an index, and returns whether `hash` equals it.
     fn is(&mut self, group: GroupId, index: u64, hash: u64) -> bool {
         let (known, place) = (self.0.entry(group).or_default(), usize::try_from(index).unwrap_or_default());
         if known.len() <= place {
@@ -106,7 +109,7 @@ impl AgreedHashes {
         known[place] == hash
     }
 
-    /// The last index that is known.
+    /// Returns the highest recorded index.
     fn last(&self, group: GroupId) -> u64 {
         self.0.get(&group).map_or(0, |known| known.len() as u64 - 1)
     }
@@ -115,47 +118,47 @@ impl AgreedHashes {
 /// An event that was sent.
 struct SentEvent {
     player: usize,
-    /// Where it is in its shard; 0 while nobody was told.
+    /// The event's sequence number, or 0 while it is unknown.
     seq: u64,
 }
 
 /// The events of a shard's log.
 #[derive(Default)]
 struct Stream {
-    /// The last of them.
+    /// The sequence number of the last event.
     last: u64,
-    /// The last that anybody who follows it has seen, and when that was committed.
+    /// The sequence number and commit timestamp of the last event that the subscriber has seen.
     followed: (u64, u64),
-    /// What a rollup must say of them, whoever has their players by now.
+    /// The expected rollup of these events, including those of players that have since moved to another shard.
     counted: BTreeMap<i64, BucketTotals>,
 }
 
-/// Steps in which it must be found out whether a register is linearizable.
+/// Step limit of the linearizability check for one register.
 const STEPS_MAX: usize = 200_000;
 
 #[derive(Default)]
 pub(crate) struct Oracle {
-    /// Hashes of the entries, and of what they changed.
+    /// Hashes of the committed entries. `effects` has the hashes of their writes.
     entries: AgreedHashes,
     effects: AgreedHashes,
-    /// Checksums of shards at some indexes.
+    /// Shard checksums by group and applied index.
     checksums: BTreeMap<(GroupId, u64), Checksum>,
     leaders: BTreeMap<(GroupId, u64), u64>,
     players: Vec<Player>,
-    /// Begins and answers so far.
+    /// Logical time: the number of invocations and responses so far.
     time: u64,
     shards: BTreeMap<ShardKey, Shard>,
     /// Events that were sent.
     events: BTreeMap<u64, SentEvent>,
     streams: BTreeMap<GroupId, Stream>,
-    /// Games that are known to be there, with the record that whoever made one was told.
+    /// Games known to exist, with the record returned to the creating client, if it received one.
     games: BTreeMap<usize, Option<GameRecord>>,
-    /// What was sent of where nodes are.
+    /// All node addresses that have been submitted.
     addrs: Vec<NodeRecord>,
 }
 
 impl SentEvent {
-    /// Somebody was told where it is.
+    /// Records the event's sequence number, and fails if it already has a different one.
     fn is_at(&mut self, event: u64, seq: u64) -> Result<(), Violation> {
         if self.seq != 0 && self.seq != seq {
             return broken(format!("P3: event {event} has two sequence numbers: {} and {seq}", self.seq));
@@ -183,13 +186,14 @@ impl Player {
         }
     }
 
-    /// Somebody was told of its shard's last event.
+    /// Records that a client observed `last_seq` on this player's shard.
     fn sees(&mut self, last_seq: u64) {
         self.last_seq = last_seq.max(self.last_seq);
     }
 }
 
-/// What an answer says of an access, and of what the register holds then.
+/// Returns `access` with its result filled in, and the register's value after it. Returns `None` for an unexpected
+/// result.
 fn answered(access: Access, result: &outcome::Result) -> Option<(Access, register::Value)> {
     Some(match (access, result) {
         (Access::Put(to), outcome::Result::Mutated(_)) => (access, Some(to)),
@@ -211,7 +215,7 @@ fn answered(access: Access, result: &outcome::Result) -> Option<(Access, registe
     })
 }
 
-/// Which game has a shard, by its record's number.
+/// Returns the simulator's index of the game with the metadata id `game`.
 pub(crate) fn game_of_shard(meta: &MetaState, game: u64) -> Option<usize> {
     let name = &meta.games().find(|record| record.id == game)?.name;
     (0..GAME_SHARDS.len()).find(|game| game_name(*game) == *name)
@@ -226,7 +230,7 @@ impl Oracle {
         Self { players: (0..players).map(Player::new).collect(), ..Self::default() }
     }
 
-    /// The cluster has given a new node a number.
+    /// Records that the cluster admitted a new node.
     pub(crate) fn admitted(&mut self, record: NodeRecord) {
         self.addrs.push(record);
     }
@@ -235,7 +239,7 @@ impl Oracle {
         self.players.len()
     }
 
-    /// The shard that must hold a player.
+    /// Returns the key of a player's initial shard.
     pub(crate) fn shard_of(&self, player: usize) -> ShardKey {
         let Player { game, range, .. } = self.players[player];
         (game, range)
@@ -245,7 +249,7 @@ impl Oracle {
         self.shards.entry(self.shard_of(player)).or_default()
     }
 
-    /// An entry was handed out to be applied on a node.
+    /// Checks that the entry committed on a node equals the entry at the same index on other nodes.
     pub(crate) fn handed_out(&mut self, node: u64, group: GroupId, index: u64, hash: u64) -> Result<(), Violation> {
         if !self.entries.is(group, index, hash) {
             return broken(format!("node {node} committed a conflicting entry at index {index} of {group}"));
@@ -253,12 +257,13 @@ impl Oracle {
         Ok(())
     }
 
-    /// Whether it is known what an entry changes.
+    /// Returns whether any node has applied the entry at `index`.
     pub(crate) fn knows_effect(&self, group: GroupId, index: u64) -> bool {
         self.effects.last(group) >= index
     }
 
-    /// Applying an entry changed this, if it can be compared; returns whether nobody has applied it before.
+    /// Checks that an entry has the same effect on every node, unless `hash` is `None`. Returns whether this is the
+    /// first time that any node applied it.
     pub(crate) fn changed(
         &mut self,
         node: u64,
@@ -273,7 +278,7 @@ impl Oracle {
         Ok(is_new)
     }
 
-    /// A command was applied for the first time.
+    /// Records the events stored by a command when it is applied for the first time.
     pub(crate) fn applied(
         &mut self,
         group: GroupId,
@@ -288,7 +293,7 @@ impl Oracle {
             Some(Body::AppendParts(all)) => all.parts.into_iter().flat_map(|part| part.events).collect(),
             _ => return Ok(()),
         };
-        // Nobody knows where they are when their producer had the answer before.
+        // A duplicate of an already acknowledged batch has no sequence numbers in its outcome.
         let known = events.iter().filter(|_| appended.count > 0);
         for (event, seq) in known.zip(appended.first_seq..) {
             let id = identity(event);
@@ -296,7 +301,7 @@ impl Oracle {
                 return broken(format!("P6: event {id} of {} was never sent", event.player_id));
             };
             sent.is_at(id, seq)?;
-            // It was sent again, perhaps to the shard that its player went to.
+            // Count a retried event only once. The retry may have gone to the player's new shard.
             if self.players[sent.player].events.insert(seq, id).is_none() {
                 let stream = self.streams.entry(group).or_default();
                 stream.last = seq.max(stream.last);
@@ -307,7 +312,7 @@ impl Oracle {
         Ok(())
     }
 
-    /// A replica of a shard holds this.
+    /// Checks a replica's checksum against those of other replicas at the same applied index.
     pub(crate) fn holds(&mut self, node: u64, group: GroupId, found: Checksum) -> Result<(), Violation> {
         let first = *self.checksums.entry((group, found.applied)).or_insert(found);
         if first != found {
@@ -316,13 +321,16 @@ impl Oracle {
         Ok(())
     }
 
-    /// A node leads, and has a log up to an index.
+    /// Checks that a leader whose log ends at `last` has all committed entries and is the only leader of its term.
     pub(crate) fn leads(&mut self, group: GroupId, term: u64, node: u64, last: u64) -> Result<(), Violation> {
-        // One that was elected late, behind another of a higher term, leads nobody.
+        // A leader that is elected after one of a higher term is already stale, and may lack entries.
         let is_newest = self.leaders.range((group, term + 1)..(GroupId(group.0 + 1), 0)).next().is_none();
         let committed = self.entries.last(group);
         if is_newest && last < committed {
-            return broken(format!("P1: node {node} leads {group} in term {term} but lacks committed entries {} to {committed}", last + 1));
+            return broken(format!(
+                "P1: node {node} leads {group} in term {term} but lacks committed entries {} to {committed}",
+                last + 1
+            ));
         }
         let first = *self.leaders.entry((group, term)).or_insert(node);
         if first != node {
@@ -335,29 +343,30 @@ impl Oracle {
         self.leaders.len() as u64
     }
 
-    /// Whether a player's shard was told of the rollup.
+    /// Returns whether the rollup is known to be defined on a player's shard.
     pub(crate) fn has_rollup(&mut self, player: usize) -> bool {
         self.shard(player).has_rollup
     }
 
-    /// Whether the shards of a game's players in a range were told of the rollup.
+    /// Returns whether the rollup is defined on the shards of all of a game's players in `range`.
     pub(crate) fn counts(&self, game: usize, range: TokenRange) -> bool {
         let of = |player: &Player| player.game == game && range.contains(player.token);
         let players = (0..self.players.len()).filter(|player| of(&self.players[*player]));
         players.map(|player| self.shard_of(player)).all(|shard| self.shards.get(&shard).is_some_and(|of| of.has_rollup))
     }
 
-    /// The last event of a shard that somebody who follows it has seen.
+    /// Returns the sequence number of the last event of a shard that the subscriber has seen.
     pub(crate) fn followed(&self, group: GroupId) -> u64 {
         self.streams.get(&group).map_or(0, |stream| stream.followed.0)
     }
 
-    /// Whether nobody has seen more events of a shard than a node that has applied so many.
+    /// Returns whether a replica whose last event is `last_seq` has all events that any replica has applied.
     pub(crate) fn is_newest(&self, group: GroupId, last_seq: u64) -> bool {
         self.streams.get(&group).is_none_or(|stream| stream.last <= last_seq)
     }
 
-    /// Whoever follows a shard of a game from behind an event sees these: all that its players have, in order.
+    /// Checks that a subscriber that resumes after sequence number `after` sees exactly the events of the shard's
+    /// players, in order and with non-decreasing timestamps.
     pub(crate) fn follows(
         &mut self,
         group: GroupId,
@@ -393,7 +402,7 @@ impl Oracle {
         Ok(())
     }
 
-    /// A rollup says this of all events of a shard that were seen.
+    /// Checks a shard's rollup against the totals of all of its applied events.
     pub(crate) fn rolled_up(&self, group: GroupId, found: &BTreeMap<i64, BucketTotals>) -> Result<(), Violation> {
         let expected = self.streams.get(&group).map(|stream| &stream.counted);
         if expected.unwrap_or(&BTreeMap::new()) != found {
@@ -402,17 +411,17 @@ impl Oracle {
         Ok(())
     }
 
-    /// How many chunks of a player's shard are known to be closed.
+    /// Returns the number of chunks known to be sealed in a player's shard.
     pub(crate) fn chunks_sealed(&mut self, player: usize) -> u64 {
         self.shard(player).chunks
     }
 
-    /// Whether a game is known to be there.
+    /// Returns whether a game is known to exist.
     pub(crate) fn is_made(&self, game: usize) -> bool {
         self.games.contains_key(&game)
     }
 
-    /// What somebody was told last that a player's register holds.
+    /// Returns the value that a client most recently observed in a player's register.
     pub(crate) fn register(&self, player: usize) -> register::Value {
         self.players[player].register
     }
@@ -438,7 +447,7 @@ impl Oracle {
         OperationStart { time: self.time, counter: counter.told, last_seq: *last_seq }
     }
 
-    /// Something was done to a player's register; or nobody knows, when `told` is not there: what it holds then.
+    /// Adds an operation to a register's history. `told` is the value after it, or `None` if the outcome is unknown.
     pub(crate) fn accessed(
         &mut self,
         player: usize,
@@ -464,7 +473,9 @@ impl Oracle {
                     (events.len() as u64, (appended.first_seq + u64::from(appended.count)).saturating_sub(1));
                 let (floor, sent) = (began.last_seq, self.shard(*player).sent);
                 if u64::from(appended.count) != count || appended.first_seq <= floor || last_seq > sent {
-                    return broken(format!("P2: {operation:?} returned {appended:?}; #{floor} observed earlier, {sent} events sent"));
+                    return broken(format!(
+                        "P2: {operation:?} returned {appended:?}; #{floor} observed earlier, {sent} events sent"
+                    ));
                 }
                 self.players[*player].sees(last_seq);
                 for (event, seq) in events.iter().zip(appended.first_seq..) {
@@ -479,7 +490,9 @@ impl Oracle {
                 let player = &mut self.players[*of];
                 if counter <= began.counter || counter > player.counter.sent {
                     let (floor, sent) = (began.counter, player.counter.sent);
-                    return broken(format!("P2: p{of} was incremented to {counter}; {floor} observed earlier, {sent} sent"));
+                    return broken(format!(
+                        "P2: p{of} was incremented to {counter}; {floor} observed earlier, {sent} sent"
+                    ));
                 }
                 if !player.counters.insert(counter) {
                     return broken(format!("P3: two increments of p{of} returned {counter}"));
@@ -504,7 +517,7 @@ impl Oracle {
         Ok(())
     }
 
-    /// The meta group has answered.
+    /// Checks a response from the meta group.
     pub(crate) fn decided(&mut self, operation: &Operation, outcome: MetaOutcome) -> Result<(), Violation> {
         match (operation, outcome.result) {
             (Operation::CreateGame { game, .. }, Some(meta_outcome::Result::Game(record))) => {
@@ -515,7 +528,7 @@ impl Oracle {
                 *made = Some(record);
                 Ok(())
             }
-            // By another client, or by an attempt of this one whose answer was lost.
+            // The game was created by another client, or by an earlier attempt whose response was lost.
             (Operation::CreateGame { game, .. }, Some(meta_outcome::Result::Rejected(rejection)))
                 if rejection.reason() == Reason::GameExists =>
             {
@@ -527,7 +540,7 @@ impl Oracle {
             {
                 Ok(())
             }
-            // It was lost, and is removed.
+            // The node was lost and has been removed.
             (Operation::UpdateNode { .. }, Some(meta_outcome::Result::Rejected(rejection)))
                 if rejection.reason() == Reason::NodeUnknown =>
             {
@@ -551,8 +564,8 @@ impl Oracle {
         Ok(())
     }
 
-    /// All clients have their answers: every game is there once, with the shards that it was given, and every node is
-    /// where it was said to be.
+    /// Checks the metadata after all calls have completed: every game exists once with its shards, and every node has
+    /// an address that was submitted for it.
     pub(crate) fn final_meta(&self, meta: &MetaState, nodes: impl Iterator<Item = u64>) -> Result<(), Violation> {
         let names: Vec<String> = self.games.keys().map(|game| game_name(*game)).collect();
         if !meta.games().map(|game| &game.name).eq(&names) {
@@ -590,7 +603,7 @@ impl Oracle {
         Ok(())
     }
 
-    /// Looks whether what was done to each register can have been done in some order. Returns how many are too much to tell.
+    /// Checks that every register's history is linearizable. Returns the number of undecided registers.
     pub(crate) fn registers(&self) -> Result<u64, Violation> {
         let mut undecided = 0;
         for (place, Player { calls, .. }) in self.players.iter().enumerate() {
@@ -610,7 +623,8 @@ impl Oracle {
         Ok(undecided)
     }
 
-    /// All clients have their answers: everything that was sent is there, once, in the shard that owns its player.
+    /// Checks after all calls have completed that every write is stored exactly once, in the shard that owns its
+    /// player.
     pub(crate) fn final_state(&mut self, meta: &MetaState, node: &Node) -> Result<(), Violation> {
         let mut last = Vec::new();
         let mut stored_once = BTreeSet::new();
@@ -632,8 +646,8 @@ impl Oracle {
                 let Observation { counter, register, .. } = node.read(group, place);
                 if counter != sent || (register.is_some() && !is_owner) {
                     return broken(format!(
-                        "P3: {sent} increments of p{place} were acknowledged by {group}, but the counter is {counter} and the register is \
-                         {register:?}"
+                        "P3: {sent} increments of p{place} were acknowledged by {group}, but the counter is {counter} \
+                         and the register is {register:?}"
                     ));
                 }
                 if is_owner {

@@ -1,4 +1,4 @@
-//! All chance of a run: one stream of numbers from the seed.
+//! The simulator's only source of randomness: one sequence of numbers derived from the seed.
 
 /// splitmix64 (Steele et al. 2014).
 pub(crate) struct SimRng(u64);
@@ -16,13 +16,13 @@ impl SimRng {
         state ^ (state >> 31)
     }
 
-    /// A number in `0..end`, without a division (Lemire 2019).
+    /// Returns a number in `0..end` without a division (Lemire 2019).
     pub(crate) fn below(&mut self, end: u64) -> u64 {
         let product = u128::from(self.next()) * u128::from(end);
         u64::try_from(product >> 64).unwrap_or_default()
     }
 
-    /// One of some values.
+    /// Returns a random element of `values`.
     pub(crate) fn of<'a, T>(&mut self, values: &'a [T]) -> &'a T {
         &values[usize::try_from(self.below(values.len() as u64)).unwrap_or_default()]
     }

@@ -1,8 +1,9 @@
-//! Scars of other stores as traps: what they broke on takes two or three things at one moment, which chance seldom brings.
+//! Scenarios that target known bugs of other systems. Each bug needs two or three conditions to coincide, which random
+//! faults rarely achieve.
 //!
-//! A trap looks at the world at each step with faults, waits for its moment, and does what breaks a store that does not expect
-//! it; all other faults go on beside it. The oracle judges the run as any other. A report counts how often the trap was
-//! sprung: a scenario that never comes about proves nothing.
+//! A scenario's trigger inspects the cluster at every step of the fault phase and injects its fault at the critical
+//! moment. Random faults continue alongside, and the oracle checks the run as usual. The report counts the triggers,
+//! because a scenario that never triggers proves nothing.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -15,13 +16,13 @@ use super::{
     node::{META, Node, Process, TICK_MS},
 };
 
-/// A scar, as a trap.
+/// A fault pattern that targets a known bug.
 pub struct Scenario {
-    /// Its number among the scars that every store must survive.
+    /// The name that `--scenario` accepts, such as `R6`.
     pub name: &'static str,
-    /// What went wrong elsewhere.
+    /// A description of the bug that the scenario targets.
     pub known_bug: &'static str,
-    /// Nodes are lost for good, and others come in their place.
+    /// Whether nodes are permanently lost and replaced.
     pub(crate) loses_nodes: bool,
     trigger: ScenarioFn,
 }
@@ -36,23 +37,24 @@ const fn loss(name: &'static str, known_bug: &'static str, trigger: ScenarioFn) 
     Scenario { name, known_bug, loses_nodes: true, trigger }
 }
 
-/// What a trap remembers from step to step.
+/// The state that a scenario keeps between steps.
 #[derive(Default)]
 pub(crate) struct ScenarioState {
     /// The term in which each group was last seen to have a leader.
     terms: BTreeMap<GroupId, u64>,
     acknowledged: u64,
-    /// Nodes that hang, and until when nobody asks them.
+    /// Paused nodes, each with the time at which it resumes and clients are redirected to it.
     paused: Vec<(usize, u64)>,
-    /// A node that was away, and until when it may catch up with what was applied elsewhere when it came back.
+    /// A lagging node, its deadline to catch up, and the indexes that other nodes had applied when it recovered.
     late: Option<(usize, u64, BTreeMap<GroupId, u64>)>,
-    /// Shards whose replicas are moving, and which of their leaders has just ended that.
+    /// Shards whose replicas are moving, each with the leader that has just completed the move, if any.
     moved: BTreeMap<u64, Option<usize>>,
-    /// A leader that was cut off, and when others take its state.
+    /// A partitioned leader, and the time at which other nodes rebuild from its state.
     stale: Option<(usize, u64)>,
-    /// A node that is asked for half of all reads and for nothing else, and until when: writes would wake it, or keep its clients waiting.
+    /// A node that receives half of all reads and no writes, until the given time. Writes would wake its groups or
+    /// block the clients.
     pub(crate) lure: Option<(u64, u64)>,
-    /// The generation of each shard that its replicas were last asked to move from.
+    /// Per shard, the generation on which the last requested replica move was based.
     pub(crate) asked: BTreeMap<u64, u64>,
 }
 
@@ -90,7 +92,7 @@ pub const SCENARIOS: &[Scenario] = &[
         })
     }),
     trigger("R6", "a pause between the leadership check and the read causes a stale read", |world| {
-        // All ask it as soon as it goes on, and it does not hear of others yet.
+        // Redirect all clients to the node as soon as it resumes, while it is still partitioned.
         let now = world.now;
         for (at, _) in world.scenario_state.paused.extract_if(.., |(_, until)| *until <= now) {
             let node = world.nodes[at].id;
@@ -103,20 +105,16 @@ pub const SCENARIOS: &[Scenario] = &[
             world.scenario_state.paused.push((at, until));
         })
     }),
-    trigger(
-        "asleep",
-        "the leader of a hibernating group serves reads after it was replaced",
-        |world| {
-            if world.scenario_state.lure.is_some_and(|(_, until)| world.now < until) {
-                return Ok(());
-            }
-            world.each_at_random(20, Node::leads_hibernating, |world, at| {
-                let (node, until) = (world.nodes[at].id, world.now + 4_000 + world.rng.below(4_000));
-                world.network.part(&BTreeSet::from([node]), until, false, false);
-                world.scenario_state.lure = Some((node, until));
-            })
-        },
-    ),
+    trigger("asleep", "the leader of a hibernating group serves reads after it was replaced", |world| {
+        if world.scenario_state.lure.is_some_and(|(_, until)| world.now < until) {
+            return Ok(());
+        }
+        world.each_at_random(20, Node::leads_hibernating, |world, at| {
+            let (node, until) = (world.nodes[at].id, world.now + 4_000 + world.rng.below(4_000));
+            world.network.part(&BTreeSet::from([node]), until, false, false);
+            world.scenario_state.lure = Some((node, until));
+        })
+    }),
     trigger("R7", "a node continues to serve reads after transferring leadership", |world| {
         world.each_at_random(
             10,
@@ -233,7 +231,7 @@ pub const SCENARIOS: &[Scenario] = &[
         if let Some(state) = world.newest_state().filter(|_| world.now.is_multiple_of(TICK_MS)) {
             world.plan_merges(&state, 20);
         }
-        // It does not hear for a while that others go on with it, and is asked for reads.
+        // Delay apply, so the node misses that the shard continues in its new group, and send it reads.
         world.each_at_random(5, Node::leads_frozen, |world, at| {
             world.nodes[at].lags_until = world.now + 1_500;
             world.scenario_state.lure = Some((world.nodes[at].id, world.now + 1_500));
@@ -242,7 +240,7 @@ pub const SCENARIOS: &[Scenario] = &[
     loss("moved", "a leader is permanently lost right after it reports a completed replica move", lose_mover),
 ];
 
-/// Leaders hand over to two at once, and whoever gives one of them its vote crashes, and is back before the other asks.
+/// Transfers leadership to two nodes at once. A node that grants a vote crashes and restarts before the second request.
 fn ask_two_for_votes(world: &mut World) -> Result<(), Violation> {
     for node in std::mem::take(world.network.votes.get_or_insert_default()) {
         let at = usize::try_from(node - 1).unwrap_or_default();
@@ -258,7 +256,7 @@ fn ask_two_for_votes(world: &mut World) -> Result<(), Violation> {
     })
 }
 
-/// A leader is cut off, and a while later others replace their state by what it holds.
+/// Partitions a leader, and about two seconds later rebuilds replicas on the other nodes from its stale state.
 fn take_stale_state(world: &mut World) -> Result<(), Violation> {
     match world.scenario_state.stale {
         Some((from, at)) if world.now >= at => {
@@ -280,11 +278,11 @@ fn take_stale_state(world: &mut World) -> Result<(), Violation> {
     }
 }
 
-/// A leader that has just ended a move reaches one of the new members no more, and the others with nothing but heartbeats. Once it
-/// is told that the move has ended, and who was moved away is gone, it dies.
+/// Targets a leader that has just completed a replica move. It can no longer reach one new member, and can send only
+/// heartbeats to the others. It is lost once the metadata records the move as complete and the old replica is gone.
 fn lose_mover(world: &mut World) -> Result<(), Violation> {
     let Some(state) = world.newest_state() else { return Ok(()) };
-    // One at a time: the others can do without another member then.
+    // Move one shard at a time, so that the other groups can survive the loss of a member.
     if state.shards().all(|shard| shard.wanted.is_empty()) && world.rng.one_in(10) {
         let shards: Vec<_> = state.shards().collect();
         if !shards.is_empty() {
@@ -323,12 +321,12 @@ fn lose_mover(world: &mut World) -> Result<(), Violation> {
     Ok(())
 }
 
-/// Something is wrong with a node for twelve seconds while clients write; it must be there again ten seconds later, while they go on.
+/// Impairs a node for 12 seconds while clients write. It must catch up within another 10 seconds under the same load.
 fn come_back_late(world: &mut World, harm: fn(&mut Node, u64)) -> Result<(), Violation> {
     const HANGS_AT_MS: u64 = 8_000;
     const HANGS_MS: u64 = 12_000;
     const CATCHES_UP_MS: u64 = 10_000;
-    // Nobody catches up with a cluster that falls apart all the time.
+    // Disable the other faults, since catching up cannot be required while they continue.
     world.hardship = u64::MAX >> 4;
     world.network.stop_faults();
     if world.now == HANGS_AT_MS {
@@ -363,19 +361,19 @@ fn come_back_late(world: &mut World, harm: fn(&mut Node, u64)) -> Result<(), Vio
 }
 
 impl Scenario {
-    /// Finds one by its name.
+    /// Returns the scenario with this name, ignoring case.
     pub fn named(name: &str) -> Option<&'static Self> {
         SCENARIOS.iter().find(|scenario| scenario.name.eq_ignore_ascii_case(name))
     }
 }
 
 impl World {
-    /// Looks whether it is the moment of the run's trap.
+    /// Runs the trigger of the run's scenario, if there is one.
     pub(crate) fn run_scenario(&mut self) -> Result<(), Violation> {
         self.scenario.map_or(Ok(()), |scenario| (scenario.trigger)(self))
     }
 
-    /// Moves one in so many of the shards that rest.
+    /// Moves the replicas of each shard without a pending move with probability 1/`one_in`.
     fn move_some(&mut self, one_in: u64) {
         let Some(state) = self.newest_state() else { return };
         for shard in state.shards().filter(|shard| shard.wanted.is_empty()) {
@@ -385,12 +383,12 @@ impl World {
         }
     }
 
-    /// Whether nodes are lost for good in this run, so that none is drained beside.
+    /// Returns whether this run loses nodes permanently. No nodes are drained in such a run.
     pub(crate) fn loses_nodes(&self) -> bool {
         self.scenario.is_some_and(|scenario| scenario.loses_nodes)
     }
 
-    /// Does something to one in so many of the nodes, but only where the cluster goes on without it.
+    /// Applies `harm` with probability 1/`one_in` to each node whose loss the cluster can survive.
     fn lose_at_random(&mut self, one_in: u64, harm: fn(&mut Self, usize)) -> Result<(), Violation> {
         for at in 0..self.nodes.len() {
             if self.rng.one_in(one_in) && !self.nodes[at].is_lost && self.can_lose(at) {
@@ -406,7 +404,7 @@ impl World {
         self.trace.note(self.now, ("triggered", at));
     }
 
-    /// Does something to one in so many of the nodes that run and of which something holds.
+    /// Applies `harm` with probability 1/`one_in` to each running node that satisfies `holds`.
     fn each_at_random(
         &mut self,
         one_in: u64,
@@ -422,7 +420,7 @@ impl World {
         Ok(())
     }
 
-    /// Cuts all links of a node for a while.
+    /// Partitions a node from all others for 500 ms plus up to `ms_max`.
     fn cut_off(&mut self, at: usize, ms_max: u64) {
         let until = self.now + 500 + self.rng.below(ms_max);
         self.network.part(&BTreeSet::from([self.nodes[at].id]), until, false, false);
@@ -430,19 +428,19 @@ impl World {
 }
 
 impl Node {
-    /// Whether somebody waits here for a read.
+    /// Returns whether this node has pending reads.
     fn has_reads(&self) -> bool {
         self.process.as_ref().is_some_and(|process| !process.reads.is_empty() || !process.waiting.is_empty())
     }
 
-    /// Whether it leads a shard that sleeps.
+    /// Returns whether this node leads a hibernating shard.
     fn leads_hibernating(&self) -> bool {
         let is_hibernating =
             |group: GroupId| self.process.as_ref().is_some_and(|process| process.raft.is_hibernating(group));
         self.terms_led().iter().any(|(group, _)| *group != META && is_hibernating(*group))
     }
 
-    /// Whether it leads a shard that stands still.
+    /// Returns whether this node leads a shard that is frozen for a merge.
     fn leads_frozen(&self) -> bool {
         self.terms_led().iter().any(|(group, _)| self.is_frozen(*group))
     }
@@ -451,12 +449,12 @@ impl Node {
         self.process.as_ref().is_some_and(|process| !process.proposals.is_empty())
     }
 
-    /// Whether it has applied some of what is committed, and not all.
+    /// Returns whether this node has committed entries that it has not applied.
     fn applies(&self) -> bool {
         self.process.as_ref().is_some_and(|process| !process.queue.is_empty())
     }
 
-    /// Groups that it has joined and whose state has not come yet.
+    /// Returns the groups that this node has joined and for which it has no snapshot yet.
     fn groups_without_state(&self) -> Vec<GroupId> {
         let Some(Process { raft, machines, .. }) = &self.process else { return Vec::new() };
         let is_new = |group: &&GroupId| raft.members(**group).is_some_and(|members| members.voters.is_empty());
@@ -467,7 +465,7 @@ impl Node {
         !self.groups_without_state().is_empty()
     }
 
-    /// Whether a group's members are changing, as far as it knows.
+    /// Returns whether this node's replica of a group is in a joint configuration.
     fn changes_members(&self, group: GroupId) -> bool {
         let members = self.process.as_ref().and_then(|process| process.raft.members(group));
         members.is_some_and(|members| !members.outgoing.is_empty())
@@ -482,7 +480,7 @@ impl Node {
         !self.terms_led().is_empty()
     }
 
-    /// The groups that it leads, each with the term.
+    /// Returns the groups that this node leads, each with its term.
     pub(crate) fn terms_led(&self) -> Vec<(GroupId, u64)> {
         let Some(Process { raft, machines, .. }) = &self.process else { return Vec::new() };
         let role = |group: &GroupId| raft.role(*group).filter(|role| role.leads).map(|role| (*group, role.term));

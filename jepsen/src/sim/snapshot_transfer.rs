@@ -1,4 +1,4 @@
-//! Snapshots between nodes: freezing and offering on one side, pulling and installing on the other.
+//! Snapshot transfer between simulated nodes: export and offer on the sender, fetch and install on the receiver.
 
 use bytes::Bytes;
 use galoo_consensus::{
@@ -21,12 +21,12 @@ use super::{
     node::META,
 };
 
-/// Bytes of a block: few or many blocks for a shard of the simulation.
+/// Block sizes to draw from, so that a simulated shard takes anything from one block to many.
 const BLOCK_BYTES: [usize; 4] = [2_000, 8_000, 32_000, 128_000];
 const RETRY_MS: u64 = 400;
 const TRIES_MAX: u64 = 6;
 
-/// A state that is to take the place of another.
+/// A fetched snapshot that is waiting to replace a replica's state.
 pub(crate) struct Rebuild {
     pub(crate) group: GroupId,
     index: u64,
@@ -34,7 +34,7 @@ pub(crate) struct Rebuild {
     at: u64,
 }
 
-/// A state on its way into a fresh place.
+/// A snapshot that is being imported into a new keyspace.
 pub(crate) struct SnapshotTransfer {
     from: u64,
     offer: u64,
@@ -46,7 +46,7 @@ pub(crate) struct SnapshotTransfer {
 }
 
 impl World {
-    /// Freezes a group's state between two commands and offers it.
+    /// Exports a snapshot of a group between two commands and offers it to followers.
     pub(crate) fn freeze(&mut self, at: usize, group: GroupId) -> Result<(), Violation> {
         let block_bytes = *self.rng.of(&BLOCK_BYTES);
         let node = &mut self.nodes[at];
@@ -65,14 +65,16 @@ impl World {
         self.check(at, group)
     }
 
-    /// Replaces the state of a group by another node's, as if it was found damaged; by chance it is pulled long before.
+    /// Rebuilds a random group's replica from another node, as after corruption. The snapshot is fetched immediately
+    /// and installed after a random delay.
     pub(crate) fn rebuild(&mut self, at: usize, from: usize) {
         let delay = self.rng.below(8);
         let Some(process) = &self.nodes[from].process else { return };
         let groups: Vec<GroupId> = process.machines.keys().copied().collect();
         let group = groups[usize::try_from(self.rng.below(groups.len() as u64)).unwrap_or_default()];
         let (machine, disk) = (&process.machines[&group], &self.nodes[from].disk);
-        let (export, index) = (machine.freeze(disk.engine.as_ref(), &disk.files).expect("export succeeds"), machine.applied());
+        let (export, index) =
+            (machine.freeze(disk.engine.as_ref(), &disk.files).expect("export succeeds"), machine.applied());
         let node = &mut self.nodes[at];
         let place = Keyspace(node.disk.number());
         let files = (group != META).then(|| node.disk.files.clone());
@@ -87,7 +89,7 @@ impl World {
         process.rebuilds.push(Rebuild { group, index, place, at: self.now + delay * 100 });
     }
 
-    /// Puts states that were pulled in the place of those that are here.
+    /// Replaces a replica's state with a fetched snapshot whose delay has passed.
     pub(crate) fn relocate(&mut self, at: usize) {
         let (now, node) = (self.now, &mut self.nodes[at]);
         let Some(process) = &mut node.process else { return };
@@ -105,11 +107,11 @@ impl World {
         };
         process.proposals.retain(|ticket, _| !unknown.contains(ticket));
         process.exports.retain(|_, (of, _)| *of != group);
-        // What is handed out again is all that comes behind; whoever proposed what waits learns nothing.
+        // Raft redelivers all entries after the snapshot. The proposers of queued entries get no response.
         process.queue.retain(|(of, _)| *of != group);
         if let Some(machine) = process.machines.get_mut(&group) {
             if group == META {
-                // What it has heard of the cluster it does not take for news when it hears it again.
+                // Metadata that is replayed after the rebuild must not be mistaken for current.
                 process.current_from = process.current_from.max(machine.applied());
             }
             let moved = machine.moved(place).expect("the transferred snapshot opens");
@@ -135,7 +137,7 @@ impl World {
         assert!(process.pulls.insert(group, pull).is_none(), "a snapshot transfer is already running for this group");
     }
 
-    /// Asks for the blocks that come next, and again when they do not come.
+    /// Requests the next block of each transfer, and retries after a timeout.
     pub(crate) fn pull_on(&mut self, at: usize) {
         let Some(process) = &self.nodes[at].process else { return };
         let groups: Vec<GroupId> = process.pulls.keys().copied().collect();
@@ -168,7 +170,7 @@ impl World {
         }
     }
 
-    /// Hands out a block of a frozen state.
+    /// Serves a block of an exported snapshot.
     pub(crate) fn serve_block(&mut self, at: usize, to: Endpoint, group: GroupId, offer: u64, cursor: Vec<u8>) {
         let node = &mut self.nodes[at];
         let Some(process) = &mut node.process else { return };
@@ -180,7 +182,7 @@ impl World {
         self.network.send(self.now, Endpoint::Node(node.id), to, packet, &mut self.rng);
     }
 
-    /// Takes a block of an offer, which its node has numbered.
+    /// Imports a block of the snapshot that the sender identifies as `offer`.
     pub(crate) fn take_block(
         &mut self,
         at: usize,

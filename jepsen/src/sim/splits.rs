@@ -1,4 +1,5 @@
-//! Shards are split: operators plan it, whoever holds a shard makes the new one ready, and its leader has that decided, as the server does.
+//! Shard splits, in the same steps as on the server: an operator plans the split, every replica prepares the child, and
+//! the leader proposes the decision to the meta group.
 
 use galoo_cluster::{
     machine::Machine,
@@ -14,17 +15,17 @@ use prost::Message;
 
 use super::{World, drive::addressed, node::player, oracle::game_of_shard};
 
-/// No more splits are planned when there are so many shards.
+/// No further splits are planned once this many shards exist.
 const SHARDS_MAX: usize = 7;
-/// Once in so many ticks a shard's split is planned.
+/// Mean number of ticks until a split is planned for a shard.
 const PLANNED_ONE_IN: u64 = 150;
-/// Once in so many ticks one is given up.
+/// Mean number of ticks until a planned split is cancelled.
 const CANCEL_ONE_IN: u64 = 200;
-/// Bytes that are copied at once: few or many pieces for a shard of the simulation.
+/// Copy step sizes to draw from, so that a simulated shard takes anything from one step to many.
 const PIECE_BYTES: [usize; 3] = [100, 1_000, 100_000];
 
 impl World {
-    /// Plans splits, each between two players, and gives some up.
+    /// Plans splits at the tokens of random players, and cancels some planned splits.
     pub(crate) fn plan_splits(&mut self, state: &MetaState) {
         if !self.faults {
             return;
@@ -42,7 +43,8 @@ impl World {
                 }
                 let some = self.rng.below(self.oracle.players() as u64);
                 let start = Token::of(&player(usize::try_from(some).unwrap_or_default()));
-                // A rollup that a new shard is told of later counts what its players had before, too; the oracle counts where it came.
+                // Split only after the rollup is defined. A rollup defined later on the child would count its players'
+                // earlier events, which the oracle attributes to the parent.
                 let is_counted = |game| self.oracle.counts(game, range(shard));
                 if start.0 == shard.start
                     || !range(shard).contains(start)
@@ -57,8 +59,8 @@ impl World {
         }
     }
 
-    /// Makes ready what is to be split off, has it decided, and tells the logs, once a tick. Nobody waits for anybody: whoever is not
-    /// ready does the rest when its log says so.
+    /// Advances splits once per tick: copies data to the child, commits the decision, and proposes the split to the
+    /// parent's log. The leader does not wait for followers, which finish copying when they apply the split.
     pub(crate) fn reconcile_splits(&mut self, at: usize) {
         let (now, node) = (self.now, &mut self.nodes[at]);
         node.reconcile_again();
@@ -102,7 +104,7 @@ impl World {
         for (parent, split) in state.splits_due(has) {
             let command = Command { version: 1, hlc, body: Some(command::command::Body::Split(split)) };
             let ticket = process.ticket();
-            // One that is lost is told again.
+            // A lost proposal is repeated on a later tick.
             let (parent, mut command) = (GroupId(parent.0), command.encode_to_vec());
             let group = process.group_of(parent);
             let _ = process.raft.propose(group, ticket, addressed(&mut command, parent, group));

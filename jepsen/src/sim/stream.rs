@@ -1,7 +1,7 @@
-//! Who follows the shards' events, from node to node, and the rollup that is made of them.
+//! The simulated subscriber and the rollup checks.
 //!
-//! Whoever follows a shard reads on behind the last event that it saw, on any node that runs (P6). Replicas cover what is sealed, each
-//! when it comes to it, and the rollup must always say what the events say (P4).
+//! The subscriber resumes each shard after the last event that it saw, on any running node (P6, ordered). Each replica
+//! materializes sealed chunks at its own pace, and the rollup must always match the raw events (P4, rollup = raw).
 
 use std::{collections::BTreeMap, ops::ControlFlow, sync::Arc};
 
@@ -30,30 +30,30 @@ use galoo_storage::{
 
 use super::{Bug, Violation, World, oracle::game_of_shard};
 
-/// Between two looks at one node's shards.
+/// Interval between the subscriber's polls, each of one random node.
 const FOLLOW_EVERY_MS: u64 = 500;
-/// What is stamped so much later than the event before it is lost on whoever takes that for a mistake.
+/// With `Bug::StreamStopsAtJump`, the subscriber drops an event that is more than this much newer than its predecessor.
 const JUMP_MS: u64 = 300;
-/// The rollup's buckets.
+/// The width of the rollup's buckets.
 pub(crate) const BUCKET_MS: i64 = 1_000;
-/// Event times lie in so many buckets.
+/// Number of buckets that event times are spread over.
 const BUCKETS: u64 = 10;
 
-/// Events of a bucket, and the sum of their identities.
+/// The number of events in a bucket and the sum of their ids.
 pub(crate) type BucketTotals = (i64, i64);
 
-/// When an event happened, by its identity.
+/// Derives an event's time from its id.
 pub(crate) fn event_time_ms(event: u64) -> i64 {
     (event.wrapping_mul(997) % (BUCKETS * BUCKET_MS.unsigned_abs())).cast_signed()
 }
 
-/// What tells an event from all others.
+/// Returns the unique id in an event's properties.
 pub(crate) fn identity(event: &Event) -> u64 {
     let digits: String = event.properties.chars().filter(char::is_ascii_digit).collect();
     digits.parse().unwrap_or(u64::MAX)
 }
 
-/// The rollup that each shard is told of.
+/// Returns the rollup that is defined on every shard.
 pub(crate) fn rollup() -> Rollup {
     let aggregate = |name: &str, function: Function, operand| {
         let aggregate = Aggregate { function: function.into(), operand, ..Aggregate::default() };
@@ -80,7 +80,7 @@ fn definitions(view: &View) -> Vec<Definition> {
     rollups.iter().map(|rollup| Definition::parse(rollup).expect("a stored rollup definition parses")).collect()
 }
 
-/// What a shard's rollup says of each bucket.
+/// Reads the totals of each bucket from a shard's rollup.
 fn counted(view: &View, definition: Definition, cache: &RollupCache) -> BTreeMap<i64, BucketTotals> {
     let slice = Slice { definition: Arc::new(definition), tier: 0, buckets_ms: i64::MIN..i64::MAX, parts: Parts::ALL };
     let mut rows = RollupRows::open(std::slice::from_ref(view), &slice, cache).expect("a rollup opens");
@@ -95,7 +95,7 @@ fn counted(view: &View, definition: Definition, cache: &RollupCache) -> BTreeMap
     counted
 }
 
-/// Cells that a replica has made and not written yet.
+/// Rollup cells that a replica has computed but not committed yet.
 pub(crate) struct PendingMaterialization {
     group: GroupId,
     keyspace: Keyspace,
@@ -103,7 +103,8 @@ pub(crate) struct PendingMaterialization {
 }
 
 impl World {
-    /// Reads on in the events of each shard of some node where anything has changed since the last look.
+    /// Polls a random node, and checks the new events and the rollup of each shard that has changed since the last
+    /// poll.
     pub(crate) fn follow(&mut self) -> Result<(), Violation> {
         if !self.now.is_multiple_of(FOLLOW_EVERY_MS) {
             return Ok(());
@@ -122,7 +123,7 @@ impl World {
             }
             let Some(view) = node.view(*group) else { continue };
             let Some(game) = game_of_shard(&meta, view.state().game) else { continue };
-            // A few come again: they are the same everywhere.
+            // Read a few events again, since they must be the same on every replica.
             let after = self.oracle.followed(*group).saturating_sub(again);
             let (mut last, mut seen) = (Hlc(u64::MAX), Vec::new());
             for event in view.events_after(Seq(after), EventFilter::default()) {
@@ -148,7 +149,7 @@ impl World {
         Ok(())
     }
 
-    /// Writes the cells that were made before, and makes others.
+    /// Commits the pending materializations and prepares the next ones.
     pub(crate) fn materialize(&mut self, at: usize) {
         let node = &mut self.nodes[at];
         let Some(process) = &mut node.process else { return };

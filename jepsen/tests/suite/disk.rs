@@ -1,15 +1,20 @@
-//! One real node whose writes to disk are recorded, and then it is killed, or its power is cut, at every step of its workers.
+//! Records the disk writes of a real node, then simulates a kill or power loss at every step of its threads.
 //!
-//! The node goes through every tier: log, engine, chunks, segments, merges, covers, an erasure, retention, a dropped game,
-//! cuts of the log. Each end makes a folder of what the disk may hold then, on which a node is started: nothing acknowledged
-//! is lost or doubled (P1, P3), the rollup equals the raw events (P4), a forgotten player stays forgotten, what was dropped
-//! does not return, nothing is reported damaged, and what is there is the same after another start (P5).
+//! The workload exercises every tier: the log and its truncation, the engine, chunks, segments, merges,
+//! materialization, erasure, retention and a dropped game. For each crash point, the test reconstructs a possible data
+//! directory, starts a node on it, and checks that:
 //!
-//! At each step ([`crash_points`]) it is killed once, and `GALOO_DISK_CUTS` says how often its power is cut there (1); `all` cuts it
-//! at every sync. After `GALOO_DISK_SECONDS` (600) no other end is tried. `GALOO_DISK_SEED` chooses where. What the node
-//! does between is not seeded: a failure keeps what the disk held, and prints where.
+//! - no acknowledged write is lost or duplicated (P1, durable; P3, exactly once);
+//! - the rollup equals the raw events (P4, rollup = raw);
+//! - erased players and dropped data do not reappear, and no corruption is reported;
+//! - the contents are the same after another restart (P5, replicas agree).
 //!
-//! The gate tries only a sample of these kills and power cuts, unless `GALOO_DISK_CUTS` is set.
+//! Each step (see [`crash_points`]) gets one kill and `GALOO_DISK_CUTS` power losses (default 1). The value `all`
+//! simulates power loss at every sync. No new crash point is started after `GALOO_DISK_SECONDS` (default 600).
+//! `GALOO_DISK_SEED` selects the crash points. The node's own scheduling is not seeded, so a failure keeps the disk
+//! contents and prints their path.
+//!
+//! The gate tries only a sample of these crash points, unless `GALOO_DISK_CUTS` is set.
 
 mod crash_points;
 mod hang;
@@ -41,31 +46,32 @@ use workload::Workload;
 
 const GAME: &str = "power";
 const SHARDS: u32 = 2;
-/// Small files, so that a short run makes many of each.
+/// Small size limits, so that a short run creates many files of each kind.
 const CONFIG: &str = "[storage]\nseal_bytes = 16384\nsegment_bytes_min = 16384\nsegment_bytes_max = 131072\n\
      log_bytes = 1048576\n";
-/// While it is recorded, commands that time brings are part of it; later they would be no failure and look like one.
+/// The recording includes time-driven commands. After a crash, `CUT` disables them, since they would change checksums
+/// and look like a failure.
 const RECORDED: &str = "history_ms = 1000\nseal_age_ms = 500\n";
 const CUT: &str = "history_ms = 3600000\nseal_age_ms = 3600000\n";
 const ROLLUP: &str = "CREATE ROLLUP per_minute AS SELECT time_bucket('1 minute', event_time) AS bucket, event_type, \
      count(*) AS events, sum(gold) AS gold FROM events GROUP BY 1, 2 WITH (erasure = 'subtract')";
 const TABLE: &str = "per_minute";
-/// Batches that are appended, one after the other, and events in each.
+/// Number of batches appended sequentially. Each has `EVENTS` events.
 const BATCHES: u64 = 140;
 const EVENTS: u64 = 200;
-/// In batches: how often all is compacted, and how often a player is forgotten.
+/// Batches between manual compactions. `FORGET_EVERY` is the same for player erasures.
 const COMPACT_EVERY: u64 = 20;
 const FORGET_EVERY: u64 = 35;
 const PLAYERS: u64 = 24;
 const COUNTER: &str = "counter";
-/// Ids of players' events who are forgotten end so.
+/// Suffix of the event ids of players that get erased.
 const FORGOTTEN_SUFFIX: &str = "-gone";
-/// A node that has nothing to do but compact a megabyte is done after this, or never.
+/// Timeout for compacting about a megabyte on an otherwise idle node.
 const COMPACT_MAX: Duration = Duration::from_secs(60);
 const PAUSE: Duration = Duration::from_millis(20);
-/// What else is waited for comes within this, or never.
+/// Timeout for all other conditions.
 const WAIT_MAX: Duration = Duration::from_secs(30);
-/// Nodes that are started at once.
+/// Number of crash points that are checked concurrently.
 const AT_ONCE: usize = 2;
 
 async fn wait_until(what: &str, done: impl AsyncFn() -> Result<bool>) -> Result<()> {
@@ -88,7 +94,8 @@ async fn compact(client: &Client, game: &str) -> Result<()> {
     Ok(())
 }
 
-/// One node on what is left, compared with what was told while the journal was so long.
+/// Starts a node on the state after `count` records and `loss`, and checks it against the operations that were
+/// acknowledged by journal position `position`.
 async fn cut(
     dir: &Path,
     recorded: &Recording,
@@ -105,14 +112,14 @@ async fn cut(
     let tried = async {
         let mut before = None;
         let mut left: Option<BTreeSet<String>> = None;
-        // What is applied again from the log is what was there.
+        // Start twice, to check that replaying the log reproduces the same state.
         for start in 0..2 {
             cluster.launch(0)?;
             cluster.ready(0).await?;
             let client = Client::connect(&cluster.grpc(0)).await?;
             recorded.workload.check(&client, position).await?;
             let stored = recorded.retention.check(&cluster, &client, position).await?;
-            // Its events may go on getting too old.
+            // More of the season game's events may expire between the starts.
             ensure!(left.is_none_or(|left| stored.is_subset(&left)), "expired events reappeared");
             left = Some(stored);
             if start == 1 {
@@ -137,7 +144,7 @@ async fn cut(
     tried
 }
 
-/// Nodes that are to be started in a folder.
+/// Configures `count` nodes in `dir` without starting them.
 fn nodes(dir: &Path, then: &str, count: usize) -> Result<Cluster> {
     let file = dir.join("galoo.toml");
     fs::write(&file, format!("{CONFIG}{then}"))?;
@@ -145,17 +152,22 @@ fn nodes(dir: &Path, then: &str, count: usize) -> Result<Cluster> {
     Ok(Cluster::new(Galoo::new(process::binary()?), dir, count)?.with_arguments(&["--config", file]))
 }
 
-/// A library to load into a node, which Cargo built beside this test.
+/// Returns the path of an `LD_PRELOAD` library that Cargo built with this test.
 fn library(name: &str) -> Result<PathBuf> {
     let test = std::env::current_exe()?;
     let profile = test.ancestors().nth(2).context("the test executable is not in a Cargo target directory")?;
     let library = profile.join("examples").join(name);
-    // `cargo test` builds the libraries only without target selection: `--all-targets` turns them into test executables.
-    ensure!(library.is_file(), "missing {}: run `cargo build --workspace --examples` with this profile", library.display());
+    // `cargo test` builds the libraries only without target selection: `--all-targets` turns them into test
+    // executables.
+    ensure!(
+        library.is_file(),
+        "missing {}: run `cargo build --workspace --examples` with this profile",
+        library.display()
+    );
     Ok(library)
 }
 
-/// Nodes of which the last one's writes are recorded, from before its first start on.
+/// Configures `count` nodes, and records the last node's writes from its first start.
 fn recorded(dir: &Path, then: &str, journal: &Path, count: usize) -> Result<Cluster> {
     let cluster = nodes(dir, then, count)?;
     let data = cluster.nodes()[count - 1].data.clone();
@@ -165,7 +177,7 @@ fn recorded(dir: &Path, then: &str, journal: &Path, count: usize) -> Result<Clus
     Ok(cluster.with_variable(JOURNAL_VARIABLE, journal))
 }
 
-/// Makes a game with its rollup.
+/// Creates a game with its rollup.
 async fn make_game(cluster: &Cluster, client: &Client, name: &str, shards: u32) -> Result<()> {
     client.create_game(name, shards, 1).await?;
     let at = ["--game", name, "--addr", &cluster.grpc(0)];
@@ -175,14 +187,14 @@ async fn make_game(cluster: &Cluster, client: &Client, name: &str, shards: u32) 
     Ok(())
 }
 
-/// What is there to cut: a node that was started, stopped in order, started again and killed.
+/// The recording of a node that was started, shut down cleanly, restarted and killed.
 struct Recording {
     workload: Workload,
     retention: RetentionWorkload,
     journal: Journal,
-    /// How long the journal was when both games were there.
+    /// The journal position at which both games existed.
     begin: u64,
-    /// How many records there were when the node was stopped.
+    /// The number of records at the clean shutdown.
     stopped: usize,
 }
 
@@ -201,7 +213,7 @@ async fn record(root: &Path, rng: &mut Rng) -> Result<Recording> {
     workload.proceed(&client, rng, BATCHES / 2..BATCHES).await?;
     ensure!(cluster.stop(0).await?.success(), "the node did not shut down cleanly");
 
-    // All of the journal makes what is there.
+    // Replaying the full journal must reproduce the real directory.
     let (journal, whole) = (Journal::read(&workload.journal)?, root.join("whole"));
     let stopped = journal.records().len();
     journal.leave(stopped, Loss::Nothing, &whole)?;
@@ -218,14 +230,14 @@ async fn record(root: &Path, rng: &mut Rng) -> Result<Recording> {
     Ok(Recording { journal: Journal::read(&workload.journal)?, workload, retention, begin, stopped })
 }
 
-/// How many ends are tried.
+/// How many crash points are tried.
 #[derive(Debug)]
 enum CrashCoverage {
     /// This many kills and as many power cuts, at randomly chosen steps.
     Sample(usize),
-    /// At each step a kill, and so many power cuts.
+    /// One kill and this many power cuts at each step.
     AtEachStep(usize),
-    /// At each step a kill, and two power cuts at every sync.
+    /// One kill at each step, and two power cuts at every sync.
     AtEverySync,
 }
 
@@ -259,8 +271,8 @@ async fn nothing_acknowledged_is_lost_wherever_the_power_is_cut() {
     };
     println!("GALOO_DISK_SEED={seed}, {wanted:?}: {} records, {} steps", journal.records().len(), steps.len());
 
-    // The test sees what it is for: what was told later than a node's state is missing in it, and a disk that does not sync
-    // the log is found out.
+    // Test the checker: it must detect writes that were acknowledged after the crash point, and a disk that ignores
+    // syncs of the log.
     let (half, told) = (stopped / 2, |count| journal.position(count));
     let early = cut(&root.join("early"), recorded, journal, half, Loss::Nothing, told(*stopped)).await;
     let early = format!("{:#}", early.expect_err("later writes are missing"));

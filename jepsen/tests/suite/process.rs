@@ -1,9 +1,11 @@
-//! Three real nodes under `kill -9`, one, two or all at a time, while clients append, count and read.
+//! Kills one, two or all of three real nodes with `kill -9` while clients append, increment and read.
 //!
-//! In the end nothing acknowledged is lost or doubled (P1, P3), no read went back (P2), the rollup equals the raw events
-//! on every node (P4), and the replicas of every shard are the same (P5). `GALOO_CHAOS_SECONDS` says how long nodes are
-//! killed (5 in the gate, 60 in the full tier); `GALOO_CHAOS_SEED` chooses which, and a failure prints it. What the
-//! machine does between is not seeded: the simulator is the place where a failure replays.
+//! The test checks that no acknowledged write is lost or duplicated (P1, durable; P3, exactly once), no read is stale
+//! (P2, linearizable), the rollup equals the raw events on every node (P4, rollup = raw), and all replicas of each
+//! shard are equal (P5, replicas agree).
+//!
+//! `GALOO_CHAOS_SECONDS` sets the duration (5 in the gate, 60 in the full tier). `GALOO_CHAOS_SEED` selects the nodes
+//! to kill, and a failure prints it. Scheduling is not seeded, so only the simulator can replay a failure exactly.
 
 use std::{
     collections::{BTreeMap, VecDeque},
@@ -29,34 +31,35 @@ use tokio::{sync::watch, task::JoinSet};
 const NODES: usize = 3;
 const GAME: &str = "chaos";
 const SHARDS: u32 = 4;
-/// Small chunks, segments and logs, so that a minute goes through every tier, and a node that was away needs a snapshot.
+/// Small chunks, segments and logs, so that one minute exercises every tier and a restarted node needs a snapshot.
 const CONFIG: &str = "[storage]\nseal_bytes = 65536\nsegment_bytes_min = 65536\nsegment_bytes_max = 262144\n\
      log_bytes = 4194304\nhistory_ms = 1000\n";
 const ROLLUP: &str = "SELECT time_bucket('1 minute', event_time) AS bucket, event_type, count(*) AS events, \
                       count(distinct player_id) AS players FROM events GROUP BY 1, 2";
-/// Clients that append batch by batch, and over a stream.
+/// Number of clients that append with unary calls. `STREAMERS` append over streams.
 const WRITERS: usize = 6;
 const STREAMERS: usize = 2;
-/// Clients that count without a number (outcomes may be unknown), with one (they never are), and that read.
+/// Number of clients that increment without batch numbers, so their outcomes may be unknown. `EXACT_COUNTERS` use batch
+/// numbers and always learn the outcome.
 const COUNTERS: usize = 4;
 const EXACT_COUNTERS: usize = 2;
 const READERS: usize = 2;
-/// Batches of a stream on their way at once.
+/// Maximum batches in flight on a stream.
 const WINDOW: usize = 8;
-/// Where a majority runs, something is acknowledged within this.
+/// Timeout for progress while a majority of the nodes is running.
 const PROGRESS_MAX: Duration = Duration::from_secs(60);
-/// What counts as progress: more acknowledgements than were on their way.
+/// Acknowledgements that count as progress. This exceeds the number of requests that can be in flight.
 const PROGRESS: u64 = 40;
-/// When all nodes run, everything ends within this.
+/// Timeout for clients to finish and for replicas to converge once all nodes are running.
 const END_MAX: Duration = Duration::from_secs(180);
-/// The round in which all nodes are killed at once, counted from 0; in others it happens by chance.
+/// The zero-based round that always kills all nodes. Other rounds do so at random.
 const ROUND_OF_ALL: u32 = 1;
-/// Between two nodes that are told to compact.
+/// Interval between manual compactions.
 const COMPACT_DELAY: Duration = Duration::from_secs(1);
-/// Before a call that failed is tried at another node.
+/// Delay before a failed call is retried on another node.
 const PAUSE: Duration = Duration::from_millis(20);
 
-/// What all clients share.
+/// State shared by all clients.
 struct Shared {
     nodes: Vec<String>,
     appends: Mutex<Appends>,
@@ -66,7 +69,7 @@ struct Shared {
     stop: watch::Receiver<bool>,
 }
 
-/// A test's thread that panicked fails the test by itself.
+/// Locks `mutex`. A poisoned lock means that a client panicked, which fails the test anyway.
 fn lock<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
     mutex.lock().expect("no client panicked")
 }
@@ -81,7 +84,7 @@ impl Shared {
     }
 }
 
-/// A client's connection to some node, and chance of its own.
+/// A test client with its own connection and random number generator.
 struct Actor {
     shared: Arc<Shared>,
     rng: Rng,
@@ -89,7 +92,7 @@ struct Actor {
 }
 
 impl Actor {
-    /// A connection to the last node that answered, or to another.
+    /// Returns the current connection, or connects to a random node.
     async fn client(&mut self) -> Client {
         loop {
             if let Some(client) = &self.client {
@@ -103,14 +106,15 @@ impl Actor {
         }
     }
 
-    /// A call failed: it may be tried at another node, or the test has found something.
+    /// Drops the connection after a failed call, so that the retry picks a node again. Panics if the error is not
+    /// retryable.
     async fn elsewhere(&mut self, error: &Error) {
         assert!(error.is_retryable(), "non-retryable error: {error}");
         self.client = None;
         tokio::time::sleep(PAUSE).await;
     }
 
-    /// Registers a named source: what was sent before is sent again under the same registration.
+    /// Registers a named source. Its registration is reused, so resent batches are deduplicated.
     async fn producer(&mut self, name: &str) -> Producer {
         let id = format!("source:{name}");
         loop {
@@ -122,7 +126,7 @@ impl Actor {
         }
     }
 
-    /// Makes a batch whose events have ids of their own, and notes them as sent.
+    /// Builds a batch of events with unique ids, and records them as sent.
     fn batch(&mut self, name: &str, number: u64) -> Vec<Event> {
         let mut events = Vec::new();
         for place in 0..=self.rng.below(40) {
@@ -142,7 +146,7 @@ impl Actor {
         self.shared.done(1);
     }
 
-    /// Appends numbered batches, each until it is acknowledged.
+    /// Appends numbered batches, and retries each until it is acknowledged.
     async fn write(mut self, name: String) {
         let producer = self.producer(&name).await;
         let mut number = 0;
@@ -164,7 +168,7 @@ impl Actor {
         }
     }
 
-    /// Appends numbered batches over streams; what a broken stream leaves unanswered is sent again.
+    /// Appends numbered batches over streams, and resends the unacknowledged ones when a stream breaks.
     async fn stream(mut self, name: String) {
         let mut waiting: VecDeque<(u64, Vec<Event>)> = VecDeque::new();
         let mut number = 0;
@@ -212,7 +216,7 @@ impl Actor {
         }
     }
 
-    /// Counts without numbers: a call that fails may have counted.
+    /// Increments counters without batch numbers, so a failed call may have taken effect.
     async fn count(mut self, counters: usize) {
         while !self.shared.stopped() {
             let place = usize::try_from(self.rng.below(counters as u64)).expect("small");
@@ -232,7 +236,7 @@ impl Actor {
         }
     }
 
-    /// Counts with numbers: each increment is repeated until it is acknowledged, and counts once.
+    /// Increments a counter with batch numbers. Each increment is retried until acknowledged and takes effect once.
     async fn count_exactly(mut self, place: usize) {
         let producer = self.producer(&counter(place)).await;
         let mut number = 0;
@@ -255,12 +259,12 @@ impl Actor {
         }
     }
 
-    /// Compacts one node after the other, so that segments are merged all the time.
+    /// Compacts random nodes, so that segment merges run throughout the test.
     async fn compact(mut self) {
         while !self.shared.stopped() {
             let node = self.rng.below(self.shared.nodes.len() as u64) as usize;
             if let Ok(client) = Client::connect(&self.shared.nodes[node]).await {
-                // A node that was just killed does not: the next one may.
+                // Ignore errors, since the node may have just been killed.
                 let _ = client.compact(GAME, true).await;
             }
             tokio::time::sleep(COMPACT_DELAY).await;
@@ -299,15 +303,15 @@ fn int(value: Option<&Value>) -> u64 {
     calls::int(value).expect("a count")
 }
 
-/// Waits until more is acknowledged than can have been on its way.
+/// Waits for more acknowledgements than there can have been requests in flight.
 async fn progress(acknowledged: &mut watch::Receiver<u64>, when: &str) {
     let enough = *acknowledged.borrow_and_update() + PROGRESS;
     let seen = tokio::time::timeout(PROGRESS_MAX, acknowledged.wait_for(|count| *count >= enough)).await;
     assert!(seen.is_ok(), "nothing was acknowledged for {PROGRESS_MAX:?} {when}");
 }
 
-/// Kills nodes at random for a while, in at least one round all of them; a majority that runs must serve, and all must
-/// come back.
+/// Kills and restarts random nodes for `seconds`, and all nodes in at least one round. A running majority must make
+/// progress, and every node must restart. Returns the number of kills.
 async fn disasters(cluster: &mut Cluster, rng: &mut Rng, seconds: u64, mut acknowledged: watch::Receiver<u64>) -> u64 {
     let (since, mut kills, mut round) = (Instant::now(), 0, 0);
     while round <= ROUND_OF_ALL || since.elapsed() < Duration::from_secs(seconds) {
@@ -332,7 +336,7 @@ async fn disasters(cluster: &mut Cluster, rng: &mut Rng, seconds: u64, mut ackno
     kills
 }
 
-/// Every node's replicas, or what one answered that cannot tell yet.
+/// Returns the replicas on every node, or the error of a node that cannot report them yet.
 async fn replicas(cluster: &Cluster) -> anyhow::Result<Vec<BTreeMap<u64, Replica>>> {
     let mut nodes = Vec::new();
     for node in 0..cluster.count() {
@@ -341,7 +345,7 @@ async fn replicas(cluster: &Cluster) -> anyhow::Result<Vec<BTreeMap<u64, Replica
     Ok(nodes)
 }
 
-/// Waits until all replicas have applied as much, compares them, and returns how many events each node holds.
+/// Waits until all replicas have the same applied index, compares them, and returns the number of events per node.
 async fn replicas_that_agree(cluster: &Cluster) -> u64 {
     let since = Instant::now();
     loop {
@@ -431,7 +435,7 @@ async fn nothing_acknowledged_is_lost_or_doubled_whoever_is_killed() {
     };
     tokio::time::timeout(END_MAX, all_end).await.expect("every client ends once all nodes are up");
 
-    // Also waits for a node that has to catch up.
+    // This also waits for lagging nodes to catch up.
     let held = replicas_that_agree(&cluster).await;
     let client = Client::connect(&shared.nodes.join(",")).await.expect("connects");
     let events = calls::stored(&client, GAME).await.expect("scans");
@@ -440,7 +444,7 @@ async fn nothing_acknowledged_is_lost_or_doubled_whoever_is_killed() {
     if let Err(wrong) = appends.check(events.values().map(String::as_str)) {
         panic!("{} events are wrong: {:#?}", wrong.len(), &wrong[..wrong.len().min(20)]);
     }
-    // Sequence numbers of a shard are dense: the last one counts them.
+    // A shard's sequence numbers have no gaps, so the last one equals its number of events.
     let mut last: BTreeMap<u64, u64> = BTreeMap::new();
     events.keys().for_each(|(shard, seq)| _ = last.insert(*shard, *seq));
     assert_eq!(last.values().sum::<u64>(), events.len() as u64);

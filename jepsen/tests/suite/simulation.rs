@@ -1,4 +1,4 @@
-//! The simulator's seeds. A failure prints the command that runs its seed alone.
+//! Runs the simulator over many seeds. A failure prints the command that replays its seed.
 //!
 //! Coverage is asserted on fixed seeds only, so those assertions cannot fail by chance. The full tier adds fresh seeds.
 
@@ -7,11 +7,11 @@ use galoo_jepsen::sim::{Bug, Failure, Report, SCENARIOS, Scenario, Settings, run
 
 /// Fixed seeds per scenario in the full tier, and the upper limit in the gate.
 const SCENARIO_SEEDS_MAX: u64 = 50;
-/// Seeds that once failed, and why: they run first.
+/// Seeds that have failed before, each with the cause. They run first.
 const REGRESSIONS: &[(u64, &str)] = &[];
-/// Seeds within which a deliberate bug must be found.
+/// Number of seeds within which a deliberate bug must be detected.
 const SEEDS_TO_FIND_MAX: u64 = 60;
-/// All deliberate bugs, some with the scenario that brings about what they take.
+/// All deliberate bugs, each with the scenario needed to expose it, if any.
 const BUGS: &[(Bug, Option<&str>)] = &[
     (Bug::LogForgetsLastWrite, None),
     (Bug::VoteIsNotWritten, Some("R2")),
@@ -39,7 +39,7 @@ const BUGS: &[(Bug, Option<&str>)] = &[
     (Bug::RetryHasNewNumber, None),
 ];
 
-/// Runs seeds on all cores, all of which must keep all promises, and returns their reports.
+/// Runs `seeds` on all cores and returns their reports. Panics if any seed fails.
 fn run_all(seeds: &[u64], scenario: Option<&'static Scenario>) -> Vec<Report> {
     let threads = std::thread::available_parallelism().map_or(2, usize::from);
     let settings = Settings { scenario, ..Settings::default() };
@@ -83,7 +83,7 @@ fn seeds_keep_all_promises() {
     assert!(all.splits > count / 2, "too few shards are split");
 }
 
-/// What other stores broke on, sprung at the moment that takes it.
+/// Every scenario triggers, and none violates an invariant.
 #[test]
 fn scars_of_other_stores_do_not_hurt() {
     let count = tier::pick(2, SCENARIO_SEEDS_MAX);
@@ -118,7 +118,7 @@ fn a_seed_is_a_run() {
     }
 }
 
-/// The oracle finds each deliberate bug, by a promise that is broken and not by an assertion beside it.
+/// The oracle detects each deliberate bug as an invariant violation. A panic does not count.
 #[test]
 fn bugs_are_found() {
     let missed: Vec<_> = BUGS.iter().filter(|(bug, trigger)| !is_found(*bug, *trigger)).collect();

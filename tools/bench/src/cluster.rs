@@ -1,7 +1,8 @@
-//! The balancer on paper: 100 nodes in five zones, 100,000 shards of skewed size and load, and what happens to them.
+//! Runs the balancer on a model cluster, by default 100 nodes in five zones with 100,000 shards of skewed size and
+//! load.
 //!
-//! Each node pulls two replicas at once, at 64 MiB a second each, and the balancer is asked every minute. Only the bytes are
-//! not there.
+//! Each node receives two replicas at a time at 64 MiB/s each, and the balancer runs once per simulated minute. The
+//! balancer is the production code, but no data is moved.
 
 use std::{
     collections::{BTreeMap, BTreeSet, VecDeque},
@@ -13,9 +14,9 @@ use galoo_cluster::balance::{Change, Hysteresis, Limits, NodeLoad, NodeState, Sh
 use galoo_proto::{GameId, NodeId, ShardId};
 use serde::Serialize;
 
-/// What a node pulls in a minute.
+/// Bytes that a node can receive per minute.
 const PULL_BYTES_PER_MINUTE: u64 = 60 * 2 * (64 << 20);
-/// Enough moves for a minute.
+/// Limits that allow enough moves to fill a minute.
 const LIMITS: Limits = Limits {
     moves_max: 10_000,
     moves_to_node_max: 30,
@@ -25,45 +26,45 @@ const LIMITS: Limits = Limits {
     bytes_min: 8 << 30,
     home_bytes_max: 256 << 30,
 };
-/// No chapter of the story takes longer.
+/// Time limit for each phase, in simulated minutes.
 const MINUTES_MAX: u64 = 48 * 60;
 
-/// How large the cluster is.
+/// The size of the model cluster.
 #[derive(Clone, Copy, clap::Args)]
 pub struct Size {
-    /// Nodes, dealt over five zones
+    /// Number of nodes, spread over five zones
     #[arg(long, default_value_t = 100)]
     nodes: u64,
-    /// Shards with three replicas each
+    /// Number of shards, with three replicas each
     #[arg(long, default_value_t = 100_000)]
     shards: u64,
-    /// Games, of which the first is the largest
+    /// Number of games; the first is the largest
     #[arg(long, default_value_t = 1_000)]
     games: u64,
 }
 
-/// What has happened in a chapter of the story, and how the cluster looks.
+/// The work done in one phase, and the resulting state of the cluster.
 #[derive(Clone, Debug, Default, Serialize)]
 pub struct Figures {
-    /// Minutes since the chapter began.
+    /// Minutes since the phase began.
     pub minute: u64,
-    /// Moves under way.
+    /// Replica moves in progress.
     pub moving: usize,
-    /// Moves so far.
+    /// Replica moves started so far.
     pub moves: u64,
-    /// Their bytes.
+    /// Total size of the started moves, in GiB.
     pub moved_gib: u64,
-    /// Leaderships handed over.
+    /// Leadership transfers.
     pub leads: u64,
-    /// The most bytes that a live node has, by the mean.
+    /// Bytes on the fullest live node, divided by the mean.
     pub bytes: f64,
-    /// The largest load that a live node leads, by the mean.
+    /// Leader load on the busiest node, divided by the mean over live nodes.
     pub load: f64,
-    /// Replicas on nodes that are dead or drained, and those that share their zone with one before them.
+    /// Replicas that are on a dead or draining node, or in the same zone as an earlier replica of their shard.
     pub misplaced: usize,
-    /// Games of which no live node has every shard.
+    /// Games for which no live node has every shard.
     pub scattered: usize,
-    /// Milliseconds of the slowest call.
+    /// Duration of the slowest balancer call, in milliseconds.
     pub call_ms: f64,
 }
 
@@ -82,13 +83,13 @@ impl fmt::Display for Figures {
 struct SimulatedCluster {
     view: View,
     hysteresis: Hysteresis,
-    /// The shards that move to each node, and what of them is not there yet, in order.
+    /// Per target node, the queue of incoming shards with their remaining bytes.
     moving: BTreeMap<NodeId, VecDeque<(ShardId, u64)>>,
     seed: u64,
     prints: bool,
 }
 
-/// Tells the story and returns what each chapter ended with; prints it on the way if asked to.
+/// Runs all phases and returns the final figures of each. With `prints`, also writes progress to standard error.
 pub fn run(size: Size, prints: bool) -> Vec<(String, Figures)> {
     let mut paper = SimulatedCluster::new(size, prints);
     let mut chapters = Vec::new();
@@ -120,7 +121,8 @@ impl SimulatedCluster {
         let mut paper = Self { view, hysteresis, moving, seed: 1, prints };
         (1..=size.nodes).for_each(|node| paper.add_node(node));
         for shard in 0..size.shards {
-            // The square makes low numbers likely: game 1 of 1,000 has 800 of 100,000 shards, the last has few.
+            // The product of two draws favours low ids: game 1 of 1,000 has 800 of 100,000 shards, and the last has
+            // few.
             let game = GameId(paper.chance(size.games) * paper.chance(size.games) / size.games + 1);
             let voters: Vec<NodeId> = (0..3).map(|replica| NodeId((shard + replica) % size.nodes + 1)).collect();
             let (bytes, load) = (paper.skewed(256 << 20), paper.skewed(100));
@@ -131,7 +133,7 @@ impl SimulatedCluster {
         paper
     }
 
-    /// A number below `end`, by an xorshift: the same story each time.
+    /// Returns a number in `0..end` from a xorshift generator with a fixed seed.
     fn chance(&mut self, end: u64) -> u64 {
         self.seed ^= self.seed << 13;
         self.seed ^= self.seed >> 7;
@@ -139,7 +141,7 @@ impl SimulatedCluster {
         self.seed % end
     }
 
-    /// A number around `mean`: most are smaller, one in a hundred is ten times as large.
+    /// Returns a number that averages about `mean`. Most are smaller, and 1% are ten times as large.
     fn skewed(&mut self, mean: u64) -> u64 {
         let usual = self.chance(mean * 9 / 5);
         if self.chance(100) == 0 { 10 * mean } else { usual }
@@ -163,7 +165,7 @@ impl SimulatedCluster {
         self.view.shards = shards;
     }
 
-    /// Lets the cluster come to rest.
+    /// Runs the balancer until it plans no more steps and all moves have finished.
     fn rest(&mut self, name: &str) -> Figures {
         let (mut figures, mut bytes, mut line_at) = (Figures::default(), 0, 0);
         if self.prints {

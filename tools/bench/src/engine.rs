@@ -1,4 +1,4 @@
-//! Galoo's engine by itself, without network, log and replicas, beside bare RocksDB on the same disk.
+//! Benchmarks Galoo's storage engine without network, log or replication, against plain RocksDB on the same disk.
 
 use std::{
     fs,
@@ -48,45 +48,45 @@ use galoo_storage::{
 use prost::Message;
 use serde_json::{Value as Json, json};
 
-/// What is measured.
+/// The engine benchmarks.
 #[derive(Subcommand)]
 pub enum Measure {
-    /// Events that one thread applies, beside puts of the rows that they became
+    /// Single-threaded apply rate, compared with RocksDB puts of one row per event
     Apply {
-        /// How many
+        /// Number of events
         #[arg(long, default_value_t = 2_000_000)]
         events: u64,
-        /// Each has an id, by which it is looked for among those of a day
+        /// Give each event an id, which is deduplicated against one day of events
         #[arg(long)]
         ids: bool,
         #[command(flatten)]
         at: DirArgs,
     },
-    /// Events that are applied for a while, as fast as segments are built and rollups cover them
+    /// Sustained apply rate, limited by segment building and rollup materialization
     Sustain {
-        /// For so long
+        /// Duration in seconds
         #[arg(long, default_value_t = 60)]
         seconds: u64,
-        /// Rollups: by type; by type and a property of 100 values; distinct players
+        /// Maintain three rollups: by type, by type and a property with 100 values, and distinct players
         #[arg(long)]
         rollups: bool,
         #[command(flatten)]
         at: DirArgs,
     },
-    /// A cell's newest value, beside a bare get of the same value
+    /// Reads of a cell's newest value, compared with RocksDB gets of the same value
     Read {
-        /// Players with one cell
+        /// Number of players, with one cell each
         #[arg(long, default_value_t = 200_000)]
         players: u64,
         #[command(flatten)]
         at: DirArgs,
     },
-    /// All events of a player with 1,000, from segments as their usual compaction leaves them while they are loaded and once they rest; writes them as tab-separated text for a peer
+    /// Reads of a player's 1,000 events from segments, after loading and again after idle compaction
     Range {
-        /// Players
+        /// Number of players
         #[arg(long, default_value_t = 1_000)]
         players: u64,
-        /// Where the text goes
+        /// Output file for the events as tab-separated text, to load into another system
         #[arg(long)]
         text: PathBuf,
         #[command(flatten)]
@@ -94,15 +94,15 @@ pub enum Measure {
     },
 }
 
-/// Where it is measured.
+/// The location of the benchmark's data.
 #[derive(Args)]
 pub struct DirArgs {
-    /// An empty folder on the disk that is measured
+    /// An empty directory on the disk to measure
     #[arg(long)]
     folder: PathBuf,
 }
 
-/// Events of a command: what a client sends in one call.
+/// Events per command, as in one client call.
 const BATCH: u64 = 100;
 const EVENT_BYTES: usize = 200;
 const PAD: &str = "xxxxxxxxxxxxxxxxxxxxxxxxxxxxxxxxxxxxxxxxxxxxxxxxxxxxxxxxxxxxxxxxxxxxxxxxxxxxxxxxxxxxxxxxxxxxxxxxxxxx\
@@ -110,22 +110,22 @@ const PAD: &str = "xxxxxxxxxxxxxxxxxxxxxxxxxxxxxxxxxxxxxxxxxxxxxxxxxxxxxxxxxxxxx
 const PLAYERS: u64 = 10_000;
 const TYPES: [&str; 5] = ["login", "move", "kill", "loot", "buy"];
 const START_MS: i64 = 1_767_225_600_000;
-/// Events of a millisecond of the game's time.
+/// Events per millisecond of event time.
 const EVENTS_PER_MS: u64 = 20;
-/// Commands that are made before they are applied: making them is not measured.
+/// Commands encoded ahead of each timed run, so that encoding is not measured.
 const PREPARED: u64 = 500;
 const KEYSPACE: Keyspace = Keyspace(1);
-/// Reads that are measured.
+/// Number of timed reads.
 const READS: u64 = 200_000;
 const RANGE_EVENTS: u64 = 1_000;
-/// Commands after which it is looked whether there is something to compact.
+/// Commands between compaction checks.
 const COMPACT_EVERY: u64 = 50;
-/// Events that are in no segment yet, or that a rollup has not covered, at which applying waits.
+/// Apply pauses when this many events are not yet in a segment or not yet materialized.
 const BACKLOG_MAX: u64 = 1 << 18;
-/// Between two looks of a worker that found nothing to do.
+/// Poll interval of an idle worker.
 const IDLE: Duration = Duration::from_millis(10);
 
-/// Measures, and returns what a report says.
+/// Runs a benchmark and returns its report.
 pub fn run(measure: Measure) -> Result<Json> {
     match measure {
         Measure::Apply { events, ids, at } => apply(events, ids, &at.folder),
@@ -135,7 +135,7 @@ pub fn run(measure: Measure) -> Result<Json> {
     }
 }
 
-/// A shard that is told commands as the log would.
+/// A shard that applies commands directly, without a Raft log.
 struct BenchShard {
     engine: Arc<dyn Engine>,
     files: Arc<SegmentFiles>,
@@ -164,7 +164,7 @@ impl BenchShard {
         }
     }
 
-    /// Seals, builds segments and merges them until nothing is chosen any more.
+    /// Seals chunks, builds segments and merges them until the policy selects no more work.
     fn compact(&mut self, policy: &Policy, eagerness: MergeMode) -> Result<()> {
         loop {
             let view = self.view()?;
@@ -216,7 +216,7 @@ fn encode(milliseconds: u64, body: Body) -> Vec<u8> {
     Command { version: 1, hlc, body: Some(body) }.encode_to_vec()
 }
 
-/// The `number`th event, of one player after the other.
+/// Builds event `number`. Players are assigned round-robin.
 fn event(number: u64, players: u64) -> Event {
     let player_id = format!("player-{:06}", number % players);
     let event_type = TYPES[(number % 5) as usize].to_owned();
@@ -228,7 +228,7 @@ fn event(number: u64, players: u64) -> Event {
     Event { player_id, event_time_ms, event_type, properties, ..Default::default() }
 }
 
-/// The `number`th command of events.
+/// Encodes append command `number`.
 fn append(registered_at: Hlc, number: u64, players: u64) -> Vec<u8> {
     append_events(registered_at, number, (number * BATCH..(number + 1) * BATCH).map(|number| event(number, players)))
 }
@@ -248,7 +248,7 @@ fn append_events(registered_at: Hlc, number: u64, events: impl Iterator<Item = E
     encode(2 + number * BATCH / EVENTS_PER_MS, Body::Append(body))
 }
 
-/// When the producer was registered: at the first command.
+/// Returns the producer's registration time, which is the timestamp of the first command.
 fn registered_at() -> Hlc {
     Hlc::from_millis(START_MS.cast_unsigned() + 1)
 }
@@ -271,7 +271,7 @@ fn apply(events: u64, with_ids: bool, folder: &Path) -> Result<Json> {
         applied += PREPARED * BATCH;
     }
     drop(driven);
-    // What a store of rows would put: a row an event, by place in the log.
+    // The baseline is a row store: one row per event, keyed by log position.
     let bare = bare(&folder.join("bare"))?;
     let (options, mut bare_took) = (without_log(), Duration::ZERO);
     for first in (0..applied).step_by((PREPARED * BATCH) as usize) {
@@ -285,12 +285,12 @@ fn apply(events: u64, with_ids: bool, folder: &Path) -> Result<Json> {
     Ok(json!({ "events": applied, "events_per_second": rate(took), "puts_per_second": rate(bare_took) }))
 }
 
-/// Keyspace, chunk, place: as long as Galoo's key of one event.
+/// Returns a key of keyspace, chunk and position, with the same length as Galoo's key for one event.
 fn row_key(number: u64) -> Vec<u8> {
     [KEYSPACE.0, number >> 16, number].map(u64::to_be_bytes).concat()
 }
 
-/// RocksDB as one would use it for the same rows: a memtable of the same size, LZ4, bloom filters.
+/// Opens the baseline RocksDB with a typical configuration: the same memtable size, LZ4 and Bloom filters.
 fn bare(folder: &Path) -> Result<rocksdb::DB> {
     let mut options = rocksdb::Options::default();
     options.create_if_missing(true);
@@ -311,7 +311,7 @@ fn without_log() -> rocksdb::WriteOptions {
     options
 }
 
-/// Three rollups of three tiers each.
+/// Returns three rollups with three tiers each.
 fn rollups() -> Vec<Rollup> {
     let column = |name: &str, kind| Column { name: name.to_owned(), kind: Some(kind) };
     let field = |field: Field| Operand { column: Some(operand::Column::Field(field.into())) };
@@ -350,7 +350,7 @@ fn sustain(time: Duration, with_rollups: bool, folder: &Path) -> Result<Json> {
     let (engine, files) = (driven.engine.clone(), driven.files.clone());
     let driven = Mutex::new(driven);
     let lock = || driven.lock().expect("neither thread panicked");
-    // The last event that is in a segment, and the last one that every rollup covers.
+    // `built` is the last event in a segment, and `covered` is the last event that every rollup has materialized.
     let (stop, built, covered) = (AtomicBool::new(false), AtomicU64::new(0), AtomicU64::new(0));
     let (segments, events) = (AtomicU64::new(0), AtomicU64::new(0));
     let definitions = rollups.iter().map(Definition::parse).collect::<Result<Vec<_>, _>>()?;
@@ -461,7 +461,7 @@ fn read(players: u64, folder: &Path) -> Result<Json> {
     bare.compact_range::<&[u8], &[u8]>(None, None);
     let order = |read: u64| name(read.wrapping_mul(0x9e37_79b9_7f4a_7c15) % players);
     let rate = |read: &dyn Fn(&str) -> Result<()>| -> Result<f64> {
-        // Once without the clock: what is read is in the cache.
+        // Warm the cache with an untimed pass.
         (0..players).try_for_each(|place| read(&name(place)))?;
         let begin = Instant::now();
         (0..READS).try_for_each(|place| read(&order(place)))?;
@@ -499,7 +499,7 @@ fn range(players: u64, text: &Path, folder: &Path) -> Result<Json> {
     Ok(json!({ "loaded": loaded, "at_rest": read_ranges(&driven, players)? }))
 }
 
-/// Reads all events of some players, one after the other.
+/// Reads all events of a sample of players sequentially, and reports the median latency.
 fn read_ranges(driven: &BenchShard, players: u64) -> Result<Json> {
     let segments = driven.view()?.sources()?.iter().filter(|source| matches!(source, Source::Segment(_))).count();
     let columns = scan::Column::event(None);

@@ -1,4 +1,4 @@
-//! How long nobody can write when the leader is killed, of Galoo and of etcd.
+//! Measures how long writes are unavailable after the leader is killed, for Galoo and for etcd.
 
 use std::{
     process::Command,
@@ -21,28 +21,28 @@ use crate::{
     etcd::{PutRequest, kv_client::KvClient},
 };
 
-/// Between the beginnings of two writes.
+/// Interval between the starts of two writes.
 const WRITE_EVERY: Duration = Duration::from_millis(5);
-/// Writes go on for so long before the leader is killed.
+/// Duration of writes before the leader is killed.
 const WARM_UP: Duration = Duration::from_millis(500);
-/// A cluster without a leader after this has none.
+/// The benchmark fails if no write succeeds within this time after the kill.
 const FAILOVER_MAX: Duration = Duration::from_secs(30);
 
-/// What is killed, and who is written to.
+/// Arguments of the failover benchmark.
 #[derive(Args, Clone, Debug)]
 pub struct Failover {
-    /// Addresses of those who live on
+    /// Addresses of the surviving nodes
     #[arg(long, value_delimiter = ',', required = true)]
     addrs: Vec<String>,
-    /// The leader's process
+    /// Process id of the leader
     #[arg(long)]
     kill: u32,
-    /// Write to this game of Galoo's, and not to etcd
+    /// Write to this Galoo game instead of etcd
     #[arg(long)]
     game: Option<String>,
 }
 
-/// One write of a few bytes through a node; whether it was acknowledged.
+/// Sends one small write through a node, and returns whether it was acknowledged.
 async fn write(channel: Channel, game: Option<String>, number: u64) -> bool {
     match game {
         None => {
@@ -60,8 +60,8 @@ async fn write(channel: Channel, game: Option<String>, number: u64) -> bool {
     }
 }
 
-/// Writes all the time, each write on its own, kills the leader, and tells after how many milliseconds the first write that began later
-/// was acknowledged.
+/// Sends independent writes at a fixed rate and kills the leader. Reports the milliseconds until the first
+/// acknowledgement of a write that started after the kill.
 pub async fn run(args: Failover) -> anyhow::Result<serde_json::Value> {
     let load = Load { connections: args.addrs.len(), in_flight: 1, rate: None, seconds: 0.0, warm_up_seconds: 0.0 };
     let channels = connect(load, &args.addrs).await?;

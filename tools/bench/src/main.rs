@@ -1,4 +1,6 @@
-//! `galoo-bench`: the load of Galoo's peers, through the harness that `galoo bench` uses too. Prints a report as JSON.
+//! `galoo-bench`: baseline and component benchmarks, each of which prints a JSON report.
+//!
+//! Load on other systems comes from the same closed loop that `galoo bench` uses.
 
 mod cluster;
 mod engine;
@@ -12,7 +14,7 @@ use serde_json::json;
 use tokio_stream::wrappers::TcpListenerStream;
 use tonic::{Request, Response, Status};
 
-/// The server's.
+/// The same allocator as the server.
 #[global_allocator]
 static ALLOCATOR: mimalloc::MiMalloc = mimalloc::MiMalloc;
 
@@ -27,7 +29,7 @@ mod echo {
 
 use etcd::{PutRequest, RequestOp, TxnRequest, kv_client::KvClient, request_op};
 
-/// Measures a peer.
+/// Baseline and component benchmarks for Galoo.
 #[derive(Parser)]
 #[command(version)]
 enum Peer {
@@ -36,40 +38,40 @@ enum Peer {
         /// Client addresses of the members
         #[arg(long, value_delimiter = ',', required = true)]
         addrs: Vec<String>,
-        /// Puts of a transaction; 1: puts without one
+        /// Puts per transaction; 1 sends plain puts
         #[arg(long, default_value_t = 1)]
         puts: usize,
-        /// Bytes of a value
+        /// Value size in bytes
         #[arg(long, default_value_t = 200)]
         value_bytes: usize,
         #[command(flatten)]
         load: Load,
     },
-    /// Calls of a gRPC server in this process that answers what it is sent
+    /// Calls to an in-process gRPC echo server
     Echo {
-        /// Bytes there and back
+        /// Payload size in bytes, in each direction
         #[arg(long, default_value_t = 64)]
         bytes: usize,
         #[command(flatten)]
         load: Load,
     },
-    /// One fdatasync of 4 KiB after the other
+    /// Sequential 4 KiB writes, each followed by fdatasync
     Fdatasync {
-        /// A file on the disk that is measured; made and removed
+        /// A file on the disk to measure; it is created and then removed
         #[arg(long)]
         file: std::path::PathBuf,
-        /// How many
+        /// Number of syncs
         #[arg(long, default_value_t = 300)]
         count: u32,
     },
-    /// Galoo's engine by itself, beside bare RocksDB
+    /// Galoo's storage engine alone, compared with plain RocksDB
     Engine {
         #[command(subcommand)]
         measure: engine::Measure,
     },
-    /// Kills the leader, and tells how long nobody could write
+    /// Kill the leader and report how long writes are unavailable
     Failover(failover::Failover),
-    /// The balancer on paper, over a cluster that grows, fails and shrinks; the table goes to standard error
+    /// Run the balancer on a model cluster that grows, fails and shrinks; the table goes to standard error
     Cluster {
         #[command(flatten)]
         size: cluster::Size,
@@ -109,7 +111,7 @@ async fn etcd(load: Load, addrs: &[String], puts: usize, value_bytes: usize) -> 
 async fn echo(load: Load, bytes: usize) -> anyhow::Result<Report> {
     let listener = tokio::net::TcpListener::bind(SocketAddr::from(([127, 0, 0, 1], 0))).await?;
     let addr = listener.local_addr()?.to_string();
-    // On threads of its own, as a server in another process would be.
+    // Give the server its own runtime, as it would have in a separate process.
     let server = std::thread::spawn(move || {
         let runtime = tokio::runtime::Builder::new_multi_thread().enable_all().build()?;
         let service = echo::echo_server::EchoServer::new(EchoService);

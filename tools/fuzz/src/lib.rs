@@ -1,8 +1,10 @@
-//! What reads bytes from disk or network, as functions that must survive any bytes: no panic, no endless loop, no memory
-//! beyond what the bytes are worth; and what reads must say the same when it is written and read again.
+//! Fuzz targets for the decoders that read from disk or the network.
 //!
-//! `make fuzz` runs libFuzzer over each from its seeds in `corpus/`; the tests here run the seeds, and changes of them, in
-//! every build. Bytes that were found to break something are kept there as seeds too.
+//! A target must handle any input without a panic, an endless loop or memory use out of proportion to the input. Input
+//! that decodes must also survive a round trip through the encoder.
+//!
+//! `make fuzz` runs libFuzzer on each target, starting from its seeds in `corpus/`. The unit tests run the seeds and
+//! simple mutations of them in every build. Inputs that have exposed a bug are kept as seeds.
 
 use std::{
     collections::BTreeMap,
@@ -28,19 +30,19 @@ use galoo_storage::{
 use prost::Message;
 use serde::de::IgnoredAny;
 
-/// Takes any bytes.
+/// A fuzz target, which accepts arbitrary bytes.
 pub type Target = fn(&[u8]);
 
-/// What can be attacked, by name.
+/// All fuzz targets with their names.
 pub const TARGETS: [(&str, Target); 5] =
     [("rows", rows), ("blocks", blocks), ("log", log), ("properties", properties), ("lines", lines)];
 
-/// The names of all targets.
+/// Returns the names of all targets.
 pub fn names() -> Vec<&'static str> {
     TARGETS.iter().map(|(name, _)| *name).collect()
 }
 
-/// Rows of every kind, byte for byte as they are stored: `family key value`, in hex.
+/// Golden rows of every kind, one per line as `family key value` with key and value in hex.
 const GOLDEN: &str = include_str!("../../../storage/tests/golden/v7/rows.txt");
 const KEYSPACE: Keyspace = Keyspace(3);
 
@@ -65,8 +67,8 @@ static INSPECTOR: LazyLock<Inspector> = LazyLock::new(|| {
     Inspector::open(Arc::new(engine), [KEYSPACE]).expect("the golden rows are valid")
 });
 
-/// A row of the engine: family u8 | key length u8 | key | value. Its key, its value and what is in it are decoded: cells,
-/// events, segment records, rollups' definitions and cells.
+/// Decodes an engine row given as `family u8 | key length u8 | key | value`. This covers cells, events, segment
+/// records, rollup definitions and rollup cells.
 fn rows(bytes: &[u8]) {
     let Some(([family, length], rest)) = bytes.split_first_chunk::<2>() else { return };
     let Some((key, value)) = rest.split_at_checked(usize::from(*length)) else { return };
@@ -74,7 +76,7 @@ fn rows(bytes: &[u8]) {
     let _ = INSPECTOR.row(family, key, value);
 }
 
-/// A block of a snapshot without its CRC, which is put right: what it brings is read as rows, or refused.
+/// Imports a snapshot block after appending a valid CRC. A rejected block must leave no rows behind.
 fn blocks(bytes: &[u8]) {
     let dir = tempfile::tempdir().expect("a directory");
     let engine = Arc::new(MemoryEngine::default());
@@ -92,7 +94,8 @@ fn count(engine: &MemoryEngine) -> usize {
     let range = key::keyspace_range(KEYSPACE);
     let mut count = 0;
     for family in Family::ALL {
-        let mut rows = engine.rows(family, &range.start..&range.end, Direction::Forward).expect("in-memory read succeeds");
+        let mut rows =
+            engine.rows(family, &range.start..&range.end, Direction::Forward).expect("in-memory read succeeds");
         while rows.next().expect("in-memory read succeeds").is_some() {
             count += 1;
         }
@@ -100,8 +103,8 @@ fn count(engine: &MemoryEngine) -> usize {
     count
 }
 
-/// What the Raft log and its messages hold: kind u8, then an entry with its commands, a group's record, a message, a
-/// command of a shard or of the meta group, an outcome.
+/// Decodes Raft data. The first byte selects a log entry with its commands, a group record, a message, a meta group
+/// command or an outcome.
 fn log(bytes: &[u8]) {
     let Some((kind, bytes)) = bytes.split_first() else { return };
     match kind % 5 {
@@ -118,7 +121,7 @@ fn log(bytes: &[u8]) {
         2 => {
             let message = [&wire::crc(bytes).to_le_bytes(), bytes].concat();
             if let Some(message) = wire::decode(&Bytes::from(message)) {
-                // Fields that are not known are kept, in any order.
+                // Unknown fields are preserved in any order, so only check that the result decodes.
                 assert!(wire::decode(&wire::encode(&message).into()).is_some());
             }
         }
@@ -127,7 +130,7 @@ fn log(bytes: &[u8]) {
     }
 }
 
-/// An event's properties: what passes the check is read value by value, and says the same when it is written again.
+/// Validates event properties. Valid properties must parse, and each value must survive a round trip.
 fn properties(bytes: &[u8]) {
     let Ok(json) = std::str::from_utf8(bytes) else { return };
     let Ok(kinds) = properties::check(json) else { return };
@@ -141,11 +144,11 @@ fn properties(bytes: &[u8]) {
         members.push((name, value.kind()));
     }
     assert_eq!(members, kinds);
-    // The empty text is an object here; and numbers are of any size, as JSON has them.
+    // Empty text counts as an empty object. `IgnoredAny` accepts numbers of any size, as JSON does.
     assert!(json.is_empty() || serde_json::from_str::<BTreeMap<String, IgnoredAny>>(json).is_ok());
 }
 
-/// A line of an import: an event that the store takes, or a reason.
+/// Maps an import line, which must give either a valid event or an error.
 fn lines(bytes: &[u8]) {
     let named = |name: &str| name.to_owned();
     let fields = Fields {
@@ -173,10 +176,10 @@ mod tests {
     use super::*;
 
     const CORPUS: &str = concat!(env!("CARGO_MANIFEST_DIR"), "/corpus");
-    /// Commands of the meta group with their answers: `command outcome`, in hex.
+    /// Golden meta group commands, one per line as `command outcome` in hex.
     const META: &str = include_str!("../../../cluster/tests/golden/v1/commands.txt");
 
-    /// One small seed of each shape.
+    /// Returns one small seed of each shape as `(target, name, bytes)`.
     fn seeds() -> Vec<(&'static str, String, Vec<u8>)> {
         let mut kinds = BTreeMap::new();
         for (family, key, value) in golden() {
@@ -223,7 +226,7 @@ mod tests {
         seeds
     }
 
-    /// Every seed, cut anywhere and with any bit flipped.
+    /// Runs every seed, every prefix of it, and every single-bit flip.
     #[test]
     fn seeds_and_what_is_next_to_them_are_survived() {
         for (target, name, bytes) in seeds() {
@@ -240,7 +243,7 @@ mod tests {
                 let bytes = fs::read(file.expect("lists").path()).expect("reads");
                 files += 1;
                 target(&bytes);
-                // A block makes a folder each time.
+                // Sample the offsets for `blocks`, which creates a directory on every call.
                 let step = if name == "blocks" { 7 } else { 1 };
                 for at in (0..bytes.len()).step_by(step) {
                     target(&bytes[..at]);

@@ -1,4 +1,4 @@
-//! The fuzzer: `GALOO_FUZZ` names what it attacks, its arguments are libFuzzer's.
+//! The libFuzzer binary. `GALOO_FUZZ` selects the target, and the arguments go to libFuzzer.
 
 #![no_main]
 

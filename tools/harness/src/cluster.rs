@@ -1,4 +1,4 @@
-//! Nodes of one cluster, by their place from 0.
+//! A local cluster of `galoo server` processes. Nodes are addressed by zero-based index.
 
 use std::{
     collections::BTreeMap,
@@ -18,50 +18,50 @@ use tokio::{
 
 use crate::{Galoo, Process, free_addresses, process};
 
-/// A replica's checksum, and the log index that it holds at.
+/// A replica's checksum and the log index at which it was computed.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Replica {
-    /// Log index of the last command in it.
+    /// The log index of the last applied command.
     pub applied: u64,
-    /// Events in it.
+    /// The number of stored events.
     pub events: u64,
-    /// The sum.
+    /// The checksum of the replica's logical content.
     pub checksum: u64,
 }
 
-/// Where a node is. Its ports are chosen once, so that it is found where it was when it is started again.
+/// A node's addresses and paths. Its ports are chosen once, so it keeps its addresses across restarts.
 #[derive(Clone, Debug)]
 pub struct Node {
-    /// Where it speaks gRPC.
+    /// The gRPC address.
     pub grpc: SocketAddr,
-    /// Where it speaks the Postgres protocol.
+    /// The Postgres protocol address.
     pub pg: SocketAddr,
-    /// Where it speaks HTTP.
+    /// The HTTP address.
     pub http: SocketAddr,
-    /// Its data.
+    /// The data directory.
     pub data: PathBuf,
-    /// What it writes to its standard error, over all its starts.
+    /// The file that collects the node's standard error across restarts.
     pub log: PathBuf,
 }
 
-/// Nodes of one cluster. Dropping it kills those that run; on a panic their logs are shown.
+/// The nodes of one cluster. Dropping it kills the running nodes, and prints the logs during a panic.
 pub struct Cluster {
     galoo: Galoo,
     nodes: Vec<Node>,
     running: Vec<Option<Process>>,
-    /// Further arguments of every node.
+    /// Extra command-line arguments for every node.
     arguments: Vec<String>,
-    /// Variables of every node's environment.
+    /// Extra environment variables for every node.
     variables: Vec<(String, OsString)>,
     group: ProcessGroup,
 }
 
-/// Whom a terminal's Ctrl-C reaches.
+/// The process group of the nodes, which determines whether a terminal's Ctrl-C reaches them.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 enum ProcessGroup {
-    /// The nodes too: they end with whoever started them.
+    /// The nodes receive Ctrl-C together with the parent process.
     Shared,
-    /// Only whoever started them, who ends them.
+    /// Only the parent process receives Ctrl-C, and it stops the nodes.
     Separate,
 }
 
@@ -72,7 +72,7 @@ fn on(dir: &Path, place: usize, addresses: &[SocketAddr]) -> Node {
 }
 
 impl Cluster {
-    /// Chooses folders and ports; starts nothing.
+    /// Allocates paths and ports for `count` nodes without starting them.
     pub fn new(galoo: Galoo, dir: &Path, count: usize) -> Result<Self> {
         let addresses = free_addresses(3 * count)?;
         let nodes = addresses.chunks_exact(3).enumerate().map(|(place, addresses)| on(dir, place, addresses));
@@ -87,26 +87,25 @@ impl Cluster {
         })
     }
 
-    /// Starts every node in a process group of its own: a terminal's Ctrl-C reaches whoever holds the cluster and not the
-    /// nodes, and the holder ends them.
+    /// Runs each node in its own process group. Ctrl-C then reaches only the parent process, which must stop the nodes.
     pub fn in_groups_of_their_own(mut self) -> Self {
         self.group = ProcessGroup::Separate;
         self
     }
 
-    /// Starts every node with further arguments.
+    /// Sets extra command-line arguments for every node.
     pub fn with_arguments(mut self, arguments: &[&str]) -> Self {
         self.arguments = arguments.iter().map(|argument| (*argument).to_owned()).collect();
         self
     }
 
-    /// Starts every node with a variable in its environment.
+    /// Adds an environment variable for every node.
     pub fn with_variable(mut self, name: &str, value: impl Into<OsString>) -> Self {
         self.variables.push((name.to_owned(), value.into()));
         self
     }
 
-    /// Starts all nodes, makes a cluster of them, and returns when all serve.
+    /// Starts all nodes, bootstraps the cluster, and waits until every node is ready.
     pub async fn form(&mut self) -> Result<()> {
         for node in 0..self.count() {
             self.launch(node)?;
@@ -121,13 +120,13 @@ impl Cluster {
         Ok(())
     }
 
-    /// Starts a node and waits for nothing.
+    /// Starts a node without waiting for it to become ready.
     pub fn launch(&mut self, node: usize) -> Result<()> {
         let join = self.addresses();
         self.launch_to_join(node, &join)
     }
 
-    /// Starts a node that is to join these.
+    /// Starts a node with `join` as its `--join` addresses.
     pub fn launch_to_join(&mut self, node: usize, join: &str) -> Result<()> {
         let Node { grpc, pg, http, data, log } = &self.nodes[node];
         let mut command = self.galoo.command(&["server", "--join", join]);
@@ -143,12 +142,12 @@ impl Cluster {
         Ok(())
     }
 
-    /// Returns when a node serves.
+    /// Waits until a node is ready to serve requests.
     pub async fn ready(&mut self, node: usize) -> Result<()> {
         self.process(node)?.says("galoo ready").await.map(|_| ())
     }
 
-    /// Kills nodes as `kill -9` does, all of them before the first is waited for, and returns which processes they were.
+    /// Sends SIGKILL to all given nodes, then waits for them to exit. Returns their process ids.
     pub async fn kill(&mut self, nodes: &[usize]) -> Result<Vec<u32>> {
         for node in nodes {
             self.process(*node)?.kill()?;
@@ -161,7 +160,7 @@ impl Cluster {
         Ok(killed)
     }
 
-    /// Starts killed nodes on their folders, and returns when all serve.
+    /// Restarts nodes on their existing data directories, and waits until all are ready.
     pub async fn start_again(&mut self, nodes: &[usize]) -> Result<()> {
         for node in nodes {
             self.launch(*node)?;
@@ -172,20 +171,20 @@ impl Cluster {
         Ok(())
     }
 
-    /// Asks a node to end, and returns how it did.
+    /// Stops a node with SIGTERM and returns its exit status.
     pub async fn stop(&mut self, node: usize) -> Result<ExitStatus> {
         let process = self.running[node].take().with_context(|| format!("node {node} is not running"))?;
         process.stop().await
     }
 
-    /// Kills every node that still runs.
+    /// Kills every running node.
     pub fn end(&mut self) {
-        // One that has ended already is what is wanted.
+        // Ignore errors from nodes that have already exited.
         self.running.iter_mut().flatten().for_each(|process| drop(process.kill()));
         self.running.fill_with(|| None);
     }
 
-    /// Gives a node that does not run other ports.
+    /// Assigns new ports to a node. Panics if the node is running.
     pub fn relocate(&mut self, node: usize) -> Result<()> {
         assert!(self.running[node].is_none(), "cannot change the ports of running node {node}");
         let addresses = free_addresses(3)?;
@@ -194,7 +193,7 @@ impl Cluster {
         Ok(())
     }
 
-    /// Fails when a node ended by itself.
+    /// Returns an error if any node is not running.
     pub fn all_run(&mut self) -> Result<()> {
         (0..self.count()).try_for_each(|node| self.process(node)?.runs())
     }
@@ -203,42 +202,42 @@ impl Cluster {
         self.running[node].as_mut().with_context(|| format!("node {node} is not running"))
     }
 
-    /// The number of a node's process, while it runs.
+    /// Returns a node's process id, or `None` if it is not running.
     pub fn process_id(&self, node: usize) -> Option<u32> {
         self.running[node].as_ref().map(Process::id)
     }
 
-    /// How many nodes there are.
+    /// Returns the number of nodes.
     pub fn count(&self) -> usize {
         self.nodes.len()
     }
 
-    /// All nodes.
+    /// Returns all nodes.
     pub fn nodes(&self) -> &[Node] {
         &self.nodes
     }
 
-    /// Where a node speaks gRPC.
+    /// Returns a node's gRPC address.
     pub fn grpc(&self, node: usize) -> String {
         self.nodes[node].grpc.to_string()
     }
 
-    /// Where all nodes speak gRPC, as `--join` and clients take it.
+    /// Returns the gRPC addresses of all nodes, comma-separated as `--join` and clients expect.
     pub fn addresses(&self) -> String {
         self.nodes.iter().map(|node| node.grpc.to_string()).collect::<Vec<_>>().join(",")
     }
 
-    /// The command line.
+    /// Returns the binary that the cluster runs.
     pub fn galoo(&self) -> &Galoo {
         &self.galoo
     }
 
-    /// What a node tells of the cluster.
+    /// Returns the output of `galoo status --json` from a node.
     pub async fn status(&self, node: usize) -> Result<Value> {
         self.galoo.json(&["status", "--addr", &self.grpc(node)]).await
     }
 
-    /// A node's metric, by its name with labels as Prometheus reads it; 0 when there is none.
+    /// Returns a node's metric, or 0 if it is absent. `name` includes the labels in Prometheus text format.
     pub async fn metric(&self, node: usize, name: &str) -> Result<f64> {
         let mut http = TcpStream::connect(self.nodes[node].http).await?;
         http.write_all(b"GET /metrics HTTP/1.0\r\n\r\n").await?;
@@ -248,7 +247,7 @@ impl Cluster {
         Ok(value.unwrap_or_default())
     }
 
-    /// A game's replicas on one node as they are, by shard.
+    /// Returns the current checksums of a game's replicas on one node, by shard.
     pub async fn replicas(&self, node: usize, game: &str) -> Result<BTreeMap<u64, Replica>> {
         let shards = self.galoo.json(&["checksum", "--local", "--game", game, "--addr", &self.grpc(node)]).await?;
         let replica = |shard: &Value| {
@@ -266,7 +265,7 @@ impl Drop for Cluster {
         if std::thread::panicking() {
             let ended = self.nodes.iter().zip(&self.running).filter(|(_, process)| process.is_none());
             for (node, _) in ended {
-                // Whoever hears nothing any more is no reason to panic twice.
+                // Ignore write errors: a closed stderr must not cause a second panic.
                 let _ = writeln!(std::io::stderr(), "--- {}", process::end_of(&node.log));
             }
         }

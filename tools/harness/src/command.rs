@@ -1,4 +1,4 @@
-//! The command line of the binary, run to its end.
+//! Runs `galoo` commands to completion.
 
 use std::{
     path::{Path, PathBuf},
@@ -10,10 +10,10 @@ use anyhow::{Context, Result, bail};
 use serde_json::Value;
 use tokio::process::Command;
 
-/// The longest command line is the import of two million events on a busy machine.
+/// Timeout for a command. The slowest one is an import of two million events on a busy machine.
 const COMMAND_MAX: Duration = Duration::from_secs(1_200);
 
-/// Runs a command to its end and returns what it wrote; one that runs longer than `run_max` is killed and an error.
+/// Runs a command to completion and returns its output. After `run_max`, kills the command and returns an error.
 pub async fn output(mut command: Command, run_max: Duration) -> Result<Output> {
     command.stdin(Stdio::null()).kill_on_drop(true);
     let ended = tokio::time::timeout(run_max, command.output()).await;
@@ -21,36 +21,36 @@ pub async fn output(mut command: Command, run_max: Duration) -> Result<Output> {
     ended.with_context(|| format!("cannot run {:?}", command.as_std()))
 }
 
-/// The binary.
+/// The `galoo` binary.
 #[derive(Clone, Debug)]
 pub struct Galoo {
     binary: PathBuf,
 }
 
 impl Galoo {
-    /// The binary at a path.
+    /// Wraps the binary at the given path.
     pub fn new(binary: PathBuf) -> Self {
         Self { binary }
     }
 
-    /// Where it is.
+    /// Returns the path of the binary.
     pub fn binary(&self) -> &Path {
         &self.binary
     }
 
-    /// A command line that has not been started yet.
+    /// Builds a command without starting it.
     pub fn command(&self, arguments: &[&str]) -> Command {
         let mut command = Command::new(&self.binary);
         command.args(arguments);
         command
     }
 
-    /// Runs a command line to its end, however it ends.
+    /// Runs a command to completion and returns its output, whatever its exit status.
     pub async fn output(&self, arguments: &[&str]) -> Result<Output> {
         output(self.command(arguments), COMMAND_MAX).await
     }
 
-    /// Runs a command line and returns what it printed; the error of one that failed is what it said.
+    /// Runs a command and returns its standard output. If the command fails, the error contains its standard error.
     pub async fn run(&self, arguments: &[&str]) -> Result<String> {
         let output = self.output(arguments).await?;
         if !output.status.success() {
@@ -59,7 +59,7 @@ impl Galoo {
         Ok(String::from_utf8(output.stdout)?)
     }
 
-    /// Runs a command line with `--json` and returns what it printed; null for nothing.
+    /// Runs a command with `--json` and parses its output. Empty output gives `null`.
     pub async fn json(&self, arguments: &[&str]) -> Result<Value> {
         let text = self.run(&[arguments, &["--json"]].concat()).await?;
         if text.is_empty() { Ok(Value::Null) } else { Ok(serde_json::from_str(&text)?) }

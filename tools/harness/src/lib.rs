@@ -1,13 +1,13 @@
-//! Real processes on this machine, for the demo, the chaos suite and the tests of the binary.
+//! Runs real Galoo processes on the local machine, for the demo, the chaos suite and the process tests.
 //!
-//! - [`Process`]: one process with its lines and its log.
-//! - [`Cluster`]: nodes of one cluster with a folder, ports and a log each: started, formed, killed, started again, moved.
-//! - [`Galoo`]: the command line, run to its end.
+//! - [`Process`]: one child process with its output and log.
+//! - [`Cluster`]: nodes with their own directories, ports and logs, which can be bootstrapped, killed and restarted.
+//! - [`Galoo`]: runs a CLI command to completion.
 //! - [`free_addresses`]: ports that no other test or demo uses.
 //! - [`tier`]: case counts and seeds of the test tiers.
 //!
-//! Every wait has an end, and no process outlives its handle. It knows the command line of the binary and nothing of its
-//! insides.
+//! Every wait for a process has a timeout, and no process outlives its handle. The crate uses only the binary's
+//! external interfaces.
 
 mod cluster;
 mod command;

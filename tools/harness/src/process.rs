@@ -1,4 +1,4 @@
-//! One process: started with its error output in a log, listened to, ended.
+//! A child process whose standard output is read line by line and whose standard error goes to a log file.
 
 use std::{
     fs::File,
@@ -15,30 +15,30 @@ use tokio::{
     sync::mpsc,
 };
 
-/// A process that says nothing for so long after its start has failed; recovery of a test's data is far quicker.
+/// Timeout for an expected line of output. Recovering a test's data takes far less time.
 const STARTUP_TIMEOUT: Duration = Duration::from_secs(120);
-/// A process that lives on so long after it was asked to end has failed.
+/// Timeout for a process to exit after SIGTERM.
 const STOP_MAX: Duration = Duration::from_secs(30);
-/// A killed process is gone after this, or never.
+/// Timeout for a process to exit after SIGKILL.
 const KILL_MAX: Duration = Duration::from_secs(30);
-/// A node says two lines; what a process says beyond so many that nobody reads is dropped.
+/// Maximum unread lines of output. Further lines are dropped. A node prints only two.
 const LINES_MAX: usize = 16;
-/// The end of a log that an error shows.
+/// Number of bytes from the end of a log that an error includes.
 const LOG_SHOWN_BYTES_MAX: usize = 16 << 10;
 
-/// A child process. Dropping it kills it and waits until it is gone; on a panic its log is shown.
+/// A child process. Dropping it kills the process and waits for its exit, and prints its log during a panic.
 pub struct Process {
     child: Child,
     id: u32,
-    /// What it says on its standard output.
+    /// Lines from standard output.
     lines: mpsc::Receiver<String>,
     log: PathBuf,
 }
 
 impl Process {
-    /// Starts a command; what it writes to its standard error is appended to `log`.
+    /// Starts a command and appends its standard error to `log`.
     ///
-    /// Its lines are read on the Tokio runtime that this is called in.
+    /// Must be called within a Tokio runtime, on which a task reads the standard output.
     pub fn start(mut command: Command, log: &Path) -> Result<Self> {
         let file = File::options().create(true).append(true).open(log).context("cannot open the process log")?;
         command.stdin(Stdio::null()).stdout(Stdio::piped()).stderr(file);
@@ -55,12 +55,12 @@ impl Process {
         Ok(Self { child, id, lines, log: log.to_owned() })
     }
 
-    /// Its number in the system.
+    /// Returns the process id.
     pub fn id(&self) -> u32 {
         self.id
     }
 
-    /// Waits until it says a line that begins so, and returns the line.
+    /// Waits for a line of output that starts with `begin`, and returns it.
     pub async fn says(&mut self, begin: &str) -> Result<String> {
         let said = async {
             while let Some(line) = self.lines.recv().await {
@@ -77,11 +77,13 @@ impl Process {
                 let how = ended.map_or("closed its output".to_owned(), |ended| format!("exited ({ended:?})"));
                 bail!("process {} {how} and did not print {begin:?}; {}", self.id, self.end_of_log())
             }
-            Err(_) => bail!("process {} did not print {begin:?} within {STARTUP_TIMEOUT:?}; {}", self.id, self.end_of_log()),
+            Err(_) => {
+                bail!("process {} did not print {begin:?} within {STARTUP_TIMEOUT:?}; {}", self.id, self.end_of_log())
+            }
         }
     }
 
-    /// Fails when it has ended by itself.
+    /// Returns an error if the process has exited.
     pub fn runs(&mut self) -> Result<()> {
         match self.child.try_wait()? {
             Some(status) => bail!("process {} exited unexpectedly: {status}; {}", self.id, self.end_of_log()),
@@ -89,22 +91,22 @@ impl Process {
         }
     }
 
-    /// Kills it as `kill -9` does; [`Process::gone`] tells when it is gone.
+    /// Sends SIGKILL. Use [`Process::gone`] to wait for the exit.
     pub fn kill(&mut self) -> Result<()> {
         self.runs()?;
         self.child.start_kill().context("cannot kill a process")
     }
 
-    /// Waits until it has ended.
+    /// Waits for the process to exit.
     pub async fn gone(mut self) -> Result<ExitStatus> {
         let ended = tokio::time::timeout(KILL_MAX, self.child.wait()).await;
         Ok(ended.with_context(|| format!("process {} did not exit within {KILL_MAX:?}", self.id))??)
     }
 
-    /// Asks it to end (SIGTERM), and returns how it did.
+    /// Sends SIGTERM, waits for the process to exit, and returns its status.
     pub async fn stop(mut self) -> Result<ExitStatus> {
         self.runs()?;
-        // The shell's own command: the standard library sends no signal but SIGKILL, and not every system has a `kill`.
+        // Use the shell builtin: the standard library can send only SIGKILL, and not every system has a `kill` binary.
         let mut shell = Command::new("sh");
         let sent = shell.args(["-c", &format!("kill -TERM {}", self.id)]).status().await.context("cannot run sh")?;
         if !sent.success() {
@@ -114,7 +116,7 @@ impl Process {
         Ok(ended.with_context(|| format!("process {} did not exit within {STOP_MAX:?} of SIGTERM", self.id))??)
     }
 
-    /// The end of its log, for a person to read.
+    /// Returns the end of the log, formatted for an error message.
     pub fn end_of_log(&self) -> String {
         end_of(&self.log)
     }
@@ -122,21 +124,21 @@ impl Process {
 
 impl Drop for Process {
     fn drop(&mut self) {
-        // One that has ended already is what is wanted. Its folder may be removed next: it must be gone, and nothing
-        // can be awaited here.
+        // Ignore the error if it has already exited. Wait for the exit, because the caller may delete its directory
+        // next. The wait blocks because `drop` cannot await.
         let _ = self.child.start_kill();
         let since = Instant::now();
         while matches!(self.child.try_wait(), Ok(None)) && since.elapsed() < KILL_MAX {
             std::thread::sleep(Duration::from_millis(1));
         }
         if std::thread::panicking() {
-            // Where nobody hears it, a second panic would abort, and the other processes would live on.
+            // Ignore write errors: a second panic on a closed stderr would abort and leak the other processes.
             let _ = writeln!(std::io::stderr(), "--- process {}: {}", self.id, self.end_of_log());
         }
     }
 }
 
-/// The end of a log under its name.
+/// Returns the end of a log, preceded by its path.
 pub(crate) fn end_of(log: &Path) -> String {
     let text = std::fs::read(log).unwrap_or_default();
     let end = String::from_utf8_lossy(&text[text.len().saturating_sub(LOG_SHOWN_BYTES_MAX)..]).into_owned();
@@ -175,7 +177,7 @@ mod tests {
         assert!(ended.gone().await.expect("ends").code() == Some(3));
     }
 
-    /// The test starts itself in a process of its own, where this is set.
+    /// Set in the child process that the test starts.
     const PANICS: &str = "GALOO_HARNESS_TEST_PANICS";
 
     #[tokio::test]
@@ -193,7 +195,7 @@ mod tests {
         command.args(["--exact", "--nocapture", "process::tests::a_panic_that_nobody_hears_ends_every_process"]);
         let output = command.env(PANICS, "1").stderr(errors).output().expect("runs");
         let printed = String::from_utf8(output.stdout).expect("UTF-8");
-        // The code of tests that failed: an abort has none.
+        // A failed test exits with 101, whereas an abort has no exit code.
         assert_eq!(output.status.code(), Some(101), "{printed}");
         let id = |line: &str| line.rsplit_once("process ")?.1.parse::<u32>().ok();
         let started: Vec<_> = printed.lines().filter_map(id).collect();

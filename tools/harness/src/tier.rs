@@ -1,8 +1,8 @@
 //! Case counts and seeds of the two test tiers.
 //!
 //! The gate (`make test`) runs every kind of test with small case counts and fixed seeds. The full tier
-//! (`make test-full`, which sets `GALOO_TEST_TIER=full`) uses large case counts and random seeds. A test that runs only in
-//! the full tier is marked `#[ignore = "full tier: ..."]`, so the gate reports it as skipped.
+//! (`make test-full`, which sets `GALOO_TEST_TIER=full`) uses large case counts and random seeds. A test that runs only
+//! in the full tier is marked `#[ignore = "full tier: ..."]`, so the gate reports it as skipped.
 //!
 //! An empty environment variable counts as unset. An invalid value panics, so a typo cannot select the smaller tier.
 

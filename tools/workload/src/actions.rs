@@ -1,4 +1,4 @@
-//! What comes of a deed: the events with their properties, and how it changes those who took part.
+//! The effects of player actions: the events that they emit and the state changes of the players involved.
 
 use crate::{
     Simulation,
@@ -15,15 +15,15 @@ use crate::{
 
 /// Gold that a player starts with.
 const GOLD_FIRST: i64 = 100;
-/// A match may be joined for so long after it opened.
+/// How long a match accepts players after it opens.
 const LOBBY_MS: i64 = 60_000;
-/// An event that comes late is at most so old.
+/// Maximum delay of a late event.
 const LATE_MS_MAX: i64 = 30 * 60_000;
 
 impl Simulation {
-    /// Carries out what a player set out to do.
+    /// Performs a scheduled action.
     pub(crate) fn act(&mut self, player: u32, at_ms: i64, deed: ActionKind) {
-        // Only what was added for want of free players can outlive its session.
+        // Only the filler actions that are scheduled when no player is free can outlive their session.
         if self.players[player as usize].session.is_none() {
             return;
         }
@@ -48,12 +48,12 @@ impl Simulation {
         (player, region)
     }
 
-    /// The session of a player who acts.
+    /// Returns the session of a player, who must have one.
     fn session(&mut self, player: u32) -> &mut Session {
         self.players[player as usize].session.as_mut().expect("only players with a session act")
     }
 
-    /// Begins an event's properties with the session.
+    /// Starts an event's JSON properties with the session id. The object is left open.
     fn properties(&mut self, player: u32) -> String {
         let id = self.session(player).id;
         let mut text = String::with_capacity(288);
@@ -63,7 +63,7 @@ impl Simulation {
         text
     }
 
-    /// Adds to a player's gold, also in what is to be saved.
+    /// Adds to a player's gold and to the session's unsaved changes.
     fn add_gold(&mut self, player: u32, gold: i64) {
         self.players[player as usize].gold += gold;
         self.session(player).changes.gold += gold;
@@ -200,7 +200,7 @@ impl Simulation {
         let mut text = self.properties(player);
         let mut object = Object::more(&mut text);
         object.int("match", id.cast_signed());
-        // Whoever is alone in a match fights against the machine.
+        // A kill without another player as its victim is against a bot.
         match victim {
             Some(victim) => object.text("victim", &self.players[victim as usize].id),
             None => object.with("victim", |out| out.push_str("null")),
@@ -247,7 +247,7 @@ impl Simulation {
         self.gain_xp(player, at_ms, 60 + 20 * i64::from(playing.kills) + if won { 80 } else { 0 });
     }
 
-    /// Adds experience and tells of a new level.
+    /// Adds experience, and emits a `level_up` event if the player reaches the next level.
     fn gain_xp(&mut self, player: u32, at_ms: i64, xp: i64) {
         let who = &mut self.players[player as usize];
         who.xp += xp;
@@ -351,8 +351,8 @@ impl Simulation {
         self.emit(player, at_ms, "latency", text);
     }
 
-    /// Sells something to somebody who is online; without a buyer, something to sell or room for both sides' events
-    /// the player finds something instead.
+    /// Sells an item to an online player. Falls back to looting if there is no buyer, no item, or fewer than two events
+    /// left to generate.
     fn trade(&mut self, seller: u32, at_ms: i64) {
         let buyer = *self.rng.pick(&self.online);
         let first = self.rng.below(ITEMS.len() as u64) as usize;
@@ -386,7 +386,7 @@ impl Simulation {
         let (who, _) = self.player(player);
         let (event_type, guild, after) = match who.guild {
             Some(guild) if leaves => ("guild_leave", guild, None),
-            // Who has a guild talks to it.
+            // A guild member who stays sends a chat message instead.
             Some(_) => return self.chat(player, at_ms),
             None => {
                 let guild = u32::try_from(drawn).unwrap_or(0);

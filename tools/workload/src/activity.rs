@@ -1,4 +1,4 @@
-//! When people play: regions with hours of their own, evenings more than nights, weekends more than weekdays.
+//! The activity model. Each region has its own time zone, and activity peaks in the evening and at weekends.
 
 use crate::rng::Rng;
 
@@ -7,25 +7,25 @@ pub(crate) const MINUTE_MS: i64 = 60_000;
 const HOUR_MINUTES: i64 = 60;
 const DAY_MINUTES: i64 = 24 * HOUR_MINUTES;
 
-/// How lively each local hour is, from midnight on.
+/// Relative activity for each local hour, starting at midnight.
 const HOURS: [u32; 24] =
     [38, 24, 15, 10, 8, 8, 10, 15, 20, 25, 30, 35, 42, 42, 40, 44, 54, 66, 80, 94, 100, 98, 84, 60];
-/// On Saturdays and Sundays, in hundredths.
+/// Activity on Saturdays and Sundays, as a percentage of weekday activity.
 const WEEKEND: u64 = 135;
 
-/// A part of the world.
+/// A geographic region.
 pub(crate) struct Region {
-    /// Its name in events.
+    /// The name used in events.
     pub(crate) name: &'static str,
-    /// Its clock, ahead of UTC.
+    /// The offset from UTC in hours.
     pub(crate) ahead_hours: i64,
-    /// Its share of the players.
+    /// The percentage of players in this region.
     pub(crate) share: u32,
-    /// What is spoken there, likelier languages more than once.
+    /// The players' languages. More common ones are listed repeatedly.
     pub(crate) languages: &'static [&'static str],
-    /// What is paid there.
+    /// The currency of purchases.
     pub(crate) currency: &'static str,
-    /// Milliseconds to the servers at best.
+    /// The minimum latency to the game servers.
     pub(crate) latency_ms: i64,
 }
 
@@ -73,7 +73,7 @@ pub(crate) const REGIONS: [Region; 5] = [
     },
 ];
 
-/// Returns how lively each region is in a minute since 1970.
+/// Returns the relative activity of each region at `minute`, counted from the Unix epoch.
 pub(crate) fn liveliness(minute: i64) -> [u32; REGIONS.len()] {
     std::array::from_fn(|place| {
         let region = &REGIONS[place];
@@ -89,7 +89,7 @@ pub(crate) fn liveliness(minute: i64) -> [u32; REGIONS.len()] {
     })
 }
 
-/// Returns how long a session lasts: two minutes to four hours.
+/// Returns a random session length between two minutes and four hours.
 pub(crate) fn session_ms(rng: &mut Rng) -> i64 {
     /// The deciles, in seconds.
     const DECILES: [i64; 11] = [120, 240, 420, 640, 900, 1_200, 1_620, 2_200, 3_200, 5_400, 14_000];

@@ -1,6 +1,7 @@
-//! What a session changed in a player's state, gathered until the backend saves it.
+//! A session's changes to player state, buffered until the backend saves them.
 //!
-//! Numbers that others may change too (gold, items) are increments; what the session alone decides is put.
+//! Values that other sessions can also change, such as gold and items, are increments. Values that only this session
+//! determines are puts.
 
 use galoo_proto::value::{Mutation, Null, Value, mutation::Change, value::Kind};
 
@@ -14,7 +15,7 @@ pub(crate) struct Changes {
     pub(crate) last_login_ms: Option<i64>,
     pub(crate) level: Option<u32>,
     pub(crate) rating: Option<i64>,
-    /// The guild, or none after leaving it.
+    /// The new guild, or `Some(None)` if the player left it.
     pub(crate) guild: Option<Option<u32>>,
     pub(crate) xp: i64,
     pub(crate) gold: i64,
@@ -26,7 +27,7 @@ pub(crate) struct Changes {
     pub(crate) items: [i64; ITEMS.len()],
 }
 
-/// What stands of a player from the first login on.
+/// Profile fields that are set once, at the first login.
 pub(crate) struct InitialProfile {
     pub(crate) region: &'static str,
     pub(crate) language: &'static str,
@@ -34,7 +35,7 @@ pub(crate) struct InitialProfile {
 }
 
 impl Changes {
-    /// Takes all changes out, as mutations of cells in a fixed order.
+    /// Drains the changes and returns them as cell mutations in a fixed order.
     pub(crate) fn take(&mut self) -> Vec<Mutation> {
         let taken = std::mem::take(self);
         let mut mutations = Vec::with_capacity(16);

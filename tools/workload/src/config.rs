@@ -1,57 +1,56 @@
-//! How much is simulated, from which seed, and when it happened.
+//! The size, seed and time range of a workload.
 
 use galoo_proto::limits::EVENT_TIME_MS_END;
 
-/// The end of the simulated time where nobody asks for another: 2026-01-01, so that the same seed has the same answers on
-/// every day.
+/// The default end of the simulated time, 2026-01-01. It is fixed so that a seed gives the same results on any day.
 pub const END_MS_DEFAULT: i64 = 1_767_225_600_000;
-/// More players than this would not have names of their own.
+/// The number of distinct player ids.
 const PLAYERS_MAX: u32 = 1 << 24;
-/// Ten years; a simulated minute is a step.
+/// Ten years. The limit bounds the run time, since every simulated minute takes one step.
 const DAYS_MAX: u32 = 3_653;
 /// A day in milliseconds.
 pub(crate) const DAY_MS: i64 = 86_400_000;
 
-/// What to simulate.
+/// The parameters of a workload.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Config {
-    /// Where chance comes from.
+    /// The random seed.
     pub seed: u64,
-    /// Events in all; so many come, no more and no less.
+    /// The exact number of events to generate.
     pub events: u64,
-    /// Players there are; who is drawn to play is seldom one of the last.
+    /// The number of players. Players with high indexes rarely play.
     pub players: u32,
-    /// Days that the events spread over.
+    /// The number of days that the events span.
     pub days: u32,
-    /// The first Unix millisecond after the last day.
+    /// The exclusive end of the simulated time, in Unix milliseconds.
     pub end_ms: i64,
 }
 
-/// A simulation that there cannot be.
+/// An invalid workload configuration.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum ConfigError {
     /// A number is out of range.
     #[error("{field} is {value}; it must be {min} to {max}")]
     Range {
-        /// Its name.
+        /// The name of the field.
         field: &'static str,
-        /// What was given.
+        /// The given value.
         value: i64,
-        /// The least.
+        /// The minimum, inclusive.
         min: i64,
-        /// The most.
+        /// The maximum, inclusive.
         max: i64,
     },
 }
 
 impl Config {
-    /// Returns two weeks of a game whose size fits the number of events: about a hundred for each player.
+    /// Returns a two-week workload with one player per 100 events, limited to between 50 and 200,000 players.
     pub fn new(seed: u64, events: u64) -> Self {
         let players = u32::try_from((events / 100).clamp(50, 200_000)).unwrap_or(200_000);
         Self { seed, events, players, days: 14, end_ms: END_MS_DEFAULT }
     }
 
-    /// The first Unix millisecond of the simulated time.
+    /// Returns the start of the simulated time, in Unix milliseconds.
     pub fn start_ms(&self) -> i64 {
         self.end_ms - i64::from(self.days) * DAY_MS
     }

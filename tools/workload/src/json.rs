@@ -1,8 +1,8 @@
-//! Writes JSON objects whose names and texts are plain, quickly and always in the same way.
+//! A fast, deterministic JSON writer for objects whose names and strings need no escaping.
 
 use std::fmt::Write;
 
-/// An object under construction at the end of a text.
+/// A JSON object that is being appended to a string.
 pub(crate) struct Object<'a> {
     out: &'a mut String,
     empty: bool,
@@ -14,7 +14,7 @@ impl<'a> Object<'a> {
         Self { out, empty: true }
     }
 
-    /// Goes on with an object that has a member.
+    /// Continues an open object that already has a member.
     pub(crate) fn more(out: &'a mut String) -> Self {
         Self { out, empty: false }
     }
@@ -29,7 +29,7 @@ impl<'a> Object<'a> {
         self.out.push_str("\":");
     }
 
-    /// A text without characters that JSON would escape.
+    /// Adds a string member. `value` must not need escaping.
     pub(crate) fn text(&mut self, name: &str, value: &str) -> &mut Self {
         self.name(name);
         self.out.push('"');
@@ -44,7 +44,7 @@ impl<'a> Object<'a> {
         self
     }
 
-    /// A decimal number, given in tenths.
+    /// Adds a decimal member, given in tenths.
     pub(crate) fn tenths(&mut self, name: &str, value: i64) -> &mut Self {
         self.name(name);
         push_tenths(self.out, value);
@@ -57,7 +57,7 @@ impl<'a> Object<'a> {
         self
     }
 
-    /// Whatever `write` appends, which must be JSON.
+    /// Adds a member whose value `write` appends. The value must be valid JSON.
     pub(crate) fn with(&mut self, name: &str, write: impl FnOnce(&mut String)) -> &mut Self {
         self.name(name);
         write(self.out);
@@ -106,7 +106,7 @@ pub(crate) fn push_tenths(out: &mut String, value: i64) {
     push_int(out, value % 10);
 }
 
-/// Appends a text in quotes, escaped as JSON asks for.
+/// Appends a quoted and escaped JSON string.
 pub(crate) fn push_text(out: &mut String, text: &str) {
     out.push('"');
     for character in text.chars() {

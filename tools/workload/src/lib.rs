@@ -1,22 +1,22 @@
-//! What the players of an invented online game do: a seeded simulation that gives events and changes of state, with
-//! an oracle that knows the answers.
+//! A seeded simulation of the players of a fictional online game. It generates events and state changes, and has an
+//! oracle for the expected query results.
 //!
 //! ```text
-//! rng -> rhythm, world -> simulation (who acts when) -> actions (what it does) -> Step -> tally, ndjson
+//! rng -> activity, world -> simulation (scheduling) -> actions (effects) -> Step -> tally, ndjson
 //! ```
 //!
-//! Promises:
-//! - The same [`Config`] gives the same bytes on every machine: integers and exact fractions only, no library of
-//!   mathematics, no map's order, no clock.
-//! - Memory is bounded by the number of players, not of events: [`Simulation`] is an iterator.
-//! - Exactly `events` events come, all of them valid (`galoo_proto::validate`), in the order in which a backend would
-//!   get them: by time, but for the few that arrive late.
-//! - What the [`Step::State`]s say, put together, is exactly what the players own in the end: no gold is made or lost by
-//!   a trade.
+//! Guarantees:
 //!
-//! Players live in five regions with hours of their own; few play much and many a little (Zipf); a session is a login,
-//! a walk of matches, purchases, trades, chat and so on, and a logout, at which the backend saves what changed.
-//! This room knows no store, no network and no file: its users carry the steps where they want them.
+//! - The same [`Config`] gives the same bytes on every machine. The generator uses only integers and exact fractions,
+//!   and does not depend on a math library, map iteration order or a clock.
+//! - Memory is bounded by the number of players, not of events: [`Simulation`] is an iterator.
+//! - Exactly `events` events are generated, and all pass `galoo_proto::validate`. They come in the order in which a
+//!   backend would receive them: by time, except for a few late ones.
+//! - Applying every [`Step::State`] gives exactly the players' final state. Trades conserve gold.
+//!
+//! Players live in five regions with different time zones, and their activity follows a Zipf distribution. A session is
+//! a login, a random sequence of matches, purchases, trades, chat and other actions, and a logout, at which the backend
+//! saves the changes. The library does no I/O: the caller sends the steps to their destination.
 
 mod actions;
 mod activity;
@@ -40,16 +40,16 @@ pub use self::{
     world::EVENT_TYPES,
 };
 
-/// What a simulation gives: one thing that a game's backend writes.
+/// One write by the game's backend.
 #[derive(Clone, Debug, PartialEq)]
 pub enum Step {
-    /// Something that a player did.
+    /// A player event.
     Event(Event),
-    /// A change of one player's state, to be made atomically and in the order of that player's steps.
+    /// A change to one player's state. It must be applied atomically and in the order of that player's steps.
     State(StateChange),
 }
 
-/// The changes of one player's state since it was saved last.
+/// The changes to one player's state since the last save.
 #[derive(Clone, Debug, PartialEq)]
 pub struct StateChange {
     /// The player.

@@ -1,4 +1,4 @@
-//! `galoo-workload`: the simulated events as NDJSON on standard output, or only how fast they come.
+//! `galoo-workload`: writes the generated events to standard output as NDJSON, or measures the generation rate.
 
 use std::{
     io::{BufWriter, Write},
@@ -8,26 +8,26 @@ use std::{
 use clap::Parser;
 use galoo_workload::{Config, END_MS_DEFAULT, Simulation, Step, ndjson};
 
-/// The events of a simulated game, one JSON object a line.
+/// Generates the events of a simulated game, one JSON object per line.
 #[derive(Parser)]
 #[command(version, after_help = "Example: galoo-workload --events 20000000 > game.ndjson")]
 struct Args {
-    /// Events in all
+    /// Total number of events
     #[arg(long, default_value_t = 1_000_000)]
     events: u64,
-    /// Where chance comes from
+    /// Random seed
     #[arg(long, default_value_t = 1)]
     seed: u64,
-    /// Players [default: one for a hundred events, 50 to 200,000]
+    /// Number of players [default: one per 100 events, from 50 to 200,000]
     #[arg(long)]
     players: Option<u32>,
-    /// Days that the events spread over
+    /// Number of days that the events span
     #[arg(long, default_value_t = 14)]
     days: u32,
     /// The end of the last day, in Unix milliseconds
     #[arg(long, default_value_t = END_MS_DEFAULT)]
     end_ms: i64,
-    /// Write nothing and report the speed
+    /// Report the generation rate instead of writing events
     #[arg(long)]
     measure: bool,
 }
@@ -63,7 +63,7 @@ fn main() -> anyhow::Result<()> {
             line.clear();
             ndjson::push_line(&mut line, &event);
             match out.write_all(line.as_bytes()) {
-                // A reader that closes the pipe wants no more.
+                // The reader closed the pipe, which is not an error.
                 Err(error) if error.kind() == std::io::ErrorKind::BrokenPipe => return Ok(()),
                 written => written?,
             }

@@ -1,4 +1,4 @@
-//! Events as lines of JSON, flat: what `galoo import` and any other loader reads.
+//! Formats events as flat NDJSON, which `galoo import` and other loaders read.
 
 use galoo_proto::value::Event;
 

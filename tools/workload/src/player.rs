@@ -1,15 +1,15 @@
-//! What the simulation remembers of a player and of a match.
+//! The simulation's state for players, sessions and matches.
 
 use crate::{changes::Changes, world::ITEMS};
 
 /// A player, online or not.
 pub(crate) struct Player {
     pub(crate) id: String,
-    /// Place in the list of regions.
+    /// Index into `REGIONS`.
     pub(crate) region: u8,
-    /// Place in the list of platforms.
+    /// Index into `PLATFORMS`.
     pub(crate) platform: u8,
-    /// Place in the region's languages.
+    /// Index into the region's languages.
     pub(crate) language: u8,
     pub(crate) level: u32,
     pub(crate) xp: i64,
@@ -17,22 +17,22 @@ pub(crate) struct Player {
     pub(crate) rating: i64,
     pub(crate) guild: Option<u32>,
     pub(crate) inventory: [u32; ITEMS.len()],
-    /// Has logged in before.
+    /// Whether the player has logged in before.
     pub(crate) known: bool,
     pub(crate) session: Option<Box<Session>>,
 }
 
-/// From a login to a logout.
+/// A player's session, from login to logout.
 pub(crate) struct Session {
-    /// Its number, unique in the run.
+    /// The session id, unique within the run.
     pub(crate) id: u64,
-    /// When the login happens; until then the player only waits in the queue.
+    /// The time of the login. Until then, the session is only scheduled.
     pub(crate) started_ms: i64,
     pub(crate) events: u32,
     pub(crate) matches: u32,
     /// The match that the player is in.
     pub(crate) playing: Option<Playing>,
-    /// What the backend has to save.
+    /// Changes that the backend has not saved yet.
     pub(crate) changes: Changes,
 }
 
@@ -45,17 +45,17 @@ pub(crate) struct Playing {
     pub(crate) deaths: u32,
 }
 
-/// A match that somebody plays.
+/// A match in progress.
 pub(crate) struct Match {
-    /// Place in the list of maps.
+    /// Index into `MAPS`.
     pub(crate) map: u8,
-    /// Place in the list of modes.
+    /// Index into `MODES`.
     pub(crate) mode: u8,
     pub(crate) opened_ms: i64,
-    /// Decided when it opens; teams are 0 and 1.
+    /// The winning team, 0 or 1. It is decided when the match opens.
     pub(crate) winner: u8,
-    /// Players, in the order in which they came.
+    /// The players, in the order in which they joined.
     pub(crate) joined: Vec<u32>,
-    /// How many of them have left.
+    /// The number of players that have left.
     pub(crate) left: usize,
 }

@@ -1,14 +1,14 @@
-//! Chance from a seed: xoshiro256**, filled by splitmix64.
+//! A seeded random number generator: `xoshiro256**`, initialized with splitmix64.
 //!
-//! Both are by David Blackman and Sebastiano Vigna (<https://prng.di.unimi.it/>, in the public domain). They are written
-//! out here, because what a seed gives must never change with the version of a library.
+//! Both are by David Blackman and Sebastiano Vigna (<https://prng.di.unimi.it/>, in the public domain). They are
+//! implemented here because the output for a seed must never change with the version of a dependency.
 
-/// A generator of chance; the same seed gives the same numbers for ever.
+/// A random number generator whose output for a given seed never changes.
 #[derive(Clone, Debug)]
 pub struct Rng([u64; 4]);
 
 impl Rng {
-    /// Makes a generator from a seed.
+    /// Creates a generator from a seed.
     pub fn new(seed: u64) -> Self {
         let mut state = seed;
         // splitmix64.c
@@ -21,7 +21,7 @@ impl Rng {
         }))
     }
 
-    /// Returns 64 bits of chance.
+    /// Returns 64 random bits.
     pub fn next_u64(&mut self) -> u64 {
         // xoshiro256starstar.c
         let s = &mut self.0;
@@ -36,30 +36,30 @@ impl Rng {
         result
     }
 
-    /// Returns a number below `end`, which is not 0 (Lemire's multiplication; its bias is below `end` / 2^64).
+    /// Returns a number in `0..end` by Lemire's multiplication, with a bias below `end` / 2^64. Panics if `end` is 0.
     pub fn below(&mut self, end: u64) -> u64 {
         assert!(end > 0, "the upper bound must be positive");
         let product = u128::from(self.next_u64()) * u128::from(end);
         u64::try_from(product >> 64).unwrap_or(u64::MAX)
     }
 
-    /// Returns a number of `start..end`.
+    /// Returns a number in `start..end`.
     pub fn within(&mut self, start: i64, end: i64) -> i64 {
         start + self.below(start.abs_diff(end)).cast_signed()
     }
 
-    /// Returns true `times` times in a hundred.
+    /// Returns `true` with a probability of `times` percent.
     pub fn percent(&mut self, times: u64) -> bool {
         self.below(100) < times
     }
 
-    /// Returns one of the elements of a list that is not empty.
+    /// Returns a random element. Panics if `from` is empty.
     pub fn pick<'a, T>(&mut self, from: &'a [T]) -> &'a T {
         let place = self.below(from.len() as u64);
         &from[usize::try_from(place).unwrap_or(0)]
     }
 
-    /// Returns the place of a list of weights, each as likely as its weight.
+    /// Returns an index into `weights`, with a probability proportional to its weight.
     pub fn weighted(&mut self, weights: &[u32]) -> usize {
         let all: u64 = weights.iter().map(|weight| u64::from(*weight)).sum();
         let mut left = self.below(all);

@@ -1,9 +1,9 @@
-//! Who acts when: sessions are opened minute by minute, their actions wait in a ring of minutes, and each action is
-//! carried out in the order of time.
+//! The scheduler. It opens sessions minute by minute, queues their actions in a ring of minutes, and performs the
+//! actions in time order.
 //!
-//! How many sessions a minute opens follows from how many events there should be by its end: its share of the span's
-//! liveliness, less what came already and what open sessions still have to do. So the number of events is exact without a
-//! second pass, and memory holds players, what the open sessions still do, and nothing else.
+//! Each minute has a target for the cumulative number of events, proportional to the share of total activity up to that
+//! minute. Sessions are opened until the emitted and scheduled events reach the target. The total is therefore exact
+//! without a second pass, and memory holds only the players and the scheduled actions.
 
 use std::collections::{HashMap, VecDeque};
 
@@ -17,12 +17,12 @@ use crate::{
     world::{ITEMS, PLATFORMS, player_id},
 };
 
-/// Minutes ahead that actions wait for: more than the longest session with a match at its end.
+/// How far ahead actions can be scheduled. This exceeds the longest session, including a match at its end.
 const RING_MINUTES: usize = 512;
-/// A player who is online already is drawn again so often before the next free one is taken.
+/// Number of random draws for an offline player before falling back to a linear search.
 const DRAWS_MAX: u32 = 8;
 
-/// What a player is about to do.
+/// The type of a player action.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub(crate) enum ActionKind {
     Login,
@@ -38,7 +38,7 @@ pub(crate) enum ActionKind {
     Guild,
 }
 
-/// A deed at a time; the order of scheduling decides between equal times.
+/// A scheduled action. Actions with equal times run in the order in which they were scheduled.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 struct Action {
     at_ms: i64,
@@ -50,52 +50,52 @@ struct Action {
 /// A region's players, the most active ones first.
 struct RegionPlayers {
     players: Vec<u32>,
-    /// Sums of the weights up to each.
+    /// Cumulative weights, parallel to `players`.
     weights: Vec<u64>,
 }
 
-/// The events and changes of state of a simulated game: see [`crate`].
+/// An iterator over the events and state changes of a simulated game. See [`crate`] for its guarantees.
 pub struct Simulation {
     pub(crate) config: Config,
     pub(crate) rng: Rng,
     pub(crate) players: Vec<Player>,
     pub(crate) matches: HashMap<u64, Match>,
-    /// The match of each region that one may still join.
+    /// Per region, the match that players can still join.
     pub(crate) lobbies: [Option<u64>; REGIONS.len()],
     pub(crate) matches_opened: u64,
-    /// Who is logged in.
+    /// The players that are logged in.
     pub(crate) online: Vec<u32>,
-    /// What happened and was not taken yet.
+    /// Generated steps that the iterator has not returned yet.
     out: VecDeque<Step>,
-    /// Events that may still come.
+    /// The number of events left to generate.
     pub(crate) room: u64,
     crowds: [RegionPlayers; REGIONS.len()],
-    /// The current minute since 1970, and its actions in order of time, the next one last.
+    /// The current minute since the Unix epoch. `current` holds its remaining actions, with the next one last.
     minute: i64,
     current: Vec<Action>,
-    /// Actions of the minutes from the current one on.
+    /// Scheduled actions by minute, starting at the current minute.
     ring: VecDeque<Vec<Action>>,
     waiting: u64,
     scheduled: u64,
     sessions: u64,
-    /// Liveliness up to and with the current minute, and of the whole span.
+    /// Cumulative activity through the current minute. `lively_total` is the sum over the whole time range.
     lively: u128,
     lively_total: u128,
     saved: bool,
 }
 
 impl Simulation {
-    /// Prepares a run.
+    /// Creates a simulation.
     ///
     /// # Errors
-    /// A field of `config` that is out of range.
+    /// A field of `config` is out of range.
     pub fn new(config: Config) -> Result<Self, ConfigError> {
         config.validate()?;
         let mut rng = Rng::new(config.seed);
         let shares = REGIONS.map(|region| region.share);
         let mut crowds: [RegionPlayers; REGIONS.len()] =
             std::array::from_fn(|_| RegionPlayers { players: Vec::new(), weights: Vec::new() });
-        // Zipf's law with a shift, so that the most active player is a person and no machine.
+        // A shifted Zipf distribution, which keeps the top player's activity humanly plausible.
         let shift = u64::from(config.players / 1_000).max(10);
         let mut players = Vec::new();
         for index in 0..config.players {
@@ -151,7 +151,7 @@ impl Simulation {
         (self.config.end_ms - 1).div_euclid(MINUTE_MS)
     }
 
-    /// How lively each region that has players is, and all of them together.
+    /// Returns the activity of each region, with 0 for regions without players, and the total.
     fn liveliness(&self, minute: i64) -> ([u32; REGIONS.len()], u128) {
         let mut regions = liveliness(minute);
         for (level, crowd) in regions.iter_mut().zip(&self.crowds) {
@@ -162,7 +162,7 @@ impl Simulation {
         (regions, regions.iter().map(|level| u128::from(*level)).sum())
     }
 
-    /// Records that `player` did something; there is room for it.
+    /// Emits an event for `player`. Panics if the requested number of events has been reached.
     pub(crate) fn emit(&mut self, player: u32, at_ms: i64, event_type: &str, properties: String) {
         assert!(self.room > 0, "generated more than the {} requested events", self.config.events);
         self.room -= 1;
@@ -180,7 +180,7 @@ impl Simulation {
         self.out.push_back(Step::Event(event));
     }
 
-    /// Gives out what a player's session changed and did not save yet.
+    /// Emits the unsaved state changes of a player's session.
     pub(crate) fn save(&mut self, player: u32) {
         let player = &mut self.players[player as usize];
         let mutations = player.session.as_mut().map(|session| session.changes.take()).unwrap_or_default();
@@ -200,7 +200,7 @@ impl Simulation {
         self.waiting += 1;
     }
 
-    /// Opens sessions until enough will have happened by the end of the current minute, and puts it in order.
+    /// Opens sessions until the current minute's event target is reached, then sorts the minute's actions.
     fn fill_minute(&mut self) {
         let (regions, all) = self.liveliness(self.minute);
         self.lively = (self.lively + all).min(self.lively_total);
@@ -213,7 +213,7 @@ impl Simulation {
             let at_ms = self.rng.within(start, end);
             match self.free_player(region) {
                 Some(player) => self.open_session(at_ms, player),
-                // Everybody plays: somebody does one thing more.
+                // Every player of the region has a session, so schedule a filler action for one of them.
                 None => {
                     let player = *self.rng.pick(&self.crowds[region].players);
                     let since = self.players[player as usize].session.as_ref().map_or(0, |session| session.started_ms);
@@ -225,7 +225,7 @@ impl Simulation {
         self.current.sort_unstable_by(|one, other| other.cmp(one));
     }
 
-    /// Draws somebody of a region who is not online, the active ones more often.
+    /// Draws a player of a region who has no session, weighted by activity.
     fn free_player(&mut self, region: usize) -> Option<u32> {
         let crowd = &self.crowds[region];
         let all = *crowd.weights.last()?;
@@ -244,7 +244,7 @@ impl Simulation {
         (rank..crowd.players.len()).chain(0..rank).find_map(free)
     }
 
-    /// Writes a session's script: when it does what; what comes of it shows when it happens.
+    /// Opens a session and schedules all of its actions. Their effects are determined when they run.
     fn open_session(&mut self, at_ms: i64, player: u32) {
         self.sessions += 1;
         let session = Session {
@@ -259,7 +259,7 @@ impl Simulation {
         let until = at_ms + session_ms(&mut self.rng);
         self.schedule(at_ms, player, ActionKind::Login);
         let mut at_ms = at_ms + self.rng.within(2_000, 20_000);
-        /// What a player does next, with how likely it is.
+        /// The possible next actions with their weights.
         const NEXT: [(ActionKind, u32); 7] = [
             (ActionKind::MatchStart, 14),
             (ActionKind::Loot, 30),
@@ -286,7 +286,7 @@ impl Simulation {
         self.schedule(at_ms, player, ActionKind::Logout);
     }
 
-    /// Does the next thing: an action, the next minute, or the last saves.
+    /// Advances by one step: performs an action, starts the next minute, or emits the final saves.
     fn proceed(&mut self) {
         if self.room == 0 {
             self.saved = true;

@@ -1,6 +1,6 @@
-//! The oracle: counts what a simulation gave, to compare a store's answers with.
+//! The oracle: aggregates of the generated workload, for comparison with a store's query results.
 //!
-//! Fold in what was acknowledged, and ask. Memory grows with players, days and hours, not with events.
+//! Fold in each acknowledged step, then query the totals. Memory grows with players, days and hours, not with events.
 
 use std::collections::{BTreeMap, HashMap};
 
@@ -11,7 +11,7 @@ use crate::{StateChange, Step, config::DAY_MS};
 /// An hour in milliseconds.
 const HOUR_MS: i64 = 3_600_000;
 
-/// A set of players, by their place.
+/// A bit set of player indexes.
 #[derive(Clone, Debug, Default)]
 struct Players(Vec<u64>);
 
@@ -68,27 +68,27 @@ impl Tally {
         add(self.by_hour.entry(start(HOUR_MS)).or_default(), &event.event_type);
     }
 
-    /// Events in all.
+    /// Returns the total number of events.
     pub fn events(&self) -> u64 {
         self.events
     }
 
-    /// Players who did something.
+    /// Returns the number of players with at least one event.
     pub fn players(&self) -> u64 {
         self.by_player.len() as u64
     }
 
-    /// Events by type.
+    /// Returns the number of events of each type.
     pub fn by_type(&self) -> &BTreeMap<String, u64> {
         &self.by_type
     }
 
-    /// A player's events.
+    /// Returns the number of events of one player.
     pub fn of_player(&self, player_id: &str) -> u64 {
         self.places.get(player_id).map_or(0, |place| self.by_player[*place])
     }
 
-    /// The players with the most events, most first, equal ones by name.
+    /// Returns the `count` players with the most events, in descending order. Ties are ordered by id.
     pub fn most_active(&self, count: usize) -> Vec<(&str, u64)> {
         let mut players: Vec<_> = self.places.iter().map(|(id, place)| (id.as_str(), self.by_player[*place])).collect();
         players.sort_unstable_by(|one, other| other.1.cmp(&one.1).then(one.0.cmp(other.0)));
@@ -96,28 +96,28 @@ impl Tally {
         players
     }
 
-    /// Players of each day (its first Unix millisecond, UTC) that has any.
+    /// Returns the number of active players for each UTC day with events, keyed by its start in Unix milliseconds.
     pub fn daily_active(&self) -> Vec<(i64, u64)> {
         self.by_day.iter().map(|(day, players)| (*day, players.count())).collect()
     }
 
-    /// Events by hour (its first Unix millisecond) and type.
+    /// Returns event counts by hour and type. Hours are keyed by their start in Unix milliseconds.
     pub fn by_hour(&self) -> &BTreeMap<i64, BTreeMap<String, u64>> {
         &self.by_hour
     }
 }
 
-/// A player's cells: (family, qualifier) and value.
+/// A player's cell values, keyed by family and qualifier.
 pub type Cells = BTreeMap<(String, String), Value>;
 
-/// The state that all changes make together.
+/// The player state that results from applying all changes.
 #[derive(Clone, Debug, Default)]
 pub struct StateTally {
     players: HashMap<String, Cells>,
 }
 
 impl StateTally {
-    /// Makes a change.
+    /// Applies a change.
     pub fn fold(&mut self, change: &StateChange) {
         if !self.players.contains_key(&change.player_id) {
             self.players.insert(change.player_id.clone(), Cells::new());
@@ -145,27 +145,27 @@ impl StateTally {
         }
     }
 
-    /// Players with state.
+    /// Returns the number of players with state.
     pub fn players(&self) -> u64 {
         self.players.len() as u64
     }
 
-    /// Cells in all.
+    /// Returns the total number of cells.
     pub fn cells(&self) -> u64 {
         self.players.values().map(|cells| cells.len() as u64).sum()
     }
 
-    /// Every player's cells.
+    /// Iterates over all players and their cells.
     pub fn iter(&self) -> impl Iterator<Item = (&str, &Cells)> {
         self.players.iter().map(|(player, cells)| (player.as_str(), cells))
     }
 
-    /// A player's cells.
+    /// Returns a player's cells.
     pub fn state(&self, player_id: &str) -> Option<&Cells> {
         self.players.get(player_id)
     }
 
-    /// The sum of an integer cell over all players.
+    /// Returns the sum of an integer cell over all players.
     pub fn sum(&self, family: &str, qualifier: &str) -> i64 {
         let name = (family.to_owned(), qualifier.to_owned());
         let value = |cells: &Cells| match cells.get(&name).and_then(|value| value.kind.as_ref()) {

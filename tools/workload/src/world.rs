@@ -1,6 +1,6 @@
-//! The invented game: its maps, items, guilds and words.
+//! The static content of the fictional game: maps, items, and the names of guilds and players.
 
-/// All event types, in the order of the alphabet.
+/// All event types, in alphabetical order.
 pub const EVENT_TYPES: [&str; 13] = [
     "chat",
     "guild_join",
@@ -35,15 +35,15 @@ pub(crate) const VERSIONS: [&str; 4] = ["2.11.0", "2.11.1", "2.10.7", "2.12.0-be
 pub(crate) const LOGOUT_REASONS: [&str; 5] = ["quit", "quit", "idle", "connection_lost", "crash"];
 pub(crate) const RARITIES: [&str; 4] = ["common", "rare", "epic", "legendary"];
 
-/// Something that players own.
+/// An item that players can own.
 pub(crate) struct Item {
     pub(crate) name: &'static str,
     pub(crate) category: &'static str,
-    /// Place in [`RARITIES`].
+    /// Index into [`RARITIES`].
     pub(crate) rarity: usize,
-    /// In gold, between players.
+    /// The price in gold in trades between players.
     pub(crate) gold: i64,
-    /// In the shop; none: it is only found.
+    /// The shop price, or `None` if the shop does not sell the item.
     pub(crate) price_cents: Option<i64>,
 }
 
@@ -51,7 +51,7 @@ const fn item(name: &'static str, category: &'static str, rarity: usize, gold: i
     Item { name, category, rarity, gold, price_cents }
 }
 
-/// All items; what is found often comes first.
+/// All items, with common loot first.
 pub(crate) const ITEMS: [Item; 16] = [
     item("healing_potion", "consumable", 0, 5, None),
     item("iron_ore", "material", 0, 8, None),
@@ -71,7 +71,7 @@ pub(crate) const ITEMS: [Item; 16] = [
     item("crown_of_tides", "cosmetic", 3, 2_600, Some(4_999)),
 ];
 
-/// How likely each item is found.
+/// The relative probability of finding each item as loot.
 pub(crate) const LOOT_WEIGHTS: [u32; ITEMS.len()] = [400, 300, 220, 260, 60, 24, 50, 20, 8, 8, 4, 2, 0, 10, 1, 1];
 
 const GUILD_FIRST: [&str; 8] = ["Iron", "Silent", "Golden", "Crimson", "Northern", "Hollow", "Storm", "Velvet"];
@@ -96,9 +96,9 @@ const SECOND: [&str; 16] = [
     "tiger", "viper", "wolf",
 ];
 
-/// Returns the id of a player: a name that people can read, and six digits that no other player has.
+/// Returns a player id: a readable name and six hexadecimal digits that are unique to the player.
 pub(crate) fn player_id(index: u32) -> String {
-    // An odd factor gives each number below 2^24 another one.
+    // Multiplying by an odd factor permutes the numbers below 2^24.
     let number = index.wrapping_mul(0x9e_3779b1 & 0xff_ffff) & 0xff_ffff;
     let place = |shift: u32| usize::try_from((number >> shift) & 15).unwrap_or(0);
     format!("{}_{}_{number:06x}", FIRST[place(9)], SECOND[place(17)])

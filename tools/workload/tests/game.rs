@@ -1,5 +1,5 @@
-//! What the simulation promises: the same bytes from the same seed, valid events in the number asked for, a game that
-//! looks like one, and a state that adds up.
+//! Tests the generator's guarantees: deterministic output, the exact number of valid events, realistic distributions,
+//! and consistent state.
 
 use std::collections::{BTreeMap, BTreeSet, HashMap};
 
@@ -34,7 +34,7 @@ fn hash(steps: &[Step]) -> String {
     format!("{:016x}", hash.digest())
 }
 
-/// Whoever changes what a seed gives changes every answer that was written down for it.
+/// Changing the output for a seed invalidates every expected result that has been recorded for it.
 #[test]
 fn a_seed_gives_the_same_bytes_for_ever() {
     let config = Config::new(42, 50_000);
@@ -80,21 +80,21 @@ fn the_game_looks_like_one() {
     let bytes: usize = events(&steps).map(validate::event_bytes).sum();
     assert!((150..=250).contains(&(bytes / 200_000)), "{} bytes an event", bytes / 200_000);
     assert_eq!(tally.by_type().keys().map(String::as_str).collect::<Vec<_>>(), EVENT_TYPES);
-    // Few play much: the first hundredth of the players has a tenth of the events, and most days see most regulars.
+    // Activity is skewed: the top 1% of the players produce about a tenth of the events. Every day has active players.
     let first: u64 = tally.most_active(20).iter().map(|(_, events)| events).sum();
     assert!(first > 15_000 && first < 100_000, "{first}");
     assert_eq!(tally.daily_active().len(), 14);
-    // A day has lively and quiet hours.
+    // A day has busy and quiet hours.
     let hours: Vec<u64> = tally.by_hour().values().map(|types| types.values().sum()).collect();
     let (most, least) = (hours.iter().max().expect("hours"), hours[1..].iter().min().expect("hours"));
     assert!(hours.len() == 14 * 24 && most > &(2 * least), "{most} and {least} of {} hours", hours.len());
-    // Events come in the order of time but for the late ones.
+    // Events are in time order, except for the late ones.
     let times: Vec<i64> = events(&steps).map(|event| event.event_time_ms).collect();
     let late = times.windows(2).filter(|pair| pair[1] < pair[0]).count();
     assert!(late > 0 && late < 2_000, "{late} late events");
 }
 
-/// The oracle against a count of its own, and the properties against the state.
+/// Checks the oracle against an independent count, and the event properties against the final state.
 #[test]
 fn the_tally_and_the_state_add_up() {
     let steps = run(Config::new(11, 60_000));
@@ -123,7 +123,7 @@ fn the_tally_and_the_state_add_up() {
     let most = tally.most_active(5);
     assert!(most.windows(2).all(|pair| pair[0].1 >= pair[1].1) && most[0].1 == *players.values().max().expect("one"));
     assert_eq!(tally.daily_active(), days.iter().map(|(day, who)| (*day, who.len() as u64)).collect::<Vec<_>>());
-    // Both sides of a trade are there and say the same; no item and no cent is made or lost on the way to the state.
+    // Both sides of each trade exist and agree. The final state accounts for every item and every cent.
     assert!(!trades.is_empty());
     for sides in trades.values() {
         let [one, other] = sides.as_slice() else { panic!("a trade with {} sides", sides.len()) };

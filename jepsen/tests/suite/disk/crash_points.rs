@@ -1,15 +1,15 @@
-//! What a node's workers do on its disk, step by step, and at which of these steps it ends.
+//! Groups a node's recorded disk operations into steps, and selects crash points from them.
 //!
-//! A step is what threads of one name do to files of one kind. Only what is written can tell one instant from another: a
-//! kill before each step is a kill at every step of every worker. What a power cut leaves changes with syncs: one before the
-//! end of each is one at every instant.
+//! A step is one kind of operation, by threads of one name, on files of one kind. Only disk operations distinguish one
+//! instant from another, so a kill before each step covers every step of every thread. The state after a power loss
+//! changes with each sync, so a power loss just before each sync completes covers every instant.
 
 use std::{collections::BTreeMap, ops::Range};
 
 use galoo_jepsen::disk::{Journal, Kind, Loss, Record};
 use galoo_workload::Rng;
 
-/// Steps that must be there, or the test did not see what it is for: who does what to which files, and what for.
+/// Steps that the recording must contain for the test to be meaningful, as `(thread, operation, files, description)`.
 const NAMED: &[(&str, Kind, &str, &str)] = &[
     ("raft", Kind::Create, "log/#.raftlog", "the log creates a file"),
     ("raft", Kind::Write, "log/#.raftlog", "the log appends entries"),
@@ -37,14 +37,14 @@ const NAMED: &[(&str, Kind, &str, &str)] = &[
     ("galoo", Kind::Remove, "segments/k#", "a dropped game's directory is removed"),
 ];
 
-/// What the engine tells people, and never reads.
+/// RocksDB's informational log, which recovery never reads.
 const INFO_LOG: &str = "data/LOG";
-/// A merged segment's number is longer than this, one of a segment that was built of chunks is not.
+/// Maximum digits in the file number of a segment built from chunks. Merged segments have longer numbers.
 const BUILT_DIGITS_MAX: usize = 10;
-/// Kills that are spread over a stretch of the journal.
+/// Number of kills spread evenly over a named range of the journal.
 const STRETCH_KILLS: usize = 5;
 
-/// The places of a step's records, and how often the node is killed there.
+/// The indexes of a step's records, and the number of kills to try among them.
 pub struct Step {
     pub records: Vec<usize>,
     kills: usize,
@@ -53,7 +53,7 @@ pub struct Step {
 /// Steps by name.
 pub type Steps = BTreeMap<String, Step>;
 
-/// An end of the node: before a record, so that this is the first thing that did not happen.
+/// A crash just before the record at index `before`, which is the first operation that does not happen.
 #[derive(Clone)]
 pub struct CrashPoint {
     pub before: usize,
@@ -62,7 +62,7 @@ pub struct CrashPoint {
 }
 
 impl CrashPoint {
-    /// How the node ends, in a word.
+    /// Returns a label for the type of crash.
     pub fn end(&self) -> &'static str {
         match self.loss {
             Loss::Nothing => "killed",
@@ -72,7 +72,7 @@ impl CrashPoint {
     }
 }
 
-/// A name in which only the place of numbers is left.
+/// Replaces each run of digits in `name` with `#`.
 fn kind_of(name: &str) -> String {
     let mut kind = String::new();
     for c in name.chars() {
@@ -109,7 +109,7 @@ fn name(record: &Record) -> String {
     }
 }
 
-/// All steps from a position of the journal on; what happens in a stretch of it is a step of its own too.
+/// Returns the steps from journal position `begin` on. Each named range in `stretches` forms an additional step.
 pub fn of(journal: &Journal, begin: u64, stretches: &[(&str, Range<u64>)]) -> Steps {
     let mut steps = Steps::new();
     for (place, record) in journal.records().iter().enumerate() {
@@ -129,7 +129,7 @@ pub fn of(journal: &Journal, begin: u64, stretches: &[(&str, Range<u64>)]) -> St
     steps
 }
 
-/// At each step a kill before it is first taken, and then so many power cuts at other times that it is.
+/// Returns a kill before the first occurrence of each step, and up to `power_cuts` power cuts at its later occurrences.
 pub fn at_each(steps: &Steps, power_cuts: usize, rng: &mut Rng) -> Vec<CrashPoint> {
     let (mut kills, mut cuts) = (Vec::new(), Vec::new());
     for (step, Step { records, kills: count }) in steps {
@@ -151,8 +151,8 @@ pub fn sample(steps: &Steps, count: usize, rng: &mut Rng) -> Vec<CrashPoint> {
     kills.into_iter().take(count).chain(power_cuts.into_iter().take(count)).collect()
 }
 
-/// At every sync from a position of the journal on two power cuts: nothing that it would have brought to the disk is there,
-/// or some of it.
+/// Returns two power cuts for every sync from journal position `begin` on: one loses all unsynced data, and the other a
+/// random part.
 pub fn at_every_sync(journal: &Journal, begin: u64, rng: &mut Rng) -> Vec<CrashPoint> {
     let mut cuts = Vec::new();
     for (before, record) in journal.records().iter().enumerate() {
@@ -164,7 +164,7 @@ pub fn at_every_sync(journal: &Journal, begin: u64, rng: &mut Rng) -> Vec<CrashP
     in_any_order(cuts, rng)
 }
 
-/// As many of them as there is time for are from everywhere.
+/// Shuffles the crash points, so that a run that reaches its time limit still samples the whole journal.
 fn in_any_order(mut cuts: Vec<CrashPoint>, rng: &mut Rng) -> Vec<CrashPoint> {
     cuts.sort_by_cached_key(|_| rng.next_u64());
     cuts

@@ -1,6 +1,8 @@
-//! A disk that hangs for the engine's files: writes are refused before RocksDB holds up whoever applies, so that reads go on,
-//! and a metric says why; when the disk goes on, so does everything, and a client that repeats what was refused saw no error.
-//! Where it is a follower's, nobody notices: it applies no more than its memory takes, and catches up later.
+//! Tests with a disk that hangs on writes to SST files.
+//!
+//! The node rejects writes before RocksDB stalls the apply thread, so reads continue and a metric shows the reason.
+//! When the disk recovers, writes resume, and a retrying client sees no error. A follower's hanging disk does not
+//! affect clients: the follower applies only as much as fits in memory, and catches up later.
 
 use std::sync::{
     Arc,
@@ -13,13 +15,13 @@ use galoo_proto::admin::StatusResponse;
 use super::*;
 
 const MEMTABLES: &str = "memtable_bytes = 8388608\n";
-/// Much more than memtables may hold.
+/// Enough data to exceed the memtable budget many times.
 const BATCHES: u64 = 150;
 const EVENTS: u64 = 100;
 const FILL_BYTES: usize = 8_000;
 const READ_MAX: Duration = Duration::from_secs(5);
 
-/// The `place`th event of a batch, with much in it.
+/// Builds the large event at index `place` of a batch.
 fn event(batch: u64, place: u64) -> galoo_proto::value::Event {
     let id = format!("{batch}-{place}");
     let properties = format!(r#"{{"id":"{id}","fill":"{}"}}"#, "x".repeat(FILL_BYTES));
@@ -27,7 +29,7 @@ fn event(batch: u64, place: u64) -> galoo_proto::value::Event {
     galoo_proto::value::Event { properties, ..event }
 }
 
-/// Every event that was sent is stored, each once.
+/// Checks that every sent event is stored exactly once.
 async fn check(cluster: &Cluster) -> Result<()> {
     let stored = calls::stored(&Client::connect(&cluster.grpc(0)).await?, GAME).await?;
     let mut appends = Appends::default();
@@ -40,7 +42,7 @@ async fn check(cluster: &Cluster) -> Result<()> {
     Ok(())
 }
 
-/// Appends every batch, and counts those that were acknowledged.
+/// Appends all batches, and counts the acknowledged ones in `told`.
 async fn write(client: &Client, told: &AtomicU64) -> Result<()> {
     let producer = Producer::register(client, GAME, "producer").await?;
     for batch in 0..BATCHES {
@@ -66,7 +68,7 @@ async fn hang(root: &Path) -> Result<()> {
     wait_until("writes are rejected", async || Ok(refused().await? > 0.0)).await?;
     let at = told.load(Ordering::Relaxed);
     ensure!((1..BATCHES).contains(&at), "rejected after batch {at}");
-    // It goes on as long as it lasts, and nothing else waits for it.
+    // Rejections continue while the disk hangs, and reads are not blocked.
     let before = refused().await?;
     wait_until("writes are rejected again", async || Ok(refused().await? > before + 1.0)).await?;
     let read = tokio::time::timeout(READ_MAX, client.get(calls::count_of(GAME, COUNTER))).await;
@@ -92,7 +94,7 @@ async fn a_disk_that_hangs_holds_up_nobody_but_writers() {
     hang(&root).await.expect("a disk that hangs");
 }
 
-/// The last of the nodes, whose disk hangs.
+/// The index of the node whose disk hangs. It is the last one.
 const HANGING: usize = 2;
 
 async fn hang_follower(root: &Path) -> Result<()> {
@@ -101,7 +103,7 @@ async fn hang_follower(root: &Path) -> Result<()> {
     cluster.form().await?;
     let client = Client::connect(&cluster.addresses()).await?;
     client.create_game(GAME, 1, 3).await?;
-    // Whoever was away leads nothing.
+    // Restart the node so that it leads no shard.
     cluster.kill(&[HANGING]).await?;
     client.get(calls::count_of(GAME, COUNTER)).await?;
     cluster.start_again(&[HANGING]).await?;

@@ -1,7 +1,8 @@
-//! A game that ends while it is recorded: its events expire, and go as whole segments; others come, and it is dropped.
+//! A recorded workload in which a game's old events expire as whole segments, new events arrive, and the game is
+//! dropped.
 //!
-//! Wherever the node ends meanwhile: what was acknowledged is there until it was to go, what went does not return, and the
-//! game is there whole or not at all. Its rollup holds what went too.
+//! After a crash at any point, acknowledged data is present until it is due for deletion, deleted data does not
+//! reappear, and the game is either complete or absent. The rollup still includes the expired events.
 
 use std::ops::Range;
 
@@ -10,30 +11,30 @@ use galoo_proto::admin::{AlterGameRequest, StatusResponse};
 use super::*;
 
 const SEASON: &str = "season";
-/// Whatever the clock shows while this runs, one half of the events is older than this and the other is not.
+/// Half of the events are older than this and half are newer, whatever the current date.
 const RETENTION_MS: u64 = 100 * 86_400_000;
-/// Batches of old events, and of young ones.
+/// Number of batches of old events, and also of new events.
 const BATCHES: u64 = 4;
 
-/// What the season's clients did. Each time is how long the journal was then.
+/// The history of the `season` game. Times are journal positions.
 #[derive(Default)]
 pub struct RetentionWorkload {
-    /// Where its segments are, in the data folder.
+    /// The game's segment directories, relative to the data directory.
     dirs: Vec<PathBuf>,
     old: Vec<String>,
     young: Vec<String>,
-    /// Old events may go from then on.
+    /// From this position on, old events may expire.
     altered: u64,
-    /// No old event is read from then on.
+    /// From this position on, reads return no old events.
     expired: u64,
-    /// Their segments are dropped.
+    /// The segments of the old events have been dropped.
     emptied: u64,
-    /// Young events are all stored.
+    /// All new events have been acknowledged.
     stored: u64,
-    /// The game may go from then on.
+    /// From this position on, the game may be dropped.
     dropping: u64,
     dropped: u64,
-    /// Nothing of it is on the disk.
+    /// All of the game's files have been deleted.
     gone: u64,
 }
 
@@ -55,7 +56,8 @@ async fn append(client: &Client, name: &str, event_time_ms: i64) -> Result<Vec<S
 }
 
 impl RetentionWorkload {
-    /// Makes the game, with state, a rollup and old events in segments: the first ones of the node.
+    /// Creates the game with player state, a rollup, and old events in segments. These must be the node's first
+    /// segments.
     pub async fn begin(cluster: &Cluster, client: &Client) -> Result<Self> {
         make_game(cluster, client, SEASON, 1).await?;
         client.mutate(calls::increment(SEASON, COUNTER, None)).await?.expect("an increment fits");
@@ -65,7 +67,7 @@ impl RetentionWorkload {
         Ok(Self { dirs, old, ..Self::default() })
     }
 
-    /// Lets the old events go, and stores young ones.
+    /// Sets a retention period that expires the old events, then appends new ones.
     pub async fn expire(&mut self, client: &Client, journal: &Path) -> Result<()> {
         self.altered = fs::metadata(journal)?.len();
         let name = SEASON.to_owned();
@@ -83,7 +85,7 @@ impl RetentionWorkload {
         Ok(())
     }
 
-    /// Drops the game, and returns when its files are gone.
+    /// Drops the game and waits until its files are deleted.
     pub async fn end(&mut self, client: &Client, journal: &Path, data: &Path) -> Result<()> {
         self.dropping = fs::metadata(journal)?.len();
         client.drop_game(SEASON).await?;
@@ -94,19 +96,19 @@ impl RetentionWorkload {
         Ok(())
     }
 
-    /// Stretches of the journal in which something goes.
+    /// Returns the ranges of the journal in which data is deleted.
     pub fn stretches(&self) -> [(&'static str, Range<u64>); 2] {
         [("events expire", self.altered..self.emptied), ("a game is dropped", self.dropping..self.gone)]
     }
 
-    /// Its files in a data folder.
+    /// Returns the game's segment files in a data directory.
     fn files(&self, data: &Path) -> Result<BTreeSet<String>> {
         let dirs = self.dirs.iter().map(|dir| data.join(dir)).filter(|dir| dir.exists());
         let files = dirs.map(|dir| Ok(disk::files(&dir)?.into_keys())).collect::<Result<Vec<_>>>()?;
         Ok(files.into_iter().flatten().collect())
     }
 
-    /// Compares a node with what was known while the journal was so long, and returns the ids of the events that are there.
+    /// Checks a node against the history up to journal position `position`, and returns the ids of the stored events.
     pub async fn check(&self, cluster: &Cluster, client: &Client, position: u64) -> Result<BTreeSet<String>> {
         if !client.list_games().await?.iter().any(|game| game.name == SEASON) {
             ensure!(position > self.dropping, "the season game is missing before it was dropped");
@@ -134,7 +136,7 @@ impl RetentionWorkload {
         Ok(stored.into_values().collect())
     }
 
-    /// Makes the game once more on a node from which it is gone: nothing of it is there.
+    /// If the game was dropped by `position`, creates it again and checks that it is empty.
     pub async fn begin_again(&self, client: &Client, position: u64) -> Result<()> {
         if position >= self.dropped {
             client.create_game(SEASON, 1, 1).await?;

@@ -1,13 +1,13 @@
-//! A disk that is slow, not dead: its node leads nothing any more within seconds, `galoo status` says why, and no write fails.
+//! Tests with a slow disk: its node loses all leaderships within seconds, `galoo status` shows why, and no write fails.
 
 use galoo_proto::data::GetRequest;
 use serde_json::Value;
 
 use super::*;
 
-/// What a sync takes longer.
+/// The delay added to each sync.
 const DELAY_MS: u64 = 300;
-/// The balancer looks every five seconds.
+/// Timeout for moving leaders off the slow node. The balancer runs every five seconds.
 const LEFT_MAX: Duration = Duration::from_secs(25);
 
 async fn node(cluster: &Cluster, id: u64) -> Result<Value> {
@@ -16,7 +16,7 @@ async fn node(cluster: &Cluster, id: u64) -> Result<Value> {
     nodes.iter().find(|node| node["id"] == id).cloned().context("a node that is there")
 }
 
-/// Nodes, and the file that makes their disks slow.
+/// Configures `count` nodes, and returns them with the control file that slows their disks.
 fn slow_nodes(root: &Path, count: usize) -> Result<(Cluster, PathBuf)> {
     let (file, library) = (root.join("slow"), library("libgaloo_slow_disk.so")?);
     Ok((nodes(root, "", count)?.with_variable("LD_PRELOAD", library).with_variable("GALOO_DISK_SLOW", &file), file))

@@ -1,4 +1,4 @@
-//! A game that goes on as long as it is recorded: events, a counter, players who are forgotten, and what clients were told.
+//! The main recorded workload: events, a counter and player erasures, with the history of their acknowledgements.
 
 use std::collections::HashMap;
 
@@ -6,17 +6,17 @@ use galoo_proto::admin::VerifyRollupRequest;
 
 use super::*;
 
-/// What a client was told.
+/// An operation that was acknowledged to the client.
 enum Acknowledgement {
     Stored(Vec<String>),
     Counted(u64),
     Forgotten(String),
 }
 
-/// What clients did, in order, and how long the journal was at least when they were told.
+/// The history of client operations, each with the journal's length when it was acknowledged.
 #[derive(Default)]
 pub struct Workload {
-    /// Whose each event is that was sent.
+    /// The player of each sent event, by event id.
     sent: HashMap<String, String>,
     increments: u64,
     told: Vec<(u64, Acknowledgement)>,
@@ -24,7 +24,7 @@ pub struct Workload {
 }
 
 impl Workload {
-    /// Nothing was done yet by clients of a node that is recorded in a journal.
+    /// Creates an empty history for a node that is recorded in `journal`.
     pub fn of(journal: PathBuf) -> Self {
         Self { journal, ..Self::default() }
     }
@@ -34,7 +34,7 @@ impl Workload {
         self.told.push((position, fact));
     }
 
-    /// Goes on, on a node that runs.
+    /// Runs the given range of batches against a running node.
     pub async fn proceed(&mut self, client: &Client, rng: &mut Rng, batches: std::ops::Range<u64>) -> Result<()> {
         let producer = Producer::register(client, GAME, &format!("producer{}", batches.start)).await?;
         for batch in batches.clone() {
@@ -55,7 +55,7 @@ impl Workload {
             let mutated = client.mutate(calls::increment(GAME, COUNTER, None)).await?.expect("an increment fits");
             self.tell(Acknowledgement::Counted(calls::int(mutated.values.first())?));
             if batch % FORGET_EVERY == FORGET_EVERY - 1 {
-                // Players that are forgotten never come back: what is theirs and stored is wrong.
+                // An erased player never writes again, so any stored event of that player is an error.
                 let player = format!("player{}", PLAYERS + batch);
                 let (id, time) = (format!("{batch}{FORGOTTEN_SUFFIX}"), 1_767_225_600_000);
                 self.sent.insert(id.clone(), player.clone());
@@ -71,7 +71,7 @@ impl Workload {
         Ok(())
     }
 
-    /// Compares a node with what was told while the journal was so long.
+    /// Checks a node against the operations that were acknowledged by journal position `position`.
     pub async fn check(&self, client: &Client, position: u64) -> Result<()> {
         let told = || self.told.iter().filter(|(at, _)| *at <= position).map(|(_, fact)| fact);
         let forgotten: Vec<_> = told()
@@ -96,8 +96,8 @@ impl Workload {
         let (game, table) = (GAME.to_owned(), TABLE.to_owned());
         let verified = client.verify_rollup(VerifyRollupRequest { game, table, ..Default::default() }).await?;
         ensure!(verified.different == 0, "{} rollup buckets differ from the raw events", verified.different);
-        // What was forgotten is in the rollup until it is taken out of it, and then it is not; that it is forgotten may
-        // not have been told yet.
+        // The rollup includes erased events until the pending erasure is applied. The erasure itself may not have been
+        // acknowledged yet.
         let gone = self.sent.keys().filter(|id| id.ends_with(FORGOTTEN_SUFFIX)).count() as u64;
         let rows = stored.len() as u64;
         ensure!(
