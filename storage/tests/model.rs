@@ -71,7 +71,6 @@ use galoo_storage::{
     properties,
     rollup::maintain::materialize::{Priority, StepLimits},
     scan::{Column, EventFilter},
-    segment,
     segment::SegmentFiles,
     shard::{Checksum, Shard},
     view::{Source, View},

@@ -86,9 +86,9 @@ fn game_metrics_are_made_and_dropped_with_one_statement() {
     refused(
         &server,
         "CREATE GAME METRICS WITH (purchase = 'other', price = 'price')",
-        &["player_purchases", "other options"],
+        &["player_purchases", "different options"],
     );
-    refused(&server, "DROP ROLLUP player_days", &["player_days", "is read by the view"]);
+    refused(&server, "DROP ROLLUP player_days", &["depends on \"player_days\"", "drop that view first"]);
     refused(&server, "CREATE VIEW sessions AS SELECT 1 AS one", &["sessions"]);
 
     let big = "SELECT player_id, to_char(first_day, 'YYYY') AS since FROM player_revenue WHERE revenue > 50";
@@ -149,7 +149,7 @@ fn the_past_is_asked_with_as_of() {
         );
     }
     assert_eq!(cells(&server, "SELECT count(*) FROM events AS OF '-1 day'"), [["0"]]);
-    refused(&server, "SELECT * FROM days AS OF '-1 minute'", &["days", "no past"]);
+    refused(&server, "SELECT * FROM days AS OF '-1 minute'", &["days", "AS OF is not supported"]);
     // What names a function of Postgres lists all tables.
     assert_eq!(cells(&server, "SELECT to_char(max(event_time), 'YYYY') FROM events AS OF '-1 day'"), [[""]]);
     refused(&server, "SHOW ROLLUPS AS OF '-1 minute'", &["rollups"]);
@@ -199,7 +199,7 @@ fn a_rollup_gets_more_aggregates() {
     ask(&server, "CREATE VIEW sold AS SELECT sum(n) AS n FROM days_7d");
     ask(&server, "ALTER ROLLUP days ADD COLUMN sum(price) AS revenue, ADD count(DISTINCT player_id) AS players");
     assert_eq!(cells(&server, "SELECT n, revenue, players FROM days"), [["100", "4950", "7"]]);
-    let changing = "still being filled";
+    let changing = "still being backfilled";
     let alter = "ALTER ROLLUP days ADD max(price) AS dearest";
     let mut tries = 0;
     while let Err(said) = support::psql(server.pg().port(), "g", alter) {
@@ -322,7 +322,7 @@ fn queries_have_limits() {
     galoo(&server, &["append", "--game", "g", "ann", "login"]);
     galoo(&server, &["game", "create", "h", "--shards", "1"]);
     assert_eq!(cells(&server, "SELECT * FROM generate_series(1, 3)").len(), 3);
-    refused(&server, "SELECT * FROM generate_series(1, 4)", &["at most 3 rows"]);
+    refused(&server, "SELECT * FROM generate_series(1, 4)", &["exceeds the limit of 3 rows"]);
     refused(&server, "SELECT count(*) FROM generate_series(1, 1000000000000)", &["timeout"]);
     let rows =
         cells(&server, "COPY (SELECT value, NULL AS b FROM generate_series(1, 4)) TO STDOUT (FORMAT csv, HEADER)");

@@ -159,7 +159,7 @@ fn copies_and_tables_go_to_an_object_store() {
     let pg = nodes.nodes()[0].pg.port();
     support::psql(pg, "g", copy).expect("copies");
     let again = support::psql(pg, "g", copy).expect_err("it is there");
-    assert!(again.contains("has a whole copy already"), "{again}");
+    assert!(again.contains("already contains a completed export"), "{again}");
     let listed = support::get(files, "/buckets/games/logins/date=2026-05-03/part-0.csv");
     assert!(listed.ends_with("player_id,event_time\nann,2026-05-03T00:00:00\n"), "{listed}");
     let manifest = support::get(files, "/buckets/games/logins/_copy.json");
@@ -231,5 +231,5 @@ fn publish_iceberg_table(test: &str, jar: Option<&str>) {
     galoo(&["game", "create", "other"]);
     galoo(&["append", "--game", "other", "ann", "login"]);
     let other = support::psql(pg, "other", "COPY events TO 'lake' (FORMAT iceberg)").expect_err("refused");
-    assert!(other.contains("is not the table of game"), "{other}");
+    assert!(other.contains("does not belong to game"), "{other}");
 }

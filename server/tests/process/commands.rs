@@ -220,7 +220,7 @@ fn the_folder_of_a_stopped_node_is_looked_into_and_left_alone() {
         (output.status.code(), text(&output.stdout), text(&output.stderr))
     };
     let (code, _, said) = debug(&["shards"]);
-    assert!(code == Some(3) && said.contains("no data folder of a node"), "{said}");
+    assert!(code == Some(3) && said.contains("not a Galoo data directory"), "{said}");
 
     let server = served(&dir);
     let rollup =
@@ -418,7 +418,7 @@ fn a_familys_kind_says_how_its_values_are_typed() {
         assert_eq!(put(&[typed, "--if-equals", typed]), done, "{kind}");
         let Some(wrong) = wrong else { continue };
         let (code, _, said) = put(&[wrong]);
-        let expected = format!("value is {wrong:?}; its family holds {kind}");
+        let expected = format!("value is {wrong:?}, but its family is declared as {kind}");
         assert!(code == Some(3) && said.contains(&expected), "{said}");
     }
     let families = printed(&server, &["family", "list", "--game", "g", "--json"]);

@@ -119,7 +119,10 @@ fn an_import_survives_the_death_of_either_side() {
     assert!(server.stop().success());
 
     // A log without its state, and a state without its log, are refused, and nothing of the other is removed.
-    for (lost, words) in [("log", "its folder `log` is another's or lost"), ("data", "its folder `data`")] {
+    for (lost, words) in [
+        ("log", "`log` is missing or belongs to another node"),
+        ("data", "`data` is missing or belongs to another node"),
+    ] {
         let elsewhere = dir.path().join("elsewhere");
         fs::rename(data.join(lost), &elsewhere).expect("moves");
         let mut command = support::binary().command(&["server", "--grpc", &addr, "--pg", "127.0.0.1:0"]);

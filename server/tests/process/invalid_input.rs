@@ -80,7 +80,7 @@ fn bad_events_and_cells_are_refused_and_change_nothing() {
     refused(&server, &append(&["ann", "login", "--properties", "{\"a\":1,\"a\":2}"]), 3, &["\"a\" is given twice"]);
     refused(&server, &append(&["ann", "login", "--properties", many]), 3, &["257 properties", "256"]);
     refused(&server, &["append", "--game", "other", "ann", "login"], 3, &["game \"other\" does not exist"]);
-    refused(&server, &["game", "create", "g"], 3, &["game \"g\" exists already"]);
+    refused(&server, &["game", "create", "g"], 3, &["game \"g\" already exists"]);
     refused(&server, &["game", "create", "No"], 3, &["game is \"No\"", "[a-z][a-z0-9_]*"]);
     refused(&server, &["game", "create", "many", "--shards", "1025"], 3, &["shards has 1025", "1024"]);
     refused(&server, &["game", "create", "three", "--replicas", "3"], 3, &["replicas is 3", "1 nodes"]);
@@ -168,7 +168,7 @@ fn bad_input_over_grpc_is_refused_and_changes_nothing() {
         let other = Event { player_id: "bob".to_owned(), ..event("ann", 1, "") };
         for (request, words) in [
             (change("s", Change::Put(json("{\"a\":"))), ["value is not valid", "EOF while parsing"]),
-            (change("s", Change::SetAdd(json(&deep))), ["nests 129 deep", "the limit is 128"]),
+            (change("s", Change::SetAdd(json(&deep))), ["nesting depth is 129", "the limit is 128"]),
             (change("", Change::Increment(1)), ["family is empty", "64"]),
             (change("s", Change::Put(value::Value::default())), ["value", "missing"]),
             (MutateRequest { events: vec![other], ..change("s", Change::Increment(1)) }, ["events.player_id", "bob"]),
@@ -587,7 +587,7 @@ fn a_node_that_cannot_write_ends_and_has_lost_nothing() {
     };
     let ended = server.gone();
     let said = fs::read_to_string(&stderr).expect("its log");
-    assert!(!ended.success() && said.contains("the node ends"), "{ended}; {said}");
+    assert!(!ended.success() && said.contains("aborting, the node recovers"), "{ended}; {said}");
 
     fs::remove_file(&ballast).expect("removes");
     let server = Server::start(&data, &arguments);
@@ -658,14 +658,14 @@ fn a_damage_that_only_a_checksum_shows_stores_nothing_wrong() {
     let two_frames = [&first_frame[..], &zstd_frame(&text[cut..])].concat();
     let behind = (first_frame.len() + two_frames.len()) / 2;
     // Whole and damaged content, events that the damaged one stores, and what is said of it.
-    let nothing = "nothing of it is taken";
+    let nothing = "nothing was imported";
     let cases = [
         ("middle.zst", &one_frame, flip_unnoticed(&one_frame, one_frame.len() / 2), 0, nothing),
         ("first-mib.zst", &one_frame, flip_unnoticed(&one_frame, one_frame.len() / 10), 0, nothing),
         ("middle.gz", &gzip, flip_unnoticed(&gzip, gzip.len() / 2), 0, nothing),
         ("first-mib.gz", &gzip, flip_unnoticed(&gzip, gzip.len() / 10), 0, nothing),
         ("first-frame.zst", &two_frames, flip_unnoticed(&two_frames, first_frame.len() / 2), 0, nothing),
-        ("second-frame.zst", &two_frames, flip_unnoticed(&two_frames, behind), 30_000, "is damaged after line 30500"),
+        ("second-frame.zst", &two_frames, flip_unnoticed(&two_frames, behind), 30_000, "is corrupt after line 30500"),
     ];
     let files = cases.len();
     for (name, whole, damaged, kept, words) in cases {
@@ -711,7 +711,9 @@ fn an_appended_file_keeps_its_fields() {
 
     let (code, _, said) = import(&server, &file, &["--type-field", "what"]);
     assert_eq!(code, Some(3), "{said}");
-    for word in ["named other content before", "was changed", "other fields", "--player-field", "--type-field"] {
+    for word in
+        ["was already used for different content", "has changed", "different fields", "--player-field", "--type-field"]
+    {
         assert!(said.contains(word), "no {word:?} in {said}");
     }
     let rows = support::psql(server.pg().port(), "g", "select count(*) from events").expect("answers");

@@ -304,7 +304,7 @@ fn users_have_passwords_and_clients_may_encrypt() {
     ask(&format!("{ann} {checked}"), events).expect("the new certificate is served");
 
     ask(ann, "CREATE USER bob PASSWORD 'second'").expect("makes a user");
-    assert!(ask(ann, "CREATE USER bob PASSWORD 'x'").expect_err("is there").contains("\"bob\" exists already"));
+    assert!(ask(ann, "CREATE USER bob PASSWORD 'x'").expect_err("is there").contains("\"bob\" already exists"));
     let bob = connect_as(&server, "bob", "second");
     done(async { Ok(bob.batch_execute("ALTER USER ann WITH PASSWORD 'third'").await?) });
     refused(ann, "password authentication failed");

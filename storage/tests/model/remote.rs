@@ -101,7 +101,7 @@ fn segments_are_read_from_elsewhere_as_far_as_they_are_touched() {
     let view = elsewhere();
     lender.damages.store(true, Ordering::Relaxed);
     let refused = Checksum::of(&view).expect_err("damaged").to_string();
-    assert!(refused.contains("came damaged"), "{refused}");
+    assert!(refused.contains("corrupt bytes at offset"), "{refused}");
     lender.damages.store(false, Ordering::Relaxed);
     assert_eq!(Checksum::of(&view).expect("sums"), sum);
     let left = std::fs::read_dir(dir.path().join("borrowed")).expect("lists").count();

@@ -83,12 +83,13 @@ fn clusters_do_not_mix() {
     nodes.launch(0);
     let created = || galoo(&["game", "create", "g", "--addr", &addrs[0]]).err();
     wait_until("no game is made", || created().filter(|(_, said)| said.contains("belongs to no cluster yet")));
-    let (code, said) = wait_until("it answers", || init(&addrs[0]).err().filter(|(_, said)| said.contains("does not")));
+    let (code, said) =
+        wait_until("it answers", || init(&addrs[0]).err().filter(|(_, said)| said.contains("is unreachable")));
     assert!(code == Some(4) && addrs[1..].iter().any(|addr| said.contains(addr)), "{said}");
     let turned = [&addrs[1], &addrs[0], &addrs[2]].map(String::as_str).join(",");
     nodes.launch_to_join(1, &turned);
     nodes.launch(2);
-    refused(&format!("names the nodes {turned}"));
+    refused(&format!("node lists differ: {} has {turned}", addrs[1]));
     done(nodes.kill(&[0, 1, 2]));
 
     // Asking again, at any node, changes nothing, also when another one is down.

@@ -139,7 +139,7 @@ fn a_node_that_was_long_away_catches_up_from_a_snapshot() {
         (all[away].len() == 1 && all.iter().all(|replica| *replica == all[0])).then_some(())
     });
     let log = nodes.log(away);
-    assert!(log.contains("pulled a snapshot") && log.contains("goes on from a snapshot"), "it needed no snapshot");
+    assert!(log.contains("snapshot fetched") && log.contains("snapshot installed"), "it needed no snapshot");
     let expected = totals(&nodes, one).expect("answers");
     assert_eq!(wait_until("SQL is answered", || totals(&nodes, away).ok()), expected);
     // It is whole on disk too.
@@ -192,7 +192,7 @@ fn damaged_segments_are_replaced_from_the_other_nodes() {
     });
     let log = nodes.log(hurt);
     assert!(log.contains("the file is missing") && log.contains("CRC"), "{log}");
-    assert!(log.matches("goes on from a snapshot").count() >= 3, "{log}");
+    assert!(log.matches("snapshot installed").count() >= 3, "{log}");
     assert_eq!(totals(&nodes, hurt).as_ref(), Ok(&expected));
     assert!(done(nodes.stop(hurt)).success());
 }

@@ -103,7 +103,7 @@ fn replicas_move_while_events_are_written() {
     assert_eq!(scanned.as_array().map(Vec::len), Some(2));
     for (arguments, words) in [
         (["--from", "n4", "--to", "n1"], "n4 has no replica"),
-        (["--from", "n1", "--to", "n2"], "n2 has a replica"),
+        (["--from", "n1", "--to", "n2"], "n2 already has a replica"),
         (["--from", "n1", "--to", "n9"], "no node n9"),
     ] {
         let moved = [&["shard", "move", "s2", "--addr", &addr], &arguments[..]].concat();

@@ -39,7 +39,9 @@ fn shards_are_merged_while_players_are_written_and_read() {
             assert!(checked.is_ok(), "{checked:?}");
         }
     });
-    for (arguments, words) in [(["--into", "s3"].as_slice(), "of one group"), (&["--cancel"], "no merge")] {
+    for (arguments, words) in
+        [(["--into", "s3"].as_slice(), "must be in different groups"), (&["--cancel"], "no merge")]
+    {
         let merge = [&["shard", "merge", "s2", "--addr", &addr], arguments].concat();
         let (code, said) = galoo(&merge).expect_err("refused");
         assert!(code == Some(3) && said.contains(words), "{said}");
@@ -107,7 +109,7 @@ fn a_merge_is_given_up_when_a_node_is_away() {
     galoo(&["game", "create", "g", "--shards", "2", "--addr", &addr]).expect("created");
     nodes.kill9(2);
     let (code, said) = galoo(&["shard", "merge", "s3", "--into", "s2", "--addr", &addr]).expect_err("given up");
-    assert!(code == Some(3) && said.contains("given up"), "{said}");
+    assert!(code == Some(3) && said.contains("was cancelled"), "{said}");
     for player in 0..10 {
         galoo(&["append", &format!("p{player}"), "login", "--game", "g", "--addr", &addr]).expect("stored");
     }

@@ -88,7 +88,9 @@ fn a_query_that_loses_a_node_gives_no_short_answer() {
     nodes.kill9(working);
     match query.join().expect("ends") {
         Ok(answer) => assert_eq!(number(&answer), SLOW_EVENTS),
-        Err(said) => assert!(said.contains("a node was lost") && said.contains("ask again"), "{said}"),
+        Err(said) => {
+            assert!(said.contains("lost the connection to a node") && said.contains("retry the query"), "{said}")
+        }
     }
     assert_eq!(number(&ask(&nodes, asked, "SELECT sum(price) FROM events")), (0..SLOW_EVENTS).sum::<u64>());
 }

@@ -212,7 +212,7 @@ fn a_node_that_missed_many_changes_of_games_hears_of_them_from_a_snapshot() {
         wait_until("the node knows the games", || (known(2) == ["b", "c", "g"]).then_some(()));
         let log = nodes.log(2);
         let of_meta = |words: &str| log.lines().any(|line| line.contains(words) && line.contains("group=group 1 "));
-        let pulled = of_meta("pulled a snapshot") && of_meta("goes on from a snapshot");
+        let pulled = of_meta("snapshot fetched") && of_meta("snapshot installed");
         galoo(&["game", "drop", "c", "--addr", addr]).expect("dropped");
         create("a");
         pulled.then_some(())

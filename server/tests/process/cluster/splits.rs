@@ -120,7 +120,7 @@ fn shards_are_split_while_players_are_written_and_read() {
     };
     beside_players(&mut nodes, "1", change, |_| ());
     for (arguments, words) in
-        [(&["--at", "0000000000000000"][..], "not inside of the shard's range"), (&["--cancel"], "not being split")]
+        [(&["--at", "0000000000000000"][..], "not inside the shard's range"), (&["--cancel"], "not being split")]
     {
         let split = [&["shard", "split", "s2", "--addr", &addr], arguments].concat();
         let (code, said) = galoo(&split).expect_err("refused");
