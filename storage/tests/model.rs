@@ -1,7 +1,8 @@
-//! The shard against a model: any run of commands, crashes, seals and segments leaves what a plain list would hold.
+//! Model-based tests of a shard: after any sequence of commands, crashes, seals and segment builds, its content matches
+//! a plain list of events.
 //!
-//! Guards P3 (a batch takes effect once), P5 (the same content on every engine and in every tier) and the recovery rule
-//! (after a crash the log is applied again from what was flushed, to the same outcomes).
+//! The tests check that a batch takes effect once (P3, exactly once), that every engine and tier has the same content
+//! (P5, replicas agree), and that replaying the log from the last flush after a crash gives the same outcomes.
 
 #[path = "model/catalog.rs"]
 mod catalog;
@@ -83,27 +84,27 @@ const SHARD: ShardId = ShardId(5);
 
 #[derive(Clone, Debug)]
 enum Step {
-    /// Events of (player, time, kind), under number `number` of a producer if there is one.
+    /// Appends events given as `(player, time, kind)`, with the producer batch number `number` if it is set.
     Append { number: Option<u64>, events: Vec<(u8, i64, u8)> },
-    /// Sends an earlier append command again.
+    /// Retries an earlier append.
     Repeat(usize),
-    /// Events that have an id, but for those with 0.
+    /// Appends events with event ids. The id 0 means that the event has none.
     Named(Vec<((u8, i64, u8), u8)>),
-    /// Ids are known for so many commands; never for more than before.
+    /// Shortens the event id window to this many commands. Each command advances the clock by 1 ms.
     Window(u64),
-    /// Adds to a counter when it has an expected value.
+    /// Adds to a player's counter if it has the expected value.
     Increment { player: u8, by: i64, expected: Option<i64> },
-    /// Deletes the counter.
+    /// Deletes a player's counter.
     Delete { player: u8 },
-    /// Seals whatever chunk is open.
+    /// Seals the open chunk.
     Seal,
     /// Turns all sealed chunks into one segment.
     Build,
-    /// Merges so many segments from a place on.
+    /// Merges `count` segments, starting at index `from`.
     Merge { from: usize, count: usize },
     /// Drops the events before a time.
     DropBefore(i64),
-    /// Lets go of what is not read any more, as far as that goes.
+    /// Physically removes as many expired and erased events as possible.
     Expire,
     /// Forgets a player.
     Forget { player: u8 },
@@ -111,17 +112,17 @@ enum Step {
     Declare(u8),
     /// Defines a rollup of this kind.
     Define(u64),
-    /// Drops a rollup by its place.
+    /// Drops the rollup at this index.
     Drop(usize),
     /// Drops buckets of a tier of a rollup.
     DropBuckets { place: usize, tier: u32, before_ms: i64 },
-    /// Does what is next for every rollup.
+    /// Runs one materialization step for every rollup.
     Materialize,
-    /// Packs what every rollup has of buckets that end before a time.
+    /// Packs every rollup's buckets that end before this time.
     Pack(i64),
     /// Flushes the engine.
     Flush,
-    /// Loses what was not flushed; the log is applied again.
+    /// Discards unflushed writes and replays the log.
     Crash,
 }
 
@@ -155,7 +156,8 @@ fn step() -> impl Strategy<Value = Step> {
     ]
 }
 
-/// Properties of every kind, so that tiers must keep integers, floats, null, absent and nested apart.
+/// Builds an event whose properties depend on `kind`, so that every tier must distinguish integers, floats, nulls,
+/// absent properties and nested values.
 fn event((player, time, kind): (u8, i64, u8)) -> Event {
     let properties = match kind {
         0 => String::new(),
@@ -196,14 +198,14 @@ fn int(value: i64) -> Value {
     Value { kind: Some(Kind::Int(value)) }
 }
 
-/// A player who was forgotten.
+/// The erasure of a player.
 #[derive(Clone, Debug, PartialEq)]
 struct Forgotten {
     hlc: u64,
     player: String,
-    /// The last event that is hidden.
+    /// The sequence number of the last hidden event.
     through: u64,
-    /// Events before had been dropped by then.
+    /// The retention cutoff at the time of the erasure. Earlier events had already been dropped.
     dropped_ms: i64,
 }
 
@@ -213,22 +215,22 @@ impl Forgotten {
     }
 }
 
-/// What a shard must hold.
+/// The expected content of a shard.
 #[derive(Clone, Default)]
 struct Model {
     events: Vec<Event>,
     counters: HashMap<String, i64>,
     numbers: HashMap<u64, Vec<Event>>,
     rollups: rollups::Live,
-    /// Events before are not read any more.
+    /// The retention cutoff. Earlier events are not readable.
     from_ms: i64,
-    /// Players who were forgotten, in the order of the commands.
+    /// The erasures, in command order.
     forgotten: Vec<Forgotten>,
-    /// Rollups that were ever defined: a number is never used again.
+    /// The number of rollups ever defined, so that ids are never reused.
     defined: u64,
-    /// When an event with an id was stored, by player and id.
+    /// The log position at which each event id was stored, by player and id.
     ids: HashMap<(u8, u8), u64>,
-    /// For how long ids are known; none: for longer than any run lasts.
+    /// The event id window in commands. `None` is the default, which outlasts any test run.
     window: Option<u64>,
 }
 
@@ -241,12 +243,12 @@ impl Model {
     }
 }
 
-/// What keeps a world's flushed rows over a crash.
+/// The storage that preserves a [`World`]'s flushed rows across a crash.
 enum Disk {
     Memory(MemoryEngine),
-    /// A folder with a RocksDB.
+    /// A directory that contains a RocksDB database.
     Rocks(PathBuf),
-    /// Nothing: the world never crashes.
+    /// No storage. Simulating a crash panics.
     None,
 }
 
@@ -268,7 +270,7 @@ fn open(engine: &Arc<dyn Engine>, files: &Arc<SegmentFiles>, keyspace: Keyspace)
     Shard::open(engine.clone(), files.clone(), keyspace, SHARD, GameId(1), TokenRange::FULL).expect("opens")
 }
 
-/// Opens the RocksDB of a folder.
+/// Opens the RocksDB database in `dir`.
 fn open_rocks(dir: &Path) -> Arc<dyn Engine> {
     Arc::new(RocksEngine::open(&dir.join("rocks"), &rocks::Options::default()).expect("opens"))
 }
@@ -278,14 +280,14 @@ impl World {
         Self::in_keyspace(dir, engine, memory, KEYSPACE)
     }
 
-    /// A world on a folder's RocksDB, that loses on a crash what a process does.
+    /// Creates a world on the RocksDB database in `dir`. A simulated crash loses the same writes as a process crash.
     fn on_rocks(dir: &Path, engine: Arc<dyn Engine>, keyspace: Keyspace) -> Self {
         let world = Self::in_keyspace(&dir.join("segments"), engine, None, keyspace);
         Self { disk: Disk::Rocks(dir.to_owned()), ..world }
     }
 
     fn in_keyspace(dir: &Path, engine: Arc<dyn Engine>, memory: Option<MemoryEngine>, keyspace: Keyspace) -> Self {
-        let files = Arc::new(SegmentFiles::new(dir).expect("folder"));
+        let files = Arc::new(SegmentFiles::new(dir).expect("directory"));
         let shard = open(&engine, &files, keyspace);
         Self {
             keyspace,
@@ -316,7 +318,7 @@ impl World {
         view.expect("something was applied").with_indexes(self.indexes.clone())
     }
 
-    /// Seals whatever chunk is open.
+    /// Seals the open chunk.
     fn seal(&mut self) {
         let chunk = self.shard.state().open.unwrap_or_default().id;
         self.apply(Body::Seal(Seal { chunk }));
@@ -362,24 +364,24 @@ impl World {
         }
     }
 
-    /// Loses what was not flushed and applies the log again: every outcome must be the first one.
+    /// Discards unflushed writes, replays the log and asserts that every outcome is unchanged.
     ///
-    /// No view of a world on RocksDB may live: a folder is opened by one engine at a time.
+    /// On RocksDB, the caller must first drop all views, because only one engine can have the directory open.
     fn crash(&mut self) {
         match &self.disk {
             Disk::Memory(memory) => memory.crash(),
             Disk::Rocks(dir) => {
                 self.engine = Arc::new(MemoryEngine::default());
-                // It holds the engine too.
+                // The shard also holds a reference to the old engine.
                 self.shard = open(&self.engine, &self.files, self.keyspace);
                 self.engine = open_rocks(dir);
             }
             Disk::None => panic!("a world that never crashes"),
         }
         self.retired = RetiredFiles::default();
-        // A restarted process has no index and no file open, and removes those that no row names.
+        // A restarted process has no chunk indexes or open files, and it removes orphan segment files.
         self.indexes = Arc::default();
-        self.files = Arc::new(SegmentFiles::new(&self.dir).expect("folder"));
+        self.files = Arc::new(SegmentFiles::new(&self.dir).expect("directory"));
         let known = known_segments(self.engine.as_ref(), self.files.keyspaces().expect("lists")).expect("reads");
         self.files.remove_unknown(&known).expect("removes");
         self.shard = open(&self.engine, &self.files, self.keyspace);
@@ -397,7 +399,7 @@ fn one(mut outcomes: Vec<Outcome>) -> Outcome {
     outcomes.remove(0)
 }
 
-/// What an event says, whatever the order of its members.
+/// Returns an event's content in a form that ignores the order of its properties.
 fn said(event: &Event) -> (String, i64, String, serde_json::Value) {
     let text = if event.properties.is_empty() { "{}" } else { &event.properties };
     let properties = serde_json::from_str(text).expect("JSON");
@@ -439,7 +441,8 @@ fn check(world: &World, model: &Model) {
     }
 }
 
-/// Pages of players and tails from anywhere hold what the list holds, also from a view that is older than the indexes.
+/// Checks player pages, and scans from several positions, against `events`. The view may be older than the chunk
+/// indexes.
 fn check_reads(view: &View, events: &[(u64, Event)]) {
     for after in [0, view.state().last_seq / 2, view.state().last_seq] {
         let seqs = view.events_after(Seq(after), EventFilter::default()).map(|event| event.expect("reads").seq);
@@ -504,7 +507,7 @@ fn run(steps: &[Step], world: &mut World) -> Model {
     run_on(Model::default(), steps, world)
 }
 
-/// Goes on with a world that is as the model says.
+/// Runs `steps` on a world whose current content matches `model`, and returns the updated model.
 fn run_on(mut model: Model, steps: &[Step], world: &mut World) -> Model {
     let mut sent: Vec<(Option<u64>, Vec<Event>)> = Vec::new();
     let store = |world: &mut World, model: &mut Model, number: Option<u64>, events: Vec<Event>| {
@@ -527,7 +530,7 @@ fn run_on(mut model: Model, steps: &[Step], world: &mut World) -> Model {
             (known, other) => panic!("{known:?} answered with {other:?}"),
         }
     };
-    // What a read that began earlier sees.
+    // An older view with its model, which simulates a long-running read.
     let mut older: Option<([View; 1], Model)> = None;
     for (at, step) in steps.iter().enumerate() {
         match step {
@@ -665,7 +668,7 @@ fn run_on(mut model: Model, steps: &[Step], world: &mut World) -> Model {
             }
             Step::Materialize if world.log.is_empty() => {}
             Step::Materialize => {
-                // Also parts of a chunk or segment.
+                // Small limits also exercise steps that process only part of a chunk or segment.
                 let piece = StepLimits {
                     cells: if at % 3 == 0 { 100 } else { 3 },
                     bytes: if at % 2 == 0 { 1_500 } else { 1 << 20 },
@@ -696,7 +699,7 @@ fn run_on(mut model: Model, steps: &[Step], world: &mut World) -> Model {
     model
 }
 
-/// Events and cells, without what depends on their place in the log.
+/// Returns a shard's events and cells in a form that does not depend on how commands were grouped into log entries.
 fn content(view: &View) -> (Vec<StoredEvent>, Vec<Vec<Cell>>) {
     let events = view.events_after(Seq(0), EventFilter::default()).map(|event| {
         let event = event.expect("reads");
@@ -708,7 +711,8 @@ fn content(view: &View) -> (Vec<StoredEvent>, Vec<Vec<Cell>>) {
     (events.collect(), cells.collect())
 }
 
-/// Applies a world's log elsewhere, in one tier and several commands a write: the same outcomes and the same content.
+/// Replays a world's log on replicas that build no segments, first with one command per write and then with several.
+/// The outcomes and content must match the original.
 fn replay_on_replica(world: &World, dir: &Path) {
     let mut other = World::new(&dir.join("one-tier"), Arc::new(MemoryEngine::default()), None);
     for (at, command) in world.log.iter().enumerate() {
@@ -717,14 +721,14 @@ fn replay_on_replica(world: &World, dir: &Path) {
     }
     assert_eq!(Checksum::of(&other.view()).expect("sums"), Checksum::of(&world.view()).expect("sums"));
 
-    // Each command sees what those before it did.
+    // Within one write, each command must see the effects of the previous ones.
     let mut packed = World::new(&dir.join("packed"), Arc::new(MemoryEngine::default()), None);
     let mut outcomes = Vec::new();
     let mut rest = world.log.as_slice();
     for (round, size) in [3, 1, 5, 2].into_iter().cycle().enumerate() {
         let (entry, behind) = rest.split_at(size.min(rest.len()));
         let commands: Vec<_> = entry.iter().map(Vec::as_slice).collect();
-        // As one entry, or as two that are applied together.
+        // Alternates between one entry and two entries in the same apply batch.
         let (left, right) = commands.split_at(if round % 2 == 0 { commands.len() } else { commands.len() / 2 });
         let entries = [left, right].into_iter().filter(|commands| !commands.is_empty());
         let index = packed.shard.applied() + 1;
@@ -742,7 +746,7 @@ proptest! {
     #![proptest_config(ProptestConfig::with_cases(tier::pick(200, 10_000)))]
     #[test]
     fn any_run_leaves_what_the_model_holds(steps in steps()) {
-        let dir = tempfile::tempdir().expect("folder");
+        let dir = tempfile::tempdir().expect("directory");
         let memory = MemoryEngine::default();
         let mut world = World::new(&dir.path().join("segments"), Arc::new(memory.clone()), Some(memory));
         run(&steps, &mut world);
@@ -752,12 +756,12 @@ proptest! {
     }
 }
 
-/// The same from the first command to the last on the engine of a node: every step's reads, and crashes that close the
-/// folder and open it again where it was flushed. What both engines hold in the end is the same (P5).
+/// Runs the model test on RocksDB, where a crash closes the database and reopens it at its last flush. The final
+/// content must match the in-memory engine's (P5, replicas agree).
 #[test]
 fn any_run_on_rocksdb_leaves_what_the_model_holds() {
-    let dir = tempfile::tempdir().expect("folder");
-    // Making a RocksDB takes longer than a run: each takes over the one that the last run left, in a keyspace of its own.
+    let dir = tempfile::tempdir().expect("directory");
+    // Creating a RocksDB database takes longer than a run, so all runs share one, each in its own keyspace.
     let (left, runs) = (RefCell::new(None), AtomicU64::new(1));
     let config = ProptestConfig { source_file: Some(file!()), ..ProptestConfig::with_cases(tier::pick(20, 1_000)) };
     let ran = TestRunner::new(config).run(&steps(), |steps| {
@@ -774,10 +778,11 @@ fn any_run_on_rocksdb_leaves_what_the_model_holds() {
     ran.unwrap_or_else(|failure| panic!("{failure}"));
 }
 
-/// A bit that flips in a segment is reported with file and offset and never returned as data (P7).
+/// A flipped bit in a segment is reported with its file and offset and never returned as data (P7, never silently
+/// wrong).
 #[test]
 fn a_flipped_bit_is_an_error_wherever_it_is() {
-    let dir = tempfile::tempdir().expect("folder");
+    let dir = tempfile::tempdir().expect("directory");
     let memory = MemoryEngine::default();
     let mut world = World::new(dir.path(), Arc::new(memory.clone()), Some(memory));
     let events: Vec<_> = (0..200u8).map(|i| event((i % 4, i64::from(i), i % 6))).collect();
@@ -792,21 +797,21 @@ fn a_flipped_bit_is_an_error_wherever_it_is() {
         let mut bad = good.clone();
         bad[at] ^= 0x10;
         std::fs::write(&path, &bad).expect("writes");
-        // A fresh set of files: nothing is open or verified yet.
-        let files = Arc::new(SegmentFiles::new(dir.path()).expect("folder"));
+        // A new `SegmentFiles` has no open or verified files.
+        let files = Arc::new(SegmentFiles::new(dir.path()).expect("directory"));
         let view = View::open(world.engine.snapshot(), KEYSPACE, files.clone()).expect("opens").expect("there");
         let error = Checksum::of(&view).expect_err("a flipped bit").to_string();
         assert!(error.contains("corrupt segment at offset 0 of") && error.contains(".parquet"), "{error}");
         assert!(error.ends_with("it holds events #1 to #200 of s5"), "{error}");
-        // Whoever finds it, nobody reads the file any more.
+        // The read that detects the corruption also quarantines the file.
         let damaged: Vec<_> = files.damaged().iter().map(|one| (one.keyspace, one.seqs.clone())).collect();
         assert_eq!(damaged, [(KEYSPACE, 1..=200)]);
     }
-    // A file that was read before is found by the scrubber alone; from then on it is not read.
+    // Only the scrubber detects corruption in a file that has already been read. The file is then quarantined.
     let mut bad = good.clone();
     bad[70] ^= 1;
     std::fs::write(&path, &good).expect("writes");
-    let files = Arc::new(SegmentFiles::new(dir.path()).expect("folder"));
+    let files = Arc::new(SegmentFiles::new(dir.path()).expect("directory"));
     let view = View::open(world.engine.snapshot(), KEYSPACE, files.clone()).expect("opens").expect("there");
     let scrub = || files.scrub(SHARD, KEYSPACE, &record, &mut |_| galoo_storage::scan::Step::Continue);
     assert_eq!(Checksum::of(&view).expect("sums"), before);
@@ -818,19 +823,19 @@ fn a_flipped_bit_is_an_error_wherever_it_is() {
     assert_eq!(files.damaged().len(), 1);
 
     std::fs::write(&path, &good[..good.len() - 1]).expect("writes");
-    let files = Arc::new(SegmentFiles::new(dir.path()).expect("folder"));
+    let files = Arc::new(SegmentFiles::new(dir.path()).expect("directory"));
     let view = View::open(world.engine.snapshot(), KEYSPACE, files).expect("opens").expect("there");
     assert!(Checksum::of(&view).is_err(), "a file cut short");
     std::fs::write(&path, &good).expect("writes");
-    let files = Arc::new(SegmentFiles::new(dir.path()).expect("folder"));
+    let files = Arc::new(SegmentFiles::new(dir.path()).expect("directory"));
     let view = View::open(world.engine.snapshot(), KEYSPACE, files).expect("opens").expect("there");
     assert_eq!(Checksum::of(&view).expect("sums"), before);
 }
 
-/// A segment of covered and uncovered chunks lies across a rollup's mark: only what is behind it is added (INV-S6).
+/// If a segment spans a rollup's watermark, only its events after the watermark are added (INV-S6).
 #[test]
 fn a_segment_across_the_mark_counts_every_event_once() {
-    let dir = tempfile::tempdir().expect("folder");
+    let dir = tempfile::tempdir().expect("directory");
     let memory = MemoryEngine::default();
     let mut world = World::new(dir.path(), Arc::new(memory.clone()), Some(memory));
     let live = rollups::Live::from([(1, Default::default()), (2, Default::default())]);

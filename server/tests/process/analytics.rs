@@ -1,5 +1,4 @@
-//! What analysts define and ask, through the real psql and the command line: views, game metrics, the past, rollups as they change,
-//! and reports.
+//! Analytics features through psql and the CLI: views, game metrics, `AS OF` queries, rollup changes and reports.
 
 use std::{
     fmt::Write as _,
@@ -16,10 +15,10 @@ use serde_json::Value;
 
 use crate::support::{self, Row, Server};
 
-/// Nothing that is awaited here takes nearly as long.
+/// The timeout of every wait in this module, far above the expected duration.
 const WAIT_MAX: Duration = Duration::from_secs(60);
 
-/// Runs a command that succeeds, and returns what it printed.
+/// Runs a command that must succeed and returns its standard output.
 fn galoo(server: &Server, arguments: &[&str]) -> String {
     let output = support::galoo(&[arguments, &["--addr", &server.grpc().to_string()]].concat());
     assert!(output.status.success(), "{arguments:?}: {}", String::from_utf8_lossy(&output.stderr));
@@ -30,7 +29,7 @@ fn ask(server: &Server, sql: &str) -> Vec<Row> {
     support::psql(server.pg().port(), "g", sql).unwrap_or_else(|error| panic!("{sql}: {error}"))
 }
 
-/// The answer's cells; a null is empty.
+/// Runs a query and returns its cells, with nulls as empty strings.
 fn cells(server: &Server, sql: &str) -> Vec<Vec<String>> {
     ask(server, sql).into_iter().map(|row| row.into_iter().map(Option::unwrap_or_default).collect()).collect()
 }
@@ -40,7 +39,7 @@ fn refused(server: &Server, sql: &str, words: &[&str]) {
     assert!(words.iter().all(|word| said.contains(word)), "{sql}: {said}");
 }
 
-/// Starts a server whose game `g` has these events, one a line.
+/// Starts a server and imports `events`, given as NDJSON, into the game `g`.
 fn served(dir: &Path, events: &str) -> Server {
     let server = Server::start(&dir.join("data"), &[]);
     let file = dir.join("events.ndjson");
@@ -49,11 +48,10 @@ fn served(dir: &Path, events: &str) -> Server {
     server
 }
 
-/// Purchases by internet provider, and a shop that sells by weight of the purse: every metric is made with one statement, shows what was
-/// bought, and goes with one statement.
+/// One statement creates all game metrics and one drops them. In between, the metrics match the imported purchases.
 #[test]
 fn game_metrics_are_made_and_dropped_with_one_statement() {
-    let dir = tempfile::tempdir().expect("folder");
+    let dir = tempfile::tempdir().expect("directory");
     let things = ["knife", "helmet", "shield", "sword", "gauntlets"];
     let bought = [
         ("cox", [8, 20, 6, 3, 1]),
@@ -73,7 +71,7 @@ fn game_metrics_are_made_and_dropped_with_one_statement() {
     let server = served(dir.path(), &events);
     let kinds = things.map(|thing| format!("{thing} purchased")).join(", ");
     let create = format!("CREATE GAME METRICS WITH (purchase = '{kinds}', item = 'event_type', price = 'price')");
-    // Asked again it changes nothing.
+    // Repeating the statement changes nothing.
     for _ in 0..2 {
         ask(&server, &create);
         let most = cells(&server, "SELECT item, purchases FROM item_sales ORDER BY purchases DESC LIMIT 3");
@@ -105,7 +103,7 @@ fn game_metrics_are_made_and_dropped_with_one_statement() {
     assert!(views.iter().any(|view| view[0] == "big") && views.iter().any(|view| view[0] == "retention"), "{views:?}");
 
     refused(&server, "DROP GAME METRICS", &["player_revenue", "big"]);
-    // Nothing of them went.
+    // The rejected statement dropped none of the metrics.
     assert_eq!(cells(&server, "SELECT count(*) FROM retention"), [["1"]]);
     ask(&server, "DROP VIEW big, bigger");
     ask(
@@ -119,10 +117,10 @@ fn game_metrics_are_made_and_dropped_with_one_statement() {
     assert!(server.stop().success());
 }
 
-/// `AS OF` shows events and state as they were, and says so where there is no past.
+/// `AS OF` returns past events and state, and fails with a clear error on tables that have no history.
 #[test]
 fn the_past_is_asked_with_as_of() {
-    let dir = tempfile::tempdir().expect("folder");
+    let dir = tempfile::tempdir().expect("directory");
     let server = served(dir.path(), "{\"player_id\":\"ann\",\"ts_ms\":1000,\"event_type\":\"login\"}\n");
     ask(
         &server,
@@ -150,17 +148,17 @@ fn the_past_is_asked_with_as_of() {
     }
     assert_eq!(cells(&server, "SELECT count(*) FROM events AS OF '-1 day'"), [["0"]]);
     refused(&server, "SELECT * FROM days AS OF '-1 minute'", &["days", "AS OF is not supported"]);
-    // What names a function of Postgres lists all tables.
+    // A query that calls a Postgres compatibility function makes the planner list all tables, including the rollup.
     assert_eq!(cells(&server, "SELECT to_char(max(event_time), 'YYYY') FROM events AS OF '-1 day'"), [[""]]);
     refused(&server, "SHOW ROLLUPS AS OF '-1 minute'", &["rollups"]);
     refused(&server, "SELECT 1 AS OF 'yesterday'", &["yesterday"]);
     assert!(server.stop().success());
 }
 
-/// Many ask the same at once, and may get one answer: each sees what was acknowledged before.
+/// Identical concurrent queries may share a result, but each sees all writes that were acknowledged before it began.
 #[test]
 fn everybody_who_asks_the_same_sees_what_came_before() {
-    let dir = tempfile::tempdir().expect("folder");
+    let dir = tempfile::tempdir().expect("directory");
     let server = served(dir.path(), "{\"player_id\":\"ann\",\"ts_ms\":1000,\"event_type\":\"login\"}\n");
     let acknowledged = AtomicU64::new(1);
     std::thread::scope(|threads| {
@@ -180,11 +178,11 @@ fn everybody_who_asks_the_same_sees_what_came_before() {
     assert!(server.stop().success());
 }
 
-/// A rollup gets more aggregates: their columns are there at once, for all that was stored before too, and once they are filled it may
-/// get others.
+/// Columns added by `ALTER ROLLUP` are readable immediately and include earlier events. The rollup can be altered again
+/// once the backfill completes.
 #[test]
 fn a_rollup_gets_more_aggregates() {
-    let dir = tempfile::tempdir().expect("folder");
+    let dir = tempfile::tempdir().expect("directory");
     let mut events = String::new();
     for at in 0..100 {
         writeln!(events, r#"{{"player_id":"p{}","ts_ms":{},"event_type":"buy","price":{at}}}"#, at % 7, at * 1_000)
@@ -224,11 +222,11 @@ fn a_rollup_gets_more_aggregates() {
     assert!(server.stop().success());
 }
 
-/// A page that watches a rollup gets its buckets, and the one that changes when an event comes; so does who watches it with the
-/// command line.
+/// An HTTP event stream and `galoo rollup watch` both receive the existing buckets, then each bucket that an event
+/// changes.
 #[test]
 fn a_rollup_is_watched_as_it_changes() {
-    let dir = tempfile::tempdir().expect("folder");
+    let dir = tempfile::tempdir().expect("directory");
     let server = served(dir.path(), "{\"player_id\":\"ann\",\"ts_ms\":1000,\"event_type\":\"login\"}\n");
     ask(
         &server,
@@ -271,7 +269,7 @@ fn a_rollup_is_watched_as_it_changes() {
         let told = support::get(server.http(), &format!("/games/g/rollups/{path}"));
         assert!(told.starts_with(&format!("HTTP/1.1 {answer}")), "{told}");
     }
-    // Both end with the server, which does not wait for them.
+    // The server stops without waiting for the watchers, and both streams end.
     assert!(server.stop().success());
     assert_eq!(lines.find(|line| line.starts_with("data: ")), None);
     watching.wait().expect("ends");
@@ -279,7 +277,7 @@ fn a_rollup_is_watched_as_it_changes() {
 
 #[test]
 fn the_system_tells_of_properties_late_events_pruned_shards_and_slow_queries() {
-    let dir = tempfile::tempdir().expect("folder");
+    let dir = tempfile::tempdir().expect("directory");
     let ann = r#"{"player_id":"ann","ts_ms":864000000,"event_type":"buy","price":4}"#;
     let server = served(dir.path(), &format!("{ann}\n"));
     ask(&server, "CREATE ROLLUP r AS SELECT time_bucket('1 hour', event_time), count(*) FROM events GROUP BY 1");
@@ -311,10 +309,10 @@ fn the_system_tells_of_properties_late_events_pruned_shards_and_slow_queries() {
     assert!(server.stop().success());
 }
 
-/// What queries may take is configured, and what they ask for beyond it is refused with the limit.
+/// The configured query limits are enforced, and the error names the limit.
 #[test]
 fn queries_have_limits() {
-    let dir = tempfile::tempdir().expect("folder");
+    let dir = tempfile::tempdir().expect("directory");
     let config = dir.path().join("config.toml");
     fs::write(&config, "[query]\nrows_max = 3\ntimeout_ms = 300\nrunning_max = 1\n").expect("writes");
     let server = Server::start(&dir.path().join("data"), &["--config", &config.display().to_string()]);
@@ -327,7 +325,7 @@ fn queries_have_limits() {
     let rows =
         cells(&server, "COPY (SELECT value, NULL AS b FROM generate_series(1, 4)) TO STDOUT (FORMAT csv, HEADER)");
     assert_eq!(rows, [["value,b\n1,\n2,\n3,\n4,"]]);
-    // One that is read slowly keeps its place.
+    // A query whose client reads slowly keeps its slot under `query.running_max`.
     support::done(async {
         let address = server.pg();
         let mut config = tokio_postgres::Config::new();
@@ -351,16 +349,17 @@ fn queries_have_limits() {
     assert!(server.stop().success());
 }
 
-/// A sort and an aggregate that do not fit a query's memory are answered by way of the disk: without room there they are refused.
+/// A sort or an aggregation that exceeds the query's memory limit spills to disk. It fails if the spill limit is too
+/// low.
 #[test]
 fn what_does_not_fit_in_memory_spills_to_disk() {
-    // Each number below two million once, out of order.
+    // A permutation of the integers below two million.
     let numbers = "(SELECT value * 7919 % 2000000 AS n FROM generate_series(1, 2000000)) AS numbers";
     let sorted = format!("SELECT n, row_number() OVER (ORDER BY n) AS place FROM {numbers}");
     let sorted = format!("SELECT count(*) FROM ({sorted}) AS sorted WHERE place = n + 1");
     let grouped = format!("SELECT count(*) AS times, sum(n) AS total FROM {numbers} GROUP BY n % 1000000");
     let grouped = format!("SELECT count(*), min(times), max(times), sum(total) FROM ({grouped}) AS grouped");
-    let dir = tempfile::tempdir().expect("folder");
+    let dir = tempfile::tempdir().expect("directory");
     let start = |name: &str, spill_bytes: u64| {
         let config = dir.path().join("config.toml");
         fs::write(&config, format!("[query]\nmemory_bytes_each = 16777216\nspill_bytes = {spill_bytes}\n"))
@@ -378,10 +377,10 @@ fn what_does_not_fit_in_memory_spills_to_disk() {
     refused(&cramped, &grouped, &["query.spill_bytes"]);
 }
 
-/// `->` gives JSON and `->>` text, null where there is nothing; of events in chunks as of those in segments.
+/// `->` returns JSON and `->>` returns text, or null if the path is missing. Chunks and segments give the same results.
 #[test]
 fn arrows_reach_into_nested_properties() {
-    let dir = tempfile::tempdir().expect("folder");
+    let dir = tempfile::tempdir().expect("directory");
     let ann = r#"{"player_id":"ann","ts_ms":1,"event_type":"loot","bag":{"gold":4,"items":[{"name":"axe"}]}}"#;
     let bob = r#"{"player_id":"bob","ts_ms":2,"event_type":"loot","bag":{"gold":7}}"#;
     let server = served(dir.path(), &format!("{ann}\n{bob}\n"));
@@ -402,7 +401,7 @@ fn arrows_reach_into_nested_properties() {
 
 #[test]
 fn a_report_answers_the_questions_of_a_file() {
-    let dir = tempfile::tempdir().expect("folder");
+    let dir = tempfile::tempdir().expect("directory");
     let server = served(dir.path(), "{\"player_id\":\"a,b\",\"ts_ms\":1000,\"event_type\":\"login\",\"level\":3}\n");
     let questions = dir.path().join("levels.sql");
     let text = "-- Who is how far\nSELECT player_id, level FROM events;\n-- By day\nSELECT date_trunc('day', event_time) AS day, count(*) AS n FROM events GROUP BY 1;\n-- the end\n";

@@ -1,10 +1,12 @@
-//! Galoo answers the questions of the shared data sets, and of one generated here, as DuckDB does.
+//! Compares Galoo's query results with DuckDB's on the shared data sets and on a generated one.
 //!
-//! It guards two promises on real, untidy events: SQL through psql is exact, and an import that is run again stores nothing.
-//! The questions and DuckDB's answers are in `*.answers.json`; `answers/queries.sql` asks them in Galoo's SQL.
+//! The tests check two properties on realistic, irregular events: SQL through psql is exact, and a repeated import
+//! stores nothing. `*.answers.json` contains the queries and DuckDB's results. `answers/queries.sql` translates the
+//! queries to Galoo's SQL.
 //!
-//! - `GALOO_SHARED` names the folder shared/ (see [`support::shared_data`]).
-//! - `GALOO_PYTHON` names a Python that has duckdb; `GALOO_SEED` makes another generated set.
+//! - `GALOO_SHARED` is the directory of the shared data sets (see [`support::shared_data`]).
+//! - `GALOO_PYTHON` is a Python interpreter that has duckdb.
+//! - `GALOO_SEED` selects another generated data set.
 
 use std::{collections::BTreeMap, env, fs, path::Path, process::Command, time::Duration};
 
@@ -13,14 +15,14 @@ use serde_json::{Map, Value};
 
 use crate::support::{self, Row, done};
 
-/// Galoo's SQL for each entry; its head says how it is laid out.
+/// Galoo's SQL for each entry of the expected results. The file's header describes its layout.
 const QUERIES: &str = include_str!("../answers/queries.sql");
-/// The same of those that the game metrics answer.
+/// Alternative queries for the entries that can be computed from the game metrics.
 const METRICS: &str = include_str!("../answers/metrics.sql");
 const GENERATOR: &str = concat!(env!("CARGO_MANIFEST_DIR"), "/tests/answers/generate.py");
-/// The generator needs seconds.
+/// The generator normally finishes within seconds.
 const GENERATOR_WAIT_MAX: Duration = Duration::from_secs(300);
-/// Two engines add floats in different orders.
+/// The tolerance for floats, because the two engines sum them in different orders.
 const FLOAT_ERROR_RELATIVE_MAX: f64 = 1e-9;
 
 #[test]
@@ -29,7 +31,7 @@ fn sc2_answers() {
     shared_answers("sc2_answers", "sc2", 1);
 }
 
-/// Loaded through one of three nodes, asked through another.
+/// Imports through one of three nodes and queries through another.
 #[test]
 #[ignore = "full tier: real data set"]
 fn sc2_answers_of_three_nodes() {
@@ -47,7 +49,7 @@ fn generated_answers() {
     let python = env::var("GALOO_PYTHON").unwrap_or_else(|_| "python3".to_owned());
     let (seed, count) = (tier::seed(20_240_229), tier::pick(10_000, 60_000));
     if Command::new(&python).args(["-c", "import duckdb"]).output().is_ok_and(|output| output.status.success()) {
-        let dir = tempfile::tempdir().expect("a temporary folder");
+        let dir = tempfile::tempdir().expect("a temporary directory");
         let mut command = Command::new(&python);
         command.arg(GENERATOR).arg(dir.path()).arg(seed.to_string()).arg(count.to_string());
         let output = support::output(command.into(), GENERATOR_WAIT_MAX);
@@ -62,7 +64,7 @@ fn generated_answers() {
     }
 }
 
-/// Checks a data set of the folder shared/data, where there is one.
+/// Checks a shared data set, or skips the test if the shared data is missing.
 fn shared_answers(test: &str, game: &str, nodes: usize) {
     match support::shared_data() {
         Some(data) => {
@@ -73,14 +75,14 @@ fn shared_answers(test: &str, game: &str, nodes: usize) {
     }
 }
 
-/// Imports `events` twice into a cluster of its own and compares its answers with those in the file `answers`.
+/// Imports `events` twice into a new cluster and compares its query results with those in the file `answers`.
 ///
-/// The first node is given the events, the last one is asked.
+/// The import goes to the first node and the queries go to the last.
 fn check(game: &str, events: &Path, answers: &Path, nodes: usize) {
     let text = fs::read_to_string(answers).unwrap_or_else(|error| panic!("cannot read {}: {error}", answers.display()));
     let answers: Map<String, Value> = serde_json::from_str(&text).expect("the answers are a JSON object");
     let count = answers["events"]["rows"][0][0].as_u64().expect("the entry 'events' holds their count");
-    let dir = tempfile::tempdir().expect("a temporary folder");
+    let dir = tempfile::tempdir().expect("a temporary directory");
     let mut cluster = support::cluster(dir.path(), nodes);
     done(cluster.form());
     let (loaded, asked) = (cluster.grpc(0), cluster.nodes()[nodes - 1].pg.port());
@@ -121,7 +123,7 @@ fn import(address: &str, game: &str, events: &Path) -> Value {
     serde_json::from_str(&printed[start..]).unwrap_or_else(|error| panic!("no JSON object ends '{printed}': {error}"))
 }
 
-/// Reads a file of translations: each starts with a line `-- name: NAME`.
+/// Parses a file of translated queries. Each query starts with a line `-- name: NAME`.
 fn translations(text: &str) -> BTreeMap<&str, &str> {
     let mut found = BTreeMap::new();
     for part in text.split("-- name: ").skip(1) {
@@ -131,16 +133,16 @@ fn translations(text: &str) -> BTreeMap<&str, &str> {
     found
 }
 
-/// One query and the rows that answer it.
+/// A query and its expected rows.
 struct QueryCase<'a> {
-    /// The name of its translation.
+    /// The name of the translated query.
     name: String,
-    /// What stands in the translation for `$NAME`, as SQL.
+    /// The SQL text that replaces each `$NAME` placeholder in the query.
     parameters: Vec<(&'static str, String)>,
     rows: Vec<&'a [Value]>,
 }
 
-/// Returns the queries that an entry of the answers stands for: one, or two for a player's time range.
+/// Returns the queries for an entry of the expected results: two for a player's time range, otherwise one.
 fn questions<'a>(name: &str, entry: &'a Value) -> Vec<QueryCase<'a>> {
     let rows = |key: &str| -> Vec<&'a [Value]> {
         let rows = entry[key].as_array().unwrap_or_else(|| panic!("entry '{name}' has no {key}"));
@@ -152,7 +154,7 @@ fn questions<'a>(name: &str, entry: &'a Value) -> Vec<QueryCase<'a>> {
     let Some(player) = entry["player_id"].as_str() else {
         return vec![QueryCase { name: name.to_owned(), parameters: Vec::new(), rows: rows("rows") }];
     };
-    // The player comes last, so that nothing is put into its name.
+    // The player is substituted last, so that a placeholder inside its id is not replaced.
     let parameters = vec![
         ("$from_ms", entry["from_ms"].to_string()),
         ("$to_ms", entry["to_ms"].to_string()),
@@ -169,7 +171,7 @@ fn questions<'a>(name: &str, entry: &'a Value) -> Vec<QueryCase<'a>> {
 }
 
 impl QueryCase<'_> {
-    /// Asks the query and says what is wrong with the answer.
+    /// Runs the query. The error describes how the result differs from the expected rows.
     fn check(
         &self,
         translations: &BTreeMap<&str, &str>,
@@ -196,7 +198,8 @@ fn same_row(row: &Row, expected: &[Value]) -> bool {
     row.len() == expected.len() && row.iter().zip(expected).all(|(cell, value)| same_cell(cell.as_deref(), value))
 }
 
-/// Whether psql's text says the value: floats nearly, all else exactly. An integer must be printed as one.
+/// Returns whether a cell printed by psql matches the expected value. Floats are compared with a tolerance and all
+/// other values exactly. An integer must be printed as an integer.
 fn same_cell(cell: Option<&str>, expected: &Value) -> bool {
     match (cell, expected) {
         (None, Value::Null) => true,

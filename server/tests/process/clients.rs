@@ -1,10 +1,14 @@
-//! The clients that analysts have work with a node: real ones, each as its users run it.
+//! Runs real third-party clients against a node, the way their users run them.
 //!
-//! `clients/clients.py` says what each does. Beside it are the queries that Grafana, Metabase, DBeaver and the JDBC driver send to find their way
-//! around a database: a tool whose query fails shows no table at all.
+//! `clients/clients.py` defines each client's checks. The SQL files next to it contain the catalog queries that
+//! Grafana, Metabase, DBeaver and the JDBC driver send. If one of these queries fails, the tool shows no tables.
 //!
-//! `GALOO_PYTHON` names a Python that has the clients, `GALOO_WEED` the program of SeaweedFS, an object store as S3, and `GALOO_ICEBERG_JAR`
-//! what Spark needs to read Iceberg. In CI a test fails without them, but for those that `GALOO_UNAVAILABLE` names: `.ci/setup` could not get them.
+//! - `GALOO_PYTHON` is a Python interpreter that has the client libraries.
+//! - `GALOO_WEED` is the executable of SeaweedFS, an S3-compatible object store.
+//! - `GALOO_ICEBERG_JAR` is the Iceberg runtime for Spark.
+//!
+//! In CI, a missing dependency fails the test, unless `.ci/setup` could not install it and lists it in
+//! `GALOO_UNAVAILABLE`.
 
 use std::{
     env,
@@ -26,7 +30,7 @@ const COPIES: &str = concat!(env!("CARGO_MANIFEST_DIR"), "/tests/clients/copies.
 const PUBLISHED: &str = concat!(env!("CARGO_MANIFEST_DIR"), "/tests/clients/published.py");
 const WAIT_MAX: Duration = Duration::from_secs(120);
 
-/// The Python that has what a test needs; without it the test is skipped, but not in CI.
+/// Returns the Python interpreter if it can run the code `needed`. Otherwise skips the test, or fails it in CI.
 fn python_that_can(test: &str, needed: &str) -> Option<String> {
     let python = env::var("GALOO_PYTHON").unwrap_or_else(|_| "python3".to_owned());
     if Command::new(&python).args(["-c", needed]).output().is_ok_and(|output| output.status.success()) {
@@ -37,7 +41,8 @@ fn python_that_can(test: &str, needed: &str) -> Option<String> {
     None
 }
 
-/// Says that a test goes without a program. In CI that is a failure, unless the setup has said that it could not get it.
+/// Reports that a test is skipped because a program is missing. Fails in CI, unless `GALOO_UNAVAILABLE` lists the
+/// program.
 fn skip_without(test: &str, program: &str, variable: &str) {
     let unavailable = env::var("GALOO_UNAVAILABLE").unwrap_or_default();
     let is_excused = unavailable.split_whitespace().any(|name| name == program);
@@ -45,7 +50,7 @@ fn skip_without(test: &str, program: &str, variable: &str) {
     support::skipped(test, &format!("no {program} ({variable})"));
 }
 
-/// Runs a script to its end, and shows what it tells.
+/// Runs a script that must succeed and prints its output.
 fn run(command: Command) {
     let output = support::output(command.into(), WAIT_MAX);
     let (told, failed) = (String::from_utf8_lossy(&output.stdout), String::from_utf8_lossy(&output.stderr));
@@ -57,11 +62,11 @@ fn run(command: Command) {
 fn clients_work_as_with_the_servers_that_they_are_made_for() {
     let needed = "import adbc_driver_flightsql, duckdb, pandas, psycopg, pyarrow, sqlalchemy";
     let Some(python) = python_that_can("clients", needed) else { return };
-    let dir = tempfile::tempdir().expect("a temporary folder");
+    let dir = tempfile::tempdir().expect("a temporary directory");
     let server = support::Server::start(&dir.path().join("data"), &[]);
     let events = dir.path().join("events.ndjson");
     let lines = (0..200).fold(String::new(), |mut lines, i| {
-        // 2026-05-01 and on, ten minutes apart.
+        // One event every ten minutes from 2026-05-01.
         let (time, player) = (1_777_593_600_000_i64 + i * 600_000, i / 2 % 10);
         let (kind, price) = if i % 2 == 0 { ("login", "") } else { ("buy", r#","price":1.5"#) };
         let _ = writeln!(lines, r#"{{"player_id":"p{player}","event_time":{time},"event_type":"{kind}"{price}}}"#);
@@ -77,16 +82,17 @@ fn clients_work_as_with_the_servers_that_they_are_made_for() {
     run(command);
 }
 
-/// A query is copied to a folder by day in each format, each row once, also by a statement that goes on where one was stopped.
+/// `COPY` exports each row exactly once to a directory partitioned by day, in every format, even if the export is
+/// interrupted and resumed.
 #[test]
 fn copies_go_to_a_folder_and_are_resumed() {
     let test = "copies_go_to_a_folder_and_are_resumed";
     let Some(python) = python_that_can(test, "import duckdb, psycopg") else { return };
-    let dir = tempfile::tempdir().expect("a temporary folder");
+    let dir = tempfile::tempdir().expect("a temporary directory");
     let (data, events) = (dir.path().join("data"), dir.path().join("events.ndjson"));
     let server = support::Server::start(&data, &[]);
     let lines = (0..60_i64).fold(String::new(), |mut lines, i| {
-        // 2026-05-01 and on, an hour apart.
+        // One event per hour from 2026-05-01.
         let (time, player) = (1_777_593_600_000 + i * 3_600_000, i % 7);
         let rest = r#""event_type":"buy","note":"a, \"b\"\nc""#;
         let _ = writeln!(lines, r#"{{"player_id":"p{player}","event_time":{time},"price":{i},{rest}}}"#);
@@ -101,8 +107,8 @@ fn copies_go_to_a_folder_and_are_resumed() {
     run(command);
 }
 
-/// A query is copied to an object store by day, once; what it says of itself is what can be read there. Events are published there
-/// unasked, again and again, each once.
+/// `COPY` exports a query to an object store once, partitioned by day, and its manifest matches the files. Periodic
+/// Iceberg publishing to the same store adds each event exactly once.
 #[test]
 #[ignore = "full tier: needs SeaweedFS"]
 fn copies_and_tables_go_to_an_object_store() {
@@ -111,7 +117,7 @@ fn copies_and_tables_go_to_an_object_store() {
     if !Command::new(&weed).arg("version").output().is_ok_and(|output| output.status.success()) {
         return skip_without(test, "seaweedfs", "GALOO_WEED");
     }
-    let dir = tempfile::tempdir().expect("a temporary folder");
+    let dir = tempfile::tempdir().expect("a temporary directory");
     let (data, keys) = (dir.path().join("objects"), dir.path().join("s3.json"));
     fs::create_dir(&data).expect("made");
     let identity =
@@ -128,7 +134,7 @@ fn copies_and_tables_go_to_an_object_store() {
     let log = dir.path().join("weed.log");
     let store = support::done(async { galoo_harness::Process::start(command, &log) });
     let (files, objects) = (ports[4], ports[6]);
-    // A folder there is a bucket.
+    // A directory below the filer's `/buckets` is an S3 bucket.
     let bucket = || {
         let mut stream = TcpStream::connect(files).ok()?;
         write!(stream, "POST /buckets/games/ HTTP/1.0\r\nContent-Length: 0\r\n\r\n").ok()?;
@@ -176,7 +182,8 @@ fn copies_and_tables_go_to_an_object_store() {
     published(&["ann", "ann", "bob", "cid"]);
 }
 
-/// A game's events as an Iceberg table: each is in it once, however often it is published, over a split, and when a column gets a wider type.
+/// An Iceberg table contains each event exactly once after repeated publishing, a shard split and a column type
+/// widening.
 #[test]
 fn events_are_published_as_an_iceberg_table() {
     publish_iceberg_table("events_are_published_as_an_iceberg_table", None);
@@ -195,7 +202,7 @@ fn spark_reads_a_published_iceberg_table() {
 /// Publishes a table three times and checks each version with pyiceberg. With `jar`, Spark also checks the last one.
 fn publish_iceberg_table(test: &str, jar: Option<&str>) {
     let Some(python) = python_that_can(test, "import psycopg, pyiceberg") else { return };
-    let dir = tempfile::tempdir().expect("a temporary folder");
+    let dir = tempfile::tempdir().expect("a temporary directory");
     let data = dir.path().join("data");
     let server = support::Server::start(&data, &[]);
     let (grpc, pg) = (server.grpc().to_string(), server.pg().port());
@@ -207,7 +214,7 @@ fn publish_iceberg_table(test: &str, jar: Option<&str>) {
     let import = |name: &str, events: std::ops::Range<i64>, properties: &dyn Fn(i64) -> String| {
         let path = dir.path().join(name);
         let lines = events.fold(String::new(), |mut lines, i| {
-            // 2026-05-01 and on, an hour apart.
+            // One event per hour from 2026-05-01.
             let (time, player, properties) = (1_777_593_600_000 + i * 3_600_000, i % 7, properties(i));
             let _ =
                 writeln!(lines, r#"{{"player_id":"p{player}","event_time":{time},"event_type":"buy"{properties}}}"#);

@@ -1,7 +1,12 @@
-//! Real nodes: a cluster is formed whoever crashes meanwhile ([`bootstrap`]), survives `kill -9` of any of its nodes under
-//! load without loss or double and answers the same from every node ([`durability`]), finds what is elsewhere: nodes
-//! that move, and games that not every node holds ([`routing`]); nodes come and go ([`members`]), as shards do ([`splits`]),
-//! one that is damaged is replaced ([`corruption`]), and what is asked of several is answered whole or not at all ([`queries`]).
+//! Tests of clusters of real `galoo server` processes, and their shared fixture.
+//!
+//! - [`bootstrap`]: a cluster forms even if nodes crash during bootstrap.
+//! - [`durability`]: `kill -9` under load loses and duplicates nothing, and all nodes return the same results.
+//! - [`routing`]: requests reach nodes that changed address and shards that are stored on other nodes.
+//! - [`members`]: nodes join and leave, and replicas move.
+//! - [`splits`] and [`merges`]: shards split and merge under load.
+//! - [`corruption`]: a node with a corrupt engine is replaced.
+//! - [`queries`]: a distributed query returns a complete result or an error.
 
 mod bootstrap;
 mod corruption;
@@ -23,20 +28,20 @@ use serde_json::Value;
 
 use crate::support::{self, done};
 
-/// Elections take a second or two, an import of so few lines as long.
+/// The timeout of every wait. An election or one of the small imports takes a second or two.
 const WAIT_MAX: Duration = Duration::from_secs(120);
-/// A short log and history and small chunks, so that a short test needs snapshots and goes through every tier. Nothing moves but
-/// what the test moves.
+/// A short log, short history and small chunks, so that a short test triggers snapshots and uses every storage tier.
+/// The balancer is off, so only the test moves replicas.
 const CONFIG: &str = "[cluster]\nbalance = false\n[storage]\nseal_bytes = 65536\nsegment_bytes_min = 65536\n\
                       segment_bytes_max = 262144\nlog_bytes = 1048576\nhistory_ms = 1000\n";
 
-/// What a command line printed as JSON; the error is its exit code and what it said.
+/// The JSON output of a CLI command, or its exit code and standard error.
 type CliResult = Result<Value, (Option<i32>, String)>;
 
-/// A test's nodes, by their places from 0.
+/// The nodes of a test, indexed from 0.
 struct Nodes {
     cluster: Cluster,
-    /// Last, so that it goes after the processes.
+    /// Declared last, so that the directory is removed after the processes are killed.
     dir: tempfile::TempDir,
 }
 
@@ -55,74 +60,74 @@ impl DerefMut for Nodes {
 }
 
 impl Nodes {
-    /// Chooses folders and ports; starts nothing.
+    /// Chooses data directories and ports without starting any node.
     fn new(count: usize) -> Self {
         Self::with_config(count, CONFIG)
     }
 
     fn with_config(count: usize, text: &str) -> Self {
-        let dir = tempfile::tempdir().expect("folder");
+        let dir = tempfile::tempdir().expect("directory");
         let config = dir.path().join("galoo.toml");
         fs::write(&config, text).expect("writes");
         let arguments = ["--config", config.to_str().expect("UTF-8")];
         Self { cluster: support::cluster(dir.path(), count).with_arguments(&arguments), dir }
     }
 
-    /// Starts nodes and makes them a cluster.
+    /// Starts nodes and bootstraps a cluster from them.
     fn formed(count: usize) -> Self {
         let mut nodes = Self::new(count);
         done(nodes.form());
         nodes
     }
 
-    /// Starts a node, and waits for nothing.
+    /// Starts a node without waiting until it is ready.
     fn launch(&mut self, node: usize) {
         done(async { self.cluster.launch(node) });
     }
 
-    /// Starts a node that is to join these.
+    /// Starts a node with `join` as its `--join` list.
     fn launch_to_join(&mut self, node: usize, join: &str) {
         done(async { self.cluster.launch_to_join(node, join) });
     }
 
-    /// Starts all nodes as nobody's, and returns when they wait for a cluster.
+    /// Starts all nodes uninitialized and returns once they are waiting for bootstrap.
     fn wait_for_cluster(&mut self) {
         (0..self.count()).for_each(|node| self.launch(node));
         let waits = |node| status(&self.grpc(node))["node_id"] == 0;
         wait_until("the nodes wait", || (0..self.count()).all(waits).then_some(()));
     }
 
-    /// Returns when all nodes serve.
+    /// Waits until all nodes are ready.
     fn all_ready(&mut self) {
         (0..self.count()).for_each(|node| done(self.ready(node)));
     }
 
-    /// Kills a node as `kill -9` does.
+    /// Kills a node with SIGKILL.
     fn kill9(&mut self, node: usize) {
         done(self.kill(&[node]));
     }
 
-    /// Starts a node that was killed, and returns when it serves.
+    /// Restarts a stopped or killed node and waits until it is ready.
     fn restart(&mut self, node: usize) {
         done(self.start_again(&[node]));
     }
 
-    /// Where every node speaks gRPC.
+    /// Returns the gRPC address of every node.
     fn addrs(&self) -> Vec<String> {
         (0..self.count()).map(|node| self.grpc(node)).collect()
     }
 
-    /// A node's port of the Postgres protocol.
+    /// Returns a node's Postgres port.
     fn pg(&self, node: usize) -> u16 {
         self.nodes()[node].pg.port()
     }
 
-    /// What a node wrote to its log.
+    /// Returns a node's log output.
     fn log(&self, node: usize) -> String {
         fs::read_to_string(&self.nodes()[node].log).expect("its log")
     }
 
-    /// How many events a game has, as a node answers SQL.
+    /// Counts a game's events with a SQL query on the given node.
     fn events(&self, node: usize, game: &str) -> Result<String, String> {
         let rows = support::psql(self.pg(node), game, "select count(*) from events")?;
         Ok(rows[0][0].clone().unwrap_or_default())
@@ -139,7 +144,7 @@ fn wait_until<T>(what: &str, mut done: impl FnMut() -> Option<T>) -> T {
     }
 }
 
-/// Runs the command line.
+/// Runs a CLI command with `--json`.
 fn galoo(arguments: &[&str]) -> CliResult {
     let output = support::galoo(&[arguments, &["--json"]].concat());
     if !output.status.success() {
@@ -156,12 +161,12 @@ fn status(addr: &str) -> Value {
     galoo(&["status", "--addr", addr]).unwrap_or_default()
 }
 
-/// Rows of a part of a status.
+/// Returns the rows of one section of `galoo status`.
 fn rows<'s>(status: &'s Value, part: &str) -> impl Iterator<Item = &'s Value> {
     status[part].as_array().into_iter().flatten()
 }
 
-/// The node (from 0) that leads a game's first shard.
+/// Returns the index of the node that leads a game's first shard, waiting for an election if necessary.
 fn leader_of(game: &str, addr: &str) -> usize {
     wait_until("the game has a leader", || {
         let status = status(addr);

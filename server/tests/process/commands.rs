@@ -1,5 +1,4 @@
-//! The command line as shells and scripts use it: its output is piped to who reads none or a part of it, SQL comes from a
-//! pipe, and programs read what `--json` prints.
+//! The CLI as shells and scripts use it: closed output pipes, SQL on standard input and `--json` output.
 
 use std::{
     collections::BTreeMap,
@@ -19,7 +18,7 @@ fn galoo(server: &Server, arguments: &[&str]) -> Command {
     command
 }
 
-/// A pipe whose reader is gone.
+/// Returns the write end of a pipe whose read end is closed.
 fn unread() -> PipeWriter {
     let (_, writer) = std::io::pipe().expect("a pipe");
     writer
@@ -41,7 +40,7 @@ fn served(dir: &tempfile::TempDir) -> Server {
 
 #[test]
 fn a_command_whose_reader_is_gone_ends_quietly() {
-    let dir = tempfile::tempdir().expect("folder");
+    let dir = tempfile::tempdir().expect("directory");
     let server = served(&dir);
     for arguments in [
         ["status"].as_slice(),
@@ -66,7 +65,7 @@ fn a_command_whose_reader_is_gone_ends_quietly() {
         let said = String::from_utf8_lossy(&output.stderr);
         assert_eq!((output.status.code(), said.as_ref()), (Some(0), ""), "{arguments:?}");
     }
-    // Nobody hears the reason either: the exit code stays what it is.
+    // The exit code is preserved even if the error message cannot be written.
     let refused = galoo(&server, &["game", "drop", "none"]).stdout(unread()).stderr(unread()).status().expect("runs");
     assert_eq!(refused.code(), Some(3));
     assert!(server.stop().success());
@@ -84,7 +83,7 @@ fn script(server: &Server, arguments: &[&str], text: &str) -> (Option<i32>, Stri
 
 #[test]
 fn a_script_runs_to_its_end_or_to_its_first_error() {
-    let dir = tempfile::tempdir().expect("folder");
+    let dir = tempfile::tempdir().expect("directory");
     let server = served(&dir);
     let (code, printed, said) = script(&server, &[], "select 40 + 1 as a;\nselect 40\n + 2 as b");
     assert_eq!(code, Some(0), "{said}");
@@ -101,7 +100,7 @@ fn a_script_runs_to_its_end_or_to_its_first_error() {
 
 #[test]
 fn json_rows_hold_numbers_booleans_and_nulls_in_the_order_of_their_columns() {
-    let dir = tempfile::tempdir().expect("folder");
+    let dir = tempfile::tempdir().expect("directory");
     let server = served(&dir);
     let text = "select 9007199254740993 as z, cast('1.5' as double precision) as f, true as b, null as n, ';' as a, \
                 cast('NaN' as double precision) as nan, cast('2.50' as numeric(10, 2)) as m;\n\
@@ -119,7 +118,7 @@ fn json_rows_hold_numbers_booleans_and_nulls_in_the_order_of_their_columns() {
 
 #[test]
 fn a_server_says_in_json_where_it_serves() {
-    let dir = tempfile::tempdir().expect("folder");
+    let dir = tempfile::tempdir().expect("directory");
     let any = "127.0.0.1:0";
     let mut command = support::binary().command(&["server", "--json", "--grpc", any, "--pg", any, "--http", any]);
     command.arg("--data-dir").arg(dir.path().join("data"));
@@ -145,7 +144,7 @@ fn printed(server: &Server, arguments: &[&str]) -> String {
 
 #[test]
 fn state_is_changed_under_conditions_and_read_as_it_was() {
-    let dir = tempfile::tempdir().expect("folder");
+    let dir = tempfile::tempdir().expect("directory");
     let server = served(&dir);
     let put = |rest: &[&str]| printed(&server, &[&["put", "--game", "g", "bob"], rest].concat()).trim().to_owned();
     let refused = |rest: &[&str], words: &str| {
@@ -194,7 +193,7 @@ fn state_is_changed_under_conditions_and_read_as_it_was() {
     assert!(server.stop().success());
 }
 
-/// Every file below a folder with its bytes, by name.
+/// Returns the contents of every file below a directory, by path.
 fn files(dir: &Path) -> BTreeMap<PathBuf, Vec<u8>> {
     let mut all = BTreeMap::new();
     for entry in fs::read_dir(dir).expect("lists") {
@@ -210,7 +209,7 @@ fn files(dir: &Path) -> BTreeMap<PathBuf, Vec<u8>> {
 
 #[test]
 fn the_folder_of_a_stopped_node_is_looked_into_and_left_alone() {
-    let dir = tempfile::tempdir().expect("folder");
+    let dir = tempfile::tempdir().expect("directory");
     let data = dir.path().join("data");
     let debug = |arguments: &[&str]| {
         let mut command = Command::new(env!("CARGO_BIN_EXE_galoo"));
@@ -279,10 +278,10 @@ fn the_folder_of_a_stopped_node_is_looked_into_and_left_alone() {
     assert!(told.contains("corrupt segment at offset 0") && told.contains(segment.to_str().expect("UTF-8")), "{told}");
 }
 
-/// An event's id stands for it, whichever command, file or client brings it, also after a crash; for the game's window.
+/// An event id deduplicates its event across commands, files and crashes, within the game's event id window.
 #[test]
 fn an_event_with_an_id_is_stored_once() {
-    let dir = tempfile::tempdir().expect("folder");
+    let dir = tempfile::tempdir().expect("directory");
     let data = dir.path().join("data");
     let server = Server::start(&data, &[]);
     printed(&server, &["game", "create", "g", "--shards", "3"]);
@@ -319,7 +318,7 @@ fn an_event_with_an_id_is_stored_once() {
     let told = alter("1s").output().expect("runs").stdout;
     let told: serde_json::Value = serde_json::from_slice(&told).expect("JSON");
     assert_eq!((&told["event_id_window_ms"], &told["events_retention_ms"]), (&1_000.into(), &0.into()));
-    // Its event was stored more than a second ago, or soon was.
+    // The id expires once its event has been stored for one second.
     let deadline = std::time::Instant::now() + std::time::Duration::from_secs(60);
     while append(&server, "ann", "a-0") == 0 {
         assert!(std::time::Instant::now() < deadline, "the id is known for longer than its window");
@@ -336,11 +335,11 @@ fn an_event_with_an_id_is_stored_once() {
     assert!(server.stop().success());
 }
 
-/// The catalog says what values there are; a declared type stays a column's, and what does not fit is null there, stays in
-/// its event, and is counted.
+/// The catalog counts the values of each property. A declaration fixes the column type: a value of another type reads
+/// as null, stays in its event and is counted as a mismatch.
 #[test]
 fn properties_are_listed_and_declared() {
-    let dir = tempfile::tempdir().expect("folder");
+    let dir = tempfile::tempdir().expect("directory");
     let server = Server::start(&dir.path().join("data"), &[]);
     printed(&server, &["game", "create", "g", "--shards", "2"]);
     let append = |player: &str, properties: &str| {
@@ -390,10 +389,10 @@ fn properties_are_listed_and_declared() {
     assert!(server.stop().success());
 }
 
-/// A family's kind says how `galoo put` takes what people type.
+/// A family's declared kind determines how `galoo put` parses a value.
 #[test]
 fn a_familys_kind_says_how_its_values_are_typed() {
-    let dir = tempfile::tempdir().expect("folder");
+    let dir = tempfile::tempdir().expect("directory");
     let server = served(&dir);
     for (kind, typed, value, wrong) in [
         ("any", "5", "5", None),
@@ -414,7 +413,7 @@ fn a_familys_kind_says_how_its_values_are_typed() {
         };
         let done = (Some(0), value.to_owned(), String::new());
         assert_eq!(put(&[typed]), done, "{kind}");
-        // What a value is compared with is of that kind, too.
+        // The value of a condition is parsed as the same kind.
         assert_eq!(put(&[typed, "--if-equals", typed]), done, "{kind}");
         let Some(wrong) = wrong else { continue };
         let (code, _, said) = put(&[wrong]);

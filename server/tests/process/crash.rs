@@ -1,5 +1,7 @@
-//! Kills processes with SIGKILL in the middle of an import: nothing acknowledged is lost and nothing is stored twice
-//! (P1, P3), whichever side dies, and what a shard holds is the same before and after (P5).
+//! Kills the server or the importer with SIGKILL during an import.
+//!
+//! No acknowledged event is lost (P1, durable) or stored twice (P3, exactly once), and each shard's checksum is the
+//! same before and after a crash (P5, replicas agree).
 
 use std::{
     fs,
@@ -11,15 +13,15 @@ use serde_json::Value;
 
 use crate::support::{self, Server, import, report};
 
-/// Small chunks and segments, so that a short test goes through every tier.
+/// Small chunks and segments, so that a short test uses every storage tier.
 const CONFIG: &str =
     "[storage]\nseal_bytes = 65536\nsegment_bytes_min = 65536\nsegment_bytes_max = 262144\nlog_bytes = 4194304\n";
-/// The last run of 1,000 lines is not full.
+/// Not a multiple of 1,000, so the import's last run of lines is incomplete.
 const LINES: u64 = 60_500;
-/// An import of so many lines takes seconds.
+/// The timeout of every wait. The import normally takes seconds.
 const WAIT_MAX: Duration = Duration::from_secs(60);
 
-/// Writes events of 500 players, some lines twice, times out of order: a function of `LINES`.
+/// Writes `lines` deterministic events of 500 players, with times out of order.
 fn write_events(path: &Path, lines: u64) {
     let mut state = 42u64;
     let mut next = |n: u64| {
@@ -46,7 +48,7 @@ fn stored(addr: &str) -> u64 {
     shards.iter().filter_map(|shard| shard["events"].as_u64()).sum()
 }
 
-/// Waits until the server holds so many events; the import is over long before the bound.
+/// Waits until the server has stored at least `events` events.
 fn wait_for(addr: &str, events: u64) {
     let since = Instant::now();
     while stored(addr) < events {
@@ -69,7 +71,7 @@ fn counts(server: &Server) -> Vec<support::Row> {
 
 #[test]
 fn an_import_survives_the_death_of_either_side() {
-    let dir = tempfile::tempdir().expect("folder");
+    let dir = tempfile::tempdir().expect("directory");
     let (data, events, config) =
         (dir.path().join("data"), dir.path().join("events.ndjson"), dir.path().join("galoo.toml"));
     write_events(&events, LINES);
@@ -78,7 +80,7 @@ fn an_import_survives_the_death_of_either_side() {
     let mut server = Server::start(&data, &config);
     let addr = server.grpc().to_string();
 
-    // The server dies twice under a running import, which goes on by itself.
+    // The server crashes twice during the import, which resumes automatically.
     let running = import(&addr, &events);
     for part in [4, 2] {
         wait_for(&addr, LINES / part);
@@ -90,7 +92,7 @@ fn an_import_survives_the_death_of_either_side() {
     let after = counts(&server);
     assert_eq!(after[0][0].as_deref(), Some(LINES.to_string().as_str()), "{first}");
 
-    // An independent count of the same file.
+    // Computes the expected sum directly from the file.
     let text = fs::read_to_string(&events).expect("reads");
     let gold: u64 = text
         .lines()
@@ -98,27 +100,28 @@ fn an_import_survives_the_death_of_either_side() {
         .sum();
     assert_eq!(after[0][2].as_deref(), Some(gold.to_string().as_str()));
 
-    // The same file again stores nothing; an importer that is killed and run again neither.
+    // Importing the file again stores nothing, even if the importer is killed and rerun.
     assert_eq!(report(import(&addr, &events))["events_stored"], 0);
     let mut killed = import(&addr, &events);
     killed.kill().expect("kills");
     killed.wait().expect("ends");
     assert_eq!(report(import(&addr, &events))["events_stored"], 0);
 
-    // An appended file goes on behind its last, incomplete run.
+    // After lines are appended to the file, the import resumes in its last, incomplete run.
     let more = LINES + 1_234;
     write_events(&events, more);
     assert_eq!(report(import(&addr, &events))["events_stored"], 1_234);
     let before = (counts(&server), checksums(&addr));
     assert_eq!(before.0[0][0].as_deref(), Some(more.to_string().as_str()));
 
-    // All tiers are the same after a crash, and after an orderly stop.
+    // The content of all tiers is unchanged after a crash and after a clean stop.
     server.kill9();
     let server = Server::start_at(&data, &addr, &config);
     assert_eq!((counts(&server), checksums(&addr)), before);
     assert!(server.stop().success());
 
-    // A log without its state, and a state without its log, are refused, and nothing of the other is removed.
+    // The node refuses to start with a log but no state, or with state but no log, and leaves the remaining data
+    // intact.
     for (lost, words) in [
         ("log", "`log` is missing or belongs to another node"),
         ("data", "`data` is missing or belongs to another node"),

@@ -1,5 +1,5 @@
-//! `galoo demo --once` proves its answers with a node killed on the way, from a simulated game and from a file, and leaves
-//! neither processes nor folders behind, also when nobody reads it to its end.
+//! `galoo demo --once` passes its checks despite a killed node, with simulated events and with a file. It leaves no
+//! processes or directories behind, even if its output is closed early.
 
 use std::{
     fs,
@@ -36,16 +36,16 @@ fn demo(directory: &Path, arguments: &[&str]) -> Value {
 
 #[test]
 fn a_simulated_game_is_loaded_through_an_outage_and_proved() {
-    let directory = tempfile::tempdir().expect("folder");
+    let directory = tempfile::tempdir().expect("directory");
     let report = demo(directory.path(), &["--events", &EVENTS.to_string()]);
     assert_eq!((&report["events"], &report["load"]["events"]), (&EVENTS.into(), &EVENTS.into()));
     assert!(report["state"].as_array().is_some_and(|cells| !cells.is_empty()));
-    assert_eq!(fs::read_dir(directory.path()).expect("lists").count(), 0, "folders are left");
+    assert_eq!(fs::read_dir(directory.path()).expect("lists").count(), 0, "directories are left");
 }
 
 #[test]
 fn a_file_is_imported_through_an_outage_and_proved() {
-    let directory = tempfile::tempdir().expect("folder");
+    let directory = tempfile::tempdir().expect("directory");
     let (nodes, file) = (directory.path().join("nodes"), directory.path().join("game.ndjson"));
     fs::create_dir(&nodes).expect("creates");
     let mut text = String::new();
@@ -57,19 +57,19 @@ fn a_file_is_imported_through_an_outage_and_proved() {
     fs::write(&file, text).expect("writes");
     let report = demo(&nodes, &["--data", file.to_str().expect("UTF-8")]);
     assert_eq!(report["events"], EVENTS);
-    assert_eq!(fs::read_dir(&nodes).expect("lists").count(), 0, "folders are left");
+    assert_eq!(fs::read_dir(&nodes).expect("lists").count(), 0, "directories are left");
 }
 
-/// As `galoo demo 2>&1 | head` does, a reader goes away while the nodes run.
+/// The reader closes the pipe while the nodes are running, as in `galoo demo 2>&1 | head`.
 #[test]
 fn a_demo_that_nobody_reads_any_more_leaves_nothing_behind() {
-    let directory = tempfile::tempdir().expect("folder");
+    let directory = tempfile::tempdir().expect("directory");
     let (reader, writer) = std::io::pipe().expect("a pipe");
     let mut command = Command::new(env!("CARGO_BIN_EXE_galoo"));
     command.args(["demo", "--once", "--events", &EVENTS.to_string(), "--dir"]).arg(directory.path());
     command.stdout(writer.try_clone().expect("a second end")).stderr(writer);
     let mut demo = command.spawn().expect("starts");
-    // It holds ends of the pipe, which must not keep this test reading.
+    // The command holds write ends of the pipe, which would prevent this test from seeing the end of the output.
     drop(command);
     let mut processes = Vec::new();
     for line in BufReader::new(reader).lines() {
@@ -82,12 +82,12 @@ fn a_demo_that_nobody_reads_any_more_leaves_nothing_behind() {
             processes.push(process.to_owned());
         }
     }
-    // Interrupted, as by Ctrl-C.
+    // The demo exits as it does on Ctrl-C.
     let ended = demo.wait().expect("ends");
     assert_eq!(ended.code(), Some(1), "{ended}");
     assert_eq!(processes.len(), 3);
     for process in processes {
         assert!(!Path::new("/proc").join(&process).exists(), "process {process} still runs");
     }
-    assert_eq!(fs::read_dir(directory.path()).expect("lists").count(), 0, "folders are left");
+    assert_eq!(fs::read_dir(directory.path()).expect("lists").count(), 0, "directories are left");
 }

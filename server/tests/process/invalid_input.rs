@@ -1,4 +1,5 @@
-//! Bad input through the command line and gRPC: a clear error, an exit code that is not 0, and nothing changed (P9).
+//! Invalid input through the CLI and gRPC gives a clear error and a nonzero exit code, and changes nothing (P9, clear
+//! errors). The module also tests full disks and corrupt import files.
 
 use std::{
     fs,
@@ -53,7 +54,7 @@ fn checksums(server: &Server) -> Vec<String> {
 
 #[test]
 fn bad_events_and_cells_are_refused_and_change_nothing() {
-    let dir = tempfile::tempdir().expect("folder");
+    let dir = tempfile::tempdir().expect("directory");
     let server = Server::start(&dir.path().join("data"), &[]);
     done(&server, &["game", "create", "g", "--shards", "3"]);
     done(&server, &["append", "--game", "g", "ann", "login"]);
@@ -113,17 +114,17 @@ fn bad_events_and_cells_are_refused_and_change_nothing() {
         let large = event(format!("{{\"a\":\"{}\"}}", "x".repeat(1 << 19)));
         let too_large = append(vec![large; 9]).await;
         assert!(too_large.contains("the limit is 4194304"), "{too_large}");
-        // One bad event refuses its whole batch.
+        // One invalid event causes its entire batch to be rejected.
         assert!(append(vec![event(String::new()), event("rubbish".into())]).await.contains("rubbish"));
     });
     assert_eq!(checksums(&server), before);
     assert!(server.stop().success());
 }
 
-/// What the command line refuses, a client of gRPC is refused with a code that it can tell apart.
+/// gRPC rejects the same input as the CLI, with status codes that a client can distinguish.
 #[test]
 fn bad_input_over_grpc_is_refused_and_changes_nothing() {
-    let dir = tempfile::tempdir().expect("folder");
+    let dir = tempfile::tempdir().expect("directory");
     let server = Server::start(&dir.path().join("data"), &[]);
     done(&server, &["game", "create", "g", "--shards", "3"]);
     done(&server, &["append", "--game", "g", "ann", "login"]);
@@ -191,7 +192,7 @@ fn bad_input_over_grpc_is_refused_and_changes_nothing() {
         let refused = admin.create_game(twice).await.expect_err("refused");
         assert!(refused.code() == Code::AlreadyExists && refused.message().contains("\"g\""), "{refused:?}");
 
-        // More than a message may hold, before anybody looks at its events.
+        // A request above the message size limit is rejected before its events are validated.
         let events = (0..9).map(|_| event("ann", 1, &large)).collect();
         let request = AppendRequest { game: "g".to_owned(), producer: None, events };
         let refused = data.append(request).await.expect_err("refused");
@@ -201,7 +202,7 @@ fn bad_input_over_grpc_is_refused_and_changes_nothing() {
             "{refused:?}"
         );
 
-        // What no string of Rust holds, sent as bytes.
+        // Invalid UTF-8 must be sent as bytes, because a Rust string cannot hold it.
         let mut raw = tonic::client::Grpc::new(channel);
         raw.ready().await.expect("connected");
         let events = vec![RawEvent { player_id: vec![b'a', 0xff], event_time_ms: 1, event_type: b"t".to_vec() }];
@@ -217,7 +218,7 @@ fn bad_input_over_grpc_is_refused_and_changes_nothing() {
     assert!(server.stop().success());
 }
 
-/// An `AppendRequest` whose player may be any bytes.
+/// An `AppendRequest` whose player ids can be arbitrary bytes.
 #[derive(Clone, PartialEq, prost::Message)]
 struct RawAppend {
     #[prost(string, tag = "1")]
@@ -240,10 +241,11 @@ fn login() -> Event {
     Event { player_id: "ann".to_owned(), event_time_ms: 1, event_type: "login".to_owned(), ..Default::default() }
 }
 
-/// A producer's process that another took the place of is refused, and what it had sent is known to the other (P3).
+/// A producer with a higher epoch fences its predecessor, and the predecessor's batches still deduplicate (P3, exactly
+/// once).
 #[test]
 fn a_producer_of_a_lower_epoch_is_refused() {
-    let dir = tempfile::tempdir().expect("folder");
+    let dir = tempfile::tempdir().expect("directory");
     let server = Server::start(&dir.path().join("data"), &[]);
     done(&server, &["game", "create", "g", "--shards", "1"]);
     let runtime = tokio::runtime::Runtime::new().expect("runtime");
@@ -266,10 +268,11 @@ fn a_producer_of_a_lower_epoch_is_refused() {
     assert!(server.stop().success());
 }
 
-/// Who gives up a batch that is refused for the moment, and goes on, finds it stored in the end (P3).
+/// If the caller cancels a send while an earlier batch is being retried, the stream still stores that batch (P3,
+/// exactly once).
 #[test]
 fn a_batch_that_was_given_up_while_it_was_tried_again_is_not_passed_over() {
-    let dir = tempfile::tempdir().expect("folder");
+    let dir = tempfile::tempdir().expect("directory");
     let (data, full) = (dir.path().join("data"), dir.path().join("full.toml"));
     fs::write(&full, format!("[storage]\ndisk_reserve_bytes = {}\n", 1u64 << 60)).expect("writes");
     let server = Server::start(&data, &[]);
@@ -286,7 +289,7 @@ fn a_batch_that_was_given_up_while_it_was_tried_again_is_not_passed_over() {
     let mut stream = runtime.block_on(async {
         let mut stream = producer.stream(1).await.expect("opens");
         assert!(stream.send(0, vec![login()], false).await.expect("is on its way").is_empty());
-        // A refusal comes at once; behind it the batch is tried for a minute.
+        // The server rejects the first batch immediately, and the client then retries it for a minute.
         let next = tokio::time::timeout(Duration::from_secs(2), stream.send(1, vec![login()], false)).await;
         assert!(next.is_err(), "the disk is full: {next:?}");
         stream
@@ -304,10 +307,11 @@ fn a_batch_that_was_given_up_while_it_was_tried_again_is_not_passed_over() {
     assert!(server.stop().success());
 }
 
-/// Evicted, such a producer would take all with it that registered before the time that it names.
+/// A registration time in the future is rejected, because evicting that producer would expire all producers that
+/// registered before that time.
 #[test]
 fn a_registration_of_the_future_is_refused() {
-    let dir = tempfile::tempdir().expect("folder");
+    let dir = tempfile::tempdir().expect("directory");
     let server = Server::start(&dir.path().join("data"), &[]);
     done(&server, &["game", "create", "g", "--shards", "1"]);
     let runtime = tokio::runtime::Runtime::new().expect("runtime");
@@ -344,7 +348,7 @@ fn server_fails(data: &Path, arguments: &[&str], words: &[&str]) {
 
 #[test]
 fn a_server_refuses_what_it_cannot_serve() {
-    let dir = tempfile::tempdir().expect("folder");
+    let dir = tempfile::tempdir().expect("directory");
     let data = dir.path().join("data");
     let server = Server::start(&data, &[]);
     done(&server, &["game", "create", "g"]);
@@ -391,9 +395,9 @@ fn import(server: &Server, file: &Path, more: &[&str]) -> (Option<i32>, Value, S
 
 #[test]
 fn a_damaged_file_keeps_whole_runs_and_goes_on_when_repaired() {
-    let dir = tempfile::tempdir().expect("folder");
+    let dir = tempfile::tempdir().expect("directory");
     let server = Server::start(&dir.path().join("data"), &[]);
-    // The damage lies far behind the first runs.
+    // The file is truncated well after its first runs of lines.
     let mut lines = event_lines(40_000);
     lines.insert_str(0, "{\"player\":\"\",\"ts_ms\":1,\"event\":\"e\"}\nrubbish\n");
     let whole = zstd::encode_all(lines.as_bytes(), 3).expect("compresses");
@@ -423,16 +427,16 @@ fn a_damaged_file_keeps_whole_runs_and_goes_on_when_repaired() {
     assert!(code == Some(3) && said.contains("who"), "{said}");
 }
 
-/// A small file system of its own, in memory; unmounted with the test.
+/// A small tmpfs file system that is unmounted on drop.
 struct SmallDisk {
     dir: tempfile::TempDir,
 }
 
 impl SmallDisk {
-    /// Returns `None`, and says which test is skipped, where file systems may not be mounted.
+    /// Mounts the file system. Reports the test as skipped and returns `None` if mounting is not permitted.
     fn mount(test: &str) -> Option<Self> {
-        let disk = Self { dir: tempfile::tempdir().expect("folder") };
-        fs::create_dir(disk.path()).expect("folder");
+        let disk = Self { dir: tempfile::tempdir().expect("directory") };
+        fs::create_dir(disk.path()).expect("directory");
         let mount =
             Command::new("mount").args(["-t", "tmpfs", "-o", "size=160m", "galoo-test"]).arg(disk.path()).output();
         if mount.is_ok_and(|done| done.status.success()) {
@@ -446,12 +450,12 @@ impl SmallDisk {
         self.dir.path().join("small")
     }
 
-    /// A file on the disk that holds this one.
+    /// Returns a path outside the small file system.
     fn outside(&self, name: &str) -> PathBuf {
         self.dir.path().join(name)
     }
 
-    /// Writes a configuration file outside.
+    /// Writes a configuration file outside the small file system and returns its path.
     fn config(&self, settings: &str) -> String {
         let config = self.outside("config.toml");
         fs::write(&config, settings).expect("writes");
@@ -465,11 +469,11 @@ impl Drop for SmallDisk {
     }
 }
 
-/// Digits that hardly compress.
+/// A generator of pseudo-random digits, which compress poorly.
 struct Digits(u64);
 
 impl Digits {
-    /// Events of 50 players.
+    /// Returns a batch of 2,000 events of 50 players.
     fn events(&mut self) -> Vec<Event> {
         let event = |place| {
             let mut digits = String::new();
@@ -490,8 +494,8 @@ impl Digits {
     }
 }
 
-/// A full disk refuses what brings data with its figures, loses nothing that was acknowledged, and goes on by itself when there
-/// is room again.
+/// On a full disk, the node rejects writes with an error that gives the free space and the reserve. It loses no
+/// acknowledged data and accepts writes again once space is freed.
 #[test]
 fn a_full_disk_refuses_and_goes_on_when_there_is_room() {
     let Some(disk) = SmallDisk::mount("a_full_disk_refuses_and_goes_on_when_there_is_room") else { return };
@@ -516,14 +520,15 @@ fn a_full_disk_refuses_and_goes_on_when_there_is_room() {
         }
         assert!(stored < 4_000_000, "the disk is never full");
         if ballast.is_none() && stored > count {
-            // Most of the room is taken by somebody else.
+            // A foreign file takes most of the free space.
             let file = disk.path().join("ballast");
             fs::write(&file, vec![0; 72 << 20]).expect("writes");
             ballast = Some(file);
         }
     };
     assert!(refusal.message.contains("bytes free") && refusal.message.contains("67108864"), "{}", refusal.message);
-    // What is refused changes nothing; background work may have made room for one more.
+    // A rejected write changes nothing. Background work may have freed space for another batch, so append until one is
+    // rejected.
     loop {
         let (before, events) = (checksums(&server), digits.events());
         let count = events.len() as u64;
@@ -540,7 +545,7 @@ fn a_full_disk_refuses_and_goes_on_when_there_is_room() {
         rows[0][0].clone().expect("a number").parse::<u64>().expect("a number")
     };
     assert_eq!(count(), stored, "reads go on");
-    // A client that waits is served as soon as there is room.
+    // A retrying client succeeds as soon as space is freed.
     let waiting = Command::new(env!("CARGO_BIN_EXE_galoo"))
         .args(["append", "--addr", &addr, "--game", "g", "p1", "late"])
         .stdout(Stdio::piped())
@@ -554,15 +559,15 @@ fn a_full_disk_refuses_and_goes_on_when_there_is_room() {
     assert!(server.stop().success());
 }
 
-/// Somebody else takes also what is kept in reserve: the node cannot write what it must, and ends instead of living on
-/// without doing anything. Started again when there is room it has everything that it acknowledged.
+/// If a foreign file also consumes the reserve, a mandatory write fails and the node aborts instead of hanging. After
+/// space is freed, the restarted node has all acknowledged data.
 #[test]
 fn a_node_that_cannot_write_ends_and_has_lost_nothing() {
     let Some(disk) = SmallDisk::mount("a_node_that_cannot_write_ends_and_has_lost_nothing") else { return };
     let config = disk.config("[storage]\ndisk_reserve_bytes = 0\nlog_bytes = 8388608\n");
     let arguments = ["--config", &config];
     let (data, ballast) = (disk.path().join("data"), disk.path().join("ballast"));
-    // Its output must not meet the full disk.
+    // Keeps the server's log output off the full disk.
     let stderr = disk.outside("stderr");
     std::os::unix::fs::symlink(&stderr, data.with_extension("stderr")).expect("links");
     let server = Server::start(&data, &arguments);
@@ -573,7 +578,8 @@ fn a_node_that_cannot_write_ends_and_has_lost_nothing() {
 
     let runtime = tokio::runtime::Runtime::new().expect("runtime");
     let mut client = runtime.block_on(DataClient::connect(format!("http://{}", server.grpc()))).expect("connects");
-    // Until a call is not acknowledged: the log's files have some room in them.
+    // Appends until a request fails. The first ones can succeed, because the Raft log files have some allocated space
+    // left.
     let (mut acknowledged, mut digits) = (0, Digits(1));
     let tried = loop {
         let events = digits.events();
@@ -593,13 +599,13 @@ fn a_node_that_cannot_write_ends_and_has_lost_nothing() {
     let server = Server::start(&data, &arguments);
     let rows = support::psql(server.pg().port(), "g", "select count(*) from events").expect("answers");
     let stored: u64 = rows[0][0].as_deref().expect("a number").parse().expect("a number");
-    // The first one, what was acknowledged, and the last call's, of which nothing is known, or not.
+    // The first event and all acknowledged batches must be stored. The outcome of the last request is unknown.
     let all = acknowledged + 1;
     assert!(stored == all || stored == all + tried, "{stored} are stored, {all} acknowledged");
     assert!(server.stop().success());
 }
 
-/// So many events whose digits hardly compress.
+/// Returns `count` NDJSON events with a property that compresses poorly.
 fn event_lines(count: usize) -> String {
     let mut state = 7u64;
     let mut lines = String::new();
@@ -613,14 +619,14 @@ fn event_lines(count: usize) -> String {
     lines
 }
 
-/// Packs a text as one zstd frame with a checksum.
+/// Compresses a text into one zstd frame with a checksum.
 fn zstd_frame(text: &str) -> Vec<u8> {
     let mut encoder = zstd::stream::Encoder::new(Vec::new(), 3).expect("an encoder");
     encoder.include_checksum(true).expect("a checksum");
     encoder.write_all(text.as_bytes()).and_then(|()| encoder.finish()).expect("compresses")
 }
 
-/// Flips the first bit behind byte `from` that decodes and shows in nothing but a checksum.
+/// Flips the first bit at or after byte `from` whose corruption only a checksum detects.
 fn flip_unnoticed(packed: &[u8], from: usize) -> Vec<u8> {
     let decoding_says = |packed: &[u8]| {
         let input = Box::new(std::io::Cursor::new(packed.to_vec()));
@@ -643,10 +649,11 @@ fn flip_unnoticed(packed: &[u8], from: usize) -> Vec<u8> {
     all.find(|flipped| decoding_says(flipped).contains("checksum")).expect("a bit that only a checksum shows")
 }
 
-/// Nothing is stored that a damage may have changed which shows only in a checksum; the repaired file is stored once.
+/// An import stores no line that may be affected by corruption that only a checksum detects. The repaired file is then
+/// stored exactly once.
 #[test]
 fn a_damage_that_only_a_checksum_shows_stores_nothing_wrong() {
-    let dir = tempfile::tempdir().expect("folder");
+    let dir = tempfile::tempdir().expect("directory");
     let server = Server::start(&dir.path().join("data"), &[]);
     let text = event_lines(40_000);
     let plain = dir.path().join("plain.ndjson");
@@ -657,7 +664,7 @@ fn a_damage_that_only_a_checksum_shows_stores_nothing_wrong() {
     let first_frame = zstd_frame(&text[..cut]);
     let two_frames = [&first_frame[..], &zstd_frame(&text[cut..])].concat();
     let behind = (first_frame.len() + two_frames.len()) / 2;
-    // Whole and damaged content, events that the damaged one stores, and what is said of it.
+    // File name, intact content, corrupt content, number of events stored from the corrupt file, and expected message.
     let nothing = "nothing was imported";
     let cases = [
         ("middle.zst", &one_frame, flip_unnoticed(&one_frame, one_frame.len() / 2), 0, nothing),
@@ -688,10 +695,11 @@ fn a_damage_that_only_a_checksum_shows_stores_nothing_wrong() {
     assert!(server.stop().success());
 }
 
-/// What is appended to a file does not change which fields it is read by; other fields are refused with the cause.
+/// Appending lines to a file does not change its detected fields. An import with different fields fails and explains
+/// why.
 #[test]
 fn an_appended_file_keeps_its_fields() {
-    let dir = tempfile::tempdir().expect("folder");
+    let dir = tempfile::tempdir().expect("directory");
     let server = Server::start(&dir.path().join("data"), &[]);
     let file = dir.path().join("short.ndjson");
     let first = "{\"user\":\"ann\",\"time\":1700000000,\"type\":\"login\",\"what\":\"x\"}\n";

@@ -1,4 +1,4 @@
-//! What a node tells of one player, and of what becomes of one who is forgotten.
+//! Player export and erasure on a single node.
 
 use std::time::{Duration, Instant};
 
@@ -11,7 +11,7 @@ use serde_json::Value;
 
 use crate::support::{self, Server};
 
-/// The longest wait for what a node does by itself.
+/// The timeout for the node's background work.
 const WAIT_MAX: Duration = Duration::from_secs(60);
 
 /// Runs a command that must succeed and returns the lines that it prints.
@@ -25,11 +25,11 @@ fn json(server: &Server, arguments: &[&str]) -> Value {
     serde_json::from_str(&printed(server, &[arguments, &["--json"]].concat()).concat()).expect("JSON")
 }
 
-/// An export has the rows of rollups that name the player, also of events that are in no cell yet; the receipt counts what
-/// an export would have shown.
+/// An export includes the player's rollup rows, with unmaterialized events. The erasure receipt counts the same data as
+/// the export.
 #[test]
 fn what_rollups_have_of_a_player_is_exported_and_goes() {
-    let dir = tempfile::tempdir().expect("folder");
+    let dir = tempfile::tempdir().expect("directory");
     let server = Server::start(&dir.path().join("data"), &[]);
     let created = support::galoo(&["game", "create", "g", "--shards", "2", "--addr", &server.grpc().to_string()]);
     assert!(created.status.success(), "{created:?}");
@@ -62,7 +62,7 @@ fn what_rollups_have_of_a_player_is_exported_and_goes() {
     assert_eq!(rows, expected);
     assert_eq!(exported.len(), 1 + 4 + expected.len(), "{exported:?}");
 
-    // One group of a day is kept by itself.
+    // `by_type` keeps one group per day. All other events go to the overflow group.
     let since = Instant::now();
     let rollups = loop {
         let told = json(&server, &["rollup", "list"])["rollups"].clone();
@@ -75,7 +75,7 @@ fn what_rollups_have_of_a_player_is_exported_and_goes() {
     let other = rollups[1]["other"].as_u64().expect("a number");
     assert!([1, 2].contains(&other), "{rollups}");
     let metric = format!("galoo_rollup_other_events_total{{game=\"g\",rollup=\"by_type\"}} {other}\n");
-    // It is counted right behind the commit that the list shows.
+    // The metric is updated just after the commit that `rollup list` reflects.
     while !support::get(server.http(), "/metrics").contains(&metric) {
         assert!(since.elapsed() < WAIT_MAX, "never: {metric}");
     }
@@ -98,19 +98,20 @@ fn what_rollups_have_of_a_player_is_exported_and_goes() {
     assert!(server.stop().success());
 }
 
-/// The engine keeps what a reader sees, whatever is rewritten: nobody is told before that nothing is left.
+/// An open read snapshot pins the erased data across compactions, so the erasure must stay pending until the reader
+/// finishes.
 #[test]
 fn a_player_is_not_called_clean_while_somebody_reads_what_was() {
-    /// Longer than a node waits between two looks at who is clean.
+    /// Longer than the interval at which a node checks for completed erasures.
     const LOOKS: Duration = Duration::from_secs(12);
-    let dir = tempfile::tempdir().expect("folder");
+    let dir = tempfile::tempdir().expect("directory");
     let server = Server::start(&dir.path().join("data"), &[]);
     let address = server.grpc().to_string();
     let created = support::galoo(&["game", "create", "g", "--shards", "1", "--addr", &address]);
     assert!(created.status.success(), "{created:?}");
     printed(&server, &["put", "ann", "bag:gold", "5"]);
     let runtime = tokio::runtime::Runtime::new().expect("runtime");
-    // More than is on the way to a reader who does not read.
+    // Stores more data than the transport buffers, so that the unread scan keeps its snapshot open.
     let reader = runtime.block_on(async {
         let client = Client::connect(&address).await.expect("connects");
         let large = || Event {
@@ -128,7 +129,7 @@ fn a_player_is_not_called_clean_while_somebody_reads_what_was() {
         client.scan_game(ScanGameRequest { game: "g".to_owned(), ..Default::default() }).await.expect("begins")
     });
     printed(&server, &["forget", "ann"]);
-    // Events that are in no segment yet might be the player's.
+    // The erasure cannot complete while chunks exist that might contain the player's events.
     printed(&server, &["compact"]);
     let is_pending = || json(&server, &["forget", "--pending"]).as_array().is_some_and(|players| !players.is_empty());
     let since = Instant::now();

@@ -1,5 +1,5 @@
-//! What each front of a node answers: gRPC's health and reflection, its scans and its change stream, HTTP, and the Postgres
-//! protocol through tokio-postgres and psql.
+//! The node's protocols: gRPC (health, reflection, scans and the change stream), HTTP, and the Postgres protocol
+//! through tokio-postgres and psql.
 
 use std::{error::Error, fs, path::Path, pin::Pin};
 
@@ -22,15 +22,15 @@ use tonic_reflection::pb::v1::{
 
 use crate::support::{self, Row, Server, done};
 
-/// More rows than any socket holds, so that the statement runs until something ends it.
+/// Returns more rows than any socket buffer holds, so the statement runs until it is cancelled.
 const ENDLESS: &str = "select * from generate_series(1, 1000000000000)";
 
-/// A server with the game `g`, which has an event.
+/// Starts a server with a game `g` that has one event.
 fn server_with_game(dir: &Path) -> Server {
     configured(dir, &[])
 }
 
-/// The same with more arguments.
+/// Like [`server_with_game`], with additional server arguments.
 fn configured(dir: &Path, arguments: &[&str]) -> Server {
     let server = Server::start(&dir.join("data"), arguments);
     let addr = server.grpc().to_string();
@@ -56,12 +56,12 @@ fn connect_as(server: &Server, user: &str, password: &str) -> Client {
     })
 }
 
-/// The SQLSTATE of an error.
+/// Returns the SQLSTATE of an error, or its message if it has none.
 fn code(error: &tokio_postgres::Error) -> String {
     error.code().map_or_else(|| error.to_string(), |code| code.code().to_owned())
 }
 
-/// Starts the endless statement; it runs when this returns.
+/// Starts the endless statement and waits for its first row.
 fn start_endless(client: &Client) -> Pin<Box<RowStream>> {
     done(async {
         let mut rows = Box::pin(client.query_raw(ENDLESS, std::iter::empty::<i32>()).await?);
@@ -70,7 +70,7 @@ fn start_endless(client: &Client) -> Pin<Box<RowStream>> {
     })
 }
 
-/// Reads rows until their statement ends, and returns the SQLSTATE.
+/// Reads rows until the statement fails and returns the SQLSTATE.
 async fn end_of(mut rows: Pin<Box<RowStream>>) -> anyhow::Result<String> {
     while let Some(row) = rows.next().await {
         if let Err(error) = row {
@@ -82,14 +82,14 @@ async fn end_of(mut rows: Pin<Box<RowStream>>) -> anyhow::Result<String> {
 
 #[test]
 fn grpc_tells_its_health_and_its_services() {
-    let dir = tempfile::tempdir().expect("folder");
+    let dir = tempfile::tempdir().expect("directory");
     let server = Server::start(&dir.path().join("data"), &[]);
     let names = done(async {
         let channel = Endpoint::from_shared(format!("http://{}", server.grpc()))?.connect().await?;
         for service in ["", "galoo.data.v1.Data", "galoo.admin.v1.Admin"] {
             let request = HealthCheckRequest { service: service.to_owned() };
             let mut told = HealthClient::new(channel.clone()).watch(request).await?.into_inner();
-            // The first answer may be from just before clients were let through.
+            // The first status may predate the moment when the server began to accept clients.
             loop {
                 let answer = told.message().await?.ok_or_else(|| anyhow::anyhow!("{service:?}: no answer"))?;
                 if answer.status() == ServingStatus::Serving {
@@ -121,7 +121,7 @@ fn grpc_tells_its_health_and_its_services() {
 
 #[test]
 fn http_tells_that_the_node_lives_and_its_metrics() {
-    let dir = tempfile::tempdir().expect("folder");
+    let dir = tempfile::tempdir().expect("directory");
     let server = server_with_game(dir.path());
     let health = support::get(server.http(), "/healthz");
     assert!(health.starts_with("HTTP/1.1 200") && health.ends_with("ok\n"), "{health}");
@@ -131,7 +131,7 @@ fn http_tells_that_the_node_lives_and_its_metrics() {
     assert!(server.stop().success());
 }
 
-/// A parameter that is sent as text, whatever its type.
+/// A parameter that is sent in text format, regardless of its type.
 #[derive(Debug)]
 struct AsText(&'static str);
 
@@ -156,7 +156,7 @@ impl ToSql for AsText {
 
 #[test]
 fn parameters_are_taken_as_text_and_as_binary() {
-    let dir = tempfile::tempdir().expect("folder");
+    let dir = tempfile::tempdir().expect("directory");
     let server = server_with_game(dir.path());
     let client = connect(&server);
     let parameters: [&[&(dyn ToSql + Sync)]; 2] = [&[&41_i64, &"ann"], &[&AsText("41"), &AsText("ann")]];
@@ -169,10 +169,10 @@ fn parameters_are_taken_as_text_and_as_binary() {
     assert!(server.stop().success());
 }
 
-/// Its plan is kept, and neither its cut nor its time.
+/// A prepared statement reuses its plan, but each execution gets a new read snapshot and a new `now()`.
 #[test]
 fn a_prepared_statement_reads_the_game_as_it_is() {
-    let dir = tempfile::tempdir().expect("folder");
+    let dir = tempfile::tempdir().expect("directory");
     let server = server_with_game(dir.path());
     let client = connect(&server);
     let sql = "select count(*), now()::text from events where player_id = $1";
@@ -191,7 +191,7 @@ fn a_prepared_statement_reads_the_game_as_it_is() {
 
 #[test]
 fn transactions_hold_their_state_and_writes_are_refused() {
-    let dir = tempfile::tempdir().expect("folder");
+    let dir = tempfile::tempdir().expect("directory");
     let server = server_with_game(dir.path());
     let client = connect(&server);
     let run = |sql: &str| done(async { Ok(client.batch_execute(sql).await.map_err(|error| code(&error))) });
@@ -200,7 +200,7 @@ fn transactions_hold_their_state_and_writes_are_refused() {
     assert_eq!(run("BEGIN"), Ok(()));
     assert_eq!(run("insert into events values (1)"), refused("25006"));
     assert_eq!(run("select 1"), refused("25P02"));
-    // A failed block commits as a rollback, and the session goes on.
+    // `COMMIT` rolls back a failed transaction, and the session remains usable.
     assert_eq!(run("COMMIT"), Ok(()));
     assert_eq!(run("select 1"), Ok(()));
     assert_eq!(run("update events set player_id = 'bob'"), refused("25006"));
@@ -211,7 +211,7 @@ fn transactions_hold_their_state_and_writes_are_refused() {
 
 #[test]
 fn a_running_query_ends_when_its_client_cancels_it() {
-    let dir = tempfile::tempdir().expect("folder");
+    let dir = tempfile::tempdir().expect("directory");
     let server = server_with_game(dir.path());
     let client = connect(&server);
     let rows = start_endless(&client);
@@ -220,7 +220,7 @@ fn a_running_query_ends_when_its_client_cancels_it() {
         end_of(rows).await
     });
     assert_eq!(ended, "57014");
-    // The connection goes on.
+    // The connection remains usable.
     let row = done(async { Ok(client.query_one("select count(*) from events", &[]).await?) });
     assert_eq!(row.get::<_, i64>(0), 1);
     drop(client);
@@ -229,7 +229,7 @@ fn a_running_query_ends_when_its_client_cancels_it() {
 
 #[test]
 fn a_running_query_is_told_that_the_server_stops() {
-    let dir = tempfile::tempdir().expect("folder");
+    let dir = tempfile::tempdir().expect("directory");
     let server = server_with_game(dir.path());
     let client = connect(&server);
     let rows = start_endless(&client);
@@ -240,7 +240,7 @@ fn a_running_query_is_told_that_the_server_stops() {
 
 #[test]
 fn psql_lists_and_describes_tables() {
-    let dir = tempfile::tempdir().expect("folder");
+    let dir = tempfile::tempdir().expect("directory");
     let server = server_with_game(dir.path());
     let ask = |command: &str| support::psql(server.pg().port(), "g", command).expect(command);
     let has = |rows: &[Row], place: usize, text: &str| {
@@ -261,10 +261,11 @@ fn psql_lists_and_describes_tables() {
     assert!(server.stop().success());
 }
 
-/// From the first user on whoever asks SQL proves to know a password, encrypted if the client wants that. Nothing shows a password.
+/// Once a user exists, SQL clients must authenticate with a password and may use TLS. Passwords do not appear in
+/// `pg_stat_activity`.
 #[test]
 fn users_have_passwords_and_clients_may_encrypt() {
-    let dir = tempfile::tempdir().expect("folder");
+    let dir = tempfile::tempdir().expect("directory");
     let path = |name: &str| dir.path().join(name).to_str().expect("UTF-8").to_owned();
     let (certificate, key, config) = (path("node.pem"), path("node.key"), path("galoo.toml"));
     let certify = || {
@@ -324,10 +325,10 @@ fn users_have_passwords_and_clients_may_encrypt() {
     assert!(server.stop().success());
 }
 
-/// What the node tells of itself in SQL, and of the statement that asks.
+/// The system tables describe nodes, shards, segments, rollups and running queries.
 #[test]
 fn system_tables_tell_how_things_are() {
-    let dir = tempfile::tempdir().expect("folder");
+    let dir = tempfile::tempdir().expect("directory");
     let server = server_with_game(dir.path());
     let ask = |sql: &str| support::psql(server.pg().port(), "g", sql).expect(sql);
     let text = |cell: &str| Some(cell.to_owned());
@@ -369,12 +370,12 @@ fn system_tables_tell_how_things_are() {
     assert!(server.stop().success());
 }
 
-/// The numbers of the events in an answer, as (shard, seq).
+/// Returns the position of each event in a page as `(shard, seq)`.
 fn places(page: &ScanResponse) -> Vec<(u64, u64)> {
     page.events.iter().map(|event| (event.shard, event.seq)).collect()
 }
 
-/// Reads a stream of answers to its end: the events' places, and where it goes on.
+/// Reads a response stream to its end. Returns the positions of the events and the final cursor.
 async fn read(
     answers: impl Stream<Item = galoo_client::Result<ScanResponse>>,
 ) -> anyhow::Result<(Vec<(u64, u64)>, Vec<u8>)> {
@@ -383,12 +384,12 @@ async fn read(
     Ok((pages.iter().flat_map(places).collect(), cursor))
 }
 
-/// What becomes of events between two calls, and a restart, leaves neither a gap nor a repeat to who goes on behind a cursor or a
-/// place in the change stream (P6).
+/// A client that resumes from a scan cursor or a change stream position sees no gaps or duplicates, even after a
+/// compaction and a restart (P6, ordered).
 #[test]
 fn scans_and_subscribers_go_on_behind_a_compaction_and_a_restart() {
     const EVENTS: i64 = 900;
-    let dir = tempfile::tempdir().expect("folder");
+    let dir = tempfile::tempdir().expect("directory");
     let data = dir.path().join("data");
     let server = Server::start(&data, &[]);
     let event = |at: i64| Event {
@@ -464,7 +465,8 @@ fn scans_and_subscribers_go_on_behind_a_compaction_and_a_restart() {
             assert!(refused.contains("cursor does not belong to this scan"), "{refused:?}");
         }
 
-        // A subscriber is told where it begins, and then of what comes; another one goes on from there later.
+        // A subscriber first receives its start positions and then new events. A later subscriber can resume from these
+        // positions.
         let follow = |after| TailRequest { game: "g".to_owned(), after, ..TailRequest::default() };
         let mut answers = Box::pin(client.tail(follow(Vec::new())).await?);
         let positions = answers.try_next().await?.map(|page| page.positions).unwrap_or_default();

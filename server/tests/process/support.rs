@@ -1,8 +1,8 @@
-//! Runs real processes for the integration tests: `galoo server`, the `galoo` command line and `psql`.
+//! Runs real processes for the integration tests: `galoo server`, the `galoo` CLI and `psql`.
 //!
-//! What starts and ends them is [`galoo_harness`]; here its tasks are awaited, because tests are threads without a runtime
-//! of their own. Nothing sleeps, and no process outlives its test. What a server wrote to stderr is printed when its test
-//! fails. A failure here is a failure of the test: these functions panic.
+//! [`galoo_harness`] starts and stops the processes. This module blocks on its futures, because test threads have no
+//! async runtime. No helper sleeps, and no process outlives its test. A server's standard error is printed if its test
+//! fails. The helpers panic on failure.
 
 use std::{
     env,
@@ -18,20 +18,20 @@ use galoo_harness::{Cluster, Galoo, Process};
 use serde_json::Value;
 use tokio::{process::Command, runtime::Runtime};
 
-/// The longest query scans two million events.
+/// The timeout of a psql call. The longest query scans two million events.
 const PSQL_WAIT_MAX: Duration = Duration::from_secs(300);
 
-/// Ends a cell, a row, and stands for null: control characters that no test's text holds.
+/// The cell separator, row separator and null marker are control characters that do not occur in test data.
 const FIELD_SEPARATOR: char = '\x1f';
 const RECORD_SEPARATOR: char = '\x1e';
 const NULL: &str = "\x1d";
 
-/// One row of an answer as psql prints it; a null is `None`.
+/// A result row as psql prints it. A null is `None`.
 pub type Row = Vec<Option<String>>;
 
 static RUNTIME: LazyLock<Runtime> = LazyLock::new(|| Runtime::new().expect("a runtime"));
 
-/// Awaits a task; an error fails the test.
+/// Blocks on a future and panics if it returns an error.
 pub fn done<T>(task: impl Future<Output = anyhow::Result<T>>) -> T {
     RUNTIME.block_on(task).unwrap_or_else(|error| panic!("{error:#}"))
 }
@@ -41,14 +41,14 @@ pub fn binary() -> Galoo {
     Galoo::new(env!("CARGO_BIN_EXE_galoo").into())
 }
 
-/// Starts an import of a file into the game `g`; it goes on while the test does other things.
+/// Starts importing a file into the game `g` in the background.
 pub fn import(addrs: &str, events: &Path) -> Child {
     let mut command = std::process::Command::new(env!("CARGO_BIN_EXE_galoo"));
     command.args(["import", "--addr", addrs, "--game", "g", "--json"]).arg(events);
     command.stdout(Stdio::piped()).stderr(Stdio::inherit()).spawn().expect("starts")
 }
 
-/// Waits for an import that succeeds, and returns its report.
+/// Waits for an import that must succeed and returns its JSON report.
 pub fn report(import: Child) -> Value {
     let output = import.wait_with_output().expect("ends");
     assert!(output.status.success(), "the import ended with {}", output.status);
@@ -64,14 +64,14 @@ pub struct Server {
 }
 
 impl Server {
-    /// Starts a server on `data_dir` with free ports and `arguments`, and returns when it serves.
+    /// Starts a server on `data_dir` with free ports and `arguments`, and waits until it is ready.
     ///
-    /// Its stderr is appended to a file beside `data_dir`, so that a restart keeps what went before.
+    /// Its standard error is appended to a file next to `data_dir`, so a restart keeps the earlier output.
     pub fn start(data_dir: &Path, arguments: &[&str]) -> Server {
         Server::start_at(data_dir, "127.0.0.1:0", arguments)
     }
 
-    /// Like [`Server::start`], with gRPC at a given address: a restart where clients look for it.
+    /// Like [`Server::start`], with a fixed gRPC address, so that existing clients can reconnect after a restart.
     pub fn start_at(data_dir: &Path, grpc: &str, arguments: &[&str]) -> Server {
         let mut command = binary().command(&["server", "--grpc", grpc, "--pg", "127.0.0.1:0", "--http", "127.0.0.1:0"]);
         command.arg("--data-dir").arg(data_dir).args(arguments);
@@ -83,32 +83,32 @@ impl Server {
         })
     }
 
-    /// Returns where the server speaks gRPC.
+    /// Returns the gRPC address.
     pub fn grpc(&self) -> SocketAddr {
         self.grpc
     }
 
-    /// Returns where the server speaks the Postgres protocol.
+    /// Returns the Postgres address.
     pub fn pg(&self) -> SocketAddr {
         self.pg
     }
 
-    /// Returns where the server speaks HTTP.
+    /// Returns the HTTP address.
     pub fn http(&self) -> SocketAddr {
         self.http
     }
 
-    /// Asks the server to end (SIGTERM) and returns how it did. A server that does not obey fails the test.
+    /// Sends SIGTERM and returns the exit status. Panics if the server does not exit in time.
     pub fn stop(self) -> ExitStatus {
         done(self.process.stop())
     }
 
-    /// Waits until the server has ended by itself, and returns how it did.
+    /// Waits until the server exits on its own and returns the exit status.
     pub fn gone(self) -> ExitStatus {
         done(self.process.gone())
     }
 
-    /// Ends the server without warning (SIGKILL), as a crash of the process does, and returns when it is gone.
+    /// Simulates a process crash with SIGKILL and waits until the server has exited.
     pub fn kill9(mut self) {
         self.process.kill().expect("runs");
         done(self.process.gone());
@@ -120,17 +120,17 @@ fn address_of(line: &str, key: &str) -> Option<SocketAddr> {
     line.split_whitespace().find_map(|word| word.strip_prefix(key))?.parse().ok()
 }
 
-/// Chooses the folders and ports of so many nodes below `folder`; starts nothing.
+/// Chooses ports, and data directories below `dir`, for `nodes` nodes without starting them.
 pub fn cluster(dir: &Path, nodes: usize) -> Cluster {
     Cluster::new(binary(), dir, nodes).expect("free ports")
 }
 
-/// Runs the `galoo` command line to its end.
+/// Runs the `galoo` CLI to completion.
 pub fn galoo(arguments: &[&str]) -> Output {
     done(binary().output(arguments))
 }
 
-/// The same with a text on its standard input.
+/// Runs the `galoo` CLI to completion with `text` on its standard input.
 pub fn galoo_reads(arguments: &[&str], text: &str) -> Output {
     let mut command = std::process::Command::new(env!("CARGO_BIN_EXE_galoo"));
     command.args(arguments).stdin(Stdio::piped()).stdout(Stdio::piped()).stderr(Stdio::piped());
@@ -139,12 +139,12 @@ pub fn galoo_reads(arguments: &[&str], text: &str) -> Output {
     child.wait_with_output().expect("ends")
 }
 
-/// Asks one statement through the real psql. The error is what psql wrote to stderr.
+/// Runs one statement through psql. The error is psql's standard error.
 pub fn psql(port: u16, database: &str, sql: &str) -> Result<Vec<Row>, String> {
     psql_with(port, &format!("dbname={database} user=galoo"), sql)
 }
 
-/// Like [`psql`], with more parameters of the connection (`user=ann password=...`).
+/// Like [`psql`], with explicit connection parameters such as `user=ann password=...`.
 pub fn psql_with(port: u16, parameters: &str, sql: &str) -> Result<Vec<Row>, String> {
     let mut command = Command::new("psql");
     command.env("PGCONNECT_TIMEOUT", "30");
@@ -162,12 +162,12 @@ pub fn psql_with(port: u16, parameters: &str, sql: &str) -> Result<Vec<Row>, Str
     Ok(records.split(RECORD_SEPARATOR).map(cells_of).collect())
 }
 
-/// Cuts one of psql's records into its cells.
+/// Splits a psql record into its cells.
 fn cells_of(record: &str) -> Row {
     record.split(FIELD_SEPARATOR).map(|cell| (cell != NULL).then(|| cell.to_owned())).collect()
 }
 
-/// Asks for a path over HTTP and returns the whole answer.
+/// Sends an HTTP GET request and returns the raw response, including the headers.
 pub fn get(address: SocketAddr, path: &str) -> String {
     let mut stream = TcpStream::connect(address).expect("connects");
     write!(stream, "GET {path} HTTP/1.1\r\nHost: galoo\r\nConnection: close\r\n\r\n").expect("asks");
@@ -176,23 +176,25 @@ pub fn get(address: SocketAddr, path: &str) -> String {
     answer
 }
 
-/// Runs a command to its end and returns what it wrote; one that runs longer than `wait_max` is killed and fails the test.
+/// Runs a command to completion and returns its output. Kills it and panics if it runs longer than `wait_max`.
 pub fn output(command: Command, wait_max: Duration) -> Output {
     done(galoo_harness::output(command, wait_max))
 }
 
-/// Returns the folder of the shared data sets: `data` in the folder that GALOO_SHARED names, or in `shared` beside the
-/// workspace. Only without GALOO_SHARED may it be absent.
+/// Returns the directory of the shared data sets: `data` in `GALOO_SHARED`, or by default in `shared` next to the
+/// workspace.
+///
+/// Returns `None` if the default directory is missing. Panics if `GALOO_SHARED` is set and has no `data` directory.
 pub fn shared_data() -> Option<PathBuf> {
     let named = env::var_os("GALOO_SHARED").map(PathBuf::from);
     let shared = named.clone().unwrap_or_else(|| Path::new(env!("CARGO_MANIFEST_DIR")).join("../../shared"));
     let data = shared.join("data");
-    assert!(named.is_none() || data.is_dir(), "GALOO_SHARED has no folder {}", data.display());
+    assert!(named.is_none() || data.is_dir(), "GALOO_SHARED has no directory {}", data.display());
     data.is_dir().then_some(data)
 }
 
-/// Says that a test was skipped, also where the test runner captures what tests print.
+/// Reports a skipped test, even if the test runner captures output.
 pub fn skipped(test: &str, reason: &str) {
-    // The runner captures the print macros only.
+    // The runner captures only the print macros.
     writeln!(io::stderr(), "SKIPPED {test}: {reason}").expect("stderr can be written");
 }

@@ -1,5 +1,5 @@
-//! Columns of properties hold what fits their type, declared or chosen, wherever an event is stored; and the catalog counts
-//! what there is.
+//! The property catalog. In every tier, a property column contains the values that fit its declared or inferred type,
+//! and the catalog's counts match the stored values.
 
 use arrow::array::{Array, AsArray};
 use galoo_proto::{
@@ -13,7 +13,7 @@ use galoo_storage::{
 
 use super::*;
 
-/// Declares a kind for some properties: two bits of `choice` for each.
+/// Builds declarations for four properties. Two bits of `choice` select the kind of each.
 pub(super) fn declaration(choice: u8, revision: u64) -> PropertyDeclarations {
     let kinds = [ValueKind::Any, ValueKind::Int, ValueKind::Float, ValueKind::String];
     let property = |(place, name): (usize, &str)| PropertyDefinition {
@@ -29,12 +29,12 @@ pub(super) fn declare(world: &mut World, choice: u8) {
     let outcome = world.apply(Body::DeclareProperties(declaration(choice, revision)));
     let declared = |changed| Some(outcome::Result::PropertiesDeclared(PropertiesDeclared { changed }));
     assert_eq!(outcome.result, declared(true));
-    // What comes late changes nothing.
+    // A declaration with a stale revision changes nothing.
     let late = world.apply(Body::DeclareProperties(declaration(!choice, revision)));
     assert_eq!(late.result, declared(false));
 }
 
-/// What a column of this type holds of a value, as text.
+/// Returns the text of `value` in a column of this type, or `None` if it reads as null.
 fn shown(column_type: ColumnType, value: &Property<'_>) -> Option<String> {
     match (column_type, value) {
         (_, Property::Null) => None,
@@ -103,11 +103,11 @@ pub(super) fn check(view: &View, model: &Model, readable: &[(u64, Event)]) {
     }
 }
 
-/// A declared type holds from when it is declared, for what is stored already too; what does not fit stays in its event,
-/// beside the columns of new segments.
+/// A declared type also applies to events that are already stored. A mismatched value stays in its event, and new
+/// segments store it outside the typed columns.
 #[test]
 fn what_does_not_fit_its_declaration_is_kept_and_counted() {
-    let dir = tempfile::tempdir().expect("folder");
+    let dir = tempfile::tempdir().expect("directory");
     let memory = MemoryEngine::default();
     let mut world = World::new(dir.path(), Arc::new(memory.clone()), Some(memory));
     let seal = |world: &mut World| {
@@ -183,11 +183,12 @@ fn what_does_not_fit_its_declaration_is_kept_and_counted() {
     assert_eq!(counts(&world), (9, 6));
 }
 
-/// A shard records so many names of properties. It may hold anything of those that came later, also of one that another shard
-/// knows as an integer: no value is read as null for that (P7). A game has no more columns than a shard has names.
+/// A shard's catalog has a limit on property names. A full shard may contain values of any type for an unrecorded name,
+/// even one that another shard records as an integer, and these values must not read as null (P7, never silently
+/// wrong). The same limit applies to a game's columns.
 #[test]
 fn a_full_catalog_hides_no_value() {
-    let dir = tempfile::tempdir().expect("folder");
+    let dir = tempfile::tempdir().expect("directory");
     let shard = |name: &str| {
         let memory = MemoryEngine::default();
         World::new(&dir.path().join(name), Arc::new(memory.clone()), Some(memory))
@@ -219,7 +220,7 @@ fn a_full_catalog_hides_no_value() {
     }
     assert_eq!(levels, ["7", "seven"]);
 
-    // 2,001 names: the last one has no column, whoever asks, and stands in the events' JSON.
+    // With 2,001 names, the last one has no column regardless of the shard order, but it remains in the events' JSON.
     let names = |catalog: &Catalog| catalog.iter().map(|(name, _)| name.to_owned()).collect::<Vec<_>>();
     assert_eq!((catalog.iter().count(), catalog.get("p1999").is_none(), last.len()), (2_000, true, 1));
     assert_eq!(names(&Catalog::of(&[full.view(), small.view()]).expect("reads")), names(&catalog));

@@ -1,7 +1,8 @@
-//! What is written stays readable, byte for byte; what is damaged is found, or does no harm, and is never a wrong answer (P7).
+//! Persisted formats stay readable and byte-identical. Corruption is detected or harmless and never causes a wrong
+//! result (P7, never silently wrong).
 //!
-//! A shard with rows of every kind is the subject. Its bytes stand in `tests/golden`, a folder for each version of the formats:
-//! `GALOO_BLESS=1` writes those of this version, when a change of the format is meant.
+//! The tests use a shard with rows of every kind. `tests/golden` has its bytes in one directory per format version.
+//! After an intended format change, run with `GALOO_BLESS=1` to write the current version's files.
 
 use std::{fs, path::Path};
 
@@ -26,7 +27,7 @@ use super::*;
 
 const GOLDEN: &str = concat!(env!("CARGO_MANIFEST_DIR"), "/tests/golden");
 
-/// A shard with rows of every kind: state with versions and history, producers, chunks, segments, rollups, a forgotten player.
+/// Builds a shard with rows of every kind: versioned state, producers, chunks, segments, rollups and an erasure.
 fn populated(dir: &Path, engine: Arc<dyn Engine>) -> World {
     let mut world = World::new(dir, engine, None);
     let range = Some(TokenRange::FULL.into());
@@ -67,7 +68,7 @@ fn populated(dir: &Path, engine: Arc<dyn Engine>) -> World {
             rollups::materialize_all(&world.view(), &world.engine, &live);
         }
     }
-    // So many answers that are not acknowledged that they become a run.
+    // Enough unacknowledged outcomes to be packed into an outcome run.
     for number in 5..70 {
         let events = if number % 8 == 0 { vec![event((0, 34, 0))] } else { vec![] };
         world.apply(append(Some(number), events));
@@ -97,7 +98,7 @@ fn bytes(hex: &str) -> Vec<u8> {
     (0..hex.len()).step_by(2).map(digits).collect()
 }
 
-/// An engine with the rows of a golden file.
+/// Returns an engine that contains the rows of a golden directory.
 fn engine_of(golden: &Path) -> Arc<dyn Engine> {
     let (engine, mut batch) = (MemoryEngine::default(), WriteBatch::default());
     for line in fs::read_to_string(golden.join("rows.txt")).expect("reads").lines() {
@@ -110,14 +111,15 @@ fn engine_of(golden: &Path) -> Arc<dyn Engine> {
     Arc::new(engine)
 }
 
-/// Puts a golden segment where its shard looks for it.
+/// Copies a golden segment to the path at which its shard expects it.
 fn place_segment(golden: &Path, files: &SegmentFiles, segment: &record::Segment) {
     let to = files.path(KEYSPACE, SegmentId(segment.id));
-    fs::create_dir_all(to.parent().expect("a folder")).expect("makes");
+    fs::create_dir_all(to.parent().expect("a directory")).expect("makes");
     fs::copy(golden.join(to.file_name().expect("a name")), to).expect("copies");
 }
 
-/// A row but for the version that wrote the shard's state, and for the last field of those that only newer ones tell.
+/// Normalizes a row's debug text: removes the shard state's format version and the trailing fields that only newer
+/// versions write.
 fn without_version(row: &str) -> String {
     const STATE: &str = "ShardState { version: ";
     let mut row = match row.split_once(STATE).and_then(|(before, rest)| Some((before, rest.split_once(',')?.1))) {
@@ -134,7 +136,7 @@ fn without_version(row: &str) -> String {
     row
 }
 
-/// Everything that a shard holds, as it is read, or why it cannot be.
+/// Returns all decoded rows and events of a shard, or the first read error.
 fn content(engine: &Arc<dyn Engine>, files: &Arc<SegmentFiles>) -> galoo_storage::Result<Vec<String>> {
     let inspector = Inspector::open(engine.clone(), [KEYSPACE])?;
     let mut all = Vec::new();
@@ -152,7 +154,7 @@ fn content(engine: &Arc<dyn Engine>, files: &Arc<SegmentFiles>) -> galoo_storage
     Ok(all)
 }
 
-/// Compares lines with a golden file of this version.
+/// Compares lines with a golden file of the current format version.
 pub fn expect_lines(name: &str, found: &[String]) {
     let golden = Path::new(GOLDEN).join(format!("v{FORMAT_VERSION}"));
     if std::env::var_os("GALOO_BLESS").is_some() {
@@ -166,11 +168,11 @@ pub fn expect_lines(name: &str, found: &[String]) {
     assert_eq!(found.len(), expected.lines().count(), "{name}");
 }
 
-/// Every key and value that this version writes is byte for byte what it was, and so is each command with its answer; what
-/// older ones wrote is read.
+/// Every key, value, command and outcome of the current version matches its golden bytes, and data from older versions
+/// is readable.
 #[test]
 fn every_format_is_as_it_was() {
-    let dir = tempfile::tempdir().expect("folder");
+    let dir = tempfile::tempdir().expect("directory");
     let world = populated(dir.path(), Arc::new(MemoryEngine::default()));
     let found: Vec<_> = rows(world.engine.as_ref())
         .iter()
@@ -193,11 +195,11 @@ fn every_format_is_as_it_was() {
     let now = content(&world.engine, &world.files).expect("reads");
     for version in fs::read_dir(GOLDEN).expect("lists") {
         let golden = version.expect("lists").path();
-        let (engine, dir) = (engine_of(&golden), tempfile::tempdir().expect("folder"));
-        let files = Arc::new(SegmentFiles::new(dir.path()).expect("folder"));
+        let (engine, dir) = (engine_of(&golden), tempfile::tempdir().expect("directory"));
+        let files = Arc::new(SegmentFiles::new(dir.path()).expect("directory"));
         segments.iter().for_each(|segment| place_segment(&golden, &files, segment));
         assert_eq!(content(&engine, &files).expect("reads"), now, "{}", golden.display());
-        // The log of then leads to the answers of then.
+        // Replaying each version's log gives that version's outcomes.
         let mut shard = open(&(Arc::new(MemoryEngine::default()) as Arc<dyn Engine>), &files, KEYSPACE);
         for (index, line) in (1..).zip(fs::read_to_string(golden.join("commands.txt")).expect("reads").lines()) {
             let (command, outcome) = line.split_once(' ').expect("two words");
@@ -207,15 +209,15 @@ fn every_format_is_as_it_was() {
     }
 }
 
-/// What segments are merged into is packed otherwise. Its record, and with its CRCs each block of its file, is byte for byte what it
-/// was; what older versions merged is read.
+/// A merged segment is encoded differently from a newly built one. Its record must match the golden bytes, which covers
+/// each block of the file through its CRC. Merged segments from older versions must be readable.
 #[test]
 fn a_merged_segment_is_as_it_was() {
-    let dir = tempfile::tempdir().expect("folder");
+    let dir = tempfile::tempdir().expect("directory");
     let mut world = populated(dir.path(), Arc::new(MemoryEngine::default()));
     let events = |view: &View| -> Vec<_> {
         let all = view.events_after(Seq(0), EventFilter::default()).map(|event| event.expect("reads"));
-        // Merged, an event's properties may stand in another order.
+        // A merge may reorder an event's properties.
         all.map(|event| (event.seq, event.ingest_hlc, said(event.event.as_ref().expect("event")))).collect()
     };
     let now = events(&world.view());
@@ -232,10 +234,10 @@ fn a_merged_segment_is_as_it_was() {
     assert_eq!(found, fs::read_to_string(golden.join("merged.txt")).expect("reads"));
 
     let versions = fs::read_dir(GOLDEN).expect("lists").map(|version| version.expect("lists").path());
-    // The first versions kept none.
+    // The earliest versions have no golden merged segment.
     for golden in versions.filter(|golden| golden.join("merged.txt").exists()) {
-        let (engine, dir) = (engine_of(&golden), tempfile::tempdir().expect("folder"));
-        let files = Arc::new(SegmentFiles::new(dir.path()).expect("folder"));
+        let (engine, dir) = (engine_of(&golden), tempfile::tempdir().expect("directory"));
+        let files = Arc::new(SegmentFiles::new(dir.path()).expect("directory"));
         let record = bytes(fs::read_to_string(golden.join("merged.txt")).expect("reads").trim_end());
         let merged = record::Segment::decode(record.as_slice()).expect("decodes");
         place_segment(&golden, &files, &merged);
@@ -245,10 +247,11 @@ fn a_merged_segment_is_as_it_was() {
     }
 }
 
-/// No flipped, cut or lengthened key or value makes a decoder panic; what they say is behind CRCs.
+/// No bit flip, truncation or extension of a key or value makes a decoder panic. A decoder may accept such input,
+/// because CRCs detect the corruption first.
 #[test]
 fn decoders_survive_any_byte() {
-    let dir = tempfile::tempdir().expect("folder");
+    let dir = tempfile::tempdir().expect("directory");
     let world = populated(dir.path(), Arc::new(MemoryEngine::default()));
     let inspector = Inspector::open(world.engine.clone(), [KEYSPACE]).expect("opens");
     let (mut decoded, mut refused, mut kinds) = (0u64, 0u64, std::collections::BTreeSet::new());
@@ -281,11 +284,11 @@ fn decoders_survive_any_byte() {
     assert!(decoded > 10_000 && refused > 10_000, "{decoded} decoded, {refused} refused");
 }
 
-/// A byte is flipped anywhere in the files of RocksDB or in a segment: the folder does not open, or a read says what is damaged,
-/// or everything is as it was. `GALOO_FLIPS` says how many are tried, `GALOO_FLIPS_SEED` chooses them.
+/// After a bit flip in any RocksDB or segment file, opening fails, a read reports corruption, or the content is
+/// unchanged. `GALOO_FLIPS` sets the number of flips and `GALOO_FLIPS_SEED` the seed.
 #[test]
 fn a_flipped_byte_of_a_folder_is_found_or_harmless() {
-    let dir = tempfile::tempdir().expect("folder");
+    let dir = tempfile::tempdir().expect("directory");
     let (data, segments) = (dir.path().join("data"), dir.path().join("segments"));
     let engine = RocksEngine::open(&data, &rocks::Options::default()).expect("opens");
     let world = populated(&segments, Arc::new(engine));

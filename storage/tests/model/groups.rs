@@ -1,5 +1,7 @@
-//! Shards that share a log hold and answer what each would alone: whether their parts of a batch come in one command or in several, however many
-//! entries are worked out before a write, and whatever a crash leaves of that (P3, P5, INV-S2).
+//! Co-located shards have the same content and outcomes as standalone shards.
+//!
+//! This must hold whether a batch's parts arrive in one command or several, for any number of entries per write, and
+//! after a crash at any point (P3, exactly once; P5, replicas agree; INV-S2).
 
 use galoo_proto::{
     Token,
@@ -16,7 +18,7 @@ use super::{partial_apply::FlushingEngine, *};
 const SHARDS: usize = 3;
 const PRODUCERS: u8 = 24;
 
-/// The first shard, and the others.
+/// Returns the group's shards, starting with the primary shard.
 fn places() -> Vec<ColocatedShard> {
     let place = |(n, range): (u64, _)| ColocatedShard { shard: ShardId(2 + n), keyspace: Keyspace(100 + n), range };
     (0u64..).zip(TokenRange::cut(SHARDS as u32)).map(place).collect()
@@ -24,15 +26,17 @@ fn places() -> Vec<ColocatedShard> {
 
 #[derive(Clone, Debug)]
 enum Operation {
-    /// A producer's batch: its number says which players it has, unless it is `odd` and names other events than before.
+    /// A producer's batch. `number` determines its players. If `odd` is set, it has different events under the same
+    /// number.
     Batch { producer: u8, number: u8, acked: bool, odd: bool },
-    /// Every producer's batch of a number.
+    /// One batch with this number from every producer.
     Everybody(u8),
-    /// A change of a player, under a producer's number.
+    /// A mutation of a player with a producer batch number.
     Increment { producer: u8, number: u8 },
-    /// A shard closes its first chunk.
+    /// Seals a shard's first chunk.
     Seal(usize),
-    /// A shard gives away the second half of its players: what is cut for it is refused from there on.
+    /// Splits off the upper half of a shard's range. The shard then rejects parts that were partitioned for its old
+    /// range.
     Split(usize),
 }
 
@@ -64,7 +68,7 @@ fn batch(producer: u8, number: u8, acked_below: u8, time_ms: i64) -> (ShardId, B
     (ShardId(2), Body::AppendParts(AppendParts { batch, properties, batch_events: 0, parts }))
 }
 
-/// The commands of an entry, each with the shard that it names.
+/// The commands of a log entry, each with its target shard.
 type Entry = Vec<(ShardId, Body)>;
 
 fn commands(told: &Operation) -> Entry {
@@ -98,7 +102,7 @@ fn encoded(index: u64, (shard, body): &(ShardId, Body)) -> Vec<u8> {
     command
 }
 
-/// A command for each part.
+/// Converts a multi-part append into one command per part.
 fn apart((shard, body): &(ShardId, Body)) -> Entry {
     let Body::AppendParts(all) = body else { return vec![(*shard, body.clone())] };
     let alone = |Part { shard, range, events, places }| {
@@ -124,15 +128,15 @@ impl Shards for Open {
 
 impl Node {
     fn new(engine: Arc<dyn Engine>) -> Self {
-        let dir = tempfile::tempdir().expect("folder");
-        Self { engine, files: Arc::new(SegmentFiles::new(dir.path()).expect("folder")), _dir: dir }
+        let dir = tempfile::tempdir().expect("directory");
+        Self { engine, files: Arc::new(SegmentFiles::new(dir.path()).expect("directory")), _dir: dir }
     }
 
     fn open(&self, ColocatedShard { shard, keyspace, range }: ColocatedShard) -> Shard {
         Shard::open(self.engine.clone(), self.files.clone(), keyspace, shard, GameId(1), range).expect("opens")
     }
 
-    /// Has each shard apply its own commands, entry by entry; returns the outcome of each part.
+    /// Applies the log to each shard separately, one entry at a time. Returns the outcome of each part.
     fn apply_alone(&self, log: &[Entry]) -> Vec<Outcome> {
         let (mut shards, mut outcomes): (Vec<_>, _) =
             (places().into_iter().map(|place| self.open(place)).collect(), Vec::new());
@@ -150,7 +154,8 @@ impl Node {
         outcomes
     }
 
-    /// Has the group apply what it lacks of a log, and write behind so many entries; returns the outcome of each part.
+    /// Applies the unapplied suffix of the log as a group, with `per_write` entries per write. Returns the outcome of
+    /// each part.
     fn apply_together(&self, log: &[Entry], per_write: usize, bytes_max: usize) -> Vec<Outcome> {
         let (places, mut batch) = (places(), WriteBatch::default());
         places[1..].iter().for_each(|colocated_shard| colocated_shard.put(places[0].keyspace, &mut batch));
@@ -179,7 +184,7 @@ impl Node {
         outcomes.into_iter().flat_map(parts).collect()
     }
 
-    /// Events and checksum of each shard, and of what was split off from it.
+    /// Returns the event count and checksum of each shard and of its split child, if any.
     fn sums(&self) -> Vec<Option<(u64, u64)>> {
         let keyspaces = places().into_iter().flat_map(|at| [at.keyspace, keyspace_of_child(ShardId(10 + at.shard.0))]);
         let view = |keyspace| View::open(self.engine.snapshot(), keyspace, self.files.clone()).expect("opens");
@@ -215,7 +220,8 @@ proptest! {
     }
 }
 
-/// However many parts a shard gets before a write, it writes one run and one row of producers; and those are known behind a start.
+/// A shard writes one event run and one packed producer row per write, regardless of the number of parts. Those
+/// producers still deduplicate after a restart.
 #[test]
 fn many_parts_are_few_rows() {
     let memory = MemoryEngine::default();

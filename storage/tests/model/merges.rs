@@ -1,4 +1,4 @@
-//! Segments that are merged hold what they held, and their files stay as long as anybody may be led back to them.
+//! A segment merge preserves content, and its input files remain as long as a view or a crash recovery can need them.
 
 use arrow::{array::AsArray, datatypes::Int64Type};
 use galoo_proto::{command::Seal, record, value::Event};
@@ -27,7 +27,7 @@ pub(super) fn segments_in(view: &View) -> Vec<record::Segment> {
     segments.collect()
 }
 
-/// Merges some segments, and leaves out what is not read any more and no rollup lacks; returns whether that came through.
+/// Merges segments, omitting unreadable events that no rollup still needs. Returns whether the merge was committed.
 pub(super) fn merge(world: &mut World, segments: &[record::Segment]) -> bool {
     let through = segments.last().map_or(0, |last| last.last_seq);
     let kept = kept(&world.view(), Seq(through)).expect("reads");
@@ -41,7 +41,7 @@ pub(super) fn merge(world: &mut World, segments: &[record::Segment]) -> bool {
     committed
 }
 
-/// Does what is to be done next about events that are not read any more; returns whether there was anything.
+/// Runs one step of removing expired or erased events. Returns `false` if there was nothing to do.
 pub(super) fn expire(world: &mut World) -> bool {
     let view = world.view();
     let open = world.shard.state().open.unwrap_or_default().id;
@@ -64,7 +64,7 @@ pub(super) fn expire(world: &mut World) -> bool {
     true
 }
 
-/// Forgets that players were forgotten of whom nothing is stored any more; returns how many.
+/// Removes the erasure records of players who have no stored data left, and returns their number.
 pub(super) fn clean_up(world: &World) -> usize {
     let view = world.view();
     let players = clean(&view).expect("reads");
@@ -74,7 +74,7 @@ pub(super) fn clean_up(world: &World) -> usize {
     players.len()
 }
 
-/// A world with a segment of each of some batches.
+/// Creates a world with one segment per batch.
 pub(super) fn world(dir: &std::path::Path, batches: &[Vec<Event>]) -> World {
     let memory = MemoryEngine::default();
     let mut world = World::new(dir, Arc::new(memory.clone()), Some(memory));
@@ -96,10 +96,10 @@ fn stored(world: &World) -> Vec<(String, i64, String, serde_json::Value)> {
     stored.map(|event| said(event.expect("reads").event.as_ref().expect("event"))).collect()
 }
 
-/// Properties beyond the columns of one file go to `extra`, and come back.
+/// Properties beyond a segment's column limit are stored in the `extra` column and remain readable.
 #[test]
 fn a_merge_of_more_properties_than_columns_loses_none() {
-    let dir = tempfile::tempdir().expect("folder");
+    let dir = tempfile::tempdir().expect("directory");
     let batch = |from: usize| -> Vec<Event> {
         let one = |at: usize| {
             let mut event = event((at as u8 % 4, at as i64, 0));
@@ -126,7 +126,7 @@ fn a_merge_of_more_properties_than_columns_loses_none() {
         texts
     };
     let names = ["p0", "p998", "p2101", "p3490"];
-    // Wherever a property is, a condition finds it.
+    // A condition finds a property both in its own column and in `extra`.
     let having = |world: &World, name: &str| {
         let conditions = vec![Condition { property: name.to_owned(), test: Test::Exists }];
         let found = world.view().events_after(Seq(0), EventFilter { conditions, ..EventFilter::default() });
@@ -155,10 +155,10 @@ fn a_merge_of_more_properties_than_columns_loses_none() {
     assert_eq!(sum.events, 60);
 }
 
-/// A segment's content is listed as it is in the file, with the events of a player who was forgotten.
+/// Inspecting a segment lists its physical content, including the events of a forgotten player.
 #[test]
 fn a_segment_is_listed_with_what_is_not_read_any_more() {
-    let dir = tempfile::tempdir().expect("folder");
+    let dir = tempfile::tempdir().expect("directory");
     let mut world = world(dir.path(), &[vec![event((1, 5, 1)), event((2, 3, 1)), event((1, 4, 2))]]);
     world.apply(Body::ForgetPlayer(ForgetPlayer { range: Some(TokenRange::FULL.into()), player_id: "p1".into() }));
     assert_eq!(stored(&world).len(), 1);
@@ -172,10 +172,10 @@ fn a_segment_is_listed_with_what_is_not_read_any_more() {
     assert!(listed(galoo_proto::SegmentId(99)).is_none());
 }
 
-/// What was merged may be read as long as a view lives that began before, and is there again after a crash.
+/// The inputs of a merge stay readable while an older view exists, and a crash before the next flush restores them.
 #[test]
 fn files_stay_while_a_view_or_a_crash_leads_back_to_them() {
-    let dir = tempfile::tempdir().expect("folder");
+    let dir = tempfile::tempdir().expect("directory");
     let batches: Vec<_> = (0..4u8).map(|batch| vec![event((batch, 1, 1)), event((0, i64::from(batch), 2))]).collect();
     let mut world = world(dir.path(), &batches);
     let before = stored(&world);
@@ -209,10 +209,10 @@ fn files_stay_while_a_view_or_a_crash_leads_back_to_them() {
     assert_eq!(stored(&world), before);
 }
 
-/// Files that a read was let go from are gone, and not damaged: the read is told that it lasted too long.
+/// A read whose snapshot has expired fails with `SnapshotTooOld`. Its deleted files are not reported as corrupt.
 #[test]
 fn what_was_let_go_is_not_taken_for_damage() {
-    let dir = tempfile::tempdir().expect("folder");
+    let dir = tempfile::tempdir().expect("directory");
     let engine = RocksEngine::open(&dir.path().join("rocks"), &rocks::Options::default()).expect("opens");
     let mut world = World::new(dir.path(), Arc::new(engine), None);
     let batches: Vec<_> = (0..2u8).map(|batch| vec![event((batch, 1, 1)), event((0, 0, 2))]).collect();
@@ -242,7 +242,7 @@ fn what_was_let_go_is_not_taken_for_damage() {
 
 #[test]
 fn a_cancelled_merge_leaves_nothing() {
-    let dir = tempfile::tempdir().expect("folder");
+    let dir = tempfile::tempdir().expect("directory");
     let mut world = world(dir.path(), &[vec![event((1, 1, 1))], vec![event((2, 2, 2))]]);
     let all = segments(&world);
     let policy = Policy::default();
@@ -257,10 +257,10 @@ fn a_cancelled_merge_leaves_nothing() {
     assert!(merge(&mut world, &all));
 }
 
-/// Whoever stops need not wait for a segment to be built, or for a chunk or a segment to be folded.
+/// Building a segment and aggregating a chunk or segment are cancellable, so shutdown does not have to wait for them.
 #[test]
 fn cancelled_work_on_a_view_leaves_nothing() {
-    let dir = tempfile::tempdir().expect("folder");
+    let dir = tempfile::tempdir().expect("directory");
     let mut world = world(dir.path(), &[vec![event((1, 1, 1))]]);
     world.apply(append(None, vec![event((2, 2, 2))]));
     let chunk = ChunkId(world.shard.state().open.unwrap_or_default().id);

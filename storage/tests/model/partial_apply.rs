@@ -1,5 +1,7 @@
-//! An entry whose commands leave more than is written at once is applied in parts. Whatever part of it a crash leaves, the
-//! rest follows, each command takes effect once, and the content is what it is when nothing was large (INV-S2).
+//! An entry whose changes exceed the limit of one write is applied in parts.
+//!
+//! After a crash between any two parts, replay applies the rest. Each command takes effect once, and the content is the
+//! same as with a single write (INV-S2).
 
 use std::{
     ops::Range,
@@ -21,10 +23,10 @@ use proptest::prelude::*;
 
 use super::{World, open, state};
 
-/// An engine that flushes behind one of its writes.
+/// An engine that flushes once, after a chosen write.
 pub struct FlushingEngine {
     pub memory: MemoryEngine,
-    /// Writes until then.
+    /// The number of writes until the flush.
     pub left: AtomicUsize,
 }
 
@@ -77,7 +79,7 @@ impl Engine for FlushingEngine {
     }
 }
 
-/// Applies a log from where the shard is, so many commands an entry; returns the outcomes.
+/// Applies the unapplied suffix of a log with `commands_max` commands per entry, and returns the outcomes.
 fn apply(world: &mut World, log: &[Vec<u8>], commands_max: usize) -> Vec<Outcome> {
     let mut outcomes = Vec::new();
     let applied = world.shard.applied();
@@ -94,7 +96,7 @@ proptest! {
     fn an_entry_in_parts_takes_effect_once(
         steps in prop::collection::vec(state::step(), 1..16), flushed_at in 1usize..24, bytes_max in 0usize..400,
     ) {
-        let dir = tempfile::tempdir().expect("folder");
+        let dir = tempfile::tempdir().expect("directory");
         let memory = MemoryEngine::default();
         let mut whole = World::new(dir.path(), Arc::new(memory.clone()), Some(memory));
         state::run(&steps, &mut whole);

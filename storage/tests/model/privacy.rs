@@ -1,4 +1,4 @@
-//! What is known of one player, and that nothing is left of one who was forgotten.
+//! Reading one player's rollup rows, and physically erasing a forgotten player.
 
 use std::{fs, path::Path, slice};
 
@@ -14,7 +14,7 @@ use galoo_storage::{
 
 use super::*;
 
-/// Rollups by player, and by ranges of which two are kept.
+/// The ids of a rollup grouped by player and of one grouped by ranges with a limit of two groups.
 const BY_PLAYER: u64 = 1;
 const BOUND: u64 = 3;
 
@@ -36,7 +36,7 @@ fn row(definition: &Definition, row: &RollupRow<'_>) -> Row {
     (row.bucket_ms().expect("reads"), groups, values)
 }
 
-/// Returns how many rows the rollup by player has, after comparing those of each player with the whole tables.
+/// Compares each player's rows with the full tables of the per-player rollup, and returns the total number of rows.
 fn check_players(world: &World, definition: &Arc<Definition>) -> usize {
     let (view, mut count) = (world.view(), 0);
     for tier in 0..definition.tiers.len() {
@@ -63,10 +63,10 @@ fn check_players(world: &World, definition: &Arc<Definition>) -> usize {
     count
 }
 
-/// What is read of one player alone is what the rollup's tables show, however far covering is.
+/// A read of one player's rows matches the rollup's tables at every stage of materialization.
 #[test]
 fn a_players_rows_are_those_of_the_tables() {
-    let dir = tempfile::tempdir().expect("folder");
+    let dir = tempfile::tempdir().expect("directory");
     let memory = MemoryEngine::default();
     let mut world = World::new(dir.path(), Arc::new(memory.clone()), Some(memory));
     world.apply(Body::DefineRollup(rollups::definition(BY_PLAYER)));
@@ -91,10 +91,11 @@ fn a_players_rows_are_those_of_the_tables() {
     assert!(check_players(&world, &definition) < after);
 }
 
-/// How many events have no group of their own is known from one cell a bucket, and told as it comes about.
+/// The overflow count, which is read from one cell per bucket, matches the overflow rows and the counts that
+/// materialization reports.
 #[test]
 fn events_beyond_the_bound_of_groups_are_counted() {
-    let dir = tempfile::tempdir().expect("folder");
+    let dir = tempfile::tempdir().expect("directory");
     let mut world = World::new(dir.path(), Arc::new(MemoryEngine::default()), None);
     world.apply(Body::DefineRollup(rollups::definition(BOUND)));
     let definition = Arc::new(Definition::parse(&rollups::definition(BOUND)).expect("valid"));
@@ -121,18 +122,18 @@ fn events_beyond_the_bound_of_groups_are_counted() {
     }
 }
 
-/// Whether any file with rows of the engine holds a text.
+/// Returns whether any SST file in `dir` contains `text`.
 fn names(dir: &Path, text: &str) -> bool {
     let files = fs::read_dir(dir).expect("lists").map(|file| file.expect("lists").path());
     let mut rows = files.filter(|path| path.extension().is_some_and(|extension| extension == "sst"));
     rows.any(|path| fs::read(path).expect("reads").windows(text.len()).any(|window| window == text.as_bytes()))
 }
 
-/// Deleted rows stay in files until these are written anew: state, events, cells of rollups that name the player, and the entry
-/// that says who was forgotten.
+/// Deleted rows stay in SST files until a compaction rewrites them. After an erasure completes, no file contains the
+/// player's state, events, rollup cells or erasure record.
 #[test]
 fn no_file_of_the_engine_names_a_player_who_was_forgotten() {
-    let dir = tempfile::tempdir().expect("folder");
+    let dir = tempfile::tempdir().expect("directory");
     let rocks = dir.path().join("rocks");
     let engine = RocksEngine::open(&rocks, &rocks::Options::default()).expect("opens");
     let mut world = World::new(dir.path(), Arc::new(engine), None);
@@ -173,7 +174,7 @@ fn no_file_of_the_engine_names_a_player_who_was_forgotten() {
     assert!(commit_clean(&world.engine, &view, hero).expect("commits"));
     drop(view);
     world.engine.compact(Family::Meta, None).expect("compacts");
-    // Files that were replaced are gone at the latest when the engine is closed.
+    // RocksDB deletes replaced files when it closes, at the latest.
     drop(world);
     assert!(!names(&rocks, hero));
 }

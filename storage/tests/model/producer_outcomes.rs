@@ -1,5 +1,5 @@
-//! Answers that a producer may ask for again: as many as it likes, in any order, each is the first one (P3), and what they
-//! take is known to the byte (P8).
+//! Stored producer outcomes. Any retry, in any order, returns the original outcome (P3, exactly once), and the shard
+//! accounts for their size exactly (P8, bounded).
 
 use galoo_proto::{command::Appended, record};
 use galoo_storage::inspect::Inspector;
@@ -7,7 +7,7 @@ use prop::sample::Index;
 
 use super::*;
 
-/// A batch of so many events, which may grow.
+/// Returns a growable batch of `count` events.
 fn batch(number: u64, acked_below: u64, count: u8) -> Body {
     let producer_id = "p".to_owned();
     let batch = BatchId { producer_id, number, acked_below, registered_at: 1, may_grow: true, ..Default::default() };
@@ -23,7 +23,7 @@ fn send(world: &mut World, number: u64, acked_below: u64, count: u8) -> Appended
     }
 }
 
-/// Rows that hold one answer, and rows that hold many. What all answers take must be what the shard says.
+/// Returns the numbers of single-outcome rows and outcome runs, and checks their total size against the shard's state.
 fn rows(world: &World) -> (usize, usize) {
     let inspector = Inspector::open(world.engine.clone(), [KEYSPACE]).expect("opens");
     let range = key::keyspace_range(KEYSPACE);
@@ -47,10 +47,10 @@ fn rows(world: &World) -> (usize, usize) {
     (singles, runs)
 }
 
-/// A producer that waits for a thousand answers: they are in few rows, go as it says that it has them, and leave nothing.
+/// A thousand unacknowledged outcomes are packed into a few rows, which are deleted as the producer acknowledges them.
 #[test]
 fn many_answers_are_in_few_rows() {
-    let dir = tempfile::tempdir().expect("folder");
+    let dir = tempfile::tempdir().expect("directory");
     let memory = MemoryEngine::default();
     let mut world = World::new(dir.path(), Arc::new(memory.clone()), Some(memory));
     let first: Vec<_> = (0..1_000).map(|number| send(&mut world, number, 0, 1)).collect();
@@ -72,13 +72,14 @@ fn many_answers_are_in_few_rows() {
 
 proptest! {
     #![proptest_config(ProptestConfig::with_cases(tier::pick(10, 100)))]
-    /// Numbers that are left out and come late, repeats, batches that grow, crashes, and a client that has some answers.
+    /// Mixes skipped and late batch numbers, retries, growing batches, crashes and partial acknowledgements.
     #[test]
     fn any_answer_is_the_first_one(steps in prop::collection::vec((0u8..32, any::<Index>()), 200..900)) {
-        let dir = tempfile::tempdir().expect("folder");
+        let dir = tempfile::tempdir().expect("directory");
         let memory = MemoryEngine::default();
         let mut world = World::new(&dir.path().join("one"), Arc::new(memory.clone()), Some(memory));
-        // Events and answer by number; what the client sends next and says that it has; what the shard has heard of that.
+        // `answers` has the event count and outcome of each batch. `next` and `acked_below` are the client's state, and
+        // `floor` is the highest acknowledgement that the shard has received.
         let mut answers: BTreeMap<u64, (u8, Appended)> = BTreeMap::new();
         let (mut next, mut acked_below, mut floor) = (0, 0, 0);
         for (kind, pick) in steps {
@@ -117,7 +118,7 @@ proptest! {
         }
         rows(&world);
 
-        // The same, many entries a write: each sees what those before it did.
+        // Replays the log with many entries per write. Each entry must see the effects of the previous ones.
         let mut packed = World::new(&dir.path().join("packed"), Arc::new(MemoryEngine::default()), None);
         for (index, commands) in (1..).step_by(100).zip(world.log.chunks(100)) {
             let entries = commands.iter().map(Vec::as_slice).collect::<Vec<_>>();

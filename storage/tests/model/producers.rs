@@ -1,4 +1,4 @@
-//! Exactly once, told as stories: what may grow, what is evicted, what is refused, and what an event's id stands for (P3).
+//! Deduplication scenarios: growing batches, producer eviction, rejections and event ids (P3, exactly once).
 
 use galoo_proto::{
     command::{RegisterProducer, SetEventIdWindow, rejection::Reason},
@@ -7,10 +7,10 @@ use galoo_proto::{
 
 use super::*;
 
-/// An appended file's last run is sent again with more events behind the first ones: only these are stored.
+/// When lines are appended to a file, its last batch is resent with additional events. Only the new events are stored.
 #[test]
 fn a_batch_that_may_grow_stores_what_is_new_once() {
-    let dir = tempfile::tempdir().expect("folder");
+    let dir = tempfile::tempdir().expect("directory");
     let memory = MemoryEngine::default();
     let mut world = World::new(dir.path(), Arc::new(memory.clone()), Some(memory));
     let mut send = |count: u8, may_grow: bool| {
@@ -45,7 +45,8 @@ fn numbered(producer: u64, number: u64, acked_below: u64, registered_at: u64) ->
     Command { version: 1, hlc: 0, body: Some(body) }.encode_to_vec()
 }
 
-/// Applies commands as one entry, and says of each whether its events were stored now; `None` if it was refused.
+/// Applies commands as one entry. Each result is `Some(true)` if stored, `Some(false)` if a duplicate, or `None` if
+/// rejected.
 fn stored(world: &mut World, commands: &[Vec<u8>]) -> Vec<Option<bool>> {
     let entry: Vec<_> = commands.iter().map(Vec::as_slice).collect();
     let index = world.shard.applied() + 1;
@@ -57,7 +58,7 @@ fn stored(world: &mut World, commands: &[Vec<u8>]) -> Vec<Option<bool>> {
     stored.collect()
 }
 
-/// Fills the table with the producers from the `first` on, each registered one later than the one before.
+/// Fills the producer table, starting at producer `first`, with increasing registration times.
 fn fill_table(world: &mut World, first: u64) {
     for first in (first..PRODUCERS_MAX).step_by(512) {
         let producers = first..(first + 512).min(PRODUCERS_MAX);
@@ -66,11 +67,11 @@ fn fill_table(world: &mut World, first: u64) {
     }
 }
 
-/// A full table lets go of the producers whose use lies furthest back, one for each new one, also when an entry brings
-/// several; whether an evicted one's batch was stored before is not known, and that is what it is told.
+/// A full table evicts the least recently used producer for each new one, even if an entry adds several. An evicted
+/// producer's batch is rejected, because the shard cannot know whether it is a duplicate.
 #[test]
 fn a_full_table_evicts_in_the_order_of_use() {
-    let dir = tempfile::tempdir().expect("folder");
+    let dir = tempfile::tempdir().expect("directory");
     let mut world = World::new(dir.path(), Arc::new(MemoryEngine::default()), None);
     fill_table(&mut world, 0);
     assert_eq!(stored(&mut world, &[numbered(0, 0, 0, 1)]), [Some(false)], "known while the table has room");
@@ -82,10 +83,11 @@ fn a_full_table_evicts_in_the_order_of_use() {
     assert_eq!(stored(&mut world, &[numbered(3, 0, 0, 4)]), [Some(false)], "p3 is known");
 }
 
-/// A producer whose answers went and who was evicted in one entry comes back in it: what it had is not found again.
+/// One entry acknowledges a producer's outcomes, evicts it and adds it again. The producer must not see its old
+/// outcomes.
 #[test]
 fn an_evicted_producer_finds_nothing_that_it_had() {
-    let dir = tempfile::tempdir().expect("folder");
+    let dir = tempfile::tempdir().expect("directory");
     let mut world = World::new(dir.path(), Arc::new(MemoryEngine::default()), None);
     for number in 0..5 {
         assert_eq!(stored(&mut world, &[numbered(0, number, 0, 1)]), [Some(true)], "{number}");
@@ -106,15 +108,15 @@ fn an_evicted_producer_finds_nothing_that_it_had() {
     assert_eq!(stored(&mut world, &again), [Some(false); 2]);
 }
 
-/// A producer registered again, and its batches name one registration or the other. Once it is evicted none of them is taken
-/// for a new one, whichever it names; not even when the producer is known again.
+/// A producer has two registrations and uses both in its batches. After its eviction, no batch with either registration
+/// is accepted as new, even once the producer has registered a third time.
 #[test]
 fn an_evicted_producer_is_refused_under_every_registration() {
-    let dir = tempfile::tempdir().expect("folder");
+    let dir = tempfile::tempdir().expect("directory");
     let mut world = World::new(dir.path(), Arc::new(MemoryEngine::default()), None);
     let (first, third) = (1, 3 * PRODUCERS_MAX);
     let second = |producer| 2 * PRODUCERS_MAX + producer;
-    // The second one comes with the next batch, with a repeat, with a repeat that is refused, or before the first one.
+    // The second registration arrives with a new batch, a retry, a conflicting retry, or before the first registration.
     let mut conflict = Command::decode(numbered(2, 0, 0, second(2)).as_slice()).expect("decodes");
     if let Some(Body::Append(append)) = &mut conflict.body {
         append.events.push(event((1, 1, 1)));
@@ -151,7 +153,7 @@ fn an_evicted_producer_is_refused_under_every_registration() {
         assert_eq!(rows.next().expect("reads"), None, "an answer outlived its producer");
     }
 
-    // Registered once more they go on; what they sent before is refused for good, also below what they say is answered.
+    // The producers can write under a new registration. Their old batches stay rejected, even below `acked_below`.
     for producer in 0..4 {
         let rejoin = numbered(producer, 200, 200 * (producer % 2), third);
         assert_eq!(stored(&mut world, &[rejoin.clone(), rejoin]), [Some(true), Some(false)]);
@@ -159,11 +161,11 @@ fn an_evicted_producer_is_refused_under_every_registration() {
     }
 }
 
-/// A producer's epoch fences those before it from the first batch on, also one that is a repeat. Numbers go on: what was
-/// stored under an epoch is known under the next.
+/// The first batch with a higher epoch fences all lower epochs, even if it is a retry. Batch numbers carry over, so a
+/// batch stored under one epoch is a duplicate under the next.
 #[test]
 fn a_higher_epoch_fences_the_lower_ones() {
-    let dir = tempfile::tempdir().expect("folder");
+    let dir = tempfile::tempdir().expect("directory");
     let memory = MemoryEngine::default();
     let mut world = World::new(dir.path(), Arc::new(memory.clone()), Some(memory));
     let mut send = |epoch: u64, number: u64| {
@@ -186,10 +188,11 @@ fn a_higher_epoch_fences_the_lower_ones() {
     assert_eq!(world.shard.state().events, 3);
 }
 
-/// A part that was cut for another range than the shard has is refused whole, and may be cut again under the same number.
+/// A part that was partitioned for a different token range is rejected entirely. It can be repartitioned and retried
+/// under the same batch number.
 #[test]
 fn a_part_that_was_cut_for_another_range_is_refused() {
-    let dir = tempfile::tempdir().expect("folder");
+    let dir = tempfile::tempdir().expect("directory");
     let mut world = World::new(dir.path(), Arc::new(MemoryEngine::default()), None);
     let halves = TokenRange::cut(2);
     let commands = |range: TokenRange| {
@@ -231,7 +234,7 @@ fn a_part_that_was_cut_for_another_range_is_refused() {
     }
 }
 
-/// A change of a player that leaves a value of a mebibyte, under a producer's number.
+/// Returns a numbered mutation that writes a 1 MiB value.
 fn large(producer: u64, number: u64, acked_below: u64) -> Vec<u8> {
     let value = Value { kind: Some(Kind::String("x".repeat((1 << 20) - 1))) };
     let (family, qualifier, change) = ("s".into(), "q".into(), Some(Change::Put(value)));
@@ -251,7 +254,7 @@ fn large(producer: u64, number: u64, acked_below: u64) -> Vec<u8> {
     Command { version: 1, hlc: 0, body: Some(Body::Mutate(mutate)) }.encode_to_vec()
 }
 
-/// `Ok` says whether it was stored now.
+/// Returns `Ok(true)` for a newly applied mutation, `Ok(false)` for a duplicate, or the rejection reason.
 fn mutated(outcome: &Outcome) -> Result<bool, Reason> {
     match &outcome.result {
         Some(outcome::Result::Mutated(mutated)) => Ok(!mutated.duplicate),
@@ -260,10 +263,10 @@ fn mutated(outcome: &Outcome) -> Result<bool, Reason> {
     }
 }
 
-/// A producer whose answers take much is told to say which it has; then it goes on, and nothing is counted twice.
+/// A producer at its outcome byte limit must acknowledge outcomes before it can continue. No batch is applied twice.
 #[test]
 fn answers_that_are_kept_are_bounded_in_bytes() {
-    let dir = tempfile::tempdir().expect("folder");
+    let dir = tempfile::tempdir().expect("directory");
     let mut world = World::new(dir.path(), Arc::new(MemoryEngine::default()), None);
     let apply = |world: &mut World, producer, number, acked_below| {
         let index = world.shard.applied() + 1;
@@ -282,7 +285,7 @@ fn answers_that_are_kept_are_bounded_in_bytes() {
     let left = world.shard.state().outcome_bytes;
     assert!((1 << 20..(1 << 20) + 200).contains(&left), "{left} bytes of one answer");
 
-    // All producers' together: the one that was used longest ago goes, but not the one that comes.
+    // At the limit for all producers, the least recently used producer is evicted, never the one that is writing.
     let producers = OUTCOME_BYTES_MAX / PRODUCER_OUTCOME_BYTES_MAX;
     for producer in 1..=producers {
         for number in 0..fit {
@@ -295,10 +298,11 @@ fn answers_that_are_kept_are_bounded_in_bytes() {
     assert_eq!(world.shard.state().producers, producers);
 }
 
-/// A producer whose answers take too much is still given the one that it waits for: with it, it can let go of the others.
+/// A producer at its outcome byte limit can still send its lowest unacknowledged batch, because it needs that outcome
+/// to acknowledge the others.
 #[test]
 fn the_number_that_a_producer_waits_for_is_taken() {
-    let dir = tempfile::tempdir().expect("folder");
+    let dir = tempfile::tempdir().expect("directory");
     let mut world = World::new(dir.path(), Arc::new(MemoryEngine::default()), None);
     let apply = |world: &mut World, number, acked_below| {
         let index = world.shard.applied() + 1;
@@ -313,7 +317,7 @@ fn the_number_that_a_producer_waits_for_is_taken() {
     assert_eq!(apply(&mut world, fit + 1, fit + 1), Ok(true));
 }
 
-/// A replica applies as many commands in one turn as wait for it: what an id counts as must not depend on that.
+/// Event id deduplication must not depend on the size of apply batches, which differs between replicas.
 #[test]
 fn an_id_counts_the_same_however_commands_come_together() {
     let send = |at_ms: u64, id: &str| {
@@ -324,7 +328,7 @@ fn an_id_counts_the_same_however_commands_come_together() {
         let body = Some(Body::SetEventIdWindow(SetEventIdWindow { window_ms }));
         Command { version: 1, hlc: Hlc::from_millis(at_ms).0, body }.encode_to_vec()
     };
-    // Three slices of a short window, then a long one: the first slice is gone by then.
+    // Three time slices of a short window, then a long window. The first slice has been deleted by then.
     let commands = [
         window(1_000, 1_000),
         send(2_000, "x"),
@@ -337,7 +341,7 @@ fn an_id_counts_the_same_however_commands_come_together() {
     ];
     let commands: Vec<_> = commands.iter().map(Vec::as_slice).collect();
     let run = |each: usize| {
-        let dir = tempfile::tempdir().expect("folder");
+        let dir = tempfile::tempdir().expect("directory");
         let mut world = World::new(dir.path(), Arc::new(MemoryEngine::default()), None);
         let mut outcomes = Vec::new();
         for (turn, commands) in commands.chunks(each).enumerate() {
@@ -359,10 +363,11 @@ fn an_id_counts_the_same_however_commands_come_together() {
     }
 }
 
-/// An id is its player's, whoever sends it, for the window from when its event was stored; older ids take no space.
+/// An event id is scoped to its player, not its producer, and deduplicates for one window after its event was stored.
+/// Expired ids are deleted.
 #[test]
 fn an_events_id_is_known_for_the_window() {
-    let dir = tempfile::tempdir().expect("folder");
+    let dir = tempfile::tempdir().expect("directory");
     let memory = MemoryEngine::default();
     let mut world = World::new(dir.path(), Arc::new(memory.clone()), Some(memory));
     let ids = |world: &World| {
@@ -400,14 +405,14 @@ fn an_events_id_is_known_for_the_window() {
     assert_eq!(ids(&world), 5, "two slices: the first one's four, and the new one");
     assert_eq!(send(&mut world, start + 2 * day, None, &[(0, "d")]), (1, 0));
     assert_eq!(ids(&world), 2, "the first slice is gone");
-    // A shorter window holds at once, for what is kept too; a longer one cannot bring back what is gone.
+    // A shorter window applies immediately, including to stored ids. A longer window cannot restore deleted ids.
     window(&mut world, 1_000);
     assert_eq!(send(&mut world, start + 2 * day + 999, None, &[(0, "d")]), (0, 1));
     assert_eq!(send(&mut world, start + 2 * day + 1_000, None, &[(0, "d")]), (1, 0));
     assert_eq!(send(&mut world, start + 2 * day + 2_000, None, &[(0, "e")]), (1, 0));
     window(&mut world, 0);
     assert_eq!(send(&mut world, start + 2 * day + 4_000, None, &[(0, "d"), (0, "e"), (0, "c")]), (1, 2));
-    // A player who is forgotten does not come back with what is sent again.
+    // A retry does not restore the events of a forgotten player.
     world.apply(Body::ForgetPlayer(ForgetPlayer { range: Some(TokenRange::FULL.into()), player_id: "p0".into() }));
     assert_eq!(send(&mut world, start + 2 * day + 5_000, None, &[(0, "e"), (0, "f")]), (1, 1));
     let state = world.shard.state();

@@ -1,4 +1,4 @@
-//! Readers beside everything that moves events: none sees one twice, or not at all.
+//! Readers that run concurrently with background work see every event exactly once.
 
 use std::{
     sync::mpsc::{self, TryRecvError},
@@ -13,11 +13,11 @@ use galoo_storage::rollup::{
 
 use super::*;
 
-/// Views that are taken while chunks are sealed, covered, built into segments, merged, packed and flushed hold every event
-/// once, and so do their rollups, in every tier (INV-S4, P4).
+/// Views opened during sealing, materialization, segment builds, merges, packing and flushes contain every event once,
+/// as does each tier of their rollups (INV-S4; P4, rollup = raw).
 #[test]
 fn every_event_is_read_once_whatever_moves() {
-    let dir = tempfile::tempdir().expect("folder");
+    let dir = tempfile::tempdir().expect("directory");
     let engine = RocksEngine::open(&dir.path().join("data"), &rocks::Options::default()).expect("opens");
     let engine: Arc<dyn Engine> = Arc::new(engine);
     let mut world = World::new(&dir.path().join("segments"), engine.clone(), None);
@@ -44,7 +44,7 @@ fn every_event_is_read_once_whatever_moves() {
         }
     };
     thread::scope(|scope| {
-        // Whoever reads ends when its sender is gone, also because the writer failed.
+        // Each reader stops when its sender is dropped, which also happens if the writer panics.
         let _readers = [(); 2].map(|()| {
             let (reads, ended) = mpsc::channel::<()>();
             scope.spawn(|| {

@@ -1,4 +1,4 @@
-//! Shards that another node has.
+//! Reads of shards that are stored on another node.
 
 use std::{
     ops::RangeInclusive,
@@ -15,7 +15,7 @@ use galoo_storage::{
 
 use super::*;
 
-/// Who has the files, and may send something else.
+/// A simulated peer that serves segment files and can corrupt its responses.
 struct FileServer {
     engine: Arc<dyn Engine>,
     files: Arc<SegmentFiles>,
@@ -35,7 +35,8 @@ impl RemoteFiles for FileServer {
     }
 }
 
-/// Who keeps a cut, and now and then leaves the folding to who asks.
+/// A simulated peer that serves a read snapshot. It declines some fold requests, so the caller must aggregate the
+/// events itself.
 struct SnapshotServer(View);
 
 impl RemoteFolds for SnapshotServer {
@@ -44,12 +45,12 @@ impl RemoteFolds for SnapshotServer {
     }
 }
 
-/// The same view, as a node has it that does not hold the shard.
+/// Returns the view with rollup folding delegated to a simulated peer, as on a node without a replica of the shard.
 pub(super) fn folded_remotely(view: &View) -> View {
     view.clone().folded_by(Arc::new(SnapshotServer(view.clone())))
 }
 
-/// An event with properties that do not compress.
+/// Returns an event with poorly compressible properties.
 fn wide(number: u64) -> Event {
     let noise =
         (0..8).map(|part| format!("{:016x}", xxhash_rust::xxh3::xxh3_64_with_seed(&number.to_le_bytes(), part)));
@@ -62,10 +63,11 @@ fn wide(number: u64) -> Event {
     }
 }
 
-/// They are read as one's own; what is not touched does not travel, and nothing travels twice.
+/// Remote segments give the same results as local ones. Only the blocks that a read needs are transferred, and each
+/// only once.
 #[test]
 fn segments_are_read_from_elsewhere_as_far_as_they_are_touched() {
-    let dir = tempfile::tempdir().expect("folder");
+    let dir = tempfile::tempdir().expect("directory");
     let memory = MemoryEngine::default();
     let mut world = World::new(dir.path(), Arc::new(memory.clone()), Some(memory));
     for batch in 0..50 {
@@ -79,7 +81,7 @@ fn segments_are_read_from_elsewhere_as_far_as_they_are_touched() {
     let sent = || lender.sent.load(Ordering::Relaxed);
     let elsewhere = || {
         let dir = dir.path().join("borrowed");
-        let files = Arc::new(SegmentFiles::remote(&dir, lender.clone(), 1 << 30).expect("folder"));
+        let files = Arc::new(SegmentFiles::remote(&dir, lender.clone(), 1 << 30).expect("directory"));
         View::open(world.engine.snapshot(), KEYSPACE, files).expect("opens").expect("there")
     };
     let last = |view: &View| {
@@ -97,7 +99,7 @@ fn segments_are_read_from_elsewhere_as_far_as_they_are_touched() {
     assert!(sent() <= record.file_bytes, "{} of {} bytes travelled", sent(), record.file_bytes);
     println!("{touched} of {} bytes travelled for ten events", record.file_bytes);
 
-    // What comes damaged is no data, and the next read asks again.
+    // A corrupt response fails the read and is not cached, so the next read fetches it again.
     let view = elsewhere();
     lender.damages.store(true, Ordering::Relaxed);
     let refused = Checksum::of(&view).expect_err("damaged").to_string();

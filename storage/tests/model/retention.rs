@@ -1,4 +1,5 @@
-//! What is dropped, and who is forgotten: not read at once, gone from the files in time, and counted by rollups as declared.
+//! Retention and player erasure. Affected events become unreadable immediately and are later removed from files.
+//! Rollups count them according to their erasure policy.
 
 use std::ops::ControlFlow;
 
@@ -10,7 +11,7 @@ use galoo_storage::{
 
 use super::*;
 
-/// A world with a rollup of each shape and a segment of each of some batches, none of which is covered.
+/// Creates a world with two rollups and one segment per batch. Nothing is materialized yet.
 fn world(dir: &std::path::Path, batches: &[Vec<Event>]) -> (World, Model) {
     let memory = MemoryEngine::default();
     let mut world = World::new(dir, Arc::new(memory.clone()), Some(memory));
@@ -27,7 +28,7 @@ fn world(dir: &std::path::Path, batches: &[Vec<Event>]) -> (World, Model) {
     (world, model)
 }
 
-/// Everything that the segments' files hold, as text.
+/// Returns the concatenated bytes of all segment files.
 fn stored_bytes(world: &World) -> Vec<u8> {
     let segments = merges::segments(world);
     let live = segments.iter().filter(|segment| segment.rows > 0);
@@ -41,7 +42,7 @@ fn contains(bytes: &[u8], text: &str) -> bool {
 
 #[test]
 fn what_a_rollup_lacks_is_kept_until_it_has_it() {
-    let dir = tempfile::tempdir().expect("folder");
+    let dir = tempfile::tempdir().expect("directory");
     let batches: Vec<_> =
         (0..3i64).map(|batch| (0..8u8).map(|i| event((i % 4, batch * 10 + 3, i % 6))).collect()).collect();
     let (mut world, mut model) = world(dir.path(), &batches);
@@ -49,7 +50,7 @@ fn what_a_rollup_lacks_is_kept_until_it_has_it() {
     model.from_ms = 20;
     check(&world, &model);
     assert!(!merges::expire(&mut world), "rollups lack it");
-    // A rollup that is made now never counts it.
+    // A rollup that is created now never counts the dropped events.
     define(&mut world, &mut model, 3);
     check(&world, &model);
     while covered_seq(&world.view()).expect("reads") < 24 {
@@ -59,16 +60,16 @@ fn what_a_rollup_lacks_is_kept_until_it_has_it() {
     assert!(merges::expire(&mut world) && !merges::expire(&mut world));
     let segments = merges::segments(&world);
     assert_eq!(segments.iter().map(|one| (one.rows, one.gone)).collect::<Vec<_>>(), [(0, 16), (8, 0)]);
-    // Cells that reads keep merged in memory began with what is gone.
+    // The merged cells in the read cache were computed from events that have now been removed.
     check(&world, &model);
     world.crash();
     check(&world, &model);
 }
 
-/// Merges leave out what is too old, and so does writing anew what is half too old.
+/// Expired events are removed by a merge, or by rewriting a segment in which half of the events have expired.
 #[test]
 fn old_events_go_also_from_files_that_hold_newer_ones() {
-    let dir = tempfile::tempdir().expect("folder");
+    let dir = tempfile::tempdir().expect("directory");
     let batch = |from: i64| -> Vec<Event> { (0..10).map(|at| event((at as u8 % 4, from + at, 1))).collect() };
     let (mut world, mut model) = world(dir.path(), &[batch(0), batch(100)]);
     while covered_seq(&world.view()).expect("reads") < 20 {
@@ -93,11 +94,11 @@ fn old_events_go_also_from_files_that_hold_newer_ones() {
     check(&world, &model);
 }
 
-/// A forgotten player is not read at once, whatever is written behind; the name is in no file once segments are written
-/// anew, and then nothing remembers it.
+/// A forgotten player's data is immediately unreadable, regardless of later writes. Once the segments are rewritten, no
+/// file contains the player id and the erasure record is removed.
 #[test]
 fn a_forgotten_player_is_gone_from_every_file() {
-    let dir = tempfile::tempdir().expect("folder");
+    let dir = tempfile::tempdir().expect("directory");
     let of = |player: &str, at: i64| Event { player_id: player.to_owned(), ..event((0, at, 1)) };
     let batches =
         [vec![of("p1", 1), of("hero-to-forget", 2)], vec![of("hero-to-forget", 3), of("p2", 4)], vec![of("p3", 5)]];
@@ -130,7 +131,7 @@ fn a_forgotten_player_is_gone_from_every_file() {
         let committed = materialize::commit(&world.engine, world.keyspace, cover).expect("reads");
         assert!(committed != names_players, "cells that were worked out before would name the player again");
     }
-    // The player comes back, and is a new one.
+    // New writes under the same id belong to a new player.
     model.events.push(of(hero, 6));
     world.apply(append(None, vec![of(hero, 6)]));
     put(&mut world, 1);
@@ -162,10 +163,10 @@ fn a_forgotten_player_is_gone_from_every_file() {
     assert_eq!(cells(&world).len(), 1);
 }
 
-/// Cells that a read left in memory are a few events behind the store's; these events go before the next read.
+/// The cached cells lag a few events behind the stored cells, and those events are removed before the next read.
 #[test]
 fn cells_in_memory_miss_nothing_that_went_behind_them() {
-    let dir = tempfile::tempdir().expect("folder");
+    let dir = tempfile::tempdir().expect("directory");
     let (mut world, mut model) = world(dir.path(), &[(0..40).map(|at| event((at as u8 % 4, 100 + at, 1))).collect()]);
     rollups::materialize_all(&world.view(), &world.engine, &model.rollups);
     check(&world, &model);
@@ -180,11 +181,11 @@ fn cells_in_memory_miss_nothing_that_went_behind_them() {
     check(&world, &model);
 }
 
-/// A player is taken out of rollups that declare it, a piece at a time, also when it all stops between two pieces; until then
-/// no event goes that is needed for it, and behind it nothing of the player is left anywhere.
+/// Rollups with an erasure policy apply pending erasures in steps, and resume after a crash between steps. The events
+/// that they need are retained until then. Afterwards, nothing of the player remains.
 #[test]
 fn what_rollups_owe_is_settled_before_the_events_go() {
-    let dir = tempfile::tempdir().expect("folder");
+    let dir = tempfile::tempdir().expect("directory");
     let batch = |from: i64| (0..30).map(|at| event((at as u8 % 3, from + at, 1 + at as u8 % 2))).collect();
     let (mut world, mut model) = world(dir.path(), &[batch(0), batch(30), batch(90)]);
     (4..8).for_each(|kind| define(&mut world, &mut model, kind));
@@ -194,7 +195,7 @@ fn what_rollups_owe_is_settled_before_the_events_go() {
     };
     (0..3).for_each(|_| cover(&world, &model));
     assert_eq!(covered_seq(&world.view()).expect("reads"), 90);
-    // Buckets are at most 60 ms wide: whatever began before 60 may lack events.
+    // Buckets are at most 60 ms wide, so any bucket that starts before 60 ms may have lost events.
     world.apply(Body::DropEventsBefore(DropEventsBefore { time_ms: 35 }));
     model.from_ms = 35;
     check(&world, &model);
@@ -214,7 +215,7 @@ fn what_rollups_owe_is_settled_before_the_events_go() {
         if pieces % 2 == 0 {
             world.crash();
             check(&world, &model);
-            // What was not flushed is settled again.
+            // Unflushed erasure steps are repeated.
             cover(&world, &model);
             world.flush();
         }
@@ -236,11 +237,11 @@ fn what_rollups_owe_is_settled_before_the_events_go() {
     check(&world, &model);
 }
 
-/// Many players who were forgotten do not keep what is new from being covered, nor one who is forgotten all the time; what
-/// leaves nothing to take out is settled together.
+/// A backlog of erasures, or repeated erasures of one player, does not block the materialization of new events.
+/// Erasures with nothing to subtract are applied together.
 #[test]
 fn covering_goes_on_while_much_is_owed() {
-    let dir = tempfile::tempdir().expect("folder");
+    let dir = tempfile::tempdir().expect("directory");
     let (mut world, mut model) = world(dir.path(), &[(0..30).map(|at| event((at as u8 % 3, at, 1))).collect()]);
     (4..8).for_each(|kind| define(&mut world, &mut model, kind));
     let cover = |world: &World, model: &Model, first: Priority| {
@@ -277,7 +278,8 @@ fn covering_goes_on_while_much_is_owed() {
     }
     assert!(rounds < 10, "{rounds} for three players who were there, and fifty who were not");
 
-    // However often: what is in the row that each replica takes away by itself decides nothing.
+    // Repeated erasures must all succeed. Each replica removes the erasure record independently, so no outcome may
+    // depend on its content.
     for _ in 0..100 {
         forget(&mut world, &mut model, "p0");
     }
@@ -285,11 +287,11 @@ fn covering_goes_on_while_much_is_owed() {
     check(&world, &model);
 }
 
-/// Cells of a tier go with the command that drops its buckets, or are swept where they follow players, a few players at a
-/// time; what comes late for them is not kept either, and other tiers lose nothing.
+/// `DropBuckets` deletes a tier's cells immediately, except for per-player cells, which are swept a few players at a
+/// time. Late events do not recreate dropped buckets, and other tiers are unaffected.
 #[test]
 fn buckets_of_a_tier_are_dropped_for_good() {
-    let dir = tempfile::tempdir().expect("folder");
+    let dir = tempfile::tempdir().expect("directory");
     let batch = |from: i64| (0..40).map(|at| event((at as u8 % 4, from + at, at as u8 % 6))).collect();
     let (mut world, mut model) = world(dir.path(), &[batch(0), batch(20)]);
     let cover = |world: &World, model: &Model| {
@@ -313,7 +315,7 @@ fn buckets_of_a_tier_are_dropped_for_good() {
     let holds = |world: &World, model: &Model| [1, 2].map(|id| rollups::holds_dropped(world, id, &model.rollups[&id]));
     assert_eq!(holds(&world, &model), [true, false], "cells of players are swept");
     cover(&world, &model);
-    // The cut moves on in the middle of a sweep.
+    // The cutoff advances during a sweep.
     drop_buckets(&mut world, &mut model, 1, 0, 41);
     let mut rounds = 1;
     while holds(&world, &model)[0] {
@@ -322,7 +324,7 @@ fn buckets_of_a_tier_are_dropped_for_good() {
         assert!(rounds < 20);
     }
     assert!(rounds > 2, "{rounds}");
-    // Late events of a bucket that went.
+    // Late events for a dropped bucket.
     model.events.extend(batch(5));
     world.apply(append(None, batch(5)));
     check(&world, &model);
@@ -337,10 +339,11 @@ fn buckets_of_a_tier_are_dropped_for_good() {
     check(&world, &model);
 }
 
-/// The leader drops buckets in steps, and only while a tier has some that are too old; a rollup that is made begins there.
+/// The leader drops buckets in steps, and only while a tier has expired buckets. A new rollup starts at its retention
+/// cutoff.
 #[test]
 fn tiers_follow_the_time_at_the_distance_of_their_retention() {
-    let dir = tempfile::tempdir().expect("folder");
+    let dir = tempfile::tempdir().expect("directory");
     let (mut world, mut model) = world(dir.path(), &[(0..30).map(|at| event((0, at * 1_000, 1))).collect()]);
     let mut rollup = rollups::definition(10);
     rollup.tiers.iter_mut().zip([10_000, 0, 100_000]).for_each(|(tier, retention_ms)| tier.retention_ms = retention_ms);
@@ -366,7 +369,7 @@ fn tiers_follow_the_time_at_the_distance_of_their_retention() {
     assert_eq!(cuts(&world, 21_000), [(10, 0, 11_000)]);
     world.apply(Body::DropBuckets(DropBuckets { rollup: 10, tier: 0, before_ms: 50_000 }));
     assert_eq!(cuts(&world, 70_000), [], "no bucket is left");
-    // Of a later shard's time.
+    // Defines the rollup at a later shard time.
     let hlc = Hlc::from_millis(30_000).0;
     let command = Command { version: 1, hlc, body: Some(Body::DefineRollup(Rollup { id: 18, ..rollup })) };
     world.shard.apply(world.log.len() as u64 + 1, &[&command.encode_to_vec()]).expect("applies");
@@ -375,10 +378,10 @@ fn tiers_follow_the_time_at_the_distance_of_their_retention() {
     assert_eq!(from_ms, [Some(20_000), None, None, None]);
 }
 
-/// Commands behind one that forgets, in the same entry, do not see what it removed.
+/// Commands that follow `ForgetPlayer` in the same entry do not see the erased state.
 #[test]
 fn nothing_of_a_forgotten_player_is_seen_by_the_next_command() {
-    let dir = tempfile::tempdir().expect("folder");
+    let dir = tempfile::tempdir().expect("directory");
     let mut world = World::new(dir.path(), Arc::new(MemoryEngine::default()), None);
     let range = Some(TokenRange::FULL.into());
     let add = || {

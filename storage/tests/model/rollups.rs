@@ -1,4 +1,5 @@
-//! Rollups against the model: what a rollup answers is the same aggregate over the plain list, however far covering is (P4).
+//! Model-based tests of rollups: at every stage of materialization, a rollup equals the same aggregate over the plain
+//! list of events (P4, rollup = raw).
 
 use std::{
     collections::{BTreeMap, BTreeSet},
@@ -58,22 +59,22 @@ fn group(name: &str, operand: Operand, width: Option<group::Width>) -> Column {
     Column { name: name.to_owned(), kind: Some(column::Kind::Group(Group { operand: Some(operand), width })) }
 }
 
-/// What a rollup is, by its number.
+/// The grouping and aggregates of a test rollup.
 #[derive(Clone, Copy, PartialEq, Eq)]
 enum Shape {
-    /// Nothing but the bucket.
+    /// Grouped by the time bucket only.
     Whole,
-    /// By player and a property, of two types.
+    /// Grouped by player and a property, and filtered to two event types.
     Player,
-    /// By type.
+    /// Grouped by event type.
     Type,
-    /// By ranges of a number, of some events, two ranges a bucket and the rest.
+    /// Filtered and grouped by ranges of a number, with two groups per bucket and an overflow group.
     Ranges,
-    /// By type, of what can be taken out again.
+    /// Grouped by event type, with aggregates that support subtraction.
     Sums,
 }
 
-/// Kinds of rollups: what each is and what it does about forgotten players goes by its number.
+/// The number of rollup kinds. A rollup's id modulo `KINDS` determines its shape and erasure policy.
 pub const KINDS: u64 = 8;
 
 fn kind(id: u64) -> (Shape, Erasure) {
@@ -101,7 +102,7 @@ const RANGE_WIDTH: i64 = 7;
 const RANGES_MAX: usize = 2;
 const X_MAX: i64 = 25;
 
-/// A rollup of one of the kinds.
+/// Returns the definition of the test rollup with this id.
 pub fn definition(id: u64) -> Rollup {
     let bucket = Column { name: "bucket".into(), kind: Some(column::Kind::Bucket(Bucket {})) };
     let (ints, floats) = (|| Some(property("x", PropertyType::Int)), || Some(property("x", PropertyType::Float)));
@@ -184,7 +185,7 @@ pub fn definition(id: u64) -> Rollup {
     Rollup { version: 1, id, name, tiers, event_types, columns, predicates, groups_max, erasure, ..Default::default() }
 }
 
-/// Bucket and groups of a row; of `other`, that alone.
+/// A row's bucket and group values. The overflow group has the single value `other`.
 type CellKey = (i64, Vec<String>);
 type Rows = BTreeMap<CellKey, Vec<Value<'static>>>;
 
@@ -192,7 +193,7 @@ const OTHER: &str = "other";
 
 fn rows(views: &[View], slice: &Slice, cache: &RollupCache) -> Rows {
     let definition = &slice.definition;
-    // Every other time as if another node had the shard.
+    // At even applied indexes, reads the shard as if it were remote.
     let spread = |view: &View| {
         if view.state().applied.is_multiple_of(2) { crate::remote::folded_remotely(view) } else { view.clone() }
     };
@@ -211,7 +212,7 @@ fn rows(views: &[View], slice: &Slice, cache: &RollupCache) -> Rows {
         let groups = if row.is_other() { vec![OTHER.to_owned()] } else { groups };
         let place = (row.bucket_ms().expect("reads"), groups);
         let is_behind = |(last, _): (&CellKey, _)| last.0 <= place.0;
-        // By player, rows come in the order of tokens.
+        // Per-player rollups return rows in token order instead of bucket order.
         assert!(definition.groups_by_player() || rows.last_key_value().is_none_or(is_behind), "{place:?} comes late");
         let values = 0..definition.aggregates.len();
         let values = values.map(|aggregate| row.value(aggregate).expect("fits").into_owned()).collect();
@@ -221,7 +222,7 @@ fn rows(views: &[View], slice: &Slice, cache: &RollupCache) -> Rows {
     rows
 }
 
-/// Whether rows are as expected; quantiles within 1 %.
+/// Returns whether the rows match, with a tolerance of 1% for quantiles.
 fn alike(id: u64, found: &Rows, expected: &Rows) -> bool {
     let near = |(found, expected): (&Value<'_>, &Value<'_>)| match (found, expected) {
         (Value::Float(found), Value::Float(expected)) => (found - expected).abs() <= expected.abs() * 0.01,
@@ -248,7 +249,8 @@ fn text(event: &Event, name: &str) -> Value<'static> {
     }
 }
 
-/// The group that an event is in, and how it is hashed if that matters; `None` if it does not count.
+/// Returns an event's group values and, under a group limit, their hash. Returns `None` if the rollup filters the event
+/// out.
 fn group_of(id: u64, event: &Event) -> Option<(Vec<String>, u64)> {
     match shape(id) {
         Shape::Whole => Some((vec![], 0)),
@@ -272,7 +274,8 @@ fn aggregates(id: u64, events: &[&Event]) -> Vec<Value<'static>> {
     let mut ints: Vec<i64> = xs().filter_map(|x| x.as_i64()).collect();
     ints.sort_unstable();
     let sum = (!ints.is_empty()).then(|| Value::Int(ints.iter().sum()));
-    // An integer that no float is exactly does not fit into a column of floats, and a number that no 64 bits hold into none.
+    // A float column excludes integers that have no exact float representation. A number beyond 64 bits fits no numeric
+    // column.
     let fits = |x: &serde_json::Value| match x.as_i64() {
         Some(int) => galoo_storage::properties::exact_float(int).is_some(),
         None => x.as_f64().is_some_and(|x| x < 1e20),
@@ -284,7 +287,7 @@ fn aggregates(id: u64, events: &[&Event]) -> Vec<Value<'static>> {
     match shape(id) {
         Shape::Whole => {
             let mut sorted = events.to_vec();
-            // Stable: of one time, by seq.
+            // The sort is stable, so events with equal times stay in sequence order.
             sorted.sort_by_key(|event| event.event_time_ms);
             let named = sorted.iter().rev().map(|event| text(event, "name")).find(|name| *name != Value::Null);
             let (first, last) =
@@ -348,10 +351,10 @@ fn expected(id: u64, bucket_ms: i64, events: &[Event]) -> Rows {
     rows
 }
 
-/// Caches that live as long as a shard.
+/// Rollup caches that live as long as the shard.
 pub struct Caches {
     warm: RollupCache,
-    /// Lets partials and merged cells go all the time.
+    /// A cache so small that it constantly evicts partial aggregates and merged cells.
     tight: RollupCache,
 }
 
@@ -362,32 +365,32 @@ impl Default for Caches {
     }
 }
 
-/// Rollups that are there, each with what it counts.
+/// The existing rollups by id, each with its scope.
 pub type Live = BTreeMap<u64, ModelScope>;
 
 /// Which events a rollup counts.
 #[derive(Clone, Debug, Default, PartialEq)]
 pub struct ModelScope {
-    /// Those from this time on.
+    /// The earliest event time that the rollup counts.
     pub from_ms: i64,
-    /// But for those of so many players who were forgotten before it was made.
+    /// The number of erasures that precede the rollup's creation. The rollup never counts their events.
     pub forgotten: usize,
-    /// For each tier, the first bucket that is kept.
+    /// The first retained bucket of each tier.
     pub kept_from: [Option<i64>; 4],
 }
 
 impl ModelScope {
-    /// Whether an event is counted by cells that are this far; `forgotten` are all who were forgotten by now.
+    /// Returns whether the rollup counts an event at watermark `mark`. `forgotten` lists all erasures so far.
     fn count(&self, id: u64, seq: u64, event: &Event, forgotten: &[Forgotten], mark: &RollupMark) -> bool {
         let widest_ms = definition(id).tiers.last().expect("a tier").bucket_ms;
         let next = forgotten.iter().skip(self.forgotten).find(|one| one.hlc > mark.erased_hlc);
         let is_out = |(place, one): (usize, &Forgotten)| {
             let from_ms = match erasure(id) {
-                // A rollup that names players says nothing of one who was forgotten.
+                // A per-player rollup always omits forgotten players.
                 _ if place < self.forgotten || shape(id) == Shape::Player => return true,
                 Erasure::Keep => return false,
                 Erasure::Subtract => one.dropped_ms,
-                // Buckets of which nothing had been dropped.
+                // Only buckets that had lost no events to retention are recomputed.
                 Erasure::Recompute => (one.dropped_ms + widest_ms - 1) / widest_ms * widest_ms,
             };
             let is_settled = one.hlc <= mark.erased_hlc
@@ -399,7 +402,8 @@ impl ModelScope {
     }
 }
 
-/// Every rollup of a cut, over all buckets and some: what earlier reads left changes no answer, nor does streaming.
+/// Checks every rollup of a read snapshot against the model, over full and partial bucket ranges. Cached and streaming
+/// reads must give the same results.
 pub fn check(views: &[View], live: &Live, events: &[Event], forgotten: &[Forgotten], caches: &Caches) {
     for view in views {
         let rollups = view.rollups().expect("reads");
@@ -408,7 +412,7 @@ pub fn check(views: &[View], live: &Live, events: &[Event], forgotten: &[Forgott
     }
     for (id, counts) in live {
         let definition = Arc::new(Definition::parse(&definition(*id)).expect("valid"));
-        // Where there are two shards nobody is forgotten.
+        // Tests with two shards erase no players, so the first shard's watermark is sufficient.
         let mark = watermark::of(&views[0], definition.id).expect("reads");
         let all = (1..).zip(events).filter(|(seq, event)| counts.count(*id, *seq, event, forgotten, &mark));
         let counted: Vec<_> = all.map(|(_, event)| event.clone()).collect();
@@ -432,7 +436,7 @@ pub fn check(views: &[View], live: &Live, events: &[Event], forgotten: &[Forgott
                     let found = rows(views, &slice, cache);
                     let at = (width.bucket_ms, &slice.buckets_ms);
                     assert!(alike(*id, &found, &expected), "r{id} of {at:?} with {name}: {found:?}, not {expected:?}");
-                    // Who wants one aggregate gets it without the parts of the others.
+                    // Reading one aggregate without the parts of the others gives the same values.
                     let one = events.len() % definition.aggregates.len();
                     let parts = Parts::of(&definition, std::iter::once(one));
                     let column = |rows: Rows| rows.into_iter().map(|(place, values)| (place, values[one].clone()));
@@ -440,7 +444,7 @@ pub fn check(views: &[View], live: &Live, events: &[Event], forgotten: &[Forgott
                     assert!(alone.eq(column(found)), "r{id} of {at:?} with {name}: aggregate {one} alone");
                 }
             }
-            // What still counts a forgotten player differs from what is left of the events.
+            // A rollup that keeps forgotten players legitimately differs from the remaining events.
             if forgotten.is_empty() || erasure(*id) != Erasure::Keep {
                 let verified = verify(views, &everything).expect("reads");
                 assert_eq!(verified.different, 0, "r{id} of {} ms: {verified:?}", width.bucket_ms);
@@ -449,12 +453,12 @@ pub fn check(views: &[View], live: &Live, events: &[Event], forgotten: &[Forgott
     }
 }
 
-/// Does what is next for each rollup's cells: few cells are settled or swept at a time.
+/// Runs one maintenance step for each rollup, erasing or sweeping at most three cells.
 pub fn materialize_all(view: &View, engine: &Arc<dyn galoo_storage::engine::Engine>, live: &Live) {
     materialize_steps(view, engine, live, Priority::Erase, &StepLimits { cells: 3, ..StepLimits::default() });
 }
 
-/// Does a piece of what is next for each rollup's cells; it is not committed a second time.
+/// Runs one maintenance step for each rollup and checks that the step cannot be committed twice.
 pub fn materialize_steps(
     view: &View,
     engine: &Arc<dyn galoo_storage::engine::Engine>,
@@ -475,7 +479,7 @@ pub fn materialize_steps(
     });
 }
 
-/// Packs the cells of each rollup that are in buckets which end before a time, few a row.
+/// Packs each rollup's cells in buckets that end before `before_ms`, with at most `row_cells_max` cells per row.
 pub fn pack(
     view: &View,
     engine: &Arc<dyn galoo_storage::engine::Engine>,
@@ -493,7 +497,7 @@ pub fn pack(
     }
 }
 
-/// The bucket of each row of a tier's cells, or the last one of a packed row.
+/// Returns the bucket of each row in a key range. For a packed row, this is its last bucket.
 fn buckets(world: &World, cells: &Range<Vec<u8>>) -> Vec<i64> {
     let snapshot = world.engine.snapshot();
     let mut rows = snapshot.rows(Family::Rollups, &cells.start..&cells.end, Direction::Forward).expect("reads");
@@ -505,7 +509,7 @@ fn buckets(world: &World, cells: &Range<Vec<u8>>) -> Vec<i64> {
     buckets
 }
 
-/// Whether a rollup's tiers hold cells of buckets that were dropped.
+/// Returns whether a rollup still stores cells of dropped buckets.
 pub fn holds_dropped(world: &World, id: u64, counts: &ModelScope) -> bool {
     counts.kept_from.iter().enumerate().any(|(tier, kept_from)| {
         let cells = galoo_storage::key::rollup_tier(world.keyspace, galoo_proto::RollupId(id), tier as u8);
@@ -513,7 +517,7 @@ pub fn holds_dropped(world: &World, id: u64, counts: &ModelScope) -> bool {
     })
 }
 
-/// What happens to one of two shards.
+/// An operation on one of two shards.
 #[derive(Clone, Debug)]
 enum ShardStep {
     Append(Vec<(u8, i64, u8)>),
@@ -537,12 +541,13 @@ fn turn() -> impl Strategy<Value = (usize, ShardStep)> {
 
 proptest! {
     #![proptest_config(ProptestConfig::with_cases(tier::pick(6, 48)))]
-    /// Two shards whose chunks are sealed, covered and turned into segments at different moments: a rollup over both is
-    /// right, also for a read that began before and ends after others.
+    /// A rollup over two shards is correct when the shards seal, materialize and build segments at different times.
+    /// This includes a read that starts before other reads and ends after them.
     #[test]
     fn a_rollup_over_two_shards_is_right_whatever_earlier_reads_left(turns in prop::collection::vec(turn(), 1..20)) {
-        let dir = tempfile::tempdir().expect("folder");
-        // Which of two shards' events of one time is the first depends on their numbers: no `Whole`.
+        let dir = tempfile::tempdir().expect("directory");
+        // Omits `Shape::Whole`, because `first` and `last` break ties between shards by sequence numbers that the model
+        // does not track.
         let live = Live::from([1, 2, 3].map(|id| (id, ModelScope::default())));
         let mut shards = [1, 2].map(|place| {
             let memory = MemoryEngine::default();
@@ -580,17 +585,18 @@ proptest! {
     }
 }
 
-/// A bucket that is covered again, by a group that is not kept, loses nothing of what was folded into `other` before.
+/// Materializing a group beyond the group limit into an existing bucket preserves the bucket's overflow group.
 #[test]
 fn what_was_folded_into_other_stays_when_the_bucket_is_covered_again() {
-    let dir = tempfile::tempdir().expect("folder");
+    let dir = tempfile::tempdir().expect("directory");
     let memory = MemoryEngine::default();
     let mut world = World::in_keyspace(dir.path(), Arc::new(memory.clone()), Some(memory), Keyspace(1));
     let (live, caches) = (Live::from([(3, ModelScope::default())]), Caches::default());
     world.apply(Body::DefineRollup(definition(3)));
     let starts: Vec<i64> = (0..=X_MAX / RANGE_WIDTH).map(|n| n * RANGE_WIDTH).collect();
     let mut events: Vec<Event> = Vec::new();
-    // Each alone, all, and each again: whichever are kept, some are not, and some are until the others come.
+    // Appends each group alone, then all together, then each again. Whichever groups the limit retains, some overflow
+    // immediately and some are displaced later.
     let each = starts.iter().map(|start| vec![event((0, *start, 1))]);
     let all = std::iter::once(starts.iter().map(|start| event((1, *start, 1))).collect());
     for batch in each.clone().chain(all).chain(each.clone()).chain(each.rev()) {
@@ -603,12 +609,12 @@ fn what_was_folded_into_other_stays_when_the_bucket_is_covered_again() {
     assert!(starts.len() > RANGES_MAX + 1);
 }
 
-/// A rollup that ends before a bucket shows what was before, and gives up the cells from there on: but for one packed row of each tier, which may
-/// have both.
+/// A rollup with an end time keeps its earlier buckets and deletes its later cells. One packed row per tier may remain,
+/// because it can span the end time.
 #[test]
 fn an_ended_rollup_gives_up_its_later_cells() {
     const ENDS_MS: i64 = 60;
-    let dir = tempfile::tempdir().expect("folder");
+    let dir = tempfile::tempdir().expect("directory");
     let memory = MemoryEngine::default();
     let mut world = World::in_keyspace(dir.path(), Arc::new(memory.clone()), Some(memory), Keyspace(1));
     let live = Live::from([(2, ModelScope::default())]);
@@ -618,7 +624,7 @@ fn an_ended_rollup_gives_up_its_later_cells() {
     world.apply(append(None, events.clone()));
     world.seal();
     materialize_all(&world.view(), &world.engine, &live);
-    // The latest stay as they are.
+    // The latest buckets stay unpacked.
     (0..known.tiers.len()).for_each(|_| pack(&world.view(), &world.engine, &live, 180, 5));
     let later = |world: &World| {
         let rows = [galoo_storage::key::rollup_tier, galoo_storage::key::rollup_packed_tier];
@@ -637,10 +643,10 @@ fn an_ended_rollup_gives_up_its_later_cells() {
     }
 }
 
-/// What comes late to a bucket that is packed is added, whether it is packed too or not.
+/// Late events are added to a packed bucket, both before and after their own cells are packed.
 #[test]
 fn packed_buckets_take_what_comes_late() {
-    let dir = tempfile::tempdir().expect("folder");
+    let dir = tempfile::tempdir().expect("directory");
     let memory = MemoryEngine::default();
     let mut world = World::in_keyspace(dir.path(), Arc::new(memory.clone()), Some(memory), Keyspace(1));
     let (live, caches) = (Live::from([0, 2].map(|id| (id, ModelScope::default()))), Caches::default());
@@ -664,14 +670,14 @@ fn packed_buckets_take_what_comes_late() {
         world.seal();
         materialize_all(&world.view(), &world.engine, &live);
         check(&[world.view()], &live, &events, &[], &caches);
-        // A tier at a time, and those that are narrower first.
+        // Each call packs one tier, starting with the narrowest.
         for _ in 0..4 {
             pack(&world.view(), &world.engine, &live, 60, 4);
             check(&[world.view()], &live, &events, &[], &caches);
         }
         assert!(packed(&world) > 10, "{} rows", packed(&world));
     }
-    // What comes late at both ends leaves the rows between as they are.
+    // Packing late events at both ends does not rewrite the rows in between.
     let late = vec![event((0, 0, 1)), event((0, 59, 1))];
     events.extend(late.clone());
     world.apply(append(None, late));
@@ -685,11 +691,11 @@ fn packed_buckets_take_what_comes_late() {
     check(&[world.view()], &live, &events, &[], &caches);
 }
 
-/// P4: a cell that was lost, that is wrong or that should not be there is found, in the bucket that it is in, also where
-/// what is shown stays the same.
+/// Verification finds a missing, wrong or extra cell and reports its bucket, even if query results are unaffected (P4,
+/// rollup = raw).
 #[test]
 fn a_wrong_cell_is_found() {
-    let dir = tempfile::tempdir().expect("folder");
+    let dir = tempfile::tempdir().expect("directory");
     let memory = MemoryEngine::default();
     let mut world = World::in_keyspace(dir.path(), Arc::new(memory.clone()), Some(memory), Keyspace(1));
     world.apply(Body::DefineRollup(definition(2)));
@@ -715,7 +721,7 @@ fn a_wrong_cell_is_found() {
             }
             world.engine.write(batch).expect("writes");
         };
-        // The last two are a group and its bucket's sum, which no row shows.
+        // The last two cells are a group and the bucket's total, which appears in no result row.
         let last = bucket_start(59, width.bucket_ms);
         for (key, value) in &cells[cells.len() - 2..] {
             let mut flipped = value.clone();

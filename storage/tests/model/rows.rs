@@ -1,4 +1,4 @@
-//! How large a player's row may become, and that it becomes small again.
+//! The size limit of a player's row, and the compaction of rows with many deleted cells.
 
 use galoo_proto::{
     command::{MoveGcTime, rejection::Reason},
@@ -9,10 +9,10 @@ use galoo_storage::{engine::Family, view::SparseRanges};
 
 use super::{state::dead_rows, *};
 
-/// A row is bounded in bytes, so that it can be deleted in one command; what makes it smaller is never refused.
+/// A row has a byte limit, so that one command can delete it. A mutation that shrinks the row is never rejected.
 #[test]
 fn a_row_that_would_be_too_large_is_refused() {
-    let dir = tempfile::tempdir().expect("folder");
+    let dir = tempfile::tempdir().expect("directory");
     let mut world = World::new(dir.path(), Arc::new(MemoryEngine::default()), None);
     let mut apply = |qualifier: &str, change| {
         let (family, qualifier) = (if qualifier.is_empty() { "" } else { "s" }.to_owned(), qualifier.to_owned());
@@ -30,7 +30,7 @@ fn a_row_that_would_be_too_large_is_refused() {
         let value = Some(Value { kind: Some(Kind::String("x".repeat(bytes))) });
         ListAppend { value, elements_max: 0 }
     };
-    // Keys and stamps count too: the last of them is too much.
+    // Keys and timestamps also count, so the last cell exceeds the limit.
     let refused = Some((Reason::RowTooLarge, ROW_BYTES_MAX));
     let full = usize::try_from(ROW_BYTES_MAX).expect("small") / CELL_BYTES_MAX;
     for place in 0..full {
@@ -47,7 +47,7 @@ fn a_row_that_would_be_too_large_is_refused() {
     assert_eq!(apply("list", Change::Append(element(60 << 10))), Some((Reason::CellConflict, 0)), "a list is small");
     assert_eq!(apply("more", text(CELL_BYTES_MAX)), None);
     assert_eq!(world.view().cells("p0", &Selection::Row.into()).expect("reads").len(), 2);
-    // Each is within its limit, and all of them are more than an answer takes.
+    // Each value is within its limit, but together they exceed the response limit.
     let again = |_| Mutation {
         family: "s".to_owned(),
         qualifier: "list".to_owned(),
@@ -66,10 +66,10 @@ fn a_row_that_would_be_too_large_is_refused() {
     }
 }
 
-/// A row through which ever new cells passed is found by whoever reads it, and is small again once it is rewritten.
+/// A read reports a row with many dead cells as a sparse range, and compacting that range removes them.
 #[test]
 fn a_row_in_which_cells_come_and_go_is_swept() {
-    let dir = tempfile::tempdir().expect("folder");
+    let dir = tempfile::tempdir().expect("directory");
     let engine = RocksEngine::open(&dir.path().join("rocks"), &rocks::Options::default()).expect("opens");
     let mut world = World::new(dir.path(), Arc::new(engine), None);
     let mut apply = |change: &dyn Fn(usize) -> Mutation, count: usize| {

@@ -1,4 +1,4 @@
-//! Scans with conditions of properties and with some properties alone, wherever the events are; and what a page costs.
+//! Scans with property conditions and projections in every tier, and the read cost of a page.
 
 use std::{
     collections::{BTreeSet, HashSet},
@@ -16,10 +16,10 @@ use parquet::{
 
 use super::*;
 
-/// Whether a condition holds of an event with these properties.
+/// A predicate on an event's properties.
 type Holds = fn(&serde_json::Value) -> bool;
 
-/// Conditions, each with what it says of an event's properties.
+/// Returns test conditions, each with an equivalent predicate.
 fn conditions() -> Vec<(Condition, Holds)> {
     let of = |property: &str, test| Condition { property: property.to_owned(), test };
     let text = |text: &str| Scalar::String(text.to_owned());
@@ -40,7 +40,7 @@ fn conditions() -> Vec<(Condition, Holds)> {
     ]
 }
 
-/// Each condition lets those through of which it holds, and a projection leaves the named properties.
+/// Checks that each condition selects the expected events and that a projection returns only the named properties.
 pub(super) fn check(view: &View, events: &[(u64, Event)]) {
     let names = ["x".to_owned(), "nested".to_owned()];
     let columns = Column::event(Some(&names));
@@ -65,7 +65,8 @@ pub(super) fn check(view: &View, events: &[(u64, Event)]) {
     }
 }
 
-/// Events of a player, one a millisecond from a time on, between those of others.
+/// Returns `count` events of the player `hero`, one per millisecond from `from_ms`, interleaved with other players'
+/// events.
 fn busy(from_ms: i64, count: i64) -> Vec<Event> {
     let one = |at: i64, player: &str| Event {
         player_id: player.to_owned(),
@@ -77,10 +78,10 @@ fn busy(from_ms: i64, count: i64) -> Vec<Event> {
     (0..count).flat_map(|at| [one(at, "hero"), one(at, &format!("p{}", at % 50))]).collect()
 }
 
-/// Pieces of files, by where they begin.
+/// File reads, as a path and a start offset.
 type Pieces = BTreeSet<(PathBuf, u64)>;
 
-/// How many data pages of each column are among the pieces, by the files' own index of pages.
+/// Counts the data pages of each column among `pieces`, using the files' Parquet page indexes.
 fn pages_by_column(pieces: &Pieces) -> BTreeMap<String, usize> {
     let mut pages: BTreeMap<String, usize> = BTreeMap::new();
     for path in pieces.iter().map(|(path, _)| path).collect::<BTreeSet<_>>() {
@@ -98,49 +99,50 @@ fn pages_by_column(pieces: &Pieces) -> BTreeMap<String, usize> {
     pages
 }
 
-/// The last events of a player with many segments behind it cost a few pages, however many segments there are: also when
-/// they are merged, and whichever way they are read.
+/// Reading 100 events of a player touches only a few Parquet pages, regardless of the number of segments. This holds in
+/// both directions and after merges.
 #[test]
 fn a_page_reads_no_more_than_it_needs() {
     const SEGMENTS: i64 = 1_000;
     const EVENTS: i64 = 1_000;
-    let dir = tempfile::tempdir().expect("folder");
+    let dir = tempfile::tempdir().expect("directory");
     let memory = MemoryEngine::default();
     let mut world = World::new(dir.path(), Arc::new(memory.clone()), Some(memory));
     for segment in 0..SEGMENTS {
         world.apply(append(None, busy(segment * EVENTS, EVENTS)));
         world.seal();
         if segment % 8 == 7 {
-            // One view for several segments: what is applied does not matter here.
+            // Builds several segments from one view, because the applied index does not matter here.
             world.build_each();
         }
     }
     let taken: Arc<Mutex<Vec<(PathBuf, u64)>>> = Arc::default();
     let on_read = {
         let taken = taken.clone();
-        move |path: &Path, offset: u64| taken.lock().expect("nobody panics").push((path.to_owned(), offset))
+        move |path: &Path, offset: u64| taken.lock().expect("not poisoned").push((path.to_owned(), offset))
     };
-    world.files = Arc::new(SegmentFiles::new(dir.path()).expect("folder").watched(Arc::new(on_read)));
+    world.files = Arc::new(SegmentFiles::new(dir.path()).expect("directory").watched(Arc::new(on_read)));
     let view = world.view();
     assert_eq!(view.sources().expect("reads").len() as i64, SEGMENTS);
-    // At most three data pages of each column: token, player, time, type, seq, stamp and two properties. A page that is kept from
-    // then on is decoded by itself, with the dictionaries of five of them. And the two pieces of a bloom filter.
+    // At most three data pages for each of eight columns: token, player, time, type, seq, timestamp and two properties.
+    // A page that is admitted to the cache is decoded separately, which reads the dictionaries of five columns. The
+    // bloom filter takes two more reads.
     let pieces_max = 3 * (8 + 5) + 2;
     let pages = |view: &View, direction, after, expected: &mut dyn Iterator<Item = i64>| {
         let filter = EventFilter::player("hero");
         let expected: Vec<i64> = expected.take(100).collect();
         let mut most = 0;
         for round in 0..3 {
-            taken.lock().expect("nobody panics").clear();
+            taken.lock().expect("not poisoned").clear();
             let page = view.player_page(&filter, &Column::event(None), direction, after, 100).expect("reads");
             let times = page.events.iter().map(|event| event.event.as_ref().expect("event").event_time_ms);
             assert!(times.eq(expected.iter().copied()) && page.more);
-            let taken = mem::take(&mut *taken.lock().expect("nobody panics"));
+            let taken = mem::take(&mut *taken.lock().expect("not poisoned"));
             let mut by_column = pages_by_column(&taken.iter().cloned().collect());
-            // The player is found by it; an event has none.
+            // The token column only locates the player and is not part of an event.
             by_column.remove("token");
             assert!(by_column.values().all(|pages| *pages <= 3), "pages read, {direction:?}: {by_column:?}");
-            // The first read opens files, and must come to their pages.
+            // The first read also opens the files, and it must read their data pages.
             if round == 0 {
                 assert!(by_column.get("seq").is_some_and(|pages| *pages > 0), "{by_column:?}");
             } else {
@@ -169,7 +171,7 @@ fn a_page_reads_no_more_than_it_needs() {
         pages(&view, Direction::Backward, None, &mut (0..=last).rev()),
         pages(&view, Direction::Forward, None, &mut (0..=last)),
     ];
-    // Pages follow each other without a gap, over the stretches that a segment is read in.
+    // Result pages have no gaps, even across the ranges in which a segment is read.
     let filter = EventFilter::player("hero");
     for direction in [Direction::Forward, Direction::Backward] {
         let (mut after, mut times) = (Some((500_500, Seq(0))), Vec::new());
@@ -188,11 +190,11 @@ fn a_page_reads_no_more_than_it_needs() {
     println!("pieces read of {SEGMENTS} segments {reads:?}, of {} merged ones {merged:?}", all.len().div_ceil(64));
 }
 
-/// Segments of many pages and a chunk, all of the same time, in which many events have one millisecond. Each page is read three times: from the
-/// files, to be kept, and from what is kept.
+/// Pages through multi-page segments and a chunk that overlap in time, with many events per millisecond. Each page is
+/// read three times: from the files, on cache admission, and from the cache.
 #[test]
 fn pages_of_a_busy_player_are_the_same_whatever_is_kept() {
-    let dir = tempfile::tempdir().expect("folder");
+    let dir = tempfile::tempdir().expect("directory");
     let memory = MemoryEngine::default();
     let mut world = World::new(dir.path(), Arc::new(memory.clone()), Some(memory));
     for (count, is_segment) in [(9_000, true), (3_000, true), (500, false)] {
@@ -240,10 +242,10 @@ fn pages_of_a_busy_player_are_the_same_whatever_is_kept() {
     assert!(pages_read[0] > 0 && pages_read[2] == 0, "{pages_read:?}");
 }
 
-/// Whoever is named twice is read once, also when pages are kept.
+/// A player who is listed twice in a filter is read once, with or without cached pages.
 #[test]
 fn a_player_who_is_named_twice_is_read_once() {
-    let dir = tempfile::tempdir().expect("folder");
+    let dir = tempfile::tempdir().expect("directory");
     let memory = MemoryEngine::default();
     let mut world = World::new(dir.path(), Arc::new(memory.clone()), Some(memory));
     world.apply(append(None, busy(0, 100)));

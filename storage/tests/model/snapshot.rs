@@ -1,5 +1,5 @@
-//! A shard that is pulled block by block is the same shard: equal checksum, on either engine, with events in chunks and
-//! in segments. No damaged, missing or misplaced block gets in (P5, P7).
+//! A snapshot transfer reproduces a shard's checksum on either engine, with events in chunks and segments (P5, replicas
+//! agree). Corrupt, missing and out-of-order blocks are rejected (P7, never silently wrong).
 
 use std::{path::Path, sync::Arc};
 
@@ -23,7 +23,7 @@ use prost::Message;
 const FROM: Keyspace = Keyspace(3);
 const TO: Keyspace = Keyspace(9);
 const SHARD: ShardId = ShardId(5);
-/// Another shard of its group.
+/// A co-located shard in the same group.
 const COLOCATED: ColocatedShard = ColocatedShard { shard: ShardId(6), keyspace: Keyspace(40), range: TokenRange::FULL };
 
 #[derive(Clone, Debug)]
@@ -60,7 +60,7 @@ fn body(step: &Step, at: u64, open: u64) -> Body {
                 player_id: format!("p{player}"),
                 event_time_ms: i64::try_from(at).expect("small") * 100 + i64::try_from(*i).expect("small"),
                 event_type: format!("t{}", i % 3),
-                // Long and hard to compress: a file of several pieces.
+                // Long and poorly compressible, so that a segment file spans several blocks.
                 properties: format!(r#"{{"x":{i},"text":"{}"}}"#, noise(at * 1_000 + *i as u64, 400)),
                 ..Default::default()
             };
@@ -118,11 +118,11 @@ proptest! {
     #![proptest_config(ProptestConfig::with_cases(tier::pick(6, 24)))]
     #[test]
     fn a_pulled_shard_is_the_same(steps in prop::collection::vec(step(), 1..30), rocks: bool, block_bytes in 200usize..20_000, flip: u64) {
-        let dirs = [tempfile::tempdir().expect("folder"), tempfile::tempdir().expect("folder")];
+        let dirs = [tempfile::tempdir().expect("directory"), tempfile::tempdir().expect("directory")];
         let engines = [engine(dirs[0].path(), rocks), engine(dirs[1].path(), !rocks)];
-        let files = dirs.each_ref().map(|dir| Arc::new(SegmentFiles::new(&dir.path().join("segments")).expect("folder")));
+        let files = dirs.each_ref().map(|dir| Arc::new(SegmentFiles::new(&dir.path().join("segments")).expect("directory")));
         let applied = fill(&engines[0], &files[0], (FROM, SHARD), &steps);
-        // Another shard of the group has some of it, or nothing yet.
+        // In half of the cases, a co-located shard applies a suffix of the steps.
         let others = &steps[usize::try_from(flip).unwrap_or(0) % steps.len()..];
         let has_fellow = flip.is_multiple_of(2);
         if has_fellow {
@@ -137,7 +137,7 @@ proptest! {
         };
         let expected = sums(0, [FROM, COLOCATED.keyspace]);
         let export = Export::of_shards(engines[0].snapshot(), FROM, &files[0]).expect("freezes").with_block_bytes(block_bytes);
-        // What becomes of the keyspace does not matter: the export is frozen.
+        // The export is a snapshot, so destroying the keyspace does not affect it.
         let destroyed = galoo_storage::compaction::destroy_keyspace(&engines[0], FROM).expect("destroys");
         prop_assert_eq!(destroyed.len(), expected.len());
         destroyed.iter().for_each(|keyspace| files[0].remove_keyspace(*keyspace).expect("removes"));
@@ -168,10 +168,10 @@ proptest! {
 
 #[test]
 fn rows_alone_are_pulled_and_an_unfinished_or_other_state_is_refused() {
-    let dir = tempfile::tempdir().expect("folder");
+    let dir = tempfile::tempdir().expect("directory");
     let (from, to) = (engine(dir.path(), false), engine(dir.path(), false));
     let mut batch = galoo_storage::engine::WriteBatch::default();
-    // Of no kind that a shard has.
+    // These key tags belong to no row kind of a shard.
     for row in 100..200u8 {
         batch.put(Family::Meta, [FROM.0.to_be_bytes().as_slice(), &[row]].concat(), vec![row; 50]);
     }
@@ -198,11 +198,11 @@ fn rows_alone_are_pulled_and_an_unfinished_or_other_state_is_refused() {
     assert!(export.block(&[9]).is_err(), "a cursor of no block");
 }
 
-/// The format, byte by byte: a change of it shows.
+/// Golden bytes of a snapshot block, which detect any change to the format.
 #[test]
 fn a_block_of_old_bytes_is_still_taken() {
     let golden: &[u8] = &[
-        1, 1, 0, 0, 0, 0, 0, 0, 0, 0, // version, rows, from the start, the last
+        1, 1, 0, 0, 0, 0, 0, 0, 0, 0, // version, kind (rows), empty cursor, empty next cursor (last block)
         1, 2, 0, 0, 0, 0xaa, 0xbb, 1, 0, 0, 0, 0xcc, // cells: key aabb, value cc
     ];
     let golden = [golden, &crc32fast::hash(golden).to_le_bytes()].concat();

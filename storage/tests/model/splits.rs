@@ -1,4 +1,5 @@
-//! A shard that is split: both parts together hold what the whole did, and go on from there (P1, P3, P4, P5).
+//! After a shard split, the two halves together contain the original content and accept further writes (P1, durable;
+//! P3, exactly once; P4, rollup = raw; P5, replicas agree).
 
 use galoo_proto::{
     Token,
@@ -19,14 +20,14 @@ fn token(player: &str) -> Token {
     Token::of(player)
 }
 
-/// The third of the four players' tokens: two players stay, and two go.
+/// Returns the split point: the third of the four players' tokens, so that each half gets two players.
 fn start() -> Token {
     let mut tokens: Vec<_> = (0..4).map(|player| token(&format!("p{player}"))).collect();
     tokens.sort_unstable();
     tokens[2]
 }
 
-/// Splits a world's shard, and opens the new one beside it.
+/// Splits a world's shard and opens the child on the same engine.
 fn split(world: &mut World) -> World {
     let split = || Body::Split(Split { shard: NEW.0, start: start().0, end: 0, nodes: vec![1, 2] });
     let done = |changed| Some(outcome::Result::SplitDone(SplitDone { changed }));
@@ -53,10 +54,10 @@ fn split(world: &mut World) -> World {
     other
 }
 
-/// The new shard's log begins where the command is, whatever is applied together with it.
+/// The child's log starts at the index of the split command, regardless of the other entries in the apply batch.
 #[test]
 fn a_split_is_where_its_command_is() {
-    let dir = tempfile::tempdir().expect("folder");
+    let dir = tempfile::tempdir().expect("directory");
     let mut world = World::new(dir.path(), Arc::new(MemoryEngine::default()), None);
     let split = Body::Split(Split { shard: NEW.0, start: start().0, end: 0, nodes: vec![1] });
     let encode = |body: &Body| Command { version: 1, hlc: 1 << 16, body: Some(body.clone()) }.encode_to_vec();
@@ -77,7 +78,7 @@ fn owns(world: &World, event: &Event) -> bool {
     range(world).contains(token(&event.player_id))
 }
 
-/// Sends the part of a batch that falls to a world's shard; the shard has no other one's.
+/// Appends the part of a batch that belongs to a world's shard. Returns `None` if that part is empty.
 fn send(world: &mut World, number: Option<u64>, events: &[Event]) -> Option<Appended> {
     let part: Vec<_> = events.iter().filter(|event| owns(world, event)).cloned().collect();
     if part.is_empty() {
@@ -89,7 +90,7 @@ fn send(world: &mut World, number: Option<u64>, events: &[Event]) -> Option<Appe
     Some(appended)
 }
 
-/// What both shards hold is what one would. `after` are the events that each has got since.
+/// Checks that the two halves together match the model. `after` has the events that each half received after the split.
 fn check_halves(halves: [&World; 2], model: &Model, after: &[Vec<Event>; 2], since: u64) {
     let views = halves.map(World::view);
     let mut all = model.clone();
@@ -112,7 +113,7 @@ fn check_halves(halves: [&World; 2], model: &Model, after: &[Vec<Event>; 2], sin
     }
 }
 
-/// The keys of a shard's runs of events, without its keyspace.
+/// Returns the keys of a shard's event runs, without the keyspace prefix.
 fn runs(world: &World) -> Vec<Vec<u8>> {
     let (all, mut keys) = (key::keyspace_range(world.keyspace), Vec::new());
     let mut rows = world.engine.rows(Family::Chunks, &all.start..&all.end, Direction::Forward).expect("reads");
@@ -132,13 +133,13 @@ proptest! {
     fn two_shards_hold_what_one_did(
         before in steps(), while_copying in steps(), pieces in 0usize..40, later in prop::collection::vec((0u8..4, 0u8..6), 1..12),
     ) {
-        let dir = tempfile::tempdir().expect("folder");
+        let dir = tempfile::tempdir().expect("directory");
         let [ahead, at_once] = ["ahead", "at once"].map(|name| {
             let memory = MemoryEngine::default();
             let mut world = World::new(&dir.path().join(name), Arc::new(memory.clone()), Some(memory));
             let mut model = run(&before, &mut world);
             if name == "ahead" && !world.log.is_empty() {
-                // A crash forgets what was copied.
+                // Copies rows ahead of the split. A later crash discards this progress.
                 for _ in 0..pieces {
                     world.shard.copy_on(NEW, start(), 100).expect("copies");
                 }
@@ -162,7 +163,7 @@ proptest! {
                 prop_assert!(send(half, Some(*number), events).is_none_or(|appended| appended.duplicate));
             }
         }
-        // Of each bucket the last event is one.
+        // The times are distinct, so the last event of each bucket is unambiguous.
         let later: Vec<_> = (100..).zip(later).map(|(at, (player, kind))| event((player, at, kind))).collect();
         let after = [&mut world, &mut other].map(|half| {
             send(half, Some(1_000), &later);
@@ -177,7 +178,7 @@ proptest! {
         check_halves([&world, &other], &model, &after, since);
         let sums = checksums([&world, &other]);
         for half in [&mut world, &mut other] {
-            // Each lets go of what the other has, once its rollups have counted it.
+            // Each half removes the other half's events once its rollups have materialized them.
             while covered_seq(&half.view()).expect("reads") < half.shard.state().last_seq {
                 rollups::materialize_all(&half.view(), &half.engine, &model.rollups);
             }

@@ -1,5 +1,5 @@
-//! Players' state against a model that remembers every moment: whatever is changed, dropped, lost and applied again, each
-//! read gives what the model knows of that moment, and each command is answered as the model answers it.
+//! Model-based tests of player state. The model keeps a snapshot after every command. Across mutations, garbage
+//! collection, crashes and replay, every read and every outcome must match it.
 
 use std::{collections::BTreeMap, sync::Arc};
 
@@ -27,10 +27,10 @@ const PLAYERS: u8 = 2;
 const FAMILIES: [&str; 2] = ["bag", "s"];
 const QUALIFIERS: [&str; 3] = ["gold", "gold\0", "list"];
 
-/// A cell of a player: family and qualifier by their places.
+/// A player's cell, as indexes into `FAMILIES` and `QUALIFIERS`.
 pub(super) type CellIndex = (u8, u8);
 
-/// An edit of a cell, and how many commands its value lives when not as its family says.
+/// An edit of a cell, with an optional TTL in commands that overrides the family's TTL.
 pub(super) type CellEdit = (CellIndex, Edit, Option<u64>);
 
 #[derive(Clone, Debug)]
@@ -50,40 +50,40 @@ pub(super) enum ModelCondition {
     Absent,
     Exists,
     Equals(i64),
-    /// The version that the cell, or the row, had after so many commands.
+    /// The version that the cell or row had after this many commands.
     Version(usize),
     Within(i64, i64),
 }
 
 #[derive(Clone, Debug)]
 pub(super) enum Step {
-    /// Tests (of the row without a place) and changes of a player; with an event or without.
+    /// Mutates a player, with an optional precondition and event. A precondition without a cell applies to the row.
     Change {
         player: u8,
         asked: Option<(Option<CellIndex>, ModelCondition)>,
         edits: Vec<CellEdit>,
         with_event: bool,
     },
-    /// Declares a family: how many versions, and how many commands its values live (0: for ever).
+    /// Declares a family with a version limit and a TTL in commands. A TTL of 0 means no expiry.
     Declare {
         family: u8,
         versions_max: u32,
         ttl_ms: u64,
     },
-    /// Takes the declaration back.
+    /// Drops a family's declaration.
     Undeclare(u8),
-    /// Moves the garbage collection time to so many commands ago.
+    /// Advances the garbage collection time to this many commands ago.
     MoveGcTime(u64),
-    /// Drops what can be dropped.
+    /// Flushes and compacts the engine, which removes dead rows.
     Compact,
     Flush,
     Crash,
-    /// Begins a read that lasts for a while.
+    /// Opens a view that stays open during the following steps.
     Look,
 }
 
 fn place() -> impl Strategy<Value = CellIndex> {
-    // Half of all meet in one cell.
+    // Half of all picks use the same cell, to provoke conflicts.
     prop_oneof![Just((1, 0)), (0..FAMILIES.len() as u8, 0..QUALIFIERS.len() as u8)]
 }
 
@@ -140,7 +140,7 @@ enum Content {
     List(Vec<i64>),
 }
 
-/// A value of a cell: when it was written, when it expires.
+/// One version of a cell, with its write time and expiry time.
 #[derive(Clone, Debug, PartialEq)]
 struct ModelValue {
     version: u64,
@@ -148,20 +148,20 @@ struct ModelValue {
     content: Content,
 }
 
-/// What a player's cells hold, each its values, the newest first.
+/// A player's cells, each with its versions from newest to oldest.
 type Row = BTreeMap<CellIndex, Vec<ModelValue>>;
 
-/// A cell's newest value at a time, if it is there then.
+/// Returns a cell's newest version, unless it has expired at time `at`.
 fn newest(row: &Row, place: CellIndex, at: u64) -> Option<&ModelValue> {
     row.get(&place)?.first().filter(|newest| newest.expires > at)
 }
 
-/// A row without what has expired.
+/// Returns a row without the cells that have expired at time `at`.
 fn living(row: &Row, at: u64) -> Row {
     row.iter().filter(|(place, _)| newest(row, **place, at).is_some()).map(|(at, held)| (*at, held.clone())).collect()
 }
 
-/// All players' rows after a command, and the versions of the rows that have cells.
+/// The rows and row versions of all players after a command.
 #[derive(Clone, Debug, Default)]
 struct ModelSnapshot {
     hlc: u64,
@@ -170,7 +170,7 @@ struct ModelSnapshot {
 }
 
 impl ModelSnapshot {
-    /// A row's version, and 0 where it has no cell that is there.
+    /// Returns a row's version, or 0 if it has no live cell at time `at`.
     fn row_version(&self, player: usize, at: u64) -> u64 {
         if living(&self.rows[player], at).is_empty() { 0 } else { self.versions[player] }
     }
@@ -178,15 +178,15 @@ impl ModelSnapshot {
 
 #[derive(Default)]
 struct Model {
-    /// Versions kept and time to live of the declared families.
+    /// The version limit and TTL of each declared family.
     families: [Option<(usize, u64)>; FAMILIES.len()],
-    /// The first one is before everything.
+    /// The state after each command, preceded by the initial empty state.
     moments: Vec<ModelSnapshot>,
     gc: u64,
     events: u64,
 }
 
-/// A view, how many moments it knows, and its garbage collection time.
+/// A view, the number of model snapshots that it can see, and its garbage collection time.
 type OpenView = (View, usize, u64);
 
 fn int(value: i64) -> Value {
@@ -233,7 +233,7 @@ fn mutation(((family, qualifier), edit, ttl_ms): &CellEdit) -> Mutation {
     Mutation { family, qualifier, change: Some(change), floor: lowest, ceiling: None, ttl_ms: *ttl_ms }
 }
 
-/// What an edit makes of a cell; `None` when it does not fit.
+/// Returns a cell's content after an edit, or `None` if the edit conflicts with the current content.
 fn edited(known: Option<&Content>, edit: &Edit) -> Option<Option<Content>> {
     let list = || match known {
         None => Some(Vec::new()),
@@ -275,7 +275,7 @@ fn edited(known: Option<&Content>, edit: &Edit) -> Option<Option<Content>> {
 }
 
 impl Model {
-    /// A command was applied that changes no state.
+    /// Records a command that changed no player state.
     fn pass(&mut self, world: &World) {
         let hlc = Hlc::from_millis(999 + world.log.len() as u64).0;
         self.moments.push(ModelSnapshot { hlc, ..self.now().clone() });
@@ -285,7 +285,7 @@ impl Model {
         self.moments.last().expect("a first moment")
     }
 
-    /// The version that a test asks for, and whether it holds now.
+    /// Returns the version that a precondition expects, and whether the precondition holds now.
     fn holds(&self, player: usize, hlc: u64, place: Option<CellIndex>, asked: &ModelCondition) -> (u64, bool) {
         let of = |moment: &ModelSnapshot, at| match place {
             None => moment.row_version(player, at),
@@ -312,7 +312,7 @@ impl Model {
         (expected, holds)
     }
 
-    /// The row after edits, and the new value of each; or the first one that does not fit.
+    /// Returns the row after the edits and the new value from each edit, or the index of the first conflicting edit.
     fn edited(&self, player: usize, hlc: u64, edits: &[CellEdit]) -> Result<(Row, Vec<Value>), u32> {
         let mut row = living(&self.now().rows[player], hlc);
         let mut values = Vec::new();
@@ -390,7 +390,7 @@ fn change(world: &mut World, model: &mut Model, step: &Step) {
             let first_seq = if *with_event { model.events + 1 } else { 0 };
             assert_eq!((mutated.values, mutated.version, mutated.first_seq), (values, hlc, first_seq));
             model.events += u64::from(*with_event);
-            // Touching only what is not there, before and after, changes nothing.
+            // The row version does not change if the edits touch only cells that are absent both before and after.
             let touches = |(place, edit, _): &CellEdit, cell: &CellIndex| match edit {
                 Edit::DeleteRow => true,
                 Edit::DeleteFamily => place.0 == cell.0,
@@ -408,7 +408,7 @@ fn change(world: &mut World, model: &mut Model, step: &Step) {
     model.moments.push(moment);
 }
 
-/// The values of a moment's cells that a read at a time shows.
+/// Returns the cell versions of `row` that a read at time `at` should return.
 fn cells(row: &Row, at: u64, versions: usize, takes: impl Fn(&str, &str) -> bool) -> Vec<Cell> {
     let living = living(row, at);
     let values = living.iter().flat_map(|(place, held)| {
@@ -424,21 +424,21 @@ fn cells(row: &Row, at: u64, versions: usize, takes: impl Fn(&str, &str) -> bool
     values.filter(|cell| takes(&cell.family, &cell.qualifier)).collect()
 }
 
-/// A player's cells as a scan of all players shows them.
+/// Returns a player's cells as read by a scan of all players.
 fn scanned(view: &View, player: &str, as_of: Option<Hlc>, versions: usize) -> Vec<Cell> {
     let pages: Vec<_> =
         view.state_rows(None, as_of, versions).expect("opens").map(|page| page.expect("reads")).collect();
     pages.concat().into_iter().filter(|one| one.player == player).flat_map(|one| one.cells).collect()
 }
 
-/// Whatever a view may be asked of the moments that it knows is answered as they were.
+/// Checks current and `as_of` reads of a view against the model's snapshots.
 fn check(view: &View, moments: &[ModelSnapshot], gc: u64) {
     check_many(view, moments);
     let now = moments.last().expect("a moment");
     for player in 0..usize::from(PLAYERS) {
         let id = player_id(player);
         let row = &now.rows[player];
-        // What expires does so without a further command.
+        // Cells expire by the clock, without another command.
         for later_ms in [0, 1, 4] {
             let at = Hlc(now.hlc).millis() + later_ms;
             let at = if later_ms == 0 { now.hlc } else { Hlc::from_millis(at).0 };
@@ -462,7 +462,7 @@ fn check(view: &View, moments: &[ModelSnapshot], gc: u64) {
         for (moment, versions) in moments.iter().flat_map(|moment| [1, 2, 100].map(|versions| (moment, versions))) {
             let read = |selection| {
                 let found = view.cells(&id, &CellQuery { selection, as_of: Some(Hlc(moment.hlc)), versions });
-                // When a value would have expired that was replaced since is not kept.
+                // The expiry time of a replaced version is not stored.
                 found.map(|cells| cells.into_iter().map(|cell| Cell { expires_ms: 0, ..cell }).collect::<Vec<_>>())
             };
             let was = read(Selection::Row);
@@ -484,7 +484,7 @@ fn check(view: &View, moments: &[ModelSnapshot], gc: u64) {
     }
 }
 
-/// What a cell's row tells by itself is what a view shows.
+/// Checks that reading a cell's newest version directly from the engine agrees with a view.
 fn check_newest(world: &World) {
     let now = world.view();
     for (player, family) in
@@ -500,7 +500,7 @@ fn check_newest(world: &World) {
     }
 }
 
-/// Many players in one call are read as one by one, whoever is among them and however often.
+/// Checks that a multi-player read equals individual reads, including unknown and repeated players.
 fn check_many(view: &View, moments: &[ModelSnapshot]) {
     let players = ["p1", "nobody", "p0", "p1"];
     for selection in [Selection::Cell("s", "gold"), Selection::Family("s")] {
@@ -516,7 +516,7 @@ fn check_many(view: &View, moments: &[ModelSnapshot]) {
     }
 }
 
-/// Rows of a family that nobody can read any more.
+/// Counts the rows of a column family that are unreadable at the garbage collection time `gc`.
 pub(super) fn dead_rows(engine: &dyn Engine, family: Family, gc: u64) -> usize {
     let all = key::keyspace_range(super::KEYSPACE);
     let mut rows = engine.rows(family, &all.start..&all.end, Direction::Forward).expect("reads");
@@ -540,7 +540,7 @@ pub(super) fn run(steps: &[Step], world: &mut World) {
                 let family = FamilyDefinition { name, versions_max, ttl_ms, kind: 0, revision };
                 world.apply(Body::DefineFamily(family.clone()));
                 model.pass(world);
-                // What was declared before is told too late.
+                // A declaration with a stale revision must be ignored.
                 let late = FamilyDefinition { versions_max: 100, ttl_ms: 1, revision: revision - 1, ..family };
                 world.apply(Body::DefineFamily(late));
                 model.pass(world);
@@ -594,8 +594,8 @@ pub(super) fn run(steps: &[Step], world: &mut World) {
     }
 }
 
-/// Applies a world's log once more, several commands an entry, on an engine that drops nothing: the outcomes and the content
-/// are the same.
+/// Replays a world's log with several commands per entry on an engine that is never compacted. The outcomes and content
+/// must match the original.
 fn check_replica(world: &World, dir: &std::path::Path) {
     let mut other = World::new(&dir.join("other"), Arc::new(MemoryEngine::default()), None);
     let mut outcomes = Vec::new();
@@ -610,7 +610,7 @@ fn check_replica(world: &World, dir: &std::path::Path) {
     }
 }
 
-/// A row whose cells were counted anew, when all had expired, is there as long as a past time can be read.
+/// A row whose cells were recounted after all had expired is retained as long as an `as_of` read can see it.
 #[test]
 fn a_row_stays_as_long_as_its_last_cell_is_read() {
     let change = |asked, edits| Step::Change { player: 0, asked, edits, with_event: false };
@@ -623,18 +623,18 @@ fn a_row_stays_as_long_as_its_last_cell_is_read() {
         change(Some((None, ModelCondition::Exists)), vec![((1, 0), Edit::Put(0), None)]),
         Step::Compact,
     ];
-    let dir = tempfile::tempdir().expect("folder");
+    let dir = tempfile::tempdir().expect("directory");
     let memory = MemoryEngine::default();
     let mut world = World::new(dir.path(), Arc::new(memory.clone()), Some(memory));
     run(&steps, &mut world);
     check_replica(&world, dir.path());
 }
 
-/// A row's cells lie side by side: they are found by one seek, whatever their number.
+/// A row's cells are adjacent in the engine, so one seek finds all of them.
 #[test]
 fn a_row_of_ten_cells_is_read_in_one_seek() {
     use rocksdb::perf::{PerfContext, PerfMetric, PerfStatsLevel, set_perf_stats};
-    let dir = tempfile::tempdir().expect("folder");
+    let dir = tempfile::tempdir().expect("directory");
     let engine = RocksEngine::open(&dir.path().join("rocks"), &rocks::Options::default()).expect("opens");
     let mut world = World::new(dir.path(), Arc::new(engine), None);
     for player in 0..50 {
@@ -649,7 +649,7 @@ fn a_row_of_ten_cells_is_read_in_one_seek() {
         let mutations = (0..cells).map(put).collect();
         world.apply(Body::Mutate(MutatePlayer { range, player_id, mutations, ..MutatePlayer::default() }));
     }
-    // In a file, and with nothing of it in the memtable.
+    // Moves all rows from the memtable to an SST file.
     world.engine.flush().expect("flushes");
     let view = world.view();
     set_perf_stats(PerfStatsLevel::EnableCount);
@@ -662,10 +662,11 @@ fn a_row_of_ten_cells_is_read_in_one_seek() {
     assert_eq!((cells.len(), seeks, gets), (10, 1, 0), "{}", context.report(true));
 }
 
-/// A compaction filter sees no snapshots: what a read that lasts still needs is kept for it, and goes once it ends.
+/// A compaction filter ignores RocksDB snapshots, so the engine must retain the history that an open view needs. The
+/// history is removed after the view is dropped.
 #[test]
 fn what_a_lasting_read_sees_stays() {
-    let dir = tempfile::tempdir().expect("folder");
+    let dir = tempfile::tempdir().expect("directory");
     let engine = RocksEngine::open(&dir.path().join("rocks"), &rocks::Options::default()).expect("opens");
     let mut world = World::new(dir.path(), Arc::new(engine), None);
     let put = |value| Step::Change {
@@ -698,7 +699,7 @@ proptest! {
     #![proptest_config(ProptestConfig::with_cases(tier::pick(200, 10_000)))]
     #[test]
     fn any_run_of_changes_is_read_as_the_model_remembers_it(steps in prop::collection::vec(step(), 1..24)) {
-        let dir = tempfile::tempdir().expect("folder");
+        let dir = tempfile::tempdir().expect("directory");
         let memory = MemoryEngine::default();
         let mut world = World::new(dir.path(), Arc::new(memory.clone()), Some(memory));
         run(&steps, &mut world);
@@ -708,10 +709,10 @@ proptest! {
 
 proptest! {
     #![proptest_config(ProptestConfig::with_cases(tier::pick(12, 300)))]
-    /// RocksDB's compaction filter drops what nobody can read, and never what somebody can.
+    /// RocksDB's compaction filter drops all unreadable rows and no readable ones.
     #[test]
     fn what_the_compaction_filter_drops_nobody_can_read(steps in prop::collection::vec(step(), 8..32)) {
-        let dir = tempfile::tempdir().expect("folder");
+        let dir = tempfile::tempdir().expect("directory");
         let mut world = World::on_rocks(dir.path(), super::open_rocks(dir.path()), super::KEYSPACE);
         run(&steps, &mut world);
         check_replica(&world, dir.path());

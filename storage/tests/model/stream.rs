@@ -1,9 +1,10 @@
-//! The change stream, and scans page by page: whatever becomes of the events' chunks and segments in between, each event comes
-//! once, in its place (P6).
+//! The change stream and paged scans return each event once and in order, even if chunks and segments change between
+//! pages (P6, ordered).
 
 use super::*;
 
-/// Events of so many bytes, in order of time; every other one is the hero's.
+/// Returns an append of `count` events in time order, each with a payload of `bytes` bytes. Every other event belongs
+/// to the player `hero`.
 fn events(first: u64, count: u64, bytes: usize) -> Body {
     let one = |seq: u64| Event {
         player_id: if seq.is_multiple_of(2) { "other" } else { "hero" }.to_owned(),
@@ -40,7 +41,7 @@ enum Scan {
 }
 
 impl Scan {
-    /// The page behind an event, as its seq, which is its time, too.
+    /// Returns the sequence numbers of the page after event `after`. An event's time equals its sequence number.
     fn page(self, view: &View, after: Option<u64>) -> Vec<u64> {
         const LIMIT: usize = 60;
         match self {
@@ -63,11 +64,11 @@ impl Scan {
 #[test]
 fn pages_follow_each_other_behind_seals_segments_merges_and_restarts() {
     const BEFORE: u64 = 400;
-    let dir = tempfile::tempdir().expect("folder");
+    let dir = tempfile::tempdir().expect("directory");
     let memory = MemoryEngine::default();
     let mut world = World::new(dir.path(), Arc::new(memory.clone()), Some(memory));
     for first in (1..BEFORE).step_by(100) {
-        // More than is read of a chunk at a time.
+        // More data than a single read of a chunk returns.
         world.apply(events(first, 100, 64 << 10));
         if first < 300 {
             seal(&mut world);
@@ -97,7 +98,7 @@ fn pages_follow_each_other_behind_seals_segments_merges_and_restarts() {
             let page = scan.page(&view, found.last().copied());
             found.extend(page);
         }
-        // Any range of the stream, whatever it lies in.
+        // Reads ranges of the stream that lie in different tiers.
         for (after, through) in [(0, 10), (95, 305), (last - 30, last), (last, last + 5)] {
             let filter = EventFilter { seqs: 0..=through, ..EventFilter::default() };
             let expected: Vec<u64> = (after + 1..=through.min(last)).collect();
@@ -110,7 +111,7 @@ fn pages_follow_each_other_behind_seals_segments_merges_and_restarts() {
     }
     for (scan, found) in read {
         let is_wanted = |seq: &u64| matches!(scan, Scan::Shard(_)) || !seq.is_multiple_of(2);
-        // Who reads against the order does not meet what came since.
+        // A backward scan does not see events that were appended after it began.
         let expected: Vec<u64> = match scan {
             Scan::Hero(Direction::Forward) | Scan::Shard(Direction::Forward) => {
                 (1..=last - 10).filter(is_wanted).collect()
@@ -123,10 +124,10 @@ fn pages_follow_each_other_behind_seals_segments_merges_and_restarts() {
     }
 }
 
-/// A segment is in another order: of one that is larger than what a read holds, a part is put in order at a time.
+/// A segment is not stored in sequence order. If it exceeds a read's memory limit, it is sorted one part at a time.
 #[test]
 fn a_large_segment_is_read_in_parts_either_way() {
-    let dir = tempfile::tempdir().expect("folder");
+    let dir = tempfile::tempdir().expect("directory");
     let mut world = World::new(dir.path(), Arc::new(MemoryEngine::default()), None);
     world.apply(events(1, 70, 1 << 20));
     seal(&mut world);
@@ -136,14 +137,14 @@ fn a_large_segment_is_read_in_parts_either_way() {
     assert_eq!(seqs(view.events_before(Seq(70), EventFilter::default())), (1..70).rev().collect::<Vec<_>>());
 }
 
-/// The newest events are rows in the engine's memtables: who follows the stream reads no block of a file for them.
+/// The newest events are in the engine's memtables, so tailing the stream reads no SST blocks.
 #[test]
 fn the_tail_is_read_from_memory() {
     use rocksdb::perf::{PerfContext, PerfMetric, PerfStatsLevel, set_perf_stats};
-    let dir = tempfile::tempdir().expect("folder");
+    let dir = tempfile::tempdir().expect("directory");
     let engine = RocksEngine::open(&dir.path().join("rocks"), &rocks::Options::default()).expect("opens");
     let mut world = World::new(dir.path(), Arc::new(engine), None);
-    // What came before of the same chunk is in a file.
+    // The earlier events of the same chunk are flushed to an SST file.
     for first in 1..=50 {
         world.apply(events(first, 1, 1 << 10));
     }

@@ -1,4 +1,4 @@
-//! A cluster is formed once, of the nodes that were meant, whoever crashes or asks meanwhile.
+//! Bootstrap forms exactly one cluster from the listed nodes, despite crashes and concurrent requests.
 
 use std::{collections::BTreeSet, fs, thread};
 
@@ -10,14 +10,14 @@ use super::{
     wait_until,
 };
 
-/// Whose a node's data folder is: cluster and node.
+/// Returns the cluster id and node id that are stored in a node's data directory.
 fn whose(nodes: &Nodes, node: usize) -> Option<(String, u64)> {
     let bytes = fs::read(nodes.nodes()[node].data.join("node.json")).ok()?;
     let identity: Value = serde_json::from_slice(&bytes).expect("a whole file");
     Some((identity["cluster_id"].as_str()?.to_owned(), identity["node_id"].as_u64()?))
 }
 
-/// All nodes become ones of one cluster, by their places, and store what they are given.
+/// Asserts that all nodes belong to one cluster, have ids in list order and accept writes.
 fn assert_one_cluster(nodes: &mut Nodes) {
     nodes.all_ready();
     let all: Vec<_> = (0..nodes.count()).map(|node| whose(nodes, node).expect("a member")).collect();
@@ -30,10 +30,10 @@ fn assert_one_cluster(nodes: &mut Nodes) {
     assert!((0..3).all(|node| nodes.events(node, "g").as_deref() == Ok("3")));
 }
 
-/// Whenever a node dies, the asked one among them, asking again at another one goes on.
+/// If any node crashes during bootstrap, including the coordinator, `cluster init` on another node resumes it.
 #[test]
 fn forming_goes_on_where_a_crash_ended_it() {
-    // Who dies as soon as who has become a member; the last one is asked for the cluster.
+    // `cluster init` is sent to `asked`. `victim` is killed as soon as `member` has stored its identity.
     for (victim, member, asked) in [(0, 0, 0), (1, 0, 2), (0, 2, 1)] {
         let mut nodes = Nodes::new(3);
         nodes.wait_for_cluster();
@@ -67,7 +67,7 @@ fn clusters_do_not_mix() {
         let (code, said) = wait_until("it is refused", || init(&addrs[0]).err().filter(|(code, _)| *code == Some(3)));
         assert!(said.contains(words), "{code:?} {said}");
     };
-    // Alone in a cluster: no member of another one's. Who is nobody's joins it.
+    // A standalone node rejects `cluster init`, but an uninitialized node can join it.
     let alone = nodes.dir.path().join("alone");
     let server = Server::start(&alone, &[]);
     let (code, said) = init(&server.grpc().to_string()).expect_err("refused");
@@ -79,7 +79,7 @@ fn clusters_do_not_mix() {
     nodes.kill9(0);
     fs::remove_dir_all(&nodes.nodes()[0].data).expect("removes");
 
-    // One that is not there, then another list.
+    // Bootstrap fails if a node is unreachable, or if a node has a different list.
     nodes.launch(0);
     let created = || galoo(&["game", "create", "g", "--addr", &addrs[0]]).err();
     wait_until("no game is made", || created().filter(|(_, said)| said.contains("belongs to no cluster yet")));
@@ -92,7 +92,7 @@ fn clusters_do_not_mix() {
     refused(&format!("node lists differ: {} has {turned}", addrs[1]));
     done(nodes.kill(&[0, 1, 2]));
 
-    // Asking again, at any node, changes nothing, also when another one is down.
+    // Repeating `cluster init` on any node changes nothing, even while another node is down.
     done(nodes.form());
     let first = init(&addrs[0]).expect("formed");
     assert_eq!(init(&addrs[2]).expect("formed"), first);
@@ -100,7 +100,7 @@ fn clusters_do_not_mix() {
     nodes.kill9(1);
     assert_eq!(init(&addrs[2]).expect("formed"), first);
 
-    // A data folder of one cluster is not started among the nodes of another, and by no two processes at once.
+    // A node does not start on the data directory of another cluster, or on one that another process is using.
     assert!(server.stop().success());
     let list = nodes.addresses();
     for (dir, words) in [(&alone, "belongs to cluster"), (&nodes.nodes()[0].data, "in use by another process")] {

@@ -1,4 +1,4 @@
-//! A node whose engine is damaged is replaced by itself, as somebody new.
+//! A node with a corrupt engine wipes its data and rejoins the cluster under a new node id.
 
 use std::fs;
 
@@ -8,7 +8,7 @@ use super::{
     status, wait_until,
 };
 
-/// Nodes that are replaced must be found by the balancer.
+/// Leaves the balancer on, because it must assign replicas to the rejoined node.
 const CONFIG: &str = "[storage]\nlog_bytes = 1048576\n";
 
 #[test]
@@ -19,7 +19,8 @@ fn a_node_with_a_damaged_engine_begins_anew() {
     for player in 0..50 {
         galoo(&["put", &format!("p{player}"), "s:gold", "7", "--game", "g", "--addr", &addr]).expect("put");
     }
-    // What it stores is in files once it was stopped. Nobody asks it for players before it reads everything by itself.
+    // A clean stop flushes the data to SST files. No client reads these players later, so the node's own scrub must
+    // find the corruption.
     done(nodes.stop(2));
     let (data, mut damaged) = (nodes.nodes()[2].data.clone(), 0);
     for file in fs::read_dir(data.join("data")).expect("lists") {

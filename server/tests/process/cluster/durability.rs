@@ -1,4 +1,5 @@
-//! What was acknowledged survives: every node is killed in turn under load, one is away for long, all die at once.
+//! Acknowledged writes survive rolling crashes under load, a long outage of one node and a crash of all nodes. The
+//! module also tests segment repair, retention, segment merges and player erasure on real nodes.
 
 use std::{fs, path::Path};
 
@@ -12,7 +13,7 @@ use super::{
 
 const LINES: u64 = 60_000;
 
-/// Writes events of 500 players: a function of `lines`.
+/// Writes `lines` deterministic events of 500 players.
 fn write_events(path: &Path, lines: u64) {
     let mut state = 7u64;
     let mut next = |n: u64| {
@@ -35,14 +36,14 @@ fn stored(addr: &str) -> u64 {
     rows(&status(addr), "shards").filter_map(|shard| shard["events"].as_u64()).sum()
 }
 
-/// The node (from 0) that leads most shards, as a node tells.
+/// Returns the index of the node that leads the most shards, according to the node at `addr`.
 fn leader(addr: &str) -> usize {
     let status = status(addr);
     let most = rows(&status, "nodes").max_by_key(|node| node["leads"].as_u64()).expect("nodes");
     usize::try_from(most["id"].as_u64().expect("an id") - 1).expect("small")
 }
 
-/// (shard, applied, checksum) of a node's own replicas.
+/// Returns the shard id, applied index and checksum of each replica on a node.
 fn replicas(addr: &str) -> Vec<(u64, u64, String)> {
     let shards = galoo(&["checksum", "--addr", addr, "--game", "g", "--local"]).unwrap_or_default();
     let of = |shard: &Value| (shard["shard"].as_u64(), shard["applied"].as_u64(), shard["checksum"].to_string());
@@ -50,7 +51,7 @@ fn replicas(addr: &str) -> Vec<(u64, u64, String)> {
     shards.iter().map(of).map(|(shard, applied, sum)| (shard.unwrap_or(0), applied.unwrap_or(0), sum)).collect()
 }
 
-/// How many events there are, and the gold in them.
+/// Returns the number of events and the sum of their `gold` property.
 fn totals(nodes: &Nodes, node: usize) -> Result<(String, String), String> {
     let rows = support::psql(nodes.pg(node), "g", "select count(*), sum(gold) from events")?;
     Ok((rows[0][0].clone().unwrap_or_default(), rows[0][1].clone().unwrap_or_default()))
@@ -65,7 +66,7 @@ fn an_import_survives_the_death_of_every_node_in_turn() {
     let created = galoo(&["game", "create", "g", "--shards", "3", "--replicas", "3", "--addr", &addrs[1]]);
     assert_eq!(created.expect("created")["replicas"], 3);
 
-    // Each node is killed once while the import runs; the next one dies when it is back.
+    // Each node is killed once during the import, after the previous victim has restarted.
     let running = import(&nodes.addresses(), &events);
     let mut victim = leader(&addrs[0]);
     for part in [6, 3, 2] {
@@ -79,7 +80,7 @@ fn an_import_survives_the_death_of_every_node_in_turn() {
     let again = report(import(&addrs[2], &events));
     assert_eq!((again["events_stored"].as_u64(), again["duplicates"].as_u64()), (Some(0), Some(LINES)));
 
-    // Every node answers all of it, whoever leads.
+    // Every node returns the complete result, whichever node leads.
     let text = fs::read_to_string(&events).expect("reads");
     let gold = |line: &str| serde_json::from_str::<Value>(line).expect("JSON")["gold"].as_u64().expect("gold");
     let expected = (LINES.to_string(), text.lines().map(gold).sum::<u64>().to_string());
@@ -93,7 +94,7 @@ fn an_import_survives_the_death_of_every_node_in_turn() {
         assert_eq!(value(&addrs[(at + 1) % 3]), 5 * (at + 1), "a read at another node sees the write");
     }
 
-    // Replicas that applied the same hold the same.
+    // Replicas at the same applied index have the same content.
     wait_until("replicas agree", || {
         let all: Vec<_> = addrs.iter().map(|addr| replicas(addr)).collect();
         let applied = |of: &[(u64, u64, String)]| of.iter().map(|(shard, at, _)| (*shard, *at)).collect::<Vec<_>>();
@@ -101,7 +102,7 @@ fn an_import_survives_the_death_of_every_node_in_turn() {
         same.then(|| assert!(all.iter().all(|one| *one == all[0]), "replicas differ: {all:?}"))
     });
 
-    // All die at once, and come back.
+    // All nodes crash at once and restart.
     done(nodes.kill(&[0, 1, 2]));
     done(nodes.start_again(&[0, 1, 2]));
     for node in 0..3 {
@@ -112,7 +113,7 @@ fn an_import_survives_the_death_of_every_node_in_turn() {
     }
 }
 
-/// A node that was away while the others cut their logs pulls their state.
+/// A node that was down while the others truncated their logs catches up through a snapshot transfer.
 #[test]
 fn a_node_that_was_long_away_catches_up_from_a_snapshot() {
     let mut nodes = Nodes::formed(3);
@@ -124,7 +125,7 @@ fn a_node_that_was_long_away_catches_up_from_a_snapshot() {
         let one = replicas(&addrs[0]).into_iter().next()?;
         addrs.iter().all(|addr| replicas(addr).contains(&one)).then_some(one.1)
     });
-    // The harder case: a new leader waits for all voters at first.
+    // Killing the leader is the harder case, because a new leader initially waits for all voters.
     let away = leader_of("g", &addrs[0]);
     nodes.kill9(away);
     let (one, other) = ((away + 1) % 3, (away + 2) % 3);
@@ -142,14 +143,14 @@ fn a_node_that_was_long_away_catches_up_from_a_snapshot() {
     assert!(log.contains("snapshot fetched") && log.contains("snapshot installed"), "it needed no snapshot");
     let expected = totals(&nodes, one).expect("answers");
     assert_eq!(wait_until("SQL is answered", || totals(&nodes, away).ok()), expected);
-    // It is whole on disk too.
+    // The installed snapshot survives a crash.
     nodes.kill9(away);
     nodes.restart(away);
     assert_eq!(wait_until("SQL is answered", || totals(&nodes, away).ok()), expected);
     assert!(done(nodes.stop(away)).success());
 }
 
-/// Files that rot or vanish are found, and the shards that they belong to are rebuilt from the other replicas.
+/// A node detects corrupt and missing segment files and rebuilds the affected shards from other replicas.
 #[test]
 fn damaged_segments_are_replaced_from_the_other_nodes() {
     let mut nodes = Nodes::formed(3);
@@ -166,8 +167,9 @@ fn damaged_segments_are_replaced_from_the_other_nodes() {
     };
     wait_until("replicas agree", agree);
 
-    // One file goes, a bit of each other one flips. What was read before the restart counts as checked; stopped, the node
-    // leaves nothing that only the log knows, and when it starts files that it does not use any more go.
+    // Deletes one file and flips a bit in each of the others. The node must restart, because it does not verify a file
+    // that it has already read. A clean stop flushes all state, and the next start removes unused files, so every
+    // remaining file is live.
     let hurt = 1;
     assert!(done(nodes.stop(hurt)).success());
     nodes.restart(hurt);
@@ -197,7 +199,8 @@ fn damaged_segments_are_replaced_from_the_other_nodes() {
     assert!(done(nodes.stop(hurt)).success());
 }
 
-/// Events that are too old are not read any more on any node and their files go, once rollups hold them; rollups keep them.
+/// Expired events become unreadable on every node, and their files are deleted once rollups have materialized them. The
+/// rollups keep their aggregates.
 #[test]
 fn events_are_dropped_everywhere_after_their_retention() {
     let mut nodes = Nodes::formed(3);
@@ -226,7 +229,7 @@ fn events_are_dropped_everywhere_after_their_retention() {
     assert_eq!(listed[2]["rollups"][0]["events"].as_u64(), Some(LINES));
     let refused = galoo(&["game", "alter", "g", "--retention", "5ms", "--addr", &addrs[0]]).expect_err("too short");
     assert!(refused.1.contains("events_retention_ms") && refused.1.contains("at least 1000"), "{refused:?}");
-    // Half of them are older. Events that are told of now are not.
+    // This retention expires half of the imported events, but not an event appended now.
     let now_ms = std::time::SystemTime::now().duration_since(std::time::UNIX_EPOCH).expect("after 1970").as_millis();
     let middle_ms = 1_700_000_000_000 + u128::from(LINES) * 10 / 2;
     let retention = format!("{}ms", now_ms - middle_ms);
@@ -257,14 +260,14 @@ fn events_are_dropped_everywhere_after_their_retention() {
         let all: Vec<_> = addrs.iter().map(|addr| replicas(addr)).collect();
         (all[0].len() == 2 && all.iter().all(|replica| *replica == all[0])).then_some(())
     });
-    // A restart finds it so.
+    // The dropped events do not reappear after a crash.
     done(nodes.kill(&[0, 1, 2]));
     done(nodes.start_again(&[0, 1, 2]));
     assert_eq!(wait_until("SQL is answered", || nodes.events(2, "g").ok()), "1");
     (0..3).for_each(|node| assert!(done(nodes.stop(node)).success()));
 }
 
-/// Segments of a shard that nobody writes to any more become one when it is twice as large as each of them.
+/// The segments of an idle shard are merged when the result is twice as large as each input.
 #[test]
 fn segments_of_a_shard_at_rest_are_merged() {
     let config = "[storage]\nseal_age_ms = 1\nsegment_age_ms = 1\nmerge_rest_ms = 300\n";
@@ -278,7 +281,7 @@ fn segments_of_a_shard_at_rest_are_merged() {
         let built = shard["events"] == events && shard["chunk_bytes"] == 0;
         (built && segments.is_none_or(|segments| shard["segments"] == segments)).then_some(())
     };
-    // One of each, of which two make one, then one more, and a fourth.
+    // Each event becomes a segment. The first two merge, the third stays separate, and the fourth merges all of them.
     for (event, segments) in [(1, Some(1)), (2, Some(1)), (3, Some(2)), (4, Some(1))] {
         galoo(&["append", "p1", "login", "--game", "g", "--addr", &addr]).expect("stored");
         wait_until("it is in a segment", || has(event, segments));
@@ -287,7 +290,8 @@ fn segments_of_a_shard_at_rest_are_merged() {
     assert!(done(nodes.stop(0)).success());
 }
 
-/// A player who is forgotten is read on no node any more, and then in no file; the others are.
+/// A forgotten player becomes unreadable on every node and later disappears from all files. Other players are
+/// unaffected.
 #[test]
 fn a_forgotten_player_is_gone_from_every_node() {
     let mut nodes = Nodes::formed(3);
@@ -356,7 +360,7 @@ fn a_forgotten_player_is_gone_from_every_node() {
             assert_eq!(verified["events"], LINES, "{verified}");
         }
     }
-    // The files that were written anew go at the latest a minute after a flush, or when the node starts.
+    // Replaced segment files are deleted at most one minute after a flush, or when the node starts.
     for node in 0..3 {
         assert!(done(nodes.stop(node)).success());
         nodes.restart(node);

@@ -10,7 +10,7 @@ use serde_json::Value;
 
 use super::{Nodes, galoo, init, rows, status, support::done, wait_until};
 
-/// Nodes of which the first three are a cluster.
+/// Bootstraps a cluster from the first three nodes. Also returns their `--join` list.
 pub(super) fn three_of(mut nodes: Nodes) -> (Nodes, String) {
     let join = nodes.addrs()[..3].join(",");
     (0..3).for_each(|node| nodes.launch_to_join(node, &join));
@@ -23,7 +23,7 @@ pub(super) fn shards(addr: &str) -> Vec<Value> {
     galoo(&["shard", "list", "--game", "g", "--addr", addr]).expect("listed").as_array().cloned().unwrap_or_default()
 }
 
-/// The nodes that hold each shard, once none moves.
+/// Waits until no shard is moving and returns the voters of each shard.
 fn held(addr: &str) -> Vec<Vec<u64>> {
     wait_until("no shard moves", || {
         let shards = shards(addr);
@@ -40,7 +40,7 @@ pub(super) fn sums(addr: &str) -> Vec<(u64, String)> {
     told.as_array().into_iter().flatten().map(of).collect()
 }
 
-/// Tells a writer to end, also when the test fails.
+/// Sets a stop flag when dropped, so that a writer thread also stops if the test panics.
 pub(super) struct StopOnDrop<'a>(pub(super) &'a AtomicBool);
 
 impl Drop for StopOnDrop<'_> {
@@ -49,7 +49,7 @@ impl Drop for StopOnDrop<'_> {
     }
 }
 
-/// Appends events one by one at all nodes in turn, until it is told to end. None may fail.
+/// Appends single events to the nodes in round-robin order until `ended` is set. Panics if an append fails.
 pub(super) fn append_until(ended: &AtomicBool, stored: &AtomicU64, addrs: &[String]) {
     while !ended.load(Ordering::Relaxed) {
         let number = stored.load(Ordering::Relaxed);
@@ -59,8 +59,8 @@ pub(super) fn append_until(ended: &AtomicBool, stored: &AtomicU64, addrs: &[Stri
     }
 }
 
-/// A fourth node joins by itself; each shard moves to it and away again, the first one's leader and all, while events are
-/// written. Nobody notices, and all replicas are the same.
+/// A fourth node joins, and each shard moves onto it and off it again during writes, including leader replicas. No
+/// write fails, and all replicas agree.
 #[test]
 fn replicas_move_while_events_are_written() {
     let (mut nodes, join) = three_of(Nodes::new(4));
@@ -112,7 +112,8 @@ fn replicas_move_while_events_are_written() {
     }
 }
 
-/// A member that lost its data comes back as a new node: what it promised, nobody counts on.
+/// A member that lost its data rejoins under a new node id, so that the cluster does not rely on its earlier votes and
+/// acknowledgements.
 #[test]
 fn a_member_that_lost_its_data_is_let_in_as_another() {
     let (mut nodes, join) = three_of(Nodes::new(3));
@@ -129,7 +130,7 @@ fn a_member_that_lost_its_data_is_let_in_as_another() {
         galoo(&["shard", "move", &shard, "--from", "n2", "--to", "n4", "--addr", &addr]).expect("moved");
     }
     assert_eq!(held(&addr), [[1, 3, 4], [1, 3, 4]]);
-    // Two of three are enough, and one of them is the new one.
+    // The new node and one old node form a quorum.
     nodes.kill9(2);
     galoo(&["append", "ann", "logout", "--game", "g", "--addr", &nodes.grpc(1)]).expect("stored");
     assert_eq!(nodes.events(1, "g").as_deref(), Ok("2"));
@@ -137,7 +138,7 @@ fn a_member_that_lost_its_data_is_let_in_as_another() {
     assert_eq!(rows(&known, "nodes").count(), 4);
 }
 
-/// Two nodes join, one is drained and removed, and one that died is replaced: the balancer finds new places for all of it.
+/// Two nodes join, one is drained and removed, and a dead one is removed. The balancer reassigns all affected replicas.
 #[test]
 fn nodes_come_and_go_and_the_balancer_follows() {
     let (mut nodes, join) = three_of(Nodes::with_config(5, ""));

@@ -1,4 +1,4 @@
-//! Shards join the groups of others while players are written and read, and nodes die.
+//! Shards merge into other shards' Raft groups during reads, writes and node failures.
 
 use serde_json::Value;
 
@@ -28,7 +28,7 @@ fn shards_are_merged_while_players_are_written_and_read() {
             assert_eq!(groups(addr), expected);
             more_are_stored();
         }
-        // What is split off from one of them has a group of its own.
+        // A shard that is split off from a co-located shard gets its own group.
         galoo(&["shard", "split", "s4", "--addr", addr]).expect("split");
         assert_eq!(groups(addr).len(), 5);
     };
@@ -48,7 +48,7 @@ fn shards_are_merged_while_players_are_written_and_read() {
     }
 }
 
-/// Shards that share a group are empty until something is written to them, and each part of a batch reaches its own.
+/// Co-located shards are readable and empty before their first write, and each part of a batch reaches the right shard.
 #[test]
 fn shards_of_a_group_are_read_before_they_are_written() {
     let (nodes, _) = three_of(Nodes::new(3));
@@ -61,7 +61,7 @@ fn shards_of_a_group_are_read_before_they_are_written() {
     let file = nodes.dir.path().join("events.ndjson");
     let line = |player| format!(r#"{{"player_id":"p{player}","ts_ms":1700000000000,"event_type":"login"}}"#) + "\n";
     std::fs::write(&file, (0..30).map(line).collect::<String>()).expect("writes");
-    // The second time every part is a repeat.
+    // In the second import, every part is a duplicate.
     for _ in 0..2 {
         galoo(&["import", file.to_str().expect("UTF-8"), "--game", "g", "--addr", &addr]).expect("stored");
         (0..3).for_each(|node| assert_eq!(nodes.events(node, "g"), Ok("30".to_owned())));
@@ -88,7 +88,7 @@ fn batches_for_many_shards_survive_splits_and_kills() {
     });
     done(nodes.kill(&[0, 1, 2]));
     done(nodes.start_again(&[0, 1, 2]));
-    // Each producer numbers its events from 0, and each batch is whole.
+    // Each producer numbers its events from 0, and every batch must be stored completely.
     let of_each = "select count(*) as events, count(distinct n) as numbers, max(n) + 1 as sent from events \
                    group by split_part(player_id, '-', 2)";
     let rows = psql(nodes.pg(0), "g", of_each).expect("answered");
@@ -101,7 +101,7 @@ fn batches_for_many_shards_survive_splits_and_kills() {
     expect_events(&nodes, events.iter().sum());
 }
 
-/// A shard that cannot be seen to stand still everywhere goes on in its own group.
+/// A merge is cancelled if a replica cannot confirm the freeze. The shard then accepts writes in its own group again.
 #[test]
 fn a_merge_is_given_up_when_a_node_is_away() {
     let (mut nodes, _) = three_of(Nodes::new(3));

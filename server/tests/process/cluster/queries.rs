@@ -1,4 +1,4 @@
-//! Queries and rollups over several nodes, when a node dies or the client gives up.
+//! Distributed queries and rollups, including node failures and cancellation.
 
 use std::{
     fmt::Write as _,
@@ -13,16 +13,17 @@ use super::{
     wait_until,
 };
 
-/// Counts all events, takes seconds of a processor where they are, and sends nothing before its end.
+/// A query that counts all events. It takes seconds of CPU time on the node that stores them and sends nothing until it
+/// finishes.
 const SLOW: &str = "SELECT count(*) FROM events WHERE levenshtein(repeat(player_id, 25), repeat(event_type, 25)) > 0";
-/// Dozens of batches.
+/// Enough events for dozens of record batches.
 const SLOW_EVENTS: u64 = 300_000;
-/// More of a processor than it takes to begin a query, in ticks of 10 ms.
+/// More CPU time than starting a query takes, in ticks of 10 ms.
 const BEGUN_TICKS: u64 = 10;
-/// Threads that take no tick in so long have nothing to do.
+/// Threads that use no CPU tick during this interval count as idle.
 const IDLE: Duration = Duration::from_millis(500);
 
-/// Makes the game `g` with three replicas a shard, and a purchase each second.
+/// Creates the game `g` with three replicas per shard and imports purchases that are one second apart.
 fn load(nodes: &Nodes, shards: &str, events: u64) {
     galoo(&["game", "create", "g", "--shards", shards, "--replicas", "3", "--addr", &nodes.grpc(0)]).expect("created");
     let mut lines = String::new();
@@ -40,12 +41,12 @@ fn ask(nodes: &Nodes, node: usize, sql: &str) -> Vec<Row> {
     support::psql(nodes.pg(node), "g", sql).unwrap_or_else(|error| panic!("{sql}: {error}"))
 }
 
-/// The first cell of an answer.
+/// Parses the first cell of a result as a number.
 fn number(answer: &[Row]) -> u64 {
     answer[0][0].as_deref().expect("not null").parse().expect("a number")
 }
 
-/// Four nodes, and the one of them that holds nothing of the game.
+/// Starts four nodes and also returns the index of the one that has no replica of the game.
 fn with_the_game_elsewhere() -> (Nodes, usize) {
     let mut nodes = Nodes::with_config(4, "[cluster]\nbalance = false\n");
     done(nodes.form());
@@ -57,7 +58,7 @@ fn with_the_game_elsewhere() -> (Nodes, usize) {
     (nodes, asked)
 }
 
-/// How long the threads of a node's queries have had a processor: `utime` of proc(5).
+/// Returns the CPU time of a node's SQL threads in ticks (`utime` in proc(5)).
 fn query_ticks(nodes: &Nodes, node: usize) -> u64 {
     let threads = fs::read_dir(format!("/proc/{}/task", nodes.process_id(node).expect("runs"))).expect("its threads");
     let ticks = |task: fs::DirEntry| -> Option<u64> {
@@ -67,7 +68,7 @@ fn query_ticks(nodes: &Nodes, node: usize) -> u64 {
     threads.map_while(Result::ok).filter_map(ticks).sum()
 }
 
-/// Asks the slow query; returns when another node works on it, and which one.
+/// Starts the slow query on node `asked`, waits until another node is executing it, and returns that node's index.
 fn begin(nodes: &Nodes, asked: usize) -> (JoinHandle<Result<Vec<Row>, String>>, usize) {
     let before: Vec<u64> = (0..nodes.count()).map(|node| query_ticks(nodes, node)).collect();
     let port = nodes.pg(asked);
@@ -80,7 +81,8 @@ fn begin(nodes: &Nodes, asked: usize) -> (JoinHandle<Result<Vec<Row>, String>>, 
     (query, working)
 }
 
-/// The client is told, and never gets an answer without that node's rows; another replica answers the next query.
+/// If a node fails during a query, the client gets an error or the complete result, never a partial one. Another
+/// replica serves the next query.
 #[test]
 fn a_query_that_loses_a_node_gives_no_short_answer() {
     let (mut nodes, asked) = with_the_game_elsewhere();
@@ -95,7 +97,7 @@ fn a_query_that_loses_a_node_gives_no_short_answer() {
     assert_eq!(number(&ask(&nodes, asked, "SELECT sum(price) FROM events")), (0..SLOW_EVENTS).sum::<u64>());
 }
 
-/// Most of a cancelled query's work is never done, though the node that does it has nothing to send meanwhile.
+/// Cancelling a query stops its work on a remote node, even while that node has no rows to send.
 #[test]
 fn a_cancelled_query_ends_on_the_other_nodes_too() {
     let (nodes, asked) = with_the_game_elsewhere();
@@ -118,7 +120,7 @@ fn a_cancelled_query_ends_on_the_other_nodes_too() {
     assert!(after < whole / 3, "{after} ticks after it was cancelled; the whole query takes {whole}");
 }
 
-/// Events that a rollup has not covered are folded where they are.
+/// Unmaterialized events are aggregated on the node that stores them, so only rollup cells cross the network.
 #[test]
 fn cells_travel_for_a_rollup_and_not_events() {
     let (nodes, asked) = with_the_game_elsewhere();
@@ -136,7 +138,8 @@ fn cells_travel_for_a_rollup_and_not_events() {
     );
 }
 
-/// The node that was asked for another aggregate dies while it fills it: the rollup equals the events meanwhile, and on every node afterwards.
+/// The node that received `ALTER ROLLUP` crashes during the backfill. The rollup matches the raw events during the
+/// outage, and on every node afterwards.
 #[test]
 fn an_altered_rollup_is_filled_though_a_node_dies() {
     const EVENTS: u64 = 60_000;
@@ -148,12 +151,12 @@ fn an_altered_rollup_is_filled_though_a_node_dies() {
         wait_until("the rollup is filled", || (number(&ask(nodes, node, behind)) <= events_max).then_some(()));
     };
     let equals_the_events = |nodes: &Nodes, node: usize| {
-        // No rollup answers for a filter on seq.
+        // The filter on `seq` prevents the rollup rewrite.
         let raw = format!("{select}, sum(price) FROM events WHERE seq > 0 GROUP BY 1, 2 ORDER BY 1, 2");
         ask(nodes, node, "SELECT minute, player_id, n, revenue FROM r ORDER BY 1, 2") == ask(nodes, node, &raw)
     };
     ask(&nodes, 0, &format!("CREATE ROLLUP r AS {select} FROM events GROUP BY 1, 2"));
-    // What is in open chunks stays behind.
+    // Events in open chunks stay unmaterialized.
     let open_max = EVENTS / 10;
     wait_until_behind(&nodes, 0, open_max);
     ask(&nodes, 0, "ALTER ROLLUP r ADD sum(price) AS revenue");

@@ -1,4 +1,5 @@
-//! Things are found where they are: nodes that moved, shards that only some nodes hold, changes that a node missed.
+//! Request routing: nodes that change address, shards that only some nodes store, and metadata changes that a node
+//! missed.
 
 use std::thread;
 
@@ -11,7 +12,7 @@ use super::{
     wait_until,
 };
 
-/// What a node shows of each one: its address, when it is up and has applied everything.
+/// Returns the address of each node as seen from `addr`, or `None` for a node that is unreachable or lagging.
 fn reached(addr: &str) -> Vec<Option<String>> {
     let status = status(addr);
     let of = |node: &Value| {
@@ -21,7 +22,7 @@ fn reached(addr: &str) -> Vec<Option<String>> {
     rows(&status, "nodes").map(of).collect()
 }
 
-/// Every node shows every other one where it is.
+/// Waits until every node reports the current address of every node.
 fn wait_until_all_are_found(addrs: &[String]) {
     let wanted: Vec<_> = addrs.iter().cloned().map(Some).collect();
     wait_until("all nodes are found", || addrs.iter().all(|addr| reached(addr) == wanted).then_some(()));
@@ -31,7 +32,7 @@ fn append(player: usize, addr: &str) {
     galoo(&["append", &format!("p{player}"), "login", "--game", "g", "--addr", addr]).expect("stored");
 }
 
-/// Asks a node for a cell of many players: each one's name and how many cells were found.
+/// Reads one cell of several players with `GetMany`. Returns each player's id and number of cells.
 fn gold(game: &str, addr: &str, players: &[&str]) -> Vec<String> {
     let (game, family, qualifier) = (game.to_owned(), "s".to_owned(), "gold".to_owned());
     let of_each = Some(GetRequest { game, family, qualifier, ..GetRequest::default() });
@@ -43,7 +44,8 @@ fn gold(game: &str, addr: &str, players: &[&str]) -> Vec<String> {
     read.iter().map(|player| format!("{} {}", player.player_id, player.cells.len())).collect()
 }
 
-/// One node moves and is found by itself; when all move at once, `--join` says where.
+/// The cluster finds a single node that changes address. If all addresses change at once, `--join` supplies the new
+/// ones.
 #[test]
 fn nodes_are_found_where_they_moved() {
     let mut nodes = Nodes::formed(3);
@@ -73,14 +75,14 @@ fn nodes_are_found_where_they_moved() {
     assert_eq!(told, nodes.addrs());
 }
 
-/// The lines that a command line prints.
+/// Runs a CLI command and returns the number of lines that it prints.
 fn lines(arguments: &[&str]) -> usize {
     let output = support::galoo(arguments);
     assert!(output.status.success(), "{arguments:?}: {output:?}");
     String::from_utf8_lossy(&output.stdout).lines().count()
 }
 
-/// Players and whole games are read and written at any node, also where no node holds all of a game.
+/// Every node serves reads and writes of players and entire games, even if no node stores all of a game's shards.
 #[test]
 fn games_are_served_by_nodes_that_do_not_hold_them() {
     let mut nodes = Nodes::formed(5);
@@ -131,13 +133,13 @@ fn games_are_served_by_nodes_that_do_not_hold_them() {
     assert!(held("one").iter().all(|voters| voters.len() == 1) && held("one").len() == 5);
     let holders: Vec<_> = held("three")[0].iter().map(|node| node.as_u64().expect("a number") as usize - 1).collect();
 
-    // What is counted on each node is sent, and not the events.
+    // Nodes send partial aggregates instead of events.
     let counted = "EXPLAIN ANALYZE SELECT event_type, count(*) FROM events GROUP BY 1";
     let ran = support::psql(nodes.pg(0), "one", counted).expect("answers");
     let ran = ran.into_iter().flatten().flatten().collect::<Vec<_>>().join("\n");
     assert!(ran.contains("input_tasks=5") && ran.contains("bytes_transferred"), "{ran}");
 
-    // Whoever follows a game is sent what comes on other nodes.
+    // A subscriber also receives the events that are stored on other nodes.
     thread::scope(|scope| {
         let followed = ["tail", "--from-start", "--limit", "15", "--game", "one", "--json", "--addr", &addrs[1]];
         let followed = scope.spawn(move || lines(&followed));
@@ -147,13 +149,13 @@ fn games_are_served_by_nodes_that_do_not_hold_them() {
         assert_eq!(followed.join().expect("ends"), 15);
     });
 
-    // Without the leader the others of its group go on, for whoever asks whom.
+    // After the leader crashes, its group still serves requests that arrive at a node without a replica.
     let leader = leader_of("three", &addrs[0]);
     let elsewhere = (0..5).find(|node| !holders.contains(node)).expect("a node without it");
     nodes.kill9(leader);
     galoo(&["append", "ann", "logout", "--game", "three", "--addr", &addrs[elsewhere]]).expect("stored");
     assert_eq!(nodes.events(elsewhere, "three").as_deref(), Ok("11"));
-    // What it alone has is missed, and not left out.
+    // A query that needs a shard with no live replica fails instead of omitting the shard.
     let missed = nodes.events(elsewhere, "one").expect_err("a shard is away");
     assert!(missed.contains("none of its replicas can be reached"), "{missed}");
     nodes.restart(leader);
@@ -165,16 +167,17 @@ fn games_are_served_by_nodes_that_do_not_hold_them() {
     wait_until("no node knows a game", || {
         addrs.iter().all(|addr| galoo(&["game", "list", "--addr", addr]) == Ok(Value::Array(vec![]))).then_some(())
     });
-    // A name is free again, and nothing of the old game is in the new one.
+    // The name can be reused, and the new game has none of the old game's data.
     create("three", "1", "3").expect("created");
     assert_eq!(galoo(&["get", "p1", "s:gold", "--game", "three", "--addr", &addrs[0]]), Ok(Value::Null));
 }
 
-/// Rollups, and event types that each one names: more log of the meta group than is kept for a node that is away.
+/// Creating `ROLLUPS` rollups that each list `EVENT_TYPES` event types writes more to the meta group's log than the
+/// leader retains for an absent node.
 const ROLLUPS: usize = 20;
 const EVENT_TYPES: usize = 1_200;
 
-/// A node that was away while games and rollups came and went, and the log of that was cut, pulls what is left of them.
+/// A node that missed catalog changes catches up from a snapshot if the meta group's log has been truncated.
 #[test]
 fn a_node_that_missed_many_changes_of_games_hears_of_them_from_a_snapshot() {
     let mut nodes = Nodes::formed(3);
@@ -198,7 +201,7 @@ fn a_node_that_missed_many_changes_of_games_hears_of_them_from_a_snapshot() {
     let pg = nodes.pg(0);
     ["a", "b", "g"].iter().for_each(|name| _ = create(name));
     append(0, addr);
-    // How soon the log is cut is the compactor's business.
+    // The timing of log truncation is up to the compactor, so repeat until a snapshot is needed.
     wait_until("a snapshot was needed", || {
         nodes.kill9(2);
         for rollup in 0..ROLLUPS {
@@ -217,7 +220,7 @@ fn a_node_that_missed_many_changes_of_games_hears_of_them_from_a_snapshot() {
         create("a");
         pulled.then_some(())
     });
-    // It takes part in what comes, and is whole on disk too.
+    // The node takes part in later commits, and its snapshot survives a crash.
     nodes.kill9(1);
     create("d");
     nodes.kill9(2);
@@ -225,7 +228,7 @@ fn a_node_that_missed_many_changes_of_games_hears_of_them_from_a_snapshot() {
     wait_until("the node knows the games", || (known(2) == ["a", "b", "d", "g"]).then_some(()));
 }
 
-/// An operator says who leads, and callers do not notice.
+/// An operator transfers leadership without any client request failing.
 #[test]
 fn a_leadership_is_handed_over() {
     let nodes = Nodes::formed(3);

@@ -1,4 +1,4 @@
-//! Shards are split while players are written and read, and nodes die.
+//! Shards split during reads, writes and node failures.
 
 use std::{
     collections::BTreeSet,
@@ -16,7 +16,7 @@ use super::{
     wait_until,
 };
 
-/// Events as whoever follows a game gets them, until it is dropped.
+/// A running `galoo tail` process and the thread that collects its events.
 struct TailProcess {
     process: Child,
     lines: thread::JoinHandle<Vec<Value>>,
@@ -39,7 +39,7 @@ impl TailProcess {
     }
 }
 
-/// Writes and reads a player's gold, which only grows, until it is told to end. No call may fail, nor see less than before.
+/// Repeatedly increases and reads a player's gold until `ended` is set. Panics on a failed call or a stale read.
 fn read_until(ended: &AtomicBool, addr: &str) -> u64 {
     let (mut seen, mut reads) = (0, 0);
     while !ended.load(Ordering::Relaxed) {
@@ -54,7 +54,7 @@ fn read_until(ended: &AtomicBool, addr: &str) -> u64 {
     reads
 }
 
-/// Every node has so many events of the game, and the same replicas.
+/// Asserts that every node counts `count` events, and waits until all replicas agree.
 pub(super) fn expect_events(nodes: &Nodes, count: u64) {
     for node in 0..3 {
         assert_eq!(nodes.events(node, "g").as_ref(), Ok(&count.to_string()));
@@ -66,8 +66,11 @@ pub(super) fn expect_events(nodes: &Nodes, count: u64) {
     });
 }
 
-/// Changes the shards of a game while its players are written, read and followed. No call may fail, and each event comes once, also after all
-/// nodes have lost what was not flushed; `stopped` looks at them then. `change` is given what waits until more events are stored.
+/// Runs `change` on a game's shards while clients write, read and tail the game.
+///
+/// No call may fail, and each event must appear exactly once, including after all nodes crash and lose their unflushed
+/// state. `stopped` runs while the nodes are down. `change` receives a node address and a function that waits until
+/// more events are stored.
 pub(super) fn beside_players(
     nodes: &mut Nodes,
     game_shards: &str,
@@ -93,7 +96,7 @@ pub(super) fn beside_players(
     });
     let count = stored.load(Ordering::Relaxed);
     expect_events(nodes, count);
-    // A player's events came in order, each once.
+    // The subscriber received each event exactly once.
     let events = followed.end();
     let places: BTreeSet<_> = events.iter().map(|event| (event["shard"].as_u64(), event["seq"].as_u64())).collect();
     assert_eq!((events.len() as u64, places.len() as u64), (count, count));
@@ -128,7 +131,7 @@ fn shards_are_split_while_players_are_written_and_read() {
     }
 }
 
-/// Shards of one group have one leader and the same nodes, are moved together, and are split each for itself.
+/// Co-located shards share a leader and replicas. They move together, but split individually.
 #[test]
 fn shards_of_a_group_live_and_move_together() {
     let mut nodes = Nodes::formed(4);
@@ -169,7 +172,7 @@ fn shards_of_a_group_live_and_move_together() {
     assert_eq!(of("group"), [2, 2, 2, 5, 5, 5, 8]);
     let count = append(&nodes);
 
-    // Whoever leads dies, and then all lose what was not flushed.
+    // The leader crashes. Then all nodes crash and lose their unflushed state.
     let leader = of("leader")[0].as_u64().and_then(|node| usize::try_from(node).ok()).expect("a leader") - 1;
     nodes.kill9(leader);
     let other = (0..3).find(|node| *node != leader).expect("another");
