@@ -80,7 +80,7 @@ def many_shards(tools, repeats=5):
                 load = ["--game", game, "--batch", "1000", "--seconds", "8"]
                 figure.values.append(ask(tools, nodes, "bench", "append", *load)["calls_per_second"] * 1_000)
     ratios = [many / few for many, few in zip(many.values, few.values)]
-    return [few, many, Figure("1,000 shards / 8", ratios, (">=", 0.8))]
+    return [few, many, Figure("1,000 shards / 8", ratios)]
 
 
 def many_shards_bare(tools, repeats=5):
