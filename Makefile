@@ -79,7 +79,8 @@ BUILD_TEST_PROGRAMS := cargo build $(CARGO_FLAGS) --bins --examples
 
 unit: prepare-test ## run the tests without the lints; P=galoo-storage selects a crate, T=text filters test names
 	$(if $(filter galoo-jepsen,$(or $(P),galoo-jepsen)),$(BUILD_TEST_PROGRAMS))
-	$(NEXTEST) run $(if $(P),-p $(P) --locked,$(CARGO_FLAGS)) $(if $(T),'$(T)')
+	PROPTEST_RNG_SEED=$${PROPTEST_RNG_SEED:-$(or $(SEED),1)} \
+		$(NEXTEST) run $(if $(P),-p $(P) --locked,$(CARGO_FLAGS)) $(if $(T),'$(T)')
 
 # Only the client library has documentation examples.
 doctest: prepare-build
@@ -98,7 +99,8 @@ test-full: prepare-full ## run all tests with large case counts, Spark, an objec
 	$(BUILD_TEST_PROGRAMS)
 	export GALOO_SEED=$${GALOO_SEED:-$$((RANDOM * 32768 + RANDOM))}; \
 	trap 'echo "replay with: make test-full SEED=$$GALOO_SEED"' EXIT; \
-	GALOO_TEST_TIER=full GALOO_UNAVAILABLE="$${GALOO_UNAVAILABLE-$$(cat "$(GALOO_CACHE)/unavailable")}" \
+	GALOO_TEST_TIER=full PROPTEST_RNG_SEED=$$GALOO_SEED \
+		GALOO_UNAVAILABLE="$${GALOO_UNAVAILABLE-$$(cat "$(GALOO_CACHE)/unavailable")}" \
 		$(NEXTEST) run $(CARGO_FLAGS) --profile full --run-ignored all
 	@echo "make test-full: all tests passed"
 

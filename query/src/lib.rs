@@ -1,6 +1,6 @@
 //! Galoo's SQL engine, which exposes a game's data as DataFusion tables.
 //!
-//! [`Engine::context`] creates a DataFusion session over a consistent read snapshot of a game's shards. The caller
+//! [`Engine::context`] creates a DataFusion session over a read snapshot of each shard of a game. The caller
 //! takes the snapshot after all acknowledged writes have been applied. The tables are `events` ([`events`]), `state`,
 //! `state_versions` and `players` ([`state`]), and each [`rollup`]. They are created on first use ([`game`]).
 //!
@@ -124,7 +124,7 @@ impl Default for Options {
     }
 }
 
-/// A consistent snapshot of a game's shards, with the game's views.
+/// One snapshot of each shard of a game, with the game's views.
 #[derive(Clone, Default)]
 pub struct ReadSnapshot {
     /// The shards. A snapshot without shards has no tables.

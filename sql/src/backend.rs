@@ -50,7 +50,7 @@ pub trait SqlBackend: Send + Sync + 'static {
         Err(SqlError::new("0A000", "this backend does not support user management"))
     }
 
-    /// Returns a DataFusion context over one consistent read snapshot of the game.
+    /// Returns a DataFusion context over one read snapshot of each shard of the game.
     ///
     /// The catalog is named after the game. Its `public` schema has the tables `events`, `state` and `players`, and the
     /// rollup tables. Called at most twice per statement, to describe it and to run it. Dropping the context must

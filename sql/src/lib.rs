@@ -1,6 +1,6 @@
 //! Protocol-neutral SQL in the Postgres dialect: sessions, planning, the catalog, DDL and `COPY`.
 //!
-//! A database is a game. Each statement gets its own DataFusion context from the [`SqlBackend`], over one consistent
+//! A database is a game. Each statement gets its own DataFusion context from the [`SqlBackend`], over one
 //! read snapshot, and returns a stream of record batches. Tables are read-only. This crate has no socket or message
 //! code.
 //!

@@ -1,7 +1,7 @@
 //! The Postgres wire protocol, through which any Postgres client can query a game with SQL.
 //!
 //! The server implements protocol 3.0 (simple and extended, text and binary) over TCP and TLS. A *database* is a game.
-//! Each statement gets its own DataFusion context from the [`SqlBackend`], over one consistent read snapshot. Rows are
+//! Each statement gets its own DataFusion context from the [`SqlBackend`], over one snapshot per shard. Rows are
 //! streamed to the socket as they are produced, so a result uses only a few batches of memory.
 //!
 //! Invariants:

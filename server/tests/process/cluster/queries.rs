@@ -15,7 +15,12 @@ use super::{
 
 /// A query that counts all events. It takes seconds of CPU time on the node that stores them and sends nothing until it
 /// finishes.
-const SLOW: &str = "SELECT count(*) FROM events WHERE levenshtein(repeat(player_id, 25), repeat(event_type, 25)) > 0";
+const SLOW: &str = if cfg!(debug_assertions) {
+    // The function is not optimised in a development build, so shorter strings take as long.
+    "SELECT count(*) FROM events WHERE levenshtein(repeat(player_id, 6), repeat(event_type, 6)) > 0"
+} else {
+    "SELECT count(*) FROM events WHERE levenshtein(repeat(player_id, 25), repeat(event_type, 25)) > 0"
+};
 /// Enough events for dozens of record batches.
 const SLOW_EVENTS: u64 = 300_000;
 /// More CPU time than starting a query takes, in ticks of 10 ms.
