@@ -12,6 +12,7 @@ mod compat;
 mod crash;
 mod crate_edges;
 mod demo;
+mod docs;
 mod in_process;
 mod invalid_input;
 mod privacy;
