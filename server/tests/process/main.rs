@@ -17,4 +17,5 @@ mod in_process;
 mod invalid_input;
 mod privacy;
 mod protocols;
+mod reference;
 mod support;
