@@ -146,7 +146,8 @@ impl Session {
                 let count = rows.len();
                 let shown = |cell: Option<String>| cell.unwrap_or_default();
                 output::table(&header, rows.into_iter().map(|row| row.into_iter().map(shown).collect()))?;
-                output::line(format_args!("({count} rows)"))?;
+                let noun = if count == 1 { "row" } else { "rows" };
+                output::line(format_args!("({count} {noun})"))?;
             }
         }
         Ok(())

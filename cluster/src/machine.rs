@@ -344,8 +344,8 @@ mod tests {
     /// that it has already applied.
     #[test]
     fn commands_of_a_group_reach_their_shards() {
-        let (engine, dir) = (MemoryEngine::default(), tempfile::tempdir().expect("folder"));
-        let files = Arc::new(SegmentFiles::new(dir.path()).expect("folder"));
+        let (engine, dir) = (MemoryEngine::default(), tempfile::tempdir().expect("a directory"));
+        let files = Arc::new(SegmentFiles::new(dir.path()).expect("a directory"));
         let engine: Arc<dyn Engine> = Arc::new(engine);
         let mut batch = WriteBatch::default();
         let colocated_shard =
@@ -378,7 +378,10 @@ mod tests {
         assert_eq!(applied(&machines), [2, 3]);
         let mut batch = WriteBatch::default();
         let answers = stage(&mut machines, 3, &third, &mut batch);
-        assert!(matches!(&answers[0], ApplyOutcome::Shard(Outcome { result: None })), "nobody waits for it any more");
+        assert!(
+            matches!(&answers[0], ApplyOutcome::Shard(Outcome { result: None })),
+            "no client waits for the outcome"
+        );
         assert_eq!(dropped(&answers[1..]), [Some(10)]);
         assert_eq!(dropped(&stage(&mut machines, 4, &[drop_before(1, COLOCATED)], &mut batch)), [Some(20)]);
     }

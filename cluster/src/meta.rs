@@ -534,7 +534,7 @@ mod tests {
             apply(&mut state, define("sc2", &name.to_string(), 1));
         }
         assert_eq!(reason(&apply(&mut state, define("sc2", "bag", 1))), Some(Reason::TooManyFamilies));
-        assert_eq!(reason(&apply(&mut state, define("sc2", "a", 1))), None, "declared anew");
+        assert_eq!(reason(&apply(&mut state, define("sc2", "a", 1))), None, "redeclaring a family is allowed");
         apply(&mut state, Body::DropGame(DropGame { name: "sc2".into() }));
         assert_eq!((known(&state, 1), known(&state, 2)), (vec![], vec![("bag".to_owned(), 9, 2)]));
     }

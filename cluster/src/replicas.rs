@@ -283,7 +283,7 @@ mod tests {
         let (none, alive, tombstone) = (BTreeMap::new(), known(record(false)), known(record(true)));
         let one = |todo| vec![(SHARD, todo)];
         let first = Members::voting(vec![1, 2, 3]);
-        let (engine, dir) = (MemoryEngine::default(), tempfile::tempdir().expect("folder"));
+        let (engine, dir) = (MemoryEngine::default(), tempfile::tempdir().expect("a directory"));
         let of = |state: &MetaState, me, records, is_current| {
             todo(state, NodeId(me), records, &engine, is_current).expect("reads")
         };
@@ -318,7 +318,7 @@ mod tests {
 
         let parent = Shard::open(
             Arc::new(engine.clone()),
-            Arc::new(SegmentFiles::new(dir.path()).expect("folder")),
+            Arc::new(SegmentFiles::new(dir.path()).expect("a directory")),
             Keyspace(7),
             SHARD,
             GameId(1),

@@ -187,7 +187,7 @@ mod tests {
         assert!(holds(&lease, &members, 1_200 + LEASE_MS - 1), "the answer that came late is the older one");
         assert!(!holds(&lease, &members, 1_200 + LEASE_MS));
         let joint = Members { outgoing: vec![1, 6, 7], ..members.clone() };
-        assert!(!holds(&lease, &joint, 1_300), "nobody of those who voted before");
+        assert!(!holds(&lease, &joint, 1_300), "no quorum of the outgoing voters");
         lease.answered(7, 7, BootTime(1_300));
         assert!(holds(&lease, &joint, 1_300));
         assert_eq!(lease.end(8, 1, &members), BootTime::START, "that was another term");

@@ -177,7 +177,7 @@ mod tests {
     /// Both stores hold the same data after appends, overwrites, truncation and destruction, also after a reopen.
     #[test]
     fn stores_agree() {
-        let dir = tempfile::tempdir().expect("folder");
+        let dir = tempfile::tempdir().expect("a directory");
         let memory = MemoryLog::default();
         let (a, b, c) = (GroupId(1), GroupId(2), GroupId(3));
         let record = GroupRecord { keyspace: 7, members: Members::voting(vec![1]), ..Default::default() };

@@ -87,7 +87,7 @@ pub struct Report {
     /// Reads authorized by a quorum.
     pub asked: u64,
     /// Times that a group entered hibernation.
-    pub is_hibernating: u64,
+    pub hibernations: u64,
     /// Reads authorized by a lease while the group was hibernating.
     pub asleep: u64,
     /// Games created.
@@ -121,12 +121,12 @@ impl Report {
     pub fn add(&mut self, other: &Self) {
         let Self { trace: _, acknowledged, reads, leased, asked, games, terms, snapshots, rebuilds, crashes, .. } =
             other;
-        let Self { is_hibernating, asleep, lost, changes, splits, merges, sprung, undecided, simulated_ms, .. } = other;
+        let Self { hibernations, asleep, lost, changes, splits, merges, sprung, undecided, simulated_ms, .. } = other;
         self.acknowledged += acknowledged;
         self.reads += reads;
         self.leased += leased;
         self.asked += asked;
-        self.is_hibernating += is_hibernating;
+        self.hibernations += hibernations;
         self.asleep += asleep;
         self.games += games;
         self.terms += terms;
@@ -150,7 +150,7 @@ impl fmt::Display for Report {
             reads,
             leased,
             asked,
-            is_hibernating,
+            hibernations,
             asleep,
             games,
             terms,
@@ -168,7 +168,7 @@ impl fmt::Display for Report {
         write!(
             f,
             "{games} games, {acknowledged} commands, {reads} reads, {leased} by lease \
-             ({asleep} while hibernating), {asked} by quorum, {is_hibernating} hibernations, {terms} terms, \
+             ({asleep} while hibernating), {asked} by quorum, {hibernations} hibernations, {terms} terms, \
              {snapshots} snapshots, {rebuilds} rebuilds, {crashes} crashes, {lost} nodes lost, \
              {changes} membership changes, {splits} splits, {merges} merges, \
              {sprung} scenario triggers, {undecided} registers undecided"

@@ -250,7 +250,7 @@ mod tests {
 
     impl Fixture {
         async fn open(&self) -> Table {
-            let store = LocalFileSystem::new_with_prefix(self.dir.path()).expect("a folder");
+            let store = LocalFileSystem::new_with_prefix(self.dir.path()).expect("a directory");
             Table::open(Arc::new(store), Path::from("game/events"), "file:///lake/game/events").await.expect("opens")
         }
 
@@ -298,7 +298,7 @@ mod tests {
             let mut dirs = vec![self.dir.path().to_owned()];
             let mut found = Vec::new();
             while let Some(dir) = dirs.pop() {
-                for entry in std::fs::read_dir(dir).expect("a folder").map(|entry| entry.expect("an entry").path()) {
+                for entry in std::fs::read_dir(dir).expect("a directory").map(|entry| entry.expect("an entry").path()) {
                     match entry.is_dir() {
                         true => dirs.push(entry),
                         false => found.push(entry),
@@ -311,7 +311,7 @@ mod tests {
 
     #[tokio::test]
     async fn types_widen_with_all_rows_and_old_files_go_after_days() {
-        let mut world = Fixture { dir: tempfile::tempdir().expect("a folder"), now_ms: 100 * DAY_MS };
+        let mut world = Fixture { dir: tempfile::tempdir().expect("a directory"), now_ms: 100 * DAY_MS };
         assert_eq!(world.add(1..4, Int64Array::from_iter_values(1..4)).await.expect("added"), 3);
         assert_eq!(world.add(3..4, Int64Array::from_iter([None])).await.expect("added"), 1);
         assert_eq!(
@@ -344,7 +344,7 @@ mod tests {
 
     #[tokio::test]
     async fn a_table_that_grows_for_long_stays_small() {
-        let mut world = Fixture { dir: tempfile::tempdir().expect("a folder"), now_ms: 100 * DAY_MS };
+        let mut world = Fixture { dir: tempfile::tempdir().expect("a directory"), now_ms: 100 * DAY_MS };
         for _ in 0..230 {
             world.now_ms += DAY_MS / 12;
             world.add(1..2, Int64Array::from(vec![1])).await.expect("added");
@@ -358,7 +358,7 @@ mod tests {
 
     #[tokio::test]
     async fn one_of_two_who_change_it_at_once_is_refused_and_leaves_nothing() {
-        let mut world = Fixture { dir: tempfile::tempdir().expect("a folder"), now_ms: 100 * DAY_MS };
+        let mut world = Fixture { dir: tempfile::tempdir().expect("a directory"), now_ms: 100 * DAY_MS };
         world.add(1..2, Int64Array::from(vec![1])).await.expect("added");
         let mut late = world.open().await;
         world.add(1..2, Int64Array::from(vec![2])).await.expect("added");

@@ -63,7 +63,7 @@ pub(crate) struct Fixture {
 impl Fixture {
     pub(crate) fn empty() -> Self {
         let engine: Arc<dyn galoo_storage::engine::Engine> = Arc::new(MemoryEngine::default());
-        let dir = tempfile::tempdir().expect("folder");
+        let dir = tempfile::tempdir().expect("a directory");
         let files = Arc::new(SegmentFiles::new(dir.path()).expect("files"));
         let shard = Shard::open(engine.clone(), files.clone(), KEYSPACE, ShardId(2), GameId(1), TokenRange::FULL);
         let shard = shard.expect("opens");

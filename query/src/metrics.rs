@@ -239,7 +239,7 @@ mod tests {
         // A shard cannot be read before its first write.
         world.put("p0", &[("s", "gold", 1)]);
         with_metrics(&mut world, "CREATE GAME METRICS").await;
-        assert!(world.rows("SELECT * FROM daily_players").await.is_empty(), "nobody was there");
+        assert!(world.rows("SELECT * FROM daily_players").await.is_empty(), "the game has no players yet");
         for day in 0..30 {
             let active = (0..1000).filter(|player| day % (1 + player % 10) == 0);
             world

@@ -155,9 +155,9 @@ impl RollupTable {
     /// Describes the scan for EXPLAIN, including the number of unmaterialized events that the read adds.
     fn details(&self, aggregates: usize, buckets_ms: &Range<i64>) -> String {
         let behind = self.behind(aggregates, buckets_ms);
-        let behind = behind.map_or_else(|error| error.to_string(), |events| format!("{events} events are added"));
+        let behind = behind.map_or_else(|error| error.to_string(), |events| format!("{events} unmaterialized events"));
         let edges = self.time.as_ref().map_or(Ok(0), |(_, edges)| edges.events(&self.views)).unwrap_or_default();
-        let edges = if edges > 0 { format!(", about {edges} at the edges of the time") } else { String::new() };
+        let edges = if edges > 0 { format!(", about {edges} events in partial buckets") } else { String::new() };
         format!("rollup {} of {} shards, {behind}{edges}", self.rollup.newest.table(self.tier), self.views.len())
     }
 

@@ -37,10 +37,10 @@ fn invalid(reason: impl std::fmt::Display) -> DataFusionError {
 /// Returns the length of an interval in milliseconds. Fails for months and for fractions of a millisecond.
 fn span_ms(interval: IntervalMonthDayNano) -> Result<i64> {
     if interval.months != 0 {
-        return Err(invalid("months and years have no fixed width; give days or weeks"));
+        return Err(invalid("months and years have no fixed width; use days or weeks"));
     }
     if interval.nanoseconds % 1_000_000 != 0 {
-        return Err(invalid("a bucket is whole milliseconds wide"));
+        return Err(invalid("the width must be a whole number of milliseconds"));
     }
     Ok(i64::from(interval.days) * 86_400_000 + interval.nanoseconds / 1_000_000)
 }
@@ -61,7 +61,7 @@ pub(crate) fn text_span_ms(text: &str) -> Result<u64> {
 fn width_ms(interval: IntervalMonthDayNano) -> Result<i64> {
     let width = span_ms(interval)?;
     if !(1..=BUCKET_MS_MAX).contains(&width) {
-        return Err(invalid(format!("a bucket of {width} ms; it must be 1 to {BUCKET_MS_MAX} (366 days)")));
+        return Err(invalid(format!("the width is {width} ms; it must be 1 to {BUCKET_MS_MAX} ms (366 days)")));
     }
     Ok(width)
 }
@@ -78,7 +78,7 @@ pub(crate) fn literal_width_ms(value: &ScalarValue) -> Result<i64> {
     }
     match value.cast_to(&DataType::Interval(IntervalUnit::MonthDayNano))? {
         ScalarValue::IntervalMonthDayNano(Some(interval)) => width_ms(interval),
-        _ => Err(invalid("the width is null")),
+        _ => Err(invalid("the width must not be null")),
     }
 }
 

@@ -271,7 +271,7 @@ mod tests {
         /// Both engines return the same results, from the latest state and from older snapshots.
         #[test]
         fn engines_agree(batches in prop::collection::vec(prop::collection::vec(change(), 0..6), 1..12)) {
-            let dir = tempfile::tempdir().expect("folder");
+            let dir = tempfile::tempdir().expect("a directory");
             let rocks = RocksEngine::open(dir.path(), &rocks::Options::default()).expect("open");
             let memory = MemoryEngine::default();
             let mut snapshots = Vec::new();
@@ -311,7 +311,7 @@ mod tests {
 
     #[test]
     fn only_flushed_rows_are_persisted() {
-        let dir = tempfile::tempdir().expect("folder");
+        let dir = tempfile::tempdir().expect("a directory");
         let rocks = RocksEngine::open(dir.path(), &rocks::Options::default()).expect("open");
         let memory = MemoryEngine::default();
         for engine in [&rocks as &dyn Engine, &memory] {
@@ -329,7 +329,7 @@ mod tests {
     /// Shutdown does not wait for a compaction to finish, and a cancelled compaction does not report success.
     #[test]
     fn rewriting_ends_when_it_is_cancelled() {
-        let dir = tempfile::tempdir().expect("folder");
+        let dir = tempfile::tempdir().expect("a directory");
         let engine = RocksEngine::open(dir.path(), &rocks::Options::default()).expect("open");
         let mut batch = WriteBatch::default();
         (0..1_000u16).for_each(|key| batch.put(Family::Cells, key.to_be_bytes().to_vec(), vec![0; 100]));
@@ -352,7 +352,7 @@ mod tests {
     /// An expired snapshot fails new reads and releases its resources, but open scans continue.
     #[test]
     fn a_snapshot_that_is_too_old_is_let_go() {
-        let dir = tempfile::tempdir().expect("folder");
+        let dir = tempfile::tempdir().expect("a directory");
         let engine = RocksEngine::open(dir.path(), &rocks::Options::default()).expect("open");
         let put = |key: &[u8]| {
             let mut batch = WriteBatch::default();

@@ -94,7 +94,11 @@ pub enum Error {
         bytes_max: usize,
     },
     /// The requested `as_of` time is before the retained state history.
-    #[error("as_of ({as_of}) is too old: state history is retained from {oldest}")]
+    #[error(
+        "as_of ({} in Unix milliseconds) is too old: state history is retained from {}",
+        as_of.millis(),
+        oldest.millis()
+    )]
     HistoryExpired {
         /// The requested time.
         as_of: galoo_proto::Hlc,

@@ -30,13 +30,13 @@ mod tests {
     #[test]
     fn a_node_is_slow_beside_the_others() {
         let table: [(&str, &[u64], &[u64]); 8] = [
-            ("nobody writes", &[], &[]),
+            ("no writes", &[], &[]),
             ("one node is like itself", &[900], &[]),
             ("one of two", &[4, 900], &[2]),
             ("one of three", &[4, 900, 5], &[2]),
             ("two of five", &[4, 900, 5, 400, 4], &[2, 4]),
             ("most of them: it is the load", &[900, 800, 5], &[]),
-            ("nobody notices", &[1, 49, 1], &[]),
+            ("the latency is too low to matter", &[1, 49, 1], &[]),
             ("not much longer than the others", &[20, 99, 20], &[]),
         ];
         for (why, took, expected) in table {

@@ -239,7 +239,7 @@ impl World {
             } else if asleep.insert(*group) {
                 let leads = raft.role(*group).is_some_and(|role| role.leads);
                 self.trace.note(self.now, ("hibernates", at, group.0, leads));
-                self.trace.report.is_hibernating += u64::from(leads);
+                self.trace.report.hibernations += u64::from(leads);
             }
         }
     }

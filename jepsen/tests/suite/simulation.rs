@@ -75,7 +75,7 @@ fn seeds_keep_all_promises() {
     // A simulation in which nothing happens proves nothing.
     assert!(all.acknowledged > 50 * count && all.reads > 10 * count && all.crashes > 3 * count, "too little happens");
     assert!(all.leased > 10 * count && all.asked > count, "too few reads under a lease, or without one");
-    assert!(all.is_hibernating > 10 * count && all.asleep > count, "too few hibernations, or reads during one");
+    assert!(all.hibernations > 10 * count && all.asleep > count, "too few hibernations, or reads during one");
     assert!(all.games > count, "too few games");
     assert!(all.terms > 3 * count && all.snapshots > count, "too few leaders or snapshots");
     assert!(all.rebuilds > count, "too few rebuilds");

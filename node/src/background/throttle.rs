@@ -231,13 +231,13 @@ mod tests {
     fn the_rate_gives_way_to_callers_who_are_held_up_and_comes_back() {
         let mut rate = AdaptiveRate::new(128 * MIB);
         for (p99_ms, expected_mib, why) in [
-            (None, 128, "nobody writes"),
+            (None, 128, "no writes"),
             (Some(1), 128, "quiet"),
             (Some(10), 128, "a disk that takes 4 ms for a sync"),
             (Some(11), 64, "held up"),
             (Some(40), 32, "still"),
             (Some(3), 40, "a step"),
-            (None, 48, "nobody writes"),
+            (None, 48, "no writes"),
             (Some(10), 56, "quiet again"),
             (Some(500), 28, "held up"),
             (Some(500), 14, "still"),

@@ -307,7 +307,7 @@ mod tests {
 
     #[test]
     fn a_folder_is_opened_once_and_keeps_its_identity() {
-        let dir = tempfile::tempdir().expect("folder");
+        let dir = tempfile::tempdir().expect("a directory");
         let open = DataDir::open(dir.path()).expect("opens");
         assert!(matches!(DataDir::open(dir.path()), Err(DataDirError::InUse(_))));
         assert_eq!(open.identity().expect("reads"), None);
@@ -324,7 +324,7 @@ mod tests {
     /// A flipped bit is detected or harmless: a node never assumes another identity (P7, never silently wrong).
     #[test]
     fn a_flipped_bit_makes_no_other_identity() {
-        let dir = tempfile::tempdir().expect("folder");
+        let dir = tempfile::tempdir().expect("a directory");
         let open = DataDir::open(dir.path()).expect("opens");
         let path = dir.path().join("node.json");
         let joining = Identity::joining("0af9".repeat(8), NodeId(10), vec!["a:1".into(), "b:20".into()]);
@@ -353,7 +353,7 @@ mod tests {
     /// Corrupt data is moved aside once, however often the node restarts before it has a new identity.
     #[test]
     fn a_node_begins_anew() {
-        let dir = tempfile::tempdir().expect("folder");
+        let dir = tempfile::tempdir().expect("a directory");
         let identity = |node| Identity::joining("ab".repeat(16), NodeId(node), vec!["a:1".into()]).begun();
         let open = DataDir::open(dir.path()).expect("opens");
         open.set_identity(&identity(3)).expect("writes");
@@ -379,7 +379,7 @@ mod tests {
     /// The file matches its golden bytes, and files from earlier versions without a checksum are accepted.
     #[test]
     fn an_identity_is_as_it_was() {
-        let dir = tempfile::tempdir().expect("folder");
+        let dir = tempfile::tempdir().expect("a directory");
         let open = DataDir::open(dir.path()).expect("opens");
         let path = dir.path().join("node.json");
         let addrs = vec!["10.0.0.1:7400".to_owned(), "10.0.0.2:7400".to_owned()];
@@ -400,7 +400,7 @@ mod tests {
 
     #[test]
     fn a_newer_or_broken_identity_is_refused() {
-        let dir = tempfile::tempdir().expect("folder");
+        let dir = tempfile::tempdir().expect("a directory");
         let open = DataDir::open(dir.path()).expect("opens");
         fs::write(dir.path().join("node.json"), r#"{"format":99,"other":true}"#).expect("writes");
         assert!(matches!(open.identity(), Err(DataDirError::Newer { found: 99, .. })));

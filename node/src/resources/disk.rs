@@ -76,7 +76,7 @@ mod tests {
 
     #[test]
     fn there_is_room_until_the_reserve_is_touched() {
-        let dir = tempfile::tempdir().expect("folder");
+        let dir = tempfile::tempdir().expect("a directory");
         Disk::new(dir.path(), 0).check_capacity().expect("nothing is kept in reserve");
         let refused = Disk::new(dir.path(), u64::MAX).check_capacity().expect_err("everything is");
         assert!(refused.free_bytes > 0 && refused.to_string().contains("bytes free"), "{refused}");

@@ -48,7 +48,7 @@ impl Cluster for Node {
 
     fn served(&self, cut: u64, keyspaces: &[Keyspace]) -> galoo_storage::Result<Vec<View>> {
         assert_eq!((cut, keyspaces), (SNAPSHOT, [KEYSPACE].as_slice()));
-        Ok(self.served.lock().expect("nobody panics").clone())
+        Ok(self.served.lock().expect("the lock is not poisoned").clone())
     }
 }
 

@@ -38,7 +38,7 @@ impl ExprAnalyzer<'_> {
         let group = unaliased(expr);
         if let Some((width, time)) = time_bucket::of(group)? {
             if self.operand(time)?.column != Some(operand::Column::Field(Field::EventTime.into())) {
-                return Err(unkept("its time bucket must be over event_time"));
+                return Err(unkept("the time bucket must be computed from event_time"));
             }
             return Ok(GroupExpr::Bucket(width));
         }
@@ -136,20 +136,20 @@ impl ExprAnalyzer<'_> {
                 let property = Property { name: name.clone(), r#type: kind.into() };
                 Ok(Operand { column: Some(operand::Column::Property(property)) })
             }
-            _ => Err(unkept(format!("column {name:?} is not kept in rollups"))),
+            _ => Err(unkept(format!("column {name:?} is not supported in rollups"))),
         }
     }
 
     pub(super) fn function(&self, expr: &Expr) -> Result<Aggregate, DefineError> {
         let Expr::AggregateFunction(AggregateFunction { func, params }) = unaliased(expr) else {
-            return Err(unkept(format!("{expr} is no aggregate")));
+            return Err(unkept(format!("{expr} is not an aggregate")));
         };
         let in_order = matches!(func.name(), "first_value" | "last_value");
         if params.filter.is_some() || !(in_order || params.order_by.is_empty()) {
-            return Err(unkept(format!("{expr}: FILTER and ORDER BY in an aggregate are not kept")));
+            return Err(unkept(format!("{expr}: FILTER and ORDER BY in an aggregate are not supported")));
         }
         if in_order && !is_by_time(&params.order_by) {
-            return Err(unkept(format!("{expr}: it needs ORDER BY event_time, or event_time, seq")));
+            return Err(unkept(format!("{expr} requires ORDER BY event_time or ORDER BY event_time, seq")));
         }
         let mut quantile = 0.0;
         let function = match (func.name(), params.distinct) {
@@ -164,8 +164,8 @@ impl ExprAnalyzer<'_> {
             (approx_quantile::NAME, false) => Function::Quantile,
             (name, _) => {
                 return Err(unkept(format!(
-                    "{name} is not kept; count, sum, min, max, avg, approx_quantile, first_value, last_value and \
-                     count(distinct player_id) are"
+                    "{name} is not supported; use count, sum, min, max, avg, approx_quantile, first_value, \
+                     last_value or count(distinct player_id)"
                 )));
             }
         };
@@ -178,7 +178,7 @@ impl ExprAnalyzer<'_> {
             }
             [expr] if function == Function::Avg => Some(self.operand(before_float(expr))?),
             [expr] => Some(self.operand(expr)?),
-            _ => return Err(unkept(format!("{expr} needs one argument"))),
+            _ => return Err(unkept(format!("{expr} must have exactly one argument"))),
         };
         let skips_nulls = params.null_treatment == Some(NullTreatment::IgnoreNulls);
         Ok(Aggregate { function: function.into(), operand, quantile, skips_nulls })

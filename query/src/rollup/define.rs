@@ -40,10 +40,10 @@ pub enum DefineError {
     #[error(transparent)]
     Plan(#[from] DataFusionError),
     /// The SELECT cannot be maintained incrementally.
-    #[error("a rollup cannot be kept for this SELECT: {0}")]
+    #[error("cannot maintain this query as a rollup: {0}")]
     Unsupported(String),
     /// The storage layer rejects the resulting definition.
-    #[error("a rollup cannot be kept for this SELECT: {0}")]
+    #[error("cannot maintain this query as a rollup: {0}")]
     Invalid(#[from] InvalidRollup),
 }
 
@@ -455,7 +455,7 @@ mod tests {
             ("SELECT date_trunc('month', event_time) AS b, count(*) AS n FROM events GROUP BY 1", "no fixed width"),
             (
                 "SELECT time_bucket('1 hour', event_time) AS b, stddev(price) AS n FROM events GROUP BY 1",
-                "stddev is not kept",
+                "stddev is not supported",
             ),
             (
                 "SELECT time_bucket('1 hour', event_time) AS b, sum(price) / count(*) AS n FROM events GROUP BY 1",
@@ -533,7 +533,7 @@ mod tests {
             ),
             (
                 "SELECT time_bucket('1 hour', event_time) AS b, first_value(player_id ORDER BY event_time, seq) AS opener FROM events GROUP BY 1",
-                "would be named for ever",
+                "would retain the ids of forgotten players",
             ),
             (
                 "SELECT time_bucket('1 hour', event_time) AS b, count(*) AS n FROM events WHERE event_time < '2024-01-01T00:00:00.0005' GROUP BY 1",

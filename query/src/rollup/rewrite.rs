@@ -141,7 +141,7 @@ fn best_answer(
         if question.takes_estimates || question.is_exact(&answer)? {
             return question.plan(&answer).map(Ok);
         }
-        reasons.push(format!("{}: the number of players is an estimate there", answer.definition.name));
+        reasons.push(format!("{}: its distinct player counts are approximate", answer.definition.name));
     }
     Ok(Err(reasons.join("; ").into()))
 }
@@ -229,10 +229,10 @@ impl<'a> AggregateQuery<'a> {
             let texts = pushdown::alternatives(expr);
             // Looking up a player's events is faster than reading any rollup.
             if matches!(texts, Some(("player_id", _))) {
-                return Err("events of some players are found faster".into());
+                return Err("a lookup by player_id is faster".into());
             }
             if expr.exists(|expr| Ok(!is_simple(expr))).unwrap_or(true) {
-                return Err(format!("{expr} is not the same for all events").into());
+                return Err(format!("filter {expr} is volatile or depends on another query").into());
             }
             let event_types = texts.filter(|(column, _)| *column == "event_type").map(|(_, types)| types);
             let found = reading.predicates(expr).unwrap_or_default();
@@ -257,14 +257,14 @@ impl<'a> AggregateQuery<'a> {
         let mut aggregates = Vec::new();
         for expr in &aggregate.aggr_expr {
             let Expr::AggregateFunction(function) = unaliased(expr) else {
-                return Err(format!("{expr} is no aggregate").into());
+                return Err(format!("{expr} is not an aggregate").into());
             };
             let parse = |expr: &Expr| Aggregate::parse(&reading.function(expr).map_err(text)?).map_err(text);
             let read = match total(function) {
                 // The sum in an average of integers, which is computed as a float.
                 Some(of_integers) => match parse(&of_integers)? {
                     Aggregate::Sum(operand) => Aggregate::Total(operand),
-                    _ => return Err(format!("{expr} is computed").into()),
+                    _ => return Err(format!("{expr} has a computed argument").into()),
                 },
                 None => parse(expr)?,
             };
@@ -277,7 +277,7 @@ impl<'a> AggregateQuery<'a> {
     /// Matches the query against one rollup, or returns why the rollup cannot answer it.
     fn answer(&self, definition: &Definition, folded_max: u64) -> Result<Result<RollupMatch, Reason>> {
         let not = |reason: &'static str| Ok(Err(reason.into()));
-        let Some(filters) = self.filters(definition) else { return not("it counts other events") };
+        let Some(filters) = self.filters(definition) else { return not("its filter does not match") };
         let has = |wanted: &GroupKey| match wanted {
             GroupKey::Times { .. } => true,
             GroupKey::Group(group) => definition.groups.contains(group),
@@ -292,23 +292,23 @@ impl<'a> AggregateQuery<'a> {
             || definition.groups_max.is_some() && asks_for_groups
             || definition.groups.iter().any(|group| group.operand == Operand::PlayerId && !wants(group))
         {
-            return not("it has other groups");
+            return not("its groups do not match");
         }
         // Cells grouped by player are stored in player order, so a time filter would still read all of them.
         if definition.groups_by_player() && self.is_of_some_time {
-            return not("its groups are in the order of players, not of time");
+            return not("it is ordered by player, so a time filter would read all of it");
         }
         let keeps = |aggregates| definition.showing(aggregates, Vec::new()).is_some();
         let added_up = self.aggregates.iter().map(parts).collect::<Option<Vec<_>>>();
         if !keeps(self.aggregates.clone()) && !added_up.is_some_and(|parts| keeps(parts.concat())) {
-            return not("it has other aggregates");
+            return not("its aggregates do not match");
         }
         let (views, cache) = (&self.events.views, &self.events.cache);
         let from_ms = match answers_from(views, definition, &self.time_ms, cache).map_err(external)? {
             Ok(from_ms) => from_ms,
             Err(unready) => return Ok(Err(unready.to_string().into())),
         };
-        let mut reason = "none of its buckets is in that time as a whole, and in one group";
+        let mut reason = "no bucket lies entirely within the time range and within one group of the query";
         for (tier, of_tier) in definition.tiers.iter().enumerate().rev() {
             let width_ms = of_tier.bucket_ms;
             let divides =
@@ -327,20 +327,22 @@ impl<'a> AggregateQuery<'a> {
                 false => self.aggregates.iter().map(parts).collect::<Option<Vec<_>>>().map(|parts| parts.concat()),
             };
             let Some(wanted) = wanted else {
-                reason = "an aggregate that does not add up is answered for its own buckets and groups only";
+                reason = "a non-additive aggregate requires exactly the rollup's buckets and groups";
                 continue;
             };
             let groups = (0..definition.groups.len()).map(|place| (group_name(place), OutputColumn::Group(place)));
             let shown = (0..wanted.len()).map(|place| (part_name(place), OutputColumn::Aggregate(place)));
             let columns =
                 std::iter::once((BUCKET.to_owned(), OutputColumn::Bucket)).chain(groups).chain(shown).collect();
-            let Some(definition) = definition.showing(wanted, columns) else { return not("it has other aggregates") };
+            let Some(definition) = definition.showing(wanted, columns) else {
+                return not("its aggregates do not match");
+            };
             let edges = Edges::around(&definition, tier, &buckets_ms, &self.time_ms, &from_ms);
             let merges = !is_whole && self.aggregates.iter().any(Aggregate::has_sketch);
             let is_little =
                 edges.events(views).map_err(external)? < if merges { SKETCHED_EVENTS_MAX } else { folded_max };
             if merges && !is_little {
-                reason = "too many events are in none of its buckets to merge sketches";
+                reason = "too many events lie outside its complete buckets to merge sketches";
                 continue;
             }
             let edges = is_little.then(|| Arc::new(edges));

@@ -112,7 +112,7 @@ fn game_metrics_are_made_and_dropped_with_one_statement() {
     );
     ask(&server, "DROP GAME METRICS");
     refused(&server, "SELECT * FROM retention", &["retention"]);
-    assert_eq!(cells(&server, "SELECT n FROM levels"), [["128"]], "what somebody made for themselves stays");
+    assert_eq!(cells(&server, "SELECT n FROM levels"), [["128"]], "user-defined objects are not dropped");
     refused(&server, "DROP GAME METRICS", &["no game metrics"]);
     assert!(server.stop().success());
 }

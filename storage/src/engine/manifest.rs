@@ -165,7 +165,7 @@ mod tests {
 
     /// Creates a database with a few flushes, and returns it with the path of its manifest.
     fn database() -> (tempfile::TempDir, PathBuf) {
-        let dir = tempfile::tempdir().expect("folder");
+        let dir = tempfile::tempdir().expect("a directory");
         for round in 0..3u8 {
             let engine = RocksEngine::open(dir.path(), &rocks::Options::default()).expect("opens");
             let mut batch = WriteBatch::default();

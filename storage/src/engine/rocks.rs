@@ -556,7 +556,7 @@ mod tests {
     #[test]
     fn scans_do_not_pass_what_went_one_by_one_for_ever() {
         const ROWS: u32 = 20_000;
-        let dir = tempfile::tempdir().expect("folder");
+        let dir = tempfile::tempdir().expect("a directory");
         let engine = RocksEngine::open(dir.path(), &Options::default()).expect("opens");
         let write = |change: &dyn Fn(&mut WriteBatch, u32)| {
             let mut batch = WriteBatch::default();

@@ -280,12 +280,10 @@ pub enum InvalidRollup {
     #[error("column name {0:?} specified more than once")]
     Name(String),
     /// A column's type does not allow grouping by exact value.
-    #[error(
-        "column {0:?} cannot be a group: floats and times have no exact groups; group floats by number_bucket(width, x)"
-    )]
+    #[error("cannot group by column {0:?}: it is a float or a timestamp; group floats with number_bucket(width, x)")]
     Group(String),
     /// A group of numeric ranges has an invalid operand or width.
-    #[error("column {0:?}: ranges of numbers need an integer or a float, and a finite width of that type above 0")]
+    #[error("column {0:?}: number_bucket requires an integer or a float, and a finite width of that type above 0")]
     Width(String),
     /// An aggregate is not supported for its operand.
     #[error("column {column:?}: {reason}")]
@@ -296,10 +294,10 @@ pub enum InvalidRollup {
         reason: &'static str,
     },
     /// There are too many predicates, or too many literals in one predicate.
-    #[error("{0} predicates or literals of one; it must be at most {ROLLUP_PREDICATES_MAX}")]
+    #[error("the filter has {0} predicates, or literals in one predicate; the limit is {ROLLUP_PREDICATES_MAX}")]
     Predicates(usize),
     /// A predicate's literals do not match its column or its comparison.
-    #[error("a predicate on {0}: it needs literals of the column's type, one for a comparison")]
+    #[error("invalid predicate on {0}: literals must have the column's type, and a comparison takes exactly one")]
     Predicate(String),
     /// The group limit is out of range.
     #[error("max_groups is {0}; it must be at most {ROLLUP_GROUPS_MAX}")]

@@ -175,10 +175,10 @@ impl Slice {
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum NotReady {
     /// Folding the unmaterialized events would cost more than reading the requested events.
-    #[error("too many events are not in it yet")]
+    #[error("it has too many unmaterialized events")]
     Lagging,
     /// The rollup still counts players that were forgotten.
-    #[error("it counts players who were forgotten")]
+    #[error("it still counts forgotten players")]
     Erased,
 }
 

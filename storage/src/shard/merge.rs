@@ -188,8 +188,8 @@ mod tests {
 
     impl Disk {
         fn new() -> Self {
-            let dir = tempfile::tempdir().expect("folder");
-            let files = Arc::new(SegmentFiles::new(dir.path()).expect("folder"));
+            let dir = tempfile::tempdir().expect("a directory");
+            let files = Arc::new(SegmentFiles::new(dir.path()).expect("a directory"));
             Self { engine: Arc::new(MemoryEngine::default()), files, _dir: dir }
         }
 
@@ -272,7 +272,7 @@ mod tests {
 
         let join = encoded(Body::Join(Join { shard: OTHER.0.0, merge: 7 }));
         assert_eq!([joiner(&join), joiner(&write(1))], [Some(OTHER.0), None]);
-        assert!(first.apply(1, &[&join]).is_err(), "nobody says where it is");
+        assert!(first.apply(1, &[&join]).is_err(), "the joining shard's keyspace is unknown");
         let mut first = disk.open(FIRST);
         apply(&mut first, &[(1, &[write(1)])]);
         first.invite(OTHER.0, OTHER.1);

@@ -117,7 +117,7 @@ proptest! {
         let again = apply(&mut parts, &whole.log, 3);
         let first = (applied * 3 + done).min(whole.outcomes.len());
         prop_assert_eq!(&again[done..], &whole.outcomes[first..]);
-        prop_assert!(again[..done].iter().all(|outcome| *outcome == Outcome::default()), "nobody waits for these");
+        prop_assert!(again[..done].iter().all(|outcome| *outcome == Outcome::default()), "no client waits for these");
         prop_assert_eq!(sum(&parts), sum(&whole));
         prop_assert_eq!(parts.shard.state().applied_commands, 0);
     }

@@ -58,7 +58,7 @@ fn check_players(world: &World, definition: &Arc<Definition>) -> usize {
             assert_eq!(found, expected, "{player} in tier {tier}");
             all = others;
         }
-        assert!(all.is_empty(), "of nobody: {all:?}");
+        assert!(all.is_empty(), "rows of no known player: {all:?}");
     }
     count
 }

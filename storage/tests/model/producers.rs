@@ -278,7 +278,7 @@ fn answers_that_are_kept_are_bounded_in_bytes() {
     }
     assert_eq!(apply(&mut world, 0, fit, 0), Err(Reason::OutcomesFull));
     assert_eq!(apply(&mut world, 0, 3, 0), Ok(false), "answers are kept");
-    assert_eq!(apply(&mut world, 0, fit, 1), Ok(true), "one of them is let go of");
+    assert_eq!(apply(&mut world, 0, fit, 1), Ok(true), "one outcome is released");
     assert_eq!(apply(&mut world, 0, 0, 1), Ok(false), "it is below the floor");
     assert_eq!(apply(&mut world, 0, fit + 1, 1), Err(Reason::OutcomesFull));
     assert_eq!(apply(&mut world, 0, fit + 100, fit + 100), Ok(true), "all of them are");

@@ -152,7 +152,7 @@ fn a_forgotten_player_is_gone_from_every_file() {
         written += 1;
         check(&world, &model);
     }
-    assert_eq!(written, 2, "only what may hold it is written anew");
+    assert_eq!(written, 2, "only segments that may contain the player are rewritten");
     assert!(!contains(&stored_bytes(&world), hero));
     assert_eq!(merges::clean_up(&world), 1);
     assert!(world.view().erasures().expect("reads").is_empty());

@@ -97,7 +97,7 @@ pub fn run(size: Size, prints: bool) -> Vec<(String, Figures)> {
         let figures = paper.rest(&name);
         chapters.push((name, figures));
     };
-    chapter(&mut paper, format!("{} shards were dealt in turn to {} nodes", size.shards, size.nodes));
+    chapter(&mut paper, format!("{} shards were assigned round-robin to {} nodes", size.shards, size.nodes));
     let added = size.nodes / 10;
     (1..=added).for_each(|node| paper.add_node(size.nodes + node));
     chapter(&mut paper, format!("{added} nodes are added"));

@@ -304,7 +304,7 @@ mod tests {
     /// silently loses a write before the last one.
     #[test]
     fn nothing_but_the_last_write_is_ever_missing() {
-        let (dir, work) = (tempfile::tempdir().expect("folder"), tempfile::tempdir().expect("folder"));
+        let (dir, work) = (tempfile::tempdir().expect("a directory"), tempfile::tempdir().expect("a directory"));
         let log = SharedLog::open(dir.path(), LOG_BYTES).expect("opens");
         let mut seed = 3;
         let mut without_last = Vec::new();
@@ -372,7 +372,7 @@ mod tests {
     /// reported.
     #[test]
     fn closed_files_are_scrubbed_while_the_log_is_written() {
-        let dir = tempfile::tempdir().expect("folder");
+        let dir = tempfile::tempdir().expect("a directory");
         // Each file spans two scrub chunks.
         let log = SharedLog::open(dir.path(), 16 * PIECE_BYTES).expect("opens");
         let (mut seed, mut last) = (1, 0);
@@ -449,7 +449,7 @@ mod tests {
     }
 
     fn check_moved(quiet_entries: u64, closed_files: usize) {
-        let [dir, before, work] = [(); 3].map(|()| tempfile::tempdir().expect("folder"));
+        let [dir, before, work] = [(); 3].map(|()| tempfile::tempdir().expect("a directory"));
         let bytes = 1 << 22;
         let log = SharedLog::open(dir.path(), bytes).expect("opens");
         let mut seed = 5;

@@ -71,7 +71,7 @@ fn random(state: &mut u64, below: u64) -> u64 {
 /// Reads succeed while a purge moves the entries being read and deletes their files.
 #[test]
 fn entries_are_read_while_they_are_moved() {
-    let dir = tempfile::tempdir().expect("a folder");
+    let dir = tempfile::tempdir().expect("a directory");
     let log = SharedLog::open(dir.path(), LOG_BYTES).expect("opens");
     // Each group's live index range. The read lock prevents truncation, but not rewriting by a purge.
     let kept = RwLock::new([(1, 0); GROUPS as usize]);
@@ -85,7 +85,7 @@ fn entries_are_read_while_they_are_moved() {
         scope.spawn(|| {
             let mut seed = 1;
             for index in 1..=500 {
-                let mut kept = kept.write().expect("nobody panicked");
+                let mut kept = kept.write().expect("the lock is not poisoned");
                 let writes = (1..).zip(kept.iter_mut()).map(|(group, (first, last))| {
                     *last = index;
                     let cut = (random(&mut seed, 40) == 0).then_some(index - 1);
@@ -103,7 +103,7 @@ fn entries_are_read_while_they_are_moved() {
         let mut seed = 2;
         while !done.load(Ordering::Relaxed) {
             let group = random(&mut seed, GROUPS);
-            let kept = kept.read().expect("nobody panicked");
+            let kept = kept.read().expect("the lock is not poisoned");
             let (first, last) = kept[usize::try_from(group).expect("small")];
             let entries = log.entries(GroupId(group + 1), first, last + 1, None).expect("entries");
             assert!(entries.len() as u64 == last + 1 - first, "{first}..={last}");
@@ -167,7 +167,7 @@ fn writer() {
 
 #[test]
 fn what_was_written_survives_the_death_of_its_process() {
-    let dir = tempfile::tempdir().expect("folder");
+    let dir = tempfile::tempdir().expect("a directory");
     let mut told: BTreeMap<u64, GroupState> = BTreeMap::new();
     let mut seed = 7;
     for kill in 0..galoo_harness::tier::pick(6_u64, 30) {
@@ -205,7 +205,7 @@ fn what_was_written_survives_the_death_of_its_process() {
 /// Truncated entries stay gone, even if the engine had rewritten them and then deletes the file with the truncation.
 #[test]
 fn cut_entries_stay_gone() {
-    let dir = tempfile::tempdir().expect("folder");
+    let dir = tempfile::tempdir().expect("a directory");
     let (quiet, busy) = (GroupId(1), GroupId(2));
     let log = SharedLog::open(dir.path(), LOG_BYTES).expect("opens");
     let made = |entries| GroupWrite { record: Some(GroupRecord::default()), entries, ..Default::default() };

@@ -59,7 +59,7 @@ fn a_group_in_which_nothing_happens_sends_nothing_and_keeps_its_lease() {
     assert_eq!(of_group, 0);
     assert_eq!(of_nodes, 50 * 2 * 2, "every second tick one from the leader's node to each other one, and back");
     assert_eq!(nodes.ask(leader), Some(ReadAuthority::Lease));
-    assert_eq!(nodes.awake(), [0; 0], "a read under a lease wakes nobody");
+    assert_eq!(nodes.awake(), [0; 0], "a read under a lease wakes no replica");
 }
 
 #[test]
@@ -99,7 +99,7 @@ fn a_new_leader_that_sleeps_keeps_no_log_for_a_dead_node_beyond_the_limits() {
     nodes.pass(20);
     nodes.cut_off.insert(dead as u64 + 1);
     nodes.pass(35);
-    let [leader] = nodes.leaders()[..] else { panic!("nobody leads, or two do") };
+    let [leader] = nodes.leaders()[..] else { panic!("expected exactly one leader") };
     for number in 0..3 * LIMITS.lag_entries_max {
         nodes.loops[leader].propose(GROUP, Ticket(number), b"missed").expect("proposed");
         nodes.settle();
@@ -119,7 +119,7 @@ fn a_leader_that_dies_or_starts_anew_is_replaced() {
     let first = term(&nodes, old);
     nodes.cut_off.insert(old as u64 + 1);
     nodes.pass(35);
-    let [new] = nodes.leaders()[..] else { panic!("nobody leads, or two do") };
+    let [new] = nodes.leaders()[..] else { panic!("expected exactly one leader") };
     assert!(term(&nodes, new) > first);
     nodes.cut_off.clear();
     nodes.pass(40);

@@ -74,7 +74,8 @@ impl Scenario {
         for (at, _, index) in std::mem::take(&mut self.nodes.told.installed) {
             // Copy the state from any node that has applied as far, since an entry is the same on all nodes.
             let whole = (0..self.nodes.loops.len()).filter(|other| *other != at && self.nodes.through[*other] >= index);
-            let from = whole.max_by_key(|other| self.nodes.applied[*other].len()).expect("somebody offered it");
+            let from =
+                whole.max_by_key(|other| self.nodes.applied[*other].len()).expect("a replica offered the snapshot");
             let mut state: Vec<_> = self.nodes.applied[from].iter().filter(|(of, _)| *of <= index).cloned().collect();
             state.extend(self.nodes.applied[at].iter().filter(|(of, _)| *of > index).cloned());
             self.nodes.applied[at] = state;
@@ -190,7 +191,7 @@ fn members_go_on_without_who_changed_them() {
                 |node: &u64| scenario.nodes.loops[*node as usize - 1].role(GROUP).is_some_and(|role| role.leads);
             wanted.iter().filter(|node| **node != leader as u64 + 1).any(leads)
         };
-        assert!((0..600).any(|_| goes_on(&mut scenario)), "nobody leads after moment {lost}");
+        assert!((0..600).any(|_| goes_on(&mut scenario)), "no leader after moment {lost}");
     }
 }
 
@@ -287,7 +288,7 @@ fn members_without_the_first_state_vote_and_do_not_lead() {
         }
         while scenario.leader().is_none() {
             scenario.tick();
-            assert!(scenario.now < 600, "nobody leads");
+            assert!(scenario.now < 600, "no leader");
         }
         assert_eq!(scenario.leader(), Some(with_state));
         scenario.settles(&all);

@@ -138,14 +138,14 @@ fn a_state_that_nobody_pulls_is_not_offered_for_ever_and_one_that_is_pulled_stay
         scenario.ticks(1);
         scenario.nodes.loops[scenario.leader].renew(GROUP);
     }
-    assert_eq!(scenario.nodes.told.released, vec![], "somebody pulls");
+    assert_eq!(scenario.nodes.told.released, vec![], "a transfer is in progress");
     (200..240).for_each(|number| scenario.propose(number));
     let last = scenario.last();
     scenario.nodes.loops[scenario.leader].truncate_log(GROUP, last, 1).expect("cut");
     scenario.nodes.settle();
     assert!(scenario.record(scenario.leader).truncated_index <= index, "the log stays above an offer");
     scenario.ticks(20);
-    assert_eq!(scenario.nodes.told.released.len(), 1, "nobody pulls");
+    assert_eq!(scenario.nodes.told.released.len(), 1, "no transfer is in progress");
     scenario.nodes.loops[scenario.leader].truncate_log(GROUP, last, 1).expect("cut");
     scenario.nodes.settle();
     assert!(scenario.record(scenario.leader).truncated_index > index);

@@ -239,11 +239,14 @@ fn a_plan_says_why_no_rollup_answers() {
     let plan = explain("SELECT item, stddev(price) FROM events GROUP BY 1");
     assert!(plan.contains("no rollup (") && plan.contains("stddev"), "{plan}");
     let plan = explain("SELECT item, min(price), count(weight) FROM events GROUP BY 1");
-    assert!(plan.contains("r2: it has other aggregates") && plan.contains("r3: it counts other events"), "{plan}");
+    assert!(
+        plan.contains("r2: its aggregates do not match") && plan.contains("r3: its filter does not match"),
+        "{plan}"
+    );
     let plan = explain("SELECT count(*) FROM events WHERE player_id = 'p1'");
-    assert!(plan.contains("events of some players are found faster"), "{plan}");
+    assert!(plan.contains("a lookup by player_id is faster"), "{plan}");
     let plan = explain("SELECT event_type, count(*) FROM events WHERE event_time >= '1970-01-03' GROUP BY 1");
-    assert!(plan.contains("rollup r1_1d of 1 shards, 70 events are added"), "{plan}");
+    assert!(plan.contains("rollup r1_1d of 1 shards, 70 unmaterialized events"), "{plan}");
     let plan = explain("ANALYZE SELECT count(*) FROM events WHERE player_id = 'p1'");
     assert!(plan.contains("chunks=3") && plan.contains("bytes_read="), "{plan}");
 }

@@ -39,7 +39,7 @@ fn a_node_with_a_damaged_engine_begins_anew() {
         let nodes = status(&addr)["nodes"].as_array().cloned().unwrap_or_default();
         nodes.iter().filter_map(|node| node["id"].as_u64()).collect()
     };
-    wait_until("the node is somebody new", || (ids() == [1, 2, 4]).then_some(()));
+    wait_until("the node rejoins with a new id", || (ids() == [1, 2, 4]).then_some(()));
     wait_until("its replicas are those of the others", || {
         let (own, others) = (sums(&nodes.grpc(2)), sums(&addr));
         (own.len() == 2 && own == others).then_some(())

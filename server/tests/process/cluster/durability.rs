@@ -187,7 +187,7 @@ fn damaged_segments_are_replaced_from_the_other_nodes() {
     }
     nodes.restart(hurt);
     let damaged = || rows(&status(&addrs[hurt]), "damaged").count();
-    wait_until("whoever reads finds it, and nobody is told anything wrong", || {
+    wait_until("a read detects the corruption, and no read returns wrong data", || {
         let found = totals(&nodes, hurt);
         assert!(found.is_err() || found.as_ref() == Ok(&expected), "{found:?}");
         (agree().is_some() && found.is_ok() && damaged() == 0).then_some(())
@@ -346,7 +346,7 @@ fn a_forgotten_player_is_gone_from_every_node() {
         assert_eq!(count("by_player", "count(*)", "somebody-to-forget").as_deref(), Some("0"));
         assert_eq!(count("by_player", "sum(n)", "p7"), count("events", "count(*)", "p7"));
         let all = support::psql(nodes.pg(node), "g", "select sum(n) from by_type").expect("answers");
-        assert_eq!(all[0][0], Some((LINES + 1).to_string()), "it names nobody");
+        assert_eq!(all[0][0], Some((LINES + 1).to_string()), "a rollup without player ids is unchanged");
     }
     wait_until("nothing is left to remove", || {
         let pending = galoo(&["forget", "somebody-to-forget", "--pending", "--game", "g", "--addr", &addrs[0]]).ok()?;

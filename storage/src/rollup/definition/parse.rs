@@ -48,21 +48,21 @@ impl Aggregate {
         let nulls = if found.skips_nulls { Nulls::Skipped } else { Nulls::Included };
         match function {
             Function::CountDistinct if over == Operand::PlayerId => Ok(Self::DistinctPlayers),
-            Function::CountDistinct => Err("only count(distinct player_id) is kept; other distinct values are not"),
+            Function::CountDistinct => Err("the only supported distinct aggregate is count(distinct player_id)"),
             Function::Sum if is_number => Ok(Self::Sum(over)),
             Function::Avg if is_number => Ok(Self::Avg(over)),
-            Function::Sum | Function::Avg => Err("sum and avg need a number"),
+            Function::Sum | Function::Avg => Err("sum and avg require a numeric argument"),
             Function::Min if is_number || is_time => Ok(Self::Min(over)),
             Function::Max if is_number || is_time => Ok(Self::Max(over)),
-            Function::Quantile if !is_number => Err("a quantile needs a number"),
-            Function::Quantile if !(0.0..=1.0).contains(&found.quantile) => Err("a quantile is 0 to 1"),
+            Function::Quantile if !is_number => Err("approx_quantile requires a numeric argument"),
+            Function::Quantile if !(0.0..=1.0).contains(&found.quantile) => Err("the quantile must be 0 to 1"),
             Function::Quantile => Ok(Self::Quantile(over, found.quantile)),
             Function::First | Function::Last if over == Operand::PlayerId => {
-                Err("the first or last player would be named for ever, also once forgotten; group by player_id instead")
+                Err("first_value and last_value would retain the ids of forgotten players; group by player_id instead")
             }
             Function::First => Ok(Self::First(over, nulls)),
             Function::Last => Ok(Self::Last(over, nulls)),
-            _ => Err("min and max need a number or a time"),
+            _ => Err("min and max require a numeric or timestamp argument"),
         }
     }
 }
