@@ -7,16 +7,15 @@
 
 use std::{fmt, ops::Range, str::FromStr};
 
+use chrono::{DateTime, NaiveDate, NaiveTime};
 use galoo_proto::limits::{EVENT_TIME_MS_END, EVENT_TIME_MS_MIN};
 use serde::{Deserialize, Serialize};
 
 /// The valid range of event times in milliseconds: 1970-01-01 to 2200-01-01 UTC.
 pub const EVENT_TIME_MS: Range<i64> = EVENT_TIME_MS_MIN..EVENT_TIME_MS_END;
 
-const DAY_MS: i64 = 86_400_000;
-
-const _: () = assert!(EVENT_TIME_MS.start == days_from_civil(1970, 1, 1) * DAY_MS);
-const _: () = assert!(EVENT_TIME_MS.end == days_from_civil(2200, 1, 1) * DAY_MS);
+const _: () = assert!(EVENT_TIME_MS.start == start_of_year_ms(1970));
+const _: () = assert!(EVENT_TIME_MS.end == start_of_year_ms(2200));
 
 /// The unit or format of a time field.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Hash, Serialize, Deserialize)]
@@ -198,117 +197,37 @@ fn exponent_of(text: &str) -> Option<i32> {
     Some(if text.starts_with('-') { -size } else { size })
 }
 
-/// Returns the days from 1970-01-01 to a date of the Gregorian calendar (H. Hinnant, "chrono-compatible low-level date
-/// algorithms", `days_from_civil`).
-const fn days_from_civil(year: i64, month: i64, day: i64) -> i64 {
-    // Years start in March here, so that the leap day is the last day of the year.
-    let year = if month <= 2 { year - 1 } else { year };
-    let era = year.div_euclid(400);
-    let year_of_era = year.rem_euclid(400);
-    let day_of_year = (153 * ((month + 9) % 12) + 2) / 5 + day - 1;
-    let day_of_era = year_of_era * 365 + year_of_era / 4 - year_of_era / 100 + day_of_year;
-    era * 146_097 + day_of_era - 719_468
-}
-
-/// Returns the number of days in a month.
-fn days_in_month(year: i64, month: i64) -> i64 {
-    match month {
-        2 if year % 4 == 0 && (year % 100 != 0 || year % 400 == 0) => 29,
-        2 => 28,
-        4 | 6 | 9 | 11 => 30,
-        _ => 31,
-    }
-}
-
-/// The unparsed remainder of a text.
-struct TextCursor<'a>(&'a [u8]);
-
-impl TextCursor<'_> {
-    /// Consumes exactly `count` digits and returns their value.
-    fn digits(&mut self, count: usize) -> Option<i64> {
-        let (taken, rest) = self.0.split_at_checked(count)?;
-        let mut number = 0;
-        for byte in taken {
-            if !byte.is_ascii_digit() {
-                return None;
-            }
-            number = number * 10 + i64::from(byte - b'0');
-        }
-        self.0 = rest;
-        Some(number)
-    }
-
-    /// Consumes one byte if it is in `choice`.
-    fn one_of(&mut self, choice: &[u8]) -> Option<u8> {
-        let (first, rest) = self.0.split_first()?;
-        if !choice.contains(first) {
-            return None;
-        }
-        self.0 = rest;
-        Some(*first)
-    }
+/// Returns the first instant of a year, in Unix milliseconds.
+const fn start_of_year_ms(year: i32) -> i64 {
+    NaiveDate::from_ymd_opt(year, 1, 1).expect("a valid year").and_time(NaiveTime::MIN).and_utc().timestamp_millis()
 }
 
 /// Parses an RFC 3339 timestamp, with the extensions listed in the module documentation.
 fn rfc3339(text: &str) -> Option<i64> {
-    let mut rest = TextCursor(text.as_bytes());
-    let year = rest.digits(4)?;
-    rest.one_of(b"-")?;
-    let month = rest.digits(2)?;
-    rest.one_of(b"-")?;
-    let day = rest.digits(2)?;
-    if !(1..=12).contains(&month) || !(1..=days_in_month(year, month)).contains(&day) {
-        return None;
-    }
-    let midnight = days_from_civil(year, month, day) * DAY_MS;
-    if rest.0.is_empty() {
-        return Some(midnight);
-    }
-    rest.one_of(b"Tt ")?;
-    let hour = rest.digits(2)?;
-    rest.one_of(b":")?;
-    let minute = rest.digits(2)?;
-    rest.one_of(b":")?;
-    let second = rest.digits(2)?;
-    if hour > 23 || minute > 59 || second > 60 {
-        return None;
-    }
-    let fraction = match rest.one_of(b".,") {
-        Some(_) => fraction_ms(&mut rest)?,
-        None => 0,
-    };
-    let offset = offset_minutes(&mut rest)?;
-    if !rest.0.is_empty() {
-        return None;
-    }
-    // Drop a leap second's fraction, which would overlap with the first second of the next minute.
-    let fraction = if second == 60 { 0 } else { fraction };
-    Some(midnight + ((hour * 60 + minute - offset) * 60 + second) * 1000 + fraction)
+    let time = DateTime::parse_from_rfc3339(text).or_else(|_| DateTime::parse_from_rfc3339(&strict_form(text))).ok()?;
+    // chrono represents a leap second as a fraction above one second. Its own fraction is dropped, because it would
+    // overlap with the first second of the next minute.
+    Some(time.timestamp() * 1000 + i64::from(time.timestamp_subsec_millis().min(1000)))
 }
 
-/// Consumes one or more fractional digits and returns their value in whole milliseconds.
-fn fraction_ms(rest: &mut TextCursor<'_>) -> Option<i64> {
-    let (mut milliseconds, mut worth) = (rest.digits(1)? * 100, 10);
-    while let Some(digit) = rest.digits(1) {
-        milliseconds += digit * worth;
-        worth /= 10;
+/// Rewrites the extensions into strict RFC 3339. It does not make any other text valid.
+fn strict_form(text: &str) -> String {
+    const DATE_BYTES: usize = "2019-01-02".len();
+    let text = text.replacen(',', ".", 1);
+    let Some(time) = text.get(DATE_BYTES..) else { return text };
+    if time.is_empty() {
+        return text + "T00:00:00Z";
     }
-    Some(milliseconds)
-}
-
-/// Consumes a UTC offset and returns it in minutes. A missing offset means UTC.
-fn offset_minutes(rest: &mut TextCursor<'_>) -> Option<i64> {
-    if rest.0.is_empty() || rest.one_of(b"Zz").is_some() {
-        return Some(0);
+    match time.rsplit_once(['+', '-']).map(|(_, offset)| offset.len()) {
+        None if time.ends_with(['Z', 'z']) => text,
+        None => text + "Z",
+        Some(2) => text + ":00",
+        Some(4) => match text.split_at_checked(text.len() - 2) {
+            Some((head, minutes)) => format!("{head}:{minutes}"),
+            None => text,
+        },
+        Some(_) => text,
     }
-    let sign = if rest.one_of(b"+-")? == b'-' { -1 } else { 1 };
-    let hours = rest.digits(2)?;
-    let minutes = match rest.one_of(b":") {
-        Some(_) => rest.digits(2)?,
-        None if rest.0.is_empty() => 0,
-        None => rest.digits(2)?,
-    };
-    (hours <= 23 && minutes <= 59).then_some(sign * (hours * 60 + minutes))
 }
 
 #[cfg(test)]
@@ -316,6 +235,18 @@ mod tests {
     use proptest::prelude::*;
 
     use super::*;
+
+    const DAY_MS: i64 = 86_400_000;
+
+    /// Returns the number of days in a month.
+    fn days_in_month(year: i64, month: i64) -> i64 {
+        match month {
+            2 if year % 4 == 0 && (year % 100 != 0 || year % 400 == 0) => 29,
+            2 => 28,
+            4 | 6 | 9 | 11 => 30,
+            _ => 31,
+        }
+    }
 
     #[test]
     fn texts_are_read_as_rfc_3339_says_and_a_little_wider() {
@@ -346,6 +277,11 @@ mod tests {
             ("2019-01-02T03:04:05+24:00", None),
             ("2019-01-02T03:04:05+1:00", None),
             ("2019-01-02T03:04:05Zx", None),
+            ("2019-01-02T03:04:05+01:", None),
+            ("2019-01-02T03:04:05+0160", None),
+            ("2019-01-02T03:04:05+aéb", None),
+            ("2019-01-02T03:04:05,1,2", None),
+            ("2019-1-2", None),
             ("2019-01-02T", None),
             ("19-01-02", None),
             ("２019-01-02", None),
