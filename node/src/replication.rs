@@ -12,14 +12,17 @@
 mod apply;
 mod batching;
 mod log_latency;
-mod mailbox;
 mod raft;
 mod snapshots;
 pub(crate) mod transfer;
 
 use std::{
     collections::{HashMap, HashSet},
-    sync::{Arc, Mutex, atomic::AtomicUsize},
+    sync::{
+        Arc, Mutex,
+        atomic::AtomicUsize,
+        mpsc::{Sender, channel},
+    },
     thread::JoinHandle,
     time::{Duration, Instant},
 };
@@ -44,7 +47,6 @@ pub use self::snapshots::{OpenShard, SnapshotRegistry, StateEvent, Store};
 use self::{
     apply::{ApplyInput, ApplyWorker},
     log_latency::LogWriteLatency,
-    mailbox::{Sender, mailbox},
     raft::{RaftThread, boot_time, count_read},
 };
 use crate::{resources::capacity::CapacityError, transport::Transport};
@@ -251,13 +253,13 @@ impl Driver {
         let limits = Limits { lag_bytes_max: options.log_bytes / 2, ..Limits::default() };
         let raft = RaftLoop::new(node, log.clone(), timing)?.with_limits(limits);
         let leases = raft.leases().clone();
-        let (inputs, received) = mailbox();
+        let (inputs, received) = channel();
         let (roles_sender, roles) = watch::channel(Arc::default());
         let mut threads = Vec::new();
         let mut apply = Vec::new();
         let applied = Arc::new(ApplyProgress::default());
         for place in 0..options.apply_threads.max(1) {
-            let (sender, received) = mailbox();
+            let (sender, received) = channel();
             let worker = ApplyWorker::new(inputs.clone(), applied.clone(), store.clone(), log.clone());
             threads.push(spawn(format!("apply-{place}"), move || worker.run(received))?);
             apply.push(sender);
@@ -324,7 +326,7 @@ impl Driver {
         data: Vec<u8>,
     ) -> impl Future<Output = Result<ApplyOutcome, DriverError>> + use<> {
         let (reply, answer) = oneshot::channel();
-        self.inputs.send_without_wake(Input::Propose { group, data, reply });
+        self.send(Input::Propose { group, data, reply });
         async { answer.await.unwrap_or(Err(DriverError::OutcomeUnknown)) }
     }
 
@@ -342,7 +344,7 @@ impl Driver {
     /// Waits until the group has applied `index` on this node.
     pub async fn applied(&self, group: GroupId, index: u64) -> Result<(), DriverError> {
         let (reply, answer) = oneshot::channel();
-        apply_thread(&self.apply, group).send(ApplyInput::Await { group, index, reply });
+        let _ = apply_thread(&self.apply, group).send(ApplyInput::Await { group, index, reply });
         answer.await.unwrap_or(Err(DriverError::NotReady("it is not on this node")))
     }
 
@@ -351,15 +353,13 @@ impl Driver {
     /// `group` is the shard's own id, even if the shard is co-located in another group.
     pub async fn follow(&self, group: GroupId) -> Result<watch::Receiver<Seq>, DriverError> {
         let (reply, answer) = oneshot::channel();
-        apply_thread(&self.apply, self.store.group_of(group)).send(ApplyInput::Follow { group, reply });
+        let _ = apply_thread(&self.apply, self.store.group_of(group)).send(ApplyInput::Follow { group, reply });
         answer.await.unwrap_or(Err(DriverError::NotReady("it is not on this node")))
     }
 
     /// Queues a batch of Raft messages from another node. `permit` holds their share of the limit on incoming bytes.
     pub fn step(&self, messages: Vec<(GroupId, wire::Message)>, permit: OwnedSemaphorePermit) {
-        let is_patient = messages.iter().all(|(_, message)| wire::is_append(message));
-        let input = Input::Step { messages, _permit: permit };
-        if is_patient { self.inputs.send_without_wake(input) } else { self.inputs.send(input) }
+        self.send(Input::Step { messages, _permit: permit });
     }
 
     /// Returns the group's snapshot with this name, if it is still available, and resets its idle timeout.
@@ -430,7 +430,7 @@ impl Driver {
         let job: Job = Box::new(move |machine| {
             let _ = reply.send(job(machine));
         });
-        apply_thread(&self.apply, self.store.group_of(group)).send(ApplyInput::Job { group, job });
+        let _ = apply_thread(&self.apply, self.store.group_of(group)).send(ApplyInput::Job { group, job });
         answer.await.ok()
     }
 
@@ -459,14 +459,15 @@ impl Driver {
             // A panic in the thread aborts the process, so `join` cannot fail.
             let _ = thread.join();
             for apply in self.apply.iter() {
-                apply.send(ApplyInput::Stop);
+                let _ = apply.send(ApplyInput::Stop);
             }
         }
     }
 
     fn send(&self, input: Input) {
         // After shutdown the input and its reply channel are dropped, which the caller sees as an error.
-        self.inputs.send(input);
+        // If the thread has stopped, dropping the input fails its reply channel.
+        let _ = self.inputs.send(input);
     }
 }
 

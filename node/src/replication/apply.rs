@@ -8,7 +8,11 @@ mod machines;
 
 use std::{
     collections::{BTreeMap, BTreeSet, HashMap},
-    sync::{Arc, atomic::Ordering},
+    sync::{
+        Arc,
+        atomic::Ordering,
+        mpsc::{Receiver, RecvTimeoutError, Sender},
+    },
     time::Instant,
 };
 
@@ -34,7 +38,6 @@ use super::{
     ApplyProgress, Input, Job, Reply, StateEvent, Store,
     batching::{ApplyQueue, Entries, bytes_of, is_awaited},
     end_process,
-    mailbox::{Receiver, Sender, Wake},
 };
 use crate::background::scheduler::Change;
 
@@ -119,11 +122,18 @@ impl ApplyWorker {
         Self { machines, steps, colocated_shards, waiting, followed, inputs, applied, store, log }
     }
 
-    pub(super) fn run(mut self, mut received: Receiver<ApplyInput>) {
+    pub(super) fn run(mut self, received: Receiver<ApplyInput>) {
         let mut gathered = ApplyQueue::default();
         loop {
-            received.wait(Wake::Any, gathered.due_at());
-            let mut next = received.try_next();
+            let first = match gathered.due_at() {
+                Some(at) => received.recv_timeout(at.saturating_duration_since(Instant::now())),
+                None => received.recv().map_err(RecvTimeoutError::from),
+            };
+            let mut next = match first {
+                Ok(input) => Some(input),
+                Err(RecvTimeoutError::Timeout) => None,
+                Err(RecvTimeoutError::Disconnected) => Some(ApplyInput::Stop),
+            };
             let mut bytes = 0;
             while let Some(input) = next {
                 match input {
@@ -147,7 +157,7 @@ impl ApplyWorker {
                         self.take(other);
                     }
                 }
-                next = if bytes < TOGETHER_BYTES_MAX { received.try_next() } else { None };
+                next = if bytes < TOGETHER_BYTES_MAX { received.try_recv().ok() } else { None };
             }
             self.apply_together(gathered.take_due(Instant::now()));
         }
@@ -184,11 +194,11 @@ impl ApplyWorker {
             ApplyInput::Swap { group, keyspace, index } => self.swap(group, keyspace, index),
             ApplyInput::Relocate { group, keyspace, index } => {
                 self.swap(group, keyspace, index);
-                self.inputs.send(Input::Reopen { group, index });
+                let _ = self.inputs.send(Input::Reopen { group, index });
             }
             ApplyInput::Freeze { group } => {
                 let offer = self.freeze(group);
-                self.inputs.send(Input::SnapshotCreated { group, offer });
+                let _ = self.inputs.send(Input::SnapshotCreated { group, offer });
             }
             ApplyInput::Await { group, index, reply } => match self.machines.get(&group) {
                 Some(machine) if machine.applied() >= index || machine.is_frozen() => {

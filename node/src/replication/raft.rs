@@ -9,7 +9,11 @@
 
 use std::{
     collections::{HashMap, HashSet},
-    sync::{Arc, atomic::Ordering},
+    sync::{
+        Arc,
+        atomic::Ordering,
+        mpsc::{Receiver, Sender},
+    },
     time::{Duration, Instant},
 };
 
@@ -32,9 +36,7 @@ use tracing::{debug, error, info, warn};
 
 use super::{
     ApplyInput, ApplyProgress, DriverError, Input, OpenShard, RelocateOutcome, Replies, Reply, StateEvent, Store, TICK,
-    apply_thread, end_process,
-    log_latency::LogWriteLatency,
-    mailbox::{Receiver, Sender, Wake},
+    apply_thread, end_process, log_latency::LogWriteLatency,
 };
 use crate::{background::scheduler::Change, transport::Transport};
 
@@ -73,16 +75,14 @@ pub(super) struct RaftThread {
 }
 
 impl RaftThread {
-    pub(super) fn run(mut self, mut inputs: Receiver<Input>) {
+    pub(super) fn run(mut self, inputs: Receiver<Input>) {
         let mut next_tick = Instant::now() + TICK;
         let mut ticks = 0;
         loop {
-            let (wake, until) = match self.write_at() {
-                None => (Wake::Any, next_tick),
-                Some(at) => (Wake::Urgent, at.min(next_tick)),
-            };
-            inputs.wait(wake, Some(until));
-            if !self.take_all(&mut inputs) {
+            let until = self.write_at().map_or(next_tick, |at| at.min(next_tick));
+            // The apply threads hold senders, so the channel stays connected until `Input::Stop`.
+            let first = inputs.recv_timeout(until.saturating_duration_since(Instant::now())).ok();
+            if !self.take_all(first.into_iter().chain(inputs.try_iter())) {
                 break;
             }
             if self.write_at().is_some_and(|at| at <= Instant::now()) {
@@ -111,13 +111,12 @@ impl RaftThread {
     }
 
     /// Processes queued inputs and defers those that need a log write. Returns false if the thread must stop.
-    fn take_all(&mut self, inputs: &mut Receiver<Input>) -> bool {
-        for _ in 0..READY_INPUTS_MAX {
-            match inputs.try_next() {
-                None => break,
-                Some(Input::Stop) => return false,
-                Some(input @ Input::Propose { .. }) => self.to_write.push(input),
-                Some(Input::Step { messages, _permit }) => {
+    fn take_all(&mut self, inputs: impl Iterator<Item = Input>) -> bool {
+        for input in inputs.take(READY_INPUTS_MAX) {
+            match input {
+                Input::Stop => return false,
+                input @ Input::Propose { .. } => self.to_write.push(input),
+                Input::Step { messages, _permit } => {
                     // Appends must stay in order, because Raft rejects one that overtakes another.
                     let (appends, others): (Vec<_>, _) =
                         messages.into_iter().partition(|(_, message)| wire::is_append(message));
@@ -126,7 +125,7 @@ impl RaftThread {
                         self.to_write.push(Input::Step { messages: appends, _permit });
                     }
                 }
-                Some(input) => self.take(input),
+                input => self.take(input),
             }
         }
         true
@@ -450,7 +449,7 @@ impl RaftThread {
     }
 
     fn hand_on(&self, group: GroupId, input: ApplyInput) {
-        apply_thread(&self.apply, group).send(input);
+        let _ = apply_thread(&self.apply, group).send(input);
     }
 }
 
