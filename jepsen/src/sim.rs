@@ -188,7 +188,7 @@ pub enum Failure {
     #[error(transparent)]
     Invariant(#[from] Violation),
     /// The simulated code panicked.
-    #[error("an assertion failed: {0}")]
+    #[error("the simulation panicked: {0}")]
     Assertion(String),
 }
 

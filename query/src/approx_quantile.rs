@@ -1,4 +1,5 @@
-//! `approx_quantile(x, q)`: the `q`-quantile of `x`, with a relative error of at most 1%.
+//! `approx_quantile(x, q)`: the `q`-quantile of `x`, with a relative error of at most 1%. A value that is 10^9 times
+//! smaller in magnitude than the largest may count as zero.
 //!
 //! It uses the same sketch as rollups, so a rollup returns exactly the same value as its SELECT, regardless of the
 //! order of events.

@@ -1,7 +1,8 @@
 //! Rollups: aggregates of a shard's events by time bucket and group, maintained as events are compacted.
 //!
 //! A rollup stores one **cell** per bucket and group. Its **watermark** is a sequence number: the cells contain exactly
-//! the events at or below it (INV-S6), except those of erased players ([`maintain::pending_erasure`]).
+//! the events at or below it (INV-S6), less those of players whose erasure has been applied
+//! ([`maintain::pending_erasure`]). With the policy `keep`, erased players stay counted.
 //! [`maintain::materialize`] advances the watermark. Off the apply thread, it folds one sealed chunk or segment into a
 //! [`aggregate::partial::Partial`] and merges in the stored cells. Cells and watermark are then written in one batch.
 //! Sources are materialized in sequence order, so a single number describes the progress. A new rollup starts at 0, is

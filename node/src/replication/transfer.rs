@@ -156,7 +156,12 @@ impl Node {
                 RelocateOutcome::Never(reason) => anyhow::bail!(reason),
             }
         }
-        anyhow::bail!("the snapshot's index is not yet committed on this node")
+        anyhow::bail!(
+            "cannot install the snapshot of group {group}: index {} was not committed on this node within {:?}; check \
+             the connection to the leader",
+            fetch.index,
+            RELOCATE_RETRY_DELAY * RELOCATE_TRIES_MAX
+        )
     }
 
     /// Handles the [`StateEvent`]s of the replication threads, each in its own task.

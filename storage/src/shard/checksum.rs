@@ -1,8 +1,8 @@
 //! The checksum of a shard's logical content. It is equal on replicas at the same applied index (P5, replicas agree).
 //!
 //! The hashes of the events' contents are summed, so the result does not depend on which chunk or segment holds an
-//! event. Readable player state and the producer table are hashed row by row in key order, regardless of which
-//! producers are packed.
+//! event. Readable player state and the producer table are hashed row by row in key order, whether a producer
+//! has its own row or shares one with others.
 
 use std::{collections::BTreeMap, sync::Arc};
 
