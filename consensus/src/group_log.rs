@@ -1,4 +1,5 @@
-//! The raft-rs `Storage` of one group: its part of the shared log, its record and its current snapshot offer.
+//! The raft-rs `Storage` of one group: its part of the shared log, its persistent metadata (`GroupRecord`) and the
+//! snapshot that it currently offers to followers.
 //!
 //! The newest entries are also cached in memory, so applying a recent entry or looking up its term does not read the
 //! log.

@@ -1,8 +1,8 @@
 //! Decides how much log a leader retains for lagging voters.
 //!
-//! The leader retains the log for a voter within the lag limits, so that the voter can catch up without a snapshot. It
-//! does not for a voter further behind, or a dead node would fill the disks of the others. There are two exceptions,
-//! which last as long as the voter makes progress:
+//! The leader retains the log for a voter whose lag is within limits on entries and bytes, so that the voter can catch
+//! up without a snapshot. It does not for a voter further behind, or a dead node would fill the disks of the others.
+//! There are two exceptions, which end when the voter catches up, stalls or reaches a time limit:
 //!
 //! - A voter that has just installed a snapshot. Otherwise the log could be truncated past each snapshot during its
 //!   transfer, and the voter would never catch up.

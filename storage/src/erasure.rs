@@ -4,7 +4,7 @@
 //! Erasure is a replicated command. It deletes the player's state and per-player rollup cells, and adds an [`Erasures`]
 //! entry that hides the player's events up to the command's position in the log.
 //!
-//! Other rollup cells identify no player, and each rollup's erasure policy decides what happens to them
+//! Other rollup cells are not keyed by player, and each rollup's erasure policy decides what happens to them
 //! ([`crate::rollup::maintain::pending_erasure`]). The player's contribution is either removed or kept. If it is kept,
 //! the rollup also counts hidden events that it has not materialized yet. Hidden events therefore stay on disk until
 //! every rollup has materialized them and applied its pending erasures. A rollup created after the erasure never counts

@@ -1,8 +1,9 @@
 //! Schemaless event properties: classifies the members of a JSON object and derives their column types.
 //!
-//! A property's *kinds* are the union of the kinds of all its values. On write, they determine which typed columns the
-//! property gets in a segment. At query time, they determine the single SQL type that holds every value exactly:
-//! integers mixed with floats widen to float if every integer is exact as a float, and any other mix widens to text.
+//! A value's *kind* is its JSON type, with numbers subdivided by the representation that holds them exactly. A
+//! property's kinds are the union over all its values. On write, they determine which typed columns the property gets
+//! in a segment. At query time, they determine the single SQL type that holds every value exactly: integers mixed with
+//! floats widen to float if every integer is exact as a float, and any other mix widens to text.
 
 mod members;
 

@@ -1,21 +1,22 @@
 //! Rollups: aggregates of a shard's events by time bucket and group, maintained as events are compacted.
 //!
 //! A rollup stores one **cell** per bucket and group. Its **watermark** is a sequence number: the cells contain exactly
-//! the events at or below it (INV-S6), less those of players whose erasure has been applied
-//! ([`maintain::pending_erasure`]). With the policy `keep`, erased players stay counted.
-//! [`maintain::materialize`] advances the watermark. Off the apply thread, it folds one sealed chunk or segment into a
-//! [`aggregate::partial::Partial`] and merges in the stored cells. Cells and watermark are then written in one batch.
-//! Sources are materialized in sequence order, so a single number describes the progress. A new rollup starts at 0, is
-//! backfilled from the oldest segment, and returns correct results in the meantime.
+//! the events in the rollup's scope at or below it (INV-S6), less those of players whose erasure has been applied
+//! ([`maintain::pending_erasure`]). With the policy `keep`, erased players stay counted. [`maintain::materialize`]
+//! advances the watermark. Off the apply thread, it **folds** (aggregates) the events of one sealed chunk or segment
+//! into in-memory cells, a [`aggregate::partial::Partial`], and merges in the stored cells. Cells and watermark are
+//! then written in one batch. Chunks and segments are materialized in sequence order, so a single number describes the
+//! progress. A new rollup starts at 0, is backfilled from the oldest segment, and returns correct results in the
+//! meantime.
 //!
 //! A rollup has one to four bucket widths, its **tiers**. Each tier has its own cells and retention
 //! ([`maintain::expiry`]). A partial contains only the narrowest tier. Each width is a multiple of the previous one, so
 //! wider tiers are derived from the partial, never from another tier's stored cells.
 //!
 //! A [`read`] combines the cells of one snapshot with partials of the events after the watermark *in that snapshot*.
-//! The result is always exact and current, however late an event arrives (P4, rollup = raw). Materialization progress
-//! affects only the cost. Cells that have been read stay merged in memory with their own watermarks (`read::merged`),
-//! within a byte limit ([`read::cache`]).
+//! The result equals the same aggregate over the raw events, however late they arrive (P4), except that distinct counts
+//! and quantiles are estimates. Materialization progress affects only the cost. Cells that have been read stay merged
+//! in memory with their own watermarks (`read::merged`), within a byte limit ([`read::cache`]).
 //!
 //! All merges are independent of order, even if a bucket's number of groups is limited (`aggregate::group_limit`). Old
 //! cells are packed many to a row ([`aggregate::packed`]). Adding aggregates creates a new rollup that replaces the old

@@ -5,8 +5,8 @@
 //! ([`commit_drop`]), rewrites a mostly expired segment, and omits expired events from merges. Events stay on disk
 //! until every rollup has materialized them.
 //!
-//! Dropped sources leave a segment record without a file that spans their sequence numbers, so that a real gap is
-//! always detected (INV-S4).
+//! Dropped chunks and segments leave a segment record without a file that spans their sequence numbers, so that a real
+//! gap is always detected (INV-S4).
 
 use std::{ops::Range, sync::Arc};
 

@@ -1,8 +1,9 @@
 //! Tracks live snapshots, which delay the garbage collection of history and the deletion of segment files.
 //!
-//! A compaction filter drops rows regardless of snapshots. A new garbage collection time therefore takes effect only
-//! after all snapshots taken before it have been dropped. A later snapshot already contains that time in its shard
-//! state, and rejects reads before it.
+//! A shard's *garbage collection time* is the earliest time as of which its state can be read. A compaction filter
+//! drops the rows that were visible only before it, regardless of snapshots. A new garbage collection time therefore
+//! takes effect only after all snapshots taken before it have been dropped. A later snapshot already contains that time
+//! in its shard state, and rejects reads before it.
 
 use std::{
     collections::{BTreeMap, HashMap, VecDeque},

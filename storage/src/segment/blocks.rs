@@ -1,8 +1,9 @@
 //! Checksummed access to a segment file. This is the only module that memory-maps files.
 //!
 //! The first access to a 64 KiB block reads it with `pread` and verifies its CRC against the segment's record. Later
-//! accesses use the memory map. A corrupt block is never returned as data: it produces an error with the file and
-//! offset (P7, never silently wrong).
+//! accesses use the memory map. A CRC mismatch produces an error with the file and offset (P7, corruption is detected).
+//! Reads through the map are not verified again, so later corruption goes unnoticed until a scrub or a merge rereads
+//! the block.
 //!
 //! A remote segment is read in the same way. Its blocks are fetched on first access into an unnamed temporary file.
 

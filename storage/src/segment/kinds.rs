@@ -1,4 +1,4 @@
-//! Counts the values of a segment's properties by kind.
+//! Counts the values of a segment's properties by kind (boolean, integer, string and so on).
 //!
 //! The footer's null counts give the totals for boolean, float and string columns, and for integer columns whose bounds
 //! are within ±2^53. Only JSON columns, columns with wider integers and `extra` have to be read.

@@ -1,4 +1,5 @@
-//! Tracks corrupt segment files. A quarantined file is never opened again, even if it passed earlier checks.
+//! Tracks corrupt segment files. A quarantined file is not opened again, even if it passed earlier checks. The
+//! quarantine is held in memory, so after a restart the corruption must be detected again.
 
 use std::{
     collections::BTreeMap,

@@ -1,8 +1,7 @@
 //! The mutate command: an atomic change to one player's state under preconditions, with accompanying events.
 //!
 //! The command is evaluated on drafts of the cells that it touches. The drafts become rows only if every precondition
-//! and mutation succeeds. Replaced values move to the history, so past state can be read until the shard's garbage
-//! collection time passes it.
+//! and mutation succeeds. Replaced values move to the history, so past state can be read until it is garbage collected.
 //!
 //! The rejection details of an evaluated change are stored in the producer's outcome row, so they are replicated state
 //! and must not change.

@@ -1,8 +1,7 @@
 //! Co-located shards: shards that share a Raft group's log, leader and replicas, and nothing else.
 //!
 //! A group has the id of its primary shard. The primary's state records the group's applied index, and its keyspace
-//! lists the local keyspaces of the other shards. Those receive only the commands addressed to them, so an idle shard
-//! costs nothing.
+//! lists the local keyspaces of the other shards. Those receive only the commands addressed to them.
 
 use galoo_proto::{GameId, Keyspace, ShardId, TokenRange, record};
 use prost::{

@@ -2,9 +2,10 @@
 //! game's window, by any producer.
 //!
 //! Each id is stored as a 128-bit hash with the HLC timestamp of its event, and counts as a duplicate for one window
-//! from then. The rows are partitioned into *slices*. When the newest slice is one window old, a new slice starts and
-//! all but these two are removed with a range delete. A lookup therefore reads two slices regardless of the window's
-//! length, and an id occupies its 41 bytes of key and value for at most two windows.
+//! from then. The rows are partitioned into *slices*. The first id to arrive after the newest slice is one window old
+//! starts a new slice, and all but these two are removed with a range delete. A lookup therefore reads two slices
+//! regardless of the window's length. An id occupies its 41 bytes of key and value for about two windows at most while
+//! ids keep arriving, and longer otherwise.
 //!
 //! Forgetting a player keeps the hashes until they expire, so that a late retry does not bring the player back.
 

@@ -1,8 +1,9 @@
 //! The producer table and batch outcomes, which deduplicate retries (P3, exactly once).
 //!
-//! A batch number always identifies the same content. The shard retains the first outcome of up to [`PRODUCER_WINDOW`]
-//! numbers from the producer's *floor* on, and returns it for a retry. A batch below the floor is a duplicate, and a
-//! batch beyond the window is rejected. The floor advances only when the client acknowledges all lower numbers.
+//! A retry must repeat the content of its batch number, except that a batch marked `may_grow` can be extended with more
+//! events. The shard retains the first outcome (the result returned to the client) of up to [`PRODUCER_WINDOW`] numbers
+//! from the producer's *floor* on, and returns it for a retry. A batch below the floor is a duplicate, and a batch
+//! beyond the window is rejected. The floor advances only when the client acknowledges all lower numbers.
 //!
 //! The table has a size limit. The least recently used producer, by log position, is evicted with its outcomes.
 //! Eviction raises a watermark to the latest registration time that any of its batches carried, because the shard no

@@ -1,4 +1,5 @@
-//! Paginated reads of one player's events in time order, reading only as much of each source as the page needs.
+//! Paginated reads of one player's events in time order, reading only as much of each source (chunk or segment) as the
+//! page needs.
 //!
 //! Sources overlap in time, and so do a player's events in them. The scan tracks each source's unread time range, and
 //! always continues with the range that starts earliest in the scan's direction. In a segment, it first reads only the

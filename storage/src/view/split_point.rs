@@ -1,4 +1,5 @@
-//! Chooses a shard's default split point: the median token of its events.
+//! Chooses a shard's default split point: the approximate median token of its events, or the middle of its token range
+//! if it has few events.
 
 use std::sync::Arc;
 

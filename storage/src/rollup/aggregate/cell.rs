@@ -1,4 +1,5 @@
-//! Rollup cells: their keys and values.
+//! Rollup cells: their keys and values. A value holds one accumulator per *part*, a piece of state that several
+//! aggregates may share. For example, `sum(x)` and `avg(x)` use the same part.
 //!
 //! A **cell key** (`place` in the code) is the part of the engine key after the tier number: token, bucket and groups
 //! (see [`crate::key`]). It defines the order of the rollup's rows in every shard. Two keys in a bucket are not groups.

@@ -1,5 +1,5 @@
-//! Packed cells: many cells of old buckets stored column by column in one row, so that a year of hourly buckets takes
-//! only a few reads.
+//! Packed cells: many cells of old buckets stored column by column in one row, so that reading a long time range takes
+//! few rows. The columns are the cells' keys, event counts and *parts* (accumulators).
 //!
 //! A cell may be in its own row, in a packed row, or in both, in which case its value is their merge. Late events are
 //! therefore written without reading the packed row, and are packed once enough have accumulated ([`prepare`]). Only

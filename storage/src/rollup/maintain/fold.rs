@@ -1,4 +1,5 @@
-//! Folding: aggregates the events of one chunk or segment into the partials of one or more rollups in a single pass.
+//! Folding: aggregates the events of one chunk or segment into the partials (in-memory cells) of one or more rollups in
+//! a single pass.
 
 use std::{borrow::Cow, collections::HashMap, sync::Arc};
 

@@ -1,6 +1,6 @@
 //! Reads of time ranges that are not aligned to bucket boundaries.
 //!
-//! At the edges of such a range, a read uses the complete buckets of narrower tiers and folds the few remaining raw
+//! At the edges of such a range, a read uses the complete buckets of narrower tiers and aggregates the remaining raw
 //! events. The results are merged into the buckets of the requested tier, so the reader sees one rollup of exactly that
 //! range.
 

@@ -2,8 +2,8 @@
 //!
 //! The store has one cell per shard, bucket and group, but a result row needs the cells of all shards. They are merged
 //! once and then updated without reading the store. Each shard has a watermark, and the cells contain exactly the
-//! events with a sequence number at or below it (INV-S6, as in the store). [`Merged::advance`] adds the partials of
-//! sealed chunks in sequence order and advances the watermarks.
+//! events with a sequence number at or below it (INV-S6, as in the store). [`Merged::advance`] adds the aggregated
+//! events of sealed chunks in sequence order and advances the watermarks.
 //!
 //! Materialization therefore invalidates nothing. A reader adds the events in its own view that follow these
 //! watermarks, regardless of the stored watermark.

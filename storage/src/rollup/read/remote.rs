@@ -1,5 +1,5 @@
-//! Remote folding: the events of a remote shard are folded on the node that holds them, so only cells cross the
-//! network.
+//! Remote folding: the events of a remote shard are aggregated into rollup cells on the node that holds them, so only
+//! cells cross the network.
 //!
 //! Both nodes read the same snapshot, so they count the same events. The reader falls back to fetching the events if
 //! the cells are too large, the response is late, or the shard has not applied the rollup's definition.

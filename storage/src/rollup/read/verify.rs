@@ -1,4 +1,4 @@
-//! Rollup verification: compares a rollup's cells with the result of folding the raw events again.
+//! Rollup verification: compares a rollup's cells with the result of aggregating the raw events again.
 //!
 //! Each bucket has a sum cell with its event count and the order-independent sum of its events' hashes. It reveals lost
 //! or double-counted events even if no aggregate would, and gives a second number to compare between clusters. Every

@@ -1,9 +1,10 @@
 //! A shard's in-memory producer table and its storage in rows.
 //!
 //! Each producer normally has its own row. If an apply batch changes many producers, they are *packed* into one row,
-//! which supersedes their own rows. In a busy game every batch changes all producers, and inserting one row costs the
-//! engine the same whether it holds one producer or a hundred. A packed producer that the next batch does not change is
-//! written back to its own row. Packing is local to each replica and does not affect the checksum.
+//! which supersedes their own rows. Under load, consecutive batches tend to change the same producers, and inserting
+//! one row costs the engine about the same whether it holds one producer or a hundred. A packed producer that the next
+//! batch does not change is written back to its own row. Packing is local to each replica and does not affect the
+//! checksum.
 //!
 //! ```text
 //! packed   (id length varint | id | row length varint | row)*
