@@ -1,4 +1,6 @@
-//! Credentials and encryption, shared by all protocols: user names, SCRAM-SHA-256 passwords and TLS certificates.
+//! Credentials and encryption: user names, SCRAM-SHA-256 passwords and TLS certificates.
+//!
+//! Only the Postgres protocol authenticates clients and offers TLS. gRPC, Flight SQL and HTTP do neither.
 //!
 //! This crate opens no sockets and stores no users. The replicated metadata stores a [`Verifier`] for each user, and a
 //! protocol carries the messages of an [`Exchange`].

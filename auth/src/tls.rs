@@ -1,7 +1,7 @@
-//! The node's TLS certificate, reloaded when its files change.
+//! The TLS certificate of the node's Postgres listener, reloaded when its files change.
 //!
-//! Certificates expire within weeks. To renew one, the operator replaces the files, and later connections use the new
-//! certificate. While the new certificate and key do not match, connections keep using the previous pair.
+//! To renew the certificate, the operator replaces the files, and later connections use the new certificate. While the
+//! new certificate and key do not match, connections keep using the previous pair.
 
 use std::{
     fmt,

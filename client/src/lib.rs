@@ -4,9 +4,12 @@
 //! over one stream of that connection, so concurrent calls are batched. A request goes to the cached leader of the
 //! player's shard, and to another node if that fails, because every node forwards requests.
 //!
-//! Idempotent requests are retried for up to 60 seconds. These are reads, and writes that carry a batch number from a
-//! [`Producer`], which take effect once however often they are sent (P3, exactly once). Other writes are retried only
-//! if they definitely failed; otherwise the error reports that the outcome is unknown.
+//! Idempotent data requests are retried for up to 60 seconds. These are reads, and writes that carry a batch number
+//! from a [`Producer`], which take effect once however often they are sent (P3, exactly once). Other writes are retried
+//! only if they definitely failed; otherwise the error reports that the outcome is unknown.
+//!
+//! A scan, tail or watch is retried only until its stream opens. Admin requests, such as creating a game, have no
+//! backoff: they go to the addresses passed to `connect`, with at most as many attempts as there are addresses.
 
 mod calls;
 mod error;

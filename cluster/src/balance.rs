@@ -1,7 +1,7 @@
 //! The balancer: [`balance`] takes a view of the cluster and returns the next replica moves and leadership transfers.
 //!
-//! It minimizes one cost, a tuple that is compared lexicographically, and takes a step only if the step lowers it. From
-//! most to least important, the terms are:
+//! It greedily reduces one cost, a tuple that is compared lexicographically, and takes a step only if the step lowers
+//! it. From most to least important, the terms are:
 //!
 //! 1. Replicas on dead nodes, of shards that still have a quorum ([`without_majority`] lists the others).
 //! 2. Replicas on draining nodes.
@@ -14,6 +14,9 @@
 //!
 //! Nodes are compared in pairs between which a replica may move, never with the cluster mean: if zones differ in size,
 //! some nodes are always above the mean. A replica that is already moving counts at its destination.
+//!
+//! The unit of placement is the Raft group, so a "shard" here is a primary shard with its co-located shards. Only games
+//! below a size limit have a home node.
 
 use std::collections::BTreeMap;
 

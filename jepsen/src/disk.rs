@@ -7,9 +7,9 @@
 //!   can survive while an earlier one is lost.
 //! - Each directory has its synced entries plus a prefix of its unsynced changes.
 //!
-//! This model guarantees only what POSIX does, so code that survives it does not depend on the file system. ext4 and
-//! XFS guarantee more: a synced file is found under its name, and directory changes survive in order across
-//! directories.
+//! The model assumes that a 512-byte sector is written atomically and that the changes to one directory persist in
+//! order. Beyond that, only synced data is certain to survive. ext4 and XFS guarantee more: a synced file is found
+//! under its name, and directory changes survive in order across directories.
 
 mod journal;
 

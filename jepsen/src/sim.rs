@@ -3,16 +3,17 @@
 //! Every node runs the production [`RaftLoop`](galoo_consensus::raft_loop::RaftLoop) and the state machines of the meta
 //! group and the shards ([`Machine`](galoo_cluster::machine::Machine)) over an in-memory engine, in the same order as
 //! the server. Clients create games through the meta group. Nodes open the shards that the metadata assigns to them,
-//! and route requests with the production [`Router`](galoo_cluster::router::Router).
+//! and route requests with the production [`Router`](galoo_cluster::router::Router). The code of the `node` crate does
+//! not run here, and no segments are built.
 //!
 //! The simulator drops, delays, duplicates and reorders messages, partitions and pauses nodes, and delays apply. It
 //! truncates logs aggressively so that followers need snapshots. It also crashes nodes: memory is lost, the engine
 //! reverts to its last flush, and the log keeps its completed writes.
 //!
 //! Clients append and increment with producer batch numbers, retry on timeout, and read linearizably. The [`oracle`]
-//! sees only client requests and responses, and the entries that each node applies. At the end of a run all faults stop
-//! and the replicas must converge: every created game exists once with its shards, and each player's data is only in
-//! the shard that owns the player, regardless of splits.
+//! checks client requests and responses, the entries that each node applies, and the replicas' states. At the end of a
+//! run all faults stop and the replicas must converge: every created game exists once with its shards, and each
+//! player's data is only in the shard that owns the player, regardless of splits.
 //!
 //! Random faults rarely reproduce the known bugs of other systems, so a [`Scenario`] waits for the critical moment and
 //! injects its fault then. A [`Bug`] is a deliberate defect in the simulator's wrappers, which proves that the oracle

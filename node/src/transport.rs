@@ -1,8 +1,9 @@
 //! Connections from this node to every other node, with automatic reconnection.
 //!
 //! Each peer has two connections. One carries Raft messages ([`frames`]). The other is gRPC, and carries one stream of
-//! forwarded commands and unary calls. Every connection and call states the cluster id, the sender, the recipient and
-//! the sender's address. One with the wrong cluster or recipient is rejected, so that clusters cannot mix.
+//! forwarded commands and unary calls. Both state the cluster id, the sender, the recipient and the sender's address.
+//! The Raft listener and the peer service reject a wrong cluster or recipient, except in bootstrap and join calls. This
+//! catches misconfiguration; it is not authentication.
 //!
 //! Raft messages may be lost: if the bounded queue is full or there is no connection, they are dropped, counted and
 //! reported to Raft. When a connection breaks, a command has either definitely not been sent or has an unknown outcome.

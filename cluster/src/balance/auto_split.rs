@@ -1,7 +1,7 @@
 //! Decides whether and where to split a shard automatically.
 //!
 //! A large shard is split at the middle of its data. A write-heavy shard is split at the median of its recent writes. A
-//! player who causes most of the writes ends up alone in a shard, which is then not split further.
+//! player is never divided, so there is no split by load if one side would keep over 90% of the sampled writes.
 
 use galoo_proto::{Token, TokenRange};
 

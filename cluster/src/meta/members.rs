@@ -12,7 +12,9 @@
 //! ReplicaGone      1 2 3    -        -          -         2            n4 may hold a replica again
 //! ```
 //!
-//! A command that names another generation is rejected.
+//! `voters` is the last completed placement and `wanted` is the target. `hosts` are the nodes that may hold a replica
+//! during the move, and `leaving` those that have yet to confirm deleting theirs. `generation` counts changes of the
+//! target, and a command that names another generation is rejected.
 //!
 //! A lagging node sees these changes late. If it could be added again before it had deleted its old replica, it would
 //! delete a replica that votes. `leaving` prevents this.

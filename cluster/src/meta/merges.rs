@@ -10,7 +10,8 @@
 //! done        s2      7 into s2, done      hold one group                           s2's leader
 //! ```
 //!
-//! A merge is decided once every replica is frozen. From then until the merge entry is in the log of `s2`, that group
+//! A *frozen* shard serves no reads or writes. Once every replica is frozen, the meta group records the merge as
+//! *decided*, after which it cannot be cancelled. From then until the merge entry is in the log of `s2`, that group
 //! cannot move. Every replica that applies the entry therefore has the shard, and any replica added later gets a
 //! snapshot from after the entry.
 

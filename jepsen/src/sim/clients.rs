@@ -1,7 +1,8 @@
 //! Simulated clients.
 //!
-//! Like the client library, each client has several calls in flight, at most one per player. A call uses the producer's
-//! next batch number and is retried until it gets a response.
+//! Each client has one or more calls in flight, at most one per player. A call uses the producer's next batch number
+//! and is retried until it gets a response. Some register writes are abandoned instead, so that histories contain
+//! unknown outcomes.
 
 use std::collections::BTreeMap;
 

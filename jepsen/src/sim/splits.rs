@@ -1,5 +1,5 @@
-//! Shard splits, in the same steps as on the server: an operator plans the split, every replica prepares the child, and
-//! the leader proposes the decision to the meta group.
+//! Shard splits: a simulated operator plans the split, the replicas copy the child's data, and the leader commits the
+//! split in the meta group. Unlike the server's leader, it does not wait for its followers to finish copying.
 
 use galoo_cluster::{
     machine::Machine,

@@ -1,8 +1,8 @@
 //! The compactor: seals chunks and builds segments as [`galoo_storage::compaction::choose`] decides, one shard at a
 //! time, and truncates the Raft log.
 //!
-//! For shards that this node leads, it also advances the GC time, applies retention and re-sends missed catalog
-//! changes.
+//! For shards that this node leads, it also advances the GC time (the oldest time at which state can be read), applies
+//! retention and re-sends missed catalog changes.
 
 use std::{
     ops::Range,

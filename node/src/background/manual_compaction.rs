@@ -1,4 +1,7 @@
 //! Manual compaction: converts all events stored at the time of the request into as few segments as possible.
+//!
+//! A request covers only this node's replicas of one game. This module tracks it; the compactor and the merger do the
+//! work.
 
 use std::{
     collections::BTreeMap,

@@ -7,8 +7,9 @@
 //! - **Bytes.** All workers of a node share one rate limit. It drops while write latency is above its baseline
 //!   ([`AdaptiveRate`]), but never below [`BYTES_PER_SECOND_MIN`], so that the work still completes.
 //!
-//! Urgent work does not pause. RocksDB's own flushes and compactions are not throttled: its rate limiter is shared by
-//! both, and a flush that waits for a compaction leads to rejected writes.
+//! Urgent segment builds are exempt from both limits, urgent merges pause less, and the scrubber is limited only by
+//! bytes. RocksDB's own flushes and compactions are not throttled: its rate limiter is shared by both, and a flush that
+//! waits for a compaction leads to rejected writes.
 
 mod latencies;
 

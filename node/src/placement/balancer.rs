@@ -1,4 +1,4 @@
-//! Runs the balancer: the meta group's leader polls the cluster's status every few seconds and executes the next steps.
+//! Runs the balancer: the meta group's leader polls the cluster's status every 5 to 60 seconds and runs the next steps.
 //!
 //! The rules are in `galoo_cluster::balance`. The in-memory state only prevents needless moves. A step is either stored
 //! in the meta state, where it survives a leader change, or is computed again.

@@ -1,7 +1,9 @@
 //! An apply thread: owns state machines, applies committed entries in order, and runs jobs between entries.
 //!
-//! The queued entries of all the thread's groups are applied in one engine write, so the cost per entry drops when the
-//! thread lags. Responses are sent only after that write. A follower's entries are
+//! A *job* is a closure that needs exclusive access to a state machine, such as the commit of a new segment.
+//!
+//! The queued entries of all the thread's groups share one engine write, up to a size limit, so the cost per entry
+//! drops when the thread lags. Responses are sent only after that write. A follower's entries are
 //! [batched](crate::replication::batching) briefly; a read of the group applies them immediately.
 
 mod machines;

@@ -1,8 +1,8 @@
 //! The Raft thread: runs the Raft loop for all groups.
 //!
 //! Under load it writes the log at most once per [`SPACING`], so that the inputs of an interval are replicated, written
-//! and applied together. A single input after a single input or after a pause is written at once. Inputs that need no
-//! write, such as peer responses and reads, are never delayed.
+//! and applied together. A lone proposal or append is written at once, unless the previous write batched several and
+//! began less than that interval ago. Other inputs, such as peer responses and reads, do not wait for the interval.
 //!
 //! Messages that do not depend on the local write are sent before it, and the others after it. A leader therefore
 //! replicates its entries while it writes them, and entries that a quorum has are applied meanwhile.

@@ -3,6 +3,8 @@
 //! A full disk would fail the shared log in the middle of a write, which aborts the node. So part of the disk is
 //! reserved: while free space is below the reserve, commands that add data are rejected. Commands already admitted,
 //! flushes, segment builds and commands that free space (such as dropping a game) may use the reserve.
+//!
+//! Only a group's leader makes this check. A follower keeps appending replicated entries, so its disk can still fill.
 
 use std::{
     path::{Path, PathBuf},

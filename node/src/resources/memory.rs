@@ -6,7 +6,8 @@
 //! The memtables are the only component that client writes fill. If flushes lag, for example on a hung disk, RocksDB
 //! first slows writes down and then blocks the apply threads indefinitely, without any error. So commands that add data
 //! are rejected earlier, while the memtables hold more than twice their budget. If compaction lags, RocksDB slows
-//! writes down by its own rules, and commands are also rejected while that rate is close to zero.
+//! writes down by its own rules, and commands are also rejected while that rate is close to zero. Only a group's leader
+//! makes these checks, against its own engine.
 
 use std::{
     sync::{Arc, PoisonError, RwLock},
