@@ -1,8 +1,9 @@
 //! `galoo import`: loads an NDJSON file exactly once, even if the import is repeated.
 //!
-//! The file is read in runs of consecutive lines, and each run is sent as one batch. The producer id comes from the
-//! file's identity and the batch number is the run's index, regardless of the options. A repeated import therefore
-//! stores only what is missing, whether the first one was killed or the file has since been appended to.
+//! The file is read in runs of consecutive lines, and each run is sent as one batch. The producer id comes from
+//! `--source`, or else from the file's base name and first MiB, so a renamed file is imported again. The batch number
+//! is the run's index, regardless of the options. A repeated import therefore stores only what is missing, whether the
+//! first one was killed or the file has since been appended to.
 
 use std::{
     io::IsTerminal,

@@ -8,7 +8,7 @@
 //! | 1 | failure; the message gives the cause |
 //! | 2 | usage error |
 //! | 3 | rejected: invalid input or conflicting state (already exists, does not exist, precondition failed) |
-//! | 4 | cluster unavailable or outcome unknown; the command can be retried |
+//! | 4 | cluster unavailable or outcome unknown; repeating an `append` or `put` may apply it twice |
 
 mod bench;
 mod cluster;

@@ -9,9 +9,9 @@
 //!
 //! The file holds the bad lines of *one* import. They are written to a temporary file in the same directory, which
 //! atomically replaces the old file in [`DeadLetters::finish`]. A reader therefore sees either the old or the new
-//! lines, a repeated import does not duplicate them, and a failed import leaves the old file unchanged. An import
-//! without bad lines creates no file and removes the file of an earlier import. A file that was not written by an
-//! import is never modified.
+//! lines, a repeated import does not duplicate them, and an import that fails before `finish` leaves the old file
+//! unchanged. An import without bad lines creates no file and removes the file of an earlier import. An existing file
+//! is replaced or removed only if it is empty or starts like a dead-letter file.
 
 use std::{
     fmt::Display,

@@ -5,8 +5,8 @@
 //! line has several candidates, a fixed order of preference decides. The time unit comes from the suffix of the field's
 //! name, or else from the magnitude of its value in that line. Strings are also tried as RFC 3339.
 //!
-//! The chosen field must be valid in 95% of the sample, which is the first [`SAMPLE_LINES_MAX`] lines that are JSON
-//! objects. Appending lines to a short file can therefore make detection fail, but can never change the choice, so
+//! A detected field must be valid in 95% of the sample, which is at most the first [`SAMPLE_LINES_MAX`] lines that are
+//! JSON objects. Appending lines to a short file can therefore make detection fail, but can never change the choice, so
 //! lines that were already imported keep their meaning.
 //!
 //! Detection is never silent. A [`Detection`] prints each choice with its reason, and an error lists the fields that

@@ -11,7 +11,7 @@
 //!
 //! - The same content yields the same lines, runs and events, regardless of compression, buffer sizes and machine.
 //! - Memory use is bounded by constants in this crate.
-//! - No line is dropped without being counted and given a reason.
+//! - Every line is counted, and each one that is not blank becomes an event or is rejected with a reason.
 //!
 //! The crate has no cluster, client or clock. Sending, retrying and resuming belong to the caller
 //! (`cli/src/import.rs`).

@@ -13,9 +13,9 @@
 //!   hundred KiB that grows to 1.6 MiB for the longest lines.
 //!
 //! Some corruption shows only in a trailing checksum, so a compressed file is decoded in full (see `verify`) before its
-//! first line is returned, and lines that may be affected are never returned. A file that is identified by its first
-//! MiB and is corrupt within it yields no lines, because its identity is unreliable. A pipe cannot be read twice, so
-//! the lines returned before its corruption is detected may be wrong.
+//! first line is returned, and lines that detected corruption may affect are never returned. A file that is identified
+//! by its first MiB and is corrupt within it yields no lines, because its identity is unreliable. A pipe cannot be read
+//! twice, so the lines returned before its corruption is detected may be wrong.
 
 use std::{
     fs::File,

@@ -3,15 +3,15 @@
 //! A [`Table`] is a directory in an object store and needs no catalog. As with Hadoop tables,
 //! `metadata/v7.metadata.json` is version 7, and a writer commits atomically by creating version 8. Galoo only appends
 //! rows, as Parquet files partitioned by day. The same commit sets a table property that records the progress. Small
-//! manifests are merged and snapshots expire after a few days, so a table can take a commit every few minutes for
-//! years.
+//! manifests are merged and snapshots expire after five days, so frequent commits do not accumulate snapshots and
+//! manifests. Galoo does not compact data files.
 //!
 //! The schema evolves by adding fields and widening types: integers to floats, and anything else to text. Iceberg does
 //! not support these promotions, so the files that hold values of the old type are rewritten.
 //!
 //! The format is version 2 of <https://iceberg.apache.org/spec/>. Other writers may compact the table, delete rows and
-//! add columns concurrently. This crate knows nothing about shards: the caller defines the rows and decides which are
-//! new.
+//! add columns concurrently, but widening a column can fail after they have deleted rows or added columns. This crate
+//! knows nothing about shards: the caller defines the rows and decides which are new.
 
 mod columns;
 mod commit;

@@ -1,9 +1,9 @@
 //! Makes `ORDER BY event_time DESC LIMIT n` read only the newest events.
 //!
 //! An optimizer rule passes `n` to the scan. Each partition, local or remote, first reads only the event times, newest
-//! source first, until it knows the time of its `n`th newest event. It then reads all columns from that time onwards,
-//! and DataFusion sorts the result. This is correct only if no later filter drops an event that the scan returns, so
-//! the rule applies only with exact filters on player, type and time.
+//! chunk or segment first, until it knows the time of its `n`th newest event. It then reads all columns from that time
+//! onwards, and DataFusion sorts the result. This is correct only if no later filter drops an event that the scan
+//! returns, so the rule applies only with exact filters on player, type and time.
 
 use std::{cmp::Reverse, collections::BinaryHeap, sync::Arc};
 

@@ -1,8 +1,8 @@
 //! Filter pushdown for `events`: conjunctions of conditions on player, time, type and [`properties`].
 //!
 //! A pushed-down filter only narrows the scan. DataFusion applies every filter again, so an over-approximation costs
-//! time but never gives a wrong result. The exception is [`is_exact`], which must be precise because the newest-events
-//! rule and the player fast path rely on it.
+//! time but never gives a wrong result. The exception is [`is_exact`], which must be precise because two callers apply
+//! a limit or return rows without that second check: `latest_events` and `fast_path::player`.
 
 pub(crate) mod properties;
 

@@ -5,9 +5,9 @@
 //! assigns new OIDs on every call, whereas a tool looks up an OID in one statement and uses it in the next, often on
 //! another connection.
 //!
-//! Each game therefore has one provider for the lifetime of the process, which keeps OIDs stable. The provider's
-//! contents (names and schemas only, never a read snapshot) are refreshed from each statement's context. Only
-//! statements that refer to the catalog pay this cost.
+//! Each protocol of a node therefore caches one provider per game, which keeps OIDs stable across its connections. The
+//! provider's contents (names and schemas only, never a read snapshot) are refreshed from each statement's context.
+//! Only statements that refer to the catalog pay this cost.
 
 pub(crate) mod information_schema;
 mod pg_views;

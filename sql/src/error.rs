@@ -1,7 +1,8 @@
 //! [`SqlError`], and the mapping from DataFusion errors to Postgres SQLSTATE codes and messages.
 //!
 //! DataFusion distinguishes many errors only by their text, so the mapping matches on text too. An unrecognized error
-//! becomes XX000 with DataFusion's message. A [`SqlError`] raised by a table provider keeps its code.
+//! keeps DataFusion's message and becomes XX000, or 42000 if it is a planning error. A [`SqlError`] raised by a table
+//! provider keeps its code.
 
 use datafusion::{
     arrow::error::ArrowError,

@@ -2,8 +2,9 @@
 //!
 //! Splitting uses the SQL tokenizer, so a `;` inside a string, quoted identifier, comment or dollar-quoted body does
 //! not end a statement. A statement is classified by its leading keywords. Session statements (`SET`, `BEGIN`, ...) are
-//! recognized here and never reach DataFusion, writes are rejected here, and everything else is a query. The module is
-//! pure: it uses no clock and no connection.
+//! recognized here and never reach DataFusion, and writes are rejected here. DDL, user statements and `COPY` to a
+//! directory have kinds of their own, and everything else is a query. The module is pure: it uses no clock and no
+//! connection.
 
 mod users;
 

@@ -2,9 +2,9 @@
 //!
 //! `Parse` only parses. A statement is planned when the plan is first needed: for parameter types at `Bind` or
 //! `Describe`, for columns at `Describe`, or for rows. A portal keeps and executes its plan, so the usual `Parse Bind
-//! Describe Execute Sync` sequence creates one DataFusion context. A prepared statement caches its types and plan but
-//! never a read snapshot, so each execution reads a new one. A portal holds its read snapshot and lives until its
-//! transaction ends.
+//! Describe Execute Sync` sequence creates one DataFusion context. A prepared statement caches its types, and a named
+//! one may cache its plan, but never a read snapshot, so each execution reads a new one. A portal holds its read
+//! snapshot and lives until its transaction ends.
 
 use std::sync::{Arc, Mutex, PoisonError};
 

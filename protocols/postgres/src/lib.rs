@@ -5,12 +5,13 @@
 //! streamed to the socket as they are produced, so a result uses only a few batches of memory.
 //!
 //! Invariants:
-//! * No client input stops the server. A malformed frame closes only its connection, and a panic fails only its
-//!   statement.
+//! * No client input stops the server. A malformed frame closes only its connection, and a panic during planning or
+//!   execution fails only its statement.
 //! * Tables are read-only. A write is rejected with a message that names the API to use instead.
 //! * A statement stops when the client cancels it, `statement_timeout` expires, the server shuts down or the client
 //!   disconnects.
-//! * A value is never wrapped or truncated. A value without a Postgres type is sent as text.
+//! * An integer that does not fit its Postgres type is an error, and is never wrapped. A value without a Postgres type
+//!   is sent as text.
 //!
 //! Parsing, planning, settings and the catalog are in [`galoo_sql`]; passwords and certificates are in [`galoo_auth`].
 //!

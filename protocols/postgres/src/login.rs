@@ -1,4 +1,7 @@
-//! Client authentication: trust while no users exist, and SCRAM-SHA-256 passwords once one does.
+//! Client authentication, with SCRAM-SHA-256 passwords once a user exists.
+//!
+//! Until then, clients need no password, but only loopback clients are accepted unless the server runs with
+//! `--insecure`.
 
 use std::net::{IpAddr, SocketAddr};
 

@@ -10,10 +10,12 @@
 //! A rollup matches if it counts the same events and its buckets and groups subdivide those of the query. Quantiles and
 //! approximate player counts are merged from [`sketches`]. First and last values need exactly the rollup's own buckets
 //! and groups. So does `count(distinct player_id)`, which also needs the rollup's counts to be exact. The result
-//! therefore equals that of the raw events (P4, rollup = raw), except that rollups sum floats exactly.
+//! therefore equals that of the raw events (P4, rollup = raw), except that rollups sum floats exactly, and that
+//! `approx_distinct` may give a different estimate.
 //!
-//! A rollup is not used if it would cost more than the scan: it must first fold its unmaterialized events, and a rollup
-//! grouped by player is always read in full.
+//! The rule scans instead where that is likely to be cheaper: if the query looks up specific players, if the read would
+//! first have to aggregate too many unmaterialized events (more than half as many as the scan reads), or if the query
+//! has a time filter and the rollup is grouped by player, because such a rollup is always read in full.
 
 mod plan;
 mod sketches;

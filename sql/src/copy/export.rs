@@ -1,9 +1,10 @@
 //! `COPY (query) TO 'directory'`: exports query results as files, to the node's disk or to an object store.
 //!
-//! Rows with a time column are partitioned by day in Hive layout (`date=2026-05-01/part-0.parquet`). The manifest,
-//! `_copy.json`, records the query, the `AS OF` time at which the game is read, and every completed file. Repeating the
-//! statement resumes an interrupted export at the same `AS OF` time. An export of tables without history (rollups,
-//! system tables) restarts from the beginning instead. A completed export is never overwritten.
+//! Rows are partitioned by the day of the `PARTITION_BY` column, or else of `event_time` if the query has it, in Hive
+//! layout (`date=2026-05-01/part-0.parquet`). The manifest, `_copy.json`, records the query, the `AS OF` time at which
+//! the game is read, and every completed file. Repeating the statement resumes an interrupted export at the same `AS
+//! OF` time. An export of tables without history (rollups, system tables) restarts from the beginning instead. A
+//! completed export is never overwritten.
 
 use std::{
     collections::BTreeMap,

@@ -1,4 +1,4 @@
-//! The plan cache of a prepared statement.
+//! The plan cache of a named prepared statement.
 //!
 //! The cache holds the logical plan with names and types resolved. Like a Postgres custom plan, it is optimized again
 //! for each execution, because the rollup rewrite and the value of `now()` depend on the parameter values and the read

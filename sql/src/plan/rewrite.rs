@@ -1,8 +1,11 @@
 //! Rewrites of catalog queries, in addition to those of `datafusion-pg-catalog`.
 //!
-//! Each rewrite replaces a construct that tools send and DataFusion cannot plan, without changing the result. All
-//! except the `LIKE` rewrite apply only to catalog queries, where the expressions that they replace with null are null
-//! in every Galoo database.
+//! Each rewrite replaces a construct that tools send and DataFusion cannot plan. Some replace a subquery with null,
+//! because the catalog data that it reads does not exist in Galoo. They match on names and text, so they preserve the
+//! result only for the forms that tools send.
+//!
+//! The `LIKE` rewrite applies to every query. The others apply to catalog queries, and as a fallback to some other
+//! queries that cannot be planned as written.
 
 use std::ops::ControlFlow;
 
