@@ -57,7 +57,7 @@ pub async fn run(node: Arc<Node>, mut stopped: watch::Receiver<bool>) {
 async fn rebuild(node: &Arc<Node>, shard: ShardId) {
     let others = node.other_replicas(shard);
     if others.is_empty() {
-        error!(%shard, "corrupt shard has no other replica; restore it from a backup");
+        error!(%shard, "corrupt shard has no other replica and cannot be repaired");
     }
     for from in others {
         let started = Instant::now();
