@@ -17,5 +17,6 @@ mod in_process;
 mod invalid_input;
 mod privacy;
 mod protocols;
+mod query_limit;
 mod reference;
 mod support;
