@@ -80,7 +80,7 @@ BUILD_TEST_PROGRAMS := cargo build $(CARGO_FLAGS) --bins --examples
 unit: prepare-test ## run the tests without the lints; P=galoo-storage selects a crate, T=text filters test names
 	$(if $(filter galoo-jepsen,$(or $(P),galoo-jepsen)),$(BUILD_TEST_PROGRAMS))
 	PROPTEST_RNG_SEED=$${PROPTEST_RNG_SEED:-$(or $(SEED),1)} \
-		$(NEXTEST) run $(if $(P),-p $(P) --locked,$(CARGO_FLAGS)) $(if $(T),'$(T)')
+		$(NEXTEST) run $(if $(P),-p $(P) --locked,$(CARGO_FLAGS)) $(if $(T),--final-status-level slow '$(T)')
 
 # Only the client library has documentation examples.
 doctest: prepare-build
