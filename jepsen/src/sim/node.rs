@@ -182,7 +182,7 @@ pub(crate) struct Process {
     /// Shards with a planned split, each with the child that is being copied.
     pub(crate) splitting: BTreeMap<GroupId, ShardId>,
     /// Whether replica reconciliation must run again even if the metadata does not change.
-    goes_on: bool,
+    is_pending: bool,
     /// Removed replicas as `(shard, generation)` that the meta group has not recorded yet.
     pub(crate) gone: Vec<(u64, u64)>,
     router: Router,
@@ -300,7 +300,7 @@ impl Node {
             current_from: heard,
             tended: ReconcileState::default(),
             splitting: BTreeMap::new(),
-            goes_on: false,
+            is_pending: false,
             gone: Vec::new(),
             router: Router::default(),
             queue: VecDeque::new(),
@@ -332,7 +332,7 @@ impl Node {
         let records = self.disk.log.groups().expect("log read succeeds").into_iter().collect();
         let todo = replicas::todo(&state, NodeId(self.id), &records, self.disk.engine.as_ref(), is_current);
         let todo = todo.expect("engine read succeeds");
-        let goes_on = todo.iter().any(|(_, todo)| matches!(todo, ReplicaAction::Wait | ReplicaAction::Destroy(_)));
+        let is_pending = todo.iter().any(|(_, todo)| matches!(todo, ReplicaAction::Wait | ReplicaAction::Destroy(_)));
         let mut gone = Vec::new();
         for (shard, todo) in todo {
             match todo {
@@ -343,13 +343,13 @@ impl Node {
             }
         }
         if let Some(process) = &mut self.process {
-            (process.router, process.goes_on, process.gone) = (Router::new(&state), goes_on, gone);
+            (process.router, process.is_pending, process.gone) = (Router::new(&state), is_pending, gone);
         }
     }
 
     /// Reconciles again if an action was pending, such as waiting for the child of a split.
     pub(crate) fn reconcile_again(&mut self) {
-        if self.process.as_ref().is_some_and(|process| process.goes_on) {
+        if self.process.as_ref().is_some_and(|process| process.is_pending) {
             self.reconcile();
         }
     }

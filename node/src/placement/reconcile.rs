@@ -69,7 +69,7 @@ impl Node {
         let state = self.meta.borrow().clone();
         let records = self.log.groups()?.into_iter().collect();
         let todo = replicas::todo(&state, self.identity.node(), &records, self.engine.as_ref(), is_current)?;
-        let goes_on = todo.iter().any(|(_, todo)| matches!(todo, ReplicaAction::Wait | ReplicaAction::Destroy(_)));
+        let is_pending = todo.iter().any(|(_, todo)| matches!(todo, ReplicaAction::Wait | ReplicaAction::Destroy(_)));
         let is_new = |todo: &ReplicaAction| {
             matches!(todo, ReplicaAction::Open(_) | ReplicaAction::Create(_) | ReplicaAction::Join)
         };
@@ -93,7 +93,7 @@ impl Node {
                 ReplicaAction::Open(_) | ReplicaAction::Create(_) | ReplicaAction::Join | ReplicaAction::Wait => {}
             }
         }
-        Ok(goes_on)
+        Ok(is_pending)
     }
 
     async fn open_replica(&self, shard: &ShardRecord, todo: ReplicaAction) -> anyhow::Result<()> {

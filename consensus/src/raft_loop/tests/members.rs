@@ -185,13 +185,13 @@ fn members_go_on_without_who_changed_them() {
             scenario.tick();
         }
         scenario.nodes.cut_off = [old, leader as u64 + 1].into();
-        let goes_on = |scenario: &mut Scenario| {
+        let recovers = |scenario: &mut Scenario| {
             scenario.tick();
             let leads =
                 |node: &u64| scenario.nodes.loops[*node as usize - 1].role(GROUP).is_some_and(|role| role.leads);
             wanted.iter().filter(|node| **node != leader as u64 + 1).any(leads)
         };
-        assert!((0..600).any(|_| goes_on(&mut scenario)), "no leader after moment {lost}");
+        assert!((0..600).any(|_| recovers(&mut scenario)), "no leader after moment {lost}");
     }
 }
 
