@@ -92,11 +92,15 @@ test: override T :=
 test: unit doctest check ## the gate: every kind of test with small case counts, then `make check`
 	@echo "make test: all checks passed"
 
+# The rolling upgrade test runs this release. It is built once, before the tests, so that it does not starve them.
+PREVIOUS_RELEASE := d188639
+
 # In CI, a test may skip a missing program only if GALOO_UNAVAILABLE names it.
 test-full: export GALOO_WEED ?= $(GALOO_CACHE)/seaweedfs/bin/weed
 test-full: export GALOO_ICEBERG_JAR ?= $(GALOO_CACHE)/jars/iceberg-spark-runtime.jar
 test-full: prepare-full ## run all tests with large case counts, Spark, an object store and real data; SEED=n replays a run
 	$(BUILD_TEST_PROGRAMS)
+	tools/release/build $(PREVIOUS_RELEASE)
 	export GALOO_SEED=$${GALOO_SEED:-$$((RANDOM * 32768 + RANDOM))}; \
 	trap 'echo "replay with: make test-full SEED=$$GALOO_SEED"' EXIT; \
 	GALOO_TEST_TIER=full PROPTEST_RNG_SEED=$$GALOO_SEED \

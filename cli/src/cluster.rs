@@ -1,4 +1,4 @@
-//! `galoo cluster`: bootstraps a cluster from uninitialized nodes.
+//! `galoo cluster`: bootstraps a cluster, raises its version and confirms its clock.
 
 use clap::Subcommand;
 use serde_json::json;
@@ -13,10 +13,50 @@ pub enum ClusterCommand {
         #[command(flatten)]
         connection: Connection,
     },
+    /// Raise the cluster version after every node has the new binary; older binaries can no longer run afterwards
+    #[command(after_help = "Example: galoo cluster upgrade")]
+    Upgrade {
+        #[command(flatten)]
+        connection: Connection,
+    },
+    /// Confirm that the node's clock is right after a jump or long downtime; data that has expired by it is deleted
+    #[command(after_help = "Example: galoo cluster confirm-clock")]
+    ConfirmClock {
+        #[command(flatten)]
+        connection: Connection,
+    },
 }
 
 pub(super) async fn run(command: ClusterCommand) -> Result<(), Failure> {
-    let ClusterCommand::Init { connection } = command;
+    match command {
+        ClusterCommand::Init { connection } => init(connection).await,
+        ClusterCommand::Upgrade { connection } => upgrade(connection).await,
+        ClusterCommand::ConfirmClock { connection } => confirm_clock(connection).await,
+    }
+}
+
+async fn upgrade(connection: Connection) -> Result<(), Failure> {
+    let upgraded = connection.connect().await?.upgrade_cluster().await?;
+    let (previous, version) = (upgraded.previous_version, upgraded.version);
+    if connection.json {
+        output::line(json!({"previous_version": previous, "cluster_version": version}))
+    } else if previous == version {
+        output::line(format_args!("the cluster is already at version {version}"))
+    } else {
+        output::line(format_args!("raised the cluster version from {previous} to {version}"))
+    }
+}
+
+async fn confirm_clock(connection: Connection) -> Result<(), Failure> {
+    let time_ms = connection.connect().await?.confirm_clock().await?;
+    if connection.json {
+        output::line(json!({"time_ms": time_ms}))
+    } else {
+        output::line(format_args!("confirmed the time {} UTC", output::time_text(time_ms.cast_signed())))
+    }
+}
+
+async fn init(connection: Connection) -> Result<(), Failure> {
     let cluster = connection.connect().await?.init_cluster().await?;
     if connection.json {
         let nodes: Vec<_> = cluster.nodes.iter().map(|node| json!({"id": node.id, "addr": node.addr})).collect();

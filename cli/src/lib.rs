@@ -39,7 +39,7 @@ use tonic::Code;
 /// The commands that are clients of a cluster.
 #[derive(Subcommand)]
 pub enum Command {
-    /// Initialize a cluster
+    /// Initialize or upgrade a cluster, or confirm its clock
     #[command(subcommand, after_help = "Example: galoo cluster init --addr 127.0.0.1:7400")]
     Cluster(cluster::ClusterCommand),
     /// Create, alter, list and drop games

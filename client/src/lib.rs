@@ -379,6 +379,21 @@ impl Client {
             .await
     }
 
+    /// Raises the cluster version to the newest one that the connected node supports. This is idempotent.
+    ///
+    /// Afterwards, older binaries cannot run in the cluster. Fails unless every node is reachable and upgraded.
+    pub async fn upgrade_cluster(&self) -> Result<admin::UpgradeClusterResponse> {
+        let request = admin::UpgradeClusterRequest {};
+        self.admin(&request, |mut admin, request| async move { admin.upgrade_cluster(request).await }).await
+    }
+
+    /// Confirms that the connected node's clock is right after a jump or a long downtime. Returns the time in Unix
+    /// milliseconds.
+    pub async fn confirm_clock(&self) -> Result<u64> {
+        let request = admin::ConfirmClockRequest {};
+        Ok(self.admin(&request, |mut admin, request| async move { admin.confirm_clock(request).await }).await?.time_ms)
+    }
+
     /// Appends a batch of events.
     ///
     /// If `request.producer` is set, retries are deduplicated. Otherwise the batch is retried only if no part of it can

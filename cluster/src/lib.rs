@@ -4,15 +4,18 @@
 //! state, [`router`] finds the shard of a player, [`replicas`] derives the actions that a node must take on its own
 //! replicas, and [`balance`] decides which replicas should move. These are pure functions of their inputs. [`machine`]
 //! stores the states of the meta group and the shards in an engine, as a [`galoo_consensus::StateMachine`].
+//! [`clock`] decides which time a node uses, and [`snapshot_read`] when a read of several groups is consistent.
 //!
 //! The crate has no clock, threads or network, and the caller supplies the engine, so the simulator runs the same code
 //! as the server.
 
 pub mod balance;
+pub mod clock;
 pub mod machine;
 pub mod meta;
 pub mod replicas;
 pub mod router;
+pub mod snapshot_read;
 
 use galoo_proto::ShardId;
 

@@ -8,17 +8,18 @@ mod merges;
 mod rollups;
 mod splits;
 mod users;
+mod version;
 mod views;
 
 use std::collections::BTreeMap;
 
 use galoo_proto::{
-    GameId, NodeId, RollupId, ShardId, TokenRange,
+    ClusterVersion, GameId, NodeId, RollupId, ShardId, TokenRange,
     limits::{DECLARED_PROPERTIES_MAX, FAMILIES_MAX, GAMES_MAX, SHARDS_MAX},
     meta::{
         AlterGame, CreateGame, DeclareProperty, DefineFamily, DropFamily, FamilyRecord, GameRecord, MetaCommand,
         MetaOutcome, NextIds, NodeRecord, NodeState, PropertiesRecord, Rejection, RollupRecord, ShardRecord,
-        UserRecord, ViewDefinition, ViewRecord, meta_command::Body, meta_outcome, rejection::Reason,
+        UserRecord, VersionRecord, ViewDefinition, ViewRecord, meta_command::Body, meta_outcome, rejection::Reason,
     },
     value::{FamilyDefinition, PropertyDeclarations, ValueKind},
 };
@@ -33,7 +34,7 @@ pub use self::{
 use crate::FIRST_SHARD;
 
 /// The newest [`MetaCommand`] format that this binary supports.
-pub const FORMAT_VERSION: u32 = 7;
+pub const FORMAT_VERSION: u32 = ClusterVersion::NEWEST.meta_format();
 
 /// The cluster metadata that the meta group replicates.
 #[derive(Clone, Debug, Default, PartialEq)]
@@ -51,6 +52,7 @@ pub struct MetaState {
     /// Users, by name.
     users: BTreeMap<String, UserRecord>,
     next: NextIds,
+    cluster_version: ClusterVersion,
     /// The number of commands that changed the state since it was loaded. Caches compare it to detect changes.
     version: u64,
 }
@@ -75,6 +77,9 @@ pub enum MetaDecodeError {
         /// The command's format version.
         found: u32,
     },
+    /// The cluster version is newer than this binary supports.
+    #[error("the cluster is at version {0}, but this binary supports up to {newest}; upgrade Galoo", newest = ClusterVersion::NEWEST)]
+    NewerCluster(ClusterVersion),
 }
 
 const GAME: &[u8] = b"game/";
@@ -86,6 +91,7 @@ const PROPERTIES: &[u8] = b"properties/";
 const VIEW: &[u8] = b"view/";
 const USER: &[u8] = b"user/";
 const NEXT: &[u8] = b"next";
+const VERSION: &[u8] = b"version";
 
 fn key(prefix: &[u8], id: &[u8]) -> Vec<u8> {
     [prefix, id].concat()
@@ -128,6 +134,9 @@ impl MetaState {
                 state.users.insert(user.name.clone(), user);
             } else if key == NEXT {
                 state.next = decode("next ids", value)?;
+            } else if key == VERSION {
+                let record: VersionRecord = decode("cluster version", value)?;
+                state.cluster_version = version::supported(record.version)?;
             }
         }
         Ok(state)
@@ -255,6 +264,7 @@ impl MetaState {
             Some(Body::DecideMerge(decide)) => self.decide_merge(&decide),
             Some(Body::CancelMerge(cancel)) => self.cancel_merge(&cancel),
             Some(Body::SettleMerge(settle)) => self.settle_merge(&settle),
+            Some(Body::RaiseVersion(raise)) => self.raise_version(version::supported(raise.version)?, &raise.nodes),
         };
         self.version += u64::from(!changes.is_empty());
         Ok((outcome, changes))

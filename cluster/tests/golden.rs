@@ -103,7 +103,12 @@ fn commands() -> Vec<Vec<u8>> {
         Body::DropGame(DropGame { name: "gone".into() }),
         Body::UpdateNode(UpdateNode { node: Some(moved) }),
         Body::UpdateNode(UpdateNode { node: Some(node(9)) }),
-        Body::AdmitNode(AdmitNode { grpc_addr: "10.0.0.4:7400".into(), zone: "zone0".into(), instance: 7 }),
+        Body::AdmitNode(AdmitNode {
+            grpc_addr: "10.0.0.4:7400".into(),
+            zone: "zone0".into(),
+            instance: 7,
+            version_max: 2,
+        }),
         Body::SetNodeState(SetNodeState { node: 1, state: NodeState::NodeDraining.into() }),
         Body::SetReplicas(SetReplicas { shard: 2, nodes: vec![2, 4], generation: 0 }),
         Body::SetReplicas(SetReplicas { shard: 3, nodes: vec![2, 4], generation: 0 }),
@@ -127,6 +132,8 @@ fn commands() -> Vec<Vec<u8>> {
         user("bob", Some(false)),
         user("bob", Some(false)),
         Body::DropUser(DropUser { name: "bob".into() }),
+        Body::RaiseVersion(galoo_proto::meta::RaiseVersion { version: 2, nodes: vec![1] }),
+        Body::RaiseVersion(galoo_proto::meta::RaiseVersion { version: 2, nodes: (1..=4).collect() }),
     ];
     let commands = (1u64..).zip(bodies.map(Some).into_iter().chain([None]));
     commands.map(|(at, body)| MetaCommand { version: FORMAT_VERSION, hlc: at << 16, body }.encode_to_vec()).collect()
@@ -179,7 +186,7 @@ fn every_record_and_command_is_as_it_was() {
         rows.push(format!("{} {}", hex(key), hex(value)));
     }
     drop(stored);
-    assert_eq!(kinds.len(), 10, "how far the log is applied, and nine kinds of records: {kinds:?}");
+    assert_eq!(kinds.len(), 11, "the applied index and ten kinds of records: {kinds:?}");
     let answered = |(command, outcome): (&Vec<u8>, &MetaOutcome)| {
         let outcome = outcome.encode_to_vec();
         format!("{} {}", hex(command), hex(&outcome))

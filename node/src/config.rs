@@ -2,6 +2,7 @@
 
 use std::{net::SocketAddr, path::PathBuf, time::Duration};
 
+use galoo_cluster::clock::ClockLimits;
 use galoo_storage::{compaction::Policy, engine::rocks};
 
 pub use crate::background::throttle::BYTES_PER_SECOND_MIN;
@@ -34,6 +35,8 @@ pub struct Config {
     pub split_writes: u64,
     /// A shard created by a split joins its neighbour's Raft group after both have been small and idle for this long.
     pub merge_after: Duration,
+    /// The limits beyond which the wall clock is not trusted.
+    pub clock: ClockLimits,
     /// Number of apply threads.
     pub apply_threads: usize,
     /// Memory limits per component.
@@ -72,6 +75,7 @@ impl Config {
             split_bytes: 16 << 30,
             split_writes: 100_000,
             merge_after: Duration::from_hours(1),
+            clock: ClockLimits::default(),
             apply_threads: 2,
             memory: Memory::default(),
             read_age_max: Duration::from_hours(1),

@@ -5,6 +5,7 @@
 //! | [`lifecycle`] | the data directory; bootstrapping, joining and rejoining a cluster |
 //! | [`service`] | the operations that protocols call |
 //! | `catalog` | games, families, properties, rollups, views and users |
+//! | `clock` | cluster time, timestamps and the probes that check the wall clock |
 //! | `placement` | replica membership, splits, merges and the balancer |
 //! | `replication` | the Raft thread and the apply threads |
 //! | [`transport`] | connections to and from other nodes |
@@ -16,6 +17,7 @@
 
 mod background;
 mod catalog;
+mod clock;
 pub mod config;
 mod error;
 pub mod lifecycle;

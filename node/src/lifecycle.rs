@@ -12,6 +12,7 @@ mod bootstrap;
 pub mod data_dir;
 mod join;
 pub mod rejoin;
+mod upgrade;
 
 use std::{
     sync::{Arc, OnceLock},
@@ -23,7 +24,7 @@ use galoo_cluster::{
     meta::MetaState,
 };
 use galoo_proto::{
-    NodeId,
+    ClusterVersion, NodeId,
     meta::NodeRecord,
     peer::{Caller, IdentifyResponse},
 };
@@ -80,8 +81,8 @@ impl NodeHandle {
             stopping,
         };
         if node_handle.identity().is_none() && node_handle.config.join.is_empty() {
-            node_handle.write_first_records(&[node_handle.config.grpc.to_string()])?;
-            node_handle.write_identity(Identity::alone(new_cluster_id()))?;
+            node_handle.write_first_records(&[node_handle.config.grpc.to_string()], ClusterVersion::NEWEST)?;
+            node_handle.write_identity(Identity::alone(new_cluster_id()).at_version(ClusterVersion::NEWEST))?;
         }
         Ok(node_handle)
     }
@@ -203,30 +204,39 @@ impl NodeHandle {
 
     /// Returns the response to an `Identify` request.
     pub fn who(&self) -> IdentifyResponse {
-        let instance = self.instance;
+        let (instance, version_max) = (self.instance, ClusterVersion::NEWEST.number());
         match self.identity() {
             Some(identity) => IdentifyResponse {
                 instance,
+                version_max,
+                version: identity.version().number(),
                 node_id: identity.node().0,
                 begun: identity.has_begun(),
                 cluster_id: identity.cluster_id,
                 addrs: identity.addrs,
             },
-            None => IdentifyResponse { instance, addrs: self.config.join.clone(), ..Default::default() },
+            None => IdentifyResponse { instance, version_max, addrs: self.config.join.clone(), ..Default::default() },
         }
     }
 
     /// Durably writes the meta group's first records.
     ///
-    /// They depend only on the addresses, so they are identical on every node. Each node reports its zone at startup.
-    fn write_first_records(&self, addrs: &[String]) -> Result<(), JoinFailure> {
+    /// They depend only on the addresses and the version, so they are identical on every node. Each node reports its
+    /// zone at startup.
+    fn write_first_records(&self, addrs: &[String], version: ClusterVersion) -> Result<(), JoinFailure> {
         let record = |(id, addr): (u64, &String)| NodeRecord { id, grpc_addr: addr.clone(), ..Default::default() };
-        self.write_records((1..).zip(addrs).map(record))
+        self.write_records((1..).zip(addrs).map(record), version)
     }
 
     /// Durably writes the initial list of nodes, which is used until the meta group replicates its state.
-    fn write_records(&self, nodes: impl IntoIterator<Item = NodeRecord>) -> Result<(), JoinFailure> {
-        Ok(MetaMachine::form(self.engine.as_ref(), MetaState::formed(nodes))?)
+    fn write_records(
+        &self,
+        nodes: impl IntoIterator<Item = NodeRecord>,
+        version: ClusterVersion,
+    ) -> Result<(), JoinFailure> {
+        let mut records = MetaState::formed(nodes);
+        records.extend(MetaState::version_record(version));
+        Ok(MetaMachine::form(self.engine.as_ref(), records)?)
     }
 
     /// Durably writes the node's identity.

@@ -8,7 +8,7 @@ use std::{
     collections::{HashMap, HashSet},
     sync::{
         Arc, Mutex,
-        atomic::{AtomicU64, Ordering},
+        atomic::{AtomicU32, AtomicU64, Ordering},
     },
     time::{Duration, Instant, SystemTime, UNIX_EPOCH},
 };
@@ -25,7 +25,7 @@ use galoo_consensus::{
     members::Members,
     raft_loop::Timing,
 };
-use galoo_proto::{Hlc, Keyspace, NodeId, RollupId, ShardId, TokenRange, limits::GROUP_SHARDS_MAX};
+use galoo_proto::{Keyspace, NodeId, RollupId, ShardId, TokenRange, limits::GROUP_SHARDS_MAX};
 use galoo_storage::{
     chunk::index::ChunkIndexes,
     engine::Engine,
@@ -42,6 +42,7 @@ use crate::{
     background::{
         manual_compaction::ManualCompactions, query_limit::QueryLimit, scheduler::ShardScheduler, throttle::Throttle,
     },
+    clock::NodeClock,
     config::{Config, Memory},
     lifecycle::{NodeHandle, data_dir::Identity},
     placement::location,
@@ -53,7 +54,7 @@ use crate::{
         disk::{Disk, DiskFull},
         memory::Memtables,
     },
-    service::{admission::Admission, status},
+    service::{admission::Admission, snapshot_reads::PauseTurns, status, write_pause::Pauses},
     transport::Transport,
 };
 
@@ -97,7 +98,13 @@ pub struct Node {
     pub(crate) rollup_cache: Arc<RollupCache>,
     /// The last known leaders of groups that have no replica on this node.
     pub(crate) leaders: Mutex<HashMap<GroupId, NodeId>>,
-    pub(crate) clock: Mutex<Hlc>,
+    pub(crate) clock: NodeClock,
+    /// The cluster version in the data directory.
+    pub(crate) recorded_version: AtomicU32,
+    /// The groups whose writes this node defers for snapshot reads.
+    pub(crate) pauses: Pauses,
+    /// Spaces out the write pauses that this node requests.
+    pub(crate) pause_turns: PauseTurns,
     /// Admission control for uncommitted commands.
     pub(crate) admission: Admission,
     /// The permit for a full scan, which verifies a rollup or counts properties. Only one runs at a time.
@@ -115,6 +122,8 @@ pub struct Node {
 }
 
 /// Returns the wall-clock time in Unix milliseconds, or 0 if the clock is before 1970.
+///
+/// The clock may be wrong. Anything that is stored or that expires data must use [`Node::cluster_time_ms`].
 pub fn unix_ms() -> u64 {
     SystemTime::now().duration_since(UNIX_EPOCH).map_or(0, |since| u64::try_from(since.as_millis()).unwrap_or(u64::MAX))
 }
@@ -171,6 +180,8 @@ impl Node {
         let store = Arc::new(store);
         let options = Options { apply_threads: config.apply_threads, log_bytes: config.log_bytes };
         let driver = Driver::start(me.0, log.clone(), timing, options, transport.clone(), store.clone())?;
+        // The node leads only after its clock has been checked.
+        driver.set_may_lead(false);
         // A node admitted after bootstrap has records of the other nodes only, and joins the meta group without voters.
         let is_first = meta.borrow().node(me).is_some();
         let voters = meta.borrow().nodes().map(|node| node.id).filter(|_| is_first).collect();
@@ -179,6 +190,8 @@ impl Node {
         let indexes = Arc::new(ChunkIndexes::new(config.memory.chunk_indexes));
         let rollup_cache = Arc::new(RollupCache::new(Limits::of(config.memory.rollups)));
         let remote_cache = RemoteCache::new(&node_handle.dir().join("borrowed"), config.memory.remote_rows)?;
+        let clock = NodeClock::open(&config.data_dir, config.clock);
+        let recorded_version = AtomicU32::new(identity.version().number());
         let node = Arc::new(Self {
             identity,
             config,
@@ -200,7 +213,10 @@ impl Node {
             served: ServedSnapshots::default(),
             rollup_cache,
             leaders: Mutex::default(),
-            clock: Mutex::default(),
+            clock,
+            recorded_version,
+            pauses: Pauses::default(),
+            pause_turns: PauseTurns::default(),
             admission: Admission::new(WAITING_BYTES_MAX),
             surveying: Arc::new(Semaphore::new(1)),
             verified: Mutex::default(),
@@ -211,6 +227,8 @@ impl Node {
             engine_corruption: watch::Sender::new(None),
         });
         tokio::spawn(node.clone().follow_moves(to_move));
+        tokio::spawn(node.clone().watch_clock());
+        tokio::spawn(node.clone().record_versions());
         node.reconcile(false).await?;
         node_handle.enter(node.clone());
         // Catch up with the meta group, so that all games are available when the node reports ready. Without a quorum
@@ -222,6 +240,8 @@ impl Node {
             }
             Err(_) => warn!("no meta group quorum within {START_WAIT:?}; serving the available shards"),
         }
+        // Check the clock against the peers that have connected, before the first client can read by it.
+        node.check_clock().await;
         tokio::spawn(node.clone().follow_meta());
         tokio::spawn(node.clone().reconcile_members());
         tokio::spawn(node.clone().reconcile_splits());

@@ -21,9 +21,9 @@ use std::{
 use bytes::Bytes;
 use galoo_consensus::GroupId;
 use galoo_proto::{
-    Keyspace, NodeId, RollupId, SegmentId, ShardId,
+    Hlc, Keyspace, NodeId, RollupId, SegmentId, ShardId,
     peer::{
-        FoldEventsRequest, FoldEventsResponse, FoundRow, GetRowsRequest, GetRowsResponse, OpenCutResponse,
+        FoldEventsRequest, FoldEventsResponse, FoundRow, GetRowsRequest, GetRowsResponse, GroupIndex, OpenCutResponse,
         ReadSegmentRequest, Row, ScanRowsRequest, ScanRowsResponse,
     },
 };
@@ -39,7 +39,10 @@ use tracing::debug;
 
 pub use self::remote::RemoteCache;
 use super::{Node, NodeError};
-use crate::replication::DriverError;
+use crate::{replication::DriverError, service::reads::ShardViews};
+
+/// The reason why a read fails if this node has no connection to any replica of a shard.
+pub(crate) const UNREACHABLE: DriverError = DriverError::NotReady("none of its replicas can be reached");
 
 /// Maximum read snapshots held for other nodes. Beyond it, a request is rejected and the reader tries another node.
 const SERVED_SNAPSHOTS_MAX: usize = 1_024;
@@ -53,7 +56,14 @@ pub struct ServedSnapshots {
     /// The node epoch: a random number that distinguishes this process from earlier ones.
     life: u64,
     /// The snapshots by id.
-    cuts: Mutex<HashMap<u64, Arc<dyn Reader>>>,
+    cuts: Mutex<HashMap<u64, ServedSnapshot>>,
+}
+
+#[derive(Clone)]
+struct ServedSnapshot {
+    reader: Arc<dyn Reader>,
+    /// The time at which it was opened, which decides for all its reads which cells have expired.
+    now: Hlc,
 }
 
 impl Default for ServedSnapshots {
@@ -63,15 +73,15 @@ impl Default for ServedSnapshots {
 }
 
 impl ServedSnapshots {
-    fn lock(&self) -> MutexGuard<'_, HashMap<u64, Arc<dyn Reader>>> {
+    fn lock(&self) -> MutexGuard<'_, HashMap<u64, ServedSnapshot>> {
         self.cuts.lock().expect("served snapshots lock poisoned")
     }
 
     /// Registers a snapshot and returns its id, or `None` if the limit is reached.
-    fn keep(&self, snapshot: Arc<dyn Reader>) -> Option<u64> {
+    fn keep(&self, snapshot: ServedSnapshot) -> Option<u64> {
         let mut served = self.lock();
         // Drop expired snapshots. A slow reader gets an error, and a reader that failed never closes its snapshot.
-        served.retain(|_, snapshot| snapshot.pin().is_ok());
+        served.retain(|_, snapshot| snapshot.reader.pin().is_ok());
         if served.len() >= SERVED_SNAPSHOTS_MAX {
             return None;
         }
@@ -81,7 +91,7 @@ impl ServedSnapshots {
         Some(cut)
     }
 
-    fn get(&self, cut: u64) -> Result<Arc<dyn Reader>, Status> {
+    fn get(&self, cut: u64) -> Result<ServedSnapshot, Status> {
         self.lock().get(&cut).cloned().ok_or_else(|| Status::not_found("the read snapshot is no longer available"))
     }
 
@@ -109,7 +119,7 @@ impl Node {
 
     /// Takes a linearizable read snapshot of local shards for another node.
     pub async fn serve_snapshot(&self, shards: &[ShardId]) -> Result<OpenCutResponse, NodeError> {
-        let (snapshot, views) = self.local_views(shards).await?;
+        let (snapshot, ShardViews { views, positions }) = self.local_views(shards, &BTreeMap::new()).await?;
         let keyspaces: Vec<_> = views.iter().map(View::keyspace).collect();
         let (mut meta, mut bytes) = (Vec::new(), 0);
         for range in keyspaces.iter().map(|keyspace| keyspace_range(*keyspace)) {
@@ -127,9 +137,10 @@ impl Node {
                 "too many read snapshots are open for other nodes; the limit is {SERVED_SNAPSHOTS_MAX}"
             ))
         };
-        let cut = self.served.keep(snapshot).ok_or_else(full)?;
+        let cut = self.served.keep(ServedSnapshot { reader: snapshot, now: self.now() }).ok_or_else(full)?;
         let keyspaces = keyspaces.iter().map(|keyspace| keyspace.0).collect();
-        Ok(OpenCutResponse { cut, keyspaces, meta, life: self.served.life })
+        let positions = positions.into_iter().map(|(group, index)| GroupIndex { group: group.0, index }).collect();
+        Ok(OpenCutResponse { cut, keyspaces, meta, life: self.served.life, positions })
     }
 
     /// Returns views of the shards at `keyspaces` in a served snapshot.
@@ -139,8 +150,8 @@ impl Node {
 
     fn served_view(&self, cut: u64, keyspace: Keyspace) -> Result<View, Error> {
         let gone = || Error::Remote("the read snapshot is no longer available".to_owned());
-        let snapshot = self.served.get(cut).map_err(|_| gone())?;
-        Ok(self.as_now(View::open(snapshot, keyspace, self.files.clone())?.ok_or_else(gone)?))
+        let ServedSnapshot { reader, now } = self.served.get(cut).map_err(|_| gone())?;
+        Ok(self.as_now(View::open(reader, keyspace, self.files.clone())?.ok_or_else(gone)?).at(now))
     }
 
     /// Folds a range of events of a served snapshot into rollup cells.
@@ -153,14 +164,15 @@ impl Node {
 
     /// Looks up rows by key in a served snapshot.
     pub fn served_rows(&self, request: &GetRowsRequest) -> Result<GetRowsResponse, Status> {
-        let found = self.served.get(request.cut)?.get_many(family(request.family)?, &request.keys).map_err(failed)?;
+        let found =
+            self.served.get(request.cut)?.reader.get_many(family(request.family)?, &request.keys).map_err(failed)?;
         Ok(GetRowsResponse { rows: found.into_iter().map(|value| FoundRow { value }).collect() })
     }
 
     /// Returns the next page of a key range in a served snapshot.
     pub fn scan_served(&self, request: &ScanRowsRequest) -> Result<ScanRowsResponse, Status> {
         let direction = if request.backward { Direction::Backward } else { Direction::Forward };
-        let (snapshot, family) = (self.served.get(request.cut)?, family(request.family)?);
+        let (snapshot, family) = (self.served.get(request.cut)?.reader, family(request.family)?);
         let rows = snapshot.rows(family, &request.start..&request.end, direction);
         let (mut rows, mut sent, mut bytes) = (rows.map_err(failed)?, Vec::new(), 0);
         while let Some((key, value)) = rows.next().map_err(failed)? {
@@ -178,7 +190,7 @@ impl Node {
         let ReadSegmentRequest { keyspace, segment, offset, length } = *request;
         let (keyspace, segment, length) = (Keyspace(keyspace), SegmentId(segment), length as usize);
         // Try the current state first, because most requested segments are still live.
-        let cuts = || self.served.lock().values().cloned().collect::<Vec<_>>();
+        let cuts = || self.served.lock().values().map(|served| served.reader.clone()).collect::<Vec<_>>();
         for snapshot in iter::once(self.engine.snapshot()).chain(iter::once_with(cuts).flatten()) {
             match self.files.lend(snapshot.as_ref(), keyspace, segment, offset, length) {
                 Ok(None) | Err(Error::SnapshotTooOld { .. }) => {}
@@ -198,9 +210,9 @@ impl Node {
     }
 
     /// Returns linearizable views of remote shards, choosing nodes greedily so that few are involved.
-    pub(crate) async fn remote_views(&self, shards: &[ShardId]) -> Result<Vec<View>, NodeError> {
+    pub(crate) async fn remote_views(&self, shards: &[ShardId]) -> Result<ShardViews, NodeError> {
         let mut left: Vec<_> = shards.iter().map(|shard| (*shard, self.voters(GroupId(shard.0)))).collect();
-        let (mut views, mut failed) = (Vec::new(), HashSet::new());
+        let (mut views, mut failed) = (ShardViews::default(), HashSet::new());
         while let Some((shard, _)) = left.first() {
             let mut held: BTreeMap<NodeId, Vec<ShardId>> = BTreeMap::new();
             for (shard, voters) in &left {
@@ -210,17 +222,22 @@ impl Node {
             let reached = held.into_iter().filter_map(|(node, held)| Some((self.transport.peer(node)?, held)));
             let most = reached.filter(|(peer, _)| peer.is_connected()).max_by_key(|(_, held)| held.len());
             let Some((peer, held)) = most else {
-                let reason = DriverError::NotReady("none of its replicas can be reached");
+                let reason = if failed.is_empty() {
+                    UNREACHABLE
+                } else {
+                    DriverError::NotReady("none of its replicas can serve it")
+                };
                 return Err(NodeError::Unavailable { shard: *shard, reason });
             };
             match peer.open_cut(&held).await {
                 Ok(opened) if opened.keyspaces.len() == held.len() => {
                     let (node, name, there) = (peer.id(), opened.cut, opened.keyspaces.clone());
+                    views.positions.extend(opened.positions.iter().map(|at| (GroupId(at.group), at.index)));
                     let (cut, keyspaces) = self.remote_cache.open(&peer, opened, || Keyspace(self.next_place()));
                     for (shard, (keyspace, there)) in held.into_iter().zip(keyspaces.into_iter().zip(there)) {
                         let view = self.open_view(shard, keyspace, cut.clone(), self.remote_cache.files())?;
                         let elsewhere = RemoteLocation { node, cut: name, keyspace: Keyspace(there) };
-                        views.push(view.of(elsewhere).folded_by(cut.clone()));
+                        views.views.push(view.of(elsewhere).folded_by(cut.clone()));
                     }
                     left.retain(|(_, voters)| !voters.contains(&peer.id()));
                 }

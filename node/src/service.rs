@@ -5,19 +5,24 @@
 
 pub(crate) mod admission;
 pub(crate) mod append;
+mod closed_timestamps;
 pub(crate) mod erasures;
 pub(crate) mod forward;
 pub(crate) mod full_scan;
+mod get_many;
 pub(crate) mod reads;
 pub(crate) mod reroute;
 pub(crate) mod rollup_columns;
 pub(crate) mod routing;
 pub(crate) mod scan;
+pub(crate) mod snapshot_reads;
 pub(crate) mod status;
 pub(crate) mod watch;
+pub(crate) mod write_pause;
 
 pub use self::{
     append::PartResult,
+    closed_timestamps::end_of_millisecond,
     routing::{RequestContext, Service},
     scan::Pages,
     watch::Watcher,

@@ -12,10 +12,12 @@ pub mod limits;
 pub mod shard_map;
 pub mod tables;
 pub mod validate;
+pub mod version;
 
 pub use hlc::Hlc;
 pub use ids::{ChunkId, GameId, Keyspace, NodeId, RollupId, SegmentId, Seq, ShardId, Token};
 pub use shard_map::TokenRange;
+pub use version::ClusterVersion;
 
 /// The code that prost and tonic generate from the `.proto` files, in modules that match the package names.
 #[allow(missing_docs, clippy::all, clippy::unwrap_used, reason = "generated; the .proto files hold the docs")]

@@ -13,6 +13,7 @@ use std::{
 
 use axum::http::HeaderValue;
 use galoo_auth::{Tls, TlsError};
+use galoo_cluster::clock::ClockLimits;
 use galoo_sql::{PgLimits, QueryConfig};
 use galoo_storage::compaction::Policy;
 use serde::Deserialize;
@@ -74,6 +75,8 @@ struct ClusterFile {
     split_bytes: Option<u64>,
     split_writes: Option<u64>,
     merge_after_ms: Option<u64>,
+    clock_offset_max_ms: Option<u64>,
+    clock_jump_max_ms: Option<u64>,
 }
 
 #[derive(Clone, Debug, Default, Deserialize)]
@@ -404,6 +407,22 @@ fn node(file: &File, given: &Overrides, default: galoo_node::Config) -> Result<g
         split_bytes: within("cluster.split_bytes", cluster.split_bytes, default.split_bytes, 1_024, VALUE_MAX)?,
         split_writes: within("cluster.split_writes", cluster.split_writes, default.split_writes, 1, VALUE_MAX)?,
         merge_after: millis("cluster.merge_after_ms", cluster.merge_after_ms, default.merge_after, 1_000)?,
+        clock: ClockLimits {
+            offset_max_ms: within(
+                "cluster.clock_offset_max_ms",
+                cluster.clock_offset_max_ms,
+                default.clock.offset_max_ms,
+                250,
+                600_000,
+            )?,
+            jump_max_ms: within(
+                "cluster.clock_jump_max_ms",
+                cluster.clock_jump_max_ms,
+                default.clock.jump_max_ms,
+                600_000,
+                VALUE_MAX,
+            )?,
+        },
         apply_threads: usize::try_from(apply_threads).unwrap_or(usize::MAX),
         memory: memory::divide(file.memory_bytes, storage, query)?,
         read_age_max: millis("storage.read_age_ms_max", storage.read_age_ms_max, default.read_age_max, 1_000)?,

@@ -23,11 +23,25 @@ use galoo_auth::Login;
 use object_store::{ObjectStore, path::Path};
 
 pub use self::{cluster::NodeCluster, lake::publish, node::NodeSql};
-use crate::{SqlError, statement::UserChange};
+use crate::{SqlError, statement::UserChange, transaction::TransactionSnapshot};
+
+/// The guarantee that a statement needs from the views of a game's shards.
+#[derive(Debug, Clone, Default)]
+pub enum SnapshotScope {
+    /// The statement reads no rows or those of one shard, so the views may show different instants.
+    #[default]
+    Shard,
+    /// The views show one instant.
+    Statement,
+    /// The views are those of the statement's transaction.
+    Transaction(TransactionSnapshot),
+}
 
 /// The options with which a statement reads a game.
-#[derive(Debug, Clone, Copy, Default)]
+#[derive(Debug, Clone, Default)]
 pub struct SessionRequest {
+    /// The snapshot to read if there is no `AS OF` time.
+    pub scope: SnapshotScope,
     /// The `AS OF` time in Unix milliseconds, or `None` to read the current state.
     pub as_of_ms: Option<i64>,
     /// Whether the statement reads a table or table function other than the system tables.
@@ -39,6 +53,16 @@ pub struct SessionRequest {
 pub trait SqlBackend: Send + Sync + 'static {
     /// Returns the names of the games, which are the databases.
     fn games(&self) -> Vec<String>;
+
+    /// Returns the current time in Unix milliseconds, which relative `AS OF` times refer to.
+    fn now_ms(&self) -> i64 {
+        chrono::Utc::now().timestamp_millis()
+    }
+
+    /// Returns a time in Unix milliseconds at which `AS OF` reads show one snapshot of the game's current state.
+    async fn snapshot_time_ms(&self, _game: &str) -> Result<i64, SqlError> {
+        Ok(self.now_ms())
+    }
 
     /// Returns how to authenticate a client that connects as the given user.
     fn login(&self, _user: &str) -> Login {

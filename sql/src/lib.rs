@@ -11,6 +11,7 @@
 //! |---|---|
 //! | [`statement`] | splitting text into statements and classifying them; user management statements |
 //! | [`session`] | settings and transaction state of one connection |
+//! | [`transaction`] | isolation levels and the snapshot of a transaction |
 //! | [`plan`] | parsing, rewriting, planning and execution; plan caching and coalescing of identical queries |
 //! | [`copy`] | `COPY` options and exports to files |
 //! | [`activity`] | the registry of connections, running statements and slow statements |
@@ -38,10 +39,11 @@ mod queries;
 pub mod session;
 mod shared;
 pub mod statement;
+pub mod transaction;
 
 pub use crate::{
     activity::Activity,
-    backend::{NodeCluster, NodeSql, SessionRequest, SqlBackend, publish, warmer},
+    backend::{NodeCluster, NodeSql, SessionRequest, SnapshotScope, SqlBackend, publish, warmer},
     catalog::EMPTY_DATABASES,
     columns::Columns,
     config::{PgLimits, QueryConfig},

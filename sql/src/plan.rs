@@ -14,6 +14,7 @@ pub(crate) mod coalesce;
 mod cooperative;
 mod names;
 mod rewrite;
+mod single_player;
 
 use std::{
     ops::ControlFlow,
@@ -61,7 +62,7 @@ use self::{
     coalesce::{CoalesceOutcome, QueryKey, SharedResult},
 };
 use crate::{
-    SessionRequest, Shared, SqlError,
+    SessionRequest, Shared, SnapshotScope, SqlError,
     catalog::{self, PUBLIC, information_schema::INFORMATION_SCHEMA},
     copy::Copy,
     error::read_only,
@@ -144,7 +145,7 @@ pub fn parse(piece: &RawStatement) -> Result<Parsed, SqlError> {
     }
     let text = piece.text.clone();
     let as_of = piece.as_of.clone();
-    as_of.as_deref().map(time_of).transpose()?;
+    as_of.as_deref().map(|text| time_of(text, 0)).transpose()?;
     let written = one(Parser::parse_sql(&PostgreSqlDialect {}, &text).map_err(SqlError::from));
     if !catalog::is_named_in(&piece.tokens) {
         let mut written = written?;
@@ -195,9 +196,9 @@ pub fn plain_form(mut query: Box<Query>) -> Box<Query> {
     query
 }
 
-/// Parses an `AS OF` value into Unix milliseconds. It is either a timestamp, in UTC by default, or an offset from now,
-/// such as `-5 minutes`.
-pub(crate) fn time_of(text: &str) -> Result<i64, SqlError> {
+/// Parses an `AS OF` value into Unix milliseconds. It is either a timestamp, in UTC by default, or an offset from
+/// `now_ms`, such as `-5 minutes`.
+pub(crate) fn time_of(text: &str, now_ms: i64) -> Result<i64, SqlError> {
     let invalid = || {
         SqlError::new(
             "22007",
@@ -209,7 +210,7 @@ pub(crate) fn time_of(text: &str) -> Result<i64, SqlError> {
     };
     let ago = parse_interval_month_day_nano(ago).ok().filter(|ago| ago.months == 0).ok_or_else(invalid)?;
     let ago_ms = i64::from(ago.days) * 86_400_000 + ago.nanoseconds / 1_000_000;
-    Ok(chrono::Utc::now().timestamp_millis() - ago_ms)
+    Ok(now_ms - ago_ms)
 }
 
 fn for_catalog(text: &str) -> Result<(Statement, OutputNames, &'static str), SqlError> {
@@ -336,8 +337,10 @@ fn check_body(body: &SetExpr) -> Result<(), SqlError> {
     }
 }
 
-/// Plans a query over a new read snapshot. If `runs` is set, the query may instead be coalesced with identical
-/// concurrent queries and share their result.
+/// Plans a query over a new read snapshot or that of its transaction.
+///
+/// `runs` must be set if the plan will be executed. The query may then instead be coalesced with identical concurrent
+/// queries and share their result.
 pub async fn plan(
     shared: &Shared,
     identity: &Identity,
@@ -346,7 +349,15 @@ pub async fn plan(
     runs: bool,
 ) -> Result<Planned, SqlError> {
     let reads_tables = parsed.written.as_ref().is_some_and(|written| reads(written, |schema| schema != SYSTEM));
-    let turn = match parsed.question(identity, settings).filter(|_| runs && reads_tables) {
+    let scope = match settings.lock().unwrap_or_else(PoisonError::into_inner).begin_query() {
+        Some(snapshot) => SnapshotScope::Transaction(snapshot),
+        None if !runs || !reads_tables || parsed.written.as_ref().is_some_and(single_player::reads_one_player) => {
+            SnapshotScope::Shard
+        }
+        None => SnapshotScope::Statement,
+    };
+    let may_share = runs && reads_tables && !matches!(scope, SnapshotScope::Transaction(_));
+    let turn = match parsed.question(identity, settings).filter(|_| may_share) {
         Some(question) => Some(shared.questions.ask(question).await),
         None => None,
     };
@@ -354,8 +365,8 @@ pub async fn plan(
         return Ok(Planned { session: answer.session.clone(), plan: answer.plan.clone(), turn });
     }
     let context = if identity.is_game {
-        let as_of_ms = parsed.as_of.as_deref().map(time_of).transpose()?;
-        shared.backend.context(&identity.database, SessionRequest { as_of_ms, reads_tables }).await?
+        let as_of_ms = parsed.as_of.as_deref().map(|text| time_of(text, shared.backend.now_ms())).transpose()?;
+        shared.backend.context(&identity.database, SessionRequest { scope, as_of_ms, reads_tables }).await?
     } else {
         empty_context(&identity.database)?
     };

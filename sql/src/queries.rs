@@ -150,7 +150,14 @@ impl Queries {
                 running.guard(export::run(&self.0, &identity, &Arc::default(), &export)).await?;
                 return Ok(nothing());
             }
-            Kind::Nothing(_) | Kind::Begin(_) | Kind::Commit | Kind::Rollback => return Ok(nothing()),
+            // Without a session, no snapshot can be held across statements.
+            Kind::Begin(_, Some(level)) | Kind::SetIsolation(level) if level.holds_snapshot() => {
+                let message = format!("isolation level {} requires the Postgres protocol", level.name());
+                return Err(SqlError::new("0A000", message));
+            }
+            Kind::Nothing(_) | Kind::Begin(..) | Kind::SetIsolation(_) | Kind::Commit | Kind::Rollback => {
+                return Ok(nothing());
+            }
             _ => {
                 let message = "session settings and cursors require the Postgres protocol";
                 return Err(SqlError::new("0A000", message));

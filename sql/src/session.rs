@@ -1,8 +1,9 @@
 //! The settings and transaction state of one connection.
 //!
-//! SQL never writes rows, so a transaction block is only a state: none, open or failed. Settings are stored as text,
-//! and only a few have an effect:
+//! SQL never writes rows, so a transaction block is only a state (none, open or failed) and possibly a snapshot.
+//! Settings are stored as text, and only a few have an effect:
 //!
+//! * `transaction_isolation` and `default_transaction_isolation` select the [`Isolation`] level.
 //! * `statement_timeout` cancels long statements.
 //! * `idle_in_transaction_session_timeout` closes connections that are idle in a transaction block and may hold
 //!   portals.
@@ -13,7 +14,10 @@
 
 use std::{collections::BTreeMap, time::Duration};
 
-use crate::SqlError;
+use crate::{
+    SqlError,
+    transaction::{Isolation, Transaction, TransactionSnapshot},
+};
 
 /// Maximum number of settings per connection. Further ones are rejected with 54000.
 const SETTINGS_MAX: usize = 500;
@@ -23,6 +27,10 @@ const SETTING_BYTES_MAX: usize = 8 << 10;
 
 /// The setting that enables rewriting aggregates over events to read rollups.
 const REWRITE: &str = "galoo.rewrite";
+
+const ISOLATION: &str = "transaction_isolation";
+/// The setting that selects the isolation level of new transactions.
+pub(crate) const DEFAULT_ISOLATION: &str = "default_transaction_isolation";
 
 /// The value of `server_version`. The number is the Postgres version with the closest dialect.
 pub(crate) const SERVER_VERSION: &str = concat!("16.0 (Galoo ", env!("CARGO_PKG_VERSION"), ")");
@@ -98,7 +106,7 @@ const KNOWN: &[BuiltinSetting] = &[
     reported("DateStyle", "ISO, MDY"),
     quiet("default_tablespace", ""),
     quiet("default_transaction_deferrable", "off"),
-    quiet("default_transaction_isolation", "read committed"),
+    quiet(DEFAULT_ISOLATION, "read committed"),
     quiet("default_transaction_read_only", "on"),
     quiet("extra_float_digits", "1"),
     quiet(REWRITE, "on"),
@@ -127,7 +135,7 @@ const KNOWN: &[BuiltinSetting] = &[
     quiet("statement_timeout", "0"),
     reported("TimeZone", "UTC"),
     quiet("transaction_deferrable", "off"),
-    quiet("transaction_isolation", "read committed"),
+    quiet(ISOLATION, "read committed"),
     quiet("transaction_read_only", "on"),
     quiet("work_mem", "4MB"),
 ];
@@ -154,6 +162,7 @@ pub struct Settings {
     startup: BTreeMap<String, String>,
     session: BTreeMap<String, String>,
     local: BTreeMap<String, String>,
+    transaction: Transaction,
 }
 
 /// The name and new value of a setting whose change must be reported to the client, if any.
@@ -179,6 +188,9 @@ impl Settings {
     pub fn set(&mut self, scope: Scope, name: &str, value: &str) -> Result<ParameterChange, SqlError> {
         let value = self.check(name, value)?;
         let key = name.to_ascii_lowercase();
+        if let Some(level) = Isolation::parse(&value).filter(|_| key == ISOLATION) {
+            return self.set_isolation(level).map(|()| None);
+        }
         match scope {
             Scope::Session => {
                 self.local.remove(&key);
@@ -208,14 +220,48 @@ impl Settings {
         self.local.clear();
     }
 
-    /// Discards `SET LOCAL` values at the end of a transaction block.
+    /// Starts a transaction block at the given isolation level, or else at the current one.
+    pub fn begin_block(&mut self, level: Option<Isolation>) -> Result<(), SqlError> {
+        self.set_isolation(level.unwrap_or(self.isolation()))
+    }
+
+    /// Sets the isolation level of the current transaction.
+    pub fn set_isolation(&mut self, level: Isolation) -> Result<(), SqlError> {
+        self.transaction.set_isolation(level)
+    }
+
+    fn isolation(&self) -> Isolation {
+        let default = || Isolation::parse(&self.get(DEFAULT_ISOLATION)?);
+        self.transaction.isolation.or_else(default).unwrap_or_default()
+    }
+
+    /// Registers a query. Returns the transaction's snapshot, or `None` if the query opens its own.
+    pub(crate) fn begin_query(&mut self) -> Option<TransactionSnapshot> {
+        self.transaction.query(self.isolation())
+    }
+
+    /// Returns a copy of the settings whose queries all read one snapshot: the transaction's, or else a new one.
+    pub(crate) fn holding_snapshot(&self) -> Self {
+        let mut copy = self.clone();
+        if !self.isolation().holds_snapshot() {
+            copy.transaction = Transaction::default();
+            copy.transaction.isolation = Some(Isolation::RepeatableRead);
+        }
+        copy
+    }
+
+    /// Ends a transaction: discards `SET LOCAL` values and releases the snapshot.
     pub fn end_block(&mut self) {
         self.local.clear();
+        self.transaction = Transaction::default();
     }
 
     /// Returns the value of a setting, or `None` if it is neither built in nor set.
     pub fn get(&self, name: &str) -> Option<String> {
         let key = name.to_ascii_lowercase();
+        if key == ISOLATION {
+            return Some(self.isolation().name().to_owned());
+        }
         [&self.local, &self.session, &self.startup]
             .into_iter()
             .find_map(|level| level.get(&key).cloned())
@@ -235,6 +281,7 @@ impl Settings {
             let name = known(name).map_or(name.as_str(), |known| known.name);
             all.insert(name.to_owned(), value.clone());
         }
+        all.insert(ISOLATION.to_owned(), self.isolation().name().to_owned());
         all.into_iter().collect()
     }
 
@@ -288,6 +335,10 @@ impl Settings {
             }
             Some(known) if known.name == "statement_timeout" => {
                 duration(value).map_err(|()| invalid())?;
+            }
+            Some(known) if [ISOLATION, DEFAULT_ISOLATION].contains(&known.name) => {
+                let hint = "valid values are serializable, repeatable read, read committed and read uncommitted";
+                return Ok(Isolation::parse(value).ok_or_else(|| invalid().with_hint(hint))?.name().to_owned());
             }
             Some(known) if known.name == REWRITE && boolean(value).is_none() => {
                 return Err(invalid().with_hint("valid values are on and off"));

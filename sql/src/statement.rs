@@ -16,7 +16,13 @@ use datafusion::sql::sqlparser::{
 };
 
 pub use self::users::{Password, UserChange};
-use crate::{SqlError, copy::export::Export, error::read_only, session::Scope};
+use crate::{
+    SqlError,
+    copy::export::Export,
+    error::read_only,
+    session::{DEFAULT_ISOLATION, Scope},
+    transaction::Isolation,
+};
 
 /// Maximum number of statements in one simple query. A longer query is rejected with 54000.
 const STATEMENTS_MAX: usize = 10_000;
@@ -35,8 +41,10 @@ pub struct RawStatement {
 /// The classification of a statement.
 #[derive(Debug, Clone, PartialEq)]
 pub enum Kind {
-    /// `BEGIN` or `START TRANSACTION`, with its tag.
-    Begin(&'static str),
+    /// `BEGIN` or `START TRANSACTION`, with its tag and its isolation level, if it names one.
+    Begin(&'static str, Option<Isolation>),
+    /// `SET TRANSACTION ISOLATION LEVEL`.
+    SetIsolation(Isolation),
     /// `COMMIT` or `END`.
     Commit,
     /// `ROLLBACK` or `ABORT`.
@@ -239,8 +247,10 @@ fn kind_of(piece: &RawStatement) -> Kind {
         return Kind::User(change);
     }
     match words.at(0).as_str() {
-        "begin" => Kind::Begin("BEGIN"),
-        "start" if words.is(1, "transaction") => Kind::Begin("START TRANSACTION"),
+        "begin" => with_isolation(&words, |level| Kind::Begin("BEGIN", level)),
+        "start" if words.is(1, "transaction") => {
+            with_isolation(&words, |level| Kind::Begin("START TRANSACTION", level))
+        }
         "commit" if words.is(1, "prepared") => refused("COMMIT PREPARED"),
         "commit" | "end" => Kind::Commit,
         "rollback" if words.is(1, "prepared") => refused("ROLLBACK PREPARED"),
@@ -306,11 +316,35 @@ fn syntax(message: &str) -> Kind {
     Kind::Refused(syntax_error(message))
 }
 
+/// Classifies a statement by the `ISOLATION LEVEL` among its transaction modes. The other modes have no effect.
+fn with_isolation(words: &Keywords<'_>, kind: impl FnOnce(Option<Isolation>) -> Kind) -> Kind {
+    let Some(at) = (0..words.0.len()).rfind(|at| words.is(*at, "isolation")) else { return kind(None) };
+    let (first, second) = (words.at(at + 2), words.at(at + 3));
+    match Isolation::parse(&first).or_else(|| Isolation::parse(&format!("{first} {second}"))) {
+        Some(level) if words.is(at + 1, "level") => kind(Some(level)),
+        _ => syntax("expected ISOLATION LEVEL SERIALIZABLE, REPEATABLE READ, READ COMMITTED or READ UNCOMMITTED"),
+    }
+}
+
 fn set(words: &Keywords<'_>) -> Kind {
+    let set_default = |level: Isolation| Kind::Set {
+        scope: Scope::Session,
+        name: DEFAULT_ISOLATION.to_owned(),
+        value: Some(level.name().to_owned()),
+    };
+    let after_scope = 1 + usize::from(words.is(1, "session") || words.is(1, "local"));
+    if words.is(after_scope, "transaction") {
+        return match words.is(after_scope + 1, "snapshot") {
+            true => refused("SET TRANSACTION SNAPSHOT"),
+            false => with_isolation(words, |level| level.map_or(Kind::Nothing("SET"), Kind::SetIsolation)),
+        };
+    }
     let (scope, at) = match words.at(1).as_str() {
-        "session" if words.is(2, "characteristics") => return Kind::Nothing("SET"),
+        "session" if words.is(2, "characteristics") => {
+            return with_isolation(words, |level| level.map_or(Kind::Nothing("SET"), set_default));
+        }
         "session" if words.is(2, "authorization") => return Kind::Nothing("SET"),
-        "transaction" | "constraints" | "role" => return Kind::Nothing("SET"),
+        "constraints" | "role" => return Kind::Nothing("SET"),
         "session" => (Scope::Session, 2),
         "local" if words.is(2, "role") => return Kind::Nothing("SET"),
         "local" => (Scope::Local, 2),
@@ -436,8 +470,13 @@ mod tests {
 
     #[test]
     fn transactions_and_sessions_are_known_by_their_words() {
-        assert_eq!(kind("BEGIN isolation level serializable"), Kind::Begin("BEGIN"));
-        assert_eq!(kind("start transaction read only"), Kind::Begin("START TRANSACTION"));
+        assert_eq!(kind("BEGIN isolation level serializable"), Kind::Begin("BEGIN", Some(Isolation::Serializable)));
+        assert_eq!(
+            kind("set transaction read only, isolation level repeatable read"),
+            Kind::SetIsolation(Isolation::RepeatableRead)
+        );
+        assert!(matches!(kind("begin isolation level snapshot"), Kind::Refused(_)));
+        assert_eq!(kind("start transaction read only"), Kind::Begin("START TRANSACTION", None));
         assert_eq!(kind("END"), Kind::Commit);
         assert_eq!(kind("abort"), Kind::Rollback);
         assert_eq!(kind("rollback to savepoint a"), Kind::RollbackTo);

@@ -32,14 +32,14 @@ use std::sync::{
 };
 
 use galoo_proto::{
-    Hlc, Keyspace, ShardId, TokenRange,
+    ClusterVersion, Hlc, Keyspace, ShardId, TokenRange,
     command::{Outcome, Registered, Rejection, outcome, rejection::Reason},
     record,
 };
 use prost::Message;
 
 use self::{
-    apply_batch::{ApplyBatch, ApplyItem, StagedWrite},
+    apply_batch::{ApplyBatch, ApplyItem, CommandHeader, StagedWrite},
     merge::JoiningShards,
     split::SplitCopy,
 };
@@ -64,7 +64,9 @@ use crate::{
 };
 
 /// The newest format of [`galoo_proto::command::Command`] and of the shard state that this binary supports.
-pub const FORMAT_VERSION: u32 = 10;
+pub const FORMAT_VERSION: u32 = ClusterVersion::NEWEST.shard_format();
+/// The format of a shard's state until it applies a command of a newer format, so that older binaries can read it.
+const FORMAT_VERSION_INITIAL: u32 = ClusterVersion::V1.shard_format();
 /// The oldest shard state format that this binary reads. Earlier formats used smaller distinct-player sketches.
 const FORMAT_VERSION_MIN: u32 = 7;
 
@@ -163,7 +165,7 @@ impl Shard {
                 return Err(Error::row("shard state", reason));
             }
             None => record::ShardState {
-                version: FORMAT_VERSION,
+                version: FORMAT_VERSION_INITIAL,
                 shard: shard.0,
                 game: game.0,
                 range: Some(range.into()),
@@ -314,9 +316,9 @@ impl Shard {
     }
 
     /// Evaluates the next command of the entry that the apply batch has entered.
-    fn take(&mut self, hlc: Hlc, order: ApplyItem<'_>) -> Result<Outcome> {
+    fn take(&mut self, header: CommandHeader, order: ApplyItem<'_>) -> Result<Outcome> {
         self.pending_batch.as_mut().expect("an apply batch has entered the current entry").take(
-            hlc,
+            header,
             order,
             &self.invited,
         )

@@ -22,7 +22,7 @@
 use std::collections::BTreeSet;
 
 use galoo_proto::{
-    NodeId, ShardId,
+    ClusterVersion, NodeId, ShardId,
     limits::{NODES_MAX, REPLICAS_MAX},
     meta::{
         AdmitNode, MetaOutcome, NodeRecord, NodeState, ReplicaGone, SetNodeState, SetReplicas, SettleReplicas,
@@ -86,13 +86,17 @@ impl MetaState {
         if let Some(known) = self.nodes.values().find(|node| admit.instance > 0 && node.instance == admit.instance) {
             return (node_outcome(known.clone()), Vec::new());
         }
+        let supported = ClusterVersion::from_number(admit.version_max);
+        if supported < self.cluster_version {
+            return refused(Reason::NodeTooOld, self.cluster_version.number().into(), supported.number().into());
+        }
         if self.nodes.len() >= NODES_MAX {
             return refused(Reason::TooManyNodes, NODES_MAX as u64, self.nodes.len() as u64);
         }
         let last = self.nodes.last_key_value().map_or(0, |(node, _)| node.0);
         let id = self.next.node.max(last + 1);
         self.next.node = id + 1;
-        let AdmitNode { grpc_addr, zone, instance } = admit;
+        let AdmitNode { grpc_addr, zone, instance, .. } = admit;
         let node = NodeRecord { id, grpc_addr, zone, state: NodeState::NodeActive.into(), instance };
         self.nodes.insert(NodeId(id), node.clone());
         let mut changes = Self::formed([node.clone()]);
@@ -341,7 +345,7 @@ mod tests {
     fn nodes_are_admitted_under_numbers_of_their_own() {
         let mut state = of_nodes(3);
         let admit = |state: &mut MetaState, instance| {
-            let admit = AdmitNode { grpc_addr: "new".to_owned(), zone: "a".to_owned(), instance };
+            let admit = AdmitNode { grpc_addr: "new".to_owned(), zone: "a".to_owned(), instance, version_max: 0 };
             match apply(state, Body::AdmitNode(admit)) {
                 Some(meta_outcome::Result::Node(node)) => node.id,
                 other => panic!("{other:?}"),

@@ -21,13 +21,13 @@ use galoo_storage::{
     compaction::{Choice, Policy},
     engine::Family,
     rollup::maintain::expiry,
-    view::Source,
+    view::{Source, View},
 };
 use tokio::{sync::watch, task::spawn_blocking};
 use tracing::{debug, warn};
 
 use super::{scheduler::ShardScheduler, throttle, throttle::ThrottledWorker};
-use crate::{Node, NodeError, unix_ms};
+use crate::{Node, NodeError};
 
 /// Interval between rounds over the shards.
 const ROUND: Duration = Duration::from_millis(250);
@@ -178,7 +178,7 @@ async fn compact(
         policy = Policy { seal_age_ms: 0, segment_age_ms: 0, ..policy };
     }
     let mut settled = chunks.is_empty() && open.bytes == 0 && view.state().state_hlc <= view.state().gc_hlc;
-    for choice in compaction::choose(&policy, &open, &chunks, Hlc::from_millis(unix_ms())) {
+    for choice in compaction::choose(&policy, &open, &chunks, Hlc::from_millis(node.cluster_time_ms())) {
         match choice {
             Choice::Seal(chunk) if node.leads(shard) => match node.seal(shard, chunk).await {
                 Ok(closed) => debug!(%shard, %chunk, closed, "chunk sealed"),
@@ -215,19 +215,11 @@ async fn compact(
         }
     }
     if node.leads(shard) {
-        let (game, now) = (GameId(view.state().game), Hlc::from_millis(unix_ms()));
-        if let Some(to) = compaction::gc_time(&node.config().compaction, view.state(), now) {
-            settled &= passing(node.move_gc_time(shard, to).await)?;
-        }
-        let retention_ms = node.events_retention_ms(game);
-        if retention_ms > 0
-            && let Some(from_ms) = compaction::events_from(retention_ms, &view, now)?
-        {
-            settled &= passing(node.drop_events_before(shard, from_ms).await)?;
-        }
-        for drop in expiry::cuts(&view, now)? {
-            settled &= passing(node.propagate_to_shard(shard, Body::DropBuckets(drop)).await)?;
-        }
+        let game = GameId(view.state().game);
+        settled &= match node.expiry_time() {
+            Some(now) => expire(node, &view, now).await?,
+            None => false,
+        };
         let mut missing = node.missing_families(game, &view.families()?);
         missing.extend(node.missing_rollups(game, &view.rollups()?));
         match node.missing_event_id_window(game, view.state().event_ids).await {
@@ -243,6 +235,24 @@ async fn compact(
         work.rounds.settled(shard, Instant::now());
     }
     Ok(dropped_bytes)
+}
+
+/// Proposes the garbage collection and retention that are due at `now`. Returns whether all of it succeeded.
+async fn expire(node: &Arc<Node>, view: &View, now: Hlc) -> anyhow::Result<bool> {
+    let (shard, game, mut settled) = (view.shard(), GameId(view.state().game), true);
+    if let Some(to) = compaction::gc_time(&node.config().compaction, view.state(), now) {
+        settled &= passing(node.move_gc_time(shard, to).await)?;
+    }
+    let retention_ms = node.events_retention_ms(game);
+    if retention_ms > 0
+        && let Some(from_ms) = compaction::events_from(retention_ms, view, now)?
+    {
+        settled &= passing(node.drop_events_before(shard, from_ms).await)?;
+    }
+    for drop in expiry::cuts(view, now)? {
+        settled &= passing(node.propagate_to_shard(shard, Body::DropBuckets(drop)).await)?;
+    }
+    Ok(settled)
 }
 
 /// Returns whether the operation succeeded. A transient error becomes `Ok(false)` and is retried in the next round.

@@ -14,7 +14,7 @@ use std::time::Duration;
 
 use futures::future::try_join_all;
 use galoo_proto::{
-    NodeId,
+    ClusterVersion, NodeId,
     admin::{InitClusterResponse, NodeAddr},
     peer::{IdentifyRequest, IdentifyResponse, JoinRequest, peer_client::PeerClient},
 };
@@ -151,6 +151,12 @@ fn cluster_of(addrs: &[String], who: &[IdentifyResponse]) -> Result<Option<Strin
     Ok(known.map(|(_, cluster)| cluster.to_owned()))
 }
 
+/// Returns the version of a new cluster: the one that an earlier attempt chose, or the newest that all nodes support.
+fn initial_version(who: &[IdentifyResponse]) -> ClusterVersion {
+    let chosen = who.iter().find(|node| !node.cluster_id.is_empty()).map(|node| node.version);
+    ClusterVersion::from_number(chosen.or_else(|| who.iter().map(|node| node.version_max).min()).unwrap_or_default())
+}
+
 /// Maximum bootstrap attempts. An attempt is retried when a concurrent coordinator wins.
 const ATTEMPTS_MAX: u32 = 3;
 
@@ -183,9 +189,11 @@ impl NodeHandle {
             return Err(BootstrapError::NotListed(addrs.join(",")));
         }
         let cluster_id = cluster_of(&addrs, &who)?.unwrap_or_else(new_cluster_id);
+        let version = initial_version(&who).number();
         for begin in [false, true] {
             for (node_id, addr) in (1..).zip(&addrs) {
-                let request = JoinRequest { cluster_id: cluster_id.clone(), node_id, addrs: addrs.clone(), begin };
+                let request =
+                    JoinRequest { cluster_id: cluster_id.clone(), node_id, addrs: addrs.clone(), begin, version };
                 self.make_member(addr, request).await?;
             }
         }
@@ -254,8 +262,10 @@ impl NodeHandle {
                     return Err(BootstrapError::LostData { addr, node, cluster: request.cluster_id });
                 }
                 None => {
-                    self.write_first_records(&request.addrs)?;
-                    self.write_identity(Identity::joining(request.cluster_id, node, request.addrs))?;
+                    let version = ClusterVersion::from_number(request.version);
+                    self.write_first_records(&request.addrs, version)?;
+                    let identity = Identity::joining(request.cluster_id, node, request.addrs);
+                    self.write_identity(identity.at_version(version))?;
                 }
                 Some(_) => {}
             }
@@ -309,7 +319,16 @@ mod tests {
 
     fn node(cluster: &str, id: u64, addrs: &[&str]) -> IdentifyResponse {
         let addrs = addrs.iter().map(|addr| (*addr).to_owned()).collect();
-        IdentifyResponse { instance: id, cluster_id: cluster.to_owned(), node_id: id, addrs, begun: false }
+        IdentifyResponse { instance: id, cluster_id: cluster.to_owned(), node_id: id, addrs, ..Default::default() }
+    }
+
+    #[test]
+    fn a_cluster_starts_at_the_newest_common_version() {
+        let new = || IdentifyResponse { version_max: 2, ..Default::default() };
+        assert_eq!(initial_version(&[new(), new()]), ClusterVersion::V2);
+        assert_eq!(initial_version(&[new(), IdentifyResponse::default()]), ClusterVersion::V1);
+        let member = IdentifyResponse { cluster_id: "x".to_owned(), version: 1, ..new() };
+        assert_eq!(initial_version(&[new(), member]), ClusterVersion::V1, "a resumed bootstrap keeps its version");
     }
 
     /// A retry adopts the existing cluster id, and an error names the inconsistent node.

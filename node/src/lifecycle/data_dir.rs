@@ -7,7 +7,9 @@
 //!               `addrs` are the bootstrap addresses in node id order (absent for a single-node cluster). The file is
 //!               rewritten without `joining` when all members have joined. `crc` is the CRC-32 of the object without
 //!               `crc`, with no spaces and with the members in this order. A file without `crc`, from an earlier
-//!               version, is accepted unchecked.
+//!               version, is accepted unchecked. `format` is the cluster version, so a binary that is too old for the
+//!               cluster refuses the directory before it changes anything.
+//! clock.json    the last accepted time; see `clock/record.rs`
 //! anew.json     the rejoin marker, present from the decision to wipe and rejoin until the node has a new identity:
 //!                 {"node":1,"reason":"…","addrs":["…",…]}
 //! damaged-n1/   the corrupt data of former node id n1, until the cluster has replaced its replicas
@@ -23,11 +25,11 @@ use std::{
     path::{Path, PathBuf},
 };
 
-use galoo_proto::NodeId;
+use galoo_proto::{ClusterVersion, NodeId};
 use serde::{Deserialize, Serialize};
 
 /// The newest data directory format that this version supports.
-const FORMAT: u32 = 1;
+const FORMAT: u32 = ClusterVersion::NEWEST.number();
 
 /// The cluster and node that a data directory belongs to.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
@@ -69,12 +71,22 @@ struct Envelope {
 impl Identity {
     /// Returns the identity of a single-node cluster's node.
     pub fn alone(cluster_id: String) -> Self {
-        Self { format: FORMAT, cluster_id, node_id: 1, addrs: Vec::new(), joining: false }
+        Self { format: ClusterVersion::V1.number(), cluster_id, node_id: 1, addrs: Vec::new(), joining: false }
     }
 
     /// Returns the identity of a member of a cluster that is being bootstrapped from `addrs`.
     pub fn joining(cluster_id: String, node: NodeId, addrs: Vec<String>) -> Self {
-        Self { format: FORMAT, cluster_id, node_id: node.0, addrs, joining: true }
+        Self { format: ClusterVersion::V1.number(), cluster_id, node_id: node.0, addrs, joining: true }
+    }
+
+    /// Returns this identity for a cluster at `version`. The constructors assume version 1.
+    pub fn at_version(self, version: ClusterVersion) -> Self {
+        Self { format: version.number(), ..self }
+    }
+
+    /// Returns the cluster version that was active when the identity was written.
+    pub fn version(&self) -> ClusterVersion {
+        ClusterVersion::from_number(self.format)
     }
 
     /// Returns this identity with bootstrap marked as complete.
@@ -148,7 +160,7 @@ fn sync(dir: &Path) -> std::io::Result<()> {
 }
 
 /// Writes a file atomically and durably.
-fn write(dir: &Path, name: &str, bytes: &[u8]) -> Result<(), DataDirError> {
+pub(crate) fn write(dir: &Path, name: &str, bytes: &[u8]) -> Result<(), DataDirError> {
     let path = dir.join(name);
     let write = || -> std::io::Result<()> {
         let draft = dir.join(format!("{name}.draft"));
@@ -183,6 +195,13 @@ pub fn identity(dir: &Path) -> Result<Option<Identity>, DataDirError> {
         }
         _ => Ok(Some(identity)),
     }
+}
+
+/// Records a raised cluster version in the identity in `dir`.
+pub(crate) fn record_version(dir: &Path, version: ClusterVersion) -> Result<(), DataDirError> {
+    let Some(identity) = identity(dir)?.filter(|identity| identity.version() < version) else { return Ok(()) };
+    let encoded = identity.at_version(version).encode().map_err(|error| unreadable(&dir.join("node.json"), &error))?;
+    write(dir, "node.json", &encoded)
 }
 
 /// Writes the rejoin marker, so that the node wipes its data and rejoins at its next start.

@@ -7,7 +7,7 @@
 use std::time::Duration;
 
 use galoo_proto::{
-    NodeId,
+    ClusterVersion, NodeId,
     peer::{AdmitRequest, AdmitResponse, peer_client::PeerClient},
 };
 use tracing::info;
@@ -65,17 +65,19 @@ impl NodeHandle {
             return Ok(());
         }
         let (instance, grpc) = (self.instance, self.config.grpc.to_string());
-        let request = AdmitRequest { instance, addr: grpc, zone: self.config.zone.clone() };
+        let version_max = ClusterVersion::NEWEST.number();
+        let request = AdmitRequest { instance, addr: grpc, zone: self.config.zone.clone(), version_max };
         let asked = async {
             let channel = transport::connect(&addr).await?;
             let answer = PeerClient::new(channel).admit(request).await;
             answer.map(tonic::Response::into_inner).map_err(|status| status.message().to_owned())
         };
         match tokio::time::timeout(ANSWER_TIMEOUT, asked).await {
-            Ok(Ok(AdmitResponse { cluster_id, node_id, others })) => {
-                self.write_records(others)?;
+            Ok(Ok(AdmitResponse { cluster_id, node_id, others, version })) => {
+                let version = ClusterVersion::from_number(version);
+                self.write_records(others, version)?;
                 let joined = Identity::joining(cluster_id, NodeId(node_id), self.config.join.clone()).begun();
-                Ok(self.write_identity(joined)?)
+                Ok(self.write_identity(joined.at_version(version))?)
             }
             Ok(Err(reason)) => {
                 info!(addr, reason, "join request failed; retrying");

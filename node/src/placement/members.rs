@@ -33,6 +33,10 @@ pub(crate) fn refusal(outcome: &MetaOutcome) -> NodeError {
         Reason::NodeUnknown => format!("this cluster has no node n{found}"),
         Reason::NodeIsRemoved => format!("n{found} is removed and cannot return or receive replicas"),
         Reason::TooManyNodes => format!("the cluster has {found} nodes; the limit is {limit}"),
+        Reason::NodeTooOld => {
+            format!("the cluster is at version {limit}, but the node supports up to {found}; upgrade its binary")
+        }
+        Reason::NodeUnchecked => format!("n{found} joined while the versions were being checked; retry"),
         Reason::ShardUnknown => format!("s{found} does not exist"),
         Reason::ReplicasChanged => "the shard's replicas were changed concurrently; check them and retry".to_owned(),
         Reason::ReplicasInvalid => format!("a shard needs 1 to {limit} replicas on distinct nodes; got {found}"),
@@ -159,8 +163,9 @@ impl Node {
         grpc_addr: String,
         zone: String,
         instance: u64,
+        version_max: u32,
     ) -> Result<(NodeId, Vec<NodeRecord>), NodeError> {
-        let outcome = self.propose_meta(Body::AdmitNode(AdmitNode { grpc_addr, zone, instance })).await?;
+        let outcome = self.propose_meta(Body::AdmitNode(AdmitNode { grpc_addr, zone, instance, version_max })).await?;
         let Some(meta_outcome::Result::Node(node)) = outcome.result else { return Err(refusal(&outcome)) };
         self.barrier(ShardId(META_GROUP)).await?;
         let others = self.meta.borrow().nodes().filter(|other| other.id != node.id).cloned().collect();

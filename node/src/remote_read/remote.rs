@@ -114,7 +114,7 @@ impl RemoteCache {
         opened: OpenCutResponse,
         new: impl Fn() -> Keyspace,
     ) -> (Arc<RemoteSnapshot>, Vec<Keyspace>) {
-        let OpenCutResponse { cut, keyspaces, meta, life } = opened;
+        let OpenCutResponse { cut, keyspaces, meta, life, .. } = opened;
         let here: Vec<_> = keyspaces.iter().map(|there| self.keyspace(peer, life, Keyspace(*there), &new)).collect();
         let there = || keyspaces.iter().copied().map(Keyspace);
         let back: HashMap<_, _> = there().zip(here.iter().copied()).collect();

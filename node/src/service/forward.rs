@@ -9,15 +9,15 @@ use std::{sync::Arc, time::Duration};
 
 use bytes::Bytes;
 use futures::{FutureExt, future::BoxFuture};
-use galoo_cluster::{META_GROUP, machine::ApplyOutcome, meta};
+use galoo_cluster::{META_GROUP, machine::ApplyOutcome};
 use galoo_consensus::GroupId;
 use galoo_proto::{
-    GameId, Hlc, NodeId, ShardId,
+    ClusterVersion, GameId, NodeId, ShardId,
     command::{Command, Outcome, command::Body},
     limits::PLAYER_ID_BYTES_MAX,
     meta::{MetaCommand, MetaOutcome},
 };
-use galoo_storage::shard::{self, address, addressee};
+use galoo_storage::shard::{address, addressee};
 use prost::Message;
 use tokio::time::{Instant, error::Elapsed};
 
@@ -28,7 +28,6 @@ use crate::{
     replication::DriverError,
     resources::capacity::CapacityError,
     transport::{NotSent, Peer},
-    unix_ms,
 };
 
 /// Timeout of one read index request. Raft may lose the request in a leader change, and a retry is cheap.
@@ -119,7 +118,7 @@ pub(crate) fn outcome_of(shard: ShardId, answer: ApplyOutcome) -> Result<Outcome
 }
 
 /// The destination of a request to a group.
-enum Leader {
+pub(super) enum Leader {
     /// This node.
     Local,
     /// Another node.
@@ -145,31 +144,20 @@ fn count_refused(full: &CapacityError) {
 }
 
 impl Node {
-    /// Returns the current HLC time without advancing the clock. Reads use it to decide which cells have expired.
-    pub(crate) fn now(&self) -> Hlc {
-        let clock = *self.clock.lock().expect("clock lock poisoned");
-        clock.max(Hlc::from_millis(unix_ms()))
-    }
-
     /// Appends a timestamp to an encoded command. This node's timestamps are strictly increasing.
-    fn stamped(&self, command: &[u8]) -> Vec<u8> {
-        let hlc = {
-            let mut clock = self.clock.lock().expect("clock lock poisoned");
-            *clock = clock.next(unix_ms());
-            *clock
-        };
-        [command, &[HLC_FIELD], &hlc.0.to_le_bytes()].concat()
+    pub(super) fn stamped(&self, command: &[u8]) -> Vec<u8> {
+        [command, &[HLC_FIELD], &self.clock.stamp().0.to_le_bytes()].concat()
     }
 
     /// Replicates a shard's command and returns its outcome.
     pub(crate) async fn propose(self: &Arc<Self>, shard: ShardId, body: Body) -> Result<Outcome, NodeError> {
         let room = CapacityCheck::of(&body);
-        self.propose_encoded(shard, Self::encoded(shard, body), room).await
+        self.propose_encoded(shard, Self::encoded(self.cluster_version(), shard, body), room).await
     }
 
-    /// Encodes a shard's command for replication, without its timestamp.
-    pub(crate) fn encoded(shard: ShardId, body: Body) -> Bytes {
-        let command = Command { version: shard::FORMAT_VERSION, hlc: 0, body: Some(body) };
+    /// Encodes a shard's command in the format of `version`, without its timestamp.
+    pub(crate) fn encoded(version: ClusterVersion, shard: ShardId, body: Body) -> Bytes {
+        let command = Command { version: version.shard_format(), hlc: 0, body: Some(body) };
         let mut encoded = Vec::with_capacity(command.encoded_len() + ADDRESS_BYTES_MAX);
         command.encode_raw(&mut encoded);
         address(&mut encoded, shard);
@@ -190,7 +178,16 @@ impl Node {
         self: &Arc<Self>,
         body: galoo_proto::meta::meta_command::Body,
     ) -> Result<MetaOutcome, NodeError> {
-        let command = MetaCommand { version: meta::FORMAT_VERSION, hlc: 0, body: Some(body) };
+        self.propose_meta_at(self.cluster_version(), body).await
+    }
+
+    /// Replicates a meta command in the format of `version`, which every member must support.
+    pub(crate) async fn propose_meta_at(
+        self: &Arc<Self>,
+        version: ClusterVersion,
+        body: galoo_proto::meta::meta_command::Body,
+    ) -> Result<MetaOutcome, NodeError> {
+        let command = MetaCommand { version: version.meta_format(), hlc: 0, body: Some(body) };
         let (shard, command) = (ShardId(META_GROUP), command.encode_to_vec().into());
         match self.replicate(Proposal { shard, command, room: CapacityCheck::FromReserve }).await?.await? {
             ApplyOutcome::Meta(outcome) => Ok(outcome),
@@ -261,7 +258,7 @@ impl Node {
         command: &[u8],
     ) -> impl Future<Output = Result<ApplyOutcome, DriverError>> + use<> {
         let (began, throttle) = (Instant::now(), self.throttle.clone());
-        let answer = self.driver.propose(group, self.stamped(command));
+        let answer = self.propose_unless_paused(group, command);
         async move {
             let answer = answer.await;
             if answer.is_ok() {
@@ -301,7 +298,7 @@ impl Node {
 
     /// Returns the presumed leader of a group. Without a local replica or a cached leader, `attempt` selects one of the
     /// group's voters in turn.
-    fn leader(&self, group: GroupId, attempt: usize) -> Leader {
+    pub(super) fn leader(&self, group: GroupId, attempt: usize) -> Leader {
         let me = self.identity.node();
         let role = self.driver.role(group);
         let known = role.map(|role| role.leader).filter(|leader| *leader != 0).map(NodeId);

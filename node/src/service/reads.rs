@@ -1,16 +1,16 @@
 //! The read path: linearizable views of shards, cell reads and checksums.
 
-use std::{collections::BTreeMap, sync::Arc};
+use std::{
+    collections::{BTreeMap, BTreeSet},
+    sync::Arc,
+    time::Duration,
+};
 
 use futures::future::{try_join, try_join_all};
 use galoo_consensus::GroupId;
 use galoo_proto::{
-    Hlc, Keyspace, Seq, ShardId, Token, TokenRange,
-    data::{GetRequest, PlayerCells},
-    limits::CELLS_READ_BYTES_MAX,
-    shard_map::ShardRanges,
-    validate,
-    value::Cell,
+    Hlc, Keyspace, Seq, ShardId, Token, TokenRange, data::GetRequest, limits::CELLS_READ_BYTES_MAX,
+    shard_map::ShardRanges, validate, value::Cell,
 };
 use galoo_storage::{
     engine::Reader,
@@ -27,15 +27,30 @@ use super::forward::Barrier;
 use crate::{
     Node, NodeError,
     node::{DEADLINE, RETRY_DELAY},
+    remote_read::UNREACHABLE,
     replication::{DriverError, OpenShard},
     transport::Peer,
 };
 
-/// Maximum players per batched lookup of a single cell. Wider selections are read one player at a time.
-const READ_TOGETHER_MAX: usize = 16;
+/// How long a read waits for a connection to any replica of a shard. It is short, because the nodes may be down.
+const CONNECT_WAIT: Duration = Duration::from_secs(2);
+
+/// Views of several shards, each of which is linearizable.
+#[derive(Default)]
+pub(crate) struct ShardViews {
+    pub(crate) views: Vec<View>,
+    /// Each shard's group and its applied index, in any order. A node of cluster version 1 does not report them.
+    pub(crate) positions: Vec<(GroupId, u64)>,
+}
+
+impl ShardViews {
+    pub(super) fn groups(&self) -> BTreeSet<GroupId> {
+        self.positions.iter().map(|(group, _)| *group).collect()
+    }
+}
 
 /// Converts a request into a storage query.
-fn query(request: &GetRequest) -> CellQuery<'_> {
+pub(super) fn query(request: &GetRequest) -> CellQuery<'_> {
     let family = request.family.as_str();
     let selection = match (&request.qualifiers, request.qualifier.as_str(), request.qualifier_prefix.as_str()) {
         _ if family.is_empty() => Selection::Row,
@@ -74,6 +89,14 @@ fn is_whole(view: &View) -> bool {
 /// Returns the error for a shard whose token range differs from the shard map, because a split is still propagating.
 fn was_split(shard: ShardId) -> NodeError {
     NodeError::Unavailable { shard, reason: DriverError::NotReady("it is being split") }
+}
+
+/// Returns whether views in token order own all `tokens`, or cover the ring exactly if none are given.
+fn covers(views: &[View], tokens: Option<&[Token]>) -> bool {
+    match tokens {
+        None => ShardRanges::new(views.iter().map(|view| (view.range(), view.shard())).collect()).is_some(),
+        Some(tokens) => tokens.iter().all(|token| views.iter().any(|view| view.range().contains(*token))),
+    }
 }
 
 /// Rejects a response that exceeds the size limit for cell reads.
@@ -204,25 +227,46 @@ impl Node {
     }
 
     /// Returns views of all shards of a game, which include every write acknowledged before the call.
+    ///
+    /// The views may show different instants. [`Self::game_snapshot`] returns views of one instant.
     pub async fn game_views(&self, game: &str) -> Result<Vec<View>, NodeError> {
-        let deadline = Instant::now() + DEADLINE;
+        Ok(self.open_views(game, None, &BTreeMap::new()).await?.views)
+    }
+
+    /// Opens views of a game's shards in token order: all of them, or those that own `tokens`. Retries while shards
+    /// move, split or merge.
+    ///
+    /// `read_indexes` saves the requests for groups whose read index was obtained during this read.
+    pub(super) async fn open_views(
+        &self,
+        game: &str,
+        tokens: Option<&[Token]>,
+        read_indexes: &BTreeMap<GroupId, u64>,
+    ) -> Result<ShardViews, NodeError> {
+        let began = Instant::now();
         loop {
-            match self.views_of(game).await {
-                Ok(views) => {
-                    let ranges = views.iter().map(|view| (view.range(), view.shard()));
-                    if ShardRanges::new(ranges.collect()).is_some() {
-                        return Ok(views);
-                    }
+            let routed = self.game(game).await?;
+            let shards: BTreeSet<ShardId> = match tokens {
+                None => routed.shards.iter().map(|(shard, _)| shard).collect(),
+                Some(tokens) => tokens.iter().map(|token| routed.shards.find(*token).0).collect(),
+            };
+            let error = match self.views_of(&shards, read_indexes).await {
+                Ok(opened) if covers(&opened.views, tokens) => return Ok(opened),
+                // A split is applied in the shard but not yet in this node's shard map, or the reverse.
+                Ok(opened) => {
+                    let differs = |view: &&View| routed.shards.find(Token(view.range().start)).1 != view.range();
+                    was_split(opened.views.iter().find(differs).map_or(ShardId(0), View::shard))
                 }
-                // A shard has just moved to another node.
-                Err(NodeError::NotLocal { .. }) => {}
-                Err(NodeError::Unavailable { shard, .. }) if self.is_coming(shard) => {}
+                Err(error @ NodeError::Unavailable { reason: UNREACHABLE, .. }) if began.elapsed() >= CONNECT_WAIT => {
+                    return Err(error);
+                }
+                // A replica has just left this node or another one, or has not applied anything yet.
+                Err(error @ (NodeError::NotLocal { .. } | NodeError::Unavailable { .. })) => error,
                 Err(error) => return Err(error),
+            };
+            if began.elapsed() >= DEADLINE {
+                return Err(error);
             }
-            if Instant::now() >= deadline {
-                return Err(was_split(ShardId(0)));
-            }
-            // A split is applied in the shard but not yet in this node's shard map, or the reverse.
             tokio::time::sleep(RETRY_DELAY).await;
         }
     }
@@ -240,27 +284,37 @@ impl Node {
         self.keyspace(shard).is_some() || self.is_coming(shard)
     }
 
-    async fn views_of(&self, game: &str) -> Result<Vec<View>, NodeError> {
-        let shards = self.game(game).await?.shards.iter().map(|(shard, _)| shard).collect::<Vec<_>>();
-        let (here, elsewhere): (Vec<_>, Vec<_>) = shards.into_iter().partition(|shard| self.is_here(*shard));
-        if elsewhere.is_empty() {
-            return Ok(self.local_views(&here).await?.1);
-        }
-        let ((_, mut views), others) = try_join(self.local_views(&here), self.remote_views(&elsewhere)).await?;
-        views.extend(others);
-        views.sort_by_key(|view| view.range().start);
-        Ok(views)
+    async fn views_of(
+        &self,
+        shards: &BTreeSet<ShardId>,
+        read_indexes: &BTreeMap<GroupId, u64>,
+    ) -> Result<ShardViews, NodeError> {
+        let (here, elsewhere): (Vec<_>, Vec<_>) = shards.iter().partition(|shard| self.is_here(**shard));
+        let ((_, mut opened), remote) =
+            try_join(self.local_views(&here, read_indexes), self.remote_views(&elsewhere)).await?;
+        opened.views.extend(remote.views);
+        opened.positions.extend(remote.positions);
+        opened.views.sort_by_key(|view| view.range().start);
+        Ok(opened)
     }
 
     /// Returns one engine snapshot that includes every acknowledged write to the local `shards`, and a view of each.
-    pub(crate) async fn local_views(&self, shards: &[ShardId]) -> Result<(Arc<dyn Reader>, Vec<View>), NodeError> {
+    pub(crate) async fn local_views(
+        &self,
+        shards: &[ShardId],
+        read_indexes: &BTreeMap<GroupId, u64>,
+    ) -> Result<(Arc<dyn Reader>, ShardViews), NodeError> {
         let open = || shards.iter().map(|shard| self.open_shard(*shard)).collect::<Result<Vec<_>, _>>();
         let deadline = Instant::now() + DEADLINE;
         loop {
             open()?;
             // One barrier per group covers all its shards.
             let first: BTreeMap<GroupId, ShardId> = shards.iter().map(|shard| (self.group(*shard), *shard)).collect();
-            let barriers = try_join_all(first.values().map(|shard| self.barrier(*shard))).await?;
+            let barriers = first.into_iter().map(|(group, shard)| async move {
+                let Some(&index) = read_indexes.get(&group) else { return self.barrier(shard).await };
+                self.applied(shard, Barrier { group, index }).await.map(|()| Barrier { group, index })
+            });
+            let barriers = try_join_all(barriers).await?;
             let barriers = barriers.into_iter().map(|barrier| (barrier.group, barrier)).collect();
             match self.views_at(shards, open, &barriers).await? {
                 Ok(views) => return Ok(views),
@@ -278,19 +332,21 @@ impl Node {
         shards: &[ShardId],
         open: impl Fn() -> Result<Vec<OpenShard>, NodeError>,
         barriers: &BTreeMap<GroupId, Barrier>,
-    ) -> Result<Result<(Arc<dyn Reader>, Vec<View>), ShardId>, NodeError> {
+    ) -> Result<Result<(Arc<dyn Reader>, ShardViews), ShardId>, NodeError> {
         loop {
-            let (mut views, mut behind) = (Vec::with_capacity(shards.len()), None);
+            let (mut views, mut behind) = (ShardViews::default(), None);
             let (open, snapshot) = (open()?, self.engine.snapshot());
             for (shard, open) in shards.iter().zip(&open) {
                 let Some(barrier) = barriers.get(&open.group).filter(|barrier| is_asked(open, barrier)) else {
                     return Ok(Err(*shard));
                 };
                 let view = self.open_here(*shard, open, snapshot.clone())?;
-                if position(open, &view, snapshot.as_ref())? < barrier.index {
+                let applied = position(open, &view, snapshot.as_ref())?;
+                if applied < barrier.index {
                     behind = Some((*shard, *barrier));
                 }
-                views.push(view);
+                views.views.push(view);
+                views.positions.push((open.group, applied));
             }
             let Some((shard, barrier)) = behind else { return Ok(Ok((snapshot, views))) };
             self.applied(shard, barrier).await?;
@@ -310,7 +366,7 @@ impl Node {
     }
 
     /// Returns a linearizable view of the shard that owns `token`.
-    async fn view_of(&self, game: &str, token: Token) -> Result<View, NodeError> {
+    pub(super) async fn view_of(&self, game: &str, token: Token) -> Result<View, NodeError> {
         let deadline = Instant::now() + DEADLINE;
         loop {
             let (shard, _) = self.game(game).await?.shards.find(token);
@@ -323,15 +379,25 @@ impl Node {
         }
     }
 
+    /// Returns a linearizable view of the shard that owns `token`, in which the time of a read of the past is closed.
+    pub(super) async fn view_as_of(self: &Arc<Self>, game: &str, token: Token, as_of: u64) -> Result<View, NodeError> {
+        if as_of == 0 || self.is_future(Hlc(as_of)) {
+            return self.view_of(game, token).await;
+        }
+        // Boxed, so that this rare path does not enlarge the future of every read.
+        let open = || async { Ok(vec![self.view_of(game, token).await?]) };
+        Ok(Box::pin(self.closed_at(Hlc(as_of), open)).await?.remove(0))
+    }
+
     /// Reads the selected cells of a player.
-    pub async fn get(&self, request: &GetRequest) -> Result<Vec<Cell>, NodeError> {
+    pub async fn get(self: &Arc<Self>, request: &GetRequest) -> Result<Vec<Cell>, NodeError> {
         validate::get(request)?;
         let (query, player) = (query(request), request.player_id.as_str());
         let token = Token::of(player);
         let (shard, _) = self.game(&request.game).await?.shards.find(token);
         let open = self.lock_open().get(&shard).cloned();
         let mut view = None;
-        if let Some(open) = open {
+        if let Some(open) = open.filter(|_| request.as_of == 0) {
             let (barrier, keyspace) = (self.barrier(shard).await?, open.keyspace);
             if let CellQuery { selection: Selection::Cell(family, qualifier), as_of: None, versions: 1 } = &query
                 && let Some(cells) = newest(self.engine.as_ref(), keyspace, player, family, qualifier)?
@@ -347,7 +413,7 @@ impl Node {
         }
         let view = match view {
             Some(view) => view,
-            None => self.view_of(&request.game, token).await?,
+            None => self.view_as_of(&request.game, token, request.as_of).await?,
         };
         if matches!(query, CellQuery { selection: Selection::Cell(..), versions: 1, .. }) {
             return Ok(view.cells(player, &query)?);
@@ -357,50 +423,6 @@ impl Node {
             let cells = view.cells(&request.player_id, &self::query(&request))?;
             check_answer(cells.iter().map(Message::encoded_len).sum())?;
             Ok(cells)
-        });
-        read.await.map_err(|_| NodeError::Stopping)?
-    }
-
-    /// Partitions players by shard. Returns each shard with the indexes of its players in `players`.
-    pub async fn shards_of(&self, game: &str, players: &[String]) -> Result<Vec<(ShardId, Vec<usize>)>, NodeError> {
-        let game = self.game(game).await?;
-        let cut = game.partition(players.iter().map(String::as_str));
-        Ok(cut.parts().map(|part| (part.shard, part.places().collect())).collect())
-    }
-
-    /// Reads the selected cells of several players of one shard.
-    pub async fn get_many(&self, of_each: GetRequest, player_ids: Vec<String>) -> Result<Vec<PlayerCells>, NodeError> {
-        let mut views: Vec<View> = Vec::new();
-        let mut of_view = Vec::with_capacity(player_ids.len());
-        for token in player_ids.iter().map(|player| Token::of(player)) {
-            let known = views.iter().position(|view| view.range().contains(token));
-            // There is more than one view only if the shard was split meanwhile.
-            of_view.push(match known {
-                Some(view) => view,
-                None => {
-                    views.push(self.view_of(&of_each.game, token).await?);
-                    views.len() - 1
-                }
-            });
-        }
-        let read = tokio::task::spawn_blocking(move || {
-            let query = query(&of_each);
-            let (mut read, mut bytes) = (Vec::with_capacity(player_ids.len()), 0);
-            let together = if matches!(query.selection, Selection::Cell(..)) { READ_TOGETHER_MAX } else { 1 };
-            let mut left = player_ids.as_slice();
-            while let Some(view) = of_view.get(read.len()) {
-                let alike = of_view[read.len()..].iter().take(together).take_while(|other| *other == view).count();
-                let (some, rest) = left.split_at(alike);
-                left = rest;
-                let players: Vec<_> = some.iter().map(String::as_str).collect();
-                for (player_id, cells) in some.iter().zip(views[*view].cells_of_many(&players, &query)?) {
-                    let player = PlayerCells { player_id: player_id.clone(), cells };
-                    bytes += player.encoded_len();
-                    read.push(player);
-                }
-                check_answer(bytes)?;
-            }
-            Ok(read)
         });
         read.await.map_err(|_| NodeError::Stopping)?
     }

@@ -5,29 +5,19 @@
 
 use std::sync::Arc;
 
-use futures::StreamExt;
 use galoo_proto::{
     admin::{
         ChecksumRequest, ChecksumResponse, ForgetPlayerRequest, ForgetPlayerResponse, ShardChecksum,
         admin_client::AdminClient,
     },
-    data::{
-        GetManyRequest, GetManyResponse, GetRequest, GetResponse, ListProducersRequest, ListProducersResponse,
-        PlayerCells, data_client::DataClient,
-    },
-    validate,
+    data::{GetRequest, GetResponse, ListProducersRequest, ListProducersResponse, data_client::DataClient},
 };
-use prost::Message;
 use tonic::{Request, Status, transport::Channel};
 
-use super::reads::check_answer;
 use crate::{
-    Node, NodeError, NodeHandle,
+    Node, NodeHandle,
     transport::{Peer, was_forwarded},
 };
-
-/// Shards that one `get_many` request reads concurrently.
-const SHARDS_READ_MAX: usize = 8;
 
 /// What the service layer knows about a request besides its message. The default describes a client's request.
 #[derive(Clone, Copy, Debug, Default)]
@@ -94,40 +84,6 @@ impl Service {
         Ok(GetResponse { cells: self.node()?.get(&request).await? })
     }
 
-    /// Reads cells of many players, with one read per shard. The results are in the order of the request.
-    pub async fn get_many(&self, context: RequestContext, request: GetManyRequest) -> Result<GetManyResponse, Status> {
-        let node = self.node()?;
-        let of_each = validate::get_many(&request).map_err(NodeError::from)?;
-        let parts = node.shards_of(&of_each.game, &request.player_ids).await?;
-        let reads = parts.into_iter().map(|(shard, indexes)| {
-            let player_ids: Vec<_> = indexes.iter().map(|index| request.player_ids[*index].clone()).collect();
-            async move {
-                let players = match node.forward_target(shard)? {
-                    None => node.get_many(of_each.clone(), player_ids).await?,
-                    Some(_) if context.is_forwarded => return Err(not_here_yet()),
-                    Some(peer) => {
-                        let request = GetManyRequest { of_each: Some(of_each.clone()), player_ids };
-                        data_client(&peer)?.get_many(peer.request(request)).await?.into_inner().players
-                    }
-                };
-                if players.len() != indexes.len() {
-                    let message = format!("shard {shard} returned {} of {} players", players.len(), indexes.len());
-                    return Err(Status::internal(message));
-                }
-                Ok((indexes, players))
-            }
-        });
-        let (mut all, mut bytes) = (vec![PlayerCells::default(); request.player_ids.len()], 0);
-        let mut results = futures::stream::iter(reads).buffer_unordered(SHARDS_READ_MAX);
-        while let Some(result) = results.next().await {
-            let (indexes, players) = result?;
-            bytes += players.iter().map(Message::encoded_len).sum::<usize>();
-            check_answer(bytes)?;
-            indexes.into_iter().zip(players).for_each(|(index, player)| all[index] = player);
-        }
-        Ok(GetManyResponse { players: all })
-    }
-
     /// Lists the registered producers of a producer group.
     pub async fn list_producers(
         &self,
@@ -184,6 +140,6 @@ fn admin_client(peer: &Peer) -> Result<AdminClient<Channel>, Status> {
     peer.channel().map(AdminClient::new).map_err(|error| Status::unavailable(error.to_string()))
 }
 
-fn not_here_yet() -> Status {
+pub(super) fn not_here_yet() -> Status {
     Status::unavailable("the requested replica is not on this node yet")
 }

@@ -196,7 +196,7 @@ impl Service {
         let (filter, columns) = scanned(request.filter, request.projection.as_ref())?;
         let direction = direction(request.newest_first);
         let place = GameScanPosition::parse(direction, &request.cursor)?;
-        let mut left = place.left(self.node()?.game_views(&request.game).await?, View::range);
+        let mut left = place.left(self.node()?.game_snapshot(&request.game).await?, View::range);
         Ok(scan(move |sink| {
             let mut pager = Pager::new(sink, request.limit);
             while let Some((view, after)) = left.pop_front() {

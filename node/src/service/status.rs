@@ -61,6 +61,9 @@ impl Node {
             bytes_free: self.disk.bytes_free(),
             log_write_us: self.driver.log_write().map_or(0, |took| took.as_micros().try_into().unwrap_or(u64::MAX)),
             nodes: Vec::new(),
+            cluster_version: self.cluster_version().number(),
+            cluster_version_max: galoo_proto::ClusterVersion::NEWEST.number(),
+            clock_problem: self.clock_problem().unwrap_or_default(),
         })
     }
 
@@ -208,6 +211,7 @@ impl Node {
         if let Some(told) = own.or(told) {
             (node.pg_addr, node.http_addr) = (told.pg_addr.clone(), told.http_addr.clone());
             (node.bytes_free, node.log_write_us) = (told.bytes_free, told.log_write_us);
+            node.clock_problem.clone_from(&told.clock_problem);
         }
         for shard in &all.shards {
             let furthest = shard.replicas.iter().map(|replica| replica.applied).max().unwrap_or(0);

@@ -14,9 +14,10 @@ use galoo_proto::{
     limits::GRPC_MESSAGE_BYTES_MAX,
     peer::{
         CloseCutRequest, FoldEventsRequest, FoldedCells, FreezeStateRequest, GetRowsRequest, GetRowsResponse,
-        MergeReadyRequest, NotDone, OpenCutRequest, OpenCutResponse, ProposeRequest, PullSnapshotRequest, RaftMessage,
-        ReadIndexRequest, ReadSegmentRequest, ScanRowsRequest, ScanRowsResponse, SplitReadyRequest, not_done::Reason,
-        peer_client::PeerClient, propose_response, read_index_response,
+        MergeReadyRequest, NotDone, OpenCutRequest, OpenCutResponse, ProbeRequest, ProbeResponse, ProposeRequest,
+        PullSnapshotRequest, RaftMessage, ReadIndexRequest, ReadIndexesRequest, ReadIndexesResponse,
+        ReadSegmentRequest, ResumeWritesRequest, ResumeWritesResponse, ScanRowsRequest, ScanRowsResponse,
+        SplitReadyRequest, not_done::Reason, peer_client::PeerClient, propose_response, read_index_response,
     },
 };
 use tokio::{
@@ -221,6 +222,21 @@ impl Peer {
             Some(read_index_response::Result::NotDone(answer)) => Err(not_done(answer)),
             None => Err(unreachable),
         }
+    }
+
+    /// Requests the read indexes of groups that the peer leads, optionally pausing their writes.
+    pub async fn read_indexes(&self, request: ReadIndexesRequest) -> Result<ReadIndexesResponse, Status> {
+        self.call(READ_INDEX_TIMEOUT, request, async |client, request| client.read_indexes(request).await).await
+    }
+
+    /// Ends a write pause on the peer.
+    pub async fn resume_writes(&self, request: ResumeWritesRequest) -> Result<ResumeWritesResponse, Status> {
+        self.call(READY_TIMEOUT, request, async |client, request| client.resume_writes(request).await).await
+    }
+
+    /// Requests the peer's clock readings and versions. A peer of cluster version 1 responds with `UNIMPLEMENTED`.
+    pub async fn probe(&self) -> Result<ProbeResponse, Status> {
+        self.call(READY_TIMEOUT, ProbeRequest {}, async |client, request| client.probe(request).await).await
     }
 
     /// Makes a unary call to the peer with the timeout `wait_max`.

@@ -11,8 +11,9 @@ use galoo_proto::{
         AdmitRequest, AdmitResponse, CloseCutRequest, CloseCutResponse, FoldEventsRequest, FoldEventsResponse,
         FreezeStateRequest, FreezeStateResponse, GetRowsRequest, GetRowsResponse, IdentifyRequest, IdentifyResponse,
         JoinRequest, JoinResponse, MergeReadyRequest, MergeReadyResponse, NotDone, OpenCutRequest, OpenCutResponse,
-        ProposeRequest, ProposeResponse, PullSnapshotRequest, PullSnapshotResponse, ReadIndexRequest,
-        ReadIndexResponse, ReadSegmentRequest, ReadSegmentResponse, ScanRowsRequest, ScanRowsResponse,
+        ProbeRequest, ProbeResponse, ProposeRequest, ProposeResponse, PullSnapshotRequest, PullSnapshotResponse,
+        ReadIndexRequest, ReadIndexResponse, ReadIndexesRequest, ReadIndexesResponse, ReadSegmentRequest,
+        ReadSegmentResponse, ResumeWritesRequest, ResumeWritesResponse, ScanRowsRequest, ScanRowsResponse,
         SplitReadyRequest, SplitReadyResponse,
         not_done::Reason,
         peer_server::{Peer, PeerServer},
@@ -111,10 +112,10 @@ impl Peer for PeerService {
     }
 
     async fn admit(&self, request: Request<AdmitRequest>) -> Result<Response<AdmitResponse>, Status> {
-        let (node, AdmitRequest { instance, addr, zone }) = (self.0.node()?, request.into_inner());
-        let (id, others) = node.admit_node(addr, zone, instance).await?;
+        let (node, AdmitRequest { instance, addr, zone, version_max }) = (self.0.node()?, request.into_inner());
+        let (id, others) = node.admit_node(addr, zone, instance, version_max).await?;
         let cluster_id = node.identity().cluster_id.clone();
-        Ok(Response::new(AdmitResponse { cluster_id, node_id: id.0, others }))
+        Ok(Response::new(AdmitResponse { cluster_id, node_id: id.0, others, version: node.cluster_version().number() }))
     }
 
     type ProposeStream = Pin<Box<dyn Stream<Item = Result<ProposeResponse, Status>> + Send>>;
@@ -217,6 +218,25 @@ impl Peer for PeerService {
 
     async fn fold_events(&self, request: Request<FoldEventsRequest>) -> Result<Response<FoldEventsResponse>, Status> {
         self.read(request, Node::fold_served).await
+    }
+
+    async fn read_indexes(
+        &self,
+        request: Request<ReadIndexesRequest>,
+    ) -> Result<Response<ReadIndexesResponse>, Status> {
+        let node = self.checked(request.metadata())?;
+        Ok(Response::new(node.own_read_indexes(request.into_inner()).await))
+    }
+
+    async fn resume_writes(
+        &self,
+        request: Request<ResumeWritesRequest>,
+    ) -> Result<Response<ResumeWritesResponse>, Status> {
+        Ok(Response::new(self.checked(request.metadata())?.resume_writes(request.into_inner())))
+    }
+
+    async fn probe(&self, request: Request<ProbeRequest>) -> Result<Response<ProbeResponse>, Status> {
+        Ok(Response::new(self.checked(request.metadata())?.probed()))
     }
 
     async fn read_index(&self, request: Request<ReadIndexRequest>) -> Result<Response<ReadIndexResponse>, Status> {

@@ -9,16 +9,17 @@ use galoo_proto::{
     NodeId, ShardId, Token,
     admin::{
         AlterGameRequest, AlterGameResponse, CancelMergeRequest, CancelMergeResponse, CancelSplitRequest,
-        CancelSplitResponse, ChecksumRequest, ChecksumResponse, CompactRequest, CompactResponse, CreateGameRequest,
-        CreateGameResponse, DeclarePropertyRequest, DeclarePropertyResponse, DefineFamilyRequest, DefineFamilyResponse,
-        DropFamilyRequest, DropFamilyResponse, DropGameRequest, DropGameResponse, DropUserRequest, DropUserResponse,
-        ForgetPlayerRequest, ForgetPlayerResponse, InitClusterRequest, InitClusterResponse, ListErasuresRequest,
-        ListErasuresResponse, ListFamiliesRequest, ListFamiliesResponse, ListGamesRequest, ListGamesResponse,
-        ListPropertiesRequest, ListPropertiesResponse, ListRollupsRequest, ListRollupsResponse, ListUsersRequest,
-        ListUsersResponse, MergeShardRequest, MergeShardResponse, SetNodeStateRequest, SetNodeStateResponse,
-        SetReplicasRequest, SetReplicasResponse, SetUserRequest, SetUserResponse, SplitShardRequest,
-        SplitShardResponse, StatusRequest, StatusResponse, TopologyRequest, TopologyResponse, TransferLeaderRequest,
-        TransferLeaderResponse, VerifyRollupRequest, VerifyRollupResponse, admin_server::Admin,
+        CancelSplitResponse, ChecksumRequest, ChecksumResponse, CompactRequest, CompactResponse, ConfirmClockRequest,
+        ConfirmClockResponse, CreateGameRequest, CreateGameResponse, DeclarePropertyRequest, DeclarePropertyResponse,
+        DefineFamilyRequest, DefineFamilyResponse, DropFamilyRequest, DropFamilyResponse, DropGameRequest,
+        DropGameResponse, DropUserRequest, DropUserResponse, ForgetPlayerRequest, ForgetPlayerResponse,
+        InitClusterRequest, InitClusterResponse, ListErasuresRequest, ListErasuresResponse, ListFamiliesRequest,
+        ListFamiliesResponse, ListGamesRequest, ListGamesResponse, ListPropertiesRequest, ListPropertiesResponse,
+        ListRollupsRequest, ListRollupsResponse, ListUsersRequest, ListUsersResponse, MergeShardRequest,
+        MergeShardResponse, SetNodeStateRequest, SetNodeStateResponse, SetReplicasRequest, SetReplicasResponse,
+        SetUserRequest, SetUserResponse, SplitShardRequest, SplitShardResponse, StatusRequest, StatusResponse,
+        TopologyRequest, TopologyResponse, TransferLeaderRequest, TransferLeaderResponse, UpgradeClusterRequest,
+        UpgradeClusterResponse, VerifyRollupRequest, VerifyRollupResponse, admin_server::Admin,
     },
     meta::AlterGame,
 };
@@ -160,6 +161,17 @@ impl Admin for AdminService {
             node.complete_status(&mut status).await;
         }
         Ok(Response::new(status))
+    }
+
+    async fn upgrade_cluster(
+        &self,
+        _: Request<UpgradeClusterRequest>,
+    ) -> Result<Response<UpgradeClusterResponse>, Status> {
+        Ok(Response::new(self.0.node()?.upgrade_cluster().await?))
+    }
+
+    async fn confirm_clock(&self, _: Request<ConfirmClockRequest>) -> Result<Response<ConfirmClockResponse>, Status> {
+        Ok(Response::new(ConfirmClockResponse { time_ms: self.0.node()?.confirm_clock().await? }))
     }
 
     async fn init_cluster(&self, _: Request<InitClusterRequest>) -> Result<Response<InitClusterResponse>, Status> {

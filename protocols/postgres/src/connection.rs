@@ -54,6 +54,8 @@ pub(super) struct Connection {
     pub(super) portals: HashMap<String, Portal>,
     /// Set after an error in the extended protocol: all messages up to the next `Sync` are discarded.
     skips_to_sync: bool,
+    /// Whether the open transaction block has run DDL, which a rollback does not undo.
+    has_applied_ddl: bool,
 }
 
 /// The result of a statement that is not a query.
@@ -98,6 +100,7 @@ pub(super) async fn run(
         statements: HashMap::new(),
         portals: HashMap::new(),
         skips_to_sync: false,
+        has_applied_ddl: false,
     };
     if let Err(Failure::Fatal(error)) = connection.serve().await {
         connection.sender.outbox.error("FATAL", &error);
@@ -271,18 +274,26 @@ impl Connection {
     /// Executes a statement that is not a query.
     pub(super) async fn run_other(&mut self, kind: &Kind, text: &str) -> Result<CommandResult, Failure> {
         let tag = match kind {
-            Kind::Begin(tag) => {
+            Kind::Begin(tag, level) => {
                 if self.block != TransactionState::None {
                     self.warn("25001", "there is already a transaction in progress");
                 }
+                self.settings().begin_block(*level)?;
                 self.block = TransactionState::Open;
                 (*tag).to_owned()
+            }
+            Kind::SetIsolation(level) => {
+                self.settings().set_isolation(*level)?;
+                "SET".to_owned()
             }
             Kind::Commit | Kind::Rollback => {
                 let tag =
                     if *kind == Kind::Commit && self.block != TransactionState::Failed { "COMMIT" } else { "ROLLBACK" };
                 if self.block == TransactionState::None {
                     self.warn("25P01", "there is no transaction in progress");
+                }
+                if std::mem::take(&mut self.has_applied_ddl) && tag == "ROLLBACK" {
+                    self.warn_that_ddl_remains();
                 }
                 self.block = TransactionState::None;
                 self.portals.clear();
@@ -298,6 +309,9 @@ impl Connection {
                 if self.block == TransactionState::None {
                     let what = if tag == "RELEASE" { "RELEASE SAVEPOINT" } else { "a savepoint" };
                     return Err(SqlError::new("25P01", format!("{what} can only be used in transaction blocks")).into());
+                }
+                if self.has_applied_ddl && *kind == Kind::RollbackTo {
+                    self.warn_that_ddl_remains();
                 }
                 self.block = TransactionState::Open;
                 tag.to_owned()
@@ -377,7 +391,12 @@ impl Connection {
             Kind::Refused(error) => return Err(error.clone().into()),
             Kind::Query => return Err(SqlError::new("XX000", "query was dispatched as a utility statement").into()),
         };
+        self.has_applied_ddl |= self.block != TransactionState::None && matches!(kind, Kind::Define(_) | Kind::User(_));
         Ok(CommandResult::Tag(tag))
+    }
+
+    fn warn_that_ddl_remains(&mut self) {
+        self.warn("01000", "DDL statements take effect at once and are not rolled back; their changes remain");
     }
 
     /// Creates a cursor over a query's rows, with its `COPY` options and the row limit.

@@ -6,16 +6,22 @@
 //! - [`members`]: nodes join and leave, and replicas move.
 //! - [`splits`] and [`merges`]: shards split and merge under load.
 //! - [`corruption`]: a node with a corrupt engine is replaced.
+//! - [`clocks`]: a wrong clock deletes nothing.
+//! - [`snapshot_reads`]: reads of several shards see one instant.
+//! - [`upgrade`]: a rolling upgrade from the previous release, and a rollback.
 //! - [`queries`]: a distributed query returns a complete result or an error.
 
 mod bootstrap;
+mod clocks;
 mod corruption;
 mod durability;
 mod members;
 mod merges;
 mod queries;
 mod routing;
+mod snapshot_reads;
 mod splits;
+mod upgrade;
 
 use std::{
     fs,

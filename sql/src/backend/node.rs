@@ -18,9 +18,9 @@ use datafusion::{
 };
 use futures::future::BoxFuture;
 use galoo_auth::Login;
-use galoo_node::{CapacityError, Node, NodeError};
-use galoo_proto::Hlc;
+use galoo_node::{CapacityError, Node, NodeError, service::end_of_millisecond};
 use galoo_query::{Engine, ReadSnapshot, Share};
+use galoo_storage::view::View;
 use object_store::{ObjectStore, path::Path};
 use tokio::sync::{OwnedSemaphorePermit, Semaphore};
 
@@ -28,7 +28,7 @@ use super::{
     destinations,
     system::{GALOO, SystemTables, VERIFY_ROLLUP},
 };
-use crate::{Activity, QueryConfig, SessionRequest, SqlBackend, SqlError, statement::UserChange};
+use crate::{Activity, QueryConfig, SessionRequest, SnapshotScope, SqlBackend, SqlError, statement::UserChange};
 
 /// The SQL backend of a node.
 pub struct NodeSql {
@@ -114,16 +114,35 @@ fn code_of_storage(failure: &galoo_storage::Error) -> &'static str {
 }
 
 impl NodeSql {
-    /// Opens a read snapshot of a game's shards, current or as of `as_of_ms`. It has no shards if the game does not
-    /// exist.
+    /// Opens a consistent read snapshot of a game's shards, current or as of `as_of_ms`. It has no shards if the game
+    /// does not exist.
     pub(super) async fn read_snapshot(&self, game: &str, as_of_ms: Option<i64>) -> Result<ReadSnapshot, SqlError> {
-        let shards = match self.games().iter().any(|known| known == game) {
-            true => self.node.game_views(game).await.map_err(|error| sql_error(&error))?,
-            false => Vec::new(),
+        self.scoped_snapshot(game, as_of_ms, &SnapshotScope::Statement).await
+    }
+
+    async fn scoped_snapshot(
+        &self,
+        game: &str,
+        as_of_ms: Option<i64>,
+        scope: &SnapshotScope,
+    ) -> Result<ReadSnapshot, SqlError> {
+        let as_of = as_of_ms.map(|ms| end_of_millisecond(u64::try_from(ms).unwrap_or(0)));
+        let node = &self.node;
+        let shards: Result<Arc<[View]>, NodeError> = match (as_of, scope) {
+            _ if !self.has_game(game) => Ok(Arc::default()),
+            (Some(time), _) => node.game_views_closed_at(game, time).await.map(Arc::from),
+            (None, SnapshotScope::Shard) => node.game_views(game).await.map(Arc::from),
+            (None, SnapshotScope::Statement) => node.game_snapshot(game).await.map(Arc::from),
+            (None, SnapshotScope::Transaction(held)) => {
+                held.0.get_or_try_init(|| async { node.game_snapshot(game).await.map(Arc::from) }).await.cloned()
+            }
         };
-        // Use the highest HLC timestamp within that millisecond.
-        let as_of = as_of_ms.map(|ms| Hlc(Hlc::from_millis(u64::try_from(ms).unwrap_or(0) + 1).0 - 1));
-        Ok(ReadSnapshot { shards: shards.into(), views: self.node.named_queries(game).into(), as_of })
+        let shards = shards.map_err(|error| sql_error(&error))?;
+        Ok(ReadSnapshot { shards, views: node.named_queries(game).into(), as_of })
+    }
+
+    fn has_game(&self, game: &str) -> bool {
+        self.node.router().game(game).is_some()
     }
 
     pub(super) fn context_of(&self, game: &str, cut: ReadSnapshot) -> Result<SessionContext, SqlError> {
@@ -135,6 +154,17 @@ impl NodeSql {
 impl SqlBackend for NodeSql {
     fn games(&self) -> Vec<String> {
         self.node.router().names()
+    }
+
+    fn now_ms(&self) -> i64 {
+        self.node.cluster_time_ms().cast_signed()
+    }
+
+    async fn snapshot_time_ms(&self, game: &str) -> Result<i64, SqlError> {
+        if !self.has_game(game) {
+            return Ok(self.now_ms());
+        }
+        Ok(self.node.snapshot_time_ms(game).await.map_err(|error| sql_error(&error))?.cast_signed())
     }
 
     fn login(&self, user: &str) -> Login {
@@ -156,7 +186,7 @@ impl SqlBackend for NodeSql {
     async fn context(&self, game: &str, wanted: SessionRequest) -> Result<SessionContext, SqlError> {
         // System table queries need no permit, so that an operator can still inspect a saturated node.
         let seat = if wanted.reads_tables { Some(self.seat(game).await?) } else { None };
-        let cut = self.read_snapshot(game, wanted.as_of_ms).await?;
+        let cut = self.scoped_snapshot(game, wanted.as_of_ms, &wanted.scope).await?;
         let (shards, is_past) = (cut.shards.clone(), cut.as_of.is_some());
         let context = self.context_of(game, cut)?;
         // The permit is released when the last user of the context drops it.

@@ -9,7 +9,7 @@
 use std::{
     collections::BTreeMap,
     fmt,
-    sync::{Arc, Mutex},
+    sync::{Arc, Mutex, PoisonError},
 };
 
 use chrono::{DateTime, SecondsFormat, Utc};
@@ -248,9 +248,16 @@ pub async fn run(
         ExportJob { shared, identity, settings, target: &export.target, store, dir, manifest, names: Vec::new() };
     if copying.manifest.as_of.is_none() {
         copying.manifest.files.clear();
-        copying.manifest.as_of = copying.moment().await?;
+        // In a transaction that holds a snapshot, the export reads that snapshot and cannot be resumed.
+        let is_held = settings.lock().unwrap_or_else(PoisonError::into_inner).begin_query().is_some();
+        if !is_held || one(&export.query)?.as_of.is_some() {
+            copying.manifest.as_of = copying.moment().await?;
+        }
         copying.note().await?;
     }
+    // Without a time, the queries for the export's files must share one snapshot.
+    let own_settings = Arc::new(Mutex::new(settings.lock().unwrap_or_else(PoisonError::into_inner).holding_snapshot()));
+    copying.settings = &own_settings;
     tracing::info!(dir = export.target, as_of = copying.manifest.as_of, resumed = is_known, "export started");
     copying.all().await?;
     copying.manifest.is_whole = true;
@@ -263,7 +270,10 @@ impl ExportJob<'_> {
     /// reads a table without history.
     async fn moment(&self) -> Result<Option<String>, SqlError> {
         let own = one(&self.manifest.query)?.as_of;
-        let moment = own.as_deref().map_or_else(|| Ok(Utc::now().timestamp_millis()), plan::time_of)?;
+        let moment = match &own {
+            Some(own) => plan::time_of(own, self.shared.backend.now_ms())?,
+            None => self.shared.backend.snapshot_time_ms(&self.identity.database).await?,
+        };
         let moment =
             DateTime::from_timestamp_millis(moment).unwrap_or_default().to_rfc3339_opts(SecondsFormat::Millis, true);
         if self.plan(None, Some(&moment)).await.is_err() && own.is_none() {
@@ -282,7 +292,7 @@ impl ExportJob<'_> {
         }
         piece.as_of = as_of.map(str::to_owned);
         let parsed = plan::parse(&piece)?;
-        let planned = plan::plan(self.shared, self.identity, self.settings, &parsed, false).await?;
+        let planned = plan::plan(self.shared, self.identity, self.settings, &parsed, true).await?;
         Ok((parsed, planned))
     }
 

@@ -11,7 +11,7 @@ use galoo_proto::{
 use prost::Message;
 
 use super::{
-    FORMAT_VERSION, HashMap, Shard, WriteStats,
+    FORMAT_VERSION_INITIAL, HashMap, Shard, WriteStats,
     events::Append,
     families::{Families, read_families},
     merge::{self, JoiningShards},
@@ -49,6 +49,9 @@ pub(super) struct ApplyBatch {
     begun: bool,
     /// The HLC timestamp of the command being evaluated.
     pub(super) hlc: Hlc,
+    /// The format of the command being evaluated. A change in apply behaviour must depend on it, so that replicas with
+    /// different binaries agree.
+    pub(super) format: u32,
     batch: WriteBatch,
     /// The run that new events are appended to.
     pub(super) run: Option<Run>,
@@ -69,6 +72,13 @@ pub(super) struct ApplyBatch {
     taken: bool,
     /// A split that takes effect after the last command, and the index of its entry.
     pub(super) split: Option<(Split, u64)>,
+}
+
+/// The fields that every command has.
+#[derive(Clone, Copy)]
+pub(super) struct CommandHeader {
+    pub(super) format: u32,
+    pub(super) hlc: Hlc,
 }
 
 /// A unit of work for one shard.
@@ -114,6 +124,7 @@ impl ApplyBatch {
             index: state.applied,
             begun: false,
             hlc: shard.hlc(),
+            format: 0,
             batch: WriteBatch::default(),
             run: None,
             run_capacity: 0,
@@ -192,7 +203,7 @@ impl ApplyBatch {
         }
         self.begun = within == Some(self.index);
         self.end_run();
-        (self.state.version, self.state.applied) = (FORMAT_VERSION, self.index);
+        (self.state.version, self.state.applied) = (self.state.version.max(FORMAT_VERSION_INITIAL), self.index);
         let mut state = self.state;
         if self.begun {
             (state.applied, state.applied_commands) = (self.index - 1, self.came.max(self.done_before));
@@ -283,7 +294,12 @@ impl ApplyBatch {
     }
 
     /// Evaluates the next command of the current entry and returns its outcome.
-    pub(super) fn take(&mut self, hlc: Hlc, order: ApplyItem<'_>, invited: &JoiningShards) -> Result<Outcome> {
+    pub(super) fn take(
+        &mut self,
+        header: CommandHeader,
+        order: ApplyItem<'_>,
+        invited: &JoiningShards,
+    ) -> Result<Outcome> {
         self.came += 1;
         if self.came <= self.done_before {
             return Ok(Outcome::default());
@@ -298,7 +314,9 @@ impl ApplyBatch {
         }
         // A leader assigns timestamps above everything in its log. If its clock went backwards, every replica raises
         // the timestamp in the same way.
-        self.hlc = hlc.max(Hlc(self.state.hlc + 1));
+        self.hlc = header.hlc.max(Hlc(self.state.hlc + 1));
+        self.format = header.format;
+        self.state.version = self.state.version.max(self.format);
         self.state.hlc = self.hlc.0;
         self.taken = true;
         match order {

@@ -13,7 +13,12 @@ use galoo_proto::{
 };
 use prost::Message;
 
-use super::{FORMAT_VERSION, Shard, addressee, apply_batch::ApplyItem, events::Append, wrong_shard};
+use super::{
+    FORMAT_VERSION, Shard, addressee,
+    apply_batch::{ApplyItem, CommandHeader},
+    events::Append,
+    wrong_shard,
+};
 use crate::{Error, Result, engine::WriteBatch};
 
 /// A collection of open shards, which may belong to different groups.
@@ -87,15 +92,16 @@ impl<S: Shards> Group<S> {
     }
 
     fn take(&mut self, index: u64, command: &[u8], batch: &mut WriteBatch) -> Result<Outcome> {
-        let Command { hlc, body, .. } = decode(command)?;
+        let Command { version, hlc, body } = decode(command)?;
+        let header = CommandHeader { format: version, hlc: Hlc(hlc) };
         let Some(Body::AppendParts(all)) = body else {
             let to = addressee(command).unwrap_or(self.first);
-            return self.hand_to(to, index, Hlc(hlc), ApplyItem::Command(body), batch);
+            return self.hand_to(to, index, header, ApplyItem::Command(body), batch);
         };
         let mut outcomes = Vec::with_capacity(all.parts.len());
         for part in &all.parts {
             let order = ApplyItem::Part(Append::part(&all, part));
-            outcomes.push(self.hand_to(ShardId(part.shard), index, Hlc(hlc), order, batch)?);
+            outcomes.push(self.hand_to(ShardId(part.shard), index, header, order, batch)?);
         }
         Ok(Outcome { result: Some(outcome::Result::PartsAnswered(PartsAnswered { outcomes })) })
     }
@@ -104,7 +110,7 @@ impl<S: Shards> Group<S> {
         &mut self,
         to: ShardId,
         index: u64,
-        hlc: Hlc,
+        header: CommandHeader,
         order: ApplyItem<'_>,
         batch: &mut WriteBatch,
     ) -> Result<Outcome> {
@@ -123,9 +129,9 @@ impl<S: Shards> Group<S> {
         if pending_batch.is_to_be_written_before(&order, bytes_max) {
             self.end_turns(Some(index), batch)?;
             self.open(first).engine.write(std::mem::take(batch))?;
-            return self.open(to).take(hlc, order);
+            return self.open(to).take(header, order);
         }
-        shard.take(hlc, order)
+        shard.take(header, order)
     }
 }
 

@@ -102,6 +102,29 @@ impl View {
         keys.iter().zip(rows).map(|(key, row)| self.one(family, qualifier, key, row, when)).collect()
     }
 
+    /// Returns a number that differs between two views of this shard if the players' selected cells changed in between,
+    /// even if a later change restored them.
+    pub fn change_token(&self, players: &[&str], selection: &Selection<'_>) -> Result<u64> {
+        // A deleted cell keeps the time of its deletion until an erasure or garbage collection removes the row.
+        let mut token = self.state.erased_hlc.max(self.state.gc_hlc);
+        if let Selection::Cell(family, qualifier) = selection {
+            let key = |player: &&str| key::cell(self.keyspace, player, family, qualifier);
+            let keys: Vec<_> = players.iter().map(key).collect();
+            for row in self.reader.get_many(Family::Cells, &keys)?.iter().flatten() {
+                token = token.max(CurrentCell::decode(row)?.version.0);
+            }
+            return Ok(token);
+        }
+        for player in players {
+            let range = key::cells(self.keyspace, player, selection);
+            let mut rows = self.reader.rows(Family::Cells, &range.start..&range.end, Direction::Forward)?;
+            while let Some((_, row)) = rows.next()? {
+                token = token.max(CurrentCell::decode(row)?.version.0);
+            }
+        }
+        Ok(token)
+    }
+
     fn when(&self, query: &CellQuery<'_>) -> Result<VersionSelector> {
         let oldest = Hlc(self.state.gc_hlc);
         match query.as_of.filter(|as_of| *as_of < oldest) {

@@ -42,6 +42,10 @@ pub struct Node {
     pub data: PathBuf,
     /// The file that collects the node's standard error across restarts.
     pub log: PathBuf,
+    /// The binary of this node, if it differs from the cluster's.
+    pub binary: Option<Galoo>,
+    /// Extra environment variables for this node.
+    pub variables: Vec<(String, OsString)>,
 }
 
 /// The nodes of one cluster. Dropping it kills the running nodes, and prints the logs during a panic.
@@ -68,7 +72,7 @@ enum ProcessGroup {
 fn on(dir: &Path, place: usize, addresses: &[SocketAddr]) -> Node {
     let name = format!("node{}", place + 1);
     let (data, log) = (dir.join(&name), dir.join(name + ".log"));
-    Node { grpc: addresses[0], pg: addresses[1], http: addresses[2], data, log }
+    Node { grpc: addresses[0], pg: addresses[1], http: addresses[2], data, log, binary: None, variables: Vec::new() }
 }
 
 impl Cluster {
@@ -128,13 +132,13 @@ impl Cluster {
 
     /// Starts a node with `join` as its `--join` addresses.
     pub fn launch_to_join(&mut self, node: usize, join: &str) -> Result<()> {
-        let Node { grpc, pg, http, data, log } = &self.nodes[node];
-        let mut command = self.galoo.command(&["server", "--join", join]);
+        let Node { grpc, pg, http, data, log, binary, variables } = &self.nodes[node];
+        let mut command = binary.as_ref().unwrap_or(&self.galoo).command(&["server", "--join", join]);
         command.arg("--data-dir").arg(data).args(&self.arguments);
         for (front, address) in [("--grpc", grpc), ("--pg", pg), ("--http", http)] {
             command.args([front, &address.to_string()]);
         }
-        command.envs(self.variables.iter().map(|(name, value)| (name, value)));
+        command.envs(self.variables.iter().chain(variables).map(|(name, value)| (name, value)));
         if self.group == ProcessGroup::Separate {
             command.process_group(0);
         }
@@ -215,6 +219,11 @@ impl Cluster {
     /// Returns all nodes.
     pub fn nodes(&self) -> &[Node] {
         &self.nodes
+    }
+
+    /// Returns a node's settings. Changes take effect at its next start.
+    pub fn node_mut(&mut self, node: usize) -> &mut Node {
+        &mut self.nodes[node]
     }
 
     /// Returns a node's gRPC address.

@@ -1,0 +1,267 @@
+//! The node's clock: supplies [`ClusterClock`] with the local clocks and with probes of the other nodes.
+//!
+//! Everything that is timestamped or expired must take its time from here, never from the wall clock.
+
+mod record;
+
+use std::{
+    collections::HashMap,
+    path::Path,
+    sync::{Arc, Mutex, MutexGuard},
+    time::{Duration, Instant},
+};
+
+use futures::future::join_all;
+use galoo_cluster::clock::{
+    Agreement, ClockLimits, ClockProblem, ClockRecord, ClusterClock, LocalTime, PeerClock, ProbeRound,
+};
+use galoo_proto::{ClusterVersion, Hlc, NodeId, meta::NodeState, peer::ProbeResponse};
+use tokio::task::spawn_blocking;
+use tonic::Code;
+use tracing::{debug, error, info};
+
+use crate::{Node, NodeError, unix_ms};
+
+/// Interval between rounds of probes.
+pub(crate) const PROBE_INTERVAL: Duration = Duration::from_secs(1);
+/// The interval until another node has responded. The node leads no group during that time.
+const FIRST_PROBE_INTERVAL: Duration = Duration::from_millis(50);
+/// Interval between writes of the clock record. It must be well below [`galoo_cluster::clock::EXPIRY_SLACK_MS`].
+const SAVE_INTERVAL: Duration = Duration::from_secs(60);
+
+/// A node's cluster time and hybrid logical clock (HLC).
+pub(crate) struct NodeClock {
+    started: Instant,
+    state: Mutex<ClockState>,
+}
+
+struct ClockState {
+    cluster: ClusterClock,
+    /// The last timestamp that this node assigned or closed.
+    hlc: Hlc,
+    /// What each peer said in its latest response.
+    peers: HashMap<NodeId, PeerState>,
+}
+
+#[derive(Clone, Copy, PartialEq, Eq)]
+enum PeerState {
+    /// The peer's binary supports only cluster version 1.
+    Old,
+    Skewed,
+    Healthy,
+}
+
+impl NodeClock {
+    /// Creates the clock from the record in the data directory.
+    pub(crate) fn open(data_dir: &Path, limits: ClockLimits) -> Self {
+        let cluster =
+            ClusterClock::new(limits, record::read(data_dir), LocalTime { wall_ms: unix_ms(), monotonic_ms: 0 });
+        Self { started: Instant::now(), state: Mutex::new(ClockState { cluster, hlc: Hlc(0), peers: HashMap::new() }) }
+    }
+
+    /// Returns the milliseconds since the node started.
+    pub(crate) fn monotonic_ms(&self) -> u64 {
+        u64::try_from(self.started.elapsed().as_millis()).unwrap_or(u64::MAX)
+    }
+
+    /// Locks the state and then reads the clocks, so that the readings are not older than the state.
+    fn lock(&self) -> (MutexGuard<'_, ClockState>, LocalTime) {
+        let state = self.state.lock().expect("clock lock poisoned");
+        (state, LocalTime { wall_ms: unix_ms(), monotonic_ms: self.monotonic_ms() })
+    }
+
+    /// Returns a timestamp for a new command, above all that this node has assigned or closed.
+    pub(crate) fn stamp(&self) -> Hlc {
+        let (mut state, now) = self.lock();
+        state.hlc = state.hlc.next(state.cluster.time_ms(now));
+        state.hlc
+    }
+
+    /// Makes all further timestamps of this node greater than `closed`.
+    pub(crate) fn close(&self, closed: Hlc) {
+        let (mut state, _) = self.lock();
+        state.hlc = state.hlc.max(closed);
+    }
+}
+
+/// Formats a clock difference in its largest whole unit.
+fn roughly(ms: u64) -> String {
+    match ms / 1_000 {
+        0..2 => format!("{ms} ms"),
+        seconds @ 2..120 => format!("{seconds} seconds"),
+        seconds @ 120..7_200 => format!("{} minutes", seconds / 60),
+        seconds @ 7_200..172_800 => format!("{} hours", seconds / 3_600),
+        seconds => format!("{} days", seconds / 86_400),
+    }
+}
+
+fn describe(problem: ClockProblem) -> String {
+    match problem {
+        ClockProblem::Skewed { ahead_ms } => format!(
+            "the system clock is {} {} the other nodes' clocks, so this node leads no replicated shard and expires \
+             nothing; correct the clock",
+            roughly(ahead_ms.unsigned_abs()),
+            if ahead_ms > 0 { "ahead of" } else { "behind" }
+        ),
+        ClockProblem::Jumped { ahead_ms } => format!(
+            "the system clock is {} ahead of the last accepted time, so timestamps and expiry continue from that \
+             time; correct the clock, or run `galoo cluster confirm-clock` if it is right",
+            roughly(ahead_ms)
+        ),
+    }
+}
+
+impl Node {
+    /// Returns cluster time in Unix milliseconds. It is the wall clock, unless that is known or suspected to be wrong.
+    pub fn cluster_time_ms(&self) -> u64 {
+        let (state, now) = self.clock.lock();
+        state.cluster.time_ms(now)
+    }
+
+    /// Returns the current HLC time without advancing the clock. Reads use it to decide which cells have expired.
+    pub(crate) fn now(&self) -> Hlc {
+        let (state, now) = self.clock.lock();
+        state.hlc.max(Hlc::from_millis(state.cluster.time_ms(now)))
+    }
+
+    /// Returns the time for retention and garbage collection, or `None` if this node must not expire anything.
+    pub(crate) fn expiry_time(&self) -> Option<Hlc> {
+        let (state, now) = self.clock.lock();
+        state.cluster.expiry_time_ms(now).map(Hlc::from_millis)
+    }
+
+    /// Returns why this node does not use its wall clock, and how to fix that.
+    pub fn clock_problem(&self) -> Option<String> {
+        let (state, now) = self.clock.lock();
+        state.cluster.problem(now).map(describe)
+    }
+
+    /// Returns whether a node's clock is known to differ from the majority's, so that it refuses to lead.
+    pub(crate) fn has_bad_clock(&self, node: NodeId) -> bool {
+        let (state, _) = self.clock.lock();
+        match node == self.identity.node() {
+            true => state.cluster.agreement() == Agreement::Skewed,
+            false => state.peers.get(&node) == Some(&PeerState::Skewed),
+        }
+    }
+
+    /// Returns whether a member was last seen with a binary that supports only cluster version 1.
+    pub(crate) fn has_old_peer(&self) -> bool {
+        self.cluster_version() == ClusterVersion::V1
+            && self.clock.lock().0.peers.values().any(|peer| *peer == PeerState::Old)
+    }
+
+    /// Accepts the wall clock after a jump or a long downtime, and returns the time in Unix milliseconds.
+    pub async fn confirm_clock(&self) -> Result<u64, NodeError> {
+        let is_confirmed = {
+            let (mut state, now) = self.clock.lock();
+            state.cluster.confirm(now)
+        };
+        if !is_confirmed {
+            let reason = self.clock_problem().unwrap_or_else(|| "no other node has responded yet".to_owned());
+            return Err(NodeError::Refused(format!("cannot confirm the clock of {}: {reason}", self.identity.node())));
+        }
+        info!("the operator confirmed the system clock");
+        self.save_clock().await.map_err(NodeError::Refused)?;
+        Ok(self.cluster_time_ms())
+    }
+
+    /// Returns the response to another node's probe.
+    pub(crate) fn probed(&self) -> ProbeResponse {
+        let (state, now) = self.clock.lock();
+        let (agreement, record) = (state.cluster.agreement(), state.cluster.record());
+        ProbeResponse {
+            version_max: ClusterVersion::NEWEST.number(),
+            version: self.recorded_version().number(),
+            wall_ms: now.wall_ms,
+            verified: agreement == Agreement::Verified,
+            skewed: agreement == Agreement::Skewed,
+            trusted_ms: record.map_or(0, |record| record.trusted_ms),
+            expiry_limit_ms: record.map_or(0, |record| record.expiry_limit_ms),
+        }
+    }
+
+    /// Probes the other members once and updates cluster time.
+    pub(crate) async fn check_clock(&self) {
+        let (meta, me) = (self.meta(), self.identity.node());
+        let members = meta.nodes().filter(|node| node.state() != NodeState::NodeRemoved).map(|node| NodeId(node.id));
+        let others: Vec<_> = members.filter(|node| *node != me).collect();
+        let probes = others.iter().filter_map(|node| self.transport.peer(*node)).map(|peer| async move {
+            let sent_ms = self.clock.monotonic_ms();
+            let response = peer.probe().await;
+            (peer.id(), response, sent_ms, self.clock.monotonic_ms())
+        });
+        let responses = join_all(probes).await;
+
+        let (mut state, now) = self.clock.lock();
+        let mut round = ProbeRound { members: others.len() + 1, ..Default::default() };
+        state.peers.retain(|node, _| others.contains(node));
+        for (node, response, sent_ms, received_ms) in responses {
+            match response {
+                Ok(ProbeResponse { wall_ms, verified, skewed, trusted_ms, expiry_limit_ms, .. }) => {
+                    let record = (trusted_ms > 0).then_some(ClockRecord { trusted_ms, expiry_limit_ms });
+                    round.peers.push(PeerClock { wall_ms, verified, record, sent_ms, received_ms });
+                    state.peers.insert(node, if skewed { PeerState::Skewed } else { PeerState::Healthy });
+                }
+                Err(status) if status.code() == Code::Unimplemented => {
+                    round.has_old_peer = true;
+                    state.peers.insert(node, PeerState::Old);
+                }
+                Err(_) => {}
+            }
+        }
+        let could_lead = state.cluster.may_lead();
+        state.cluster.update(now, &round);
+        if !could_lead {
+            // Commands that were rejected in the meantime may have advanced the HLC by the unchecked wall clock.
+            state.hlc = state.hlc.min(Hlc::from_millis(state.cluster.time_ms(now)));
+        }
+        if state.cluster.may_lead() != could_lead {
+            self.driver.set_may_lead(!could_lead);
+        }
+    }
+
+    /// Checks the clock periodically, reports its state and keeps its record.
+    pub(crate) async fn watch_clock(self: Arc<Self>) {
+        let (mut saved_at, mut reported) = (None::<Instant>, None);
+        loop {
+            self.check_clock().await;
+            let (cluster, now) = {
+                let (state, now) = self.clock.lock();
+                (state.cluster.clone(), now)
+            };
+            publish_metrics(&cluster, now);
+            let problem = cluster.problem(now);
+            if problem.as_ref().map(std::mem::discriminant) != reported {
+                reported = problem.as_ref().map(std::mem::discriminant);
+                match problem {
+                    Some(problem) => error!("{}", describe(problem)),
+                    None => info!("the system clock is trusted again"),
+                }
+            }
+            if cluster.record().is_some() && saved_at.is_none_or(|at| at.elapsed() >= SAVE_INTERVAL) {
+                saved_at = Some(Instant::now());
+                // An old record only delays expiry.
+                let _ = self.save_clock().await.inspect_err(|failure| debug!(failure, "failed to save the clock"));
+            }
+            let is_unchecked = cluster.agreement() == Agreement::Unchecked;
+            tokio::time::sleep(if is_unchecked { FIRST_PROBE_INTERVAL } else { PROBE_INTERVAL }).await;
+        }
+    }
+
+    async fn save_clock(&self) -> Result<(), String> {
+        let Some(clock) = self.clock.lock().0.cluster.record() else { return Ok(()) };
+        let dir = self.config.data_dir.clone();
+        let written = spawn_blocking(move || record::write(&dir, clock)).await;
+        written.map_err(|failure| failure.to_string())?.map_err(|failure| failure.to_string())
+    }
+}
+
+#[expect(clippy::cast_precision_loss, reason = "a gauge is a float")]
+fn publish_metrics(cluster: &ClusterClock, now: LocalTime) {
+    let time_ms = cluster.time_ms(now);
+    metrics::gauge!("galoo_clock_trusted").set(f64::from(u8::from(cluster.problem(now).is_none())));
+    metrics::gauge!("galoo_clock_offset_seconds").set((now.wall_ms as f64 - time_ms as f64) / 1e3);
+    let lag_ms = cluster.record().map_or(0, |record| time_ms.saturating_sub(record.expiry_limit_ms));
+    metrics::gauge!("galoo_clock_expiry_lag_seconds").set(lag_ms as f64 / 1e3);
+}

@@ -1,0 +1,130 @@
+//! Raises the cluster version, and records it in the data directory.
+//!
+//! Until the version is raised, every node writes only formats that the previous release reads, so any node can go back
+//! to that release.
+
+use std::sync::{Arc, atomic::Ordering};
+
+use futures::future::try_join_all;
+use galoo_cluster::META_GROUP;
+use galoo_proto::{
+    ClusterVersion, NodeId, ShardId,
+    admin::UpgradeClusterResponse,
+    meta::{NodeState, RaiseVersion, meta_command::Body, meta_outcome},
+};
+use tokio::{task::spawn_blocking, time::Instant};
+use tonic::Code;
+use tracing::{info, warn};
+
+use super::data_dir;
+use crate::{
+    Node, NodeError,
+    clock::PROBE_INTERVAL,
+    node::{DEADLINE, RETRY_DELAY},
+    placement::members::refusal,
+};
+
+/// The cluster versions that a node reports.
+#[derive(Clone, Copy, Default)]
+struct NodeVersions {
+    supported: ClusterVersion,
+    /// The version in the node's data directory.
+    recorded: ClusterVersion,
+}
+
+impl Node {
+    /// Returns the active cluster version as this node knows it, which may be stale.
+    pub fn cluster_version(&self) -> ClusterVersion {
+        self.meta.borrow().cluster_version()
+    }
+
+    /// Fails, naming the upgrade command, unless the cluster is at `version` or later.
+    pub fn require_version(&self, version: ClusterVersion, feature: &str) -> Result<(), NodeError> {
+        match self.cluster_version() {
+            active if active >= version => Ok(()),
+            active => Err(NodeError::Refused(format!(
+                "{feature} needs cluster version {version}, but the cluster is at version {active}; upgrade every \
+                 node, then run `galoo cluster upgrade`"
+            ))),
+        }
+    }
+
+    /// Returns the cluster version in this node's data directory.
+    pub(crate) fn recorded_version(&self) -> ClusterVersion {
+        ClusterVersion::from_number(self.recorded_version.load(Ordering::Acquire))
+    }
+
+    /// Raises the cluster version to the newest one, and waits until every node has recorded it.
+    pub async fn upgrade_cluster(self: &Arc<Self>) -> Result<UpgradeClusterResponse, NodeError> {
+        self.barrier(ShardId(META_GROUP)).await?;
+        let (meta, target) = (self.meta(), ClusterVersion::NEWEST);
+        let response =
+            UpgradeClusterResponse { previous_version: meta.cluster_version().number(), version: target.number() };
+        if meta.cluster_version() == target {
+            return Ok(response);
+        }
+        let members = meta.nodes().filter(|node| node.state() != NodeState::NodeRemoved);
+        let nodes: Vec<u64> = members.map(|node| node.id).collect();
+        let report = || try_join_all(nodes.iter().map(|node| self.versions_of(NodeId(*node))));
+        let reports = report().await?;
+        let too_old = nodes.iter().zip(reports).filter(|(_, versions)| versions.supported < target);
+        let too_old: Vec<_> = too_old.map(|(node, _)| NodeId(*node).to_string()).collect();
+        if !too_old.is_empty() {
+            return Err(NodeError::Refused(format!(
+                "cannot raise the cluster version to {target}: the binary is too old on {}; upgrade it there first",
+                too_old.join(", ")
+            )));
+        }
+        let raise = Body::RaiseVersion(RaiseVersion { version: target.number(), nodes: nodes.clone() });
+        let outcome = self.propose_meta_at(target, raise).await?;
+        let Some(meta_outcome::Result::Version(_)) = outcome.result else { return Err(refusal(&outcome)) };
+        info!(version = %target, "cluster version raised");
+        // A node that fails now records the version when it returns, so a timeout is not an error.
+        let deadline = Instant::now() + DEADLINE;
+        let is_recorded = |reports: Vec<NodeVersions>| reports.iter().all(|versions| versions.recorded >= target);
+        while !report().await.is_ok_and(is_recorded) && Instant::now() < deadline {
+            tokio::time::sleep(RETRY_DELAY).await;
+        }
+        Ok(response)
+    }
+
+    /// Requests a node's versions. Waits briefly for the connection, because the node has often just restarted.
+    async fn versions_of(&self, node: NodeId) -> Result<NodeVersions, NodeError> {
+        if node == self.identity.node() {
+            return Ok(NodeVersions { supported: ClusterVersion::NEWEST, recorded: self.recorded_version() });
+        }
+        let deadline = Instant::now() + 3 * PROBE_INTERVAL;
+        while let Some(peer) = self.transport.peer(node).filter(|_| Instant::now() < deadline) {
+            match peer.probe().await {
+                Ok(report) => {
+                    let [supported, recorded] = [report.version_max, report.version].map(ClusterVersion::from_number);
+                    return Ok(NodeVersions { supported, recorded });
+                }
+                Err(status) if status.code() == Code::Unimplemented => return Ok(NodeVersions::default()),
+                Err(_) => tokio::time::sleep(RETRY_DELAY).await,
+            }
+        }
+        Err(NodeError::Refused(format!(
+            "cannot raise the cluster version: {node} is unreachable, so its binary is unknown; start it, or run \
+             `galoo node remove {node}`"
+        )))
+    }
+
+    /// Records each new cluster version in the data directory, so that an older binary refuses to start on it.
+    pub(crate) async fn record_versions(self: Arc<Self>) {
+        let mut meta = self.meta.clone();
+        loop {
+            let raised = meta.wait_for(|meta| meta.cluster_version() > self.recorded_version()).await;
+            let Ok(version) = raised.map(|meta| meta.cluster_version()) else { return };
+            let dir = self.config.data_dir.clone();
+            match spawn_blocking(move || data_dir::record_version(&dir, version)).await {
+                Ok(Ok(())) => self.recorded_version.store(version.number(), Ordering::Release),
+                Ok(Err(failure)) => {
+                    warn!(%failure, "failed to record the cluster version; retrying");
+                    tokio::time::sleep(PROBE_INTERVAL).await;
+                }
+                Err(_) => return,
+            }
+        }
+    }
+}

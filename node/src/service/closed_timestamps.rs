@@ -1,0 +1,96 @@
+//! Closed timestamps, which make reads of the past repeatable.
+//!
+//! A time is closed on a shard once the shard has applied a command with a later timestamp, because a shard's
+//! timestamps only grow, whichever node leads it. A read of a time that is still open closes it with a no-op command.
+//! Idle shards therefore do no work until they are read at such a time.
+
+use std::{sync::Arc, time::Duration};
+
+use futures::{StreamExt, TryStreamExt, stream};
+use galoo_proto::{
+    Hlc, ShardId,
+    command::{Seal, command::Body},
+};
+use galoo_storage::view::View;
+use tokio::time::Instant;
+
+use crate::{Node, NodeError, node::DEADLINE, replication::DriverError};
+
+/// Maximum concurrent no-op commands of one read.
+const CLOSING_MAX: usize = 256;
+
+/// Returns the last timestamp of a millisecond. `AS OF` times have millisecond precision.
+pub fn end_of_millisecond(unix_ms: u64) -> Hlc {
+    Hlc(Hlc::from_millis(unix_ms.saturating_add(1)).0 - 1)
+}
+
+impl Node {
+    /// Returns whether `time` is so far ahead that no clock in the cluster has reached it.
+    pub(super) fn is_future(&self, time: Hlc) -> bool {
+        time.millis() > self.now().millis().saturating_add(self.config.clock.offset_max_ms)
+    }
+
+    /// Returns views of a game's shards in which `time` is closed. For a future time, returns a current snapshot.
+    pub async fn game_views_closed_at(self: &Arc<Self>, game: &str, time: Hlc) -> Result<Vec<View>, NodeError> {
+        if self.is_future(time) {
+            return self.game_snapshot(game).await;
+        }
+        self.closed_at(time, || self.game_views(game)).await
+    }
+
+    /// Calls `open` until `time` is closed in all the views that it returns.
+    pub(super) async fn closed_at<F: Future<Output = Result<Vec<View>, NodeError>>>(
+        self: &Arc<Self>,
+        time: Hlc,
+        open: impl Fn() -> F,
+    ) -> Result<Vec<View>, NodeError> {
+        let (deadline, mut delay) = (Instant::now() + DEADLINE, Duration::ZERO);
+        loop {
+            let views = open().await?;
+            let shards: Vec<ShardId> = views.iter().filter(|view| view.hlc() < time).map(View::shard).collect();
+            let Some(&shard) = shards.first() else { return Ok(views) };
+            if Instant::now() >= deadline {
+                let reason = DriverError::NotReady("its leader's clock has not reached the requested time");
+                return Err(NodeError::Unavailable { shard, reason });
+            }
+            // Wait for this node's clock to pass the time, and then increasingly long for a leader with a slower clock.
+            let ahead = Duration::from_millis(time.millis().saturating_add(1).saturating_sub(self.now().millis()));
+            tokio::time::sleep(ahead + delay).await;
+            delay = (2 * delay).clamp(Duration::from_millis(1), Duration::from_millis(250));
+            let closing = stream::iter(shards).map(|shard| self.clone().advance_timestamp(shard));
+            closing.buffer_unordered(CLOSING_MAX).try_collect::<()>().await?;
+        }
+    }
+
+    async fn advance_timestamp(self: Arc<Self>, shard: ShardId) -> Result<(), NodeError> {
+        // Chunk ids start at 1, so this seals nothing.
+        match self.propose(shard, Body::Seal(Seal { chunk: 0 })).await {
+            Ok(_) | Err(NodeError::OutcomeUnknown { .. }) => Ok(()),
+            Err(error) => Err(error),
+        }
+    }
+
+    /// Chooses a time, in Unix milliseconds, at which `AS OF` reads show a consistent snapshot of the game's current
+    /// state even if the nodes' clocks differ.
+    ///
+    /// With writes paused, it picks a time at or above every shard's timestamp. The leaders timestamp later writes
+    /// above that time.
+    pub async fn snapshot_time_ms(self: &Arc<Self>, game: &str) -> Result<u64, NodeError> {
+        let newest_ms = |views: &[View]| views.iter().map(View::hlc).fold(self.now(), Hlc::max).millis();
+        let deadline = Instant::now() + DEADLINE;
+        loop {
+            let opened = self.open_views(game, None, &Default::default()).await?;
+            if !self.can_verify(&opened) {
+                return Ok(newest_ms(&opened.views));
+            }
+            let (opened, pause) = self.paused_snapshot(game, None, opened.groups()).await?;
+            let time_ms = newest_ms(&opened.views);
+            let paused = pause.close_at(end_of_millisecond(time_ms)).await;
+            let Some(group) = opened.groups().difference(&paused).next().copied() else { return Ok(time_ms) };
+            if Instant::now() >= deadline {
+                let reason = DriverError::NotReady("its leader keeps changing");
+                return Err(NodeError::Unavailable { shard: ShardId(group.0), reason });
+            }
+        }
+    }
+}

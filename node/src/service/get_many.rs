@@ -1,0 +1,155 @@
+//! `GetMany`: reads the same cells of many players at one instant.
+//!
+//! Each shard is read on a node that has it, and then read again. If none of the selected cells changed in between, the
+//! result was the state at the moment between the two rounds. Writes to other players therefore neither disturb the
+//! read nor wait for it. Only if the selected cells keep changing does it pause writes, like a SQL query.
+
+use std::sync::Arc;
+
+use futures::{StreamExt, TryStreamExt, stream};
+use galoo_proto::{
+    Hlc, ShardId, Token,
+    data::{GetManyRequest, GetManyResponse, GetRequest, PlayerCells},
+    validate,
+};
+use galoo_storage::{key::Selection, view::View};
+use prost::Message;
+use tonic::Status;
+
+use super::{
+    RequestContext, Service,
+    reads::{check_answer, query},
+    routing::{data_client, not_here_yet},
+};
+use crate::{Node, NodeError};
+
+/// Shards that one request reads concurrently.
+const SHARDS_READ_MAX: usize = 8;
+/// Maximum players per batched lookup of a single cell. Wider selections are read one player at a time.
+const READ_TOGETHER_MAX: usize = 16;
+/// Rounds of reads before the request pauses writes.
+const ROUNDS_MAX: usize = 3;
+/// The change token of a response from several views, which happens if the shard has just been split.
+const SEVERAL_VIEWS: u64 = u64::MAX;
+
+/// The result of reading each shard once.
+#[derive(PartialEq)]
+struct ReadRound {
+    players: Vec<PlayerCells>,
+    /// The change token of each shard, in token order.
+    changes: Vec<(ShardId, u64)>,
+}
+
+impl Service {
+    /// Reads cells of many players. The results are in the order of the request.
+    pub async fn get_many(&self, context: RequestContext, request: GetManyRequest) -> Result<GetManyResponse, Status> {
+        let node = self.node()?;
+        let of_each = validate::get_many(&request).map_err(NodeError::from)?;
+        if context.is_forwarded {
+            for (shard, _) in node.shards_of(&of_each.game, &request.player_ids).await? {
+                node.forward_target(shard)?.map_or(Ok(()), |_| Err(not_here_yet()))?;
+            }
+            return Ok(node.get_local(of_each, request.player_ids).await?);
+        }
+        let is_closed = of_each.as_of != 0 && !node.is_future(Hlc(of_each.as_of));
+        let mut previous = None;
+        for _ in 0..ROUNDS_MAX {
+            let round = read_round(node, &of_each, &request.player_ids).await?;
+            let is_verified = round.changes.iter().all(|(_, token)| *token != SEVERAL_VIEWS)
+                && (round.changes.len() <= 1 || previous.as_ref() == Some(&round));
+            if is_closed || is_verified {
+                return Ok(GetManyResponse { players: round.players, change_token: 0 });
+            }
+            previous = Some(round);
+        }
+        let tokens: Vec<Token> = request.player_ids.iter().map(|player| Token::of(player)).collect();
+        let views = node.snapshot(&of_each.game, Some(&tokens)).await?;
+        Ok(GetManyResponse { change_token: 0, ..read_views(views, of_each, request.player_ids).await? })
+    }
+}
+
+/// Reads each shard's players, on this node or on one that has the shard.
+async fn read_round(node: &Arc<Node>, of_each: &GetRequest, player_ids: &[String]) -> Result<ReadRound, Status> {
+    let parts = node.shards_of(&of_each.game, player_ids).await?;
+    let reads = parts.into_iter().map(|(shard, indexes)| async move {
+        let player_ids: Vec<_> = indexes.iter().map(|index| player_ids[*index].clone()).collect();
+        let response = match node.forward_target(shard)? {
+            None => node.get_local(of_each.clone(), player_ids).await?,
+            Some(peer) => {
+                let request = GetManyRequest { of_each: Some(of_each.clone()), player_ids };
+                data_client(&peer)?.get_many(peer.request(request)).await?.into_inner()
+            }
+        };
+        if response.players.len() != indexes.len() {
+            let message = format!("shard {shard} returned {} of {} players", response.players.len(), indexes.len());
+            return Err(Status::internal(message));
+        }
+        Ok((shard, indexes, response))
+    });
+    let mut round = ReadRound { players: vec![PlayerCells::default(); player_ids.len()], changes: Vec::new() };
+    let (mut results, mut bytes) = (stream::iter(reads).buffered(SHARDS_READ_MAX), 0);
+    while let Some((shard, indexes, response)) = results.try_next().await? {
+        bytes += response.players.iter().map(Message::encoded_len).sum::<usize>();
+        check_answer(bytes)?;
+        round.changes.push((shard, response.change_token));
+        indexes.into_iter().zip(response.players).for_each(|(index, player)| round.players[index] = player);
+    }
+    Ok(round)
+}
+
+/// Reads the players from `views`, which must own them all.
+async fn read_views(
+    views: Vec<View>,
+    of_each: GetRequest,
+    player_ids: Vec<String>,
+) -> Result<GetManyResponse, NodeError> {
+    let read = tokio::task::spawn_blocking(move || {
+        let query = query(&of_each);
+        let together = if matches!(query.selection, Selection::Cell(..)) { READ_TOGETHER_MAX } else { 1 };
+        let tokens: Vec<Token> = player_ids.iter().map(|player| Token::of(player)).collect();
+        let (mut players, mut bytes) = (vec![PlayerCells::default(); player_ids.len()], 0);
+        for view in &views {
+            let owned: Vec<usize> = (0..tokens.len()).filter(|index| view.range().contains(tokens[*index])).collect();
+            for indexes in owned.chunks(together) {
+                let ids: Vec<&str> = indexes.iter().map(|index| player_ids[*index].as_str()).collect();
+                for (index, cells) in indexes.iter().zip(view.cells_of_many(&ids, &query)?) {
+                    players[*index] = PlayerCells { player_id: player_ids[*index].clone(), cells };
+                    bytes += players[*index].encoded_len();
+                }
+                check_answer(bytes)?;
+            }
+        }
+        let ids: Vec<&str> = player_ids.iter().map(String::as_str).collect();
+        let change_token = match views.as_slice() {
+            [view] => view.change_token(&ids, &query.selection)?,
+            _ => SEVERAL_VIEWS,
+        };
+        Ok(GetManyResponse { players, change_token })
+    });
+    read.await.map_err(|_| NodeError::Stopping)?
+}
+
+impl Node {
+    /// Partitions players by shard. Returns each shard with the indexes of its players in `players`.
+    async fn shards_of(&self, game: &str, players: &[String]) -> Result<Vec<(ShardId, Vec<usize>)>, NodeError> {
+        let game = self.game(game).await?;
+        let partitioned = game.partition(players.iter().map(String::as_str));
+        Ok(partitioned.parts().map(|part| (part.shard, part.places().collect())).collect())
+    }
+
+    /// Reads players of one local shard.
+    async fn get_local(
+        self: &Arc<Self>,
+        of_each: GetRequest,
+        player_ids: Vec<String>,
+    ) -> Result<GetManyResponse, NodeError> {
+        let mut views: Vec<View> = Vec::new();
+        for player in &player_ids {
+            let token = Token::of(player);
+            if !views.iter().any(|view| view.range().contains(token)) {
+                views.push(self.view_as_of(&of_each.game, token, of_each.as_of).await?);
+            }
+        }
+        read_views(views, of_each, player_ids).await
+    }
+}

@@ -1,0 +1,240 @@
+//! The reader's side of a snapshot read: opens views of several shards that show one instant.
+//! [`galoo_cluster::snapshot_read`] explains the protocol.
+//!
+//! The first attempt pauses nothing, so a game without concurrent writes costs one more round trip. Reads that need a
+//! pause take turns per game, and those that wait together share one snapshot.
+
+use std::{
+    collections::{BTreeMap, BTreeSet, HashMap},
+    sync::{Arc, Mutex, MutexGuard},
+    time::Duration,
+};
+
+use futures::future::{join_all, try_join_all};
+use galoo_cluster::snapshot_read::{PAUSE_MS_MAX, is_consistent, is_single_position};
+use galoo_consensus::GroupId;
+use galoo_proto::{
+    Hlc, NodeId, ShardId, Token,
+    peer::{ReadIndexesRequest, ResumeWritesRequest},
+};
+use galoo_storage::view::View;
+use tokio::time::Instant;
+
+use super::{forward::Leader, reads::ShardViews};
+use crate::{Node, NodeError, node::DEADLINE, replication::DriverError};
+
+/// The timeout of a read's first write pause. It doubles with each retry, up to [`PAUSE_MS_MAX`].
+const FIRST_PAUSE: Duration = Duration::from_millis(250);
+/// After a pause, this node lets the game's writes run for this multiple of its duration, up to [`GAP_MAX`].
+const GAP_FACTOR: u32 = 4;
+const GAP_MAX: Duration = Duration::from_millis(250);
+
+/// The pause schedule of each game that has been read recently.
+#[derive(Default)]
+pub(crate) struct PauseTurns(Mutex<HashMap<String, GameTurns>>);
+
+struct GameTurns {
+    /// The earliest start of the next pause.
+    not_before: Instant,
+    /// The number of reads that hold or await the turn.
+    readers: usize,
+    /// Held by the read whose turn it is.
+    turn: Arc<tokio::sync::Mutex<()>>,
+    /// The latest snapshot of the whole game and the time at which its read began, while other reads wait.
+    latest: Option<(Instant, Vec<View>)>,
+}
+
+/// A read's place in a game's queue.
+struct QueuedRead<'a> {
+    turns: &'a PauseTurns,
+    game: &'a str,
+}
+
+impl PauseTurns {
+    fn lock(&self) -> MutexGuard<'_, HashMap<String, GameTurns>> {
+        self.0.lock().expect("pause schedule lock poisoned")
+    }
+
+    fn enter<'a>(&'a self, game: &'a str) -> QueuedRead<'a> {
+        let (mut games, now) = (self.lock(), Instant::now());
+        games.retain(|_, turns| turns.readers > 0 || turns.not_before > now);
+        let new = || GameTurns { not_before: now, readers: 0, turn: Arc::default(), latest: None };
+        games.entry(game.to_owned()).or_insert_with(new).readers += 1;
+        QueuedRead { turns: self, game }
+    }
+}
+
+impl QueuedRead<'_> {
+    fn with<T>(&self, access: impl FnOnce(&mut GameTurns) -> T) -> T {
+        access(self.turns.lock().get_mut(self.game).expect("a game with readers is retained"))
+    }
+}
+
+impl Drop for QueuedRead<'_> {
+    fn drop(&mut self) {
+        self.with(|turns| {
+            turns.readers -= 1;
+            if turns.readers == 0 {
+                // Views pin an engine snapshot.
+                turns.latest = None;
+            }
+        });
+    }
+}
+
+/// A write pause that this node has requested. Dropping it resumes the writes.
+pub(super) struct WritePause {
+    node: Arc<Node>,
+    id: u64,
+    timeout: Duration,
+    /// The nodes that were asked to pause.
+    leaders: BTreeSet<NodeId>,
+}
+
+impl WritePause {
+    /// Resumes the writes, and makes every reachable node timestamp them above `closed`. Returns the groups that were
+    /// paused on their leader until then.
+    pub(super) async fn close_at(mut self, closed: Hlc) -> BTreeSet<GroupId> {
+        let request = ResumeWritesRequest { pause: self.id, closed_hlc: closed.0 };
+        // Followers are included, because one of them may become the leader.
+        let peers = self.node.transport.peers();
+        let remote = join_all(peers.iter().map(|peer| peer.resume_writes(request)));
+        let local = self.node.resume_writes(request);
+        let responses = remote.await.into_iter().flatten().chain([local]);
+        self.leaders.clear();
+        responses.flat_map(|response| response.groups).map(GroupId).collect()
+    }
+}
+
+impl Drop for WritePause {
+    fn drop(&mut self) {
+        let request = ResumeWritesRequest { pause: self.id, closed_hlc: 0 };
+        for leader in &self.leaders {
+            match self.node.transport.peer(*leader) {
+                // If this request is lost, the pause expires.
+                Some(peer) => drop(tokio::spawn(async move { peer.resume_writes(request).await })),
+                None => drop(self.node.resume_writes(request)),
+            }
+        }
+    }
+}
+
+impl Node {
+    /// Returns views of all shards of a game that show one instant between the call and its return.
+    ///
+    /// While a node of cluster version 1 is a member, each view is only linearizable on its own.
+    pub async fn game_snapshot(self: &Arc<Self>, game: &str) -> Result<Vec<View>, NodeError> {
+        self.snapshot(game, None).await
+    }
+
+    /// Like [`Self::game_snapshot`], restricted to the shards that own `tokens` if they are given.
+    pub(super) async fn snapshot(
+        self: &Arc<Self>,
+        game: &str,
+        tokens: Option<&[Token]>,
+    ) -> Result<Vec<View>, NodeError> {
+        let began = Instant::now();
+        let opened = self.open_views(game, tokens, &BTreeMap::new()).await?;
+        if is_single_position(&opened.positions) || !self.can_verify(&opened) {
+            return Ok(opened.views);
+        }
+        let groups = opened.groups();
+        if is_consistent(&opened.positions, &self.read_indexes(&groups, None).await?) {
+            return Ok(opened.views);
+        }
+        drop(opened);
+
+        let queued = self.pause_turns.enter(game);
+        let _turn = queued.with(|turns| turns.turn.clone()).lock_owned().await;
+        if let Some((_, views)) = queued.with(|turns| turns.latest.clone().filter(|(since, _)| *since > began)) {
+            return Ok(views);
+        }
+        tokio::time::sleep_until(queued.with(|turns| turns.not_before)).await;
+        let since = Instant::now();
+        let paused = self.paused_snapshot(game, tokens, groups).await;
+        let gap = (GAP_FACTOR * since.elapsed()).min(GAP_MAX);
+        queued.with(|turns| turns.not_before = Instant::now() + gap);
+        let views = paused?.0.views;
+        if tokens.is_none() {
+            queued.with(|turns| turns.latest = Some((since, views.clone())));
+        }
+        Ok(views)
+    }
+
+    /// Returns whether the nodes support the check of `opened`. A node of cluster version 1 cannot pause writes.
+    pub(super) fn can_verify(&self, opened: &ShardViews) -> bool {
+        opened.positions.len() == opened.views.len() && !self.has_old_peer()
+    }
+
+    /// Pauses the writes of `groups`, which the shards were last seen in, until a consistent snapshot is open.
+    pub(super) async fn paused_snapshot(
+        self: &Arc<Self>,
+        game: &str,
+        tokens: Option<&[Token]>,
+        mut groups: BTreeSet<GroupId>,
+    ) -> Result<(ShardViews, WritePause), NodeError> {
+        let (deadline, mut timeout) = (Instant::now() + DEADLINE, FIRST_PAUSE);
+        metrics::counter!("galoo_snapshot_write_pauses_total").increment(1);
+        loop {
+            let expires = Instant::now() + timeout;
+            let id = rand::random_range(1..=u64::MAX);
+            let mut pause = WritePause { node: self.clone(), id, timeout, leaders: BTreeSet::new() };
+            let mut indexes = self.read_indexes(&groups, Some(&mut pause)).await?;
+            // Each failed check means that commands from before the pause have committed, so few rounds are needed.
+            while Instant::now() < expires {
+                let opened = self.open_views(game, tokens, &indexes).await?;
+                groups = opened.groups();
+                indexes = self.read_indexes(&groups, Some(&mut pause)).await?;
+                if is_consistent(&opened.positions, &indexes) || !self.can_verify(&opened) {
+                    return Ok((opened, pause));
+                }
+            }
+            drop(pause);
+            if Instant::now() >= deadline {
+                let shard = ShardId(groups.first().map_or(0, |group| group.0));
+                let reason = DriverError::NotReady("its replicas lag too far behind the writes for a consistent read");
+                return Err(NodeError::Unavailable { shard, reason });
+            }
+            tokio::time::sleep(GAP_MAX).await;
+            timeout = (2 * timeout).min(Duration::from_millis(PAUSE_MS_MAX));
+        }
+    }
+
+    /// Returns the read index of each group, with one request per leader. A group that no longer exists is omitted.
+    pub(super) async fn read_indexes(
+        self: &Arc<Self>,
+        groups: &BTreeSet<GroupId>,
+        mut pause: Option<&mut WritePause>,
+    ) -> Result<BTreeMap<GroupId, u64>, NodeError> {
+        let mut by_leader: BTreeMap<NodeId, Vec<u64>> = BTreeMap::new();
+        for group in groups {
+            match self.leader(*group, 0) {
+                Leader::Local => by_leader.entry(self.identity.node()).or_default().push(group.0),
+                Leader::Remote(peer) => by_leader.entry(peer.id()).or_default().push(group.0),
+                Leader::Unknown(_) => {}
+            }
+        }
+        let mut template = ReadIndexesRequest::default();
+        if let Some(pause) = &mut pause {
+            pause.leaders.extend(by_leader.keys());
+            template.pause = pause.id;
+            template.pause_timeout_ms = pause.timeout.as_millis().try_into().unwrap_or(u32::MAX);
+        }
+        let requests = by_leader.into_iter().map(|(leader, groups)| {
+            let request = ReadIndexesRequest { groups, ..template.clone() };
+            async move {
+                match self.transport.peer(leader) {
+                    Some(peer) => peer.read_indexes(request).await.unwrap_or_default(),
+                    None => self.own_read_indexes(request).await,
+                }
+            }
+        });
+        let responses = join_all(requests).await.into_iter().flat_map(|response| response.indexes);
+        let mut indexes: BTreeMap<_, _> = responses.map(|found| (GroupId(found.group), found.index)).collect();
+        // A single request finds the new leader, or waits for an election.
+        let missing = groups.iter().filter(|group| !indexes.contains_key(group));
+        let barriers = try_join_all(missing.map(|group| self.read_index(ShardId(group.0))).collect::<Vec<_>>()).await?;
+        indexes.extend(barriers.into_iter().map(|barrier| (barrier.group, barrier.index)));
+        Ok(indexes)
+    }
+}

@@ -1,0 +1,152 @@
+//! The cluster version: a rolling upgrade from the real binary of the previous release, and a rollback to it.
+
+use std::{
+    fs,
+    path::Path,
+    process::{Command, Stdio},
+    sync::atomic::{AtomicBool, AtomicU64, Ordering},
+    thread,
+};
+
+use galoo_client::{Client, Producer};
+use galoo_harness::Galoo;
+use galoo_proto::{data::AppendRequest, value::Event};
+use serde_json::json;
+
+use super::{
+    Nodes, galoo,
+    members::{StopOnDrop, shards, sums, three_of},
+    rows, status,
+    support::{self, done},
+    wait_until,
+};
+
+const RELEASE: &str = "d188639";
+const BATCH_EVENTS: u64 = 20;
+
+/// Returns the released binary, which is built into the cache on first use.
+fn released() -> Galoo {
+    let script = Path::new(env!("CARGO_MANIFEST_DIR")).join("../tools/release/build");
+    let built = Command::new(script).arg(RELEASE).stderr(Stdio::inherit()).output().expect("runs");
+    assert!(built.status.success(), "cannot build release {RELEASE}");
+    Galoo::new(String::from_utf8(built.stdout).expect("UTF-8").trim().into())
+}
+
+/// Appends consecutive numbers, in batches that span all shards. `written` counts the acknowledged ones.
+fn append_until(addrs: &str, ended: &AtomicBool, written: &AtomicU64) {
+    done(async {
+        let client = Client::connect(addrs).await?;
+        let producer = Producer::register(&client, "g", "load").await?;
+        for batch in (1..).take_while(|_| !ended.load(Ordering::Relaxed)) {
+            let event = |n: u64| Event {
+                player_id: format!("p{}", n % 100),
+                event_type: "count".to_owned(),
+                properties: format!(r#"{{"n":{n}}}"#),
+                ..Default::default()
+            };
+            let events = ((batch - 1) * BATCH_EVENTS..batch * BATCH_EVENTS).map(event).collect();
+            let producer = Some(producer.stamp(batch, batch));
+            client.append(AppendRequest { game: "g".to_owned(), producer, events }).await?;
+            written.store(batch * BATCH_EVENTS, Ordering::Relaxed);
+        }
+        Ok(())
+    });
+}
+
+/// Restarts a node with the released binary, or with the current one for `None`.
+fn replace(nodes: &mut Nodes, node: usize, binary: Option<&Galoo>, join: &str) {
+    assert!(done(nodes.stop(node)).success());
+    nodes.node_mut(node).binary = binary.cloned();
+    nodes.launch_to_join(node, join);
+    done(nodes.ready(node));
+}
+
+/// Writes metadata and state through every node, lets `leader` lead a shard, and reads everything on every node.
+fn exercise(nodes: &Nodes, leader: usize, written: &AtomicU64) {
+    let (addr, before) = (nodes.grpc(leader), written.load(Ordering::Relaxed));
+    let (shard, to) = (shards(&addr)[leader]["shard"].to_string(), (leader + 1).to_string());
+    wait_until("the node leads", || galoo(&["shard", "transfer-leader", &shard, "--to", &to, "--addr", &addr]).ok());
+    wait_until("the load continues", || (written.load(Ordering::Relaxed) > before + 10 * BATCH_EVENTS).then_some(()));
+    for node in 0..3 {
+        let (addr, value) = (nodes.grpc(node), format!("{before}{node}"));
+        support::psql(nodes.pg(node), "g", &format!("create or replace view latest as select {value} as v"))
+            .expect("DDL");
+        galoo(&["put", "ann", "s:latest", &value, "--game", "g", "--addr", &addr]).expect("stored");
+        let read = galoo(&["get", "ann", "s:latest", "--game", "g", "--addr", &nodes.grpc((node + 1) % 3)]);
+        assert_eq!(read.expect("read")["value"].to_string(), value);
+        assert!(nodes.events(node, "g").expect("answers").parse::<u64>().expect("a number") > before);
+    }
+}
+
+fn upgrade(nodes: &Nodes, node: usize) -> super::CliResult {
+    galoo(&["cluster", "upgrade", "--addr", &nodes.grpc(node)])
+}
+
+#[test]
+#[ignore = "full tier: builds and runs the previous release"]
+fn a_rolling_upgrade_and_a_rollback_lose_nothing() {
+    let (old, mut nodes) = (released(), Nodes::new(4));
+    (0..4).for_each(|node| nodes.node_mut(node).binary = Some(old.clone()));
+    let (mut nodes, join) = three_of(nodes);
+    galoo(&["game", "create", "g", "--shards", "3", "--addr", &join]).expect("created");
+    let rollup = "create rollup daily as select time_bucket('1 day', event_time) as day, count(*) as events from events group by 1";
+    support::psql(nodes.pg(0), "g", rollup).expect("created");
+
+    let (ended, written) = (AtomicBool::new(false), AtomicU64::new(0));
+    thread::scope(|scope| {
+        let _stop = StopOnDrop(&ended);
+        scope.spawn(|| append_until(&join, &ended, &written));
+        for (pass, binary) in [None, Some(&old), None].into_iter().enumerate() {
+            for node in 0..3 {
+                replace(&mut nodes, node, binary, &join);
+                exercise(&nodes, node, &written);
+                if pass == 0 && node == 1 {
+                    let (_, refusal) = upgrade(&nodes, 0).expect_err("one node is too old");
+                    assert!(refusal.contains("too old on n3"), "{refusal}");
+                    // The old node applies a split that an upgraded node drives.
+                    let shard = shards(&join)[1]["shard"].to_string();
+                    galoo(&["shard", "split", &shard, "--addr", &nodes.grpc(1)]).expect("split");
+                }
+            }
+        }
+        assert_eq!(status(&nodes.grpc(0))["cluster_version"], 1);
+        assert_eq!(upgrade(&nodes, 0), Ok(json!({"previous_version": 1, "cluster_version": 2})));
+        exercise(&nodes, 0, &written);
+    });
+
+    let written = Some(written.into_inner().to_string());
+    let totals = "select count(*), count(distinct n), max(n) + 1, (select sum(events) from daily) from events";
+    (0..3).for_each(|node| assert_eq!(support::psql(nodes.pg(node), "g", totals), Ok(vec![vec![written.clone(); 4]])));
+    wait_until("the replicas agree", || {
+        (1..3).all(|node| sums(&nodes.grpc(node)) == sums(&nodes.grpc(0))).then_some(())
+    });
+    let ids: Vec<_> = rows(&status(&nodes.grpc(0)), "nodes").map(|node| node["id"].clone()).collect();
+    assert_eq!(ids, [1, 2, 3], "no node was taken for a restored copy");
+
+    // The release can neither join the upgraded cluster nor open one of its directories.
+    nodes.launch_to_join(3, &join);
+    wait_until("the old node is refused", || nodes.log(3).contains("upgrade its binary").then_some(()));
+    assert!(done(nodes.stop(2)).success());
+    let listing = |nodes: &Nodes| {
+        let entries = fs::read_dir(nodes.nodes()[2].data.join("data")).expect("lists").flatten();
+        let mut files: Vec<_> = entries.map(|entry| (entry.path(), entry.metadata().expect("exists").len())).collect();
+        files.sort();
+        files
+    };
+    let before = listing(&nodes);
+    nodes.node_mut(2).binary = Some(old);
+    nodes.launch_to_join(2, &join);
+    let refusal = done(async { Ok(nodes.ready(2).await) }).expect_err("does not start").to_string();
+    assert!(refusal.contains("has format 2"), "{refusal}");
+    assert_eq!(listing(&nodes), before);
+}
+
+#[test]
+fn a_new_cluster_starts_at_the_newest_version() {
+    let nodes = Nodes::formed(3);
+    for node in 0..3 {
+        assert_eq!(upgrade(&nodes, node), Ok(json!({"previous_version": 2, "cluster_version": 2})));
+        let identity = fs::read_to_string(nodes.nodes()[node].data.join("node.json")).expect("reads");
+        assert!(identity.starts_with(r#"{"format":2,"#), "{identity}");
+    }
+}

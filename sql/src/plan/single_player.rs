@@ -1,0 +1,83 @@
+//! Recognizes queries that read one player. They read one shard, so they need no snapshot across shards.
+
+use std::ops::ControlFlow;
+
+use datafusion::sql::sqlparser::ast::{
+    BinaryOperator, Expr, SetExpr, Statement, TableFactor, TableWithJoins, visit_relations,
+};
+
+/// The tables in which every row belongs to the player in its `player_id` column.
+const PLAYER_TABLES: [&str; 4] = ["events", "state", "state_versions", "players"];
+
+/// Returns whether a statement reads one table once, and its `WHERE` clause requires `player_id = value`.
+pub(super) fn reads_one_player(statement: &Statement) -> bool {
+    let Statement::Query(query) = statement else { return false };
+    let (SetExpr::Select(select), None) = (query.body.as_ref(), &query.with) else { return false };
+    let [TableWithJoins { relation: TableFactor::Table { name, alias, args: None, .. }, joins }] = &select.from[..]
+    else {
+        return false;
+    };
+    let renames_columns = alias.as_ref().is_some_and(|alias| !alias.columns.is_empty());
+    if !joins.is_empty() || renames_columns || !PLAYER_TABLES.contains(&name.to_string().to_lowercase().as_str()) {
+        return false;
+    }
+    let mut conjuncts: Vec<&Expr> = select.selection.iter().collect();
+    while let Some(conjunct) = conjuncts.pop() {
+        match conjunct {
+            Expr::Nested(inner) => conjuncts.push(inner),
+            Expr::BinaryOp { left, op: BinaryOperator::And, right } => conjuncts.extend([&**left, &**right]),
+            Expr::BinaryOp { left, op: BinaryOperator::Eq, right }
+                if is_player_id(left) && matches!(**right, Expr::Value(_)) =>
+            {
+                return relation_count(statement) == 1;
+            }
+            _ => {}
+        }
+    }
+    false
+}
+
+fn is_player_id(expr: &Expr) -> bool {
+    let column = match expr {
+        Expr::Identifier(column) => column,
+        Expr::CompoundIdentifier(parts) if parts.len() == 2 => &parts[1],
+        _ => return false,
+    };
+    column.value == "player_id"
+}
+
+fn relation_count(statement: &Statement) -> usize {
+    let mut count = 0;
+    let _ = visit_relations(statement, |_| {
+        count += 1;
+        ControlFlow::<()>::Continue(())
+    });
+    count
+}
+
+#[cfg(test)]
+mod tests {
+    use datafusion::sql::sqlparser::{dialect::PostgreSqlDialect, parser::Parser};
+
+    use super::*;
+
+    #[test]
+    fn only_a_required_equality_on_the_only_table_counts() {
+        for (sql, expected) in [
+            ("select * from events where player_id = 'a'", true),
+            ("select count(*) from state s where family = 'x' and (s.player_id = $1)", true),
+            ("select * from events", false),
+            ("select * from events where player_id = 'a' or seq = 1", false),
+            ("select * from events where player_id = event_type", false),
+            ("select * from events where not player_id = 'a'", false),
+            ("select * from events e(x, y, player_id) where player_id = 'a'", false),
+            ("select * from events e, state where e.player_id = 'a'", false),
+            ("select (select count(*) from events) from events where player_id = 'a'", false),
+            ("with events as (select 'a' as player_id from state) select * from events where player_id = 'a'", false),
+            ("select * from a_view where player_id = 'a'", false),
+        ] {
+            let statement = Parser::parse_sql(&PostgreSqlDialect {}, sql).expect("parses").remove(0);
+            assert_eq!(reads_one_player(&statement), expected, "{sql}");
+        }
+    }
+}

@@ -1,0 +1,86 @@
+//! Isolation levels, and the snapshot that a transaction holds.
+//!
+//! Under `READ COMMITTED`, the default, each statement reads its own snapshot. Under `REPEATABLE READ` and
+//! `SERIALIZABLE`, the first query opens a snapshot that all later ones read. SQL writes no rows, so the two levels are
+//! equivalent and never cause a serialization failure.
+
+use std::{fmt, sync::Arc};
+
+use galoo_storage::view::View;
+use tokio::sync::OnceCell;
+
+use crate::SqlError;
+
+/// A transaction isolation level.
+#[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
+pub enum Isolation {
+    /// Behaves as [`Self::ReadCommitted`], as in PostgreSQL.
+    ReadUncommitted,
+    /// One snapshot per statement.
+    #[default]
+    ReadCommitted,
+    /// One snapshot per transaction.
+    RepeatableRead,
+    /// One snapshot per transaction.
+    Serializable,
+}
+
+impl Isolation {
+    /// Parses a level's name, ignoring case.
+    pub(crate) fn parse(name: &str) -> Option<Self> {
+        let all = [Self::ReadUncommitted, Self::ReadCommitted, Self::RepeatableRead, Self::Serializable];
+        all.into_iter().find(|level| level.name().eq_ignore_ascii_case(name))
+    }
+
+    /// Returns whether all queries of a transaction read one snapshot.
+    pub(crate) fn holds_snapshot(self) -> bool {
+        matches!(self, Self::RepeatableRead | Self::Serializable)
+    }
+
+    /// Returns the name that `SHOW transaction_isolation` reports.
+    pub(crate) fn name(self) -> &'static str {
+        match self {
+            Self::ReadUncommitted => "read uncommitted",
+            Self::ReadCommitted => "read committed",
+            Self::RepeatableRead => "repeatable read",
+            Self::Serializable => "serializable",
+        }
+    }
+}
+
+/// The views that all queries of a transaction read. The backend fills it for the first one. Clones share the views.
+#[derive(Clone, Default)]
+pub struct TransactionSnapshot(pub(crate) Arc<OnceCell<Arc<[View]>>>);
+
+impl fmt::Debug for TransactionSnapshot {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.debug_struct("TransactionSnapshot").field("is_open", &self.0.initialized()).finish()
+    }
+}
+
+/// The current transaction of a connection, explicit or implicit.
+#[derive(Debug, Clone, Default)]
+pub(crate) struct Transaction {
+    /// `None` until the level is fixed by `BEGIN`, `SET TRANSACTION` or a query.
+    pub(crate) isolation: Option<Isolation>,
+    has_queried: bool,
+    snapshot: TransactionSnapshot,
+}
+
+impl Transaction {
+    /// Sets the isolation level, which cannot change after the first query.
+    pub(crate) fn set_isolation(&mut self, level: Isolation) -> Result<(), SqlError> {
+        if self.has_queried && self.isolation != Some(level) {
+            return Err(SqlError::new("25001", "SET TRANSACTION ISOLATION LEVEL must be called before any query"));
+        }
+        self.isolation = Some(level);
+        Ok(())
+    }
+
+    /// Registers a query. Returns the transaction's snapshot, or `None` if the query opens its own.
+    pub(crate) fn query(&mut self, default: Isolation) -> Option<TransactionSnapshot> {
+        self.has_queried = true;
+        let level = *self.isolation.get_or_insert(default);
+        level.holds_snapshot().then(|| self.snapshot.clone())
+    }
+}
