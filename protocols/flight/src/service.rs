@@ -6,6 +6,7 @@
 
 use std::{
     net::{Ipv4Addr, SocketAddr},
+    panic::AssertUnwindSafe,
     pin::Pin,
     sync::{Arc, LazyLock},
 };
@@ -19,8 +20,8 @@ use arrow_flight::{
     sql::{
         ActionClosePreparedStatementRequest, ActionCreatePreparedStatementRequest, ActionCreatePreparedStatementResult,
         CommandGetCatalogs, CommandGetDbSchemas, CommandGetSqlInfo, CommandGetTableTypes, CommandGetTables,
-        CommandPreparedStatementQuery, CommandStatementQuery, CommandStatementUpdate, DoPutPreparedStatementResult,
-        ProstMessageExt, SqlInfo, TicketStatementQuery,
+        CommandPreparedStatementQuery, CommandPreparedStatementUpdate, CommandStatementQuery, CommandStatementUpdate,
+        DoPutPreparedStatementResult, ProstMessageExt, SqlInfo, TicketStatementQuery,
         metadata::{SqlInfoData, SqlInfoDataBuilder},
         server::{FlightSqlService, PeekableFlightDataStream},
     },
@@ -38,8 +39,9 @@ use datafusion::{
     common::{ParamValues, ScalarValue, runtime::SpawnedTask},
     execution::SendableRecordBatchStream,
 };
-use futures::{Stream, StreamExt, TryStreamExt, stream};
+use futures::{Stream, StreamExt, TryStreamExt, future::ready, stream};
 use galoo_node::NodeHandle;
+use galoo_proto::limits::GRPC_MESSAGE_BYTES_MAX;
 use galoo_sql::{Queries, QueryCaller, SqlError};
 use prost::Message;
 use tokio::sync::mpsc;
@@ -52,6 +54,9 @@ use crate::QueryGate;
 const DATABASE: &str = "database";
 /// Maximum number of encoded messages buffered ahead of the client.
 const MESSAGES_AHEAD_MAX: usize = 2;
+/// Maximum total size of the messages that bind a statement's parameters. The values are returned in the statement's
+/// handle, which must fit into one message.
+const PARAMETER_BYTES_MAX: usize = GRPC_MESSAGE_BYTES_MAX;
 
 /// The Flight SQL service of one node.
 #[derive(Clone)]
@@ -96,7 +101,11 @@ fn of_arrow(error: ArrowError) -> Status {
 /// Encodes `rows` in a task on the current runtime and returns the stream of Flight messages.
 fn sent(schema: SchemaRef, rows: SendableRecordBatchStream) -> DataStream {
     let rows = rows.map_err(|error| FlightError::from(status_of(&SqlError::from(error))));
-    let mut messages = FlightDataEncoderBuilder::new().with_schema(schema).build(rows).map_err(Status::from);
+    let messages = FlightDataEncoderBuilder::new().with_schema(schema).build(rows).map_err(Status::from);
+    // A panic would otherwise only close the channel, and the client would take the partial result as complete.
+    let messages = AssertUnwindSafe(messages).catch_unwind();
+    let mut messages =
+        messages.map(|polled| polled.unwrap_or_else(|_| Err(Status::internal("the statement panicked"))));
     let (sender, receiver) = mpsc::channel(MESSAGES_AHEAD_MAX);
     let encoding = SpawnedTask::spawn(async move {
         while let Some(message) = messages.next().await {
@@ -141,6 +150,29 @@ impl Handle {
 
     fn write(&self) -> bytes::Bytes {
         self.encode_to_vec().into()
+    }
+
+    /// Binds the parameters that a client streams. Holds one batch at a time; a later batch replaces an earlier one.
+    async fn bind_stream(&mut self, messages: PeekableFlightDataStream) -> RpcResult<()> {
+        let mut bytes = 0;
+        let counted = messages.map(move |message| -> Result<FlightData, FlightError> {
+            let message = message?;
+            bytes += message.encoded_len();
+            if bytes > PARAMETER_BYTES_MAX {
+                let text = format!("parameters exceed the limit of {PARAMETER_BYTES_MAX} bytes");
+                return Err(status_of(&SqlError::new("54000", text)).into());
+            }
+            Ok(message)
+        });
+        // Without parameters, drivers send a message with only the descriptor, or a batch without columns.
+        let data = counted.try_filter(|message| ready(!message.data_header.is_empty()));
+        let mut batches = FlightRecordBatchStream::new_from_flight_data(data);
+        while let Some(batch) = batches.try_next().await.map_err(Status::from)? {
+            if batch.num_columns() > 0 {
+                self.bind(&batch)?;
+            }
+        }
+        Ok(())
     }
 
     /// Binds the values of `$1`, `$2` and so on from a batch with exactly one row.
@@ -208,6 +240,18 @@ impl FlightSqlServer {
             Ok(sent(rows.schema(), rows))
         };
         Ok(Response::new(self.run(request.remote_addr(), answer).await?))
+    }
+
+    /// Runs a statement such as `CREATE ROLLUP` and discards its rows. SQL never modifies rows, so the returned update
+    /// count is always 0.
+    async fn update(&self, client: Option<SocketAddr>, asker: QueryCaller, handle: Handle) -> RpcResult<i64> {
+        let values = handle.values()?;
+        let done = async move |queries: Arc<Queries>| {
+            let rows = queries.answer(&asker, &handle.sql, values).await?;
+            Ok(rows.try_for_each(|_| async { Ok(()) }).await?)
+        };
+        self.run(client, done).await?;
+        Ok(0)
     }
 }
 
@@ -289,10 +333,7 @@ impl FlightSqlService for FlightSqlServer {
         request: Request<PeekableFlightDataStream>,
     ) -> RpcResult<DoPutPreparedStatementResult> {
         let mut handle = Handle::read(&query.prepared_statement_handle)?;
-        let batches = FlightRecordBatchStream::new_from_flight_data(request.into_inner().map_err(FlightError::from));
-        for batch in batches.try_collect::<Vec<_>>().await.map_err(Status::from)? {
-            handle.bind(&batch)?;
-        }
+        handle.bind_stream(request.into_inner()).await?;
         Ok(DoPutPreparedStatementResult { prepared_statement_handle: Some(handle.write()) })
     }
 
@@ -314,19 +355,26 @@ impl FlightSqlService for FlightSqlServer {
         self.answer(&request, &query.prepared_statement_handle).await
     }
 
-    /// Runs a statement such as `CREATE ROLLUP`. SQL never modifies rows, so the update count is always 0.
     async fn do_put_statement_update(
         &self,
         update: CommandStatementUpdate,
         request: Request<PeekableFlightDataStream>,
     ) -> RpcResult<i64> {
         let asker = self.asker(request.metadata(), request.remote_addr())?;
-        let done = async move |queries: Arc<Queries>| {
-            let rows = queries.answer(&asker, &update.query, None).await?;
-            Ok(rows.try_for_each(|_| async { Ok(()) }).await?)
-        };
-        self.run(request.remote_addr(), done).await?;
-        Ok(0)
+        let client = request.remote_addr();
+        self.update(client, asker, Handle { sql: update.query, values: Vec::new() }).await
+    }
+
+    async fn do_put_prepared_statement_update(
+        &self,
+        update: CommandPreparedStatementUpdate,
+        request: Request<PeekableFlightDataStream>,
+    ) -> RpcResult<i64> {
+        let client = request.remote_addr();
+        let asker = self.asker(request.metadata(), client)?;
+        let mut handle = Handle::read(&update.prepared_statement_handle)?;
+        handle.bind_stream(request.into_inner()).await?;
+        self.update(client, asker, handle).await
     }
 
     async fn get_flight_info_catalogs(
