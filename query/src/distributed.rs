@@ -38,7 +38,7 @@ use url::Url;
 
 use self::{codec::ScanCodec, fragments::SendFragments};
 use crate::{
-    memory,
+    limits, memory,
     scan::{self, Shards, TableExec},
 };
 
@@ -122,10 +122,12 @@ impl Tasks {
     fn session(&self, context: WorkerQueryContext) -> Result<SessionState> {
         let stopping = || DataFusionError::Execution("the node is stopping".to_owned());
         let shared = self.shared.upgrade().ok_or_else(stopping)?;
+        let budget = limits::Budget::default();
+        let functions = limits::primary_functions(&shared).map(|function| limits::guarded(function, Some(&budget)));
         Ok(context
             .builder
             .with_runtime_env(memory::part_of(shared.runtime_env(), self.memory_bytes_each))
-            .with_scalar_functions(shared.scalar_functions().values().cloned().collect())
+            .with_scalar_functions(functions.collect())
             .with_aggregate_functions(shared.aggregate_functions().values().cloned().collect())
             .with_distributed_user_codec(ScanCodec(self.cluster.clone()))
             .build())

@@ -20,15 +20,17 @@ use datafusion::{
 };
 
 use self::player::PlayerEvents;
-use crate::RollupTable;
+use crate::{RollupTable, limits};
 
 /// Creates the physical plan for a logical plan from [`SessionState::statement_to_plan`], using a fast path if
 /// possible.
 ///
 /// # Errors
-/// The errors of [`SessionState::create_physical_plan`].
+/// The plan exceeds one of the [`limits`], or any error of [`SessionState::create_physical_plan`].
 pub async fn physical_plan(session: &SessionState, plan: &LogicalPlan) -> Result<Arc<dyn ExecutionPlan>> {
-    let mut plan = plan.clone();
+    limits::check_plan(plan)?;
+    let budget = limits::Budget::default();
+    let mut plan = limits::guard_calls(plan.clone(), &budget)?;
     let explained = match &mut plan {
         LogicalPlan::Explain(explain) => Some(&mut explain.plan),
         LogicalPlan::Analyze(analyze) => Some(&mut analyze.input),
@@ -47,7 +49,7 @@ pub async fn physical_plan(session: &SessionState, plan: &LogicalPlan) -> Result
     {
         *query = Arc::new(LogicalPlanBuilder::scan("events", provider_as_source(Arc::new(events)), None)?.build()?);
     }
-    let plan = session.optimize(&plan)?;
+    let plan = limits::guard_copies(session.optimize(&plan)?, &budget)?;
     let mut session = Cow::Borrowed(session);
     if reads_one_rollup(&plan) {
         // A rollup has one partition, so aggregate there. Repartitioning would add three tasks that each wait for a

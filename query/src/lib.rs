@@ -9,7 +9,8 @@
 //! ([`fast_path`]). EXPLAIN shows the data that a [`scan`] reads and why no rollup was used.
 //!
 //! [`views`] are named queries, and [`metrics`] is a predefined set of rollups and views for common game analytics.
-//! [`share`] limits the CPU time of long queries to protect writes.
+//! [`share`] limits the CPU time of long queries to protect writes. [`limits`] bounds the complexity of statements
+//! and the size of the values that they compute.
 //!
 //! This crate knows nothing about Raft or node transport: it reads [`View`]s. If a snapshot includes remote shards,
 //! their scans and partial aggregates run on the nodes that hold them ([`distributed`]).
@@ -23,6 +24,7 @@ mod fixture;
 mod game;
 mod json;
 mod latest_events;
+pub mod limits;
 mod memory;
 pub mod metrics;
 mod number_bucket;
@@ -194,6 +196,7 @@ impl Engine {
             session.register_udf(Arc::new(function))?;
         }
         session.register_udaf(Arc::new(approx_quantile::function()))?;
+        limits::install(&mut session)?;
         Ok(Self { session: Arc::new(session), options, cache, layouts: Layouts::default(), distributed: None })
     }
 

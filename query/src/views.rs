@@ -21,6 +21,7 @@ use galoo_proto::meta::ViewDefinition;
 use crate::{
     PUBLIC,
     game::OWN_TABLES,
+    limits,
     rollup::define::{DefineError, check_name},
     syntax::{self, spelled, text_of},
 };
@@ -99,6 +100,7 @@ impl Statement {
         }
         let mut parser = syntax::parser(sql)?;
         let parsed = parser.parse_statement()?;
+        limits::check_syntax(&parsed)?;
         syntax::end(&mut parser)?;
         let named = |name: &ObjectName| table(name).ok_or_else(|| DefineError::Name(name.to_string()));
         match parsed {
@@ -134,6 +136,7 @@ pub async fn plan(context: &SessionContext, new: &NewView) -> Result<ViewDefinit
     check_name(name)?;
     let text = text_of(query);
     let plan = context.state().create_logical_plan(&text).await?;
+    limits::check_plan(&plan)?;
     let fields: Vec<&str> = plan.schema().fields().iter().map(|field| field.name().as_str()).collect();
     if columns.len() > fields.len() {
         let (named, found) = (columns.len(), fields.len());

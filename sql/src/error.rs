@@ -11,6 +11,7 @@ use datafusion::{
     sql::sqlparser::{parser::ParserError, tokenizer::TokenizerError},
 };
 use galoo_auth::AuthError;
+use galoo_query::limits::{TOO_COMPLEX, TOO_LARGE};
 
 use crate::SqlBackend;
 
@@ -233,6 +234,13 @@ fn of_unsupported(text: &str) -> SqlError {
 }
 
 fn of_execution(text: &str) -> SqlError {
+    if text.starts_with(TOO_COMPLEX) {
+        return SqlError::new("54001", text)
+            .with_hint("split the statement, or use IN (...) for a long list of values");
+    }
+    if text.starts_with(TOO_LARGE) {
+        return SqlError::new("54000", text);
+    }
     let lower = text.to_ascii_lowercase();
     if lower.contains("divide by zero") || lower.contains("division by zero") {
         return SqlError::new("22012", "division by zero");

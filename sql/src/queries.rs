@@ -107,6 +107,8 @@ impl Queries {
         }
         let parsed = plan::parse(&piece)?;
         let planned = self.plan(asker, &parsed, false).await?;
+        // The caller encodes the schemas recursively, possibly on a thread with a small stack.
+        galoo_query::limits::check_plan(&planned.plan)?;
         let mut parameters: Vec<_> = planned.plan.get_parameter_types()?.into_iter().collect();
         parameters.sort_by_key(|(name, _)| name.trim_start_matches('$').parse::<usize>().unwrap_or(usize::MAX));
         let parameter =

@@ -2,11 +2,12 @@
 
 use std::sync::Arc;
 
+use arrow::datatypes::DataType;
 use datafusion::{
     common::tree_node::{TreeNode, TreeNodeRecursion},
     config::ConfigOptions,
     error::Result,
-    physical_expr::ScalarFunctionExpr,
+    physical_expr::{PhysicalExpr, ScalarFunctionExpr, expressions::BinaryExpr},
     physical_optimizer::PhysicalOptimizerRule,
     physical_plan::{
         ExecutionPlan, ExecutionPlanProperties, Partitioning,
@@ -25,7 +26,16 @@ use datafusion::{
 use datafusion_distributed::NetworkCoalesceExec;
 
 use super::{SharedSession, parts};
-use crate::scan::TableExec;
+use crate::{limits, scan::TableExec};
+
+/// Maximum number of operators above the scan in one fragment. Each takes two levels of protobuf messages.
+const FRAGMENT_OPERATORS_MAX: usize = 10;
+/// Maximum levels of protobuf messages in one expression or type. With the operators and the scan, a fragment stays
+/// below the 100 levels that prost decodes.
+const MESSAGE_LEVELS_MAX: usize = 66;
+/// Maximum calls of functions that can build large values in one operator. A worker charges all calls of a function to
+/// its budget as one.
+const GROWING_CALLS_MAX: usize = 8;
 
 /// An optimizer rule that distributes each scan of remote shards, together with the row-wise operators and partial
 /// aggregates above it.
@@ -94,7 +104,7 @@ impl SendFragments {
             || plan
                 .downcast_ref::<RepartitionExec>()
                 .is_some_and(|plan| matches!(plan.partitioning(), Partitioning::RoundRobinBatch(_)));
-        Ok(by_kind && self.is_known(plan)?)
+        Ok(by_kind && self.is_known(plan)? && is_within_limits(plan)?)
     }
 
     /// Returns whether other nodes know all functions that an operator calls. A session may define its own.
@@ -111,6 +121,42 @@ impl SendFragments {
         })?;
         Ok(is_known)
     }
+}
+
+/// Returns whether another node can decode an operator and bound its values. Otherwise it runs on the coordinator.
+fn is_within_limits(plan: &Arc<dyn ExecutionPlan>) -> Result<bool> {
+    let (mut operators, mut below) = (0, plan);
+    while let Some(child) = below.children().pop() {
+        operators += 1;
+        below = child;
+    }
+    let (mut levels, mut growing_calls) = (0, 0);
+    for field in plan.schema().fields() {
+        levels = message_levels_of_type(field.data_type())?.max(levels);
+    }
+    plan.apply_expressions(&mut |expression| {
+        levels = message_levels(expression, &mut growing_calls)?.max(levels);
+        Ok(TreeNodeRecursion::Continue)
+    })?;
+    Ok(operators <= FRAGMENT_OPERATORS_MAX && levels <= MESSAGE_LEVELS_MAX && growing_calls <= GROWING_CALLS_MAX)
+}
+
+/// Returns an upper bound of the nesting of an expression's protobuf encoding, and adds its calls of functions that can
+/// build large values to `growing_calls`.
+fn message_levels(expression: &Arc<dyn PhysicalExpr>, growing_calls: &mut usize) -> Result<usize> {
+    let mut below = 0;
+    if let Some(call) = expression.downcast_ref::<ScalarFunctionExpr>() {
+        *growing_calls += usize::from(limits::can_grow(call.name()));
+        below = message_levels_of_type(call.return_type())?;
+    }
+    for child in expression.children() {
+        below = message_levels(child, growing_calls)?.max(below);
+    }
+    Ok(below + if expression.downcast_ref::<BinaryExpr>().is_some() { 2 } else { 3 })
+}
+
+fn message_levels_of_type(data_type: &DataType) -> Result<usize> {
+    Ok(3 * limits::check_type(data_type)?)
 }
 
 fn with_children(

@@ -151,6 +151,23 @@ async fn answer_as_one(TwoNodeFixture { one, two, engines: _engines }: TwoNodeFi
     }
 }
 
+/// prost decodes at most 100 levels of messages, so an operator with a deeper expression must stay on the coordinator.
+#[test]
+fn long_and_deep_expressions_work_across_nodes() {
+    let compare = async || {
+        let TwoNodeFixture { one, two, engines: _engines } = TwoNodeFixture::new(2).await;
+        let terms: Vec<_> = (0..200).map(|n| format!("seq % 401 > {}", 400 - n)).collect();
+        let long = format!("SELECT count(*) FROM events WHERE {}", terms.join(" OR "));
+        let deep = format!("SELECT sum(seq{}) FROM events", "::int::bigint".repeat(30));
+        let sum = format!("SELECT sum(seq{}) FROM events", " + price".repeat(100));
+        for sql in [&long, &deep, &sum] {
+            assert_eq!(ask(&two, sql).await, ask(&one, sql).await, "{sql}");
+        }
+    };
+    let run = move || tokio::runtime::Builder::new_current_thread().enable_all().build().unwrap().block_on(compare());
+    std::thread::Builder::new().stack_size(crate::limits::STACK_BYTES).spawn(run).unwrap().join().unwrap();
+}
+
 /// A plan received from another node could name any file.
 #[tokio::test]
 async fn no_plan_reads_files() {

@@ -22,6 +22,7 @@ use datafusion::{
     },
 };
 use futures::{StreamExt, stream};
+use galoo_query::limits::check_rows;
 
 /// Rows per slice. Each is compared with every row of the other join side before the next yield.
 const SLICE_ROWS: usize = 64;
@@ -40,6 +41,7 @@ pub(crate) fn run(plan: Arc<dyn ExecutionPlan>, context: Arc<TaskContext>) -> Re
     let sender = task.tx();
     task.spawn(async move {
         while let Some(batch) = batches.next().await {
+            let batch = batch.and_then(|batch| check_rows(&batch).map(|()| batch));
             // The receiver was dropped, so the client needs no more rows.
             if sender.send(batch).await.is_err() {
                 break;
