@@ -64,14 +64,18 @@ impl Drop for Pool {
 impl Threads {
     /// Starts the pools. Create and drop them outside any async context.
     pub fn new() -> anyhow::Result<Self> {
-        let runtime = |name: &str, on_start: fn()| {
-            let built = Builder::new_multi_thread().thread_name(name).on_thread_start(on_start).enable_all().build();
+        let runtime = |name: &str, on_start: fn(), stack_bytes: Option<usize>| {
+            let mut builder = Builder::new_multi_thread();
+            if let Some(bytes) = stack_bytes {
+                builder.thread_stack_size(bytes);
+            }
+            let built = builder.thread_name(name).on_thread_start(on_start).enable_all().build();
             built.with_context(|| format!("cannot start the {name} threads"))
         };
         Ok(Self {
-            requests: runtime("galoo", || ())?,
-            queries: Pool::new(runtime("sql", || ())?),
-            background: Pool::new(runtime("background", lower_priority)?),
+            requests: runtime("galoo", || (), None)?,
+            queries: Pool::new(runtime("sql", || (), Some(galoo_query::limits::STACK_BYTES))?),
+            background: Pool::new(runtime("background", lower_priority, None)?),
         })
     }
 

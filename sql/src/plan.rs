@@ -53,6 +53,7 @@ use datafusion_pg_catalog::sql::{
     },
 };
 use futures::{Stream, StreamExt, TryStreamExt, stream};
+use galoo_query::limits;
 use tokio::time::timeout;
 
 pub use self::names::OutputNames;
@@ -146,6 +147,12 @@ pub fn parse(piece: &RawStatement) -> Result<Parsed, SqlError> {
     let as_of = piece.as_of.clone();
     as_of.as_deref().map(time_of).transpose()?;
     let written = one(Parser::parse_sql(&PostgreSqlDialect {}, &text).map_err(SqlError::from));
+    match &written {
+        Ok(statement) => limits::check_syntax(statement)?,
+        // The catalog's parser may still accept the statement, and it rewrites the tree before it can be checked.
+        Err(error) if !limits::is_shallow(&piece.tokens) => return Err(error.clone()),
+        Err(_) => {}
+    }
     if !catalog::is_named_in(&piece.tokens) {
         let mut written = written?;
         rewrite::apply_to_plain(&mut written);
@@ -503,6 +510,7 @@ fn adopt(context: &SessionContext, database: &str, settings: &Settings) {
 /// Creates the context of a database that has no tables.
 fn empty_context(database: &str) -> Result<SessionContext, SqlError> {
     let context = SessionContext::new();
+    limits::install(&mut context.state_ref().write())?;
     let catalog = MemoryCatalogProvider::new();
     catalog.register_schema(PUBLIC, Arc::new(MemorySchemaProvider::new()))?;
     context.register_catalog(database, Arc::new(catalog));

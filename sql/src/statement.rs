@@ -138,6 +138,7 @@ fn finish(pieces: &mut Vec<RawStatement>, text: &str, tokens: &mut Vec<(Token, u
         return Err(SqlError::new("54000", format!("a query may hold at most {STATEMENTS_MAX} statements")));
     }
     let (mut tokens, places): (Vec<Token>, Vec<usize>) = std::mem::take(tokens).into_iter().unzip();
+    galoo_query::limits::check_tokens(&tokens)?;
     let (begins, as_of) = as_of(&tokens);
     let text = places.get(begins).map_or(text, |place| &text[..*place]).trim();
     tokens.truncate(begins);

@@ -49,7 +49,10 @@ pub enum DefineError {
 
 impl From<ParserError> for DefineError {
     fn from(error: ParserError) -> Self {
-        Self::Syntax(error.to_string())
+        match error {
+            ParserError::RecursionLimitExceeded => Self::Plan(DataFusionError::SQL(Box::new(error), None)),
+            _ => Self::Syntax(error.to_string()),
+        }
     }
 }
 

@@ -131,18 +131,20 @@ impl Options {
 
 /// Parses a SELECT and its `WITH` clause.
 fn definition(parser: &mut Parser<'_>) -> Result<(String, Options), DefineError> {
-    let select = text_of(&*parser.parse_query()?);
-    Ok((select, Options::parse(parser)?))
+    let query = parser.parse_query()?;
+    crate::limits::check_syntax(&query)?;
+    Ok((text_of(&query), Options::parse(parser)?))
 }
 
 /// Parses the `ADD` clauses of an `ALTER ROLLUP`.
-fn added(parser: &mut Parser<'_>) -> Result<Vec<SelectItem>, ParserError> {
+fn added(parser: &mut Parser<'_>) -> Result<Vec<SelectItem>, DefineError> {
     let mut added = Vec::new();
     loop {
         parser.expect_keyword(Keyword::ADD)?;
         let _column = parser.parse_keyword(Keyword::COLUMN);
         added.push(parser.parse_select_item()?);
         if !parser.consume_token(&Token::Comma) {
+            crate::limits::check_syntax(&added)?;
             return Ok(added);
         }
     }
