@@ -110,6 +110,12 @@ impl Machine {
         matches!(self, Self::Shard(shard) if shard.is_frozen())
     }
 
+    /// Returns whether a read that must see `index` can stop waiting. A frozen shard applies nothing more, so its reads
+    /// proceed and are rerouted.
+    pub fn has_reached(&self, index: u64) -> bool {
+        self.applied() >= index || self.is_frozen()
+    }
+
     /// Returns whether this is a co-located shard: one that belongs to another shard's group.
     pub fn is_colocated(&self) -> bool {
         matches!(self, Self::Shard(shard) if shard.is_colocated())

@@ -38,6 +38,13 @@ impl EntryBuilder {
     }
 }
 
+/// Encodes commands as one entry.
+pub fn pack<'c>(commands: impl IntoIterator<Item = &'c [u8]>) -> Vec<u8> {
+    let mut entry = EntryBuilder::default();
+    commands.into_iter().for_each(|command| entry.push(command));
+    entry.finish()
+}
+
 /// Returns an entry's commands in order, or `None` if the entry is malformed or has an unknown version.
 pub fn commands(entry: &[u8]) -> Option<Vec<&[u8]>> {
     let Some((version, mut rest)) = entry.split_first() else { return Some(Vec::new()) };

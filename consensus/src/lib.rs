@@ -84,8 +84,8 @@ pub struct Entry<'a> {
 /// A replicated state machine: applies entries in order and reports how far its state is durable.
 ///
 /// It runs on its own thread and owns its state. Entries are *staged*: the machine evaluates them and adds their
-/// effects to a batch. The caller writes the batch, which may cover several machines, atomically. An error or a failed
-/// batch write stops the group on this node.
+/// effects to a batch. The caller writes the batch, which may cover several machines, atomically. After an error the
+/// caller discards the machine and calls [`RaftLoop::apply_failed`](raft_loop::RaftLoop::apply_failed).
 pub trait StateMachine: Send {
     /// The result of one command.
     type Answer: Send;

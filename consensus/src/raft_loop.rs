@@ -143,6 +143,10 @@ pub struct RaftLoop {
     limits: Limits,
     replicas: BTreeMap<GroupId, Replica>,
     destroyed: BTreeSet<GroupId>,
+    /// Whether the caller has barred this node from leading.
+    is_barred: bool,
+    /// Groups whose state machine has failed.
+    failed: BTreeSet<GroupId>,
     /// Groups touched since their last ready batch, possibly with duplicates. No other group has work.
     busy: Vec<GroupId>,
     /// Groups that receive ticks. All others hibernate.
@@ -164,7 +168,24 @@ impl RaftLoop {
             log.groups()?.into_iter().filter(|(_, record)| record.destroyed).map(|(group, _)| group).collect();
         let (limits, replicas, busy, awake, early, leases, clock, turning) = Default::default();
         let nodes = NodeLiveness::new(node, &timing);
-        Ok(Self { node, log, timing, limits, replicas, destroyed, busy, awake, early, nodes, leases, clock, turning })
+        let (is_barred, failed) = (false, BTreeSet::new());
+        Ok(Self {
+            node,
+            log,
+            timing,
+            limits,
+            replicas,
+            destroyed,
+            is_barred,
+            failed,
+            busy,
+            awake,
+            early,
+            nodes,
+            leases,
+            clock,
+            turning,
+        })
     }
 
     /// Overrides the default limits for groups that are opened afterwards.
@@ -197,6 +218,7 @@ impl RaftLoop {
         let replica = Replica::open(self.node, group, record, self.log.clone(), applied, self.timing, self.limits)?;
         self.replicas.insert(group, replica);
         self.busy.push(group);
+        self.restrict(group);
         let asked = self.early.iter().rposition(|(of, _)| *of == group).and_then(|last| self.early.remove(last));
         asked.map_or(Ok(()), |(_, message)| self.step(group, message))
     }
@@ -235,6 +257,7 @@ impl RaftLoop {
     pub fn destroy(&mut self, group: GroupId) -> Result<Vec<Ticket>> {
         let tickets = self.close(group).map(|(_, tickets)| tickets);
         self.destroyed.insert(group);
+        self.failed.remove(&group);
         let known = self.log.record(group)?.unwrap_or_default();
         let record = GroupRecord { destroyed: true, incarnations: known.incarnations + 1, ..known };
         // Keep the term and vote. If the node rejoins, it must not vote twice in a term or disrupt the current leader.
@@ -390,6 +413,36 @@ impl RaftLoop {
     pub fn transfer_leader(&mut self, group: GroupId, to: u64) {
         if let Some(replica) = self.replica(group) {
             replica.transfer_leader(to);
+        }
+    }
+
+    /// Allows or forbids this node to lead, in all groups. Default: allowed.
+    ///
+    /// While it is forbidden, the node transfers its leaderships away, rejects proposals and reads, does not campaign
+    /// and ignores transfers to it. It still votes and replicates, and still leads the groups that have no other voter.
+    pub fn set_may_lead(&mut self, may_lead: bool) {
+        let was_barred = std::mem::replace(&mut self.is_barred, !may_lead);
+        if was_barred != self.is_barred {
+            let groups: Vec<GroupId> = self.replicas.keys().copied().collect();
+            groups.into_iter().for_each(|group| self.restrict(group));
+        }
+    }
+
+    /// Reports that a group's state machine has failed and applies no more entries.
+    ///
+    /// Until the replica is destroyed, it behaves as after [`set_may_lead(false)`](Self::set_may_lead), even if it is
+    /// the only voter. Committed entries are still delivered, and the log is not truncated beyond the applied index.
+    pub fn apply_failed(&mut self, group: GroupId) {
+        if !self.destroyed.contains(&group) && self.failed.insert(group) {
+            self.restrict(group);
+        }
+    }
+
+    /// Passes the reasons that keep this node from leading `group` to its replica.
+    fn restrict(&mut self, group: GroupId) {
+        let (is_barred, has_failed) = (self.is_barred, self.failed.contains(&group));
+        if let Some(replica) = self.replica(group) {
+            replica.restrict(is_barred, has_failed);
         }
     }
 

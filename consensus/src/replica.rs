@@ -1,5 +1,6 @@
 //! This node's replica of one group: the raft-rs state machine with its pending proposals and reads.
 
+mod eligibility;
 mod hibernation;
 mod incarnation;
 mod leases;
@@ -18,7 +19,10 @@ use raft::{
 };
 
 pub(crate) use self::hibernation::WakeReason;
-use self::hibernation::{Hibernation, HibernationMessage, HibernationRound};
+use self::{
+    eligibility::Eligibility,
+    hibernation::{Hibernation, HibernationMessage, HibernationRound},
+};
 use crate::{
     Committed, Error, GroupId, Result, Ticket,
     entry::EntryBuilder,
@@ -124,6 +128,9 @@ pub(crate) struct Replica {
     pub(crate) kept_from: Option<u64>,
     /// The remaining ticks in which this replica campaigns whenever there is no leader.
     fast_campaign_ticks: u32,
+    /// For each voter, the term and tick of the last leadership transfer to it that a membership change started.
+    transfers: BTreeMap<u64, (u64, u64)>,
+    eligibility: Eligibility,
     sleep: Hibernation,
     call: HibernationRound,
 }
@@ -248,6 +255,8 @@ impl Replica {
             incarnations: BTreeMap::new(),
             kept_from: None,
             fast_campaign_ticks: 0,
+            transfers: BTreeMap::new(),
+            eligibility: Eligibility::default(),
             sleep: Hibernation::Awake,
             call: HibernationRound::default(),
         };
@@ -265,7 +274,7 @@ impl Replica {
     }
 
     fn campaign(&mut self) {
-        if self.node.raft.leader_id == 0 && !self.promise.holds(self.clock) {
+        if self.node.raft.leader_id == 0 && !self.promise.holds(self.clock) && self.is_eligible() {
             // A replica that cannot be elected keeps its state.
             let _ = self.node.campaign();
         }
@@ -286,7 +295,7 @@ impl Replica {
         self.now += 1;
         // raft-rs reads the timeout only when it ticks.
         self.set_timeout();
-        self.node.tick();
+        self.tick_raft();
         if self.fast_campaign_ticks > 0 {
             self.fast_campaign_ticks -= 1;
             self.campaign();
@@ -294,8 +303,8 @@ impl Replica {
         self.broadcast_commit();
         self.tick_offer();
         self.reconcile_members();
-        let applied = self.applied;
-        self.node.mut_store().tick(applied);
+        let consumed = self.consumed();
+        self.node.mut_store().tick(consumed);
         self.probe_leader();
         self.tick_hibernation(nodes);
     }
@@ -305,6 +314,7 @@ impl Replica {
             || self.is_stale_rejection(&message)
             || self.is_refused_vote(&message)
             || self.is_for_newcomer(&message)
+            || (message.get_msg_type() == MessageType::MsgTimeoutNow && !self.is_eligible())
         {
             return Ok(());
         }
@@ -329,9 +339,7 @@ impl Replica {
     }
 
     pub(crate) fn propose(&mut self, ticket: Ticket, data: &[u8]) -> Result<(), Rejection> {
-        if self.node.raft.state != StateRole::Leader {
-            return Err(Rejection::NotLeader { leader: self.node.raft.leader_id });
-        }
+        self.check_leads()?;
         let uncommitted = self.node.raft.uncommitted_size() + self.waiting.entry.len() + data.len();
         if uncommitted as u64 > PROPOSAL_BYTES_MAX {
             return Err(Rejection::Full);
@@ -351,8 +359,7 @@ impl Replica {
         if tickets.is_empty() {
             return;
         }
-        let leads = self.node.raft.state == StateRole::Leader;
-        if leads && self.node.propose(Vec::new(), entry.finish()).is_ok() {
+        if self.is_acting_leader() && self.node.propose(Vec::new(), entry.finish()).is_ok() {
             let (index, term) = (self.node.raft.raft_log.last_index(), self.node.raft.term);
             self.pending.push_back(PendingEntry { index, term, tickets });
         } else {
@@ -373,9 +380,7 @@ impl Replica {
 
     /// Queues a linearizable read for the next ready batch.
     pub(crate) fn read(&mut self, ticket: Ticket) -> Result<(), Rejection> {
-        if self.node.raft.state != StateRole::Leader {
-            return Err(Rejection::NotLeader { leader: self.node.raft.leader_id });
-        }
+        self.check_leads()?;
         // A leader does not know the commit index until it commits an entry in its own term. Until then, raft-rs would
         // drop the read silently.
         if !self.node.raft.commit_to_current_term() {
@@ -389,7 +394,7 @@ impl Replica {
     /// replica is no longer the leader.
     fn answer_reads(&mut self, first: &mut ReplicaEffects) {
         let mut tickets = std::mem::take(&mut self.reads);
-        if self.node.raft.state != StateRole::Leader {
+        if !self.is_acting_leader() {
             tickets.extend(self.rounds.drain(..).flat_map(|(_, tickets)| tickets));
             first.reads_lost = tickets;
         } else if let Some(LeaseState { committed, .. }) = self.leased() {
@@ -659,4 +664,7 @@ pub enum Rejection {
     /// The group's uncommitted proposals are at their byte limit. Retry after a delay.
     #[error("uncommitted proposals exceed the limit of {PROPOSAL_BYTES_MAX} bytes; retry later")]
     Full,
+    /// This replica's state machine has failed, and no other replica has taken over. An immediate retry will not help.
+    #[error("this replica failed to apply its log, and the group has no other leader")]
+    ApplyFailed,
 }

@@ -3,8 +3,9 @@
 //! Every node runs the production [`RaftLoop`](galoo_consensus::raft_loop::RaftLoop) and the state machines of the meta
 //! group and the shards ([`Machine`](galoo_cluster::machine::Machine)) over an in-memory engine, in the same order as
 //! the server. Clients create games through the meta group. Nodes open the shards that the metadata assigns to them,
-//! and route requests with the production [`Router`](galoo_cluster::router::Router). The code of the `node` crate does
-//! not run here, and no segments are built.
+//! and route requests with the production [`Router`](galoo_cluster::router::Router). The decisions of the server's
+//! Raft and apply threads ([`galoo_cluster::driver`], [`galoo_cluster::apply`]) run here too. The code of the `node`
+//! crate does not, and no segments are built.
 //!
 //! The simulator drops, delays, duplicates and reorders messages, partitions and pauses nodes, and delays apply. It
 //! truncates logs aggressively so that followers need snapshots. It also crashes nodes: memory is lost, the engine
@@ -22,6 +23,7 @@
 mod bug;
 mod clients;
 mod drive;
+mod ineligible;
 mod log;
 mod members;
 mod merges;
@@ -365,6 +367,12 @@ impl World {
         self.network.stop_faults();
         for at in 0..self.nodes.len() {
             self.nodes[at].pause(0);
+            if self.nodes[at].has_apply_failure() {
+                self.crash(at);
+            }
+            if let Some(process) = &mut self.nodes[at].process {
+                process.set_may_lead(true);
+            }
             if !self.nodes[at].is_up() && !self.nodes[at].is_lost {
                 self.start(at);
             }

@@ -8,16 +8,20 @@
 //!
 //! A thread panic or a failed write to the log or the engine aborts the process, which recovers from its durable state
 //! at the next start. A process that kept running would hold its leases and connections without making progress.
+//! Any other failure to apply stops only that group's replica, which gives up its leadership ([`Driver::failures`]).
+//!
+//! The decisions are in [`galoo_cluster::driver`] and [`galoo_cluster::apply`], which the simulator also runs.
 
 mod apply;
 mod batching;
+mod failures;
 mod log_latency;
 mod raft;
 mod snapshots;
 pub(crate) mod transfer;
 
 use std::{
-    collections::{HashMap, HashSet},
+    collections::{BTreeMap, HashMap, HashSet},
     sync::{
         Arc, Mutex,
         atomic::AtomicUsize,
@@ -46,6 +50,7 @@ use tracing::error;
 pub use self::snapshots::{OpenShard, SnapshotRegistry, StateEvent, Store};
 use self::{
     apply::{ApplyInput, ApplyWorker},
+    failures::Failures,
     log_latency::LogWriteLatency,
     raft::{RaftThread, boot_time, count_read},
 };
@@ -69,6 +74,9 @@ pub enum DriverError {
     /// The proposal definitely failed because the leader has no capacity.
     #[error("its leader rejected the write: {0}")]
     ResourceExhausted(CapacityError),
+    /// The operation definitely failed, because a replica cannot apply its log and no other replica served instead.
+    #[error("a replica failed to apply its log and no other took over; `galoo status` on its node shows the cause")]
+    ApplyFailed,
     /// The proposal may or may not have been committed.
     #[error("the outcome is unknown")]
     OutcomeUnknown,
@@ -80,6 +88,7 @@ impl From<Rejection> for DriverError {
             Rejection::NotLeader { leader } => Self::NotLeader { leader },
             Rejection::NotReady => Self::NotReady("its leader has committed nothing in its term yet"),
             Rejection::Full => Self::NotReady("too many bytes are waiting to be committed"),
+            Rejection::ApplyFailed => Self::ApplyFailed,
         }
     }
 }
@@ -169,6 +178,12 @@ enum Input {
         group: GroupId,
         to: u64,
     },
+    /// Allows or forbids this node to lead.
+    MayLead(bool),
+    /// An apply thread has closed the group's state machines after a failure.
+    ApplyFailed {
+        group: GroupId,
+    },
     /// Retains the log entries after index `from`. `None` allows truncation again.
     RetainLog {
         group: GroupId,
@@ -236,6 +251,7 @@ pub struct Driver {
     leases: Leases,
     store: Arc<Store>,
     writes: Arc<LogWriteLatency>,
+    failures: Arc<Failures>,
     threads: Arc<std::sync::Mutex<Vec<JoinHandle<()>>>>,
 }
 
@@ -257,10 +273,11 @@ impl Driver {
         let (roles_sender, roles) = watch::channel(Arc::default());
         let mut threads = Vec::new();
         let mut apply = Vec::new();
-        let applied = Arc::new(ApplyProgress::default());
+        let (applied, failures) = (Arc::new(ApplyProgress::default()), Arc::new(Failures::default()));
         for place in 0..options.apply_threads.max(1) {
             let (sender, received) = channel();
-            let worker = ApplyWorker::new(inputs.clone(), applied.clone(), store.clone(), log.clone());
+            let worker =
+                ApplyWorker::new(inputs.clone(), applied.clone(), failures.clone(), store.clone(), log.clone());
             threads.push(spawn(format!("apply-{place}"), move || worker.run(received))?);
             apply.push(sender);
         }
@@ -274,8 +291,8 @@ impl Driver {
             applied,
             apply: apply.clone(),
             roles: roles_sender,
-            proposals: HashMap::new(),
-            reads: HashMap::new(),
+            proposals: BTreeMap::new(),
+            reads: BTreeMap::new(),
             tickets: 0,
             writes: writes.clone(),
             wrote_at: None,
@@ -283,7 +300,8 @@ impl Driver {
             crowded: false,
         };
         threads.push(spawn("raft".to_owned(), move || raft_thread.run(received))?);
-        Ok(Self { inputs, apply, roles, leases, store, writes, threads: Arc::new(std::sync::Mutex::new(threads)) })
+        let threads = Arc::new(std::sync::Mutex::new(threads));
+        Ok(Self { inputs, apply, roles, leases, store, writes, failures, threads })
     }
 
     /// Creates or opens a group on this node, or joins it if `record` is `None`. Returns once the replica is running.
@@ -395,6 +413,23 @@ impl Driver {
     /// Transfers the group's leadership to node `to`, if this node is the leader.
     pub fn transfer_leader(&self, group: GroupId, to: u64) {
         self.send(Input::Transfer { group, to });
+    }
+
+    /// Allows or forbids this node to lead, in all groups; see [`RaftLoop::set_may_lead`]. Repeating a value is cheap.
+    pub fn set_may_lead(&self, may_lead: bool) {
+        self.send(Input::MayLead(may_lead));
+    }
+
+    /// Returns whether this node's replica of a group has failed to apply its log.
+    pub fn has_failed(&self, group: GroupId) -> bool {
+        self.failures.contains(group)
+    }
+
+    /// Returns the groups whose replica on this node has failed to apply its log, each with the cause.
+    ///
+    /// Such a replica votes and stores the log, but does not lead or serve reads until the node restarts.
+    pub fn failures(&self) -> BTreeMap<GroupId, String> {
+        self.failures.all()
     }
 
     /// Retains the group's log entries after index `from`. `None` allows truncation again.

@@ -1,3 +1,4 @@
+mod eligibility;
 mod hibernation;
 mod leases;
 mod members;

@@ -152,7 +152,8 @@ impl Replica {
     /// Returns whether this replica has committed, persisted and applied its whole log, and has no pending work.
     fn is_quiescent(&self) -> bool {
         let (log, last) = (&self.node.raft.raft_log, self.last_index());
-        let has_all = [log.committed, log.persisted, self.handed_out, self.applied].iter().all(|index| *index == last);
+        let has_all =
+            [log.committed, log.persisted, self.handed_out, self.consumed()].iter().all(|index| *index == last);
         has_all
             && self.ready.is_none()
             && self.held.is_none()

@@ -57,7 +57,7 @@ impl Replica {
 
     /// Returns the lease, if this replica is a leader with a valid lease and has committed an entry in its term.
     pub(super) fn leased(&self) -> Option<LeaseState> {
-        let raft = Some(&self.node.raft).filter(|raft| raft.state == StateRole::Leader)?;
+        let raft = Some(&self.node.raft).filter(|_| self.is_acting_leader())?;
         let (term, committed) = (raft.term, raft.raft_log.committed);
         let end = self.lease.end(term, raft.id, self.members());
         // This stays true for the whole term, and `commit_to_current_term` may have to read the log.

@@ -11,6 +11,8 @@ use crate::members::{Members, MembershipStep};
 
 /// A learner is promoted once it lags by at most this many entries.
 const NEAR_ENTRIES: u64 = 1_000;
+/// A voter that did not take the leadership is asked again this many election timeouts after the first request.
+const TRANSFER_RETRY_TIMEOUTS: u64 = 3;
 
 impl Replica {
     /// Applies a committed membership change, unless the record already includes it.
@@ -78,21 +80,35 @@ impl Replica {
         let wanted = self.wanted_members.as_ref().filter(|(term, _)| *term == raft.term).map(|(_, members)| members);
         // Every leader completes a joint change that is in progress, even without a target.
         let begun = (!members.outgoing.is_empty()).then_some(members);
-        let leads = raft.state == StateRole::Leader && raft.commit_to_current_term() && !raft.has_pending_conf();
+        let leads = self.is_acting_leader() && raft.commit_to_current_term() && !raft.has_pending_conf();
         let Some(wanted) = wanted.or(begun).filter(|_| leads) else { return };
         let last = raft.raft_log.last_index();
         // A late response from an earlier incarnation can make a rejoined learner look caught up. That incarnation
         // cannot have matched the change that added the learner again, so require that index.
         let first = self.node.store().record.members_index.max(1);
-        let is_near = |node| {
-            raft.prs().get(node).is_some_and(|progress| {
-                progress.recent_active && progress.matched >= first && progress.matched + NEAR_ENTRIES >= last
+        // A voter that may not lead ignores a transfer, and the leader drops proposals until the transfer times out.
+        // Asking the same voter again at once would block the group.
+        let timeout = self.timing.election_ticks as u64;
+        let has_declined = |node: u64| {
+            self.transfers.get(&node).is_some_and(|(term, at)| {
+                *term == raft.term && (timeout..TRANSFER_RETRY_TIMEOUTS * timeout).contains(&(self.now - at))
             })
         };
-        match members.next(wanted, raft.id, is_near) {
+        let is_near = |node: u64| {
+            !has_declined(node)
+                && raft.prs().get(node).is_some_and(|progress| {
+                    progress.recent_active && progress.matched >= first && progress.matched + NEAR_ENTRIES >= last
+                })
+        };
+        let step = members.next(wanted, raft.id, is_near);
+        match step {
             MembershipStep::Wait => {}
             MembershipStep::Converged => self.broadcast_members(),
-            MembershipStep::TransferLeader(to) => self.node.transfer_leader(to),
+            MembershipStep::TransferLeader(to) if self.node.raft.lead_transferee == Some(to) => {}
+            MembershipStep::TransferLeader(to) => {
+                self.transfers.insert(to, (self.node.raft.term, self.now));
+                self.node.transfer_leader(to);
+            }
             // A dropped proposal is retried on the next tick.
             MembershipStep::Change(change) => drop(self.node.propose_conf_change(Vec::new(), change)),
         }

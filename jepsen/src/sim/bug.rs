@@ -44,6 +44,8 @@ pub enum Bug {
     FirstShardTakesAll,
     /// After a leader change, a shard's timestamps follow the new leader's clock even if it is behind.
     StampsGoBack,
+    /// A replica that failed to apply an entry keeps leading.
+    FailedReplicaLeads,
 
     /// A leader serves reads without confirming its leadership.
     ReadWithoutAsking,

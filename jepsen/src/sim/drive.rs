@@ -3,9 +3,13 @@
 
 use std::collections::BTreeSet;
 
-use galoo_cluster::machine::{self, Machine};
+use galoo_cluster::{
+    apply::{ApplyRound, ReadState},
+    driver::{self, needs_log_write},
+    machine::Machine,
+};
 use galoo_consensus::{
-    Committed, Entry, GroupId, StateMachine,
+    Committed, GroupId, StateMachine, entry,
     log_store::{GroupWrite, LogStore},
     raft_loop::{Effects, Read, ReadAuthority, Rejection},
 };
@@ -28,6 +32,8 @@ use super::{
 
 /// Replica checksums are compared at every power-of-two index from this one on, and at every snapshot transfer.
 const CHECKSUMS_FROM: u64 = 16;
+/// The first byte of an entry that no node can decode.
+const UNKNOWN_ENTRY_VERSION: u8 = u8::MAX;
 
 /// Returns an order-independent hash of the changes that `batch` makes in `keyspaces`.
 ///
@@ -72,11 +78,24 @@ pub(crate) fn addressed(command: &mut Vec<u8>, shard: GroupId, group: GroupId) -
     command
 }
 
-/// Returns whether `writes` contains anything to persist.
-fn needs_disk(writes: &[(GroupId, GroupWrite)]) -> bool {
-    writes.iter().any(|(_, write)| {
-        write.record.is_some() || write.hard_state.is_some() || !write.entries.is_empty() || write.truncate_to.is_some()
-    })
+impl Node {
+    /// Prepares a committed entry for this node's state machine, with the injected faults and bugs.
+    ///
+    /// Every command gets a reply handle, even without a requester, because the oracle needs all outcomes.
+    fn prepare(&mut self, group: GroupId, committed: &Committed) -> (Committed, Vec<Option<Option<Requester>>>) {
+        let commands = self.commands(group, committed.index, &committed.data);
+        let mut data = entry::pack(commands.iter().map(|command| &command[..]));
+        let mut askers = Vec::new();
+        if let Some(process) = &mut self.process {
+            askers = driver::take_proposals(committed, &mut process.proposals);
+            if process.ineligibility.failing.contains(&group) {
+                data = vec![UNKNOWN_ENTRY_VERSION];
+            }
+        }
+        askers.resize(commands.len(), None);
+        let prepared = Committed { index: committed.index, data: data.into(), tickets: Vec::new() };
+        (prepared, askers.into_iter().map(Some).collect())
+    }
 }
 
 impl World {
@@ -261,7 +280,7 @@ impl World {
 
     /// Persists a ready batch and carries out the effects that depend on the write.
     fn finish_ready_batch(&mut self, at: usize, writes: &[(GroupId, GroupWrite)]) -> Result<(), Violation> {
-        if needs_disk(writes) {
+        if needs_log_write(writes) {
             self.nodes[at].disk.log.write(writes).expect("in-memory log write succeeds");
         }
         if self.faults && self.rng.one_in(2 * self.hardship) {
@@ -286,7 +305,7 @@ impl World {
             self.crash(at);
             return true;
         }
-        if !needs_disk(writes) {
+        if !needs_log_write(writes) {
             return false;
         }
         if now < node.disk.full_until {
@@ -341,19 +360,17 @@ impl World {
 
     fn carry_out(&mut self, at: usize, effects: Effects) -> Result<(), Violation> {
         let now = self.now;
+        let Some(process) = &mut self.nodes[at].process else { return Ok(()) };
+        // A proposer whose outcome is unknown gets no response.
+        let failed = driver::take_failed(&effects, &mut process.proposals, &mut process.reads);
         self.send(effects.messages);
         for (group, place, index) in effects.installed {
             let node = &mut self.nodes[at];
             let Some(process) = &mut node.process else { continue };
-            let Some(machine) = process.machines.get_mut(&group) else { continue };
-            let moved = machine.moved(Keyspace(place)).expect("the transferred snapshot opens");
-            assert!(moved.applied() == index, "the snapshot's applied index is {}, expected {index}", moved.applied());
-            let old = std::mem::replace(machine, moved).keyspace();
             // Entries included in the snapshot are not applied, and their proposers get no response.
             process.queue.retain(|(of, entry)| *of != group || entry.index > index);
-            process.close_colocated(group);
-            node.open_colocated(group);
-            destroy_keyspace(&node.disk.engine, old).expect("engine write succeeds");
+            process.applier().install(group, Keyspace(place), index);
+            node.handle_events();
             self.trace.report.snapshots += 1;
             self.trace.note(now, ("installed", at, group.0, index));
             if group == META {
@@ -373,15 +390,7 @@ impl World {
             let number = offer.data.as_ref().try_into().map(u64::from_le_bytes).unwrap_or_default();
             process.exports.remove(&number);
         }
-        for ticket in &effects.unknown {
-            process.proposals.remove(ticket);
-        }
-        let lost = effects.lost.iter().filter_map(|ticket| process.proposals.remove(ticket));
-        let mut lost: Vec<Requester> = lost.collect();
-        lost.extend(
-            effects.reads_lost.iter().filter_map(|ticket| process.reads.remove(ticket)).map(|(_, asker, _)| asker),
-        );
-        for asker in lost {
+        for asker in failed.lost.into_iter().chain(failed.reads.into_iter().map(|(_, asker, _)| asker)) {
             self.answer(at, asker, Response::Refused { leader: 0 });
         }
         for (group, role) in effects.roles {
@@ -414,99 +423,81 @@ impl World {
             u64::MAX
         };
         for _ in 0..count {
-            let node = &mut self.nodes[at];
-            let Some((group, entry)) = node.process.as_mut().and_then(|process| process.queue.pop_front()) else {
-                break;
-            };
-            if self.bug == Bug::StampsGoBack && group != META && entry.data.is_empty() {
-                node.forget_stamp(group);
-            }
-            let mut unpacked = vec![(entry.index, node.commands(group, entry.index, &entry.data))];
-            // Batch two entries only if the oracle already knows their separate effects from other nodes. An entry that
-            // merges a shard into the group is never batched with its successor.
-            let alone = group != META && unpacked[0].1.iter().any(|command| joiner(command).is_some());
-            let behind = node.process.as_mut().filter(|_| !alone).and_then(|process| {
-                let is_known = |index| group != META && self.oracle.knows_effect(group, index);
-                let joins =
-                    |(of, next): &mut (_, Committed)| *of == group && next.tickets.is_empty() && is_known(next.index);
-                process.queue.pop_front_if(joins)
-            });
-            if let Some((_, next)) = &behind {
-                unpacked.push((next.index, node.commands(group, next.index, &next.data)));
-            }
-            let entries = unpacked.iter().map(|(index, commands)| Entry {
-                index: *index,
-                commands: commands.iter().map(AsRef::as_ref).collect(),
-            });
-            let entries: Vec<_> = entries.collect();
-            let Some(Process { raft, machines, .. }) = &mut node.process else { return Ok(()) };
-            // Entries of a shard's former group have no effect once the shard has been merged into another group.
-            let Some(machine) = machines.get_mut(&group).filter(|machine| !machine.is_colocated()) else { continue };
-            let mut joins = false;
-            if let Machine::Shard(first) = machine {
-                for shard in entries.iter().flat_map(|entry| &entry.commands).filter_map(|command| joiner(command)) {
-                    let record = node.disk.log.record(GroupId(shard.0)).expect("log read succeeds");
-                    record.into_iter().for_each(|record| first.invite(shard, Keyspace(record.keyspace)));
-                    joins = true;
-                }
-            }
-            let mut batch = WriteBatch::default();
-            let (outcomes, staged) = machine::stage(machines, group, &entries, &mut batch).expect("a command applies");
-            let outcomes: Vec<_> = outcomes.into_iter().map(of_part).collect();
-            let mut touched = Vec::new();
-            for shard in staged {
-                let Some(machine) = machines.get_mut(&shard) else { continue };
-                machine.publish();
-                touched.push((shard, machine.keyspace()));
-                if shard == group {
-                    raft.applied(shard, machine.applied());
-                }
-            }
-            let keyspaces: Vec<Keyspace> = touched.iter().map(|(_, keyspace)| *keyspace).collect();
-            let hash = hash_of(&batch, &keyspaces);
-            if behind.is_none() && self.oracle.changed(node.id, group, entry.index, hash)? {
-                for (command, outcome) in entries[0].commands.iter().zip(&outcomes) {
-                    let shard = addressee(command).map_or(group, |shard| GroupId(shard.0));
-                    self.oracle.applied(shard, command, outcome)?;
-                }
-            }
-            node.disk.engine.write(batch).expect("engine write succeeds");
-            touched.iter().for_each(|(shard, _)| node.open_children(*shard));
-            let refused = if joins { node.open_colocated(group) } else { Vec::new() };
-            let Some(process) = &mut node.process else { return Ok(()) };
-            let askers = entry.tickets.iter().map(|ticket| process.proposals.remove(ticket));
-            let answers: Vec<_> = askers.zip(outcomes).collect();
-            if group == META {
-                self.heard = self.heard.max(entry.index);
-                node.reconcile();
-            } else if entry.index >= CHECKSUMS_FROM && entry.index.is_power_of_two() {
-                self.check(at, group)?;
-            }
-            for (asker, outcome) in answers {
-                if let Some(asker) = asker {
-                    self.answer(at, asker, Response::Done(Box::new(outcome)));
-                }
-            }
-            refused.into_iter().for_each(|asker| self.answer(at, asker, Response::Refused { leader: 0 }));
+            let next = self.nodes[at].process.as_mut().and_then(|process| process.queue.pop_front());
+            let Some((group, committed)) = next else { break };
+            self.apply_entry(at, group, &committed)?;
         }
         let Some(process) = &mut self.nodes[at].process else { return Ok(()) };
-        let Process { machines, colocated_shards, waiting, .. } = process;
-        let has_applied = |shard: GroupId, index: u64| {
-            let group = colocated_shards.get(&shard).unwrap_or(&shard);
-            // A frozen shard applies nothing more, so there is no reason to wait.
-            machines.get(group).is_some_and(|machine| machine.applied() >= index || machine.is_frozen())
+        let Process { machines, colocated_shards, apply, waiting, .. } = process;
+        let state_of = |shard: GroupId, index: u64| {
+            apply.read_state(machines, colocated_shards.get(&shard).copied().unwrap_or(shard), index)
         };
-        let ready: Vec<_> = waiting.extract_if(.., |(group, index, ..)| has_applied(*group, *index)).collect();
-        for (group, _, asker, player) in ready {
+        let ended = waiting.extract_if(.., |(shard, index, ..)| state_of(*shard, *index) != ReadState::Waiting);
+        let ended: Vec<_> = ended.map(|read| (state_of(read.0, read.1), read)).collect();
+        for (state, (group, _, asker, player)) in ended {
             let node = &self.nodes[at];
             // The player may have moved to another shard while the read waited.
-            let answer = if node.has(group, player) && (self.bug == Bug::FrozenIsRead || !node.is_frozen(group)) {
+            let is_served = state == ReadState::Ready && node.has(group, player);
+            let answer = if is_served && (self.bug == Bug::FrozenIsRead || !node.is_frozen(group)) {
                 Response::Read(node.read(group, player))
             } else {
                 Response::Refused { leader: 0 }
             };
             self.answer(at, asker, answer);
         }
+        Ok(())
+    }
+
+    /// Applies one committed entry, possibly together with the next, and responds to its proposers.
+    fn apply_entry(&mut self, at: usize, group: GroupId, committed: &Committed) -> Result<(), Violation> {
+        let (node, index) = (&mut self.nodes[at], committed.index);
+        if self.bug == Bug::StampsGoBack && group != META && committed.data.is_empty() {
+            node.forget_stamp(group);
+        }
+        let commands = node.commands(group, index, &committed.data);
+        let mut entries = vec![node.prepare(group, committed)];
+        // Batch two entries only if the oracle already knows their separate effects from other nodes. An entry that
+        // merges a shard into the group is never batched with its successor.
+        let alone = group != META && commands.iter().any(|command| joiner(command).is_some());
+        let behind = node.process.as_mut().filter(|_| !alone).and_then(|process| {
+            let is_known = |index| group != META && self.oracle.knows_effect(group, index);
+            let joins =
+                |(of, next): &mut (_, Committed)| *of == group && next.tickets.is_empty() && is_known(next.index);
+            process.queue.pop_front_if(joins)
+        });
+        if let Some((_, next)) = &behind {
+            entries.push(node.prepare(group, next));
+        }
+        let Some(process) = &mut node.process else { return Ok(()) };
+        let mut round = ApplyRound::default();
+        let staged = process.applier().stage(group, &mut entries, node.disk.log.as_ref(), &mut round);
+        staged.expect("engine write succeeds");
+        let touched = round.staged().iter().filter_map(|shard| process.machines.get(shard));
+        let keyspaces: Vec<Keyspace> = touched.map(Machine::keyspace).collect();
+        let hash = hash_of(round.batch(), &keyspaces);
+        // Nothing is staged if the group has failed or its shard has joined another group.
+        let is_applied = round.entries() > 0;
+        let answers = process.applier().write(node.disk.engine.as_ref(), round).expect("engine write succeeds");
+        let answers: Vec<_> = answers.into_iter().map(|(asker, outcome)| (asker, of_part(outcome))).collect();
+        if is_applied && behind.is_none() && self.oracle.changed(node.id, group, index, hash)? {
+            for (command, (_, outcome)) in commands.iter().zip(&answers) {
+                let shard = addressee(command).map_or(group, |shard| GroupId(shard.0));
+                self.oracle.applied(shard, command, outcome)?;
+            }
+        }
+        let refused = node.handle_events();
+        if group == META {
+            self.heard = self.heard.max(index);
+            node.reconcile();
+        } else if is_applied && index >= CHECKSUMS_FROM && index.is_power_of_two() {
+            self.check(at, group)?;
+        }
+        for (asker, outcome) in answers {
+            if let Some(asker) = asker {
+                self.answer(at, asker, Response::Done(Box::new(outcome)));
+            }
+        }
+        refused.into_iter().for_each(|asker| self.answer(at, asker, Response::Refused { leader: 0 }));
         Ok(())
     }
 
@@ -537,7 +528,8 @@ impl World {
             node.disk.engine.flush().expect("in-memory flush succeeds");
             for (group, machine) in &process.machines {
                 let persisted = machine.persisted().expect("engine read succeeds");
-                process.raft.truncate_log(*group, persisted, 1).expect("log truncation succeeds");
+                let truncated = driver::truncate_log(&mut process.raft, *group, machine.keyspace(), persisted, 1);
+                truncated.expect("log truncation succeeds");
             }
         }
         if compact {

@@ -8,6 +8,8 @@ use std::{
 
 use galoo_cluster::{
     META_GROUP,
+    apply::{Applier, ApplyEvent, ApplyState},
+    driver::{self, ChildOutcome},
     machine::{self, META_KEYSPACE, Machine, Machines, MetaMachine},
     meta::{MetaState, first_range},
     replicas::{self, ReplicaAction},
@@ -35,7 +37,7 @@ use galoo_storage::{
     rollup::read::cache::RollupCache,
     scan::EventFilter,
     segment::SegmentFiles,
-    shard::{Checksum, Shard, address, addressee},
+    shard::{Checksum, Child, Shard, address, addressee},
     snapshot::Export,
     view::View,
 };
@@ -45,6 +47,7 @@ use tokio::sync::watch;
 use super::{
     Bug, Violation,
     clients::Operation,
+    ineligible::Ineligibility,
     log::SimLog,
     members::ReconcileState,
     oracle::Observation,
@@ -175,6 +178,10 @@ pub(crate) struct Process {
     pub(crate) machines: Machines,
     /// The group of each co-located shard.
     pub(crate) colocated_shards: BTreeMap<GroupId, GroupId>,
+    pub(crate) apply: ApplyState,
+    /// Shards that have joined another group, and whose former group is not destroyed yet.
+    joined: Vec<ShardId>,
+    pub(crate) ineligibility: Ineligibility,
     pub(crate) meta: watch::Receiver<Arc<MetaState>>,
     /// The meta group index that this node must apply before its metadata is at least as new as at its start.
     pub(crate) current_from: u64,
@@ -219,26 +226,14 @@ impl Process {
         self.colocated_shards.get(&shard).copied().unwrap_or(shard)
     }
 
-    /// Opens a group's co-located shards that are not open yet. Returns those that were merged in from another group.
-    pub(crate) fn open_colocated(&mut self, group: GroupId) -> Vec<ShardId> {
-        let Some(Machine::Shard(first)) = self.machines.get(&group) else { return Vec::new() };
-        let opened = first.open_colocated(|shard| self.colocated_shards.contains_key(&GroupId(shard.0)));
-        let mut joined = Vec::new();
-        for colocated_shard in opened.expect("the shards open") {
-            let shard = GroupId(colocated_shard.state().shard);
-            joined.extend(colocated_shard.has_joined().then_some(ShardId(shard.0)));
-            self.machines.insert(shard, Machine::Shard(Box::new(colocated_shard)));
-            self.colocated_shards.insert(shard, group);
-        }
-        joined
+    pub(crate) fn applier(&mut self) -> Applier<'_> {
+        Applier { machines: &mut self.machines, colocated: &mut self.colocated_shards, state: &mut self.apply }
     }
 
-    pub(crate) fn close_colocated(&mut self, group: GroupId) {
-        for (shard, _) in self.colocated_shards.extract_if(.., |_, of| *of == group) {
-            if let Some(Machine::Shard(mut shard)) = self.machines.remove(&shard) {
-                shard.stop_copying().expect("engine write succeeds");
-            }
-        }
+    /// Opens a group's co-located shards that are not open yet. Returns those whose former group must be destroyed.
+    pub(crate) fn open_colocated(&mut self, group: GroupId) -> Vec<ShardId> {
+        self.applier().open_colocated(group);
+        std::mem::take(&mut self.joined)
     }
 
     pub(crate) fn ticket(&mut self) -> Ticket {
@@ -296,6 +291,9 @@ impl Node {
             raft,
             machines: BTreeMap::from([(META, machine)]),
             colocated_shards: BTreeMap::new(),
+            apply: ApplyState::default(),
+            joined: Vec::new(),
+            ineligibility: Ineligibility::default(),
             meta,
             current_from: heard,
             tended: ReconcileState::default(),
@@ -354,39 +352,62 @@ impl Node {
         }
     }
 
-    /// Creates the groups for the children split off from `parent`, unless they already exist.
-    pub(crate) fn open_children(&mut self, parent: GroupId) {
-        let Some(process) = &mut self.process else { return };
-        let Some(Machine::Shard(shard)) = process.machines.get_mut(&parent) else { return };
-        let mut opened = Vec::new();
-        for child in shard.take_children() {
-            let machine = Shard::open_child(self.disk.engine.clone(), self.disk.files.clone(), &child);
-            let Some(machine) = machine.expect("the shard opens") else { continue };
-            let group = GroupId(child.shard.0);
-            let is_mine = match process.raft.keyspace(group) {
-                // Already open, or rebuilt: replacing a newer state with an older one replays the split.
-                Some(place) if place == child.keyspace.0 => continue,
-                Some(_) => false,
-                None => child.nodes.contains(&self.id),
-            };
-            // A replica that has been removed is not recreated either.
-            if is_mine && process.raft.open(group, replicas::record_of(&child), machine.applied()).is_ok() {
-                process.machines.insert(group, Machine::Shard(Box::new(machine)));
-                if process.raft.role(process.group_of(parent)).is_some_and(|role| role.leads) {
-                    process.raft.campaign(group);
+    /// Handles all pending events of the state machines. Returns the requesters whose proposals definitely failed,
+    /// because their shard has joined another group.
+    pub(crate) fn handle_events(&mut self) -> Vec<Requester> {
+        let mut refused = Vec::new();
+        while let Some(process) = &mut self.process
+            && let Some(event) = process.apply.next_event()
+        {
+            match event {
+                ApplyEvent::Applied { shard, .. } => {
+                    if let Some(machine) = process.machines.get(&shard).filter(|machine| !machine.is_colocated()) {
+                        process.raft.applied(shard, machine.applied());
+                    }
                 }
-                opened.push(group);
-            } else {
-                destroy_keyspace(&self.disk.engine, child.keyspace).expect("engine write succeeds");
+                ApplyEvent::Joined { shard, group } => {
+                    process.joined.push(shard);
+                    refused.extend(self.open_colocated(group));
+                }
+                ApplyEvent::Split { parent, children } => {
+                    children.iter().for_each(|child| self.open_child(parent, child));
+                }
+                ApplyEvent::Left(keyspace) => {
+                    destroy_keyspace(&self.disk.engine, keyspace).expect("engine write succeeds");
+                }
+                ApplyEvent::Failed { group, error, .. } => {
+                    assert!(process.ineligibility.failing.remove(&group), "{group} failed without a fault: {error}");
+                    if self.bug != Bug::FailedReplicaLeads {
+                        process.raft.apply_failed(group);
+                    }
+                }
+                ApplyEvent::CopyRemains { shard, error } => panic!("the split copy of {shard} remains: {error}"),
+                ApplyEvent::Opened { .. } | ApplyEvent::Closed(_) => {}
             }
         }
-        for group in opened {
-            self.open_colocated(group);
+        refused
+    }
+
+    /// Creates the group of a child that was split off from `parent`, unless it already exists.
+    fn open_child(&mut self, parent: GroupId, child: &Child) {
+        let Some(process) = &mut self.process else { return };
+        let machine = Shard::open_child(self.disk.engine.clone(), self.disk.files.clone(), child);
+        let Some(machine) = machine.expect("the shard opens") else { return };
+        let parent_group = process.group_of(parent);
+        match driver::open_child(&mut process.raft, parent_group, child, machine.applied(), || {}) {
+            ChildOutcome::Opened => process.applier().open(GroupId(child.shard.0), Machine::Shard(Box::new(machine))),
+            ChildOutcome::AlreadyOpen => {}
+            ChildOutcome::Unneeded | ChildOutcome::Rejected(_) => {
+                destroy_keyspace(&self.disk.engine, child.keyspace).expect("engine write succeeds");
+            }
         }
     }
 
     fn open(&mut self, shard: &ShardRecord, todo: ReplicaAction) {
         let group = GroupId(shard.id);
+        if self.process.as_ref().is_some_and(|process| process.apply.has_failed(group)) {
+            return;
+        }
         let Some(process) = self.process.as_mut().filter(|process| !process.machines.contains_key(&group)) else {
             return;
         };
@@ -423,37 +444,27 @@ impl Node {
             None => process.raft.join(group, place),
         };
         opened.expect("the group opens");
-        process.machines.insert(group, Machine::Shard(Box::new(machine)));
-        self.open_colocated(group);
-        self.open_children_of(group);
-    }
-
-    /// Calls `open_children` for every shard of a group.
-    fn open_children_of(&mut self, group: GroupId) {
-        let all = self.process.iter().flat_map(|process| &process.colocated_shards);
-        let colocated_shards: Vec<_> = all.filter(|(_, of)| **of == group).map(|(shard, _)| *shard).collect();
-        colocated_shards.into_iter().chain([group]).for_each(|shard| self.open_children(shard));
+        process.applier().open(group, Machine::Shard(Box::new(machine)));
+        self.handle_events();
     }
 
     /// Removes a replica and deletes its data.
     fn destroy(&mut self, group: GroupId) {
         let Some(process) = &mut self.process else { return };
+        let state = process.raft.keyspace(group).map(Keyspace);
         let unknown = process.raft.destroy(group).expect("log write succeeds");
         process.proposals.retain(|ticket, _| !unknown.contains(ticket));
         process.queue.retain(|(of, _)| *of != group);
         process.waiting.retain(|(of, ..)| *of != group);
+        process.ineligibility.failing.remove(&group);
         process.exports.retain(|_, (of, _)| *of != group);
-        process.close_colocated(group);
-        let mut machine = process.machines.remove(&group);
-        if let Some(Machine::Shard(shard)) = &mut machine {
-            shard.stop_copying().expect("engine write succeeds");
-        }
-        let machine = machine.map(|machine| machine.keyspace());
+        process.applier().destroy(group);
         let rebuilds = process.rebuilds.extract_if(.., |rebuild| rebuild.group == group).map(|rebuild| rebuild.place);
         let pulled = process.pulls.remove(&group).map(|pull| pull.place);
-        for place in rebuilds.chain(pulled).chain(machine).collect::<Vec<_>>() {
+        for place in rebuilds.chain(pulled).chain(state).collect::<Vec<_>>() {
             destroy_keyspace(&self.disk.engine, place).expect("engine write succeeds");
         }
+        self.handle_events();
     }
 
     /// Returns the shard that handles an operation and its token range, or `None` if this node does not know the game

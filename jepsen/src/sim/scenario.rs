@@ -12,7 +12,7 @@ use galoo_consensus::GroupId;
 use galoo_proto::ShardId;
 
 use super::{
-    Violation, World,
+    Violation, World, ineligible,
     node::{META, Node, Process, TICK_MS},
 };
 
@@ -227,6 +227,9 @@ pub const SCENARIOS: &[Scenario] = &[
         world.move_some(100);
         world.each_at_random(20, Node::lacks_state, |_, _| {})
     }),
+    trigger("failed", "a replica that fails to apply an entry keeps leading", ineligible::fail_replicas),
+    trigger("takeover", "no replica takes over from a leader that failed to apply", ineligible::fail_one_leader),
+    trigger("barred", "a node that must not lead keeps its leaderships or its leases", ineligible::bar_nodes),
     trigger("merged", "a merged shard is read from its stale state in the old group", |world| {
         if let Some(state) = world.newest_state().filter(|_| world.now.is_multiple_of(TICK_MS)) {
             world.plan_merges(&state, 20);
@@ -399,13 +402,13 @@ impl World {
         Ok(())
     }
 
-    fn sprung(&mut self, at: usize) {
+    pub(crate) fn sprung(&mut self, at: usize) {
         self.trace.report.sprung += 1;
         self.trace.note(self.now, ("triggered", at));
     }
 
     /// Applies `harm` with probability 1/`one_in` to each running node that satisfies `holds`.
-    fn each_at_random(
+    pub(crate) fn each_at_random(
         &mut self,
         one_in: u64,
         holds: impl Fn(&Node) -> bool,

@@ -1,6 +1,7 @@
 //! Snapshot transfer between simulated nodes: export and offer on the sender, fetch and install on the receiver.
 
 use bytes::Bytes;
+use galoo_cluster::driver::{self, Relocation};
 use galoo_consensus::{
     GroupId, StateMachine,
     log_store::GroupRecord,
@@ -11,7 +12,6 @@ use galoo_storage::{
     compaction::destroy_keyspace,
     engine::{Direction, Family, WriteBatch},
     key,
-    shard::may_replace,
     snapshot::Import,
 };
 
@@ -96,12 +96,9 @@ impl World {
         let Some(Rebuild { group, index, place, .. }) = process.rebuilds.pop_if(|rebuild| now >= rebuild.at) else {
             return;
         };
-        let here = process.raft.keyspace(group).map(Keyspace).filter(|_| group != META);
-        let may_replace = |here| may_replace(node.disk.engine.as_ref(), place, here).expect("engine read succeeds");
-        let relocated =
-            if here.is_none_or(may_replace) { process.raft.relocate(group, index, place.0) } else { Ok(Ok(None)) };
+        let relocated = driver::relocate(&mut process.raft, node.disk.engine.as_ref(), group, index, place);
         process.raft.keep_from(group, None);
-        let Ok(Ok(Some(unknown))) = relocated else {
+        let Relocation::Done(unknown) = relocated.expect("log write succeeds") else {
             destroy_keyspace(&node.disk.engine, place).expect("engine write succeeds");
             return;
         };
@@ -109,18 +106,13 @@ impl World {
         process.exports.retain(|_, (of, _)| *of != group);
         // Raft redelivers all entries after the snapshot. The proposers of queued entries get no response.
         process.queue.retain(|(of, _)| *of != group);
-        if let Some(machine) = process.machines.get_mut(&group) {
-            if group == META {
-                // Metadata that is replayed after the rebuild must not be mistaken for current.
-                process.current_from = process.current_from.max(machine.applied());
-            }
-            let moved = machine.moved(place).expect("the transferred snapshot opens");
-            let old = std::mem::replace(machine, moved).keyspace();
-            process.close_colocated(group);
-            process.raft.open(group, GroupRecord::default(), index).expect("the group opens");
-            node.open_colocated(group);
-            destroy_keyspace(&node.disk.engine, old).expect("engine write succeeds");
+        if group == META {
+            // Metadata that is replayed after the rebuild must not be mistaken for current.
+            process.current_from = process.current_from.max(process.machines[&META].applied());
         }
+        process.applier().install(group, place, index);
+        process.raft.open(group, GroupRecord::default(), index).expect("the group opens");
+        node.handle_events();
         self.trace.report.rebuilds += 1;
         self.trace.note(now, ("rebuilt", at, group.0, index));
         node.reconcile();

@@ -29,6 +29,8 @@ const BUGS: &[(Bug, Option<&str>)] = &[
     (Bug::MetaCommandIsSkipped, None),
     (Bug::FirstShardTakesAll, None),
     (Bug::StampsGoBack, None),
+    (Bug::FailedReplicaLeads, Some("takeover")),
+    (Bug::FailedReplicaLeads, Some("failed")),
     (Bug::ReadWithoutAsking, None),
     (Bug::LeaseWithoutEnd, Some("R6")),
     (Bug::LeaseAfterTransfer, Some("R7")),

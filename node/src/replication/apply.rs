@@ -9,7 +9,7 @@
 mod machines;
 
 use std::{
-    collections::{BTreeMap, BTreeSet, HashMap},
+    collections::{BTreeMap, HashMap},
     sync::{
         Arc,
         atomic::Ordering,
@@ -19,27 +19,18 @@ use std::{
 };
 
 use galoo_cluster::{
-    META_GROUP,
-    machine::{self, ApplyOutcome, Machine, MachineError, Machines},
+    apply::{Applier, ApplyRound, ApplyState, ReadState},
+    machine::{ApplyOutcome, Machine, Machines},
 };
-use galoo_consensus::{
-    Entry, GroupId, StateMachine, entry,
-    log_store::{LogStore, shared::SharedLog},
-};
-use galoo_proto::{
-    Keyspace, Seq, ShardId,
-    command::{Outcome, outcome},
-};
-use galoo_storage::{
-    engine::WriteBatch,
-    shard::{STAGED_BYTES_MAX, addressee, joiner, wrong_shard},
-};
+use galoo_consensus::{GroupId, StateMachine, log_store::shared::SharedLog};
+use galoo_proto::{Keyspace, Seq, ShardId};
 use tokio::sync::watch;
 
 use super::{
-    ApplyProgress, Input, Job, Reply, StateEvent, Store,
+    ApplyProgress, DriverError, Input, Job, Reply, Store,
     batching::{ApplyQueue, Entries, bytes_of, is_awaited},
     end_process,
+    failures::Failures,
 };
 use crate::background::scheduler::Change;
 
@@ -101,14 +92,16 @@ pub(super) struct ApplyWorker {
     machines: Machines,
     /// Each shard's last reported growth, from [`notable_steps`]. Shards at zero are omitted.
     steps: HashMap<GroupId, (u64, u64)>,
-    /// The co-located shards of each group that has any.
-    colocated_shards: HashMap<GroupId, Vec<GroupId>>,
+    /// The group of each open co-located shard.
+    colocated: BTreeMap<GroupId, GroupId>,
+    state: ApplyState,
     /// Reads that wait for an index to be applied.
     waiting: HashMap<GroupId, Vec<(u64, Reply<()>)>>,
     /// The last sequence number of each shard that has subscribers. A subscription does not bypass follower batching.
     followed: HashMap<GroupId, watch::Sender<Seq>>,
     inputs: Sender<Input>,
     applied: Arc<ApplyProgress>,
+    failures: Arc<Failures>,
     store: Arc<Store>,
     log: Arc<SharedLog>,
 }
@@ -117,11 +110,12 @@ impl ApplyWorker {
     pub(super) fn new(
         inputs: Sender<Input>,
         applied: Arc<ApplyProgress>,
+        failures: Arc<Failures>,
         store: Arc<Store>,
         log: Arc<SharedLog>,
     ) -> Self {
-        let (machines, steps, colocated_shards, waiting, followed) = Default::default();
-        Self { machines, steps, colocated_shards, waiting, followed, inputs, applied, store, log }
+        let (machines, steps, colocated, state, waiting, followed) = Default::default();
+        Self { machines, steps, colocated, state, waiting, followed, inputs, applied, failures, store, log }
     }
 
     pub(super) fn run(mut self, received: Receiver<ApplyInput>) {
@@ -176,43 +170,45 @@ impl ApplyWorker {
         matches!(self.machines.get(&group), Some(Machine::Shard(shard)) if shard.is_copying())
     }
 
-    /// Returns whether a shard is co-located in another group on this node. Inputs for its former group may still
-    /// arrive.
-    fn is_colocated(&self, shard: GroupId) -> bool {
-        self.machines.get(&shard).is_some_and(Machine::is_colocated)
+    fn applier(&mut self) -> Applier<'_> {
+        Applier { machines: &mut self.machines, colocated: &mut self.colocated, state: &mut self.state }
     }
 
     fn take(&mut self, input: ApplyInput) {
         match input {
-            ApplyInput::Open { group, .. } | ApplyInput::Destroy { group } | ApplyInput::Await { group, .. }
-                if self.is_colocated(group) => {}
             ApplyInput::Open { group, machine } => {
-                self.machines.insert(group, *machine);
-                self.open_split_children(group);
-                self.close_colocated(group);
-                self.open_colocated(group);
+                self.failures.set(group, None);
+                self.applier().open(group, *machine);
             }
-            ApplyInput::Destroy { group } => drop(self.remove(group)),
-            ApplyInput::Swap { group, keyspace, index } => self.swap(group, keyspace, index),
+            ApplyInput::Destroy { group } => {
+                self.failures.set(group, None);
+                self.applier().destroy(group);
+            }
+            ApplyInput::Swap { group, keyspace, index } => self.applier().install(group, keyspace, index),
             ApplyInput::Relocate { group, keyspace, index } => {
-                self.swap(group, keyspace, index);
+                self.applier().install(group, keyspace, index);
+                // The Raft thread must learn of the new applied index, or of a failure, before it reopens the group.
+                self.handle_events();
                 let _ = self.inputs.send(Input::Reopen { group, index });
             }
             ApplyInput::Freeze { group } => {
                 let offer = self.freeze(group);
                 let _ = self.inputs.send(Input::SnapshotCreated { group, offer });
             }
-            ApplyInput::Await { group, index, reply } => match self.machines.get(&group) {
-                Some(machine) if machine.applied() >= index || machine.is_frozen() => {
+            ApplyInput::Await { group, index, reply } => match self.state.read_state(&self.machines, group, index) {
+                ReadState::Ready => {
                     let _ = reply.send(Ok(()));
                 }
-                Some(_) => {
+                ReadState::Waiting => {
                     let waiting = self.waiting.entry(group).or_default();
                     // Drop the reads that were cancelled.
                     waiting.retain(|(_, reply)| !reply.is_closed());
                     waiting.push((index, reply));
                 }
-                None => {}
+                ReadState::Failed => {
+                    let _ = reply.send(Err(DriverError::ApplyFailed));
+                }
+                ReadState::Gone => {}
             },
             ApplyInput::Follow { group, reply } => {
                 if let Some(last) = self.machines.get(&group).and_then(last_seq) {
@@ -229,90 +225,37 @@ impl ApplyWorker {
             }
             ApplyInput::Entries { .. } | ApplyInput::Stop => {}
         }
+        self.handle_events();
     }
 
     /// Applies the entries of all groups, in one engine write unless the batch grows too large or a shard joins a
     /// group.
     fn apply_together(&mut self, together: BTreeMap<GroupId, Entries>) {
-        let mut round = ApplyRound::default();
+        let (log, mut round, mut bytes) = (self.log.clone(), ApplyRound::default(), 0);
         for (group, mut left) in together {
-            round.bytes += bytes_of(&left);
+            bytes += bytes_of(&left);
             while !left.is_empty() {
-                if self.is_colocated(group) {
-                    refuse(left);
-                    break;
+                if let Err(failure) = self.applier().stage(group, &mut left, log.as_ref(), &mut round) {
+                    end_process("the engine failed", &failure);
                 }
-                if !self.machines.contains_key(&group) {
-                    break;
-                }
-                if let Err(failure) = self.evaluate(group, &mut left, &mut round) {
-                    self.fail(group, &failure);
-                }
-                if round.batch.bytes() > STAGED_BYTES_MAX || round.joined.is_some() {
-                    self.write(std::mem::take(&mut round));
+                if round.is_full() {
+                    self.write(std::mem::take(&mut round), std::mem::take(&mut bytes));
                 }
             }
         }
-        self.write(round);
+        self.write(round, bytes);
     }
 
-    /// Removes entries from the front of `entries` and stages them, stopping after one that adds a shard to the group.
-    fn evaluate(&mut self, group: GroupId, entries: &mut Entries, round: &mut ApplyRound) -> Result<(), MachineError> {
-        let (mut unpacked, mut joiners) = (Vec::with_capacity(entries.len()), Vec::new());
-        for (committed, _) in entries.iter() {
-            let commands = entry::commands(&committed.data).ok_or(MachineError::Entry)?;
-            if group != GroupId(META_GROUP) {
-                joiners.extend(commands.iter().filter_map(|command| joiner(command)));
-            }
-            unpacked.push(Entry { index: committed.index, commands });
-            if !joiners.is_empty() {
-                break;
-            }
-        }
-        for shard in &joiners {
-            // The record of the shard's former group holds its keyspace, even after that group is removed.
-            let record = self.log.record(GroupId(shard.0))?;
-            if let (Some(record), Some(Machine::Shard(first))) = (record, self.machines.get_mut(&group)) {
-                first.invite(*shard, Keyspace(record.keyspace));
-            }
-        }
-        let (answers, staged) = machine::stage(&mut self.machines, group, &unpacked, &mut round.batch)?;
-        let counts: Vec<usize> = unpacked.iter().map(|entry| entry.commands.len()).collect();
-        let commands = unpacked.iter().flat_map(|entry| &entry.commands);
-        let notable = commands.zip(&answers).filter(|(_, answer)| !is_of_write(answer));
-        round.notable.extend(notable.map(|(command, _)| addressee(command).map_or(group, |to| GroupId(to.0))));
-        round.staged.extend(staged);
-        round.joined = (!joiners.is_empty()).then_some(group);
-        self.store.entries.fetch_add(counts.len() as u64, Ordering::Relaxed);
-        let mut answers = answers.into_iter();
-        for ((_, replies), count) in entries.drain(..counts.len()).zip(counts) {
-            let mut replies = replies.into_iter();
-            round.answers.extend(answers.by_ref().take(count).filter_map(|answer| Some((replies.next()??, answer))));
-        }
-        Ok(())
-    }
-
-    fn fail(&mut self, group: GroupId, failure: &MachineError) {
-        if failure.is_corruption() {
-            let _ = self.store.moves.send(StateEvent::Corrupt(failure.to_string()));
-        }
-        self.stop(group, failure);
-    }
-
-    /// Writes the staged batch, then publishes the progress and sends the responses.
-    fn write(&mut self, ApplyRound { batch, bytes, answers, staged, notable, joined }: ApplyRound) {
-        let written = if batch.is_empty() { Ok(()) } else { self.store.engine.write(batch) };
+    /// Writes a round that stems from `bytes` of entries, then reports the progress and sends the responses.
+    fn write(&mut self, round: ApplyRound<Reply<ApplyOutcome>>, bytes: usize) {
+        let (engine, entries) = (self.store.engine.clone(), round.entries());
+        let answers = match self.applier().write(engine.as_ref(), round) {
+            Ok(answers) => answers,
+            Err(failure) => end_process("the engine failed", &failure),
+        };
         self.applied.backlog.fetch_sub(bytes, Ordering::Relaxed);
-        if let Err(failure) = written {
-            end_process("the engine failed", &failure);
-        }
-        for shard in staged {
-            self.tell(shard, if notable.contains(&shard) { Change::Major } else { Change::Minor });
-            self.open_split_children(shard);
-        }
-        if let Some(group) = joined {
-            self.open_colocated(group);
-        }
+        self.store.entries.fetch_add(entries, Ordering::Relaxed);
+        self.handle_events();
         self.store.applies.notify_waiters();
         // Respond together, so that a connection with requests to several groups wakes once and batches its responses.
         for (reply, answer) in answers {
@@ -322,8 +265,7 @@ impl ApplyWorker {
 
     /// Reports a state machine's progress to the Raft thread, waiting reads, subscribers and background workers.
     fn tell(&mut self, group: GroupId, change: Change) {
-        let Some(machine) = self.machines.get_mut(&group) else { return };
-        machine.publish();
+        let Some(machine) = self.machines.get(&group) else { return };
         if let (Some(followed), Some(last)) = (self.followed.get(&group), last_seq(machine)) {
             if followed.is_closed() {
                 self.followed.remove(&group);
@@ -340,10 +282,9 @@ impl ApplyWorker {
         if machine.is_colocated() {
             return;
         }
-        let (index, is_frozen) = (machine.applied(), machine.is_frozen());
-        self.applied.tell(group, index);
+        self.applied.tell(group, machine.applied());
         if let Some(waiting) = self.waiting.get_mut(&group) {
-            for (_, reply) in waiting.extract_if(.., |(wanted, _)| *wanted <= index || is_frozen) {
+            for (_, reply) in waiting.extract_if(.., |(wanted, _)| machine.has_reached(*wanted)) {
                 let _ = reply.send(Ok(()));
             }
         }
@@ -362,32 +303,4 @@ fn last_seq(machine: &Machine) -> Option<Seq> {
 fn notable_steps(machine: &Machine) -> Option<(u64, u64)> {
     let Machine::Shard(shard) = machine else { return None };
     Some((shard.state().open.as_ref()?.bytes / NOTABLE_BYTES, shard.recent().writes() / NOTABLE_WRITES))
-}
-
-/// Returns whether `answer` is the outcome of an append or a mutation.
-fn is_of_write(answer: &ApplyOutcome) -> bool {
-    use outcome::Result::{Appended, Mutated, PartsAnswered};
-    matches!(answer, ApplyOutcome::Shard(Outcome { result: Some(Appended(_) | PartsAnswered(_) | Mutated(_)) }))
-}
-
-/// One engine write, and the responses and notifications that follow it.
-#[derive(Default)]
-struct ApplyRound {
-    batch: WriteBatch,
-    /// Bytes of the evaluated entries.
-    bytes: usize,
-    answers: Vec<(Reply<ApplyOutcome>, ApplyOutcome)>,
-    /// The state machines with changes in the batch.
-    staged: Vec<GroupId>,
-    /// The shards that applied a command other than a client write.
-    notable: BTreeSet<GroupId>,
-    /// The group that a shard has joined, if any.
-    joined: Option<GroupId>,
-}
-
-/// Rejects commands that were proposed to a shard's former group, after the shard has joined another group.
-fn refuse(entries: Entries) {
-    for reply in entries.into_iter().flat_map(|(_, replies)| replies).flatten() {
-        let _ = reply.send(Ok(ApplyOutcome::Shard(wrong_shard("the shard has joined another group".to_owned()))));
-    }
 }

@@ -8,7 +8,7 @@
 //! replicates its entries while it writes them, and entries that a quorum has are applied meanwhile.
 
 use std::{
-    collections::{HashMap, HashSet},
+    collections::{BTreeMap, HashMap, HashSet},
     sync::{
         Arc,
         atomic::Ordering,
@@ -18,9 +18,8 @@ use std::{
 };
 
 use galoo_cluster::{
-    META_GROUP,
+    driver::{self, ChildOutcome, Relocation},
     machine::{ApplyOutcome, Machine},
-    replicas::record_of,
 };
 use galoo_consensus::{
     BootTime, Committed, GroupId, StateMachine, Ticket,
@@ -29,7 +28,7 @@ use galoo_consensus::{
     wire,
 };
 use galoo_proto::{Keyspace, ShardId};
-use galoo_storage::shard::{Child, may_replace};
+use galoo_storage::shard::Child;
 use nix::time::{ClockId, clock_gettime};
 use tokio::sync::watch;
 use tracing::{debug, error, info, warn};
@@ -61,8 +60,8 @@ pub(super) struct RaftThread {
     pub(super) applied: Arc<ApplyProgress>,
     pub(super) apply: Arc<[Sender<ApplyInput>]>,
     pub(super) roles: watch::Sender<Arc<HashMap<GroupId, Role>>>,
-    pub(super) proposals: HashMap<Ticket, Reply<ApplyOutcome>>,
-    pub(super) reads: HashMap<Ticket, Reply<u64>>,
+    pub(super) proposals: BTreeMap<Ticket, Reply<ApplyOutcome>>,
+    pub(super) reads: BTreeMap<Ticket, Reply<u64>>,
     pub(super) tickets: u64,
     /// The latency of log writes.
     pub(super) writes: Arc<LogWriteLatency>,
@@ -223,10 +222,9 @@ impl RaftThread {
                     self.step(messages);
                 }
             }
-            // The request is for a replaced state. The new state may have a lower durable index.
-            Input::TruncateLog { group, place, .. } if self.raft.keyspace(group) != Some(place) => {}
-            Input::TruncateLog { group, persisted, entries_min, .. } => {
-                if let Err(failure) = self.raft.truncate_log(group, persisted, entries_min) {
+            Input::TruncateLog { group, place, persisted, entries_min } => {
+                let truncated = driver::truncate_log(&mut self.raft, group, Keyspace(place), persisted, entries_min);
+                if let Err(failure) = truncated {
                     error!(%failure, "Raft log truncation failed");
                 }
             }
@@ -254,6 +252,8 @@ impl RaftThread {
             }
             Input::SetTargetMembers { group, term, members } => self.raft.want(group, term, &members),
             Input::Transfer { group, to } => self.raft.transfer_leader(group, to),
+            Input::MayLead(may_lead) => self.raft.set_may_lead(may_lead),
+            Input::ApplyFailed { group } => self.raft.apply_failed(group),
             Input::RetainLog { group, from } => self.raft.keep_from(group, from),
             Input::Relocate { group, index, place, done } => {
                 let _ = done.send(self.relocate(group, index, place));
@@ -271,30 +271,18 @@ impl RaftThread {
 
     /// Creates the group of a child shard after a split, unless it already exists.
     fn split_off(&mut self, parent: GroupId, child: Child, machine: Box<Machine>) {
-        let (group, place) = (GroupId(child.shard.0), child.keyspace.0);
-        if let Some(known) = self.raft.keyspace(group) {
-            if known != place {
-                // The split was replayed after an older snapshot replaced the parent's state.
-                self.ask(StateEvent::Discard(child.keyspace));
-            }
-            return;
-        }
         let Machine::Shard(shard) = &*machine else { return };
-        let open = OpenShard::of(shard);
-        let record = record_of(&child);
-        if !record.members.contains(self.raft.node()) {
-            return self.ask(StateEvent::Discard(child.keyspace));
-        }
-        self.store.opened(child.shard, open);
-        match self.raft.open(group, record, machine.applied()) {
-            Ok(()) => {
+        let (group, parent_group) = (GroupId(child.shard.0), self.store.group_of(parent));
+        let register = || self.store.opened(child.shard, OpenShard::of(shard));
+        let outcome = driver::open_child(&mut self.raft, parent_group, &child, machine.applied(), register);
+        match outcome {
+            ChildOutcome::Opened => {
                 info!(%parent, child = %child.shard, "child shard opened after a split");
                 self.hand_on(group, ApplyInput::Open { group, machine });
-                if self.raft.role(self.store.group_of(parent)).is_some_and(|role| role.leads) {
-                    self.raft.campaign(group);
-                }
             }
-            Err(failure) => {
+            ChildOutcome::AlreadyOpen => {}
+            ChildOutcome::Unneeded => self.ask(StateEvent::Discard(child.keyspace)),
+            ChildOutcome::Rejected(failure) => {
                 self.store.closed(group);
                 self.ask(StateEvent::Discard(child.keyspace));
                 if !matches!(failure, galoo_consensus::Error::Destroyed(_)) {
@@ -305,29 +293,15 @@ impl RaftThread {
     }
 
     fn relocate(&mut self, group: GroupId, index: u64, place: u64) -> RelocateOutcome {
-        if let Some(here) = self.raft.keyspace(group).filter(|_| group != GroupId(META_GROUP)) {
-            match may_replace(self.store.engine.as_ref(), Keyspace(place), Keyspace(here)) {
-                Ok(true) => {}
-                Ok(false) => {
-                    return RelocateOutcome::Never(
-                        "a shard has joined the group since the snapshot, or this shard is being merged".to_owned(),
-                    );
-                }
-                Err(failure) => return RelocateOutcome::Never(failure.to_string()),
-            }
-        }
-        match self.raft.relocate(group, index, place) {
-            Ok(Ok(Some(unknown))) => {
+        match driver::relocate(&mut self.raft, self.store.engine.as_ref(), group, index, Keyspace(place)) {
+            Ok(Relocation::Done(unknown)) => {
                 self.give_up(unknown, DriverError::OutcomeUnknown);
                 self.store.frozen.release_group(group);
                 self.hand_on(group, ApplyInput::Relocate { group, keyspace: Keyspace(place), index });
                 RelocateOutcome::Done
             }
-            Ok(Ok(None)) => RelocateOutcome::NotYet,
-            Ok(Err(cut)) => RelocateOutcome::Never(cut.to_string()),
-            Err(galoo_consensus::Error::UnknownGroup(_)) => {
-                RelocateOutcome::Never("the group is not on this node".to_owned())
-            }
+            Ok(Relocation::NotYet) => RelocateOutcome::NotYet,
+            Ok(Relocation::Never(reason)) => RelocateOutcome::Never(reason),
             Err(failure) => end_process("the shared log failed", &failure),
         }
     }
@@ -369,13 +343,7 @@ impl RaftThread {
             }
             self.send(ready_batch.messages);
             self.apply(ready_batch.committed);
-            let changed = ready_batch.writes.iter().any(|(_, write)| {
-                write.record.is_some()
-                    || write.hard_state.is_some()
-                    || !write.entries.is_empty()
-                    || write.truncate_to.is_some()
-            });
-            if changed {
+            if driver::needs_log_write(&ready_batch.writes) {
                 let started = Instant::now();
                 self.wrote_at = Some(started);
                 self.writes.begin(started);
@@ -389,6 +357,7 @@ impl RaftThread {
                 }
             }
             let effects = self.raft.written();
+            let failed = driver::take_failed(&effects, &mut self.proposals, &mut self.reads);
             self.send(effects.messages);
             for (group, place, index) in effects.installed {
                 self.hand_on(group, ApplyInput::Swap { group, keyspace: Keyspace(place), index });
@@ -408,17 +377,15 @@ impl RaftThread {
                 }
             }
             self.apply(effects.committed);
-            for ticket in effects.reads_lost {
-                if let Some(reply) = self.reads.remove(&ticket) {
-                    let _ = reply.send(Err(DriverError::NotReady("its leader changed")));
-                }
+            for reply in failed.reads {
+                let _ = reply.send(Err(DriverError::NotReady("its leader changed")));
             }
-            for ticket in effects.lost {
-                if let Some(reply) = self.proposals.remove(&ticket) {
-                    let _ = reply.send(Err(DriverError::NotReady("its leader changed")));
-                }
+            for reply in failed.lost {
+                let _ = reply.send(Err(DriverError::NotReady("its leader changed")));
             }
-            self.give_up(effects.unknown, DriverError::OutcomeUnknown);
+            for reply in failed.unknown {
+                let _ = reply.send(Err(DriverError::OutcomeUnknown));
+            }
             if !effects.roles.is_empty() {
                 self.roles.send_modify(|roles| {
                     for (group, role) in &effects.roles {
@@ -438,7 +405,7 @@ impl RaftThread {
     fn apply(&mut self, committed: Vec<(GroupId, Vec<Committed>)>) {
         for (group, entries) in committed {
             let with_replies = entries.into_iter().map(|entry| {
-                let replies = entry.tickets.iter().map(|ticket| self.proposals.remove(ticket)).collect();
+                let replies = driver::take_proposals(&entry, &mut self.proposals);
                 (entry, replies)
             });
             let entries: Vec<(Committed, Replies)> = with_replies.collect();

@@ -196,6 +196,7 @@ impl Node {
             Ok(Ok(None)) => {}
             Ok(Err(failure)) => {
                 error!(%parent, child = %child.shard, %failure, "failed to open a child shard; it stays closed until the next start");
+                self.driver.failures.set(GroupId(child.shard.0), Some(format!("not opened after a split: {failure}")));
             }
             // The node is stopping.
             Err(_) => {}
