@@ -235,6 +235,7 @@ pub(super) const NODE_COLUMNS: [&str; 7] = ["node", "grpc", "pg", "state", "repl
 
 pub(super) fn node_row(node: NodeStatus) -> Vec<String> {
     let state = match (node.state(), node.reachable) {
+        (NodeState::NodeActive, true) if node.failed_replicas > 0 => "degraded",
         (NodeState::NodeActive, true) if node.slow => "slow",
         (NodeState::NodeActive, true) => "up",
         (NodeState::NodeActive, false) => "unreachable",
@@ -249,6 +250,6 @@ pub(super) fn node_json(node: &NodeStatus) -> Value {
     json!({
         "id": node.id, "grpc": node.grpc_addr, "pg": node.pg_addr, "http": node.http_addr, "zone": node.zone,
         "reachable": node.reachable, "replicas": node.replicas, "leads": node.leads, "lag": node.lag,
-        "slow": node.slow, "log_write_us": node.log_write_us,
+        "slow": node.slow, "log_write_us": node.log_write_us, "failed_replicas": node.failed_replicas,
     })
 }

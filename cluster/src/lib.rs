@@ -3,12 +3,15 @@
 //! The meta group replicates [`meta::MetaState`]: the games, their shards and placement, and the nodes. From that
 //! state, [`router`] finds the shard of a player, [`replicas`] derives the actions that a node must take on its own
 //! replicas, and [`balance`] decides which replicas should move. These are pure functions of their inputs. [`machine`]
-//! stores the states of the meta group and the shards in an engine, as a [`galoo_consensus::StateMachine`].
+//! stores the states of the meta group and the shards in an engine, as a [`galoo_consensus::StateMachine`]. [`apply`]
+//! applies committed entries to them, and [`driver`] holds a node's other decisions around its Raft loop.
 //!
 //! The crate has no clock, threads or network, and the caller supplies the engine, so the simulator runs the same code
 //! as the server.
 
+pub mod apply;
 pub mod balance;
+pub mod driver;
 pub mod machine;
 pub mod meta;
 pub mod replicas;

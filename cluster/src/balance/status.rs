@@ -20,7 +20,9 @@ pub fn view(status: &StatusResponse, is_dead: impl Fn(&NodeStatus) -> bool) -> V
     };
     let nodes = status.nodes.iter().map(|node| {
         let (zone, state) = (node.zone.clone(), state(node));
-        (NodeId(node.id), NodeLoad { zone, state, bytes_free: node.bytes_free, slow: node.slow })
+        // A failed replica ignores leadership transfers, and each attempt pauses its group's writes.
+        let slow = node.slow || node.failed_replicas > 0;
+        (NodeId(node.id), NodeLoad { zone, state, bytes_free: node.bytes_free, slow })
     });
     let games: HashMap<&str, GameId> = status.games.iter().map(|game| (game.name.as_str(), GameId(game.id))).collect();
     let ids = |nodes: &[u64]| nodes.iter().copied().map(NodeId).collect::<Vec<_>>();

@@ -315,6 +315,10 @@ impl Node {
         if let Some(peer) = known.and_then(|leader| self.transport.peer(leader)) {
             return Leader::Remote(peer);
         }
+        if self.driver.has_failed(group) && role.is_some() {
+            // The replica rejects the request, and its error says whether waiting for a leader is worthwhile.
+            return Leader::Local;
+        }
         if role.is_some() {
             return Leader::Unknown("it has no leader at the moment");
         }
@@ -405,7 +409,7 @@ impl Node {
             };
             match asked {
                 Ok(index) => return Ok(Barrier { group, index }),
-                Err(reason) if Instant::now() + RETRY_DELAY >= deadline => {
+                Err(reason) if reason == DriverError::ApplyFailed || Instant::now() + RETRY_DELAY >= deadline => {
                     return Err(NodeError::Unavailable { shard, reason });
                 }
                 Err(reason) => self.learn(group, reason),
@@ -448,6 +452,9 @@ impl Node {
         let group = self.group(shard);
         match self.leader(group, 0) {
             Leader::Remote(peer) if peer.is_connected() => Ok(Some(peer)),
+            Leader::Local if self.driver.has_failed(group) => {
+                Err(NodeError::Unavailable { shard, reason: DriverError::ApplyFailed })
+            }
             Leader::Remote(_) | Leader::Local | Leader::Unknown(_) => {
                 self.lock_leaders().remove(&group);
                 Err(NodeError::Unavailable { shard, reason: unreachable })

@@ -235,9 +235,10 @@ impl Node {
         self.keyspace(shard).is_none() && parent.is_some_and(|shard| self.keyspace(ShardId(shard.parent)).is_some())
     }
 
-    /// Returns whether a shard is on this node, or is about to be created here by a split.
+    /// Returns whether a shard is on this node, or is about to be created here by a split. A replica that
+    /// has failed to apply its log does not count.
     pub fn is_here(&self, shard: ShardId) -> bool {
-        self.keyspace(shard).is_some() || self.is_coming(shard)
+        (self.keyspace(shard).is_some() || self.is_coming(shard)) && !self.driver.has_failed(self.group(shard))
     }
 
     async fn views_of(&self, game: &str) -> Result<Vec<View>, NodeError> {

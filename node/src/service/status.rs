@@ -56,6 +56,7 @@ impl Node {
             pg_addr: pg.to_string(),
             http_addr: http.to_string(),
             damaged: self.damaged().iter().map(ToString::to_string).chain(log).chain(engine).collect(),
+            failed_replicas: self.driver.failures().iter().map(|(group, cause)| format!("{group}: {cause}")).collect(),
             games: self.games().into_iter().map(Into::into).collect(),
             shards: shards.map_err(|_| NodeError::Stopping)??,
             bytes_free: self.disk.bytes_free(),
@@ -208,6 +209,7 @@ impl Node {
         if let Some(told) = own.or(told) {
             (node.pg_addr, node.http_addr) = (told.pg_addr.clone(), told.http_addr.clone());
             (node.bytes_free, node.log_write_us) = (told.bytes_free, told.log_write_us);
+            node.failed_replicas = told.failed_replicas.len() as u64;
         }
         for shard in &all.shards {
             let furthest = shard.replicas.iter().map(|replica| replica.applied).max().unwrap_or(0);

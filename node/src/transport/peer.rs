@@ -94,6 +94,7 @@ struct Forward {
 fn not_done(answer: NotDone) -> DriverError {
     match answer.reason() {
         Reason::NotLeader => DriverError::NotLeader { leader: answer.leader },
+        Reason::NotReady if answer.apply_failed => DriverError::ApplyFailed,
         Reason::NotReady => DriverError::NotReady("its leader cannot accept the request at the moment"),
         Reason::DiskFull => {
             let full = DiskFull { free_bytes: answer.free_bytes, reserve_bytes: answer.reserve_bytes };

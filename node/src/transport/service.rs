@@ -51,6 +51,7 @@ fn not_done(error: DriverError) -> NotDone {
     match error {
         DriverError::NotLeader { leader } => NotDone { leader, ..because(Reason::NotLeader) },
         DriverError::NotReady(_) => because(Reason::NotReady),
+        DriverError::ApplyFailed => NotDone { apply_failed: true, ..because(Reason::NotReady) },
         DriverError::ResourceExhausted(CapacityError::Disk(DiskFull { free_bytes, reserve_bytes })) => {
             NotDone { free_bytes, reserve_bytes, ..because(Reason::DiskFull) }
         }

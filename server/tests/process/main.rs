@@ -5,6 +5,7 @@
 
 mod analytics;
 mod answers;
+mod apply_failure;
 mod clients;
 mod cluster;
 mod commands;
