@@ -12,6 +12,9 @@
 //! Leaderships are balanced in the same way: first off draining and slow nodes, then evenly by load and count. No step
 //! worsens a more important term, so balancing terminates. [`Hysteresis`] prevents oscillation as loads change.
 //!
+//! A node that is down receives no replica and no leadership. While a shard has a replica on such a node, its other
+//! replicas stay where they are: they are the only available copies, and the quorum depends on each of them.
+//!
 //! Nodes are compared in pairs between which a replica may move, never with the cluster mean: if zones differ in size,
 //! some nodes are always above the mean. A replica that is already moving counts at its destination.
 //!
@@ -56,7 +59,7 @@ pub struct NodeLoad {
     pub state: NodeState,
     /// The bytes of replicas that the node can still accept.
     pub bytes_free: u64,
-    /// Whether the node is too slow to lead. See [`slow()`].
+    /// Whether the node should not lead, because it is [`slow()`] or its clock is wrong.
     pub slow: bool,
 }
 
@@ -67,8 +70,17 @@ pub enum NodeState {
     Live,
     /// The node is running, but its replicas and leaderships must move elsewhere.
     Draining,
+    /// The node is unreachable, but may return. It keeps its replicas.
+    Unreachable,
     /// The node is unreachable and not expected to return.
     Dead,
+}
+
+impl NodeState {
+    /// Returns whether the node's replicas take part in their groups.
+    fn is_up(self) -> bool {
+        matches!(self, Self::Live | Self::Draining)
+    }
 }
 
 /// The balancer's view of a shard.
@@ -175,7 +187,7 @@ pub fn without_majority(view: &View) -> impl Iterator<Item = ShardId> {
 }
 
 fn has_majority(view: &View, shard: &ShardLoad) -> bool {
-    let lives = |node: &&NodeId| view.nodes.get(node).is_some_and(|node| node.state != NodeState::Dead);
+    let lives = |node: &&NodeId| view.nodes.get(node).is_some_and(|node| node.state.is_up());
     shard.voters.iter().filter(lives).count() > shard.voters.len() / 2
 }
 

@@ -24,7 +24,7 @@ pub struct Neighbour {
     pub load: u64,
     /// Whether a split created the shard.
     pub was_split_off: bool,
-    /// Whether the shard is being moved, split or merged.
+    /// Whether the shard is being moved, split or merged, or has a replica on an unreachable node.
     pub is_busy: bool,
 }
 

@@ -241,8 +241,8 @@ impl<'a> Planner<'a> {
 
     pub(super) fn move_replicas(&mut self, is_under_way: &mut bool) -> Vec<Step> {
         let goes_on = *is_under_way;
-        // A move to a dead node never completes.
-        let arrives = |place: &NodeIndex| self.nodes[*place].view.state != NodeState::Dead;
+        // A move to a node that is down makes no progress.
+        let arrives = |place: &NodeIndex| self.is_up(*place);
         let mut moving = self.shards.iter().filter(|shard| shard.arriving.as_ref().is_some_and(arrives)).count();
         *is_under_way &= moving > 0;
         let live = self.zones.iter().flatten().count();
@@ -287,11 +287,27 @@ impl<'a> Planner<'a> {
         is_worth_a_look.then_some(Gain { even: even(self.emptiest)?, ..Gain::default() })
     }
 
+    fn is_up(&self, place: NodeIndex) -> bool {
+        self.nodes[place].view.state.is_up()
+    }
+
+    /// Counts the shard's target replicas on nodes that are down.
+    fn replicas_down(&self, shard: &Shard) -> usize {
+        shard.replicas.iter().filter(|place| !self.is_up(**place)).count()
+    }
+
+    /// Returns a running voter that the shard's move in progress would remove.
+    fn departing(&self, shard: &Shard) -> Option<NodeIndex> {
+        let mut voters = shard.view.voters.iter().filter_map(|node| place(&self.nodes, *node));
+        voters.find(|voter| !shard.replicas.contains(voter) && self.is_up(*voter))
+    }
+
     /// Returns whether the shard's replica on `from` may move.
     fn is_free(&self, shard: &Shard, from: NodeIndex) -> bool {
         match shard.arriving {
             // A move in progress is redirected only if it cannot succeed.
             Some(arriving) => from == arriving && self.nodes[arriving].view.state == NodeState::Dead,
+            None if self.replicas_down(shard) > 0 => self.nodes[from].view.state == NodeState::Dead,
             None => Some(from) != self.games[shard.game].home,
         }
     }
@@ -305,7 +321,11 @@ impl<'a> Planner<'a> {
             evens.reduce(|best, one| if one.0 > best.0 { one } else { best }).map(|(_, to)| to)
         };
         let home = self.games[shard.game].home.filter(takes);
-        let targets: Vec<NodeIndex> = self.zones.iter().filter_map(lightest).chain(home).collect();
+        let targets: Vec<NodeIndex> = match self.departing(shard) {
+            // The destination and another replica are down. Revert the move, so that no running replica is removed.
+            Some(departing) if self.replicas_down(shard) > 1 => vec![departing],
+            _ => self.zones.iter().filter_map(lightest).chain(home).collect(),
+        };
         let choices = shard.replicas.iter().filter(|from| self.is_free(shard, **from)).flat_map(|from| {
             targets.iter().map(|to| Candidate { gain: self.gain(shard, *from, *to), from: *from, to: *to })
         });
@@ -338,7 +358,7 @@ impl<'a> Planner<'a> {
         add(&mut self.nodes[from].replicas, -1.0, shard.replica);
         add(&mut self.nodes[to].replicas, 1.0, shard.replica);
         self.nodes[to].arriving += 1;
-        self.nodes[to].bytes_free -= shard.view.bytes;
+        self.nodes[to].bytes_free = self.nodes[to].bytes_free.saturating_sub(shard.view.bytes);
         let parts = &mut self.games[shard.game].parts;
         parts[from].settled -= usize::from(shard.view.voters.contains(&self.nodes[from].id));
         parts[from].shards -= 1;
@@ -398,9 +418,9 @@ impl<'a> Planner<'a> {
         let even = |to: &NodeIndex| evened(shard.leadership, self.nodes[from].leaderships, self.nodes[*to].leaderships);
         let to = others.min_by(|a, b| even(b).total_cmp(&even(a)))?;
         let gain = Gain { draining: i32::from(!leads_well(&from)), even: even(&to), ..Gain::default() };
-        // If the leader is dead, the other replicas elect a new one themselves.
-        let is_worth_it = state(from) != NodeState::Dead
-            && (!leads_well(&from) || self.is_uneven(gain.even, shard.leadership, goes_on));
+        // If the leader is down, the other replicas elect a new one themselves.
+        let is_worth_it =
+            self.is_up(from) && (!leads_well(&from) || self.is_uneven(gain.even, shard.leadership, goes_on));
         is_worth_it.then_some(Candidate { gain, from, to })
     }
 }

@@ -10,12 +10,17 @@ use galoo_proto::{
 
 use super::{NodeLoad, NodeState, ShardLoad, View};
 
-/// Converts a status response into a view. A node counts as dead if it is removed or `is_dead` returns true for it.
+/// Converts a status response into a view.
+///
+/// A node counts as dead if it is removed, if `is_dead` returns true for it, or if it is both draining and unreachable.
 pub fn view(status: &StatusResponse, is_dead: impl Fn(&NodeStatus) -> bool) -> View {
     let state = |node: &NodeStatus| match node.state() {
         meta::NodeState::NodeRemoved => NodeState::Dead,
         _ if is_dead(node) => NodeState::Dead,
+        // Its replicas must move anyway, so there is no reason to wait for its return.
+        meta::NodeState::NodeDraining if !node.reachable => NodeState::Dead,
         meta::NodeState::NodeDraining => NodeState::Draining,
+        meta::NodeState::NodeActive if !node.reachable => NodeState::Unreachable,
         meta::NodeState::NodeActive => NodeState::Live,
     };
     let nodes = status.nodes.iter().map(|node| {

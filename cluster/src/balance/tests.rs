@@ -1,5 +1,9 @@
 use std::collections::BTreeSet;
 
+use galoo_proto::{
+    admin::{NodeStatus, StatusResponse},
+    meta,
+};
 use proptest::prelude::*;
 
 use super::*;
@@ -107,6 +111,52 @@ fn each_step_has_its_reason() {
         let steps = balance(&view(cluster), &Limits::default(), &mut Hysteresis::default());
         assert_eq!(print(&steps), expected, "{promise}: {cluster}");
     }
+}
+
+/// Returns the steps for a cluster whose node `down` has just stopped responding to status requests.
+fn steps_while_unreachable(cluster: &str, down: u64) -> String {
+    let mut view = view(cluster);
+    let reported = |(id, node): (&NodeId, &NodeLoad)| {
+        let is_draining = node.state == NodeState::Draining;
+        let state = if is_draining { meta::NodeState::NodeDraining } else { meta::NodeState::NodeActive };
+        let (zone, bytes_free) = (node.zone.clone(), node.bytes_free);
+        NodeStatus { id: id.0, zone, bytes_free, state: state.into(), reachable: id.0 != down, ..NodeStatus::default() }
+    };
+    let status = StatusResponse { nodes: view.nodes.iter().map(reported).collect(), ..StatusResponse::default() };
+    view.nodes = super::view(&status, |_| false).nodes;
+    print(&balance(&view, &Limits::default(), &mut Hysteresis::default()))
+}
+
+#[test]
+fn an_unreachable_node_gets_nothing_and_its_shards_keep_their_replicas() {
+    let table = [
+        ("no move for evenness", "n1 a, n2 a, n3 a, n4 a, s2 g1 1 2 3, s3 g1 1 2 3, s4 g1 1 2 3, s5 g1 1 2 3", ""),
+        ("no move for zones", "n1 a, n2 a, n3 b, n4 c, s2 g1 1 2 3", ""),
+        ("no move off a draining node", "n1 a drained, n2 a, n3 a, n4 a, s2 g1 1 2 3", ""),
+        ("it is no destination", "n1 a drained, n2 a, n3 a, n4 a, s2 g1 1 2 4", ""),
+        ("it gets no leadership", "n1 a, n2 a, n3 a, s2 g1 1* 2 3, s3 g1 1* 2 3, s4 g1 1 2* 3, s5 g1 1 2* 3", ""),
+        ("it is not asked to transfer leadership", "n1 a, n2 a, n3 a, s2 g1 1 2 3*, s3 g1 1 2 3*", ""),
+        (
+            "other shards still move",
+            "n1 a drained, n2 a, n3 a, n4 a, n5 a, s2 g1 1 2 4",
+            "s2 moves from n1 to n5: n1 is draining",
+        ),
+        (
+            "its replicas go first if it is draining",
+            "n1 a drained, n2 a, n3 a drained, n4 a, s2 g1 1 2 3",
+            "s2 moves from n3 to n4: n3 is dead",
+        ),
+    ];
+    for (rule, cluster, expected) in table {
+        assert_eq!(steps_while_unreachable(cluster, 3), expected, "{rule}: {cluster}");
+    }
+}
+
+#[test]
+fn a_move_to_a_dead_node_is_reverted_if_another_replica_is_dead() {
+    let cluster = view("n1 a, n2 a dead, n3 a drained, n4 a dead, n5 a, s2 g1 1 2 3>4");
+    let steps = balance(&cluster, &Limits::default(), &mut Hysteresis::default());
+    assert_eq!(print(&steps), "s2 moves from n4 to n3: n4 is dead");
 }
 
 /// Two nodes have two replicas each, but one of them has all the bytes.

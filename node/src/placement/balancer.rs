@@ -91,6 +91,8 @@ impl BalancerState {
         }
         let mut shards: Vec<_> = status.shards.iter().collect();
         shards.sort_by_key(|shard| (&shard.game, shard.start));
+        // A merge moves a shard to its neighbour's nodes, and needs every replica of both.
+        let is_up = |voter: &u64| status.nodes.iter().any(|node| node.id == *voter && node.reachable);
         let neighbour = |shard: &&ShardStatus| {
             let record = state.shard(ShardId(shard.shard));
             Neighbour {
@@ -99,7 +101,8 @@ impl BalancerState {
                 bytes: shard.segment_bytes + shard.chunk_bytes,
                 load: self.loads.get(&shard.shard).map_or(0, |(_, load)| *load),
                 was_split_off: record.is_some_and(|record| record.parent != 0),
-                is_busy: record.is_none_or(|record| record.planned.is_some() || !record.wanted.is_empty()),
+                is_busy: !shard.voters.iter().all(is_up)
+                    || record.is_none_or(|record| record.planned.is_some() || !record.wanted.is_empty()),
             }
         };
         let games = shards.chunk_by(|one, other| one.game == other.game);
@@ -131,7 +134,10 @@ pub async fn run(node: Arc<Node>, mut stopped: watch::Receiver<bool>) {
         worked = began.elapsed();
         node.complete_status(&mut status).await;
         let began = Instant::now();
-        let view = watch.view(&status, node.config().replace_after);
+        let mut view = watch.view(&status, node.config().replace_after);
+        for (id, load) in &mut view.nodes {
+            load.slow |= node.has_bad_clock(*id);
+        }
         let steps = balance(&view, &Limits::default(), &mut watch.hysteresis);
         let merge = watch.merge(&status, &node).filter(|_| steps.is_empty());
         worked += began.elapsed();
@@ -143,7 +149,10 @@ pub async fn run(node: Arc<Node>, mut stopped: watch::Receiver<bool>) {
                 Err(failure) => warn!(%shard, %into, %failure, "failed to plan a shard merge"),
             }
         }
-        for step in steps {
+        for mut step in steps {
+            if step.change == Change::Leader && node.has_bad_clock(step.from) {
+                step.reason = format!("the clock of {} is wrong", step.from);
+            }
             let Step { change, shard, from, to, reason } = &step;
             match take(&node, &view, &step).await {
                 Ok(()) => info!(%shard, %from, %to, ?change, reason, "balancer step started"),
@@ -160,7 +169,7 @@ async fn take(node: &Arc<Node>, view: &View, step: &Step) -> Result<(), NodeErro
             let nodes = view.shards[shard].wanted.iter().map(|node| if node == from { to.0 } else { node.0 });
             node.set_replicas(*shard, nodes.collect()).await.map(drop)
         }
-        Change::Leader if node.leads(*shard) => node.transfer_leader(*shard, *to),
+        Change::Leader if node.leads(*shard) => node.transfer_leader(*shard, *to).await,
         Change::Leader => {
             let unreachable = || NodeError::Refused(format!("{from} cannot be reached"));
             let peer = node.transport().peer(*from).ok_or_else(unreachable)?;
