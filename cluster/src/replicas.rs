@@ -50,6 +50,31 @@ pub enum ReplicaAction {
     ReportRemoved,
 }
 
+impl ReplicaAction {
+    /// Returns whether the action opens a replica.
+    pub fn opens(&self) -> bool {
+        matches!(self, Self::Open(_) | Self::Create(_) | Self::Join)
+    }
+
+    /// Returns whether the node must call [`todo()`] again after this action, even if the meta state does not change.
+    pub fn needs_another_pass(&self) -> bool {
+        matches!(self, Self::Wait | Self::Destroy(_))
+    }
+
+    /// Returns the keyspace and the group record for an action that [opens](Self::opens) a replica. A joining replica
+    /// has no record. `allocate` returns an unused keyspace id.
+    pub fn into_opening(self, allocate: impl FnOnce() -> u64) -> (Keyspace, Option<GroupRecord>) {
+        match self {
+            Self::Open(record) => (Keyspace(record.keyspace), Some(record)),
+            Self::Create(members) => {
+                let keyspace = allocate();
+                (Keyspace(keyspace), Some(GroupRecord { keyspace, members, ..GroupRecord::default() }))
+            }
+            Self::Join | Self::Wait | Self::Destroy(_) | Self::ReportRemoved => (Keyspace(allocate()), None),
+        }
+    }
+}
+
 /// Returns the actions that node `me` must take, given the group `records` in its log and the states in its `engine`.
 ///
 /// `is_current` means that `state` includes everything that was committed when the node started.
@@ -349,6 +374,15 @@ mod tests {
             one(ReplicaAction::Destroy(record(false))),
             "what is dropped does not come back"
         );
+    }
+
+    #[test]
+    fn only_a_new_replica_gets_a_new_keyspace() {
+        let (known, members) = (GroupRecord { keyspace: 7, ..GroupRecord::default() }, Members::voting(vec![1]));
+        let created = GroupRecord { keyspace: 9, members: members.clone(), ..GroupRecord::default() };
+        assert_eq!(ReplicaAction::Open(known.clone()).into_opening(|| 9), (Keyspace(7), Some(known)));
+        assert_eq!(ReplicaAction::Create(members).into_opening(|| 9), (Keyspace(9), Some(created)));
+        assert_eq!(ReplicaAction::Join.into_opening(|| 9), (Keyspace(9), None));
     }
 
     #[test]

@@ -1,16 +1,20 @@
-//! Membership changes. A simulated operator moves replicas and drains nodes at random, and the nodes reconcile the
-//! shard groups and the meta group's voters as the server does.
+//! Membership changes. A simulated operator moves replicas and drains nodes at random, and the nodes perform the
+//! steps that [`galoo_cluster::placement::members`] decides.
 
 use std::{collections::BTreeMap, sync::Arc};
 
 use galoo_cluster::{
     meta::{self, MetaState},
-    replicas::{meta_members, wanted},
+    placement::{
+        members::{self, Membership},
+        merges::MergeAttempt,
+        splits::SplitCoordinator,
+    },
+    replicas::wanted,
 };
-use galoo_consensus::{GroupId, StateMachine, Ticket, members::Members, raft_loop::RaftLoop};
+use galoo_consensus::{GroupId, StateMachine, Ticket, raft_loop::RaftLoop};
 use galoo_proto::meta::{
-    MetaCommand, NodeRecord, NodeState, ReplicaGone, SetNodeState, SetReplicas, SettleReplicas, ShardRecord,
-    meta_command::Body,
+    MetaCommand, NodeRecord, NodeState, ReplicaGone, SetNodeState, SetReplicas, ShardRecord, meta_command::Body,
 };
 use prost::Message;
 
@@ -20,14 +24,21 @@ use super::{
     node::{GAME_SHARDS, META, TICK_MS},
 };
 
-/// A node's reconciliation state for the groups that it leads.
+/// A node's progress with membership changes, splits and merges.
 #[derive(Default)]
 pub(crate) struct ReconcileState {
     /// Per group, the leader's term and the meta group index that it must apply before it acts on the desired
-    /// placement.
+    /// placement. This stands in for the server's read barrier.
     since: BTreeMap<GroupId, (u64, u64)>,
     /// Pending reads that confirm leadership before the node reports that a shard's membership has converged.
     pub(crate) asked: BTreeMap<Ticket, ShardRecord>,
+    pub(crate) splits: SplitCoordinator,
+    /// Merge attempts that wait for all replicas to be frozen, by shard.
+    pub(crate) merges: BTreeMap<u64, MergeAttempt>,
+}
+
+fn membership(raft: &RaftLoop, group: GroupId) -> Option<Membership> {
+    Some(Membership { members: raft.members(group)?.clone(), is_converged: raft.converged_members(group).is_some() })
 }
 
 impl World {
@@ -146,17 +157,12 @@ impl World {
             }
             (applied >= since.1).then_some(role.term)
         };
-        if let Some(term) = goes_by_current(&process.raft, META)
-            && let Some(members) = process.raft.members(META)
-        {
-            let wanted = meta_members(&state, members);
-            process.raft.want(META, term, &wanted);
-        }
-        for shard in state.shards().filter(|shard| !shard.wanted.is_empty()) {
-            let (group, wanted) = (GroupId(shard.id), Members::voting(shard.wanted.clone()));
+        for group in std::iter::once(META).chain(members::moving_groups(&state)) {
             let Some(term) = goes_by_current(&process.raft, group) else { continue };
-            process.raft.want(group, term, &wanted);
-            if process.raft.converged_members(group) == Some(&wanted) {
+            let Some(current) = membership(&process.raft, group) else { continue };
+            let Some(step) = members::step(&state, group, &current) else { continue };
+            process.raft.want(group, term, &step.target);
+            if let Some(shard) = step.reached {
                 process.tickets += 1;
                 let ticket = Ticket(process.tickets);
                 if process.raft.read(group, ticket).is_ok() {
@@ -175,9 +181,9 @@ impl World {
     /// confirmed.
     pub(crate) fn settle(&mut self, at: usize, shard: &ShardRecord) {
         let Some(process) = &self.nodes[at].process else { return };
-        if process.raft.converged_members(GroupId(shard.id)) == Some(&Members::voting(shard.wanted.clone())) {
-            let (shard, generation) = (shard.id, shard.generation);
-            self.propose_to_meta(&Body::SettleReplicas(SettleReplicas { shard, generation }));
+        let current = membership(&process.raft, GroupId(shard.id));
+        if let Some(settle) = current.and_then(|current| members::completion(shard, &current)) {
+            self.propose_to_meta(&Body::SettleReplicas(settle));
         }
     }
 }

@@ -1,17 +1,21 @@
-//! Group merges. A simulated operator plans them at random, and the nodes carry them out as the server does.
+//! Group merges. A simulated operator plans them at random, and the nodes perform the steps that
+//! [`galoo_cluster::placement::merges`] decides.
+
+use std::time::Duration;
 
 use galoo_cluster::{
     machine::Machine,
-    meta::{MetaState, merging, range},
+    meta::{MetaState, merging},
+    placement::merges::{MergeAction, MergeAttempt, driven_by},
 };
 use galoo_consensus::{
     GroupId,
     log_store::{GroupRecord, LogStore},
 };
 use galoo_proto::{
-    Keyspace,
-    command::{Command, Freeze, Join, Thaw, command},
-    meta::{CancelMerge, DecideMerge, MergeStep, PlanMerge, SettleMerge, ShardRecord, meta_command::Body},
+    Keyspace, NodeId,
+    command::{Command, command},
+    meta::{CancelMerge, MergeStep, PlanMerge, ShardRecord, meta_command::Body},
 };
 use galoo_storage::{compaction::destroy_keyspace, shard::is_frozen_for_merge};
 use prost::Message;
@@ -46,44 +50,79 @@ impl World {
         }
     }
 
-    /// Advances merges once per tick: freezes the shard, commits the decision once all replicas are frozen, and
-    /// proposes the join or thaw.
+    /// Advances the merges that this node drives. Runs once per tick.
     pub(crate) fn reconcile_merges(&mut self, at: usize) {
-        let Some(process) = &self.nodes[at].process else { return };
-        let state = process.meta.borrow().clone();
+        let Some(process) = &mut self.nodes[at].process else { return };
+        let (state, mut polling) = (process.meta.borrow().clone(), std::mem::take(&mut process.tended.merges));
         for shard in state.shards() {
-            let Some(merge) = merging(shard) else { continue };
-            let (id, into, number) = (GroupId(shard.id), GroupId(merge.into), merge.number);
-            let is_still =
-                || shard.voters.iter().all(|node| self.nodes[*node as usize - 1].is_frozen_for_merge(id, number));
-            match merge.step() {
-                MergeStep::MergePlanned if !state.are_together(shard, merge.into) => {}
-                MergeStep::MergePlanned if is_still() => {
-                    self.propose_to_meta(&Body::DecideMerge(DecideMerge { shard: shard.id, merge: number }));
-                }
-                // The shard must apply its pending splits before it is frozen.
-                MergeStep::MergePlanned
-                    if self.nodes[at].shard(id).is_some_and(|known| known.range() == range(shard)) =>
-                {
-                    self.tell(at, id, command::Body::Freeze(Freeze { merge: number }));
-                }
-                MergeStep::MergePlanned => {}
-                MergeStep::MergeDecided => {
-                    self.tell(at, into, command::Body::Join(Join { shard: shard.id, merge: number }));
-                    let process = self.nodes[at].process.as_ref();
-                    if process.is_some_and(|process| process.colocated_shards.get(&id) == Some(&into)) {
-                        self.propose_to_meta(&Body::SettleMerge(SettleMerge { shard: shard.id, merge: number }));
-                    }
-                }
-                MergeStep::MergeCancelled => {
-                    self.tell(at, id, command::Body::Thaw(Thaw { merge: number }));
-                    if self.nodes[at].goes_on(id, number) {
-                        self.propose_to_meta(&Body::SettleMerge(SettleMerge { shard: shard.id, merge: number }));
-                    }
-                }
-                MergeStep::MergeDone => {}
+            let (Some(driver), Some(process)) = (driven_by(shard), &self.nodes[at].process) else { continue };
+            if !process.raft.role(GroupId(driver.0)).is_some_and(|role| role.leads) {
+                continue;
+            }
+            let range = self.nodes[at].shard(GroupId(shard.id)).map(|local| local.range());
+            let is_connected = |id: NodeId| self.nodes.iter().any(|node| node.id == id.0 && node.is_up());
+            let resumed = polling.remove(&shard.id).filter(|attempt| shard.merge == Some(attempt.merge()));
+            let attempt = resumed.or_else(|| MergeAttempt::begin(&state, shard, range, is_connected));
+            if let Some(attempt) = attempt.and_then(|attempt| self.run_merge(at, shard, attempt))
+                && let Some(process) = &mut self.nodes[at].process
+            {
+                process.tended.merges.insert(shard.id, attempt);
             }
         }
+    }
+
+    /// Performs the actions of an attempt until one has to wait. Returns the attempt if it must poll again.
+    ///
+    /// Proposals get no response here. One that has not taken effect yet ends the attempt, as an unknown outcome does
+    /// on the server, and the attempt of a later tick finds it applied.
+    fn run_merge(&mut self, at: usize, shard: &ShardRecord, mut attempt: MergeAttempt) -> Option<MergeAttempt> {
+        let (id, into, number) = (GroupId(shard.id), GroupId(attempt.merge().into), attempt.merge().number);
+        let now = Duration::from_millis(self.now);
+        let meta_command = loop {
+            match attempt.action() {
+                // This flush only shortens the freeze, and nodes flush at random anyway.
+                MergeAction::Flush => {}
+                MergeAction::Freeze(freeze) => {
+                    if !self.nodes.iter().any(|node| node.has_applied_freeze(id, number)) {
+                        // The server forwards the command to the shard's leader.
+                        for to in 0..self.nodes.len() {
+                            if self.nodes[to].runs(self.now) {
+                                self.tell(to, id, command::Body::Freeze(freeze));
+                            }
+                        }
+                        return None;
+                    }
+                }
+                MergeAction::PollFrozen => {
+                    let is_frozen = |voter: &u64| {
+                        self.nodes.iter().any(|node| node.id == *voter && node.is_frozen_for_merge(id, number))
+                    };
+                    attempt = attempt.polled(shard.voters.iter().all(is_frozen), now);
+                    if attempt.action() == MergeAction::PollFrozen {
+                        return Some(attempt);
+                    }
+                    continue;
+                }
+                MergeAction::Join(join) => {
+                    if self.nodes[at].process.as_ref()?.colocated_shards.get(&id) != Some(&into) {
+                        self.tell(at, into, command::Body::Join(join));
+                        return None;
+                    }
+                }
+                MergeAction::Thaw(thaw) => {
+                    if !self.nodes[at].has_applied_thaw(id, number) {
+                        self.tell(at, id, command::Body::Thaw(thaw));
+                        return None;
+                    }
+                }
+                MergeAction::Decide(decide) => break Body::DecideMerge(decide),
+                MergeAction::Settle(settle) => break Body::SettleMerge(settle),
+                MergeAction::Cancel(_) => break Body::CancelMerge(CancelMerge { shard: shard.id }),
+            }
+            attempt = attempt.succeeded(now)?;
+        };
+        self.propose_to_meta(&meta_command);
+        None
     }
 
     /// Proposes a command to a group if this node leads it.
@@ -113,8 +152,13 @@ impl Node {
         is_frozen_for_merge(self.disk.engine.as_ref(), shard.keyspace(), merge).expect("engine read succeeds")
     }
 
+    /// Returns whether this replica has applied the freeze for `merge`, or a later step.
+    fn has_applied_freeze(&self, group: GroupId, merge: u64) -> bool {
+        self.shard(group).and_then(|shard| shard.state().merge).is_some_and(|known| known.number >= merge)
+    }
+
     /// Returns whether this replica has applied the cancellation of `merge`.
-    fn goes_on(&self, group: GroupId, merge: u64) -> bool {
+    fn has_applied_thaw(&self, group: GroupId, merge: u64) -> bool {
         let known = self.shard(group).and_then(|shard| shard.state().merge);
         known.is_some_and(|known| known.number >= merge && !known.frozen)
     }

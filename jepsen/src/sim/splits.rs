@@ -1,5 +1,7 @@
-//! Shard splits: a simulated operator plans the split, the replicas copy the child's data, and the leader commits the
-//! split in the meta group. Unlike the server's leader, it does not wait for its followers to finish copying.
+//! Shard splits. A simulated operator plans them at random, and the nodes perform the steps that
+//! [`galoo_cluster::placement::splits`] decides.
+
+use std::time::Duration;
 
 use galoo_cluster::{
     machine::Machine,
@@ -9,7 +11,7 @@ use galoo_consensus::GroupId;
 use galoo_proto::{
     ShardId, Token,
     command::{self, Command},
-    meta::{CancelSplit, PlanSplit, SplitShard, meta_command::Body},
+    meta::{CancelSplit, PlanSplit, ShardRecord, meta_command::Body},
 };
 use prost::Message;
 
@@ -21,6 +23,8 @@ const SHARDS_MAX: usize = 7;
 const PLANNED_ONE_IN: u64 = 150;
 /// Mean number of ticks until a planned split is cancelled.
 const CANCEL_ONE_IN: u64 = 200;
+/// Mean number of polls until all replicas claim to be prepared, whether or not they are.
+const CLAIMED_ONE_IN: u64 = 3;
 /// Copy step sizes to draw from, so that a simulated shard takes anything from one step to many.
 const PIECE_BYTES: [usize; 3] = [100, 1_000, 100_000];
 
@@ -60,40 +64,60 @@ impl World {
     }
 
     /// Advances splits once per tick: copies data to the child, commits the decision, and proposes the split to the
-    /// parent's log. The leader does not wait for followers, which finish copying when they apply the split.
+    /// parent's log.
     pub(crate) fn reconcile_splits(&mut self, at: usize) {
-        let (now, node) = (self.now, &mut self.nodes[at]);
-        node.reconcile_again();
-        let hlc = node.clock(now).0;
-        let Some(process) = &mut node.process else { return };
+        self.nodes[at].reconcile_again();
+        let Some(process) = &mut self.nodes[at].process else { return };
         let state = process.meta.borrow().clone();
-        let planned = |group: &GroupId| state.shard(ShardId(group.0)).and_then(|shard| shard.planned);
-        let is_gone =
-            |group: &GroupId, child: &mut ShardId| planned(group).map(|planned| planned.shard) != Some(child.0);
-        for (group, child) in process.splitting.extract_if(.., is_gone) {
-            if let Some(Machine::Shard(shard)) = process.machines.get_mut(&group)
-                && state.shard(child).is_none()
+        for ended in process.tended.splits.take_ended(&state) {
+            if ended.was_cancelled
+                && let Some(Machine::Shard(shard)) = process.machines.get_mut(&GroupId(ended.parent.0))
             {
                 shard.stop_copying().expect("engine write succeeds");
             }
         }
-        let mut decided = Vec::new();
-        for record in state.shards() {
-            let group = GroupId(record.id);
-            let (Some(planned), Some(Machine::Shard(shard))) = (record.planned, process.machines.get_mut(&group))
-            else {
-                continue;
-            };
-            let (child, start) = (ShardId(planned.shard), Token(planned.start));
-            process.splitting.insert(group, child);
-            let is_ready = !shard.copy_on(child, start, *self.rng.of(&PIECE_BYTES)).expect("engine write succeeds");
-            if is_ready
-                && process.raft.role(process.group_of(group)).is_some_and(|role| role.leads)
-                && self.rng.one_in(3)
-            {
-                decided.push(Body::SplitShard(SplitShard { shard: record.id, child: child.0 }));
-            }
+        for parent in state.shards() {
+            self.prepare_split(at, parent);
+            self.decide_split(at, parent);
         }
+        self.record_splits(at, &state);
+    }
+
+    /// Copies one piece of the child's data, if a split of a local shard needs it.
+    fn prepare_split(&mut self, at: usize, parent: &ShardRecord) {
+        let Some(process) = &mut self.nodes[at].process else { return };
+        let Some(Machine::Shard(shard)) = process.machines.get_mut(&GroupId(parent.id)) else { return };
+        let Some(planned) = process.tended.splits.pending_copy(parent) else { return };
+        let (child, start) = (ShardId(planned.shard), Token(planned.start));
+        if !shard.copy_on(child, start, *self.rng.of(&PIECE_BYTES)).expect("engine write succeeds") {
+            process.tended.splits.mark_prepared(ShardId(parent.id), Duration::from_millis(self.now));
+        }
+    }
+
+    /// Polls the replicas of a shard that this node leads, and proposes the decision if enough of them are prepared.
+    fn decide_split(&mut self, at: usize, parent: &ShardRecord) {
+        let Some(process) = self.nodes[at].process.as_ref().filter(|_| parent.planned.is_some()) else { return };
+        let leads = process.raft.role(process.group_of(GroupId(parent.id))).is_some_and(|role| role.leads);
+        let Some(child) = process.tended.splits.pending_poll(parent, leads) else { return };
+        // A replica can lose its copy after it has responded. False responses make that rare case common, so that many
+        // replicas finish the copy while they apply the split.
+        let prepared = if self.rng.one_in(CLAIMED_ONE_IN) {
+            parent.voters.len()
+        } else {
+            let voters = self.nodes.iter().filter(|node| parent.voters.contains(&node.id) && node.runs(self.now));
+            let running = voters.filter_map(|node| node.process.as_ref());
+            running.filter(|voter| voter.tended.splits.is_prepared(child)).count()
+        };
+        if let Some(split) = process.tended.splits.decide(parent, prepared, Duration::from_millis(self.now)) {
+            self.propose_to_meta(&Body::SplitShard(split));
+        }
+    }
+
+    /// Proposes the decided splits that are missing from the logs of the shards that this node leads.
+    fn record_splits(&mut self, at: usize, state: &MetaState) {
+        let (now, node) = (self.now, &mut self.nodes[at]);
+        let hlc = node.clock(now).0;
+        let Some(process) = &mut node.process else { return };
         let has = |shard: ShardId, token| match process.machines.get(&GroupId(shard.0)) {
             Some(Machine::Shard(machine)) => {
                 let group = process.group_of(GroupId(shard.0));
@@ -102,13 +126,13 @@ impl World {
             _ => false,
         };
         for (parent, split) in state.splits_due(has) {
-            let command = Command { version: 1, hlc, body: Some(command::command::Body::Split(split)) };
+            let body = Some(command::command::Body::Split(split));
+            let command = Command { version: galoo_storage::shard::FORMAT_VERSION, hlc, body };
             let ticket = process.ticket();
             // A lost proposal is repeated on a later tick.
             let (parent, mut command) = (GroupId(parent.0), command.encode_to_vec());
             let group = process.group_of(parent);
             let _ = process.raft.propose(group, ticket, addressed(&mut command, parent, group));
         }
-        decided.iter().for_each(|body| self.propose_to_meta(body));
     }
 }

@@ -1,19 +1,19 @@
-//! Membership changes: each group's leader moves its members towards the target in the meta state, then reports
-//! completion.
-//!
-//! A leader acts only on a meta state that it read after it was elected, which includes every change that its
-//! predecessor acted on. It reports completion only after a quorum of the target members knows the new membership and a
-//! quorum has confirmed its leadership. Otherwise a deposed leader could make a node delete a voting replica.
+//! Performs the membership changes that [`galoo_cluster::placement::members`] decides, and handles the
+//! requests that start them.
 
 use std::{sync::Arc, time::Duration};
 
-use galoo_cluster::{META_GROUP, meta::MetaState, replicas::meta_members};
-use galoo_consensus::{GroupId, members::Members};
+use galoo_cluster::{
+    META_GROUP,
+    meta::MetaState,
+    placement::members::{self, Membership},
+};
+use galoo_consensus::GroupId;
 use galoo_proto::{
     NodeId, ShardId,
     meta::{
-        AdmitNode, MetaOutcome, NodeRecord, NodeState, ReplicaGone, SetNodeState, SetReplicas, SettleReplicas,
-        ShardRecord, meta_command::Body, meta_outcome, rejection::Reason,
+        AdmitNode, MetaOutcome, NodeRecord, NodeState, ReplicaGone, SetNodeState, SetReplicas, ShardRecord,
+        meta_command::Body, meta_outcome, rejection::Reason,
     },
 };
 use tracing::{info, warn};
@@ -76,14 +76,16 @@ impl Node {
         let mut moving = AnyShard::default();
         // The meta state and term at which the meta group last had its target members.
         let mut fits = None;
+        // The last term in which this node set a target for the meta group.
+        let mut targeted = None;
         loop {
             tokio::time::sleep(RECONCILE_INTERVAL).await;
             let now = (self.meta(), self.leads_in(GroupId(META_GROUP)));
             let is_known = |(state, term): &(Arc<MetaState>, _)| Arc::ptr_eq(state, &now.0) && *term == now.1;
-            if !fits.as_ref().is_some_and(is_known) && self.reconcile_meta_group().await {
+            if !fits.as_ref().is_some_and(is_known) && self.reconcile_meta_group(&mut targeted).await {
                 fits = Some(now);
             }
-            if moving.is(&self.meta(), |shard| !shard.wanted.is_empty()) {
+            if moving.is(&self.meta(), members::is_moving) {
                 self.reconcile_shard_members().await;
             }
         }
@@ -94,48 +96,57 @@ impl Node {
         self.driver.role(group).filter(|role| role.leads).map(|role| role.term)
     }
 
+    async fn group_membership(&self, group: GroupId) -> Option<Membership> {
+        let (members, is_converged) = self.driver.members(group).await?;
+        Some(Membership { members, is_converged })
+    }
+
     /// Moves the meta group towards its target members if this node leads it. Returns whether no work remains.
-    async fn reconcile_meta_group(&self) -> bool {
+    async fn reconcile_meta_group(&self, targeted: &mut Option<u64>) -> bool {
         let group = GroupId(META_GROUP);
         let Some(term) = self.leads_in(group) else { return true };
-        let Some((members, _)) = self.driver.members(group).await else { return false };
-        let is_wanted = || meta_members(&self.meta.borrow(), &members) == members;
-        if is_wanted() {
+        let Some(current) = self.group_membership(group).await else { return false };
+        let target = || members::step(&self.meta(), group, &current).map(|step| step.target);
+        // A target that was set earlier in this term must be replaced even if the members have not changed yet.
+        if *targeted != Some(term) && target().as_ref() == Some(&current.members) {
             return true;
         }
-        if self.barrier(ShardId(META_GROUP)).await.is_ok() {
-            self.driver.want(group, term, meta_members(&self.meta.borrow(), &members));
+        if self.barrier(ShardId(META_GROUP)).await.is_err() {
+            return false;
         }
-        false
+        let Some(target) = target() else { return true };
+        let is_reached = target == current.members;
+        self.driver.want(group, term, target);
+        *targeted = Some(term);
+        is_reached
     }
 
     async fn reconcile_shard_members(self: &Arc<Self>) {
-        let led = {
-            let meta = self.meta.borrow();
-            let moving = meta.shards().filter(|shard| !shard.wanted.is_empty()).map(|shard| ShardId(shard.id));
-            moving.filter_map(|shard| Some((shard, self.leads_in(GroupId(shard.0))?))).collect::<Vec<_>>()
-        };
+        // Read the terms before the barrier, so that the meta state is newer than each election.
+        let led: Vec<_> =
+            members::moving_groups(&self.meta()).filter_map(|group| Some((group, self.leads_in(group)?))).collect();
         if led.is_empty() || self.barrier(ShardId(META_GROUP)).await.is_err() {
             return;
         }
-        let state = self.meta.borrow().clone();
-        for (shard, term) in led {
-            if let Some(record) = state.shard(shard).filter(|record| !record.wanted.is_empty()) {
-                self.driver.want(GroupId(shard.0), term, Members::voting(record.wanted.clone()));
-                self.settle(record).await;
+        let state = self.meta();
+        for (group, term) in led {
+            let Some(current) = self.group_membership(group).await else { continue };
+            let Some(step) = members::step(&state, group, &current) else { continue };
+            self.driver.want(group, term, step.target);
+            if let Some(shard) = step.reached {
+                self.settle(shard).await;
             }
         }
     }
 
-    /// Reports a completed membership change to the meta group, if the shard's group has converged on its target.
+    /// Confirms this node's leadership, then reports a completed membership change to the meta group.
     async fn settle(self: &Arc<Self>, shard: &ShardRecord) {
-        let (group, wanted) = (GroupId(shard.id), Members::voting(shard.wanted.clone()));
-        let wanted = Some((wanted, true));
-        let is_settled = async || self.driver.members(group).await == wanted;
-        if !is_settled().await || self.own_read_index(group).await.is_err() || !is_settled().await {
+        let group = GroupId(shard.id);
+        if self.own_read_index(group).await.is_err() {
             return;
         }
-        let settle = SettleReplicas { shard: shard.id, generation: shard.generation };
+        let current = self.group_membership(group).await;
+        let Some(settle) = current.and_then(|current| members::completion(shard, &current)) else { return };
         match self.propose_meta(Body::SettleReplicas(settle)).await {
             Ok(_) => info!(shard = %ShardId(shard.id), nodes = ?shard.wanted, "shard membership change completed"),
             Err(failure) => {

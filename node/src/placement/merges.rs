@@ -1,10 +1,4 @@
-//! Drives merges, in which a shard joins another shard's Raft group.
-//!
-//! The leader of the target group freezes the shard, confirms the freeze on every replica, commits the decision in the
-//! meta group and then commits a `Join` command in the target group's log.
-//!
-//! Reads and writes of the frozen shard wait until the merge ends. A merge is therefore cancelled if any replica does
-//! not respond, and is meant for lightly loaded groups.
+//! Performs the steps of shard merges, which [`galoo_cluster::placement::merges`] decides.
 
 use std::{
     sync::Arc,
@@ -12,11 +6,14 @@ use std::{
 };
 
 use futures::future::join_all;
-use galoo_cluster::meta::{merging, range};
+use galoo_cluster::{
+    meta::merging,
+    placement::merges::{MergeAction, MergeAttempt, driven_by},
+};
 use galoo_proto::{
     NodeId, ShardId,
-    command::{Freeze, Join, Thaw, command, outcome},
-    meta::{CancelMerge, DecideMerge, Merge, MergeStep, PlanMerge, SettleMerge, ShardRecord, meta_command::Body},
+    command::{command, outcome},
+    meta::{CancelMerge, PlanMerge, ShardRecord, meta_command::Body},
 };
 use galoo_storage::shard;
 use tokio::task::spawn_blocking;
@@ -29,8 +26,6 @@ use crate::{Node, NodeError, error::unexpected};
 const RECONCILE_INTERVAL: Duration = Duration::from_millis(250);
 /// Interval between checks that every replica is frozen.
 const ASK_EVERY: Duration = Duration::from_millis(50);
-/// The merge is cancelled if not every replica confirms the freeze within this time.
-const FROZEN_TIME_MAX: Duration = Duration::from_secs(5);
 
 impl Node {
     /// Drives pending merges for as long as the node runs.
@@ -42,72 +37,73 @@ impl Node {
             if !any.is(&state, |shard| merging(shard).is_some()) {
                 continue;
             }
-            for (shard, merge) in state.shards().filter_map(|shard| Some((shard, merging(shard)?))) {
-                let (id, into) = (ShardId(shard.id), ShardId(merge.into));
-                let is_mine = self.leads(if merge.step() == MergeStep::MergeCancelled { id } else { into });
-                if is_mine && let Err(failure) = self.advance_merge(shard, merge).await {
-                    warn!(shard = %id, %into, %failure, "shard merge step failed; retrying");
+            for shard in state.shards().filter(|shard| merging(shard).is_some()) {
+                let id = ShardId(shard.id);
+                if let Err(failure) = self.advance_merge(id).await {
+                    warn!(shard = %id, %failure, "shard merge step failed; retrying");
                 }
             }
         }
     }
 
-    async fn advance_merge(self: &Arc<Self>, shard: &ShardRecord, merge: &Merge) -> Result<(), NodeError> {
-        let (id, into, number) = (ShardId(shard.id), ShardId(merge.into), merge.number);
-        match merge.step() {
-            MergeStep::MergePlanned => {
-                let state = self.meta();
-                if !state.are_together(shard, merge.into) {
-                    let moves = |shard| state.shard(shard).is_some_and(|shard| !shard.wanted.is_empty());
-                    // The target group has moved since the merge was planned.
-                    return if moves(id) || moves(into) { Ok(()) } else { self.cancel_merge(id).await.map(drop) };
-                }
-                // Wait until the shard has applied its earlier splits.
-                if self.range(id) != Some(range(shard)) {
-                    return Ok(());
-                }
-                let is_away = |node: NodeId| self.transport.peer(node).is_none_or(|peer| !peer.is_connected());
-                let mut others = shard.voters.iter().copied().map(NodeId).filter(|node| *node != self.identity.node());
-                if let Some(node) = others.find(|node| is_away(*node)) {
-                    warn!(shard = %id, %into, %node, "shard merge cancelled: a replica is disconnected");
-                    return self.cancel_merge(id).await.map(drop);
-                }
-                // Flush all replicas before the freeze, to keep it short. The second pass flushes writes made during
-                // the first.
-                for _ in 0..2 {
-                    self.is_frozen_everywhere(shard, number).await;
-                }
-                let began = Instant::now();
-                self.propose(id, command::Body::Freeze(Freeze { merge: number })).await?;
-                while !self.is_frozen_everywhere(shard, number).await {
-                    if began.elapsed() >= FROZEN_TIME_MAX {
-                        warn!(shard = %id, %into, "shard merge cancelled: a replica did not confirm the freeze");
-                        return self.cancel_merge(id).await.map(drop);
-                    }
-                    tokio::time::sleep(ASK_EVERY).await;
-                }
-                self.change_shard(Body::DecideMerge(DecideMerge { shard: shard.id, merge: number })).await?;
-                self.join(shard.id, merge).await?;
-                info!(shard = %id, %into, frozen_for = ?began.elapsed(), "shard merge completed");
-                Ok(())
-            }
-            MergeStep::MergeDecided => self.join(shard.id, merge).await,
-            MergeStep::MergeCancelled => {
-                self.propose(id, command::Body::Thaw(Thaw { merge: number })).await?;
-                self.change_shard(Body::SettleMerge(SettleMerge { shard: shard.id, merge: number })).await.map(drop)
-            }
-            MergeStep::MergeDone => Ok(()),
+    /// Runs one attempt to finish the merge of a shard, if this node drives it.
+    async fn advance_merge(self: &Arc<Self>, id: ShardId) -> Result<(), NodeError> {
+        let (state, origin) = (self.meta(), Instant::now());
+        let Some(shard) = state.shard(id) else { return Ok(()) };
+        if !driven_by(shard).is_some_and(|driver| self.leads(driver)) {
+            return Ok(());
         }
-    }
-
-    /// Commits a decided merge in the target group's log, then marks it as complete in the meta group.
-    async fn join(self: &Arc<Self>, shard: u64, merge: &Merge) -> Result<(), NodeError> {
-        let join = Join { shard, merge: merge.number };
-        let outcome = self.propose(ShardId(merge.into), command::Body::Join(join)).await?;
-        let Some(outcome::Result::MergeStepped(_)) = outcome.result else {
-            return Err(unexpected(ShardId(merge.into), &outcome));
+        let is_connected = |node: NodeId| {
+            node == self.identity.node() || self.transport.peer(node).is_some_and(|peer| peer.is_connected())
         };
-        self.change_shard(Body::SettleMerge(SettleMerge { shard, merge: merge.number })).await.map(drop)
+        let mut next = MergeAttempt::begin(&state, shard, self.range(id), is_connected);
+        while let Some(attempt) = next {
+            let (into, number) = (ShardId(attempt.merge().into), attempt.merge().number);
+            match attempt.action() {
+                MergeAction::Flush => {
+                    // The second pass flushes the writes that were made during the first.
+                    for _ in 0..2 {
+                        self.is_frozen_everywhere(shard, number).await;
+                    }
+                }
+                MergeAction::Freeze(freeze) => {
+                    self.propose(id, command::Body::Freeze(freeze)).await?;
+                }
+                MergeAction::PollFrozen => {
+                    let all_frozen = self.is_frozen_everywhere(shard, number).await;
+                    let polled = attempt.polled(all_frozen, origin.elapsed());
+                    if polled.action() == MergeAction::PollFrozen {
+                        tokio::time::sleep(ASK_EVERY).await;
+                    }
+                    next = Some(polled);
+                    continue;
+                }
+                MergeAction::Decide(decide) => {
+                    self.change_shard(Body::DecideMerge(decide)).await?;
+                }
+                MergeAction::Join(join) => {
+                    let outcome = self.propose(into, command::Body::Join(join)).await?;
+                    if !matches!(outcome.result, Some(outcome::Result::MergeStepped(_))) {
+                        return Err(unexpected(into, &outcome));
+                    }
+                }
+                MergeAction::Thaw(thaw) => {
+                    self.propose(id, command::Body::Thaw(thaw)).await?;
+                }
+                MergeAction::Settle(settle) => {
+                    self.change_shard(Body::SettleMerge(settle)).await?;
+                    if let Some(frozen_for) = attempt.frozen_for(origin.elapsed()) {
+                        info!(shard = %id, %into, ?frozen_for, "shard merge completed");
+                    }
+                }
+                MergeAction::Cancel(reason) => {
+                    warn!(shard = %id, %into, %reason, "shard merge cancelled");
+                    self.cancel_merge(id).await?;
+                }
+            }
+            next = attempt.succeeded(origin.elapsed());
+        }
+        Ok(())
     }
 
     /// Returns whether a shard is durably frozen for `merge` on every replica. Each replica flushes its engine.

@@ -69,11 +69,8 @@ impl Node {
         let state = self.meta.borrow().clone();
         let records = self.log.groups()?.into_iter().collect();
         let todo = replicas::todo(&state, self.identity.node(), &records, self.engine.as_ref(), is_current)?;
-        let is_pending = todo.iter().any(|(_, todo)| matches!(todo, ReplicaAction::Wait | ReplicaAction::Destroy(_)));
-        let is_new = |todo: &ReplicaAction| {
-            matches!(todo, ReplicaAction::Open(_) | ReplicaAction::Create(_) | ReplicaAction::Join)
-        };
-        let (mine, left): (Vec<_>, Vec<_>) = todo.into_iter().partition(|(_, todo)| is_new(todo));
+        let is_pending = todo.iter().any(|(_, todo)| todo.needs_another_pass());
+        let (mine, left): (Vec<_>, Vec<_>) = todo.into_iter().partition(|(_, todo)| todo.opens());
         let closed = mine.into_iter().filter(|(shard, _)| self.keyspace(*shard).is_none());
         let opening = closed.filter_map(|(shard, todo)| {
             let (node, shard) = (self.clone(), state.shard(shard)?.clone());
@@ -98,16 +95,7 @@ impl Node {
 
     async fn open_replica(&self, shard: &ShardRecord, todo: ReplicaAction) -> anyhow::Result<()> {
         let (id, group) = (ShardId(shard.id), GroupId(shard.id));
-        let record = match todo {
-            ReplicaAction::Open(record) => Some(record),
-            ReplicaAction::Create(members) => {
-                Some(GroupRecord { keyspace: self.next_place(), members, ..Default::default() })
-            }
-            ReplicaAction::Join | ReplicaAction::Destroy(_) | ReplicaAction::Wait | ReplicaAction::ReportRemoved => {
-                None
-            }
-        };
-        let keyspace = Keyspace(record.as_ref().map_or_else(|| self.next_place(), |record| record.keyspace));
+        let (keyspace, record) = todo.into_opening(|| self.next_place());
         // A replica that waits for a snapshot receives its co-located shards in that snapshot.
         if record.as_ref().is_some_and(GroupRecord::has_state) {
             replicas::record_colocated(&self.meta.borrow(), id, keyspace, self.engine.as_ref())?;

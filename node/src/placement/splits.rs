@@ -1,19 +1,12 @@
-//! Drives shard splits.
-//!
-//! Every replica of the parent prepares the child shard by copying its data. The parent's leader then commits the
-//! decision in the meta group and a `Split` command in the parent's log.
-//!
-//! The leader waits until all replicas are prepared, or until a quorum is and [`READY_WAIT`] has passed. An unprepared
-//! replica finishes the copy when it applies the split, and applies nothing else meanwhile.
+//! Performs the steps of shard splits, which [`galoo_cluster::placement::splits`] decides.
 
 use std::{
-    collections::HashMap,
     sync::Arc,
     time::{Duration, Instant},
 };
 
 use futures::future::join_all;
-use galoo_cluster::{machine::Machine, meta::split_off};
+use galoo_cluster::{machine::Machine, meta::split_off, placement::splits::SplitCoordinator};
 use galoo_consensus::GroupId;
 use galoo_proto::{
     NodeId, ShardId, Token,
@@ -33,42 +26,40 @@ const RECONCILE_INTERVAL: Duration = Duration::from_millis(250);
 const PIECE_BYTES: usize = 256 << 10;
 /// After each piece, the copy pauses for this multiple of the time that the piece took.
 const REST: u32 = 3;
-/// How long the leader waits for all replicas to be prepared before it proceeds with a quorum.
-const READY_WAIT: Duration = Duration::from_secs(30);
 
 impl Node {
     /// Drives planned splits for as long as the node runs.
     pub(crate) async fn reconcile_splits(self: Arc<Self>) {
-        // Maps each parent shard to its child and the time at which the child was prepared on this node.
-        let mut ready: HashMap<ShardId, (ShardId, Instant)> = HashMap::new();
+        let (mut splits, origin) = (SplitCoordinator::default(), Instant::now());
         let mut splitting = AnyShard::default();
         loop {
             tokio::time::sleep(RECONCILE_INTERVAL).await;
             let state = self.meta();
-            if !splitting.is(&state, |shard| shard.planned.is_some() || shard.parent != 0) && ready.is_empty() {
+            if !splitting.is(&state, |shard| shard.planned.is_some() || shard.parent != 0) && splits.is_idle() {
                 continue;
             }
-            let planned = |shard: &ShardId| state.shard(*shard).and_then(|record| record.planned);
-            let gone: Vec<_> = ready
-                .extract_if(|shard, (child, _)| planned(shard).map(|planned| planned.shard) != Some(child.0))
-                .collect();
-            for (shard, (child, _)) in gone {
-                self.lock_ready().remove(&child);
-                self.stop_copying(shard, child).await;
-            }
-            for shard in state.shards().filter(|shard| self.keyspace(ShardId(shard.id)).is_some()) {
-                let Some(planned) = shard.planned else { continue };
-                let (id, child) = (ShardId(shard.id), ShardId(planned.shard));
-                if !ready.contains_key(&id) && self.make_ready(id, planned).await {
-                    self.lock_ready().insert(child);
-                    ready.insert(id, (child, Instant::now()));
+            for ended in splits.take_ended(&state) {
+                self.lock_ready().remove(&ended.child);
+                if ended.was_cancelled {
+                    self.with_shard(ended.parent, |shard| shard.stop_copying()).await;
                 }
-                if let Some((_, since)) = ready.get(&id)
-                    && self.leads(id)
-                    && self.are_ready(shard, child, since.elapsed()).await
+            }
+            for shard in state.shards().filter(|shard| shard.planned.is_some()) {
+                let id = ShardId(shard.id);
+                if self.keyspace(id).is_none() {
+                    continue;
+                }
+                if let Some(planned) = splits.pending_copy(shard)
+                    && self.make_ready(id, planned).await
                 {
+                    self.lock_ready().insert(ShardId(planned.shard));
+                    splits.mark_prepared(id, origin.elapsed());
+                }
+                let Some(child) = splits.pending_poll(shard, self.leads(id)) else { continue };
+                let prepared = self.ready_nodes(shard, SplitReadyRequest { child: child.0, flush: false }).await;
+                if let Some(split) = splits.decide(shard, prepared, origin.elapsed()) {
                     self.ready_nodes(shard, SplitReadyRequest { child: child.0, flush: true }).await;
-                    self.decide_split(id, child).await;
+                    self.decide_split(split).await;
                 }
             }
             self.record_splits().await;
@@ -130,21 +121,7 @@ impl Node {
                 Some(true) => tokio::time::sleep(started.elapsed() * REST).await,
             }
         }
-        self.stop_copying(shard, child).await;
         false
-    }
-
-    /// Removes the data copied for a cancelled split. A decided split keeps it until the split is applied.
-    async fn stop_copying(&self, shard: ShardId, child: ShardId) {
-        if self.meta.borrow().shard(child).is_none() {
-            self.with_shard(shard, |shard| shard.stop_copying()).await;
-        }
-    }
-
-    /// Returns whether all replicas are prepared, or a quorum is and `waited` has reached [`READY_WAIT`].
-    async fn are_ready(&self, shard: &ShardRecord, child: ShardId, waited: Duration) -> bool {
-        let ready = self.ready_nodes(shard, SplitReadyRequest { child: child.0, flush: false }).await;
-        ready == shard.voters.len() || (ready > shard.voters.len() / 2 && waited >= READY_WAIT)
     }
 
     /// Queries all replicas of a shard concurrently and returns how many are prepared.
@@ -158,8 +135,8 @@ impl Node {
 
     /// Commits the split in the meta group and immediately afterwards in the parent's log. The child's players are
     /// unavailable between the two.
-    async fn decide_split(self: &Arc<Self>, shard: ShardId, child: ShardId) {
-        let split = SplitShard { shard: shard.0, child: child.0 };
+    async fn decide_split(self: &Arc<Self>, split: SplitShard) {
+        let shard = ShardId(split.shard);
         match self.propose_meta(meta::meta_command::Body::SplitShard(split)).await.map(|outcome| outcome.result) {
             Ok(Some(meta_outcome::Result::Shard(child))) => self.record_split(shard, split_off(&child)).await,
             // The split was cancelled, or a previous leader completed it.
