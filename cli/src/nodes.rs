@@ -216,7 +216,11 @@ async fn remove(args: RemoveArgs) -> Result<(), Failure> {
     }
     client.set_node_state(node, NodeState::NodeRemoved).await?;
     if !detach {
-        let is_there = |status: &StatusResponse| status.nodes.iter().any(|known| known.id == node);
+        // The removed node receives no more metadata, so its own status may list it forever.
+        let is_there = |status: &StatusResponse| {
+            let is_final = |known: &NodeStatus| status.node_id == node && known.state() == NodeState::NodeRemoved;
+            status.nodes.iter().any(|known| known.id == node && !is_final(known))
+        };
         wait(&client, |status| is_there(status).then(|| held(status, node).unwrap_or_default())).await?;
     }
     end(&connection, json!({"node": node}), Some(format!("removed n{node} from the cluster")))

@@ -201,7 +201,7 @@ async fn transfer(args: TransferArgs) -> Result<(), Failure> {
             match asked {
                 // The leader has changed or is gone. The next status shows which.
                 Err(error) if error.is_surely_not_done() => {}
-                // Just after a move, the leader's copy of the placement can still lack the new replica.
+                // A leader of release 0.1.0 checks its own copy of the placement, which can lag just after a move.
                 Err(galoo_client::Error::Status { code: tonic::Code::FailedPrecondition, .. })
                     if known.voters.contains(&to) => {}
                 asked => asked?,

@@ -1,4 +1,6 @@
 //! Placement of replicas and leaders: membership changes, shard splits and merges, and the balancer.
+//!
+//! The decisions are in `galoo_cluster`. These modules supply the clock and perform the I/O.
 
 pub(crate) mod balancer;
 pub(crate) mod growth;
@@ -7,4 +9,5 @@ pub(crate) mod location;
 pub(crate) mod members;
 pub(crate) mod merges;
 pub(crate) mod reconcile;
+pub(crate) mod removal;
 pub(crate) mod splits;

@@ -1,12 +1,18 @@
 //! Leadership transfers, requested by an operator or the balancer.
 
+use galoo_cluster::META_GROUP;
 use galoo_proto::{NodeId, ShardId};
 
 use crate::{Node, NodeError, replication::DriverError};
 
 impl Node {
     /// Starts transferring the leadership of a shard from this node to `to`. Does not wait for the transfer.
-    pub fn transfer_leader(&self, shard: ShardId, to: NodeId) -> Result<(), NodeError> {
+    pub async fn transfer_leader(&self, shard: ShardId, to: NodeId) -> Result<(), NodeError> {
+        // The local meta state may lack a move or a split that has just completed. Only a rejection needs the current
+        // state, so a valid transfer also works while the meta group has no quorum.
+        if !self.voters(self.group(shard)).contains(&to) {
+            self.barrier(ShardId(META_GROUP)).await?;
+        }
         let group = self.group(shard);
         let voters = self.voters(group);
         if !voters.contains(&to) {
@@ -23,5 +29,57 @@ impl Node {
         }
         self.driver.transfer_leader(group, to.0);
         Ok(())
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use std::{pin::pin, sync::mpsc, time::Duration};
+
+    use futures::FutureExt;
+    use galoo_consensus::GroupId;
+    use galoo_proto::meta::{CreateGame, meta_command::Body};
+    use tokio::sync::{oneshot, watch};
+
+    use super::*;
+    use crate::{Config, NodeHandle};
+
+    #[tokio::test(flavor = "multi_thread")]
+    async fn a_transfer_is_not_rejected_from_a_stale_meta_state() {
+        let directory = tempfile::tempdir().unwrap();
+        let (_stop, stopped) = watch::channel(false);
+        let node_handle = NodeHandle::open(Config::new(directory.path().into()), stopped).unwrap();
+        let node = node_handle.start_node().await.unwrap();
+        let meta = GroupId(META_GROUP);
+
+        // Block the meta group's apply thread, so that the new shard is committed but not yet in the local state.
+        let ((blocked, is_blocked), (release, released)) = (oneshot::channel::<()>(), mpsc::channel::<()>());
+        let blocker = node.clone();
+        tokio::spawn(async move {
+            let blocking = blocker.driver.with_machine(meta, move |_| {
+                blocked.send(()).unwrap();
+                let _ = released.recv();
+            });
+            blocking.await;
+        });
+        is_blocked.await.unwrap();
+        let (before, creator) = (node.own_read_index(meta).await.unwrap(), node.clone());
+        let create = CreateGame { name: "g".to_owned(), shards: 1, replicas: 1, groups: 0 };
+        tokio::spawn(async move { creator.propose_meta(Body::CreateGame(create)).await.is_ok() });
+        while node.own_read_index(meta).await.unwrap() == before {
+            tokio::time::sleep(Duration::from_millis(5)).await;
+        }
+
+        let mut transfer = pin!(node.transfer_leader(ShardId(2), NodeId(1)));
+        let early = transfer.as_mut().now_or_never();
+        assert!(early.is_none(), "decided from the stale state: {early:?}");
+        drop(release);
+        // The new group may not have a leader yet, which is a transient error.
+        let result = transfer.await;
+        assert!(result.as_ref().err().is_none_or(NodeError::is_transient), "{result:?}");
+        let unknown = node.transfer_leader(ShardId(9), NodeId(1)).await.unwrap_err();
+        assert_eq!(unknown.to_string(), "s9 does not exist");
+        let stopping = node.clone();
+        tokio::task::spawn_blocking(move || stopping.stop()).await.unwrap();
     }
 }
