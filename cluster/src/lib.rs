@@ -2,8 +2,9 @@
 //!
 //! The meta group replicates [`meta::MetaState`]: the games, their shards and placement, and the nodes. From that
 //! state, [`router`] finds the shard of a player, [`replicas`] derives the actions that a node must take on its own
-//! replicas, and [`balance`] decides which replicas should move. These are pure functions of their inputs. [`machine`]
-//! stores the states of the meta group and the shards in an engine, as a [`galoo_consensus::StateMachine`].
+//! replicas, [`placement`] coordinates membership changes, splits and merges, and [`balance`] decides which replicas
+//! should move. These are pure functions of their inputs. [`machine`] stores the states of the meta group and the
+//! shards in an engine, as a [`galoo_consensus::StateMachine`].
 //!
 //! The crate has no clock, threads or network, and the caller supplies the engine, so the simulator runs the same code
 //! as the server.
@@ -11,6 +12,7 @@
 pub mod balance;
 pub mod machine;
 pub mod meta;
+pub mod placement;
 pub mod replicas;
 pub mod router;
 

@@ -189,8 +189,11 @@ impl NodeHandle {
         Ok((node, from))
     }
 
-    /// Returns the node for client requests, or `UNAVAILABLE` until it accepts them.
+    /// Returns the node for client requests, or `UNAVAILABLE` until it accepts them and after its removal.
     pub fn node(&self) -> Result<&Arc<Node>, Status> {
+        if let Some(node) = self.node.get().filter(|node| node.is_removed()) {
+            return Err(Status::unavailable(node.removal_message()));
+        }
         if *self.serving.borrow() {
             return self.starting_node();
         }

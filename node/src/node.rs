@@ -8,7 +8,7 @@ use std::{
     collections::{HashMap, HashSet},
     sync::{
         Arc, Mutex,
-        atomic::{AtomicU64, Ordering},
+        atomic::{AtomicBool, AtomicU64, Ordering},
     },
     time::{Duration, Instant, SystemTime, UNIX_EPOCH},
 };
@@ -108,6 +108,8 @@ pub struct Node {
     pub(crate) stored: Mutex<status::StorageStatsCache>,
     /// Child shards of planned splits that are prepared on this node.
     pub(crate) split_ready: Mutex<HashSet<ShardId>>,
+    /// Whether this node has learned that it was removed from the cluster.
+    pub(crate) removed: AtomicBool,
     pub(crate) disk: Disk,
     pub(crate) memtables: Memtables,
     /// The first engine corruption that was detected, if any.
@@ -206,6 +208,7 @@ impl Node {
             verified: Mutex::default(),
             stored: Mutex::default(),
             split_ready: Mutex::default(),
+            removed: AtomicBool::new(false),
             disk,
             memtables,
             engine_corruption: watch::Sender::new(None),
@@ -213,6 +216,7 @@ impl Node {
         tokio::spawn(node.clone().follow_moves(to_move));
         node.reconcile(false).await?;
         node_handle.enter(node.clone());
+        tokio::spawn(node.clone().watch_for_removal());
         // Catch up with the meta group, so that all games are available when the node reports ready. Without a quorum
         // the node starts anyway, so that nodes can be started one at a time.
         match tokio::time::timeout(START_WAIT, node.barrier(ShardId(META_GROUP))).await {

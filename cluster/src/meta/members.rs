@@ -69,6 +69,13 @@ pub(super) fn shard_change(shard: &ShardRecord) -> RecordChange {
 }
 
 impl MetaState {
+    /// Returns whether `node` was a member and has been removed.
+    ///
+    /// Removal is permanent and node ids are never reused, so `true` is reliable even in a lagging state.
+    pub fn was_removed(&self, node: NodeId) -> bool {
+        self.nodes.get(&node).map_or(node.0 < self.next.node, |known| known.state() == NodeState::NodeRemoved)
+    }
+
     /// Updates a node's address and zone. Rejects an unknown node, because an address update must not change the
     /// membership.
     pub(super) fn update_node(&mut self, node: &NodeRecord) -> (MetaOutcome, Vec<RecordChange>) {

@@ -179,8 +179,6 @@ pub(crate) struct Process {
     /// The meta group index that this node must apply before its metadata is at least as new as at its start.
     pub(crate) current_from: u64,
     pub(crate) tended: ReconcileState,
-    /// Shards with a planned split, each with the child that is being copied.
-    pub(crate) splitting: BTreeMap<GroupId, ShardId>,
     /// Whether replica reconciliation must run again even if the metadata does not change.
     is_pending: bool,
     /// Removed replicas as `(shard, generation)` that the meta group has not recorded yet.
@@ -299,7 +297,6 @@ impl Node {
             meta,
             current_from: heard,
             tended: ReconcileState::default(),
-            splitting: BTreeMap::new(),
             is_pending: false,
             gone: Vec::new(),
             router: Router::default(),
@@ -332,7 +329,7 @@ impl Node {
         let records = self.disk.log.groups().expect("log read succeeds").into_iter().collect();
         let todo = replicas::todo(&state, NodeId(self.id), &records, self.disk.engine.as_ref(), is_current);
         let todo = todo.expect("engine read succeeds");
-        let is_pending = todo.iter().any(|(_, todo)| matches!(todo, ReplicaAction::Wait | ReplicaAction::Destroy(_)));
+        let is_pending = todo.iter().any(|(_, todo)| todo.needs_another_pass());
         let mut gone = Vec::new();
         for (shard, todo) in todo {
             match todo {
@@ -390,21 +387,12 @@ impl Node {
         let Some(process) = self.process.as_mut().filter(|process| !process.machines.contains_key(&group)) else {
             return;
         };
-        let record = match todo {
-            ReplicaAction::Open(record) => Some(record),
-            ReplicaAction::Create(members) => {
-                Some(GroupRecord { keyspace: self.disk.number(), members, ..Default::default() })
-            }
-            ReplicaAction::Join | ReplicaAction::Destroy(_) | ReplicaAction::Wait | ReplicaAction::ReportRemoved => {
-                None
-            }
-        };
+        let (keyspace, record) = todo.into_opening(|| self.disk.number());
         let range = match self.bug {
             Bug::FirstShardTakesAll => TokenRange::FULL,
             _ => first_range(shard),
         };
-        let place = record.as_ref().map_or_else(|| self.disk.number(), |record| record.keyspace);
-        let (engine, keyspace) = (self.disk.engine.clone(), Keyspace(place));
+        let (engine, place) = (self.disk.engine.clone(), keyspace.0);
         if self.bug == Bug::OutcomesAreForgotten {
             self.disk.forget_outcomes(keyspace);
         }

@@ -43,6 +43,10 @@ impl Node {
             let (count, max) = (shards as usize, GAME_SHARDS_MAX as usize);
             return Err(Invalid::Count { field: "shards", count, min: 1, max }.into());
         }
+        if replicas == 0 {
+            // The default depends on the number of nodes, and the local meta state may lack one that has just joined.
+            self.barrier(ShardId(META_GROUP)).await?;
+        }
         let nodes = u32::try_from(self.meta.borrow().nodes().count()).unwrap_or(u32::MAX);
         let default = if nodes >= DEFAULT_REPLICAS { DEFAULT_REPLICAS } else { 1 };
         let replicas = if replicas == 0 { default } else { replicas };

@@ -42,10 +42,11 @@ impl NodeHandle {
     /// Requests admission from the cluster at the `--join` addresses, if there is one.
     async fn request_join(&self) -> Result<(), BootstrapError> {
         let mut found: Option<(String, String)> = None;
+        let mut members = Vec::new();
         for addr in &self.config.join {
             let Ok(who) = identify(addr).await else { continue };
             match &found {
-                _ if !who.begun => {}
+                _ if !who.begun => continue,
                 None => found = Some((addr.clone(), who.cluster_id)),
                 Some((_, cluster)) if *cluster == who.cluster_id => {}
                 Some((other, cluster)) => {
@@ -58,8 +59,17 @@ impl NodeHandle {
                     });
                 }
             }
+            members.push(addr);
         }
-        let Some((addr, _)) = found else { return Ok(()) };
+        // Try every member, because one may be removed or partitioned. Admission is idempotent.
+        for addr in members {
+            self.request_admission(addr).await?;
+        }
+        Ok(())
+    }
+
+    /// Requests admission through the member at `addr`, unless this node already has an identity.
+    async fn request_admission(&self, addr: &str) -> Result<(), BootstrapError> {
         let _one = self.joining.lock().await;
         if self.identity().is_some() {
             return Ok(());
@@ -67,7 +77,7 @@ impl NodeHandle {
         let (instance, grpc) = (self.instance, self.config.grpc.to_string());
         let request = AdmitRequest { instance, addr: grpc, zone: self.config.zone.clone() };
         let asked = async {
-            let channel = transport::connect(&addr).await?;
+            let channel = transport::connect(addr).await?;
             let answer = PeerClient::new(channel).admit(request).await;
             answer.map(tonic::Response::into_inner).map_err(|status| status.message().to_owned())
         };

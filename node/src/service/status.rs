@@ -192,6 +192,9 @@ impl Node {
         status.nodes = meta.nodes().map(|node| self.node_status(node.id, status, told.get(&node.id))).collect();
         for (node, record) in status.nodes.iter_mut().zip(meta.nodes()) {
             (node.zone, node.state) = (record.zone.clone(), record.state);
+            if self.is_removed() && node.id == self.identity.node().0 {
+                node.set_state(galoo_proto::meta::NodeState::NodeRemoved);
+            }
             node.grpc_addr = self
                 .transport
                 .peer(NodeId(node.id))

@@ -13,7 +13,7 @@ use galoo_proto::{
         JoinRequest, JoinResponse, MergeReadyRequest, MergeReadyResponse, NotDone, OpenCutRequest, OpenCutResponse,
         ProposeRequest, ProposeResponse, PullSnapshotRequest, PullSnapshotResponse, ReadIndexRequest,
         ReadIndexResponse, ReadSegmentRequest, ReadSegmentResponse, ScanRowsRequest, ScanRowsResponse,
-        SplitReadyRequest, SplitReadyResponse,
+        SplitReadyRequest, SplitReadyResponse, WasRemovedRequest, WasRemovedResponse,
         not_done::Reason,
         peer_server::{Peer, PeerServer},
         propose_response, read_index_response,
@@ -115,6 +115,11 @@ impl Peer for PeerService {
         let (id, others) = node.admit_node(addr, zone, instance).await?;
         let cluster_id = node.identity().cluster_id.clone();
         Ok(Response::new(AdmitResponse { cluster_id, node_id: id.0, others }))
+    }
+
+    async fn was_removed(&self, request: Request<WasRemovedRequest>) -> Result<Response<WasRemovedResponse>, Status> {
+        let removed = self.0.starting_node()?.peer_was_removed(request.get_ref())?;
+        Ok(Response::new(WasRemovedResponse { removed }))
     }
 
     type ProposeStream = Pin<Box<dyn Stream<Item = Result<ProposeResponse, Status>> + Send>>;

@@ -189,7 +189,7 @@ impl Admin for AdminService {
         request: Request<TransferLeaderRequest>,
     ) -> Result<Response<TransferLeaderResponse>, Status> {
         let TransferLeaderRequest { shard, to } = request.into_inner();
-        self.0.node()?.transfer_leader(ShardId(shard), NodeId(to))?;
+        self.0.node()?.transfer_leader(ShardId(shard), NodeId(to)).await?;
         Ok(Response::new(TransferLeaderResponse {}))
     }
 

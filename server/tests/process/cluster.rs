@@ -4,6 +4,7 @@
 //! - [`durability`]: `kill -9` under load loses and duplicates nothing, and all nodes return the same results.
 //! - [`routing`]: requests reach nodes that changed address and shards that are stored on other nodes.
 //! - [`members`]: nodes join and leave, and replicas move.
+//! - [`removal`]: a removed node finds out, and blocks no other node.
 //! - [`splits`] and [`merges`]: shards split and merge under load.
 //! - [`corruption`]: a node with a corrupt engine is replaced.
 //! - [`queries`]: a distributed query returns a complete result or an error.
@@ -14,6 +15,7 @@ mod durability;
 mod members;
 mod merges;
 mod queries;
+mod removal;
 mod routing;
 mod splits;
 
