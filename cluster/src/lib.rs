@@ -2,7 +2,8 @@
 //!
 //! The meta group replicates [`meta::MetaState`]: the games, their shards and placement, and the nodes. From that
 //! state, [`router`] finds the shard of a player, [`replicas`] derives the actions that a node must take on its own
-//! replicas, and [`balance`] decides which replicas should move. These are pure functions of their inputs. [`machine`]
+//! replicas, [`placement`] coordinates membership changes, splits and merges, and [`balance`] decides which replicas
+//! should move. These are pure functions of their inputs. [`machine`]
 //! stores the states of the meta group and the shards in an engine, as a [`galoo_consensus::StateMachine`]. [`apply`]
 //! applies committed entries to them, and [`driver`] holds a node's other decisions around its Raft loop.
 //! [`clock`] decides which time a node uses, and [`snapshot_read`] when a read of several groups is consistent.
@@ -16,6 +17,7 @@ pub mod clock;
 pub mod driver;
 pub mod machine;
 pub mod meta;
+pub mod placement;
 pub mod replicas;
 pub mod router;
 pub mod snapshot_read;

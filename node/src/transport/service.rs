@@ -14,7 +14,7 @@ use galoo_proto::{
         ProbeRequest, ProbeResponse, ProposeRequest, ProposeResponse, PullSnapshotRequest, PullSnapshotResponse,
         ReadIndexRequest, ReadIndexResponse, ReadIndexesRequest, ReadIndexesResponse, ReadSegmentRequest,
         ReadSegmentResponse, ResumeWritesRequest, ResumeWritesResponse, ScanRowsRequest, ScanRowsResponse,
-        SplitReadyRequest, SplitReadyResponse,
+        SplitReadyRequest, SplitReadyResponse, WasRemovedRequest, WasRemovedResponse,
         not_done::Reason,
         peer_server::{Peer, PeerServer},
         propose_response, read_index_response,
@@ -117,6 +117,11 @@ impl Peer for PeerService {
         let (id, others) = node.admit_node(addr, zone, instance, version_max).await?;
         let cluster_id = node.identity().cluster_id.clone();
         Ok(Response::new(AdmitResponse { cluster_id, node_id: id.0, others, version: node.cluster_version().number() }))
+    }
+
+    async fn was_removed(&self, request: Request<WasRemovedRequest>) -> Result<Response<WasRemovedResponse>, Status> {
+        let removed = self.0.starting_node()?.peer_was_removed(request.get_ref())?;
+        Ok(Response::new(WasRemovedResponse { removed }))
     }
 
     type ProposeStream = Pin<Box<dyn Stream<Item = Result<ProposeResponse, Status>> + Send>>;
