@@ -6,12 +6,15 @@
 //! The node's identity is written to its data directory after the meta group's first records are durable. No member
 //! takes part in Raft until all members have written their identity. So once bootstrap is complete, a member without an
 //! identity has lost its data. It may have voted and acknowledged writes, so it must not return under its old node id.
-//! It joins as a new node (`join`), like any node added later.
+//! It joins as a new node (`join`), like any node added later. So does a member whose data directory was restored from
+//! an older copy (`lineage`, `restore`).
 
 mod bootstrap;
 pub mod data_dir;
 mod join;
+pub(crate) mod lineage;
 pub mod rejoin;
+mod restore;
 
 use std::{
     sync::{Arc, OnceLock},
@@ -32,8 +35,11 @@ use tokio::sync::watch;
 use tonic::Status;
 use tracing::{info, warn};
 
-pub use self::bootstrap::BootstrapError;
-use self::data_dir::{DataDir, DataDirError, Identity, RejoinMarker};
+pub use self::{bootstrap::BootstrapError, restore::DuplicateNode};
+use self::{
+    data_dir::{DataDir, DataDirError, Identity, RejoinMarker},
+    lineage::Fence,
+};
 use crate::{Node, config::Config};
 
 /// How long a peer's stream waits for this node to open its data.
@@ -54,6 +60,12 @@ pub struct NodeHandle {
     entered: watch::Sender<bool>,
     serving: watch::Sender<bool>,
     stopping: watch::Receiver<bool>,
+    /// Set when this process must stop acting as its node id.
+    fence: watch::Sender<Option<Fence>>,
+    /// Present if an earlier process found that the data directory was restored. The node then never starts.
+    restored: Option<RejoinMarker>,
+    /// The node addresses in the meta state when the node started.
+    addrs_at_start: OnceLock<Vec<String>>,
 }
 
 impl NodeHandle {
@@ -61,10 +73,11 @@ impl NodeHandle {
     pub fn open(mut config: Config, stopping: watch::Receiver<bool>) -> anyhow::Result<Self> {
         let dir = DataDir::open(&config.data_dir)?;
         if let Some(RejoinMarker { node, reason, addrs }) = dir.wipe_for_rejoin()? {
-            warn!(former = %NodeId(node), reason, "local data is corrupt; rejoining the cluster as a new node");
+            warn!(former = %NodeId(node), reason, "local data was set aside; rejoining the cluster as a new node");
             config.join = addrs;
         }
         let known = dir.identity()?;
+        let restored = restore::marker(&config.data_dir, known.as_ref())?;
         let engine: Arc<dyn Engine> = Arc::new(RocksEngine::open(&dir.join("data"), &config.engine_options())?);
         let node_handle = Self {
             config,
@@ -78,6 +91,9 @@ impl NodeHandle {
             entered: watch::channel(false).0,
             serving: watch::channel(false).0,
             stopping,
+            fence: watch::Sender::new(None),
+            restored,
+            addrs_at_start: OnceLock::new(),
         };
         if node_handle.identity().is_none() && node_handle.config.join.is_empty() {
             node_handle.write_first_records(&[node_handle.config.grpc.to_string()])?;
@@ -126,11 +142,17 @@ impl NodeHandle {
     /// Waits until the node belongs to a cluster, then starts it. Clients are rejected until [`NodeHandle::serve`] is
     /// called.
     ///
-    /// A node with peers needs their requests to start, so serve [`crate::transport::peer_service`] first.
+    /// A node with peers needs their requests to start, so serve [`crate::transport::peer_service`] first. Stop the
+    /// node when [`NodeHandle::fenced`] returns.
     pub async fn start_node(&self) -> anyhow::Result<Arc<Node>> {
         let identity = self.joined().await?;
+        if let Some(marker) = &self.restored {
+            return Err(rejoin::after_restore(&self.config, &identity, marker).await.into());
+        }
         let found = self.find_peers().await?;
-        Node::start(self, identity, found).await
+        let node = Node::start(self, identity, found).await?;
+        tokio::spawn(node.clone().drop_removed_peers());
+        Ok(node)
     }
 
     /// Registers the starting node, so that peer requests reach it. Panics if called twice.
@@ -150,7 +172,7 @@ impl NodeHandle {
         {
             self.begin().await.map_err(|error| Status::internal(error.to_string()))?;
         }
-        if self.begun().is_some() {
+        if self.begun().is_some() && self.restored.is_none() {
             let (mut entered, mut stopping) = (self.entered.subscribe(), self.stopping());
             tokio::select! {
                 _ = tokio::time::timeout(ENTER_WAIT, entered.wait_for(|entered| *entered)) => {}
@@ -177,7 +199,14 @@ impl NodeHandle {
 
     /// Returns the node for peer requests, which are accepted before client requests.
     pub fn starting_node(&self) -> Result<&Arc<Node>, Status> {
-        self.node.get().ok_or_else(|| Status::unavailable("the node has not started yet"))
+        self.node.get().ok_or_else(|| self.not_started())
+    }
+
+    fn not_started(&self) -> Status {
+        Status::unavailable(match &self.restored {
+            Some(marker) => format!("the node is waiting to rejoin under a new id, because {}", marker.reason),
+            None => "the node has not started yet".to_owned(),
+        })
     }
 
     /// Verifies that `caller` is a member of this cluster. Returns the node and the caller's id.
@@ -195,7 +224,7 @@ impl NodeHandle {
             return self.starting_node();
         }
         Err(Status::unavailable(match self.identity() {
-            Some(identity) if identity.has_begun() => "the node has not started yet",
+            Some(identity) if identity.has_begun() => return Err(self.not_started()),
             Some(_) => "cluster bootstrap is incomplete; run galoo cluster init to resume it",
             None => "the node belongs to no cluster yet; run galoo cluster init to create one",
         }))

@@ -9,7 +9,8 @@
 //! reported to Raft. When a connection breaks, a command has either definitely not been sent or has an unknown outcome.
 //!
 //! A node whose address changed is found automatically, because its calls carry the new address before the meta group
-//! has it.
+//! has it. The address is used only after the Raft handshake has shown that the caller is not a copy of that node
+//! (`lifecycle::lineage`).
 
 pub mod frames;
 mod incoming;
@@ -40,6 +41,10 @@ pub use self::{
     peer::{NotSent, Peer},
     service::peer_service,
 };
+use crate::{
+    lifecycle::lineage::{Fence, Lineage},
+    placement::location,
+};
 
 /// Maximum bytes of incoming messages that wait for the Raft thread. At the limit, connections are not read.
 pub const INCOMING_BYTES_MAX: usize = 64 << 20;
@@ -55,12 +60,13 @@ const CLUSTER: &str = "galoo-cluster";
 const FROM: &str = "galoo-from";
 const TO: &str = "galoo-to";
 const ADDR: &str = "galoo-addr";
+const RUN: &str = "galoo-run";
 
 /// The connections to all other nodes.
 pub struct Transport {
     stated: Arc<CallerIdentity>,
     peers: RwLock<HashMap<NodeId, Arc<Peer>>>,
-    tasks: Mutex<Vec<AbortHandle>>,
+    tasks: Mutex<HashMap<NodeId, AbortHandle>>,
     incoming: Arc<Semaphore>,
 }
 
@@ -69,12 +75,13 @@ pub(crate) struct CallerIdentity {
     cluster_id: String,
     node: NodeId,
     addr: String,
+    lineage: Arc<Lineage>,
 }
 
 impl CallerIdentity {
     fn caller(&self, to: NodeId) -> Caller {
-        let Self { cluster_id, node, addr } = self;
-        Caller { cluster_id: cluster_id.clone(), from: node.0, to: to.0, addr: addr.clone() }
+        let (cluster_id, addr, run_id) = (self.cluster_id.clone(), self.addr.clone(), self.lineage.run_id());
+        Caller { cluster_id, from: self.node.0, to: to.0, addr, run_id, ..Caller::default() }
     }
 
     fn request<T>(&self, to: NodeId, message: T) -> Request<T> {
@@ -87,6 +94,7 @@ impl CallerIdentity {
         }
         metadata.insert(FROM, AsciiMetadataValue::from(self.node.0));
         metadata.insert(TO, AsciiMetadataValue::from(to.0));
+        metadata.insert(RUN, AsciiMetadataValue::from(self.lineage.run_id()));
         request
     }
 }
@@ -103,7 +111,8 @@ pub fn caller(metadata: &MetadataMap) -> Result<Caller, Status> {
             "a peer request must have the metadata {CLUSTER}, {FROM} and {TO}"
         )));
     };
-    Ok(Caller { cluster_id: cluster.to_owned(), from, to, addr: text(ADDR).unwrap_or_default().to_owned() })
+    let (addr, run_id) = (text(ADDR).unwrap_or_default().to_owned(), number(RUN).unwrap_or(0));
+    Ok(Caller { cluster_id: cluster.to_owned(), from, to, addr, run_id, ..Caller::default() })
 }
 
 /// Returns whether another node forwarded the request. A request is forwarded at most once.
@@ -134,7 +143,12 @@ pub async fn connect(addr: &str) -> Result<Channel, String> {
 impl Transport {
     /// Creates the transport of a node that advertises `addr`.
     pub fn new(cluster_id: String, node: NodeId, addr: String) -> Self {
-        let stated = Arc::new(CallerIdentity { cluster_id, node, addr });
+        Self::with_lineage(cluster_id, node, addr, Arc::default())
+    }
+
+    /// Like [`Transport::new`], for a node that reports its runs and checks those of its peers.
+    pub(crate) fn with_lineage(cluster_id: String, node: NodeId, addr: String, lineage: Arc<Lineage>) -> Self {
+        let stated = Arc::new(CallerIdentity { cluster_id, node, addr, lineage });
         let incoming = Arc::new(Semaphore::new(INCOMING_BYTES_MAX));
         Self { stated, peers: RwLock::default(), tasks: Mutex::default(), incoming }
     }
@@ -142,6 +156,16 @@ impl Transport {
     /// Returns the address that this node advertises.
     pub fn addr(&self) -> &str {
         &self.stated.addr
+    }
+
+    /// Returns this node's runs and the recorded states of its peers.
+    pub(crate) fn lineage(&self) -> &Lineage {
+        &self.stated.lineage
+    }
+
+    /// Fences this node, because `evidence` shows that its log lacks entries that it has acknowledged.
+    pub(crate) fn report_lost_log(&self, evidence: String) {
+        self.lineage().set_fence(Fence::Restored(evidence));
     }
 
     /// Updates peer addresses from the meta state. New and moved peers are connected in the background.
@@ -156,8 +180,17 @@ impl Transport {
             } else {
                 let (peer, task) = Peer::start(node, addr, self.stated.clone());
                 peers.insert(node, peer);
-                self.tasks.lock().expect("peer task list lock poisoned").push(task);
+                self.tasks.lock().expect("peer task list lock poisoned").insert(node, task);
             }
+        }
+    }
+
+    /// Closes the connections to a node that has left the cluster, and forgets it.
+    pub(crate) fn remove(&self, node: NodeId) {
+        let mut peers = self.peers.write().expect("peer map lock poisoned");
+        peers.remove(&node);
+        if let Some(task) = self.tasks.lock().expect("peer task list lock poisoned").remove(&node) {
+            task.abort();
         }
     }
 
@@ -185,6 +218,9 @@ impl Transport {
 
     /// Queues Raft messages, batched by destination. Returns the group and destination of each dropped message.
     pub fn send(&self, messages: Vec<(GroupId, wire::Message)>) -> Vec<(GroupId, NodeId)> {
+        if self.lineage().is_fenced() {
+            return Vec::new();
+        }
         let mut by_node: BTreeMap<NodeId, Vec<RaftMessage>> = BTreeMap::new();
         for (group, message) in messages {
             let encoded = RaftMessage { group: group.0, message: wire::encode(&message).into() };
@@ -201,12 +237,12 @@ impl Transport {
         dropped
     }
 
-    /// Verifies a caller's identity, records its address and returns its node id.
+    /// Verifies a caller's identity and returns its node id. Records its address if its run has been accepted.
     ///
     /// # Errors
     /// Returns `FAILED_PRECONDITION` if the caller is not a member of this cluster or addresses another node.
     pub fn check(&self, caller: &Caller) -> Result<NodeId, Status> {
-        let Caller { cluster_id: cluster, from, to, addr } = caller;
+        let Caller { cluster_id: cluster, from, to, addr, run_id, .. } = caller;
         let (from, to) = (NodeId(*from), NodeId(*to));
         let CallerIdentity { cluster_id, node, .. } = &*self.stated;
         if cluster != cluster_id {
@@ -218,7 +254,7 @@ impl Transport {
         }
         let peer = self.peer(from);
         let peer = peer.ok_or_else(|| Status::failed_precondition(format!("this cluster has no node {from}")))?;
-        if !addr.is_empty() {
+        if !addr.is_empty() && !location::is_wildcard(addr) && self.lineage().is_accepted(from, *run_id) {
             peer.seen_at(addr);
         }
         Ok(from)
@@ -229,9 +265,10 @@ impl Transport {
         &self.incoming
     }
 
-    /// Closes all outgoing connections.
+    /// Closes all outgoing connections, and saves the recorded states of the peers.
     pub fn stop(&self) {
-        self.tasks.lock().expect("peer task list lock poisoned").drain(..).for_each(|task| task.abort());
+        self.tasks.lock().expect("peer task list lock poisoned").drain().for_each(|(_, task)| task.abort());
+        self.lineage().sync();
     }
 }
 
@@ -274,5 +311,27 @@ mod tests {
                 .contains("galoo-cluster")
         );
         here.stop();
+    }
+
+    #[tokio::test]
+    async fn an_unaccepted_run_or_a_wildcard_does_not_move_a_peer() {
+        let here = Transport::new("aa".to_owned(), NodeId(1), "127.0.0.1:1".to_owned());
+        here.set_nodes([(NodeId(2), "127.0.0.1:2".to_owned())]);
+        // The peer's task is stopped before it first runs, so the test opens no connection.
+        here.stop();
+        let caller = |addr: &str, run_id| Caller {
+            cluster_id: "aa".to_owned(),
+            from: 2,
+            to: 1,
+            addr: addr.to_owned(),
+            run_id,
+            ..Caller::default()
+        };
+        for caller in [caller("127.0.0.1:3", 7), caller("0.0.0.0:3", 0)] {
+            here.check(&caller).expect("a member");
+            assert_eq!(here.peer(NodeId(2)).expect("known").addr(), "127.0.0.1:2");
+        }
+        here.remove(NodeId(2));
+        assert!(here.peers().is_empty() && here.check(&caller("", 0)).is_err());
     }
 }

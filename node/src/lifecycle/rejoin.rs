@@ -1,4 +1,5 @@
-//! Wipe and rejoin: a node with a corrupt engine restarts with a new node id and receives new replicas.
+//! Wipe and rejoin: a node with a corrupt engine or a restored data directory restarts with a new node id and receives
+//! new replicas.
 //!
 //! A corrupt segment is repaired in place (`background::repair`). The engine holds the state of all shards, so the
 //! extent of its corruption is unknown. The node wipes itself only if each of its shards has a quorum without it and
@@ -17,13 +18,22 @@ use galoo_proto::{
 use tokio::{sync::watch, task::spawn_blocking};
 use tracing::{error, info, warn};
 
-use super::{data_dir, data_dir::RejoinMarker};
+use super::{
+    DuplicateNode, data_dir,
+    data_dir::{Identity, RejoinMarker},
+};
 use crate::{Node, config::Config, transport};
 
 /// Interval between checks of whether the node can be wiped, or whether its former id has been removed.
 const LOOK_EVERY: Duration = Duration::from_secs(5);
+/// Interval between checks of whether a restored node can rejoin.
+const RESTORED_LOOK_EVERY: Duration = Duration::from_secs(1);
 /// Timeout of a status request to another node.
 const ANSWER_TIMEOUT: Duration = Duration::from_secs(5);
+const UNREACHABLE: &str = "no other node is reachable";
+/// Advice to the operator of a restored node that the cluster cannot spare.
+const RESTORED_ADVICE: &str = "start the other nodes, or see \"Restored data directories\" in docs/operations.md if \
+    several nodes were restored or this node holds the only replica of a shard";
 
 /// Waits until the running node's engine is reported corrupt, then wipes and rejoins as soon as that is safe.
 pub async fn run(node: Arc<Node>, mut stopped: watch::Receiver<bool>) {
@@ -37,7 +47,7 @@ pub async fn run(node: Arc<Node>, mut stopped: watch::Receiver<bool>) {
         let me = node.identity().node();
         let others =
             node.meta().nodes().filter(|other| other.id != me.0).map(|other| other.grpc_addr.clone()).collect();
-        let why = begin(node.config(), me, others, &reason).await;
+        let why = begin(node.config(), node.identity(), others, &reason).await;
         if told.as_ref() != Some(&why) {
             error!(reason, why, "the engine is corrupt, and the node cannot wipe and rejoin yet");
             told = Some(why);
@@ -61,23 +71,63 @@ pub async fn after(failure: &anyhow::Error, config: &Config) {
     if failure.chain().any(is_corruption) {
         let own = config.grpc.to_string();
         let others = config.join.iter().chain(&identity.addrs).filter(|addr| **addr != own).cloned().collect();
-        let why = begin(config, identity.node(), others, &failure.to_string()).await;
+        let why = begin(config, &identity, others, &failure.to_string()).await;
         error!(why, "the engine is corrupt, and the node cannot wipe and rejoin");
     }
 }
 
-/// Writes the rejoin marker and re-executes the process. Returns only if it cannot, with the reason.
-async fn begin(config: &Config, me: NodeId, others: Vec<String>, reason: &str) -> String {
-    let Some(status) = status_of_any(&others).await else { return "no other node is reachable".to_owned() };
-    if let Err(why) = spared(&status, me) {
-        return why;
+/// Waits until the cluster can spare a restored node, then wipes and rejoins.
+///
+/// Returns only if another process is running with this node's id, because rejoining would remove that node.
+pub(super) async fn after_restore(config: &Config, identity: &Identity, marker: &RejoinMarker) -> DuplicateNode {
+    let (me, reason) = (identity.node(), marker.reason.as_str());
+    let others: Vec<String> = config.join.iter().chain(&marker.addrs).cloned().collect();
+    let (mut was_spared, mut logged) = (false, None);
+    loop {
+        let status = status_of_any(&others, identity).await;
+        // This process responds to no status request, so a reachable node with its id is another process.
+        let mut nodes = status.iter().flat_map(|status| &status.nodes);
+        if let Some(other) = nodes.find(|node| node.id == me.0 && node.reachable) {
+            return DuplicateNode { node: me, addr: other.grpc_addr.clone() };
+        }
+        let checked =
+            status.ok_or_else(|| UNREACHABLE.to_owned()).and_then(|status| spared(&status, me).map(|()| status));
+        // Two checks in a row must pass, because another restored node is reachable until its first Raft handshake.
+        let why = match (std::mem::replace(&mut was_spared, checked.is_ok()), checked) {
+            (true, Ok(status)) => Some(wipe(config, me, &status, reason)),
+            (false, Ok(_)) => None,
+            (_, Err(why)) => Some(why),
+        };
+        if why.is_some() && why != logged {
+            error!(reason, why = why.as_deref(), "the node cannot rejoin yet and keeps its data; {RESTORED_ADVICE}");
+            logged = why;
+        }
+        tokio::time::sleep(RESTORED_LOOK_EVERY).await;
     }
+}
+
+/// Wipes and rejoins if the cluster can spare this node. Returns only if it cannot, with the reason.
+async fn begin(config: &Config, identity: &Identity, others: Vec<String>, reason: &str) -> String {
+    let Some(status) = status_of_any(&others, identity).await else { return UNREACHABLE.to_owned() };
+    match spared(&status, identity.node()) {
+        Ok(()) => wipe(config, identity.node(), &status, reason),
+        Err(why) => why,
+    }
+}
+
+/// Writes the rejoin marker and restarts the process. Returns only if the write fails, with the error.
+fn wipe(config: &Config, me: NodeId, status: &StatusResponse, reason: &str) -> String {
     let addrs = status.nodes.iter().filter(|other| other.id != me.0).map(|other| other.grpc_addr.clone()).collect();
     let rejoin = RejoinMarker { node: me.0, reason: reason.to_owned(), addrs };
     if let Err(failure) = data_dir::mark_for_rejoin(&config.data_dir, &rejoin) {
         return failure.to_string();
     }
-    error!(reason, "the engine is corrupt; restarting to wipe and rejoin");
+    error!(reason, "restarting to wipe and rejoin");
+    restart()
+}
+
+/// Replaces this process with a new one that has the same arguments.
+pub(super) fn restart() -> ! {
     let failure = match std::env::current_exe() {
         Ok(program) => Command::new(program).args(std::env::args_os().skip(1)).exec(),
         Err(failure) => failure,
@@ -87,14 +137,18 @@ async fn begin(config: &Config, me: NodeId, others: Vec<String>, reason: &str) -
     std::process::abort()
 }
 
-async fn status_of_any(addrs: &[String]) -> Option<StatusResponse> {
+/// Returns the status from the first of `addrs` at which a member of this node's cluster is running.
+async fn status_of_any(addrs: &[String], identity: &Identity) -> Option<StatusResponse> {
     for addr in addrs {
         let asked = async {
             let client = AdminClient::new(transport::connect(addr).await.ok()?);
             let mut client = client.max_decoding_message_size(GRPC_MESSAGE_BYTES_MAX);
             Some(client.status(StatusRequest::default()).await.ok()?.into_inner())
         };
-        if let Ok(Some(status)) = tokio::time::timeout(ANSWER_TIMEOUT, asked).await {
+        if let Ok(Some(status)) = tokio::time::timeout(ANSWER_TIMEOUT, asked).await
+            && status.cluster_id == identity.cluster_id
+            && !status.nodes.is_empty()
+        {
             return Some(status);
         }
     }

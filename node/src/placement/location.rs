@@ -1,28 +1,80 @@
-//! Node addresses: reads them from the meta state, and updates this node's address after it has changed.
+//! Node addresses: reads them from the meta state, updates this node's address after it has changed, and drops the
+//! connections to removed nodes.
 
-use std::{net::SocketAddr, sync::Arc, time::Duration};
+use std::{
+    net::{IpAddr, SocketAddr},
+    sync::Arc,
+    time::Duration,
+};
 
-use galoo_cluster::meta::MetaState;
+use galoo_cluster::{META_GROUP, meta::MetaState};
+use galoo_consensus::GroupId;
 use galoo_proto::{
     NodeId,
     meta::{NodeRecord, UpdateNode, meta_command::Body, meta_outcome},
 };
+use tokio::net::UdpSocket;
 use tracing::{info, warn};
 
 use crate::Node;
 
 /// Delay between attempts to register this node's address.
 const ANNOUNCE_DELAY: Duration = Duration::from_secs(1);
+/// Interval between checks for peers that have left the cluster.
+const REMOVED_PEERS_INTERVAL: Duration = Duration::from_secs(5);
 
 /// Returns every node's address.
 pub(crate) fn addrs(meta: &MetaState) -> Vec<(NodeId, String)> {
     meta.nodes().map(|node| (NodeId(node.id), node.grpc_addr.clone())).collect()
 }
 
-/// Returns the address to advertise: the registered one, unless it no longer matches the listen address `served`.
+/// Returns whether `addr` is a wildcard such as `0.0.0.0:7400`, which other machines cannot connect to.
+pub(crate) fn is_wildcard(addr: &str) -> bool {
+    addr.parse::<SocketAddr>().is_ok_and(|addr| addr.ip().is_unspecified())
+}
+
+/// Returns `addr`, with `ip` as its host if it is a wildcard.
+pub(crate) fn replace_wildcard(addr: &str, ip: IpAddr) -> String {
+    match addr.parse::<SocketAddr>() {
+        Ok(addr) if addr.ip().is_unspecified() => SocketAddr::new(ip.to_canonical(), addr.port()).to_string(),
+        _ => addr.to_owned(),
+    }
+}
+
+/// Returns the listen address `served`. A wildcard is replaced by the local IP address of the route to `peer`, if there
+/// is such a route.
+pub(crate) async fn addr_towards(served: SocketAddr, peer: &str) -> String {
+    let addr = served.to_string();
+    if !served.ip().is_unspecified() || is_wildcard(peer) {
+        return addr;
+    }
+    let route = async {
+        let socket = UdpSocket::bind(SocketAddr::new(served.ip(), 0)).await?;
+        // Connecting a UDP socket selects a route and sends nothing.
+        socket.connect(peer).await?;
+        socket.local_addr()
+    };
+    match route.await {
+        Ok(local) => replace_wildcard(&addr, local.ip()),
+        Err(_) => addr,
+    }
+}
+
+/// Returns the address to advertise. It is a wildcard only if there is no route to any other node.
+pub(crate) async fn own_addr(meta: &MetaState, me: NodeId, served: SocketAddr) -> String {
+    let mut addr = registered_addr(meta, me, served).await;
+    for (node, peer) in addrs(meta) {
+        if node != me && is_wildcard(&addr) {
+            addr = addr_towards(served, &peer).await;
+        }
+    }
+    addr
+}
+
+/// Returns this node's registered address, unless it no longer matches the listen address `served`.
 ///
 /// The registered address may be a host name, and the listen address may be a wildcard.
-pub(crate) async fn own_addr(meta: &MetaState, me: NodeId, served: SocketAddr) -> String {
+async fn registered_addr(meta: &MetaState, me: NodeId, served: SocketAddr) -> String {
     let known = meta.nodes().find(|node| node.id == me.0).map(|node| node.grpc_addr.clone());
     let Some(known) = known else { return served.to_string() };
     let Some((host, port)) = known.rsplit_once(':') else { return served.to_string() };
@@ -37,6 +89,25 @@ pub(crate) async fn own_addr(meta: &MetaState, me: NodeId, served: SocketAddr) -
 }
 
 impl Node {
+    /// Drops the peers that have left both the meta state and the meta group, for as long as the node runs.
+    ///
+    /// A removed node leaves the meta state first, and the meta group may need its vote until it has left that too.
+    pub(crate) async fn drop_removed_peers(self: Arc<Self>) {
+        loop {
+            tokio::time::sleep(REMOVED_PEERS_INTERVAL).await;
+            // The peers are listed first, so that the meta state is at least as new as each of them.
+            let (peers, meta) = (self.transport.peers(), self.meta());
+            for node in peers.iter().map(|peer| peer.id()).filter(|node| meta.node(*node).is_none()).collect::<Vec<_>>()
+            {
+                let members = self.driver.members(GroupId(META_GROUP)).await;
+                if members.is_some_and(|(members, _)| !members.contains(node.0)) {
+                    self.transport.remove(node);
+                    info!(peer = %node, "dropped the connections to a removed node");
+                }
+            }
+        }
+    }
+
     /// Updates this node's address and zone in the meta group if they have changed.
     pub(crate) async fn announce(self: Arc<Self>) {
         let me = self.identity.node().0;
@@ -82,5 +153,15 @@ mod tests {
         assert_eq!(of("localhost:7", "127.0.0.1:7").await, "localhost:7", "the name leads here");
         assert_eq!(of("10.0.0.1:7", "0.0.0.0:7").await, "10.0.0.1:7", "every interface is served");
         assert_eq!(of("10.0.0.1:7", "0.0.0.0:8").await, "10.0.0.1:8");
+    }
+
+    #[tokio::test]
+    async fn a_joined_node_does_not_advertise_a_wildcard() {
+        let peer = UdpSocket::bind("127.0.0.1:0").await.expect("binds");
+        let grpc_addr = peer.local_addr().expect("bound").to_string();
+        let records: Vec<_> = MetaState::formed([NodeRecord { id: 1, grpc_addr, ..Default::default() }]);
+        let pairs = records.iter().filter_map(|(key, value)| Some((key.as_slice(), value.as_deref()?)));
+        let meta = MetaState::load(pairs).expect("loads");
+        assert_eq!(own_addr(&meta, NodeId(2), "0.0.0.0:8".parse().expect("an address")).await, "127.0.0.1:8");
     }
 }

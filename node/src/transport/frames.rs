@@ -13,6 +13,7 @@ use std::{io, time::Duration};
 use bytes::{BufMut, Bytes};
 use futures::StreamExt;
 use galoo_proto::{
+    NodeId,
     limits::GRPC_MESSAGE_BYTES_MAX,
     peer::{Caller, RaftBatch, Welcome},
 };
@@ -27,6 +28,7 @@ use tokio_util::codec::{FramedRead, LengthDelimitedCodec};
 use tonic::Status;
 
 use super::CONNECT_TIMEOUT;
+use crate::lifecycle::lineage::{Fence, Lineage};
 
 /// The first bytes of a connection. No HTTP request or TLS hello starts with the same first byte.
 const PREFACE: &[u8] = b"\x01galoo.raft.v1\n";
@@ -75,15 +77,20 @@ pub async fn begins(stream: &TcpStream) -> io::Result<bool> {
     Ok(bytes == first.len() && PREFACE.starts_with(&first))
 }
 
-/// Connects to a node and completes the handshake.
-pub(super) async fn connect(addr: &str, caller: &Caller) -> Result<TcpStream, Status> {
+/// Connects to a node and completes the handshake. Fences this node if the peer rejects it as restored or a duplicate.
+pub(super) async fn connect(addr: &str, caller: &Caller, lineage: &Lineage) -> Result<TcpStream, Status> {
     let mut stream = timeout(CONNECT_TIMEOUT, TcpStream::connect(addr)).await.map_err(late)??;
     keep_alive(&stream)?;
-    stream.write_all(&[PREFACE, &frame(caller)].concat()).await?;
+    stream.write_all(&[PREFACE, &frame(&lineage.handshake(caller))].concat()).await?;
     let mut frames = FramedRead::new(stream, codec());
     let welcome = timeout(HANDSHAKE_TIMEOUT, next(&mut frames)).await.map_err(late)??;
-    let Welcome { refused } =
+    let Welcome { refused, restored, running_at, .. } =
         welcome.ok_or_else(|| Status::unavailable("the peer closed the connection during the handshake"))?;
+    if !running_at.is_empty() {
+        lineage.set_fence(Fence::Duplicate(running_at));
+    } else if restored {
+        lineage.set_fence(Fence::seen_by(NodeId(caller.to)));
+    }
     // The peer sends nothing after `Welcome`, so discarding the read buffer loses no data.
     if refused.is_empty() { Ok(frames.into_inner()) } else { Err(Status::failed_precondition(refused)) }
 }
@@ -133,9 +140,9 @@ impl Incoming {
         timeout(HANDSHAKE_TIMEOUT, begin).await.map_err(late)?
     }
 
-    /// Completes the handshake. An empty `refused` accepts the peer; otherwise it is the reason for the rejection.
-    pub async fn answer(&mut self, refused: String) -> io::Result<()> {
-        self.0.get_mut().write_all(&frame(&Welcome { refused })).await
+    /// Completes the handshake. The default `welcome` accepts the peer.
+    pub async fn answer(&mut self, welcome: &Welcome) -> io::Result<()> {
+        self.0.get_mut().write_all(&frame(welcome)).await
     }
 
     /// Reads the next batch of messages. Returns `None` when the peer closes the connection.
@@ -159,16 +166,19 @@ mod tests {
     #[tokio::test]
     async fn a_node_is_let_in_or_told_why_not() {
         let (listener, addr) = listener().await;
-        let caller = Caller { cluster_id: "aa".to_owned(), from: 1, to: 2, addr: "127.0.0.1:1".to_owned() };
+        let caller =
+            Caller { cluster_id: "aa".to_owned(), from: 1, to: 2, addr: "127.0.0.1:1".to_owned(), ..Caller::default() };
+        let lineage = Lineage::default();
         for refused in ["", "another cluster"] {
             let accept = async {
                 let (stream, _) = listener.accept().await?;
                 assert!(begins(&stream).await?);
                 let (mut incoming, stated) = Incoming::accept(stream).await?;
                 assert_eq!(stated, caller);
-                incoming.answer(refused.to_owned()).await.map(|()| incoming)
+                let welcome = Welcome { refused: refused.to_owned(), ..Welcome::default() };
+                incoming.answer(&welcome).await.map(|()| incoming)
             };
-            let (incoming, connected) = tokio::join!(accept, connect(&addr, &caller));
+            let (incoming, connected) = tokio::join!(accept, connect(&addr, &caller, &lineage));
             let mut incoming = incoming.expect("accepts");
             if !refused.is_empty() {
                 assert_eq!(connected.expect_err("refused").message(), refused);
@@ -177,6 +187,7 @@ mod tests {
             let mut connected = connected.expect("let in");
             let batch = |bytes| RaftBatch {
                 messages: vec![galoo_proto::peer::RaftMessage { group: 7, message: vec![1; bytes].into() }],
+                log_writes: 3,
             };
             let sent = [frame(&batch(10)), frame(&batch(100_000))].concat();
             connected.write_all(&sent).await.expect("sends");

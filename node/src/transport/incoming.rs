@@ -6,7 +6,7 @@ use futures::{Stream, StreamExt};
 use galoo_consensus::{GroupId, wire};
 use galoo_proto::{
     NodeId,
-    peer::{RaftBatch, RaftMessage},
+    peer::{RaftBatch, RaftMessage, Welcome},
 };
 use tokio::{net::TcpStream, sync::mpsc};
 use tokio_stream::wrappers::ReceiverStream;
@@ -14,7 +14,7 @@ use tonic::{Status, transport::server::TcpIncoming};
 use tracing::{debug, warn};
 
 use super::{INCOMING_BYTES_MAX, frames};
-use crate::{Node, lifecycle::NodeHandle};
+use crate::{Node, lifecycle::NodeHandle, placement::location};
 
 /// Maximum accepted connections that are queued for the gRPC server.
 const CONNECTIONS_AHEAD_MAX: usize = 16;
@@ -56,13 +56,25 @@ async fn sort(node_handle: Arc<NodeHandle>, stream: TcpStream, others: mpsc::Sen
 
 /// Passes incoming messages to the Raft thread until either side closes the connection.
 async fn serve(node_handle: &NodeHandle, stream: TcpStream) -> Result<(), Status> {
-    let (mut incoming, caller) = frames::Incoming::accept(stream).await?;
-    let entered = node_handle.entered(&caller).await;
-    let (node, from) = match entered.and_then(|()| node_handle.checked(&caller)) {
+    let source = stream.peer_addr()?;
+    let (mut incoming, mut caller) = frames::Incoming::accept(stream).await?;
+    caller.addr = location::replace_wildcard(&caller.addr, source.ip());
+    let entered = node_handle.entered(&caller).await.and_then(|()| node_handle.starting_node());
+    if let Ok(node) = &entered
+        && let Some(rejection) = node.check_runs(&caller).await
+    {
+        warn!(reason = rejection.refused, "rejected a Raft connection");
+        return Ok(incoming.answer(&rejection).await?);
+    }
+    let (node, from) = match entered.and_then(|_| node_handle.checked(&caller)) {
         Ok(checked) => checked,
-        Err(status) => return Ok(incoming.answer(status.message().to_owned()).await?),
+        Err(status) => {
+            let rejection = Welcome { refused: status.message().to_owned(), ..Welcome::default() };
+            return Ok(incoming.answer(&rejection).await?);
+        }
     };
-    incoming.answer(String::new()).await?;
+    incoming.answer(&Welcome::default()).await?;
+    let lineage = node.transport().lineage();
     let mut stopping = node_handle.stopping();
     loop {
         let batch = tokio::select! {
@@ -70,7 +82,15 @@ async fn serve(node_handle: &NodeHandle, stream: TcpStream) -> Result<(), Status
             _ = stopping.wait_for(|stopping| *stopping) => None,
         };
         let Some(batch) = batch else { return Ok(()) };
-        step(node, from, batch).await?;
+        if lineage.is_fenced() {
+            return Ok(());
+        }
+        if !lineage.witness(from, caller.run_id, batch.log_writes) {
+            return Err(Status::failed_precondition(format!("another process has connected as {from}")));
+        }
+        if !batch.messages.is_empty() {
+            step(node, from, batch).await?;
+        }
     }
 }
 

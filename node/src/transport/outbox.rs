@@ -2,17 +2,23 @@
 //!
 //! The sending thread writes directly to the socket, so usually no task has to wake. Data that the socket does not
 //! accept is queued, and [`Outbox::write_to`] writes it later.
+//!
+//! Each frame carries the write count of this node's log, which lets the peer detect a later restore of this node.
 
 use std::{
     collections::VecDeque,
     io,
-    sync::{Arc, Mutex, MutexGuard},
+    sync::{
+        Arc, Mutex, MutexGuard,
+        atomic::{AtomicU64, Ordering},
+    },
+    time::Duration,
 };
 
 use bytes::{Buf, Bytes};
 use galoo_consensus::GroupId;
 use galoo_proto::peer::{RaftBatch, RaftMessage};
-use tokio::{net::TcpStream, sync::Notify};
+use tokio::{net::TcpStream, sync::Notify, time::timeout};
 
 use super::frames::frame;
 
@@ -20,6 +26,8 @@ use super::frames::frame;
 const WAITING_BYTES_MAX: usize = 64 << 20;
 /// Maximum bytes of Raft messages per frame. The last message may exceed it.
 const BATCH_BYTES_MAX: usize = 1 << 20;
+/// Interval at which a changed write count is sent without messages. Two followers may exchange no messages at all.
+const REPORT_INTERVAL: Duration = Duration::from_millis(100);
 
 /// The frames queued for one peer. The outbox is closed while the peer is neither connected nor being connected.
 #[derive(Default)]
@@ -35,13 +43,25 @@ struct OutboxState {
     bytes: usize,
     connection: Option<Arc<TcpStream>>,
     closed: bool,
+    /// The number of durable writes of this node's log.
+    log_writes: Arc<AtomicU64>,
+    /// The value of `log_writes` in the last queued frame.
+    reported: u64,
 }
 
 impl OutboxState {
     fn put(&mut self, messages: Vec<RaftMessage>) {
-        let frame = frame(&RaftBatch { messages });
+        self.reported = self.log_writes.load(Ordering::Acquire);
+        let frame = frame(&RaftBatch { messages, log_writes: self.reported });
         self.bytes += frame.len();
         self.frames.push_back(frame);
+    }
+
+    /// Queues a frame without messages if the write count has changed since the last frame.
+    fn report_log_writes(&mut self) {
+        if self.log_writes.load(Ordering::Acquire) != self.reported {
+            self.put(Vec::new());
+        }
     }
 
     /// Writes queued frames without blocking. Fails with `WouldBlock` if some remain.
@@ -105,13 +125,16 @@ impl Outbox {
     /// Writes queued frames to `connection` until it fails, and returns the error.
     ///
     /// The caller must close the outbox after this future ends or is dropped, because a frame may be partly sent.
-    pub(super) async fn write_to(&self, connection: &Arc<TcpStream>) -> io::Error {
+    pub(super) async fn write_to(&self, connection: &Arc<TcpStream>, log_writes: &Arc<AtomicU64>) -> io::Error {
+        self.lock().log_writes = log_writes.clone();
         self.lock().connection = Some(connection.clone());
         loop {
             let written = self.lock().write();
             let waited = match written {
                 Ok(()) => {
-                    self.filled.notified().await;
+                    if timeout(REPORT_INTERVAL, self.filled.notified()).await.is_err() {
+                        self.lock().report_log_writes();
+                    }
                     Ok(())
                 }
                 Err(error) if error.kind() == io::ErrorKind::WouldBlock => connection.writable().await,
@@ -157,7 +180,7 @@ mod tests {
         let connection = Arc::new(connection);
         let writer = tokio::spawn({
             let (outbox, connection) = (outbox.clone(), connection.clone());
-            async move { outbox.write_to(&connection).await }
+            async move { outbox.write_to(&connection, &Arc::default()).await }
         });
         let sizes: Vec<usize> = std::iter::once(1).chain((0..40).map(|place| (1 << 20) - place)).chain([2]).collect();
         while outbox.lock().connection.is_none() {
@@ -168,10 +191,13 @@ mod tests {
         }
         assert!(outbox.lock().bytes > 0, "the connection takes everything: the test shows nothing");
         let mut received =
-            vec![0; sizes.iter().map(|size| frame(&RaftBatch { messages: messages(&[*size]) }).len()).sum()];
+            vec![
+                0;
+                sizes.iter().map(|size| frame(&RaftBatch { messages: messages(&[*size]), log_writes: 0 }).len()).sum()
+            ];
         other.read_exact(&mut received).await.expect("all of it");
         let expected: Vec<u8> =
-            sizes.iter().flat_map(|size| frame(&RaftBatch { messages: messages(&[*size]) })).collect();
+            sizes.iter().flat_map(|size| frame(&RaftBatch { messages: messages(&[*size]), log_writes: 0 })).collect();
         assert!(received == expected, "the bytes are others");
         assert_eq!(outbox.lock().bytes, 0, "all room is back");
         drop(other);

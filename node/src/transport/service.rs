@@ -1,6 +1,6 @@
 //! The gRPC service that handles requests from other nodes.
 
-use std::{pin::Pin, sync::Arc};
+use std::{pin::Pin, sync::Arc, time::Duration};
 
 use futures::{Stream, StreamExt};
 use galoo_consensus::{GroupId, wire};
@@ -8,10 +8,10 @@ use galoo_proto::{
     ShardId,
     limits::GRPC_MESSAGE_BYTES_MAX,
     peer::{
-        AdmitRequest, AdmitResponse, CloseCutRequest, CloseCutResponse, FoldEventsRequest, FoldEventsResponse,
-        FreezeStateRequest, FreezeStateResponse, GetRowsRequest, GetRowsResponse, IdentifyRequest, IdentifyResponse,
-        JoinRequest, JoinResponse, MergeReadyRequest, MergeReadyResponse, NotDone, OpenCutRequest, OpenCutResponse,
-        ProposeRequest, ProposeResponse, PullSnapshotRequest, PullSnapshotResponse, ReadIndexRequest,
+        AdmitRequest, AdmitResponse, ChecksumReplicaRequest, CloseCutRequest, CloseCutResponse, FoldEventsRequest,
+        FoldEventsResponse, FreezeStateRequest, FreezeStateResponse, GetRowsRequest, GetRowsResponse, IdentifyRequest,
+        IdentifyResponse, JoinRequest, JoinResponse, MergeReadyRequest, MergeReadyResponse, NotDone, OpenCutRequest,
+        OpenCutResponse, ProposeRequest, ProposeResponse, PullSnapshotRequest, PullSnapshotResponse, ReadIndexRequest,
         ReadIndexResponse, ReadSegmentRequest, ReadSegmentResponse, ScanRowsRequest, ScanRowsResponse,
         SplitReadyRequest, SplitReadyResponse,
         not_done::Reason,
@@ -24,7 +24,9 @@ use tonic::{Request, Response, Status, Streaming, metadata::MetadataMap};
 
 use crate::{
     Node,
+    background::divergence::ChecksumStream,
     lifecycle::{BootstrapError, NodeHandle},
+    placement::location,
     replication::DriverError,
     resources::{
         capacity::CapacityError,
@@ -45,6 +47,8 @@ struct PeerService(Arc<NodeHandle>);
 
 /// Maximum in-flight commands per stream. Beyond it, HTTP/2 flow control applies backpressure.
 const FORWARDED_MAX: usize = 4_096;
+/// How long a stream of forwarded commands waits for the caller's Raft handshake, which may probe its former address.
+const HANDSHAKE_WAIT: Duration = Duration::from_secs(10);
 
 fn not_done(error: DriverError) -> NotDone {
     let because = |reason: Reason| NotDone { reason: reason.into(), ..Default::default() };
@@ -111,8 +115,14 @@ impl Peer for PeerService {
     }
 
     async fn admit(&self, request: Request<AdmitRequest>) -> Result<Response<AdmitResponse>, Status> {
+        let reached_at = request.local_addr();
         let (node, AdmitRequest { instance, addr, zone }) = (self.0.node()?, request.into_inner());
-        let (id, others) = node.admit_node(addr, zone, instance).await?;
+        let (id, mut others) = node.admit_node(addr, zone, instance).await?;
+        // A node that started alone on a wildcard address has registered that address.
+        let own = others.iter_mut().find(|other| other.id == node.identity().node().0);
+        if let (Some(own), Some(reached_at)) = (own, reached_at) {
+            own.grpc_addr = location::replace_wildcard(&own.grpc_addr, reached_at.ip());
+        }
         let cluster_id = node.identity().cluster_id.clone();
         Ok(Response::new(AdmitResponse { cluster_id, node_id: id.0, others }))
     }
@@ -125,7 +135,11 @@ impl Peer for PeerService {
     ) -> Result<Response<Self::ProposeStream>, Status> {
         let caller = transport::caller(request.metadata())?;
         self.0.entered(&caller).await?;
-        let (node, _) = self.0.checked(&caller)?;
+        let (node, from) = self.0.checked(&caller)?;
+        // A copy of a node must not propose anything, least of all its own address.
+        let accepted = node.transport().lineage().accepted(from, caller.run_id);
+        let accepted = tokio::time::timeout(HANDSHAKE_WAIT, accepted).await;
+        accepted.map_err(|_| Status::unavailable("the caller's Raft connection has not been accepted"))?;
         let (node, mut stopping) = (node.clone(), self.0.stopping());
         let stopped = async move {
             let _ = stopping.wait_for(|stopping| *stopping).await;
@@ -163,6 +177,16 @@ impl Peer for PeerService {
         let node = self.checked(request.metadata())?;
         let (snapshot, index) = node.serve_state(GroupId(request.get_ref().group)).await?;
         Ok(Response::new(FreezeStateResponse { snapshot: snapshot.into(), index }))
+    }
+
+    type ChecksumReplicaStream = ChecksumStream;
+
+    async fn checksum_replica(
+        &self,
+        request: Request<ChecksumReplicaRequest>,
+    ) -> Result<Response<Self::ChecksumReplicaStream>, Status> {
+        let node = self.checked(request.metadata())?;
+        node.checksum_replica(request.into_inner(), self.0.stopping()).await.map(Response::new)
     }
 
     async fn split_ready(&self, request: Request<SplitReadyRequest>) -> Result<Response<SplitReadyResponse>, Status> {

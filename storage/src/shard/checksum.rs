@@ -15,13 +15,16 @@ use xxhash_rust::xxh3::Xxh3;
 
 use super::unpack_producers;
 use crate::{
-    Result, cell,
+    Error, Result, cell,
     engine::{Direction, Family},
     key, properties,
     properties::Property,
-    scan::{Column, EventFilter},
+    scan::{Column, EventFilter, Step},
     view::View,
 };
+
+/// Bytes of rows that are hashed between two calls to the throttle.
+const THROTTLE_BYTES: usize = 256 << 10;
 
 /// A shard's checksum at one applied index.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -35,8 +38,19 @@ pub struct Checksum {
 }
 
 impl Checksum {
+    /// The version of the checksum's definition. Nodes compare only checksums of the same version, so increment it
+    /// whenever the same content gets another checksum.
+    pub const VERSION: u32 = 1;
+
     /// Computes the checksum. Reads the entire shard.
     pub fn of(view: &View) -> Result<Self> {
+        Self::throttled(view, &mut |_| Step::Continue)
+    }
+
+    /// Like [`Checksum::of`], but calls `throttle` regularly with the approximate stored bytes read meanwhile.
+    ///
+    /// `throttle` may block, or cancel the computation with [`Error::Cancelled`].
+    pub fn throttled(view: &View, throttle: &mut dyn FnMut(usize) -> Step) -> Result<Self> {
         let columns = Column::event(None);
         let filter = Arc::new(EventFilter::default());
         let (mut events, mut sum) = (0, 0u64);
@@ -61,6 +75,8 @@ impl Checksum {
                     sum = sum.wrapping_add(hash.digest());
                 }
                 events += batch.num_rows() as u64;
+                let bytes = source.bytes().saturating_mul(batch.num_rows() as u64) / source.rows().max(1);
+                charge(throttle, usize::try_from(bytes).unwrap_or(usize::MAX))?;
             }
             let (read, rows) = (events - before, source.rows());
             assert!(
@@ -68,13 +84,20 @@ impl Checksum {
                 "INV-S4: read {read} events from a source that has {rows}"
             );
         }
-        let sum = sum.wrapping_add(rows_hash(view)?).wrapping_add(view.state().last_seq);
+        let sum = sum.wrapping_add(rows_hash(view, throttle)?).wrapping_add(view.state().last_seq);
         Ok(Self { applied: view.state().applied, events, sum })
     }
 }
 
+fn charge(throttle: &mut dyn FnMut(usize) -> Step, bytes: usize) -> Result<()> {
+    match throttle(bytes) {
+        Step::Continue => Ok(()),
+        Step::Cancel => Err(Error::Cancelled),
+    }
+}
+
 /// Hashes player state and producers, row by row.
-fn rows_hash(view: &View) -> Result<u64> {
+fn rows_hash(view: &View, throttle: &mut dyn FnMut(usize) -> Step) -> Result<u64> {
     let (keyspace, gc, mut hash) = (view.keyspace(), Hlc(view.state().gc_hlc), Xxh3::new());
     let mut add = |key: &[u8], value: &[u8]| {
         // Skip the keyspace prefix, which is local to the node.
@@ -83,12 +106,17 @@ fn rows_hash(view: &View) -> Result<u64> {
         hash.update(value);
     };
     let range = key::keyspace_range(keyspace);
+    let mut uncharged = 0;
     for family in [Family::Cells, Family::History] {
         let mut rows = view.reader().rows(family, &range.start..&range.end, Direction::Forward)?;
         while let Some((key, value)) = rows.next()? {
             // Replicas drop unreadable versions at different times, so those must not be hashed.
             if cell::is_readable(family, value, gc) {
                 add(key, value);
+            }
+            uncharged += key.len() + value.len();
+            if uncharged >= THROTTLE_BYTES {
+                charge(throttle, std::mem::take(&mut uncharged))?;
             }
         }
     }
