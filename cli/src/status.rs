@@ -19,6 +19,7 @@ pub(super) async fn status(args: StatusArgs) -> Result<(), Failure> {
         return output::line(json!({
             "version": status.version, "cluster_id": status.cluster_id, "node_id": status.node_id,
             "grpc": status.grpc_addr, "pg": status.pg_addr, "http": status.http_addr,
+            "diverged": status.diverged,
             "damaged": status.damaged, "games": games, "nodes": nodes.collect::<Vec<_>>(), "shards": shards.collect::<Vec<_>>(),
         }));
     }
@@ -26,6 +27,7 @@ pub(super) async fn status(args: StatusArgs) -> Result<(), Failure> {
     output::line(format_args!("grpc {}  pg {}  http {}\n", status.grpc_addr, status.pg_addr, status.http_addr))?;
     output::table(&nodes::NODE_COLUMNS, status.nodes.into_iter().map(nodes::node_row))?;
     status.damaged.iter().try_for_each(|damage| output::line(format_args!("\ncorruption on this node: {damage}")))?;
+    status.diverged.iter().try_for_each(|found| output::line(format_args!("\nreplicas have diverged: {found}")))?;
     output::line("")?;
     output::table(&shards::SHARD_COLUMNS, status.shards.into_iter().map(shards::shard_row))
 }

@@ -135,6 +135,16 @@ pub enum Error {
         /// The error from raft-rs.
         source: raft::Error,
     },
+    /// This node has lost entries that it acknowledged. It must leave the cluster, because it may have lost votes too.
+    #[error("the log of {group} ends at index {last}, but its leader knows that this node had index {acknowledged}")]
+    LogLost {
+        /// The affected group.
+        group: GroupId,
+        /// The last index in the local log.
+        last: u64,
+        /// An index that this node has acknowledged.
+        acknowledged: u64,
+    },
     /// The group is not open on this node.
     #[error("{0} is not on this node")]
     UnknownGroup(GroupId),

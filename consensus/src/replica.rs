@@ -309,6 +309,7 @@ impl Replica {
             return Ok(());
         }
         self.clip_commit(&mut message);
+        self.check_commit(&message)?;
         let word = HibernationMessage::of(&message);
         self.update_lease(&mut message);
         if message.get_msg_type() == MessageType::MsgSnapshot && self.needs(&message) {

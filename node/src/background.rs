@@ -4,6 +4,7 @@
 
 pub(crate) mod compactor;
 pub(crate) mod cutover;
+pub(crate) mod divergence;
 pub(crate) mod manual_compaction;
 pub(crate) mod materializer;
 pub(crate) mod merger;
@@ -45,8 +46,9 @@ impl Workers {
         let materializer = materializer::run(node.clone(), stopped.clone());
         let merger = merger::run(node.clone(), stopped.clone());
         let scrubber = scrubber::run(node.clone(), stopped.clone());
+        let divergence = divergence::run(node.clone(), stopped.clone());
         let storage = low_priority.spawn(async {
-            tokio::join!(compactor, materializer, merger, scrubber);
+            tokio::join!(compactor, materializer, merger, scrubber, divergence);
         });
         let repair = repair::run(node.clone(), stopped.clone());
         let memory = memory::run(node.clone(), queries, stopped.clone());

@@ -108,6 +108,8 @@ pub struct Node {
     pub(crate) stored: Mutex<status::StorageStatsCache>,
     /// Child shards of planned splits that are prepared on this node.
     pub(crate) split_ready: Mutex<HashSet<ShardId>>,
+    /// The replicas that this node has found to differ from its own.
+    pub(crate) divergence: crate::background::divergence::Divergence,
     pub(crate) disk: Disk,
     pub(crate) memtables: Memtables,
     /// The first engine corruption that was detected, if any.
@@ -150,7 +152,9 @@ impl Node {
         let (machine, meta) = opening.await??;
         let me = identity.node();
         let addr = location::own_addr(&meta.borrow(), me, config.grpc).await;
-        let transport = Arc::new(Transport::new(identity.cluster_id.clone(), me, addr));
+        let nodes = location::addrs(&meta.borrow());
+        let lineage = node_handle.begin_run(&identity, &log, nodes).await?;
+        let transport = Arc::new(Transport::with_lineage(identity.cluster_id.clone(), me, addr, lineage));
         transport.set_nodes(location::addrs(&meta.borrow()));
         transport.found(found);
         let throttle = Arc::new(Throttle::new(config.background_bytes_per_second));
@@ -206,6 +210,7 @@ impl Node {
             verified: Mutex::default(),
             stored: Mutex::default(),
             split_ready: Mutex::default(),
+            divergence: Default::default(),
             disk,
             memtables,
             engine_corruption: watch::Sender::new(None),

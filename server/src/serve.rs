@@ -8,7 +8,7 @@ use std::{net::SocketAddr, path::PathBuf};
 
 use clap::Args;
 use galoo_cli::Failure;
-use galoo_node::lifecycle::{BootstrapError, data_dir::DataDirError, rejoin};
+use galoo_node::lifecycle::{BootstrapError, DuplicateNode, data_dir::DataDirError, rejoin};
 use tokio::signal::unix::{SignalKind, signal};
 use tracing::{info, warn};
 use tracing_subscriber::filter::LevelFilter;
@@ -61,7 +61,11 @@ pub(super) fn run(args: ServerArgs) -> Result<(), Failure> {
     let served = threads.block_on(serve(config, &args, &threads));
     drop(threads);
     served.map_err(|error| {
-        if error.is::<DataDirError>() || error.is::<BootstrapError>() || error.is::<ConfigError>() {
+        if error.is::<DataDirError>()
+            || error.is::<BootstrapError>()
+            || error.is::<ConfigError>()
+            || error.is::<DuplicateNode>()
+        {
             Failure::Refused(error.to_string())
         } else {
             Failure::Failed(error)

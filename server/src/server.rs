@@ -183,9 +183,13 @@ impl Server {
         Ok(Arc::new(EngineMemory(engine)))
     }
 
-    /// Waits until a listener fails, and returns its error.
+    /// Waits until a listener fails or the node is fenced, and returns the error.
     pub async fn failed(&mut self) -> anyhow::Error {
-        match self.listeners.join_next().await {
+        let ended = tokio::select! {
+            ended = self.listeners.join_next() => ended,
+            failure = self.node_handle.fenced() => return failure,
+        };
+        match ended {
             Some(Ok(Err(error))) => error,
             _ => anyhow!("a listener stopped unexpectedly"),
         }

@@ -10,7 +10,15 @@
 mod check;
 mod sync_marker;
 
-use std::{fs::File, ops::ControlFlow, path::Path, sync::Mutex};
+use std::{
+    fs::File,
+    ops::ControlFlow,
+    path::Path,
+    sync::{
+        Arc, Mutex, OnceLock,
+        atomic::{AtomicU64, Ordering},
+    },
+};
 
 use raft::eraftpb::{Entry, HardState};
 use raft_engine::{Command, Config, Engine, LogBatch, MessageExt, ReadableSize, RecoveryMode};
@@ -23,6 +31,8 @@ use crate::{Error, GroupId, Result};
 
 const RECORD: &[u8] = b"record";
 const HARD_STATE: &[u8] = b"hard_state";
+/// The key of the log's write count, a little-endian `u64`. Earlier releases ignore it.
+const WRITE_COUNT: &[u8] = b"write_count";
 
 /// Attempts per read. A purge moves an entry at most twice: out of an append file, then out of a rewrite file.
 const READ_TRIES_MAX: u32 = 4;
@@ -56,6 +66,9 @@ pub struct SharedLog {
     synced: Mutex<SyncMarker>,
     /// The corruption that the last scrub found, if any.
     damaged: Mutex<Option<CorruptLogFile>>,
+    /// The group that stores `write_count`, if writes are counted.
+    counted_in: OnceLock<GroupId>,
+    write_count: Arc<AtomicU64>,
 }
 
 impl SharedLog {
@@ -77,7 +90,8 @@ impl SharedLog {
         let synced = SyncMarker::read(dir)?;
         check::check(dir, synced.mark())?;
         let engine = Engine::open(config)?;
-        let log = Self { engine, batch: Mutex::default(), synced: Mutex::new(synced), damaged: Mutex::default() };
+        let (batch, damaged, counted_in, write_count) = Default::default();
+        let log = Self { engine, batch, synced: Mutex::new(synced), damaged, counted_in, write_count };
         // The engine syncs the directory after creating each file except the first.
         let synced = File::open(dir).and_then(|dir| dir.sync_all());
         synced.map_err(|error| Error::Log(format!("sync {}: {error}", dir.display())))?;
@@ -100,6 +114,23 @@ impl SharedLog {
             self.engine.write(&mut batch, true)?;
         }
         Ok(())
+    }
+
+    /// Makes each later write store the log's write count in `group`, once that group exists. Returns the stored count.
+    ///
+    /// The count never decreases in a crash, so a lower one reveals that the log was replaced by an older copy.
+    pub fn count_writes_in(&self, group: GroupId) -> Result<Option<u64>> {
+        let corrupt = |_| Error::Corrupt { group, reason: "the write count cannot be decoded".to_owned() };
+        let stored = self.engine.get(group.0, WRITE_COUNT).map(<[u8; 8]>::try_from).transpose().map_err(corrupt)?;
+        let stored = stored.map(u64::from_le_bytes);
+        self.write_count.store(stored.unwrap_or(0), Ordering::Release);
+        self.counted_in.get_or_init(|| group);
+        Ok(stored)
+    }
+
+    /// Returns the write count, which rises after each counted write is durable.
+    pub fn write_count(&self) -> &Arc<AtomicU64> {
+        &self.write_count
     }
 
     /// Deletes log files that hold no live data.
@@ -183,9 +214,16 @@ impl LogStore for SharedLog {
                 batch.add_command(group.0, Command::Compact { index: cut + 1 });
             }
         }
+        // The count comes last, so that it survives a `clear` of its group. A group without a record has no other keys.
+        let mut count = self.write_count.load(Ordering::Acquire);
+        if let Some(group) = self.counted_in.get().filter(|group| self.engine.get(group.0, RECORD).is_some()) {
+            count += 1;
+            batch.put(group.0, WRITE_COUNT.to_vec(), count.to_le_bytes().to_vec())?;
+        }
         if !batch.is_empty() {
             self.engine.write(&mut batch, true)?;
         }
+        self.write_count.store(count, Ordering::Release);
         Ok(())
     }
 

@@ -1,5 +1,6 @@
 mod hibernation;
 mod leases;
+mod lost_log;
 mod members;
 mod snapshots;
 

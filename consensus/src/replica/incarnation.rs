@@ -13,6 +13,7 @@ use raft::{
 };
 
 use super::Replica;
+use crate::{Error, Result};
 
 impl Replica {
     /// Returns this replica's incarnation number: the number of times the group was removed from this node.
@@ -50,5 +51,15 @@ impl Replica {
         if message.get_msg_type() == MessageType::MsgHeartbeat && self.incarnation() > 0 {
             message.commit = message.commit.min(self.node.raft.raft_log.last_index());
         }
+    }
+
+    /// Fails if a heartbeat commits entries beyond the local log, on which raft-rs would panic. A leader sends a
+    /// follower no commit index above the one that the follower has acknowledged.
+    pub(super) fn check_commit(&self, message: &Message) -> Result<()> {
+        let (term, last) = (self.node.raft.term, self.node.raft.raft_log.last_index());
+        if message.get_msg_type() == MessageType::MsgHeartbeat && message.term >= term && message.commit > last {
+            return Err(Error::LogLost { group: self.group, last, acknowledged: message.commit });
+        }
+        Ok(())
     }
 }

@@ -11,6 +11,8 @@
 //! anew.json     the rejoin marker, present from the decision to wipe and rejoin until the node has a new identity:
 //!                 {"node":1,"reason":"…","addrs":["…",…]}
 //! damaged-n1/   the corrupt data of former node id n1, until the cluster has replaced its replicas
+//! runs, peers   this node's starts and the latest known states of its peers (see `lineage`)
+//! restored.json present while a node that was restored from an older copy waits to rejoin (see `restore`)
 //! log/          the shared Raft log
 //! data/         RocksDB
 //! segments/     Parquet files
@@ -148,7 +150,7 @@ fn sync(dir: &Path) -> std::io::Result<()> {
 }
 
 /// Writes a file atomically and durably.
-fn write(dir: &Path, name: &str, bytes: &[u8]) -> Result<(), DataDirError> {
+pub(super) fn write(dir: &Path, name: &str, bytes: &[u8]) -> Result<(), DataDirError> {
     let path = dir.join(name);
     let write = || -> std::io::Result<()> {
         let draft = dir.join(format!("{name}.draft"));

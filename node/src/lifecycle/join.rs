@@ -64,7 +64,7 @@ impl NodeHandle {
         if self.identity().is_some() {
             return Ok(());
         }
-        let (instance, grpc) = (self.instance, self.config.grpc.to_string());
+        let (instance, grpc) = (self.instance, crate::placement::location::addr_towards(self.config.grpc, &addr).await);
         let request = AdmitRequest { instance, addr: grpc, zone: self.config.zone.clone() };
         let asked = async {
             let channel = transport::connect(&addr).await?;

@@ -150,6 +150,9 @@ impl RaftThread {
         for (group, message) in messages {
             if let Err(failure) = self.raft.step(group, message) {
                 warn!(%group, %failure, "rejected a Raft message from a peer");
+                if matches!(failure, galoo_consensus::Error::LogLost { .. }) {
+                    self.transport.report_lost_log(failure.to_string());
+                }
             }
         }
     }

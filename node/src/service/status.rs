@@ -56,6 +56,7 @@ impl Node {
             pg_addr: pg.to_string(),
             http_addr: http.to_string(),
             damaged: self.damaged().iter().map(ToString::to_string).chain(log).chain(engine).collect(),
+            diverged: self.diverged(),
             games: self.games().into_iter().map(Into::into).collect(),
             shards: shards.map_err(|_| NodeError::Stopping)??,
             bytes_free: self.disk.bytes_free(),
@@ -158,6 +159,7 @@ impl Node {
         let answers = futures::future::join_all(peers.iter().map(|peer| status_of(peer))).await;
         let mut told: BTreeMap<u64, StatusResponse> =
             peers.iter().zip(answers).filter_map(|(peer, answer)| Some((peer.id().0, answer?))).collect();
+        status.diverged.extend(told.values().flat_map(|told| told.diverged.iter().cloned()));
         let mut others: HashMap<u64, Vec<ShardStatus>> = HashMap::new();
         for shard in told.values_mut().flat_map(|told| std::mem::take(&mut told.shards)) {
             others.entry(shard.shard).or_default().push(shard);

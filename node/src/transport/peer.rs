@@ -371,12 +371,12 @@ impl Peer {
 
     /// Opens the Raft connection and sends messages until it closes.
     async fn raft_frames(&self, addr: &str) -> Status {
-        let connection = match frames::connect(addr, &self.stated.caller(self.id)).await {
+        let connection = match frames::connect(addr, &self.stated.caller(self.id), &self.stated.lineage).await {
             Ok(connection) => Arc::new(connection),
             Err(status) => return status,
         };
         tokio::select! {
-            error = self.outbox.write_to(&connection) => error.into(),
+            error = self.outbox.write_to(&connection, self.stated.lineage.log_writes()) => error.into(),
             ended = frames::ended(&connection) => ended,
         }
     }

@@ -5,10 +5,12 @@
 //! - [`routing`]: requests reach nodes that changed address and shards that are stored on other nodes.
 //! - [`members`]: nodes join and leave, and replicas move.
 //! - [`splits`] and [`merges`]: shards split and merge under load.
+//! - [`copies`]: restored and duplicated data directories and diverged replicas are detected.
 //! - [`corruption`]: a node with a corrupt engine is replaced.
 //! - [`queries`]: a distributed query returns a complete result or an error.
 
 mod bootstrap;
+mod copies;
 mod corruption;
 mod durability;
 mod members;
