@@ -20,6 +20,7 @@ pub(super) async fn status(args: StatusArgs) -> Result<(), Failure> {
             "version": status.version, "cluster_id": status.cluster_id, "node_id": status.node_id,
             "grpc": status.grpc_addr, "pg": status.pg_addr, "http": status.http_addr,
             "failed_replicas": status.failed_replicas,
+            "diverged": status.diverged,
             "damaged": status.damaged, "games": games, "nodes": nodes.collect::<Vec<_>>(), "shards": shards.collect::<Vec<_>>(),
         }));
     }
@@ -30,6 +31,7 @@ pub(super) async fn status(args: StatusArgs) -> Result<(), Failure> {
     for failure in &status.failed_replicas {
         output::line(format_args!("\nfailed replica on this node: {failure}"))?;
     }
+    status.diverged.iter().try_for_each(|found| output::line(format_args!("\nreplicas have diverged: {found}")))?;
     output::line("")?;
     output::table(&shards::SHARD_COLUMNS, status.shards.into_iter().map(shards::shard_row))
 }

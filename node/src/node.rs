@@ -117,6 +117,8 @@ pub struct Node {
     pub(crate) split_ready: Mutex<HashSet<ShardId>>,
     /// Whether this node has learned that it was removed from the cluster.
     pub(crate) removed: AtomicBool,
+    /// The replicas that this node has found to differ from its own.
+    pub(crate) divergence: crate::background::divergence::Divergence,
     pub(crate) disk: Disk,
     pub(crate) memtables: Memtables,
     /// The first engine corruption that was detected, if any.
@@ -161,7 +163,9 @@ impl Node {
         let (machine, meta) = opening.await??;
         let me = identity.node();
         let addr = location::own_addr(&meta.borrow(), me, config.grpc).await;
-        let transport = Arc::new(Transport::new(identity.cluster_id.clone(), me, addr));
+        let nodes = location::addrs(&meta.borrow());
+        let lineage = node_handle.begin_run(&identity, &log, nodes).await?;
+        let transport = Arc::new(Transport::with_lineage(identity.cluster_id.clone(), me, addr, lineage));
         transport.set_nodes(location::addrs(&meta.borrow()));
         transport.found(found);
         let throttle = Arc::new(Throttle::new(config.background_bytes_per_second));
@@ -225,6 +229,7 @@ impl Node {
             stored: Mutex::default(),
             split_ready: Mutex::default(),
             removed: AtomicBool::new(false),
+            divergence: Default::default(),
             disk,
             memtables,
             engine_corruption: watch::Sender::new(None),

@@ -1,6 +1,7 @@
 mod eligibility;
 mod hibernation;
 mod leases;
+mod lost_log;
 mod members;
 mod snapshots;
 

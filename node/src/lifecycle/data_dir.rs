@@ -13,6 +13,8 @@
 //! anew.json     the rejoin marker, present from the decision to wipe and rejoin until the node has a new identity:
 //!                 {"node":1,"reason":"…","addrs":["…",…]}
 //! damaged-n1/   the corrupt data of former node id n1, until the cluster has replaced its replicas
+//! runs, peers   this node's starts and the latest known states of its peers (see `lineage`)
+//! restored.json present while a node that was restored from an older copy waits to rejoin (see `restore`)
 //! log/          the shared Raft log
 //! data/         RocksDB
 //! segments/     Parquet files

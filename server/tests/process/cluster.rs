@@ -6,6 +6,7 @@
 //! - [`members`]: nodes join and leave, and replicas move.
 //! - [`removal`]: a removed node finds out, and blocks no other node.
 //! - [`splits`] and [`merges`]: shards split and merge under load.
+//! - [`copies`]: restored and duplicated data directories and diverged replicas are detected.
 //! - [`corruption`]: a node with a corrupt engine is replaced.
 //! - [`clocks`]: a wrong clock deletes nothing.
 //! - [`snapshot_reads`]: reads of several shards see one instant.
@@ -14,6 +15,7 @@
 
 mod bootstrap;
 mod clocks;
+mod copies;
 mod corruption;
 mod durability;
 mod members;
