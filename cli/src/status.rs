@@ -1,5 +1,7 @@
 //! `galoo status` and `galoo checksum`.
 
+mod check;
+
 use clap::Args;
 use serde_json::json;
 
@@ -7,11 +9,18 @@ use super::{Connection, Failure, nodes, output, shards};
 
 #[derive(Args)]
 pub struct StatusArgs {
+    /// Print a one-line summary and exit like a Nagios plugin, instead of with the usual codes: 0 OK, 1 WARNING,
+    /// 2 CRITICAL, 3 UNKNOWN
+    #[arg(long)]
+    check: bool,
     #[command(flatten)]
     connection: Connection,
 }
 
 pub(super) async fn status(args: StatusArgs) -> Result<(), Failure> {
+    if args.check {
+        return check::run(&args.connection).await;
+    }
     let status = args.connection.connect().await?.status().await?;
     if args.connection.json {
         let (nodes, shards) = (status.nodes.iter().map(nodes::node_json), status.shards.iter().map(shards::shard_json));

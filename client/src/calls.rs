@@ -9,12 +9,16 @@ use std::{
     pin::Pin,
     sync::{Arc, Mutex, MutexGuard},
     task::{Context, Poll},
+    time::Duration,
 };
 
 use futures::Stream;
 use galoo_proto::data::{AnswerBatch, Call, CallBatch, call, call_answer, data_client::DataClient};
 use prost::Message;
-use tokio::sync::{mpsc, oneshot};
+use tokio::{
+    sync::{mpsc, oneshot},
+    time::{Instant, Sleep},
+};
 use tonic::{Code, transport::Channel};
 
 use crate::{Error, Result};
@@ -23,10 +27,13 @@ use crate::{Error, Result};
 const WAITING_MAX: usize = 1_024;
 /// A batch takes no more calls once it reaches this size, so its last call may exceed it.
 const BATCH_BYTES_MAX: usize = 1 << 20;
+/// A stream closes after one to two such periods without a call. A node counts a connection with an open stream as
+/// busy, and cannot close it in favour of a new client.
+const IDLE_PERIOD: Duration = Duration::from_secs(10);
 
 type Reply = oneshot::Sender<Result<call_answer::Result>>;
 
-/// A handle to a call stream. The stream closes when it fails or the last handle is dropped.
+/// A handle to a call stream. The stream closes when it fails, is idle or the last handle is dropped.
 #[derive(Clone)]
 pub(crate) struct Calls {
     waiting: mpsc::Sender<Waiting>,
@@ -37,7 +44,7 @@ impl Calls {
     pub(crate) fn open(data: DataClient<Channel>) -> Self {
         let (waiting, received) = mpsc::channel(WAITING_MAX);
         let sent = Sent::default();
-        let outgoing = Outgoing { received, sent: sent.clone() };
+        let outgoing = Outgoing::new(received, sent.clone());
         tokio::spawn(run(data, outgoing, sent));
         Self { waiting }
     }
@@ -129,14 +136,32 @@ impl Sent {
 struct Outgoing {
     received: mpsc::Receiver<Waiting>,
     sent: Sent,
+    /// Ends the current [`IDLE_PERIOD`].
+    period: Pin<Box<Sleep>>,
+    /// Whether a call was sent in the current period.
+    was_used: bool,
+}
+
+impl Outgoing {
+    fn new(received: mpsc::Receiver<Waiting>, sent: Sent) -> Self {
+        Self { received, sent, period: Box::pin(tokio::time::sleep(IDLE_PERIOD)), was_used: true }
+    }
 }
 
 impl Stream for Outgoing {
     type Item = CallBatch;
 
     fn poll_next(self: Pin<&mut Self>, context: &mut Context<'_>) -> Poll<Option<CallBatch>> {
-        let Self { received, sent } = self.get_mut();
+        let Self { received, sent, period, was_used } = self.get_mut();
+        while period.as_mut().poll(context).is_ready() {
+            if !std::mem::take(was_used) {
+                // Queued calls are still sent, and the node responds to all calls before it ends the stream.
+                received.close();
+            }
+            period.as_mut().reset(Instant::now() + IDLE_PERIOD);
+        }
         let Some(first) = std::task::ready!(received.poll_recv(context)) else { return Poll::Ready(None) };
+        *was_used = true;
         let mut calls = Vec::new();
         let mut bytes = 0;
         let mut next = Some(first);
@@ -185,6 +210,16 @@ mod tests {
         let channel = Endpoint::from_shared(format!("http://{addr}")).expect("an address").connect_lazy();
         let request = GetRequest { player_id: PLAYER.to_owned(), ..Default::default() };
         Calls::open(DataClient::new(channel)).call(call::Request::Get(request)).await.expect_err("no node responds")
+    }
+
+    #[tokio::test]
+    async fn an_idle_stream_closes() {
+        use futures::StreamExt;
+        let (waiting, received) = mpsc::channel(1);
+        let mut outgoing = Outgoing::new(received, Sent::default());
+        outgoing.was_used = false;
+        outgoing.period.as_mut().reset(Instant::now());
+        assert!(outgoing.next().await.is_none() && Calls { waiting }.is_broken());
     }
 
     #[tokio::test]

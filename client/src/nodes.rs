@@ -1,4 +1,7 @@
-//! The client's connections, one per node, and its cache of shard leaders.
+//! The client's connections to each node, and its cache of shard leaders.
+//!
+//! The call stream and admin requests share one connection, on which every response is read at once. All other data
+//! requests use a [`ChannelPool`], because the caller may stop reading a stream.
 //!
 //! The cache only saves a network hop, because any node forwards a request to the leader. A stale entry therefore never
 //! causes a wrong result, and the client simply tries another node after a failure.
@@ -15,6 +18,7 @@ use galoo_proto::{
     data::data_client::DataClient,
     limits::GRPC_MESSAGE_BYTES_MAX,
     shard_map::ShardRanges,
+    streams::ChannelPool,
 };
 use tokio::time::Instant;
 use tonic::transport::{Channel, Endpoint};
@@ -40,11 +44,14 @@ pub(crate) struct Nodes {
 #[derive(Default)]
 struct State {
     channels: HashMap<String, Channel>,
+    pools: HashMap<String, ChannelPool>,
     calls: HashMap<String, Calls>,
     map: Map,
     asked_at: Option<Instant>,
     /// Round-robin position of the current node. It advances when that node fails.
     turn: usize,
+    /// Index of the seed address that receives admin requests. It advances when that node fails.
+    seed: usize,
 }
 
 /// The cached topology.
@@ -103,7 +110,8 @@ impl Nodes {
         for (turn, addr) in given.iter().enumerate() {
             match endpoint(addr)?.connect().await {
                 Ok(channel) => {
-                    let state = State { channels: HashMap::from([(addr.clone(), channel)]), turn, ..State::default() };
+                    let channels = HashMap::from([(addr.clone(), channel)]);
+                    let state = State { channels, turn, seed: turn, ..State::default() };
                     return Ok(Self { given, state: Mutex::new(state) });
                 }
                 Err(error) => {
@@ -127,7 +135,7 @@ impl Nodes {
 
     /// Returns the current seed address.
     pub(crate) fn chosen(&self) -> String {
-        self.given[self.lock().turn % self.given.len()].clone()
+        self.given[self.lock().seed].clone()
     }
 
     /// Returns the current address among all known nodes, both seeds and discovered ones.
@@ -165,11 +173,14 @@ impl Nodes {
         }
     }
 
-    /// Records a failure: moves on to the next node if `addr` is the current one, and marks the topology as stale.
+    /// Records a failure: moves on from `addr` if it is the current node or seed, and marks the topology as stale.
     pub(crate) fn failed(&self, addr: &str) {
         let its_turn = self.any() == addr;
         let mut state = self.lock();
         state.turn += usize::from(its_turn);
+        if self.given[state.seed] == addr {
+            state.seed = (state.seed + 1) % self.given.len();
+        }
         state.asked_at = None;
     }
 
@@ -184,22 +195,55 @@ impl Nodes {
         Ok(channel)
     }
 
-    /// Returns the call stream to a node, opening a new one on first use and after a failure.
+    /// Returns the call stream to a node, opening a new one if there is none or it has closed.
     pub(crate) fn calls(&self, addr: &str) -> Result<Calls> {
         if let Some(calls) = self.lock().calls.get(addr).filter(|calls| !calls.is_broken()) {
             return Ok(calls.clone());
         }
-        let data = self.data(addr)?;
+        let data = DataClient::new(self.channel(addr)?)
+            .max_decoding_message_size(GRPC_MESSAGE_BYTES_MAX)
+            .max_encoding_message_size(GRPC_MESSAGE_BYTES_MAX);
         Ok(self.lock().calls.entry(addr.to_owned()).insert_entry(Calls::open(data)).get().clone())
     }
 
-    pub(crate) fn data(&self, addr: &str) -> Result<DataClient<Channel>> {
-        Ok(DataClient::new(self.channel(addr)?)
+    fn pool(&self, addr: &str) -> Result<ChannelPool> {
+        let mut state = self.lock();
+        if let Some(pool) = state.pools.get(addr) {
+            return Ok(pool.clone());
+        }
+        let pool = ChannelPool::new(endpoint(addr)?, Endpoint::connect_lazy);
+        state.pools.insert(addr.to_owned(), pool.clone());
+        Ok(pool)
+    }
+
+    /// Returns a client of the data service. A stalled stream of this client delays no other call.
+    pub(crate) fn data(&self, addr: &str) -> Result<DataClient<ChannelPool>> {
+        Ok(DataClient::new(self.pool(addr)?)
             .max_decoding_message_size(GRPC_MESSAGE_BYTES_MAX)
             .max_encoding_message_size(GRPC_MESSAGE_BYTES_MAX))
     }
 
     pub(crate) fn admin(&self, addr: &str) -> Result<AdminClient<Channel>> {
         Ok(AdminClient::new(self.channel(addr)?).max_decoding_message_size(GRPC_MESSAGE_BYTES_MAX))
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn admin_requests_leave_a_failed_seed_while_data_requests_use_a_discovered_node() {
+        let map = Map { addrs: HashMap::from([(3, "c".to_owned())]), ..Map::default() };
+        let state = Mutex::new(State { map, ..State::default() });
+        let nodes = Nodes { given: vec!["a".to_owned(), "b".to_owned()], state };
+        nodes.failed("a");
+        nodes.failed("b");
+        assert_eq!((nodes.any().as_str(), nodes.chosen().as_str()), ("c", "a"));
+        // Concurrent requests may report the same failure.
+        for _ in 0..2 {
+            nodes.failed("a");
+            assert_eq!((nodes.any().as_str(), nodes.chosen().as_str()), ("c", "b"));
+        }
     }
 }

@@ -5,7 +5,10 @@ use std::{net::SocketAddr, sync::Arc, time::Duration};
 use anyhow::{Context, anyhow};
 use futures::{FutureExt, future::select};
 use galoo_flight::{QueryGate, QueryThreads};
-use galoo_node::{Node, NodeHandle, QueryMemory, Workers};
+use galoo_node::{
+    ConnectionLimits, Node, NodeHandle, QueryMemory, Workers,
+    transport::listener::{Listener, Protocol, keep_alive},
+};
 use galoo_query::{
     Spill,
     distributed::{self, Cluster},
@@ -31,6 +34,8 @@ const STOP_WAIT: Duration = Duration::from_secs(10);
 const THREADS_WAIT: Duration = Duration::from_secs(1);
 /// The priority of background threads on a scale of 0 to 99, which is a niceness of 14 on Linux.
 const BACKGROUND_PRIORITY: u8 = 12;
+/// Maximum blocking threads of the request pool: Tokio's default of 512, plus one for each scan that may be stalled.
+const REQUEST_BLOCKING_THREADS_MAX: usize = 512 + galoo_grpc::SCANS_MAX;
 
 /// The thread pools of a server. They are separate so that a query or a compaction never blocks a write's thread.
 pub struct Threads {
@@ -68,8 +73,11 @@ impl Threads {
             let built = Builder::new_multi_thread().thread_name(name).on_thread_start(on_start).enable_all().build();
             built.with_context(|| format!("cannot start the {name} threads"))
         };
+        let mut requests = Builder::new_multi_thread();
+        requests.thread_name("galoo").max_blocking_threads(REQUEST_BLOCKING_THREADS_MAX).enable_all();
+        let requests = requests.build().context("cannot start the request threads")?;
         Ok(Self {
-            requests: runtime("galoo", || ())?,
+            requests,
             queries: Pool::new(runtime("sql", || ())?),
             background: Pool::new(runtime("background", lower_priority)?),
         })
@@ -108,10 +116,14 @@ impl Server {
     ///
     /// Port 0 picks a free port; the configuration of [`Server::node_handle`] has the bound addresses.
     pub async fn open(mut config: Config, threads: &Threads) -> anyhow::Result<Self> {
+        let limits = ConnectionLimits::after_raising_open_files().context("cannot read the limit on open files")?;
+        let front = &mut config.queries.front;
+        front.handshakes_max = limits.postgres_handshakes;
+        front.connections_max = front.connections_max.min(limits.postgres_sessions);
         // Ports come first: a node that cannot be reached must not open its data.
-        let grpc = bind("gRPC", &mut config.node.grpc).await?;
+        let grpc = Listener::new(bind("gRPC", &mut config.node.grpc).await?, Protocol::Grpc, limits.grpc);
         let postgres = bind("the Postgres protocol", &mut config.node.pg).await?;
-        let http = bind("HTTP", &mut config.node.http).await?;
+        let http = Listener::new(bind("HTTP", &mut config.node.http).await?, Protocol::Http, limits.http);
         let metrics = telemetry::start_metrics()?;
         let stop = watch::Sender::new(false);
         let node_handle = Arc::new(NodeHandle::open(config.node.clone(), stop.subscribe())?);
@@ -208,9 +220,10 @@ impl Server {
     }
 }
 
-/// Binds `addr` and replaces it with the bound address.
+/// Binds `addr` with TCP keepalive, and replaces it with the bound address.
 async fn bind(protocol: &str, addr: &mut SocketAddr) -> anyhow::Result<TcpListener> {
     let listener = TcpListener::bind(*addr).await.with_context(|| format!("cannot serve {protocol} on {addr}"))?;
+    keep_alive(&listener).with_context(|| format!("cannot enable TCP keepalive on {addr}"))?;
     *addr = listener.local_addr()?;
     Ok(listener)
 }

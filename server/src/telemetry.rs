@@ -4,13 +4,17 @@ use std::{
     env::{self, VarError},
     io::IsTerminal,
     sync::LazyLock,
+    thread,
+    time::Duration,
 };
 
-use metrics_exporter_prometheus::{BuildError, PrometheusBuilder, PrometheusHandle};
+use metrics_exporter_prometheus::{PrometheusBuilder, PrometheusHandle};
 use tracing_subscriber::{EnvFilter, filter::LevelFilter};
 
 /// The environment variable that contains the log filter.
 const LEVELS: &str = "GALOO_LOG";
+/// Interval at which histogram samples are folded into their buckets. Otherwise they accumulate until the next scrape.
+const UPKEEP_INTERVAL: Duration = Duration::from_secs(1);
 
 /// An invalid log filter in `GALOO_LOG`.
 #[derive(Debug, thiserror::Error)]
@@ -46,18 +50,41 @@ pub fn start_logs(default: LevelFilter, json: bool) {
     let _ = if json { lines.json().try_init() } else { lines.try_init() };
 }
 
-/// Installs the metrics recorder. Servers that run in one process share it.
+/// Installs the metrics recorder and starts its upkeep. Servers that run in one process share it.
 pub fn start_metrics() -> anyhow::Result<PrometheusHandle> {
-    static RECORDER: LazyLock<Result<PrometheusHandle, BuildError>> = LazyLock::new(|| {
-        let buckets = [0.0001, 0.0003, 0.001, 0.003, 0.01, 0.03, 0.1, 0.3, 1.0, 3.0];
-        PrometheusBuilder::new().set_buckets(&buckets)?.install_recorder()
-    });
+    static RECORDER: LazyLock<anyhow::Result<PrometheusHandle>> = LazyLock::new(install_recorder);
     RECORDER.as_ref().cloned().map_err(|error| anyhow::anyhow!("cannot start metrics: {error}"))
+}
+
+fn install_recorder() -> anyhow::Result<PrometheusHandle> {
+    let buckets = [0.0001, 0.0003, 0.001, 0.003, 0.01, 0.03, 0.1, 0.3, 1.0, 3.0];
+    let handle = PrometheusBuilder::new().set_buckets(&buckets)?.install_recorder()?;
+    let recorder = handle.clone();
+    // A thread rather than a task, because the recorder is global and outlives the runtime of any one server.
+    thread::Builder::new().name("metrics".to_owned()).spawn(move || {
+        loop {
+            thread::sleep(UPKEEP_INTERVAL);
+            recorder.run_upkeep();
+        }
+    })?;
+    Ok(handle)
 }
 
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn histogram_samples_are_folded_without_a_scrape() {
+        let handle = start_metrics().expect("installs the recorder");
+        metrics::histogram!("upkeep_test_seconds").record(1234.5);
+        // Rendering would fold the samples itself. The debug output shows a sum only for folded ones.
+        let since = std::time::Instant::now();
+        while !format!("{handle:?}").contains("sum: 1234.5") {
+            assert!(since.elapsed() < 20 * UPKEEP_INTERVAL, "the sample is still buffered");
+            thread::sleep(UPKEEP_INTERVAL / 10);
+        }
+    }
 
     #[test]
     fn levels_that_do_not_read_are_refused() {

@@ -1,4 +1,7 @@
 //! The connections to one peer, and the task that maintains them.
+//!
+//! Forwarded commands and the peer service's calls use one gRPC connection, on which every response is read at once.
+//! Relayed client requests and query stages are read at their client's pace, so they use a [`ChannelPool`].
 
 use std::{
     collections::HashMap,
@@ -18,6 +21,7 @@ use galoo_proto::{
         ReadIndexRequest, ReadSegmentRequest, ScanRowsRequest, ScanRowsResponse, SplitReadyRequest, not_done::Reason,
         peer_client::PeerClient, propose_response, read_index_response,
     },
+    streams::ChannelPool,
 };
 use tokio::{
     sync::{Notify, mpsc, oneshot, watch},
@@ -28,7 +32,7 @@ use tonic::{Request, Response, Status, body::Body, codegen::http, transport::Cha
 use tower::{ServiceExt, util::BoxCloneSyncService};
 use tracing::{info, warn};
 
-use super::{CallerIdentity, connect, frames, outbox::Outbox};
+use super::{CallerIdentity, connect, endpoint, frames, outbox::Outbox};
 use crate::{
     replication::DriverError,
     resources::{
@@ -71,6 +75,8 @@ pub struct Peer {
     outbox: Outbox,
     commands: mpsc::UnboundedSender<Forward>,
     channel: watch::Sender<Option<Channel>>,
+    /// Set while `channel` is.
+    pool: watch::Sender<Option<ChannelPool>>,
     /// Notified when the peer is seen alive, which ends the reconnection backoff.
     heard: Notify,
 }
@@ -108,6 +114,15 @@ fn not_done(answer: NotDone) -> DriverError {
     }
 }
 
+/// Creates a pool whose connections run on the current runtime, so that a busy query runtime cannot delay their pings.
+fn pool_to(addr: &str) -> Option<ChannelPool> {
+    let runtime = tokio::runtime::Handle::current();
+    Some(ChannelPool::new(endpoint(addr).ok()?, move |endpoint| {
+        let _entered = runtime.enter();
+        endpoint.connect_lazy()
+    }))
+}
+
 impl Peer {
     pub(super) fn start(id: NodeId, addr: String, stated: Arc<CallerIdentity>) -> (Arc<Self>, AbortHandle) {
         let (commands, waiting) = mpsc::unbounded_channel();
@@ -119,6 +134,7 @@ impl Peer {
             outbox: Outbox::default(),
             commands,
             channel: watch::channel(None).0,
+            pool: watch::channel(None).0,
             heard: Notify::new(),
         });
         let task = tokio::spawn(peer.clone().run(waiting)).abort_handle();
@@ -238,7 +254,7 @@ impl Peer {
 
     /// Returns the channel for distributed query execution, which adds this node's identity to each request.
     pub fn query_channel(&self) -> Result<QueryChannel, NotSent> {
-        let (channel, stated) = (self.channel()?, self.request(()).metadata().clone().into_headers());
+        let (channel, stated) = (self.pool()?, self.request(()).metadata().clone().into_headers());
         let with_stated = move |mut request: http::Request<Body>| {
             request.headers_mut().extend(stated.clone());
             request
@@ -308,14 +324,18 @@ impl Peer {
         Ok(answer.await?.folded)
     }
 
-    /// Returns the gRPC channel, for calls to the peer's other services.
+    /// Returns the gRPC channel, for unary calls to the peer's other services. Streams must not use it.
     pub fn channel(&self) -> Result<Channel, NotSent> {
         self.channel.borrow().clone().ok_or(NotSent(self.id))
     }
 
-    /// Returns a client for the peer's data service.
-    pub fn data(&self) -> Result<DataClient<Channel>, NotSent> {
-        let client = DataClient::new(self.channel()?);
+    fn pool(&self) -> Result<ChannelPool, NotSent> {
+        self.pool.borrow().clone().ok_or(NotSent(self.id))
+    }
+
+    /// Returns a client for the peer's data service. A stalled stream of this client delays no other call.
+    pub fn data(&self) -> Result<DataClient<ChannelPool>, NotSent> {
+        let client = DataClient::new(self.pool()?);
         Ok(client.max_decoding_message_size(GRPC_MESSAGE_BYTES_MAX).max_encoding_message_size(GRPC_MESSAGE_BYTES_MAX))
     }
 
@@ -335,6 +355,7 @@ impl Peer {
             match connect(&addr).await {
                 Ok(channel) => {
                     let since = tokio::time::Instant::now();
+                    self.pool.send_replace(pool_to(&addr));
                     self.channel.send_replace(Some(channel.clone()));
                     info!(peer = %self.id, addr, "connected to peer");
                     let ended = tokio::select! {
@@ -343,6 +364,7 @@ impl Peer {
                         _ = moved.changed() => Status::ok("the node moved"),
                     };
                     self.channel.send_replace(None);
+                    self.pool.send_replace(None);
                     warn!(peer = %self.id, addr, ended = ended.message(), "peer connection closed");
                     complained = true;
                     if since.elapsed() > BACKOFF_MAX {

@@ -1,25 +1,32 @@
 //! The gRPC server: the data, admin and peer services, reflection and health.
 //!
-//! All services are registered from the start. Health reports `SERVING` once the node accepts client requests. Raft
-//! connections share the port ([`transport::taken_out`]).
+//! All services are registered from the start. Health reports `SERVING` while the node is ready. Raft connections
+//! share the port ([`transport::taken_out`]).
 
 mod admin;
 mod data;
+mod health;
+mod limits;
 
 use std::{future::Future, sync::Arc, time::Duration};
 
-use galoo_node::{NodeHandle, service::Service, transport};
+use galoo_node::{
+    NodeHandle,
+    service::Service,
+    transport::{self, listener::Listener},
+};
 use galoo_proto::{FILE_DESCRIPTORS, limits::GRPC_MESSAGE_BYTES_MAX};
-use tokio::net::TcpListener;
 use tonic::{
     Code, Status,
     body::Body,
     codegen::http::{self, HeaderValue},
     service::Routes,
-    transport::{Server, server::TcpIncoming},
+    transport::Server,
 };
-use tonic_health::ServingStatus;
+use tonic_health::pb::health_server::HealthServer;
 use tower::util::MapResponseLayer;
+
+pub use self::limits::SCANS_MAX;
 
 /// HTTP/2 flow-control window of a stream: the protocol's default of 64 KiB throttles batches.
 const STREAM_WINDOW_BYTES: u32 = 4 << 20;
@@ -27,13 +34,13 @@ const STREAM_WINDOW_BYTES: u32 = 4 << 20;
 const CONNECTION_WINDOW_BYTES: u32 = 16 << 20;
 /// Maximum concurrent calls per connection. Further calls queue at the client.
 const STREAMS_MAX: u32 = 256;
-/// Interval of the TCP and HTTP/2 keepalive probes on an idle connection.
+/// Interval of HTTP/2 pings on an idle connection. It is closed if a ping gets no response within 20 seconds.
 const KEEP_ALIVE: Duration = Duration::from_secs(30);
 
 /// Serves until `stopped` resolves, then waits for running calls. `extra` holds other services that share the port.
 pub async fn serve(
     node_handle: Arc<NodeHandle>,
-    listener: TcpListener,
+    listener: Listener,
     extra: Routes,
     stopped: impl Future<Output = ()> + Send,
 ) -> anyhow::Result<()> {
@@ -47,25 +54,10 @@ pub async fn serve(
             .register_encoded_file_descriptor_set(FILE_DESCRIPTORS)
             .register_encoded_file_descriptor_set(tonic_health::pb::FILE_DESCRIPTOR_SET)
     };
-    let (reporter, health) = tonic_health::server::health_reporter();
-    let report = move |status| {
-        let reporter = reporter.clone();
-        async move {
-            for service in ["", "galoo.data.v1.Data", "galoo.admin.v1.Admin"] {
-                reporter.set_service_status(service, status).await;
-            }
-        }
-    };
-    report(ServingStatus::NotServing).await;
-    let (mut serving, serves) = (node_handle.serving(), report.clone());
-    tokio::spawn(async move {
-        if serving.wait_for(|serving| *serving).await.is_ok() {
-            serves(ServingStatus::Serving).await;
-        }
-    });
-    let connections = TcpIncoming::from(listener).with_nodelay(Some(true)).with_keepalive(Some(KEEP_ALIVE));
+    let health = HealthServer::new(health::HealthService(node_handle.clone()));
     Server::builder()
         .layer(MapResponseLayer::new(blames_caller))
+        .layer(limits::LimitLayer)
         .initial_stream_window_size(STREAM_WINDOW_BYTES)
         .initial_connection_window_size(CONNECTION_WINDOW_BYTES)
         .max_concurrent_streams(STREAMS_MAX)
@@ -77,10 +69,7 @@ pub async fn serve(
         .add_service(data)
         .add_service(admin)
         .add_service(transport::peer_service(node_handle.clone()))
-        .serve_with_incoming_shutdown(transport::taken_out(node_handle, connections), async {
-            stopped.await;
-            report(ServingStatus::NotServing).await;
-        })
+        .serve_with_incoming_shutdown(transport::taken_out(node_handle, listener), stopped)
         .await?;
     Ok(())
 }

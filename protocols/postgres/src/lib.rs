@@ -18,6 +18,7 @@
 //! | module | responsibility |
 //! |---|---|
 //! | `wire` | message framing, decoding and encoding |
+//! | `slots` | the limits on handshakes and sessions, and eviction at those limits |
 //! | `startup` | the handshake, up to the first `ReadyForQuery` |
 //! | `login` | the authentication exchange |
 //! | `connection` | the message loop and the simple query protocol |
@@ -37,6 +38,7 @@ mod login;
 mod numeric;
 mod params;
 mod rows;
+mod slots;
 mod startup;
 mod text;
 mod wire;
@@ -45,15 +47,9 @@ use std::{future::Future, sync::Arc, time::Duration};
 
 use galoo_auth::Tls;
 use galoo_sql::{Activity, PgLimits, SqlBackend};
-use tokio::{
-    net::TcpListener,
-    sync::{Semaphore, watch},
-    task::JoinSet,
-};
+use tokio::{net::TcpListener, sync::watch, task::JoinSet};
 
-/// Maximum number of connections in the handshake, including cancel requests. Further connections are closed without a
-/// response.
-const WAITING_MAX: usize = 1_000;
+use self::slots::Slots;
 
 /// Backoff after a failed `accept` (usually out of file descriptors), so that the loop does not spin.
 const ACCEPT_RETRY: Duration = Duration::from_millis(100);
@@ -62,8 +58,10 @@ const ACCEPT_RETRY: Duration = Duration::from_millis(100);
 struct Shared {
     sql: galoo_sql::Shared,
     tls: Option<Arc<Tls>>,
-    /// One permit per connection, up to [`PgLimits::connections_max`].
-    room: Arc<Semaphore>,
+    /// The connections in the handshake, including cancel requests, up to [`PgLimits::handshakes_max`].
+    handshakes: Slots,
+    /// The connections after the handshake, up to [`PgLimits::connections_max`].
+    sessions: Arc<Slots>,
 }
 
 /// Serves Postgres clients until `shutdown` resolves, then terminates all connections with SQLSTATE 57P01, including
@@ -81,9 +79,9 @@ pub async fn serve(
     tls: Option<Arc<Tls>>,
 ) -> std::io::Result<()> {
     let grace = limits.shutdown_grace;
-    let waiting = Arc::new(Semaphore::new(WAITING_MAX));
-    let room = Arc::new(Semaphore::new(limits.connections_max));
-    let shared = Arc::new(Shared { sql: galoo_sql::Shared::new(backend, activity, limits), tls, room });
+    let (handshakes, sessions) = (Slots::new(limits.handshakes_max), Arc::new(Slots::new(limits.connections_max)));
+    let sql = galoo_sql::Shared::new(backend, activity, limits);
+    let shared = Arc::new(Shared { sql, tls, handshakes, sessions });
     let (stop, stopped) = watch::channel(false);
     let mut tasks = JoinSet::new();
     tokio::pin!(shutdown);
@@ -93,9 +91,11 @@ pub async fn serve(
             Some(ended) = tasks.join_next(), if !tasks.is_empty() => log_end(ended),
             accepted = listener.accept() => match accepted {
                 Ok((socket, peer)) => {
-                    if let Ok(place) = waiting.clone().try_acquire_owned() {
+                    if let Some(place) = shared.handshakes.acquire().await {
                         let work = connection::run(socket, peer, shared.clone(), stopped.clone(), place);
                         tasks.spawn(shared.sql.backend.for_client(peer, Box::pin(work)));
+                        // A connection becomes evictable only when its task first runs.
+                        tokio::task::yield_now().await;
                     }
                 }
                 Err(error) => {

@@ -6,7 +6,7 @@
 //! [`AHEAD_BYTES_MAX`]. Beyond that limit, input stays in the kernel, and a disconnect is detected only after the
 //! statement.
 
-use std::{future::Future, panic::AssertUnwindSafe, pin::pin, time::Duration};
+use std::{future::Future, panic::AssertUnwindSafe, pin::pin, sync::Arc, time::Duration};
 
 use bytes::{Bytes, BytesMut};
 use futures::FutureExt;
@@ -23,7 +23,13 @@ use tokio::{
 use tokio_rustls::server::TlsStream;
 use tokio_util::either::Either;
 
-use super::wire::{self, Outbox};
+use super::{
+    slots::Slots,
+    wire::{self, Outbox},
+};
+
+/// At the connection limit, a new session may replace one that has sent nothing for this long.
+const EVICTABLE_AFTER: Duration = Duration::from_secs(30);
 
 /// Limit on input buffered while a statement runs.
 const AHEAD_BYTES_MAX: usize = 64 << 10;
@@ -64,6 +70,7 @@ pub(super) struct ConnectionReader {
     message_bytes_max: usize,
     cancels: watch::Receiver<u64>,
     shutdown: watch::Receiver<bool>,
+    sessions: Arc<Slots>,
     deadline: Option<Instant>,
 }
 
@@ -80,16 +87,17 @@ pub(super) fn split(
     message_bytes_max: usize,
     cancels: watch::Receiver<u64>,
     shutdown: watch::Receiver<bool>,
+    sessions: Arc<Slots>,
 ) -> (ConnectionReader, ConnectionWriter) {
     let (reader, writer) = tokio::io::split(stream);
     (
-        ConnectionReader { reader, inbox, message_bytes_max, cancels, shutdown, deadline: None },
+        ConnectionReader { reader, inbox, message_bytes_max, cancels, shutdown, sessions, deadline: None },
         ConnectionWriter { outbox: Outbox::default(), writer },
     )
 }
 
 impl ConnectionReader {
-    /// Returns the next frame, or a fatal error at shutdown.
+    /// Returns the next frame, or a fatal error at shutdown or when the idle session is evicted.
     ///
     /// Cancel-safe: a frame is consumed only when it is complete.
     pub(super) async fn next_frame(&mut self) -> Result<(u8, Bytes), Failure> {
@@ -105,6 +113,7 @@ impl ConnectionReader {
             tokio::select! {
                 changed = self.shutdown.changed() => if changed.is_err() { return Err(Failure::Disconnected) },
                 read = self.reader.read_buf(&mut self.inbox) => if read? == 0 { return Err(Failure::Disconnected) },
+                failure = evicted(&self.sessions) => return Err(failure),
             }
         }
     }
@@ -168,6 +177,13 @@ impl ConnectionWriter {
         self.flush().await?;
         Ok(self.writer.shutdown().await?)
     }
+}
+
+/// Waits until a new session needs the slot of this idle one, and returns the fatal error (57P05) for that.
+async fn evicted(sessions: &Slots) -> Failure {
+    tokio::time::sleep(EVICTABLE_AFTER).await;
+    sessions.evicted().await;
+    Failure::Fatal(SqlError::new("57P05", "terminating idle connection because the connection limit was reached"))
 }
 
 /// Returns the fatal error (57P01) for server shutdown.

@@ -54,15 +54,15 @@ pub(super) struct Client {
     pub(super) outbox: Outbox,
 }
 
-/// Runs the handshake, including authentication. Returns `None` after a cancel request or a failure, in which case any
-/// error has already been sent to the client.
+/// Runs the handshake, including authentication. Returns `None` after a cancel request, an eviction or a failure, in
+/// which case any error has already been sent to the client.
 pub(super) async fn greet(socket: TcpStream, peer: SocketAddr, shared: &Shared) -> Option<(Client, Stream)> {
     let greeting = async {
         let (mut stream, startup) = hear(socket, shared).await?;
         let enter = async {
             let mut startup = startup?;
             login::admit(&mut stream, &mut startup, peer, shared).await?;
-            let room = shared.room.clone().try_acquire_owned().map_err(|_| {
+            let room = shared.sessions.acquire().await.ok_or_else(|| {
                 let max = shared.sql.limits.connections_max;
                 SqlError::new("53300", format!("sorry, too many clients already: the limit is {max}"))
             })?;
@@ -71,7 +71,11 @@ pub(super) async fn greet(socket: TcpStream, peer: SocketAddr, shared: &Shared) 
         let client = enter.await;
         Some((client, stream))
     };
-    match tokio::time::timeout(STARTUP_TIMEOUT, greeting).await.ok()?? {
+    let greeted = tokio::select! {
+        greeted = tokio::time::timeout(STARTUP_TIMEOUT, greeting) => greeted.ok()??,
+        () = shared.handshakes.evicted() => return None,
+    };
+    match greeted {
         (Ok(client), stream) => Some((client, stream)),
         (Err(error), mut stream) => {
             tell(&mut stream, &error).await;

@@ -1,0 +1,58 @@
+//! Whether a node should receive client traffic. `/readyz`, gRPC health and `galoo status --check` all report this.
+//!
+//! Readiness describes the node, not each shard. A shard without a quorum fails on every node alike, so taking nodes
+//! out of a load balancer for it would only make the other shards unavailable too.
+
+use std::time::Duration;
+
+use galoo_cluster::META_GROUP;
+use galoo_proto::{ShardId, admin::ReadinessProblem, meta::NodeState};
+
+use crate::NodeHandle;
+
+/// How long a check waits for the meta group. It is long enough for most leader elections.
+const QUORUM_WAIT: Duration = Duration::from_secs(2);
+
+fn critical(reason: &str, message: String) -> ReadinessProblem {
+    ReadinessProblem { reason: reason.to_owned(), message, critical: true }
+}
+
+impl NodeHandle {
+    /// Returns the reasons why the node is not ready, or none if it is ready. Without a quorum, this takes two seconds.
+    pub async fn readiness(&self) -> Vec<ReadinessProblem> {
+        let is_stopping = *self.stopping().borrow();
+        if is_stopping {
+            return vec![critical("stopping", "the node is shutting down".to_owned())];
+        }
+        let node = match self.node() {
+            Ok(node) => node,
+            Err(status) => {
+                let reason = if self.begun().is_some() { "starting" } else { "uninitialized" };
+                return vec![critical(reason, status.message().to_owned())];
+            }
+        };
+        // A linearizable read proves that the meta group has a quorum and that this node's copy of it is current.
+        let barrier = tokio::time::timeout(QUORUM_WAIT, node.barrier(ShardId(META_GROUP))).await;
+        let has_quorum = matches!(barrier, Ok(Ok(_)));
+        let me = node.identity().node();
+        let is_removed = match node.meta().node(me) {
+            Some(record) => record.state() == NodeState::NodeRemoved,
+            // A node that has just joined also lacks its record, until it has caught up.
+            None => has_quorum,
+        };
+        let mut problems = Vec::new();
+        if is_removed {
+            problems.push(critical("removed", format!("{me} was removed from the cluster; stop it")));
+        } else if !has_quorum {
+            let message = format!("{me} did not reach a quorum of the meta group within {QUORUM_WAIT:?}");
+            problems.push(critical("no_quorum", message));
+        }
+        if let Err(full) = node.disk_capacity() {
+            problems.push(critical("disk_full", full.to_string()));
+        }
+        if let Some(message) = node.clock_problem() {
+            problems.push(ReadinessProblem { reason: "clock".to_owned(), message, critical: false });
+        }
+        problems
+    }
+}

@@ -1,0 +1,95 @@
+//! Applies the node's limits on busy connections and on open scans to every gRPC call, including Flight SQL.
+
+use std::{
+    convert::Infallible,
+    sync::Arc,
+    task::{Context, Poll},
+};
+
+use futures::future::BoxFuture;
+use galoo_node::transport::listener::{Connection, RequestGuard, is_from_node};
+use galoo_proto::streams::with_guard;
+use tokio::sync::{OwnedSemaphorePermit, Semaphore};
+use tonic::{
+    Status,
+    body::Body,
+    codegen::http::{Request, Response},
+    service::Routes,
+    transport::server::TcpConnectInfo,
+};
+use tower::{Layer, Service};
+
+/// Maximum open scans, exports and tails per node. Each occupies a blocking thread while its client does not read, so
+/// the runtime needs this many in addition to those for other requests.
+pub const SCANS_MAX: usize = 2_048;
+
+/// The methods that count towards [`SCANS_MAX`].
+const SCAN_METHODS: [&str; 4] = ["ScanPlayer", "ExportPlayer", "ScanGame", "Tail"];
+
+#[derive(Clone)]
+pub(super) struct LimitLayer;
+
+impl Layer<Routes> for LimitLayer {
+    type Service = Limited;
+
+    fn layer(&self, routes: Routes) -> Limited {
+        Limited { routes, scans: Arc::new(Semaphore::new(SCANS_MAX)) }
+    }
+}
+
+/// The gRPC services behind the limits.
+#[derive(Clone)]
+pub(super) struct Limited {
+    routes: Routes,
+    scans: Arc<Semaphore>,
+}
+
+impl Limited {
+    /// Reserves a place among the open scans if `path` names a scan.
+    fn admit_scan(&self, path: &str) -> Result<Option<OwnedSemaphorePermit>, Status> {
+        if !path.strip_prefix("/galoo.data.v1.Data/").is_some_and(|method| SCAN_METHODS.contains(&method)) {
+            return Ok(None);
+        }
+        self.scans.clone().try_acquire_owned().map(Some).map_err(|_| {
+            let message = format!("too many open scans and tails: the limit is {SCANS_MAX} per node; retry in 1s");
+            Status::resource_exhausted(message)
+        })
+    }
+}
+
+/// Reports a request to its connection. Requests of other nodes and health probes are never rejected.
+fn admit_request(request: &mut Request<Body>) -> Result<Option<RequestGuard>, Status> {
+    let Some((addresses, connection)) = request.extensions_mut().remove::<(TcpConnectInfo, Connection)>() else {
+        return Ok(None);
+    };
+    // `tonic::Request::remote_addr` looks for this type.
+    request.extensions_mut().insert(addresses);
+    if is_from_node(request) {
+        connection.release();
+        Ok(None)
+    } else if request.uri().path().starts_with("/grpc.health.v1.Health/") {
+        connection.touch();
+        Ok(None)
+    } else {
+        connection.begin_request().map(Some).map_err(|full| Status::resource_exhausted(full.to_string()))
+    }
+}
+
+impl Service<Request<Body>> for Limited {
+    type Response = Response<Body>;
+    type Error = Infallible;
+    type Future = BoxFuture<'static, Result<Response<Body>, Infallible>>;
+
+    fn poll_ready(&mut self, context: &mut Context<'_>) -> Poll<Result<(), Infallible>> {
+        Service::<Request<Body>>::poll_ready(&mut self.routes, context)
+    }
+
+    fn call(&mut self, mut request: Request<Body>) -> Self::Future {
+        let guards = match (admit_request(&mut request), self.admit_scan(request.uri().path())) {
+            (Ok(in_flight), Ok(scan)) => (in_flight, scan),
+            (Err(status), _) | (_, Err(status)) => return Box::pin(std::future::ready(Ok(status.into_http()))),
+        };
+        let response = self.routes.call(request);
+        Box::pin(async move { response.await.map(|response| with_guard(response, guards)) })
+    }
+}
