@@ -150,6 +150,9 @@ pub enum Failure {
     /// The reader closed standard output. The command exits silently with code 0.
     #[error("standard output was closed")]
     BrokenPipe,
+    /// `galoo status --check` has printed a state other than OK. The command exits silently with this Nagios code.
+    #[error("the check ended with code {0}")]
+    Check(u8),
 }
 
 impl From<galoo_client::Error> for Failure {
@@ -185,6 +188,7 @@ impl Failure {
             Self::Refused(_) => 3,
             Self::Unreachable(_) => 4,
             Self::BrokenPipe => 0,
+            Self::Check(code) => *code,
         }
     }
 }

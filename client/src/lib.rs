@@ -1,8 +1,9 @@
 //! Galoo's client library: manages games and reads and writes events and player state over gRPC.
 //!
-//! A [`Client`] and its clones share one HTTP/2 connection per node. Appends, mutations and state reads are multiplexed
-//! over one stream of that connection, so concurrent calls are batched. A request goes to the cached leader of the
-//! player's shard, and to another node if that fails, because every node forwards requests.
+//! A [`Client`] and its clones share their HTTP/2 connections. Appends, mutations and state reads are multiplexed over
+//! one stream per node, so concurrent calls are batched. Scans, tails and other streams use separate connections, so a
+//! stream that is not read delays no other call. A request goes to the cached leader of the player's shard, and to
+//! another node if that fails, because every node forwards requests.
 //!
 //! Idempotent data requests are retried for up to 60 seconds. These are reads, and writes that carry a batch number
 //! from a [`Producer`], which take effect once however often they are sent (P3, exactly once). Other writes are retried
@@ -25,6 +26,7 @@ use galoo_proto::{
     command::{Mutated, Rejection},
     data::{self, call, call_answer, data_client::DataClient, mutate_response},
     meta::NodeState,
+    streams::ChannelPool,
     value::{Cell, FamilyDefinition, PropertyDefinition},
 };
 use tonic::{Code, Response, Status, transport::Channel};
@@ -144,7 +146,7 @@ impl Client {
         to: To<'_>,
         repeat: Repeat,
         request: &R,
-        ask: impl Fn(DataClient<Channel>, R) -> F,
+        ask: impl Fn(DataClient<ChannelPool>, R) -> F,
     ) -> Result<T> {
         self.at(to, repeat, |addr| {
             let asked = self.nodes.data(&addr).map(|data| ask(data, request.clone()));
@@ -166,6 +168,11 @@ impl Client {
             let admin = self.nodes.admin(&addr)?;
             match call(ask(admin, request.clone())).await {
                 Err(error) if tries > 0 && error.is_surely_not_done() => self.nodes.failed(&addr),
+                // This request cannot be repeated, but the next one must not go to the same dead node.
+                Err(error) if error.is_retryable() => {
+                    self.nodes.failed(&addr);
+                    return Err(error);
+                }
                 done => return done,
             }
         }
@@ -300,6 +307,12 @@ impl Client {
             |mut admin, request| async move { admin.status(request).await },
         )
         .await
+    }
+
+    /// Returns the reasons why the connected node should not receive traffic, or none if it is ready.
+    pub async fn readiness(&self) -> Result<Vec<admin::ReadinessProblem>> {
+        let request = admin::ReadinessRequest {};
+        Ok(self.admin(&request, |mut admin, request| async move { admin.readiness(request).await }).await?.problems)
     }
 
     /// Returns the checksum of each shard of a game.
@@ -444,7 +457,7 @@ impl Client {
 
     /// Reads the same cells of several players, in request order. The read is linearizable per player.
     pub async fn get_many(&self, request: data::GetManyRequest) -> Result<Vec<data::PlayerCells>> {
-        let ask = |mut data: DataClient<Channel>, request| async move { data.get_many(request).await };
+        let ask = |mut data: DataClient<ChannelPool>, request| async move { data.get_many(request).await };
         Ok(self.ask(To::Anyone, Repeat::Always, &request, ask).await?.players)
     }
 
@@ -453,7 +466,7 @@ impl Client {
         &self,
         request: data::ScanPlayerRequest,
     ) -> Result<impl Stream<Item = Result<data::ScanResponse>> + use<>> {
-        let ask = |mut data: DataClient<Channel>, request| async move { data.scan_player(request).await };
+        let ask = |mut data: DataClient<ChannelPool>, request| async move { data.scan_player(request).await };
         let to = To::LeaderOf { game: &request.game, player: &request.player_id };
         Ok(self.ask(to, Repeat::Always, &request, ask).await?.map_err(Error::from))
     }
@@ -464,7 +477,7 @@ impl Client {
         &self,
         request: data::ExportPlayerRequest,
     ) -> Result<impl Stream<Item = Result<data::ScanResponse>> + use<>> {
-        let ask = |mut data: DataClient<Channel>, request| async move { data.export_player(request).await };
+        let ask = |mut data: DataClient<ChannelPool>, request| async move { data.export_player(request).await };
         let to = To::LeaderOf { game: &request.game, player: &request.player_id };
         Ok(self.ask(to, Repeat::Always, &request, ask).await?.map_err(Error::from))
     }
@@ -474,7 +487,7 @@ impl Client {
         &self,
         request: data::ScanGameRequest,
     ) -> Result<impl Stream<Item = Result<data::ScanResponse>> + use<>> {
-        let ask = |mut data: DataClient<Channel>, request| async move { data.scan_game(request).await };
+        let ask = |mut data: DataClient<ChannelPool>, request| async move { data.scan_game(request).await };
         Ok(self.ask(To::Anyone, Repeat::Always, &request, ask).await?.map_err(Error::from))
     }
 
@@ -484,7 +497,7 @@ impl Client {
         &self,
         request: data::TailRequest,
     ) -> Result<impl Stream<Item = Result<data::ScanResponse>> + use<>> {
-        let ask = |mut data: DataClient<Channel>, request| async move { data.tail(request).await };
+        let ask = |mut data: DataClient<ChannelPool>, request| async move { data.tail(request).await };
         Ok(self.ask(To::Anyone, Repeat::Always, &request, ask).await?.map_err(Error::from))
     }
 
@@ -493,7 +506,7 @@ impl Client {
         &self,
         request: data::WatchRollupRequest,
     ) -> Result<impl Stream<Item = Result<data::RollupBucket>> + use<>> {
-        let ask = |mut data: DataClient<Channel>, request| async move { data.watch_rollup(request).await };
+        let ask = |mut data: DataClient<ChannelPool>, request| async move { data.watch_rollup(request).await };
         Ok(self.ask(To::Anyone, Repeat::Always, &request, ask).await?.map_err(Error::from))
     }
 
@@ -501,14 +514,14 @@ impl Client {
     /// [`Producer::register`]).
     pub async fn register_producer(&self, game: &str, producer_id: &str) -> Result<Hlc> {
         let request = data::RegisterProducerRequest { game: game.to_owned(), producer_id: producer_id.to_owned() };
-        let ask = |mut data: DataClient<Channel>, request| async move { data.register_producer(request).await };
+        let ask = |mut data: DataClient<ChannelPool>, request| async move { data.register_producer(request).await };
         Ok(Hlc(self.ask(To::Anyone, Repeat::Always, &request, ask).await?.registered_at))
     }
 
     /// Lists the ids of the registered producers in a group. The group of an imported file is `file:NAME`.
     pub async fn list_producers(&self, game: &str, group: &str) -> Result<Vec<String>> {
         let request = data::ListProducersRequest { game: game.to_owned(), group: group.to_owned() };
-        let ask = |mut data: DataClient<Channel>, request| async move { data.list_producers(request).await };
+        let ask = |mut data: DataClient<ChannelPool>, request| async move { data.list_producers(request).await };
         Ok(self.ask(To::Anyone, Repeat::Always, &request, ask).await?.producer_ids)
     }
 }

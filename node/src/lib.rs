@@ -10,7 +10,8 @@
 //! | [`transport`] | connections to and from other nodes |
 //! | `remote_read` | reads of shards that have no replica on this node |
 //! | `background` | compaction, rollup materialization, scrubbing and repair |
-//! | `resources` | disk and memory limits |
+//! | `resources` | disk, memory and file descriptor limits |
+//! | `readiness` | whether the node should receive client traffic |
 //!
 //! To run a node, call [`NodeHandle::open`] with a [`Config`], then [`NodeHandle::start_node`] and [`Workers::spawn`].
 
@@ -21,6 +22,7 @@ mod error;
 pub mod lifecycle;
 mod node;
 mod placement;
+mod readiness;
 mod remote_read;
 mod replication;
 mod resources;
@@ -34,5 +36,5 @@ pub use self::{
     error::{ErrorKind, NodeError},
     lifecycle::NodeHandle,
     node::{Node, unix_ms},
-    resources::{capacity::CapacityError, disk::DiskFull, memory::QueryMemory},
+    resources::{capacity::CapacityError, descriptors::ConnectionLimits, disk::DiskFull, memory::QueryMemory},
 };

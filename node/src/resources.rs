@@ -1,5 +1,6 @@
 //! Disk and memory limits, and the errors that reject writes when a limit is reached.
 
 pub(crate) mod capacity;
+pub(crate) mod descriptors;
 pub(crate) mod disk;
 pub(crate) mod memory;

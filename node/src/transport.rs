@@ -5,6 +5,8 @@
 //! The Raft listener and the peer service reject a wrong cluster or recipient, except in bootstrap and join calls. This
 //! catches misconfiguration; it is not authentication.
 //!
+//! Relayed client requests and query stages use further connections, which are opened on demand ([`Peer`]).
+//!
 //! Raft messages may be lost: if the bounded queue is full or there is no connection, they are dropped, counted and
 //! reported to Raft. When a connection breaks, a command has either definitely not been sent or has an unknown outcome.
 //!
@@ -13,6 +15,7 @@
 
 pub mod frames;
 mod incoming;
+pub mod listener;
 mod outbox;
 mod peer;
 mod service;

@@ -1,8 +1,10 @@
 //! The types that Galoo's crates share: protobuf messages, ids, limits, the token ring and the shard map.
 //!
-//! This crate does no I/O and uses no clock or thread. The `.proto` files under `proto/` define the wire and storage
-//! formats. The modules add what protobuf cannot express: typed ids ([`ids`]), the public limits and their validation
-//! ([`limits`], [`validate`]), timestamps ([`hlc`]) and token ownership ([`shard_map`]).
+//! Apart from the gRPC channel pool in [`streams`], this crate does no I/O and uses no clock or thread.
+//!
+//! The `.proto` files under `proto/` define the wire and storage formats. The modules add what protobuf cannot express:
+//! typed ids ([`ids`]), the public limits and their validation ([`limits`], [`validate`]), timestamps ([`hlc`]) and
+//! token ownership ([`shard_map`]).
 
 pub mod duration;
 pub mod hlc;
@@ -10,6 +12,7 @@ pub mod ids;
 pub mod json;
 pub mod limits;
 pub mod shard_map;
+pub mod streams;
 pub mod tables;
 pub mod validate;
 

@@ -72,7 +72,7 @@ pub fn run() -> ExitCode {
     match done {
         Ok(()) => ExitCode::SUCCESS,
         Err(failure) => {
-            if !matches!(failure, Failure::BrokenPipe) {
+            if !matches!(failure, Failure::BrokenPipe | Failure::Check(_)) {
                 output::say(format_args!("galoo: {failure}"));
             }
             ExitCode::from(failure.exit_code())

@@ -20,9 +20,11 @@ pub struct QueryConfig {
 /// The limits of SQL connections and statements.
 #[derive(Debug, Clone)]
 pub struct PgLimits {
-    /// Maximum concurrent connections. Further ones are rejected with SQLSTATE 53300, but cancel requests are still
-    /// served.
+    /// Maximum concurrent connections. A further one replaces a long-idle connection, or else is rejected with SQLSTATE
+    /// 53300. Cancel requests are still served.
     pub connections_max: usize,
+    /// Maximum connections in the handshake. A further one replaces the oldest.
+    pub handshakes_max: usize,
     /// Maximum size of one message, such as a statement or a `Bind`. A larger one closes the connection with 54000.
     pub statement_bytes_max: usize,
     /// Maximum prepared statements per connection. Further ones are rejected with 54000.
@@ -44,6 +46,7 @@ impl Default for PgLimits {
     fn default() -> Self {
         Self {
             connections_max: 200,
+            handshakes_max: 1_000,
             statement_bytes_max: 16 << 20,
             prepared_statements_max: 1_000,
             portals_max: 64,

@@ -15,6 +15,7 @@ use galoo_proto::{
         GetManyRequest, GetManyResponse, GetRequest, GetResponse, ListProducersRequest, ListProducersResponse,
         PlayerCells, data_client::DataClient,
     },
+    streams::ChannelPool,
     validate,
 };
 use prost::Message;
@@ -176,7 +177,7 @@ impl Service {
     }
 }
 
-pub(super) fn data_client(peer: &Peer) -> Result<DataClient<Channel>, Status> {
+pub(super) fn data_client(peer: &Peer) -> Result<DataClient<ChannelPool>, Status> {
     peer.data().map_err(|error| Status::unavailable(error.to_string()))
 }
 

@@ -2,49 +2,44 @@
 
 use std::{io, sync::Arc};
 
-use futures::{Stream, StreamExt};
+use futures::Stream;
 use galoo_consensus::{GroupId, wire};
 use galoo_proto::{
     NodeId,
     peer::{RaftBatch, RaftMessage},
 };
-use tokio::{net::TcpStream, sync::mpsc};
+use tokio::sync::mpsc;
 use tokio_stream::wrappers::ReceiverStream;
-use tonic::{Status, transport::server::TcpIncoming};
+use tonic::Status;
 use tracing::{debug, warn};
 
-use super::{INCOMING_BYTES_MAX, frames};
+use super::{
+    INCOMING_BYTES_MAX, frames,
+    listener::{Listener, Socket},
+};
 use crate::{Node, lifecycle::NodeHandle};
 
 /// Maximum accepted connections that are queued for the gRPC server.
 const CONNECTIONS_AHEAD_MAX: usize = 16;
 
 /// Serves incoming Raft connections until the node stops. Returns a stream of all other connections, for gRPC.
-pub fn taken_out(
-    node_handle: Arc<NodeHandle>,
-    mut connections: TcpIncoming,
-) -> impl Stream<Item = io::Result<TcpStream>> {
+pub fn taken_out(node_handle: Arc<NodeHandle>, mut listener: Listener) -> impl Stream<Item = io::Result<Socket>> {
     let (others, rest) = mpsc::channel(CONNECTIONS_AHEAD_MAX);
     tokio::spawn(async move {
         let mut stopping = node_handle.stopping();
         loop {
-            let next = tokio::select! {
-                next = connections.next() => next,
-                _ = stopping.wait_for(|stopping| *stopping) => None,
+            let socket = tokio::select! {
+                socket = listener.accept() => socket,
+                _ = stopping.wait_for(|stopping| *stopping) => break,
             };
-            match next {
-                Some(Ok(stream)) => drop(tokio::spawn(sort(node_handle.clone(), stream, others.clone()))),
-                // The gRPC server decides which listener errors are fatal.
-                Some(error) => drop(others.send(error).await),
-                None => break,
-            }
+            tokio::spawn(sort(node_handle.clone(), socket, others.clone()));
         }
     });
     ReceiverStream::new(rest)
 }
 
-async fn sort(node_handle: Arc<NodeHandle>, stream: TcpStream, others: mpsc::Sender<io::Result<TcpStream>>) {
-    match frames::begins(&stream).await {
+async fn sort(node_handle: Arc<NodeHandle>, stream: Socket, others: mpsc::Sender<io::Result<Socket>>) {
+    match stream.is_raft().await {
         Ok(true) => match serve(&node_handle, stream).await {
             Ok(()) => {}
             Err(status) => warn!(ended = status.message(), "incoming Raft connection failed"),
@@ -55,8 +50,8 @@ async fn sort(node_handle: Arc<NodeHandle>, stream: TcpStream, others: mpsc::Sen
 }
 
 /// Passes incoming messages to the Raft thread until either side closes the connection.
-async fn serve(node_handle: &NodeHandle, stream: TcpStream) -> Result<(), Status> {
-    let (mut incoming, caller) = frames::Incoming::accept(stream).await?;
+async fn serve(node_handle: &NodeHandle, stream: Socket) -> Result<(), Status> {
+    let (mut incoming, caller) = stream.into_peer(frames::Incoming::accept).await?;
     let entered = node_handle.entered(&caller).await;
     let (node, from) = match entered.and_then(|()| node_handle.checked(&caller)) {
         Ok(checked) => checked,

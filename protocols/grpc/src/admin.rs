@@ -139,6 +139,13 @@ impl Admin for AdminService {
         Ok(Response::new(DropUserResponse {}))
     }
 
+    async fn readiness(
+        &self,
+        _: Request<galoo_proto::admin::ReadinessRequest>,
+    ) -> Result<Response<galoo_proto::admin::ReadinessResponse>, Status> {
+        Ok(Response::new(galoo_proto::admin::ReadinessResponse { problems: self.0.node_handle().readiness().await }))
+    }
+
     async fn status(&self, request: Request<StatusRequest>) -> Result<Response<StatusResponse>, Status> {
         if self.0.node_handle().begun().is_none() {
             // A node that is still waiting for its cluster knows only its identity and addresses.

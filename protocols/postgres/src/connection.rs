@@ -82,7 +82,7 @@ pub(super) async fn run(
     let _room = client.room;
     let (seat, cancels) = shared.sql.activity.enter(&client.user, &client.database, peer);
     let bytes_max = shared.sql.limits.statement_bytes_max;
-    let (link, mut sender) = link::split(stream, client.inbox, bytes_max, cancels, stopped);
+    let (link, mut sender) = link::split(stream, client.inbox, bytes_max, cancels, stopped, shared.sessions.clone());
     sender.outbox = client.outbox;
     sender.outbox.backend_key(seat.pid, seat.secret);
     sender.outbox.ready(TransactionState::None);

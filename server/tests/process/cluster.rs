@@ -6,16 +6,21 @@
 //! - [`members`]: nodes join and leave, and replicas move.
 //! - [`splits`] and [`merges`]: shards split and merge under load.
 //! - [`corruption`]: a node with a corrupt engine is replaced.
+//! - [`connections`] and [`stalled_streams`]: idle connections and unread streams block no other request.
+//! - [`readiness`]: `/readyz`, gRPC health and `galoo status --check` agree.
 //! - [`queries`]: a distributed query returns a complete result or an error.
 
 mod bootstrap;
+mod connections;
 mod corruption;
 mod durability;
 mod members;
 mod merges;
 mod queries;
+mod readiness;
 mod routing;
 mod splits;
+mod stalled_streams;
 
 use std::{
     fs,
