@@ -11,6 +11,7 @@ use galoo_proto::{
         admin_client::AdminClient,
     },
     data::{GetRequest, GetResponse, ListProducersRequest, ListProducersResponse, data_client::DataClient},
+    streams::ChannelPool,
 };
 use tonic::{Request, Status, transport::Channel};
 
@@ -132,7 +133,7 @@ impl Service {
     }
 }
 
-pub(super) fn data_client(peer: &Peer) -> Result<DataClient<Channel>, Status> {
+pub(super) fn data_client(peer: &Peer) -> Result<DataClient<ChannelPool>, Status> {
     peer.data().map_err(|error| Status::unavailable(error.to_string()))
 }
 

@@ -11,10 +11,13 @@
 //! - [`clocks`]: a wrong clock deletes nothing.
 //! - [`snapshot_reads`]: reads of several shards see one instant.
 //! - [`upgrade`]: a rolling upgrade from the previous release, and a rollback.
+//! - [`connections`] and [`stalled_streams`]: idle connections and unread streams block no other request.
+//! - [`readiness`]: `/readyz`, gRPC health and `galoo status --check` agree.
 //! - [`queries`]: a distributed query returns a complete result or an error.
 
 mod bootstrap;
 mod clocks;
+mod connections;
 mod copies;
 mod corruption;
 mod durability;
@@ -22,10 +25,12 @@ mod members;
 mod merges;
 mod queries;
 mod removal;
+mod readiness;
 mod routing;
 mod snapshot_reads;
 mod splits;
 mod upgrade;
+mod stalled_streams;
 
 use std::{
     fs,
