@@ -204,7 +204,8 @@ pub trait Engine: Reader {
     /// This can take a long time. Do not call it on a thread that serves requests.
     ///
     /// # Errors
-    /// [`crate::Error::Cancelled`] after [`Self::cancel_background_work`].
+    /// [`crate::Error::Cancelled`] after [`Self::cancel_background_work`]. An engine error if this compaction, or a
+    /// concurrent flush or compaction, failed. After any error, deleted rows may still be on disk.
     fn compact(&self, family: Family, range: Option<Range<&[u8]>>) -> Result<()>;
 
     /// Cancels running compactions and waits for them to stop. Call it only at shutdown: nothing becomes durable

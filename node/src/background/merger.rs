@@ -63,8 +63,13 @@ pub async fn run(node: Arc<Node>, mut stopped: watch::Receiver<bool>) {
             // Merged data occupies the disk twice until its old files are removed.
             let has_capacity = retired.bytes() <= RETIRED_BYTES_MAX && node.disk_capacity().is_ok();
             let looks = looked.get(&shard).is_none_or(|looked| looked.elapsed() >= ERASURE_ROUND);
-            let known =
-                known.entry(shard).or_insert(ShardMergeState { last: 0, since: now, clean: None, settled: false });
+            let known = known.entry(shard).or_insert(ShardMergeState {
+                last: 0,
+                since: now,
+                clean: None,
+                has_deleted_entries: false,
+                settled: false,
+            });
             let work = MergeContext {
                 node: &node,
                 shard,
@@ -119,6 +124,8 @@ struct ShardMergeState {
     /// A snapshot mark and the erased players that had no readable data at that mark. Engine snapshots older than the
     /// mark may still see their data.
     clean: Option<(u64, HashSet<Forgotten>)>,
+    /// Erasure entries were deleted, and the compaction that removes them from the engine's files has not succeeded.
+    has_deleted_entries: bool,
     /// The shard needs no work until it changes.
     settled: bool,
 }
@@ -151,6 +158,7 @@ impl MergeContext<'_> {
     /// Runs the shard's next merge, rewrite or drop. Returns the segments that it made obsolete.
     async fn next(&self, known: &mut ShardMergeState) -> anyhow::Result<Option<Vec<record::Segment>>> {
         known.settled = false;
+        self.compact_deleted_entries(known).await?;
         let view = match self.node.stale_view(self.shard) {
             // The replica has not applied any entry yet.
             Err(error) if error.is_transient() => return Ok(None),
@@ -221,6 +229,7 @@ impl MergeContext<'_> {
         if players.is_empty() {
             return Ok(());
         }
+        known.has_deleted_entries = true;
         for player in players {
             let (engine, view) = (self.node.engine().clone(), view.clone());
             let commit = move || commit_clean(&engine, &view, &player);
@@ -229,9 +238,17 @@ impl MergeContext<'_> {
         }
         // The erasure entries contain player ids too, and the engine retains them while this view can see them.
         drop(view);
-        let (engine, entries) = (self.node.engine().clone(), key::erasures(keyspace));
-        let rewrite = move || engine.compact(Family::Meta, Some(&entries.start..&entries.end));
-        Ok(spawn_blocking(rewrite).await??)
+        self.compact_deleted_entries(known).await
+    }
+
+    /// Compacts deleted erasure entries out of the engine, if there are any. After a failure, the next visit retries.
+    async fn compact_deleted_entries(&self, known: &mut ShardMergeState) -> anyhow::Result<()> {
+        if known.has_deleted_entries {
+            let (engine, entries) = (self.node.engine().clone(), key::erasures(self.keyspace));
+            spawn_blocking(move || engine.compact(Family::Meta, Some(&entries.start..&entries.end))).await??;
+            known.has_deleted_entries = false;
+        }
+        Ok(())
     }
 
     /// Drops chunks and segments whose events have all expired.

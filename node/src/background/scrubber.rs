@@ -1,7 +1,7 @@
 //! The scrubber: periodically reads all stored data at a fixed rate, to detect corruption before the data is needed.
 //!
 //! - A corrupt segment is quarantined until its shard is rebuilt ([`crate::background::repair`]). Reads of it fail with
-//!   the file and offset, even for parts that were verified earlier.
+//!   the file and offset, even for parts that are intact.
 //! - A corrupt engine makes the node wipe and rejoin ([`crate::lifecycle::rejoin`]).
 //! - A corrupt Raft log file is harmless until one of its entries is read, but it prevents the node from starting.
 

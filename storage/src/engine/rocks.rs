@@ -24,7 +24,7 @@ use rocksdb::{
     BlockBasedIndexType, BlockBasedOptions, BottommostLevelCompaction, BoundColumnFamily, Cache,
     ColumnFamilyDescriptor, CompactOptions, CompactionDecision, DBCompactionStyle, DBCompressionType,
     DBRawIteratorWithThreadMode, DBWithThreadMode, FlushOptions, MultiThreaded, ReadOptions, ReadTier,
-    SnapshotWithThreadMode, UniversalCompactOptions, WriteOptions,
+    SnapshotWithThreadMode, UniversalCompactOptions, WaitForCompactOptions, WriteOptions,
     compaction_filter::CompactionFilter,
     compaction_filter_factory::{CompactionFilterContext, CompactionFilterFactory},
     properties,
@@ -230,6 +230,26 @@ impl RocksEngine {
             Arc::new(PinnedSnapshot { snapshot: OwnedSnapshot::new(self.db.clone(), |db| db.snapshot()), _held: held });
         SnapshotSlot { taken: Instant::now(), holds: Arc::downgrade(&seen), seen: RwLock::new(Some(seen)) }
     }
+
+    /// Returns how many flushes and compactions have failed since the database was opened.
+    ///
+    /// # Errors
+    /// Background work was cancelled, or RocksDB has a background error from which it has not recovered.
+    fn background_failures(&self) -> Result<u64> {
+        // This wait is the only call that returns the background error without writing. It times out only if there is
+        // no such error.
+        let mut wait = WaitForCompactOptions::default();
+        let timeout_us = 1;
+        wait.set_timeout(timeout_us);
+        let waited = self.db.wait_for_compact(&wait);
+        if self.ended.load(Ordering::Acquire) {
+            return Err(Error::Cancelled);
+        }
+        match waited {
+            Err(error) if error.kind() != rocksdb::ErrorKind::TimedOut => Err(error.into()),
+            _ => Ok(self.db.property_int_value(properties::BACKGROUND_ERRORS)?.unwrap_or(0)),
+        }
+    }
 }
 
 /// Returns descriptors for all column families, including RocksDB's mandatory `default`.
@@ -360,9 +380,14 @@ impl Engine for RocksEngine {
         let mut options = CompactOptions::default();
         // By default RocksDB may skip the bottommost level, which would leave unreadable rows there.
         options.set_bottommost_level_compaction(BottommostLevelCompaction::Force);
+        // RocksDB's C API discards the compaction's status. A compaction either cannot start because of a background
+        // error, or counts as a background failure when it fails.
+        let failures = self.background_failures()?;
         self.db.compact_range_cf_opt(&handle(&self.db, family), start, end, &options);
-        // `compact_range_cf_opt` does not report whether it was cancelled.
-        if self.ended.load(Ordering::Acquire) { Err(Error::Cancelled) } else { Ok(()) }
+        if self.background_failures()? == failures {
+            return Ok(());
+        }
+        Err(Error::Engine(format!("compaction of {} failed; RocksDB's LOG file has the cause", family.name())))
     }
 
     fn cancel_background_work(&self) {
@@ -544,10 +569,7 @@ impl Reader for SnapshotReader {
 
 #[cfg(test)]
 mod tests {
-    use rocksdb::{
-        WaitForCompactOptions,
-        perf::{PerfContext, PerfMetric, PerfStatsLevel, set_perf_stats},
-    };
+    use rocksdb::perf::{PerfContext, PerfMetric, PerfStatsLevel, set_perf_stats};
 
     use super::*;
 

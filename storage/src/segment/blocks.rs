@@ -1,9 +1,12 @@
-//! Checksummed access to a segment file. This is the only module that memory-maps files.
+//! Checksummed access to a segment file.
 //!
-//! The first access to a 64 KiB block reads it with `pread` and verifies its CRC against the segment's record. Later
-//! accesses use the memory map. A CRC mismatch produces an error with the file and offset (P7, corruption is detected).
-//! Reads through the map are not verified again, so later corruption goes unnoticed until a scrub or a merge rereads
-//! the block.
+//! Every read copies bytes out of the file with `pread` and verifies that copy, so a reader never sees corrupt bytes,
+//! however long the file has been open (P7, corruption is detected). The file is not memory-mapped: mapped bytes can
+//! change after their check, and a truncated file or an I/O error would raise SIGBUS instead of returning an error.
+//!
+//! The segment's record has one CRC per 64 KiB block, but most Parquet pages are much smaller. The first access to a
+//! block therefore verifies all of it and computes a CRC for each of its 4 KiB slices. Later reads cover only the
+//! slices that they need.
 //!
 //! A remote segment is read in the same way. Its blocks are fetched on first access into an unnamed temporary file.
 
@@ -13,14 +16,12 @@ use std::{
     ops::{Range, RangeInclusive},
     os::unix::fs::FileExt,
     path::{Path, PathBuf},
-    sync::{
-        Arc,
-        atomic::{AtomicU64, Ordering},
-    },
+    sync::{Arc, OnceLock},
 };
 
 use bytes::Bytes;
 use galoo_proto::{Keyspace, SegmentId, ShardId, record};
+use memmap2::MmapOptions;
 use parquet::{
     errors::ParquetError,
     file::reader::{ChunkReader, Length},
@@ -35,8 +36,37 @@ use crate::{
     scan::{ReadKind, ReadStats, Step},
 };
 
-/// The number of bytes that one CRC covers.
+/// The number of bytes that one CRC of a segment's record covers.
 pub(crate) const BLOCK_BYTES: usize = 64 << 10;
+/// The number of bytes that one in-memory CRC covers. Reads are rounded out to this size.
+const SLICE_BYTES: usize = 4 << 10;
+const BLOCK_SLICES: usize = BLOCK_BYTES / SLICE_BYTES;
+/// A read of at least this many bytes gets an anonymous memory map as its buffer. No memory limit counts read buffers,
+/// so a large one must return to the operating system when it is dropped, instead of staying in the allocator's cache.
+const MAPPED_BYTES_MIN: usize = 1 << 20;
+
+/// The CRCs of the slices of one block.
+type SliceCrcs = [u32; BLOCK_SLICES];
+
+fn slice_crcs(block: &[u8]) -> SliceCrcs {
+    let mut crcs = [0; BLOCK_SLICES];
+    for (crc, slice) in crcs.iter_mut().zip(block.chunks(SLICE_BYTES)) {
+        *crc = crc32fast::hash(slice);
+    }
+    crcs
+}
+
+/// Reads a byte range of a file into a new buffer.
+fn read_range(file: &File, range: Range<usize>) -> io::Result<Bytes> {
+    if range.len() >= MAPPED_BYTES_MIN {
+        let mut buffer = MmapOptions::new().len(range.len()).populate().map_anon()?;
+        file.read_exact_at(&mut buffer, range.start as u64)?;
+        return Ok(Bytes::from_owner(buffer));
+    }
+    let mut buffer = vec![0; range.len()];
+    file.read_exact_at(&mut buffer, range.start as u64)?;
+    Ok(buffer.into())
+}
 
 /// Returns a file's length and the CRCs of its blocks.
 pub(super) fn block_crcs(path: &Path, file: &File) -> Result<(u64, Vec<u32>)> {
@@ -66,8 +96,20 @@ pub trait RemoteFiles: Send + Sync {
     fn fetch(&self, keyspace: Keyspace, segment: SegmentId, offset: u64, length: usize) -> Result<Bytes>;
 }
 
-/// The Linux error number for an I/O error.
-const EIO: i32 = 5;
+/// The Linux error numbers that count as corruption: `EIO` for an unreadable sector, and `EBADMSG` and `EUCLEAN` for
+/// corrupt file system metadata.
+const UNREADABLE: [i32; 3] = [5, 74, 117];
+
+/// Why a read did not produce verified bytes.
+enum ReadFailure {
+    Io(io::Error),
+    Mismatch { found: u32, expected: u32 },
+}
+
+fn check_crc(bytes: &[u8], expected: u32) -> Result<(), ReadFailure> {
+    let found = crc32fast::hash(bytes);
+    if found == expected { Ok(()) } else { Err(ReadFailure::Mismatch { found, expected }) }
+}
 
 /// A segment file's identity and location, and the quarantine that records its corruption.
 #[derive(Clone)]
@@ -119,19 +161,31 @@ impl Origin {
         Err(self.corrupt(length, format!("the file has {length} bytes, expected {}", record.file_bytes)))
     }
 
+    /// Returns the error for a failed read at `offset`. Quarantines a local file if the failure means corruption.
+    fn read_error(&self, offset: u64, failure: ReadFailure) -> Error {
+        let reason = match failure {
+            ReadFailure::Mismatch { found, expected } => {
+                format!("CRC mismatch: computed {found:08x}, recorded {expected:08x}")
+            }
+            ReadFailure::Io(source) if source.kind() == io::ErrorKind::UnexpectedEof => {
+                "unexpected end of file".to_owned()
+            }
+            ReadFailure::Io(source) if source.raw_os_error().is_some_and(|code| UNREADABLE.contains(&code)) => {
+                source.to_string()
+            }
+            ReadFailure::Io(source) => return self.failed(source),
+        };
+        match self.remote {
+            // Only this node's temporary copy is corrupt, not the segment.
+            Some(_) => self.failed(io::Error::other(format!("corrupt copy of a remote segment: {reason}"))),
+            None => self.corrupt(offset, reason),
+        }
+    }
+
     /// Reads a block from disk and verifies its CRC.
     fn verify(&self, file: &File, block: &mut [u8], offset: u64, recorded: u32) -> Result<()> {
-        file.read_exact_at(block, offset).map_err(|source| match source.kind() {
-            io::ErrorKind::UnexpectedEof => self.corrupt(offset, "unexpected end of file".to_owned()),
-            // An unreadable sector counts as corruption.
-            _ if source.raw_os_error() == Some(EIO) => self.corrupt(offset, source.to_string()),
-            _ => self.failed(source),
-        })?;
-        let found = crc32fast::hash(block);
-        if found == recorded {
-            return Ok(());
-        }
-        Err(self.corrupt(offset, format!("CRC mismatch: computed {found:08x}, recorded {recorded:08x}")))
+        let read = file.read_exact_at(block, offset).map_err(ReadFailure::Io);
+        read.and_then(|()| check_crc(block, recorded)).map_err(|failure| self.read_error(offset, failure))
     }
 }
 
@@ -157,17 +211,18 @@ pub(super) fn scrub(
     Ok(true)
 }
 
-/// An open file whose blocks are verified on first access, with optional read statistics. Cheap to clone.
+/// An open file whose bytes are verified on every read, with optional read statistics. Cheap to clone.
 #[derive(Clone)]
 pub(super) struct Blocks(Arc<Inner>, Option<Arc<ReadStats>>);
 
 struct Inner {
     origin: Origin,
     file: File,
-    map: Bytes,
+    file_bytes: usize,
+    /// The recorded CRC of each block.
     crcs: Vec<u32>,
-    /// One bit per block, set once its CRC has been verified.
-    verified: Vec<AtomicU64>,
+    /// The slice CRCs of each block, set once the block has matched its recorded CRC.
+    slices: Vec<OnceLock<SliceCrcs>>,
     on_read: Option<OnRead>,
 }
 
@@ -178,13 +233,9 @@ impl Blocks {
     /// Opens a file that a segment's record describes.
     pub(super) fn open(origin: Origin, record: &record::Segment, on_read: Option<OnRead>) -> Result<Self> {
         let file = origin.open(record)?;
-        // SAFETY: the file is immutable once its record exists, and only this process opens the directory, because it
-        // holds the directory's lock. Truncating the file externally would raise SIGBUS and end the process.
-        #[allow(unsafe_code, reason = "the one place that maps a file")]
-        let map = unsafe { memmap2::Mmap::map(&file) }.map_err(|source| origin.failed(source))?;
-        let verified = (0..record.block_crcs.len().div_ceil(64)).map(|_| AtomicU64::new(0)).collect();
-        let map = Bytes::from_owner(map);
-        let inner = Inner { origin, file, map, crcs: record.block_crcs.clone(), verified, on_read };
+        let file_bytes = usize::try_from(record.file_bytes).map_err(|error| Error::row("segment", error))?;
+        let slices = vec![OnceLock::new(); record.block_crcs.len()];
+        let inner = Inner { origin, file, file_bytes, crcs: record.block_crcs.clone(), slices, on_read };
         Ok(Self(Arc::new(inner), None))
     }
 
@@ -193,54 +244,88 @@ impl Blocks {
         Self(self.0.clone(), reads.cloned())
     }
 
-    /// Returns a byte range of the file. Every block in it has passed its CRC check at least once.
+    /// Returns the memory used by the CRCs, in bytes.
+    pub(super) fn memory_bytes(&self) -> usize {
+        self.0.crcs.len() * (size_of::<u32>() + size_of::<OnceLock<SliceCrcs>>())
+    }
+
+    /// Returns a verified copy of a byte range of the file.
     pub(super) fn checked(&self, start: u64, length: usize) -> Result<Bytes> {
-        let inner = &self.0;
+        let Inner { origin, file_bytes, .. } = &*self.0;
         let outside = || {
-            let reason = format!("read of {length} bytes is out of bounds: the file has {} bytes", inner.map.len());
-            Error::from(inner.origin.damaged(start, reason))
+            let reason = format!("read of {length} bytes is out of bounds: the file has {file_bytes} bytes");
+            Error::from(origin.damaged(start, reason))
         };
         let start = usize::try_from(start).map_err(|_| outside())?;
-        let end = start.checked_add(length).filter(|end| *end <= inner.map.len()).ok_or_else(outside)?;
+        let end = start.checked_add(length).filter(|end| end <= file_bytes).ok_or_else(outside)?;
+        if length == 0 {
+            return Ok(Bytes::new());
+        }
         let blocks = start / BLOCK_BYTES..end.div_ceil(BLOCK_BYTES);
         for block in blocks.clone() {
             if !self.is_verified(block) {
-                match &inner.origin.remote {
+                match &origin.remote {
                     None => self.verify(block)?,
-                    Some(remote) => self.fetch(remote.as_ref(), block..blocks.end)?,
+                    Some(remote) => self.fetch(remote.as_ref(), self.with_read_ahead(block..blocks.end))?,
                 }
             }
         }
-        Ok(inner.map.slice(start..end))
+        let slices = start - start % SLICE_BYTES..end.next_multiple_of(SLICE_BYTES).min(*file_bytes);
+        let mut read = self.read_slices(slices.clone());
+        if read.is_err()
+            && let Some(remote) = &origin.remote
+        {
+            // Replace the corrupt part of the temporary copy.
+            for block in blocks {
+                self.fetch(remote.as_ref(), block..block + 1)?;
+            }
+            read = self.read_slices(slices.clone());
+        }
+        let bytes = read.map_err(|(offset, failure)| origin.read_error(offset as u64, failure))?;
+        Ok(bytes.slice(start - slices.start..end - slices.start))
+    }
+
+    /// Reads whole slices of verified blocks and checks their CRCs. An error includes the offset of the failure.
+    fn read_slices(&self, range: Range<usize>) -> Result<Bytes, (usize, ReadFailure)> {
+        let bytes = read_range(&self.0.file, range.clone()).map_err(|source| (range.start, ReadFailure::Io(source)))?;
+        for (offset, slice) in range.step_by(SLICE_BYTES).zip(bytes.chunks(SLICE_BYTES)) {
+            let crcs = self.0.slices[offset / BLOCK_BYTES].get().expect("the caller verified the block");
+            check_crc(slice, crcs[offset % BLOCK_BYTES / SLICE_BYTES]).map_err(|failure| (offset, failure))?;
+        }
+        Ok(bytes)
     }
 
     fn is_verified(&self, block: usize) -> bool {
-        self.0.verified[block / 64].load(Ordering::Acquire) & 1 << (block % 64) != 0
+        self.0.slices[block].get().is_some()
     }
 
-    fn set_verified(&self, block: usize) {
-        self.0.verified[block / 64].fetch_or(1 << (block % 64), Ordering::Release);
+    /// Computes a block's slice CRCs from `bytes`, which have matched the block's recorded CRC.
+    fn set_verified(&self, block: usize, bytes: &[u8]) {
+        self.0.slices[block].get_or_init(|| slice_crcs(bytes));
     }
 
     fn verify(&self, block: usize) -> Result<()> {
         let inner = &self.0;
         let offset = block * BLOCK_BYTES;
-        let mut bytes = vec![0; BLOCK_BYTES.min(inner.map.len() - offset)];
+        let mut bytes = vec![0; BLOCK_BYTES.min(inner.file_bytes - offset)];
         inner.origin.verify(&inner.file, &mut bytes, offset as u64, inner.crcs[block])?;
-        self.set_verified(block);
+        self.set_verified(block, &bytes);
         Ok(())
     }
 
-    /// Fetches the first `wanted` block from the remote node, together with following blocks up to the fetch limit or
-    /// the first block that is already present.
-    fn fetch(&self, remote: &dyn RemoteFiles, wanted: Range<usize>) -> Result<()> {
-        let Inner { origin, file, map, crcs, .. } = &*self.0;
-        let first = wanted.start;
+    /// Returns the first `wanted` block together with the following blocks, up to the fetch limit or the first block
+    /// that is already present.
+    fn with_read_ahead(&self, wanted: Range<usize>) -> Range<usize> {
         let together = wanted.len().clamp(*FETCHED_BLOCKS.start(), *FETCHED_BLOCKS.end());
-        let mut blocks = first..crcs.len().min(first + together);
-        blocks.end = blocks.clone().find(|block| self.is_verified(*block)).unwrap_or(blocks.end);
-        let offset = first * BLOCK_BYTES;
-        let length = map.len().min(blocks.end * BLOCK_BYTES) - offset;
+        let end = self.0.crcs.len().min(wanted.start + together);
+        wanted.start..(wanted.start + 1..end).find(|block| self.is_verified(*block)).unwrap_or(end)
+    }
+
+    /// Fetches blocks from the remote node into the temporary copy.
+    fn fetch(&self, remote: &dyn RemoteFiles, blocks: Range<usize>) -> Result<()> {
+        let Inner { origin, file, file_bytes, crcs, .. } = &*self.0;
+        let offset = blocks.start * BLOCK_BYTES;
+        let length = (blocks.end * BLOCK_BYTES).min(*file_bytes) - offset;
         let bytes = remote.fetch(origin.keyspace, origin.segment, offset as u64, length)?;
         let found = bytes.chunks(BLOCK_BYTES).map(crc32fast::hash);
         if bytes.len() != length || !found.eq(crcs[blocks.clone()].iter().copied()) {
@@ -248,14 +333,14 @@ impl Blocks {
             return Err(Error::Remote(came));
         }
         file.write_all_at(&bytes, offset as u64).map_err(|source| failed("write to", &origin.path, source))?;
-        blocks.for_each(|block| self.set_verified(block));
+        blocks.zip(bytes.chunks(BLOCK_BYTES)).for_each(|(block, bytes)| self.set_verified(block, bytes));
         Ok(())
     }
 }
 
 impl Length for Blocks {
     fn len(&self) -> u64 {
-        self.0.map.len() as u64
+        self.0.file_bytes as u64
     }
 }
 
@@ -263,7 +348,7 @@ impl ChunkReader for Blocks {
     type T = BlocksRead;
 
     fn get_read(&self, start: u64) -> parquet::errors::Result<BlocksRead> {
-        Ok(BlocksRead { blocks: self.clone(), at: start })
+        Ok(BlocksRead { blocks: self.clone(), at: start, buffered: Bytes::new() })
     }
 
     fn get_bytes(&self, start: u64, length: usize) -> parquet::errors::Result<Bytes> {
@@ -277,19 +362,24 @@ impl ChunkReader for Blocks {
     }
 }
 
-/// A sequential reader that starts at an offset.
+/// A sequential reader that starts at an offset. It is buffered, because Parquet reads headers a few bytes at a time.
 pub(super) struct BlocksRead {
     blocks: Blocks,
+    /// The offset of the first byte after `buffered`.
     at: u64,
+    buffered: Bytes,
 }
 
 impl Read for BlocksRead {
     fn read(&mut self, buffer: &mut [u8]) -> io::Result<usize> {
-        let left = self.blocks.len().saturating_sub(self.at);
-        let bytes = buffer.len().min(usize::try_from(left).unwrap_or(usize::MAX));
-        let found = self.blocks.checked(self.at, bytes).map_err(io::Error::other)?;
-        buffer[..bytes].copy_from_slice(&found);
-        self.at += bytes as u64;
-        Ok(bytes)
+        if self.buffered.is_empty() {
+            let left = usize::try_from(self.blocks.len().saturating_sub(self.at)).unwrap_or(usize::MAX);
+            let length = buffer.len().max(SLICE_BYTES).min(left);
+            self.buffered = self.blocks.checked(self.at, length).map_err(io::Error::other)?;
+            self.at += length as u64;
+        }
+        let found = self.buffered.split_to(buffer.len().min(self.buffered.len()));
+        buffer[..found.len()].copy_from_slice(&found);
+        Ok(found.len())
     }
 }

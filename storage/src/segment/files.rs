@@ -29,7 +29,7 @@ use crate::{
 /// The default memory limit for the footers and page indexes of open segments, in bytes. Above it, the least recently
 /// used segment is closed. Readers that hold it are not affected.
 const OPEN_BYTES_MAX: usize = 128 << 20;
-/// The fixed cost charged per open segment, in bytes, so that the limit also bounds the number of memory maps.
+/// The fixed cost charged per open segment, in bytes, so that the limit also bounds the number of open files.
 const OPEN_BYTES: usize = 32 << 10;
 /// The default memory limit for the caches of decoded data, in bytes.
 const PAGES_BYTES_MAX: usize = 128 << 20;
@@ -142,7 +142,7 @@ impl SegmentFiles {
         Ok(file)
     }
 
-    /// Opens a segment's file without the cache, so that every block is verified again on first access.
+    /// Opens a segment's file without adding it to the cache.
     pub(crate) fn open_uncached(
         &self,
         shard: ShardId,

@@ -101,10 +101,10 @@ impl SegmentFile {
         })
     }
 
-    /// Returns the approximate memory used by the footer and the page index, in bytes.
+    /// Returns the approximate memory used by the footer, the page index and the CRCs, in bytes.
     pub(super) fn memory_bytes(&self) -> usize {
         let bounds = self.tokens.len() + self.times.len();
-        self.metadata.metadata().memory_size() + bounds * size_of::<Bounds<i64>>()
+        self.metadata.metadata().memory_size() + bounds * size_of::<Bounds<i64>>() + self.blocks.memory_bytes()
     }
 
     /// Returns the block reader and metadata needed to read the whole file.
