@@ -18,16 +18,13 @@ use uuid::Uuid;
 use crate::{
     Error, Result, Table, Version,
     columns::{Columns, DAY, SOURCES},
+    expiry::{self, DELETE_AFTER_COMMIT},
 };
 
 /// The number of small manifests at which they are merged into one.
 const MANIFESTS_MERGED: usize = 100;
 /// Manifests of at least this size are not merged, unless files are being replaced.
 const MANIFEST_BYTES_MAX: i64 = 8 << 20;
-/// Snapshots expire after this age or beyond `SNAPSHOTS_MAX`. This bounds both time travel and how long a reader can
-/// use a snapshot.
-const SNAPSHOT_AGE_MS_MAX: i64 = 5 * 86_400_000;
-const SNAPSHOTS_MAX: usize = 1_000;
 /// The sequence number of newly added files. Readers inherit the snapshot's sequence number instead.
 const UNASSIGNED: i64 = -1;
 
@@ -72,15 +69,17 @@ impl Table {
         }
         let built = builder.build()?;
         let number = self.current.as_ref().map_or(1, |current| current.number + 1);
-        // Old metadata files are deleted, so a successful create alone does not prove that this version is new.
+        // Old metadata files may be deleted, so a successful create alone does not prove that this version is new.
         if self.newest().await?.is_some_and(|newest| newest >= number) {
             return Err(Error::Conflict);
         }
         self.create(&self.version_path(number), serde_json::to_vec(&built.metadata)?).await?;
         self.hint(number).await;
         self.delete(&expired.files).await;
-        let old = built.expired_metadata_logs.into_iter().map(|old| old.metadata_file);
-        self.delete(&old.collect::<Vec<_>>()).await;
+        if expiry::deletes_metadata(built.metadata.properties()) {
+            let old = built.expired_metadata_logs.into_iter().map(|old| old.metadata_file);
+            self.delete(&old.collect::<Vec<_>>()).await;
+        }
         Ok(Version { number, metadata: built.metadata })
     }
 
@@ -219,9 +218,8 @@ impl Table {
         let Some(Version { metadata, .. }) = &self.current else { return Ok(Expired::default()) };
         let mut snapshots: Vec<_> = metadata.snapshots().collect();
         snapshots.sort_by_key(|snapshot| snapshot.sequence_number());
-        let (count, since_ms) = (snapshots.len(), now_ms - SNAPSHOT_AGE_MS_MAX);
-        let is_old = |place: &usize| snapshots[*place].timestamp_ms() < since_ms || *place + SNAPSHOTS_MAX < count;
-        let old = (0..count.saturating_sub(1)).take_while(is_old).count();
+        let times_ms: Vec<_> = snapshots.iter().map(|snapshot| snapshot.timestamp_ms()).collect();
+        let old = expiry::expired_snapshots(metadata.properties(), &times_ms, now_ms);
         let follow = |pair: &[&SnapshotRef]| pair[1].parent_snapshot_id() == Some(pair[0].snapshot_id());
         if old == 0
             || !snapshots.windows(2).all(follow)
@@ -262,7 +260,9 @@ impl Table {
 fn first_version(columns: &Columns, location: String) -> Result<TableMetadataBuilder> {
     let days = UnboundPartitionSpec::builder().add_partition_field(columns.time_id(), DAY, Transform::Day)?.build();
     // Ask other writers, such as compactors, to record value counts too. Widening uses them to skip files.
-    let properties = HashMap::from([("write.metadata.metrics.default".to_owned(), "counts".to_owned())]);
+    let counts = ("write.metadata.metrics.default".to_owned(), "counts".to_owned());
+    // Iceberg's default keeps every metadata file, which does not suit a commit every few minutes.
+    let properties = HashMap::from([counts, (DELETE_AFTER_COMMIT.to_owned(), "true".to_owned())]);
     let (schema, order) = (columns.schema.clone(), SortOrder::unsorted_order());
     Ok(TableMetadataBuilder::new(schema, days, order, location, FormatVersion::V2, properties)?)
 }

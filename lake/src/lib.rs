@@ -3,8 +3,11 @@
 //! A [`Table`] is a directory in an object store and needs no catalog. As with Hadoop tables,
 //! `metadata/v7.metadata.json` is version 7, and a writer commits atomically by creating version 8. Galoo only appends
 //! rows, as Parquet files partitioned by day. The same commit sets a table property that records the progress. Small
-//! manifests are merged and snapshots expire after five days, so frequent commits do not accumulate snapshots and
-//! manifests. Galoo does not compact data files.
+//! manifests are merged and old snapshots expire as the table's properties allow, so frequent commits do not accumulate
+//! snapshots and manifests. Galoo does not compact data files.
+//!
+//! A commit writes data files, manifests, the metadata version and the version hint in that order, and deletes files
+//! last. The table survives a power loss if the store makes each write atomic and durable before it returns.
 //!
 //! The schema evolves by adding fields and widening types: integers to floats, and anything else to text. Iceberg does
 //! not support these promotions, so the files that hold values of the old type are rewritten.
@@ -15,7 +18,9 @@
 
 mod columns;
 mod commit;
+mod expiry;
 mod files;
+mod timestamps;
 mod widen;
 
 use std::{error, sync::Arc};
@@ -107,7 +112,7 @@ impl Table {
         let mut table = Self { store, dir, location: location.trim_end_matches('/').to_owned(), current: None };
         if let Some(number) = table.newest().await? {
             let text = table.store.get(&table.version_path(number)).await?.bytes().await?;
-            let metadata = serde_json::from_slice(&text)?;
+            let metadata = timestamps::parse(&text)?;
             table.current = Some(Version { number, metadata });
             table.hint(number).await;
         }
@@ -132,12 +137,17 @@ impl Table {
     /// A field of `schema` may name, under the metadata key [`PROPERTY`], the member of the `properties` column that it
     /// holds.
     ///
+    /// `now_ms` must come from a trusted clock. Timestamps of earlier commits that lie in its future are reset to it.
+    ///
     /// # Errors
     /// After any error except [`Error::Unknown`], no rows were added.
     pub async fn append<S>(&mut self, schema: &Schema, rows: S, property: (&str, String), now_ms: i64) -> Result<u64>
     where
         S: Stream<Item = Result<RecordBatch>> + Send,
     {
+        if let Some(current) = &mut self.current {
+            timestamps::reset_future(&mut current.metadata, now_ms)?;
+        }
         let columns = Columns::of(self.current.as_ref().map(|current| &current.metadata), schema)?;
         let (mut begun, mut count) = (Vec::new(), 0);
         let mut files = DataFileWriter::new(self, &columns, &mut begun)?;
@@ -240,6 +250,8 @@ mod tests {
     use parquet::arrow::arrow_reader::ParquetRecordBatchReaderBuilder;
 
     use super::*;
+
+    mod history;
 
     const DAY_MS: i64 = 86_400_000;
 
