@@ -1,9 +1,13 @@
 //! Resolves the target of `COPY (query) TO 'directory'` to an object store.
 
+mod durable;
+mod store;
+
 use std::{path::Path as DiskPath, sync::Arc};
 
-use object_store::{ObjectStore, aws::AmazonS3Builder, local::LocalFileSystem, path::Path};
+use object_store::{ObjectStore, aws::AmazonS3Builder, path::Path};
 
+use self::store::ExportStore;
 use crate::SqlError;
 
 /// A directory that a statement may write to.
@@ -18,8 +22,8 @@ pub struct ExportDir {
 
 /// Opens `target`, which is either a subdirectory of `below` on this node's disk or `s3://bucket/prefix`.
 ///
-/// S3 access is configured by the standard AWS variables in the server's environment (`AWS_ACCESS_KEY_ID`,
-/// `AWS_ENDPOINT`, ...).
+/// S3 access is configured only by the `AWS_*` variables that `docs/export.md` lists, in the server's environment. AWS
+/// profiles and configuration files are not read.
 pub fn open(target: &str, below: &DiskPath) -> Result<ExportDir, SqlError> {
     let invalid = |why: &str| SqlError::new("22023", format!("COPY TO {target:?}: {why}"));
     let failed = |error: object_store::Error| SqlError::new("58030", format!("COPY TO {target:?}: {error}"));
@@ -31,7 +35,7 @@ pub fn open(target: &str, below: &DiskPath) -> Result<ExportDir, SqlError> {
         let dir = Path::parse(dir.trim_matches('/')).map_err(|error| invalid(&error.to_string()))?;
         let store = AmazonS3Builder::from_env().with_bucket_name(bucket).build().map_err(failed)?;
         let uri = format!("s3://{bucket}/{dir}");
-        return Ok(ExportDir { store: Arc::new(store), path: dir, uri });
+        return Ok(ExportDir { store: Arc::new(ExportStore::remote(Arc::new(store))), path: dir, uri });
     }
     if target.contains("://") {
         return Err(invalid("unsupported URL scheme; use a directory on the node or s3://bucket/prefix"));
@@ -46,11 +50,11 @@ pub fn open(target: &str, below: &DiskPath) -> Result<ExportDir, SqlError> {
         let hint = format!("specify a subdirectory of {}", below.display());
         invalid("the path is not inside the export directory").with_hint(hint)
     })?;
-    let below = std::fs::create_dir_all(below).and_then(|()| below.canonicalize());
+    let below = durable::create_root(below);
     let below =
         below.map_err(|error| SqlError::new("58030", format!("could not open the export directory: {error}")))?;
     let uri = format!("file://{}/{inside}", below.display());
-    Ok(ExportDir { store: Arc::new(LocalFileSystem::new_with_prefix(below).map_err(failed)?), path: inside, uri })
+    Ok(ExportDir { store: Arc::new(ExportStore::local(below).map_err(failed)?), path: inside, uri })
 }
 
 #[cfg(test)]

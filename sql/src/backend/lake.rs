@@ -4,6 +4,9 @@
 //! exactly once, even with concurrent publishers or crashes. Progress is one sequence number per shard token range.
 //! After a split, the child shard continues its parent's sequence numbers, so the progress of a range also holds for
 //! each subrange.
+//!
+//! The publisher also copies the progress to the meta group, where retention reads it. That copy trails the table, so a
+//! crash can only delay retention.
 
 use std::{
     collections::{BTreeMap, HashMap},
@@ -24,8 +27,8 @@ use futures::{
     stream::{self, BoxStream},
 };
 use galoo_lake::{Error, PROPERTY, Table, days_at_once};
-use galoo_node::{NodeError, unix_ms};
-use galoo_proto::peer::ShardSeqs;
+use galoo_node::{NodeError, periodic_table};
+use galoo_proto::{GameId, peer::ShardSeqs};
 use galoo_query::EventsTable;
 use galoo_storage::{scan::Column, view::View};
 use serde::{Deserialize, Serialize};
@@ -145,9 +148,13 @@ impl NodeSql {
             }
         };
         let part = known.next(&shards).map_err(|error| sql_error(&error.into()))?;
-        if part.published == known {
+        let is_complete = part.published == known;
+        // This also registers a new table, so that retention waits during its first commit.
+        self.record_progress(target, &known, is_complete).await;
+        if is_complete {
             return Ok((0, true));
         }
+        let now_ms = self.cluster_time_ms()?;
         let context = self.context_of(game, cut)?;
         let events = context.table_provider("events").await?;
         let events = events.downcast_ref::<EventsTable>().map(|events| events.with_seqs(part.seqs.clone()));
@@ -164,9 +171,24 @@ impl NodeSql {
         });
         let property = serde_json::to_string(&part.published);
         let property = property.map_err(|error| SqlError::new("XX000", error.to_string()))?;
-        let now_ms = i64::try_from(unix_ms()).unwrap_or(i64::MAX);
         let added = table.append(&schema, rows, (PUBLISHED, property), now_ms).await;
-        added.map(|added| (added, part.is_last)).map_err(|error| self.of_table(target, error))
+        let added = added.map_err(|error| self.of_table(target, error))?;
+        self.record_progress(target, &part.published, true).await;
+        Ok((added, part.is_last))
+    }
+
+    /// Returns the cluster's time in Unix milliseconds. Fails if this node's clock is not trusted.
+    pub(super) fn cluster_time_ms(&self) -> Result<i64, SqlError> {
+        let now_ms = self.node.cluster_time_ms().map_err(|error| sql_error(&error))?;
+        Ok(i64::try_from(now_ms).unwrap_or(i64::MAX))
+    }
+
+    /// Reports a table's progress to retention. A failure is only logged, because the next publication reports again.
+    async fn record_progress(&self, target: &str, published: &Published, succeeded: bool) {
+        let game = GameId(published.game);
+        if let Err(error) = self.node.record_publication(game, target, &published.seqs, succeeded).await {
+            tracing::warn!(table = target, %error, "failed to record Iceberg publishing progress for retention");
+        }
     }
 
     fn of_table(&self, target: &str, error: Error) -> SqlError {
@@ -235,7 +257,7 @@ pub async fn publish(sql: Arc<NodeSql>, dir: String, every: Duration, mut stoppi
                 if !first.is_some_and(|shard| sql.node.leads(shard)) {
                     continue;
                 }
-                match sql.publish_events(&game, &format!("{}/{game}/events", dir.trim_end_matches('/'))).await {
+                match sql.publish_events(&game, &periodic_table(&dir, &game)).await {
                     Ok(0) => {}
                     Ok(events) => tracing::info!(game, events, "published events to Iceberg"),
                     Err(error) => {

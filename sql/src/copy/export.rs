@@ -5,6 +5,9 @@
 //! the game is read, and every completed file. Repeating the statement resumes an interrupted export at the same `AS
 //! OF` time. An export of tables without history (rollups, system tables) restarts from the beginning instead. A
 //! completed export is never overwritten.
+//!
+//! The store makes each file durable before the manifest lists it, and aborts the upload of a file that is dropped
+//! before it is closed.
 
 use std::{
     collections::BTreeMap,
@@ -263,7 +266,7 @@ impl ExportJob<'_> {
     /// reads a table without history.
     async fn moment(&self) -> Result<Option<String>, SqlError> {
         let own = one(&self.manifest.query)?.as_of;
-        let moment = own.as_deref().map_or_else(|| Ok(Utc::now().timestamp_millis()), plan::time_of)?;
+        let moment = own.as_deref().map_or_else(|| self.shared.backend.export_time_ms(), plan::time_of)?;
         let moment =
             DateTime::from_timestamp_millis(moment).unwrap_or_default().to_rfc3339_opts(SecondsFormat::Millis, true);
         if self.plan(None, Some(&moment)).await.is_err() && own.is_none() {

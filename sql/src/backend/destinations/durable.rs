@@ -1,0 +1,99 @@
+//! Writes local export files so that they survive a power loss.
+//!
+//! A file is written under a temporary name, synced, and then given its final name, after which its directories are
+//! synced. After a power loss, a file is therefore complete or absent, and it is present if its write had returned.
+//! All functions block.
+
+use std::{
+    fs::{self, File},
+    io,
+    os::unix::fs::FileExt,
+    path::{Path, PathBuf},
+    sync::atomic::{AtomicBool, Ordering},
+};
+
+use object_store::PutPayload;
+
+/// Durably creates the export directory if it is missing, and returns its canonical path.
+pub(super) fn create_root(root: &Path) -> io::Result<PathBuf> {
+    let missing = std::path::absolute(root)?.ancestors().take_while(|dir| !dir.exists()).count();
+    fs::create_dir_all(root)?;
+    let root = root.canonicalize()?;
+    root.ancestors().skip(1).take(missing).try_for_each(sync_dir)?;
+    Ok(root)
+}
+
+fn sync_dir(dir: &Path) -> io::Result<()> {
+    File::open(dir)?.sync_all()
+}
+
+/// A file that does not have its final name yet. Dropping it removes the temporary name.
+#[derive(Debug)]
+pub(super) struct StagedFile {
+    file: File,
+    /// The export directory.
+    root: PathBuf,
+    /// The final path.
+    path: PathBuf,
+    /// `PATH#N`, a form that `object_store` omits from listings.
+    temporary: PathBuf,
+    /// After a rename, another writer may have reused the temporary name.
+    is_renamed: AtomicBool,
+}
+
+impl StagedFile {
+    /// Starts the file `path`, which is below `root`, and creates its directories.
+    pub(super) fn create(root: PathBuf, path: PathBuf) -> io::Result<Self> {
+        fs::create_dir_all(path.parent().unwrap_or(&root))?;
+        let mut number = 1u64;
+        loop {
+            let mut temporary = path.clone();
+            temporary.as_mut_os_string().push(format!("#{number}"));
+            match File::create_new(&temporary) {
+                Ok(file) => return Ok(Self { file, root, path, temporary, is_renamed: AtomicBool::new(false) }),
+                Err(error) if error.kind() == io::ErrorKind::AlreadyExists => number += 1,
+                Err(error) => return Err(error),
+            }
+        }
+    }
+
+    pub(super) fn write_at(&self, payload: &PutPayload, mut offset: u64) -> io::Result<()> {
+        for bytes in payload {
+            self.file.write_all_at(bytes, offset)?;
+            offset += bytes.len() as u64;
+        }
+        Ok(())
+    }
+
+    /// Durably gives the file its final name, replacing any file with that name.
+    pub(super) fn commit(&self) -> io::Result<()> {
+        self.file.sync_all()?;
+        fs::rename(&self.temporary, &self.path)?;
+        self.is_renamed.store(true, Ordering::Relaxed);
+        self.sync_dirs()
+    }
+
+    /// Durably gives the file its final name. Fails with [`io::ErrorKind::AlreadyExists`] if that name is taken.
+    pub(super) fn commit_new(&self) -> io::Result<()> {
+        self.file.sync_all()?;
+        fs::hard_link(&self.temporary, &self.path)?;
+        // After an error, an Iceberg commit counts as successful if it can read the file back. It must not find one
+        // that a power loss could still remove.
+        self.sync_dirs().inspect_err(|_| drop(fs::remove_file(&self.path)))
+    }
+
+    /// Syncs every directory up to the root, since an earlier writer may have created one and failed before its sync.
+    fn sync_dirs(&self) -> io::Result<()> {
+        self.path.ancestors().skip(1).take_while(|dir| dir.starts_with(&self.root)).try_for_each(sync_dir)
+    }
+}
+
+impl Drop for StagedFile {
+    fn drop(&mut self) {
+        if !*self.is_renamed.get_mut()
+            && let Err(error) = fs::remove_file(&self.temporary)
+        {
+            tracing::warn!(path = %self.temporary.display(), %error, "failed to remove a temporary export file");
+        }
+    }
+}
