@@ -5,6 +5,7 @@
 
 pub(crate) mod members;
 mod merges;
+mod publications;
 mod rollups;
 mod splits;
 mod users;
@@ -232,6 +233,7 @@ impl MetaState {
             Some(Body::CreateGame(create)) => self.create_game(create),
             Some(Body::DropGame(drop)) => self.drop_game(&drop.name),
             Some(Body::AlterGame(alter)) => self.alter_game(&alter),
+            Some(Body::RecordPublication(record)) => self.record_publication(record),
             Some(Body::CreateRollup(create)) => self.create_rollup(create),
             Some(Body::DropRollup(drop)) => self.drop_rollup(&drop),
             Some(Body::EndRollup(end)) => self.end_rollup(&end),

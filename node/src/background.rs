@@ -9,6 +9,7 @@ pub(crate) mod materializer;
 pub(crate) mod merger;
 pub(crate) mod query_limit;
 pub(crate) mod repair;
+pub(crate) mod retention_hold;
 pub(crate) mod scheduler;
 pub(crate) mod scrubber;
 pub(crate) mod throttle;

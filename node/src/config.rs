@@ -50,6 +50,10 @@ pub struct Config {
     pub disk_reserve_bytes: u64,
     /// Raft log size above which the engine is flushed, so that the log can be truncated.
     pub log_bytes: u64,
+    /// The location below which each game is periodically published as an Iceberg table, if any.
+    pub iceberg_dir: Option<String>,
+    /// Retention waits for an Iceberg table for at most this long after its last publication. Zero disables waiting.
+    pub iceberg_hold_max: Duration,
     /// The lowest CPU limit that slow writes can impose on long queries, in percent of the node's CPUs.
     pub query_cpu_percent_min: u32,
     /// Long queries are throttled while the p99 write latency exceeds this.
@@ -80,6 +84,8 @@ impl Config {
             scrub_bytes_per_second: 8 << 20,
             disk_reserve_bytes: 1 << 30,
             log_bytes: 256 << 20,
+            iceberg_dir: None,
+            iceberg_hold_max: Duration::from_hours(7 * 24),
             query_cpu_percent_min: 10,
             write_p99_target: Duration::from_millis(25),
         }

@@ -28,7 +28,7 @@ pub mod service;
 pub mod transport;
 
 pub use self::{
-    background::Workers,
+    background::{Workers, retention_hold::periodic_table},
     catalog::rollups::{Verified, rollup_status, tier_of},
     config::Config,
     error::{ErrorKind, NodeError},

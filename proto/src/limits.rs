@@ -14,6 +14,8 @@ pub const EVENT_ID_WINDOW_MS_DEFAULT: u64 = 86_400_000;
 pub const EVENT_ID_WINDOW_MS_MIN: u64 = 1_000;
 /// Maximum event id window: 31 days.
 pub const EVENT_ID_WINDOW_MS_MAX: u64 = 31 * 86_400_000;
+/// Maximum number of Iceberg tables per game for which retention waits.
+pub const PUBLISHED_TABLES_MAX: usize = 16;
 /// Maximum number of properties in an event.
 pub const EVENT_PROPERTIES_MAX: usize = 256;
 /// Maximum number of property conditions in a scan.

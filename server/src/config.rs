@@ -124,6 +124,7 @@ struct QueryFile {
 struct IcebergFile {
     folder: Option<String>,
     every_ms: Option<u64>,
+    hold_ms_max: Option<u64>,
 }
 
 /// The settings for publishing each game's events as an Iceberg table.
@@ -430,6 +431,8 @@ fn node(file: &File, given: &Overrides, default: galoo_node::Config) -> Result<g
             1 << 60,
         )?,
         log_bytes: within("storage.log_bytes", storage.log_bytes, default.log_bytes, MIB, VALUE_MAX)?,
+        iceberg_dir: file.iceberg.folder.clone(),
+        iceberg_hold_max: millis("iceberg.hold_ms_max", file.iceberg.hold_ms_max, default.iceberg_hold_max, 0)?,
         query_cpu_percent_min: u32::try_from(cpu_percent).unwrap_or(u32::MAX),
         write_p99_target: millis("query.write_p99_target_ms", query.write_p99_target_ms, default.write_p99_target, 1)?,
     })

@@ -98,6 +98,11 @@ pub trait SqlBackend: Send + Sync + 'static {
         Err(SqlError::new("0A000", format!("COPY TO {target:?}: this backend does not support Iceberg tables")))
     }
 
+    /// Returns the time at which a new export reads its game, in Unix milliseconds. Fails if the clock is not trusted.
+    fn export_time_ms(&self) -> Result<i64, SqlError> {
+        Ok(chrono::Utc::now().timestamp_millis())
+    }
+
     /// Fails if this node's disk is too full for more export data. Called before each batch is written to local disk.
     fn check_capacity(&self) -> Result<(), SqlError> {
         Ok(())

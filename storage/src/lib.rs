@@ -8,7 +8,7 @@
 //! immutable Parquet files. A [`view::View`] reads both tiers from one consistent snapshot.
 //!
 //! This crate does not depend on Raft, networking or SQL. Only `engine/rocks.rs` uses RocksDB, and only
-//! `segment/blocks.rs` memory-maps files.
+//! `segment/blocks.rs` reads segments for scans.
 
 pub mod cell;
 pub mod chunk;

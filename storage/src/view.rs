@@ -8,6 +8,7 @@
 mod batches;
 mod catalog;
 mod events;
+mod oldest;
 mod player;
 mod sparse;
 mod split_point;

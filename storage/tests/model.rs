@@ -6,6 +6,8 @@
 
 #[path = "model/catalog.rs"]
 mod catalog;
+#[path = "model/disk_faults.rs"]
+mod disk_faults;
 #[path = "model/formats.rs"]
 mod formats;
 #[path = "model/groups.rs"]
@@ -807,7 +809,7 @@ fn a_flipped_bit_is_an_error_wherever_it_is() {
         let damaged: Vec<_> = files.damaged().iter().map(|one| (one.keyspace, one.seqs.clone())).collect();
         assert_eq!(damaged, [(KEYSPACE, 1..=200)]);
     }
-    // Only the scrubber detects corruption in a file that has already been read. The file is then quarantined.
+    // The scrubber detects corruption in a file that has already been read. The file is then quarantined.
     let mut bad = good.clone();
     bad[70] ^= 1;
     std::fs::write(&path, &good).expect("writes");

@@ -17,6 +17,7 @@
 //! The gate tries only a sample of these crash points, unless `GALOO_DISK_CUTS` is set.
 
 mod crash_points;
+mod exports;
 mod hang;
 mod retention;
 mod slow;

@@ -26,7 +26,7 @@ use galoo_storage::{
 use tokio::{sync::watch, task::spawn_blocking};
 use tracing::{debug, warn};
 
-use super::{scheduler::ShardScheduler, throttle, throttle::ThrottledWorker};
+use super::{retention_hold::RetentionHolds, scheduler::ShardScheduler, throttle, throttle::ThrottledWorker};
 use crate::{Node, NodeError, unix_ms};
 
 /// Interval between rounds over the shards.
@@ -83,6 +83,7 @@ struct CompactorState {
     builder: ThrottledWorker,
     /// A segment was built in this round. Write activity is measured again before the next deferrable build.
     built: bool,
+    holds: RetentionHolds,
     stopped: watch::Receiver<bool>,
 }
 
@@ -92,8 +93,9 @@ pub async fn run(node: Arc<Node>, mut stopped: watch::Receiver<bool>) {
     let mut swept = Vec::new();
     let (callers, builder) =
         (WriteActivity::new(Instant::now()), ThrottledWorker::new(node.throttle().clone(), PAUSE_FACTOR));
+    let holds = RetentionHolds::default();
     let mut work =
-        CompactorState { rounds: node.rounds(ROUND), callers, builder, built: false, stopped: stopped.clone() };
+        CompactorState { rounds: node.rounds(ROUND), callers, builder, built: false, holds, stopped: stopped.clone() };
     let mut cuts = LogTruncator { rounds: node.rounds(ROUND), bytes: 0, flushed_at_bytes: 0 };
     loop {
         work.callers.round(Instant::now(), node.entries_applied());
@@ -223,7 +225,7 @@ async fn compact(
         if retention_ms > 0
             && let Some(from_ms) = compaction::events_from(retention_ms, &view, now)?
         {
-            settled &= passing(node.drop_events_before(shard, from_ms).await)?;
+            settled &= work.holds.drop_events_before(node, &view, from_ms).await?;
         }
         for drop in expiry::cuts(&view, now)? {
             settled &= passing(node.propagate_to_shard(shard, Body::DropBuckets(drop)).await)?;

@@ -13,6 +13,7 @@ mod crash;
 mod crate_edges;
 mod demo;
 mod docs;
+mod exports;
 mod in_process;
 mod invalid_input;
 mod privacy;

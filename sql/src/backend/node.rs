@@ -194,6 +194,10 @@ impl SqlBackend for NodeSql {
         self.publish_events(game, target).await
     }
 
+    fn export_time_ms(&self) -> Result<i64, SqlError> {
+        self.cluster_time_ms()
+    }
+
     fn check_capacity(&self) -> Result<(), SqlError> {
         disk_capacity(&self.node)
     }

@@ -96,7 +96,7 @@ pub fn merge_segments(
     let Some(id) = merged_id(segments) else { return Ok(None) };
     let mut inputs = Vec::with_capacity(segments.len());
     for segment in segments {
-        // Bypass the cache, so that every block's CRC is verified again before the input file is deleted.
+        // Bypass the cache, because the input file is about to be deleted.
         let file = has_file(segment).then(|| files.open_uncached(shard, keyspace, segment)).transpose()?;
         inputs.push((segment.clone(), file));
     }

@@ -167,8 +167,8 @@ fn damaged_segments_are_replaced_from_the_other_nodes() {
     };
     wait_until("replicas agree", agree);
 
-    // Deletes one file and flips a bit in each of the others. The node must restart, because it does not verify a file
-    // that it has already read. A clean stop flushes all state, and the next start removes unused files, so every
+    // Deletes one file and flips a bit in each of the others. The node must restart, because it can still read a
+    // deleted file that is open. A clean stop flushes all state, and the next start removes unused files, so every
     // remaining file is live.
     let hurt = 1;
     assert!(done(nodes.stop(hurt)).success());
