@@ -26,7 +26,7 @@ use galoo_storage::{
 use tokio::{sync::watch, task::spawn_blocking};
 use tracing::{debug, warn};
 
-use super::{scheduler::ShardScheduler, throttle, throttle::ThrottledWorker};
+use super::{retention_hold::RetentionHolds, scheduler::ShardScheduler, throttle, throttle::ThrottledWorker};
 use crate::{Node, NodeError};
 
 /// Interval between rounds over the shards.
@@ -83,6 +83,7 @@ struct CompactorState {
     builder: ThrottledWorker,
     /// A segment was built in this round. Write activity is measured again before the next deferrable build.
     built: bool,
+    holds: RetentionHolds,
     stopped: watch::Receiver<bool>,
 }
 
@@ -92,8 +93,9 @@ pub async fn run(node: Arc<Node>, mut stopped: watch::Receiver<bool>) {
     let mut swept = Vec::new();
     let (callers, builder) =
         (WriteActivity::new(Instant::now()), ThrottledWorker::new(node.throttle().clone(), PAUSE_FACTOR));
+    let holds = RetentionHolds::default();
     let mut work =
-        CompactorState { rounds: node.rounds(ROUND), callers, builder, built: false, stopped: stopped.clone() };
+        CompactorState { rounds: node.rounds(ROUND), callers, builder, built: false, holds, stopped: stopped.clone() };
     let mut cuts = LogTruncator { rounds: node.rounds(ROUND), bytes: 0, flushed_at_bytes: 0 };
     loop {
         work.callers.round(Instant::now(), node.entries_applied());
@@ -217,7 +219,7 @@ async fn compact(
     if node.leads(shard) {
         let game = GameId(view.state().game);
         settled &= match node.expiry_time() {
-            Some(now) => expire(node, &view, now).await?,
+            Some(now) => expire(node, &view, now, &mut work.holds).await?,
             None => false,
         };
         let mut missing = node.missing_families(game, &view.families()?);
@@ -238,7 +240,7 @@ async fn compact(
 }
 
 /// Proposes the garbage collection and retention that are due at `now`. Returns whether all of it succeeded.
-async fn expire(node: &Arc<Node>, view: &View, now: Hlc) -> anyhow::Result<bool> {
+async fn expire(node: &Arc<Node>, view: &View, now: Hlc, holds: &mut RetentionHolds) -> anyhow::Result<bool> {
     let (shard, game, mut settled) = (view.shard(), GameId(view.state().game), true);
     if let Some(to) = compaction::gc_time(&node.config().compaction, view.state(), now) {
         settled &= passing(node.move_gc_time(shard, to).await)?;
@@ -247,7 +249,7 @@ async fn expire(node: &Arc<Node>, view: &View, now: Hlc) -> anyhow::Result<bool>
     if retention_ms > 0
         && let Some(from_ms) = compaction::events_from(retention_ms, view, now)?
     {
-        settled &= passing(node.drop_events_before(shard, from_ms).await)?;
+        settled &= holds.drop_events_before(node, view, from_ms).await?;
     }
     for drop in expiry::cuts(view, now)? {
         settled &= passing(node.propagate_to_shard(shard, Body::DropBuckets(drop)).await)?;

@@ -14,6 +14,7 @@ mod crash;
 mod crate_edges;
 mod demo;
 mod docs;
+mod exports;
 mod in_process;
 mod invalid_input;
 mod privacy;

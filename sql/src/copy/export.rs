@@ -5,6 +5,9 @@
 //! the game is read, and every completed file. Repeating the statement resumes an interrupted export at the same `AS
 //! OF` time. An export of tables without history (rollups, system tables) restarts from the beginning instead. A
 //! completed export is never overwritten.
+//!
+//! The store makes each file durable before the manifest lists it, and aborts the upload of a file that is dropped
+//! before it is closed.
 
 use std::{
     collections::BTreeMap,
