@@ -1,4 +1,6 @@
 //! `galoo report`: runs the queries of a SQL file and renders the results as CSV, Markdown or HTML with charts.
+//!
+//! Every value, column name and title passes through [`escape`], so stored text is never interpreted.
 
 mod chart;
 
@@ -9,7 +11,7 @@ use clap::{Args, ValueEnum};
 use tokio_postgres::types::Type;
 
 use super::{
-    Failure, output,
+    Failure, escape, output,
     sql::{Session, SessionArgs},
 };
 
@@ -80,21 +82,10 @@ fn title(statement: &str) -> String {
 }
 
 fn csv(answer: &QueryResult) -> String {
-    let cell = |text: &str| {
-        if text.contains(['"', ',', '\n', '\r']) {
-            format!("\"{}\"", text.replace('"', "\"\""))
-        } else {
-            text.to_owned()
-        }
-    };
     let line = |cells: Vec<String>| cells.join(",") + "\r\n";
-    let mut text = line(answer.header.iter().map(|name| cell(name)).collect());
+    let mut text = line(answer.header.iter().map(|name| escape::csv(name)).collect());
     for row in &answer.rows {
-        // Quote empty strings to distinguish them from null.
-        let cells = row.iter().map(|one| {
-            one.as_deref().map_or_else(String::new, |text| if text.is_empty() { "\"\"".to_owned() } else { cell(text) })
-        });
-        text += &line(cells.collect());
+        text += &line(row.iter().map(|one| one.as_deref().map_or_else(String::new, escape::csv)).collect());
     }
     text
 }
@@ -104,20 +95,19 @@ fn is_number(kind: &Type) -> bool {
 }
 
 fn markdown(answer: &QueryResult) -> String {
-    let cell = |text: &str| text.replace('\\', "\\\\").replace('|', "\\|").replace(['\n', '\r'], " ");
+    let title = escape::markdown(&answer.title);
     let line = |cells: Vec<String>| format!("| {} |\n", cells.join(" | "));
-    let mut text = if answer.title.is_empty() { String::new() } else { format!("## {}\n\n", answer.title) };
-    text += &line(answer.header.iter().map(|name| cell(name)).collect());
+    let mut text = if title.is_empty() { String::new() } else { format!("## {title}\n\n") };
+    text += &line(answer.header.iter().map(|name| escape::markdown(name)).collect());
     text += &line(answer.types.iter().map(|kind| if is_number(kind) { "---:" } else { "---" }.to_owned()).collect());
     for row in &answer.rows {
-        text += &line(row.iter().map(|one| one.as_deref().map_or_else(String::new, cell)).collect());
+        text += &line(row.iter().map(|one| one.as_deref().map_or_else(String::new, escape::markdown)).collect());
     }
     text
 }
 
-fn escaped(text: &str) -> String {
-    text.replace('&', "&amp;").replace('<', "&lt;").replace('>', "&gt;").replace('"', "&quot;")
-}
+/// The page's content security policy. The page needs no script and no external resource, so a browser allows none.
+const POLICY: &str = "default-src 'none'; style-src 'unsafe-inline'";
 
 /// The page's style sheet. It follows the browser's light or dark color scheme.
 const STYLE: &str = "\
@@ -133,9 +123,10 @@ details summary { cursor: pointer }";
 const ROWS_OPEN: usize = 20;
 
 fn page(title: &str, answers: &[QueryResult]) -> String {
-    let title = escaped(title);
+    let title = escape::html(title);
     let mut page = format!(
         "<!doctype html>\n<html lang=\"en\"><head><meta charset=\"utf-8\"><title>{title}</title>\n\
+         <meta http-equiv=\"Content-Security-Policy\" content=\"{POLICY}\">\n\
          <meta name=\"viewport\" content=\"width=device-width\">\n<style>\n{STYLE}\n</style></head>\n<body><h1>{title}</h1>\n"
     );
     for answer in answers {
@@ -146,14 +137,14 @@ fn page(title: &str, answers: &[QueryResult]) -> String {
             |place: usize| if answer.types.get(place).is_some_and(is_number) { " class=\"number\"" } else { "" };
         let cells = |tag: &str, cells: &mut dyn Iterator<Item = &str>| {
             let cells =
-                cells.enumerate().map(|(place, text)| format!("<{tag}{}>{}</{tag}>", class(place), escaped(text)));
+                cells.enumerate().map(|(place, text)| format!("<{tag}{}>{}</{tag}>", class(place), escape::html(text)));
             format!("<tr>{}</tr>\n", cells.collect::<String>())
         };
         // Writing to a `String` cannot fail.
         let _ = write!(
             page,
             "<h2>{}</h2>\n{chart}<details{open}><summary>{count} rows</summary>\n<table>\n",
-            escaped(&answer.title)
+            escape::html(&answer.title)
         );
         page += &cells("th", &mut answer.header.iter().map(String::as_str));
         for row in &answer.rows {
@@ -177,7 +168,7 @@ mod tests {
     fn answers_are_written_as_each_format_has_it() {
         let answer = answer(&[Type::TEXT, Type::INT8], &[&[Some("a,\"b\"\n|"), Some("5")], &[Some(""), None]]);
         assert_eq!(csv(&answer), "day,n|m\r\n\"a,\"\"b\"\"\n|\",5\r\n\"\",\r\n");
-        assert_eq!(markdown(&answer), "## a < b\n\n| day | n\\|m |\n| --- | ---: |\n| a,\"b\" \\| | 5 |\n|  |  |\n");
+        assert_eq!(markdown(&answer), "## a &lt; b\n\n| day | n\\|m |\n| --- | ---: |\n| a,\"b\" \\| | 5 |\n|  |  |\n");
         let page = page("x", &[answer]);
         assert!(page.contains("<h2>a &lt; b</h2>") && page.contains("<td class=\"number\">5</td>"), "{page}");
     }

@@ -5,7 +5,8 @@ use std::fmt::Write;
 use chrono::NaiveDateTime;
 use tokio_postgres::types::Type;
 
-use super::{QueryResult, escaped, is_number};
+use super::{QueryResult, is_number};
+use crate::escape;
 
 const WIDTH: f64 = 900.0;
 const HEIGHT: f64 = 260.0;
@@ -85,14 +86,14 @@ fn lines(answer: &QueryResult, numbers: &[usize]) -> Option<String> {
     let mut legend = LEFT;
     for (color, place) in COLORS.iter().zip(numbers) {
         let name = &answer.header[*place];
-        let _ = writeln!(svg, "<text x=\"{legend:.0}\" y=\"14\" style=\"fill:{color}\">{}</text>", escaped(name));
+        let _ = writeln!(svg, "<text x=\"{legend:.0}\" y=\"14\" style=\"fill:{color}\">{}</text>", escape::html(name));
         #[expect(clippy::cast_precision_loss, reason = "names are short")]
         let wide = name.chars().count() as f64 * 7.5 + 20.0;
         legend += wide;
     }
     let ends = [(timed.first()?, LEFT, "start"), (timed.last()?, WIDTH - EDGE, "end")];
     for ((_, row), at, anchor) in ends {
-        let time = escaped(row[0].as_deref().unwrap_or_default());
+        let time = escape::html(row[0].as_deref().unwrap_or_default());
         let _ = writeln!(svg, "<text x=\"{at}\" y=\"{:.0}\" text-anchor=\"{anchor}\">{time}</text>", HEIGHT - 6.0);
     }
     Some(svg + "</svg>\n")
@@ -116,12 +117,12 @@ fn bars(answer: &QueryResult, place: usize) -> Option<String> {
             "<text x=\"{:.0}\" y=\"{:.0}\" text-anchor=\"end\">{}</text><rect x=\"{names}\" y=\"{top}\" width=\"{wide:.1}\" height=\"{:.0}\" fill=\"{}\"/><text x=\"{:.1}\" y=\"{:.0}\">{}</text>",
             names - 8.0,
             top + 13.0,
-            escaped(&name),
+            escape::html(&name),
             step - 4.0,
             COLORS[0],
             names + wide + 6.0,
             top + 13.0,
-            escaped(text),
+            escape::html(text),
         );
         top += step;
     }
