@@ -15,7 +15,7 @@ use serde_json::json;
 use super::{
     Connection, Failure,
     data::{cell_json, player_id},
-    output,
+    escape, output,
 };
 
 #[derive(Args)]
@@ -75,7 +75,16 @@ pub(super) async fn forget(args: ForgetArgs) -> Result<(), Failure> {
     let receipt = client.forget_player(&args.game, &player).await?;
     let forgotten_at_ms = Hlc(receipt.hlc).millis();
     if args.connection.json {
-        let place = |ErasedPlace { place, count, done, clean }| json!({"place": place, "count": count, "done": done, "clean": clean});
+        let place = |ErasedPlace { place, count, done, clean, incomplete, remains_before_ms }| {
+            json!({
+                "place": place,
+                "count": count,
+                "done": done,
+                "clean": clean,
+                "incomplete": incomplete,
+                "remains_before_ms": remains_before_ms,
+            })
+        };
         return output::line(json!({
             "player_id": player,
             "forgotten_at_ms": forgotten_at_ms,
@@ -86,13 +95,22 @@ pub(super) async fn forget(args: ForgetArgs) -> Result<(), Failure> {
     }
     let at = output::time_text(forgotten_at_ms.cast_signed());
     output::line(format_args!(
-        "forgot {player} at {at}, through event #{} of s{}",
-        receipt.through_seq, receipt.shard
+        "forgot {} at {at}, through event #{} of s{}",
+        escape::terminal_line(&player),
+        receipt.through_seq,
+        receipt.shard
     ))?;
-    let row = |ErasedPlace { place, count, done, clean }| {
+    let warning = |place: &ErasedPlace| match place.remains_before_ms {
+        Some(at) => format!("warning: {} may still count the player before {}", place.place, output::time_text(at)),
+        None => format!("warning: {} may still count the player", place.place),
+    };
+    let warnings: Vec<String> = receipt.places.iter().filter(|place| place.incomplete).map(warning).collect();
+    let row = |ErasedPlace { place, count, done, clean, .. }| {
         vec![place, count.map_or_else(String::new, |count: u64| count.to_string()), done, clean]
     };
-    output::table(&["location", "count", "action", "physically removed"], receipt.places.into_iter().map(row))
+    output::table(&["location", "count", "action", "physically removed"], receipt.places.into_iter().map(row))?;
+    warnings.into_iter().for_each(output::say);
+    Ok(())
 }
 
 /// Prints the pending erasures of every node, for all players or only for `player`.

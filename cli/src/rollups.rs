@@ -131,9 +131,16 @@ async fn verify(request: VerifyRollupRequest, connection: &Connection) -> Result
             "hash": hash,
             "different": told.different,
             "different_ms": told.different_ms,
+            "skipped": told.skipped,
+            "first_skipped_ms": told.first_skipped_ms,
+            "skipped_reason": (!told.skipped_reason.is_empty()).then_some(&told.skipped_reason),
         }))?;
     } else {
         output::line(format_args!("{table}: {} buckets, {} events, hash {hash}", told.buckets, told.events))?;
+        if let (Some(skipped), Some(first_ms)) = (told.skipped, told.first_skipped_ms) {
+            let (first, reason) = (output::time_text(first_ms), &told.skipped_reason);
+            output::line(format_args!("skipped {skipped} buckets, starting with {first}, because {reason}"))?;
+        }
     }
     if told.different == 0 {
         return Ok(());

@@ -20,8 +20,8 @@
 //!
 //! All merges are independent of order, even if a bucket's number of groups is limited (`aggregate::group_limit`). Old
 //! cells are packed many to a row ([`aggregate::packed`]). Adding aggregates creates a new rollup that replaces the old
-//! one ([`definition::versions`]). Cells are local to each replica and not part of the shard's checksum.
-//! [`read::verify`] compares them with the raw events.
+//! one ([`definition::versions`]), and so does an erasure after a shard split ([`maintain::rebuild`]). Cells are local
+//! to each replica and not part of the shard's checksum. [`read::verify`] compares them with the raw events.
 
 pub mod aggregate;
 pub mod definition;

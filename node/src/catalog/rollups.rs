@@ -25,12 +25,16 @@ use galoo_storage::{
         Definition,
         aggregate::overflow,
         definition::versions::RollupVersions,
-        maintain::watermark,
-        read::{Parts, Slice, verify::verify},
+        maintain::{rebuild, watermark},
+        read::{
+            Parts, Slice,
+            verify::{skipped, verify},
+        },
     },
     view::View,
 };
 use tokio::task::spawn_blocking;
+use tracing::info;
 
 use crate::{Node, NodeError, error::unexpected, unix_ms};
 
@@ -53,6 +57,24 @@ impl Node {
         let outcome = self.propose_meta(meta_command::Body::CreateRollup(create)).await?;
         let rollup = self.rollup_record(game, &name, outcome)?.rollup.unwrap_or_default();
         self.propagate_to_shards(game, &command::command::Body::DefineRollup(rollup)).await
+    }
+
+    /// Replaces a rollup version with one that has the same columns and omits forgotten players ([`rebuild`]). Returns
+    /// once every shard has the replacement. Idempotent, and does nothing if the version has been dropped.
+    pub(crate) async fn rebuild_rollup(self: &Arc<Self>, game: &str, id: RollupId) -> Result<(), NodeError> {
+        let (meta, game_id) = self.latest(game).await?;
+        let Some(rollup) = meta.rollups(game_id).find(|one| one.id == id.0).cloned() else { return Ok(()) };
+        let created = self.create_rollup(game, rebuild::successor(&rollup)).await;
+        if created.is_ok() {
+            info!(game, rollup = %rollup.name, "rollup rebuild started after an erasure in a split shard");
+        }
+        if !matches!(created, Err(NodeError::Refused(_))) {
+            return created;
+        }
+        // Another request may have created a replacement without having reached every shard yet.
+        let (meta, game_id) = self.latest(game).await?;
+        let Some(next) = meta.rollups(game_id).find(|one| one.replaces == id.0).cloned() else { return created };
+        self.propagate_to_shards(game, &command::command::Body::DefineRollup(next)).await
     }
 
     /// Drops a rollup, including its cells and its earlier versions.
@@ -185,10 +207,15 @@ impl Node {
     /// Verifies a rollup table against the raw events, in one read snapshot of the game's shards.
     pub async fn verify_rollup(&self, request: &VerifyRollupRequest) -> Result<VerifyRollupResponse, NodeError> {
         let views = self.game_views(&request.game).await?;
-        let (RollupVersions { newest: definition, .. }, tier) = tier_of(&views, &request.table)?;
+        let (rollup, tier) = tier_of(&views, &request.table)?;
+        let definition = rollup.newest.clone();
         let buckets_ms = request.from_ms.unwrap_or(i64::MIN)..request.to_ms.unwrap_or(i64::MAX);
         let slice = Slice { definition: definition.clone(), tier, buckets_ms, parts: Parts::ALL };
-        let verified = self.full_scan(views, move |views| verify(views, &slice)).await?;
+        let (verified, omitted) = self
+            .full_scan(views, move |views| {
+                Ok((verify(views, &slice)?, skipped(views, &rollup, tier, &slice.buckets_ms)?))
+            })
+            .await?;
         let (buckets, different) = (verified.buckets, verified.different);
         let meta = self.meta.borrow().clone();
         let mut known = self.lock_verified();
@@ -203,6 +230,9 @@ impl Node {
             hash: verified.hash,
             different,
             different_ms: verified.different_ms,
+            skipped: Some(omitted.buckets),
+            first_skipped_ms: omitted.first_ms,
+            skipped_reason: omitted.reason.map_or_else(String::new, |reason| reason.to_string()),
         })
     }
 

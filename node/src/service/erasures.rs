@@ -4,7 +4,7 @@ use std::{collections::HashMap, sync::Arc, time::Duration};
 
 use futures::future::try_join_all;
 use galoo_proto::{
-    GameId, ShardId, Token,
+    GameId, RollupId, ShardId, Token,
     admin::{ErasedPlace, Erasure, ForgetPlayerResponse, ListErasuresResponse},
     command::{self, command::Body, outcome},
     limits::{ERASURE_TIMES_MAX, ERASURES_MAX, EVENT_ID_WINDOW_MS_DEFAULT},
@@ -14,17 +14,22 @@ use galoo_proto::{
 use galoo_storage::{
     rollup::{
         Definition,
+        definition::versions::RollupVersions,
+        maintain::rebuild,
         read::{Parts, PlayerRows, Slice},
     },
     view::View,
 };
-use tokio::task::spawn_blocking;
+use tokio::{task::spawn_blocking, time::timeout};
 use tracing::warn;
 
 use crate::{Node, NodeError, error::unexpected, replication::DriverError};
 
 /// The receipt's description of when erased data leaves a node's files.
 const CLEAN_FILES: &str = "on each node, one minute after it stops listing the player as pending";
+
+/// How long the receipt waits for rollups to be checked and rebuilds to start. It is well below the client's timeout.
+const RECEIPT_WAIT_MAX: Duration = Duration::from_secs(10);
 
 /// Counts of a player's readable data, other than state cells.
 #[derive(Default)]
@@ -57,20 +62,64 @@ impl PlayerFootprint {
 }
 
 fn place(place: impl Into<String>, count: Option<u64>, done: &str, clean: impl Into<String>) -> ErasedPlace {
-    ErasedPlace { place: place.into(), count, done: done.to_owned(), clean: clean.into() }
+    ErasedPlace { place: place.into(), count, done: done.to_owned(), clean: clean.into(), ..ErasedPlace::default() }
+}
+
+fn names_players(rollup: &Rollup) -> bool {
+    Definition::parse(rollup).is_ok_and(|definition| definition.groups_by_player())
+}
+
+/// How far an erasure reaches into a rollup that subtracts or recomputes.
+struct RollupReach {
+    /// The rollup's newest version.
+    id: RollupId,
+    /// Whether that version needs a rebuild.
+    misses_erasures: bool,
+    /// Earlier buckets cannot be corrected, because their events have expired.
+    correctable_from_ms: Option<i64>,
+}
+
+/// The reach of an erasure by rollup name, or the reason why it is unknown.
+type Reaches = Result<HashMap<String, RollupReach>, String>;
+
+fn read_reaches(views: &[View]) -> galoo_storage::Result<HashMap<String, RollupReach>> {
+    let mut reaches = HashMap::new();
+    for RollupVersions { newest, .. } in RollupVersions::all(views)? {
+        let reach = RollupReach {
+            id: newest.id,
+            misses_erasures: rebuild::misses_erasures(views, newest.id)?,
+            correctable_from_ms: rebuild::correctable_from(views, &newest),
+        };
+        reaches.insert(newest.name.clone(), reach);
+    }
+    Ok(reaches)
 }
 
 /// Returns the receipt entry for an erased player's contribution to a rollup.
-fn rollup_erasure_status(rollup: &Rollup, held: Option<&PlayerFootprint>) -> ErasedPlace {
-    let names_players = Definition::parse(rollup).is_ok_and(|definition| definition.groups_by_player());
+fn rollup_erasure_status(rollup: &Rollup, held: Option<&PlayerFootprint>, reaches: &Reaches) -> ErasedPlace {
     let rows = held.and_then(|held| held.rollup_rows.get(&rollup.id)).copied();
-    let (done, clean) = match rollup.erasure() {
-        _ if names_players => ("removed", CLEAN_FILES),
-        Policy::Keep => ("kept: it names nobody", ""),
-        Policy::Subtract => ("to be taken out before the events go", CLEAN_FILES),
-        Policy::Recompute => ("to be made anew without the player before the events go", CLEAN_FILES),
+    let entry = |done: &str, clean: &str| place(format!("rollup {}", rollup.name), rows, done, clean);
+    let planned = match rollup.erasure() {
+        _ if names_players(rollup) => return entry("removed", CLEAN_FILES),
+        Policy::Keep => return entry("kept: it names nobody", ""),
+        Policy::Subtract => "to be taken out before the events go",
+        Policy::Recompute => "to be made anew without the player before the events go",
     };
-    place(format!("rollup {}", rollup.name), rows, done, clean)
+    let incomplete = |done: &str, clean: &str| ErasedPlace { incomplete: true, ..entry(done, clean) };
+    match reaches.as_ref().map(|reaches| reaches.get(&rollup.name)) {
+        Err(failure) => incomplete(&format!("not confirmed: {failure}; repeat the erasure"), ""),
+        Ok(None) => incomplete("not confirmed: the rollup is being created or dropped; repeat the erasure", ""),
+        Ok(Some(RollupReach { misses_erasures: true, .. })) => incomplete(
+            "not removed yet: after a shard split the rollup must be rebuilt, which waits for a running backfill and \
+             needs a free slot in the game's rollup limit; repeat the erasure to confirm",
+            "",
+        ),
+        Ok(Some(RollupReach { correctable_from_ms: Some(from_ms), .. })) => {
+            let done = format!("{planned}, except in buckets before {from_ms} (Unix ms), whose events have expired");
+            ErasedPlace { remains_before_ms: Some(*from_ms), ..incomplete(&done, CLEAN_FILES) }
+        }
+        Ok(Some(_)) => entry(planned, CLEAN_FILES),
+    }
 }
 
 impl Node {
@@ -95,7 +144,30 @@ impl Node {
         let meta = self.meta.borrow().clone();
         let record = meta.game(game);
         let id = record.map_or(GameId(0), |game| GameId(game.id));
-        places.extend(meta.rollups(id).map(|rollup| rollup_erasure_status(rollup, held.as_ref())));
+        // Each version of a per-player rollup has its own rows. Other rollups are listed once.
+        let is_listed = |rollup: &&Rollup| names_players(rollup) || !rollup.is_replaced(meta.rollups(id));
+        let rollups: Vec<&Rollup> = meta.rollups(id).filter(is_listed).collect();
+        // The erasure is committed, so later failures are reported in the receipt.
+        let own = timeout(RECEIPT_WAIT_MAX, self.view(shard)).await.ok().and_then(Result::ok);
+        let unsplit = own.filter(|view| view.state().split.is_none());
+        let may_be_split = unsplit.is_none();
+        let reaches: Reaches = if rollups.iter().any(|rollup| rollup.erasure() != Policy::Keep) {
+            match timeout(RECEIPT_WAIT_MAX, self.rebuild_missed_rollups(game, unsplit)).await {
+                Ok(reaches) => reaches.map_err(|failure| failure.to_string()),
+                Err(_) => Err("the game's shards did not respond in time".to_owned()),
+            }
+        } else {
+            Ok(HashMap::new())
+        };
+        places.extend(rollups.into_iter().map(|rollup| rollup_erasure_status(rollup, held.as_ref(), &reaches)));
+        if may_be_split {
+            places.push(place(
+                "split copies",
+                None,
+                "unreadable; data from before a split may remain in the files of other shards",
+                "on each node, when compaction rewrites those files; they are not listed as pending",
+            ));
+        }
         let window_ms = record.map(|game| game.event_id_window_ms).filter(|window_ms| *window_ms > 0);
         let window = Duration::from_millis(window_ms.unwrap_or(EVENT_ID_WINDOW_MS_DEFAULT));
         let log_mib = self.config.log_bytes >> 20;
@@ -115,6 +187,37 @@ impl Node {
             ),
         ]);
         Ok(ForgetPlayerResponse { shard: shard.0, hlc: forgotten.hlc, through_seq: forgotten.through_seq, places })
+    }
+
+    /// Starts the rebuilds that the game's erasures require, and returns the resulting reach of an erasure.
+    ///
+    /// `unsplit` is a view of the player's shard if that has never taken part in a split. It then holds all cells that
+    /// count the player, so the other shards are not read.
+    async fn rebuild_missed_rollups(
+        self: &Arc<Self>,
+        game: &str,
+        unsplit: Option<View>,
+    ) -> Result<HashMap<String, RollupReach>, NodeError> {
+        let reaches = self.reaches(game, unsplit).await?;
+        let missed: Vec<RollupId> = reaches.values().filter(|one| one.misses_erasures).map(|one| one.id).collect();
+        if missed.is_empty() {
+            return Ok(reaches);
+        }
+        for id in missed {
+            if let Err(failure) = self.rebuild_rollup(game, id).await {
+                warn!(game, rollup = id.0, %failure, "rollup rebuild after an erasure failed; retrying");
+            }
+        }
+        self.reaches(game, None).await
+    }
+
+    /// Reads the reach of an erasure from one shard or, without `only`, from all shards of the game.
+    async fn reaches(&self, game: &str, only: Option<View>) -> Result<HashMap<String, RollupReach>, NodeError> {
+        let views = match only {
+            Some(view) => vec![view],
+            None => self.game_views(game).await?,
+        };
+        Ok(spawn_blocking(move || read_reaches(&views)).await.map_err(|_| NodeError::Stopping)??)
     }
 
     /// Counts a player's readable data. Returns `None` if counting fails, because that must not prevent the erasure.

@@ -4,5 +4,6 @@ pub mod expiry;
 pub(super) mod fold;
 pub mod materialize;
 pub mod pending_erasure;
+pub mod rebuild;
 pub(super) mod scope;
 pub mod watermark;

@@ -15,6 +15,9 @@
 //! producers, declarations, catalogs   are in both: either shard may receive a retry of an earlier batch
 //! chunks, segments                    are in both: each reads its own players' events and drops the rest on rewrite
 //! ```
+//!
+//! Cells that stay are separated from their events, so a later erasure may need a
+//! [rebuild](crate::rollup::maintain::rebuild).
 
 use std::{
     collections::HashMap,

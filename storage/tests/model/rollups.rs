@@ -24,6 +24,7 @@ use galoo_storage::{
         Definition, FORMAT_VERSION,
         aggregate::{cell::Value, packed, packed::Packing},
         bucket_start,
+        definition::versions::RollupVersions,
         maintain::{
             materialize,
             materialize::{Priority, StepLimits},
@@ -450,6 +451,21 @@ pub fn check(views: &[View], live: &Live, events: &[Event], forgotten: &[Forgott
                 assert_eq!(verified.different, 0, "r{id} of {} ms: {verified:?}", width.bucket_ms);
             }
         }
+    }
+}
+
+/// Checks that the tables of a rollup with all its versions equal the aggregate over `events` from bucket `from_ms` on.
+pub fn check_versions(views: &[View], rollup: &RollupVersions, events: &[Event], from_ms: i64, caches: &Caches) {
+    let id = rollup.newest.id.0;
+    for (tier, width) in rollup.newest.tiers.iter().enumerate() {
+        let mut found = Rows::new();
+        let stretches = rollup.stretches(views, tier, rollup.newest.aggregates.len(), &(from_ms..i64::MAX));
+        for (definition, buckets_ms) in stretches.expect("reads") {
+            found.extend(rows(views, &Slice { definition, tier, buckets_ms, parts: Parts::ALL }, &caches.warm));
+        }
+        let mut expected = expected(id, width.bucket_ms, events);
+        expected.retain(|(bucket, _), _| *bucket >= from_ms);
+        assert!(alike(id, &found, &expected), "r{id} of {} ms: {found:?}, not {expected:?}", width.bucket_ms);
     }
 }
 

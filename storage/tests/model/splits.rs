@@ -35,9 +35,18 @@ fn split(world: &mut World) -> World {
     let keyspace = galoo_storage::shard::keyspace_of_child(NEW);
     let child = Child { shard: NEW, keyspace, index: world.log.len() as u64, nodes: vec![1, 2] };
     assert_eq!(world.shard.take_children(), [child]);
+    let other = open_child(world, NEW);
+    assert_eq!(world.apply(split()).result, done(false), "it is told twice");
+    other
+}
+
+/// Opens the child that the last command of a world has split off.
+pub(super) fn open_child(world: &World, child: ShardId) -> World {
+    let keyspace = galoo_storage::shard::keyspace_of_child(child);
     let (engine, files) = (world.engine.clone(), world.files.clone());
-    let shard = Shard::open(engine.clone(), files.clone(), keyspace, NEW, GameId(1), TokenRange::FULL).expect("opens");
-    let other = World {
+    let shard =
+        Shard::open(engine.clone(), files.clone(), keyspace, child, GameId(1), TokenRange::FULL).expect("opens");
+    World {
         keyspace,
         engine,
         disk: Disk::None,
@@ -49,9 +58,7 @@ fn split(world: &mut World) -> World {
         outcomes: world.outcomes.clone(),
         caches: rollups::Caches::default(),
         retired: RetiredFiles::default(),
-    };
-    assert_eq!(world.apply(split()).result, done(false), "it is told twice");
-    other
+    }
 }
 
 /// The child's log starts at the index of the split command, regardless of the other entries in the apply batch.
@@ -70,7 +77,7 @@ fn a_split_is_where_its_command_is() {
     assert_eq!((world.shard.applied(), child), (4, (2, 2)));
 }
 
-fn range(world: &World) -> TokenRange {
+pub(super) fn range(world: &World) -> TokenRange {
     world.shard.state().range.unwrap_or_default().into()
 }
 
@@ -79,7 +86,7 @@ fn owns(world: &World, event: &Event) -> bool {
 }
 
 /// Appends the part of a batch that belongs to a world's shard. Returns `None` if that part is empty.
-fn send(world: &mut World, number: Option<u64>, events: &[Event]) -> Option<Appended> {
+pub(super) fn send(world: &mut World, number: Option<u64>, events: &[Event]) -> Option<Appended> {
     let part: Vec<_> = events.iter().filter(|event| owns(world, event)).cloned().collect();
     if part.is_empty() {
         return None;

@@ -6,7 +6,8 @@
 //! deleted entirely. Otherwise it keeps the buckets of the dropped events, without the added aggregates, for as long as
 //! its tiers retain them.
 //!
-//! Players forgotten earlier are not in the new version, regardless of how the previous version treated them.
+//! Players forgotten earlier are not in the new version, regardless of how the previous version treated them. A
+//! [`rebuild`] relies on this. A version that needs one serves no bucket that its replacement can serve.
 
 use std::{iter, ops::Range, sync::Arc};
 
@@ -16,7 +17,7 @@ use crate::{
     Result,
     rollup::{
         Definition,
-        maintain::{expiry::kept_from, watermark},
+        maintain::{expiry::kept_from, rebuild, watermark},
         read::full_buckets,
     },
     view::View,
@@ -95,7 +96,8 @@ impl RollupVersions {
         let mut end_ms = buckets_ms.end.max(buckets_ms.start);
         for one in &self.earlier {
             let answers_all = one.ends_ms.is_none() && aggregates <= one.aggregates.len();
-            let from_ms = match answers_all && is_behind(views, later, one)? {
+            let stands_in = answers_all && is_behind(views, later, one)? && !rebuild::misses_erasures(views, one.id)?;
+            let from_ms = match stands_in {
                 true => end_ms,
                 false => complete_from(views, later, tier)?,
             };

@@ -7,8 +7,8 @@
 //!
 //! Each step is one write batch ([`StepLimits`]), and the player's events stay stored until the erasure is applied.
 //! Replicas apply erasures independently. Until all have done so, whether a result includes a forgotten player depends
-//! on the replica that serves it. After a shard split, a player's contribution from before the split can remain (see P4
-//! in `docs/guarantees.md`).
+//! on the replica that serves it. A shard cannot correct cells that a split has separated from their events. Those are
+//! left to a [`super::rebuild`].
 //!
 //! `subtract` aggregates only the player's events and subtracts them from the cells. A step may end at any event time.
 //! `recompute` rebuilds each bucket of the widest tier in which the player has events, from the events of all other

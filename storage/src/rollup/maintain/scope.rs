@@ -8,7 +8,7 @@ use galoo_proto::{
     rollup::{Erasure, Rollup, Split},
 };
 
-use super::watermark;
+use super::{rebuild, watermark};
 use crate::{
     Result,
     erasure::ALWAYS,
@@ -178,17 +178,31 @@ impl ScopedView {
     }
 
     /// Returns the counted events of the players that this shard currently owns, regardless of which shard's cells
-    /// count them.
+    /// count them. Applied erasures hide events even in buckets that a split prevented the shard from correcting.
     pub(in crate::rollup) fn own_events(&self, definition: &Definition) -> Result<View> {
-        Self::events(&self.view, definition, &RollupScope { tokens: self.view.range(), ..self.counts })
+        let own = RollupScope { tokens: self.view.range(), whole_from_ms: 0, ..self.counts };
+        Self::events(&self.view, definition, &own)
+    }
+
+    /// Returns the time before which a parent shard still has to remove players that were forgotten before its split.
+    /// The child already treats those erasures as applied. Returns 0 if there are none.
+    pub(in crate::rollup) fn inherited_erasure_ms(shards: &[Self]) -> Result<i64> {
+        let mut before_ms = 0;
+        for Self { view, counts, .. } in shards {
+            if view.erasures()?.first_after(counts.erased).is_some_and(|(_, time)| time.hlc <= counts.split.0) {
+                before_ms = before_ms.max(counts.whole_from_ms);
+            }
+        }
+        Ok(before_ms)
     }
 
     /// Returns the time before which buckets may still count players forgotten after a split, because a shard other
     /// than the player's current one holds those cells. Returns 0 if there are no such buckets.
-    pub(in crate::rollup) fn pending_erasure_ms(shards: &[Self]) -> Result<i64> {
+    pub(in crate::rollup) fn pending_erasure_ms(shards: &[Self], definition: &Definition) -> Result<i64> {
         for Self { view, .. } in shards {
             let is_split = view.state().split.is_some_and(|split| view.erased().0 > split.hlc);
-            if is_split || !view.erasures()?.is_empty() {
+            let is_missed = rebuild::misses_erasures(std::slice::from_ref(view), definition.id)?;
+            if is_split || is_missed || !view.erasures()?.is_empty() {
                 return Ok(shards.iter().map(|shard| shard.counts.whole_from_ms).max().unwrap_or(0));
             }
         }

@@ -6,10 +6,10 @@
 
 use std::{collections::BTreeSet, ops::Range};
 
-use galoo_proto::Hlc;
+use galoo_proto::{Hlc, rollup::Erasure};
 
 use super::{
-    CellRows, Slice,
+    CellRows, Parts, Slice,
     cache::{Limits, RollupCache},
 };
 use crate::{
@@ -21,6 +21,7 @@ use crate::{
             cell::{Cell, bucket_of, cell_bytes, is_sum},
             partial::Partial,
         },
+        definition::versions::RollupVersions,
         maintain::scope::{ScopedView, complete_from},
     },
     scan::EventFilter,
@@ -52,10 +53,67 @@ pub struct Verified {
     pub different: u64,
 }
 
-/// Returns the time before which buckets may lack raw events, or may count forgotten players whose events are gone.
-fn raw_from(shards: &[ScopedView], definition: &Definition) -> Result<i64> {
-    let dropped_ms = shards.iter().map(|shard| shard.view.state().events_from_ms).max().unwrap_or(0);
-    Ok(complete_from(definition, ScopedView::pending_erasure_ms(shards)?.max(dropped_ms)))
+/// The reason why buckets cannot be compared with their raw events.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
+pub enum SkipReason {
+    /// Retention has dropped some of the buckets' events.
+    #[error("their events have expired")]
+    Expired,
+    /// The buckets precede a split, and legitimately count forgotten players: the policy is `keep`, or the parent is
+    /// still applying an erasure from before the split.
+    #[error("they precede a shard split and may count forgotten players")]
+    Erasure,
+}
+
+/// The buckets of a rollup table that [`verify`] does not compare.
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+pub struct Skipped {
+    /// The number of non-empty buckets.
+    pub buckets: u64,
+    /// The start of the first one, in Unix milliseconds.
+    pub first_ms: Option<i64>,
+    /// The reason that applies to the latest ones, or `None` if no bucket is skipped.
+    pub reason: Option<SkipReason>,
+}
+
+/// Returns the time before which any shard has dropped events.
+fn dropped_ms(shards: &[ScopedView]) -> i64 {
+    shards.iter().map(|shard| shard.view.state().events_from_ms).max().unwrap_or(0)
+}
+
+/// Returns the first bucket that can be compared with its raw events, and the reason why earlier ones cannot.
+///
+/// Buckets that a split has kept from being corrected are compared, because their difference is a fault.
+fn comparable_from(shards: &[ScopedView], definition: &Definition) -> Result<(i64, SkipReason)> {
+    let erasure_ms = match definition.erasure {
+        Erasure::Keep => ScopedView::pending_erasure_ms(shards, definition)?,
+        Erasure::Subtract | Erasure::Recompute => ScopedView::inherited_erasure_ms(shards)?,
+    };
+    let expired_ms = dropped_ms(shards);
+    let reason = if erasure_ms > expired_ms { SkipReason::Erasure } else { SkipReason::Expired };
+    Ok((complete_from(definition, erasure_ms.max(expired_ms)), reason))
+}
+
+/// Counts the buckets of a tier in `buckets_ms` that [`verify`] skips, including those that earlier versions serve.
+pub fn skipped(views: &[View], rollup: &RollupVersions, tier: usize, buckets_ms: &Range<i64>) -> Result<Skipped> {
+    let (from_ms, reason) = comparable_from(&ScopedView::all(views, &rollup.newest)?, &rollup.newest)?;
+    let skipped_ms = buckets_ms.start..buckets_ms.end.min(from_ms);
+    let nothing = RollupCache::new(Limits { bytes_max: 0, merged_bytes_max: 0 });
+    let (mut found, mut made) = (Skipped::default(), (Vec::new(), Cell::new(&[])));
+    for (definition, buckets_ms) in rollup.stretches(views, tier, usize::MAX, &skipped_ms)? {
+        let parts = Parts::of(&definition, std::iter::empty());
+        let slice = Slice { definition, tier, buckets_ms, parts };
+        let mut cells = CellRows::open(views, &slice, Partial::default(), &nothing)?;
+        while let Some((place, _)) = cells.next(&mut made)? {
+            // Every bucket has one sum cell, and those come in bucket order.
+            if is_sum(place) {
+                found.buckets += 1;
+                found.first_ms = found.first_ms.or(bucket_of(place));
+                found.reason = Some(reason);
+            }
+        }
+    }
+    Ok(found)
 }
 
 /// Returns, for each tier, the first bucket from which the rollup equals its `SELECT` over the stored events. Returns
@@ -64,14 +122,16 @@ pub(in crate::rollup) fn equal_from(shards: &[ScopedView], definition: &Definiti
     if shards.iter().any(|shard| shard.view.erased() > shard.counts.erased()) {
         return Ok(None);
     }
-    let raw_from_ms = raw_from(shards, definition)?;
+    // Earlier buckets may lack raw events, or may count forgotten players whose events are gone.
+    let erasure_ms = ScopedView::pending_erasure_ms(shards, definition)?;
+    let raw_from_ms = complete_from(definition, erasure_ms.max(dropped_ms(shards)));
     let kept_from = |tier: usize| shards.iter().filter_map(|shard| shard.kept_from[tier]).fold(raw_from_ms, i64::max);
     Ok(Some((0..definition.tiers.len()).map(kept_from).collect()))
 }
 
 /// Compares a slice with its raw events, in one read snapshot of its shards.
 ///
-/// Reads all events in the slice's time range. Skips buckets from which retention has dropped events. A rollup with
+/// Reads all events in the slice's time range. [`skipped`] counts the buckets that are left out. A rollup with
 /// erasure policy `keep` still counts players forgotten after its creation, so it differs once their events are gone.
 ///
 /// # Errors
@@ -79,7 +139,7 @@ pub(in crate::rollup) fn equal_from(shards: &[ScopedView], definition: &Definiti
 pub fn verify(views: &[View], slice: &Slice) -> Result<Verified> {
     let width_ms = slice.definition.tiers[slice.tier].bucket_ms;
     let shards = ScopedView::all(views, &slice.definition)?;
-    let from_ms = slice.buckets_ms.start.max(raw_from(&shards, &slice.definition)?);
+    let from_ms = slice.buckets_ms.start.max(comparable_from(&shards, &slice.definition)?.0);
     let slice = Slice { buckets_ms: from_ms..slice.buckets_ms.end.max(from_ms), ..slice.clone() }.kept(&shards);
     let buckets_ms = slice.buckets_ms.clone();
     let too_many = Error::TooManyCells { bytes_max: CELL_BYTES_MAX };

@@ -1,0 +1,56 @@
+//! The rebuilder: starts the rollup rebuilds that erasures after a shard split require ([`rebuild`]).
+//!
+//! The node that erases a player normally starts them itself. This task covers the other cases: that node failed or
+//! ran an older release, or the rollup was still being backfilled. Every replica checks its own state, so idle shards
+//! are not woken. The meta group accepts only one replacement for a rollup version.
+
+use std::{
+    collections::BTreeSet,
+    sync::Arc,
+    time::{Duration, Instant},
+};
+
+use galoo_proto::RollupId;
+use galoo_storage::rollup::maintain::rebuild;
+use tokio::sync::watch;
+use tracing::warn;
+
+use crate::Node;
+
+/// Interval between checks of a shard, and between attempts to start a rebuild.
+const ROUND: Duration = Duration::from_secs(5);
+
+/// Runs the rebuilder until `stopped` becomes true.
+pub async fn run(node: Arc<Node>, mut stopped: watch::Receiver<bool>) {
+    let mut rounds = node.rounds(ROUND);
+    loop {
+        tokio::select! {
+            () = tokio::time::sleep(ROUND) => {}
+            _ = stopped.wait_for(|stopped| *stopped) => return,
+        }
+        let mut due: BTreeSet<(u64, u64)> = BTreeSet::new();
+        for (shard, _) in node.due(&mut rounds) {
+            // The materializer reports shards that cannot be read.
+            let Ok(view) = node.stale_view(shard) else { continue };
+            let Ok(rollups) = rebuild::due(&view) else { continue };
+            if rollups.is_empty() {
+                rounds.settled(shard, Instant::now());
+            } else {
+                rounds.again(shard, Instant::now());
+            }
+            due.extend(rollups.into_iter().map(|rollup| (view.state().game, rollup.0)));
+        }
+        for (game, rollup) in due {
+            let Some(game) = node.games().into_iter().find(|known| known.id == game) else { continue };
+            match node.rebuild_rollup(&game.name, RollupId(rollup)).await {
+                Err(failure) if !failure.is_transient() => {
+                    warn!(game = %game.name, rollup, %failure, "rollup rebuild after an erasure failed; retrying");
+                }
+                _ => {}
+            }
+            if *stopped.borrow() {
+                return;
+            }
+        }
+    }
+}

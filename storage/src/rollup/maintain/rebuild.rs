@@ -1,0 +1,72 @@
+//! Rebuilds: how a rollup removes a forgotten player whose events another shard has counted.
+//!
+//! A split leaves the cells of a rollup that is not grouped by player in the parent, whereas the events of the moved
+//! players end up only in the child. Neither shard can then apply an erasure to those cells. The child lacks the cells,
+//! and the parent lacks the events to subtract or to recompute from.
+//!
+//! Such a rollup is replaced by a new version with the same columns ([`crate::rollup::definition::versions`]). Each
+//! shard backfills that version from its own players' events and omits the players forgotten so far. Later erasures
+//! apply locally again, until the next split. The old version keeps serving the buckets that have lost events to
+//! retention, so those cannot be corrected ([`correctable_from`]).
+//!
+//! The decision depends only on replicated state. It therefore survives restarts and snapshots, and also finds erasures
+//! that an older binary applied. A rebuild uses the commands of `ALTER ROLLUP`, which every release can apply.
+
+use galoo_proto::{
+    RollupId,
+    rollup::{Erasure, Rollup},
+};
+
+use crate::{
+    Result,
+    rollup::{Definition, FORMAT_VERSION, read::full_buckets},
+    view::View,
+};
+
+/// Returns whether a shard may have forgotten a player that it cannot remove from `rollup`, which is the shard's own
+/// copy of the definition.
+fn is_missed(view: &View, rollup: &Rollup) -> bool {
+    // A rollup has no split scope if it is grouped by player or was defined after the shard's last split.
+    let Some(scope) = rollup.split else { return false };
+    let (has_inherited_events, is_parent) = (scope.from_seq > 1, scope.hlc > 0);
+    let is_affected = match rollup.erasure() {
+        Erasure::Keep => false,
+        Erasure::Subtract => has_inherited_events,
+        Erasure::Recompute => has_inherited_events || is_parent,
+    };
+    // A shard records only its last split, so a parent cannot tell which erasures followed an earlier one.
+    let since = if is_parent { rollup.defined_hlc } else { view.state().split.map_or(0, |split| split.hlc) };
+    is_affected && view.erased().0 > since
+}
+
+/// Returns whether a rollup version may count forgotten players that only a rebuild can remove.
+pub fn misses_erasures(views: &[View], rollup: RollupId) -> Result<bool> {
+    for view in views {
+        if view.rollup(rollup)?.is_some_and(|rollup| is_missed(view, &rollup)) {
+            return Ok(true);
+        }
+    }
+    Ok(false)
+}
+
+/// Returns the rollups that must be rebuilt because of a shard's erasures. Omits versions that are already replaced.
+pub fn due(view: &View) -> Result<Vec<RollupId>> {
+    if view.state().split.is_none() || view.erased().0 == 0 {
+        return Ok(Vec::new());
+    }
+    let rollups = view.rollups()?;
+    let is_due = |rollup: &&Rollup| is_missed(view, rollup) && !rollup.is_replaced(rollups.iter());
+    Ok(rollups.iter().filter(is_due).map(|rollup| RollupId(rollup.id)).collect())
+}
+
+/// Returns the definition that rebuilds `rollup`, which is the meta group's copy. The meta group assigns the new id.
+pub fn successor(rollup: &Rollup) -> Rollup {
+    Rollup { version: FORMAT_VERSION, id: 0, replaces: rollup.id, ..rollup.clone() }
+}
+
+/// Returns the start of the first bucket, in Unix milliseconds, from which a forgotten player can be removed from every
+/// tier. Returns `None` if no events have expired in `views`, so that all buckets can be corrected.
+pub fn correctable_from(views: &[View], definition: &Definition) -> Option<i64> {
+    let dropped_ms = views.iter().map(|view| view.state().events_from_ms).max().filter(|at_ms| *at_ms > 0)?;
+    Some(full_buckets(&(dropped_ms..i64::MAX), definition.widest_ms()).start)
+}
