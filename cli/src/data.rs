@@ -412,7 +412,8 @@ fn print_events(events: &[StoredEvent], json: bool) -> std::io::Result<()> {
         } else {
             let event = stored.event.clone().unwrap_or_default();
             let time = output::time_text(event.event_time_ms);
-            writeln!(out, "{time}  {}  {}  {}", event.player_id, event.event_type, event.properties)?;
+            let line = format!("{time}  {}  {}  {}", event.player_id, event.event_type, event.properties);
+            writeln!(out, "{}", crate::escape::terminal_line(&line))?;
         }
     }
     out.flush()

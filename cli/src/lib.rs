@@ -15,6 +15,7 @@ mod cluster;
 mod compact;
 mod data;
 mod demo;
+mod escape;
 mod families;
 mod games;
 mod import;

@@ -10,7 +10,7 @@ pub(crate) use galoo_proto::json::{bucket_json, columns_json, value_json};
 use galoo_proto::value::StoredEvent;
 use serde_json::json;
 
-use super::Failure;
+use super::{Failure, escape};
 
 /// Prints a line to standard output. Fails with [`Failure::BrokenPipe`] if the reader has closed it.
 pub fn line(text: impl Display) -> Result<(), Failure> {
@@ -25,17 +25,18 @@ pub(crate) fn printed(written: std::io::Result<()>) -> Result<(), Failure> {
     })
 }
 
-/// Prints a line to standard error, ignoring write errors.
+/// Prints a line to standard error, ignoring write errors. Control characters are escaped, because messages quote
+/// stored text.
 pub fn say(text: impl Display) {
-    let _ = writeln!(std::io::stderr(), "{text}");
+    let _ = writeln!(std::io::stderr(), "{}", escape::terminal(&text.to_string()));
 }
 
-/// Prints a table with aligned columns. Fails like [`line()`].
+/// Prints a table with aligned columns and escaped control characters. Fails like [`line()`].
 pub fn table(header: &[&str], rows: impl IntoIterator<Item = Vec<String>>) -> Result<(), Failure> {
     let mut table = Table::new();
-    table.load_preset(NOTHING).set_header(header);
+    table.load_preset(NOTHING).set_header(header.iter().map(|name| escape::terminal(name)));
     rows.into_iter().for_each(|row| {
-        table.add_row(row);
+        table.add_row(row.iter().map(|cell| escape::terminal(cell)));
     });
     line(table)
 }

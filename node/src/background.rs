@@ -8,6 +8,7 @@ pub(crate) mod manual_compaction;
 pub(crate) mod materializer;
 pub(crate) mod merger;
 pub(crate) mod query_limit;
+pub(crate) mod rebuilder;
 pub(crate) mod repair;
 pub(crate) mod scheduler;
 pub(crate) mod scrubber;
@@ -56,8 +57,9 @@ impl Workers {
         let control = tokio::spawn(async {
             tokio::join!(repair, memory, throttle, balancer, rejoin);
         });
-        // These two wait for other nodes, so shutdown does not wait for them.
+        // These wait for other nodes, so shutdown does not wait for them.
         tokio::spawn(cutover::run(node.clone(), stopped.clone()));
+        tokio::spawn(rebuilder::run(node.clone(), stopped.clone()));
         tokio::spawn(rejoin::replace_former_node(node.clone()));
         Self { storage, control }
     }

@@ -34,6 +34,8 @@ mod rows;
 mod scans;
 #[path = "model/snapshot.rs"]
 mod snapshot;
+#[path = "model/split_erasure.rs"]
+mod split_erasure;
 #[path = "model/splits.rs"]
 mod splits;
 #[path = "model/state.rs"]

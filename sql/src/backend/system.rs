@@ -224,6 +224,11 @@ fn verified() -> Vec<Column<VerifyRollupResponse>> {
         ("hash", DataType::Utf8, |told| text(&format!("{:016x}", told.hash))),
         ("different", DataType::Int64, |told| int(told.different)),
         ("first_different", TIME, |told| told.different_ms.first().map_or(known_time(0), |bucket| time(*bucket))),
+        ("skipped", DataType::Int64, |told| int(told.skipped.unwrap_or(0))),
+        ("first_skipped", TIME, |told| told.first_skipped_ms.map_or(known_time(0), time)),
+        ("skipped_reason", DataType::Utf8, |told| {
+            ScalarValue::Utf8(told.first_skipped_ms.map(|_| told.skipped_reason.clone()))
+        }),
     ]
 }
 

@@ -82,6 +82,14 @@ fn upgrade(release: &Release, name: &str) {
     fixture.galoo(0, &["compact", "--game", &expected.game]).expect("compaction succeeds");
     fixture.verify("after compaction", &expected.after);
 
+    // The release split a shard after it had materialized `hourly`. These players are on both sides of that split.
+    for player in ["p00", "p01", "p02", "p03", "p04", "p05", "p06", "p07"] {
+        fixture.galoo(0, &["forget", "--game", &expected.game, player]).expect("the player is forgotten");
+    }
+    let sql = "SET galoo.rewrite = off; SELECT (SELECT sum(events) FROM hourly) - (SELECT count(*) FROM events)";
+    let no_excess = [Check::Sql { sql: sql.to_owned(), rows: vec![vec![Some("0".to_owned())]] }];
+    release.assert_compatible(&poll(|| fixture.differences("after erasures", 0, &no_excess)));
+
     fixture.deployment.stop();
     for node in 1..=expected.nodes.len() {
         let data = directory.join(format!("node{node}"));
