@@ -57,7 +57,7 @@ impl Node {
         succeeded: bool,
     ) -> Result<(), NodeError> {
         let Some(game) = self.game_with_holds(game) else { return Ok(()) };
-        let (location, now_ms) = (location.trim_end_matches('/').to_owned(), self.cluster_time_ms()?);
+        let (location, now_ms) = (location.trim_end_matches('/').to_owned(), self.cluster_time_ms());
         let ranges: Vec<_> = seqs.iter().map(|(&start, &seq)| PublishedRange { start, seq }).collect();
         let known = game.published_tables.iter().find(|known| known.location == location);
         let renew_after = self.config().iceberg_hold_max / RENEWAL_DIVISOR;
@@ -114,7 +114,7 @@ impl RetentionHolds {
         if let Some(dir) = node.config().iceberg_dir.as_ref().filter(|_| !game.name.is_empty()) {
             let location = periodic_table(dir, &game.name);
             if game.published_tables.iter().all(|table| table.location != location) {
-                let table = PublishedTable { location, ranges: Vec::new(), published_ms: node.cluster_time_ms()? };
+                let table = PublishedTable { location, ranges: Vec::new(), published_ms: node.cluster_time_ms() };
                 let record = RecordPublication { game: game.id, table: Some(table), if_absent: true };
                 node.propose_meta(Body::RecordPublication(record)).await?;
                 return Ok(false);
@@ -124,7 +124,7 @@ impl RetentionHolds {
             node.drop_events_before(shard, from_ms).await?;
             return Ok(true);
         }
-        let (now_ms, hold_max) = (node.cluster_time_ms()?, node.config().iceberg_hold_max);
+        let (now_ms, hold_max) = (node.cluster_time_ms(), node.config().iceberg_hold_max);
         let holding = game.published_tables.iter().filter(|table| age(table, now_ms) < hold_max);
         let slowest = holding.map(|table| (published_seq(table, start), table)).min_by_key(|(seq, _)| *seq);
         if let Some((hold, (seq, _))) = self.0.get(&shard).zip(slowest)

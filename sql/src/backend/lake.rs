@@ -154,7 +154,7 @@ impl NodeSql {
         if is_complete {
             return Ok((0, true));
         }
-        let now_ms = self.cluster_time_ms()?;
+        let now_ms = self.node.cluster_time_ms().cast_signed();
         let context = self.context_of(game, cut)?;
         let events = context.table_provider("events").await?;
         let events = events.downcast_ref::<EventsTable>().map(|events| events.with_seqs(part.seqs.clone()));
@@ -175,12 +175,6 @@ impl NodeSql {
         let added = added.map_err(|error| self.of_table(target, error))?;
         self.record_progress(target, &part.published, true).await;
         Ok((added, part.is_last))
-    }
-
-    /// Returns the cluster's time in Unix milliseconds. Fails if this node's clock is not trusted.
-    pub(super) fn cluster_time_ms(&self) -> Result<i64, SqlError> {
-        let now_ms = self.node.cluster_time_ms().map_err(|error| sql_error(&error))?;
-        Ok(i64::try_from(now_ms).unwrap_or(i64::MAX))
     }
 
     /// Reports a table's progress to retention. A failure is only logged, because the next publication reports again.
