@@ -151,7 +151,8 @@ pub struct Answer {
 
 /// A pipeline of batches that are acknowledged in the order in which they were sent.
 ///
-/// If the stream or its node fails, the unacknowledged batches are resent to another node with the same numbers.
+/// If a batch, the stream or its node fails, the unacknowledged batches are resent in order on a new stream, with the
+/// same numbers. Each player's events are stored in the order in which they were sent (P6, ordered).
 pub struct AppendStream {
     producer: Producer,
     lane: Option<Lane>,
@@ -168,6 +169,9 @@ impl AppendStream {
         let mut answers = Vec::new();
         while self.waiting.len() >= self.window {
             answers.push(self.answer().await?);
+        }
+        if self.lane.is_none() {
+            self.reopen().await;
         }
         let acked_below =
             self.waiting.front().and_then(|first| first.producer.as_ref()).map_or(number, |first| first.number);
@@ -193,6 +197,9 @@ impl AppendStream {
     /// Waits for the oldest batch's acknowledgement, retrying after transient failures.
     async fn answer(&mut self) -> Result<Answer> {
         let mut backoff = Backoff::new();
+        if self.lane.is_none() {
+            self.reopen().await;
+        }
         let response = loop {
             let answered = match &mut self.lane {
                 Some(lane) => lane.answers.message().await.map_err(Error::from),
@@ -214,11 +221,13 @@ impl AppendStream {
         };
         // The batch stays queued, and the stream stays detached, until the outcome is final. If this future is
         // cancelled or fails with a retryable error, the next call opens a new stream and resends the whole queue.
-        let lane = self.lane.take();
+        let mut lane = self.lane.take();
         let request = self.waiting.front().ok_or(Error::StreamEnded)?;
         let number = request.producer.as_ref().map_or(0, |stamp| stamp.number);
         let mut decided = stored(&response);
         if decided.as_ref().is_err_and(Error::is_retryable) {
+            // The node holds back the later batches of this stream, so they are resent on a new one.
+            lane = None;
             decided = self.store(request).await;
         }
         if !decided.as_ref().is_err_and(Error::is_retryable) {
@@ -239,7 +248,8 @@ impl AppendStream {
         self.lane = Some(lane);
     }
 
-    /// Sends one batch outside the stream, with retries.
+    /// Sends one batch outside the stream, with retries. Only the oldest batch may be sent this way, because it has no
+    /// predecessor to overtake.
     async fn store(&self, request: &AppendRequest) -> Result<Stored> {
         stored(&self.producer.client.append_batch(request, Repeat::Always).await?)
     }

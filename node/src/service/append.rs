@@ -4,9 +4,12 @@ use std::{borrow::Cow, collections::BTreeMap, sync::Arc};
 
 use bytes::Bytes;
 use futures::future::join_all;
-use galoo_cluster::router::{Game, ShardPart};
+use galoo_cluster::{
+    pipeline::Plan,
+    router::{Game, ShardPart},
+};
 use galoo_proto::{
-    Hlc, ShardId, Token,
+    ClusterVersion, Hlc, ShardId, Token, TokenRange,
     command::{
         AppendEvents, AppendParts, Appended, BatchId, MutatePlayer, Mutated, Outcome, PropertyKinds, RegisterProducer,
         Rejection, append_parts, command::Body, outcome, rejection::Reason,
@@ -22,8 +25,9 @@ use prost::encoding::message::encoded_len_repeated;
 use serde::de::IgnoredAny;
 
 use super::{
+    append_stream::StreamPosition,
     forward::{CapacityCheck, Proposal, ProposeFailure, outcome_of},
-    reroute::{is_rerouted, parts_of},
+    reroute::{is_out_of_order, is_rerouted, parts_of},
 };
 use crate::{Node, NodeError, error::unexpected};
 
@@ -43,6 +47,15 @@ impl PartResult {
         match self.result {
             Ok(Ok(Appended { count, duplicate: false, .. })) => count.into(),
             _ => 0,
+        }
+    }
+
+    /// Returns whether the part was stored or permanently rejected, so that the client has no reason to resend it.
+    pub(crate) fn is_decided(&self) -> bool {
+        match &self.result {
+            Ok(Ok(_)) => true,
+            Ok(Err(rejection)) => rejection.reason() != Reason::Reroute,
+            Err(_) => false,
         }
     }
 }
@@ -68,6 +81,11 @@ pub(crate) fn answered(shard: ShardId, events: usize, outcome: Result<Outcome, N
         _ => Err(NodeError::OutcomeUnknown { shard }),
     });
     PartResult { shard, events, result }
+}
+
+/// Returns whether the node, rather than the client, retries a part with this outcome.
+fn needs_retry(outcome: &Outcome) -> bool {
+    is_rerouted(outcome) || is_out_of_order(outcome)
 }
 
 /// Maximum bytes of a value that an error message quotes.
@@ -150,7 +168,13 @@ fn all_kinds<'a>(kinds: impl Iterator<Item = &'a (Cow<'a, str>, Kinds)>) -> Resu
 }
 
 /// Validates a batch and partitions it into as few commands as its shards' groups allow.
-fn cut(game: &Game, request: data::AppendRequest) -> Result<Vec<Parts>, Invalid> {
+///
+/// `plan` receives the ranges of the parts in token order. Its result is returned with the commands.
+fn cut(
+    game: &Game,
+    request: data::AppendRequest,
+    plan: impl FnOnce(&[TokenRange]) -> Plan,
+) -> Result<(Vec<Parts>, Plan), Invalid> {
     let data::AppendRequest { producer: batch, mut events, .. } = request;
     check_batch(batch.as_ref())?;
     let kinds = check_events(&events)?;
@@ -174,7 +198,17 @@ fn cut(game: &Game, request: data::AppendRequest) -> Result<Vec<Parts>, Invalid>
     });
     let together = with_properties.collect::<Result<Vec<_>, Invalid>>()?;
     drop(kinds);
+    let ranges: Vec<_> = cut.parts().map(|part| part.range).collect();
+    let plan = plan(&ranges);
+    let after = |range: &TokenRange| match &plan {
+        Plan::Now(after) => *after.get(ranges.binary_search(range).ok()?)?,
+        Plan::InTurn => None,
+    };
     let may_grow = batch.as_ref().is_some_and(|batch| batch.may_grow);
+    // The final version of a named source's batch can extend an earlier one. If the shard has split since, it needs the
+    // places to tell which events are new.
+    let is_named = |batch: &BatchId| ["file:", "source:"].iter().any(|prefix| batch.producer_id.starts_with(prefix));
+    let has_places = may_grow || batch.as_ref().is_some_and(is_named);
     let number = |place: usize| u32::try_from(place).unwrap_or(u32::MAX);
     let batch_events = if may_grow { number(events.len()) } else { 0 };
     let commands = together.into_iter().map(|(parts, properties)| {
@@ -183,18 +217,20 @@ fn cut(game: &Game, request: data::AppendRequest) -> Result<Vec<Parts>, Invalid>
             shard: part.shard.0,
             range: Some(part.range.into()),
             events: part.places().map(|place| std::mem::take(&mut events[place])).collect(),
-            places: part.places().filter(|_| may_grow).map(number).collect(),
+            places: part.places().filter(|_| has_places).map(number).collect(),
+            after: after(&part.range),
         });
         let batch = batch.clone();
         let body = match <[append_parts::Part; 1]>::try_from(parts.collect::<Vec<_>>()) {
-            Ok([append_parts::Part { range, events, places, .. }]) => {
-                Body::Append(AppendEvents { range, batch, events, properties, places, batch_events })
+            Ok([append_parts::Part { range, events, places, after, .. }]) => {
+                Body::Append(AppendEvents { range, batch, events, properties, places, batch_events, after })
             }
             Err(parts) => Body::AppendParts(AppendParts { batch, properties, batch_events, parts }),
         };
         Parts { command: Node::encoded(shards[0].0, body), shards }
     });
-    Ok(commands.collect())
+    let commands: Vec<Parts> = commands.collect();
+    Ok((commands, plan))
 }
 
 impl Node {
@@ -203,31 +239,38 @@ impl Node {
     /// # Errors
     /// An error means that nothing was stored.
     pub async fn append(self: &Arc<Self>, request: data::AppendRequest) -> Result<Vec<PartResult>, NodeError> {
-        Ok(self.begin_append(request).await?.await)
+        Ok(self.begin_append(request, None).await?.await)
     }
 
     /// Submits a batch and returns a future of the results of its parts.
     ///
-    /// Batches that are submitted sequentially are proposed to each shard in that order.
+    /// A batch with a `position` is stored after the earlier batches of its stream.
     ///
     /// # Errors
     /// An error means that nothing was stored.
-    pub async fn begin_append(
+    pub(crate) async fn begin_append(
         self: &Arc<Self>,
         request: data::AppendRequest,
+        position: Option<StreamPosition>,
     ) -> Result<impl Future<Output = Vec<PartResult>> + use<>, NodeError> {
         let game = self.game(&request.game).await?;
         self.check_registration(&game, request.producer.as_ref())?;
-        let commands = cut(&game, request)?;
+        let (commands, plan) = cut(&game, request, |ranges| match &position {
+            Some(position) => position.plan(ranges, self.cluster_version() >= ClusterVersion::V2),
+            None => Plan::Now(Vec::new()),
+        })?;
+        if let (Plan::InTurn, Some(position), Some(first)) = (&plan, &position, commands.first()) {
+            position.turn().await.map_err(|blocked| blocked.error(first.shards[0].0))?;
+        }
         let count = commands.iter().map(|parts| parts.shards.len()).sum();
         let mut begun = Vec::with_capacity(commands.len());
         for parts in commands {
             let (shard, command) = (parts.shards[0].0, parts.command.clone());
-            let (node, game) = (self.clone(), game.clone());
+            let (node, game, position) = (self.clone(), game.clone(), position.clone());
             let answer = self.replicate(Proposal { shard, command, room: CapacityCheck::Required }).await;
             begun.push(async move {
                 let outcome = async { outcome_of(shard, answer?.await?) }.await;
-                node.results(&game, parts, outcome).await
+                node.results(&game, parts, outcome, position.as_ref()).await
             });
         }
         Ok(async move {
@@ -238,12 +281,14 @@ impl Node {
         })
     }
 
-    /// Converts a command's outcome into one result per part, and retries the parts that had a stale token range.
+    /// Converts a command's outcome into one result per part, and retries the parts that had a stale token range or
+    /// arrived before their predecessor.
     async fn results(
         self: Arc<Self>,
         game: &Game,
         parts: Parts,
         outcome: Result<Outcome, ProposeFailure>,
+        position: Option<&StreamPosition>,
     ) -> Vec<PartResult> {
         let count = parts.shards.len();
         let outcomes = match outcome {
@@ -257,13 +302,15 @@ impl Node {
                 return parts.shards.into_iter().map(failed).collect();
             }
         };
-        // The command is decoded only if a part must be rerouted, which is rare.
-        let sent = if outcomes.iter().any(is_rerouted) { parts_of(&parts.command) } else { Vec::new() };
+        // The command is decoded only if a part must be retried, which is rare.
+        let sent = if outcomes.iter().any(needs_retry) { parts_of(&parts.command) } else { Vec::new() };
         let (mut results, mut again, mut sent) = (Vec::with_capacity(count), Vec::new(), sent.into_iter());
         for ((shard, events), outcome) in parts.shards.into_iter().zip(outcomes) {
             match sent.next() {
                 // Boxed, so that this rare path does not enlarge the future of every command.
-                Some(part) if is_rerouted(&outcome) => again.push(Box::pin(self.append_again(&game.record.name, part))),
+                Some(part) if needs_retry(&outcome) => {
+                    again.push(Box::pin(self.append_again(&game.record.name, shard, part, position)));
+                }
                 _ => results.push(answered(shard, events, Ok(outcome))),
             }
         }
@@ -364,7 +411,7 @@ impl Node {
 
 #[cfg(test)]
 mod tests {
-    use galoo_proto::{TokenRange, shard_map::ShardRanges};
+    use galoo_proto::shard_map::ShardRanges;
 
     use super::*;
 
@@ -385,7 +432,10 @@ mod tests {
         };
         let events: Vec<_> = ranges.iter().zip(sizes).map(event).collect();
         let request = data::AppendRequest { events: events.clone(), ..Default::default() };
-        let all = cut(&game, request).expect("is valid");
+        let plan = |ranges: &[TokenRange]| Plan::Now((0..ranges.len() as u64).map(Some).collect());
+        let (all, _) = cut(&game, request, plan).expect("is valid");
+        let after = all.iter().flat_map(|parts| parts_of(&parts.command)).map(|part| part.after);
+        assert!(after.eq([0, 2, 3, 5, 1, 4].map(Some)));
         let shards: Vec<Vec<_>> =
             all.iter().map(|parts| parts.shards.iter().map(|(shard, _)| shard.0).collect()).collect();
         assert_eq!(shards, [vec![11, 12], vec![13], vec![14], vec![20, 21]]);

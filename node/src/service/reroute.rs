@@ -18,6 +18,7 @@ use tokio::time::Instant;
 
 use super::{
     append::{PartResult, answered},
+    append_stream::StreamPosition,
     forward::CapacityCheck,
 };
 use crate::{
@@ -30,6 +31,11 @@ pub(crate) fn is_rerouted(outcome: &Outcome) -> bool {
     matches!(&outcome.result, Some(outcome::Result::Rejected(rejection)) if rejection.reason() == Reason::Reroute)
 }
 
+/// Returns whether a shard rejected a part because it has not stored the part's predecessor.
+pub(crate) fn is_out_of_order(outcome: &Outcome) -> bool {
+    matches!(&outcome.result, Some(outcome::Result::Rejected(rejection)) if rejection.reason() == Reason::OutOfOrder)
+}
+
 fn body_of(command: &[u8]) -> Option<Body> {
     Command::decode(command).ok()?.body
 }
@@ -39,13 +45,14 @@ pub(crate) fn parts_of(command: &[u8]) -> Vec<AppendEvents> {
     match body_of(command) {
         Some(Body::Append(append)) => vec![append],
         Some(Body::AppendParts(AppendParts { batch, properties, batch_events, parts })) => {
-            let alone = |Part { range, events, places, .. }| AppendEvents {
+            let alone = |Part { range, events, places, after, .. }| AppendEvents {
                 range,
                 batch: batch.clone(),
                 events,
                 properties: properties.clone(),
                 places,
                 batch_events,
+                after,
             };
             parts.into_iter().map(alone).collect()
         }
@@ -86,12 +93,25 @@ impl Node {
         }
     }
 
-    /// Retries a part that its shard rejected because of a stale token range, using the current shard map.
-    pub(crate) async fn append_again(self: &Arc<Self>, game: &str, refused: AppendEvents) -> Vec<PartResult> {
+    /// Retries a part that `shard` rejected with `REROUTE` or `OUT_OF_ORDER`, using the current shard map.
+    ///
+    /// A part of a stream first waits for the earlier batches. It cannot name a predecessor instead, because after a
+    /// split that batch may have no events for the part's new shard.
+    pub(crate) async fn append_again(
+        self: &Arc<Self>,
+        game: &str,
+        shard: ShardId,
+        refused: AppendEvents,
+        position: Option<&StreamPosition>,
+    ) -> Vec<PartResult> {
+        if let Some(position) = position
+            && let Err(blocked) = position.turn_to_retry().await
+        {
+            return vec![answered(shard, refused.events.len(), Err(blocked.error(shard)))];
+        }
         let deadline = Instant::now() + DEADLINE;
         let (mut done, mut left) = (Vec::new(), vec![refused]);
         while let Some(refused) = left.pop() {
-            tokio::time::sleep(RETRY_DELAY).await;
             let commands = match self.game(game).await {
                 Ok(game) => cut_again(&game, refused),
                 Err(error) => {
@@ -103,6 +123,8 @@ impl Node {
                 let outcome = self.propose_encoded(shard, command.clone(), CapacityCheck::Required).await;
                 if outcome.as_ref().is_ok_and(is_rerouted) && Instant::now() < deadline {
                     left.extend(parts_of(&command));
+                    // Either this node's shard map or the shard has not applied a split yet.
+                    tokio::time::sleep(RETRY_DELAY).await;
                 } else {
                     done.push(answered(shard, events, outcome));
                 }
@@ -124,6 +146,7 @@ fn cut_again(game: &Game, mut refused: AppendEvents) -> Vec<(ShardId, usize, Byt
             properties: refused.properties.clone(),
             places: part.places().filter_map(|place| refused.places.get(place).copied()).collect(),
             batch_events: refused.batch_events,
+            after: None,
         };
         (part.shard, part.places().len(), Node::encoded(part.shard, Body::Append(append)))
     });

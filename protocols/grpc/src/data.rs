@@ -7,7 +7,7 @@ use std::pin::Pin;
 use futures::{Stream, StreamExt, TryStreamExt};
 use galoo_node::{
     NodeError,
-    service::{Pages, PartResult, RequestContext, Service, Watcher},
+    service::{AppendStream, Pages, PartResult, RequestContext, Service, Watcher},
 };
 use galoo_proto::data::{
     AnswerBatch, AppendPart, AppendRequest, AppendResponse, CallBatch, CallError, ExportPlayerRequest, GetManyRequest,
@@ -19,6 +19,9 @@ use tonic::{Request, Response, Status, Streaming};
 
 /// Batches of one append stream that are in flight. Further batches wait in the HTTP/2 flow-control window.
 const STREAM_BATCHES_MAX: usize = 64;
+/// The status message that ends an append stream whose order could no longer be kept.
+const STREAM_CLOSED: &str =
+    "earlier batches of the stream failed; resend the failed and the unanswered batches in order on a new stream";
 
 #[derive(Clone)]
 pub(super) struct DataService(pub(super) Service);
@@ -79,7 +82,7 @@ impl Data for DataService {
         &self,
         request: Request<Streaming<AppendRequest>>,
     ) -> Result<Response<Self::AppendStreamStream>, Status> {
-        let node = self.0.node()?.clone();
+        let stream = AppendStream::new(self.0.node()?.clone());
         let mut stopping = self.0.node_handle().stopping();
         let stopped = async move {
             let _ = stopping.wait_for(|stopping| *stopping).await;
@@ -87,8 +90,13 @@ impl Data for DataService {
         let requests = request.into_inner().take_until(Box::pin(stopped));
         // `then` submits the batches in order, and `buffered` yields their responses in the same order.
         let begun = requests.then(move |request| {
-            let node = node.clone();
-            async move { Ok::<_, Status>(node.begin_append(request?).await) }
+            let stream = stream.clone();
+            async move {
+                if stream.is_closed() {
+                    return Err(Status::unavailable(STREAM_CLOSED));
+                }
+                Ok::<_, Status>(stream.begin(request?).await)
+            }
         });
         let answers = begun.map(|begun| async move {
             Ok(match begun? {

@@ -18,6 +18,9 @@ use super::{
 };
 use crate::{Result, chunk};
 
+/// The first command format in which a shard enforces `after`.
+const ORDERED_SINCE_FORMAT: u32 = 11;
+
 /// One shard's part of a batch, borrowed from a decoded [`AppendEvents`] or [`AppendParts`] command.
 #[derive(Clone, Copy)]
 pub(super) struct Append<'a> {
@@ -27,17 +30,34 @@ pub(super) struct Append<'a> {
     properties: &'a [PropertyKinds],
     pub(super) places: &'a [u32],
     batch_events: u32,
+    after: Option<u64>,
 }
 
 impl<'a> Append<'a> {
     pub(super) fn alone(append: &'a AppendEvents) -> Self {
-        let AppendEvents { range, batch, events, properties, places, batch_events } = append;
-        Self { range: *range, batch: batch.as_ref(), events, properties, places, batch_events: *batch_events }
+        let AppendEvents { range, batch, events, properties, places, batch_events, after } = append;
+        Self {
+            range: *range,
+            batch: batch.as_ref(),
+            events,
+            properties,
+            places,
+            batch_events: *batch_events,
+            after: *after,
+        }
     }
 
-    pub(super) fn part(all: &'a AppendParts, Part { range, events, places, .. }: &'a Part) -> Self {
+    pub(super) fn part(all: &'a AppendParts, Part { range, events, places, after, .. }: &'a Part) -> Self {
         let AppendParts { batch, properties, batch_events, .. } = all;
-        Self { range: *range, batch: batch.as_ref(), events, properties, places, batch_events: *batch_events }
+        Self {
+            range: *range,
+            batch: batch.as_ref(),
+            events,
+            properties,
+            places,
+            batch_events: *batch_events,
+            after: *after,
+        }
     }
 }
 
@@ -61,6 +81,12 @@ impl ApplyBatch {
                 DedupStatus::Duplicate(outcome) => return Ok(outcome),
             },
         };
+        if self.format >= ORDERED_SINCE_FORMAT
+            && let (Some(batch), Some(after)) = (append.batch, append.after)
+            && let Some(rejected) = self.check_predecessor(batch, after)?
+        {
+            return Ok(rejected);
+        }
         self.learn_properties(append.properties);
         let next_seq = self.state.last_seq + 1;
         let new = &append.events[stored_before..];

@@ -92,6 +92,23 @@ impl ApplyBatch {
         Ok(DedupStatus::Duplicate(conflict(batch)))
     }
 
+    /// Returns a rejection unless the shard has stored the producer's batch `after` completely (P6, ordered). The
+    /// rejection is not recorded, so `batch` can be retried.
+    pub(super) fn check_predecessor(&mut self, batch: &BatchId, after: u64) -> Result<Option<Outcome>> {
+        let id = batch.producer_id.as_str();
+        let place = self.producer(id)?;
+        let is_stored = match self.producers.get(place) {
+            None => false,
+            Some(producer) if after < producer.floor => true,
+            // The outcome of a batch that may grow can belong to a shorter version than the one in flight.
+            Some(producer) => self.first_outcome(id, producer, after)?.is_some_and(|first| !first.may_grow),
+        };
+        Ok((!is_stored).then(|| {
+            let detail = format!("batch {} of producer {id:?} arrived before batch {after}", batch.number);
+            rejected(Reason::OutOfOrder, after, detail)
+        }))
+    }
+
     /// Returns whether an append outcome predates the shard's last split. A retry may then contain a different subset
     /// of the batch, so its content hash cannot be compared.
     fn is_from_before_split(&self, outcome: &Outcome) -> bool {

@@ -1,0 +1,112 @@
+//! Append streams, whose batches are stored in stream order. [`galoo_cluster::pipeline`] makes the decisions, and this
+//! module waits for them.
+
+use std::sync::Arc;
+
+use galoo_cluster::pipeline::{Finished, Pipeline, Plan, Ticket, Turn};
+use galoo_proto::{ShardId, TokenRange, data::AppendRequest};
+use tokio::sync::watch;
+
+use super::append::PartResult;
+use crate::{Node, NodeError, replication::DriverError};
+
+/// A pipeline of batches from one client, in which each player's events keep their order. Clones share the pipeline.
+#[derive(Clone)]
+pub struct AppendStream {
+    node: Arc<Node>,
+    pipeline: Arc<watch::Sender<Pipeline>>,
+}
+
+impl AppendStream {
+    /// Creates an empty stream.
+    pub fn new(node: Arc<Node>) -> Self {
+        Self { node, pipeline: Arc::new(watch::Sender::new(Pipeline::default())) }
+    }
+
+    /// Returns whether earlier failures require the client to continue on a new stream.
+    pub fn is_closed(&self) -> bool {
+        self.pipeline.borrow().is_closed()
+    }
+
+    /// Submits the next batch and returns a future of the results of its parts.
+    ///
+    /// This may wait for earlier batches, so the caller must keep polling their futures.
+    ///
+    /// # Errors
+    /// An error means that nothing was stored.
+    pub async fn begin(
+        &self,
+        request: AppendRequest,
+    ) -> Result<impl Future<Output = Vec<PartResult>> + use<>, NodeError> {
+        let mut ticket = None;
+        self.pipeline.send_modify(|pipeline| ticket = Some(pipeline.begin(&request.game, request.producer.as_ref())));
+        let ticket = ticket.expect("send_modify calls its closure");
+        let position = StreamPosition { pipeline: self.pipeline.clone(), ticket };
+        let begun = self.node.begin_append(request, Some(position.clone())).await;
+        let results = match begun {
+            Ok(results) => results,
+            Err(error) => {
+                position.finish(matches!(error, NodeError::Invalid(_) | NodeError::UnknownGame(_)));
+                return Err(error);
+            }
+        };
+        Ok(async move {
+            let results = results.await;
+            position.finish(results.iter().all(PartResult::is_decided));
+            results
+        })
+    }
+}
+
+/// One batch's position in its stream.
+#[derive(Clone)]
+pub(crate) struct StreamPosition {
+    pipeline: Arc<watch::Sender<Pipeline>>,
+    ticket: Ticket,
+}
+
+impl StreamPosition {
+    /// Decides how to propose the batch, given the ranges of its parts in token order.
+    pub(crate) fn plan(&self, ranges: &[TokenRange], shards_check_order: bool) -> Plan {
+        let mut plan = Plan::InTurn;
+        self.pipeline.send_modify(|pipeline| plan = pipeline.plan(self.ticket, ranges, shards_check_order));
+        plan
+    }
+
+    /// Waits until the batch may be proposed without a predecessor. The wait ends because every earlier batch has a
+    /// deadline.
+    pub(crate) async fn turn(&self) -> Result<(), Blocked> {
+        let mut changes = self.pipeline.subscribe();
+        loop {
+            let turn = changes.borrow_and_update().turn(self.ticket);
+            match turn {
+                Turn::Go => return Ok(()),
+                Turn::Blocked => return Err(Blocked),
+                Turn::Wait => changes.changed().await.map_err(|_| Blocked)?,
+            }
+        }
+    }
+
+    /// Like [`Self::turn`], after a shard has rejected a part of the batch.
+    pub(crate) async fn turn_to_retry(&self) -> Result<(), Blocked> {
+        self.pipeline.send_modify(|pipeline| pipeline.retry(self.ticket));
+        self.turn().await
+    }
+
+    fn finish(&self, is_decided: bool) {
+        let finished = if is_decided { Finished::Decided } else { Finished::Failed };
+        self.pipeline.send_modify(|pipeline| pipeline.finish(self.ticket, finished));
+    }
+}
+
+/// An earlier batch of the stream failed, so a part must not be proposed.
+#[derive(Clone, Copy, Debug)]
+pub(crate) struct Blocked;
+
+impl Blocked {
+    /// Returns the retryable error of the part for `shard`.
+    pub(crate) fn error(self, shard: ShardId) -> NodeError {
+        let reason = DriverError::NotReady("an earlier batch of the stream failed and must be resent first");
+        NodeError::Unavailable { shard, reason }
+    }
+}
