@@ -3,7 +3,13 @@
 //! The file is read in runs of consecutive lines, and each run is sent as one batch. The producer id comes from
 //! `--source`, or else from the file's base name and first MiB, so a renamed file is imported again. The batch number
 //! is the run's index, regardless of the options. A repeated import therefore stores only what is missing, whether the
-//! first one was killed or the file has since been appended to.
+//! first one was killed or the file has since been appended to or repaired. It fails if imported lines have changed.
+//!
+//! Three stages run concurrently: a thread parses runs, [`history`] compares and records them, and [`sender`] sends
+//! them.
+
+mod history;
+mod sender;
 
 use std::{
     io::IsTerminal,
@@ -15,23 +21,28 @@ use std::{
 use anyhow::Context;
 use bytes::Bytes;
 use clap::Args;
-use galoo_client::{Answer, Client, Producer};
+use galoo_client::Client;
 use galoo_import::{
     compression::Meter,
     dead_letter::{DeadLetters, default_path},
     detect::{Detection, MappingOptions, detect},
     fields::Fields,
-    identity,
+    manifest::RunContent,
     mapping::{EventTimes, Mapping},
+    read_back::LineSet,
     runs::{Run, RunReader},
     source::{Line, Source, SourceError},
     timestamp::TimeUnitOption,
 };
-use galoo_proto::{command::rejection::Reason, value::Event};
+use galoo_proto::value::Event;
 use indicatif::{ProgressBar, ProgressStyle};
 use serde_json::json;
 use tokio::sync::mpsc;
 
+use self::{
+    history::{History, RECORDED_TOGETHER_MAX},
+    sender::Sender,
+};
 use super::{Connection, Failure, output};
 
 #[derive(Args)]
@@ -72,9 +83,15 @@ pub struct ImportArgs {
     connection: Connection,
 }
 
-/// Maximum number of batches in flight.
-const WINDOW: usize = 32;
-/// Maximum number of parsed runs that wait to be sent.
+/// The reasons why an input can differ from an earlier import.
+const CONFLICT_CAUSES: &str =
+    "The input has changed, or it was first imported with different fields, or this --source named another input.";
+/// The advice for an input that differs from an earlier import.
+const HOW_TO_STORE: &str = "\
+Stored events cannot be changed. To store new or corrected lines, copy only those lines to a file with another name \
+and import that file. To continue the earlier import, use its input and the same --player-field, --time-field, \
+--time-unit, --type-field and --id-field. To store the whole input as new events, pass --source with a new name.";
+/// Maximum number of parsed runs that wait to be recorded.
 const RUNS_AHEAD_MAX: usize = 8;
 /// Redraw interval of the spinner.
 const SPINNER_TICK: Duration = Duration::from_millis(100);
@@ -83,7 +100,12 @@ const SPINNER_TICK: Duration = Duration::from_millis(100);
 struct Batch {
     number: u64,
     may_grow: bool,
+    content: RunContent,
+    /// All events of the run, until [`History::record`] moves the repairs out.
     events: Vec<Event>,
+    /// The events of lines that were invalid or blank in an earlier import.
+    repairs: Vec<Event>,
+    line_first: u64,
     lines: u64,
     bad: Vec<(u64, String, Vec<u8>)>,
 }
@@ -97,33 +119,21 @@ pub(super) struct Report {
     pub(super) duplicates: u64,
 }
 
-impl Report {
-    fn take(&mut self, answers: &[Answer]) {
-        for answer in answers {
-            self.stored += answer.stored.stored;
-            self.duplicates += answer.stored.duplicates;
-        }
-    }
-}
-
 fn source_failure(error: SourceError) -> Failure {
     Failure::Refused(error.to_string())
 }
 
-/// Converts an append error, adding the likely causes if the batch number was already used for different content.
-fn append_failure(error: galoo_client::Error) -> Failure {
-    let is_conflict = matches!(
-        &error,
-        galoo_client::Error::Rejected { rejection, .. } if rejection.reason() == Reason::BatchConflict
-    );
-    match Failure::from(error) {
-        Failure::Refused(message) if is_conflict => Failure::Refused(format!(
-            "{message}: either the start of the file has changed, or it was first imported with different fields (pass \
-             the same --player-field, --time-field, --time-unit, --type-field and --id-field), or this --source \
-             was used for another file"
-        )),
-        failure => failure,
-    }
+/// Describes lines that the shards skipped as duplicates, but that are not stored.
+fn missing_failure(missing: &LineSet) -> Failure {
+    Failure::Refused(format!(
+        "{} lines were skipped as duplicates but are not stored: the input was edited since an earlier import, or the \
+         field options differ. To store them, extract them from the uncompressed input with\n  \
+         sed -n '{}' INPUT > missing.ndjson\n\
+         and import that file, without the lines of players who were erased. Then repeat this import, which lists any \
+         further lines.",
+        missing.count(),
+        missing.sed_script()
+    ))
 }
 
 /// Detects the field names and the time unit from the first run.
@@ -143,10 +153,19 @@ fn detected(args: &ImportArgs, first: Option<&Run>) -> Result<Detection, Failure
 }
 
 fn map_run(mapping: &mut Mapping, run: &Run) -> Batch {
-    let mut batch =
-        Batch { number: run.index(), may_grow: run.may_grow(), events: Vec::new(), lines: 0, bad: Vec::new() };
+    let mut batch = Batch {
+        number: run.index(),
+        may_grow: run.may_grow(),
+        content: RunContent::new(run.index(), run.may_grow()),
+        events: Vec::new(),
+        repairs: Vec::new(),
+        line_first: run.line_first(),
+        lines: 0,
+        bad: Vec::new(),
+    };
     for (number, line) in run.lines() {
         batch.lines += 1;
+        let events_before = batch.events.len();
         match mapping.map_line(line) {
             None => {}
             Some(Ok(event)) => batch.events.push(Event {
@@ -165,6 +184,7 @@ fn map_run(mapping: &mut Mapping, run: &Run) -> Batch {
                 batch.bad.push((number, reason.to_string(), text));
             }
         }
+        batch.content.push(batch.events.get(events_before));
     }
     batch
 }
@@ -220,6 +240,10 @@ pub(super) struct Imported {
     fields: Fields,
     times: Option<EventTimes>,
     rejected: Option<PathBuf>,
+    /// Whether the input was imported as a new file, although a file with its name was imported before.
+    reuses_name: bool,
+    /// The skipped lines that are not stored, possibly because they were erased or have expired.
+    unverified: LineSet,
     /// The read error that ended the import early, if any. The events before it are stored.
     ended: Result<(), Failure>,
 }
@@ -248,21 +272,20 @@ impl Import {
     /// Sends all events to an existing game, and calls `tell` with the progress after each run.
     pub(super) async fn send(self, client: &Client, mut tell: impl FnMut(Progress)) -> Result<Imported, Failure> {
         let Self { detection, args, name, prefix, meter, own_key, first, runs, .. } = self;
-        let source = if args.source.is_some() {
-            own_key
-        } else {
-            let known = client.list_producers(&args.game, &format!("file:{name}")).await?;
-            identity::choose(&known, &name, &prefix).unwrap_or(own_key)
-        };
-        let producer = Producer::register(client, &args.game, &source).await?;
-        let mut stream = producer.stream(WINDOW).await?;
         let fields = detection.fields;
         let mapping = Mapping::new(fields.clone()).map_err(|error| Failure::Refused(error.to_string()))?;
         let rejected = args.rejected.clone().unwrap_or_else(|| default_path(&name));
         let mut dead_letters = DeadLetters::new(&rejected).map_err(|error| Failure::Refused(error.to_string()))?;
 
-        let (sender, mut batches) = mpsc::channel(RUNS_AHEAD_MAX);
-        let reader = tokio::task::spawn_blocking(move || read_runs(first, runs, mapping, &sender));
+        let (to_recorder, mut parsed) = mpsc::channel(RUNS_AHEAD_MAX);
+        let reader = tokio::task::spawn_blocking(move || read_runs(first, runs, mapping, &to_recorder));
+        let first = parsed.recv().await;
+        let content = first.as_ref().map(|batch| &batch.content);
+        let history = History::open(client, &args.game, own_key, &name, &prefix, content).await?;
+        let (source, reuses_name) = (history.source.clone(), history.reuses_name);
+        let mut sender = Sender::open(client, &args.game, &source, history.manifest.clone()).await?;
+        let (to_sender, mut batches) = mpsc::channel(RECORDED_TOGETHER_MAX);
+        let recorder = tokio::spawn(history.record(first, parsed, to_sender));
         let mut report = Report::default();
         while let Some(batch) = batches.recv().await {
             report.lines += batch.lines;
@@ -270,17 +293,21 @@ impl Import {
             for (line, reason, text) in &batch.bad {
                 dead_letters.add(*line, reason, text).context("cannot write the file of rejected lines")?;
             }
-            if !batch.events.is_empty() {
-                let sent = stream.send(batch.number, batch.events, batch.may_grow).await;
-                report.take(&sent.map_err(append_failure)?);
-            }
-            let events = report.stored + report.duplicates;
+            sender.send(batch).await?;
+            let events = sender.results.counts.stored + sender.results.counts.duplicates;
             tell(Progress { lines: report.lines, events, bytes: meter.bytes_read() });
         }
-        report.take(&stream.finish().await.map_err(append_failure)?);
+        let results = sender.finish().await?;
+        recorder.await.context("the task that records runs failed")??;
+        if results.read_back.missing.count() > 0 {
+            return Err(missing_failure(&results.read_back.missing));
+        }
+        (report.stored, report.duplicates) = (results.counts.stored, results.counts.duplicates);
+        let unverified = results.read_back.unverified;
         let (times, ended) = reader.await.context("the reader thread failed")?;
         let rejected = dead_letters.finish().context("cannot write the file of rejected lines")?;
-        Ok(Imported { report, source, fields, times, rejected, ended: ended.map_err(source_failure) })
+        let ended = ended.map_err(source_failure);
+        Ok(Imported { report, source, fields, times, rejected, reuses_name, unverified, ended })
     }
 }
 
@@ -315,6 +342,14 @@ impl Imported {
     fn print(&self, started: Instant, quiet: bool) -> Result<(), Failure> {
         let Self { report, fields, times, rejected, .. } = self;
         let seconds = started.elapsed().as_secs_f64();
+        if let Some(first) = self.unverified.first() {
+            output::say(format_args!(
+                "warning: {} of the skipped lines are not stored, the first of them line {first}. This is expected if \
+                 their events have expired or their players were erased. If you edited them, import them from a file \
+                 with another name.",
+                self.unverified.count()
+            ));
+        }
         if quiet {
             let range = times.map(|times| json!([times.min_ms, times.max_ms]));
             return output::line(json!({
@@ -323,8 +358,12 @@ impl Imported {
                 "id_field": fields.event_id,
                 "lines": report.lines, "bad_lines": report.bad_lines,
                 "events_stored": report.stored, "duplicates": report.duplicates, "time_range_ms": range,
+                "unverified": self.unverified.count(),
                 "seconds": seconds, "rejected": rejected.as_ref().map(|path| path.display().to_string()),
             }));
+        }
+        if self.reuses_name {
+            output::line("imported as a new file: it starts differently from earlier files with this name")?;
         }
         if let Some(times) = times {
             let (from, to) = (output::time_text(times.min_ms), output::time_text(times.max_ms));

@@ -57,8 +57,8 @@ impl fmt::Display for Role {
 
 /// The fields that an import uses.
 ///
-/// Different fields turn the same lines into different events. The store rejects those if it has already stored a batch
-/// with the same number.
+/// Different fields turn the same lines into different events. An import fails if those differ from the events of an
+/// earlier import of the same input.
 #[derive(Debug, Clone, PartialEq, Eq, Hash, Serialize, Deserialize)]
 pub struct Fields {
     /// Name or path of the player field.

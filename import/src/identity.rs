@@ -5,8 +5,7 @@
 //! changes its first MiB. An identity therefore records the length of the hashed prefix, and an input is compared with
 //! each earlier identity over *that* length: see [`matches()`] and [`choose`].
 //!
-//! A match shows only that the prefixes are equal. The store checks the rest run by run: it rejects different content
-//! under a batch number that it has already stored.
+//! A match shows only that the prefixes are equal. [`crate::manifest`] checks the rest run by run.
 //!
 //! ```text
 //! file:{base name}:{prefix bytes, decimal}:{xxh3-64 of the prefix, 16 hex digits}

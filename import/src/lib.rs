@@ -7,6 +7,8 @@
 //!    verify    identity
 //! ```
 //!
+//! [`manifest`] and [`read_back`] determine which lines an earlier import has stored.
+//!
 //! Invariants:
 //!
 //! - The same content yields the same lines, runs and events, regardless of compression, buffer sizes and machine.
@@ -22,7 +24,9 @@ pub mod detect;
 pub mod fields;
 pub mod identity;
 pub mod json;
+pub mod manifest;
 pub mod mapping;
+pub mod read_back;
 pub mod runs;
 mod scanner;
 pub mod source;

@@ -1,0 +1,136 @@
+//! Sends an import's batches and counts the results. Without a manifest, it also reads skipped events back.
+
+use std::collections::VecDeque;
+
+use futures::TryStreamExt;
+use galoo_client::{Answer, AppendStream, Client, Producer, Stored};
+use galoo_import::{manifest::Manifest, read_back::ReadBack};
+use galoo_proto::{
+    command::{BatchId, rejection::Reason},
+    data::{AppendRequest, EventFilter, ScanGameRequest},
+    value::Event,
+};
+
+use super::{Batch, CONFLICT_CAUSES, HOW_TO_STORE};
+use crate::Failure;
+
+/// Maximum number of batches in flight.
+const WINDOW: usize = 32;
+
+/// The connection of one import to its game.
+pub(super) struct Sender {
+    stream: AppendStream,
+    /// The results of the batches that have been acknowledged.
+    pub(super) results: Results,
+}
+
+/// The results of an import's batches.
+pub(super) struct Results {
+    client: Client,
+    game: String,
+    manifest: Option<Manifest>,
+    /// Without a manifest: the events of each unacknowledged batch, with their line numbers.
+    in_flight: VecDeque<Vec<(u64, Event)>>,
+    pub(super) counts: Stored,
+    pub(super) read_back: ReadBack,
+}
+
+impl Sender {
+    /// Registers the source and opens its stream.
+    pub(super) async fn open(
+        client: &Client,
+        game: &str,
+        source: &str,
+        manifest: Option<Manifest>,
+    ) -> Result<Self, Failure> {
+        let stream = Producer::register(client, game, source).await?.stream(WINDOW).await?;
+        let results = Results {
+            client: client.clone(),
+            game: game.to_owned(),
+            manifest,
+            in_flight: VecDeque::new(),
+            counts: Stored::default(),
+            read_back: ReadBack::default(),
+        };
+        Ok(Self { stream, results })
+    }
+
+    /// Sends a run's main batch, and stores its repairs.
+    pub(super) async fn send(&mut self, batch: Batch) -> Result<(), Failure> {
+        let Batch { number, may_grow, line_first, content, events, repairs, .. } = batch;
+        if !events.is_empty() {
+            if self.results.manifest.is_none() {
+                let lines = content.offsets().map(|offset| line_first + offset as u64);
+                self.results.in_flight.push_back(lines.zip(events.iter().cloned()).collect());
+            }
+            let answers = self.stream.send(number, events, may_grow).await.map_err(append_failure)?;
+            self.results.take(answers).await?;
+        }
+        self.results.store_repairs(number, repairs).await
+    }
+
+    /// Waits for the remaining batches, and checks the skipped events that have not been checked yet.
+    pub(super) async fn finish(self) -> Result<Results, Failure> {
+        let Self { stream, mut results } = self;
+        let answers = stream.finish().await.map_err(append_failure)?;
+        results.take(answers).await?;
+        results.scan().await?;
+        Ok(results)
+    }
+}
+
+impl Results {
+    fn count(&mut self, stored: Stored) {
+        self.counts.stored += stored.stored;
+        self.counts.duplicates += stored.duplicates;
+    }
+
+    async fn take(&mut self, answers: Vec<Answer>) -> Result<(), Failure> {
+        for answer in answers {
+            self.count(answer.stored);
+            let events = self.in_flight.pop_front().unwrap_or_default();
+            if answer.stored.duplicates > 0 {
+                events.iter().for_each(|(line, event)| self.read_back.add(*line, event));
+            }
+        }
+        if self.read_back.is_full() { self.scan().await } else { Ok(()) }
+    }
+
+    async fn store_repairs(&mut self, run: u64, events: Vec<Event>) -> Result<(), Failure> {
+        let Some(manifest) = self.manifest.as_ref().filter(|_| !events.is_empty()) else { return Ok(()) };
+        let (producer_id, number) = manifest.repair_batch(run);
+        let stamp = Producer::register(&self.client, &self.game, &producer_id).await?.stamp(number, 0);
+        let producer = Some(BatchId { may_grow: true, ..stamp });
+        let request = AppendRequest { game: self.game.clone(), producer, events };
+        let stored = self.client.append(request).await.map_err(append_failure)?;
+        self.count(stored);
+        Ok(())
+    }
+
+    /// Compares the skipped events with the stored ones.
+    async fn scan(&mut self) -> Result<(), Failure> {
+        let Some(times_ms) = self.read_back.times_ms() else { return Ok(()) };
+        let filter = EventFilter { from_ms: Some(times_ms.start), to_ms: Some(times_ms.end), ..Default::default() };
+        let request = ScanGameRequest { game: self.game.clone(), filter: Some(filter), ..Default::default() };
+        let mut pages = Box::pin(self.client.scan_game(request).await?);
+        while let Some(page) = pages.try_next().await? {
+            page.events.iter().filter_map(|stored| stored.event.as_ref()).for_each(|event| self.read_back.found(event));
+        }
+        self.read_back.end_round();
+        Ok(())
+    }
+}
+
+/// Converts an append error, adding the likely causes if the batch number was already used for different content.
+fn append_failure(error: galoo_client::Error) -> Failure {
+    let is_conflict = matches!(
+        &error,
+        galoo_client::Error::Rejected { rejection, .. } if rejection.reason() == Reason::BatchConflict
+    );
+    match Failure::from(error) {
+        Failure::Refused(message) if is_conflict => Failure::Refused(format!(
+            "{message}. A batch has up to 1,000 lines, and the first is number 0. {CONFLICT_CAUSES}\n{HOW_TO_STORE}"
+        )),
+        failure => failure,
+    }
+}

@@ -1,0 +1,191 @@
+//! An import of an edited input stores the new lines or fails. It never reports lines as stored that are not.
+
+use std::{fs, ops::Range, process::Output};
+
+use galoo_client::{Client, Producer};
+use galoo_import::{
+    detect::{MappingOptions, detect},
+    mapping::Mapping,
+    source::Line,
+};
+use galoo_proto::value::Event;
+use serde_json::Value;
+
+use crate::support::{self, Server, done};
+
+/// Enough lines that the shards discard the outcomes of the batches up to [`BAD`].
+const LINES: usize = 56_000;
+/// The indexes of the invalid lines, which are beyond the first MiB.
+const BAD: Range<usize> = 19_950..20_050;
+
+fn line(n: usize) -> String {
+    let ts_ms = 1_700_000_000_000 + n;
+    format!(r#"{{"player_id":"p{}","ts_ms":{ts_ms},"event_type":"login","what":"x","n":{n}}}"#, n % 50)
+}
+
+fn lines(count: usize, bad: Range<usize>) -> Vec<String> {
+    (0..count).map(|n| if bad.contains(&n) { "not JSON".to_owned() } else { line(n) }).collect()
+}
+
+fn text(lines: &[String]) -> String {
+    lines.join("\n") + "\n"
+}
+
+/// Returns the numbers of stored and duplicate events of an import that must have succeeded.
+fn counts(output: &Output) -> [usize; 2] {
+    assert!(output.status.success(), "{output:?}");
+    let report: Value = serde_json::from_slice(&output.stdout).expect("a report");
+    ["events_stored", "duplicates"].map(|key| report[key].as_u64().expect("a count") as usize)
+}
+
+fn assert_refused(output: &Output, words: &str) {
+    let said = String::from_utf8_lossy(&output.stderr);
+    assert!(output.status.code() == Some(3) && said.contains(words), "no {words:?} in {output:?}");
+}
+
+/// A server with the game `g`, which has two shards.
+struct Game {
+    server: Server,
+    dir: tempfile::TempDir,
+}
+
+impl Game {
+    fn new() -> Self {
+        let dir = tempfile::tempdir().expect("directory");
+        let game = Self { server: Server::start(&dir.path().join("data"), &[]), dir };
+        assert!(game.galoo(&["game", "create", "g", "--shards", "2"], "").status.success());
+        game
+    }
+
+    fn galoo(&self, arguments: &[&str], input: &str) -> Output {
+        let addr = self.server.grpc().to_string();
+        support::galoo_reads(&[arguments, &["--json", "--addr", &addr]].concat(), input)
+    }
+
+    /// Imports `content` as `events.ndjson` from a new directory, so that no local state can help.
+    fn import(&self, content: impl AsRef<[u8]>, options: &[&str]) -> Output {
+        let dir = tempfile::tempdir_in(self.dir.path()).expect("directory");
+        let [file, rejected] = ["events.ndjson", "rejected"].map(|name| dir.path().join(name).display().to_string());
+        fs::write(&file, content).expect("writes");
+        self.galoo(&[&["import", &file, "--game", "g", "--rejected", &rejected], options].concat(), "")
+    }
+
+    fn split(&self) {
+        for shard in ["s2", "s3"] {
+            assert!(self.galoo(&["shard", "split", shard], "").status.success());
+        }
+    }
+
+    /// Asserts that the game has `count` events, all from different lines.
+    fn assert_events(&self, count: usize) {
+        let sql = "select count(*), count(distinct event_time) from events";
+        assert_eq!(support::psql(self.server.pg().port(), "g", sql), Ok(vec![vec![Some(count.to_string()); 2]]));
+    }
+
+    /// Imports `lines` as the source `old` like release 0.1.0, which stored no records.
+    fn import_without_records(&self, lines: &[String]) {
+        let options = MappingOptions {
+            player_field: None,
+            time_field: None,
+            time_unit: Default::default(),
+            type_field: None,
+            id_field: None,
+        };
+        let fields = detect(options, lines.iter().take(1).map(String::as_bytes)).expect("detects").fields;
+        let mut mapping = Mapping::new(fields).expect("valid fields");
+        done(async {
+            let client = Client::connect(&self.server.grpc().to_string()).await?;
+            let mut stream = Producer::register(&client, "g", "source:old").await?.stream(32).await?;
+            for (number, run) in (0..).zip(lines.chunks(1_000)) {
+                let events = run.iter().filter_map(|line| {
+                    let event = mapping.map_line(Line::Text(line.as_bytes()))?.ok()?;
+                    Some(Event {
+                        player_id: event.player_id,
+                        event_time_ms: event.event_time_ms,
+                        event_type: event.event_type,
+                        properties: event.properties,
+                        event_id: event.event_id,
+                    })
+                });
+                stream.send(number, events.collect(), run.len() < 1_000).await?;
+            }
+            stream.finish().await?;
+            Ok(())
+        });
+    }
+}
+
+#[test]
+fn lines_that_are_repaired_in_place_are_stored_once() {
+    let game = Game::new();
+    assert_eq!(counts(&game.import(text(&lines(LINES, BAD)), &[])), [LINES - 100, 0]);
+    assert_eq!(counts(&game.import(text(&lines(LINES, BAD.start..BAD.end - 10)), &[])), [10, LINES - 100]);
+    game.split();
+    let compressed = zstd::encode_all(text(&lines(LINES, 0..0)).as_bytes(), 1).expect("compresses");
+    assert_eq!(counts(&game.import(&compressed, &[])), [90, LINES - 90]);
+    assert_eq!(counts(&game.import(&compressed, &[])), [0, LINES]);
+    game.assert_events(LINES);
+}
+
+#[test]
+fn a_repair_in_the_first_mib_does_not_store_the_file_again() {
+    let game = Game::new();
+    assert_eq!(counts(&game.import(text(&lines(1_500, 0..3)), &[])), [1_497, 0]);
+    assert_eq!(counts(&game.import(text(&lines(2_500, 0..0)), &[])), [1_003, 1_497]);
+    assert_eq!(counts(&game.import(text(&lines(2_500, 0..0)), &[])), [0, 2_500]);
+    game.assert_events(2_500);
+}
+
+#[test]
+fn standard_input_can_grow_and_be_repaired_after_a_split() {
+    let game = Game::new();
+    let rejected = game.dir.path().join("rejected").display().to_string();
+    let arguments = ["import", "-", "--source", "day", "--game", "g", "--rejected", &rejected];
+    assert_eq!(counts(&game.galoo(&arguments, &text(&lines(1_500, 5..7)))), [1_498, 0]);
+    game.split();
+    assert_eq!(counts(&game.galoo(&arguments, &text(&lines(2_500, 0..0)))), [1_002, 1_498]);
+    game.assert_events(2_500);
+}
+
+/// After a split, the shards cannot compare the content of any earlier batch.
+#[test]
+fn other_edits_and_other_fields_fail_and_store_nothing() {
+    let game = Game::new();
+    let (original, source) = (lines(3_000, 0..0), ["--source", "day"]);
+    assert_eq!(counts(&game.import(text(&original), &source)), [3_000, 0]);
+    game.split();
+    let edits: [fn(&mut Vec<String>); 4] = [
+        |lines| lines[1_500] = line(9_000),
+        |lines| lines.insert(1_500, line(9_000)),
+        |lines| drop(lines.remove(1_500)),
+        |lines| lines.truncate(1_500),
+    ];
+    for edit in edits {
+        let mut edited = original.clone();
+        edit(&mut edited);
+        let output = game.import(text(&edited), &source);
+        assert_refused(&output, "lines 1001 to ");
+        assert_refused(&output, "a file with another name");
+    }
+    assert_refused(&game.import(text(&original), &["--source", "day", "--type-field", "what"]), "lines 1 to 1000");
+    assert_eq!(counts(&game.import(text(&original), &source)), [0, 3_000]);
+    game.assert_events(3_000);
+}
+
+#[test]
+fn an_import_of_the_first_release_is_checked_against_the_stored_events() {
+    let game = Game::new();
+    let source = ["--source", "old"];
+    game.import_without_records(&lines(LINES, BAD));
+    assert_eq!(counts(&game.import(text(&lines(LINES, BAD)), &source)), [0, LINES - 100]);
+    let repaired = lines(LINES, 0..0);
+    assert_refused(&game.import(text(&repaired), &source), "sed -n '19951,20050p'");
+    assert_eq!(counts(&game.import(text(&repaired[BAD]), &[])), [100, 0]);
+    game.assert_events(LINES);
+
+    assert!(game.galoo(&["forget", "p7", "--game", "g"], "").status.success());
+    let output = game.import(text(&repaired), &source);
+    assert_eq!(counts(&output), [0, LINES]);
+    let report: Value = serde_json::from_slice(&output.stdout).expect("a report");
+    assert_eq!(report["unverified"], LINES / 50);
+}
