@@ -11,6 +11,7 @@
 pub mod balance;
 pub mod machine;
 pub mod meta;
+pub mod pipeline;
 pub mod replicas;
 pub mod router;
 

@@ -5,6 +5,7 @@
 
 pub(crate) mod admission;
 pub(crate) mod append;
+pub(crate) mod append_stream;
 pub(crate) mod erasures;
 pub(crate) mod forward;
 pub(crate) mod full_scan;
@@ -18,6 +19,7 @@ pub(crate) mod watch;
 
 pub use self::{
     append::PartResult,
+    append_stream::AppendStream,
     routing::{RequestContext, Service},
     scan::Pages,
     watch::Watcher,

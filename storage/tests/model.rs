@@ -12,6 +12,8 @@ mod formats;
 mod groups;
 #[path = "model/merges.rs"]
 mod merges;
+#[path = "model/order.rs"]
+mod order;
 #[path = "model/partial_apply.rs"]
 mod partial_apply;
 #[path = "model/privacy.rs"]

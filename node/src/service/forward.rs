@@ -211,7 +211,8 @@ impl Node {
 
     /// Submits a proposal and returns a future of its outcome.
     ///
-    /// An attempt that definitely failed is retried until the deadline. A retry may be ordered after later proposals.
+    /// An attempt that definitely failed is retried until the deadline. A retry may be ordered after later proposals,
+    /// which [`galoo_cluster::pipeline`] accounts for.
     pub(crate) async fn replicate(
         self: &Arc<Self>,
         proposal: Proposal,

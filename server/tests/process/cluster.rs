@@ -5,6 +5,7 @@
 //! - [`routing`]: requests reach nodes that changed address and shards that are stored on other nodes.
 //! - [`members`]: nodes join and leave, and replicas move.
 //! - [`splits`] and [`merges`]: shards split and merge under load.
+//! - [`order`]: a stream keeps each player's events in order while its batches are retried.
 //! - [`corruption`]: a node with a corrupt engine is replaced.
 //! - [`queries`]: a distributed query returns a complete result or an error.
 
@@ -13,6 +14,7 @@ mod corruption;
 mod durability;
 mod members;
 mod merges;
+mod order;
 mod queries;
 mod routing;
 mod splits;

@@ -19,4 +19,5 @@ mod privacy;
 mod protocols;
 mod query_limit;
 mod reference;
+mod reimport;
 mod support;
