@@ -255,5 +255,6 @@ pub(super) fn node_json(node: &NodeStatus) -> Value {
         "id": node.id, "grpc": node.grpc_addr, "pg": node.pg_addr, "http": node.http_addr, "zone": node.zone,
         "reachable": node.reachable, "replicas": node.replicas, "leads": node.leads, "lag": node.lag,
         "slow": node.slow, "log_write_us": node.log_write_us, "failed_replicas": node.failed_replicas,
+        "clock_problem": node.clock_problem,
     })
 }

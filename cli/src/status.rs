@@ -3,6 +3,7 @@
 mod check;
 
 use clap::Args;
+use galoo_proto::ClusterVersion;
 use serde_json::json;
 
 use super::{Connection, Failure, nodes, output, shards};
@@ -22,6 +23,8 @@ pub(super) async fn status(args: StatusArgs) -> Result<(), Failure> {
         return check::run(&args.connection).await;
     }
     let status = args.connection.connect().await?.status().await?;
+    let [cluster_version, cluster_version_max] =
+        [status.cluster_version, status.cluster_version_max].map(|number| ClusterVersion::from_number(number).number());
     if args.connection.json {
         let (nodes, shards) = (status.nodes.iter().map(nodes::node_json), status.shards.iter().map(shards::shard_json));
         let games: Vec<_> = status.games.iter().map(|game| game.name.clone()).collect();
@@ -29,13 +32,23 @@ pub(super) async fn status(args: StatusArgs) -> Result<(), Failure> {
             "version": status.version, "cluster_id": status.cluster_id, "node_id": status.node_id,
             "grpc": status.grpc_addr, "pg": status.pg_addr, "http": status.http_addr,
             "failed_replicas": status.failed_replicas,
-            "diverged": status.diverged,
+            "diverged": status.diverged, "clock_problem": status.clock_problem,
+            "cluster_version": cluster_version, "cluster_version_max": cluster_version_max,
             "damaged": status.damaged, "games": games, "nodes": nodes.collect::<Vec<_>>(), "shards": shards.collect::<Vec<_>>(),
         }));
     }
     output::line(format_args!("galoo {}  cluster {}  node n{}", status.version, status.cluster_id, status.node_id))?;
     output::line(format_args!("grpc {}  pg {}  http {}\n", status.grpc_addr, status.pg_addr, status.http_addr))?;
-    output::table(&nodes::NODE_COLUMNS, status.nodes.into_iter().map(nodes::node_row))?;
+    output::table(&nodes::NODE_COLUMNS, status.nodes.iter().cloned().map(nodes::node_row))?;
+    if cluster_version < cluster_version_max {
+        output::line(format_args!(
+            "\nthe cluster is at version {cluster_version}; once every node has this binary, `galoo cluster upgrade` \
+             raises it to {cluster_version_max}"
+        ))?;
+    }
+    for node in status.nodes.iter().filter(|node| !node.clock_problem.is_empty()) {
+        output::line(format_args!("\nclock of n{}: {}", node.id, node.clock_problem))?;
+    }
     status.damaged.iter().try_for_each(|damage| output::line(format_args!("\ncorruption on this node: {damage}")))?;
     for failure in &status.failed_replicas {
         output::line(format_args!("\nfailed replica on this node: {failure}"))?;

@@ -18,6 +18,7 @@ pub mod driver;
 pub mod machine;
 pub mod meta;
 pub mod placement;
+pub mod pipeline;
 pub mod replicas;
 pub mod router;
 pub mod snapshot_read;

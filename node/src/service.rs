@@ -6,6 +6,7 @@
 pub(crate) mod admission;
 pub(crate) mod append;
 mod closed_timestamps;
+pub(crate) mod append_stream;
 pub(crate) mod erasures;
 pub(crate) mod forward;
 pub(crate) mod full_scan;
@@ -23,6 +24,7 @@ pub(crate) mod write_pause;
 pub use self::{
     append::PartResult,
     closed_timestamps::end_of_millisecond,
+    append_stream::AppendStream,
     routing::{RequestContext, Service},
     scan::Pages,
     watch::Watcher,

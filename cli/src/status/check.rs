@@ -93,6 +93,16 @@ fn of_cluster(status: &StatusResponse) -> Vec<Finding> {
     if let Some(damage) = status.damaged.first() {
         findings.push((State::Warning, format!("corruption on n{}: {damage}", status.node_id)));
     }
+    findings.extend(status.diverged.first().map(|found| (State::Critical, format!("replicas have diverged: {found}"))));
+    for node in &status.nodes {
+        if node.failed_replicas > 0 {
+            findings.push((State::Warning, format!("failed replicas on n{}: {}", node.id, node.failed_replicas)));
+        }
+        // This node's own clock is part of its readiness.
+        if !node.clock_problem.is_empty() && node.id != status.node_id {
+            findings.push((State::Warning, format!("n{}: {}", node.id, node.clock_problem)));
+        }
+    }
     findings
 }
 

@@ -7,6 +7,7 @@
 //! - [`removal`]: a removed node finds out, and blocks no other node.
 //! - [`splits`] and [`merges`]: shards split and merge under load.
 //! - [`copies`]: restored and duplicated data directories and diverged replicas are detected.
+//! - [`order`]: a stream keeps each player's events in order while its batches are retried.
 //! - [`corruption`]: a node with a corrupt engine is replaced.
 //! - [`clocks`]: a wrong clock deletes nothing.
 //! - [`snapshot_reads`]: reads of several shards see one instant.
@@ -23,6 +24,7 @@ mod corruption;
 mod durability;
 mod members;
 mod merges;
+mod order;
 mod queries;
 mod removal;
 mod readiness;

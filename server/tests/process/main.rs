@@ -24,4 +24,5 @@ mod query_limit;
 mod reference;
 mod statement_limits;
 mod split_erasure;
+mod reimport;
 mod support;
