@@ -14,8 +14,8 @@ pub mod data_dir;
 mod join;
 pub(crate) mod lineage;
 pub mod rejoin;
-mod upgrade;
 mod restore;
+mod upgrade;
 
 use std::{
     sync::{Arc, OnceLock},

@@ -24,7 +24,10 @@ impl NodeHandle {
         if is_stopping {
             return vec![critical("stopping", "the node is shutting down".to_owned())];
         }
-        let node = match self.node().or_else(|status| self.starting_node().ok().filter(|node| node.is_removed()).ok_or(status)) {
+        let node = match self
+            .node()
+            .or_else(|status| self.starting_node().ok().filter(|node| node.is_removed()).ok_or(status))
+        {
             Ok(node) => node,
             Err(status) => {
                 let reason = if self.begun().is_some() { "starting" } else { "uninitialized" };
@@ -35,11 +38,12 @@ impl NodeHandle {
         let barrier = tokio::time::timeout(QUORUM_WAIT, node.barrier(ShardId(META_GROUP))).await;
         let has_quorum = matches!(barrier, Ok(Ok(_)));
         let me = node.identity().node();
-        let is_removed = node.is_removed() || match node.meta().node(me) {
-            Some(record) => record.state() == NodeState::NodeRemoved,
-            // A node that has just joined also lacks its record, until it has caught up.
-            None => has_quorum,
-        };
+        let is_removed = node.is_removed()
+            || match node.meta().node(me) {
+                Some(record) => record.state() == NodeState::NodeRemoved,
+                // A node that has just joined also lacks its record, until it has caught up.
+                None => has_quorum,
+            };
         let mut problems = Vec::new();
         if is_removed {
             problems.push(critical("removed", format!("{me} was removed from the cluster; stop it")));

@@ -5,8 +5,8 @@
 
 pub(crate) mod admission;
 pub(crate) mod append;
-mod closed_timestamps;
 pub(crate) mod append_stream;
+mod closed_timestamps;
 pub(crate) mod erasures;
 pub(crate) mod forward;
 pub(crate) mod full_scan;
@@ -23,8 +23,8 @@ pub(crate) mod write_pause;
 
 pub use self::{
     append::PartResult,
-    closed_timestamps::end_of_millisecond,
     append_stream::AppendStream,
+    closed_timestamps::end_of_millisecond,
     routing::{RequestContext, Service},
     scan::Pages,
     watch::Watcher,

@@ -8,8 +8,7 @@ use std::sync::Arc;
 use bytes::Bytes;
 use galoo_cluster::router::Game;
 use galoo_proto::{
-    ClusterVersion,
-    ShardId, Token, TokenRange,
+    ClusterVersion, ShardId, Token, TokenRange,
     command::{
         AppendEvents, AppendParts, Command, Outcome, append_parts::Part, command::Body, outcome, rejection::Reason,
     },

@@ -13,7 +13,10 @@ use tokio_stream::wrappers::ReceiverStream;
 use tonic::Status;
 use tracing::{debug, warn};
 
-use super::{INCOMING_BYTES_MAX, frames, listener::{Listener, Socket}};
+use super::{
+    INCOMING_BYTES_MAX, frames,
+    listener::{Listener, Socket},
+};
 use crate::{Node, lifecycle::NodeHandle, placement::location};
 
 /// Maximum accepted connections that are queued for the gRPC server.

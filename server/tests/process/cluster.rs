@@ -26,13 +26,13 @@ mod members;
 mod merges;
 mod order;
 mod queries;
-mod removal;
 mod readiness;
+mod removal;
 mod routing;
 mod snapshot_reads;
 mod splits;
-mod upgrade;
 mod stalled_streams;
+mod upgrade;
 
 use std::{
     fs,
