@@ -14,8 +14,9 @@ use galoo_proto::{
     meta::{
         AdmitNode, AlterGame, CancelMerge, CancelSplit, CreateGame, CreateRollup, CreateView, DecideMerge,
         DeclareProperty, DefineFamily, DropFamily, DropGame, DropRollup, DropUser, DropViews, EndRollup, MetaCommand,
-        MetaOutcome, NodeRecord, NodeState, PlanMerge, PlanSplit, ReplicaGone, SetNodeState, SetReplicas, SetUser,
-        SettleMerge, SettleReplicas, SplitShard, UpdateNode, UserRecord, ViewDefinition, meta_command::Body,
+        MetaOutcome, NodeRecord, NodeState, PlanMerge, PlanSplit, PublishedRange, PublishedTable, RaiseVersion,
+        RecordPublication, ReplicaGone, SetNodeState, SetReplicas, SetUser, SettleMerge, SettleReplicas, SplitShard,
+        UpdateNode, UserRecord, ViewDefinition, meta_command::Body,
     },
     rollup::{Aggregate, Bucket, Column, Erasure, Rollup, Tier, column},
     value::{FamilyDefinition, PropertyDefinition, ValueKind},
@@ -81,6 +82,8 @@ fn commands() -> Vec<Vec<u8>> {
     let alter =
         AlterGame { name: game(), events_retention_ms: Some(7_776_000_000), event_id_window_ms: Some(86_400_000) };
     let moved = NodeRecord { grpc_addr: "[::1]:7400".into(), ..node(2) };
+    let ranges = vec![PublishedRange { start: 0, seq: 7 }, PublishedRange { start: 1 << 63, seq: 9 }];
+    let published = PublishedTable { location: "lake/sc2".into(), ranges, published_ms: 1_767_225_600_000 };
     let bodies = [
         create("sc2", 3, 2),
         create("sc2", 1, 1),
@@ -132,8 +135,9 @@ fn commands() -> Vec<Vec<u8>> {
         user("bob", Some(false)),
         user("bob", Some(false)),
         Body::DropUser(DropUser { name: "bob".into() }),
-        Body::RaiseVersion(galoo_proto::meta::RaiseVersion { version: 2, nodes: vec![1] }),
-        Body::RaiseVersion(galoo_proto::meta::RaiseVersion { version: 2, nodes: (1..=4).collect() }),
+        Body::RaiseVersion(RaiseVersion { version: 2, nodes: vec![1] }),
+        Body::RaiseVersion(RaiseVersion { version: 2, nodes: (1..=4).collect() }),
+        Body::RecordPublication(RecordPublication { game: 1, table: Some(published), if_absent: false }),
     ];
     let commands = (1u64..).zip(bodies.map(Some).into_iter().chain([None]));
     commands.map(|(at, body)| MetaCommand { version: FORMAT_VERSION, hlc: at << 16, body }.encode_to_vec()).collect()

@@ -312,7 +312,7 @@ impl World {
 
     fn apply(&mut self, body: Body) -> Outcome {
         let hlc = Hlc::from_millis(1_000 + self.log.len() as u64).0;
-        let command = Command { version: 1, hlc, body: Some(body) }.encode_to_vec();
+        let command = Command { version: galoo_storage::shard::FORMAT_VERSION, hlc, body: Some(body) }.encode_to_vec();
         let outcome = one(self.shard.apply(self.log.len() as u64 + 1, &[&command]).expect("applies"));
         self.log.push(command);
         self.outcomes.push(outcome.clone());

@@ -179,6 +179,8 @@ fn game(name: &str, outcome: MetaOutcome) -> Result<GameRecord, NodeError> {
                 | Reason::TooManyProperties
                 | Reason::TooManyNodes
                 | Reason::NodeIsRemoved
+                | Reason::NodeTooOld
+                | Reason::NodeUnchecked
                 | Reason::ShardUnknown
                 | Reason::ReplicasChanged
                 | Reason::ReplicasInvalid
@@ -199,6 +201,7 @@ fn game(name: &str, outcome: MetaOutcome) -> Result<GameRecord, NodeError> {
             | meta_outcome::Result::Family(_)
             | meta_outcome::Result::Properties(_)
             | meta_outcome::Result::View(_)
+            | meta_outcome::Result::Version(_)
             | meta_outcome::Result::User(_),
         )
         | Some(meta_outcome::Result::Shard(_))

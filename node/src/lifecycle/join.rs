@@ -74,7 +74,7 @@ impl NodeHandle {
         if self.identity().is_some() {
             return Ok(());
         }
-        let (instance, grpc) = (self.instance, crate::placement::location::addr_towards(self.config.grpc, &addr).await);
+        let (instance, grpc) = (self.instance, crate::placement::location::addr_towards(self.config.grpc, addr).await);
         let version_max = ClusterVersion::NEWEST.number();
         let request = AdmitRequest { instance, addr: grpc, zone: self.config.zone.clone(), version_max };
         let asked = async {

@@ -49,12 +49,12 @@ impl Service {
             for (shard, _) in node.shards_of(&of_each.game, &request.player_ids).await? {
                 node.forward_target(shard)?.map_or(Ok(()), |_| Err(not_here_yet()))?;
             }
-            return Ok(node.get_local(of_each, request.player_ids).await?);
+            return Ok(node.get_local(of_each.clone(), request.player_ids.clone()).await?);
         }
         let is_closed = of_each.as_of != 0 && !node.is_future(Hlc(of_each.as_of));
         let mut previous = None;
         for _ in 0..ROUNDS_MAX {
-            let round = read_round(node, &of_each, &request.player_ids).await?;
+            let round = read_round(node, of_each, &request.player_ids).await?;
             let is_verified = round.changes.iter().all(|(_, token)| *token != SEVERAL_VIEWS)
                 && (round.changes.len() <= 1 || previous.as_ref() == Some(&round));
             if is_closed || is_verified {
@@ -64,7 +64,7 @@ impl Service {
         }
         let tokens: Vec<Token> = request.player_ids.iter().map(|player| Token::of(player)).collect();
         let views = node.snapshot(&of_each.game, Some(&tokens)).await?;
-        Ok(GetManyResponse { change_token: 0, ..read_views(views, of_each, request.player_ids).await? })
+        Ok(GetManyResponse { change_token: 0, ..read_views(views, of_each.clone(), request.player_ids.clone()).await? })
     }
 }
 

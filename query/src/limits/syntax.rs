@@ -160,7 +160,7 @@ impl Counts {
         self.add_relations(1)
     }
 
-    fn enter_table(&mut self, table: &TableFactor) -> Result<()> {
+    fn enter_table(&mut self) -> Result<()> {
         self.nesting += 1;
         at_most(self.nesting, NESTING_MAX, "levels of nesting")?;
         self.add_relations(1)
@@ -261,8 +261,8 @@ impl Visitor for Counts {
         flow(self.add_relations(expanded.unwrap_or(0)))
     }
 
-    fn pre_visit_table_factor(&mut self, table: &TableFactor) -> ControlFlow<Self::Break> {
-        flow(self.enter_table(table))
+    fn pre_visit_table_factor(&mut self, _: &TableFactor) -> ControlFlow<Self::Break> {
+        flow(self.enter_table())
     }
 
     fn post_visit_table_factor(&mut self, table: &TableFactor) -> ControlFlow<Self::Break> {

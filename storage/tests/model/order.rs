@@ -4,11 +4,16 @@ use galoo_proto::command::rejection::Reason;
 
 use super::*;
 
-/// Applies a batch of one event in the command format `version`. Returns whether the event was new.
-fn send(world: &mut World, version: u32, batch: BatchId, after: Option<u64>) -> Result<bool, Reason> {
+/// Encodes a batch of one event in the command format `version`.
+fn encoded(version: u32, batch: BatchId, after: Option<u64>) -> Vec<u8> {
     let (range, events) = (Some(TokenRange::FULL.into()), vec![event((0, 1, 0))]);
     let body = Body::Append(AppendEvents { range, batch: Some(batch), events, after, ..Default::default() });
-    let command = Command { version, hlc: 0, body: Some(body) }.encode_to_vec();
+    Command { version, hlc: 0, body: Some(body) }.encode_to_vec()
+}
+
+/// Applies a batch of one event. Returns whether the event was new.
+fn send(world: &mut World, version: u32, batch: BatchId, after: Option<u64>) -> Result<bool, Reason> {
+    let command = encoded(version, batch, after);
     let index = world.shard.applied() + 1;
     match one(world.shard.apply(index, &[&command]).expect("applies")).result {
         Some(outcome::Result::Appended(appended)) => Ok(!appended.duplicate),
@@ -48,4 +53,24 @@ fn the_predecessor_is_ignored_in_format_10() {
     let dir = tempfile::tempdir().expect("directory");
     let mut world = World::new(dir.path(), Arc::new(MemoryEngine::default()), None);
     assert_eq!(send(&mut world, 10, id(1), Some(0)), Ok(true));
+}
+
+#[test]
+fn an_ordered_part_and_its_rejection_match_their_golden_bytes() {
+    let dir = tempfile::tempdir().expect("directory");
+    let mut world = World::new(dir.path(), Arc::new(MemoryEngine::default()), None);
+    let command = encoded(galoo_storage::shard::FORMAT_VERSION, id(1), Some(0));
+    let outcome = one(world.shard.apply(1, &[&command]).expect("applies"));
+    formats::expect_lines("order.txt", &[formats::hex(&command), formats::hex(&outcome.encode_to_vec())]);
+}
+
+/// The first release must be able to open a shard until the cluster version is raised.
+#[test]
+fn a_shard_keeps_format_10_until_it_applies_a_newer_command() {
+    let dir = tempfile::tempdir().expect("directory");
+    let mut world = World::new(dir.path(), Arc::new(MemoryEngine::default()), None);
+    for (number, (command_format, state_format)) in (0..).zip([(10, 10), (11, 11), (10, 11)]) {
+        assert_eq!(send(&mut world, command_format, id(number), None), Ok(true));
+        assert_eq!(world.view().state().version, state_format);
+    }
 }
