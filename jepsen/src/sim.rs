@@ -18,11 +18,14 @@
 //!
 //! Random faults rarely reproduce the known bugs of other systems, so a [`Scenario`] waits for the critical moment and
 //! injects its fault then. A [`Bug`] is a deliberate defect in the simulator's wrappers, which proves that the oracle
-//! detects it.
+//! detects it. Some scenarios add a [`workload`] for one feature: [`retention`] under [`clock`] jumps,
+//! [`snapshot_reads`], [`erasure`] or [`ordered_appends`].
 
 mod bug;
 mod clients;
+mod clock;
 mod drive;
+mod erasure;
 mod ineligible;
 mod log;
 mod members;
@@ -31,11 +34,16 @@ mod network;
 mod node;
 mod node_loss;
 mod oracle;
+mod ordered_appends;
+mod retention;
 mod rng;
+mod rpc;
 mod scenario;
+mod snapshot_reads;
 mod snapshot_transfer;
 mod splits;
 mod stream;
+mod workload;
 
 use std::{
     fmt::{self, Debug},
@@ -57,7 +65,9 @@ use self::{
     node::{Node, TICK_MS},
     oracle::Oracle,
     rng::SimRng,
+    rpc::Calls,
     scenario::ScenarioState,
+    workload::WorkloadRun,
 };
 
 /// Cluster sizes to draw from, weighted towards three. Node ids start at 1.
@@ -115,6 +125,18 @@ pub struct Report {
     pub sprung: u64,
     /// Registers whose linearizability check reached a limit without a verdict.
     pub undecided: u64,
+    /// Writes acknowledged to the scenario's workload.
+    pub workload_writes: u64,
+    /// Events that retention expired.
+    pub expired: u64,
+    /// Snapshot reads of a whole game that completed.
+    pub snapshot_reads: u64,
+    /// Completed snapshot reads that needed a write pause.
+    pub paused_reads: u64,
+    /// Rollup versions that were replaced because of an erasure.
+    pub rollup_rebuilds: u64,
+    /// Parts of pipelined batches that a shard rejected because they arrived before their predecessor.
+    pub out_of_order: u64,
     /// Virtual time, in milliseconds.
     pub simulated_ms: u64,
 }
@@ -125,6 +147,7 @@ impl Report {
         let Self { trace: _, acknowledged, reads, leased, asked, games, terms, snapshots, rebuilds, crashes, .. } =
             other;
         let Self { hibernations, asleep, lost, changes, splits, merges, sprung, undecided, simulated_ms, .. } = other;
+        let Self { workload_writes, expired, snapshot_reads, paused_reads, rollup_rebuilds, out_of_order, .. } = other;
         self.acknowledged += acknowledged;
         self.reads += reads;
         self.leased += leased;
@@ -142,6 +165,12 @@ impl Report {
         self.merges += merges;
         self.sprung += sprung;
         self.undecided += undecided;
+        self.workload_writes += workload_writes;
+        self.expired += expired;
+        self.snapshot_reads += snapshot_reads;
+        self.paused_reads += paused_reads;
+        self.rollup_rebuilds += rollup_rebuilds;
+        self.out_of_order += out_of_order;
         self.simulated_ms += simulated_ms;
     }
 }
@@ -175,6 +204,15 @@ impl fmt::Display for Report {
              {snapshots} snapshots, {rebuilds} rebuilds, {crashes} crashes, {lost} nodes lost, \
              {changes} membership changes, {splits} splits, {merges} merges, \
              {sprung} scenario triggers, {undecided} registers undecided"
+        )?;
+        let Self { workload_writes, expired, snapshot_reads, paused_reads, rollup_rebuilds, out_of_order, .. } = self;
+        if *workload_writes == 0 {
+            return Ok(());
+        }
+        write!(
+            f,
+            ", {workload_writes} workload writes, {expired} events expired, {snapshot_reads} snapshot reads \
+             ({paused_reads} with a write pause), {rollup_rebuilds} rollup rebuilds, {out_of_order} parts out of order"
         )
     }
 }
@@ -241,6 +279,9 @@ struct World {
     bug: Bug,
     scenario: Option<&'static Scenario>,
     scenario_state: ScenarioState,
+    workload: Option<WorkloadRun>,
+    /// The workload's calls.
+    calls: Calls,
     /// The highest meta group index that any node has applied.
     heard: u64,
     faults: bool,
@@ -291,6 +332,8 @@ fn run_unguarded(seed: u64, settings: &Settings) -> Result<Report, Violation> {
         bug,
         scenario,
         scenario_state: ScenarioState::default(),
+        workload: scenario.and_then(|scenario| scenario.workload).map(WorkloadRun::new),
+        calls: Calls::default(),
         heard: 0,
         faults: true,
         hardship,
@@ -311,6 +354,8 @@ impl World {
             self.make_faults();
             self.run_scenario()?;
         }
+        // This precedes all proposals, because it gives restarted nodes their cluster time.
+        self.run_workload()?;
         self.operate();
         self.deliver()?;
         self.clients_act();
@@ -385,8 +430,8 @@ impl World {
             }
             let applied: Vec<_> = self.present().map(Node::applied).collect();
             let same = applied.iter().all(|groups| *groups == applied[0]);
-            if same && self.is_whole() && self.clients.iter().all(Client::is_done) && self.present().all(Node::is_idle)
-            {
+            let is_quiet = || self.clients.iter().all(Client::is_done) && self.present().all(Node::is_idle);
+            if same && self.is_whole() && is_quiet() && self.is_workload_done() {
                 return self.compare();
             }
         }
@@ -396,8 +441,9 @@ impl World {
             Some(state) if !self.is_whole() => format!("replica placement has not converged: {state:?}, "),
             _ => String::new(),
         };
+        let workload = if self.is_workload_done() { "" } else { "the workload has not finished, " };
         Err(Violation(format!(
-            "the cluster did not converge: {waiting} clients have pending calls, {whole}{}",
+            "the cluster did not converge: {waiting} clients have pending calls, {workload}{whole}{}",
             nodes.join("; ")
         )))
     }
@@ -425,6 +471,6 @@ impl World {
         let first = self.nodes.iter().find(|node| !node.is_lost).expect("at least one node remains");
         self.oracle.final_state(&metas[0], first)?;
         self.trace.report.undecided = self.oracle.registers()?;
-        Ok(())
+        self.check_workload()
     }
 }

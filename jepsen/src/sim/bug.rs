@@ -46,6 +46,12 @@ pub enum Bug {
     StampsGoBack,
     /// A replica that failed to apply an entry keeps leading.
     FailedReplicaLeads,
+    /// Leaders timestamp commands with their wall clock instead of cluster time.
+    StampsByWallClock,
+    /// Leaders expire events by their wall clock instead of cluster time.
+    ExpiryByWallClock,
+    /// A rollup is not rebuilt after the erasure of a player that a split has moved.
+    RollupIsNotRebuilt,
 
     /// A leader serves reads without confirming its leadership.
     ReadWithoutAsking,
@@ -59,10 +65,14 @@ pub enum Bug {
     ReadBeforeApplied,
     /// A shard that is frozen for a merge serves reads from its stale state.
     FrozenIsRead,
+    /// A read of several groups does not check that its views are one snapshot.
+    SnapshotIsNotChecked,
     /// A subscriber drops an event whose timestamp is far ahead of the previous one.
     StreamStopsAtJump,
     /// A client retries a command with a new batch number.
     RetryHasNewNumber,
+    /// The parts of a pipelined batch do not name their predecessor.
+    PredecessorIsNotNamed,
 }
 
 impl Bug {

@@ -370,7 +370,7 @@ impl World {
             Response::Refused { leader } => Some(*leader),
             // The request was routed to a shard that has since split. It had no effect.
             Response::Done(answer) if is_rerouted(answer) => Some(0),
-            Response::Done(_) | Response::Read(_) => None,
+            Response::Done(_) | Response::Read(_) | Response::ReadIndex(_) => None,
         };
         if let Some(leader) = leader {
             let call = &mut client.calls[place];
@@ -385,7 +385,7 @@ impl World {
         }
         let (client, Call { operation, began, .. }) = (client.id, client.calls.remove(place));
         match answer {
-            Response::Refused { .. } => Ok(()),
+            Response::Refused { .. } | Response::ReadIndex(_) => Ok(()),
             Response::Done(answer) => {
                 self.trace.report.acknowledged += 1;
                 match *answer {

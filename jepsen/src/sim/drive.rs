@@ -28,6 +28,7 @@ use super::{
     clients::{Operation, Request, as_part, of_part},
     network::{Endpoint, Packet},
     node::{META, Node, Process, Requester, Response, TICK_MS},
+    rpc,
 };
 
 /// Replica checksums are compared at every power-of-two index from this one on, and at every snapshot transfer.
@@ -104,8 +105,12 @@ impl World {
         while let Some((from, to, packet)) = self.network.arrived(self.now) {
             let node = match to {
                 Endpoint::Client(client) => {
-                    if let Packet::Response { number, answer } = packet {
-                        self.answered(client, number, answer)?;
+                    match packet {
+                        Packet::Response { number, answer } if client == rpc::CLIENT => {
+                            self.calls.answered(self.now, number, answer);
+                        }
+                        Packet::Response { number, answer } => self.answered(client, number, answer)?,
+                        _ => {}
                     }
                     continue;
                 }
@@ -142,6 +147,14 @@ impl World {
                 Packet::SnapshotBlock { group, offer, cursor, block } => {
                     self.take_block(at, from, (group, offer), &cursor, block)
                 }
+                Packet::Call { number, call } => self.called(at, number, call),
+                Packet::ResumeWrites { pause } => {
+                    if let Some(process) = &mut self.nodes[at].process {
+                        process.pauses.resume(pause);
+                    }
+                }
+                Packet::ClockProbe { sent_ms } => self.clock_probed(at, from, sent_ms),
+                Packet::ClockReport(peer) => self.nodes[at].clock_reported(self.now, from, peer),
                 Packet::Response { .. } => {}
             }
         }
@@ -197,7 +210,7 @@ impl World {
         }
     }
 
-    fn answer(&mut self, at: usize, (client, number): Requester, answer: Response) {
+    pub(crate) fn answer(&mut self, at: usize, (client, number): Requester, answer: Response) {
         let (from, to) = (Endpoint::Node(self.nodes[at].id), Endpoint::Client(client));
         self.network.send(self.now, from, to, Packet::Response { number, answer }, &mut self.rng);
     }
@@ -326,7 +339,7 @@ impl World {
     /// Queues authorized reads until their read index is applied. Reads do not wait for log writes.
     fn allow(&mut self, at: usize, reads: impl IntoIterator<Item = Read>) {
         let Some(process) = &mut self.nodes[at].process else { return };
-        let mut settled = Vec::new();
+        let (mut settled, mut indexes) = (Vec::new(), Vec::new());
         for Read { group, ticket, index, grant } in reads {
             match grant {
                 ReadAuthority::Lease => {
@@ -337,10 +350,14 @@ impl World {
             }
             settled.extend(process.tended.asked.remove(&ticket));
             let index = if self.bug == Bug::ReadBeforeApplied { 0 } else { index };
-            if let Some((shard, asker, player)) = process.reads.remove(&ticket) {
-                process.waiting.push((shard, index, asker, player));
+            match process.reads.remove(&ticket) {
+                // A workload asks only for the index, and chooses the replica to read itself.
+                Some((_, asker @ (rpc::CLIENT, _), _)) => indexes.push((asker, index)),
+                Some((shard, asker, player)) => process.waiting.push((shard, index, asker, player)),
+                None => {}
             }
         }
+        indexes.into_iter().for_each(|(asker, index)| self.answer(at, asker, Response::ReadIndex(index)));
         settled.iter().for_each(|shard| self.settle(at, shard));
     }
 

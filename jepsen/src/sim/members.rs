@@ -21,7 +21,7 @@ use prost::Message;
 use super::{
     World,
     merges::PLANNED_ONE_IN,
-    node::{GAME_SHARDS, META, TICK_MS},
+    node::{META, TICK_MS},
 };
 
 /// A node's progress with membership changes, splits and merges.
@@ -84,7 +84,8 @@ impl World {
             return;
         }
         // Games are created with a replica on every node, so no node is drained until all games exist.
-        for node in state.nodes().filter(|_| state.games().count() == GAME_SHARDS.len()) {
+        let has_all_games = state.games().count() == self.game_count();
+        for node in state.nodes().filter(|_| has_all_games) {
             let to = match (node.state(), self.faults && self.rng.one_in(self.hardship)) {
                 (NodeState::NodeActive, true) => NodeState::NodeDraining,
                 (NodeState::NodeDraining, true) => NodeState::NodeActive,

@@ -3,10 +3,11 @@
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 
 use bytes::Bytes;
+use galoo_cluster::clock::PeerClock;
 use galoo_consensus::GroupId;
 use raft::eraftpb::{Message, MessageType};
 
-use super::{clients::Request, node::Response, rng::SimRng};
+use super::{clients::Request, node::Response, rng::SimRng, rpc::Call};
 
 /// The sender or receiver of a packet.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
@@ -37,6 +38,20 @@ pub(crate) enum Packet {
         cursor: Vec<u8>,
         block: Option<Bytes>,
     },
+    /// A workload's request. The response repeats `number`.
+    Call {
+        number: u64,
+        call: Call,
+    },
+    /// Ends a snapshot read's write pause.
+    ResumeWrites {
+        pause: u64,
+    },
+    /// Requests a node's clock. The response repeats `sent_ms`.
+    ClockProbe {
+        sent_ms: u64,
+    },
+    ClockReport(PeerClock),
 }
 
 pub(crate) struct Network {

@@ -9,11 +9,13 @@ use std::{
 use galoo_cluster::{
     META_GROUP,
     apply::{Applier, ApplyEvent, ApplyState},
+    clock::{ClockRecord, ClusterClock, LocalTime},
     driver::{self, ChildOutcome},
     machine::{self, META_KEYSPACE, Machine, Machines, MetaMachine},
     meta::{MetaState, first_range},
     replicas::{self, ReplicaAction},
     router::Router,
+    snapshot_read::WritePauses,
 };
 use galoo_consensus::{
     BootTime, Committed, GroupId, StateMachine, Ticket, entry,
@@ -47,10 +49,12 @@ use tokio::sync::watch;
 use super::{
     Bug, Violation,
     clients::Operation,
+    clock::NodeClock,
     ineligible::Ineligibility,
     log::SimLog,
     members::ReconcileState,
     oracle::Observation,
+    rpc::DeferredCommand,
     snapshot_transfer::{Rebuild, SnapshotTransfer},
     stream::PendingMaterialization,
 };
@@ -69,7 +73,7 @@ pub(crate) const EPOCH_MS: u64 = 1_800_000_000_000;
 /// Number of keyspace ids reserved for each group.
 const KEYSPACES_PER_GROUP: u64 = GROUP_SHARDS_MAX as u64;
 /// Maximum initial offset of a node's wall clock, in either direction.
-const SKEW_MS_MAX: u64 = 500;
+pub(crate) const SKEW_MS_MAX: u64 = 500;
 
 /// Tight limits, so that followers often need snapshots.
 const LIMITS: Limits = Limits {
@@ -108,6 +112,8 @@ pub(crate) enum Response {
     },
     Done(Box<machine::ApplyOutcome>),
     Read(Observation),
+    /// A group's read index.
+    ReadIndex(u64),
 }
 
 /// A client id and an attempt number.
@@ -139,6 +145,8 @@ pub(crate) struct Disk {
     /// Log writes are slow until `slow_until`, and fail for lack of space until `full_until`.
     pub(crate) slow_until: u64,
     pub(crate) full_until: u64,
+    /// The last record that the node's cluster clock has saved.
+    pub(crate) clock_record: Option<ClockRecord>,
 }
 
 impl Disk {
@@ -182,6 +190,10 @@ pub(crate) struct Process {
     /// Shards that have joined another group, and whose former group is not destroyed yet.
     joined: Vec<ShardId>,
     pub(crate) ineligibility: Ineligibility,
+    /// The node's cluster time, or `None` if the run uses wall clocks.
+    pub(crate) clock: Option<NodeClock>,
+    /// The groups whose writes a snapshot read has paused.
+    pub(crate) pauses: WritePauses<DeferredCommand>,
     pub(crate) meta: watch::Receiver<Arc<MetaState>>,
     /// The meta group index that this node must apply before its metadata is at least as new as at its start.
     pub(crate) current_from: u64,
@@ -260,8 +272,16 @@ impl Node {
     fn empty(id: u64, seed: u64, files: Arc<SegmentFiles>, bug: Bug) -> Self {
         let memory = MemoryEngine::default();
         let log = Arc::new(SimLog::new(bug));
-        let disk =
-            Disk { log, engine: Arc::new(memory.clone()), memory, files, numbers: 0, slow_until: 0, full_until: 0 };
+        let disk = Disk {
+            log,
+            engine: Arc::new(memory.clone()),
+            memory,
+            files,
+            numbers: 0,
+            slow_until: 0,
+            full_until: 0,
+            clock_record: None,
+        };
         let ahead_ms = (seed % (2 * SKEW_MS_MAX)).cast_signed() - SKEW_MS_MAX.cast_signed();
         let (process, paused_until, lags_until, is_lost) = (None, 0, 0, false);
         Self { id, seed, bug, disk, process, paused_until, lags_until, is_lost, ahead_ms }
@@ -292,6 +312,8 @@ impl Node {
             apply: ApplyState::default(),
             joined: Vec::new(),
             ineligibility: Ineligibility::default(),
+            clock: None,
+            pauses: WritePauses::default(),
             meta,
             current_from: heard,
             tended: ReconcileState::default(),
@@ -479,7 +501,21 @@ impl Node {
 
     /// Returns the timestamp for a new command. The shard raises it above all timestamps in its log.
     pub(crate) fn clock(&self, now: u64) -> Hlc {
-        Hlc::from_millis((EPOCH_MS + now).saturating_add_signed(self.ahead_ms))
+        let (local, cluster) =
+            (self.local_time(now), self.cluster_clock().filter(|_| self.bug != Bug::StampsByWallClock));
+        Hlc::from_millis(cluster.map_or(local.wall_ms, |cluster| cluster.time_ms(local)))
+    }
+
+    pub(crate) fn cluster_clock(&self) -> Option<&ClusterClock> {
+        Some(&self.process.as_ref()?.clock.as_ref()?.cluster)
+    }
+
+    /// Reads the node's wall clock and its monotonic clock.
+    pub(crate) fn local_time(&self, now: u64) -> LocalTime {
+        LocalTime {
+            wall_ms: (EPOCH_MS + now).saturating_add_signed(self.ahead_ms),
+            monotonic_ms: self.boot_time(now).0,
+        }
     }
 
     /// Returns the node's monotonic boot clock, which runs up to 5% fast or slow.

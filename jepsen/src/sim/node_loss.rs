@@ -11,7 +11,7 @@ use galoo_proto::{
 
 use super::{
     World,
-    node::{GAME_SHARDS, META, Node},
+    node::{META, Node},
 };
 
 /// Number of voters that must remain for a group to keep its quorum after losing one.
@@ -59,7 +59,7 @@ impl World {
         let leads = |node: &&Node| node.terms_led().into_iter().find(|(group, _)| *group == META).map(|(_, term)| term);
         let leader = self.nodes.iter().filter(|node| leads(node).is_some()).max_by_key(leads);
         let members = leader.and_then(|node| node.process.as_ref()?.raft.members(META));
-        state.games().count() == GAME_SHARDS.len()
+        state.games().count() == self.game_count()
             && state.nodes().count() == self.present().count()
             && state.nodes().all(takes_part)
             && state.shards().all(rests)

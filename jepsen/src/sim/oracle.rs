@@ -26,6 +26,7 @@ use super::{
     clients::Operation,
     node::{self, GAME_SHARDS, Node, game_name, game_of, int, node_record},
     stream::{BUCKET_MS, BucketTotals, event_time_ms, identity},
+    workload,
 };
 use crate::register::{self, Access, Call, Verdict};
 
@@ -294,8 +295,9 @@ impl Oracle {
             Some(Body::AppendParts(all)) => all.parts.into_iter().flat_map(|part| part.events).collect(),
             _ => return Ok(()),
         };
-        // A duplicate of an already acknowledged batch has no sequence numbers in its outcome.
-        let known = events.iter().filter(|_| appended.count > 0);
+        // A duplicate of an already acknowledged batch has no sequence numbers in its outcome. A workload checks its
+        // own events.
+        let known = events.iter().filter(|event| appended.count > 0 && event.event_type != workload::EVENT_TYPE);
         for (event, seq) in known.zip(appended.first_seq..) {
             let id = identity(event);
             let Some(sent) = self.events.get_mut(&id) else {
@@ -569,7 +571,7 @@ impl Oracle {
     /// an address that was submitted for it.
     pub(crate) fn final_meta(&self, meta: &MetaState, nodes: impl Iterator<Item = u64>) -> Result<(), Violation> {
         let names: Vec<String> = self.games.keys().map(|game| game_name(*game)).collect();
-        if !meta.games().map(|game| &game.name).eq(&names) {
+        if !meta.games().filter(|game| game.name != workload::GAME).map(|game| &game.name).eq(&names) {
             return broken(format!("P1: expected the games {names:?}, found {meta:?}"));
         }
         let mut shards = 0;
@@ -592,7 +594,8 @@ impl Oracle {
                 return broken(format!("P1: {record:?} was created with the ranges {given:?} but has {found:?}"));
             }
         }
-        if meta.shards().count() != shards {
+        let workload_game = meta.game(workload::GAME).map(|game| game.id);
+        if meta.shards().filter(|shard| Some(shard.game) != workload_game).count() != shards {
             return broken(format!("P1: expected {shards} shards in total, found {meta:?}"));
         }
         let says = |said: &NodeRecord, node: &NodeRecord| (said.id, &said.grpc_addr) == (node.id, &node.grpc_addr);

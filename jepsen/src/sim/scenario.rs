@@ -12,8 +12,10 @@ use galoo_consensus::GroupId;
 use galoo_proto::ShardId;
 
 use super::{
-    Violation, World, ineligible,
+    Violation, World, clock, erasure, ineligible,
     node::{META, Node, Process, TICK_MS},
+    ordered_appends, retention, snapshot_reads,
+    workload::NewWorkload,
 };
 
 /// A fault pattern that targets a known bug.
@@ -24,17 +26,23 @@ pub struct Scenario {
     pub known_bug: &'static str,
     /// Whether nodes are permanently lost and replaced.
     pub(crate) loses_nodes: bool,
+    /// The workload that runs in addition to the usual clients, if any.
+    pub(super) workload: Option<NewWorkload>,
     trigger: ScenarioFn,
 }
 
 type ScenarioFn = fn(&mut World) -> Result<(), Violation>;
 
 const fn trigger(name: &'static str, known_bug: &'static str, trigger: ScenarioFn) -> Scenario {
-    Scenario { name, known_bug, loses_nodes: false, trigger }
+    Scenario { name, known_bug, loses_nodes: false, workload: None, trigger }
 }
 
 const fn loss(name: &'static str, known_bug: &'static str, trigger: ScenarioFn) -> Scenario {
-    Scenario { name, known_bug, loses_nodes: true, trigger }
+    Scenario { name, known_bug, loses_nodes: true, workload: None, trigger }
+}
+
+const fn workload(name: &'static str, known_bug: &'static str, new: NewWorkload, trigger: ScenarioFn) -> Scenario {
+    Scenario { name, known_bug, loses_nodes: false, workload: Some(new), trigger }
 }
 
 /// The state that a scenario keeps between steps.
@@ -241,6 +249,21 @@ pub const SCENARIOS: &[Scenario] = &[
         })
     }),
     loss("moved", "a leader is permanently lost right after it reports a completed replica move", lose_mover),
+    workload("retention", "a wall clock that jumps ahead expires all events", retention::new, clock::jump_clocks),
+    workload(
+        "snapshot",
+        "a read sees each shard at a different time",
+        snapshot_reads::new,
+        snapshot_reads::skew_and_lag,
+    ),
+    // This workload counts its own triggers: the erasures of players that a split has moved.
+    workload("erasure", "a rollup keeps counting a player that is forgotten after a split", erasure::new, |_| Ok(())),
+    workload("order", "retries reorder the pipelined batches of a stream", ordered_appends::new, |world| {
+        world.each_at_random(1_000, Node::leads_any, |world, at| {
+            let to = world.some_node();
+            world.hand_over(at, to);
+        })
+    }),
 ];
 
 /// Transfers leadership to two nodes at once. A node that grants a vote crashes and restarts before the second request.

@@ -80,10 +80,10 @@ fn definitions(view: &View) -> Vec<Definition> {
     rollups.iter().map(|rollup| Definition::parse(rollup).expect("a stored rollup definition parses")).collect()
 }
 
-/// Reads the totals of each bucket from a shard's rollup.
-fn counted(view: &View, definition: Definition, cache: &RollupCache) -> BTreeMap<i64, BucketTotals> {
-    let slice = Slice { definition: Arc::new(definition), tier: 0, buckets_ms: i64::MIN..i64::MAX, parts: Parts::ALL };
-    let mut rows = RollupRows::open(std::slice::from_ref(view), &slice, cache).expect("a rollup opens");
+/// Reads the totals of each bucket from the rollup of one or more shards.
+pub(crate) fn counted(views: &[View], definition: Arc<Definition>, cache: &RollupCache) -> BTreeMap<i64, BucketTotals> {
+    let slice = Slice { definition, tier: 0, buckets_ms: i64::MIN..i64::MAX, parts: Parts::ALL };
+    let mut rows = RollupRows::open(views, &slice, cache).expect("a rollup opens");
     let mut counted = BTreeMap::new();
     while let Some(row) = rows.next().expect("rollup read succeeds") {
         let int = |aggregate| match row.value(aggregate).expect("the aggregate has a value") {
@@ -140,7 +140,8 @@ impl World {
                 continue;
             }
             for definition in definitions(&view) {
-                self.oracle.rolled_up(*group, &counted(&view, definition, &process.rollups))?;
+                let found = counted(std::slice::from_ref(&view), Arc::new(definition), &process.rollups);
+                self.oracle.rolled_up(*group, &found)?;
             }
         }
         if let Some(process) = &mut self.nodes[at].process {

@@ -31,14 +31,19 @@ const BUGS: &[(Bug, Option<&str>)] = &[
     (Bug::StampsGoBack, None),
     (Bug::FailedReplicaLeads, Some("takeover")),
     (Bug::FailedReplicaLeads, Some("failed")),
+    (Bug::StampsByWallClock, Some("retention")),
+    (Bug::ExpiryByWallClock, Some("retention")),
+    (Bug::RollupIsNotRebuilt, Some("erasure")),
     (Bug::ReadWithoutAsking, None),
     (Bug::LeaseWithoutEnd, Some("R6")),
     (Bug::LeaseAfterTransfer, Some("R7")),
     (Bug::SleepWithoutEnd, Some("asleep")),
     (Bug::ReadBeforeApplied, Some("R1")),
     (Bug::FrozenIsRead, Some("merged")),
+    (Bug::SnapshotIsNotChecked, Some("snapshot")),
     (Bug::StreamStopsAtJump, None),
     (Bug::RetryHasNewNumber, None),
+    (Bug::PredecessorIsNotNamed, Some("order")),
 ];
 
 /// Runs `seeds` on all cores and returns their reports. Panics if any seed fails.
@@ -101,6 +106,43 @@ fn scars_of_other_stores_do_not_hurt() {
     }
 }
 
+/// Runs a scenario that has a workload. Returns the number of seeds and the sum of their reports.
+fn run_workload(name: &str) -> (u64, Report) {
+    let count = tier::pick(8, 200);
+    let scenario = Scenario::named(name).expect("a scenario of this name");
+    // These seeds follow the ones that every scenario runs.
+    let seeds: Vec<u64> = (SCENARIO_SEEDS_MAX..SCENARIO_SEEDS_MAX + count).collect();
+    let all = sum(&run_all(&seeds, Some(scenario)));
+    println!("{name}, {count} seeds: {all}");
+    assert!(all.workload_writes > 10 * count && all.crashes > count && all.splits > 0, "too little happens");
+    (count, all)
+}
+
+#[test]
+fn retention_follows_true_time_when_clocks_jump() {
+    let (count, all) = run_workload("retention");
+    assert!(all.sprung > 2 * count && all.expired > 4 * count, "too few clock jumps or expired events");
+}
+
+#[test]
+fn snapshot_reads_see_one_instant() {
+    let (count, all) = run_workload("snapshot");
+    assert!(all.snapshot_reads > 2 * count, "too few snapshot reads complete");
+    assert!(all.paused_reads > count / 2, "too few snapshot reads complete with a write pause");
+}
+
+#[test]
+fn forgotten_players_leave_rollups_after_splits() {
+    let (count, all) = run_workload("erasure");
+    assert!(all.rollup_rebuilds >= count / 4, "too few rollups are rebuilt");
+}
+
+#[test]
+fn pipelined_batches_keep_their_order() {
+    let (count, all) = run_workload("order");
+    assert!(all.out_of_order > count, "too few batches overtake their predecessor");
+}
+
 #[test]
 #[ignore = "full tier: fresh seeds"]
 fn fresh_seeds_keep_all_promises() {
@@ -117,6 +159,10 @@ fn a_seed_is_a_run() {
     for seed in 1_000..tier::pick(1_003, 1_006) {
         let run = || run(seed, &Settings::default());
         assert_eq!(run(), run(), "seed {seed} is not deterministic");
+    }
+    for name in ["retention", "snapshot", "erasure", "order"] {
+        let settings = Settings { scenario: Scenario::named(name), ..Settings::default() };
+        assert_eq!(run(1_000, &settings), run(1_000, &settings), "scenario {name} is not deterministic");
     }
 }
 

@@ -1,0 +1,192 @@
+//! The calls that a [workload](super::workload) makes to shard leaders, and the leaders' side of them.
+//!
+//! A call crosses the simulated network and is resent until a leader responds or the workload cancels it. Each call is
+//! retried on its own, so concurrent calls arrive in any order and possibly more than once.
+
+use std::collections::BTreeMap;
+
+use galoo_cluster::{machine::ApplyOutcome, snapshot_read::PAUSE_MS_MAX};
+use galoo_consensus::GroupId;
+use galoo_proto::command::{Command, Outcome, command::Body};
+use prost::Message;
+
+use super::{
+    World,
+    drive::addressed,
+    network::{Endpoint, Packet},
+    node::{Node, Requester, Response},
+};
+
+/// The client id of all calls.
+pub(super) const CLIENT: u64 = u64::MAX;
+/// The minimum time after which a call without a response is resent.
+const TIMEOUT_MS: u64 = 400;
+/// The time after which a refused call is resent.
+const RETRY_MS: u64 = 100;
+
+/// A request to the leader of a shard or group.
+#[derive(Clone)]
+pub(crate) enum Call {
+    /// Timestamps and proposes a command, at once or when its group resumes.
+    Propose { shard: GroupId, body: Box<Body> },
+    /// Returns a group's read index, after pausing its writes for the reader `pause` if that is set.
+    ReadIndex { group: GroupId, pause: Option<u64> },
+}
+
+/// A command that waits for its group's write pause to end.
+pub(crate) struct DeferredCommand {
+    requester: Requester,
+    shard: GroupId,
+    body: Body,
+}
+
+/// The calls in flight and the responses that the workload has not taken yet, by call number.
+#[derive(Default)]
+pub(super) struct Calls {
+    started: u64,
+    /// Each call with the time of its next attempt.
+    pending: BTreeMap<u64, (Call, u64)>,
+    outcomes: BTreeMap<u64, Outcome>,
+    read_indexes: BTreeMap<u64, u64>,
+}
+
+impl Calls {
+    /// Starts a call and returns its number.
+    pub(super) fn start(&mut self, call: Call) -> u64 {
+        self.started += 1;
+        self.pending.insert(self.started, (call, 0));
+        self.started
+    }
+
+    /// Stops resending a call and discards its response. An attempt in flight may still take effect.
+    pub(super) fn cancel(&mut self, number: u64) {
+        self.pending.remove(&number);
+        self.outcomes.remove(&number);
+        self.read_indexes.remove(&number);
+    }
+
+    /// Takes the response to a [`Call::Propose`], if it has arrived.
+    pub(super) fn take_outcome(&mut self, number: u64) -> Option<Outcome> {
+        self.outcomes.remove(&number)
+    }
+
+    /// Takes the response to a [`Call::ReadIndex`], if it has arrived.
+    pub(super) fn take_read_index(&mut self, number: u64) -> Option<u64> {
+        self.read_indexes.remove(&number)
+    }
+
+    /// Handles a node's response to any attempt of a call.
+    pub(super) fn answered(&mut self, now: u64, number: u64, response: Response) {
+        let Some((_, retry_at)) = self.pending.get_mut(&number) else { return };
+        match response {
+            Response::Refused { .. } | Response::Read(_) => *retry_at = (now + RETRY_MS).min(*retry_at),
+            Response::Done(outcome) => {
+                if let ApplyOutcome::Shard(outcome) = *outcome {
+                    self.pending.remove(&number);
+                    self.outcomes.insert(number, outcome);
+                }
+            }
+            Response::ReadIndex(index) => {
+                self.pending.remove(&number);
+                self.read_indexes.insert(number, index);
+            }
+        }
+    }
+}
+
+impl Node {
+    /// Returns whether this node considers itself the leader of a shard's group.
+    pub(super) fn leads_shard(&self, shard: GroupId) -> bool {
+        let role = self.process.as_ref().and_then(|process| process.raft.role(process.group_of(shard)));
+        role.is_some_and(|role| role.leads)
+    }
+
+    /// Timestamps a command and proposes it to a shard's group. Returns whether Raft accepted the proposal.
+    pub(super) fn propose(&mut self, now: u64, shard: GroupId, body: Body, requester: Option<Requester>) -> bool {
+        let command =
+            Command { version: galoo_storage::shard::FORMAT_VERSION, hlc: self.clock(now).0, body: Some(body) };
+        let Some(process) = &mut self.process else { return false };
+        let (group, ticket, mut command) = (process.group_of(shard), process.ticket(), command.encode_to_vec());
+        let is_accepted = process.raft.propose(group, ticket, addressed(&mut command, shard, group)).is_ok();
+        if let Some(requester) = requester.filter(|_| is_accepted) {
+            process.proposals.insert(ticket, requester);
+        }
+        is_accepted
+    }
+}
+
+impl World {
+    /// Sends the calls that are due, each to a node that considers itself the leader, although it may be stale.
+    pub(super) fn send_calls(&mut self) {
+        let now = self.now;
+        let mut pending = std::mem::take(&mut self.calls.pending);
+        for (number, (call, retry_at)) in pending.iter_mut().filter(|(_, (_, retry_at))| *retry_at <= now) {
+            let target = match call {
+                Call::Propose { shard, .. } => *shard,
+                Call::ReadIndex { group, .. } => *group,
+            };
+            let leaders: Vec<u64> =
+                self.nodes.iter().filter(|node| node.leads_shard(target)).map(|node| node.id).collect();
+            let to = if leaders.is_empty() { self.some_node() } else { *self.rng.of(&leaders) };
+            *retry_at = now + TIMEOUT_MS + self.rng.below(TIMEOUT_MS);
+            let packet = Packet::Call { number: *number, call: call.clone() };
+            self.network.send(now, Endpoint::Client(CLIENT), Endpoint::Node(to), packet, &mut self.rng);
+        }
+        self.calls.pending = pending;
+    }
+
+    /// Handles a call on the node at index `at`.
+    pub(super) fn called(&mut self, at: usize, number: u64, call: Call) {
+        let (requester, boot_time) = ((CLIENT, number), self.nodes[at].boot_time(self.now));
+        let Some(process) = &mut self.nodes[at].process else { return };
+        match call {
+            Call::Propose { shard, body } => {
+                let (group, command) = (process.group_of(shard), DeferredCommand { requester, shard, body: *body });
+                match process.pauses.deferred(group) {
+                    Some(deferred) => deferred.push(command),
+                    None => self.propose_or_refuse(at, command),
+                }
+            }
+            Call::ReadIndex { group, pause } => {
+                if let Some(pause) = pause {
+                    process.pauses.pause(group, pause, boot_time.0, PAUSE_MS_MAX);
+                }
+                let (ticket, leased) = (process.ticket(), process.raft.leases().read_index(group, boot_time));
+                if let Some(index) = leased {
+                    self.answer(at, requester, Response::ReadIndex(index));
+                } else if process.raft.read(group, ticket).is_ok() {
+                    process.reads.insert(ticket, (group, requester, 0));
+                } else {
+                    self.answer(at, requester, Response::Refused { leader: 0 });
+                }
+            }
+        }
+    }
+
+    fn propose_or_refuse(&mut self, at: usize, DeferredCommand { requester, shard, body }: DeferredCommand) {
+        if !self.nodes[at].propose(self.now, shard, body, Some(requester)) {
+            self.answer(at, requester, Response::Refused { leader: 0 });
+        }
+    }
+
+    /// Asks every node to end a reader's write pause. If the request is lost, the pause expires.
+    pub(super) fn resume_writes(&mut self, pause: u64) {
+        for node in &self.nodes {
+            let (from, to) = (Endpoint::Client(CLIENT), Endpoint::Node(node.id));
+            self.network.send(self.now, from, to, Packet::ResumeWrites { pause }, &mut self.rng);
+        }
+    }
+
+    /// Proposes the deferred commands of the groups whose pauses have ended or expired.
+    pub(super) fn propose_resumed(&mut self) {
+        for at in 0..self.nodes.len() {
+            let node = &mut self.nodes[at];
+            let (runs, boot_time) = (node.runs(self.now), node.boot_time(self.now));
+            let Some(process) = node.process.as_mut().filter(|_| runs) else { continue };
+            let resumed = process.pauses.take_resumed(boot_time.0);
+            for command in resumed.into_iter().flat_map(|(_, commands)| commands) {
+                self.propose_or_refuse(at, command);
+            }
+        }
+    }
+}
