@@ -5,6 +5,7 @@
 
 use galoo_proto::{
     GameId, RollupId,
+    command::{self, command::Body as ShardBody},
     limits::ROLLUPS_MAX,
     meta::{CreateRollup, DropRollup, EndRollup, MetaOutcome, RollupRecord, meta_outcome, rejection::Reason},
     rollup::Rollup,
@@ -34,6 +35,17 @@ impl MetaState {
     /// Returns whether `rollup` existed and has been dropped.
     pub fn was_rollup_dropped(&self, rollup: RollupId) -> bool {
         rollup.0 < self.next.rollup && !self.rollups.contains_key(&rollup)
+    }
+
+    /// Returns the commands that bring a shard with the `known` rollups up to date with its game.
+    pub fn missing_rollups(&self, game: GameId, known: &[Rollup]) -> Vec<ShardBody> {
+        let is_known =
+            |rollup: &Rollup, one: &Rollup| one.id == rollup.id && (one.ends_ms.is_some() || rollup.ends_ms.is_none());
+        let new = self.rollups(game).filter(|rollup| !known.iter().any(|one| is_known(rollup, one)));
+        let mut missing: Vec<_> = new.map(|rollup| ShardBody::DefineRollup(rollup.clone())).collect();
+        let gone = known.iter().filter(|rollup| self.was_rollup_dropped(RollupId(rollup.id)));
+        missing.extend(gone.map(|one| ShardBody::DropRollup(command::DropRollup { id: one.id })));
+        missing
     }
 
     /// Creates a rollup, or a new version of an existing one.

@@ -247,14 +247,7 @@ impl Node {
 
     /// Returns the commands that bring a shard with the `known` rollups up to date with its game.
     pub fn missing_rollups(&self, game: GameId, known: &[Rollup]) -> Vec<command::command::Body> {
-        let meta = self.meta.borrow().clone();
-        let is_known =
-            |rollup: &Rollup, one: &Rollup| one.id == rollup.id && (one.ends_ms.is_some() || rollup.ends_ms.is_none());
-        let new = meta.rollups(game).filter(|rollup| !known.iter().any(|one| is_known(rollup, one)));
-        let mut missing: Vec<_> = new.map(|rollup| command::command::Body::DefineRollup(rollup.clone())).collect();
-        let gone = known.iter().filter(|rollup| meta.was_rollup_dropped(RollupId(rollup.id)));
-        missing.extend(gone.map(|one| command::command::Body::DropRollup(command::DropRollup { id: one.id })));
-        missing
+        self.meta.borrow().missing_rollups(game, known)
     }
 }
 
