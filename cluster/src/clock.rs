@@ -57,6 +57,13 @@ impl ClockRecord {
     fn at(time_ms: u64) -> Self {
         Self { trusted_ms: time_ms, expiry_limit_ms: time_ms.saturating_add(EXPIRY_SLACK_MS) }
     }
+
+    fn merged(self, other: Self, pick: fn(u64, u64) -> u64) -> Self {
+        Self {
+            trusted_ms: pick(self.trusted_ms, other.trusted_ms),
+            expiry_limit_ms: pick(self.expiry_limit_ms, other.expiry_limit_ms),
+        }
+    }
 }
 
 /// Another node's response to a probe.
@@ -101,8 +108,10 @@ pub struct ProbeRound {
 pub enum Agreement {
     /// No other node has responded since the start.
     Unchecked,
-    /// The nodes that have responded form no majority for or against this clock.
+    /// No response contradicts this clock, but too few nodes have confirmed it.
     Undecided,
+    /// The responding nodes disagree and have no majority. They use the earliest of their clocks and expire nothing.
+    Disputed,
     /// The clock agrees with a majority.
     Verified,
     /// The clock differs from a majority.
@@ -172,12 +181,17 @@ impl ClusterClock {
 
     /// Returns the time for retention and garbage collection, or `None` if this node must not expire anything.
     pub fn expiry_time_ms(&self, now: LocalTime) -> Option<u64> {
-        let record = self.record.filter(|_| self.may_lead())?;
+        let record = self.record.filter(|_| self.is_accepted())?;
         Some(self.time_ms(now).min(record.expiry_limit_ms))
     }
 
     /// Returns whether the node may lead groups that have other voters.
     pub fn may_lead(&self) -> bool {
+        self.is_accepted() || self.agreement == Agreement::Disputed
+    }
+
+    /// Returns whether the wall clock has been checked, and nothing contradicts it.
+    fn is_accepted(&self) -> bool {
         matches!(self.agreement, Agreement::Undecided | Agreement::Verified)
     }
 
@@ -193,8 +207,8 @@ impl ClusterClock {
 
     /// Returns why cluster time differs from the wall clock, if it does.
     pub fn problem(&self, now: LocalTime) -> Option<ClockProblem> {
-        if self.agreement == Agreement::Skewed {
-            let ahead_ms = now.wall_ms.cast_signed().saturating_sub(self.reference_at(now).cast_signed());
+        let ahead_ms = now.wall_ms.cast_signed().saturating_sub(self.reference_at(now).cast_signed());
+        if self.agreement == Agreement::Skewed || (self.agreement == Agreement::Disputed && ahead_ms != 0) {
             return Some(ClockProblem::Skewed { ahead_ms });
         }
         (self.held_back_ms > 0).then_some(ClockProblem::Jumped { ahead_ms: self.held_back_ms })
@@ -211,13 +225,14 @@ impl ClusterClock {
         }
         // A node that kept running, or on which the operator confirmed a jump, vouches for the time that has passed.
         let agrees = |peer: &&PeerClock| peer.wall_at(now).abs_diff(self.reference_ms) <= self.limits.offset_max_ms;
-        let records = round.peers.iter().filter(agrees).filter_map(|peer| peer.record).chain(self.record);
-        let newest = records.reduce(|one, other| ClockRecord {
-            trusted_ms: one.trusted_ms.max(other.trusted_ms),
-            expiry_limit_ms: one.expiry_limit_ms.max(other.expiry_limit_ms),
-        });
-        let is_checked = self.agreement != Agreement::Unchecked;
-        self.record = newest.or(is_checked.then(|| ClockRecord::at(self.reference_ms)));
+        // It vouches for no later time, so that a record from a clock that was once ahead does not spread.
+        let present = ClockRecord::at(self.reference_ms);
+        let vouched = round.peers.iter().filter(agrees).filter_map(|peer| Some(peer.record?.merged(present, u64::min)));
+        let is_checked = self.is_accepted() || self.agreement == Agreement::Skewed;
+        if is_checked {
+            let newest = vouched.chain(self.record).reduce(|one, other| one.merged(other, u64::max));
+            self.record = newest.or(Some(present));
+        }
         self.held_back_ms = self.jump_ms();
         if let Some(record) = &mut self.record {
             if is_checked && self.held_back_ms == 0 {
@@ -250,22 +265,26 @@ impl ClusterClock {
             let reference_ms = self.reference_at(now);
             return (if reference_ms == now.wall_ms { Agreement::Verified } else { Agreement::Skewed }, reference_ms);
         }
-        match differing.iter().find(|peer| peer.verified) {
-            Some(peer) => (Agreement::Skewed, peer.wall_at(now)),
-            None if round.peers.is_empty() && !round.has_old_peer => (self.agreement, now.wall_ms),
-            None => (Agreement::Undecided, now.wall_ms),
+        if let Some(peer) = differing.iter().find(|peer| peer.verified) {
+            return (Agreement::Skewed, peer.wall_at(now));
+        }
+        match differing.iter().map(|peer| peer.wall_at(now)).min() {
+            Some(earliest_ms) => (Agreement::Disputed, earliest_ms.min(now.wall_ms)),
+            None if !round.peers.is_empty() || round.has_old_peer => (Agreement::Undecided, now.wall_ms),
+            None if self.agreement == Agreement::Disputed => (Agreement::Disputed, self.reference_at(now)),
+            None => (self.agreement, now.wall_ms),
         }
     }
 
     /// Accepts the wall clock as right, which ends a held jump and lets expiry catch up at once.
     ///
-    /// Returns false, and changes nothing, if the clock is skewed or no other node has responded yet.
+    /// Returns false, and changes nothing, if other nodes contradict the clock or none has responded yet.
     pub fn confirm(&mut self, now: LocalTime) -> bool {
-        if self.may_lead() {
+        if self.is_accepted() {
             (self.reference_ms, self.updated_ms) = (self.reference_at(now), now.monotonic_ms);
             (self.record, self.held_back_ms) = (Some(ClockRecord::at(self.reference_ms)), 0);
         }
-        self.may_lead()
+        self.is_accepted()
     }
 }
 
@@ -325,6 +344,27 @@ mod tests {
         one_peer.peers[0].verified = true;
         starting.update(at(1, DAY), &one_peer);
         assert_eq!(starting.agreement(), Agreement::Skewed);
+    }
+
+    #[test]
+    fn two_starting_nodes_that_disagree_use_the_earlier_clock_and_expire_nothing() {
+        for (own_ms, other_ms) in [(0, YEAR), (YEAR, 0)] {
+            let mut clock = ClusterClock::new(ClockLimits::default(), None, at(0, own_ms));
+            clock.update(at(1, own_ms), &round(3, 1, &[other_ms]));
+            clock.update(at(2, own_ms), &round(3, 2, &[]));
+            assert!(clock.may_lead() && !clock.confirm(at(2, own_ms)));
+            assert_eq!(clock.time_ms(at(2, own_ms)), at(2, 0).wall_ms);
+            assert_eq!((clock.record(), clock.expiry_time_ms(at(2, own_ms))), (None, None));
+            assert_eq!(clock.problem(at(2, own_ms)).is_some(), own_ms > 0);
+        }
+    }
+
+    #[test]
+    fn a_record_from_the_future_does_not_spread() {
+        let (mut clock, mut peers) = (restarted(0), round(3, 1, &[0, 0]));
+        peers.peers[0].record = Some(ClockRecord::at(START + YEAR));
+        clock.update(at(1, 0), &peers);
+        assert_eq!(clock.record(), Some(ClockRecord::at(at(1, 0).wall_ms)));
     }
 
     #[test]

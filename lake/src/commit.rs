@@ -54,7 +54,7 @@ impl Table {
             }
             None => first_version(columns, self.location.clone())?,
         };
-        let expired = self.expired(now_ms).await?;
+        let expired = self.expired(now_ms.min(self.expiry_time_ms)).await?;
         let properties = HashMap::from([(name.to_owned(), value), (SOURCES.to_owned(), columns.sources()?)]);
         builder = builder.set_properties(properties)?.remove_snapshots(&expired.snapshots);
         // The manifests must be written with the new schema.

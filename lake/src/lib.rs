@@ -98,6 +98,8 @@ pub struct Table {
     /// The directory's URI, as readers refer to it.
     location: String,
     current: Option<Version>,
+    /// The latest time by which a commit judges the age of snapshots, in Unix milliseconds.
+    expiry_time_ms: i64,
 }
 
 /// A numbered version of the table's metadata.
@@ -109,7 +111,13 @@ struct Version {
 impl Table {
     /// Opens the table in `dir`, whose URI is `location`. The table need not exist yet.
     pub async fn open(store: Arc<dyn ObjectStore>, dir: Path, location: &str) -> Result<Self> {
-        let mut table = Self { store, dir, location: location.trim_end_matches('/').to_owned(), current: None };
+        let mut table = Self {
+            store,
+            dir,
+            location: location.trim_end_matches('/').to_owned(),
+            current: None,
+            expiry_time_ms: i64::MAX,
+        };
         if let Some(number) = table.newest().await? {
             let text = table.store.get(&table.version_path(number)).await?.bytes().await?;
             let metadata = timestamps::parse(&text)?;
@@ -117,6 +125,11 @@ impl Table {
             table.hint(number).await;
         }
         Ok(table)
+    }
+
+    /// Makes commits judge the age of snapshots by `time_ms` if that is before their own time, as after a clock jump.
+    pub fn limit_expiry(&mut self, time_ms: i64) {
+        self.expiry_time_ms = time_ms;
     }
 
     /// Returns whether the table has not been created yet.
@@ -344,6 +357,25 @@ mod tests {
         world.add(7..8, Int64Array::from(vec![9])).await.expect("added");
         assert_eq!(world.files().await.len(), world.on_disk(".parquet"), "something is left of what was replaced");
         assert_eq!(world.levels().await.len(), 9);
+    }
+
+    #[tokio::test]
+    async fn a_clock_jump_expires_no_snapshot() {
+        let mut world = Fixture { dir: tempfile::tempdir().expect("a directory"), now_ms: 100 * DAY_MS };
+        for _ in 0..3 {
+            world.add(1..2, Int64Array::from(vec![1])).await.expect("added");
+        }
+        for (expiry_time_ms, keeps_all) in [(world.now_ms, true), (i64::MAX, false)] {
+            let mut table = world.open().await;
+            let snapshots = |table: &Table| table.current.as_ref().expect("exists").metadata.snapshots().count();
+            let (before, schema) = (snapshots(&table), Schema::empty());
+            table.limit_expiry(expiry_time_ms);
+            table
+                .append(&schema, futures::stream::empty(), ("galoo.seq", String::new()), 120 * DAY_MS)
+                .await
+                .expect("commits");
+            assert_eq!(snapshots(&world.open().await) >= before, keeps_all);
+        }
     }
 
     #[test]

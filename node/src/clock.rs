@@ -77,7 +77,7 @@ impl NodeClock {
         state.hlc
     }
 
-    /// Makes all further timestamps of this node greater than `closed`.
+    /// Makes all further timestamps of this node greater than `closed`, which must not be in the future.
     pub(crate) fn close(&self, closed: Hlc) {
         let (mut state, _) = self.lock();
         state.hlc = state.hlc.max(closed);
@@ -98,8 +98,8 @@ fn roughly(ms: u64) -> String {
 fn describe(problem: ClockProblem) -> String {
     match problem {
         ClockProblem::Skewed { ahead_ms } => format!(
-            "the system clock is {} {} the other nodes' clocks, so this node leads no replicated shard and expires \
-             nothing; correct the clock",
+            "the system clock is {} {} the other nodes' clocks, so this node uses their time and expires nothing; \
+             correct the clock",
             roughly(ahead_ms.unsigned_abs()),
             if ahead_ms > 0 { "ahead of" } else { "behind" }
         ),
@@ -130,6 +130,11 @@ impl Node {
         state.cluster.expiry_time_ms(now).map(Hlc::from_millis)
     }
 
+    /// Returns the time up to which this node may delete expired data, in Unix milliseconds. It is 0 if it must not.
+    pub fn expiry_time_ms(&self) -> u64 {
+        self.expiry_time().map_or(0, Hlc::millis)
+    }
+
     /// Returns why this node does not use its wall clock, and how to fix that.
     pub fn clock_problem(&self) -> Option<String> {
         let (state, now) = self.clock.lock();
@@ -158,7 +163,7 @@ impl Node {
             state.cluster.confirm(now)
         };
         if !is_confirmed {
-            let reason = self.clock_problem().unwrap_or_else(|| "no other node has responded yet".to_owned());
+            let reason = self.clock_problem().unwrap_or_else(|| "the other nodes have not confirmed it".to_owned());
             return Err(NodeError::Refused(format!("cannot confirm the clock of {}: {reason}", self.identity.node())));
         }
         info!("the operator confirmed the system clock");

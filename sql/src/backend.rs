@@ -59,9 +59,10 @@ pub trait SqlBackend: Send + Sync + 'static {
         chrono::Utc::now().timestamp_millis()
     }
 
-    /// Returns a time in Unix milliseconds at which `AS OF` reads show one snapshot of the game's current state.
-    async fn snapshot_time_ms(&self, _game: &str) -> Result<i64, SqlError> {
-        Ok(self.now_ms())
+    /// Returns a time in Unix milliseconds at which `AS OF` reads show one snapshot of the game's current state, or
+    /// `None` if there is no such time.
+    async fn snapshot_time_ms(&self, _game: &str) -> Result<Option<i64>, SqlError> {
+        Ok(Some(self.now_ms()))
     }
 
     /// Returns how to authenticate a client that connects as the given user.

@@ -27,7 +27,7 @@ pub fn end_of_millisecond(unix_ms: u64) -> Hlc {
 impl Node {
     /// Returns whether `time` is so far ahead that no clock in the cluster has reached it.
     pub(super) fn is_future(&self, time: Hlc) -> bool {
-        time.millis() > self.now().millis().saturating_add(self.config.clock.offset_max_ms)
+        time.millis() > self.cluster_time_ms().saturating_add(self.config.clock.offset_max_ms)
     }
 
     /// Returns views of a game's shards in which `time` is closed. For a future time, returns a current snapshot.
@@ -74,19 +74,22 @@ impl Node {
     /// state even if the nodes' clocks differ.
     ///
     /// With writes paused, it picks a time at or above every shard's timestamp. The leaders timestamp later writes
-    /// above that time.
-    pub async fn snapshot_time_ms(self: &Arc<Self>, game: &str) -> Result<u64, NodeError> {
-        let newest_ms = |views: &[View]| views.iter().map(View::hlc).fold(self.now(), Hlc::max).millis();
+    /// above that time. Returns `None` if a shard's timestamps are in the future, because a clock was once ahead.
+    pub async fn snapshot_time_ms(self: &Arc<Self>, game: &str) -> Result<Option<u64>, NodeError> {
+        let newest_ms = |views: &[View]| {
+            let newest = views.iter().map(View::hlc).fold(self.now(), Hlc::max);
+            (!self.is_future(newest)).then_some(newest.millis())
+        };
         let deadline = Instant::now() + DEADLINE;
         loop {
             let opened = self.open_views(game, None, &Default::default()).await?;
             if !self.can_verify(&opened) {
                 return Ok(newest_ms(&opened.views));
             }
-            let (opened, pause) = self.paused_snapshot(game, None, opened.groups()).await?;
-            let time_ms = newest_ms(&opened.views);
+            let (opened, pause) = self.paused_snapshot(game, None, opened.groups(), deadline).await?;
+            let Some(time_ms) = newest_ms(&opened.views) else { return Ok(None) };
             let paused = pause.close_at(end_of_millisecond(time_ms)).await;
-            let Some(group) = opened.groups().difference(&paused).next().copied() else { return Ok(time_ms) };
+            let Some(group) = opened.groups().difference(&paused).next().copied() else { return Ok(Some(time_ms)) };
             if Instant::now() >= deadline {
                 let reason = DriverError::NotReady("its leader keeps changing");
                 return Err(NodeError::Unavailable { shard: ShardId(group.0), reason });

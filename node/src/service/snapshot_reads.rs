@@ -150,8 +150,9 @@ impl Node {
             return Ok(views);
         }
         tokio::time::sleep_until(queued.with(|turns| turns.not_before)).await;
-        let since = Instant::now();
-        let paused = self.paused_snapshot(game, tokens, groups).await;
+        // A snapshot of the whole game also serves the reads that are waiting.
+        let (since, tokens) = (Instant::now(), tokens.filter(|_| queued.with(|turns| turns.readers == 1)));
+        let paused = self.paused_snapshot(game, tokens, groups, began + DEADLINE).await;
         let gap = (GAP_FACTOR * since.elapsed()).min(GAP_MAX);
         queued.with(|turns| turns.not_before = Instant::now() + gap);
         let views = paused?.0.views;
@@ -172,10 +173,11 @@ impl Node {
         game: &str,
         tokens: Option<&[Token]>,
         mut groups: BTreeSet<GroupId>,
+        deadline: Instant,
     ) -> Result<(ShardViews, WritePause), NodeError> {
-        let (deadline, mut timeout) = (Instant::now() + DEADLINE, FIRST_PAUSE);
+        let mut timeout = FIRST_PAUSE;
         metrics::counter!("galoo_snapshot_write_pauses_total").increment(1);
-        loop {
+        while Instant::now() < deadline {
             let expires = Instant::now() + timeout;
             let id = rand::random_range(1..=u64::MAX);
             let mut pause = WritePause { node: self.clone(), id, timeout, leaders: BTreeSet::new() };
@@ -190,14 +192,11 @@ impl Node {
                 }
             }
             drop(pause);
-            if Instant::now() >= deadline {
-                let shard = ShardId(groups.first().map_or(0, |group| group.0));
-                let reason = DriverError::NotReady("its replicas lag too far behind the writes for a consistent read");
-                return Err(NodeError::Unavailable { shard, reason });
-            }
             tokio::time::sleep(GAP_MAX).await;
             timeout = (2 * timeout).min(Duration::from_millis(PAUSE_MS_MAX));
         }
+        let reason = DriverError::NotReady("its replicas lag too far behind the writes for a consistent read");
+        Err(NodeError::Unavailable { shard: ShardId(groups.first().map_or(0, |group| group.0)), reason })
     }
 
     /// Returns the read index of each group, with one request per leader. A group that no longer exists is omitted.

@@ -92,10 +92,14 @@ impl Node {
     /// Ends a write pause.
     pub(crate) fn resume_writes(&self, request: ResumeWritesRequest) -> ResumeWritesResponse {
         let mut pauses = self.pauses.lock();
-        self.clock.close(Hlc(request.closed_hlc));
+        // A future time would expire data in every game, so no request can move the clock there.
+        let closes = !self.is_future(Hlc(request.closed_hlc));
+        if closes {
+            self.clock.close(Hlc(request.closed_hlc));
+        }
         let paused = pauses.resume(request.pause);
         self.propose_resumed(&mut pauses);
-        let led = paused.into_iter().filter(|group| self.driver.role(*group).is_some_and(|role| role.leads));
+        let led = paused.into_iter().filter(|group| closes && self.driver.role(*group).is_some_and(|role| role.leads));
         ResumeWritesResponse { groups: led.map(|group| group.0).collect() }
     }
 }

@@ -155,6 +155,7 @@ impl NodeSql {
             return Ok((0, true));
         }
         let now_ms = self.node.cluster_time_ms().cast_signed();
+        table.limit_expiry(self.node.expiry_time_ms().cast_signed());
         let context = self.context_of(game, cut)?;
         let events = context.table_provider("events").await?;
         let events = events.downcast_ref::<EventsTable>().map(|events| events.with_seqs(part.seqs.clone()));

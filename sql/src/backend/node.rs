@@ -160,11 +160,11 @@ impl SqlBackend for NodeSql {
         self.node.cluster_time_ms().cast_signed()
     }
 
-    async fn snapshot_time_ms(&self, game: &str) -> Result<i64, SqlError> {
+    async fn snapshot_time_ms(&self, game: &str) -> Result<Option<i64>, SqlError> {
         if !self.has_game(game) {
-            return Ok(self.now_ms());
+            return Ok(None);
         }
-        Ok(self.node.snapshot_time_ms(game).await.map_err(|error| sql_error(&error))?.cast_signed())
+        Ok(self.node.snapshot_time_ms(game).await.map_err(|error| sql_error(&error))?.map(u64::cast_signed))
     }
 
     fn login(&self, user: &str) -> Login {

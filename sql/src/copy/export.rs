@@ -274,9 +274,10 @@ impl ExportJob<'_> {
     async fn moment(&self) -> Result<Option<String>, SqlError> {
         let own = one(&self.manifest.query)?.as_of;
         let moment = match &own {
-            Some(own) => plan::time_of(own, self.shared.backend.now_ms())?,
+            Some(own) => Some(plan::time_of(own, self.shared.backend.now_ms())?),
             None => self.shared.backend.snapshot_time_ms(&self.identity.database).await?,
         };
+        let Some(moment) = moment else { return Ok(None) };
         let moment =
             DateTime::from_timestamp_millis(moment).unwrap_or_default().to_rfc3339_opts(SecondsFormat::Millis, true);
         if self.plan(None, Some(&moment)).await.is_err() && own.is_none() {

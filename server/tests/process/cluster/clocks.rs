@@ -142,6 +142,25 @@ fn a_jump_of_every_clock_deletes_nothing_until_it_is_confirmed() {
     }
 }
 
+/// A clock that was ahead leaves future timestamps in a shard. An export of that shard is complete, and does not move
+/// the node's clock there.
+#[test]
+fn future_timestamps_do_not_spread_to_other_games() {
+    let mut nodes = Nodes::formed(1);
+    let addr = nodes.grpc(0);
+    galoo(&["game", "create", "ahead", "--shards", "1", "--addr", &addr]).expect("created");
+    restart_with_clock(&mut nodes, &[0], Some("+20d"));
+    galoo(&["append", "bob", "tick", "--game", "ahead", "--addr", &addr]).expect("stored");
+    restart_with_clock(&mut nodes, &[0], None);
+
+    support::psql(nodes.pg(0), "ahead", "copy (select player_id from events) to 'out' (format csv)").expect("exported");
+    assert!(fs::read_to_string(nodes.nodes()[0].data.join("copies/out/part-0.csv")).expect("reads").contains("bob"));
+    galoo(&["game", "create", "later", "--shards", "1", "--addr", &addr]).expect("created");
+    galoo(&["append", "bob", "tick", "--game", "later", "--addr", &addr]).expect("stored");
+    let is_current = "select max(ingest_time) < now() + interval '1 minute' from events";
+    assert_eq!(support::psql(nodes.pg(0), "later", is_current), Ok(vec![vec![Some("t".to_owned())]]));
+}
+
 /// A jump of a few days cannot be told from downtime, so timestamps follow it. Retention does not.
 #[test]
 fn retention_does_not_follow_a_small_jump_at_once() {
