@@ -281,7 +281,15 @@ mod tests {
 
         /// Appends one event per day, each with a level.
         async fn add(&mut self, days: std::ops::Range<i64>, levels: impl Array + 'static) -> Result<u64> {
-            let mut table = self.open().await;
+            self.add_to(self.open().await, days, levels).await
+        }
+
+        async fn add_to(
+            &mut self,
+            mut table: Table,
+            days: std::ops::Range<i64>,
+            levels: impl Array + 'static,
+        ) -> Result<u64> {
             let times = TimestampMillisecondArray::from_iter_values(days.map(|day| day * DAY_MS + 5));
             let columns: [(&str, Arc<dyn Array>); 2] = [(EVENT_TIME, Arc::new(times)), ("level", Arc::new(levels))];
             let rows =
@@ -365,16 +373,15 @@ mod tests {
         for _ in 0..3 {
             world.add(1..2, Int64Array::from(vec![1])).await.expect("added");
         }
-        for (expiry_time_ms, keeps_all) in [(world.now_ms, true), (i64::MAX, false)] {
+        let before_jump_ms = world.now_ms;
+        world.now_ms += 20 * DAY_MS;
+        let snapshots = |table: &Table| table.current.as_ref().expect("exists").metadata.snapshots().count();
+        for (expiry_time_ms, keeps_all) in [(before_jump_ms, true), (i64::MAX, false)] {
             let mut table = world.open().await;
-            let snapshots = |table: &Table| table.current.as_ref().expect("exists").metadata.snapshots().count();
-            let (before, schema) = (snapshots(&table), Schema::empty());
+            let before = snapshots(&table);
             table.limit_expiry(expiry_time_ms);
-            table
-                .append(&schema, futures::stream::empty(), ("galoo.seq", String::new()), 120 * DAY_MS)
-                .await
-                .expect("commits");
-            assert_eq!(snapshots(&world.open().await) >= before, keeps_all);
+            world.add_to(table, 1..2, Int64Array::from(vec![1])).await.expect("added");
+            assert_eq!(snapshots(&world.open().await) > before, keeps_all);
         }
     }
 
