@@ -13,16 +13,24 @@
 //!
 //! DataFusion's memory pool does not see the results of expressions. [`rewrite`] therefore wraps each function call in
 //! a guard ([`function`], [`window`]) that estimates the result from the arguments ([`growth`]) before it is allocated.
+//! Nor does the pool see the copies that joins and other operators make of a value, so [`operator`] puts guards between
+//! the operators of the physical plan. All guards of a statement share one [`budget`].
 
+mod budget;
 mod chain;
+mod coalesce;
+mod columns;
 mod function;
 mod growth;
+mod join;
+mod operator;
 mod plan;
 mod rewrite;
 mod size;
 mod syntax;
 #[cfg(test)]
 mod tests;
+mod unnest;
 mod window;
 
 use std::sync::Arc;
@@ -34,14 +42,17 @@ use datafusion::{
 };
 
 pub(crate) use self::{
-    function::{Budget, guarded},
+    budget::Budget,
+    columns::is_safe_unguarded,
+    function::guarded,
     growth::can_grow,
+    operator::guard_operators,
     plan::check_type,
     rewrite::{guard_calls, guard_copies},
 };
 pub use self::{
     plan::check_plan,
-    size::check_rows,
+    size::split_result,
     syntax::{check_syntax, check_tokens, is_shallow},
 };
 
@@ -64,6 +75,15 @@ const VALUE_BYTES_MAX: usize = 32 << 20;
 
 /// Maximum total size of the values that a statement's expressions compute for one batch of rows.
 const BATCH_BYTES_MAX: usize = 256 << 20;
+
+/// The size above which a row is large. Only copies of large rows are counted, because a batch has at most 8,192 rows.
+const LARGE_ROW_BYTES: usize = 64 << 10;
+
+/// Maximum total size of the copies of large rows that a statement's joins, `unnest` and window functions return.
+const COPIED_BYTES_MAX: usize = 256 << 20;
+
+/// Maximum size of the rows and results that a statement's window operators hold, unless its memory limit is higher.
+const WINDOW_BYTES_MAX: usize = 1 << 30;
 
 /// Maximum size of a regular expression or `LIKE` pattern. Compiling one takes several hundred times its size.
 const PATTERN_BYTES_MAX: usize = 256 << 10;

@@ -8,12 +8,16 @@
 
 mod users;
 
-use std::borrow::Cow;
+use std::{
+    borrow::Cow,
+    panic::{AssertUnwindSafe, catch_unwind, resume_unwind},
+};
 
 use datafusion::sql::sqlparser::{
     dialect::PostgreSqlDialect,
     tokenizer::{Location, Token, TokenWithSpan, Tokenizer},
 };
+use galoo_query::limits::TOO_COMPLEX;
 
 pub use self::users::{Password, UserChange};
 use crate::{
@@ -26,6 +30,10 @@ use crate::{
 
 /// Maximum number of statements in one simple query. A longer query is rejected with 54000.
 const STATEMENTS_MAX: usize = 10_000;
+
+/// Maximum number of tokens in one text, where each comment and each whitespace character is a token. The tokenizer and
+/// the parser take about 100 bytes for each. A longer text is rejected with 54001.
+const TEXT_TOKENS_MAX: usize = 2_000_000;
 
 /// One statement: its text without the `;`, and its tokens without whitespace and comments.
 #[derive(Debug, Clone)]
@@ -108,7 +116,7 @@ impl Kind {
 
 /// Splits SQL text into statements, and skips empty ones.
 pub fn split(sql: &str) -> Result<Vec<RawStatement>, SqlError> {
-    let tokens = Tokenizer::new(&PostgreSqlDialect {}, sql).tokenize_with_location()?;
+    let tokens = tokenize(sql)?;
     let mut offsets = Offsets::new(sql);
     let mut pieces = Vec::new();
     let mut start = 0;
@@ -126,6 +134,34 @@ pub fn split(sql: &str) -> Result<Vec<RawStatement>, SqlError> {
     }
     finish(&mut pieces, sql.get(start..).unwrap_or_default(), &mut current)?;
     Ok(pieces)
+}
+
+/// Tokenizes a text, and stops at the first token above [`TEXT_TOKENS_MAX`]. Later steps tokenize only parts of a text
+/// that has passed this check.
+fn tokenize(sql: &str) -> Result<Vec<TokenWithSpan>, SqlError> {
+    struct TooManyTokens;
+    let (mut tokens, mut count) = (Vec::new(), 0);
+    // sqlparser's tokenizer is not incremental and its callback cannot fail, so only unwinding stops it. Unlike a
+    // panic, `resume_unwind` does not run the panic hook.
+    let counted = |token: TokenWithSpan| {
+        count += 1;
+        if count > TEXT_TOKENS_MAX {
+            resume_unwind(Box::new(TooManyTokens));
+        }
+        token
+    };
+    let mut tokenizer = Tokenizer::new(&PostgreSqlDialect {}, sql);
+    let run = || tokenizer.tokenize_with_location_into_buf_with_mapper(&mut tokens, counted);
+    match catch_unwind(AssertUnwindSafe(run)) {
+        Ok(result) => result?,
+        Err(payload) if payload.is::<TooManyTokens>() => {
+            let message =
+                format!("{TOO_COMPLEX}: its text has more than {TEXT_TOKENS_MAX} tokens, including whitespace");
+            return Err(SqlError::new("54001", message));
+        }
+        Err(payload) => resume_unwind(payload),
+    }
+    Ok(tokens)
 }
 
 /// Returns the only statement in `sql`, or an error if there is not exactly one.
@@ -442,6 +478,14 @@ mod tests {
         assert_eq!(texts, ["select ';'", "select \"a;b\" /* ; */ from t -- ;", "select $$ ; $$", "é 'ü;'", "last"]);
         assert!(split(" ; \n -- nothing\n;").unwrap().is_empty());
         assert_eq!(split("select 'open").unwrap_err().code, "42601");
+    }
+
+    #[test]
+    fn tokenizing_stops_at_the_limit() {
+        // The unterminated string is a syntax error only if the tokenizer reaches it.
+        let code = |spaces: usize| split(&format!("{}'open", " ".repeat(spaces))).unwrap_err().code;
+        assert_eq!((code(TEXT_TOKENS_MAX), code(TEXT_TOKENS_MAX + 1)), ("42601", "54001"));
+        assert_eq!(split(&format!("select '{}'", ", ".repeat(TEXT_TOKENS_MAX))).unwrap()[0].tokens.len(), 2);
     }
 
     #[test]

@@ -1,13 +1,10 @@
-//! Guards for scalar functions, and the budget that the guards of one statement share.
+//! Guards for scalar functions and for the operands of operators.
 
 use std::{
     hash::{Hash, Hasher},
     ops::Range,
     panic::{AssertUnwindSafe, catch_unwind},
-    sync::{
-        Arc,
-        atomic::{AtomicUsize, Ordering},
-    },
+    sync::{Arc, atomic::AtomicUsize},
 };
 
 use arrow::{
@@ -31,7 +28,7 @@ use datafusion::{
 };
 
 use super::{
-    BATCH_BYTES_MAX, PATTERN_BYTES_MAX, VALUE_BYTES_MAX, at_most, check_type, fits,
+    BATCH_BYTES_MAX, Budget, PATTERN_BYTES_MAX, VALUE_BYTES_MAX, at_most, check_type, fits,
     growth::{Arguments, Growth},
     size,
 };
@@ -43,12 +40,6 @@ const UNGUARDED: [&str; 3] = ["get_field", "log", "power"];
 const TYPE_NAME_BYTES_MAX: usize = 1_024;
 /// The size up to which a constant can be copied into every row of a batch without a check.
 pub(super) const SMALL_BYTES_MAX: usize = 4 << 10;
-
-/// The total size of the latest result of each guarded expression of a statement.
-///
-/// An expression's previous result is assumed to be released, or to be held by an operator that reserves pool memory.
-#[derive(Clone, Debug, Default)]
-pub(crate) struct Budget(Arc<AtomicUsize>);
 
 /// One expression's part of a [`Budget`]. All charges are equal, so that guards do not make equal expressions differ.
 #[derive(Debug)]
@@ -65,12 +56,9 @@ impl Charge {
 
     /// Replaces the expression's charge, and fails if the statement is over its budget.
     fn set(&self, bytes: usize) -> Result<()> {
-        const WHAT: &str = "the values computed for one batch of rows";
-        fits(bytes, BATCH_BYTES_MAX, WHAT)?;
-        let Some(Budget(total)) = &self.budget else { return Ok(()) };
-        total.fetch_add(bytes, Ordering::SeqCst);
-        let previous = self.bytes.swap(bytes, Ordering::SeqCst);
-        fits(total.fetch_sub(previous, Ordering::SeqCst) - previous, BATCH_BYTES_MAX, WHAT)
+        fits(bytes, BATCH_BYTES_MAX, "the values computed for one batch of rows")?;
+        let Some(budget) = &self.budget else { return Ok(()) };
+        budget.replace_computed(&self.bytes, bytes)
     }
 }
 

@@ -3,7 +3,7 @@
 use datafusion::{
     common::tree_node::{Transformed, TransformedResult, TreeNode, TreeNodeRecursion},
     error::Result,
-    logical_expr::{Expr, LogicalPlan, Operator, TableType, WindowFunctionDefinition},
+    logical_expr::{Expr, LogicalPlan, Operator, TableType},
 };
 
 use super::{
@@ -79,10 +79,13 @@ fn guard_pattern(pattern: &mut Expr, budget: &Budget) -> Result<()> {
     Ok(())
 }
 
-/// Guards the values that operators copy into every row: large constants, the results of scalar subqueries, and window
-/// frames. It must follow the optimizer, which creates constants and would remove their guards.
+/// Guards the values that operators copy into every row: large constants, the results of scalar subqueries, and those
+/// of window functions. It must follow the optimizer, which creates constants and would remove their guards.
 pub(crate) fn guard_copies(plan: LogicalPlan, budget: &Budget) -> Result<LogicalPlan> {
-    plan.transform_up_with_subqueries(|node| {
+    plan.transform_up_with_subqueries(|mut node| {
+        if let LogicalPlan::Window(operator) = &mut node {
+            window::guard_functions(operator, budget);
+        }
         // The constants that are evaluated for every row add up. Others, such as the branches of a CASE, do not.
         let mut row_bytes = 0_usize;
         let mut guard = |operand: Expr, adds_up: bool| -> Result<Transformed<Expr>> {
@@ -92,10 +95,7 @@ pub(crate) fn guard_copies(plan: LogicalPlan, budget: &Budget) -> Result<Logical
                     row_bytes
                 }
                 Expr::Literal(value, _) => size::of_scalar(value),
-                Expr::ScalarSubquery(query) => {
-                    let fields = query.subquery.schema().fields();
-                    if fields.iter().all(|field| field.data_type().is_primitive()) { 0 } else { usize::MAX }
-                }
+                other if is_from_large_subquery(other) => usize::MAX,
                 _ => 0,
             };
             Ok(match bytes > SMALL_BYTES_MAX {
@@ -104,23 +104,45 @@ pub(crate) fn guard_copies(plan: LogicalPlan, budget: &Budget) -> Result<Logical
             })
         };
         let is_projection = matches!(node, LogicalPlan::Projection(_));
-        node.map_expressions(|root| {
+        let has_keys = matches!(node, LogicalPlan::Aggregate(_) | LogicalPlan::Sort(_) | LogicalPlan::Join(_));
+        let node = node.map_expressions(|root| {
             let root = root.transform_up(|mut expr| {
-                if let Expr::WindowFunction(call) = &mut expr
-                    && let WindowFunctionDefinition::AggregateUDF(function) = &mut call.fun
-                    && let Some(replacement) = window::guarded(function)
-                {
-                    *function = replacement;
-                    return Ok(Transformed::yes(expr.map_children(|operand| guard(operand, false))?.data));
+                // These expand a constant on their left to an array.
+                let left = match &mut expr {
+                    Expr::InList(list) => Some(&mut list.expr),
+                    Expr::SimilarTo(like) => Some(&mut like.expr),
+                    Expr::BinaryExpr(binary) if takes_pattern(binary.op) => Some(&mut binary.left),
+                    _ => None,
+                };
+                if let Some(left) = left {
+                    **left = guard(std::mem::take(&mut **left), false)?.data;
+                    return Ok(Transformed::yes(expr));
                 }
                 let adds_up = matches!(expr, Expr::Alias(_)) || is_concat(&expr);
-                if adds_up || matches!(expr, Expr::Case(_) | Expr::AggregateFunction(_) | Expr::WindowFunction(_)) {
+                let is_call = matches!(expr, Expr::AggregateFunction(_) | Expr::WindowFunction(_));
+                if adds_up || is_call || matches!(expr, Expr::Case(_) | Expr::GroupingSet(_)) {
                     return expr.map_children(|operand| guard(operand, adds_up));
                 }
                 Ok(Transformed::no(expr))
             })?;
-            if is_projection { root.transform_data(|root| guard(root, true)) } else { Ok(root) }
-        })
+            if is_projection || has_keys { root.transform_data(|root| guard(root, is_projection)) } else { Ok(root) }
+        })?;
+        Ok(Transformed::yes(node.data))
     })
     .data()
+}
+
+/// Returns whether an expression is a scalar subquery of variable size, or a cast or a field of one.
+fn is_from_large_subquery(expr: &Expr) -> bool {
+    match expr {
+        Expr::ScalarSubquery(query) => {
+            query.subquery.schema().fields().iter().any(|field| size::is_variable(field.data_type()))
+        }
+        Expr::Cast(cast) => is_from_large_subquery(&cast.expr),
+        Expr::TryCast(cast) => is_from_large_subquery(&cast.expr),
+        Expr::ScalarFunction(call) if call.func.name() == "get_field" => {
+            call.args.first().is_some_and(is_from_large_subquery)
+        }
+        _ => false,
+    }
 }

@@ -16,6 +16,8 @@ use datafusion::{
 
 use super::*;
 
+const WHOLE_FRAME: &str = "ROWS BETWEEN UNBOUNDED PRECEDING AND UNBOUNDED FOLLOWING";
+
 /// Runs a query with the limits.
 async fn limited(context: &SessionContext, sql: &str) -> Result<Vec<ArrayRef>> {
     let mut session = context.state();
@@ -63,6 +65,21 @@ fn guarded_expressions_return_the_same_values() {
     assert_unchanged("string_agg(n::text, ',') OVER (ORDER BY n) AS a, repeat('x', 5000) AS b, (SELECT 'x') AS c", 5);
     // 40 MB in one batch, which is evaluated in slices.
     assert_unchanged("octet_length(repeat('x', 1000000 + n)) AS a", 40);
+}
+
+#[test]
+fn guarded_window_functions_return_the_same_values() {
+    let (text, sparse) = ("n::text", "nullif(n % 3, 0)::text");
+    for items in [
+        format!("lag({text}, 1, 'none') OVER (ORDER BY n) AS a, lead({sparse}) IGNORE NULLS OVER (ORDER BY n) AS b"),
+        format!("lag({sparse}) IGNORE NULLS OVER (ORDER BY n) AS a, count(*) OVER (ORDER BY n {WHOLE_FRAME}) AS b"),
+        format!("first_value({text}) OVER (ORDER BY n DESC) AS a, nth_value([n], 2) OVER (ORDER BY n) AS b"),
+        format!("max({text}) OVER (PARTITION BY n % 2) AS a, min({text}) OVER (ORDER BY n ROWS 2 PRECEDING) AS b"),
+        format!("max({text}) FILTER (WHERE n < 4) OVER (PARTITION BY n % 2) AS a"),
+        format!("array_agg(n) FILTER (WHERE n > 5) OVER (ORDER BY n {WHOLE_FRAME}) AS a"),
+    ] {
+        assert_unchanged(&items, 7);
+    }
 }
 
 #[tokio::test]

@@ -188,6 +188,76 @@ fn huge_values_are_rejected() {
     expect(&client, "SELECT octet_length(repeat('x', 30000000))", "30000000");
 }
 
+/// One row with a 1 MB text `s`, an array `a` of 1 MB, and the key 0. The optimizer cannot treat them as constants.
+const BIG: &str = "(SELECT repeat('x', 1000000 + n) AS s, range(125000 + n) AS a, n / 2 AS k \
+                   FROM generate_series(1, 1) AS b(n) LIMIT 1) AS big";
+/// 300 rows with the key 0.
+const MANY: &str = "(SELECT v, v / 1000 AS k FROM generate_series(1, 300) AS t(v)) AS many";
+/// 300 rows, of which only the first has a 1 MB text `s`.
+const SPARSE: &str = "(SELECT v, repeat('x', 1 / v * 1000000) AS s FROM generate_series(1, 300) AS t(v)) AS sparse";
+
+/// Each statement makes about 300 MB of copies, so that a node without the limits survives the test.
+#[test]
+fn copies_of_large_values_are_rejected() {
+    let dir = tempfile::tempdir().expect("directory");
+    let (_server, client) = start(dir.path());
+    let subquery = format!("(SELECT s FROM {BIG})");
+    let repeated = chain(300, ", ", |n| format!("s AS c{n}"));
+    let branches = chain(300, ", ", |n| format!("CASE WHEN k < {n} THEN s END"));
+    for sql in [
+        format!("SELECT max(length(s) + v) FROM {BIG} CROSS JOIN {MANY}"),
+        format!("SELECT max(length(s) + v) FROM {MANY} CROSS JOIN {BIG}"),
+        format!("SELECT max(length(s::text) + v) FROM {BIG} JOIN {MANY} USING (k)"),
+        format!("SELECT max(a[v]) FROM {MANY} LEFT JOIN {BIG} USING (k)"),
+        format!("SELECT max(a[v]) FROM {BIG} FULL JOIN {MANY} ON big.k < v"),
+        format!("SELECT max(length(s) + v) FROM (SELECT s, unnest(range(300)) AS v FROM {BIG})"),
+        format!("SELECT max(length(f)) FROM (SELECT first_value(s) OVER (ORDER BY v) AS f FROM {SPARSE})"),
+        format!("SELECT max(length(f)) FROM (SELECT max(s) OVER () AS f FROM {SPARSE})"),
+        format!("SELECT max(length(f)) FROM (SELECT max(s) FILTER (WHERE v = 1) OVER () AS f FROM {SPARSE})"),
+        format!("SELECT length(max({subquery}::text)) FROM {MANY}"),
+        format!("SELECT length(max(c1)) FROM (SELECT DISTINCT {repeated} FROM {BIG})"),
+        format!("SELECT k FROM {BIG} ORDER BY {branches}"),
+        format!("SELECT max(s) FROM {BIG} GROUP BY CUBE ({}) LIMIT 1", chain(9, ", ", |n| format!("k + {n}"))),
+        // The join returns 20 batches, and the filter collects them.
+        "SELECT max(length(s)) FROM (SELECT repeat('x', 1000000 + (random() + v + w)::int) AS s \
+         FROM generate_series(1, 20) AS t(v), generate_series(1, 15) AS u(w)) WHERE s <> ''"
+            .to_owned(),
+    ] {
+        expect(&client, &sql, "54000");
+    }
+    expect(&client, &format!("SELECT 1{}", " ".repeat(2_000_000)), "54001");
+    expect(&client, "SELECT count(*) FROM events", "1");
+}
+
+#[test]
+fn large_values_can_be_joined_and_unnested() {
+    let dir = tempfile::tempdir().expect("directory");
+    let (_server, client) = start(dir.path());
+    let collected = "(SELECT 'ann' AS name, array_agg(n) AS a FROM generate_series(1, 500000) AS t(n))";
+    for (sql, expected) in [
+        (format!("SELECT count(name || n) FROM (SELECT name, unnest(a) AS n FROM {collected})"), "500000"),
+        (format!("SELECT sum(a[v]) FROM {BIG} CROSS JOIN generate_series(1, 10) AS t(v)"), "45"),
+        // The large row has one match, on either side.
+        (format!("SELECT max(length(s) + n) FROM {SPARSE} JOIN generate_series(1, 20000) AS u(n) ON n = v"), "1000001"),
+        (format!("SELECT max(length(s) + n) FROM generate_series(1, 300) AS u(n) JOIN {SPARSE} ON n = v"), "1000001"),
+        (format!("SELECT max(length(s)) FROM {BIG} WHERE k IN (SELECT k FROM {MANY})"), "1000001"),
+        // The copies are compared but not returned.
+        (format!("SELECT count(*) FROM {BIG} JOIN {MANY} ON array_has(a, v)"), "300"),
+        (format!("SELECT max(length(f)) FROM (SELECT lag(s) OVER (ORDER BY v) AS f FROM {SPARSE})"), "1000000"),
+    ] {
+        expect(&client, &sql, expected);
+    }
+}
+
+#[test]
+#[ignore = "full tier: buffers 1 GiB of rows"]
+fn window_functions_buffer_a_limited_number_of_rows() {
+    let dir = tempfile::tempdir().expect("directory");
+    let (_server, client) = start(dir.path());
+    let rows = "generate_series(1, 30000000) AS t(n)";
+    expect(&client, &format!("SELECT max(c) FROM (SELECT sum(n) OVER () AS c FROM {rows})"), "54000");
+}
+
 /// A Flight message of which only field 1 is needed: a query text, a statement handle or a nested message.
 #[derive(Clone, PartialEq, Message)]
 struct FirstField {
