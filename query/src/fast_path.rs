@@ -56,7 +56,7 @@ pub async fn physical_plan(session: &SessionState, plan: &LogicalPlan) -> Result
         // CPU.
         session.to_mut().config_mut().options_mut().optimizer.repartition_aggregations = false;
     }
-    session.query_planner().create_physical_plan(&plan, session.as_ref()).await
+    limits::guard_operators(session.query_planner().create_physical_plan(&plan, session.as_ref()).await?, &budget)
 }
 
 /// Returns whether a plan is a linear chain of operators over one rollup.

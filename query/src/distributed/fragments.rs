@@ -104,7 +104,7 @@ impl SendFragments {
             || plan
                 .downcast_ref::<RepartitionExec>()
                 .is_some_and(|plan| matches!(plan.partitioning(), Partitioning::RoundRobinBatch(_)));
-        Ok(by_kind && self.is_known(plan)? && is_within_limits(plan)?)
+        Ok(by_kind && self.is_known(plan)? && is_within_limits(plan)? && limits::is_safe_unguarded(plan)?)
     }
 
     /// Returns whether other nodes know all functions that an operator calls. A session may define its own.

@@ -22,7 +22,7 @@ use datafusion::{
     },
 };
 use futures::{StreamExt, stream};
-use galoo_query::limits::check_rows;
+use galoo_query::limits::split_result;
 
 /// Rows per slice. Each is compared with every row of the other join side before the next yield.
 const SLICE_ROWS: usize = 64;
@@ -41,10 +41,15 @@ pub(crate) fn run(plan: Arc<dyn ExecutionPlan>, context: Arc<TaskContext>) -> Re
     let sender = task.tx();
     task.spawn(async move {
         while let Some(batch) = batches.next().await {
-            let batch = batch.and_then(|batch| check_rows(&batch).map(|()| batch));
-            // The receiver was dropped, so the client needs no more rows.
-            if sender.send(batch).await.is_err() {
-                break;
+            let slices: Vec<Result<RecordBatch>> = match batch.and_then(|batch| split_result(&batch)) {
+                Ok(slices) => slices.into_iter().map(Ok).collect(),
+                Err(error) => vec![Err(error)],
+            };
+            for slice in slices {
+                // The receiver was dropped, so the client needs no more rows.
+                if sender.send(slice).await.is_err() {
+                    return Ok(());
+                }
             }
         }
         Ok(())
