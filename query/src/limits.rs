@@ -8,6 +8,8 @@
 //! 2. [`check_syntax`] applies the exact limits to that tree before it is cloned or planned.
 //! 3. [`check_plan`] bounds the plan, in which views are expanded, before it is optimized.
 //!
+//! The [`parser`] also has a budget, because backtracking can take exponential time.
+//!
 //! A statement within these limits fits into a stack of [`STACK_BYTES`]. Long operator chains are planned as shallow
 //! trees ([`chain`]), because DataFusion takes quadratic time on deep ones.
 //!
@@ -20,6 +22,7 @@ mod budget;
 mod chain;
 mod coalesce;
 mod columns;
+mod dialect;
 mod function;
 mod growth;
 mod join;
@@ -51,6 +54,7 @@ pub(crate) use self::{
     rewrite::{guard_calls, guard_copies},
 };
 pub use self::{
+    dialect::{check_parse_time, parser},
     plan::check_plan,
     size::split_result,
     syntax::{check_syntax, check_tokens, is_shallow},

@@ -2,19 +2,35 @@
 
 use std::ops::ControlFlow;
 
-use datafusion::sql::sqlparser::{
-    ast::{Ident, Query, Value, ValueWithSpan, VisitMut, VisitorMut},
-    dialect::PostgreSqlDialect,
-    keywords::Keyword,
-    parser::Parser,
-    tokenizer::Token,
+use datafusion::{
+    error::DataFusionError,
+    execution::SessionState,
+    logical_expr::LogicalPlan,
+    sql::{
+        parser::Statement as PlannedStatement,
+        sqlparser::{
+            ast::{Ident, Query, Statement, Value, ValueWithSpan, VisitMut, VisitorMut},
+            keywords::Keyword,
+            parser::Parser,
+            tokenizer::Token,
+        },
+    },
 };
 
 use crate::rollup::define::DefineError;
 
 /// Creates a parser for `sql` in the PostgreSQL dialect.
 pub(crate) fn parser(sql: &str) -> Result<Parser<'_>, DefineError> {
-    Ok(Parser::new(&PostgreSqlDialect {}).try_with_sql(sql)?)
+    Ok(crate::limits::parser(sql)?)
+}
+
+/// Plans the text of one query, without optimizing it.
+pub(crate) async fn plan(session: &SessionState, sql: &str) -> Result<LogicalPlan, DataFusionError> {
+    let query = crate::limits::parser(sql).and_then(|mut parser| {
+        let query = parser.parse_query()?;
+        parser.expect_token(&Token::EOF).map(|_| query)
+    })?;
+    session.statement_to_plan(PlannedStatement::Statement(Box::new(Statement::Query(query)))).await
 }
 
 /// Normalizes an identifier: lower case, unless it is quoted.

@@ -135,7 +135,7 @@ pub async fn plan(context: &SessionContext, new: &NewView) -> Result<ViewDefinit
     let NewView { name, columns, query } = new;
     check_name(name)?;
     let text = text_of(query);
-    let plan = context.state().create_logical_plan(&text).await?;
+    let plan = crate::syntax::plan(&context.state(), &text).await?;
     limits::check_plan(&plan)?;
     let fields: Vec<&str> = plan.schema().fields().iter().map(|field| field.name().as_str()).collect();
     if columns.len() > fields.len() {

@@ -44,7 +44,7 @@ impl Copy {
     pub fn parse(sql: &str) -> Result<(String, Self), SqlError> {
         let written = query_in(sql)?;
         let outer = written.as_ref().map(|inner| format!("COPY (SELECT 1){}", &sql[inner.end + 1..]));
-        let mut parsed = Parser::parse_sql(&PostgreSqlDialect {}, outer.as_deref().unwrap_or(sql))?;
+        let mut parsed = crate::plan::statements_in(outer.as_deref().unwrap_or(sql))?;
         let Some(Statement::Copy { source, to: true, target: CopyTarget::Stdout, options, legacy_options, .. }) =
             parsed.pop()
         else {

@@ -38,8 +38,7 @@ use datafusion::{
         parser::Statement as PlannedStatement,
         sqlparser::{
             ast::{Query, SetExpr, Statement, visit_relations},
-            dialect::PostgreSqlDialect,
-            parser::Parser,
+            parser::ParserError,
             tokenizer::Token,
         },
     },
@@ -147,7 +146,7 @@ pub fn parse(piece: &RawStatement) -> Result<Parsed, SqlError> {
     let text = piece.text.clone();
     let as_of = piece.as_of.clone();
     as_of.as_deref().map(|text| time_of(text, 0)).transpose()?;
-    let written = one(Parser::parse_sql(&PostgreSqlDialect {}, &text).map_err(SqlError::from));
+    let written = one(statements_in(&text).map_err(SqlError::from));
     match &written {
         Ok(statement) => limits::check_syntax(statement)?,
         // The catalog's parser may still accept the statement, and it rewrites the tree before it can be checked.
@@ -220,6 +219,11 @@ pub(crate) fn time_of(text: &str, now_ms: i64) -> Result<i64, SqlError> {
     Ok(now_ms - ago_ms)
 }
 
+/// Parses SQL in the Postgres dialect, in bounded time.
+pub(crate) fn statements_in(sql: &str) -> Result<Vec<Statement>, ParserError> {
+    limits::parser(sql)?.parse_statements()
+}
+
 fn for_catalog(text: &str) -> Result<(Statement, OutputNames, &'static str), SqlError> {
     let mut statement = one(compatible(text))?;
     rewrite::apply(&mut statement);
@@ -258,8 +262,9 @@ fn compatible(sql: &str) -> Result<Vec<Statement>, SqlError> {
     static PARSER: OnceLock<PostgresCompatibilityParser> = OnceLock::new();
     static RULES: OnceLock<Vec<Box<dyn SqlStatementRewriteRule>>> = OnceLock::new();
     let parser = PARSER.get_or_init(PostgresCompatibilityParser::new);
+    limits::check_parse_time(sql)?;
     let theirs = parser.parse(sql)?;
-    let Ok(written) = Parser::parse_sql(&PostgreSqlDialect {}, sql) else { return Ok(theirs) };
+    let Ok(written) = statements_in(sql) else { return Ok(theirs) };
     let texts = |statements: &[Statement]| statements.iter().map(ToString::to_string).collect::<Vec<_>>();
     let by_rules: Vec<Statement> = written.iter().cloned().map(|statement| parser.rewrite(statement)).collect();
     if texts(&by_rules) != texts(&theirs) {

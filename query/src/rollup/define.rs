@@ -72,7 +72,7 @@ pub(crate) fn check_name(name: &str) -> Result<(), DefineError> {
 pub async fn plan(context: &SessionContext, new: &NewRollup) -> Result<Rollup, DefineError> {
     let NewRollup { name, select, options } = new;
     check_name(name)?;
-    let plan = context.state().create_logical_plan(select).await?;
+    let plan = crate::syntax::plan(&context.state(), select).await?;
     let (shown, aggregate) = match &plan {
         LogicalPlan::Projection(projection) => match projection.input.as_ref() {
             LogicalPlan::Aggregate(aggregate) => (projection.expr.as_slice(), aggregate),

@@ -20,6 +20,7 @@ use galoo_storage::{
 };
 
 const WAIT_MAX: Duration = Duration::from_secs(30);
+const SOURCE: &str = "source:corrupt";
 
 /// Running servers with the game `g`, whose only shard has a replica on each of them.
 struct Cluster {
@@ -81,13 +82,17 @@ impl Cluster {
         leaders()[0]
     }
 
-    /// Corrupts a producer's row on node `at`, and commits a command that reads it.
+    /// Corrupts a named source's row on node `at`, and commits a command that reads it.
     async fn fail(&self, at: usize) {
         let (node, mut batch) = (&self.nodes[at], WriteBatch::default());
-        batch.put(Family::Producers, key::producer(node.open_shards()[0].1, "corrupt"), vec![u8::MAX]);
+        batch.put(
+            Family::Producers,
+            key::source(node.open_shards()[0].1, galoo_proto::ids::producer_group(SOURCE), SOURCE),
+            vec![u8::MAX],
+        );
         node.engine().write(batch).expect("writes");
         // The outcome is unknown to a leader that fails, because the other replicas apply the command.
-        let _ = node.register_producer("g", "corrupt").await;
+        let _ = node.register_producer("g", SOURCE).await;
         until("the replica has failed", || node.driver().has_failed(GroupId(self.shard.0))).await;
     }
 
@@ -131,6 +136,6 @@ fn a_failed_sole_replica_rejects_requests_with_the_cause() {
             assert!(message.contains("failed to apply its log"), "{message}");
         }
         let failures = node.own_status().await.unwrap().failed_replicas;
-        assert!(failures.len() == 1 && failures[0].contains("producer"), "{failures:?}");
+        assert!(failures.len() == 1 && failures[0].contains("source registration"), "{failures:?}");
     });
 }

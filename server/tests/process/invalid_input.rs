@@ -375,8 +375,8 @@ fn a_server_refuses_what_it_cannot_serve() {
     assert!(server.stop().success());
     let identity = data.join("node.json");
     let good = fs::read_to_string(&identity).expect("reads");
-    fs::write(&identity, good.replace("\"format\":1", "\"format\":2")).expect("writes");
-    server_fails(&data, &[], &["has format 2", "up to 1"]);
+    fs::write(&identity, good.replace("\"format\":2", "\"format\":3")).expect("writes");
+    server_fails(&data, &[], &["has format 3", "up to 2"]);
     fs::write(&identity, good).expect("writes");
     let server = Server::start(&data, &[]);
     assert_eq!(checksums(&server), before);

@@ -76,6 +76,10 @@ fn chains_of_two_thousand_terms_work() {
     let dir = tempfile::tempdir().expect("directory");
     let (server, client) = start(dir.path());
     expect(&client, &format!("SELECT {}", ones(2_000)), "2000");
+    // sqlparser's own dialect doubles the parsing time with each level of calls.
+    let calls = format!("SELECT {}-1{}", "abs(".repeat(40), ")".repeat(40));
+    expect(&client, &format!("CREATE VIEW calls AS {calls} AS n"), "ok");
+    expect(&client, &format!("{calls} * n FROM calls"), "1");
     let count = format!("SELECT count(*) FROM events WHERE {}", any_player(2_000));
     assert_eq!(done(async { Ok(client.query_one(count.as_str(), &[]).await?) }).get::<_, i64>(0), 1);
     assert_eq!(flight_update(&server, &count).expect("runs"), 0);
@@ -125,6 +129,11 @@ fn statements_beyond_the_limits_are_rejected() {
         format!("SELECT {}'1 day'", "INTERVAL ".repeat(5_000)),
         format!("SELECT {}", nested("(", ")", 5_000)),
         format!("SELECT {}", nested("ARRAY[", "]", 5_000)),
+        // The parser backtracks exponentially in these.
+        format!("SELECT {}", nested("cast(", ")", 40)),
+        format!("SELECT {}", nested("CASE WHEN true THEN ", "", 40)),
+        format!("SELECT {} FROM pg_class", nested("abs(", ")", 40)),
+        format!("CREATE VIEW v AS SELECT {}", nested("position(", ")", 40)),
         format!("SELECT {}", nested("(SELECT ", ")", 5_000)),
         format!("SELECT {}", nested("coalesce(", ", seq)", 30)) + " FROM events",
         format!("SELECT arrow_cast(NULL, '{}')", nested("List(", ")", 5_000)),

@@ -58,6 +58,7 @@ fn load(count: usize, days: u32, cell_days: u32) -> Nodes {
     support::report(support::import(&addr, &file));
     let rollup = format!(
         "CREATE ROLLUP hourly AS SELECT time_bucket('1 hour', event_time) AS bucket, count(*) AS events FROM events \
+         WHERE event_type = 'login' \
          GROUP BY 1 WITH (retention = '{days} days')"
     );
     support::psql(nodes.pg(0), "g", &rollup).expect("created");

@@ -1,0 +1,121 @@
+//! The PostgreSQL dialect with bounded parsing time.
+//!
+//! sqlparser backtracks without memoizing, so some nested expressions take time that is exponential in their depth, and
+//! parsing cannot be cancelled. Its PostgreSQL dialect even parses every function argument twice, in case it is an
+//! argument name. This dialect requires such names to be identifiers, as DataFusion does, and counts the remaining
+//! attempts against a budget.
+
+use std::{any::TypeId, cell::Cell};
+
+use datafusion::sql::sqlparser::{
+    ast::Expr,
+    dialect::{Dialect, PostgreSqlDialect, Precedence},
+    keywords::Keyword,
+    parser::{Parser, ParserError},
+};
+
+/// A parser may start to parse this many expressions, plus [`ATTEMPTS_PER_BYTE`] for each byte of its text.
+const ATTEMPTS_BASE: usize = 20_000;
+const ATTEMPTS_PER_BYTE: usize = 8;
+
+thread_local! {
+    /// The budget of the parser that was created last on this thread. A parser borrows its dialect, so it cannot own one.
+    static ATTEMPTS_LEFT: Cell<usize> = const { Cell::new(0) };
+}
+
+/// Creates a parser for `sql` that fails with [`ParserError::RecursionLimitExceeded`] instead of taking very long. Use
+/// it at once, on this thread.
+///
+/// # Errors
+/// The text cannot be tokenized.
+pub fn parser(sql: &str) -> Result<Parser<'static>, ParserError> {
+    with_budget(&Bounded { parses_arguments_twice: false }, sql)
+}
+
+/// Checks that sqlparser's own PostgreSQL dialect, which other libraries use, finishes with `sql` in bounded time.
+///
+/// # Errors
+/// [`ParserError::RecursionLimitExceeded`] if it does not. Syntax errors are left to the other parser.
+pub fn check_parse_time(sql: &str) -> Result<(), ParserError> {
+    let _ =
+        with_budget(&Bounded { parses_arguments_twice: true }, sql).and_then(|mut parser| parser.parse_statements());
+    if ATTEMPTS_LEFT.get() == 0 { Err(ParserError::RecursionLimitExceeded) } else { Ok(()) }
+}
+
+fn with_budget(dialect: &'static Bounded, sql: &str) -> Result<Parser<'static>, ParserError> {
+    ATTEMPTS_LEFT.set(ATTEMPTS_BASE + ATTEMPTS_PER_BYTE * sql.len());
+    Parser::new(dialect).try_with_sql(sql)
+}
+
+#[derive(Debug)]
+struct Bounded {
+    parses_arguments_twice: bool,
+}
+
+macro_rules! as_postgres {
+    ($($feature:ident)*) => {
+        $(fn $feature(&self) -> bool {
+            PostgreSqlDialect {}.$feature()
+        })*
+    };
+}
+
+// This forwards every method that `PostgreSqlDialect` overrides. Compare the two after upgrading sqlparser.
+impl Dialect for Bounded {
+    fn dialect(&self) -> TypeId {
+        PostgreSqlDialect {}.dialect()
+    }
+
+    fn parse_prefix(&self, _: &mut Parser) -> Option<Result<Expr, ParserError>> {
+        ATTEMPTS_LEFT.set(ATTEMPTS_LEFT.get().saturating_sub(1));
+        (ATTEMPTS_LEFT.get() == 0).then_some(Err(ParserError::RecursionLimitExceeded))
+    }
+
+    fn supports_named_fn_args_with_expr_name(&self) -> bool {
+        self.parses_arguments_twice
+    }
+
+    fn identifier_quote_style(&self, identifier: &str) -> Option<char> {
+        PostgreSqlDialect {}.identifier_quote_style(identifier)
+    }
+
+    fn is_delimited_identifier_start(&self, ch: char) -> bool {
+        PostgreSqlDialect {}.is_delimited_identifier_start(ch)
+    }
+
+    fn is_identifier_start(&self, ch: char) -> bool {
+        PostgreSqlDialect {}.is_identifier_start(ch)
+    }
+
+    fn is_identifier_part(&self, ch: char) -> bool {
+        PostgreSqlDialect {}.is_identifier_part(ch)
+    }
+
+    fn is_reserved_for_identifier(&self, kw: Keyword) -> bool {
+        PostgreSqlDialect {}.is_reserved_for_identifier(kw)
+    }
+
+    fn is_custom_operator_part(&self, ch: char) -> bool {
+        PostgreSqlDialect {}.is_custom_operator_part(ch)
+    }
+
+    fn get_next_precedence(&self, parser: &Parser) -> Option<Result<u8, ParserError>> {
+        PostgreSqlDialect {}.get_next_precedence(parser)
+    }
+
+    fn prec_value(&self, prec: Precedence) -> u8 {
+        PostgreSqlDialect {}.prec_value(prec)
+    }
+
+    as_postgres! {
+        supports_unicode_string_literal supports_filter_during_aggregation supports_group_by_expr allow_extract_custom
+        allow_extract_single_quotes supports_create_index_with_clause supports_explain_with_utility_options
+        supports_listen_notify supports_factorial_operator supports_bitwise_shift_operators supports_comment_on
+        supports_load_extension supports_named_fn_args_with_colon_operator supports_empty_projections
+        supports_nested_comments supports_string_escape_constant supports_numeric_literal_underscores
+        supports_array_typedef_with_brackets supports_geometric_types supports_set_names
+        supports_alter_column_type_using supports_notnull_operator supports_interval_options
+        supports_insert_table_alias supports_create_table_like_parenthesized supports_select_wildcard_with_alias
+        supports_comma_separated_trim supports_xml_expressions supports_comment_optimizer_hint
+    }
+}
