@@ -20,7 +20,7 @@ use tokio::task::spawn_blocking;
 use tonic::Code;
 use tracing::{debug, error, info};
 
-use crate::{Node, NodeError, unix_ms};
+use crate::{Node, NodeError, background::scheduler::Change, unix_ms};
 
 /// Interval between rounds of probes.
 pub(crate) const PROBE_INTERVAL: Duration = Duration::from_secs(1);
@@ -28,6 +28,8 @@ pub(crate) const PROBE_INTERVAL: Duration = Duration::from_secs(1);
 const FIRST_PROBE_INTERVAL: Duration = Duration::from_millis(50);
 /// Interval between writes of the clock record. It must be well below [`galoo_cluster::clock::EXPIRY_SLACK_MS`].
 const SAVE_INTERVAL: Duration = Duration::from_secs(60);
+/// A larger step of the expiry time, as after a confirmation, makes the workers visit every shard.
+const EXPIRY_STEP_MS: u64 = 60_000;
 
 /// A node's cluster time and hybrid logical clock (HLC).
 pub(crate) struct NodeClock {
@@ -228,7 +230,7 @@ impl Node {
 
     /// Checks the clock periodically, reports its state and keeps its record.
     pub(crate) async fn watch_clock(self: Arc<Self>) {
-        let (mut saved_at, mut reported) = (None::<Instant>, None);
+        let (mut saved_at, mut reported, mut expiry_ms) = (None::<Instant>, None, None::<u64>);
         loop {
             self.check_clock().await;
             let (cluster, now) = {
@@ -236,6 +238,14 @@ impl Node {
                 (state.cluster.clone(), now)
             };
             publish_metrics(&cluster, now);
+            if let Some(now_ms) = cluster.expiry_time_ms(now)
+                && expiry_ms.replace(now_ms).is_some_and(|before_ms| now_ms > before_ms + EXPIRY_STEP_MS)
+            {
+                // Idle shards are otherwise visited only after minutes.
+                self.open_shards()
+                    .into_iter()
+                    .for_each(|(shard, _)| self.store.changes.notify_change(shard, Change::Minor));
+            }
             let problem = cluster.problem(now);
             if problem.as_ref().map(std::mem::discriminant) != reported {
                 reported = problem.as_ref().map(std::mem::discriminant);

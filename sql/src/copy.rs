@@ -7,7 +7,6 @@ use std::ops::Range;
 use datafusion::sql::sqlparser::{
     ast::{CopyLegacyCsvOption, CopyLegacyOption, CopyOption, CopySource, CopyTarget, Statement},
     dialect::PostgreSqlDialect,
-    parser::Parser,
     tokenizer::{Token, TokenWithSpan, Tokenizer},
 };
 

@@ -129,11 +129,6 @@ fn statements_beyond_the_limits_are_rejected() {
         format!("SELECT {}'1 day'", "INTERVAL ".repeat(5_000)),
         format!("SELECT {}", nested("(", ")", 5_000)),
         format!("SELECT {}", nested("ARRAY[", "]", 5_000)),
-        // The parser backtracks exponentially in these.
-        format!("SELECT {}", nested("cast(", ")", 40)),
-        format!("SELECT {}", nested("CASE WHEN true THEN ", "", 40)),
-        format!("SELECT {} FROM pg_class", nested("abs(", ")", 40)),
-        format!("CREATE VIEW v AS SELECT {}", nested("position(", ")", 40)),
         format!("SELECT {}", nested("(SELECT ", ")", 5_000)),
         format!("SELECT {}", nested("coalesce(", ", seq)", 30)) + " FROM events",
         format!("SELECT arrow_cast(NULL, '{}')", nested("List(", ")", 5_000)),
@@ -147,6 +142,15 @@ fn statements_beyond_the_limits_are_rejected() {
     ] {
         expect(&client, &sql, "54001");
     }
+    // The parser backtracks exponentially in these. It reports the syntax error if it found one before giving up.
+    for sql in [
+        format!("SELECT {}", nested("cast(", ")", 40)),
+        format!("SELECT {}", nested("CASE WHEN true THEN ", "", 40)),
+        format!("CREATE VIEW v AS SELECT {}", nested("floor(", " +)", 40)),
+    ] {
+        assert!(["54001", "42601"].contains(&outcome(&client, &sql).as_str()), "{sql}");
+    }
+    expect(&client, &format!("SELECT {} FROM pg_class", nested("abs(", ")", 40)), "54001");
     let prepared = done(async { Ok(client.prepare(&format!("SELECT {long}")).await) }).expect_err("too complex");
     assert_eq!(prepared.code().map(|code| code.code()), Some("54001"));
     let refused = flight_update(&server, &format!("SELECT {long}")).expect_err("too complex");
