@@ -68,7 +68,7 @@ fn exercise(nodes: &Nodes, leader: usize, written: &AtomicU64) {
     wait_until("the node leads", || galoo(&["shard", "transfer-leader", &shard, "--to", &to, "--addr", &addr]).ok());
     wait_until("the load continues", || (written.load(Ordering::Relaxed) > before + 10 * BATCH_EVENTS).then_some(()));
     for node in 0..3 {
-        let (addr, value) = (nodes.grpc(node), format!("{before}{node}"));
+        let (addr, value) = (nodes.grpc(node), format!("{}{node}", before + 1));
         support::psql(nodes.pg(node), "g", &format!("create or replace view latest as select {value} as v"))
             .expect("DDL");
         galoo(&["put", "ann", "s:latest", &value, "--game", "g", "--addr", &addr]).expect("stored");
