@@ -98,6 +98,8 @@ pub struct Node {
     pub(crate) rollup_cache: Arc<RollupCache>,
     /// The last known leaders of groups that have no replica on this node.
     pub(crate) leaders: Mutex<HashMap<GroupId, NodeId>>,
+    /// The runtime that serves requests.
+    pub(crate) runtime: tokio::runtime::Handle,
     pub(crate) clock: NodeClock,
     /// The cluster version in the data directory.
     pub(crate) recorded_version: AtomicU32,
@@ -219,6 +221,7 @@ impl Node {
             served: ServedSnapshots::default(),
             rollup_cache,
             leaders: Mutex::default(),
+            runtime: tokio::runtime::Handle::current(),
             clock,
             recorded_version,
             pauses: Pauses::default(),

@@ -76,6 +76,11 @@ impl Node {
     /// With writes paused, it picks a time at or above every shard's timestamp. The leaders timestamp later writes
     /// above that time. Returns `None` if a shard's timestamps are in the future, because a clock was once ahead.
     pub async fn snapshot_time_ms(self: &Arc<Self>, game: &str) -> Result<Option<u64>, NodeError> {
+        let (node, game) = (self.clone(), game.to_owned());
+        self.on_request_threads(async move { node.close_snapshot_time(&game).await }).await
+    }
+
+    async fn close_snapshot_time(self: &Arc<Self>, game: &str) -> Result<Option<u64>, NodeError> {
         let newest_ms = |views: &[View]| {
             let newest = views.iter().map(View::hlc).fold(self.now(), Hlc::max);
             (!self.is_future(newest)).then_some(newest.millis())

@@ -25,8 +25,12 @@ use crate::{Node, NodeError, node::DEADLINE, replication::DriverError};
 
 /// The timeout of a read's first write pause. It doubles with each retry, up to [`PAUSE_MS_MAX`].
 const FIRST_PAUSE: Duration = Duration::from_millis(250);
-/// After a pause, this node lets the game's writes run for this multiple of its duration, up to [`GAP_MAX`].
-const GAP_FACTOR: u32 = 4;
+/// Each pause uses up this multiple of its duration from the game's schedule, so this node's reads pause the game's
+/// writes for at most a fifth of the time.
+const SCHEDULE_FACTOR: u32 = 5;
+/// How far the schedule may run ahead before reads wait, so that a few queries in a row are not delayed.
+const SCHEDULE_BURST: Duration = Duration::from_secs(1);
+/// The longest wait between two pauses.
 const GAP_MAX: Duration = Duration::from_millis(250);
 
 /// The pause schedule of each game that has been read recently.
@@ -34,8 +38,8 @@ const GAP_MAX: Duration = Duration::from_millis(250);
 pub(crate) struct PauseTurns(Mutex<HashMap<String, GameTurns>>);
 
 struct GameTurns {
-    /// The earliest start of the next pause.
-    not_before: Instant,
+    /// The time up to which earlier pauses have used the schedule.
+    used_until: Instant,
     /// The number of reads that hold or await the turn.
     readers: usize,
     /// Held by the read whose turn it is.
@@ -57,8 +61,8 @@ impl PauseTurns {
 
     fn enter<'a>(&'a self, game: &'a str) -> QueuedRead<'a> {
         let (mut games, now) = (self.lock(), Instant::now());
-        games.retain(|_, turns| turns.readers > 0 || turns.not_before > now);
-        let new = || GameTurns { not_before: now, readers: 0, turn: Arc::default(), latest: None };
+        games.retain(|_, turns| turns.readers > 0 || turns.used_until > now);
+        let new = || GameTurns { used_until: now, readers: 0, turn: Arc::default(), latest: None };
         games.entry(game.to_owned()).or_insert_with(new).readers += 1;
         QueuedRead { turns: self, game }
     }
@@ -149,17 +153,32 @@ impl Node {
         if let Some((_, views)) = queued.with(|turns| turns.latest.clone().filter(|(since, _)| *since > began)) {
             return Ok(views);
         }
-        tokio::time::sleep_until(queued.with(|turns| turns.not_before)).await;
+        let used_until = queued.with(|turns| turns.used_until);
+        if let Some(gap) = used_until.saturating_duration_since(Instant::now()).checked_sub(SCHEDULE_BURST) {
+            tokio::time::sleep(gap).await;
+        }
         // A snapshot of the whole game also serves the reads that are waiting.
         let (since, tokens) = (Instant::now(), tokens.filter(|_| queued.with(|turns| turns.readers == 1)));
-        let paused = self.paused_snapshot(game, tokens, groups, began + DEADLINE).await;
-        let gap = (GAP_FACTOR * since.elapsed()).min(GAP_MAX);
-        queued.with(|turns| turns.not_before = Instant::now() + gap);
-        let views = paused?.0.views;
+        let (node, name, owned) = (self.clone(), game.to_owned(), tokens.map(<[Token]>::to_vec));
+        let paused = self.on_request_threads(async move {
+            Ok(node.paused_snapshot(&name, owned.as_deref(), groups, began + DEADLINE).await?.0.views)
+        });
+        let views = paused.await;
+        let used_until = used_until.max(since) + SCHEDULE_FACTOR * since.elapsed();
+        queued.with(|turns| turns.used_until = used_until.min(Instant::now() + SCHEDULE_BURST + GAP_MAX));
+        let views = views?;
         if tokens.is_none() {
             queued.with(|turns| turns.latest = Some((since, views.clone())));
         }
         Ok(views)
+    }
+
+    /// Runs work that holds a write pause. The caller may be a query, whose threads can be busy or throttled.
+    pub(super) async fn on_request_threads<T: Send + 'static>(
+        &self,
+        work: impl Future<Output = Result<T, NodeError>> + Send + 'static,
+    ) -> Result<T, NodeError> {
+        self.runtime.spawn(work).await.map_err(|_| NodeError::Stopping)?
     }
 
     /// Returns whether the nodes support the check of `opened`. A node of cluster version 1 cannot pause writes.
