@@ -318,6 +318,7 @@ impl Replica {
         {
             return Ok(());
         }
+        self.note_vote_request(&message);
         self.clip_commit(&mut message);
         self.check_commit(&message)?;
         let word = HibernationMessage::of(&message);

@@ -1,8 +1,11 @@
 //! Replicas that must not lead: the state machine has failed, or the caller has barred the whole node.
 //!
-//! An *ineligible* replica rejects proposals and reads, holds no lease, never campaigns and ignores `MsgTimeoutNow`. If
-//! it leads, it offers the leadership to each other voter in turn, and steps down if none takes it. Its log is intact,
-//! so it still votes and replicates, and the group's writes stay as durable as before.
+//! An *ineligible* replica rejects proposals and reads, holds no lease and ignores `MsgTimeoutNow`. If it leads, it
+//! offers the leadership to each other voter in turn, and steps down if none takes it. Its log is intact, so it still
+//! votes and replicates, and the group's writes stay as durable as before.
+//!
+//! It campaigns only if the group stays leaderless and a candidate's log is older than its own. That candidate cannot
+//! win without these entries, and only a leader can send them.
 //!
 //! A barred node's replica stays eligible while it is the only voter. A failed replica never is.
 
@@ -32,6 +35,10 @@ pub(super) struct Eligibility {
     handover_at: Option<u64>,
     /// Consecutive ticks in which this replica was ineligible and knew no other leader.
     leaderless_ticks: u64,
+    /// A candidate with an older log has requested this replica's vote since the last tick.
+    has_newer_log: bool,
+    /// This replica is campaigning, or leads, only to replicate its log.
+    is_passing_on_log: bool,
 }
 
 impl Replica {
@@ -87,14 +94,34 @@ impl Replica {
         }
         let is_leaderless = !is_eligible && self.other_leader() == 0;
         self.eligibility.leaderless_ticks = if is_leaderless { self.eligibility.leaderless_ticks + 1 } else { 0 };
+        let is_stuck = self.eligibility.leaderless_ticks >= HANDOVER_TICKS_MAX;
+        if std::mem::take(&mut self.eligibility.has_newer_log)
+            && is_stuck
+            && self.node.raft.state == StateRole::Follower
+            && !self.promise.holds(self.clock)
+        {
+            self.eligibility.is_passing_on_log = self.node.campaign().is_ok();
+        }
         self.resign();
+    }
+
+    /// Notes a pre-vote request that this replica must reject because its own log is newer.
+    pub(super) fn note_vote_request(&mut self, message: &Message) {
+        // The requests of `wake_voters` name no log position.
+        self.eligibility.has_newer_log |= message.get_msg_type() == MessageType::MsgRequestPreVote
+            && message.log_term > 0
+            && !self.node.raft.raft_log.is_up_to_date(message.index, message.log_term);
     }
 
     /// Takes an ineligible replica's next step towards being a follower.
     fn resign(&mut self) {
         let state = self.node.raft.state;
         if state == StateRole::Follower || self.is_eligible() {
-            self.eligibility.handover_at = None;
+            (self.eligibility.handover_at, self.eligibility.is_passing_on_log) = (None, false);
+            return;
+        }
+        if state != StateRole::Leader && self.eligibility.is_passing_on_log {
+            // The election timer ends a campaign that fails.
             return;
         }
         // The group must be awake to notice that it needs another leader.

@@ -159,8 +159,11 @@ async fn status_of_any(addrs: &[String], identity: &Identity) -> Option<StatusRe
 /// reachable.
 fn spared(status: &StatusResponse, me: NodeId) -> Result<(), String> {
     let holds = |shard: &&ShardStatus| shard.voters.contains(&me.0) || shard.wanted.contains(&me.0);
+    // A removed node stays listed as a voter until another node can take its replica.
+    let members: Vec<_> = status.nodes.iter().filter(|node| node.state() != NodeState::NodeRemoved).collect();
+    let is_other_member = |voter: &&u64| **voter != me.0 && members.iter().any(|node| node.id == **voter);
     let is_safe = |shard: &ShardStatus| {
-        let others = shard.voters.iter().filter(|voter| **voter != me.0).count();
+        let others = shard.voters.iter().filter(is_other_member).count();
         shard.wanted.is_empty() && 2 * others > shard.voters.len()
     };
     if let Some(shard) = status.shards.iter().filter(holds).find(|shard| !is_safe(shard)) {
@@ -169,7 +172,9 @@ fn spared(status: &StatusResponse, me: NodeId) -> Result<(), String> {
     let is_away = |other: &&NodeStatus| other.id != me.0 && other.state() != NodeState::NodeRemoved && !other.reachable;
     match status.nodes.iter().find(is_away) {
         Some(other) => Err(format!("{} is unreachable", NodeId(other.id))),
-        None if status.nodes.len() < 3 => Err("the cluster has no quorum without this node".to_owned()),
+        None if members.iter().filter(|node| node.id != me.0).count() < 2 => {
+            Err("the cluster has no quorum without this node".to_owned())
+        }
         None => Ok(()),
     }
 }
@@ -220,5 +225,8 @@ mod tests {
         let away = NodeStatus { reachable: false, ..node(2) };
         assert!(of(&status(shard(&[1, 2, 3]), &[node(1), away, node(3)])).is_err());
         assert!(of(&status(shard(&[1]), &three[1..])).is_err(), "one of two nodes");
+        let removed = NodeStatus { reachable: false, state: NodeState::NodeRemoved.into(), ..node(2) };
+        assert!(of(&status(shard(&[1]), &[node(1), removed.clone(), node(3)])).is_err(), "the meta group needs it");
+        assert!(of(&status(shard(&[1, 2, 3]), &[node(1), removed, node(3), node(4)])).is_err(), "the shard needs it");
     }
 }

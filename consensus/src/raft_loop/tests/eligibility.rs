@@ -155,3 +155,20 @@ fn a_sole_voter_leads_while_barred_but_not_after_a_failure() {
     assert_eq!(leading(&nodes), [0; 0]);
     assert_eq!(nodes.loops[0].leases().read_index(GROUP, nodes.now), None);
 }
+
+/// The only eligible voter cannot be elected, because it lacks a committed entry.
+#[test]
+fn an_ineligible_replica_passes_its_newer_log_to_the_next_leader() {
+    for restrict in RESTRICTIONS {
+        let (mut nodes, old) = group(3, LIMITS);
+        let (ineligible, lagging) = ((old + 1) % 3, (old + 2) % 3);
+        nodes.cut_off.insert(lagging as u64 + 1);
+        nodes.loops[old].propose(GROUP, Ticket(1), b"second").expect("proposed");
+        advance(&mut nodes, 2);
+        restrict(&mut nodes.loops[ineligible]);
+        nodes.cut_off = [old as u64 + 1].into();
+        advance(&mut nodes, 100);
+        assert_eq!(nodes.leader(), lagging);
+        assert_eq!(nodes.applied[lagging].len(), 2);
+    }
+}
