@@ -548,6 +548,17 @@ impl Node {
         machines.map(|(group, machine)| (*group, machine.applied())).collect()
     }
 
+    /// Returns how many entries each state machine has applied. Unlike [`Self::applied`], this includes the logs of a
+    /// shard's former groups, so it is comparable across a merge.
+    pub(crate) fn entries_applied(&self) -> BTreeMap<GroupId, u64> {
+        let entries = |machine: &Machine| match machine {
+            Machine::Shard(shard) => shard.state().entries_before + shard.applied(),
+            Machine::Meta(_) => machine.applied(),
+        };
+        let machines = self.process.iter().flat_map(|process| &process.machines);
+        machines.map(|(group, machine)| (*group, entries(machine))).collect()
+    }
+
     /// Returns whether no work is pending and every group is hibernating, has a leader and has applied its entire log.
     /// The leader is required because a restarted replica does not know its commit index without one.
     pub(crate) fn is_idle(&self) -> bool {

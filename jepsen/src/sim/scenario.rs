@@ -366,12 +366,12 @@ fn come_back_late(world: &mut World, harm: fn(&mut Node, u64)) -> Result<(), Vio
         return Ok(());
     }
     if elsewhere.is_empty() {
-        for (group, applied) in world.nodes.iter().flat_map(Node::applied) {
+        for (group, applied) in world.nodes.iter().flat_map(Node::entries_applied) {
             let most = elsewhere.entry(group).or_default();
             *most = applied.max(*most);
         }
     }
-    let (node, applied) = (&world.nodes[*at], world.nodes[*at].applied());
+    let (node, applied) = (&world.nodes[*at], world.nodes[*at].entries_applied());
     let behind = elsewhere.iter().find(|(group, index)| applied.get(*group).is_none_or(|applied| applied < *index));
     match behind {
         None => world.scenario_state.late = None,
