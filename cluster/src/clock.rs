@@ -103,7 +103,7 @@ pub struct ProbeRound {
     pub has_old_peer: bool,
 }
 
-/// What a node knows about its wall clock relative to the other nodes'.
+/// The result of comparing a node's wall clock with the other nodes' clocks.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Agreement {
     /// No other node has responded since the start.
@@ -195,7 +195,7 @@ impl ClusterClock {
         matches!(self.agreement, Agreement::Undecided | Agreement::Verified)
     }
 
-    /// Returns what the node knows about its wall clock.
+    /// Returns the result of the latest comparison with the other nodes' clocks.
     pub fn agreement(&self) -> Agreement {
         self.agreement
     }

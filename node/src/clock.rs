@@ -41,7 +41,7 @@ struct ClockState {
     cluster: ClusterClock,
     /// The last timestamp that this node assigned or closed.
     hlc: Hlc,
-    /// What each peer said in its latest response.
+    /// The state of each peer according to its latest probe response.
     peers: HashMap<NodeId, PeerState>,
 }
 

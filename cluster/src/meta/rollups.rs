@@ -43,8 +43,8 @@ impl MetaState {
             |rollup: &Rollup, one: &Rollup| one.id == rollup.id && (one.ends_ms.is_some() || rollup.ends_ms.is_none());
         let new = self.rollups(game).filter(|rollup| !known.iter().any(|one| is_known(rollup, one)));
         let mut missing: Vec<_> = new.map(|rollup| ShardBody::DefineRollup(rollup.clone())).collect();
-        let gone = known.iter().filter(|rollup| self.was_rollup_dropped(RollupId(rollup.id)));
-        missing.extend(gone.map(|one| ShardBody::DropRollup(command::DropRollup { id: one.id })));
+        let dropped = known.iter().filter(|rollup| self.was_rollup_dropped(RollupId(rollup.id)));
+        missing.extend(dropped.map(|one| ShardBody::DropRollup(command::DropRollup { id: one.id })));
         missing
     }
 
