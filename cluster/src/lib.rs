@@ -7,6 +7,7 @@
 //! stores the states of the meta group and the shards in an engine, as a [`galoo_consensus::StateMachine`]. [`apply`]
 //! applies committed entries to them, and [`driver`] holds a node's other decisions around its Raft loop.
 //! [`clock`] decides which time a node uses, and [`snapshot_read`] when a read of several groups is consistent.
+//! [`transaction`] coordinates changes to several shards.
 //!
 //! The crate has no clock, threads or network, and the caller supplies the engine, so the simulator runs the same code
 //! as the server.
@@ -22,6 +23,7 @@ pub mod placement;
 pub mod replicas;
 pub mod router;
 pub mod snapshot_read;
+pub mod transaction;
 
 use galoo_proto::ShardId;
 

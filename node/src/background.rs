@@ -16,6 +16,7 @@ pub(crate) mod retyper;
 pub(crate) mod scheduler;
 pub(crate) mod scrubber;
 pub(crate) mod throttle;
+pub(crate) mod transaction_sweeper;
 
 use std::sync::Arc;
 
@@ -65,6 +66,7 @@ impl Workers {
         tokio::spawn(cutover::run(node.clone(), stopped.clone()));
         tokio::spawn(rebuilder::run(node.clone(), stopped.clone()));
         tokio::spawn(retyper::run(node.clone(), stopped.clone()));
+        tokio::spawn(transaction_sweeper::run(node.clone(), stopped.clone()));
         tokio::spawn(rejoin::replace_former_node(node.clone()));
         Self { storage, control }
     }

@@ -107,6 +107,8 @@ pub struct Node {
     pub(crate) pauses: Pauses,
     /// Spaces out the write pauses that this node requests.
     pub(crate) pause_turns: PauseTurns,
+    /// Queues this node's transactions by player.
+    pub(crate) latches: crate::service::latches::Latches,
     /// Admission control for uncommitted commands.
     pub(crate) admission: Admission,
     /// The permit for a full scan, which verifies a rollup or counts properties. Only one runs at a time.
@@ -226,6 +228,7 @@ impl Node {
             recorded_version,
             pauses: Pauses::default(),
             pause_turns: PauseTurns::default(),
+            latches: Default::default(),
             admission: Admission::new(WAITING_BYTES_MAX),
             surveying: Arc::new(Semaphore::new(1)),
             verified: Mutex::default(),

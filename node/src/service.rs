@@ -11,6 +11,9 @@ pub(crate) mod erasures;
 pub(crate) mod forward;
 pub(crate) mod full_scan;
 mod get_many;
+mod idempotency;
+pub(crate) mod latches;
+pub(crate) mod locks;
 pub(crate) mod reads;
 pub(crate) mod reroute;
 pub(crate) mod rollup_columns;
@@ -18,11 +21,12 @@ pub(crate) mod routing;
 pub(crate) mod scan;
 pub(crate) mod snapshot_reads;
 pub(crate) mod status;
+mod transact;
 pub(crate) mod watch;
 pub(crate) mod write_pause;
 
 pub use self::{
-    append::PartResult,
+    append::{PartResult, check_event},
     append_stream::AppendStream,
     closed_timestamps::end_of_millisecond,
     routing::{RequestContext, Service},

@@ -91,5 +91,8 @@ impl From<meta::GameRecord> for admin::Game {
     }
 }
 
+/// The gRPC metadata entry that holds the idempotency key of an `Append` or `Mutate` call.
+pub const IDEMPOTENCY_KEY_METADATA: &str = "idempotency-key";
+
 /// The encoded descriptors of all `.proto` files, for gRPC reflection.
 pub const FILE_DESCRIPTORS: &[u8] = include_bytes!(concat!(env!("OUT_DIR"), "/galoo.descriptors"));

@@ -30,6 +30,8 @@ pub const JSON_DEPTH_MAX: usize = 128;
 pub const EVENT_TIME_MS_MIN: i64 = 0;
 /// Exclusive upper bound of event times: 2200-01-01 in Unix milliseconds.
 pub const EVENT_TIME_MS_END: i64 = 7_258_118_400_000;
+/// The event time that stands for the server's clock, in a transaction or an append with an idempotency key.
+pub const EVENT_TIME_UNSET: i64 = i64::MIN;
 /// Maximum number of events in an append batch.
 pub const BATCH_EVENTS_MAX: usize = 10_000;
 /// Maximum size of an append batch, counting player ids, event types, properties and event ids.
@@ -66,6 +68,21 @@ pub const PLAYERS_READ_MAX: usize = 1_000;
 pub const CELLS_READ_BYTES_MAX: usize = 4 << 20;
 /// Maximum number of mutations in one request, and also of preconditions.
 pub const MUTATIONS_MAX: usize = 1_000;
+/// Maximum number of distinct players in a transaction.
+pub const TRANSACTION_PLAYERS_MAX: usize = 64;
+/// Maximum number of writes in a transaction.
+pub const TRANSACTION_WRITES_MAX: usize = 256;
+/// Maximum size of the values that a transaction computes (counters, lists and sets) and of its changes to conserved
+/// sums.
+pub const TRANSACTION_RESULT_BYTES_MAX: usize = 1 << 20;
+/// Maximum size of the cells that a transaction replaces or deletes in one shard.
+pub const TRANSACTION_REPLACED_BYTES_MAX: u64 = 32 << 20;
+/// Maximum number of locked players in a shard. Further transactions wait.
+pub const LOCKS_MAX: usize = 4_096;
+/// Maximum length of an idempotency key.
+pub const IDEMPOTENCY_KEY_BYTES_MAX: usize = 128;
+/// Maximum number of invariants in a game.
+pub const INVARIANTS_MAX: usize = 100;
 /// Maximum length of a game name, which is non-empty.
 pub const GAME_NAME_BYTES_MAX: usize = 64;
 /// Maximum number of games in a cluster.

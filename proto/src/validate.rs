@@ -8,7 +8,7 @@ use std::collections::HashSet;
 use prost::Message;
 
 use crate::{
-    data::{self, EventFilter, GetManyRequest, GetRequest, MutateRequest, Projection},
+    data::{self, EventFilter, GetManyRequest, GetRequest, MutateRequest, Projection, TransactRequest},
     limits::*,
     value::{self, mutation::Change},
 };
@@ -159,11 +159,19 @@ pub fn event_id_window(window_ms: u64) -> Result<(), Invalid> {
 
 /// Checks an event's ids, time and sizes. The JSON of its properties is checked when it is parsed.
 pub fn event(event: &value::Event) -> Result<(), Invalid> {
+    event_ids_and_size(event)?;
+    event_time(event.event_time_ms)
+}
+
+/// Checks an event's time in Unix milliseconds.
+pub fn event_time(value: i64) -> Result<(), Invalid> {
+    if (EVENT_TIME_MS_MIN..EVENT_TIME_MS_END).contains(&value) { Ok(()) } else { Err(Invalid::Time { value }) }
+}
+
+/// Like [`event`], without the time.
+pub fn event_ids_and_size(event: &value::Event) -> Result<(), Invalid> {
     player_id(&event.player_id)?;
     text("event_type", &event.event_type, EVENT_TYPE_BYTES_MAX)?;
-    if !(EVENT_TIME_MS_MIN..EVENT_TIME_MS_END).contains(&event.event_time_ms) {
-        return Err(Invalid::Time { value: event.event_time_ms });
-    }
     if event.event_id.len() > EVENT_ID_BYTES_MAX {
         let (bytes, bytes_max) = (event.event_id.len(), EVENT_ID_BYTES_MAX);
         return Err(Invalid::TooLong { field: "event_id", bytes, bytes_max });
@@ -215,17 +223,60 @@ pub fn cell_value(value: &value::Value) -> Result<(), Invalid> {
 
 /// Checks a mutate request. The caller must also check its events like those of an append batch.
 pub fn change(request: &MutateRequest) -> Result<(), Invalid> {
-    player_id(&request.player_id)?;
+    let MutateRequest { player_id, preconditions, mutations, events, .. } = request;
+    player_write(player_id, preconditions, mutations, events, usize::from(events.is_empty()))?;
+    request_bytes(request.encoded_len())
+}
+
+/// Checks a transaction. The caller must also check its events like those of an append batch.
+pub fn transaction(request: &TransactRequest) -> Result<(), Invalid> {
+    let count = |field, count, min, max| {
+        if (min..=max).contains(&count) { Ok(()) } else { Err(Invalid::Count { field, count, min, max }) }
+    };
+    count("writes", request.writes.len(), 1, TRANSACTION_WRITES_MAX)?;
+    let players: HashSet<&str> = request.writes.iter().map(|write| write.player_id.as_str()).collect();
+    count("the transaction's list of players", players.len(), 1, TRANSACTION_PLAYERS_MAX)?;
+    count("events", request.writes.iter().map(|write| write.events.len()).sum(), 0, BATCH_EVENTS_MAX)?;
+    for value::PlayerWrite { player_id, preconditions, mutations, events } in &request.writes {
+        let mutations_min = usize::from(events.is_empty() && preconditions.is_empty());
+        player_write(player_id, preconditions, mutations, events, mutations_min)?;
+    }
+    if !request.idempotency_key.is_empty() {
+        idempotency_key(&request.idempotency_key)?;
+    }
+    request_bytes(request.encoded_len())
+}
+
+/// Checks an idempotency key.
+pub fn idempotency_key(value: &str) -> Result<(), Invalid> {
+    text("idempotency_key", value, IDEMPOTENCY_KEY_BYTES_MAX)
+}
+
+fn request_bytes(bytes: usize) -> Result<(), Invalid> {
+    if bytes > BATCH_BYTES_MAX {
+        return Err(Invalid::TooLong { field: "the request", bytes, bytes_max: BATCH_BYTES_MAX });
+    }
+    Ok(())
+}
+
+fn player_write(
+    player: &str,
+    preconditions: &[value::Precondition],
+    mutations: &[value::Mutation],
+    events: &[value::Event],
+    mutations_min: usize,
+) -> Result<(), Invalid> {
+    player_id(player)?;
     let count = |field, count, min| {
         let fits = (min..=MUTATIONS_MAX).contains(&count);
         if fits { Ok(()) } else { Err(Invalid::Count { field, count, min, max: MUTATIONS_MAX }) }
     };
-    count("mutations", request.mutations.len(), usize::from(request.events.is_empty()))?;
-    count("preconditions", request.preconditions.len(), 0)?;
-    request.preconditions.iter().try_for_each(precondition)?;
-    request.mutations.iter().try_for_each(mutation)?;
+    count("mutations", mutations.len(), mutations_min)?;
+    count("preconditions", preconditions.len(), 0)?;
+    preconditions.iter().try_for_each(precondition)?;
+    mutations.iter().try_for_each(mutation)?;
     let mut whole = HashSet::new();
-    for mutation in &request.mutations {
+    for mutation in mutations {
         let deletes = matches!(mutation.change, Some(Change::DeleteFamily(_) | Change::DeleteRow(_)));
         if deletes && !whole.insert(mutation.family.as_str()) {
             return Err(Invalid::Together {
@@ -233,19 +284,14 @@ pub fn change(request: &MutateRequest) -> Result<(), Invalid> {
             });
         }
     }
-    let bytes = request.encoded_len();
-    if bytes > BATCH_BYTES_MAX {
-        return Err(Invalid::TooLong { field: "the request", bytes, bytes_max: BATCH_BYTES_MAX });
-    }
-    for event in &request.events {
-        if event.player_id != request.player_id {
-            let (value, pattern) = (event.player_id.clone(), "the player_id of the request");
+    for event in events {
+        if event.player_id != player {
+            let (value, pattern) = (event.player_id.clone(), "the player_id of the write");
             return Err(Invalid::Pattern { field: "events.player_id", value, pattern });
         }
         if !event.event_id.is_empty() {
             // The request is atomic, so a duplicate event could not be skipped on its own.
-            let (value, pattern) =
-                (event.event_id.clone(), "no id, because mutations are deduplicated by their producer's batch number");
+            let (value, pattern) = (event.event_id.clone(), "no id; use an idempotency key or a producer instead");
             return Err(Invalid::Pattern { field: "events.event_id", value, pattern });
         }
     }

@@ -34,7 +34,7 @@ use crate::{
 /// The guarantee that a statement needs from the views of a game's shards.
 #[derive(Debug, Clone, Default)]
 pub enum SnapshotScope {
-    /// The statement reads no rows or those of one shard, so the views may show different instants.
+    /// The statement reads no rows or those of one player, so the views may show different instants.
     #[default]
     Shard,
     /// The views show one instant.

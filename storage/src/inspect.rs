@@ -299,6 +299,7 @@ fn meta(rest: &mut &[u8], value: &[u8]) -> Result<RowDescription> {
         }
         key::FAMILY => ("family", vec![("family", text(rest)?)], message::<FamilyDefinition>(value)?),
         key::DECLARED => ("declared properties", vec![], message::<PropertyDeclarations>(value)?),
+        key::INVARIANTS => ("invariants", vec![], message::<galoo_proto::value::Invariants>(value)?),
         key::ERASURE => ("erasure", vec![("player", text(rest)?)], message::<record::Erasure>(value)?),
         key::CHILD => ("child", vec![("shard", number(rest)?.to_string())], message::<record::Child>(value)?),
         key::COLOCATED => ("fellow", vec![("shard", number(rest)?.to_string())], message::<record::Fellow>(value)?),
@@ -371,6 +372,20 @@ fn producers(rest: &mut &[u8], value: &[u8]) -> Result<RowDescription> {
             let fields = vec![("group", text(rest)?), ("producer", text(rest)?)];
             let registered = value.try_into().map(u64::from_be_bytes);
             ("source", fields, registered.map_err(|_| Error::row("source", "expected 8 bytes"))?.to_string())
+        }
+        key::KEY_OUTCOME => {
+            let slice = ("slice", number(rest)?.to_string());
+            let hash = ("hash", format!("{:016x}{:016x}", number(rest)?, number(rest)?));
+            ("idempotency key", vec![slice, hash], message::<record::KeyOutcome>(value)?)
+        }
+        key::LOCKS => ("locks", vec![], message::<record::Locks>(value)?),
+        key::INTENT => {
+            let token = ("token", format!("{:016x}", number(rest)?));
+            ("intent", vec![token, ("player", text(rest)?)], message::<record::Intent>(value)?)
+        }
+        key::TRANSACTION => {
+            let id = ["started", "nonce", "epoch"].into_iter().map(|name| Ok((name, number(rest)?.to_string())));
+            ("transaction", id.collect::<Result<_>>()?, message::<galoo_proto::command::Committed>(value)?)
         }
         key::EVENT_ID => {
             let (slice, token) = (number(rest)?.to_string(), format!("{:016x}", number(rest)?));

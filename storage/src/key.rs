@@ -13,6 +13,7 @@
 //!             ... | 0x09                                              -> PropertyDeclarations
 //!             ... | 0x0a shard u64                                    -> Child (split off from this shard)
 //!             ... | 0x0b shard u64                                    -> Fellow (co-located in this shard's group)
+//!             ... | 0x0c                                              -> Invariants
 //! cells       ... | token u64, player text, 0x00                      -> row header (see `cell`)
 //!             ... | token u64, player text, 0x01, family text, qualifier text
 //!                                                                     -> current values
@@ -27,6 +28,10 @@
 //!             ... | 0x06 producer text, last number u64               -> OutcomeRun
 //!             ... | 0x07                                              -> packed producers
 //!                                                                        (see `shard::producers::table`)
+//!             ... | 0x08 slice u64, hash u128                         -> KeyOutcome (of an idempotency key)
+//!             ... | 0x09                                              -> Locks
+//!             ... | 0x0a token u64, player text                       -> Intent
+//!             ... | 0x0b started u64, nonce u64, epoch u64            -> Committed (a transaction record)
 //! rollups     ... | 0x01 rollup u64                                   -> RollupMark (the watermark)
 //!             ... | 0x02 rollup u64, tier u8, token u64, bucket u64, groups
 //!                                                                     -> cell (see `rollup::aggregate::cell`)
@@ -43,10 +48,13 @@
 //! either 0x00 (null), or 0x01 followed by a bool u8, an integer u64 or a text. Instead of group values, 0xfe denotes
 //! the overflow group and 0xff the bucket's total.
 
+mod transactions;
+
 use std::{borrow::Cow, ops::Range};
 
 use galoo_proto::{ChunkId, Hlc, Keyspace, RollupId, SegmentId, Seq, ShardId, Token};
 
+pub(crate) use self::transactions::*;
 use crate::{Error, Result};
 
 pub(crate) const STATE: u8 = 1;
@@ -60,6 +68,7 @@ pub(crate) const ERASURE: u8 = 8;
 pub(crate) const DECLARED: u8 = 9;
 pub(crate) const CHILD: u8 = 10;
 pub(crate) const COLOCATED: u8 = 11;
+pub(crate) const INVARIANTS: u8 = 12;
 
 pub(crate) const ROW: u8 = 0;
 const CELL: u8 = 1;
@@ -71,6 +80,10 @@ pub(crate) const SOURCE: u8 = 4;
 pub(crate) const EVENT_ID: u8 = 5;
 pub(crate) const OUTCOME_RUN: u8 = 6;
 pub(crate) const PACKED_PRODUCERS: u8 = 7;
+pub(crate) const KEY_OUTCOME: u8 = 8;
+pub(crate) const LOCKS: u8 = 9;
+pub(crate) const INTENT: u8 = 10;
+pub(crate) const TRANSACTION: u8 = 11;
 
 pub(crate) const WATERMARK: u8 = 1;
 pub(crate) const ROLLUP_CELL: u8 = 2;

@@ -19,11 +19,16 @@ mod event_ids;
 mod events;
 mod families;
 mod group;
+mod idempotency;
+mod invariants;
+mod leaderboards;
+mod locks;
 mod merge;
 mod producers;
 mod properties;
 mod rollups;
 mod split;
+mod transactions;
 mod write_stats;
 
 use std::sync::{
@@ -33,7 +38,7 @@ use std::sync::{
 
 use galoo_proto::{
     ClusterVersion, Hlc, Keyspace, ShardId, TokenRange,
-    command::{Outcome, Registered, Rejection, outcome, rejection::Reason},
+    command::{Done, Outcome, Registered, Rejection, outcome, rejection::Reason},
     record,
 };
 use prost::Message;
@@ -44,15 +49,19 @@ use self::{
     split::SplitCopy,
 };
 pub use self::{
+    cells::is_computed,
     checksum::Checksum,
     colocated::{ColocatedShard, address, addressee, read_colocated},
     group::{Group, Shards},
     merge::{is_frozen_for_merge, joiner, may_replace},
     split::{Child, keyspace_of_child, read_children as children_in},
+    transactions::check_result_bytes,
     write_stats::WriteStats,
 };
 pub(crate) use self::{
     families::read_families,
+    invariants::read_invariants,
+    locks::read_locks,
     producers::{unfold as outcomes_of_run, unpack as unpack_producers},
     properties::{read_declared, read_properties},
 };
@@ -386,6 +395,15 @@ fn rejected(reason: Reason, limit: u64, detail: String) -> Outcome {
 /// Returns the outcome for a command that reached the wrong shard or group. The caller should route it again and retry.
 pub fn wrong_shard(detail: String) -> Outcome {
     rejected(Reason::Reroute, 0, detail)
+}
+
+fn done(changed: bool) -> Outcome {
+    Outcome { result: Some(outcome::Result::Done(Done { changed })) }
+}
+
+/// Decodes a row that holds a protobuf message.
+pub(crate) fn decoded<M: Message + Default>(what: &'static str, row: Option<Vec<u8>>) -> Result<Option<M>> {
+    row.map(|row| M::decode(row.as_slice()).map_err(|error| Error::row(what, error))).transpose()
 }
 
 fn registered(at: Hlc) -> Outcome {

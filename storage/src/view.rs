@@ -13,6 +13,7 @@ mod player;
 mod sparse;
 mod split_point;
 mod state;
+mod transactions;
 
 use std::{
     collections::BTreeMap,
@@ -35,6 +36,7 @@ pub use self::{
     player::PlayerPage,
     sparse::SparseRanges,
     state::{CellQuery, RowCells, StateScan, newest},
+    transactions::is_locked,
 };
 use crate::{
     Error, Result,

@@ -11,14 +11,14 @@ use galoo_cluster::{
 use galoo_proto::{
     ClusterVersion, Hlc, ShardId, Token, TokenRange,
     command::{
-        AppendEvents, AppendParts, Appended, BatchId, MutatePlayer, Mutated, Outcome, PropertyKinds, RegisterProducer,
-        Rejection, append_parts, command::Body, outcome, rejection::Reason,
+        AppendEvents, AppendParts, Appended, BatchId, Idempotency, MutatePlayer, Mutated, Outcome, PropertyKinds,
+        RegisterProducer, Rejection, append_parts, command::Body, outcome, rejection::Reason,
     },
     data,
     ids::producer_group,
-    limits::{CLOCKS_APART_MS_MAX, JSON_DEPTH_MAX},
+    limits::{CLOCKS_APART_MS_MAX, EVENT_TIME_UNSET, JSON_DEPTH_MAX},
     validate::{self, Invalid},
-    value::{Event, mutation::Change, value::Kind},
+    value::{Event, Mutation, mutation::Change, value::Kind},
 };
 use galoo_storage::properties::{self, Profile};
 use prost::encoding::message::encoded_len_repeated;
@@ -27,6 +27,7 @@ use serde::de::IgnoredAny;
 use super::{
     append_stream::StreamPosition,
     forward::{CapacityCheck, Proposal, ProposeFailure, outcome_of},
+    idempotency,
     reroute::{is_out_of_order, is_rerouted, parts_of},
 };
 use crate::{Node, NodeError, error::unexpected};
@@ -35,6 +36,8 @@ use crate::{Node, NodeError, error::unexpected};
 pub struct PartResult {
     /// The shard.
     pub shard: ShardId,
+    /// The tokens of the part's players are in this range, and those of the batch's other players are not.
+    pub range: TokenRange,
     /// Number of events in the part.
     pub events: usize,
     /// The shard's acceptance or rejection, or an error if it returned neither.
@@ -69,18 +72,26 @@ const PROPERTY_LIST_BYTES_MAX: usize = 2 << 20;
 /// One command with the parts of a batch for shards of the same group.
 struct Parts {
     command: Bytes,
-    /// The shard and event count of each part.
-    shards: Vec<(ShardId, usize)>,
+    shards: Vec<PartTarget>,
+}
+
+/// The destination and the size of one part.
+#[derive(Clone, Copy)]
+pub(super) struct PartTarget {
+    pub(super) shard: ShardId,
+    pub(super) range: TokenRange,
+    pub(super) events: usize,
 }
 
 /// Converts a shard's outcome into a [`PartResult`].
-pub(crate) fn answered(shard: ShardId, events: usize, outcome: Result<Outcome, NodeError>) -> PartResult {
+pub(super) fn answered(target: PartTarget, outcome: Result<Outcome, NodeError>) -> PartResult {
+    let PartTarget { shard, range, events } = target;
     let result = outcome.and_then(|outcome| match outcome.result {
         Some(outcome::Result::Appended(appended)) => Ok(Ok(appended)),
         Some(outcome::Result::Rejected(rejection)) => Ok(Err(rejection)),
         _ => Err(NodeError::OutcomeUnknown { shard }),
     });
-    PartResult { shard, events, result }
+    PartResult { shard, range, events, result }
 }
 
 /// Returns whether the node, rather than the client, retries a part with this outcome.
@@ -110,8 +121,8 @@ fn check_batch(batch: Option<&BatchId>) -> Result<(), Invalid> {
 }
 
 /// Checks that the JSON values in a mutation are well-formed and within the depth limit.
-fn check_json(request: &data::MutateRequest) -> Result<(), Invalid> {
-    let put = request.mutations.iter().filter_map(|mutation| match mutation.change.as_ref()? {
+pub(super) fn check_json(mutations: &[Mutation]) -> Result<(), Invalid> {
+    let put = mutations.iter().filter_map(|mutation| match mutation.change.as_ref()? {
         Change::Put(value) | Change::SetAdd(value) | Change::SetRemove(value) => Some(value),
         Change::Append(append) => append.value.as_ref(),
         Change::Increment(_) | Change::Delete(_) | Change::DeleteFamily(_) | Change::DeleteRow(_) => None,
@@ -133,25 +144,35 @@ fn check_json(request: &data::MutateRequest) -> Result<(), Invalid> {
 }
 
 /// Names and kinds of one event's properties.
-type EventKinds<'a> = Vec<(Cow<'a, str>, Profile)>;
+pub(super) type EventKinds<'a> = Vec<(Cow<'a, str>, Profile)>;
 
 /// Checks every event of a batch and returns the kinds of each event's properties.
-fn check_events(events: &[Event]) -> Result<Vec<EventKinds<'_>>, Invalid> {
+pub(super) fn check_events(events: &[Event]) -> Result<Vec<EventKinds<'_>>, Invalid> {
     validate::batch(events)?;
-    let check = |event| -> Result<EventKinds<'_>, Invalid> {
-        let event: &Event = event;
-        validate::event(event)?;
-        properties::check_profiles(&event.properties).map_err(|error| Invalid::Json {
-            field: "properties",
-            value: shown(&event.properties),
-            reason: error.to_string(),
-        })
-    };
-    events.iter().map(check).collect()
+    events.iter().map(|event| validate::event(event).and_then(|()| check_properties(event))).collect()
+}
+
+fn check_properties(event: &Event) -> Result<EventKinds<'_>, Invalid> {
+    properties::check_profiles(&event.properties).map_err(|error| Invalid::Json {
+        field: "properties",
+        value: shown(&event.properties),
+        reason: error.to_string(),
+    })
+}
+
+/// Checks one event as [`Node::append_stamped`] does, so that a protocol can reject it without its whole batch.
+pub fn check_event(event: &Event) -> Result<(), Invalid> {
+    validate::event_ids_and_size(event)?;
+    if event.event_time_ms != EVENT_TIME_UNSET {
+        validate::event_time(event.event_time_ms)?;
+    }
+    check_properties(event).map(drop)
 }
 
 /// Returns the union of each property's kinds, sorted by name so that a command's bytes depend only on its events.
-fn all_kinds<'a>(kinds: impl Iterator<Item = &'a (Cow<'a, str>, Profile)>) -> Result<Vec<PropertyKinds>, Invalid> {
+pub(super) fn all_kinds<'a>(
+    kinds: impl Iterator<Item = &'a (Cow<'a, str>, Profile)>,
+) -> Result<Vec<PropertyKinds>, Invalid> {
     let mut all: BTreeMap<&str, Profile> = BTreeMap::new();
     for (name, kind) in kinds {
         let known = all.entry(name.as_ref()).or_default();
@@ -174,6 +195,7 @@ fn cut(
     version: ClusterVersion,
     game: &Game,
     request: data::AppendRequest,
+    idempotency: Option<Idempotency>,
     plan: impl FnOnce(&[TokenRange]) -> Plan,
 ) -> Result<(Vec<Parts>, Plan), Invalid> {
     let data::AppendRequest { producer: batch, mut events, .. } = request;
@@ -213,7 +235,9 @@ fn cut(
     let number = |place: usize| u32::try_from(place).unwrap_or(u32::MAX);
     let batch_events = if may_grow { number(events.len()) } else { 0 };
     let commands = together.into_iter().map(|(parts, properties)| {
-        let shards: Vec<_> = parts.iter().map(|(part, _)| (part.shard, part.places().len())).collect();
+        let target =
+            |part: &ShardPart<'_>| PartTarget { shard: part.shard, range: part.range, events: part.places().len() };
+        let shards: Vec<_> = parts.iter().map(|(part, _)| target(part)).collect();
         let parts = parts.iter().map(|(part, _)| append_parts::Part {
             shard: part.shard.0,
             range: Some(part.range.into()),
@@ -223,12 +247,19 @@ fn cut(
         });
         let batch = batch.clone();
         let body = match <[append_parts::Part; 1]>::try_from(parts.collect::<Vec<_>>()) {
-            Ok([append_parts::Part { range, events, places, after, .. }]) => {
-                Body::Append(AppendEvents { range, batch, events, properties, places, batch_events, after })
-            }
-            Err(parts) => Body::AppendParts(AppendParts { batch, properties, batch_events, parts }),
+            Ok([append_parts::Part { range, events, places, after, .. }]) => Body::Append(AppendEvents {
+                range,
+                batch,
+                events,
+                properties,
+                places,
+                batch_events,
+                after,
+                idempotency,
+            }),
+            Err(parts) => Body::AppendParts(AppendParts { batch, properties, batch_events, parts, idempotency }),
         };
-        Parts { command: Node::encoded(version, shards[0].0, body), shards }
+        Parts { command: Node::encoded(version, shards[0].shard, body), shards }
     });
     let commands: Vec<Parts> = commands.collect();
     Ok((commands, plan))
@@ -240,7 +271,37 @@ impl Node {
     /// # Errors
     /// An error means that nothing was stored.
     pub async fn append(self: &Arc<Self>, request: data::AppendRequest) -> Result<Vec<PartResult>, NodeError> {
-        Ok(self.begin_append(request, None).await?.await)
+        Ok(self.begin_append(request, None, None).await?.await)
+    }
+
+    /// Like [`Self::append`], with an idempotency key instead of a producer.
+    pub async fn append_once(
+        self: &Arc<Self>,
+        request: data::AppendRequest,
+        key: &str,
+    ) -> Result<Vec<PartResult>, NodeError> {
+        self.append_stamped(request, Some(key), self.cluster_time_ms().cast_signed()).await
+    }
+
+    /// Like [`Self::append`], with an optional idempotency key. Events without a time get `default_time_ms`, which a
+    /// retry need not repeat.
+    pub async fn append_stamped(
+        self: &Arc<Self>,
+        mut request: data::AppendRequest,
+        key: Option<&str>,
+        default_time_ms: i64,
+    ) -> Result<Vec<PartResult>, NodeError> {
+        if let Some(key) = key {
+            validate::idempotency_key(key)?;
+            if request.producer.is_some() {
+                return Err(Invalid::Together { fields: "producer and idempotency-key" }.into());
+            }
+            self.game(&request.game).await?;
+            self.require_version(ClusterVersion::V2, "an idempotency key")?;
+        }
+        let idempotency = key.map(|key| idempotency::of_append(key, &request.events));
+        idempotency::stamp_events(&mut request.events, default_time_ms);
+        Ok(self.begin_append(request, idempotency, None).await?.await)
     }
 
     /// Submits a batch and returns a future of the results of its parts.
@@ -252,22 +313,23 @@ impl Node {
     pub(crate) async fn begin_append(
         self: &Arc<Self>,
         request: data::AppendRequest,
+        idempotency: Option<Idempotency>,
         position: Option<StreamPosition>,
     ) -> Result<impl Future<Output = Vec<PartResult>> + use<>, NodeError> {
         let game = self.game(&request.game).await?;
         self.check_registration(&game, request.producer.as_ref())?;
         let version = self.cluster_version();
-        let (commands, plan) = cut(version, &game, request, |ranges| match &position {
+        let (commands, plan) = cut(version, &game, request, idempotency, |ranges| match &position {
             Some(position) => position.plan(ranges, version >= ClusterVersion::V2),
             None => Plan::Now(Vec::new()),
         })?;
         if let (Plan::InTurn, Some(position), Some(first)) = (&plan, &position, commands.first()) {
-            position.turn().await.map_err(|blocked| blocked.error(first.shards[0].0))?;
+            position.turn().await.map_err(|blocked| blocked.error(first.shards[0].shard))?;
         }
         let count = commands.iter().map(|parts| parts.shards.len()).sum();
         let mut begun = Vec::with_capacity(commands.len());
         for parts in commands {
-            let (shard, command) = (parts.shards[0].0, parts.command.clone());
+            let (shard, command) = (parts.shards[0].shard, parts.command.clone());
             let (node, game, position) = (self.clone(), game.clone(), position.clone());
             let answer = self.replicate(Proposal { shard, command, room: CapacityCheck::Required }).await;
             begun.push(async move {
@@ -300,20 +362,20 @@ impl Node {
             // The command has one part, or the group rejected it as a whole.
             Ok(outcome) => vec![outcome; count],
             Err(why) => {
-                let failed = |(shard, events)| answered(shard, events, Err(why.into()));
+                let failed = |target| answered(target, Err(why.into()));
                 return parts.shards.into_iter().map(failed).collect();
             }
         };
         // The command is decoded only if a part must be retried, which is rare.
         let sent = if outcomes.iter().any(needs_retry) { parts_of(&parts.command) } else { Vec::new() };
         let (mut results, mut again, mut sent) = (Vec::with_capacity(count), Vec::new(), sent.into_iter());
-        for ((shard, events), outcome) in parts.shards.into_iter().zip(outcomes) {
+        for (target, outcome) in parts.shards.into_iter().zip(outcomes) {
             match sent.next() {
                 // Boxed, so that this rare path does not enlarge the future of every command.
                 Some(part) if needs_retry(&outcome) => {
-                    again.push(Box::pin(self.append_again(&game.record.name, shard, part, position)));
+                    again.push(Box::pin(self.append_again(&game.record.name, target, part, position)));
                 }
-                _ => results.push(answered(shard, events, Ok(outcome))),
+                _ => results.push(answered(target, Ok(outcome))),
             }
         }
         if !again.is_empty() {
@@ -343,7 +405,7 @@ impl Node {
     ) -> Result<Result<Mutated, Rejection>, NodeError> {
         let game = self.game(&request.game).await?;
         validate::change(&request)?;
-        check_json(&request)?;
+        check_json(&request.mutations)?;
         check_batch(request.producer.as_ref())?;
         self.check_registration(&game, request.producer.as_ref())?;
         let properties = all_kinds(check_events(&request.events)?.iter().flatten())?;
@@ -435,11 +497,11 @@ mod tests {
         let events: Vec<_> = ranges.iter().zip(sizes).map(event).collect();
         let request = data::AppendRequest { events: events.clone(), ..Default::default() };
         let plan = |ranges: &[TokenRange]| Plan::Now((0..ranges.len() as u64).map(Some).collect());
-        let (all, _) = cut(ClusterVersion::NEWEST, &game, request, plan).expect("is valid");
+        let (all, _) = cut(ClusterVersion::NEWEST, &game, request, None, plan).expect("is valid");
         let after = all.iter().flat_map(|parts| parts_of(&parts.command)).map(|part| part.after);
         assert!(after.eq([0, 2, 3, 5, 1, 4].map(Some)));
         let shards: Vec<Vec<_>> =
-            all.iter().map(|parts| parts.shards.iter().map(|(shard, _)| shard.0).collect()).collect();
+            all.iter().map(|parts| parts.shards.iter().map(|target| target.shard.0).collect()).collect();
         assert_eq!(shards, [vec![11, 12], vec![13], vec![14], vec![20, 21]]);
         let sent = all.iter().flat_map(|parts| parts_of(&parts.command)).flat_map(|part| part.events);
         assert!(sent.eq([0, 2, 3, 5, 1, 4].map(|place| events[place].clone())));

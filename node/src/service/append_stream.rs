@@ -42,7 +42,7 @@ impl AppendStream {
         self.pipeline.send_modify(|pipeline| ticket = Some(pipeline.begin(&request.game, request.producer.as_ref())));
         let ticket = ticket.expect("send_modify calls its closure");
         let position = StreamPosition { pipeline: self.pipeline.clone(), ticket };
-        let begun = self.node.begin_append(request, Some(position.clone())).await;
+        let begun = self.node.begin_append(request, None, Some(position.clone())).await;
         let results = match begun {
             Ok(results) => results,
             Err(error) => {

@@ -2,7 +2,8 @@
 //!
 //! A time is closed on a shard once the shard has applied a command with a later timestamp, because a shard's
 //! timestamps only grow, whichever node leads it. A read of a time that is still open closes it with a no-op command.
-//! Idle shards therefore do no work until they are read at such a time.
+//! Idle shards therefore do no work until they are read at such a time. A transaction that was prepared before the
+//! time can still commit at or below it, so the read also waits for those locks.
 
 use std::{sync::Arc, time::Duration};
 
@@ -14,6 +15,7 @@ use galoo_proto::{
 use galoo_storage::view::View;
 use tokio::time::Instant;
 
+use super::locks::{LockWaiter, locks_in};
 use crate::{Node, NodeError, node::DEADLINE, replication::DriverError};
 
 /// Maximum concurrent no-op commands of one read.
@@ -35,20 +37,29 @@ impl Node {
         if self.is_future(time) {
             return self.game_snapshot(game).await;
         }
-        self.closed_at(time, || self.game_views(game)).await
+        self.closed_at(game, time, || self.game_views(game)).await
     }
 
     /// Calls `open` until `time` is closed in all the views that it returns.
     pub(super) async fn closed_at<F: Future<Output = Result<Vec<View>, NodeError>>>(
         self: &Arc<Self>,
+        game: &str,
         time: Hlc,
         open: impl Fn() -> F,
     ) -> Result<Vec<View>, NodeError> {
         let (deadline, mut delay) = (Instant::now() + DEADLINE, Duration::ZERO);
+        let mut waiter = LockWaiter::until(deadline);
         loop {
             let views = open().await?;
             let shards: Vec<ShardId> = views.iter().filter(|view| view.hlc() < time).map(View::shard).collect();
-            let Some(&shard) = shards.first() else { return Ok(views) };
+            let Some(&shard) = shards.first() else {
+                let Some(lock) = locks_in(&views).await?.into_iter().find(|lock| lock.prepared_at < time.0) else {
+                    return Ok(views);
+                };
+                drop(views);
+                waiter.wait(self, game, lock).await?;
+                continue;
+            };
             if Instant::now() >= deadline {
                 let reason = DriverError::NotReady("its leader's clock has not reached the requested time");
                 return Err(NodeError::Unavailable { shard, reason });

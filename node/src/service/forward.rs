@@ -64,16 +64,35 @@ impl CapacityCheck {
             | Body::Freeze(_)
             | Body::Thaw(_)
             | Body::Join(_)
+            | Body::ResolveTransaction(_)
+            | Body::RecoverTransaction(_)
+            | Body::CollectTransactions(_)
             | Body::ForgetPlayer(_) => Self::FromReserve,
             Body::Append(_)
             | Body::AppendParts(_)
             | Body::Mutate(_)
+            | Body::PrepareTransaction(_)
+            | Body::CommitTransaction(_)
+            | Body::RecordRejection(_)
+            | Body::DeclareInvariants(_)
             | Body::RegisterProducer(_)
             | Body::DefineRollup(_)
             | Body::DeclareProperties(_)
             | Body::DefineFamily(_) => Self::Required,
         }
     }
+}
+
+/// The one field of a [`Command`] that [`resolves_transaction`] decodes.
+#[derive(Message)]
+struct ResolveField {
+    #[prost(message, optional, tag = "31")]
+    resolve_transaction: Option<()>,
+}
+
+/// Returns whether an encoded shard command is a `ResolveTransaction`, without decoding its body.
+pub(super) fn resolves_transaction(command: &[u8]) -> bool {
+    ResolveField::decode(command).is_ok_and(|field| field.resolve_transaction.is_some())
 }
 
 /// Maximum bytes of a command that frees space: a player id, a token range, a timestamp and their tags.
@@ -362,10 +381,12 @@ impl Node {
         command: &[u8],
     ) -> Result<impl Future<Output = Result<Vec<u8>, DriverError>> + use<>, DriverError> {
         if group != GroupId(META_GROUP) {
-            // A larger command always adds data, so it need not be decoded here.
+            // A larger command adds data unless it resolves a transaction, so it need not be decoded here.
             let small = Some(command).filter(|command| command.len() <= SMALL_BYTES_MAX);
             let body = small.and_then(|command| Command::decode(command).ok()?.body);
-            if body.as_ref().map(CapacityCheck::of) != Some(CapacityCheck::FromReserve) {
+            if body.as_ref().map(CapacityCheck::of) != Some(CapacityCheck::FromReserve)
+                && !resolves_transaction(command)
+            {
                 self.check_capacity().inspect_err(count_refused).map_err(DriverError::ResourceExhausted)?;
             }
             if let Some(Body::ForgetPlayer(forget)) = body {
@@ -464,6 +485,13 @@ impl Node {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn a_resolve_is_recognized_by_its_field_number() {
+        let encoded = |body| Node::encoded(ClusterVersion::NEWEST, ShardId(2), body);
+        assert!(resolves_transaction(&encoded(Body::ResolveTransaction(Default::default()))));
+        assert!(!resolves_transaction(&encoded(Body::CommitTransaction(Default::default()))));
+    }
 
     /// A timestamp appended to an encoded command overrides the command's own.
     #[test]

@@ -29,8 +29,9 @@ const SHARDS_READ_MAX: usize = 8;
 const READ_TOGETHER_MAX: usize = 16;
 /// Rounds of reads before the request pauses writes.
 const ROUNDS_MAX: usize = 3;
-/// The change token of a response from several views, which happens if the shard has just been split.
-const SEVERAL_VIEWS: u64 = u64::MAX;
+/// The change token of a response that must not be used: it comes from several views because the shard has just been
+/// split, or a transaction has locked one of the players.
+const UNVERIFIABLE: u64 = u64::MAX;
 
 /// The result of reading each shard once.
 #[derive(PartialEq)]
@@ -55,7 +56,7 @@ impl Service {
         let mut previous = None;
         for _ in 0..ROUNDS_MAX {
             let round = read_round(node, of_each, &request.player_ids).await?;
-            let is_verified = round.changes.iter().all(|(_, token)| *token != SEVERAL_VIEWS)
+            let is_verified = round.changes.iter().all(|(_, token)| *token != UNVERIFIABLE)
                 && (round.changes.len() <= 1 || previous.as_ref() == Some(&round));
             if is_closed || is_verified {
                 return Ok(GetManyResponse { players: round.players, change_token: 0 });
@@ -113,7 +114,13 @@ async fn read_views(
             for indexes in owned.chunks(together) {
                 let ids: Vec<&str> = indexes.iter().map(|index| player_ids[*index].as_str()).collect();
                 for (index, cells) in indexes.iter().zip(view.cells_of_many(&ids, &query)?) {
-                    players[*index] = PlayerCells { player_id: player_ids[*index].clone(), cells };
+                    let player_id = player_ids[*index].clone();
+                    let row_version = match (&query.selection, query.as_of) {
+                        (Selection::Row, None) if cells.is_empty() => Some(0),
+                        (Selection::Row, None) => Some(view.row_version(&player_id)?.0),
+                        _ => None,
+                    };
+                    players[*index] = PlayerCells { player_id, cells, row_version };
                     bytes += players[*index].encoded_len();
                 }
                 check_answer(bytes)?;
@@ -121,8 +128,10 @@ async fn read_views(
         }
         let ids: Vec<&str> = player_ids.iter().map(String::as_str).collect();
         let change_token = match views.as_slice() {
-            [view] => view.change_token(&ids, &query.selection)?,
-            _ => SEVERAL_VIEWS,
+            [view] if !view.locks()?.iter().any(|lock| tokens.contains(&Token(lock.token))) => {
+                view.change_token(&ids, &query.selection)?
+            }
+            _ => UNVERIFIABLE,
         };
         Ok(GetManyResponse { players, change_token })
     });

@@ -17,7 +17,7 @@ use galoo_storage::{
     key::Selection,
     segment::SegmentFiles,
     shard::{Checksum, applied_in},
-    view::{CellQuery, View, newest},
+    view::{CellQuery, View, is_locked, newest},
 };
 use prost::Message;
 use tokio::{sync::watch, time::Instant};
@@ -228,7 +228,7 @@ impl Node {
 
     /// Returns views of all shards of a game, which include every write acknowledged before the call.
     ///
-    /// The views may show different instants. [`Self::game_snapshot`] returns views of one instant.
+    /// The views may show different instants, and parts of transactions. [`Self::game_snapshot`] shows neither.
     pub async fn game_views(&self, game: &str) -> Result<Vec<View>, NodeError> {
         Ok(self.open_views(game, None, &BTreeMap::new()).await?.views)
     }
@@ -361,9 +361,9 @@ impl Node {
     }
 
     /// Returns a linearizable view of the shard that holds a player.
-    pub async fn player_view(&self, game: &str, player: &str) -> Result<View, NodeError> {
+    pub async fn player_view(self: &Arc<Self>, game: &str, player: &str) -> Result<View, NodeError> {
         validate::player_id(player)?;
-        self.view_of(game, Token::of(player)).await
+        self.resolved_view(game, Token::of(player)).await
     }
 
     /// Returns a linearizable view of the shard that owns `token`.
@@ -383,11 +383,11 @@ impl Node {
     /// Returns a linearizable view of the shard that owns `token`, in which the time of a read of the past is closed.
     pub(super) async fn view_as_of(self: &Arc<Self>, game: &str, token: Token, as_of: u64) -> Result<View, NodeError> {
         if as_of == 0 || self.is_future(Hlc(as_of)) {
-            return self.view_of(game, token).await;
+            return self.resolved_view(game, token).await;
         }
         // Boxed, so that this rare path does not enlarge the future of every read.
         let open = || async { Ok(vec![self.view_of(game, token).await?]) };
-        Ok(Box::pin(self.closed_at(Hlc(as_of), open)).await?.remove(0))
+        Ok(Box::pin(self.closed_at(game, Hlc(as_of), open)).await?.remove(0))
     }
 
     /// Reads the selected cells of a player.
@@ -401,6 +401,8 @@ impl Node {
         if let Some(open) = open.filter(|_| request.as_of == 0) {
             let (barrier, keyspace) = (self.barrier(shard).await?, open.keyspace);
             if let CellQuery { selection: Selection::Cell(family, qualifier), as_of: None, versions: 1 } = &query
+                // This check comes first: a transaction that locks the player afterwards commits after the read began.
+                && !is_locked(self.engine.as_ref(), keyspace, player)?
                 && let Some(cells) = newest(self.engine.as_ref(), keyspace, player, family, qualifier)?
                 // The lookup is invalid if the shard has moved to another keyspace, where it may lag the barrier, or if
                 // the player has moved to another shard. The old rows may be gone in both cases.
@@ -410,7 +412,11 @@ impl Node {
             {
                 return Ok(cells);
             }
-            view = self.view_at(shard, barrier).await?.filter(|view| view.range().contains(token));
+            if let Some(opened) = self.view_at(shard, barrier).await?.filter(|view| view.range().contains(token))
+                && !opened.locks()?.iter().any(|lock| lock.token == token.0)
+            {
+                view = Some(opened);
+            }
         }
         let view = match view {
             Some(view) => view,

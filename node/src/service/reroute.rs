@@ -17,9 +17,10 @@ use prost::Message;
 use tokio::time::Instant;
 
 use super::{
-    append::{PartResult, answered},
+    append::{PartResult, PartTarget, answered},
     append_stream::StreamPosition,
     forward::CapacityCheck,
+    locks::LockWaiter,
 };
 use crate::{
     Node, NodeError,
@@ -44,7 +45,7 @@ fn body_of(command: &[u8]) -> Option<Body> {
 pub(crate) fn parts_of(command: &[u8]) -> Vec<AppendEvents> {
     match body_of(command) {
         Some(Body::Append(append)) => vec![append],
-        Some(Body::AppendParts(AppendParts { batch, properties, batch_events, parts })) => {
+        Some(Body::AppendParts(AppendParts { batch, properties, batch_events, parts, idempotency })) => {
             let alone = |Part { range, events, places, after, .. }| AppendEvents {
                 range,
                 batch: batch.clone(),
@@ -53,6 +54,7 @@ pub(crate) fn parts_of(command: &[u8]) -> Vec<AppendEvents> {
                 places,
                 batch_events,
                 after,
+                idempotency,
             };
             parts.into_iter().map(alone).collect()
         }
@@ -71,7 +73,8 @@ fn cut_for(body: &mut Body, range: TokenRange) {
 }
 
 impl Node {
-    /// Proposes a command to the shard that owns `token`, following splits. Returns that shard and the outcome.
+    /// Proposes a command to the shard that owns `token`, following splits and waiting for locks. Returns that
+    /// shard and the outcome.
     pub(crate) async fn propose_for(
         self: &Arc<Self>,
         game: &str,
@@ -79,35 +82,37 @@ impl Node {
         mut body: Body,
     ) -> Result<(ShardId, Outcome), NodeError> {
         let deadline = Instant::now() + DEADLINE;
+        let mut waiter = LockWaiter::until(deadline);
         loop {
             let (shard, range) = self.game(game).await?.shards.find(token);
             cut_for(&mut body, range);
             let (room, command) = (CapacityCheck::of(&body), Self::encoded(self.cluster_version(), shard, body));
             let outcome = self.propose_encoded(shard, command.clone(), room).await?;
-            body = match body_of(&command) {
-                Some(body) if is_rerouted(&outcome) && Instant::now() < deadline => body,
+            match outcome.result {
+                Some(outcome::Result::Locked(lock)) => waiter.wait(self, game, lock).await?,
+                // Either this node's shard map or the shard has not applied a split yet.
+                _ if is_rerouted(&outcome) && Instant::now() < deadline => tokio::time::sleep(RETRY_DELAY).await,
                 _ => return Ok((shard, outcome)),
-            };
-            // Either this node's shard map or the shard has not applied a split yet.
-            tokio::time::sleep(RETRY_DELAY).await;
+            }
+            body = body_of(&command).expect("this node encoded the command");
         }
     }
 
-    /// Retries a part that `shard` rejected with `REROUTE` or `OUT_OF_ORDER`, using the current shard map.
+    /// Retries a part that its shard rejected with `REROUTE` or `OUT_OF_ORDER`, using the current shard map.
     ///
     /// A part of a stream first waits for the earlier batches. It cannot name a predecessor instead, because after a
     /// split that batch may have no events for the part's new shard.
-    pub(crate) async fn append_again(
+    pub(super) async fn append_again(
         self: &Arc<Self>,
         game: &str,
-        shard: ShardId,
+        target: PartTarget,
         refused: AppendEvents,
         position: Option<&StreamPosition>,
     ) -> Vec<PartResult> {
         if let Some(position) = position
             && let Err(blocked) = position.turn_to_retry().await
         {
-            return vec![answered(shard, refused.events.len(), Err(blocked.error(shard)))];
+            return vec![answered(target, Err(blocked.error(target.shard)))];
         }
         let deadline = Instant::now() + DEADLINE;
         let (mut done, mut left) = (Vec::new(), vec![refused]);
@@ -115,18 +120,19 @@ impl Node {
             let commands = match self.game(game).await {
                 Ok(game) => cut_again(self.cluster_version(), &game, refused),
                 Err(error) => {
-                    done.push(PartResult { shard: ShardId(0), events: refused.events.len(), result: Err(error) });
+                    let (range, events) = (refused.range.unwrap_or_default().into(), refused.events.len());
+                    done.push(answered(PartTarget { shard: ShardId(0), range, events }, Err(error)));
                     continue;
                 }
             };
-            for (shard, events, command) in commands {
-                let outcome = self.propose_encoded(shard, command.clone(), CapacityCheck::Required).await;
+            for (target, command) in commands {
+                let outcome = self.propose_encoded(target.shard, command.clone(), CapacityCheck::Required).await;
                 if outcome.as_ref().is_ok_and(is_rerouted) && Instant::now() < deadline {
                     left.extend(parts_of(&command));
                     // Either this node's shard map or the shard has not applied a split yet.
                     tokio::time::sleep(RETRY_DELAY).await;
                 } else {
-                    done.push(answered(shard, events, outcome));
+                    done.push(answered(target, outcome));
                 }
             }
         }
@@ -134,8 +140,8 @@ impl Node {
     }
 }
 
-/// Partitions a rejected part by the game's current shards. Returns each shard with its event count and its command.
-fn cut_again(version: ClusterVersion, game: &Game, mut refused: AppendEvents) -> Vec<(ShardId, usize, Bytes)> {
+/// Partitions a rejected part by the game's current shards. Returns each new part with its command.
+fn cut_again(version: ClusterVersion, game: &Game, mut refused: AppendEvents) -> Vec<(PartTarget, Bytes)> {
     let cut = game.partition(refused.events.iter().map(|event| event.player_id.as_str()));
     let commands = cut.parts().map(|part| {
         let append = AppendEvents {
@@ -147,8 +153,10 @@ fn cut_again(version: ClusterVersion, game: &Game, mut refused: AppendEvents) ->
             places: part.places().filter_map(|place| refused.places.get(place).copied()).collect(),
             batch_events: refused.batch_events,
             after: None,
+            idempotency: refused.idempotency,
         };
-        (part.shard, part.places().len(), Node::encoded(version, part.shard, Body::Append(append)))
+        let target = PartTarget { shard: part.shard, range: part.range, events: part.places().len() };
+        (target, Node::encoded(version, part.shard, Body::Append(append)))
     });
     commands.collect()
 }

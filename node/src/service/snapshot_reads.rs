@@ -11,16 +11,20 @@ use std::{
 };
 
 use futures::future::{join_all, try_join_all};
-use galoo_cluster::snapshot_read::{PAUSE_MS_MAX, is_consistent, is_single_position};
+use galoo_cluster::{
+    snapshot_read::{PAUSE_MS_MAX, is_consistent, is_single_position},
+    transaction::{Resolver, unresolved},
+};
 use galoo_consensus::GroupId;
 use galoo_proto::{
     Hlc, NodeId, ShardId, Token,
+    command::{Committed, Lock},
     peer::{ReadIndexesRequest, ResumeWritesRequest},
 };
 use galoo_storage::view::View;
 use tokio::time::Instant;
 
-use super::{forward::Leader, reads::ShardViews};
+use super::{forward::Leader, locks::read_locks, reads::ShardViews};
 use crate::{Node, NodeError, node::DEADLINE, replication::DriverError};
 
 /// The timeout of a read's first write pause. It doubles with each retry, up to [`PAUSE_MS_MAX`].
@@ -123,8 +127,14 @@ impl Drop for WritePause {
     }
 }
 
+/// Calls [`unresolved`].
+async fn unresolved_in(views: &[View]) -> Result<Option<Vec<(Lock, Committed)>>, NodeError> {
+    if views.iter().any(View::has_locks) { read_locks(views, unresolved).await } else { Ok(Some(Vec::new())) }
+}
+
 impl Node {
-    /// Returns views of all shards of a game that show one instant between the call and its return.
+    /// Returns views of all shards of a game that show one instant between the call and its return. They contain
+    /// each transaction completely or not at all.
     ///
     /// While a node of cluster version 1 is a member, each view is only linearizable on its own.
     pub async fn game_snapshot(self: &Arc<Self>, game: &str) -> Result<Vec<View>, NodeError> {
@@ -139,11 +149,11 @@ impl Node {
     ) -> Result<Vec<View>, NodeError> {
         let began = Instant::now();
         let opened = self.open_views(game, tokens, &BTreeMap::new()).await?;
-        if is_single_position(&opened.positions) || !self.can_verify(&opened) {
-            return Ok(opened.views);
-        }
         let groups = opened.groups();
-        if is_consistent(&opened.positions, &self.read_indexes(&groups, None).await?) {
+        let is_one_instant = is_single_position(&opened.positions)
+            || !self.can_verify(&opened)
+            || is_consistent(&opened.positions, &self.read_indexes(&groups, None).await?);
+        if is_one_instant && unresolved_in(&opened.views).await?.is_some_and(|locks| locks.is_empty()) {
             return Ok(opened.views);
         }
         drop(opened);
@@ -190,7 +200,7 @@ impl Node {
     pub(super) async fn paused_snapshot(
         self: &Arc<Self>,
         game: &str,
-        tokens: Option<&[Token]>,
+        mut tokens: Option<&[Token]>,
         mut groups: BTreeSet<GroupId>,
         deadline: Instant,
     ) -> Result<(ShardViews, WritePause), NodeError> {
@@ -206,8 +216,18 @@ impl Node {
                 let opened = self.open_views(game, tokens, &indexes).await?;
                 groups = opened.groups();
                 indexes = self.read_indexes(&groups, Some(&mut pause)).await?;
-                if is_consistent(&opened.positions, &indexes) || !self.can_verify(&opened) {
-                    return Ok((opened, pause));
+                if !is_consistent(&opened.positions, &indexes) && self.can_verify(&opened) {
+                    continue;
+                }
+                match unresolved_in(&opened.views).await? {
+                    Some(locks) if locks.is_empty() => return Ok((opened, pause)),
+                    // The pause lets these commands through, and keeps further transactions from committing.
+                    Some(locks) => {
+                        let resolvers = locks.into_iter().map(|(lock, record)| Resolver::of_committed(lock, record));
+                        try_join_all(resolvers.map(|resolver| self.run_resolver(game, resolver, deadline))).await?;
+                        indexes.clear();
+                    }
+                    None => tokens = None,
                 }
             }
             drop(pause);

@@ -18,6 +18,7 @@ use galoo_proto::{
 };
 use tokio::sync::oneshot;
 
+use super::forward::resolves_transaction;
 use crate::{Node, replication::DriverError};
 
 /// A command that waits for its group to resume. Admission control limits the bytes of these commands.
@@ -45,7 +46,8 @@ impl Node {
         command: &[u8],
     ) -> impl Future<Output = Result<ApplyOutcome, DriverError>> + use<> {
         let mut pauses = self.pauses.lock();
-        let Some(deferred) = pauses.deferred(group) else {
+        // The reader that paused the group needs committed transactions to finish.
+        let Some(deferred) = pauses.deferred(group).filter(|_| !resolves_transaction(command)) else {
             drop(pauses);
             return Either::Left(self.driver.propose(group, self.stamped(command)));
         };

@@ -13,7 +13,8 @@ use galoo_proto::data::{
     AnswerBatch, AppendPart, AppendRequest, AppendResponse, CallBatch, CallError, ExportPlayerRequest, GetManyRequest,
     GetManyResponse, GetRequest, GetResponse, ListProducersRequest, ListProducersResponse, MutateRequest,
     MutateResponse, PartError, RegisterProducerRequest, RegisterProducerResponse, RollupBucket, ScanGameRequest,
-    ScanPlayerRequest, TailRequest, WatchRollupRequest, append_part, data_server::Data, mutate_response, part_error,
+    ScanPlayerRequest, TailRequest, TransactRequest, TransactResponse, WatchRollupRequest, append_part,
+    data_server::Data, mutate_response, part_error, transact_response,
 };
 use tonic::{Request, Response, Status, Streaming};
 
@@ -27,18 +28,40 @@ const STREAM_CLOSED: &str =
 pub(super) struct DataService(pub(super) Service);
 
 impl DataService {
-    async fn append_batch(&self, request: AppendRequest) -> Result<AppendResponse, Status> {
-        let parts = self.0.node()?.append(request).await?;
+    async fn append_batch(&self, request: AppendRequest, key: Option<String>) -> Result<AppendResponse, Status> {
+        let parts = match key {
+            None => self.0.node()?.append(request).await?,
+            Some(key) => Box::pin(self.0.node()?.append_once(request, &key)).await?,
+        };
         Ok(AppendResponse { parts: parts.into_iter().map(part).collect(), error: None })
     }
 
-    async fn mutate_player(&self, request: MutateRequest) -> Result<MutateResponse, Status> {
-        let result = match self.0.node()?.mutate(request).await? {
+    async fn mutate_player(&self, request: MutateRequest, key: Option<String>) -> Result<MutateResponse, Status> {
+        let result = match key {
+            None => self.0.node()?.mutate(request).await?,
+            Some(key) => Box::pin(self.0.node()?.mutate_once(request, &key)).await?,
+        };
+        let result = match result {
             Ok(mutated) => mutate_response::Result::Mutated(mutated),
             Err(rejection) => mutate_response::Result::Rejected(rejection),
         };
         Ok(MutateResponse { result: Some(result) })
     }
+
+    async fn run_transaction(&self, request: TransactRequest) -> Result<TransactResponse, Status> {
+        let result = match self.0.node()?.transact(request).await? {
+            Ok(committed) => transact_response::Result::Committed(committed),
+            Err(rejection) => transact_response::Result::Rejected(rejection),
+        };
+        Ok(TransactResponse { result: Some(result) })
+    }
+}
+
+/// Returns the idempotency key in a request's metadata.
+fn idempotency_key<T>(request: &Request<T>) -> Result<Option<String>, Status> {
+    let key = request.metadata().get(galoo_proto::IDEMPOTENCY_KEY_METADATA).map(|key| key.to_str()).transpose();
+    let key = key.map_err(|_| Status::invalid_argument("idempotency-key must consist of visible ASCII characters"))?;
+    Ok(key.map(str::to_owned))
 }
 
 fn call_error(status: &Status) -> CallError {
@@ -46,7 +69,7 @@ fn call_error(status: &Status) -> CallError {
 }
 
 fn part(result: PartResult) -> AppendPart {
-    let PartResult { shard, events, result } = result;
+    let PartResult { shard, events, result, .. } = result;
     let result = match result {
         Ok(Ok(appended)) => append_part::Result::Appended(appended),
         Ok(Err(rejection)) => {
@@ -73,7 +96,8 @@ fn part(result: PartResult) -> AppendPart {
 #[tonic::async_trait]
 impl Data for DataService {
     async fn append(&self, request: Request<AppendRequest>) -> Result<Response<AppendResponse>, Status> {
-        Ok(Response::new(self.append_batch(request.into_inner()).await?))
+        let key = idempotency_key(&request)?;
+        Ok(Response::new(self.append_batch(request.into_inner(), key).await?))
     }
 
     type AppendStreamStream = Pin<Box<dyn Stream<Item = Result<AppendResponse, Status>> + Send>>;
@@ -116,7 +140,12 @@ impl Data for DataService {
     }
 
     async fn mutate(&self, request: Request<MutateRequest>) -> Result<Response<MutateResponse>, Status> {
-        Ok(Response::new(self.mutate_player(request.into_inner()).await?))
+        let key = idempotency_key(&request)?;
+        Ok(Response::new(self.mutate_player(request.into_inner(), key).await?))
+    }
+
+    async fn transact(&self, request: Request<TransactRequest>) -> Result<Response<TransactResponse>, Status> {
+        Ok(Response::new(self.run_transaction(request.into_inner()).await?))
     }
 
     async fn get(&self, request: Request<GetRequest>) -> Result<Response<GetResponse>, Status> {

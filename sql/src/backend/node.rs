@@ -151,7 +151,7 @@ impl NodeSql {
         let shards: Result<Arc<[View]>, NodeError> = match (as_of, scope) {
             _ if !self.has_game(game) => Ok(Arc::default()),
             (Some(time), _) => node.game_views_closed_at(game, time).await.map(Arc::from),
-            (None, SnapshotScope::Shard) => node.game_views(game).await.map(Arc::from),
+            (None, SnapshotScope::Shard) => node.resolved_game_views(game).await.map(Arc::from),
             (None, SnapshotScope::Statement) => node.game_snapshot(game).await.map(Arc::from),
             (None, SnapshotScope::Transaction(held)) => {
                 held.0.get_or_try_init(|| async { node.game_snapshot(game).await.map(Arc::from) }).await.cloned()

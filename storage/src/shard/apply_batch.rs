@@ -7,6 +7,7 @@ use galoo_proto::{
     ChunkId, Hlc, Keyspace, RollupId, Seq, Token, TokenRange,
     command::{EventsDropped, GcTimeMoved, Outcome, Sealed, Split, command::Body, outcome, rejection::Reason},
     record,
+    value::Invariants,
 };
 use prost::Message;
 
@@ -14,10 +15,11 @@ use super::{
     FORMAT_VERSION_INITIAL, HashMap, Shard, WriteStats,
     events::Append,
     families::{Families, read_families},
+    locks::LockTable,
     merge::{self, JoiningShards},
     new_chunk,
     producers::Table,
-    read_properties, rejected,
+    read_invariants, read_properties, rejected,
 };
 use crate::{
     Error, Result,
@@ -66,6 +68,8 @@ pub(super) struct ApplyBatch {
     pub(super) producers: Table,
     /// The declared families.
     pub(super) families: Families,
+    pub(super) invariants: Invariants,
+    pub(super) locks: LockTable,
     /// Whether the batch must be written before the next command is evaluated.
     write_now: bool,
     /// Whether any command has been evaluated in this batch.
@@ -112,6 +116,11 @@ impl ApplyBatch {
             0 => Default::default(),
             _ => (read_properties(engine.as_ref(), keyspace)?, read_families(engine.as_ref(), keyspace)?),
         };
+        let invariants = match state.hlc {
+            0 => Invariants::default(),
+            _ => read_invariants(engine.as_ref(), keyspace)?,
+        };
+        let locks = LockTable::read(engine.as_ref(), keyspace, &state)?;
         Ok(Self {
             engine,
             keyspace,
@@ -133,6 +142,8 @@ impl ApplyBatch {
             event_ids: HashMap::default(),
             producers: Table::default(),
             families,
+            invariants,
+            locks,
             write_now: false,
             taken: false,
             split: None,
@@ -203,6 +214,7 @@ impl ApplyBatch {
         }
         self.begun = within == Some(self.index);
         self.end_run();
+        self.locks.stage(self.keyspace, &mut self.state, &mut self.batch);
         (self.state.version, self.state.applied) = (self.state.version.max(FORMAT_VERSION_INITIAL), self.index);
         let mut state = self.state;
         if self.begun {
@@ -343,6 +355,23 @@ impl ApplyBatch {
                 }
                 self.register(&register.producer_id)
             }
+            Some(Body::PrepareTransaction(prepare)) => {
+                self.reroute(prepare.range).map_or_else(|| self.prepare_transaction(prepare), Ok)
+            }
+            Some(Body::CommitTransaction(commit)) => {
+                self.reroute(commit.range).map_or_else(|| self.commit_transaction(commit), Ok)
+            }
+            Some(Body::ResolveTransaction(resolve)) => {
+                self.reroute(resolve.range).map_or_else(|| self.resolve_transaction(resolve), Ok)
+            }
+            Some(Body::RecoverTransaction(recover)) => {
+                self.reroute(recover.range).map_or_else(|| self.recover_transaction(recover), Ok)
+            }
+            Some(Body::RecordRejection(record)) => {
+                self.reroute(record.range).map_or_else(|| self.record_rejection(record), Ok)
+            }
+            Some(Body::CollectTransactions(collect)) => Ok(self.collect_transactions(collect)),
+            Some(Body::DeclareInvariants(invariants)) => Ok(self.declare_invariants(invariants)),
             Some(Body::Seal(seal)) => Ok(self.seal(seal.chunk)),
             Some(Body::DefineRollup(rollup)) => self.define_rollup(&rollup),
             Some(Body::DropRollup(drop)) => self.drop_rollup(RollupId(drop.id)),

@@ -1,4 +1,5 @@
-//! The mutate command: an atomic change to one player's state under preconditions, with accompanying events.
+//! An atomic change to one player's state under preconditions, with accompanying events. It is either a mutate command
+//! or one write of a transaction.
 //!
 //! The command is evaluated on drafts of the cells that it touches. The drafts become rows only if every precondition
 //! and mutation succeeds. Replaced values move to the history, so past state can be read until it is garbage collected.
@@ -11,19 +12,19 @@ use std::collections::{BTreeMap, btree_map::Entry};
 use galoo_proto::{
     Hlc, Token,
     command::{MutatePlayer, Mutated, Outcome, Rejection, outcome, rejection::Reason},
-    limits::{CELLS_READ_BYTES_MAX, ROW_BYTES_MAX, ROW_CELLS_MAX},
+    limits::{CELLS_READ_BYTES_MAX, MUTATIONS_MAX, ROW_BYTES_MAX, ROW_CELLS_MAX},
     record,
-    value::{Mutation, Null, Precondition, Value, mutation::Change, precondition::Test, value::Kind},
+    value::{Mutation, Null, PlayerWrite, Precondition, Value, mutation::Change, precondition::Test, value::Kind},
 };
 use prost::Message;
 use xxhash_rust::xxh3::xxh3_64;
 
-use super::{apply_batch::ApplyBatch, cell_ops, families::CellRetention, rejected};
+use super::{apply_batch::ApplyBatch, cell_ops, families::CellRetention, invariants::Sums, rejected};
 use crate::{
     Result,
     cell::{CurrentCell, Header, NEVER, PastVersion, Version},
     engine::Family,
-    key::{self, Selection},
+    key::{self, CellKey, Selection},
 };
 
 /// The working copy of a cell during the evaluation of a command.
@@ -105,6 +106,49 @@ impl Draft {
 /// The cells that a command touches, by key.
 type Drafts = BTreeMap<Vec<u8>, Draft>;
 
+/// A write whose checks have passed. [`ApplyBatch::stage_write`] stores it.
+pub(super) struct EvaluatedWrite {
+    /// The new value after each mutation. Null for deletes.
+    pub(super) values: Vec<Value>,
+    header: Header,
+    changed: Vec<ChangedCell>,
+    /// For each mutation, the kind of its cell's final value, unless the cell ends up absent.
+    kinds: Vec<Option<u8>>,
+}
+
+impl EvaluatedWrite {
+    /// Returns the size of the cells that the write replaces or deletes.
+    pub(super) fn replaced_bytes(&self) -> u64 {
+        self.changed.iter().map(|changed| changed.stored_bytes).sum()
+    }
+}
+
+/// How a write is evaluated.
+pub(super) enum Evaluation<'a> {
+    /// Checks the write, and adds its changes of conserved cells to the sums.
+    Checked(&'a mut Sums),
+    /// Repeats a prepared write with the values that it computed then. It cannot be rejected, even if cells have
+    /// expired or rules have changed since.
+    Prepared(&'a [Value]),
+}
+
+/// A mutation that has taken effect.
+pub(super) struct CellWrite<'a> {
+    pub(super) mutation: &'a Mutation,
+    /// The cell's value after the mutation.
+    pub(super) value: Option<&'a Value>,
+    pub(super) expires: Hlc,
+}
+
+/// Returns whether a mutation's result depends on the cell's previous value.
+pub fn is_computed(mutation: &Mutation) -> bool {
+    !matches!(mutation.change, Some(Change::Put(_))) && !is_delete(mutation)
+}
+
+fn is_delete(mutation: &Mutation) -> bool {
+    matches!(mutation.change, None | Some(Change::Delete(_) | Change::DeleteFamily(_) | Change::DeleteRow(_)))
+}
+
 impl ApplyBatch {
     pub(super) fn mutate(&mut self, mut mutate: MutatePlayer) -> Result<Outcome> {
         if !self.owns(Token::of(&mutate.player_id)) {
@@ -124,6 +168,9 @@ impl ApplyBatch {
         {
             return Ok(outcome);
         }
+        if let Some(locked) = self.locks.conflict([mutate.player_id.as_str()]) {
+            return Ok(locked);
+        }
         let outcome = self.change(mutate)?;
         if let Some(batch) = &batch {
             let kept = record::BatchOutcome { content_hash, outcome: Some(outcome.clone()), ..Default::default() };
@@ -133,72 +180,132 @@ impl ApplyBatch {
     }
 
     fn change(&mut self, mutate: MutatePlayer) -> Result<Outcome> {
-        let row_key = key::row(self.keyspace, &mutate.player_id);
+        let MutatePlayer { player_id, preconditions, mutations, events, properties, .. } = mutate;
+        let (write, mut sums) = (PlayerWrite { player_id, preconditions, mutations, events }, Sums::default());
+        let evaluated = match self.evaluate(&write, Evaluation::Checked(&mut sums))? {
+            Ok(evaluated) => evaluated,
+            Err(rejected) => return Ok(rejected),
+        };
+        if let Some(violated) = self.check_sums(&sums, false, false) {
+            return Ok(violated);
+        }
+        let first_seq = if write.events.is_empty() { 0 } else { self.state.last_seq + 1 };
+        self.learn_properties(&properties);
+        let values = self.stage_write(&write, evaluated)?;
+        let mutated = Mutated { version: self.hlc.0, values, duplicate: false, first_seq };
+        Ok(Outcome { result: Some(outcome::Result::Mutated(mutated)) })
+    }
+
+    /// Computes the effects of a write at the time `self.hlc` without storing them, or returns its rejection.
+    pub(super) fn evaluate(
+        &mut self,
+        write: &PlayerWrite,
+        evaluation: Evaluation<'_>,
+    ) -> Result<Result<EvaluatedWrite, Outcome>> {
+        let player = write.player_id.as_str();
+        let row_key = key::row(self.keyspace, player);
         let mut header = self.header(&row_key)?;
         let mut drafts = Drafts::new();
-        for (index, condition) in mutate.preconditions.iter().enumerate() {
+        for (index, condition) in write.preconditions.iter().enumerate() {
             if is_of_row(condition) {
-                let counted = self.counted(&mutate.player_id, header)?;
+                let counted = self.counted(player, header)?;
                 if counted != header {
                     // Store the recount even if the command is rejected, so that the next command need not repeat it.
                     self.set(Family::Cells, row_key.clone(), counted.encode());
                     header = counted;
                 }
             }
-            if let Some(failed) = self.failed(&mut drafts, &mutate.player_id, header, condition)? {
-                return Ok(refused(Reason::PreconditionFailed, index, failed));
+            if let Some(failed) = self.failed(&mut drafts, player, header, condition)? {
+                return Ok(Err(refused(Reason::PreconditionFailed, index, failed)));
             }
         }
-        let (mut values, mut answer_bytes) = (Vec::with_capacity(mutate.mutations.len()), 0);
-        for (index, mutation) in mutate.mutations.iter().enumerate() {
-            match self.draft_change(&mut drafts, &mutate.player_id, mutation)? {
+        let (sums, mut prepared) = match evaluation {
+            Evaluation::Checked(sums) => (Some(sums), [].iter()),
+            Evaluation::Prepared(computed) => (None, computed.iter()),
+        };
+        let (mut values, mut answer_bytes) = (Vec::with_capacity(write.mutations.len()), 0);
+        for (index, mutation) in write.mutations.iter().enumerate() {
+            let known = if is_computed(mutation) { prepared.next() } else { None };
+            match self.draft_change(&mut drafts, player, mutation, known)? {
                 Ok(value) => {
                     let value = value.unwrap_or(Value { kind: Some(Kind::Null(Null::Null.into())) });
                     answer_bytes += value.encoded_len();
                     values.push(value);
+                    // Only a transaction has more mutations, and evaluating all of them could take minutes.
+                    if answer_bytes > CELLS_READ_BYTES_MAX && index >= MUTATIONS_MAX {
+                        break;
+                    }
                 }
-                Err(misfit) => return Ok(refused(Reason::CellConflict, index, misfit)),
+                Err(misfit) => return Ok(Err(refused(Reason::CellConflict, index, misfit))),
             }
         }
         // The response contains entire lists and sets, so it can be much larger than the request.
         if answer_bytes > CELLS_READ_BYTES_MAX {
             let limit = CELLS_READ_BYTES_MAX as u64;
             let detail = format!("the new values have {answer_bytes} bytes; an answer takes {limit}");
-            return Ok(rejected(Reason::CellConflict, limit, detail));
+            return Ok(Err(rejected(Reason::CellConflict, limit, detail)));
         }
-        let mut learned = Vec::new();
-        for mutation in &mutate.mutations {
-            let cell = key::cell(self.keyspace, &mutate.player_id, &mutation.family, &mutation.qualifier);
-            if let Some(value) = drafts.get(&cell).and_then(|draft| draft.value.as_ref()) {
-                learned.push((&mutation.family, &mutation.qualifier, value_kind(value)));
-            }
+        let is_checked = sums.is_some();
+        if let Some(sums) = sums
+            && let Some(violated) = self.check_drafts(player, &drafts, sums)?
+        {
+            return Ok(Err(violated));
         }
+        let kind = |mutation: &Mutation| {
+            let cell = key::cell(self.keyspace, player, &mutation.family, &mutation.qualifier);
+            drafts.get(&cell).and_then(|draft| draft.value.as_ref()).map(value_kind)
+        };
+        let kinds = write.mutations.iter().map(kind).collect();
         let now = self.hlc;
         let changed: Vec<_> = drafts.into_iter().filter_map(|(cell, draft)| draft.changed(cell, now)).collect();
-        let mut counted = grown(header, &changed, now);
-        if counted.is_err() {
+        let mut after = grown(header, &changed, now);
+        if too_large(header, after).is_some() {
             // The header may still count cells that have expired, so recount before rejecting.
-            counted = grown(self.counted(&mutate.player_id, header)?, &changed, now);
+            header = self.counted(player, header)?;
+            after = grown(header, &changed, now);
+            if let Some(too_large) = too_large(header, after).filter(|_| is_checked) {
+                return Ok(Err(too_large));
+            }
         }
-        let header = match counted {
-            Ok(grown) => grown,
-            Err(too_large) => return Ok(too_large),
-        };
-        for (family, qualifier, kind) in learned {
-            self.learn_qualifier(family, qualifier, kind)?;
+        Ok(Ok(EvaluatedWrite { values, header: after, changed, kinds }))
+    }
+
+    /// Checks the changed drafts against the invariants, and adds their changes to `sums`.
+    fn check_drafts(&self, player: &str, drafts: &Drafts, sums: &mut Sums) -> Result<Option<Outcome>> {
+        if self.invariants.invariants.is_empty() {
+            return Ok(None);
+        }
+        for (cell, draft) in drafts.iter().filter(|(_, draft)| draft.keeping.is_some()) {
+            let CellKey::Cell { family, qualifier, .. } = key::parse_cell(cell)? else { continue };
+            let old = draft.stored.first().filter(|_| draft.is_there()).map(|newest| &newest.value);
+            if let Some(violated) = self.check_cell(player, (family, qualifier), old, draft.value.as_ref(), sums) {
+                return Ok(Some(violated));
+            }
+        }
+        Ok(None)
+    }
+
+    /// Stores the cells and the events of an evaluated write, and returns the new value after each mutation.
+    pub(super) fn stage_write(&mut self, write: &PlayerWrite, evaluated: EvaluatedWrite) -> Result<Vec<Value>> {
+        let EvaluatedWrite { values, header, changed, kinds } = evaluated;
+        for (mutation, kind) in write.mutations.iter().zip(kinds) {
+            if let Some(kind) = kind {
+                self.learn_qualifier(&mutation.family, &mutation.qualifier, kind)?;
+            }
         }
         if !changed.is_empty() {
-            self.set(Family::Cells, row_key, header.encode());
-            self.state.state_hlc = now.0;
+            self.set(Family::Cells, key::row(self.keyspace, &write.player_id), header.encode());
+            self.state.state_hlc = self.state.state_hlc.max(self.hlc.0);
         }
         changed.into_iter().for_each(|changed| self.store_cell(changed));
-        let first_seq = if mutate.events.is_empty() { 0 } else { self.state.last_seq + 1 };
-        self.learn_properties(&mutate.properties);
-        for event in &mutate.events {
-            self.store(event);
-        }
-        let mutated = Mutated { version: self.hlc.0, values, duplicate: false, first_seq };
-        Ok(Outcome { result: Some(outcome::Result::Mutated(mutated)) })
+        let writes = write.mutations.iter().zip(&values).map(|(mutation, value)| CellWrite {
+            mutation,
+            value: (!is_delete(mutation)).then_some(value),
+            expires: self.keeping(&mutation.family, mutation.ttl_ms).expires,
+        });
+        self.update_leaderboards(&write.player_id, &writes.collect::<Vec<_>>())?;
+        write.events.iter().for_each(|event| self.store(event));
+        Ok(values)
     }
 
     /// Evaluates a precondition, and returns the details if it fails.
@@ -230,12 +337,13 @@ impl ApplyBatch {
         Ok((!holds).then(|| ConflictDetail { found: value, version, detail: format!("{name} {said}") }))
     }
 
-    /// Applies a mutation to the drafts and returns the new value, or the conflict.
+    /// Applies a mutation to the drafts and returns the new value, or the conflict. `known` overrides the new value.
     fn draft_change(
         &self,
         drafts: &mut Drafts,
         player: &str,
         mutation: &Mutation,
+        known: Option<&Value>,
     ) -> Result<Result<Option<Value>, ConflictDetail>> {
         let keeping = self.keeping(&mutation.family, mutation.ttl_ms);
         let selection = match &mutation.change {
@@ -243,7 +351,11 @@ impl ApplyBatch {
             Some(Change::DeleteFamily(_)) => Selection::Family(&mutation.family),
             _ => {
                 let draft = self.draft(drafts, player, &mutation.family, &mutation.qualifier)?;
-                return Ok(match cell_ops::changed(draft.value.as_ref(), mutation) {
+                let changed = match known {
+                    Some(known) => Ok(Some(known.clone())),
+                    None => cell_ops::changed(draft.value.as_ref(), mutation),
+                };
+                return Ok(match changed {
                     Ok(value) => {
                         draft.set(value.clone(), keeping);
                         Ok(value)
@@ -336,9 +448,8 @@ impl ApplyBatch {
     }
 }
 
-/// Returns a row's header after a change, or a rejection if the row would grow beyond a limit. A change that shrinks a
-/// row is never rejected.
-fn grown(header: Header, changed: &[ChangedCell], now: Hlc) -> Result<Header, Outcome> {
+/// Returns a row's header after a change.
+fn grown(header: Header, changed: &[ChangedCell], now: Hlc) -> Header {
     let mut grown = header;
     for gone in changed.iter().filter(|changed| changed.stored_bytes > 0) {
         grown.remove(gone.stored_bytes);
@@ -348,16 +459,21 @@ fn grown(header: Header, changed: &[ChangedCell], now: Hlc) -> Result<Header, Ou
             grown.add((cell.len() + row.len()) as u64, *expires);
         }
     }
+    Header { version: now, ..grown }
+}
+
+/// Returns a rejection if a row grows beyond a limit. A change that shrinks a row is never rejected.
+fn too_large(header: Header, grown: Header) -> Option<Outcome> {
     for (what, before, after, limit) in [
         ("cells", u64::from(header.cells), u64::from(grown.cells), ROW_CELLS_MAX),
         ("bytes", header.bytes, grown.bytes, ROW_BYTES_MAX),
     ] {
         if after > before && after > limit {
             let detail = format!("the row would have {after} {what}; the limit is {limit}");
-            return Err(rejected(Reason::RowTooLarge, limit, detail));
+            return Some(rejected(Reason::RowTooLarge, limit, detail));
         }
     }
-    Ok(Header { version: now, ..grown })
+    None
 }
 
 /// Returns whether a precondition applies to the entire row instead of one cell.

@@ -23,6 +23,9 @@ impl ApplyBatch {
         if !self.owns(Token::of(player)) {
             return Ok(rejected(Reason::Reroute, 0, format!("player {player:?} is not in the shard's range")));
         }
+        if let Some(locked) = self.locks.conflict([player]) {
+            return Ok(locked);
+        }
         // Each replica deletes this row once its own files are purged, so no outcome may depend on the row's content.
         let key = key::erasure(keyspace, player);
         let known = self.get(Family::Meta, &key)?;
@@ -32,6 +35,7 @@ impl ApplyBatch {
         for family in [Family::Cells, Family::History] {
             self.delete_range(family, key::player(keyspace, player));
         }
+        self.forget_in_leaderboards(player)?;
         for cell in self.rollup_cells_of(player)? {
             self.delete(Family::Rollups, cell);
         }

@@ -22,7 +22,7 @@ use super::apply_batch::ApplyBatch;
 use crate::{Error, Result, engine::Family, key};
 
 /// Returns the deduplication window in milliseconds.
-fn window_ms(ids: &record::EventIds) -> u64 {
+pub(super) fn window_ms(ids: &record::EventIds) -> u64 {
     if ids.window_ms == 0 { EVENT_ID_WINDOW_MS_DEFAULT } else { ids.window_ms }
 }
 
@@ -72,7 +72,7 @@ impl ApplyBatch {
 
     /// Returns the slice for new ids. If the newest slice is one window old, starts a new one and deletes expired
     /// slices.
-    fn slice(&mut self) -> u64 {
+    pub(super) fn slice(&mut self) -> u64 {
         let (hlc, keyspace) = (self.hlc, self.keyspace);
         let ids = self.state.event_ids.get_or_insert_default();
         let begins = ids.slice == 0 || hlc.millis() - Hlc(ids.began_hlc).millis() >= window_ms(ids);
@@ -86,6 +86,7 @@ impl ApplyBatch {
         let slice = ids.slice;
         if begins && slice > 2 {
             self.delete_range(Family::Producers, key::event_id_slices(keyspace, 0..slice - 1));
+            self.delete_range(Family::Producers, key::key_outcome_slices(keyspace, 0..slice - 1));
         }
         slice
     }

@@ -3,7 +3,8 @@
 use galoo_proto::{
     ChunkId, Seq, Token,
     command::{
-        AppendEvents, AppendParts, Appended, BatchId, Outcome, PropertyKinds, TokenRange, append_parts::Part, outcome,
+        AppendEvents, AppendParts, Appended, BatchId, Idempotency, Outcome, PropertyKinds, TokenRange,
+        append_parts::Part, outcome,
     },
     record,
     validate::event_bytes,
@@ -31,11 +32,12 @@ pub(super) struct Append<'a> {
     pub(super) places: &'a [u32],
     batch_events: u32,
     after: Option<u64>,
+    idempotency: Option<Idempotency>,
 }
 
 impl<'a> Append<'a> {
     pub(super) fn alone(append: &'a AppendEvents) -> Self {
-        let AppendEvents { range, batch, events, properties, places, batch_events, after } = append;
+        let AppendEvents { range, batch, events, properties, places, batch_events, after, idempotency } = append;
         Self {
             range: *range,
             batch: batch.as_ref(),
@@ -44,11 +46,12 @@ impl<'a> Append<'a> {
             places,
             batch_events: *batch_events,
             after: *after,
+            idempotency: *idempotency,
         }
     }
 
     pub(super) fn part(all: &'a AppendParts, Part { range, events, places, after, .. }: &'a Part) -> Self {
-        let AppendParts { batch, properties, batch_events, .. } = all;
+        let AppendParts { batch, properties, batch_events, idempotency, .. } = all;
         Self {
             range: *range,
             batch: batch.as_ref(),
@@ -57,6 +60,7 @@ impl<'a> Append<'a> {
             places,
             batch_events: *batch_events,
             after: *after,
+            idempotency: *idempotency,
         }
     }
 }
@@ -72,6 +76,9 @@ impl ApplyBatch {
         }
         if let Some(event) = append.events.first() {
             self.recent.note(append.events.len(), || Token::of(&event.player_id));
+        }
+        if let Some(first) = self.first_outcome_of(append.idempotency)? {
+            return Ok(first);
         }
         let stored_before = match append.batch {
             None => 0,
@@ -105,6 +112,7 @@ impl ApplyBatch {
             repeated: u32::try_from(new.len()).unwrap_or(u32::MAX) - count,
         };
         let outcome = Outcome { result: Some(outcome::Result::Appended(appended)) };
+        self.remember_outcome(append.idempotency, &outcome);
         if let Some(batch) = append.batch {
             let kept = record::BatchOutcome {
                 content_hash: content_hash(append.events),

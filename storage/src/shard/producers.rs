@@ -111,7 +111,7 @@ impl ApplyBatch {
 
     /// Returns whether an append outcome predates the shard's last split. A retry may then contain a different subset
     /// of the batch, so its content hash cannot be compared.
-    fn is_from_before_split(&self, outcome: &Outcome) -> bool {
+    pub(super) fn is_from_before_split(&self, outcome: &Outcome) -> bool {
         let hlc = if let Some(outcome::Result::Appended(appended)) = &outcome.result { appended.hlc } else { u64::MAX };
         self.state.split.is_some_and(|split| hlc <= split.hlc)
     }
@@ -319,15 +319,17 @@ fn stored_of_batch(append: Append<'_>, batch_events: u32) -> Option<usize> {
 
 /// Returns the outcome for events stored before a split. It omits their sequence numbers, which are not contiguous for
 /// this shard's players.
-fn stored_before_split(outcome: &Outcome) -> Outcome {
+pub(super) fn stored_before_split(outcome: &Outcome) -> Outcome {
     let hlc = if let Some(outcome::Result::Appended(appended)) = &outcome.result { appended.hlc } else { 0 };
     Outcome { result: Some(outcome::Result::Appended(Appended { hlc, ..Appended::default() })) }
 }
 
-fn duplicate(mut outcome: Outcome) -> Outcome {
+/// Marks an outcome as the repeat of an earlier one.
+pub(super) fn duplicate(mut outcome: Outcome) -> Outcome {
     match &mut outcome.result {
         Some(outcome::Result::Appended(appended)) => appended.duplicate = true,
         Some(outcome::Result::Mutated(mutated)) => mutated.duplicate = true,
+        Some(outcome::Result::Committed(committed)) => committed.duplicate = true,
         _ => {}
     }
     outcome

@@ -9,10 +9,11 @@
 //! timestamps, sequence numbers and log indexes continue from the parent's.
 //!
 //! ```text
-//! state, history, event ids           move with their players
+//! state, history, event ids, locks    move with their players
 //! cells of rollups grouped by player  move with their players
 //! cells of other rollups              stay; the parent keeps counting earlier events (rollup::maintain::scope)
 //! producers, declarations, catalogs   are in both: either shard may receive a retry of an earlier batch
+//! idempotency keys, commit records    are in both, for the same reason
 //! chunks, segments                    are in both: each reads its own players' events and drops the rest on rewrite
 //! ```
 //!
@@ -33,7 +34,7 @@ use galoo_proto::{
 };
 use prost::Message;
 
-use super::{STAGED_BYTES_MAX, Shard, apply_batch::ApplyBatch, merge, rejected};
+use super::{STAGED_BYTES_MAX, Shard, apply_batch::ApplyBatch, locks::LockTable, merge, rejected};
 use crate::{
     Error, Result,
     engine::{Change, Direction, Engine, Family, Reader, WriteBatch},
@@ -97,6 +98,8 @@ impl SplitCopy {
         match (family, key.get(8)) {
             (Family::Cells | Family::History, _) => token(8),
             (Family::Producers, Some(&key::EVENT_ID)) => token(17),
+            (Family::Producers, Some(&key::INTENT)) => token(9),
+            (Family::Producers, Some(&key::LOCKS)) => false,
             (Family::Producers | Family::Chunks, _) => true,
             // Cells that are not keyed by a player have token 0, and no child's range starts at 0.
             (Family::Rollups, Some(&key::ROLLUP_CELL)) => token(18),
@@ -243,6 +246,7 @@ impl Shard {
         for family in [Family::Cells, Family::History] {
             batch.delete_range(family, key::players_from(from, start));
         }
+        batch.delete_range(Family::Producers, key::intents_from(from, start));
         let row = record::Child { nodes: split.nodes.clone(), index };
         batch.put(Family::Meta, key::child(from, child), row.encode_to_vec());
         Ok(())
@@ -283,7 +287,7 @@ impl Shard {
             self.make_rollup(&copying, &definition, &rollup, batch)?;
         }
         let (parent, parent_seq) = (state.shard, state.last_seq);
-        let theirs = record::ShardState {
+        let mut theirs = record::ShardState {
             shard: child.0,
             range: Some(TokenRange { start: start.0, end: self.range().end }.into()),
             applied: index,
@@ -293,6 +297,9 @@ impl Shard {
             merge: None,
             ..*state
         };
+        let mut locks = LockTable::read(self.engine.as_ref(), from, &self.state)?;
+        locks.retain(TokenRange { start: start.0, end: self.range().end });
+        locks.stage(to, &mut theirs, batch);
         batch.put(Family::Meta, key::state(to), theirs.encode_to_vec());
         self.children.push(Child { shard: child, keyspace: to, index, nodes: split.nodes.clone() });
         Ok(())
@@ -439,6 +446,7 @@ impl ApplyBatch {
             ));
         }
         self.state.range = Some(TokenRange { end: start.0, ..range }.into());
+        self.locks.retain(self.range());
         self.state.events -= share(self.state.events, range, start);
         let known = self.state.split.unwrap_or_default();
         self.state.split = Some(record::Split { seq: self.state.last_seq, hlc: self.hlc.0, ..known });

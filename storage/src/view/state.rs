@@ -7,7 +7,7 @@ use galoo_proto::{Hlc, Keyspace, Token, value::Cell};
 use super::{View, sparse::SPARSE_ROWS_MIN};
 use crate::{
     Error, Result,
-    cell::{CurrentCell, NEVER, PastVersion, Version, is_readable},
+    cell::{CurrentCell, Header, NEVER, PastVersion, Version, is_readable},
     engine::{Direction, Family, Reader},
     key::{self, CellKey, Selection},
 };
@@ -105,13 +105,14 @@ impl View {
     /// Returns a number that differs between two views of this shard if the players' selected cells changed in between,
     /// even if a later change restored them.
     pub fn change_token(&self, players: &[&str], selection: &Selection<'_>) -> Result<u64> {
-        // A deleted cell keeps the time of its deletion until an erasure or garbage collection removes the row.
+        // A deleted cell keeps the time of its deletion until an erasure or garbage collection removes the row. The
+        // versions are summed, because a transaction's version can be below that of another player's earlier change.
         let mut token = self.state.erased_hlc.max(self.state.gc_hlc);
         if let Selection::Cell(family, qualifier) = selection {
             let key = |player: &&str| key::cell(self.keyspace, player, family, qualifier);
             let keys: Vec<_> = players.iter().map(key).collect();
             for row in self.reader.get_many(Family::Cells, &keys)?.iter().flatten() {
-                token = token.max(CurrentCell::decode(row)?.version.0);
+                token = token.wrapping_add(CurrentCell::decode(row)?.version.0);
             }
             return Ok(token);
         }
@@ -119,10 +120,16 @@ impl View {
             let range = key::cells(self.keyspace, player, selection);
             let mut rows = self.reader.rows(Family::Cells, &range.start..&range.end, Direction::Forward)?;
             while let Some((_, row)) = rows.next()? {
-                token = token.max(CurrentCell::decode(row)?.version.0);
+                token = token.wrapping_add(CurrentCell::decode(row)?.version.0);
             }
         }
         Ok(token)
+    }
+
+    /// Returns the version of the last change to a player's row, which must have live cells.
+    pub fn row_version(&self, player: &str) -> Result<Hlc> {
+        let header = self.reader.get(Family::Cells, &key::row(self.keyspace, player))?;
+        Ok(header.map(|row| Header::decode(&row)).transpose()?.unwrap_or_default().version)
     }
 
     fn when(&self, query: &CellQuery<'_>) -> Result<VersionSelector> {

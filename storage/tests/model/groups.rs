@@ -65,7 +65,7 @@ fn batch(producer: u8, number: u8, acked_below: u8, time_ms: i64) -> (ShardId, B
     };
     let parts = places().into_iter().map(part).filter(|part| !part.events.is_empty()).collect();
     let batch = batch_id(producer, number, acked_below);
-    (ShardId(2), Body::AppendParts(AppendParts { batch, properties, batch_events: 0, parts }))
+    (ShardId(2), Body::AppendParts(AppendParts { batch, properties, batch_events: 0, parts, idempotency: None }))
 }
 
 /// The commands of a log entry, each with its target shard.
@@ -107,7 +107,8 @@ fn apart((shard, body): &(ShardId, Body)) -> Entry {
     let Body::AppendParts(all) = body else { return vec![(*shard, body.clone())] };
     let alone = |Part { shard, range, events, places, after }| {
         let (batch, properties) = (all.batch.clone(), all.properties.clone());
-        let append = AppendEvents { range, batch, events, properties, places, batch_events: 0, after };
+        let append =
+            AppendEvents { range, batch, events, properties, places, batch_events: 0, after, idempotency: None };
         (ShardId(shard), Body::Append(append))
     };
     all.parts.iter().cloned().map(alone).collect()

@@ -73,14 +73,15 @@ impl CallStream {
 }
 
 async fn answer(service: DataService, Call { id, request }: Call) -> CallAnswer {
-    use call::Request::{Append, Get, Mutate};
+    use call::Request::{Append, Get, Mutate, Transact};
     let done = match request {
-        Some(Append(request)) => service.append_batch(request).await.map(call_answer::Result::Append),
-        Some(Mutate(request)) => service.mutate_player(request).await.map(call_answer::Result::Mutate),
+        Some(Append(request)) => service.append_batch(request, None).await.map(call_answer::Result::Append),
+        Some(Mutate(request)) => service.mutate_player(request, None).await.map(call_answer::Result::Mutate),
         // Boxed, because otherwise every call's future would be as large as that of a forwarded `Get`.
         Some(Get(request)) => {
             Box::pin(service.0.get(RequestContext::default(), request)).await.map(call_answer::Result::Get)
         }
+        Some(Transact(request)) => Box::pin(service.run_transaction(request)).await.map(call_answer::Result::Transact),
         None => Err(Status::unimplemented("the call has no request type that this server version supports")),
     };
     let result = done.unwrap_or_else(|status| call_answer::Result::Error(call_error(&status)));

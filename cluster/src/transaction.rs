@@ -1,0 +1,83 @@
+//! Transactions across shards: two-phase commit in which the last participant decides.
+//!
+//! ```text
+//! coordinator ── Prepare ──> other shards   evaluate, lock the players, store intents
+//!             ── Commit ───> home shard     evaluate, apply, store the record: the commit point
+//!             ── Resolve ──> other shards   apply or discard the intents, release the locks
+//! ```
+//!
+//! A transaction within one shard is a single `Commit`. The home shard never holds a lock, so a transaction whose home
+//! is a heavily used player does not delay the others. Commands are addressed by token, so they follow splits.
+//!
+//! The [`Coordinator`] keeps no durable state. If it fails, any node that meets its locks finishes the attempt with a
+//! [`Resolver`]. Both are pure state machines: they return [`Request`]s and take [`Response`]s, and the node or the
+//! simulator sends them. The shards' side is in `storage/src/shard/transactions.rs`.
+//!
+//! - **No deadlock.** A transaction that holds locks waits only for younger transactions. For an older one it releases
+//!   its locks first, and keeps its age for the next attempt (wait-die).
+//! - **Late commands are harmless.** Every attempt has its own id. A command with an unknown outcome is never sent again
+//!   under the same id, unless it is idempotent.
+//! - **Readers see all or nothing.** A read of a locked player waits ([`LockWait`]). A snapshot of a game ignores
+//!   undecided transactions, and is retaken while a committed one is unresolved ([`unresolved`]).
+//! - **Records are deleted last** ([`collection`]), once no shard has a lock of the transaction (INV-T2).
+
+mod coordinator;
+mod plan;
+mod recovery;
+#[cfg(test)]
+mod tests;
+
+use galoo_proto::{
+    ShardId,
+    command::{Outcome, command::Body, outcome, rejection::Reason},
+};
+
+pub use self::{
+    coordinator::{Coordinator, Verdict},
+    plan::Plan,
+    recovery::{ABANDONED_MS, LockWait, RECORD_RETENTION_MS, Resolver, collection, has_records, unresolved},
+};
+
+/// A command for a shard.
+#[derive(Clone, Debug, PartialEq)]
+pub struct Request {
+    /// The shard that owns the command's token range.
+    pub shard: ShardId,
+    /// The command.
+    pub body: Body,
+}
+
+/// The result of a [`Request`].
+#[derive(Clone, Debug, PartialEq)]
+pub enum Response {
+    /// The shard applied the command.
+    Applied(Outcome),
+    /// The command was not applied and never will be.
+    Failed,
+    /// The command may have been applied, or may be applied later.
+    Unknown,
+}
+
+/// What the caller of a state machine does next.
+#[derive(Clone, Debug, PartialEq)]
+pub enum Step<T> {
+    /// Send these commands concurrently, each at most once, and pass their responses in the same order.
+    Send(Vec<Request>),
+    /// Wait for this lock as [`LockWait`] directs, then continue without responses.
+    Blocked(galoo_proto::command::Lock),
+    /// Wait briefly and refresh the shard map, then continue without responses.
+    Backoff,
+    /// The state machine has finished.
+    Done(T),
+}
+
+impl Response {
+    fn result(&self) -> Option<&outcome::Result> {
+        if let Self::Applied(outcome) = self { outcome.result.as_ref() } else { None }
+    }
+
+    /// Returns whether the command had no effect because the shard map is stale or the shard is frozen.
+    fn is_rerouted(&self) -> bool {
+        matches!(self.result(), Some(outcome::Result::Rejected(rejection)) if rejection.reason() == Reason::Reroute)
+    }
+}

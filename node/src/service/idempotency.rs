@@ -1,0 +1,38 @@
+//! Hashes idempotency keys and the requests that they identify. Shards store the hashes, so they must not change.
+
+use galoo_proto::{command::Idempotency, data::TransactRequest, limits::EVENT_TIME_UNSET, value::Event};
+use prost::Message;
+use xxhash_rust::xxh3::{Xxh3Default, xxh3_64};
+
+/// `scope` is the first player of a transaction, or empty for an append.
+fn hashed(scope: &str, key: &str, content_hash: u64) -> Idempotency {
+    let mut hash = Xxh3Default::new();
+    hash.update(&(scope.len() as u64).to_le_bytes());
+    hash.update(scope.as_bytes());
+    hash.update(key.as_bytes());
+    let hash = hash.digest128();
+    #[allow(clippy::cast_possible_truncation, reason = "splits a number into its halves")]
+    Idempotency { key_high: (hash >> 64) as u64, key_low: hash as u64, content_hash }
+}
+
+pub(super) fn of_append(key: &str, events: &[Event]) -> Idempotency {
+    let (mut hash, mut encoded) = (Xxh3Default::new(), Vec::new());
+    for event in events {
+        encoded.clear();
+        prost::encoding::message::encode(1, event, &mut encoded);
+        hash.update(&encoded);
+    }
+    hashed("", key, hash.digest())
+}
+
+pub(super) fn of_transaction(request: &TransactRequest) -> Option<Idempotency> {
+    let first = request.writes.first().filter(|_| !request.idempotency_key.is_empty())?;
+    Some(hashed(&first.player_id, &request.idempotency_key, xxh3_64(&request.encode_to_vec())))
+}
+
+/// Gives `time_ms` to the events without a time. Call it after hashing, so that a later retry has the same hash.
+pub(super) fn stamp_events(events: &mut [Event], time_ms: i64) {
+    for event in events.iter_mut().filter(|event| event.event_time_ms == EVENT_TIME_UNSET) {
+        event.event_time_ms = time_ms;
+    }
+}

@@ -1,0 +1,166 @@
+//! `Transact`: validates a transaction and runs its [`Coordinator`].
+
+use std::sync::Arc;
+
+use futures::future::join_all;
+use galoo_cluster::transaction::{Coordinator, Plan, Request, Response, Step, Verdict};
+use galoo_proto::{
+    ClusterVersion, GameId, ShardId,
+    command::{Mutated, Rejection},
+    data::{MutateRequest, TransactRequest, Transacted},
+    validate::{self, Invalid},
+    value::{Event, PlayerWrite},
+};
+use tokio::{sync::oneshot, time::Instant};
+
+use super::{
+    append::{all_kinds, check_events, check_json},
+    idempotency,
+    locks::{LockWaiter, still_locked},
+};
+use crate::{
+    Node, NodeError,
+    node::{DEADLINE, RETRY_DELAY},
+};
+
+/// A transaction's result, and the sequence number of its first event in the home shard.
+type Completed = Result<Result<(Transacted, u64), Rejection>, NodeError>;
+
+impl Node {
+    /// Changes several players of a game, all or nothing.
+    pub async fn transact(
+        self: &Arc<Self>,
+        request: TransactRequest,
+    ) -> Result<Result<Transacted, Rejection>, NodeError> {
+        self.transact_stamped(request, self.cluster_time_ms().cast_signed()).await
+    }
+
+    /// Like [`Self::transact`]. Events without a time get `default_time_ms`, which a retry need not repeat.
+    pub async fn transact_stamped(
+        self: &Arc<Self>,
+        request: TransactRequest,
+        default_time_ms: i64,
+    ) -> Result<Result<Transacted, Rejection>, NodeError> {
+        Ok(self.run_transaction(request, default_time_ms).await?.map(|(transacted, _)| transacted))
+    }
+
+    /// Like [`Self::mutate`], with an idempotency key instead of a producer.
+    pub async fn mutate_once(
+        self: &Arc<Self>,
+        request: MutateRequest,
+        key: &str,
+    ) -> Result<Result<Mutated, Rejection>, NodeError> {
+        validate::idempotency_key(key)?;
+        let MutateRequest { game, producer: None, player_id, preconditions, mutations, events } = request else {
+            return Err(Invalid::Together { fields: "producer and idempotency-key" }.into());
+        };
+        let writes = vec![PlayerWrite { player_id, preconditions, mutations, events }];
+        let request = TransactRequest { game, writes, idempotency_key: key.to_owned(), source: false, sink: false };
+        let completed = self.run_transaction(request, self.cluster_time_ms().cast_signed()).await?;
+        Ok(completed.map(|(Transacted { version, results, duplicate }, first_seq)| {
+            let values = results.into_iter().flat_map(|result| result.values).collect();
+            Mutated { version, values, duplicate, first_seq }
+        }))
+    }
+
+    async fn run_transaction(self: &Arc<Self>, mut request: TransactRequest, default_time_ms: i64) -> Completed {
+        let deadline = Instant::now() + DEADLINE;
+        let game = self.game(&request.game).await?;
+        self.require_version(ClusterVersion::V2, "a transaction or an idempotency key")?;
+        validate::transaction(&request)?;
+        let key = idempotency::of_transaction(&request);
+        for write in &mut request.writes {
+            check_json(&write.mutations)?;
+            idempotency::stamp_events(&mut write.events, default_time_ms);
+        }
+        let events: Vec<&[Event]> = request.writes.iter().map(|write| write.events.as_slice()).collect();
+        let event_count = events.iter().map(|events| events.len() as u64).sum();
+        let kinds = events.into_iter().map(check_events).collect::<Result<Vec<_>, _>>()?;
+        let properties = all_kinds(kinds.iter().flatten().flatten())?;
+        drop(kinds);
+        let plan = Plan::new(request, properties, key);
+
+        let latched = self.latches.acquire(GameId(game.record.id), &game.shards, plan.tokens());
+        let Ok((home, latches)) = tokio::time::timeout_at(deadline, latched).await else {
+            return Err(still_locked(game.shards.find(plan.tokens()[0]).0));
+        };
+        let (home_shard, _) = game.shards.find(home);
+        let (node, coordinator) = (self.clone(), Coordinator::new(plan, home, rand::random()));
+        let (reply, completed) = oneshot::channel();
+        // The coordinator must release its locks even if the client leaves.
+        self.runtime.spawn(async move {
+            let _latches = latches;
+            node.coordinate(&game, coordinator, home_shard, deadline, reply).await;
+        });
+        let completed: Completed = completed.await.unwrap_or(Err(NodeError::OutcomeUnknown { shard: home_shard }));
+        let result = match &completed {
+            Ok(Ok((transacted, _))) if transacted.duplicate => "duplicate",
+            Ok(Ok(_)) => {
+                metrics::counter!("galoo_events_stored_total").increment(event_count);
+                "committed"
+            }
+            Ok(Err(_)) => "rejected",
+            Err(NodeError::OutcomeUnknown { .. }) => "unknown",
+            Err(_) => "failed",
+        };
+        metrics::counter!("galoo_transactions_total", "result" => result).increment(1);
+        completed
+    }
+
+    async fn coordinate(
+        self: &Arc<Self>,
+        game: &Arc<galoo_cluster::router::Game>,
+        mut coordinator: Coordinator,
+        home: ShardId,
+        deadline: Instant,
+        reply: oneshot::Sender<Completed>,
+    ) {
+        let (mut game, mut reply, mut responses) = (game.clone(), Some(reply), Vec::new());
+        let (mut waiter, mut failure) = (LockWaiter::until(deadline), None);
+        loop {
+            let step =
+                coordinator.step(&std::mem::take(&mut responses), &game.shards, self.now(), Instant::now() >= deadline);
+            let verdict = if let Step::Done(verdict) = &step { Some(verdict) } else { coordinator.early_verdict() };
+            if let Some((verdict, reply)) = verdict.and_then(|verdict| Some((verdict, reply.take()?))) {
+                let plan = coordinator.plan();
+                let _ = reply.send(match verdict {
+                    Verdict::Committed(committed) => Ok(Ok((plan.transacted(committed), committed.first_seq))),
+                    Verdict::Rejected(rejection) => Ok(Err(plan.rejection(rejection.clone()))),
+                    Verdict::Failed => Err(failure.take().unwrap_or_else(|| still_locked(home))),
+                    Verdict::Unknown => Err(NodeError::OutcomeUnknown { shard: home }),
+                });
+            }
+            match step {
+                Step::Send(requests) => {
+                    responses = self.send_requests(requests, &mut failure).await;
+                    continue;
+                }
+                // After an error the deadline has passed, which the next step handles.
+                Step::Blocked(lock) => drop(waiter.wait(self, &game.record.name, lock).await),
+                Step::Backoff => tokio::time::sleep(RETRY_DELAY).await,
+                Step::Done(_) => return,
+            }
+            // If the game has been dropped, its shards stay unavailable until the deadline.
+            game =
+                self.game(&game.record.name).await.ok().filter(|now| now.record.id == game.record.id).unwrap_or(game);
+        }
+    }
+
+    /// Sends commands concurrently. Stores the error of one that definitely failed in `failure`.
+    pub(super) async fn send_requests(
+        self: &Arc<Self>,
+        requests: Vec<Request>,
+        failure: &mut Option<NodeError>,
+    ) -> Vec<Response> {
+        let outcomes = join_all(requests.into_iter().map(|Request { shard, body }| self.propose(shard, body))).await;
+        let response = |outcome| match outcome {
+            Ok(outcome) => Response::Applied(outcome),
+            Err(NodeError::OutcomeUnknown { .. }) => Response::Unknown,
+            Err(error) => {
+                *failure = Some(error);
+                Response::Failed
+            }
+        };
+        outcomes.into_iter().map(response).collect()
+    }
+}

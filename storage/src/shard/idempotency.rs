@@ -1,0 +1,57 @@
+//! Deduplication by idempotency key (P3, exactly once).
+//!
+//! The shard stores the first outcome of a key for the game's event id window, in the time slices of
+//! [`super::event_ids`]. A split copies the keys to both shards: a part that was stored before the split included the
+//! events of both.
+
+use galoo_proto::{
+    Hlc,
+    command::{Idempotency, Outcome, outcome, rejection::Reason},
+    record::KeyOutcome,
+};
+use prost::Message;
+
+use super::{
+    apply_batch::ApplyBatch,
+    decoded,
+    event_ids::window_ms,
+    producers::{duplicate, stored_before_split},
+    rejected,
+};
+use crate::{Result, engine::Family, key};
+
+impl ApplyBatch {
+    /// Returns the outcome for a request whose key was used within the window: the first outcome, or a conflict.
+    pub(super) fn first_outcome_of(&self, idempotency: Option<Idempotency>) -> Result<Option<Outcome>> {
+        let (Some(idempotency), Some(ids)) = (idempotency, self.state.event_ids) else { return Ok(None) };
+        let read = |slice| self.get(Family::Producers, &key::key_outcome(self.keyspace, slice, idempotency));
+        let row = match read(ids.slice)? {
+            None if ids.slice > 1 => read(ids.slice - 1)?,
+            row => row,
+        };
+        let is_current =
+            |first: &KeyOutcome| self.hlc.millis().saturating_sub(Hlc(first.stored_at).millis()) < window_ms(&ids);
+        let Some(first) = decoded::<KeyOutcome>("idempotency key", row)?.filter(is_current) else { return Ok(None) };
+        if first.content_hash != idempotency.content_hash {
+            let detail = "the idempotency key was already used for a different request".to_owned();
+            return Ok(Some(rejected(Reason::KeyConflict, 0, detail)));
+        }
+        let mut outcome = first.outcome.unwrap_or_default();
+        if let Some(outcome::Result::Rejected(rejection)) = &mut outcome.result {
+            rejection.duplicate = true;
+        }
+        Ok(Some(duplicate(if self.is_from_before_split(&outcome) { stored_before_split(&outcome) } else { outcome })))
+    }
+
+    /// Stores the outcome of a request, if it has a key.
+    pub(super) fn remember_outcome(&mut self, idempotency: Option<Idempotency>, outcome: &Outcome) {
+        let Some(idempotency) = idempotency else { return };
+        let first = KeyOutcome {
+            stored_at: self.hlc.0,
+            content_hash: idempotency.content_hash,
+            outcome: Some(outcome.clone()),
+        };
+        let slice = self.slice();
+        self.set(Family::Producers, key::key_outcome(self.keyspace, slice, idempotency), first.encode_to_vec());
+    }
+}

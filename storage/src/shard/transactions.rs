@@ -1,0 +1,266 @@
+//! A shard's side of transactions. `galoo_cluster::transaction` describes the protocol.
+//!
+//! - A *participant* evaluates its part, locks the players and stores their changes as *intents*. No other command
+//!   changes a locked player's state, so the intents can be applied later without any check.
+//! - The *home* shard evaluates its part and commits in one command, and stores a *record* of the commit. A transaction
+//!   within one shard needs nothing else.
+//! - An abort has no record. The home shard raises its *fence* instead, and never commits an attempt that started at or
+//!   before it.
+//!
+//! Every cell and event of a transaction has the commit timestamp of the home shard, which is above every prepare
+//! (INV-T1). A read of the past therefore sees all of a transaction or none.
+//!
+//! Rejection details are stored with idempotency keys, so they are replicated state and must not change.
+
+use galoo_proto::{
+    Hlc, Token,
+    command::{
+        Aborted, CollectTransactions, CommitTransaction, Committed, Lock, Outcome, PlayerResult, PrepareTransaction,
+        Prepared, RecordRejection, RecoverTransaction, ResolveTransaction, TransactionId, TransactionPart, outcome,
+        rejection::Reason,
+    },
+    limits::{TRANSACTION_REPLACED_BYTES_MAX, TRANSACTION_RESULT_BYTES_MAX},
+    record::Intent,
+    value::PlayerWrite,
+};
+use prost::Message;
+
+use super::{
+    apply_batch::ApplyBatch,
+    cells::{EvaluatedWrite, Evaluation, is_computed},
+    decoded, done,
+    invariants::Sums,
+    rejected,
+};
+use crate::{Error, Result, engine::Family, key};
+
+/// The writes of a part whose checks have passed.
+struct EvaluatedPart {
+    writes: Vec<EvaluatedWrite>,
+    results: Vec<PlayerResult>,
+    sums: Sums,
+}
+
+/// Returns the rejection for a transaction whose computed values and changes of conserved sums have `bytes`, if that
+/// exceeds the limit.
+pub fn check_result_bytes(bytes: usize) -> Option<Outcome> {
+    let limit = TRANSACTION_RESULT_BYTES_MAX;
+    (bytes > limit).then(|| {
+        let detail = format!("the transaction computes at least {bytes} bytes of values; the limit is {limit}");
+        rejected(Reason::CellConflict, limit as u64, detail)
+    })
+}
+
+fn committed(committed: Committed) -> Outcome {
+    Outcome { result: Some(outcome::Result::Committed(committed)) }
+}
+
+impl ApplyBatch {
+    pub(super) fn prepare_transaction(&mut self, prepare: PrepareTransaction) -> Result<Outcome> {
+        let part = prepare.part.unwrap_or_default();
+        if let Some(outcome) = self.admit_part(&part)?.or_else(|| self.locks.overflow(part.writes.len())) {
+            return Ok(outcome);
+        }
+        let EvaluatedPart { results, sums, .. } = match self.evaluate_part(&part)? {
+            Ok(evaluated) => evaluated,
+            Err(rejection) => return Ok(self.reject(&part, rejection)),
+        };
+        let (hlc, invariants_revision) = (self.hlc.0, self.invariants.revision);
+        let prepared = Prepared { hlc, results, changes: sums.into_changes(), invariants_revision };
+        if let Some(rejection) = check_result_bytes(prepared.encoded_len()) {
+            return Ok(self.reject(&part, rejection));
+        }
+        let lock = Lock { prepared_at: hlc, ..prepare.lock.unwrap_or_default() };
+        for (write, result) in part.writes.into_iter().zip(&prepared.results) {
+            self.locks.acquire(&write.player_id, lock);
+            let key = key::intent(self.keyspace, &write.player_id);
+            let intent = Intent {
+                properties: if write.events.is_empty() { Vec::new() } else { part.properties.clone() },
+                write: Some(PlayerWrite { preconditions: Vec::new(), ..write }),
+                computed: result.computed.clone(),
+                idempotency: part.idempotency.filter(|_| result.player == 0),
+            };
+            self.set(Family::Producers, key, intent.encode_to_vec());
+        }
+        Ok(Outcome { result: Some(outcome::Result::Prepared(prepared)) })
+    }
+
+    pub(super) fn commit_transaction(&mut self, commit: CommitTransaction) -> Result<Outcome> {
+        let CommitTransaction { id, part, prepared, source, sink, .. } = commit;
+        let (id, part, has_participants) = (id.unwrap_or_default(), part.unwrap_or_default(), !prepared.is_empty());
+        if has_participants {
+            // Conservation is checked across shards, so they must all have used the same rules.
+            let has_other_rules = prepared.iter().any(|other| other.invariants_revision != self.invariants.revision);
+            if id.started <= self.state.transactions.unwrap_or_default().fence || has_other_rules {
+                return self.decision(id);
+            }
+            self.advance_to(Hlc(prepared.iter().map(|other| other.hlc).max().unwrap_or(0) + 1));
+        }
+        if let Some(outcome) = self.admit_part(&part)? {
+            return Ok(outcome);
+        }
+        let EvaluatedPart { writes, mut results, mut sums } = match self.evaluate_part(&part)? {
+            Ok(evaluated) => evaluated,
+            Err(rejection) => return Ok(self.reject(&part, rejection)),
+        };
+        for other in prepared {
+            sums.add(&other.changes);
+            results.extend(other.results);
+        }
+        let too_large = check_result_bytes(results.iter().map(Message::encoded_len).sum());
+        if let Some(rejection) = too_large.or_else(|| self.check_sums(&sums, source, sink)) {
+            return Ok(self.reject(&part, rejection));
+        }
+        let has_events = part.writes.iter().any(|write| !write.events.is_empty());
+        let first_seq = if has_events { self.state.last_seq + 1 } else { 0 };
+        if has_events {
+            self.learn_properties(&part.properties);
+        }
+        for (write, evaluated) in part.writes.iter().zip(writes) {
+            self.stage_write(write, evaluated)?;
+        }
+        results.sort_by_key(|result| result.player);
+        let record = Committed { version: self.hlc.0, results, duplicate: false, first_seq };
+        if has_participants {
+            self.set(Family::Producers, key::transaction(self.keyspace, id), record.encode_to_vec());
+            let transactions = self.state.transactions.get_or_insert_default();
+            transactions.newest = transactions.newest.max(id.started);
+        }
+        let outcome = committed(record);
+        self.remember_outcome(part.idempotency, &outcome);
+        Ok(outcome)
+    }
+
+    pub(super) fn resolve_transaction(&mut self, resolve: ResolveTransaction) -> Result<Outcome> {
+        let released = self.locks.release(resolve.id.unwrap_or_default());
+        for entry in &released {
+            let key = key::intent(self.keyspace, &entry.player_id);
+            // A prepare from after the commit can only be a duplicate of one that has been applied.
+            let prepared_at = entry.lock.unwrap_or_default().prepared_at;
+            if let Some(record) = resolve.committed.as_ref().filter(|record| prepared_at < record.version) {
+                let intent = decoded("intent", self.get(Family::Producers, &key)?)?;
+                self.apply_intent(intent.ok_or_else(|| Error::row("intent", "missing for a locked player"))?, record)?;
+            }
+            self.unset(Family::Producers, key);
+        }
+        Ok(done(!released.is_empty()))
+    }
+
+    fn apply_intent(&mut self, intent: Intent, record: &Committed) -> Result<()> {
+        self.advance_to(Hlc(record.version));
+        self.learn_properties(&intent.properties);
+        self.remember_outcome(intent.idempotency, &committed(record.clone()));
+        // Replicas differ in the state before the garbage collection time, which no read can ask for.
+        let (write, now) = (intent.write.unwrap_or_default(), self.hlc);
+        self.hlc = Hlc(record.version.max(self.state.gc_hlc + 1));
+        let evaluated = self.evaluate(&write, Evaluation::Prepared(&intent.computed))?;
+        self.stage_write(&write, evaluated.map_err(|_| Error::row("intent", "rejected after its commit"))?)?;
+        self.hlc = now;
+        Ok(())
+    }
+
+    pub(super) fn recover_transaction(&mut self, recover: RecoverTransaction) -> Result<Outcome> {
+        let id = recover.id.unwrap_or_default();
+        if self.get(Family::Producers, &key::transaction(self.keyspace, id))?.is_none() {
+            let transactions = self.state.transactions.get_or_insert_default();
+            transactions.fence = transactions.fence.max(id.started);
+        }
+        self.decision(id)
+    }
+
+    /// Returns the outcome of an attempt that can no longer commit.
+    fn decision(&self, id: TransactionId) -> Result<Outcome> {
+        let known = self.state.transactions.unwrap_or_default();
+        // The range delete of a collection is not visible within its apply batch.
+        let may_have_committed = id.started < known.collected_before;
+        let key = key::transaction(self.keyspace, id);
+        let row = if may_have_committed { None } else { self.get(Family::Producers, &key)? };
+        Ok(match decoded("transaction", row)? {
+            Some(record) => committed(record),
+            None => {
+                Outcome { result: Some(outcome::Result::Aborted(Aborted { fence: known.fence, may_have_committed })) }
+            }
+        })
+    }
+
+    pub(super) fn collect_transactions(&mut self, collect: CollectTransactions) -> Outcome {
+        let known = self.state.transactions.get_or_insert_default();
+        let collected = known.collected_before..collect.before.min(known.fence.saturating_add(1));
+        known.collected_before = known.collected_before.max(collected.end);
+        known.fence = known.fence.max(collect.fence);
+        let changed = !collected.is_empty();
+        if changed {
+            self.delete_range(Family::Producers, key::transactions(self.keyspace, collected));
+        }
+        done(changed)
+    }
+
+    pub(super) fn record_rejection(&mut self, record: RecordRejection) -> Result<Outcome> {
+        // A lock may belong to a committed attempt with the same key, whose result is not stored yet.
+        let first = self.first_outcome_of(record.idempotency)?;
+        if let Some(outcome) = first.or_else(|| self.locks.conflict([record.player_id.as_str()])) {
+            return Ok(outcome);
+        }
+        let outcome = Outcome { result: Some(outcome::Result::Rejected(record.rejection.unwrap_or_default())) };
+        self.remember_outcome(record.idempotency, &outcome);
+        Ok(outcome)
+    }
+
+    /// Returns the outcome of a part that must not be evaluated: it is misrouted, a repeat, or blocked by a lock.
+    fn admit_part(&self, part: &TransactionPart) -> Result<Option<Outcome>> {
+        let players = || part.writes.iter().map(|write| write.player_id.as_str());
+        if let Some(player) = players().find(|player| !self.owns(Token::of(player))) {
+            return Ok(Some(rejected(Reason::Reroute, 0, format!("player {player:?} is not in the shard's range"))));
+        }
+        if let Some(player) = players().next() {
+            self.recent.note(part.writes.len(), || Token::of(player));
+        }
+        Ok(self.first_outcome_of(part.idempotency)?.or_else(|| self.locks.conflict(players())))
+    }
+
+    /// Evaluates the writes of a part. The `write` of a rejection is the player's index in the transaction.
+    fn evaluate_part(&mut self, part: &TransactionPart) -> Result<Result<EvaluatedPart, Outcome>> {
+        let mut all = EvaluatedPart { writes: Vec::new(), results: Vec::new(), sums: Sums::default() };
+        let (mut replaced_bytes, mut result_bytes) = (0, 0);
+        for (write, player) in part.writes.iter().zip(&part.players) {
+            let evaluated = match self.evaluate(write, Evaluation::Checked(&mut all.sums))? {
+                Ok(evaluated) => evaluated,
+                Err(mut outcome) => {
+                    if let Some(outcome::Result::Rejected(rejection)) = &mut outcome.result {
+                        rejection.write = Some(*player);
+                    }
+                    return Ok(Err(outcome));
+                }
+            };
+            replaced_bytes += evaluated.replaced_bytes();
+            if replaced_bytes > TRANSACTION_REPLACED_BYTES_MAX {
+                let limit = TRANSACTION_REPLACED_BYTES_MAX;
+                let detail = format!(
+                    "the transaction replaces at least {replaced_bytes} bytes in one shard; the limit is {limit}"
+                );
+                return Ok(Err(rejected(Reason::RowTooLarge, limit, detail)));
+            }
+            let computed = write.mutations.iter().zip(&evaluated.values).filter(|(mutation, _)| is_computed(mutation));
+            let result = PlayerResult { player: *player, computed: computed.map(|(_, value)| value.clone()).collect() };
+            result_bytes += result.encoded_len();
+            if let Some(rejection) = check_result_bytes(result_bytes) {
+                return Ok(Err(rejection));
+            }
+            all.results.push(result);
+            all.writes.push(evaluated);
+        }
+        Ok(Ok(all))
+    }
+
+    /// Makes a rejection the result of the part's idempotency key, so that a delayed attempt cannot commit after it.
+    fn reject(&mut self, part: &TransactionPart, rejection: Outcome) -> Outcome {
+        self.remember_outcome(part.idempotency, &rejection);
+        rejection
+    }
+
+    /// Raises the timestamp of the current command to at least `time`.
+    fn advance_to(&mut self, time: Hlc) {
+        self.hlc = self.hlc.max(time);
+        self.state.hlc = self.hlc.0;
+    }
+}

@@ -1,0 +1,43 @@
+//! Reads a shard's locks, transaction records and invariants.
+
+use galoo_proto::{
+    Keyspace,
+    command::{Committed, Lock, TransactionId},
+    value::Invariants,
+};
+
+use super::View;
+use crate::{
+    Result,
+    engine::{Family, Reader},
+    key,
+    shard::{decoded, read_invariants, read_locks},
+};
+
+/// Returns whether a transaction has locked a player, with a single lookup and no snapshot.
+pub fn is_locked(reader: &dyn Reader, keyspace: Keyspace, player: &str) -> Result<bool> {
+    Ok(reader.get(Family::Producers, &key::intent(keyspace, player))?.is_some())
+}
+
+impl View {
+    /// Returns whether any player is locked. Reads nothing.
+    pub fn has_locks(&self) -> bool {
+        self.state.transactions.is_some_and(|transactions| transactions.locks > 0)
+    }
+
+    /// Returns one lock per locked player, oldest first. The view shows those players without the prepared changes.
+    pub fn locks(&self) -> Result<Vec<Lock>> {
+        let entries = read_locks(self.reader.as_ref(), self.keyspace, &self.state)?.entries;
+        Ok(entries.into_iter().filter_map(|entry| entry.lock).collect())
+    }
+
+    /// Returns the record of a transaction that this shard has committed and not yet collected.
+    pub fn transaction(&self, id: TransactionId) -> Result<Option<Committed>> {
+        decoded("transaction", self.reader.get(Family::Producers, &key::transaction(self.keyspace, id))?)
+    }
+
+    /// Returns the invariants that the shard enforces.
+    pub fn invariants(&self) -> Result<Invariants> {
+        read_invariants(self.reader.as_ref(), self.keyspace)
+    }
+}
