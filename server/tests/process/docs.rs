@@ -116,6 +116,11 @@ fn backend() {
 }
 
 #[test]
+fn transactions() {
+    run_examples("docs/transactions.md");
+}
+
+#[test]
 fn import() {
     run_examples("docs/import.md");
 }

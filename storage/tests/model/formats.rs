@@ -77,7 +77,7 @@ fn populated(dir: &Path, engine: Arc<dyn Engine>) -> World {
     world
 }
 
-fn rows(engine: &dyn Engine) -> Vec<(Family, Vec<u8>, Vec<u8>)> {
+pub fn rows(engine: &dyn Engine) -> Vec<(Family, Vec<u8>, Vec<u8>)> {
     let mut all = Vec::new();
     for family in Family::ALL {
         let range = key::keyspace_range(KEYSPACE);
