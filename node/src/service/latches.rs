@@ -13,9 +13,11 @@ use tokio::sync::{OwnedSemaphorePermit, Semaphore};
 /// The permits of a latch. A shared holder takes one, and an exclusive holder takes all.
 const PERMITS: u32 = 1 << 20;
 
+type LatchTable = HashMap<(GameId, Token), Arc<Semaphore>>;
+
 /// The latches of the players that have a transaction in progress on this node.
 #[derive(Clone, Default)]
-pub(crate) struct Latches(Arc<Mutex<HashMap<(GameId, Token), Arc<Semaphore>>>>);
+pub(crate) struct Latches(Arc<Mutex<LatchTable>>);
 
 /// The latches of one transaction, which it may still be waiting for.
 pub(super) struct LatchGuard {
@@ -27,7 +29,7 @@ pub(super) struct LatchGuard {
 }
 
 impl Latches {
-    fn lock(&self) -> MutexGuard<'_, HashMap<(GameId, Token), Arc<Semaphore>>> {
+    fn lock(&self) -> MutexGuard<'_, LatchTable> {
         self.0.lock().expect("latch table lock poisoned")
     }
 
