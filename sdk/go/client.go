@@ -1,0 +1,133 @@
+// Package galoo is the Go SDK for Galoo. It writes events, reads and changes player state in transactions, and queries
+// leaderboards and SQL, over the HTTP API of any node in a cluster.
+//
+// # Values
+//
+// Reads return nil, bool, int64, float64, string, []byte, []any and map[string]any. A JSON cell that holds a scalar is
+// a [encoding/json.RawMessage], and a number that int64 or float64 cannot hold is a [encoding/json.Number].
+//
+// Writes also accept other numeric, slice, map and pointer types. Structs are encoded by [encoding/json], which writes
+// the float 1.0 as 1. A [encoding/json.RawMessage] is stored as a JSON cell.
+//
+// # Retries
+//
+// A call retries transient failures on the next address until its context or the client's timeout ends. Every write
+// has an idempotency key, so retries apply it at most once. If the result of a write cannot be determined, the error
+// is an [*OutcomeUnknownError].
+package galoo
+
+import (
+	"encoding/base64"
+	"fmt"
+	"net"
+	"net/http"
+	"net/url"
+	"strings"
+	"sync/atomic"
+	"time"
+)
+
+// Client accesses one game. It is safe for concurrent use and pools its connections.
+type Client struct {
+	game           string
+	addresses      []string
+	preferred      atomic.Int64 // The index of the address to try first.
+	http           *http.Client
+	ownsTransport  bool
+	timeout        time.Duration
+	attemptTimeout time.Duration
+	updateAttempts int
+	// Authorization headers are closures, so that no fmt verb or reflection-based logger can print them.
+	keyAuth, sqlAuth func() string
+}
+
+// Option configures a [Client].
+type Option func(*Client)
+
+// WithAPIKey sends the API key with every request. An empty key sends none.
+func WithAPIKey(key string) Option {
+	return func(c *Client) {
+		c.keyAuth = nil
+		if key != "" {
+			c.keyAuth = func() string { return "Bearer " + key }
+		}
+	}
+}
+
+// WithSQLUser makes [Client.SQL] authenticate as a SQL user instead of with the API key.
+func WithSQLUser(user, password string) Option {
+	header := "Basic " + base64.StdEncoding.EncodeToString([]byte(user+":"+password))
+	return func(c *Client) { c.sqlAuth = func() string { return header } }
+}
+
+// WithTimeout limits a request, including all of its retries. The default is 60 seconds.
+func WithTimeout(d time.Duration) Option { return func(c *Client) { c.timeout = d } }
+
+// WithAttemptTimeout limits one attempt on one node. The default is 25 seconds.
+func WithAttemptTimeout(d time.Duration) Option { return func(c *Client) { c.attemptTimeout = d } }
+
+// WithUpdateAttempts limits how often [Client.Update] reads and decides. The default is 100.
+func WithUpdateAttempts(n int) Option { return func(c *Client) { c.updateAttempts = n } }
+
+// WithTransport replaces the HTTP transport, for example to configure TLS or tracing. The transport must not retry
+// requests. The default one honours the proxy environment variables, except for loopback addresses.
+func WithTransport(t http.RoundTripper) Option { return func(c *Client) { c.http.Transport = t } }
+
+// Connect returns a client for a game. Each address is a node's base URL, such as "http://127.0.0.1:9750". Connections
+// are opened on first use.
+func Connect(addresses []string, game string, options ...Option) (*Client, error) {
+	c := &Client{
+		game:           game,
+		http:           &http.Client{CheckRedirect: refuseRedirect},
+		timeout:        60 * time.Second,
+		attemptTimeout: 25 * time.Second,
+		updateAttempts: 100,
+	}
+	for _, option := range options {
+		option(c)
+	}
+	switch {
+	case len(addresses) == 0 || game == "":
+		return nil, invalid("a game name and at least one address are required")
+	case c.timeout <= 0 || c.attemptTimeout <= 0 || c.updateAttempts <= 0:
+		return nil, invalid("timeouts and the number of update attempts must be positive")
+	case c.keyAuth != nil && !visibleASCII(strings.TrimPrefix(c.keyAuth(), "Bearer ")):
+		return nil, invalid("the API key must consist of visible ASCII characters")
+	}
+	for i, address := range addresses {
+		u, err := url.Parse(address)
+		if err != nil || (u.Scheme != "http" && u.Scheme != "https") || u.Host == "" || u.User != nil ||
+			strings.ContainsAny(address, "?#") {
+			// The address is not quoted, because it may contain a password.
+			return nil, invalid("address %d must be an http:// or https:// URL without credentials or a query", i)
+		}
+		c.addresses = append(c.addresses, strings.TrimRight(address, "/"))
+	}
+	if c.http.Transport == nil {
+		c.ownsTransport = true
+		c.http.Transport = &http.Transport{
+			Proxy:               http.ProxyFromEnvironment,
+			DialContext:         (&net.Dialer{Timeout: 5 * time.Second}).DialContext,
+			MaxIdleConnsPerHost: 128,
+			IdleConnTimeout:     30 * time.Second,
+		}
+	}
+	return c, nil
+}
+
+// Close releases the default transport's idle connections. Close buffers and subscriptions first.
+func (c *Client) Close() {
+	if c.ownsTransport {
+		c.http.CloseIdleConnections()
+	}
+}
+
+// String returns the game and the addresses.
+func (c *Client) String() string { return fmt.Sprintf("galoo.Client(%s, %v)", c.game, c.addresses) }
+
+// refuseRedirect keeps a POST from becoming a GET, whose response would be mistaken for the result of the write.
+func refuseRedirect(*http.Request, []*http.Request) error { return http.ErrUseLastResponse }
+
+func visibleASCII(s string) bool {
+	return !strings.ContainsFunc(s, func(r rune) bool { return r < '!' || r > '~' })
+}

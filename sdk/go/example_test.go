@@ -1,0 +1,103 @@
+package galoo_test
+
+import (
+	"context"
+	"errors"
+	"fmt"
+	"log"
+
+	"galoo.example/galoo"
+)
+
+var ctx = context.Background()
+
+func connect() *galoo.Client {
+	game, err := galoo.Connect([]string{"http://127.0.0.1:9750"}, "arena")
+	if err != nil {
+		log.Fatal(err)
+	}
+	return game
+}
+
+// A trade changes both players or neither.
+func Example() {
+	tx := connect().Transaction()
+	tx.Player("ann").Increment("items", "sword", -1, galoo.Floor(0)).Increment("wallet", "gold", 50)
+	tx.Player("bob").Increment("items", "sword", 1).Increment("wallet", "gold", -50, galoo.Floor(0))
+	_, err := tx.Commit(ctx, galoo.Key("trade-17"))
+
+	var rejected *galoo.RejectedError
+	if errors.As(err, &rejected) {
+		fmt.Println("no trade:", rejected.Message)
+	} else if err != nil {
+		log.Fatal(err)
+	}
+}
+
+// A purchase destroys gold and creates an item, exactly once per order.
+func ExampleTx_Commit() {
+	tx := connect().Transaction().Source().Sink()
+	tx.Player("ann").Increment("wallet", "gold", -30, galoo.Floor(0)).Increment("items", "shield", 1).
+		Event("purchase", map[string]any{"item": "shield"})
+	if _, err := tx.Commit(ctx, galoo.Key("order-42")); err != nil {
+		log.Fatal(err)
+	}
+}
+
+func ExampleClient_Update() {
+	err := connect().Update(ctx, []string{"ann"}, func(players []galoo.Player, tx *galoo.Tx) error {
+		xp, err := players[0].Int("stats", "xp")
+		tx.Player("ann").Put("stats", "level", 1+xp/1000)
+		return err
+	})
+	if err != nil {
+		log.Fatal(err)
+	}
+}
+
+func ExampleClient_Buffer() {
+	buffer := connect().Buffer(galoo.BufferOptions{})
+	err := buffer.Add(ctx, galoo.Event{PlayerID: "ann", Type: "login"})
+	if err := errors.Join(err, buffer.Close(ctx)); err != nil {
+		log.Fatal(err)
+	}
+}
+
+func ExampleClient_Scan() {
+	for event, err := range connect().Scan(ctx, galoo.ScanOptions{PlayerID: "ann"}) {
+		if err != nil {
+			log.Fatal(err)
+		}
+		fmt.Println(event.Time, event.Type)
+	}
+}
+
+func ExampleClient_Subscribe() {
+	subscription, err := connect().Subscribe(ctx, galoo.SubscribeOptions{FromStart: true})
+	if err != nil {
+		log.Fatal(err)
+	}
+	defer subscription.Close()
+	for batch, err := range subscription.Batches() {
+		if err != nil {
+			log.Fatal(err)
+		}
+		fmt.Println(len(batch.Events), "events; resume at", batch.Cursor)
+	}
+}
+
+func ExampleLeaderboard_Rank() {
+	entry, ranked, err := connect().Leaderboard("weekly").Rank(ctx, "ann")
+	if err != nil {
+		log.Fatal(err)
+	}
+	fmt.Println(ranked, entry.Rank, entry.Score)
+}
+
+func ExampleClient_SQL() {
+	table, err := connect().SQL(ctx, "SELECT count(*) FROM events WHERE event_type = $1", "login")
+	if err != nil {
+		log.Fatal(err)
+	}
+	fmt.Println(table.Rows[0][0])
+}

@@ -1,0 +1,3 @@
+module galoo.example/galoo
+
+go 1.23

@@ -1,0 +1,90 @@
+// Reading leaderboards.
+
+package galoo
+
+import (
+	"context"
+	"net/url"
+	"time"
+)
+
+// Leaderboard reads a declared leaderboard. To submit a score, write the leaderboard's cell.
+type Leaderboard struct {
+	client *Client
+	name   string
+	at     time.Time
+}
+
+// Entry is a ranked player.
+type Entry struct {
+	Rank     int64 // Starts at 1.
+	PlayerID string
+	Score    any // An int64 or a float64.
+	Achieved time.Time
+}
+
+// Standings is a part of a leaderboard at one instant.
+type Standings struct {
+	Entries                []Entry
+	Total                  int64     // The number of ranked players.
+	PeriodStart, PeriodEnd time.Time // Zero if the leaderboard has no periods.
+}
+
+// Leaderboard returns a handle that reads the leaderboard's current period.
+func (c *Client) Leaderboard(name string) Leaderboard { return Leaderboard{client: c, name: name} }
+
+// At returns a handle that reads the period that contains t.
+func (l Leaderboard) At(t time.Time) Leaderboard { l.at = t; return l }
+
+// Top returns the best players, up to 1,000.
+func (l Leaderboard) Top(ctx context.Context, limit int) (Standings, error) {
+	return l.Page(ctx, 0, limit)
+}
+
+// Page returns the ranks from offset+1 to offset+limit.
+func (l Leaderboard) Page(ctx context.Context, offset, limit int) (Standings, error) {
+	return l.query(ctx, object{"top": object{"limit": limit, "offset": offset}})
+}
+
+// Around returns a player and the neighbouring ranks. There are no entries if the player is unranked.
+func (l Leaderboard) Around(ctx context.Context, playerID string, before, after int) (Standings, error) {
+	return l.query(ctx, object{"around": object{"player_id": playerID, "before": before, "after": after}})
+}
+
+// Among returns the entries of the listed players. Unranked players are omitted.
+func (l Leaderboard) Among(ctx context.Context, playerIDs []string) (Standings, error) {
+	return l.query(ctx, object{"among": playerIDs})
+}
+
+// Rank returns a player's entry, and whether the player is ranked.
+func (l Leaderboard) Rank(ctx context.Context, playerID string) (entry Entry, ranked bool, err error) {
+	standings, err := l.Around(ctx, playerID, 0, 0)
+	if err != nil || len(standings.Entries) == 0 {
+		return Entry{}, false, err
+	}
+	return standings.Entries[0], true, nil
+}
+
+func (l Leaderboard) query(ctx context.Context, request object) (Standings, error) {
+	request.setTime("at_ms", l.at)
+	type response struct {
+		Entries []struct {
+			Rank       int64
+			PlayerID   string `json:"player_id"`
+			Score      wireValue
+			AchievedMS *int64 `json:"achieved_ms"`
+		}
+		Total   int64
+		StartMS *int64 `json:"period_start_ms"`
+		EndMS   *int64 `json:"period_end_ms"`
+	}
+	var result Standings
+	err := post(ctx, l.client, "/leaderboards/"+url.PathEscape(l.name)+"/query", "", request, func(r *response) error {
+		result = Standings{Total: r.Total, PeriodStart: optionalTime(r.StartMS), PeriodEnd: optionalTime(r.EndMS)}
+		for _, e := range r.Entries {
+			result.Entries = append(result.Entries, Entry{e.Rank, e.PlayerID, e.Score.value, optionalTime(e.AchievedMS)})
+		}
+		return nil
+	})
+	return result, err
+}

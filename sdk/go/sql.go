@@ -1,0 +1,77 @@
+// SQL queries.
+
+package galoo
+
+import (
+	"context"
+	"encoding/json"
+	"fmt"
+	"strings"
+)
+
+const sqlPath = "/sql"
+
+// Column describes a column of a query result.
+type Column struct {
+	Name string
+	Type string // The PostgreSQL name, such as "bigint".
+}
+
+// Table is a complete query result. A numeric is a [json.Number] with all its digits, and a timestamp is an ISO 8601
+// string.
+type Table struct {
+	Columns []Column
+	Rows    [][]any
+}
+
+// SQL runs a query with parameters for $1, $2 and so on. A result over 64 MiB is an error. SQL has no idempotency key,
+// so a retry runs the statement again.
+func (c *Client) SQL(ctx context.Context, query string, parameters ...any) (Table, error) {
+	encoded := make([]json.RawMessage, len(parameters))
+	for i, parameter := range parameters {
+		var err error
+		if encoded[i], err = encodeValue(parameter); err != nil {
+			return Table{}, fmt.Errorf("%w (parameter $%d)", err, i+1)
+		}
+	}
+	type response struct {
+		Columns []Column
+		Rows    [][]json.RawMessage
+	}
+	var table Table
+	err := post(ctx, c, sqlPath, "", object{"query": query, "parameters": encoded}, func(r *response) (err error) {
+		rows := make([][]any, len(r.Rows))
+		for i, row := range r.Rows {
+			if len(row) != len(r.Columns) {
+				return malformed(fmt.Errorf("%d values for %d columns", len(row), len(r.Columns)))
+			}
+			rows[i] = make([]any, len(row))
+			for j, data := range row {
+				if rows[i][j], err = decodeSQL(data, r.Columns[j].Type, 0); err != nil {
+					return malformed(err)
+				}
+			}
+		}
+		table = Table{Columns: r.Columns, Rows: rows}
+		return nil
+	})
+	return table, err
+}
+
+func decodeSQL(data json.RawMessage, sqlType string, depth int) (any, error) {
+	switch first := data[0]; {
+	case strings.HasPrefix(sqlType, "json"):
+		return decodeJSON(data)
+	case first == '[' && depth < depthMax:
+		var elements []json.RawMessage
+		err := json.Unmarshal(data, &elements)
+		values := make([]any, len(elements))
+		for i := 0; i < len(elements) && err == nil; i++ {
+			values[i], err = decodeSQL(elements[i], sqlType, depth+1)
+		}
+		return values, err
+	case strings.HasPrefix(sqlType, "numeric") && (first == '-' || (first >= '0' && first <= '9')):
+		return json.Number(data), nil
+	}
+	return decodeValue(data)
+}

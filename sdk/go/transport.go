@@ -1,0 +1,212 @@
+// HTTP requests with failover and retries. Every attempt of a request sends the same body and idempotency key.
+
+package galoo
+
+import (
+	"bytes"
+	"context"
+	crand "crypto/rand"
+	"crypto/tls"
+	"encoding/hex"
+	"encoding/json"
+	"errors"
+	"fmt"
+	"io"
+	"math/rand/v2"
+	"net"
+	"net/http"
+	"net/url"
+	"strconv"
+	"time"
+)
+
+const (
+	requestBytesMax  = 8 << 20
+	responseBytesMax = 256 << 20
+	errorBytesMax    = 8 << 20 // A rejection can contain a whole cell.
+	keyBytesMax      = 128
+)
+
+// WriteOption configures a write.
+type WriteOption func(key *string)
+
+// Key sets the idempotency key of a write: 1 to 128 visible ASCII characters. Repeating the write with the same key
+// returns the first result, even from another process. The default is a random key.
+func Key(key string) WriteOption { return func(k *string) { *k = key } }
+
+func writeKey(options []WriteOption) (string, error) {
+	var random [16]byte
+	if _, err := crand.Read(random[:]); err != nil {
+		return "", fmt.Errorf("galoo: generating an idempotency key: %w", err)
+	}
+	key := hex.EncodeToString(random[:])
+	for _, option := range options {
+		option(&key)
+	}
+	if key == "" || len(key) > keyBytesMax || !visibleASCII(key) {
+		return "", invalid("an idempotency key must be 1 to %d visible ASCII characters", keyBytesMax)
+	}
+	return key, nil
+}
+
+// post sends a JSON request and passes the successful response to parse. The key is empty for reads.
+func post[R any](ctx context.Context, c *Client, path, key string, request object, parse func(*R) error) error {
+	body, err := encodeJSON(request)
+	if err != nil {
+		return err
+	}
+	if len(body) > requestBytesMax {
+		message := fmt.Sprintf("the request has %d bytes; the limit is %d", len(body), requestBytesMax)
+		return &Error{Code: CodeTooLarge, Message: message}
+	}
+	return c.retry(ctx, key, func(ctx context.Context, address string) error {
+		stream, err := c.send(ctx, address, path, key, body)
+		if err != nil {
+			return err
+		}
+		defer stream.Close()
+		data, err := io.ReadAll(io.LimitReader(stream, responseBytesMax+1))
+		if err != nil {
+			return networkError(err)
+		}
+		if len(data) > responseBytesMax {
+			return malformed(fmt.Errorf("more than %d bytes", responseBytesMax))
+		}
+		var response R
+		if err := json.Unmarshal(data, &response); err != nil {
+			failure := malformed(err)
+			failure.Retryable = true // A body that ends with its connection can be truncated without a read error.
+			return failure
+		}
+		return parse(&response)
+	})
+}
+
+// retry runs attempts on successive addresses until one has a final result or the deadline passes.
+func (c *Client) retry(ctx context.Context, key string, attempt func(context.Context, string) error) error {
+	if err := ctx.Err(); err != nil {
+		return err
+	}
+	ctx, cancel := context.WithTimeout(ctx, c.timeout)
+	defer cancel()
+	ambiguous := false
+	node := c.preferred.Load()
+	for failures := 0; ; failures++ {
+		attemptCtx, cancelAttempt := context.WithTimeout(ctx, c.attemptTimeout)
+		err := attempt(attemptCtx, c.addresses[node])
+		cancelAttempt()
+		// A rejection or a key conflict is the key's stored result, so it also decides the earlier attempts.
+		failure, ok := err.(*Error)
+		if !ok || failure.Code == CodeKeyConflict {
+			return err
+		}
+		ambiguous = ambiguous || failure.ambiguous
+		if failure.Retryable {
+			node = c.failOver(node)
+			if sleep(ctx, failure.RetryAfter+backoff(failures, 20*time.Millisecond, time.Second)) {
+				continue
+			}
+			failure.cause = errors.Join(ctx.Err(), failure.cause)
+			failure.Message = fmt.Sprintf("%s (%v after attempt %d)", failure.Message, ctx.Err(), failures+1)
+		}
+		if ambiguous && key != "" {
+			return &OutcomeUnknownError{Key: key, Cause: failure}
+		}
+		return failure
+	}
+}
+
+// failOver returns the address after a failed one, and prefers it unless another call has already moved on.
+func (c *Client) failOver(failed int64) int64 {
+	next := (failed + 1) % int64(len(c.addresses))
+	c.preferred.CompareAndSwap(failed, next)
+	return next
+}
+
+// send makes one request, a GET if there is no body, and returns the body of a successful response.
+func (c *Client) send(ctx context.Context, address, path, key string, body []byte) (io.ReadCloser, error) {
+	method := http.MethodPost
+	if body == nil {
+		method = http.MethodGet
+	}
+	target := address + "/v1/games/" + url.PathEscape(c.game) + path
+	request, err := http.NewRequestWithContext(ctx, method, target, bytes.NewReader(body))
+	if err != nil {
+		return nil, invalid("%v", err)
+	}
+	if body != nil {
+		request.Header.Set("Content-Type", "application/json")
+	}
+	if key != "" {
+		request.Header.Set("Idempotency-Key", key)
+		// Otherwise net/http replays the request itself, and a dial error no longer proves that nothing was sent.
+		request.GetBody = nil
+	}
+	if path == sqlPath && c.sqlAuth != nil {
+		request.Header.Set("Authorization", c.sqlAuth())
+	} else if c.keyAuth != nil {
+		request.Header.Set("Authorization", c.keyAuth())
+	}
+	response, err := c.http.Do(request)
+	if err != nil {
+		return nil, networkError(err)
+	}
+	if response.StatusCode == http.StatusOK {
+		return response.Body, nil
+	}
+	defer response.Body.Close()
+	return nil, responseError(response)
+}
+
+func networkError(err error) *Error {
+	var op *net.OpError
+	var certificate *tls.CertificateVerificationError
+	unsent := (errors.As(err, &op) && op.Op == "dial") || errors.As(err, &certificate)
+	return &Error{Code: CodeUnavailable, Message: err.Error(), Retryable: true, cause: err, ambiguous: !unsent}
+}
+
+func responseError(response *http.Response) error {
+	status := response.StatusCode
+	data, err := io.ReadAll(io.LimitReader(response.Body, errorBytesMax))
+	if err != nil {
+		return networkError(err)
+	}
+	var body struct{ Error wireError }
+	var failure *Error
+	switch {
+	case json.Unmarshal(data, &body) != nil || body.Error.Code == "":
+		// The response is from a proxy, which may have forwarded the request. Its body may echo request headers.
+		failure = &Error{Code: CodeInternal, Status: status, ambiguous: status < 300 || status >= 500}
+		failure.Message = fmt.Sprintf("HTTP status %d without a Galoo error; check the address", status)
+		if status >= 500 || status == http.StatusTooManyRequests || status == http.StatusRequestTimeout {
+			failure.Code, failure.Retryable = CodeUnavailable, true
+		}
+	case status == http.StatusConflict:
+		return body.Error.toRejection()
+	default:
+		failure = body.Error.toError(status)
+		// Reads are safe to repeat, and all writes have a key.
+		failure.Retryable = failure.Retryable || failure.Code == CodeOutcomeUnknown
+	}
+	seconds, err := strconv.ParseUint(response.Header.Get("Retry-After"), 10, 16)
+	if err == nil && failure.RetryAfter == 0 {
+		failure.RetryAfter = time.Duration(seconds) * time.Second
+	}
+	return failure
+}
+
+// backoff returns a random delay below a bound that doubles with each failure.
+func backoff(failures int, first, limit time.Duration) time.Duration {
+	return rand.N(min(first<<min(failures, 16), limit))
+}
+
+// sleep reports whether the delay passed before the context ended.
+func sleep(ctx context.Context, delay time.Duration) bool {
+	timer := time.NewTimer(delay)
+	defer timer.Stop()
+	select {
+	case <-timer.C:
+	case <-ctx.Done():
+	}
+	return ctx.Err() == nil
+}

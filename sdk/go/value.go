@@ -1,0 +1,238 @@
+// Conversion between Go values and the JSON of the HTTP API.
+//
+// encoding/json alone would write the float 1.0 as an integer, replace invalid UTF-8, and read integers as float64.
+// Encoding is deterministic, because the server compares the content of requests that have the same idempotency key.
+
+package galoo
+
+import (
+	"bytes"
+	"encoding"
+	"encoding/base64"
+	"encoding/json"
+	"maps"
+	"math"
+	"reflect"
+	"slices"
+	"strconv"
+	"strings"
+	"time"
+	"unicode/utf8"
+)
+
+// depthMax stops cyclic values. It exceeds the server's limit of 128 levels, because pointers also count.
+const depthMax = 512
+
+// object is a JSON object in a request.
+type object map[string]any
+
+// setNonZero sets a field unless the value is the zero value of its type.
+func (o object) setNonZero(name string, value any) {
+	if !reflect.ValueOf(value).IsZero() {
+		o[name] = value
+	}
+}
+
+// setTime sets a field in Unix milliseconds unless the time is zero.
+func (o object) setTime(name string, t time.Time) {
+	if !t.IsZero() {
+		o[name] = t.UnixMilli()
+	}
+}
+
+// optionalTime converts Unix milliseconds, and returns the zero time for nil.
+func optionalTime(ms *int64) time.Time {
+	if ms == nil {
+		return time.Time{}
+	}
+	return time.UnixMilli(*ms).UTC()
+}
+
+// encodeValue encodes a cell value or a SQL parameter, with a wrapper if plain JSON cannot express its type.
+func encodeValue(value any) (json.RawMessage, error) {
+	v := reflect.ValueOf(value)
+	for i := 0; i < depthMax && (v.Kind() == reflect.Pointer || v.Kind() == reflect.Interface); i++ {
+		if v.IsNil() || (v.Kind() == reflect.Pointer && v.Elem().Kind() == reflect.Struct) {
+			break // The struct's MarshalJSON may have a pointer receiver.
+		}
+		v = v.Elem()
+	}
+	if v.IsValid() {
+		if raw, ok := v.Interface().(json.RawMessage); ok {
+			return encodeJSON(object{"$json": raw})
+		}
+		switch {
+		case marshalsItself(v):
+		case isBytes(v):
+			return encodeJSON(object{"$bytes": base64.StdEncoding.EncodeToString(v.Bytes())})
+		case v.CanFloat() && math.IsNaN(v.Float()):
+			return encodeJSON(object{"$float": "NaN"})
+		case v.CanFloat() && math.IsInf(v.Float(), 1):
+			return encodeJSON(object{"$float": "Infinity"})
+		case v.CanFloat() && math.IsInf(v.Float(), -1):
+			return encodeJSON(object{"$float": "-Infinity"})
+		case v.CanUint() && v.Uint() > math.MaxInt64:
+			return nil, invalid("%d does not fit a signed 64-bit integer", v.Uint())
+		}
+	}
+	data, err := encodeJSON(value)
+	if name, _ := wrapper(data); name != "" {
+		return encodeJSON(object{"$json": data})
+	}
+	return data, err
+}
+
+// encodeJSON encodes plain JSON, which has neither bytes nor non-finite floats.
+func encodeJSON(value any) (json.RawMessage, error) {
+	return appendJSON(nil, reflect.ValueOf(value), 0)
+}
+
+func appendJSON(out []byte, v reflect.Value, depth int) ([]byte, error) {
+	var err error
+	switch kind := v.Kind(); {
+	case depth > depthMax:
+		return nil, invalid("the value is cyclic or nested too deeply")
+	case !v.IsValid(), (kind == reflect.Pointer || kind == reflect.Interface) && v.IsNil():
+		return append(out, "null"...), nil
+	case marshalsItself(v):
+	case kind == reflect.Pointer, kind == reflect.Interface:
+		return appendJSON(out, v.Elem(), depth+1)
+	case kind == reflect.String && !utf8.ValidString(v.String()):
+		return nil, invalid("a string is not valid UTF-8; store binary data as []byte")
+	case v.CanFloat():
+		if math.IsNaN(v.Float()) || math.IsInf(v.Float(), 0) {
+			return nil, invalid("lists, maps and event properties cannot contain %v", v.Float())
+		}
+		text := strconv.FormatFloat(v.Float(), 'g', -1, v.Type().Bits())
+		if !strings.ContainsAny(text, ".e") {
+			text += ".0"
+		}
+		return append(out, text...), nil
+	case isBytes(v):
+		return nil, invalid("lists, maps and event properties cannot contain bytes; encode them as a string")
+	case kind == reflect.Slice, kind == reflect.Array:
+		out = append(out, '[')
+		for i := range v.Len() {
+			if i > 0 {
+				out = append(out, ',')
+			}
+			if out, err = appendJSON(out, v.Index(i), depth+1); err != nil {
+				return nil, err
+			}
+		}
+		return append(out, ']'), nil
+	case kind == reflect.Map && v.Type().Key().Kind() == reflect.String:
+		keys := v.MapKeys()
+		slices.SortFunc(keys, func(a, b reflect.Value) int { return strings.Compare(a.String(), b.String()) })
+		out = append(out, '{')
+		for i, key := range keys {
+			if i > 0 {
+				out = append(out, ',')
+			}
+			if out, err = appendJSON(out, reflect.ValueOf(key.String()), depth); err != nil {
+				return nil, err
+			}
+			if out, err = appendJSON(append(out, ':'), v.MapIndex(key), depth+1); err != nil {
+				return nil, err
+			}
+		}
+		return append(out, '}'), nil
+	}
+	buffer := bytes.NewBuffer(out)
+	encoder := json.NewEncoder(buffer)
+	encoder.SetEscapeHTML(false)
+	if err := encoder.Encode(v.Interface()); err != nil {
+		return nil, invalid("%v", err)
+	}
+	return bytes.TrimSuffix(buffer.Bytes(), []byte("\n")), nil
+}
+
+func isBytes(v reflect.Value) bool {
+	return v.Kind() == reflect.Slice && v.Type().Elem().Kind() == reflect.Uint8
+}
+
+func marshalsItself(v reflect.Value) bool {
+	switch v.Interface().(type) {
+	case json.Marshaler, encoding.TextMarshaler:
+		return true
+	}
+	return false
+}
+
+// wrapper returns the name and content of a $bytes, $float or $json wrapper, or "" for other JSON.
+func wrapper(data json.RawMessage) (string, json.RawMessage) {
+	var fields map[string]json.RawMessage
+	if !bytes.HasPrefix(data, []byte("{")) || json.Unmarshal(data, &fields) != nil || len(fields) != 1 {
+		return "", nil
+	}
+	name := slices.Collect(maps.Keys(fields))[0]
+	if name != "$bytes" && name != "$float" && name != "$json" {
+		return "", nil
+	}
+	return name, fields[name]
+}
+
+// decodeValue is the inverse of encodeValue.
+func decodeValue(data json.RawMessage) (any, error) {
+	switch name, content := wrapper(data); name {
+	case "$bytes":
+		var value []byte
+		err := json.Unmarshal(content, &value)
+		return value, err
+	case "$float":
+		return strconv.ParseFloat(strings.Trim(string(content), `"`), 64)
+	case "$json":
+		if content[0] != '{' && content[0] != '[' {
+			return content, nil
+		}
+		return decodeJSON(content)
+	}
+	return decodeJSON(data)
+}
+
+// decodeJSON decodes plain JSON, in which wrappers have no meaning.
+func decodeJSON(data json.RawMessage) (any, error) {
+	decoder := json.NewDecoder(bytes.NewReader(data))
+	decoder.UseNumber()
+	var value any
+	err := decoder.Decode(&value)
+	return convertNumbers(value), err
+}
+
+func convertNumbers(value any) any {
+	switch v := value.(type) {
+	case json.Number:
+		if n, err := v.Int64(); err == nil {
+			return n
+		}
+		if f, err := v.Float64(); err == nil && strings.ContainsAny(string(v), ".eE") {
+			return f
+		}
+	case []any:
+		for i := range v {
+			v[i] = convertNumbers(v[i])
+		}
+	case map[string]any:
+		for key := range v {
+			v[key] = convertNumbers(v[key])
+		}
+	}
+	return value
+}
+
+// wireValue decodes a value that is part of a response.
+type wireValue struct{ value any }
+
+func (w *wireValue) UnmarshalJSON(data []byte) (err error) {
+	w.value, err = decodeValue(data)
+	return err
+}
+
+// wireProperties decodes event properties that are part of a response.
+type wireProperties map[string]any
+
+func (w *wireProperties) UnmarshalJSON(data []byte) error {
+	value, err := decodeJSON(data)
+	*w, _ = value.(map[string]any)
+	return err
+}
