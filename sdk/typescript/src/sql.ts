@@ -1,0 +1,44 @@
+/** SQL statements. They have no idempotency key, so only queries are repeated after an ambiguous failure. */
+
+import { type JsonValue, stringifyJson } from "./json.js";
+import type { CallOptions, Transport } from "./transport.js";
+import { decodeValue, encodeValue, type Value } from "./values.js";
+
+/** A column of a SQL result. */
+export interface Column {
+  readonly name: string;
+  /** PostgreSQL's name of the type, such as `bigint`. */
+  readonly type: string;
+}
+
+/** The complete result of a SQL statement. */
+export interface SqlResult {
+  readonly columns: readonly Column[];
+  /** One value per column in each row. */
+  readonly rows: readonly (readonly Value[])[];
+}
+
+const QUERY_START = /^[\s(]*(select|with|values|table|show|explain)\b/i;
+const WRITE_HINT = /\b(insert|update|delete|merge|into|create)\b|;\s*\S/i;
+
+/** Implements `Game.sql`. */
+export async function sql(
+  transport: Transport,
+  query: string,
+  parameters: readonly Value[],
+  options: CallOptions,
+): Promise<SqlResult> {
+  const body = stringifyJson({ query, parameters: parameters.map(encodeValue) });
+  // Errs towards "write", which only forgoes some retries.
+  const isQuery = QUERY_START.test(query) && !WRITE_HINT.test(query);
+  const request = isQuery ? { path: "sql", body } : { path: "sql", body, write: { key: undefined } };
+  return transport.json(request, options, ({ columns, rows }: { columns: Column[]; rows: JsonValue[][] }) => {
+    // A JSON document is embedded as it is, even if it looks like a wrapper.
+    const isJson = columns.map((column) => column.type.startsWith("json"));
+    return { columns, rows: rows.map((row) => row.map((value, index) => (isJson[index] ? value : decode(value)))) };
+  });
+}
+
+function decode(wire: JsonValue): Value {
+  return Array.isArray(wire) ? (wire.map(decode) as JsonValue[]) : decodeValue(wire);
+}

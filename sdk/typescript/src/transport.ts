@@ -1,0 +1,295 @@
+/**
+ * HTTP requests with failover and retries.
+ *
+ * Every attempt of a request has the same body and idempotency key. Once an attempt of a write may have been applied,
+ * the write ends with a result, with an error that settles its outcome, or with `OutcomeUnknown`.
+ */
+
+import { GalooError, invalid, OutcomeUnknown, positive, Rejected } from "./errors.js";
+import { type JsonValue, parseJson, type ParseOptions } from "./json.js";
+import { Backoff, sleep } from "./retry.js";
+import { decodeValue, toBase64 } from "./values.js";
+
+/** Time limits, for a client or for one call. */
+export interface Timeouts {
+  /** The limit for a request with all its retries. Default: 60,000. */
+  readonly deadlineMs?: number | undefined;
+  /** The limit for one attempt, after which the SDK tries the next address. Default: 25,000. */
+  readonly attemptTimeoutMs?: number | undefined;
+}
+
+/** Options of every call. */
+export interface CallOptions extends Timeouts {
+  /** Ends the call with the code `cancelled`, or with `OutcomeUnknown` if a write may have been applied. */
+  readonly signal?: AbortSignal | undefined;
+}
+
+/** Options of every write. */
+export interface WriteOptions extends CallOptions {
+  /** The idempotency key: 1 to 128 visible ASCII characters. Default: a random key. */
+  readonly key?: string | undefined;
+}
+
+/** Options of `connect`. */
+export interface ConnectOptions extends Timeouts, ParseOptions {
+  /** The name of the game. */
+  readonly game: string;
+  /** An API key of the game. Ship only ingest keys in game clients. */
+  readonly apiKey?: string | undefined;
+  /** The credentials for `sql`, if the cluster has SQL users and `apiKey` is not a backend key. */
+  readonly sqlUser?: { readonly name: string; readonly password: string } | undefined;
+}
+
+/** A request to a route of the game. */
+export interface ApiRequest {
+  /** The route below `/v1/games/{game}/`. */
+  readonly path: string;
+  /** The JSON body of a POST. A request without one is a GET. */
+  readonly body?: string;
+  readonly headers?: Readonly<Record<string, string>>;
+  /** Present if the request may change data. A write without a key is never sent again after it may have applied. */
+  readonly write?: { readonly key: string | undefined };
+}
+
+/** The `error` member of a failed response. */
+export interface WireError {
+  code: string;
+  message: string;
+  retryable?: boolean;
+  retry_after_ms?: number;
+  sqlstate?: string;
+  write?: number;
+  index?: number;
+  found?: JsonValue;
+  found_version?: string;
+  invariant?: string;
+  duplicate?: boolean;
+}
+
+/** A failed attempt that may nevertheless have been applied, in whole or in part. */
+export class MaybeApplied extends Error {
+  readonly error: GalooError;
+
+  constructor(error: GalooError) {
+    super(error.message);
+    this.error = error;
+  }
+}
+
+const REJECTIONS = ["precondition_failed", "cell_conflict", "row_too_large", "invariant_violated", "already_exists"];
+/** Codes that every attempt with the same body and key gets, so that no earlier attempt can have been applied. */
+const SETTLING = [...REJECTIONS, "invalid_argument", "too_large", "idempotency_key_conflict"];
+/** Codes that do not prove that nothing was written. */
+const AMBIGUOUS = ["outcome_unknown", "internal", "data_loss"];
+/** Node's codes for a connection that was never established. Browsers do not reveal the cause of a failure. */
+const NOT_CONNECTED = ["ECONNREFUSED", "ENOTFOUND", "EAI_AGAIN", "UND_ERR_CONNECT_TIMEOUT"];
+/** A shorter last attempt would mostly turn a definite failure into an unknown outcome. */
+const ATTEMPT_MS_MIN = 100;
+
+/** Converts the server's description of an error. */
+export function decodeError(wire: WireError): GalooError {
+  const { code, message, write, index, found, invariant } = wire;
+  if (REJECTIONS.includes(code)) {
+    return new Rejected(code, message, {
+      write,
+      index,
+      invariant,
+      found: found === undefined ? undefined : decodeValue(found),
+      foundVersion: wire.found_version,
+      duplicate: wire.duplicate ?? false,
+    });
+  }
+  const { retryable, retry_after_ms: retryAfterMs, sqlstate } = wire;
+  return new GalooError(code, message, { retryable, retryAfterMs, sqlstate });
+}
+
+/** The connection settings of one game, and the address that currently responds. */
+export class Transport {
+  readonly #origins: readonly string[];
+  readonly #game: string;
+  readonly #authorization: string | undefined;
+  readonly #sqlAuthorization: string | undefined;
+  readonly #parseOptions: ParseOptions;
+  readonly #deadlineMs: number;
+  readonly #attemptTimeoutMs: number;
+  #current = 0;
+
+  constructor(addresses: readonly string[], options: ConnectOptions) {
+    const { game, apiKey, sqlUser, exactFloats } = options;
+    if (addresses.length === 0) throw invalid("at least one address is required");
+    // Checked here, because fetch would quote an invalid header value in its error.
+    if (apiKey !== undefined && !/^[!-~]+$/.test(apiKey)) throw invalid("apiKey must be visible ASCII characters");
+    this.#origins = addresses.map(baseUrl);
+    this.#game = pathSegment("game", game);
+    this.#authorization = apiKey && `Bearer ${apiKey}`;
+    this.#sqlAuthorization =
+      sqlUser && `Basic ${toBase64(new TextEncoder().encode(`${sqlUser.name}:${sqlUser.password}`))}`;
+    this.#parseOptions = { exactFloats };
+    this.#deadlineMs = positive("deadlineMs", options.deadlineMs ?? 60_000);
+    this.#attemptTimeoutMs = positive("attemptTimeoutMs", options.attemptTimeoutMs ?? 25_000);
+  }
+
+  /** Parses JSON from the server. */
+  parse(text: string): unknown {
+    return parseJson(text, this.#parseOptions);
+  }
+
+  /** Sends a request and converts its JSON response. If `decode` throws, the attempt has failed. */
+  json<T>(request: ApiRequest, options: CallOptions, decode: (wire: never) => T): Promise<T> {
+    return this.send(request, options, async (response) => decode(this.parse(await response.text()) as never));
+  }
+
+  /**
+   * Sends a request until `read` accepts a successful response, an error is permanent, or the deadline passes.
+   *
+   * The attempt's timeout covers `read`. A reader that keeps the response open ends it through `connection`.
+   */
+  async send<T>(
+    request: ApiRequest,
+    options: CallOptions,
+    read: (response: Response, connection: AbortController) => Promise<T>,
+  ): Promise<T> {
+    const { write } = request;
+    const { signal } = options;
+    if (write?.key !== undefined && !/^[!-~]{1,128}$/.test(write.key)) {
+      throw invalid("an idempotency key must be 1 to 128 visible ASCII characters");
+    }
+    const deadline = performance.now() + positive("deadlineMs", options.deadlineMs ?? this.#deadlineMs);
+    const attemptMs = positive("attemptTimeoutMs", options.attemptTimeoutMs ?? this.#attemptTimeoutMs);
+    const backoff = new Backoff(20, 1_000);
+    let maybeApplied = false;
+    const outcome = (error: GalooError): GalooError =>
+      write && maybeApplied && !SETTLING.includes(error.code) ? new OutcomeUnknown(write.key, error) : error;
+
+    for (;;) {
+      if (signal?.aborted) throw outcome(cancelled(signal));
+      const node = this.#current;
+      const timeoutMs = Math.max(1, Math.min(attemptMs, deadline - performance.now()));
+      let error: GalooError;
+      try {
+        return await this.#attempt(request, timeoutMs, signal, read);
+      } catch (failure) {
+        error = failure instanceof MaybeApplied ? failure.error : (failure as GalooError);
+        maybeApplied ||= failure instanceof MaybeApplied || AMBIGUOUS.includes(error.code);
+      }
+      if (!error.retryable && error.code !== "outcome_unknown") throw outcome(error);
+      // Concurrent requests that fail on the same node move on by one address, not by one each.
+      if (this.#current === node) this.failOver();
+      const isUnsafe = write !== undefined && write.key === undefined && maybeApplied;
+      const delayMs = backoff.nextMs(error.retryAfterMs);
+      if (isUnsafe || performance.now() + delayMs + ATTEMPT_MS_MIN > deadline) throw outcome(error);
+      await sleep(delayMs, signal);
+    }
+  }
+
+  /** Sends later requests to the next address. */
+  failOver(): void {
+    this.#current = (this.#current + 1) % this.#origins.length;
+  }
+
+  /** Starts one attempt that outlives the page. */
+  async sendKeepalive(request: ApiRequest): Promise<void> {
+    try {
+      await (await this.#fetch(request, { keepalive: true })).arrayBuffer();
+    } catch {
+      // If the page is still alive to see this failure, the buffer's regular delivery repeats the request.
+    }
+  }
+
+  /** Throws only `GalooError` and `MaybeApplied`. */
+  async #attempt<T>(
+    request: ApiRequest,
+    timeoutMs: number,
+    signal: AbortSignal | undefined,
+    read: (response: Response, connection: AbortController) => Promise<T>,
+  ): Promise<T> {
+    const origin = this.#origin();
+    const connection = new AbortController();
+    const abort = (): void => {
+      connection.abort();
+    };
+    const timer = setTimeout(abort, timeoutMs);
+    signal?.addEventListener("abort", abort);
+    try {
+      const response = await this.#fetch(request, { signal: connection.signal });
+      if (!response.ok) throw this.#failure(origin, response, await response.text());
+      return await read(response, connection);
+    } catch (cause) {
+      const timedOut = connection.signal.aborted;
+      abort();
+      if (cause instanceof GalooError || cause instanceof MaybeApplied) throw cause;
+      if (signal?.aborted) throw new MaybeApplied(cancelled(signal));
+      const code = (cause as { cause?: { code?: string } }).cause?.code;
+      const reason = timedOut ? `no response in ${Math.round(timeoutMs)} ms` : (code ?? String(cause));
+      const error = new GalooError("unavailable", `request to ${origin} failed: ${reason}`, { retryable: true, cause });
+      throw NOT_CONNECTED.includes(reason) ? error : new MaybeApplied(error);
+    } finally {
+      clearTimeout(timer);
+      signal?.removeEventListener("abort", abort);
+    }
+  }
+
+  #origin(): string {
+    return this.#origins[this.#current] ?? "";
+  }
+
+  #fetch({ path, body, headers: extra, write }: ApiRequest, init: RequestInit): Promise<Response> {
+    const headers: Record<string, string> = { ...extra };
+    const authorization = (path === "sql" ? this.#sqlAuthorization : undefined) ?? this.#authorization;
+    if (authorization !== undefined) headers.Authorization = authorization;
+    if (write?.key !== undefined) headers["Idempotency-Key"] = write.key;
+    if (body !== undefined) headers["Content-Type"] = "application/json";
+    const method = body === undefined ? "GET" : "POST";
+    const url = `${this.#origin()}/v1/games/${this.#game}/${path}`;
+    return fetch(url, { ...init, method, headers, body: body ?? null, redirect: "manual", credentials: "omit" });
+  }
+
+  /** Converts a failed response, which may come from a proxy instead of Galoo. */
+  #failure(origin: string, { status, headers }: Response, text: string): GalooError | MaybeApplied {
+    try {
+      const { error } = this.parse(text) as { error: WireError };
+      if (typeof error.code === "string") return decodeError(error);
+    } catch {
+      // The status alone classifies a body that is not Galoo's.
+    }
+    const message = `${origin} responded with HTTP status ${status} and no Galoo error; check the address`;
+    if (status >= 500 || status === 408) {
+      return new MaybeApplied(new GalooError("unavailable", message, { retryable: true }));
+    }
+    const retryAfterMs = 1_000 * Number(headers.get("Retry-After")) || undefined;
+    if (status === 429) return new GalooError("resource_exhausted", message, { retryable: true, retryAfterMs });
+    return new GalooError(PROXY_CODES[status] ?? "failed_precondition", message);
+  }
+}
+
+const PROXY_CODES: Readonly<Record<number, string>> = {
+  401: "unauthenticated",
+  403: "permission_denied",
+  404: "not_found",
+  413: "too_large",
+};
+
+function cancelled(signal: AbortSignal): GalooError {
+  return new GalooError("cancelled", "the call was cancelled", { cause: signal.reason });
+}
+
+/** Normalizes an address. Errors do not quote it, because it may contain a password. */
+function baseUrl(address: string, index: number): string {
+  const error = invalid(`address ${index} must be like http://host:7480, without credentials, query or fragment`);
+  let url: URL;
+  try {
+    url = new URL(address.includes("://") ? address : `http://${address}`);
+  } catch {
+    throw error;
+  }
+  if (!/^https?:$/.test(url.protocol) || url.username || url.password || url.search || url.hash) throw error;
+  return url.origin + url.pathname.replace(/\/$/, "");
+}
+
+/** Percent-encodes a name for a path. URLs cannot express the segments `.` and `..`. */
+export function pathSegment(role: string, name: string): string {
+  if (typeof name !== "string" || /^\.{0,2}$|\p{Surrogate}/u.test(name)) {
+    throw invalid(`${JSON.stringify(name)} is not a valid ${role} name`);
+  }
+  return encodeURIComponent(name);
+}

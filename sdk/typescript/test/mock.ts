@@ -1,0 +1,80 @@
+/** A scripted HTTP server on loopback. */
+
+import { once } from "node:events";
+import { createServer, type IncomingHttpHeaders, type ServerResponse } from "node:http";
+import type { AddressInfo } from "node:net";
+import { text } from "node:stream/consumers";
+import type { TestContext } from "node:test";
+import { setTimeout as sleep } from "node:timers/promises";
+
+import { connect, type ConnectOptions, type Game } from "galoo";
+
+export interface Received {
+  url: string;
+  headers: IncomingHttpHeaders;
+  key: unknown;
+  body: string;
+}
+
+export type Reply = (response: ServerResponse, request: Received) => unknown;
+
+export interface Mock {
+  address: string;
+  requests: Received[];
+  game: (options?: Partial<ConnectOptions>) => Game;
+  stop: () => void;
+}
+
+/** Starts a server that gives the replies in order and then repeats the last one. */
+export async function mock(t: TestContext, ...replies: Reply[]): Promise<Mock> {
+  const requests: Received[] = [];
+  const server = createServer((request, response) => {
+    void text(request).then((body) => {
+      const { url = "", headers } = request;
+      const received = { url, headers, key: headers["idempotency-key"], body };
+      requests.push(received);
+      replies[Math.min(requests.length, replies.length) - 1]?.(response, received);
+    }, hang);
+  });
+  await once(server.listen(0, "127.0.0.1"), "listening");
+  const stop = (): void => server.close().closeAllConnections();
+  t.after(stop);
+  const address = `http://127.0.0.1:${(server.address() as AddressInfo).port}`;
+  return { address, requests, stop, game: (options) => connect(address, { game: "g", ...options }) };
+}
+
+/** Responds with a value, or with JSON text. */
+export function ok(body: unknown, status = 200): Reply {
+  return (response) => response.writeHead(status).end(typeof body === "string" ? body : JSON.stringify(body));
+}
+
+export function failure(status: number, code: string, fields: object = {}): Reply {
+  return ok({ error: { code, message: code, retryable: [429, 503, 504].includes(status), ...fields } }, status);
+}
+
+export const drop: Reply = (response) => response.destroy();
+export const hang = (): undefined => undefined;
+export const committed = ok({ version: "7", results: [], duplicate: false });
+
+/** Responds to a batch with one result per code. */
+export function results(...codes: string[]): Reply {
+  const result = (code: string): object =>
+    code === "ok"
+      ? { status: "ok" }
+      : { status: "error", error: { code, message: code, retryable: code === "unavailable" } };
+  return ok({ duplicate: false, results: codes.map(result) });
+}
+
+export function eventsOf({ body }: Received): { event_time_ms?: number; properties: { i: number } }[] {
+  return (JSON.parse(body) as { events: [] }).events;
+}
+
+export const stored: Reply = (response, request) => results(...eventsOf(request).map(() => "ok"))(response, request);
+
+export async function until(condition: () => boolean): Promise<void> {
+  const deadline = Date.now() + 20_000;
+  while (!condition()) {
+    if (Date.now() > deadline) throw new Error(`timed out waiting for ${String(condition)}`);
+    await sleep(2);
+  }
+}
