@@ -16,7 +16,7 @@ fn pages(dir: &Path) -> Vec<PathBuf> {
     for entry in fs::read_dir(dir).expect("lists a directory") {
         let entry = entry.expect("a directory entry");
         let name = entry.file_name().to_string_lossy().into_owned();
-        let is_skipped = name.starts_with('.') || matches!(name.as_str(), "target" | "dist");
+        let is_skipped = name.starts_with('.') || matches!(name.as_str(), "target" | "dist" | "node_modules");
         if name.ends_with(".md") {
             found.push(entry.path());
         } else if !is_skipped && entry.file_type().expect("a file type").is_dir() {
