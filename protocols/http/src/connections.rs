@@ -1,21 +1,31 @@
-//! Connects the HTTP server to the node's [`Listener`], which limits connections and closes idle ones.
+//! Connects the HTTP server to the node's [`Listener`], which limits connections and closes idle ones, and records the
+//! metrics of API requests.
 
-use std::{io, net::SocketAddr};
+use std::{
+    io,
+    net::{Ipv4Addr, SocketAddr},
+    time::Instant,
+};
 
 use axum::{
-    extract::{ConnectInfo, Request, connect_info::Connected},
+    body::Body,
+    extract::{ConnectInfo, Request, State, connect_info::Connected},
+    http::Method,
     middleware::Next,
-    response::Response,
+    response::{IntoResponse, Response},
     serve::IncomingStream,
 };
 use galoo_node::transport::listener::{Connection, Listener, Socket};
+use galoo_proto::streams::with_guard;
+
+use crate::{Context, error::ApiError, is_monitoring};
 
 /// A [`Listener`] for [`axum::serve()`].
 pub(super) struct HttpListener(pub(super) Listener);
 
 impl axum::serve::Listener for HttpListener {
     type Io = Socket;
-    /// No handler needs the client's address.
+    /// Handlers get the client's address from [`Client`] instead.
     type Addr = Option<SocketAddr>;
 
     async fn accept(&mut self) -> (Socket, Self::Addr) {
@@ -29,16 +39,58 @@ impl axum::serve::Listener for HttpListener {
 
 /// The connection on which a request arrived.
 #[derive(Clone)]
-pub(super) struct Client(pub(super) Connection);
+pub(super) struct Client {
+    pub(super) connection: Connection,
+    /// The client's address, which is unspecified if the connection broke at once.
+    pub(super) addr: SocketAddr,
+}
 
 impl Connected<IncomingStream<'_, HttpListener>> for Client {
     fn connect_info(stream: IncomingStream<'_, HttpListener>) -> Self {
-        Self(stream.io().connection())
+        let (addresses, connection) = <Socket as tonic::transport::server::Connected>::connect_info(stream.io());
+        Self { connection, addr: addresses.remote_addr().unwrap_or(SocketAddr::from((Ipv4Addr::UNSPECIFIED, 0))) }
     }
 }
 
-/// Restarts the connection's idle time at each request.
-pub(super) async fn touch(ConnectInfo(client): ConnectInfo<Client>, request: Request, next: Next) -> Response {
-    client.0.touch();
-    next.run(request).await
+/// Counts the connection as busy from the start of an API request to the end of its response. Other requests only
+/// restart the connection's idle time, so a probe is never rejected.
+pub(super) async fn account(
+    State(context): State<Context>,
+    ConnectInfo(client): ConnectInfo<Client>,
+    request: Request,
+    next: Next,
+) -> Response {
+    if is_monitoring(request.uri().path()) {
+        client.connection.touch();
+        return next.run(request).await;
+    }
+    let (route, started) = (route_label(request.method(), request.uri().path()), Instant::now());
+    let response = match client.connection.begin_request() {
+        Ok(in_flight) => with_guard(next.run(request).await.map(tonic::body::Body::new), in_flight).map(Body::new),
+        Err(full) => ApiError::unavailable(full.to_string()).into_response(),
+    };
+    let (listener, status) =
+        (if context.key_required { "ingest" } else { "http" }, response.status().as_str().to_owned());
+    metrics::counter!("galoo_http_requests_total", "listener" => listener, "route" => route, "status" => status)
+        .increment(1);
+    metrics::histogram!("galoo_http_request_seconds", "listener" => listener, "route" => route)
+        .record(started.elapsed().as_secs_f64());
+    response
+}
+
+/// Returns the `route` label of a request, which is one of a fixed set.
+fn route_label(method: &Method, path: &str) -> &'static str {
+    let segments: Vec<&str> = path.splitn(8, '/').collect();
+    match segments[..] {
+        ["", "v1", "games", _, "events"] if *method == Method::POST => "append",
+        ["", "v1", "games", _, "events" | "scan"] | ["", "v1", "games", _, "players", _, "events"] => "scan",
+        ["", "v1", "games", _, "events", "stream"] => "stream",
+        ["", "v1", "games", _, "read"] | ["", "v1", "games", _, "players", _] => "read",
+        ["", "v1", "games", _, "players", _, "mutate"] => "mutate",
+        ["", "v1", "games", _, "transactions"] => "transact",
+        ["", "v1", "games", _, "leaderboards", ..] => "leaderboard",
+        ["", "v1", "games", _, "sql"] => "sql",
+        ["", "applications", ..] | ["", _, "applications", ..] => "aws",
+        _ => "other",
+    }
 }

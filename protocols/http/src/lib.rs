@@ -1,41 +1,85 @@
-//! The HTTP endpoints: Prometheus metrics at `/metrics`, liveness at `/healthz`, readiness at `/readyz`, and live
-//! rollups for web pages.
+//! The HTTP server: the JSON data API under `/v1`, Prometheus metrics at `/metrics`, liveness at `/healthz`, readiness
+//! at `/readyz`, and live rollups for web pages. `docs/http.md` is the reference of the data API.
 //!
-//! `/games/GAME/rollups/TABLE/live` sends each changed bucket as a server-sent event
-//! (<https://html.spec.whatwg.org/multipage/server-sent-events.html>).
+//! A handler checks access, parses its request, calls the node's [`Service`] and encodes the result. Event properties
+//! and JSON cells pass through as text, so no number is ever rounded.
+//!
+//! | module | responsibility |
+//! |---|---|
+//! | `connections`, `cors` | connection limits and request metrics; cross-origin headers |
+//! | `access` | API keys and the origin check |
+//! | `body`, `query` | bodies and their limits; query strings |
+//! | `json`, `value`, `error` | JSON parsing and output; cell values; the error response |
+//! | `events`, `scan`, `stream` | appends; scans; the event stream |
+//! | `state` | reads, mutations and transactions |
+//! | `leaderboards`, `sql`, `rollups` | leaderboard reads; SQL through [`SqlRunner`]; live rollups |
+//! | `ingest`, `aws` | the listener for game clients; the AWS Game Analytics Pipeline's routes |
 
+mod access;
+mod aws;
+mod body;
 mod connections;
+mod cors;
+mod error;
+mod events;
+mod ingest;
+mod json;
+mod leaderboards;
+mod query;
+mod rollups;
+mod scan;
+mod sql;
+mod state;
+mod stream;
+mod value;
 
-use std::{convert::Infallible, future::Future, sync::Arc};
+use std::{future::Future, sync::Arc};
 
 use axum::{
     Router,
-    extract::{ConnectInfo, Path, RawQuery, State},
-    http::{HeaderMap, HeaderValue, StatusCode, header::ACCESS_CONTROL_ALLOW_ORIGIN},
+    extract::State,
+    http::{HeaderValue, Method, StatusCode, Uri},
     middleware,
-    response::{
-        Sse,
-        sse::{Event, KeepAlive},
-    },
     routing::get,
 };
-use futures::{Stream, StreamExt};
-use galoo_node::{NodeError, NodeHandle, service::Watcher, transport::listener::Listener};
-use galoo_proto::{
-    data::{RollupBucket, WatchRollupRequest},
-    json::bucket_json,
-};
+use galoo_node::{NodeHandle, service::Service, transport::listener::Listener};
 use metrics_exporter_prometheus::PrometheusHandle;
-use serde_json::json;
-use tonic::{Code, Status};
 
-use self::connections::{Client, HttpListener};
+use self::{
+    body::Budget,
+    connections::{Client, HttpListener},
+    error::ApiError,
+};
+pub use self::{
+    ingest::serve_ingest,
+    sql::{SqlCredentials, SqlFailure, SqlRequest, SqlRunner},
+    stream::STREAMS_MAX,
+};
 
-/// The state of the request handlers.
+/// The state of the request handlers of one listener.
 #[derive(Clone)]
 struct Context {
-    node_handle: Arc<NodeHandle>,
+    service: Service,
+    /// Whether every request needs an API key.
+    key_required: bool,
+    /// The origin whose pages may use the API, or `*` for all.
     allow_origin: Option<HeaderValue>,
+    /// The memory of request bodies.
+    requests: Budget,
+    /// The memory of responses that clients have not read yet.
+    responses: Budget,
+}
+
+impl Context {
+    fn new(node_handle: Arc<NodeHandle>, allow_origin: Option<HeaderValue>) -> Self {
+        let (requests, responses) = (Budget::new("request bodies"), Budget::new("unread responses"));
+        Self { service: Service::new(node_handle), key_required: false, allow_origin, requests, responses }
+    }
+
+    /// Creates the state of the ingest listener, which requires a key and therefore allows every origin.
+    fn for_ingest(node_handle: Arc<NodeHandle>) -> Self {
+        Self { key_required: true, ..Self::new(node_handle, Some(HeaderValue::from_static("*"))) }
+    }
 }
 
 /// Serves until `stopped` resolves. `allow_origin` is the value of the `Access-Control-Allow-Origin` response header.
@@ -44,72 +88,65 @@ pub async fn serve(
     listener: Listener,
     metrics: PrometheusHandle,
     allow_origin: Option<HeaderValue>,
+    sql: Arc<dyn SqlRunner>,
     stopped: impl Future<Output = ()> + Send + 'static,
 ) -> std::io::Result<()> {
     let routes = Router::new()
         .route("/healthz", get(|| async { "ok\n" }))
         .route("/readyz", get(ready))
         .route("/metrics", get(move || async move { metrics.render() }))
-        .route("/games/{game}/rollups/{table}/live", get(live))
-        .layer(middleware::from_fn(connections::touch))
-        .with_state(Context { node_handle, allow_origin });
+        .route("/games/{game}/rollups/{table}/live", get(rollups::live))
+        .route("/v1/openapi.json", get(|| async { json::response(include_str!("../openapi.json")) }))
+        .merge(events::append_routes())
+        .merge(scan::routes())
+        .merge(stream::routes())
+        .merge(state::routes())
+        .merge(leaderboards::routes())
+        .merge(sql::routes(sql))
+        .merge(aws::routes());
+    serve_routes(routes, Context::new(node_handle, allow_origin), listener, stopped).await
+}
+
+/// Serves `routes` with CORS, connection accounting and JSON errors for unknown paths and methods.
+async fn serve_routes(
+    routes: Router<Context>,
+    context: Context,
+    listener: Listener,
+    stopped: impl Future<Output = ()> + Send + 'static,
+) -> std::io::Result<()> {
+    let routes: Router = routes
+        .fallback(unknown_path)
+        .method_not_allowed_fallback(unknown_method)
+        .layer(middleware::from_fn_with_state(context.clone(), connections::account))
+        .layer(middleware::from_fn_with_state(context.clone(), cors::apply))
+        .with_state(context);
     let service = routes.into_make_service_with_connect_info::<Client>();
     axum::serve(HttpListener(listener), service).with_graceful_shutdown(stopped).await
 }
 
+/// Returns whether a path is a probe, the metrics or a live rollup. The API's middleware does not apply to these.
+fn is_monitoring(path: &str) -> bool {
+    matches!(path, "/healthz" | "/readyz" | "/metrics") || path.starts_with("/games/")
+}
+
+async fn unknown_path(uri: Uri) -> ApiError {
+    ApiError::not_found(format!("this listener has no route {}", uri.path()))
+}
+
+async fn unknown_method(method: Method, uri: Uri) -> ApiError {
+    ApiError::new(
+        StatusCode::METHOD_NOT_ALLOWED,
+        "method_not_allowed",
+        format!("{} does not accept {method}", uri.path()),
+    )
+}
+
 /// Responds with 200 if the node is ready, and otherwise with 503 and one `reason: message` line per problem.
 async fn ready(State(context): State<Context>) -> (StatusCode, String) {
-    let problems = context.node_handle.readiness().await;
+    let problems = context.service.node_handle().readiness().await;
     if problems.is_empty() {
         return (StatusCode::OK, "ok\n".to_owned());
     }
     let lines: Vec<_> = problems.iter().map(|problem| format!("{}: {}\n", problem.reason, problem.message)).collect();
     (StatusCode::SERVICE_UNAVAILABLE, lines.concat())
-}
-
-/// Maps a gRPC error to an HTTP status code and response body.
-fn refusal(status: &Status) -> (StatusCode, String) {
-    let code = match status.code() {
-        Code::NotFound => StatusCode::NOT_FOUND,
-        Code::InvalidArgument | Code::FailedPrecondition => StatusCode::BAD_REQUEST,
-        Code::Unavailable | Code::ResourceExhausted => StatusCode::SERVICE_UNAVAILABLE,
-        _ => StatusCode::INTERNAL_SERVER_ERROR,
-    };
-    (code, format!("{}\n", status.message()))
-}
-
-/// Streams a rollup's buckets, starting at the optional `?from_ms=` timestamp.
-async fn live(
-    State(Context { node_handle, allow_origin }): State<Context>,
-    ConnectInfo(client): ConnectInfo<Client>,
-    Path((game, table)): Path<(String, String)>,
-    RawQuery(query): RawQuery,
-) -> Result<(HeaderMap, Sse<impl Stream<Item = Result<Event, Infallible>>>), (StatusCode, String)> {
-    let from_ms = match query.as_deref() {
-        None | Some("") => None,
-        Some(query) => {
-            let from_ms = query.strip_prefix("from_ms=").and_then(|text| text.parse().ok());
-            let said = || format!("invalid query string {query:?}: expected from_ms=<Unix milliseconds>\n");
-            Some(from_ms.ok_or_else(|| (StatusCode::BAD_REQUEST, said()))?)
-        }
-    };
-    let in_flight = client.0.begin_request().map_err(|full| (StatusCode::SERVICE_UNAVAILABLE, format!("{full}\n")))?;
-    let node = node_handle.node().map_err(|status| refusal(&status))?.clone();
-    let watcher = Watcher::new(node, WatchRollupRequest { game, table, from_ms }).await;
-    let watcher = watcher.map_err(|error| refusal(&error.into()))?;
-    let events = watcher.buckets(node_handle.stopping()).map(move |bucket| {
-        // The stream owns the guard, which keeps the connection open.
-        let _in_flight = &in_flight;
-        Ok(event(bucket))
-    });
-    let headers = allow_origin.into_iter().map(|origin| (ACCESS_CONTROL_ALLOW_ORIGIN, origin)).collect();
-    Ok((headers, Sse::new(events).keep_alive(KeepAlive::default())))
-}
-
-/// Encodes a bucket, or the error that ends the stream, as a server-sent event.
-fn event(bucket: Result<RollupBucket, NodeError>) -> Event {
-    match bucket {
-        Ok(RollupBucket { bucket_ms, rows }) => Event::default().event("bucket").data(bucket_json(bucket_ms, &rows)),
-        Err(error) => Event::default().event("failed").data(json!({"message": error.to_string()}).to_string()),
-    }
 }

@@ -1,0 +1,133 @@
+//! Decides whether a request may run, and reads the headers that accompany a body.
+//!
+//! A request with an API key has exactly the rights of that key. A request without one is trusted on the main listener,
+//! unless a web page of another origin sent it: a browser sends a `text/plain` POST to any address without a preflight.
+
+use axum::{
+    extract::Request,
+    http::{HeaderMap, header},
+};
+use galoo_node::ApiKeyScope;
+use galoo_proto::limits::IDEMPOTENCY_KEY_BYTES_MAX;
+
+use crate::{
+    Context,
+    body::{self, Body},
+    error::ApiError,
+};
+
+/// The class of a request, which determines the rights that it needs.
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub(crate) enum Operation {
+    /// Stores events. An ingest key allows nothing else.
+    Append,
+    /// Changes nothing.
+    Read,
+    /// Changes state or runs SQL.
+    Write,
+}
+
+/// The content of the `Authorization` header.
+pub(crate) enum Authorization<'a> {
+    Absent,
+    Key(&'a str),
+    /// The base64 text of a SQL user's name and password. Only the SQL route checks it.
+    Basic(&'a str),
+}
+
+impl<'a> Authorization<'a> {
+    pub(crate) fn of(headers: &'a HeaderMap) -> Result<Self, ApiError> {
+        let Some(value) = headers.get(header::AUTHORIZATION) else { return Ok(Self::Absent) };
+        let text = value.to_str().map_err(|_| ApiError::denied("the Authorization header is not ASCII"))?.trim();
+        Ok(match text.split_once(' ') {
+            Some((scheme, key)) if scheme.eq_ignore_ascii_case("bearer") => Self::Key(key.trim_start()),
+            Some((scheme, pair)) if scheme.eq_ignore_ascii_case("basic") => Self::Basic(pair.trim_start()),
+            _ => Self::Key(text),
+        })
+    }
+}
+
+/// Refuses a request from a web page whose origin is not allowed. Clients other than browsers send no `Origin`.
+pub(crate) fn check_origin(context: &Context, headers: &HeaderMap) -> Result<(), ApiError> {
+    let Some(origin) = headers.get(header::ORIGIN) else { return Ok(()) };
+    let allowed = context.allow_origin.as_ref().map(|allowed| allowed.as_bytes());
+    if allowed.is_some_and(|allowed| allowed == b"*" || allowed.eq_ignore_ascii_case(origin.as_bytes())) {
+        return Ok(());
+    }
+    Err(ApiError::denied(format!("a page of the origin {origin:?} needs an API key, or the setting http_allow_origin")))
+}
+
+/// Checks that the client may perform `operation` on `game`.
+pub(crate) async fn authorize(
+    context: &Context,
+    headers: &HeaderMap,
+    game: &str,
+    operation: Operation,
+) -> Result<(), ApiError> {
+    let Authorization::Key(key) = Authorization::of(headers)? else {
+        if context.key_required {
+            return Err(ApiError::unauthenticated("this listener requires the header Authorization: Bearer KEY"));
+        }
+        return if operation == Operation::Read { Ok(()) } else { check_origin(context, headers) };
+    };
+    let node = context.service.node()?;
+    match node.check_api_key(key).await? {
+        None => Err(ApiError::denied("the API key is unknown or disabled")),
+        Some(grant) if grant.game != game => Err(ApiError::denied("the API key belongs to another game")),
+        Some(grant) if matches!(grant.scope, ApiKeyScope::Ingest) && operation != Operation::Append => {
+            Err(ApiError::denied("an ingest key can only append events"))
+        }
+        Some(_) => Ok(()),
+    }
+}
+
+/// An authorized POST request.
+pub(crate) struct Post {
+    pub(crate) headers: HeaderMap,
+    pub(crate) body: Body,
+    /// Whether the body has one JSON text per line. Only an append accepts that.
+    pub(crate) is_ndjson: bool,
+}
+
+impl Post {
+    /// Authorizes a request and then reads its body, so a refused client takes no memory.
+    pub(crate) async fn accept(
+        context: &Context,
+        game: &str,
+        operation: Operation,
+        request: Request,
+    ) -> Result<Self, ApiError> {
+        let headers = request.headers().clone();
+        let checked = authorize(context, &headers, game, operation).await;
+        match checked.and_then(|()| is_ndjson(&headers, operation)) {
+            Ok(is_ndjson) => Ok(Self { body: body::read(context, request).await?, headers, is_ndjson }),
+            Err(error) => {
+                body::discard(request.into_body().into_data_stream()).await;
+                Err(error)
+            }
+        }
+    }
+
+    /// Returns the `Idempotency-Key` header.
+    pub(crate) fn idempotency_key(&self) -> Result<Option<&str>, ApiError> {
+        let Some(key) = self.headers.get("idempotency-key") else { return Ok(None) };
+        let is_valid =
+            (1..=IDEMPOTENCY_KEY_BYTES_MAX).contains(&key.len()) && key.as_bytes().iter().all(u8::is_ascii_graphic);
+        key.to_str().ok().filter(|_| is_valid).map(Some).ok_or_else(|| {
+            ApiError::invalid(format!(
+                "Idempotency-Key must have 1 to {IDEMPOTENCY_KEY_BYTES_MAX} visible ASCII characters"
+            ))
+        })
+    }
+}
+
+/// Checks the `Content-Type` header, and returns whether it names NDJSON instead of JSON.
+fn is_ndjson(headers: &HeaderMap, operation: Operation) -> Result<bool, ApiError> {
+    let Some(value) = headers.get(header::CONTENT_TYPE) else { return Ok(false) };
+    let media_type = value.as_bytes().split(|byte| *byte == b';').next().unwrap_or_default();
+    match media_type.trim_ascii().to_ascii_lowercase().as_slice() {
+        b"application/json" | b"text/plain" => Ok(false),
+        b"application/x-ndjson" | b"application/ndjson" if operation == Operation::Append => Ok(true),
+        _ => Err(ApiError::unsupported_media(format!("Content-Type is {value:?}; send application/json"))),
+    }
+}

@@ -1,0 +1,183 @@
+//! Reads request bodies within limits on size, time and memory, and bounds the memory of responses.
+//!
+//! Memory is reserved as bytes arrive and not by `Content-Length`, so a client cannot hold a budget without sending
+//! data. A request never waits for memory, because partly read bodies could then wait for each other.
+
+use std::{io::Read, ops::Deref, sync::Arc, time::Duration};
+
+use axum::{
+    body::BodyDataStream,
+    extract::Request,
+    http::{HeaderMap, header},
+    response::Response,
+};
+use bytes::Bytes;
+use flate2::bufread::MultiGzDecoder;
+use futures::StreamExt;
+use tokio::{
+    sync::{OwnedSemaphorePermit, Semaphore},
+    time::timeout,
+};
+
+use crate::{Context, error::ApiError, json};
+
+/// Maximum size of a request body, before and after decompression.
+const BODY_BYTES_MAX: usize = 8 << 20;
+/// Maximum time to receive a request body.
+const READ_TIME_MAX: Duration = Duration::from_secs(30);
+/// Maximum time for which the rest of a refused body is read.
+const DISCARD_TIME_MAX: Duration = Duration::from_secs(2);
+/// The size of a [`Budget`].
+const BUDGET_BYTES: usize = 256 << 20;
+/// A body up to this size needs no budget, so large bodies cannot starve small ones. The connection limit bounds these.
+const SMALL_BYTES_MAX: usize = 64 << 10;
+
+/// A limit on the total size of bodies. Clones share it.
+#[derive(Clone)]
+pub(crate) struct Budget {
+    free: Arc<Semaphore>,
+    /// The bodies' name in error messages.
+    name: &'static str,
+}
+
+impl Budget {
+    pub(crate) fn new(name: &'static str) -> Self {
+        Self { free: Arc::new(Semaphore::new(BUDGET_BYTES)), name }
+    }
+
+    /// Grows `held` to cover a body of `bytes`.
+    fn reserve(&self, held: &mut Option<OwnedSemaphorePermit>, bytes: usize) -> Result<(), ApiError> {
+        let missing =
+            bytes.saturating_sub(SMALL_BYTES_MAX + held.as_ref().map_or(0, OwnedSemaphorePermit::num_permits));
+        if missing == 0 {
+            return Ok(());
+        }
+        let permit = self.free.clone().try_acquire_many_owned(u32::try_from(missing).unwrap_or(u32::MAX));
+        let permit = permit.map_err(|_| {
+            ApiError::exhausted(format!("{} on this node exceed the limit of {BUDGET_BYTES} bytes", self.name))
+        })?;
+        match held {
+            Some(held) => held.merge(permit),
+            None => *held = Some(permit),
+        }
+        Ok(())
+    }
+}
+
+/// A complete body, which holds its share of a [`Budget`] until it is dropped.
+#[derive(Default)]
+pub(crate) struct Body {
+    bytes: Vec<u8>,
+    reserved: Option<OwnedSemaphorePermit>,
+}
+
+impl Body {
+    fn extend(&mut self, budget: &Budget, chunk: &[u8]) -> Result<(), ApiError> {
+        let length = self.bytes.len() + chunk.len();
+        if length > BODY_BYTES_MAX {
+            let message =
+                format!("the body exceeds the limit of {BODY_BYTES_MAX} bytes, which also applies after gzip");
+            return Err(ApiError::too_large(message));
+        }
+        budget.reserve(&mut self.reserved, length)?;
+        self.bytes.extend_from_slice(chunk);
+        Ok(())
+    }
+}
+
+impl Deref for Body {
+    type Target = [u8];
+
+    fn deref(&self) -> &[u8] {
+        &self.bytes
+    }
+}
+
+/// The owner of a response's bytes.
+struct ResponseBytes(Body);
+
+impl AsRef<[u8]> for ResponseBytes {
+    fn as_ref(&self) -> &[u8] {
+        &self.0.bytes
+    }
+}
+
+/// Reads and decompresses the body of a request.
+pub(crate) async fn read(context: &Context, request: Request) -> Result<Body, ApiError> {
+    let (parts, body) = request.into_parts();
+    let mut chunks = body.into_data_stream();
+    let Ok(received) = timeout(READ_TIME_MAX, receive(&context.requests, &mut chunks)).await else {
+        let message = format!("the body did not arrive within {} seconds", READ_TIME_MAX.as_secs());
+        return Err(ApiError::unavailable(message));
+    };
+    if received.is_err() {
+        discard(chunks).await;
+    }
+    let body = received?;
+    if !is_gzip(&parts.headers)? {
+        return Ok(body);
+    }
+    let budget = context.requests.clone();
+    let inflated = tokio::task::spawn_blocking(move || inflate(&budget, &body)).await;
+    inflated.map_err(|_| ApiError::unavailable("the node is stopping"))?
+}
+
+async fn receive(budget: &Budget, chunks: &mut BodyDataStream) -> Result<Body, ApiError> {
+    let mut body = Body::default();
+    while let Some(chunk) = chunks.next().await {
+        let chunk = chunk.map_err(|error| ApiError::invalid(format!("cannot read the body: {error}")))?;
+        body.extend(budget, &chunk)?;
+    }
+    Ok(body)
+}
+
+/// Reads the rest of a refused body. Otherwise a client that is still sending gets a reset instead of the error.
+pub(crate) async fn discard(mut chunks: BodyDataStream) {
+    let _ = timeout(DISCARD_TIME_MAX, async { while let Some(Ok(_)) = chunks.next().await {} }).await;
+}
+
+fn is_gzip(headers: &HeaderMap) -> Result<bool, ApiError> {
+    let Some(encoding) = headers.get(header::CONTENT_ENCODING) else { return Ok(false) };
+    match encoding.as_bytes().to_ascii_lowercase().as_slice() {
+        b"" | b"identity" => Ok(false),
+        b"gzip" | b"x-gzip" => Ok(true),
+        _ => Err(ApiError::unsupported_media(format!("Content-Encoding is {encoding:?}; only gzip is supported"))),
+    }
+}
+
+fn inflate(budget: &Budget, compressed: &[u8]) -> Result<Body, ApiError> {
+    let (mut decoder, mut body, mut chunk) = (MultiGzDecoder::new(compressed), Body::default(), vec![0; 32 << 10]);
+    loop {
+        match decoder.read(&mut chunk) {
+            Ok(0) => return Ok(body),
+            Ok(count) => body.extend(budget, &chunk[..count])?,
+            Err(error) => return Err(ApiError::invalid(format!("the body is not valid gzip: {error}"))),
+        }
+    }
+}
+
+/// Returns the JSON response of a read, which counts towards the response budget until it has been sent.
+pub(crate) fn respond(context: &Context, text: String) -> Result<Response, ApiError> {
+    let mut body = Body { bytes: text.into_bytes(), reserved: None };
+    context.responses.reserve(&mut body.reserved, body.bytes.len())?;
+    Ok(json::response(Bytes::from_owner(ResponseBytes(body))))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_full_budget_refuses_only_large_bodies() {
+        let (budget, mut held, mut body) = (Budget::new("bodies"), None, Body::default());
+        budget.reserve(&mut held, BUDGET_BYTES + SMALL_BYTES_MAX).unwrap();
+        body.extend(&budget, &vec![0; SMALL_BYTES_MAX]).unwrap();
+        assert_eq!(body.extend(&budget, b"x").unwrap_err().status.as_u16(), 429);
+        drop(held);
+        body.extend(&budget, b"x").unwrap();
+        body.extend(&budget, b"yz").unwrap();
+        assert_eq!(budget.free.available_permits(), BUDGET_BYTES - 3);
+        drop(body);
+        assert_eq!(budget.free.available_permits(), BUDGET_BYTES);
+    }
+}

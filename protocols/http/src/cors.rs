@@ -1,0 +1,40 @@
+//! Cross-origin resource sharing (<https://fetch.spec.whatwg.org/#http-cors-protocol>).
+//!
+//! These headers only decide whether a page may read a response. [`crate::access::check_origin`] stops the writes that
+//! a browser sends without a preflight.
+
+use axum::{
+    extract::{Request, State},
+    http::{HeaderValue, Method, StatusCode, header},
+    middleware::Next,
+    response::{IntoResponse, Response},
+};
+
+use crate::{Context, is_monitoring};
+
+/// How long a browser may cache a preflight, in seconds. Chromium accepts no more.
+const PREFLIGHT_CACHE_SECONDS: &str = "7200";
+
+/// Answers preflights, and adds the allowed origin to every API response, including errors.
+pub(crate) async fn apply(State(context): State<Context>, request: Request, next: Next) -> Response {
+    if is_monitoring(request.uri().path()) {
+        return next.run(request).await;
+    }
+    let is_preflight = *request.method() == Method::OPTIONS;
+    let requested_headers = request.headers().get(header::ACCESS_CONTROL_REQUEST_HEADERS).cloned();
+    let mut response = if is_preflight { StatusCode::NO_CONTENT.into_response() } else { next.run(request).await };
+    let Some(origin) = context.allow_origin else { return response };
+    let headers = response.headers_mut();
+    headers.insert(header::ACCESS_CONTROL_ALLOW_ORIGIN, origin);
+    if is_preflight {
+        headers.insert(header::ACCESS_CONTROL_ALLOW_METHODS, HeaderValue::from_static("GET, POST, PUT, DELETE"));
+        headers.insert(header::ACCESS_CONTROL_MAX_AGE, HeaderValue::from_static(PREFLIGHT_CACHE_SECONDS));
+        // The wildcard would not cover `Authorization`.
+        if let Some(requested) = requested_headers {
+            headers.insert(header::ACCESS_CONTROL_ALLOW_HEADERS, requested);
+        }
+    } else {
+        headers.insert(header::ACCESS_CONTROL_EXPOSE_HEADERS, HeaderValue::from_static("Retry-After"));
+    }
+    response
+}

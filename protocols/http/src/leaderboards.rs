@@ -1,0 +1,133 @@
+//! Leaderboard reads: the top, a player's neighbourhood, and ranks among a list of players.
+
+use axum::{
+    Router,
+    extract::{Path, RawQuery, Request, State, rejection::PathRejection},
+    http::HeaderMap,
+    response::Response,
+    routing::{get, post},
+};
+use galoo_node::service::RequestContext;
+use galoo_proto::{
+    data::{
+        LeaderboardEntry, ReadLeaderboardRequest,
+        read_leaderboard_request::{Among, Around, Query as Selection, Top},
+    },
+    limits::PLAYERS_READ_MAX,
+};
+use serde::Deserialize;
+
+use crate::{
+    Context,
+    access::{Operation, Post, authorize},
+    body,
+    error::ApiError,
+    json::{self, List, PlayerId},
+    query::Query,
+    value,
+};
+
+/// Entries of the top if the request sets no limit.
+const LIMIT_DEFAULT: u32 = 10;
+
+pub(crate) fn routes() -> Router<Context> {
+    Router::new()
+        .route("/v1/games/{game}/leaderboards/{name}/top", get(get_top))
+        .route("/v1/games/{game}/leaderboards/{name}/players/{player}", get(get_around))
+        .route("/v1/games/{game}/leaderboards/{name}/query", post(post_query))
+}
+
+#[derive(Deserialize)]
+#[serde(deny_unknown_fields)]
+struct QueryJson {
+    top: Option<TopJson>,
+    around: Option<AroundJson>,
+    among: Option<List<PlayerId, PLAYERS_READ_MAX>>,
+    at_ms: Option<i64>,
+}
+
+#[derive(Deserialize)]
+#[serde(deny_unknown_fields)]
+struct TopJson {
+    limit: Option<u32>,
+    offset: Option<u32>,
+}
+
+#[derive(Deserialize)]
+#[serde(deny_unknown_fields)]
+struct AroundJson {
+    player_id: PlayerId,
+    before: Option<u32>,
+    after: Option<u32>,
+}
+
+fn top(limit: Option<u32>, offset: Option<u32>) -> Selection {
+    Selection::Top(Top { limit: limit.unwrap_or(LIMIT_DEFAULT), offset: offset.unwrap_or_default() })
+}
+
+fn around(player_id: String, before: Option<u32>, after: Option<u32>) -> Selection {
+    Selection::Around(Around { player_id, before: before.unwrap_or_default(), after: after.unwrap_or_default() })
+}
+
+async fn get_top(
+    State(context): State<Context>,
+    path: Result<Path<(String, String)>, PathRejection>,
+    RawQuery(query): RawQuery,
+    headers: HeaderMap,
+) -> Result<Response, ApiError> {
+    let Path((game, leaderboard)) = path?;
+    authorize(&context, &headers, &game, Operation::Read).await?;
+    let mut query = Query::parse(query.as_deref());
+    let (selection, at_ms) = (top(query.take("limit")?, query.take("offset")?), query.take::<i64>("at_ms")?);
+    query.finish()?;
+    read(&context, ReadLeaderboardRequest { game, leaderboard, at_ms, query: Some(selection) }).await
+}
+
+async fn get_around(
+    State(context): State<Context>,
+    path: Result<Path<(String, String, String)>, PathRejection>,
+    RawQuery(query): RawQuery,
+    headers: HeaderMap,
+) -> Result<Response, ApiError> {
+    let Path((game, leaderboard, player)) = path?;
+    authorize(&context, &headers, &game, Operation::Read).await?;
+    let mut query = Query::parse(query.as_deref());
+    let (selection, at_ms) = (around(player, query.take("before")?, query.take("after")?), query.take::<i64>("at_ms")?);
+    query.finish()?;
+    read(&context, ReadLeaderboardRequest { game, leaderboard, at_ms, query: Some(selection) }).await
+}
+
+async fn post_query(
+    State(context): State<Context>,
+    path: Result<Path<(String, String)>, PathRejection>,
+    request: Request,
+) -> Result<Response, ApiError> {
+    let Path((game, leaderboard)) = path?;
+    let post = Post::accept(&context, &game, Operation::Read, request).await?;
+    let given: QueryJson = json::parse(&post.body)?;
+    let selection = match (given.top, given.around, given.among) {
+        (Some(TopJson { limit, offset }), None, None) => top(limit, offset),
+        (None, Some(AroundJson { player_id, before, after }), None) => around(player_id.0, before, after),
+        (None, None, Some(ids)) => Selection::Among(Among { player_ids: ids.convert("among", |id| Ok(id.0))? }),
+        _ => return Err(ApiError::invalid("the request must have exactly one of top, around and among")),
+    };
+    read(&context, ReadLeaderboardRequest { game, leaderboard, at_ms: given.at_ms, query: Some(selection) }).await
+}
+
+async fn read(context: &Context, request: ReadLeaderboardRequest) -> Result<Response, ApiError> {
+    let board =
+        context.service.read_leaderboard(RequestContext::default(), request).await.map_err(ApiError::of_read)?;
+    let text = format!(
+        r#"{{"entries":{},"total":{},"period_start_ms":{},"period_end_ms":{}}}"#,
+        json::array(board.entries.iter().map(entry_json)),
+        board.total,
+        json::nullable(board.period_start_ms),
+        json::nullable(board.period_end_ms),
+    );
+    body::respond(context, text)
+}
+
+fn entry_json(LeaderboardEntry { rank, player_id, score, achieved_ms }: &LeaderboardEntry) -> String {
+    let (player_id, score) = (json::string(player_id), value::encode_field(score.as_ref()));
+    format!(r#"{{"rank":{rank},"player_id":{player_id},"score":{score},"achieved_ms":{achieved_ms}}}"#)
+}

@@ -1,0 +1,72 @@
+//! `/games/GAME/rollups/TABLE/live`, which sends each changed bucket of a rollup as a server-sent event. Its errors are
+//! plain text.
+
+use std::convert::Infallible;
+
+use axum::{
+    extract::{ConnectInfo, Path, RawQuery, State},
+    http::{HeaderMap, StatusCode, header::ACCESS_CONTROL_ALLOW_ORIGIN},
+    response::{
+        Sse,
+        sse::{Event, KeepAlive},
+    },
+};
+use futures::{Stream, StreamExt};
+use galoo_node::{NodeError, service::Watcher};
+use galoo_proto::{
+    data::{RollupBucket, WatchRollupRequest},
+    json::bucket_json,
+};
+use serde_json::json;
+use tonic::{Code, Status};
+
+use crate::{Context, connections::Client};
+
+/// Maps a gRPC error to an HTTP status code and response body.
+fn refusal(status: &Status) -> (StatusCode, String) {
+    let code = match status.code() {
+        Code::NotFound => StatusCode::NOT_FOUND,
+        Code::InvalidArgument | Code::FailedPrecondition => StatusCode::BAD_REQUEST,
+        Code::Unavailable | Code::ResourceExhausted => StatusCode::SERVICE_UNAVAILABLE,
+        _ => StatusCode::INTERNAL_SERVER_ERROR,
+    };
+    (code, format!("{}\n", status.message()))
+}
+
+/// Streams a rollup's buckets, starting at the optional `?from_ms=` timestamp.
+pub(crate) async fn live(
+    State(Context { service, allow_origin, .. }): State<Context>,
+    ConnectInfo(client): ConnectInfo<Client>,
+    Path((game, table)): Path<(String, String)>,
+    RawQuery(query): RawQuery,
+) -> Result<(HeaderMap, Sse<impl Stream<Item = Result<Event, Infallible>>>), (StatusCode, String)> {
+    let from_ms = match query.as_deref() {
+        None | Some("") => None,
+        Some(query) => {
+            let from_ms = query.strip_prefix("from_ms=").and_then(|text| text.parse().ok());
+            let said = || format!("invalid query string {query:?}: expected from_ms=<Unix milliseconds>\n");
+            Some(from_ms.ok_or_else(|| (StatusCode::BAD_REQUEST, said()))?)
+        }
+    };
+    let in_flight =
+        client.connection.begin_request().map_err(|full| (StatusCode::SERVICE_UNAVAILABLE, format!("{full}\n")))?;
+    let node_handle = service.node_handle();
+    let node = node_handle.node().map_err(|status| refusal(&status))?.clone();
+    let watcher = Watcher::new(node, WatchRollupRequest { game, table, from_ms }).await;
+    let watcher = watcher.map_err(|error| refusal(&error.into()))?;
+    let events = watcher.buckets(node_handle.stopping()).map(move |bucket| {
+        // The stream owns the guard, which keeps the connection open.
+        let _in_flight = &in_flight;
+        Ok(event(bucket))
+    });
+    let headers = allow_origin.into_iter().map(|origin| (ACCESS_CONTROL_ALLOW_ORIGIN, origin)).collect();
+    Ok((headers, Sse::new(events).keep_alive(KeepAlive::default())))
+}
+
+/// Encodes a bucket, or the error that ends the stream, as a server-sent event.
+fn event(bucket: Result<RollupBucket, NodeError>) -> Event {
+    match bucket {
+        Ok(RollupBucket { bucket_ms, rows }) => Event::default().event("bucket").data(bucket_json(bucket_ms, &rows)),
+        Err(error) => Event::default().event("failed").data(json!({"message": error.to_string()}).to_string()),
+    }
+}

@@ -1,0 +1,140 @@
+//! A game's change stream as server-sent events (<https://html.spec.whatwg.org/multipage/server-sent-events.html>).
+//!
+//! The id of each message is a cursor with the position of every shard after that message, so any node can resume the
+//! stream. The node announces a new shard's position before its events, and derives it for an older cursor.
+//!
+//! ```text
+//! cursor = "1" ("." shard "-" seq)+          decimal numbers; 1 is the version of the format
+//! ```
+
+use std::{collections::BTreeMap, convert::Infallible, sync::Arc, time::Duration};
+
+use axum::{
+    Extension, Router,
+    extract::{Path, RawQuery, State, rejection::PathRejection},
+    http::HeaderMap,
+    response::{
+        IntoResponse, Response, Sse,
+        sse::{Event, KeepAlive},
+    },
+    routing::get,
+};
+use futures::{Stream, StreamExt, stream};
+use galoo_node::service::{Pages, RequestContext};
+use galoo_proto::data::{ScanResponse, ShardPosition, TailRequest};
+use tokio::sync::Semaphore;
+use tonic::Status;
+
+use crate::{
+    Context,
+    access::{Operation, authorize},
+    error::ApiError,
+    query::Query,
+    scan::write_events,
+};
+
+/// Maximum open event streams per node. Each occupies a blocking thread while its client does not read, so the runtime
+/// needs this many in addition to those for other requests.
+pub const STREAMS_MAX: usize = 256;
+/// An idle stream sends a comment at this interval.
+const KEEP_ALIVE_INTERVAL: Duration = Duration::from_secs(10);
+const CURSOR_VERSION: &str = "1";
+
+pub(crate) fn routes() -> Router<Context> {
+    let slots = Arc::new(Semaphore::new(STREAMS_MAX));
+    Router::new().route("/v1/games/{game}/events/stream", get(subscribe)).layer(Extension(slots))
+}
+
+/// The sequence number up to which each shard has been delivered.
+#[derive(Default)]
+struct Cursor(BTreeMap<u64, u64>);
+
+impl Cursor {
+    fn parse(text: &str) -> Option<Self> {
+        let position = |text: &str| -> Option<(u64, u64)> {
+            let (shard, seq) = text.split_once('-')?;
+            Some((shard.parse().ok()?, seq.parse().ok()?))
+        };
+        let positions = text.strip_prefix(CURSOR_VERSION)?.strip_prefix('.')?;
+        positions.split('.').map(position).collect::<Option<BTreeMap<_, _>>>().map(Self)
+    }
+
+    fn encode(&self) -> String {
+        self.0.iter().fold(CURSOR_VERSION.to_owned(), |text, (shard, seq)| text + format!(".{shard}-{seq}").as_str())
+    }
+
+    /// Advances past a page and returns its message.
+    fn advance(&mut self, page: &ScanResponse) -> Event {
+        self.0.extend(page.positions.iter().map(|position| (position.shard, position.seq)));
+        self.0.extend(page.events.iter().map(|event| (event.shard, event.seq)));
+        if page.events.is_empty() {
+            return Event::default().event("position").id(self.encode()).data("{}");
+        }
+        let mut events = String::new();
+        write_events(&mut events, &page.events);
+        // In JSON, a line break is only whitespace. Without any, the message has one `data` line.
+        let data = format!(r#"{{"events":[{}]}}"#, events.replace(['\n', '\r'], " "));
+        Event::default().event("events").id(self.encode()).data(data)
+    }
+}
+
+fn tail_request(game: String, query: Option<&str>, headers: &HeaderMap) -> Result<TailRequest, ApiError> {
+    let mut query = Query::parse(query);
+    let from_start = match query.take::<String>("from")?.as_deref() {
+        None | Some("now") => false,
+        Some("start") => true,
+        Some(other) => return Err(ApiError::invalid(format!("from is {other:?}; expected start or now"))),
+    };
+    let in_query = query.take::<String>("cursor")?;
+    query.finish()?;
+    // A browser reconnects to the original URL, so the header is newer than the query string.
+    let in_header = headers.get("last-event-id").map(|id| String::from_utf8_lossy(id.as_bytes()).into_owned());
+    let Some(text) = in_header.into_iter().chain(in_query).find(|text| !text.is_empty()) else {
+        return Ok(TailRequest { game, from_start, ..TailRequest::default() });
+    };
+    let cursor =
+        Cursor::parse(&text).ok_or_else(|| ApiError::invalid("the cursor is not an id from an event stream"))?;
+    let after = cursor.0.into_iter().map(|(shard, seq)| ShardPosition { shard, seq }).collect();
+    Ok(TailRequest { game, after, from_start: true, ..TailRequest::default() })
+}
+
+/// Converts pages to messages, up to and including the first error.
+fn messages(pages: Pages) -> impl Stream<Item = Event> {
+    stream::unfold(Some((pages, Cursor::default())), |state| async move {
+        let (mut pages, mut cursor) = state?;
+        let page = pages.next().await.unwrap_or_else(|| Err(Status::unavailable("the node ended the stream")));
+        Some(match page {
+            Ok(page) => (cursor.advance(&page), Some((pages, cursor))),
+            Err(status) => {
+                let data = format!("{{{}}}", ApiError::of_read(status).member());
+                (Event::default().event("failed").data(data), None)
+            }
+        })
+    })
+}
+
+async fn subscribe(
+    State(context): State<Context>,
+    Extension(slots): Extension<Arc<Semaphore>>,
+    path: Result<Path<String>, PathRejection>,
+    RawQuery(query): RawQuery,
+    headers: HeaderMap,
+) -> Result<Response, ApiError> {
+    let Path(game) = path?;
+    authorize(&context, &headers, &game, Operation::Read).await?;
+    let request = tail_request(game, query.as_deref(), &headers)?;
+    let full = |_| ApiError::exhausted(format!("too many open event streams: the limit is {STREAMS_MAX} per node"));
+    let slot = slots.try_acquire_owned().map_err(full)?;
+    let pages = context.service.tail(RequestContext::default(), request).await.map_err(ApiError::of_read)?;
+    // A stream that another node serves would otherwise delay this node's shutdown.
+    let mut stopping = context.service.node_handle().stopping();
+    let stopped = async move {
+        let _ = stopping.wait_for(|stopping| *stopping).await;
+    };
+    let events = messages(Box::pin(pages.take_until(stopped))).map(move |event| {
+        // The stream owns the permit.
+        let _slot = &slot;
+        Ok::<Event, Infallible>(event)
+    });
+    Ok(Sse::new(events).keep_alive(KeepAlive::new().interval(KEEP_ALIVE_INTERVAL).text("keep-alive")).into_response())
+}

@@ -1,0 +1,165 @@
+//! Runs one statement in a session of its own, with cell values as parameters and JSON text as the result.
+//!
+//! The statement has the limits, snapshot and errors that it would have on a Postgres connection, and a write is
+//! committed before the result is returned.
+
+mod parameters;
+mod rows;
+
+use std::sync::{Arc, Mutex};
+
+use datafusion::sql::sqlparser::tokenizer::Token;
+use futures::StreamExt;
+use galoo_proto::value::Value;
+use tokio::{sync::Semaphore, time::Instant};
+
+use self::rows::JsonRows;
+use crate::{
+    Columns, QueryCaller, Shared, SqlError,
+    cancel::{canceled, until},
+    copy::export,
+    plan,
+    session::{Identity, Scope, Settings},
+    statement::{self, Kind, RawStatement},
+    write::Writer,
+};
+
+/// Runs SQL for clients that receive JSON.
+pub struct JsonQueries {
+    shared: Shared,
+    /// One permit per session that the limits allow.
+    sessions: Semaphore,
+}
+
+/// A statement and its sender.
+pub struct JsonStatement {
+    /// The client, which has been authenticated.
+    pub caller: QueryCaller,
+    /// Whether the client's rights end at its game. It then cannot manage users or write files.
+    pub is_confined: bool,
+    /// The text of one statement.
+    pub text: String,
+    /// The values of `$1`, `$2` and so on.
+    pub parameters: Vec<Value>,
+}
+
+impl JsonQueries {
+    /// Creates the interface.
+    pub fn new(shared: Shared) -> Self {
+        Self { sessions: Semaphore::new(shared.limits.connections_max), shared }
+    }
+
+    /// Runs a statement and returns `{"columns":[{"name":...,"type":...}],"rows":[[...]]}`. Both are empty for a
+    /// statement that is not a query.
+    ///
+    /// If `interrupted` resolves before the commit begins, the statement fails with that error.
+    pub async fn run(
+        &self,
+        request: &JsonStatement,
+        interrupted: impl Future<Output = SqlError>,
+    ) -> Result<String, SqlError> {
+        let (shared, caller) = (&self.shared, &request.caller);
+        let _session = self.sessions.try_acquire().map_err(|_| {
+            SqlError::new("53300", format!("too many statements: the limit is {}", shared.limits.connections_max))
+        })?;
+        if !shared.backend.games().contains(&caller.game) {
+            return Err(SqlError::new("3D000", format!("game {:?} does not exist", caller.game)));
+        }
+        let piece = statement::one(&request.text)?;
+        check_parameter_count(&piece, request.parameters.len())?;
+        let kind = statement::classify(&piece);
+        if request.is_confined && matches!(kind, Kind::User(_) | Kind::Export(_)) {
+            return Err(SqlError::new("42501", "an API key cannot manage users or export to files"));
+        }
+        let (seat, mut cancels) = shared.activity.enter(&caller.user, &caller.game, caller.addr);
+        seat.begins(&kind.shown(&piece.text), "http".to_owned());
+        let identity =
+            Identity { user: caller.user.clone(), database: caller.game.clone(), is_game: true, pid: seat.pid };
+        let (mut settings, timeout) = (Settings::default(), shared.limits.statement_timeout);
+        settings.set(Scope::Session, "statement_timeout", &timeout.as_millis().to_string())?;
+        let settings = Arc::new(Mutex::new(settings));
+        let session = Writer { shared, identity: &identity, settings: &settings };
+        let deadline = (!timeout.is_zero()).then(|| Instant::now() + timeout);
+        let work = Box::pin(execute(session, &kind, &piece, &request.parameters));
+        let result = tokio::select! {
+            biased;
+            _ = cancels.changed() => Err(canceled("user request")),
+            () = until(deadline) => Err(canceled("statement timeout")),
+            error = interrupted => Err(match kind {
+                // These take effect without a commit, so they may already have done so.
+                Kind::Define(_) | Kind::User(_) | Kind::Export(_) => SqlError { code: "40003", ..error },
+                _ => error,
+            }),
+            result = work => result,
+        }?;
+        if matches!(kind, Kind::Write(_)) {
+            // An interrupted commit could store only some of the events.
+            Box::pin(session.commit()).await?;
+        }
+        Ok(result)
+    }
+}
+
+fn check_parameter_count(piece: &RawStatement, given: usize) -> Result<(), SqlError> {
+    let numbers = piece.tokens.iter().filter_map(|token| match token {
+        Token::Placeholder(name) => name.strip_prefix('$')?.parse::<usize>().ok(),
+        _ => None,
+    });
+    match numbers.max().unwrap_or(0) {
+        needed if needed == given => Ok(()),
+        needed => Err(SqlError::new("42P02", format!("the statement has {needed} parameters, but {given} were given"))),
+    }
+}
+
+/// Runs a statement up to its commit.
+async fn execute(session: Writer<'_>, kind: &Kind, piece: &RawStatement, values: &[Value]) -> Result<String, SqlError> {
+    let Writer { shared, identity, settings } = session;
+    match kind {
+        Kind::Query => return Box::pin(query(session, piece, values)).await,
+        Kind::Write(write) if !write.is_copy() => {
+            // Without the types of its other parameters the statement may have no plan. Running it reports real errors.
+            let plan = if parameters::need_inference(values) { session.describe(write).await.ok() } else { None };
+            let values = parameters::convert(values, plan.as_ref())?;
+            drop(plan);
+            session.run(write, values.as_ref()).await?;
+        }
+        Kind::Define(refusal) => {
+            shared.backend.define(&identity.database, &piece.text).await?.ok_or_else(|| refusal.clone())?;
+        }
+        Kind::User(change) => {
+            let change = change.clone()?;
+            shared.backend.change_user(change).await?;
+        }
+        Kind::Export(target) => {
+            Box::pin(export::run(shared, identity, settings, target)).await?;
+        }
+        Kind::Refused(error) => return Err(error.clone()),
+        _ => return Err(needs_session()),
+    }
+    Ok(r#"{"columns":[],"rows":[]}"#.to_owned())
+}
+
+fn needs_session() -> SqlError {
+    let message =
+        "transaction blocks, settings, PREPARE, cursors and COPY with STDIN or STDOUT require the Postgres protocol";
+    SqlError::new("0A000", message)
+}
+
+async fn query(session: Writer<'_>, piece: &RawStatement, values: &[Value]) -> Result<String, SqlError> {
+    let Writer { shared, identity, settings } = session;
+    let parsed = plan::parse(piece)?.with_parameter_types(values.iter().map(parameters::declared_type).collect());
+    if parsed.copy.is_some() {
+        return Err(needs_session());
+    }
+    let mut planned = plan::plan(shared, identity, settings, &parsed, true).await?;
+    if let Some(values) = parameters::convert(values, Some(&planned.plan))? {
+        planned.bind(&values)?;
+    }
+    let rows_max = if parsed.is_of_catalog() { usize::MAX } else { shared.limits.rows_max };
+    let mut rows = JsonRows::new(Columns::of_query(&planned.plan, &parsed), rows_max);
+    let mut batches = plan::execute(shared, planned).await?;
+    while let Some(batch) = batches.next().await {
+        rows.push(&batch?)?;
+    }
+    Ok(rows.finish())
+}
