@@ -10,6 +10,8 @@
 //! startup message, not from the exchange. TLS channel binding is not supported, and a client that requires it is
 //! rejected. The module is deterministic except for the salt of a new password.
 
+mod password;
+
 use std::{fmt, str::FromStr};
 
 use base64::{Engine, engine::general_purpose::STANDARD as BASE64};

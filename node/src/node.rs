@@ -381,7 +381,7 @@ impl Node {
     }
 
     /// Returns a game's routing information, after catching up with the meta group if the game is unknown.
-    pub(crate) async fn game(&self, name: &str) -> Result<Arc<Game>, NodeError> {
+    pub async fn game(&self, name: &str) -> Result<Arc<Game>, NodeError> {
         if let Some(game) = self.router().game(name).cloned() {
             return Ok(game);
         }

@@ -6,6 +6,7 @@ mod cli;
 pub mod config;
 mod debug;
 mod generate;
+mod http_sql;
 mod serve;
 mod server;
 mod telemetry;

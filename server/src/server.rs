@@ -25,6 +25,7 @@ use tracing::{debug, warn};
 
 use crate::{
     config::{Config, Iceberg},
+    http_sql::HttpSql,
     telemetry,
 };
 
@@ -35,7 +36,7 @@ const THREADS_WAIT: Duration = Duration::from_secs(1);
 /// The priority of background threads on a scale of 0 to 99, which is a niceness of 14 on Linux.
 const BACKGROUND_PRIORITY: u8 = 12;
 /// Maximum blocking threads of the request pool: Tokio's default of 512, plus one for each scan that may be stalled.
-const REQUEST_BLOCKING_THREADS_MAX: usize = 512 + galoo_grpc::SCANS_MAX;
+const REQUEST_BLOCKING_THREADS_MAX: usize = 512 + galoo_grpc::SCANS_MAX + galoo_http::STREAMS_MAX;
 
 /// The thread pools of a server. They are separate so that a query or a compaction never blocks a write's thread.
 pub struct Threads {
@@ -107,6 +108,7 @@ pub struct Server {
     queries: Handle,
     background: Handle,
     query_gate: QueryGate,
+    http_sql: Arc<HttpSql>,
     /// Bound by `open`, and served from `start` on.
     postgres: Option<TcpListener>,
     listeners: JoinSet<anyhow::Result<()>>,
@@ -134,8 +136,8 @@ impl Server {
         let (query_gate, mut listeners) = (QueryGate::default(), JoinSet::new());
         let flight = galoo_flight::routes(node_handle.clone(), query_gate.clone());
         listeners.spawn(galoo_grpc::serve(node_handle.clone(), grpc, flight, stopped(&stop)));
-        let http =
-            galoo_http::serve(node_handle.clone(), http, metrics, config.http_allow_origin.clone(), stopped(&stop));
+        let (origin, http_sql) = (config.http_allow_origin.clone(), Arc::new(HttpSql::default()));
+        let http = galoo_http::serve(node_handle.clone(), http, metrics, origin, http_sql.clone(), stopped(&stop));
         listeners.spawn(async { Ok(http.await?) });
         let (queries, background) = (threads.queries.handle.clone(), threads.background.handle.clone());
         Ok(Self {
@@ -144,6 +146,7 @@ impl Server {
             queries,
             background,
             query_gate,
+            http_sql,
             postgres: Some(postgres),
             listeners,
             workers: None,
@@ -170,7 +173,7 @@ impl Server {
         Ok(())
     }
 
-    /// Starts the query engine and serves it over the Postgres protocol and Flight SQL.
+    /// Starts the query engine and serves it over the Postgres protocol, Flight SQL and HTTP.
     fn start_sql(&mut self, node: &Arc<Node>, postgres: TcpListener) -> anyhow::Result<Arc<dyn QueryMemory>> {
         let (config, threads) = (&self.config, &self.queries);
         let options = galoo_query::Options {
@@ -194,6 +197,8 @@ impl Server {
         let limits = config.queries.front.clone();
         let flight = galoo_sql::Queries::new(sql.clone(), activity.clone(), limits.clone());
         self.query_gate.open(QueryThreads::new(worker, flight, threads.clone(), sql.share().clone()));
+        let http = galoo_sql::Shared::new(sql.clone(), activity.clone(), limits.clone());
+        self.http_sql.open(http, threads.clone(), self.stop.subscribe());
         let serving = galoo_postgres::serve(postgres, sql, activity, stopped(&self.stop), limits, config.tls.clone());
         self.listeners.spawn_on(async { Ok(serving.await?) }, threads);
         Ok(Arc::new(EngineMemory(engine)))

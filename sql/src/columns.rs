@@ -8,8 +8,10 @@ use arrow_pg::datatypes::{PG_OID_ALIAS_KEY, field_into_pg_type};
 use datafusion::{
     arrow::{
         array::{Array, ArrayRef, RecordBatch, RecordBatchOptions, StringArray},
-        compute::{CastOptions, cast_with_options},
+        compute::{CastOptions, can_cast_types, cast_with_options},
         datatypes::{DataType, Field, FieldRef, IntervalUnit, Schema, SchemaRef, TimeUnit},
+        error::ArrowError,
+        util::display::{ArrayFormatter, FormatOptions},
     },
     logical_expr::LogicalPlan,
 };
@@ -76,6 +78,35 @@ impl Columns {
             _ => return field_into_pg_type(field).unwrap_or(WireType::TEXT),
         };
         if is_list { many } else { one }
+    }
+
+    /// Casts a column to its wire type, and falls back to formatting it as text.
+    pub fn to_wire(array: &ArrayRef, kind: &DataType, zone: &Zone) -> Result<ArrayRef, SqlError> {
+        if array.data_type() == kind {
+            return Ok(array.clone());
+        }
+        if *kind == DataType::Utf8
+            && matches!(array.data_type(), DataType::List(_))
+            && let Some(texts) = Self::as_text(array.as_ref(), None, zone)?
+        {
+            return Ok(texts);
+        }
+        let is_nested = matches!(array.data_type(), DataType::Struct(_) | DataType::Map(..) | DataType::Union(..));
+        let is_list_as_text = *kind == DataType::Utf8 && array.data_type().is_nested();
+        if !is_nested && !is_list_as_text && can_cast_types(array.data_type(), kind) {
+            let options = CastOptions { safe: false, ..CastOptions::default() };
+            return cast_with_options(array, kind, &options).map_err(|error| match (array.data_type(), error) {
+                (DataType::UInt64, ArrowError::CastError(_)) => {
+                    SqlError::new("22003", "bigint out of range").with_hint("cast the column to numeric")
+                }
+                (_, error) => error.into(),
+            });
+        }
+        let options = FormatOptions::default();
+        let formatter = ArrayFormatter::try_new(array.as_ref(), &options)?;
+        let texts = (0..array.len())
+            .map(|row| if array.is_null(row) { Ok(None) } else { formatter.value(row).try_to_string().map(Some) });
+        Ok(Arc::new(texts.collect::<Result<StringArray, _>>()?))
     }
 
     /// Returns the text form of each value, or `None` if Postgres lacks the type. `declared` is the result of

@@ -21,6 +21,7 @@
 //! | `catalog` | `pg_catalog` and `information_schema` |
 //! | `functions` | Postgres functions that DataFusion lacks |
 //! | `queries` | the stateless query interface |
+//! | `json_query` | one-statement sessions with JSON results, for the HTTP API |
 //! | `backend` | [`SqlBackend`] and its implementation over a node: DDL, system tables, Iceberg publishing |
 //! | `shared` | state that the sessions of one protocol share |
 //! | `config` | limits |
@@ -35,6 +36,7 @@ mod config;
 pub mod copy;
 mod error;
 mod functions;
+mod json_query;
 pub mod plan;
 mod queries;
 pub mod session;
@@ -51,6 +53,7 @@ pub use crate::{
     config::{PgLimits, QueryConfig},
     error::SqlError,
     functions::to_char::to_char,
+    json_query::{JsonQueries, JsonStatement},
     plan::plain_form,
     queries::{Queries, QueryCaller, QueryDescription, TableInfo},
     shared::Shared,

@@ -14,11 +14,8 @@ use std::sync::Arc;
 use bytes::{BufMut, BytesMut};
 use datafusion::{
     arrow::{
-        array::{Array, ArrayRef, RecordBatch, StringArray},
-        compute::{CastOptions, can_cast_types, cast_with_options},
+        array::{ArrayRef, RecordBatch},
         datatypes::DataType,
-        error::ArrowError,
-        util::display::{ArrayFormatter, FormatOptions},
     },
     execution::SendableRecordBatchStream,
 };
@@ -74,35 +71,6 @@ impl Describe for Columns {
         });
         Ok(Arc::new(described.collect()))
     }
-}
-
-/// Casts a column to its wire type, and falls back to formatting it as text.
-fn to_wire(array: &ArrayRef, kind: &DataType, zone: &Zone) -> Result<ArrayRef, SqlError> {
-    if array.data_type() == kind {
-        return Ok(array.clone());
-    }
-    if *kind == DataType::Utf8
-        && matches!(array.data_type(), DataType::List(_))
-        && let Some(texts) = Columns::as_text(array.as_ref(), None, zone)?
-    {
-        return Ok(texts);
-    }
-    let is_nested = matches!(array.data_type(), DataType::Struct(_) | DataType::Map(..) | DataType::Union(..));
-    let is_list_as_text = *kind == DataType::Utf8 && array.data_type().is_nested();
-    if !is_nested && !is_list_as_text && can_cast_types(array.data_type(), kind) {
-        let options = CastOptions { safe: false, ..CastOptions::default() };
-        return cast_with_options(array, kind, &options).map_err(|error| match (array.data_type(), error) {
-            (DataType::UInt64, ArrowError::CastError(_)) => {
-                SqlError::new("22003", "bigint out of range").with_hint("cast the column to numeric")
-            }
-            (_, error) => error.into(),
-        });
-    }
-    let options = FormatOptions::default();
-    let formatter = ArrayFormatter::try_new(array.as_ref(), &options)?;
-    let texts = (0..array.len())
-        .map(|row| if array.is_null(row) { Ok(None) } else { formatter.value(row).try_to_string().map(Some) });
-    Ok(Arc::new(texts.collect::<Result<StringArray, _>>()?))
 }
 
 /// A query result that is being sent to the client.
@@ -246,7 +214,7 @@ impl Cursor {
         }
         let columns = batch.columns().iter().zip(&self.columns.fields).zip(self.fields.iter());
         let columns = columns.map(|((array, field), info)| {
-            to_wire(array, field.data_type(), &self.zone)
+            Columns::to_wire(array, field.data_type(), &self.zone)
                 .map(|array| (array.clone(), text::writer(&array, info, &self.zone)))
         });
         self.batch = columns.collect::<Result<_, _>>()?;

@@ -116,6 +116,11 @@ fn backend() {
 }
 
 #[test]
+fn http() {
+    run_examples("docs/http.md");
+}
+
+#[test]
 fn import() {
     run_examples("docs/import.md");
 }

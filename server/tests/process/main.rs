@@ -18,6 +18,7 @@ mod drivers;
 mod escaping;
 mod exports;
 mod game_metrics;
+mod http_api;
 mod in_process;
 mod invalid_input;
 mod postgresql;
