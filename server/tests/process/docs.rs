@@ -121,6 +121,11 @@ fn transactions() {
 }
 
 #[test]
+fn http() {
+    run_examples("docs/http.md");
+}
+
+#[test]
 fn import() {
     run_examples("docs/import.md");
 }
