@@ -1,0 +1,141 @@
+//! `galoo key`: manages the API keys of the HTTP API.
+
+use clap::{Args, Subcommand, ValueEnum};
+use galoo_proto::{
+    admin::{ApiKey, CreateApiKeyRequest},
+    meta::ApiKeyScope,
+};
+use serde_json::{Value, json};
+
+use super::{Connection, Failure, output};
+
+#[derive(Subcommand)]
+pub enum KeyCommand {
+    /// Create a key and print its secret, which cannot be shown again
+    #[command(after_help = "Example: galoo key create rpg --scope ingest --name 'web client'")]
+    Create {
+        /// Game name
+        game: String,
+        /// What the key allows
+        #[arg(long)]
+        scope: Scope,
+        /// Label of the key, up to 256 bytes
+        #[arg(long, value_name = "TEXT")]
+        name: Option<String>,
+        #[command(flatten)]
+        connection: Connection,
+    },
+    /// List a game's keys, without their secrets
+    #[command(after_help = "Example: galoo key list rpg")]
+    List {
+        /// Game name
+        game: String,
+        #[command(flatten)]
+        connection: Connection,
+    },
+    /// Disable a key until it is enabled again; takes effect within five seconds
+    #[command(after_help = "Example: galoo key disable rpg 5f0c2a9d41e7b386")]
+    Disable(KeyArgs),
+    /// Enable a disabled key
+    #[command(after_help = "Example: galoo key enable rpg 5f0c2a9d41e7b386")]
+    Enable(KeyArgs),
+    /// Delete a key permanently; takes effect within five seconds
+    #[command(after_help = "Example: galoo key revoke rpg 5f0c2a9d41e7b386")]
+    Revoke(KeyArgs),
+}
+
+#[derive(Args)]
+pub struct KeyArgs {
+    /// Game name
+    game: String,
+    /// Key id, as `galoo key list` shows it
+    id: String,
+    #[command(flatten)]
+    connection: Connection,
+}
+
+#[derive(Clone, Copy, ValueEnum)]
+pub enum Scope {
+    /// Only append events; for game clients
+    Ingest,
+    /// Read and write all data of the game; for servers
+    Backend,
+}
+
+fn scope_name(key: &ApiKey) -> &'static str {
+    match key.scope() {
+        ApiKeyScope::Ingest => "ingest",
+        ApiKeyScope::Backend => "backend",
+    }
+}
+
+fn object(key: &ApiKey) -> Value {
+    json!({
+        "id": key.id,
+        "game": key.game,
+        "scope": scope_name(key),
+        "name": key.name,
+        "description": key.description,
+        "enabled": key.enabled,
+        "created_ms": key.created_ms,
+        "updated_ms": key.updated_ms,
+    })
+}
+
+fn row(key: ApiKey) -> Vec<String> {
+    let (scope, state) = (scope_name(&key), if key.enabled { "enabled" } else { "disabled" });
+    let created = output::time_text(i64::try_from(key.created_ms).unwrap_or(i64::MAX));
+    vec![key.id, scope.to_owned(), state.to_owned(), created, key.name]
+}
+
+pub(super) async fn run(command: KeyCommand) -> Result<(), Failure> {
+    match command {
+        KeyCommand::Create { game, scope, name, connection } => {
+            let scope = match scope {
+                Scope::Ingest => ApiKeyScope::Ingest,
+                Scope::Backend => ApiKeyScope::Backend,
+            };
+            let name = name.unwrap_or_default();
+            let request = CreateApiKeyRequest { game, scope: scope.into(), name, description: String::new() };
+            let created = connection.connect().await?.create_api_key(request).await?;
+            let key = created.key.unwrap_or_default();
+            if connection.json {
+                let mut object = object(&key);
+                object["key"] = Value::from(created.secret);
+                return output::line(object);
+            }
+            // Standard output has only the secret, so that a script can capture it.
+            let (scope, id, game) = (scope_name(&key), &key.id, &key.game);
+            output::say(format_args!("created {scope} key {id} for {game}; its secret is shown only once"));
+            output::line(created.secret)
+        }
+        KeyCommand::List { game, connection } => {
+            let keys = connection.connect().await?.list_api_keys(&game).await?;
+            if connection.json {
+                output::line(keys.iter().map(object).collect::<Value>())
+            } else {
+                output::table(&["id", "scope", "state", "created", "name"], keys.into_iter().map(row))
+            }
+        }
+        KeyCommand::Disable(args) => {
+            args.connection.connect().await?.enable_api_key(&args.game, &args.id, false).await?;
+            report(&args, "disabled")
+        }
+        KeyCommand::Enable(args) => {
+            args.connection.connect().await?.enable_api_key(&args.game, &args.id, true).await?;
+            report(&args, "enabled")
+        }
+        KeyCommand::Revoke(args) => {
+            args.connection.connect().await?.revoke_api_key(&args.game, &args.id).await?;
+            report(&args, "revoked")
+        }
+    }
+}
+
+fn report(args: &KeyArgs, state: &str) -> Result<(), Failure> {
+    if args.connection.json {
+        output::line(json!({"id": args.id, "state": state}))
+    } else {
+        output::line(format_args!("{state} key {} of {}", args.id, args.game))
+    }
+}
