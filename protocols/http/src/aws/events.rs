@@ -1,0 +1,105 @@
+//! `POST /applications/{id}/events`: checks the key, appends the events and reports a result for each.
+//!
+//! Every event has an id, so a client can resend a batch or any part of it after any failure.
+
+use std::sync::Arc;
+
+use axum::{
+    extract::{Path, Request, State},
+    http::{HeaderMap, StatusCode},
+};
+use galoo_node::Node;
+use galoo_proto::{Token, data::AppendRequest, limits::BATCH_BYTES_MAX, validate::event_bytes, value::Event};
+use serde_json::{Value, json};
+
+use super::{
+    error::{AwsError, Reply},
+    mapping, presented_key,
+};
+use crate::{Context, body};
+
+pub(super) async fn append(
+    State(context): State<Context>,
+    Path(game): Path<String>,
+    headers: HeaderMap,
+    request: Request,
+) -> Result<Reply, AwsError> {
+    let node = context.service.node()?;
+    // The key comes first, so that a client without one cannot make the node buffer a body.
+    let grant = node.check_api_key(presented_key(&headers).unwrap_or_default()).await?;
+    if grant.is_none_or(|grant| grant.game != game) {
+        let detail = "the Authorization header must have an enabled API key of this application";
+        return Err(AwsError::new(StatusCode::FORBIDDEN, detail));
+    }
+    let bytes = body::read(&context, request).await?;
+    let player_path = node.application(&game).unwrap_or_default().player_path;
+    let events = mapping::events(&bytes, &game, &player_path)
+        .map_err(|detail| AwsError::new(StatusCode::BAD_REQUEST, detail))?;
+    let mut results: Vec<Result<(), AwsError>> = Vec::with_capacity(events.len());
+    for batch in batches(events) {
+        results.extend(store(node, &game, batch).await);
+    }
+    let failed = results.iter().filter(|result| result.is_err()).count();
+    if failed == results.len()
+        && let Some(Err(error)) = results.first()
+    {
+        return Err(error.clone());
+    }
+    let record = |result: &Result<(), AwsError>| match result {
+        Ok(()) => json!({"Result": "Ok"}),
+        Err(error) => json!({"Result": "Error", "ErrorCode": error.code()}),
+    };
+    let records: Vec<Value> = results.iter().map(record).collect();
+    Ok(Reply(json!({"Total": results.len(), "FailedRecordCount": failed, "Events": records})))
+}
+
+/// Partitions events into append batches, in order. Stored events are larger than the request, so one may not suffice.
+fn batches(events: Vec<Event>) -> Vec<Vec<Event>> {
+    let (mut batches, mut batch, mut batch_bytes) = (Vec::new(), Vec::new(), 0);
+    for event in events {
+        let bytes = event_bytes(&event);
+        if batch_bytes + bytes > BATCH_BYTES_MAX {
+            batches.push(std::mem::take(&mut batch));
+            batch_bytes = 0;
+        }
+        batch_bytes += bytes;
+        batch.push(event);
+    }
+    batches.push(batch);
+    batches
+}
+
+/// Appends one batch, and returns the result of each event.
+async fn store(node: &Arc<Node>, game: &str, events: Vec<Event>) -> Vec<Result<(), AwsError>> {
+    let tokens: Vec<Token> = events.iter().map(|event| Token::of(&event.player_id)).collect();
+    let parts = match node.append(AppendRequest { game: game.to_owned(), producer: None, events }).await {
+        Ok(parts) => parts,
+        Err(error) => return vec![Err(error.into()); tokens.len()],
+    };
+    let mut results = vec![Err(AwsError::new(StatusCode::GATEWAY_TIMEOUT, "the outcome is unknown")); tokens.len()];
+    for part in parts {
+        let outcome = match part.result {
+            Ok(Ok(_)) => Ok(()),
+            // Without a producer, a shard rejects a part only if its token range has changed.
+            Ok(Err(rejection)) => Err(AwsError::new(StatusCode::SERVICE_UNAVAILABLE, rejection.detail)),
+            Err(error) => Err(AwsError::from(error)),
+        };
+        for (result, token) in results.iter_mut().zip(&tokens) {
+            if part.range.contains(*token) {
+                result.clone_from(&outcome);
+            }
+        }
+    }
+    results
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn no_batch_exceeds_the_limit() {
+        let event = Event { properties: " ".repeat(BATCH_BYTES_MAX / 4), ..Event::default() };
+        assert!(batches(vec![event; 9]).iter().map(Vec::len).eq([4, 4, 1]));
+    }
+}
