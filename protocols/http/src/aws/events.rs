@@ -24,13 +24,12 @@ pub(super) async fn append(
     headers: HeaderMap,
     request: Request,
 ) -> Result<Reply, AwsError> {
-    let node = context.service.node()?;
     // The key comes first, so that a client without one cannot make the node buffer a body.
-    let grant = node.check_api_key(presented_key(&headers).unwrap_or_default()).await?;
-    if grant.is_none_or(|grant| grant.game != game) {
-        let detail = "the Authorization header must have an enabled API key of this application";
-        return Err(AwsError::new(StatusCode::FORBIDDEN, detail));
+    if let Err(error) = authorize(&context, &headers, &game).await {
+        body::discard(request.into_body().into_data_stream()).await;
+        return Err(error);
     }
+    let node = context.service.node()?;
     let bytes = body::read(&context, request).await?;
     let player_path = node.application(&game).unwrap_or_default().player_path;
     let events = mapping::events(&bytes, &game, &player_path)
@@ -51,6 +50,16 @@ pub(super) async fn append(
     };
     let records: Vec<Value> = results.iter().map(record).collect();
     Ok(Reply(json!({"Total": results.len(), "FailedRecordCount": failed, "Events": records})))
+}
+
+async fn authorize(context: &Context, headers: &HeaderMap, game: &str) -> Result<(), AwsError> {
+    let node = context.service.node()?;
+    let grant = node.check_api_key(presented_key(headers).unwrap_or_default()).await?;
+    if grant.is_some_and(|grant| grant.game == game) {
+        return Ok(());
+    }
+    let detail = "the Authorization header must have an enabled API key of this application";
+    Err(AwsError::new(StatusCode::FORBIDDEN, detail))
 }
 
 /// Partitions events into append batches, in order. Stored events are larger than the request, so one may not suffice.
