@@ -1,15 +1,17 @@
-//! Credentials and encryption: user names, SCRAM-SHA-256 passwords and TLS certificates.
+//! Credentials and encryption: user names, SCRAM-SHA-256 passwords, API keys and TLS certificates.
 //!
-//! Only the Postgres protocol authenticates clients and offers TLS. gRPC, Flight SQL and HTTP do neither.
+//! The Postgres protocol checks passwords and offers TLS, and HTTP checks API keys. gRPC and Flight SQL do neither.
 //!
 //! This crate opens no sockets and stores no users. The replicated metadata stores a [`Verifier`] for each user, and a
 //! protocol carries the messages of an [`Exchange`].
 
+mod api_keys;
 mod scram;
 mod tls;
 mod users;
 
 pub use crate::{
+    api_keys::ApiKeyHash,
     scram::{Exchange, InvalidVerifier, MECHANISM, Verifier},
     tls::{Tls, TlsError},
     users::{Login, USER_NAME_BYTES_MAX, check_user_name},

@@ -10,6 +10,7 @@
 //! | 3 | rejected: invalid input or conflicting state (already exists, does not exist, precondition failed) |
 //! | 4 | cluster unavailable or outcome unknown; repeating an `append` or `put` may apply it twice |
 
+mod api_keys;
 mod bench;
 mod cluster;
 mod compact;
@@ -96,6 +97,9 @@ Check whether files still contain the player: galoo forget --game rpg ann --pend
     /// Manage SQL users and their passwords
     #[command(subcommand, after_help = "Example: galoo user set grafana")]
     User(users::UserCommand),
+    /// Manage the API keys of the HTTP API
+    #[command(subcommand, after_help = "Example: galoo key create rpg --scope ingest")]
+    Key(api_keys::KeyCommand),
     /// Show nodes, games and shards
     #[command(after_help = "Example: galoo status --json")]
     Status(status::StatusArgs),
@@ -213,6 +217,7 @@ pub async fn run(command: Command) -> Result<(), Failure> {
         Command::Sql(args) => sql::run(args).await,
         Command::Report(args) => report::run(args).await,
         Command::User(command) => users::run(command).await,
+        Command::Key(command) => api_keys::run(command).await,
         Command::Bench(command) => bench::run(command).await,
         Command::Status(args) => status::status(args).await,
         Command::Node(command) => nodes::node(command).await,

@@ -12,6 +12,7 @@
 //! A scan, tail or watch is retried only until its stream opens. Admin requests, such as creating a game, have no
 //! backoff: they go to the addresses passed to `connect`, with at most as many attempts as there are addresses.
 
+mod api_keys;
 mod calls;
 mod error;
 mod nodes;

@@ -3,6 +3,7 @@
 //! The state is a set of records, each a key and a protobuf message. [`MetaState::apply`] updates the state in memory
 //! and returns the changed records, which the caller writes in one batch with the applied index.
 
+mod api_keys;
 mod lookups;
 pub(crate) mod members;
 mod merges;
@@ -16,7 +17,7 @@ mod views;
 use std::{collections::BTreeMap, sync::Arc};
 
 use galoo_proto::{
-    ClusterVersion, GameId, NodeId, RollupId, ShardId, TokenRange,
+    ClusterVersion, GameId, Hlc, NodeId, RollupId, ShardId, TokenRange,
     limits::{DECLARED_PROPERTIES_MAX, FAMILIES_MAX, GAMES_MAX, SHARDS_MAX},
     meta::{
         AlterGame, CreateGame, DeclareProperty, DefineFamily, DropFamily, FamilyRecord, GameRecord, LookupRecord,
@@ -56,6 +57,8 @@ pub struct MetaState {
     lookups: BTreeMap<(GameId, String), Arc<LookupTable>>,
     /// Users, by name.
     users: BTreeMap<String, UserRecord>,
+    /// API keys, by id. Copies of the state share them.
+    api_keys: Arc<BTreeMap<String, galoo_proto::meta::ApiKeyRecord>>,
     next: NextIds,
     cluster_version: ClusterVersion,
     /// The number of commands that changed the state since it was loaded. Caches compare it to detect changes.
@@ -142,6 +145,9 @@ impl MetaState {
             } else if key.starts_with(USER) {
                 let user: UserRecord = decode("user", value)?;
                 state.users.insert(user.name.clone(), user);
+            } else if key.starts_with(api_keys::API_KEY) {
+                let record: galoo_proto::meta::ApiKeyRecord = decode("API key", value)?;
+                Arc::make_mut(&mut state.api_keys).insert(record.id.clone(), record);
             } else if key == NEXT {
                 state.next = decode("next ids", value)?;
             } else if key == VERSION {
@@ -263,6 +269,9 @@ impl MetaState {
             Some(Body::ChangeLookupTables(change)) => self.change_lookup_tables(change),
             Some(Body::SetUser(set)) => self.set_user(set),
             Some(Body::DropUser(drop)) => self.drop_user(&drop.name),
+            Some(Body::CreateApiKey(record)) => self.create_api_key(record, Hlc(command.hlc)),
+            Some(Body::ChangeApiKey(change)) => self.change_api_key(&change, Hlc(command.hlc)),
+            Some(Body::SetApplication(set)) => self.set_application(set, Hlc(command.hlc)),
             Some(Body::UpdateNode(update)) => self.update_node(&update.node.unwrap_or_default()),
             Some(Body::AdmitNode(admit)) => self.admit_node(admit),
             Some(Body::SetNodeState(set)) => self.set_node_state(&set),
@@ -389,6 +398,7 @@ impl MetaState {
     fn drop_game(&mut self, name: &str) -> (MetaOutcome, Vec<RecordChange>) {
         let Some(game) = self.games.remove(name) else { return refused(Reason::GameUnknown, 0, 0) };
         let mut changes = vec![(key(GAME, name.as_bytes()), None)];
+        changes.extend(self.drop_api_keys(|record| record.game == name));
         let shards = self.shards.extract_if(.., |_, shard| shard.game == game.id);
         changes.extend(shards.map(|(id, _)| (key(SHARD, &id.0.to_be_bytes()), None)));
         let rollups = self.rollups.extract_if(.., |_, rollup| rollup.game == game.id);

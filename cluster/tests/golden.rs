@@ -11,6 +11,7 @@ use galoo_cluster::{
 };
 use galoo_consensus::{Entry, StateMachine};
 use galoo_proto::{
+    meta,
     meta::{
         AdmitNode, AlterGame, CancelMerge, CancelSplit, ChangeLookupTables, CreateGame, CreateRollup, CreateView,
         DecideMerge, DeclareProperty, DefineFamily, DropFamily, DropGame, DropRollup, DropUser, DropViews, EndRollup,
@@ -79,6 +80,11 @@ fn commands() -> Vec<Vec<u8>> {
         let user = Some(UserRecord { name: name.into(), verifier: "SCRAM-SHA-256$4096:YQ==$Yg==:Yw==".into() });
         Body::SetUser(SetUser { user, exists })
     };
+    let api_key = |id: &str| {
+        let (id, hash, scope) = (id.into(), vec![7; 32], meta::ApiKeyScope::Backend.into());
+        Body::CreateApiKey(meta::ApiKeyRecord { id, game: game(), hash, scope, enabled: true, ..Default::default() })
+    };
+    let application = meta::Application { name: "Arena".into(), player_path: "user.id".into(), ..Default::default() };
     let alter =
         AlterGame { name: game(), events_retention_ms: Some(7_776_000_000), event_id_window_ms: Some(86_400_000) };
     let moved = NodeRecord { grpc_addr: "[::1]:7400".into(), ..node(2) };
@@ -137,6 +143,11 @@ fn commands() -> Vec<Vec<u8>> {
         user("bob", Some(false)),
         user("bob", Some(false)),
         Body::DropUser(DropUser { name: "bob".into() }),
+        api_key("01"),
+        api_key("02"),
+        Body::ChangeApiKey(meta::ChangeApiKey { game: game(), id: "01".into(), enabled: Some(false) }),
+        Body::ChangeApiKey(meta::ChangeApiKey { game: game(), id: "02".into(), enabled: None }),
+        Body::SetApplication(meta::SetApplication { game: game(), application: Some(application) }),
         Body::RaiseVersion(RaiseVersion { version: 2, nodes: vec![1] }),
         Body::RaiseVersion(RaiseVersion { version: 2, nodes: (1..=4).collect() }),
         Body::ChangeLookupTables(ChangeLookupTables { game: game(), changes }),
@@ -193,7 +204,7 @@ fn every_record_and_command_is_as_it_was() {
         rows.push(format!("{} {}", hex(key), hex(value)));
     }
     drop(stored);
-    assert_eq!(kinds.len(), 12, "the applied index and eleven kinds of records: {kinds:?}");
+    assert_eq!(kinds.len(), 13, "the applied index and twelve kinds of records: {kinds:?}");
     let answered = |(command, outcome): (&Vec<u8>, &MetaOutcome)| {
         let outcome = outcome.encode_to_vec();
         format!("{} {}", hex(command), hex(&outcome))

@@ -1,5 +1,7 @@
 //! Definitions stored in the meta group: games, cell families, declared properties, rollups, views and users.
 
+pub(crate) mod api_keys;
+pub(crate) mod applications;
 pub(crate) mod families;
 pub(crate) mod games;
 pub(crate) mod lookups;

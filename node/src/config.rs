@@ -20,6 +20,8 @@ pub struct Config {
     pub pg: SocketAddr,
     /// The HTTP listen address, which serves metrics.
     pub http: SocketAddr,
+    /// The address of the optional HTTP listener that serves only appends with an API key.
+    pub ingest: Option<SocketAddr>,
     /// The node's failure zone.
     pub zone: String,
     /// Addresses of the nodes to join or to bootstrap a cluster with. Empty for a single-node cluster.
@@ -72,6 +74,7 @@ impl Config {
             grpc: loopback(7400),
             pg: loopback(5433),
             http: loopback(7480),
+            ingest: None,
             zone: String::new(),
             join: Vec::new(),
             balance: true,

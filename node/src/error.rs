@@ -64,6 +64,9 @@ pub enum NodeError {
     /// The user already exists.
     #[error("user {0:?} already exists")]
     UserExists(String),
+    /// The game has no API key with this id.
+    #[error("the game has no API key {0:?}")]
+    UnknownApiKey(String),
     /// The property is not declared.
     #[error("property {0:?} is not declared")]
     UnknownProperty(String),
@@ -152,6 +155,7 @@ impl NodeError {
             | Self::UnknownFamily(_)
             | Self::UnknownProperty(_)
             | Self::UnknownView(_)
+            | Self::UnknownApiKey(_)
             | Self::UnknownUser(_) => ErrorKind::NotFound,
             Self::GameExists(_) | Self::RollupExists(_) | Self::TableExists(_) | Self::UserExists(_) => {
                 ErrorKind::AlreadyExists

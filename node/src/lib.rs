@@ -31,8 +31,11 @@ mod resources;
 pub mod service;
 pub mod transport;
 
+pub use galoo_proto::meta::ApiKeyScope;
+
 pub use self::{
     background::{Workers, retention_hold::periodic_table},
+    catalog::api_keys::ApiKeyGrant,
     catalog::rollup_types::type_changes,
     catalog::rollups::{Verified, rollup_status, tier_of},
     config::Config,

@@ -106,6 +106,16 @@ pub const LOOKUP_COMMIT_BYTES_MAX: usize = 4 << 20;
 pub const LOOKUP_TOTAL_BYTES_MAX: usize = 64 << 20;
 /// Maximum number of SQL users in a cluster.
 pub const USERS_MAX: usize = 1_000;
+/// Maximum number of API keys in a cluster.
+pub const API_KEYS_MAX: usize = 10_000;
+/// Maximum number of API keys of a game.
+pub const GAME_API_KEYS_MAX: usize = 100;
+/// Maximum length of the name of an API key or an application.
+pub const DISPLAY_NAME_BYTES_MAX: usize = 256;
+/// Maximum length of the description of an API key or an application.
+pub const DESCRIPTION_BYTES_MAX: usize = 1 << 10;
+/// Maximum length of an application's path to the player id.
+pub const PLAYER_PATH_BYTES_MAX: usize = 256;
 /// Maximum number of a game's properties that get their own column, and of names in a shard's property catalog.
 pub const PROPERTIES_MAX: u64 = 2_000;
 /// Maximum number of declared properties in a game.

@@ -49,6 +49,7 @@ pub struct File {
     pg: Option<SocketAddr>,
     http: Option<SocketAddr>,
     http_allow_origin: Option<String>,
+    ingest: Option<SocketAddr>,
     zone: Option<String>,
     join: Option<Vec<String>>,
     /// The total memory budget, shared by the memtables, caches and queries.
@@ -186,6 +187,8 @@ pub struct Overrides {
     pub pg: Option<SocketAddr>,
     /// `--http`.
     pub http: Option<SocketAddr>,
+    /// `--ingest`.
+    pub ingest: Option<SocketAddr>,
     /// `--zone`.
     pub zone: Option<String>,
     /// `--join`.
@@ -367,6 +370,7 @@ impl Config {
         let data_dir = given.data_dir.clone().or(file.data_dir.clone()).ok_or(ConfigError::Missing("--data-dir"))?;
         let node = node(&file, &given, galoo_node::Config::new(data_dir))?;
         // The Postgres listener needs no such check: it rejects remote clients until a user exists.
+        // Neither does the ingest listener, which requires an API key.
         if !given.insecure {
             for (field, addr) in [("--grpc", node.grpc), ("--http", node.http)] {
                 if !addr.ip().is_loopback() {
@@ -401,6 +405,7 @@ fn node(file: &File, given: &Overrides, default: galoo_node::Config) -> Result<g
         grpc: given.grpc.or(file.grpc).unwrap_or(default.grpc),
         pg: given.pg.or(file.pg).unwrap_or(default.pg),
         http: given.http.or(file.http).unwrap_or(default.http),
+        ingest: given.ingest.or(file.ingest),
         zone: zone(given.zone.clone().or(file.zone.clone()).unwrap_or(default.zone))?,
         join: join(given.join.clone().or(file.join.clone()).unwrap_or(default.join))?,
         balance: cluster.balance.unwrap_or(default.balance),
@@ -563,5 +568,10 @@ mod tests {
             Err(ConfigError::NotLoopback { field: "--grpc", .. })
         ));
         assert!(Config::new(File::default(), Overrides { insecure: true, ..open }).is_ok());
+        let any = Some(([0, 0, 0, 0], 7480).into());
+        let http = Config::new(File::default(), Overrides { http: any, ingest: any, ..given() });
+        assert!(matches!(http, Err(ConfigError::NotLoopback { field: "--http", .. })));
+        let ingest = Config::new(file("ingest = \"0.0.0.0:7480\"").expect("parses"), given());
+        assert_eq!(ingest.expect("needs no --insecure").node.ingest, any);
     }
 }

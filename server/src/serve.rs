@@ -33,6 +33,10 @@ pub(super) struct ServerArgs {
     /// Listen address of the HTTP API, metrics and health checks [default: 127.0.0.1:7480]
     #[arg(long, env = "GALOO_HTTP")]
     http: Option<SocketAddr>,
+    /// Listen address of a second HTTP port that only appends events and requires an API key; may be any address
+    /// [default: none]
+    #[arg(long, env = "GALOO_INGEST")]
+    ingest: Option<SocketAddr>,
     /// Failure zone of the node
     #[arg(long, env = "GALOO_ZONE")]
     zone: Option<String>,
@@ -80,6 +84,7 @@ fn config(args: &ServerArgs) -> Result<Config, ConfigError> {
         grpc: args.grpc,
         pg: args.pg,
         http: args.http,
+        ingest: args.ingest,
         zone: args.zone.clone(),
         join: args.join.clone(),
         insecure: args.insecure,
@@ -89,12 +94,17 @@ fn config(args: &ServerArgs) -> Result<Config, ConfigError> {
 
 /// Prints the node's state and addresses to standard output. Supervisors and scripts wait for this line.
 fn announce(state: &str, config: &galoo_node::Config, json: bool) {
-    let galoo_node::Config { grpc, pg, http, .. } = config;
+    let galoo_node::Config { grpc, pg, http, ingest, .. } = config;
     if json {
         let (grpc, pg, http) = (grpc.to_string(), pg.to_string(), http.to_string());
-        println!("{}", serde_json::json!({"state": state, "grpc": grpc, "pg": pg, "http": http}));
+        let mut line = serde_json::json!({"state": state, "grpc": grpc, "pg": pg, "http": http});
+        if let Some(ingest) = ingest {
+            line["ingest"] = ingest.to_string().into();
+        }
+        println!("{line}");
     } else {
-        println!("galoo {state} grpc={grpc} pg={pg} http={http}");
+        let ingest = ingest.map(|ingest| format!(" ingest={ingest}")).unwrap_or_default();
+        println!("galoo {state} grpc={grpc} pg={pg} http={http}{ingest}");
     }
 }
 

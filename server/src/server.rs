@@ -120,11 +120,15 @@ impl Server {
     ///
     /// Port 0 picks a free port; the configuration of [`Server::node_handle`] has the bound addresses.
     pub async fn open(mut config: Config, threads: &Threads) -> anyhow::Result<Self> {
-        let limits = ConnectionLimits::after_raising_open_files().context("cannot read the limit on open files")?;
+        let mut limits = ConnectionLimits::after_raising_open_files().context("cannot read the limit on open files")?;
         let front = &mut config.queries.front;
         front.handshakes_max = limits.postgres_handshakes;
         front.connections_max = front.connections_max.min(limits.postgres_sessions);
         // Ports come first: a node that cannot be reached must not open its data.
+        let ingest = match &mut config.node.ingest {
+            Some(addr) => Some(Listener::new(bind("ingest", addr).await?, Protocol::Ingest, limits.reserve_ingest())),
+            None => None,
+        };
         let grpc = Listener::new(bind("gRPC", &mut config.node.grpc).await?, Protocol::Grpc, limits.grpc);
         let postgres = bind("the Postgres protocol", &mut config.node.pg).await?;
         let http = Listener::new(bind("HTTP", &mut config.node.http).await?, Protocol::Http, limits.http);
@@ -134,6 +138,10 @@ impl Server {
         let (query_gate, mut listeners) = (QueryGate::default(), JoinSet::new());
         let flight = galoo_flight::routes(node_handle.clone(), query_gate.clone());
         listeners.spawn(galoo_grpc::serve(node_handle.clone(), grpc, flight, stopped(&stop)));
+        if let Some(ingest) = ingest {
+            let ingest = galoo_http::serve_ingest(node_handle.clone(), ingest, stopped(&stop));
+            listeners.spawn(async { Ok(ingest.await?) });
+        }
         let http =
             galoo_http::serve(node_handle.clone(), http, metrics, config.http_allow_origin.clone(), stopped(&stop));
         listeners.spawn(async { Ok(http.await?) });

@@ -174,6 +174,8 @@ fn game(name: &str, outcome: MetaOutcome) -> Result<GameRecord, NodeError> {
                 | Reason::UserExists
                 | Reason::UserUnknown
                 | Reason::TooManyUsers
+                | Reason::ApiKeyUnknown
+                | Reason::TooManyApiKeys
                 | Reason::TableIsRead
                 | Reason::TableChanged
                 | Reason::TooManyTables
@@ -204,6 +206,7 @@ fn game(name: &str, outcome: MetaOutcome) -> Result<GameRecord, NodeError> {
             | meta_outcome::Result::Family(_)
             | meta_outcome::Result::Properties(_)
             | meta_outcome::Result::View(_)
+            | meta_outcome::Result::ApiKey(_)
             | meta_outcome::Result::Version(_)
             | meta_outcome::Result::User(_),
         )

@@ -10,6 +10,8 @@ use tracing::warn;
 const OPEN_FILES_MAX: u64 = 1 << 20;
 /// Below this limit, the reserve may not suffice for a large node: RocksDB alone keeps up to 1,024 files open.
 const OPEN_FILES_ADVISED: u64 = 4_096;
+/// Maximum connections of the ingest listener. It also bounds the memory that clients without a key can occupy.
+const INGEST_CONNECTIONS_MAX: usize = 2_048;
 
 /// The maximum number of client connections of each listener.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -42,6 +44,13 @@ impl ConnectionLimits {
         Ok(limits)
     }
 
+    /// Takes the ingest listener's connections out of the gRPC share, and returns their number. Call it at most once.
+    pub fn reserve_ingest(&mut self) -> usize {
+        let ingest = (self.grpc / 2).min(INGEST_CONNECTIONS_MAX);
+        self.grpc -= ingest;
+        ingest
+    }
+
     fn of(open_files: usize) -> Self {
         let share = |divisor: usize, max: usize| (open_files / divisor).clamp(4, max);
         Self {
@@ -56,6 +65,14 @@ impl ConnectionLimits {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn the_ingest_listener_adds_no_descriptors() {
+        for (open_files, expected) in [(8, (2, 2)), (1_024, (128, 128)), (1 << 20, (2_048, 63_488))] {
+            let mut limits = ConnectionLimits::of(open_files);
+            assert_eq!((limits.reserve_ingest(), limits.grpc), expected);
+        }
+    }
 
     #[test]
     fn clients_get_at_most_half_of_the_descriptors() {

@@ -71,6 +71,8 @@ pub enum Protocol {
     Grpc,
     /// The handshake ends with the first request. An idle connection is closed after five minutes.
     Http,
+    /// HTTP on the ingest port, with the same timeouts.
+    Ingest,
 }
 
 impl Protocol {
@@ -78,6 +80,7 @@ impl Protocol {
         match self {
             Self::Grpc => "grpc",
             Self::Http => "http",
+            Self::Ingest => "ingest",
         }
     }
 }
@@ -125,7 +128,7 @@ impl Entry {
 
     fn touch(&mut self, protocol: Protocol) {
         (self.was_used, self.idle_since) = (true, Instant::now());
-        self.deadline = (protocol == Protocol::Http).then_some(self.idle_since + HTTP_IDLE_MAX);
+        self.deadline = (protocol != Protocol::Grpc).then_some(self.idle_since + HTTP_IDLE_MAX);
     }
 }
 

@@ -6,7 +6,7 @@ use galoo_node::{
     service::{RequestContext, Service},
 };
 use galoo_proto::{
-    NodeId, ShardId, Token,
+    NodeId, ShardId, Token, admin,
     admin::{
         AlterGameRequest, AlterGameResponse, CancelMergeRequest, CancelMergeResponse, CancelSplitRequest,
         CancelSplitResponse, ChecksumRequest, ChecksumResponse, CompactRequest, CompactResponse, ConfirmClockRequest,
@@ -138,6 +138,39 @@ impl Admin for AdminService {
     async fn drop_user(&self, request: Request<DropUserRequest>) -> Result<Response<DropUserResponse>, Status> {
         self.0.node()?.drop_user(&request.into_inner().name).await?;
         Ok(Response::new(DropUserResponse {}))
+    }
+
+    async fn create_api_key(
+        &self,
+        request: Request<admin::CreateApiKeyRequest>,
+    ) -> Result<Response<admin::CreateApiKeyResponse>, Status> {
+        Ok(Response::new(self.0.node()?.create_api_key(request.into_inner()).await?))
+    }
+
+    async fn list_api_keys(
+        &self,
+        request: Request<admin::ListApiKeysRequest>,
+    ) -> Result<Response<admin::ListApiKeysResponse>, Status> {
+        let keys = self.0.node()?.api_keys(&request.into_inner().game).await?;
+        Ok(Response::new(admin::ListApiKeysResponse { keys }))
+    }
+
+    async fn enable_api_key(
+        &self,
+        request: Request<admin::EnableApiKeyRequest>,
+    ) -> Result<Response<admin::EnableApiKeyResponse>, Status> {
+        let admin::EnableApiKeyRequest { game, id, enabled } = request.into_inner();
+        self.0.node()?.enable_api_key(&game, &id, enabled).await?;
+        Ok(Response::new(admin::EnableApiKeyResponse {}))
+    }
+
+    async fn revoke_api_key(
+        &self,
+        request: Request<admin::RevokeApiKeyRequest>,
+    ) -> Result<Response<admin::RevokeApiKeyResponse>, Status> {
+        let admin::RevokeApiKeyRequest { game, id } = request.into_inner();
+        self.0.node()?.revoke_api_key(&game, &id).await?;
+        Ok(Response::new(admin::RevokeApiKeyResponse {}))
     }
 
     async fn readiness(

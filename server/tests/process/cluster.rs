@@ -15,7 +15,9 @@
 //! - [`connections`] and [`stalled_streams`]: idle connections and unread streams block no other request.
 //! - [`readiness`]: `/readyz`, gRPC health and `galoo status --check` agree.
 //! - [`queries`]: a distributed query returns a complete result or an error.
+//! - [`api_keys`]: API keys, the ingest listener and the AWS pipeline routes.
 
+mod api_keys;
 mod bootstrap;
 mod clocks;
 mod connections;

@@ -146,6 +146,16 @@ fn game_metrics() {
 }
 
 #[test]
+fn api_keys() {
+    run_examples("docs/api-keys.md");
+}
+
+#[test]
+fn aws_pipeline() {
+    run_examples("docs/aws-pipeline.md");
+}
+
+#[test]
 fn export() {
     run_examples("docs/export.md");
 }

@@ -100,7 +100,7 @@ pub(super) fn sql_error(error: &NodeError) -> SqlError {
         | NodeError::UnknownView(_)
         | NodeError::UnknownFamily(_)
         | NodeError::UnknownProperty(_) => "42P01",
-        NodeError::UnknownUser(_) => "42704",
+        NodeError::UnknownUser(_) | NodeError::UnknownApiKey(_) => "42704",
         NodeError::UserExists(_) => "42710",
         NodeError::HasDependents { .. } => "2BP01",
         NodeError::Invalid(_) | NodeError::Refused(_) | NodeError::GameExists(_) => "22023",

@@ -38,6 +38,8 @@ pub struct Node {
     pub pg: SocketAddr,
     /// The HTTP address.
     pub http: SocketAddr,
+    /// The address of the ingest listener, if the node has one. See [`Cluster::with_ingest`].
+    pub ingest: Option<SocketAddr>,
     /// The data directory.
     pub data: PathBuf,
     /// The file that collects the node's standard error across restarts.
@@ -72,7 +74,8 @@ enum ProcessGroup {
 fn on(dir: &Path, place: usize, addresses: &[SocketAddr]) -> Node {
     let name = format!("node{}", place + 1);
     let (data, log) = (dir.join(&name), dir.join(name + ".log"));
-    Node { grpc: addresses[0], pg: addresses[1], http: addresses[2], data, log, binary: None, variables: Vec::new() }
+    let (grpc, pg, http) = (addresses[0], addresses[1], addresses[2]);
+    Node { grpc, pg, http, ingest: None, data, log, binary: None, variables: Vec::new() }
 }
 
 impl Cluster {
@@ -95,6 +98,13 @@ impl Cluster {
     pub fn in_groups_of_their_own(mut self) -> Self {
         self.group = ProcessGroup::Separate;
         self
+    }
+
+    /// Gives every node an ingest listener on a free port.
+    pub fn with_ingest(mut self) -> Result<Self> {
+        let addresses = free_addresses(self.count())?;
+        self.nodes.iter_mut().zip(addresses).for_each(|(node, address)| node.ingest = Some(address));
+        Ok(self)
     }
 
     /// Sets extra command-line arguments for every node.
@@ -132,11 +142,14 @@ impl Cluster {
 
     /// Starts a node with `join` as its `--join` addresses.
     pub fn launch_to_join(&mut self, node: usize, join: &str) -> Result<()> {
-        let Node { grpc, pg, http, data, log, binary, variables } = &self.nodes[node];
+        let Node { grpc, pg, http, ingest, data, log, binary, variables } = &self.nodes[node];
         let mut command = binary.as_ref().unwrap_or(&self.galoo).command(&["server", "--join", join]);
         command.arg("--data-dir").arg(data).args(&self.arguments);
         for (front, address) in [("--grpc", grpc), ("--pg", pg), ("--http", http)] {
             command.args([front, &address.to_string()]);
+        }
+        if let Some(ingest) = ingest {
+            command.args(["--ingest", &ingest.to_string()]);
         }
         command.envs(self.variables.iter().chain(variables).map(|(name, value)| (name, value)));
         if self.group == ProcessGroup::Separate {
