@@ -1,0 +1,103 @@
+//! `galoo invariant`: declares, lists and drops the rules that every write of a game must satisfy.
+
+use clap::{ArgGroup, Args, Subcommand};
+use galoo_proto::value::Invariant;
+use serde_json::json;
+
+use super::{Connection, Failure, output};
+
+#[derive(Subcommand)]
+pub enum InvariantCommand {
+    /// Declare an invariant or replace the one with this name; stored values are not checked
+    #[command(after_help = "Example: galoo invariant set rpg gold --cell wallet:gold --floor 0 --conserved")]
+    Set(SetArgs),
+    /// List a game's invariants
+    #[command(after_help = "Example: galoo invariant list rpg")]
+    List {
+        /// Game name
+        game: String,
+        #[command(flatten)]
+        connection: Connection,
+    },
+    /// Drop an invariant
+    #[command(after_help = "Example: galoo invariant drop rpg gold")]
+    Drop {
+        /// Game name
+        game: String,
+        /// Invariant name
+        name: String,
+        #[command(flatten)]
+        connection: Connection,
+    },
+}
+
+#[derive(Args)]
+#[command(group(ArgGroup::new("rule").required(true).multiple(true).args(["floor", "ceiling", "conserved"])))]
+pub struct SetArgs {
+    /// Game name
+    game: String,
+    /// Invariant name, 1 to 63 bytes
+    name: String,
+    /// Covered cell; a family alone covers each of its cells separately
+    #[arg(long, value_name = "FAMILY[:QUALIFIER]")]
+    cell: String,
+    /// Reject a write that takes the cell below this value
+    #[arg(long, value_name = "N", allow_negative_numbers = true)]
+    floor: Option<i64>,
+    /// Reject a write that takes the cell above this value
+    #[arg(long, value_name = "N", allow_negative_numbers = true)]
+    ceiling: Option<i64>,
+    /// Reject a write that changes the cell's sum over all players, unless it is marked as a source or a sink
+    #[arg(long)]
+    conserved: bool,
+    #[command(flatten)]
+    connection: Connection,
+}
+
+fn object(invariant: &Invariant) -> serde_json::Value {
+    let Invariant { name, family, qualifier, floor, ceiling, conserved } = invariant;
+    let qualifier = (!qualifier.is_empty()).then_some(qualifier);
+    json!({
+        "name": name, "family": family, "qualifier": qualifier, "floor": floor, "ceiling": ceiling,
+        "conserved": conserved,
+    })
+}
+
+fn row(invariant: Invariant) -> Vec<String> {
+    let Invariant { name, family, qualifier, floor, ceiling, conserved } = invariant;
+    let cell = if qualifier.is_empty() { family } else { format!("{family}:{qualifier}") };
+    let bound = |bound: Option<i64>| bound.map(|bound| bound.to_string()).unwrap_or_default();
+    vec![name, cell, bound(floor), bound(ceiling), if conserved { "yes" } else { "no" }.to_owned()]
+}
+
+pub(super) async fn run(command: InvariantCommand) -> Result<(), Failure> {
+    match command {
+        InvariantCommand::Set(SetArgs { game, name, cell, floor, ceiling, conserved, connection }) => {
+            let (family, qualifier) = cell.split_once(':').unwrap_or((cell.as_str(), ""));
+            let (family, qualifier) = (family.to_owned(), qualifier.to_owned());
+            let invariant = Invariant { name, family, qualifier, floor, ceiling, conserved };
+            connection.connect().await?.set_invariant(&game, invariant.clone()).await?;
+            if connection.json {
+                output::line(object(&invariant))
+            } else {
+                output::line(format_args!("set invariant {} in {game}", invariant.name))
+            }
+        }
+        InvariantCommand::List { game, connection } => {
+            let invariants = connection.connect().await?.list_invariants(&game).await?;
+            if connection.json {
+                output::line(invariants.iter().map(object).collect::<serde_json::Value>())
+            } else {
+                output::table(&["invariant", "cell", "floor", "ceiling", "conserved"], invariants.into_iter().map(row))
+            }
+        }
+        InvariantCommand::Drop { game, name, connection } => {
+            connection.connect().await?.drop_invariant(&game, &name).await?;
+            if connection.json {
+                output::line(json!({"dropped": name}))
+            } else {
+                output::line(format_args!("dropped invariant {name} in {game}"))
+            }
+        }
+    }
+}

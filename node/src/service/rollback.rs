@@ -1,0 +1,266 @@
+//! Rolls a player back to a past time with a compensating change.
+//!
+//! An attempt compares the player's past and current cells in one view, and commits the differences and an event as one
+//! transaction, on the condition that the row still has that view's version. Otherwise it starts again.
+//!
+//! Attempts differ in content, so they cannot share a transaction's idempotency key. The [`event`] stores the key
+//! instead, and each attempt looks for it in its view. If another attempt commits after that view, the precondition
+//! fails.
+
+mod event;
+
+use std::{sync::Arc, time::Duration};
+
+use galoo_proto::{
+    ClusterVersion, Hlc, Token,
+    admin::{CellChange, RollbackPlayerRequest, RollbackPlayerResponse, player_history_response::Limit},
+    command::rejection::Reason,
+    data::TransactRequest,
+    limits::{BATCH_BYTES_MAX, HISTORY_PAGE_BYTES_MAX, HISTORY_PAGE_CHANGES_MAX, MUTATIONS_MAX, TTL_MS_MAX},
+    validate,
+    value::{Invariant, Mutation, Null, PlayerWrite, Precondition, Value, mutation::Change, precondition::Test, value},
+};
+use galoo_storage::view::{RollbackPlan, View};
+use prost::Message;
+use tonic::Status;
+
+use super::{RequestContext, Service, end_of_millisecond, history::selection, routing::admin_client};
+use crate::{Node, NodeError};
+
+/// Maximum attempts of a rollback whose player keeps changing.
+const ATTEMPTS_MAX: u64 = 16;
+/// Maximum random delay before another attempt, in milliseconds.
+const ATTEMPT_DELAY_MS_MAX: u64 = 20;
+/// Maximum number of violations that a dry run describes.
+const VIOLATIONS_MAX: usize = 100;
+/// The advice for a rollback that would change a conserved sum.
+const CONSERVED_HINT: &str = "a rollback changes only this player; pass --source-and-sink to let it change the sum";
+
+impl Service {
+    /// Restores a player's cells to a past time. Runs on a replica of the player's shard.
+    pub async fn rollback_player(
+        &self,
+        context: RequestContext,
+        request: RollbackPlayerRequest,
+    ) -> Result<RollbackPlayerResponse, Status> {
+        validate::rollback(&request).map_err(NodeError::from)?;
+        let node = self.node()?;
+        node.require_version(ClusterVersion::V2, "a rollback")?;
+        if let Some(peer) = self.route_player(context, &request.game, &request.player_id).await? {
+            return Ok(admin_client(&peer)?.rollback_player(peer.request(request)).await?.into_inner());
+        }
+        Ok(roll_back(node, request).await?)
+    }
+}
+
+async fn roll_back(node: &Arc<Node>, request: RollbackPlayerRequest) -> Result<RollbackPlayerResponse, NodeError> {
+    let to = end_of_millisecond(request.to_ms);
+    if node.is_future(to) {
+        let (to_ms, now_ms) = (request.to_ms, node.cluster_time_ms());
+        let message = format!("cannot roll back to {to_ms} (Unix milliseconds): it is in the future; now is {now_ms}");
+        return Err(NodeError::Refused(message));
+    }
+    for _ in 0..ATTEMPTS_MAX {
+        let view = node.view_as_of(&request.game, Token::of(&request.player_id), to.0).await?;
+        let copy = request.clone();
+        let planned = tokio::task::spawn_blocking(move || plan_attempt(&view, &copy, to));
+        let (mut response, transaction) = planned.await.map_err(|_| NodeError::Stopping)??;
+        let Some(transaction) = transaction else { return Ok(response) };
+        let rejection = match node.transact(transaction).await? {
+            Ok(committed) => {
+                response.version = committed.version;
+                response.changes.iter_mut().for_each(|change| change.version = committed.version);
+                return Ok(response);
+            }
+            Err(rejection) => rejection,
+        };
+        if rejection.reason() != Reason::PreconditionFailed {
+            // A violated bound names its write, and a changed sum does not.
+            let changes_sum = rejection.reason() == Reason::InvariantViolated && rejection.write.is_none();
+            let hint = if changes_sum { format!("; {CONSERVED_HINT}") } else { String::new() };
+            return Err(NodeError::Refused(format!("cannot roll back: {}{hint}", rejection.detail)));
+        }
+        tokio::time::sleep(Duration::from_millis(rand::random_range(0..=ATTEMPT_DELAY_MS_MAX))).await;
+    }
+    Err(NodeError::Refused(format!(
+        "cannot roll back: player {:?} changed during each of {ATTEMPTS_MAX} attempts; stop the player's writes first",
+        request.player_id
+    )))
+}
+
+/// Returns the response without a version, and the transaction to commit, if any.
+fn plan_attempt(
+    view: &View,
+    request: &RollbackPlayerRequest,
+    to: Hlc,
+) -> Result<(RollbackPlayerResponse, Option<TransactRequest>), NodeError> {
+    if let Some(first) = event::first_result(view, request)? {
+        return Ok((first, None));
+    }
+    check_history(view, request, to)?;
+    let plan = view.plan_rollback(&request.player_id, &selection(&request.family, ""), to)?;
+    let mut response = RollbackPlayerResponse { cells_changed: plan.changes.len() as u64, ..Default::default() };
+    if plan.changes.is_empty() {
+        return Ok((response, None));
+    }
+    let transaction = transaction(request, &plan)?;
+    if request.dry_run {
+        response.violations = violations(&view.invariants()?.invariants, &plan.changes, request.source_and_sink);
+    }
+    let mut bytes = 0;
+    let fits = |change: &CellChange| {
+        let is_first = bytes == 0;
+        bytes += change.encoded_len();
+        is_first || bytes <= HISTORY_PAGE_BYTES_MAX
+    };
+    response.changes = plan.changes.into_iter().take(HISTORY_PAGE_CHANGES_MAX as usize).take_while(fits).collect();
+    Ok((response, (!request.dry_run).then_some(transaction)))
+}
+
+/// Fails unless the player's state at `to` is known.
+fn check_history(view: &View, request: &RollbackPlayerRequest, to: Hlc) -> Result<(), NodeError> {
+    let (start, limit) = view.history_start(&request.player_id)?;
+    if to >= start {
+        return Ok(());
+    }
+    let start_ms = start.millis();
+    let cause = match limit {
+        Limit::Retention => format!(
+            "the history is retained from {start_ms}; `galoo game alter --history-retention` keeps more in future"
+        ),
+        Limit::Erasure => format!("the player was erased at {start_ms}"),
+        Limit::PossibleErasure => format!(
+            "the player may have been erased since: its shard has erased a player, and has no state of this one from \
+             before {start_ms}"
+        ),
+    };
+    Err(NodeError::Refused(format!("cannot roll back to {} (Unix milliseconds): {cause}", request.to_ms)))
+}
+
+/// Builds the transaction of a plan. Two rows have at most 200,000 cells, so it never needs too many writes.
+fn transaction(request: &RollbackPlayerRequest, plan: &RollbackPlan) -> Result<TransactRequest, NodeError> {
+    let write = |changes: &[CellChange]| PlayerWrite {
+        player_id: request.player_id.clone(),
+        mutations: changes.iter().map(|change| mutation(change, plan.now)).collect(),
+        ..Default::default()
+    };
+    let unchanged = Precondition { test: Some(Test::Version(plan.row_version)), ..Default::default() };
+    let mut writes: Vec<PlayerWrite> = plan.changes.chunks(MUTATIONS_MAX).map(write).collect();
+    if let Some(first) = writes.first_mut() {
+        first.preconditions.push(unchanged);
+        first.events.push(event::of(request, plan));
+    }
+    let transaction = TransactRequest {
+        game: request.game.clone(),
+        writes,
+        idempotency_key: String::new(),
+        source: request.source_and_sink,
+        sink: request.source_and_sink,
+    };
+    let bytes = transaction.encoded_len();
+    if bytes > BATCH_BYTES_MAX {
+        return Err(NodeError::Refused(format!(
+            "cannot roll back: restoring {} cells takes {bytes} bytes, and the limit of a transaction is \
+             {BATCH_BYTES_MAX}; roll back one family at a time with --family",
+            plan.changes.len()
+        )));
+    }
+    Ok(transaction)
+}
+
+fn mutation(change: &CellChange, now: Hlc) -> Mutation {
+    let (family, qualifier) = (change.family.clone(), change.qualifier.clone());
+    let (edit, ttl_ms) = match (&change.new_value, change.expires_ms) {
+        (None, _) => (Change::Delete(Null::Null.into()), None),
+        // An explicit TTL of 0 overrides the family's TTL.
+        (Some(value), 0) => (Change::Put(value.clone()), Some(0)),
+        (Some(value), expires_ms) => {
+            (Change::Put(value.clone()), Some(expires_ms.saturating_sub(now.millis()).clamp(1, TTL_MS_MAX)))
+        }
+    };
+    Mutation { family, qualifier, change: Some(edit), floor: None, ceiling: None, ttl_ms }
+}
+
+/// Predicts the violations for a dry run. For a real rollback, the shard decides.
+fn violations(rules: &[Invariant], changes: &[CellChange], source_and_sink: bool) -> Vec<String> {
+    let integer = |value: &Option<Value>| match value {
+        Some(Value { kind: Some(value::Kind::Int(int)) }) => Some(*int),
+        _ => None,
+    };
+    let violation = |rule: &Invariant, change: &CellChange| {
+        if rule.family != change.family || !(rule.qualifier.is_empty() || rule.qualifier == change.qualifier) {
+            return None;
+        }
+        let new = integer(&change.new_value);
+        let growth = i128::from(new.unwrap_or(0)) - i128::from(integer(&change.old_value).unwrap_or(0));
+        let effect = match (new, rule.floor, rule.ceiling) {
+            (None, ..) if change.new_value.is_some() => "would not be an integer".to_owned(),
+            (Some(new), Some(floor), _) if new < floor => format!("would be {new}, below the floor {floor}"),
+            (Some(new), _, Some(ceiling)) if new > ceiling => format!("would be {new}, above the ceiling {ceiling}"),
+            _ if rule.conserved && growth != 0 && !source_and_sink => {
+                format!("is conserved, but its sum would change by {growth:+}; {CONSERVED_HINT}")
+            }
+            _ => return None,
+        };
+        Some(format!("invariant {:?}: {}:{} {effect}", rule.name, change.family, change.qualifier))
+    };
+    let mut found = Vec::new();
+    for rule in rules {
+        let room = VIOLATIONS_MAX - found.len();
+        found.extend(changes.iter().filter_map(|change| violation(rule, change)).take(room));
+    }
+    found
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    fn put(qualifier: &str, kind: value::Kind) -> CellChange {
+        let new_value = Some(Value { kind: Some(kind) });
+        CellChange { family: "s".into(), qualifier: qualifier.into(), new_value, ..Default::default() }
+    }
+
+    fn planned(changes: Vec<CellChange>) -> Result<TransactRequest, NodeError> {
+        let plan = RollbackPlan { changes, row_version: 7, now: Hlc::from_millis(1_000) };
+        transaction(&RollbackPlayerRequest { player_id: "ann".into(), ..Default::default() }, &plan)
+    }
+
+    #[test]
+    fn a_large_rollback_is_one_transaction_or_is_refused() {
+        let many = (0..20_001).map(|cell| put(&cell.to_string(), value::Kind::Int(1))).collect();
+        let writes = planned(many).expect("fits").writes;
+        assert_eq!((writes.len(), writes[20].mutations.len()), (21, 1));
+        assert_eq!(writes[0].preconditions[0].test, Some(Test::Version(7)));
+        assert_eq!(validate::event(&writes[0].events[0]), Ok(()));
+        let large = (0..5).map(|cell| put(&cell.to_string(), value::Kind::Bytes(vec![0; 1 << 20]))).collect();
+        assert!(planned(large).expect_err("is too large").to_string().contains("--family"));
+    }
+
+    #[test]
+    fn a_restored_value_gets_the_rest_of_its_lifetime() {
+        let ttl_ms = |expires_ms| {
+            mutation(&CellChange { expires_ms, ..put("x", value::Kind::Int(1)) }, Hlc::from_millis(1_000)).ttl_ms
+        };
+        assert_eq!([0, 1_000, 1_500].map(ttl_ms), [Some(0), Some(1), Some(500)]);
+    }
+
+    #[test]
+    fn a_dry_run_predicts_each_kind_of_violation() {
+        let (name, family) = ("r".to_owned(), "s".to_owned());
+        let rules =
+            [Invariant { name, family, floor: Some(0), ceiling: Some(9), conserved: true, ..Default::default() }];
+        for (kind, source_and_sink, expected) in [
+            (value::Kind::Int(-1), true, Some("below the floor 0")),
+            (value::Kind::Int(10), true, Some("above the ceiling 9")),
+            (value::Kind::Bool(true), true, Some("not be an integer")),
+            (value::Kind::Int(5), false, Some("would change by +5")),
+            (value::Kind::Int(5), true, None),
+            (value::Kind::Int(0), false, None),
+        ] {
+            let found = violations(&rules, &[put("x", kind)], source_and_sink);
+            assert_eq!(found.len(), usize::from(expected.is_some()), "{found:?}");
+            assert!(expected.is_none_or(|text| found[0].contains(text)), "{found:?}");
+        }
+    }
+}
