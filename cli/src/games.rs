@@ -37,11 +37,15 @@ pub enum GameCommand {
         name: String,
         /// Delete events this long after their event time: 90s, 15m, 12h, 30d or never
         #[arg(long, value_name = "TIME", value_parser = duration_or_never_ms)]
-        #[arg(required_unless_present = "event_id_window")]
+        #[arg(required_unless_present_any = ["event_id_window", "history_retention"])]
         retention: Option<u64>,
         /// How long event ids are remembered for deduplication: 15m, 12h, up to 31d (24h in a new game)
         #[arg(long, value_name = "TIME", value_parser = duration_ms)]
         event_id_window: Option<u64>,
+        /// How long past player state stays available for history, rollback and AS OF reads: 15m, 12h, 30d, or default
+        /// (the nodes' setting storage.history_ms)
+        #[arg(long, value_name = "DURATION", value_parser = duration_or_default_ms)]
+        history_retention: Option<u64>,
         #[command(flatten)]
         connection: Connection,
     },
@@ -66,12 +70,22 @@ fn object(game: &Game) -> serde_json::Value {
     json!({
         "name": name, "shards": shards, "replicas": replicas, "events_retention_ms": events_retention_ms,
         "event_id_window_ms": window_ms(game),
+        "history_retention_ms": (game.history_retention_ms > 0).then_some(game.history_retention_ms),
     })
 }
 
 /// Returns the game's event id window in milliseconds, with 0 resolved to the default.
 fn window_ms(game: &Game) -> u64 {
     if game.event_id_window_ms == 0 { EVENT_ID_WINDOW_MS_DEFAULT } else { game.event_id_window_ms }
+}
+
+/// Parses a duration into milliseconds, or `default` as 0.
+fn duration_or_default_ms(text: &str) -> Result<u64, String> {
+    if text == "default" { Ok(0) } else { duration_ms(text).map_err(|expected| format!("{expected}, or default")) }
+}
+
+fn history_text(game: &Game) -> String {
+    if game.history_retention_ms == 0 { "default".to_owned() } else { duration_text(game.history_retention_ms) }
 }
 
 pub(super) async fn run(command: GameCommand) -> Result<(), Failure> {
@@ -85,17 +99,21 @@ pub(super) async fn run(command: GameCommand) -> Result<(), Failure> {
                 output::line(format_args!("created game {name} with {shards} shards, {replicas} replicas each"))
             }
         }
-        GameCommand::Alter { name, retention, event_id_window, connection } => {
+        GameCommand::Alter { name, retention, event_id_window, history_retention, connection } => {
             let (events_retention_ms, event_id_window_ms) = (retention, event_id_window);
-            let alter = AlterGameRequest { name, events_retention_ms, event_id_window_ms };
-            let game = connection.connect().await?.alter_game(alter).await?;
+            let client = connection.connect().await?;
+            if let Some(history_retention_ms) = history_retention {
+                client.set_history_retention(&name, history_retention_ms).await?;
+            }
+            let game = client.alter_game(AlterGameRequest { name, events_retention_ms, event_id_window_ms }).await?;
             if connection.json {
                 output::line(object(&game))
             } else {
                 let (after, window) = (duration_text(game.events_retention_ms), duration_text(window_ms(&game)));
                 output::line(format_args!(
-                    "altered game {}: events expire: {after}; event id window: {window}",
-                    game.name
+                    "altered game {}: events expire: {after}; event id window: {window}; history retention: {}",
+                    game.name,
+                    history_text(&game)
                 ))
             }
         }
@@ -107,9 +125,10 @@ pub(super) async fn run(command: GameCommand) -> Result<(), Failure> {
                 let row = |game: Game| {
                     let (shards, replicas) = (game.shards.to_string(), game.replicas.to_string());
                     let (after, window) = (duration_text(game.events_retention_ms), duration_text(window_ms(&game)));
-                    vec![game.name, shards, replicas, after, window]
+                    let history = history_text(&game);
+                    vec![game.name, shards, replicas, after, window, history]
                 };
-                let titles = ["game", "shards", "replicas", "events expire", "event id window"];
+                let titles = ["game", "shards", "replicas", "events expire", "event id window", "history retention"];
                 output::table(&titles, games.into_iter().map(row))
             }
         }

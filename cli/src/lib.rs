@@ -19,10 +19,12 @@ mod escape;
 mod families;
 mod games;
 mod import;
+mod invariants;
 pub mod load_loop;
 mod merges;
 mod nodes;
 pub mod output;
+mod players;
 mod privacy;
 mod properties;
 mod report;
@@ -49,6 +51,9 @@ pub enum Command {
     /// Declare column families of player state, with their versions and TTL
     #[command(subcommand, after_help = "Example: galoo family set --game rpg inventory --versions 3 --ttl 30d")]
     Family(families::FamilyCommand),
+    /// Declare rules that every write must satisfy: bounds on cells, and conserved sums
+    #[command(subcommand, after_help = "Example: galoo invariant set rpg gold --cell wallet:gold --floor 0")]
+    Invariant(invariants::InvariantCommand),
     /// List event properties and declare their types
     #[command(subcommand, after_help = "Example: galoo property list --game sc2")]
     Property(properties::PropertyCommand),
@@ -64,6 +69,9 @@ pub enum Command {
     /// Change a cell of a player's state
     #[command(after_help = "Example: galoo put --game rpg ann inventory:gold 100")]
     Put(data::PutArgs),
+    /// Show the history of a player's state, or roll it back
+    #[command(subcommand, after_help = "Example: galoo player history rpg ann")]
+    Player(players::PlayerCommand),
     /// Read a player's events in time order, or a game's events shard by shard
     #[command(after_help = "Example: galoo scan --game rpg --player ann --newest-first --limit 10")]
     Scan(data::ScanArgs),
@@ -200,11 +208,13 @@ pub async fn run(command: Command) -> Result<(), Failure> {
         Command::Cluster(command) => cluster::run(command).await,
         Command::Game(command) => games::run(command).await,
         Command::Family(command) => families::run(command).await,
+        Command::Invariant(command) => invariants::run(command).await,
         Command::Property(command) => properties::run(command).await,
         Command::Import(args) => import::run(args).await,
         Command::Append(args) => data::append(args).await,
         Command::Get(args) => data::get(args).await,
         Command::Put(args) => data::put(args).await,
+        Command::Player(command) => players::run(command).await,
         Command::Scan(args) => data::scan(args).await,
         Command::Export(args) => privacy::export(args).await,
         Command::Forget(args) => privacy::forget(args).await,

@@ -16,6 +16,7 @@ mod calls;
 mod error;
 mod nodes;
 mod producer;
+mod support;
 
 use std::{future::Future, sync::Arc, time::Duration};
 

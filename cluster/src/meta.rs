@@ -9,6 +9,7 @@ mod merges;
 mod publications;
 mod rollups;
 mod splits;
+mod state_rules;
 mod users;
 mod version;
 mod views;
@@ -251,6 +252,9 @@ impl MetaState {
             Some(Body::CreateGame(create)) => self.create_game(create),
             Some(Body::DropGame(drop)) => self.drop_game(&drop.name),
             Some(Body::AlterGame(alter)) => self.alter_game(&alter),
+            Some(Body::SetHistoryRetention(set)) => self.set_history_retention(&set),
+            Some(Body::SetInvariant(set)) => self.set_invariant(set),
+            Some(Body::DropInvariant(drop)) => self.drop_invariant(&drop),
             Some(Body::RecordPublication(record)) => self.record_publication(record),
             Some(Body::CreateRollup(create)) => self.create_rollup(create),
             Some(Body::DropRollup(drop)) => self.drop_rollup(&drop),

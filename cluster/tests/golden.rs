@@ -82,6 +82,8 @@ fn commands() -> Vec<Vec<u8>> {
     let alter =
         AlterGame { name: game(), events_retention_ms: Some(7_776_000_000), event_id_window_ms: Some(86_400_000) };
     let moved = NodeRecord { grpc_addr: "[::1]:7400".into(), ..node(2) };
+    let (name, cells) = ("gold".to_owned(), "wallet".to_owned());
+    let invariant = galoo_proto::value::Invariant { name, family: cells, floor: Some(0), ..Default::default() };
     let ranges = vec![PublishedRange { start: 0, seq: 7 }, PublishedRange { start: 1 << 63, seq: 9 }];
     let published = PublishedTable { location: "lake/sc2".into(), ranges, published_ms: 1_767_225_600_000 };
     let table = LookupTable { name: "items".into(), revision: 7, definition: "{}".into(), rows: vec![1, 2] };
@@ -141,6 +143,9 @@ fn commands() -> Vec<Vec<u8>> {
         Body::RaiseVersion(RaiseVersion { version: 2, nodes: (1..=4).collect() }),
         Body::ChangeLookupTables(ChangeLookupTables { game: game(), changes }),
         Body::RecordPublication(RecordPublication { game: 1, table: Some(published), if_absent: false }),
+        Body::SetHistoryRetention(galoo_proto::meta::SetHistoryRetention { game: game(), retention_ms: 86_400_000 }),
+        Body::SetInvariant(galoo_proto::meta::SetInvariant { game: game(), invariant: Some(invariant) }),
+        Body::DropInvariant(galoo_proto::meta::DropInvariant { game: game(), name: "unknown".into() }),
     ];
     let commands = (1u64..).zip(bodies.map(Some).into_iter().chain([None]));
     commands.map(|(at, body)| MetaCommand { version: FORMAT_VERSION, hlc: at << 16, body }.encode_to_vec()).collect()

@@ -5,6 +5,7 @@
 pub(crate) mod compactor;
 pub(crate) mod cutover;
 pub(crate) mod divergence;
+pub(crate) mod history_gc;
 pub(crate) mod manual_compaction;
 pub(crate) mod materializer;
 pub(crate) mod merger;

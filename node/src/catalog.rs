@@ -2,6 +2,8 @@
 
 pub(crate) mod families;
 pub(crate) mod games;
+pub(crate) mod history_retention;
+pub(crate) mod invariants;
 pub(crate) mod lookups;
 pub(crate) mod properties;
 pub(crate) mod rollup_types;

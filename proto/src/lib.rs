@@ -87,7 +87,15 @@ pub use galoo::value::v1 as value;
 impl From<meta::GameRecord> for admin::Game {
     fn from(record: meta::GameRecord) -> Self {
         let meta::GameRecord { id, name, shards, replicas, events_retention_ms, event_id_window_ms, .. } = record;
-        Self { id, name, shards, replicas, events_retention_ms, event_id_window_ms }
+        Self {
+            id,
+            name,
+            shards,
+            replicas,
+            events_retention_ms,
+            event_id_window_ms,
+            history_retention_ms: record.history_retention_ms,
+        }
     }
 }
 

@@ -46,6 +46,14 @@ pub const CELL_VERSIONS_MAX: u32 = 100;
 pub const TTL_MS_MAX: u64 = 100 * 365 * 86_400_000;
 /// Minimum event retention: one second. The maximum is [`TTL_MS_MAX`].
 pub const RETENTION_MS_MIN: u64 = 1_000;
+/// Maximum number of changes in a page of a player's history, and in the response to a rollback.
+pub const HISTORY_PAGE_CHANGES_MAX: u32 = 1_000;
+/// Maximum size of those changes. A single change may exceed it.
+pub const HISTORY_PAGE_BYTES_MAX: usize = 2 << 20;
+/// Maximum length of a rollback's reason.
+pub const ROLLBACK_REASON_BYTES_MAX: usize = 1 << 10;
+/// Maximum length of an invariant's name, which is non-empty.
+pub const INVARIANT_NAME_BYTES_MAX: usize = 63;
 /// Maximum number of players with pending erasures in a shard. Further requests to forget a player are rejected.
 pub const ERASURES_MAX: usize = 10_000;
 /// Maximum number of pending erasures of the same player. A node rejects further ones.

@@ -3,10 +3,13 @@
 //! Every error names the field, the value and the limit (P9, clear errors). The state machine trusts validated requests
 //! and does not check these limits again.
 
+mod support;
+
 use std::collections::HashSet;
 
 use prost::Message;
 
+pub use self::support::{history_retention, invariant, player_history, rollback};
 use crate::{
     data::{self, EventFilter, GetManyRequest, GetRequest, MutateRequest, Projection},
     limits::*,

@@ -9,6 +9,7 @@
 //!           0x03 (version u64 expires u64 length u32 Value) ...
 //!                                                  cell with a list of values, newest first
 //! history   0x01 until u64 Value                   value that is invisible from `until` on; its version is in the key
+//!           0x04 until u64 expires u64 Value       the same, for a value with an expiry time (since format 11)
 //! ```
 //!
 //! Integers are big-endian, `Value` is protobuf, and an expiry of 2^64 - 1 means never. A cell's visible values, up to
@@ -28,6 +29,7 @@ const HEADER: u8 = 0;
 const VALUE: u8 = 1;
 const DELETED: u8 = 2;
 const VALUES: u8 = 3;
+const EXPIRING: u8 = 4;
 
 /// The expiry time of a value that never expires.
 pub const NEVER: Hlc = Hlc(u64::MAX);
@@ -173,18 +175,31 @@ pub struct PastVersion {
     pub until: Hlc,
     /// The value.
     pub value: Value,
+    /// The expiry time that the value was written with. [`NEVER`] if it had none, or was replaced before format 11.
+    pub expiry: Hlc,
 }
 
 impl PastVersion {
     /// Encodes the value as an engine row.
     pub fn encode(&self) -> Vec<u8> {
-        with_value(self.until, &self.value)
+        if self.expiry == NEVER {
+            return with_value(self.until, &self.value);
+        }
+        let mut row = stamped(EXPIRING, self.until, 8 + self.value.encoded_len());
+        row.extend_from_slice(&self.expiry.0.to_be_bytes());
+        self.value.encode_raw(&mut row);
+        row
     }
 
     /// Decodes a former value from an engine row.
     pub fn decode(row: &[u8]) -> Result<Self> {
+        if let Some((until, mut rest)) = take(EXPIRING, row) {
+            let expiry = take_u64(&mut rest).map(Hlc).filter(|expiry| *expiry != NEVER);
+            let expiry = expiry.ok_or_else(|| Error::row("history", "malformed"))?;
+            return Ok(Self { until, value: decode_value("history", rest)?, expiry });
+        }
         let (until, value) = timed_value("history", row)?;
-        Ok(Self { until, value })
+        Ok(Self { until, value, expiry: NEVER })
     }
 }
 
@@ -235,7 +250,7 @@ pub fn is_readable(family: Family, row: &[u8], gc: Hlc) -> bool {
             Some(&HEADER) => Header::decode(row).map_or(true, |header| header.version.max(header.expires_last) > gc),
             _ => true,
         },
-        Family::History => take(VALUE, row).is_none_or(|(until, _)| until > gc),
+        Family::History => take(VALUE, row).or_else(|| take(EXPIRING, row)).is_none_or(|(until, _)| until > gc),
         Family::Meta | Family::Chunks | Family::Producers | Family::Rollups => true,
     }
 }
@@ -268,8 +283,11 @@ mod tests {
 
         let one = CurrentCell { version: at, values: vec![version(at.0, NEVER, -1)] };
         assert_eq!(one.encode(), [&[1][..], &stamp, &[0x18, 1]].concat());
-        let past = PastVersion { until: at, value: int(-1) };
+        let past = PastVersion { until: at, value: int(-1), expiry: NEVER };
         assert_eq!(past.encode(), one.encode());
+        assert_eq!(PastVersion::decode(&past.encode()).expect("decodes"), past);
+        let past = PastVersion { expiry: Hlc(3), ..past };
+        assert_eq!(past.encode(), [&[4][..], &stamp, &[0, 0, 0, 0, 0, 0, 0, 3], &[0x18, 1]].concat());
         assert_eq!(PastVersion::decode(&past.encode()).expect("decodes"), past);
         let deleted = CurrentCell { version: at, values: Vec::new() };
         assert_eq!(deleted.encode(), [&[2][..], &stamp].concat());
@@ -312,7 +330,10 @@ mod tests {
             assert!(readable(Family::Cells, header.encode()));
             header.remove(9);
             assert_eq!(readable(Family::Cells, header.encode()), ended_later);
-            assert_eq!(readable(Family::History, PastVersion { until: at, value: int(0) }.encode()), ended_later);
+            for expiry in [NEVER, Hlc(9)] {
+                let past = PastVersion { until: at, value: int(0), expiry };
+                assert_eq!(readable(Family::History, past.encode()), ended_later);
+            }
             assert!(readable(Family::Producers, vec![2, 0, 0, 0, 0, 0, 0, 0, 0]));
         }
     }

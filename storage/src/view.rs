@@ -8,8 +8,10 @@
 mod batches;
 mod catalog;
 mod events;
+mod history;
 mod oldest;
 mod player;
+mod rollback;
 mod sparse;
 mod split_point;
 mod state;
@@ -32,7 +34,9 @@ pub use self::{
     batches::{BATCH_ROWS_MAX, Batches},
     catalog::{Catalog, CatalogEntry, KindCounts},
     events::Events,
+    history::{HistoryPage, HistoryQuery},
     player::PlayerPage,
+    rollback::RollbackPlan,
     sparse::SparseRanges,
     state::{CellQuery, RowCells, StateScan, newest},
 };

@@ -26,7 +26,10 @@ use galoo_storage::{
 use tokio::{sync::watch, task::spawn_blocking};
 use tracing::{debug, warn};
 
-use super::{retention_hold::RetentionHolds, scheduler::ShardScheduler, throttle, throttle::ThrottledWorker};
+use super::{
+    history_gc::HistoryGc, retention_hold::RetentionHolds, scheduler::ShardScheduler, throttle,
+    throttle::ThrottledWorker,
+};
 use crate::{Node, NodeError};
 
 /// Interval between rounds over the shards.
@@ -84,6 +87,7 @@ struct CompactorState {
     /// A segment was built in this round. Write activity is measured again before the next deferrable build.
     built: bool,
     holds: RetentionHolds,
+    history: HistoryGc,
     stopped: watch::Receiver<bool>,
 }
 
@@ -94,8 +98,15 @@ pub async fn run(node: Arc<Node>, mut stopped: watch::Receiver<bool>) {
     let (callers, builder) =
         (WriteActivity::new(Instant::now()), ThrottledWorker::new(node.throttle().clone(), PAUSE_FACTOR));
     let holds = RetentionHolds::default();
-    let mut work =
-        CompactorState { rounds: node.rounds(ROUND), callers, builder, built: false, holds, stopped: stopped.clone() };
+    let mut work = CompactorState {
+        rounds: node.rounds(ROUND),
+        callers,
+        builder,
+        built: false,
+        holds,
+        history: HistoryGc::default(),
+        stopped: stopped.clone(),
+    };
     let mut cuts = LogTruncator { rounds: node.rounds(ROUND), bytes: 0, flushed_at_bytes: 0 };
     loop {
         work.callers.round(Instant::now(), node.entries_applied());
@@ -219,10 +230,11 @@ async fn compact(
     if node.leads(shard) {
         let game = GameId(view.state().game);
         settled &= match node.expiry_time() {
-            Some(now) => expire(node, &view, now, &mut work.holds).await?,
+            Some(now) => expire(node, &view, now, work).await?,
             None => false,
         };
         let mut missing = node.missing_families(game, &view.families()?);
+        missing.extend(node.missing_invariants(game, &view)?);
         missing.extend(node.missing_rollups(game, &view.rollups()?));
         match node.missing_event_id_window(game, view.state().event_ids).await {
             Err(failure) if failure.is_transient() => settled = false,
@@ -240,16 +252,16 @@ async fn compact(
 }
 
 /// Proposes the garbage collection and retention that are due at `now`. Returns whether all of it succeeded.
-async fn expire(node: &Arc<Node>, view: &View, now: Hlc, holds: &mut RetentionHolds) -> anyhow::Result<bool> {
+async fn expire(node: &Arc<Node>, view: &View, now: Hlc, work: &mut CompactorState) -> anyhow::Result<bool> {
     let (shard, game, mut settled) = (view.shard(), GameId(view.state().game), true);
-    if let Some(to) = compaction::gc_time(&node.config().compaction, view.state(), now) {
+    if let Some(to) = work.history.next_time(node, view, now).await {
         settled &= passing(node.move_gc_time(shard, to).await)?;
     }
     let retention_ms = node.events_retention_ms(game);
     if retention_ms > 0
         && let Some(from_ms) = compaction::events_from(retention_ms, view, now)?
     {
-        settled &= holds.drop_events_before(node, view, from_ms).await?;
+        settled &= work.holds.drop_events_before(node, view, from_ms).await?;
     }
     for drop in expiry::cuts(view, now)? {
         settled &= passing(node.propagate_to_shard(shard, Body::DropBuckets(drop)).await)?;

@@ -169,6 +169,8 @@ fn game(name: &str, outcome: MetaOutcome) -> Result<GameRecord, NodeError> {
                 | Reason::FamilyUnknown
                 | Reason::TooManyFamilies
                 | Reason::PropertyUnknown
+                | Reason::InvariantUnknown
+                | Reason::TooManyInvariants
                 | Reason::ViewUnknown
                 | Reason::TooManyViews
                 | Reason::UserExists

@@ -137,7 +137,7 @@ pub(super) fn data_client(peer: &Peer) -> Result<DataClient<ChannelPool>, Status
     peer.data().map_err(|error| Status::unavailable(error.to_string()))
 }
 
-fn admin_client(peer: &Peer) -> Result<AdminClient<Channel>, Status> {
+pub(super) fn admin_client(peer: &Peer) -> Result<AdminClient<Channel>, Status> {
     peer.channel().map(AdminClient::new).map_err(|error| Status::unavailable(error.to_string()))
 }
 

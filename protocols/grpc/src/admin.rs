@@ -46,6 +46,55 @@ impl Admin for AdminService {
         Ok(Response::new(AlterGameResponse { game: Some(record.into()) }))
     }
 
+    async fn set_history_retention(
+        &self,
+        request: Request<galoo_proto::admin::SetHistoryRetentionRequest>,
+    ) -> Result<Response<AlterGameResponse>, Status> {
+        let request = request.into_inner();
+        let record = self.0.node()?.set_history_retention(&request.game, request.history_retention_ms).await?;
+        Ok(Response::new(AlterGameResponse { game: Some(record.into()) }))
+    }
+
+    async fn set_invariant(
+        &self,
+        request: Request<galoo_proto::admin::SetInvariantRequest>,
+    ) -> Result<Response<galoo_proto::admin::SetInvariantResponse>, Status> {
+        let request = request.into_inner();
+        self.0.node()?.set_invariant(&request.game, request.invariant.unwrap_or_default()).await?;
+        Ok(Response::new(galoo_proto::admin::SetInvariantResponse {}))
+    }
+
+    async fn list_invariants(
+        &self,
+        request: Request<galoo_proto::admin::ListInvariantsRequest>,
+    ) -> Result<Response<galoo_proto::admin::ListInvariantsResponse>, Status> {
+        let invariants = self.0.node()?.list_invariants(&request.into_inner().game).await?;
+        Ok(Response::new(galoo_proto::admin::ListInvariantsResponse { invariants }))
+    }
+
+    async fn drop_invariant(
+        &self,
+        request: Request<galoo_proto::admin::DropInvariantRequest>,
+    ) -> Result<Response<galoo_proto::admin::DropInvariantResponse>, Status> {
+        let request = request.into_inner();
+        self.0.node()?.drop_invariant(&request.game, &request.name).await?;
+        Ok(Response::new(galoo_proto::admin::DropInvariantResponse {}))
+    }
+
+    async fn player_history(
+        &self,
+        request: Request<galoo_proto::admin::PlayerHistoryRequest>,
+    ) -> Result<Response<galoo_proto::admin::PlayerHistoryResponse>, Status> {
+        self.0.player_history(RequestContext::of(&request), request.into_inner()).await.map(Response::new)
+    }
+
+    async fn rollback_player(
+        &self,
+        request: Request<galoo_proto::admin::RollbackPlayerRequest>,
+    ) -> Result<Response<galoo_proto::admin::RollbackPlayerResponse>, Status> {
+        self.0.rollback_player(RequestContext::of(&request), request.into_inner()).await.map(Response::new)
+    }
+
     async fn forget_player(
         &self,
         request: Request<ForgetPlayerRequest>,

@@ -116,6 +116,11 @@ fn backend() {
 }
 
 #[test]
+fn support_tools() {
+    run_examples("docs/support-tools.md");
+}
+
+#[test]
 fn import() {
     run_examples("docs/import.md");
 }

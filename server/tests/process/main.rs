@@ -31,3 +31,4 @@ mod split_erasure;
 mod sql_writes;
 mod statement_limits;
 mod support;
+mod support_tools;

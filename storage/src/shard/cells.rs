@@ -94,7 +94,8 @@ impl Draft {
             if !self.deleted && row.values.len() < versions_max && ends > now {
                 row.values.push(older);
             } else {
-                fallen.push((older.at, PastVersion { until: ends.min(now), value: older.value }));
+                fallen
+                    .push((older.at, PastVersion { until: ends.min(now), value: older.value, expiry: older.expires }));
             }
         }
         let expires = row.values.first().map(|newest| newest.expires);
@@ -316,6 +317,7 @@ impl ApplyBatch {
     /// Writes a changed cell and moves its replaced versions to the history.
     fn store_cell(&mut self, ChangedCell { cell, row, expires, fallen, .. }: ChangedCell) {
         for (version, past) in fallen {
+            let past = if self.format >= 11 { past } else { PastVersion { expiry: NEVER, ..past } };
             self.put(Family::History, key::past(&cell, version), past.encode());
         }
         if let Some(expires) = expires.filter(|expires| *expires != NEVER) {

@@ -126,7 +126,7 @@ fn without_version(row: &str) -> String {
         Some((before, rest)) => format!("{before}{STATE}_,{rest}"),
         None => row.to_owned(),
     };
-    for last in [", last_bucket_ms: ", ", properties_revision: "] {
+    for last in [", last_bucket_ms: ", ", properties_revision: ", ", expiry: "] {
         if let Some((before, rest)) =
             row.split_once(last).and_then(|(before, rest)| Some((before, rest.split_once(" }")?.1)))
         {
