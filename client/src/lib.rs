@@ -17,6 +17,7 @@ mod calls;
 mod error;
 mod nodes;
 mod producer;
+mod support;
 
 use std::{future::Future, sync::Arc, time::Duration};
 

@@ -4,6 +4,8 @@ pub(crate) mod api_keys;
 pub(crate) mod applications;
 pub(crate) mod families;
 pub(crate) mod games;
+pub(crate) mod history_retention;
+pub(crate) mod invariants;
 pub(crate) mod lookups;
 pub(crate) mod properties;
 pub(crate) mod rollup_types;

@@ -126,6 +126,11 @@ fn http() {
 }
 
 #[test]
+fn support_tools() {
+    run_examples("docs/support-tools.md");
+}
+
+#[test]
 fn import() {
     run_examples("docs/import.md");
 }

@@ -32,3 +32,4 @@ mod split_erasure;
 mod sql_writes;
 mod statement_limits;
 mod support;
+mod support_tools;
