@@ -1,4 +1,8 @@
 //! The commands that read and write events and player state: `append`, `get`, `put`, `scan` and `tail`.
+//! [`transact`] has the command that changes several players.
+
+mod idempotency;
+pub(super) mod transact;
 
 use std::{
     ffi::OsString,
@@ -14,17 +18,19 @@ use galoo_proto::{
     Hlc,
     data::{
         AppendRequest, EventFilter, GetRequest, MutateRequest, Projection, PropertyCondition, QualifierRange,
-        ScanGameRequest, ScanPlayerRequest, ShardPosition, TailRequest, property_condition::Test as Asked,
+        ScanGameRequest, ScanPlayerRequest, ShardPosition, TailRequest, TransactRequest,
+        property_condition::Test as Asked,
     },
     duration::duration_or_never_ms,
     limits::PLAYER_ID_BYTES_MAX,
     value::{
-        Event, FamilyDefinition, ListAppend, Mutation, Null, Precondition, StoredEvent, Value, ValueKind,
+        Event, FamilyDefinition, ListAppend, Mutation, Null, PlayerWrite, Precondition, StoredEvent, Value, ValueKind,
         mutation::Change, precondition::Test, value::Kind,
     },
 };
 use serde_json::json;
 
+use self::idempotency::{KeyArgs, SumArgs};
 use super::{Connection, Failure, output};
 
 /// Returns a parser for player ids. Unlike clap's own error for invalid UTF-8, its error names the argument.
@@ -53,6 +59,8 @@ pub struct AppendArgs {
     /// (24h by default)
     #[arg(long, default_value = "", hide_default_value = true, value_name = "ID")]
     event_id: String,
+    #[command(flatten)]
+    key: KeyArgs,
     /// Game name
     #[arg(long)]
     game: String,
@@ -63,19 +71,28 @@ pub struct AppendArgs {
 pub(super) async fn append(args: AppendArgs) -> Result<(), Failure> {
     let event = Event {
         player_id: args.player,
-        event_time_ms: args.time.unwrap_or_else(now_ms),
+        event_time_ms: args.time.unwrap_or_else(|| args.key.event_time_ms()),
         event_type: args.event_type,
         properties: args.properties,
         event_id: args.event_id,
     };
     let request = AppendRequest { game: args.game, producer: None, events: vec![event] };
-    let stored = args.connection.connect().await?.append(request).await?;
+    let client = args.connection.connect().await?;
+    let (stored, duplicate) = if args.key.is_given() || client.supports_keys().await? {
+        let appended = client.append_once(request, &args.key.or_random()).await?;
+        let duplicate = appended.duplicate && args.key.is_given();
+        (if duplicate { 0 } else { appended.stored }, duplicate)
+    } else {
+        (client.append(request).await?.stored, false)
+    };
     if args.connection.json {
-        output::line(json!({"events_stored": stored.stored}))
-    } else if stored.stored == 0 {
+        output::line(json!({"events_stored": stored, "duplicate": duplicate}))
+    } else if duplicate {
+        output::line("duplicate: this idempotency key has already been applied")
+    } else if stored == 0 {
         output::line("duplicate: an event with this id is already stored")
     } else {
-        output::line(format_args!("stored {} event", stored.stored))
+        output::line(format_args!("stored {stored} event"))
     }
 }
 
@@ -223,6 +240,10 @@ pub struct PutArgs {
     /// Properties of that event, as a JSON object
     #[arg(long, requires = "event", default_value = "{}")]
     properties: String,
+    #[command(flatten)]
+    key: KeyArgs,
+    #[command(flatten)]
+    sums: SumArgs,
     /// Game name
     #[arg(long)]
     game: String,
@@ -317,30 +338,30 @@ pub(super) async fn put(args: PutArgs) -> Result<(), Failure> {
     let preconditions = test.map(condition).into_iter().collect();
     let event = args.event.as_ref().map(|event_type| Event {
         player_id: args.player.clone(),
-        event_time_ms: now_ms(),
+        event_time_ms: args.key.event_time_ms(),
         event_type: event_type.clone(),
         properties: args.properties.clone(),
         event_id: String::new(),
     });
     let mutations = vec![mutation(&args, kind, family.clone(), qualifier.clone())?];
-    let request = MutateRequest {
-        game: args.game,
-        producer: None,
-        player_id: args.player,
-        preconditions,
-        mutations,
-        events: event.into_iter().collect(),
+    let (game, player_id, events) = (args.game, args.player, event.into_iter().collect());
+    let SumArgs { source, sink } = args.sums;
+    let (values, version, duplicate) = if args.key.is_given() || source || sink || client.supports_keys().await? {
+        let writes = vec![PlayerWrite { player_id, preconditions, mutations, events }];
+        let request = TransactRequest { game, writes, idempotency_key: args.key.or_random(), source, sink };
+        let committed =
+            args.key.commit(&client, request).await?.map_err(|rejected| Failure::Refused(rejected.detail))?;
+        (committed.results.into_iter().next().unwrap_or_default().values, committed.version, committed.duplicate)
+    } else {
+        let request = MutateRequest { game, producer: None, player_id, preconditions, mutations, events };
+        let mutated = client.mutate(request).await?.map_err(|rejected| Failure::Refused(rejected.detail))?;
+        (mutated.values, mutated.version, false)
     };
-    match client.mutate(request).await? {
-        Err(rejection) => Err(Failure::Refused(rejection.detail)),
-        Ok(mutated) => {
-            let value = mutated.values.first().map_or(serde_json::Value::Null, output::value_json);
-            if args.connection.json {
-                output::line(json!({"value": value, "version": mutated.version}))
-            } else {
-                output::line(value)
-            }
-        }
+    let value = values.first().map_or(serde_json::Value::Null, output::value_json);
+    if args.connection.json {
+        output::line(json!({"value": value, "version": version, "duplicate": duplicate}))
+    } else {
+        output::line(value)
     }
 }
 

@@ -1,5 +1,5 @@
-//! `galoo demo`: starts a local three-node cluster, loads events while it kills and restarts a node, runs queries, and
-//! verifies the results.
+//! `galoo demo`: starts a local three-node cluster, loads events while it kills and restarts a node, runs queries and a
+//! trade, and verifies the results.
 //!
 //! The nodes are child processes of this binary, each with its own data directory and ports. The demo uses only public
 //! interfaces: the client library, the command line and the Postgres protocol. It stops the nodes when it finishes,
@@ -13,6 +13,7 @@ mod cluster;
 mod loader;
 mod queries;
 mod reporter;
+mod trade;
 
 use std::{
     path::PathBuf,
@@ -157,6 +158,7 @@ async fn story(args: &DemoArgs, cluster: &mut Cluster, tell: &mut Reporter) -> R
     checks::rollup_is_raw(&mut sql, tell).await?;
     checks::acknowledged_is_stored(&mut sql, &loaded, tell).await?;
     checks::same_everywhere(cluster, &loaded, tell).await?;
+    trade::run(cluster, tell).await?;
     connect(cluster, tell)?;
     tell.verdict()
 }

@@ -95,6 +95,27 @@ impl Error {
         }
     }
 
+    /// Returns whether a write that failed with this error may have taken effect, wholly or in part, without a
+    /// rejection that says so.
+    pub(crate) fn is_uncertain(&self) -> bool {
+        match self {
+            Self::Status {
+                code:
+                    Code::InvalidArgument
+                    | Code::OutOfRange
+                    | Code::NotFound
+                    | Code::AlreadyExists
+                    | Code::FailedPrecondition
+                    | Code::PermissionDenied
+                    | Code::Unauthenticated
+                    | Code::Unimplemented,
+                ..
+            }
+            | Self::Rejected { .. } => false,
+            _ => !self.is_surely_not_done(),
+        }
+    }
+
     /// Returns whether the error suggests a problem with the node or the connection, so another node should be tried.
     pub(crate) fn is_of_connection(&self) -> bool {
         match self {

@@ -1,19 +1,24 @@
 //! Galoo's client library: manages games and reads and writes events and player state over gRPC.
 //!
+//! A game backend starts with the [`game`] module, which has native values and retries every write safely. The other
+//! methods of [`Client`] take the protobuf messages of `galoo-proto`.
+//!
 //! A [`Client`] and its clones share their HTTP/2 connections. Appends, mutations and state reads are multiplexed over
 //! one stream per node, so concurrent calls are batched. Scans, tails and other streams use separate connections, so a
 //! stream that is not read delays no other call. A request goes to the cached leader of the player's shard, and to
 //! another node if that fails, because every node forwards requests.
 //!
 //! Idempotent data requests are retried for up to 60 seconds. These are reads, and writes that carry a batch number
-//! from a [`Producer`], which take effect once however often they are sent (P3, exactly once). Other writes are retried
-//! only if they definitely failed; otherwise the error reports that the outcome is unknown.
+//! from a [`Producer`] or an idempotency key, which take effect once however often they are sent (P3, exactly once).
+//! Other writes are retried only if they definitely failed; otherwise the error reports that the outcome is unknown.
 //!
 //! A scan, tail or watch is retried only until its stream opens. Admin requests, such as creating a game, have no
 //! backoff: they go to the addresses passed to `connect`, with at most as many attempts as there are addresses.
 
 mod calls;
 mod error;
+pub mod game;
+mod keyed;
 mod nodes;
 mod producer;
 
@@ -34,13 +39,16 @@ use tonic::{Code, Response, Status, transport::Channel};
 use self::nodes::Nodes;
 pub use self::{
     error::{Error, Result},
+    keyed::{Appended, random_key},
     producer::{Answer, AppendStream, Producer, Stored},
 };
 
 /// Timeout of a single attempt.
 const CALL_TIMEOUT: Duration = Duration::from_secs(30);
-/// Total time for which a request is retried.
+/// Default total time for which a request is retried.
 const RETRY_FOR: Duration = Duration::from_secs(60);
+/// Maximum total time for which a request is retried.
+const RETRY_FOR_MAX: Duration = Duration::from_secs(86_400);
 /// Delay before the first retry. It doubles up to [`RETRY_DELAY_MAX`], and each wait adds up to 50% of jitter.
 const RETRY_DELAY: Duration = Duration::from_millis(20);
 /// Maximum delay between retries, before jitter.
@@ -50,6 +58,7 @@ const RETRY_DELAY_MAX: Duration = Duration::from_secs(1);
 #[derive(Clone)]
 pub struct Client {
     nodes: Arc<Nodes>,
+    retry_for: Duration,
 }
 
 /// The node that a request is sent to first.
@@ -86,8 +95,8 @@ pub(crate) struct Backoff {
 }
 
 impl Backoff {
-    pub(crate) fn new() -> Self {
-        Self { deadline: tokio::time::Instant::now() + RETRY_FOR, delay: RETRY_DELAY }
+    pub(crate) fn new(client: &Client) -> Self {
+        Self { deadline: tokio::time::Instant::now() + client.retry_for, delay: RETRY_DELAY }
     }
 
     /// Sleeps before the next retry. Returns `false` at once if the retry would start after the deadline.
@@ -105,7 +114,13 @@ impl Client {
     /// Connects to a cluster through a comma-separated list of gRPC addresses, such as `127.0.0.1:7400,127.0.0.1:7410`.
     /// One reachable node is enough.
     pub async fn connect(addrs: &str) -> Result<Self> {
-        Ok(Self { nodes: Arc::new(Nodes::connect(addrs).await?) })
+        Ok(Self { nodes: Arc::new(Nodes::connect(addrs).await?), retry_for: RETRY_FOR })
+    }
+
+    /// Sets the time after which no further attempt of a request starts: 60 seconds by default, and at most a day. An
+    /// attempt that has started may take another 30 seconds.
+    pub fn with_deadline(self, deadline: Duration) -> Self {
+        Self { retry_for: deadline.min(RETRY_FOR_MAX), ..self }
     }
 
     /// Runs `call` with one node address after another until it succeeds, fails permanently or reaches the deadline.
@@ -115,7 +130,7 @@ impl Client {
         repeat: Repeat,
         call: impl Fn(String) -> F,
     ) -> Result<T> {
-        let mut backoff = Backoff::new();
+        let mut backoff = Backoff::new(self);
         for attempt in 0.. {
             let addr = match to {
                 To::LeaderOf { game, player } if attempt == 0 => self.nodes.leader_of(game, player).await,
@@ -470,10 +485,19 @@ impl Client {
         self.at(to, Repeat::Always, once).await
     }
 
-    /// Reads the same cells of several players, in request order. The read is linearizable per player.
+    /// Reads the same cells of several players, in request order. The read sees all players at one instant.
     pub async fn get_many(&self, request: data::GetManyRequest) -> Result<Vec<data::PlayerCells>> {
         let ask = |mut data: DataClient<ChannelPool>, request| async move { data.get_many(request).await };
         Ok(self.ask(To::Anyone, Repeat::Always, &request, ask).await?.players)
+    }
+
+    /// Reads a leaderboard at one instant.
+    pub async fn read_leaderboard(
+        &self,
+        request: data::ReadLeaderboardRequest,
+    ) -> Result<data::ReadLeaderboardResponse> {
+        let ask = |mut data: DataClient<ChannelPool>, request| async move { data.read_leaderboard(request).await };
+        self.ask(To::Anyone, Repeat::Always, &request, ask).await
     }
 
     /// Streams one player's events in time order.

@@ -20,7 +20,7 @@ use galoo_proto::{
     shard_map::ShardRanges,
     streams::ChannelPool,
 };
-use tokio::time::Instant;
+use tokio::{sync::OnceCell, time::Instant};
 use tonic::transport::{Channel, Endpoint};
 
 use crate::{Error, Result, calls::Calls};
@@ -39,6 +39,8 @@ pub(crate) struct Nodes {
     /// The seed addresses that the caller passed to `connect`.
     given: Vec<String>,
     state: Mutex<State>,
+    /// Set once the cluster is known to support idempotency keys. A cluster version never decreases.
+    pub(crate) has_keys: OnceCell<()>,
 }
 
 #[derive(Default)]
@@ -112,7 +114,7 @@ impl Nodes {
                 Ok(channel) => {
                     let channels = HashMap::from([(addr.clone(), channel)]);
                     let state = State { channels, turn, seed: turn, ..State::default() };
-                    return Ok(Self { given, state: Mutex::new(state) });
+                    return Ok(Self { given, state: Mutex::new(state), has_keys: OnceCell::new() });
                 }
                 Err(error) => {
                     let cause = std::error::Error::source(&error);
@@ -236,7 +238,7 @@ mod tests {
     fn admin_requests_leave_a_failed_seed_while_data_requests_use_a_discovered_node() {
         let map = Map { addrs: HashMap::from([(3, "c".to_owned())]), ..Map::default() };
         let state = Mutex::new(State { map, ..State::default() });
-        let nodes = Nodes { given: vec!["a".to_owned(), "b".to_owned()], state };
+        let nodes = Nodes { given: vec!["a".to_owned(), "b".to_owned()], state, has_keys: OnceCell::new() };
         nodes.failed("a");
         nodes.failed("b");
         assert_eq!((nodes.any().as_str(), nodes.chosen().as_str()), ("c", "a"));

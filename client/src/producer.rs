@@ -62,7 +62,7 @@ pub(crate) fn decided(response: AppendResponse, repeat: Repeat) -> Result<Append
         Err(Error::PartRetry { message, .. }) if response.parts.iter().all(refused) => {
             Err(Error::Status { code: tonic::Code::Unavailable, message })
         }
-        // The batch number deduplicates the stored parts, so a retry affects only the others.
+        // The batch number or key deduplicates the stored parts, so a retry affects only the others.
         Err(error) if repeat == Repeat::Always && error.is_retryable() => Err(error),
         _ => Ok(response),
     }
@@ -196,7 +196,7 @@ impl AppendStream {
 
     /// Waits for the oldest batch's acknowledgement, retrying after transient failures.
     async fn answer(&mut self) -> Result<Answer> {
-        let mut backoff = Backoff::new();
+        let mut backoff = Backoff::new(&self.producer.client);
         if self.lane.is_none() {
             self.reopen().await;
         }

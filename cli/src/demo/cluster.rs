@@ -52,6 +52,12 @@ impl Cluster {
         Ok(())
     }
 
+    /// Runs a client command of this binary against the cluster.
+    pub(super) async fn command(&self, arguments: &[&str]) -> anyhow::Result<()> {
+        let addresses = self.nodes.addresses();
+        self.nodes.galoo().run(&[arguments, &["--addr", addresses.as_str()]].concat()).await.map(drop)
+    }
+
     /// Stops all running nodes.
     pub(super) fn stop(&mut self) {
         self.nodes.end();

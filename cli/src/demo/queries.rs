@@ -13,7 +13,7 @@ use super::{
 use crate::Failure;
 
 /// Rows of each query result in the human-readable output, which must fit one screen.
-const ROWS_SHOWN: usize = 3;
+const ROWS_SHOWN: usize = 2;
 /// Length in characters of the longest bar in the chart of events per hour.
 const BAR_MAX: u64 = 40;
 /// Event properties are truncated to this many characters.

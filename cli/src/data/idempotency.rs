@@ -1,0 +1,67 @@
+//! The options that the writing commands share: the idempotency key, and the exemptions from conserved sums.
+
+use clap::Args;
+use galoo_client::{Client, random_key};
+use galoo_proto::{
+    command::Rejection,
+    data::{TransactRequest, Transacted},
+    limits::{EVENT_TIME_UNSET, IDEMPOTENCY_KEY_BYTES_MAX},
+};
+
+use super::now_ms;
+use crate::Failure;
+
+#[derive(Args)]
+pub(super) struct KeyArgs {
+    /// Repeating the command with this key returns the first result and changes nothing, within the game's event id
+    /// window [default: a random key]
+    #[arg(long, value_name = "KEY", value_parser = parse_key)]
+    idempotency_key: Option<String>,
+}
+
+#[derive(Args, Clone, Copy)]
+pub(super) struct SumArgs {
+    /// Allow the change to increase conserved sums
+    #[arg(long)]
+    pub(super) source: bool,
+    /// Allow the change to decrease conserved sums
+    #[arg(long)]
+    pub(super) sink: bool,
+}
+
+fn parse_key(key: &str) -> Result<String, String> {
+    if (1..=IDEMPOTENCY_KEY_BYTES_MAX).contains(&key.len()) && key.bytes().all(|byte| byte.is_ascii_graphic()) {
+        Ok(key.to_owned())
+    } else {
+        Err(format!("expected 1 to {IDEMPOTENCY_KEY_BYTES_MAX} visible ASCII characters"))
+    }
+}
+
+impl KeyArgs {
+    pub(super) fn is_given(&self) -> bool {
+        self.idempotency_key.is_some()
+    }
+
+    pub(super) fn or_random(&self) -> String {
+        self.idempotency_key.clone().unwrap_or_else(random_key)
+    }
+
+    /// Returns the default event time. With the user's key the server sets it, because a repeat of the command must
+    /// send the same content.
+    pub(super) fn event_time_ms(&self) -> i64 {
+        if self.is_given() { EVENT_TIME_UNSET } else { now_ms() }
+    }
+
+    /// Commits a transaction. A random key is a duplicate only of this command's own attempts, which is not reported.
+    pub(super) async fn commit(
+        &self,
+        client: &Client,
+        request: TransactRequest,
+    ) -> Result<Result<Transacted, Rejection>, Failure> {
+        let mut outcome = client.transact(request).await?;
+        if let Ok(committed) = &mut outcome {
+            committed.duplicate &= self.is_given();
+        }
+        Ok(outcome)
+    }
+}

@@ -1,0 +1,94 @@
+//! A stream of event pages that continues on another node after a failure. Scans and subscriptions share it.
+
+use std::time::Duration;
+
+use galoo_proto::data::{ScanGameRequest, ScanPlayerRequest, ScanResponse, TailRequest};
+use tokio::time::Instant;
+use tonic::Streaming;
+
+use crate::{Backoff, Client, Error, Repeat, Result, To};
+
+/// The failure of a stream that was open for this long starts a new series of retries.
+const HEALTHY_AFTER: Duration = Duration::from_secs(15);
+
+/// A request that opens a stream of pages.
+pub(super) enum Request {
+    Player(ScanPlayerRequest),
+    Game(ScanGameRequest),
+    Tail(TailRequest),
+}
+
+pub(super) struct Pages {
+    client: Client,
+    open: Option<Open>,
+    /// The retries since the stream last made progress.
+    backoff: Option<Backoff>,
+}
+
+/// A stream from one node. HTTP/2 pings detect a silent connection within 10 seconds.
+struct Open {
+    addr: String,
+    stream: Streaming<ScanResponse>,
+    since: Instant,
+    /// A tail never ends, so the end of its stream is a failure.
+    is_endless: bool,
+}
+
+impl Pages {
+    pub(super) fn new(client: &Client) -> Self {
+        Self { client: client.clone(), open: None, backoff: None }
+    }
+
+    /// Returns the next page, or `None` at the end of a scan. `resume` must request the pages after those already
+    /// returned. Cancelling the future loses no page, and a call after an error tries again.
+    pub(super) async fn next(&mut self, resume: impl Fn() -> Request) -> Result<Option<ScanResponse>> {
+        loop {
+            let open = match &mut self.open {
+                Some(open) => open,
+                closed => closed.insert(Open::new(&self.client, &resume()).await?),
+            };
+            let error = match open.stream.message().await {
+                Ok(Some(page)) => {
+                    if !page.events.is_empty() {
+                        self.backoff = None;
+                    }
+                    return Ok(Some(page));
+                }
+                Ok(None) if open.is_endless => Error::StreamEnded,
+                Ok(None) => return Ok(None),
+                Err(status) => Error::from(status),
+            };
+            tracing::debug!(%error, addr = open.addr, "event stream failed");
+            self.client.nodes.failed(&open.addr);
+            if open.since.elapsed() > HEALTHY_AFTER {
+                self.backoff = None;
+            }
+            self.open = None;
+            let backoff = self.backoff.get_or_insert(Backoff::new(&self.client));
+            if !error.is_retryable() || !backoff.wait().await {
+                self.backoff = None;
+                return Err(error);
+            }
+        }
+    }
+}
+
+impl Open {
+    async fn new(client: &Client, request: &Request) -> Result<Self> {
+        let to = match request {
+            Request::Player(scan) => To::LeaderOf { game: &scan.game, player: &scan.player_id },
+            Request::Game(_) | Request::Tail(_) => To::Anyone,
+        };
+        let once = |addr: String| async move {
+            let mut data = client.nodes.data(&addr)?;
+            let stream = match request {
+                Request::Player(scan) => crate::call(data.scan_player(scan.clone())).await?,
+                Request::Game(scan) => crate::call(data.scan_game(scan.clone())).await?,
+                Request::Tail(tail) => crate::call(data.tail(tail.clone())).await?,
+            };
+            let is_endless = matches!(request, Request::Tail(_));
+            Ok::<_, Error>(Self { addr, stream, since: Instant::now(), is_endless })
+        };
+        client.at(to, Repeat::Always, once).await
+    }
+}

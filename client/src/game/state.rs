@@ -1,0 +1,136 @@
+//! Reads of player state.
+
+use galoo_proto::{
+    Hlc,
+    data::{GetManyRequest, GetRequest, PlayerCells},
+    value as proto,
+};
+
+use super::{Game, Result, Value};
+
+/// A player's state. An unknown player has no cells.
+#[derive(Clone, Debug, PartialEq)]
+#[non_exhaustive]
+pub struct Player {
+    /// The player id.
+    pub id: String,
+    /// The version of the row, or 0 if the row is absent. `None` unless the whole current row was read.
+    pub version: Option<u64>,
+    /// The cells, sorted by family and qualifier. The versions of a cell are newest first.
+    pub cells: Vec<Cell>,
+}
+
+/// One version of a cell.
+#[derive(Clone, Debug, PartialEq)]
+#[non_exhaustive]
+pub struct Cell {
+    /// The column family.
+    pub family: String,
+    /// The name within the family.
+    pub qualifier: String,
+    /// The value.
+    pub value: Value,
+    /// The version of the write that stored the value.
+    pub version: u64,
+    /// The expiry time in Unix milliseconds.
+    pub expires_ms: Option<u64>,
+}
+
+impl Player {
+    /// Returns the newest value of a cell.
+    pub fn get(&self, family: &str, qualifier: &str) -> Option<&Value> {
+        self.cells.iter().find(|cell| cell.family == family && cell.qualifier == qualifier).map(|cell| &cell.value)
+    }
+
+    /// Returns the newest value of a cell, or `None` if it is absent or not an integer.
+    pub fn int(&self, family: &str, qualifier: &str) -> Option<i64> {
+        self.get(family, qualifier)?.as_int()
+    }
+
+    fn from_proto(player: PlayerCells) -> Self {
+        let cell = |cell: proto::Cell| Cell {
+            family: cell.family,
+            qualifier: cell.qualifier,
+            value: cell.value.map_or(Value::Null, Value::from_proto),
+            version: cell.version,
+            expires_ms: Some(cell.expires_ms).filter(|expires_ms| *expires_ms > 0),
+        };
+        Self { id: player.player_id, version: player.row_version, cells: player.cells.into_iter().map(cell).collect() }
+    }
+}
+
+/// The cells that [`Game::read`] returns for each player.
+#[derive(Clone, Debug)]
+pub struct Selection(GetRequest);
+
+impl Selection {
+    /// Selects all cells.
+    pub fn row() -> Self {
+        Self(GetRequest::default())
+    }
+
+    /// Selects the cells of a family.
+    pub fn family(family: &str) -> Self {
+        Self(GetRequest { family: family.to_owned(), ..Default::default() })
+    }
+
+    /// Selects one cell.
+    pub fn cell(family: &str, qualifier: &str) -> Self {
+        Self(GetRequest { qualifier: qualifier.to_owned(), ..Self::family(family).0 })
+    }
+
+    /// Selects the cells of a family whose qualifiers start with `prefix`.
+    pub fn prefix(family: &str, prefix: &str) -> Self {
+        Self(GetRequest { qualifier_prefix: prefix.to_owned(), ..Self::family(family).0 })
+    }
+
+    /// Reads the state at the end of a past Unix millisecond.
+    pub fn as_of_ms(self, time_ms: u64) -> Self {
+        Self(GetRequest { as_of: Hlc::from_millis(time_ms.saturating_add(1)).0 - 1, ..self.0 })
+    }
+
+    /// Reads up to this many versions of each cell, if its family retains them.
+    pub fn versions(self, versions: u32) -> Self {
+        Self(GetRequest { versions, ..self.0 })
+    }
+}
+
+impl Game {
+    /// Reads all cells of a player. The read is linearizable.
+    ///
+    /// ```no_run
+    /// # async fn example(game: galoo_client::game::Game) -> galoo_client::game::Result<()> {
+    /// let gold = game.get("ann").await?.int("wallet", "gold").unwrap_or(0);
+    /// # Ok(())
+    /// # }
+    /// ```
+    pub async fn get(&self, player_id: &str) -> Result<Player> {
+        let mut players = self.read_ids(vec![player_id.to_owned()], Selection::row()).await?;
+        Ok(players.remove(0))
+    }
+
+    /// Reads all cells of 1 to 1,000 players at one instant, in the order of `player_ids`.
+    pub async fn get_many(&self, player_ids: &[impl AsRef<str>]) -> Result<Vec<Player>> {
+        self.read(player_ids, Selection::row()).await
+    }
+
+    /// Like [`Game::get_many`], for the selected cells.
+    pub async fn read(&self, player_ids: &[impl AsRef<str>], selection: Selection) -> Result<Vec<Player>> {
+        self.read_ids(owned_ids(player_ids), selection).await
+    }
+
+    /// Returns exactly one player per id.
+    async fn read_ids(&self, player_ids: Vec<String>, selection: Selection) -> Result<Vec<Player>> {
+        let count = player_ids.len();
+        let of_each = Some(GetRequest { game: self.name().to_owned(), ..selection.0 });
+        let players = self.client.get_many(GetManyRequest { of_each, player_ids }).await?;
+        if players.len() != count {
+            return Err(crate::Error::Malformed("GetMany returned the wrong number of players").into());
+        }
+        Ok(players.into_iter().map(Player::from_proto).collect())
+    }
+}
+
+pub(super) fn owned_ids(player_ids: &[impl AsRef<str>]) -> Vec<String> {
+    player_ids.iter().map(|id| id.as_ref().to_owned()).collect()
+}
