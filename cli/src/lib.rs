@@ -8,7 +8,7 @@
 //! | 1 | failure; the message gives the cause |
 //! | 2 | usage error |
 //! | 3 | rejected: invalid input or conflicting state (already exists, does not exist, precondition failed) |
-//! | 4 | cluster unavailable or outcome unknown; repeating an `append` or `put` may apply it twice |
+//! | 4 | cluster unavailable or outcome unknown; repeating a write without `--idempotency-key` may apply it twice |
 
 mod bench;
 mod cluster;
@@ -64,6 +64,10 @@ pub enum Command {
     /// Change a cell of a player's state
     #[command(after_help = "Example: galoo put --game rpg ann inventory:gold 100")]
     Put(data::PutArgs),
+    /// Change several players, all or nothing
+    #[command(after_help = "\
+Example: galoo transact rpg --if-at-least ann bag:gold 50 --increment ann bag:gold -50 --increment bob bag:gold 50")]
+    Transact(data::transact::TransactArgs),
     /// Read a player's events in time order, or a game's events shard by shard
     #[command(after_help = "Example: galoo scan --game rpg --player ann --newest-first --limit 10")]
     Scan(data::ScanArgs),
@@ -205,6 +209,7 @@ pub async fn run(command: Command) -> Result<(), Failure> {
         Command::Append(args) => data::append(args).await,
         Command::Get(args) => data::get(args).await,
         Command::Put(args) => data::put(args).await,
+        Command::Transact(args) => data::transact::run(args).await,
         Command::Scan(args) => data::scan(args).await,
         Command::Export(args) => privacy::export(args).await,
         Command::Forget(args) => privacy::forget(args).await,

@@ -248,7 +248,8 @@ impl Node {
         };
         let games =
             state.games().map(|game| GameTopology { name: game.name.clone(), shards: shards(game.id).collect() });
-        TopologyResponse { version: state.version(), nodes, games: games.collect() }
+        let cluster_version = state.cluster_version().number();
+        TopologyResponse { version: state.version(), nodes, games: games.collect(), cluster_version }
     }
 }
 

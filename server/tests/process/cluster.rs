@@ -8,6 +8,7 @@
 //! - [`splits`] and [`merges`]: shards split and merge under load.
 //! - [`copies`]: restored and duplicated data directories and diverged replicas are detected.
 //! - [`order`]: a stream keeps each player's events in order while its batches are retried.
+//! - [`guilds`]: concurrent transactions on one counter are applied once, and a subscription outlives its node.
 //! - [`corruption`]: a node with a corrupt engine is replaced.
 //! - [`clocks`]: a wrong clock deletes nothing.
 //! - [`snapshot_reads`]: reads of several shards see one instant.
@@ -22,6 +23,7 @@ mod connections;
 mod copies;
 mod corruption;
 mod durability;
+mod guilds;
 mod members;
 mod merges;
 mod order;

@@ -21,7 +21,7 @@ fn demo(directory: &Path, arguments: &[&str]) -> Value {
     let (printed, said) = (String::from_utf8_lossy(&output.stdout), String::from_utf8_lossy(&output.stderr));
     assert!(output.status.success(), "{}: {printed}\n{said}", output.status);
     let report: Value = serde_json::from_str(&printed).expect("one JSON object");
-    for proof in ["rollup = raw", "acknowledged = stored", "same everywhere"] {
+    for proof in ["rollup = raw", "acknowledged = stored", "same everywhere", "trade", "gold conserved", "rank"] {
         assert_eq!(report[proof]["holds"], true, "{proof}: {}", report[proof]["found"]);
     }
     assert!(report["restart"]["killed"].is_string(), "no node was killed: {report}");

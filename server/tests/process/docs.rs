@@ -116,6 +116,11 @@ fn backend() {
 }
 
 #[test]
+fn player_data() {
+    run_examples("docs/player-data.md");
+}
+
+#[test]
 fn import() {
     run_examples("docs/import.md");
 }
