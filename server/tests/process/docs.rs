@@ -131,6 +131,11 @@ fn support_tools() {
 }
 
 #[test]
+fn player_data() {
+    run_examples("docs/player-data.md");
+}
+
+#[test]
 fn import() {
     run_examples("docs/import.md");
 }
