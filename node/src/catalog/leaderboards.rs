@@ -1,0 +1,112 @@
+//! Leaderboard declarations. Like families, they are committed in the meta group and then propagated to every shard of
+//! the game.
+
+use std::{sync::Arc, time::Duration};
+
+use galoo_cluster::META_GROUP;
+use galoo_proto::{
+    ClusterVersion, GameId, ShardId,
+    admin::LeaderboardStatus,
+    command::command::Body,
+    leaderboard,
+    meta::{CreateLeaderboard, DropLeaderboard, meta_command, meta_outcome, rejection::Reason},
+    value::{self, Leaderboard},
+};
+use galoo_storage::{leaderboard::Leaderboards, view::View};
+use tokio::{task::spawn_blocking, time::Instant};
+
+use crate::{Node, NodeError};
+
+/// How long a creation waits for the backfill. It is well below the client's timeout.
+const READY_WAIT_MAX: Duration = Duration::from_secs(10);
+/// Interval between checks of the backfill.
+const READY_POLL: Duration = Duration::from_millis(50);
+
+impl Node {
+    /// Creates a leaderboard. Returns once it is ready, or after ten seconds while the backfill continues.
+    pub async fn create_leaderboard(
+        self: &Arc<Self>,
+        game: &str,
+        definition: Leaderboard,
+    ) -> Result<LeaderboardStatus, NodeError> {
+        let definition = leaderboard::checked(definition)?;
+        let name = definition.name.clone();
+        let create = CreateLeaderboard { game: game.to_owned(), leaderboard: Some(definition) };
+        let declared = self.change_leaderboards(game, &name, meta_command::Body::CreateLeaderboard(create)).await?;
+        let created: Vec<_> = declared.leaderboards.into_iter().filter(|known| known.name == name).collect();
+        let deadline = Instant::now() + READY_WAIT_MAX;
+        loop {
+            // The leaderboard exists, so a failed check must not look like a failed creation.
+            let checked = tokio::time::timeout_at(deadline, self.leaderboard_statuses(game, created.clone())).await;
+            let ready = matches!(checked, Ok(Ok(statuses)) if statuses.iter().all(|status| status.ready));
+            if ready || Instant::now() >= deadline {
+                return Ok(LeaderboardStatus { leaderboard: created.into_iter().next(), ready });
+            }
+            tokio::time::sleep(READY_POLL).await;
+        }
+    }
+
+    /// Drops a leaderboard with all its periods. Its cells remain.
+    pub async fn drop_leaderboard(self: &Arc<Self>, game: &str, name: &str) -> Result<(), NodeError> {
+        leaderboard::check_name(name)?;
+        let command = DropLeaderboard { game: game.to_owned(), name: name.to_owned() };
+        self.change_leaderboards(game, name, meta_command::Body::DropLeaderboard(command)).await.map(drop)
+    }
+
+    /// Returns a game's leaderboards, sorted by name.
+    pub async fn leaderboards(&self, game: &str) -> Result<Vec<LeaderboardStatus>, NodeError> {
+        let (meta, id) = self.latest(game).await?;
+        self.leaderboard_statuses(game, meta.leaderboards(id).cloned().unwrap_or_default().leaderboards).await
+    }
+
+    /// Returns the command that brings a shard up to date with its game's leaderboards, if it is behind.
+    pub(crate) fn missing_leaderboards(&self, game: GameId, view: &View) -> Result<Option<Body>, NodeError> {
+        let meta = self.meta.borrow().clone();
+        let Some(declared) = meta.leaderboards(game) else { return Ok(None) };
+        Ok((view.leaderboards_revision()? < declared.revision).then(|| Body::DeclareLeaderboards(declared.clone())))
+    }
+
+    async fn leaderboard_statuses(
+        &self,
+        game: &str,
+        definitions: Vec<Leaderboard>,
+    ) -> Result<Vec<LeaderboardStatus>, NodeError> {
+        if definitions.is_empty() {
+            return Ok(Vec::new());
+        }
+        let views = self.game_views(game).await?;
+        let opened = spawn_blocking(move || Leaderboards::open(views.into())).await;
+        let boards = opened.map_err(|_| NodeError::Stopping)??;
+        let status = |one: Leaderboard| LeaderboardStatus { ready: boards.is_ready(&one), leaderboard: Some(one) };
+        Ok(definitions.into_iter().map(status).collect())
+    }
+
+    /// Commits a change to the leaderboard `name` and propagates it. Returns the game's new declarations.
+    async fn change_leaderboards(
+        self: &Arc<Self>,
+        game: &str,
+        name: &str,
+        change: meta_command::Body,
+    ) -> Result<value::Leaderboards, NodeError> {
+        self.require_version(ClusterVersion::V2, "a leaderboard")?;
+        let unknown = NodeError::OutcomeUnknown { shard: ShardId(META_GROUP) };
+        let declared = match self.propose_meta(change).await?.result {
+            Some(meta_outcome::Result::Leaderboards(record)) => record.declared.unwrap_or_default(),
+            Some(meta_outcome::Result::Rejected(rejection)) => {
+                return Err(match rejection.reason() {
+                    Reason::GameUnknown => NodeError::UnknownGame(game.to_owned()),
+                    Reason::LeaderboardExists => NodeError::LeaderboardExists(name.to_owned()),
+                    Reason::LeaderboardUnknown => NodeError::UnknownLeaderboard(name.to_owned()),
+                    _ => NodeError::Refused(format!(
+                        "too many leaderboards: game {game:?} has {}; the limit is {}",
+                        rejection.found, rejection.limit
+                    )),
+                });
+            }
+            _ => return Err(unknown),
+        };
+        // The change is committed and the compactor re-sends it, so the error must not claim that nothing happened.
+        self.propagate_to_shards(game, &Body::DeclareLeaderboards(declared.clone())).await.map_err(|_| unknown)?;
+        Ok(declared)
+    }
+}

@@ -1,0 +1,154 @@
+//! The engine keys of leaderboards. Integers are big-endian, and `text` is escaped as in [`crate::key`].
+//!
+//! ```text
+//! meta        keyspace u64 | 0x10                                     -> LeaderboardStates
+//! producers   keyspace u64 | 0x10 partition u8, leaderboard u64, period u64 | ...
+//!             ... | 0x01 token u64, player text                       -> expires u64, sort key (see `entry`)
+//!             ... | 0x02 node u64                                     -> LeaderboardNode of the sort keys
+//!             ... | 0x03 node u64                                     -> LeaderboardNode of (expires u64, sort key)
+//! ```
+//!
+//! The partition is the top five bits of the player's token. It comes first, so that a split and the compaction after
+//! an erasure each need one key range. The second tree holds only the entries that expire.
+
+use std::ops::{Range, RangeInclusive};
+
+use galoo_proto::{Keyspace, Token, TokenRange};
+
+use super::{entry::Entry, tree};
+use crate::{
+    Error, Result,
+    key::{LEADERBOARD, prefix_end, prefix_range, push_text, take_text, take_u64},
+};
+
+const PARTITION_BITS: u32 = 5;
+
+const PLAYER: u8 = 1;
+const RANK_NODE: u8 = 2;
+const EXPIRY_NODE: u8 = 3;
+
+/// Returns the partition that contains a token.
+pub(crate) fn partition_of(token: Token) -> u8 {
+    (token.0 >> (u64::BITS - PARTITION_BITS)) as u8
+}
+
+/// Returns the partitions that overlap a token range.
+pub(crate) fn partitions(range: TokenRange) -> RangeInclusive<u8> {
+    partition_of(Token(range.start))..=partition_of(Token(range.end.wrapping_sub(1)))
+}
+
+fn tagged(keyspace: Keyspace, rest: &[u8]) -> Vec<u8> {
+    [keyspace.0.to_be_bytes().as_slice(), &[LEADERBOARD], rest].concat()
+}
+
+/// The key of the shard's leaderboard states.
+pub(crate) fn states_key(keyspace: Keyspace) -> Vec<u8> {
+    tagged(keyspace, &[])
+}
+
+/// The range of all rows of a partition.
+pub(crate) fn partition_rows(keyspace: Keyspace, partition: u8) -> Range<Vec<u8>> {
+    prefix_range(tagged(keyspace, &[partition]))
+}
+
+/// The range of the partitions that have no token below `start`, which must not be 0.
+pub(crate) fn partitions_from(keyspace: Keyspace, start: Token) -> Range<Vec<u8>> {
+    let last_kept = partition_of(Token(start.0.wrapping_sub(1)));
+    partition_rows(keyspace, last_kept).end..prefix_end(&tagged(keyspace, &[]))
+}
+
+/// Returns whether the partition of a row has a token at or above `start`.
+pub(crate) fn reaches(key: &[u8], start: Token) -> bool {
+    key.get(9).is_some_and(|partition| *partition >= partition_of(start))
+}
+
+/// The range of a partition's rows for the periods of a leaderboard that precede `period`.
+pub(crate) fn periods_before(keyspace: Keyspace, partition: u8, board: u64, period: u64) -> Range<Vec<u8>> {
+    let start = |period| Index::new(keyspace, partition, board, period).prefix;
+    start(0)..start(period)
+}
+
+/// The rows of one period of a leaderboard in one partition.
+pub(crate) struct Index {
+    partition: u8,
+    prefix: Vec<u8>,
+}
+
+/// The location of a tree's nodes.
+pub(crate) struct Tree(Vec<u8>);
+
+impl Index {
+    pub(crate) fn new(keyspace: Keyspace, partition: u8, board: u64, period: u64) -> Self {
+        let mut prefix = tagged(keyspace, &[partition]);
+        prefix.extend_from_slice(&board.to_be_bytes());
+        prefix.extend_from_slice(&period.to_be_bytes());
+        Self { partition, prefix }
+    }
+
+    /// Returns the index that holds a player's entry.
+    pub(crate) fn of_player(keyspace: Keyspace, player: &str, board: u64, period: u64) -> Self {
+        Self::new(keyspace, partition_of(Token::of(player)), board, period)
+    }
+
+    fn token_prefix(&self, token: u64) -> Vec<u8> {
+        [self.prefix.as_slice(), &[PLAYER], &token.to_be_bytes()].concat()
+    }
+
+    /// The key of a player's row.
+    pub(crate) fn player_key(&self, player: &str) -> Vec<u8> {
+        let mut key = self.token_prefix(Token::of(player).0);
+        push_text(&mut key, player.as_bytes());
+        key
+    }
+
+    /// The ranges of the rows of players outside `range`. There are none unless the range ends within the partition.
+    pub(crate) fn players_outside(&self, range: TokenRange) -> Vec<Range<Vec<u8>>> {
+        let is_inside = |bound: u64| bound << PARTITION_BITS != 0 && partition_of(Token(bound)) == self.partition;
+        let below = is_inside(range.start).then(|| self.token_prefix(0)..self.token_prefix(range.start));
+        let above =
+            is_inside(range.end).then(|| self.token_prefix(range.end)..prefix_end(&self.token_prefix(u64::MAX)));
+        below.into_iter().chain(above).collect()
+    }
+
+    /// The tree of all sort keys.
+    pub(crate) fn ranks(&self) -> Tree {
+        Tree([self.prefix.as_slice(), &[RANK_NODE]].concat())
+    }
+
+    /// The tree of the entries that expire, in order of expiry.
+    pub(crate) fn expiries(&self) -> Tree {
+        Tree([self.prefix.as_slice(), &[EXPIRY_NODE]].concat())
+    }
+}
+
+impl Tree {
+    pub(crate) fn node_key(&self, node: u64) -> Vec<u8> {
+        [self.0.as_slice(), &node.to_be_bytes()].concat()
+    }
+}
+
+/// A row's kind, key components and decoded value.
+type Description = (&'static str, Vec<(&'static str, String)>, String);
+
+/// Decodes a row of an index for display. Consumes the part of its key that follows the tag.
+pub(crate) fn describe(rest: &mut &[u8], value: &[u8]) -> Result<Description> {
+    let malformed = || Error::row("leaderboard key", "malformed");
+    let partition = rest.split_off_first().copied().ok_or_else(malformed)?;
+    let (board, period) = take_u64(rest).zip(take_u64(rest)).ok_or_else(malformed)?;
+    let kind = rest.split_off_first().copied().ok_or_else(malformed)?;
+    let number = take_u64(rest).ok_or_else(malformed)?;
+    let mut fields =
+        vec![("partition", partition.to_string()), ("leaderboard", board.to_string()), ("period", period.to_string())];
+    match kind {
+        PLAYER => {
+            fields.extend([("token", format!("{number:016x}")), ("player", take_text(rest).ok_or_else(malformed)?)]);
+            Ok(("leaderboard entry", fields, format!("{:?}", Entry::decode(value)?)))
+        }
+        RANK_NODE | EXPIRY_NODE => {
+            fields.push(("node", number.to_string()));
+            let kind = if kind == RANK_NODE { "rank node" } else { "expiry node" };
+            Ok((kind, fields, format!("{:?}", tree::decode(number, Some(value))?)))
+        }
+        _ => Err(malformed()),
+    }
+}

@@ -1,0 +1,22 @@
+//! The parts of a view that [`crate::leaderboard`] reads.
+
+use galoo_proto::Hlc;
+
+use super::View;
+use crate::{Result, leaderboard::Boards};
+
+impl View {
+    /// Returns the revision of the shard's leaderboard declarations, or 0 if it has never had a leaderboard.
+    pub fn leaderboards_revision(&self) -> Result<u64> {
+        Ok(self.boards()?.revision)
+    }
+
+    pub(crate) fn boards(&self) -> Result<Boards> {
+        Boards::read(self.reader(), self.keyspace)
+    }
+
+    /// Returns the time at which the view judges expiry.
+    pub(crate) fn read_time(&self) -> Hlc {
+        self.now
+    }
+}

@@ -1,0 +1,629 @@
+//! Leaderboards match a sorted oracle across writes, expiry, erasure, splits, crashes and snapshots, and replicas that
+//! batch the log differently have the same checksum.
+
+use std::{cmp::Ordering, collections::BTreeMap, sync::Arc};
+
+use galoo_harness::tier;
+use galoo_proto::{
+    GameId, Hlc, Keyspace, ShardId, Token, TokenRange,
+    command::{Command, ForgetPlayer, MutatePlayer, Outcome, Split, command::Body, outcome},
+    data::{
+        LeaderboardEntry, ReadLeaderboardRequest, ReadLeaderboardResponse,
+        read_leaderboard_request::{Among, Around, Query, Top},
+    },
+    value::{
+        self, Leaderboard, Mutation, Value,
+        leaderboard::{Mode, Order, Period},
+        mutation::Change,
+        value::Kind,
+    },
+};
+use galoo_storage::{
+    Error,
+    engine::{Direction, Engine, Family, memory::MemoryEngine},
+    inspect::Inspector,
+    key,
+    leaderboard::{Leaderboards, entries_of_player, maintenance},
+    segment::SegmentFiles,
+    shard::{Checksum, FORMAT_VERSION, Shard, keyspace_of_child},
+    snapshot::{Export, Import},
+    view::View,
+};
+use proptest::prelude::*;
+use prost::Message;
+
+const FIRST: ShardId = ShardId(2);
+const SEASON_MS: u64 = 40;
+const RETAINED: u64 = 3;
+const PLAYERS: usize = 120;
+const STEP_PLAYERS: usize = 16;
+
+fn keyspace(shard: ShardId) -> Keyspace {
+    if shard == FIRST { Keyspace(3) } else { keyspace_of_child(shard) }
+}
+
+/// Returns players from the first `partitions` partitions of the index, so that few players give deep trees.
+fn players(count: usize, partitions: u64) -> Vec<String> {
+    let ids = (0_u32..).map(|number| format!("player{number}x"));
+    ids.filter(|id| (Token::of(id).0 >> 59) < partitions).take(count).collect()
+}
+
+/// Returns one of twelve kinds of leaderboard over the cell `s:score`.
+fn definition(id: u64, kind: u8) -> Leaderboard {
+    let mut board = Leaderboard { id, name: format!("b{id}"), ..Leaderboard::default() };
+    (board.family, board.qualifier) = ("s".to_owned(), "score".to_owned());
+    board.set_mode([Mode::Best, Mode::Latest, Mode::Sum][usize::from(kind % 3)]);
+    board.set_order([Order::Descending, Order::Ascending][usize::from(kind / 3 % 2)]);
+    if kind >= 6 {
+        board.set_period(Period::Season);
+        (board.season_length_ms, board.periods_retained) = (SEASON_MS, RETAINED as u32);
+    }
+    board
+}
+
+fn put(kind: Kind) -> Change {
+    Change::Put(Value { kind: Some(kind) })
+}
+
+/// A command and its position in its shard's log.
+#[derive(Clone)]
+struct Logged {
+    shard: ShardId,
+    index: u64,
+    command: Vec<u8>,
+}
+
+/// All shards of a game on one engine.
+struct Game {
+    memory: MemoryEngine,
+    engine: Arc<dyn Engine>,
+    files: Arc<SegmentFiles>,
+    shards: BTreeMap<ShardId, Shard>,
+    log: Vec<Logged>,
+    now_ms: u64,
+    declared: value::Leaderboards,
+    _dir: tempfile::TempDir,
+}
+
+impl Game {
+    fn empty() -> Self {
+        let (memory, dir) = (MemoryEngine::default(), tempfile::tempdir().expect("directory"));
+        let files = Arc::new(SegmentFiles::new(dir.path()).expect("directory"));
+        let (engine, declared) = (Arc::new(memory.clone()), value::Leaderboards::default());
+        Self { memory, engine, files, shards: BTreeMap::new(), log: Vec::new(), now_ms: 1_000, declared, _dir: dir }
+    }
+
+    fn new() -> Self {
+        let mut game = Self::empty();
+        game.apply(FIRST, Body::DeclareLeaderboards(value::Leaderboards::default()));
+        game
+    }
+
+    fn shard(&mut self, id: ShardId) -> &mut Shard {
+        let (engine, files) = (self.engine.clone(), self.files.clone());
+        let open = || Shard::open(engine, files, keyspace(id), id, GameId(1), TokenRange::FULL).expect("opens");
+        self.shards.entry(id).or_insert_with(open)
+    }
+
+    fn apply(&mut self, shard: ShardId, body: Body) -> Outcome {
+        let hlc = Hlc::from_millis(self.now_ms).0;
+        let command = Command { version: FORMAT_VERSION, hlc, body: Some(body) }.encode_to_vec();
+        let index = self.shard(shard).applied() + 1;
+        let outcome = self.shard(shard).apply(index, &[&command]).expect("applies").remove(0);
+        self.log.push(Logged { shard, index, command });
+        outcome
+    }
+
+    /// Applies the commands that the shards lack, in the largest possible apply batches.
+    fn replay(&mut self, log: &[Logged], shards: &[ShardId]) {
+        for run in log.chunk_by(|one, next| one.shard == next.shard) {
+            let shard = self.shard(run[0].shard);
+            let missing = run.iter().filter(|logged| logged.index > shard.applied());
+            let entries: Vec<_> = missing.map(|logged| (logged.index, [logged.command.as_slice()])).collect();
+            shard.apply_all(entries.iter().map(|(index, commands)| (*index, commands.as_slice()))).expect("applies");
+        }
+        for id in shards {
+            self.shard(*id);
+        }
+    }
+
+    fn ids(&self) -> Vec<ShardId> {
+        self.shards.keys().copied().collect()
+    }
+
+    fn crash(&mut self) {
+        let (log, ids) = (self.log.clone(), self.ids());
+        self.shards.clear();
+        self.memory.crash();
+        self.replay(&log, &ids);
+    }
+
+    fn owner(&self, token: Token) -> (ShardId, TokenRange) {
+        let mut ranges = self.shards.iter().map(|(id, shard)| (*id, shard.range()));
+        ranges.find(|(_, range)| range.contains(token)).expect("the shards cover the ring")
+    }
+
+    /// Changes a player's score cell, and returns whether the change was accepted.
+    fn write(&mut self, player: &str, changes: &[Change], ttl_ms: Option<u64>) -> bool {
+        let mutation = |change: &Change| {
+            let (family, qualifier) = match change {
+                Change::DeleteRow(_) => ("", ""),
+                Change::DeleteFamily(_) => ("s", ""),
+                _ => ("s", "score"),
+            };
+            let (family, qualifier) = (family.to_owned(), qualifier.to_owned());
+            Mutation { family, qualifier, change: Some(change.clone()), ttl_ms, ..Mutation::default() }
+        };
+        let ((shard, range), mutations) = (self.owner(Token::of(player)), changes.iter().map(mutation).collect());
+        let mutate =
+            MutatePlayer { range: Some(range.into()), player_id: player.into(), mutations, ..Default::default() };
+        matches!(self.apply(shard, Body::Mutate(mutate)).result, Some(outcome::Result::Mutated(_)))
+    }
+
+    fn forget(&mut self, player: &str) {
+        let (shard, range) = self.owner(Token::of(player));
+        self.apply(shard, Body::ForgetPlayer(ForgetPlayer { range: Some(range.into()), player_id: player.into() }));
+    }
+
+    fn declare(&mut self, change: impl FnOnce(&mut Vec<Leaderboard>)) {
+        change(&mut self.declared.leaderboards);
+        self.declared.revision += 1;
+        for shard in self.ids() {
+            self.apply(shard, Body::DeclareLeaderboards(self.declared.clone()));
+        }
+    }
+
+    fn next_child(&self) -> ShardId {
+        ShardId(FIRST.0 + self.shards.len() as u64)
+    }
+
+    /// Copies some rows for a later split at `start`.
+    fn copy(&mut self, start: Token, steps: usize) {
+        let ((parent, range), child) = (self.owner(start), self.next_child());
+        if range.start != start.0 {
+            for _ in 0..steps {
+                self.shard(parent).copy_on(child, start, 4_000).expect("copies");
+            }
+        }
+    }
+
+    fn split(&mut self, start: Token) {
+        let ((parent, range), child) = (self.owner(start), self.next_child());
+        if range.start != start.0 {
+            self.apply(parent, Body::Split(Split { shard: child.0, start: start.0, end: range.end, nodes: vec![1] }));
+            self.shard(child);
+        }
+    }
+
+    /// Plans the due maintenance steps of every shard.
+    fn plan(&self) -> Vec<(ShardId, Body)> {
+        let mut steps = Vec::new();
+        for view in self.views() {
+            let planned = maintenance::plan(&view, Some(Hlc::from_millis(self.now_ms)), STEP_PLAYERS).expect("plans");
+            steps.extend(planned.steps.into_iter().map(|step| (view.shard(), Body::MaintainLeaderboard(step))));
+        }
+        steps
+    }
+
+    /// Applies steps, and returns whether there were any.
+    fn run(&mut self, steps: Vec<(ShardId, Body)>) -> bool {
+        let is_empty = steps.is_empty();
+        for (shard, step) in steps {
+            self.apply(shard, step);
+        }
+        !is_empty
+    }
+
+    fn maintain_all(&mut self) {
+        assert!((0..1_000).any(|_| !self.run(self.plan())), "maintenance does not finish");
+    }
+
+    fn views(&self) -> Vec<View> {
+        let snapshot = self.engine.snapshot();
+        let open = |id: &ShardId| View::open(snapshot.clone(), keyspace(*id), self.files.clone()).expect("opens");
+        self.shards.keys().map(|id| open(id).expect("has a state").at(Hlc::from_millis(self.now_ms))).collect()
+    }
+
+    fn checksums(&self) -> Vec<Checksum> {
+        self.views().iter().map(|view| Checksum::of(view).expect("reads")).collect()
+    }
+
+    /// Returns the keys and values of all leaderboard index rows.
+    fn index_rows(&self) -> Vec<Vec<u8>> {
+        let mut found = Vec::new();
+        for range in self.ids().into_iter().map(|id| key::keyspace_range(keyspace(id))) {
+            let mut rows =
+                self.engine.rows(Family::Producers, &range.start..&range.end, Direction::Forward).expect("reads");
+            while let Some((key, value)) = rows.next().expect("reads") {
+                found.extend((key[8] == 0x10).then(|| [key, value].concat()));
+            }
+        }
+        found
+    }
+
+    fn index_names(&self, player: &str) -> bool {
+        self.index_rows().iter().any(|row| row.windows(player.len()).any(|window| window == player.as_bytes()))
+    }
+
+    /// Returns each player and score of a leaderboard's current period, best first.
+    fn scores(&self, id: u64) -> Result<Vec<(String, Kind)>, Error> {
+        let response = read(&self.views(), id, None, Query::Top(Top { limit: 1_000, offset: 0 }))?;
+        let score = |entry: LeaderboardEntry| (entry.player_id, entry.score.and_then(|one| one.kind).expect("a score"));
+        Ok(response.entries.into_iter().map(score).collect())
+    }
+}
+
+fn read(views: &[View], id: u64, at_ms: Option<i64>, query: Query) -> Result<ReadLeaderboardResponse, Error> {
+    let request = ReadLeaderboardRequest { leaderboard: format!("b{id}"), at_ms, query: Some(query), game: "g".into() };
+    Ok(Leaderboards::open(views.into())?.read(&request)?.expect("the leaderboard exists"))
+}
+
+/// A value with the times at which it was reached and at which it expires, in milliseconds.
+#[derive(Clone)]
+struct Timed {
+    value: Kind,
+    at_ms: u64,
+    expires_ms: u64,
+}
+
+fn number(kind: &Kind) -> Option<f64> {
+    match kind {
+        Kind::Int(int) => Some(*int as f64),
+        Kind::Float(float) if float.is_finite() => Some(*float),
+        _ => None,
+    }
+}
+
+/// Compares two scores. The better one is less.
+fn compare(board: &Leaderboard, one: &Kind, other: &Kind) -> Ordering {
+    let ascending = number(one).partial_cmp(&number(other)).expect("scores are finite");
+    if board.order() == Order::Ascending { ascending } else { ascending.reverse() }
+}
+
+/// The expected content of a leaderboard.
+struct Expected {
+    board: Leaderboard,
+    first_period: u64,
+    /// By period and player.
+    entries: BTreeMap<(u64, String), Timed>,
+}
+
+impl Expected {
+    fn period(&self, at_ms: u64) -> u64 {
+        if self.board.period() == Period::Season { at_ms / SEASON_MS } else { 0 }
+    }
+
+    /// Applies a change after which the cell holds `cell`.
+    fn write(&mut self, player: &str, change: &Change, cell: Option<&Timed>, now_ms: u64) {
+        let place = (self.period(now_ms), player.to_owned());
+        let old = self.entries.remove(&place).filter(|old| old.expires_ms > now_ms);
+        let Some(cell) = cell else { return };
+        let written = if let (Mode::Sum, Change::Increment(by)) = (self.board.mode(), change) {
+            Kind::Int(*by)
+        } else {
+            cell.value.clone()
+        };
+        let value = match (self.board.mode(), old.as_ref().map(|old| old.value.clone()), number(&written)) {
+            (Mode::Latest, _, None) | (_, None, None) => return,
+            (_, Some(old), None) => old,
+            (Mode::Best, Some(old), _) if compare(&self.board, &old, &written).is_le() => old,
+            (Mode::Sum, Some(old), Some(added)) => match (&old, &written) {
+                (Kind::Int(old), Kind::Int(added)) => Kind::Int(old + added),
+                _ => Kind::Float(number(&old).expect("a score") + added),
+            },
+            _ => written,
+        };
+        let at_ms = old.filter(|old| number(&old.value) == number(&value)).map_or(cell.at_ms, |old| old.at_ms);
+        let expires = self.board.mode() == Mode::Latest && self.period(cell.expires_ms) == place.0;
+        self.entries
+            .insert(place, Timed { value, at_ms, expires_ms: if expires { cell.expires_ms } else { u64::MAX } });
+    }
+
+    fn sorted(&self, period: u64, now_ms: u64) -> Vec<LeaderboardEntry> {
+        let mut all: Vec<_> =
+            self.entries.iter().filter(|(at, one)| at.0 == period && one.expires_ms > now_ms).collect();
+        // The sort is stable, and the map is ordered by player.
+        all.sort_by(|(_, one), (_, other)| {
+            compare(&self.board, &one.value, &other.value).then(one.at_ms.cmp(&other.at_ms))
+        });
+        let mut entries = Vec::new();
+        for (rank, ((_, player), one)) in (1..).zip(all) {
+            let (score, achieved_ms) = (Some(Value { kind: Some(one.value.clone()) }), one.at_ms.cast_signed());
+            entries.push(LeaderboardEntry { rank, player_id: player.clone(), score, achieved_ms });
+        }
+        entries
+    }
+
+    /// Checks every kind of read in every period. `sample` selects the players whose ranks are read.
+    fn check(&self, views: &[View], now_ms: u64, sample: &[String]) {
+        let current = self.period(now_ms);
+        let oldest = self.first_period.max(current.saturating_sub(RETAINED - 1));
+        for period in oldest.saturating_sub(1)..=current {
+            let at_ms = (period != current).then_some((period * SEASON_MS).cast_signed());
+            let ask = |query| read(views, self.board.id, at_ms, query);
+            let top = ask(Query::Top(Top { limit: 9, offset: 5 }));
+            if period < oldest {
+                assert!(matches!(top, Err(Error::PeriodNotRetained { .. })), "{top:?}");
+                continue;
+            }
+            let (top, sorted) = (top.expect("reads"), self.sorted(period, now_ms));
+            assert_eq!(top.total, sorted.len() as u64);
+            assert_eq!(top.entries, sorted[sorted.len().min(5)..sorted.len().min(14)]);
+            let ranking = Leaderboards::open(views.into()).expect("opens").ranking(&self.board, period).expect("opens");
+            assert_eq!(ranking.into_pages(u64::MAX).flat_map(|page| page.expect("reads")).collect::<Vec<_>>(), sorted);
+            for (player, reach) in sample.iter().zip([0_u32, 3, 40].into_iter().cycle()) {
+                let around = ask(Query::Around(Around { player_id: player.clone(), before: reach, after: reach }));
+                let (at, reach) = (sorted.iter().position(|entry| entry.player_id == *player), reach as usize);
+                let window = at.map_or(0..0, |at| at.saturating_sub(reach)..sorted.len().min(at + reach + 1));
+                assert_eq!(around.expect("reads").entries, sorted[window], "around {player}");
+            }
+            let friends = sorted.into_iter().filter(|entry| sample.contains(&entry.player_id));
+            let friends: Vec<_> = (1..).zip(friends).map(|(rank, entry)| LeaderboardEntry { rank, ..entry }).collect();
+            let among = ask(Query::Among(Among { player_ids: [sample, sample].concat() }));
+            assert_eq!(among.expect("reads").entries, friends);
+        }
+    }
+}
+
+/// A game and its oracle.
+struct Model {
+    game: Game,
+    cells: BTreeMap<String, Timed>,
+    boards: Vec<Expected>,
+}
+
+impl Model {
+    fn new() -> Self {
+        Self { game: Game::new(), cells: BTreeMap::new(), boards: Vec::new() }
+    }
+
+    fn write(&mut self, player: &str, changes: &[Change], ttl_ms: Option<u64>) {
+        if !self.game.write(player, changes, ttl_ms) {
+            return;
+        }
+        let now_ms = self.game.now_ms;
+        for change in changes {
+            let old = self.cells.remove(player).filter(|cell| cell.expires_ms > now_ms);
+            let value = match (change, old.map(|old| old.value)) {
+                (Change::Put(value), _) => value.kind.clone(),
+                (Change::Increment(by), Some(Kind::Int(old))) => Some(Kind::Int(old + by)),
+                (Change::Increment(by), _) => Some(Kind::Int(*by)),
+                _ => None,
+            };
+            let expires_ms = ttl_ms.map_or(u64::MAX, |ttl_ms| now_ms + ttl_ms);
+            let cell = value.map(|value| Timed { value, at_ms: now_ms, expires_ms });
+            self.boards.iter_mut().for_each(|board| board.write(player, change, cell.as_ref(), now_ms));
+            self.cells.extend(cell.map(|cell| (player.to_owned(), cell)));
+        }
+    }
+
+    /// Creates a leaderboard and completes its backfill, during which a shard is split at `split`.
+    fn create(&mut self, kind: u8, split: Option<Token>) {
+        let (board, now_ms) = (definition(self.game.declared.revision + 1, kind), self.game.now_ms);
+        self.game.declare(|boards| boards.push(board.clone()));
+        self.game.run(self.game.plan());
+        let outdated = self.game.plan();
+        if let Some(start) = split {
+            self.game.split(start);
+        }
+        self.game.run(outdated);
+        self.game.maintain_all();
+        let mut expected = Expected { board, first_period: 0, entries: BTreeMap::new() };
+        expected.first_period = expected.period(now_ms);
+        let starts_empty = expected.board.mode() == Mode::Sum && expected.board.period() == Period::Season;
+        for (player, cell) in &self.cells {
+            if !starts_empty && cell.expires_ms > now_ms && expected.period(cell.at_ms) == expected.first_period {
+                expected.write(player, &put(cell.value.clone()), Some(cell), now_ms);
+            }
+        }
+        self.boards.push(expected);
+    }
+
+    fn forget(&mut self, player: &str) {
+        self.game.forget(player);
+        self.cells.remove(player);
+        self.boards.iter_mut().for_each(|board| board.entries.retain(|(_, other), _| other != player));
+    }
+
+    fn check(&self, views: &[View], sample: &[String]) {
+        self.boards.iter().for_each(|board| board.check(views, self.game.now_ms, sample));
+    }
+
+    /// Checks a replica that replays the log, a replica that receives snapshots, and the offline check.
+    fn check_replicas(&self, sample: &[String]) {
+        let (game, mut replica) = (&self.game, Game::empty());
+        replica.replay(&game.log, &game.ids());
+        assert_eq!(replica.checksums(), game.checksums());
+
+        let (copy, mut views) = (Game::empty(), Vec::new());
+        for (id, shard) in &game.shards {
+            let export = Export::of_shards(game.engine.snapshot(), keyspace(*id), &game.files).expect("exports");
+            let to = Keyspace(100 * id.0);
+            let mut import = Import::new(copy.engine.clone(), to, Some(copy.files.clone())).expect("is empty");
+            while let Some(cursor) = import.cursor().map(<[u8]>::to_vec) {
+                import.take(&export.block(&cursor).expect("a block")).expect("imports");
+            }
+            import.finish_shard(*id, shard.applied()).expect("finishes");
+            let view = View::open(copy.engine.snapshot(), to, copy.files.clone()).expect("opens");
+            views.push(view.expect("has a state").at(Hlc::from_millis(game.now_ms)));
+        }
+        self.check(&views, sample);
+
+        let inspector = Inspector::open(game.engine.clone(), game.ids().into_iter().map(keyspace)).expect("opens");
+        let mut findings = Vec::new();
+        inspector.check(&game.files, &mut |finding| findings.push(finding)).expect("checks");
+        assert!(findings.is_empty(), "{findings:?}");
+    }
+}
+
+#[derive(Clone, Debug)]
+enum Step {
+    /// Applies the same changes to `count` players.
+    Write {
+        first: usize,
+        count: usize,
+        changes: Vec<Change>,
+        ttl_ms: Option<u64>,
+    },
+    Wait(u64),
+    Create {
+        kind: u8,
+        split: Option<Token>,
+    },
+    Drop,
+    Forget(usize),
+    /// Copies rows for the next split.
+    Copy(usize),
+    /// Splits, and chooses the point of the split after that.
+    Split(Token),
+    /// Applies the steps of the previous plan, which are outdated by now, and plans again.
+    Maintain,
+    Flush,
+    Crash,
+}
+
+/// Split points inside partitions and on their boundaries.
+fn split_point() -> impl Strategy<Value = Token> {
+    (1_u64..12).prop_map(|quarters| Token(quarters << 57))
+}
+
+fn step() -> impl Strategy<Value = Step> {
+    let change = prop_oneof![
+        6 => (-3_i64..6).prop_map(|int| put(Kind::Int(int))),
+        2 => (-4_i32..8).prop_map(|halves| put(Kind::Float(f64::from(halves) / 2.0))),
+        1 => prop::sample::select(vec![put(Kind::Bool(true)), put(Kind::Float(f64::INFINITY))]),
+        4 => (-2_i64..4).prop_map(Change::Increment),
+        2 => prop::sample::select(vec![Change::Delete(0), Change::DeleteFamily(0), Change::DeleteRow(0)]),
+    ];
+    let count = prop_oneof![1_usize..4, 1..PLAYERS];
+    let write = (0..PLAYERS, count, prop::collection::vec(change, 1..3), prop::option::weighted(0.3, 1_u64..60));
+    prop_oneof![
+        10 => write.prop_map(|(first, count, changes, ttl_ms)| Step::Write { first, count, changes, ttl_ms }),
+        4 => (1_u64..50).prop_map(Step::Wait),
+        2 => (0_u8..12, prop::option::of(split_point())).prop_map(|(kind, split)| Step::Create { kind, split }),
+        1 => Just(Step::Drop),
+        2 => (0..PLAYERS).prop_map(Step::Forget),
+        3 => (1_usize..30).prop_map(Step::Copy),
+        2 => split_point().prop_map(Step::Split),
+        4 => Just(Step::Maintain),
+        1 => Just(Step::Flush),
+        1 => Just(Step::Crash),
+    ]
+}
+
+proptest! {
+    #![proptest_config(ProptestConfig::with_cases(tier::pick(24, 1_000)))]
+    #[test]
+    fn leaderboards_match_a_sorted_oracle(
+        kind in 0_u8..12,
+        first_split in split_point(),
+        steps in prop::collection::vec(step(), 1..30),
+    ) {
+        run_steps(kind, first_split, steps);
+    }
+}
+
+fn run_steps(kind: u8, mut next_split: Token, steps: Vec<Step>) {
+    let (mut model, players, mut planned) = (Model::new(), players(PLAYERS, 2), Vec::new());
+    model.create(kind, None);
+    for (number, step) in steps.into_iter().enumerate() {
+        match step {
+            Step::Write { first, count, changes, ttl_ms } => {
+                for player in players.iter().cycle().skip(first).take(count) {
+                    model.write(player, &changes, ttl_ms);
+                }
+            }
+            Step::Wait(ms) => model.game.now_ms += ms,
+            Step::Create { kind, split } => {
+                // The child's id is about to be taken by a split at another point.
+                model.game.shards.values_mut().for_each(|shard| shard.stop_copying().expect("stops"));
+                model.create(kind, split);
+            }
+            Step::Drop => {
+                model.boards.pop();
+                model.game.declare(|boards| drop(boards.pop()));
+            }
+            Step::Forget(player) => model.forget(&players[player]),
+            Step::Copy(steps) => model.game.copy(next_split, steps),
+            Step::Split(next) => model.game.split(std::mem::replace(&mut next_split, next)),
+            Step::Maintain => {
+                model.game.run(planned);
+                planned = model.game.plan();
+            }
+            Step::Flush => model.game.engine.flush().expect("flushes"),
+            Step::Crash => model.game.crash(),
+        }
+        model.check(&model.game.views(), &players[3 * number..3 * number + 6]);
+    }
+    model.game.maintain_all();
+    model.check(&model.game.views(), &players[..6]);
+    model.check_replicas(&players[..6]);
+    model.game.declare(Vec::clear);
+    assert!(model.game.index_rows().is_empty(), "dropped leaderboards leave rows");
+}
+
+#[test]
+fn a_deep_tree_grows_splits_and_shrinks_to_nothing() {
+    let (mut model, players) = (Model::new(), players(1_500, 1));
+    let sample: Vec<_> = players.iter().step_by(100).cloned().collect();
+    model.create(1, None);
+    for (number, player) in (0_i64..).zip(&players) {
+        // Most scores are equal.
+        model.write(player, &[put(Kind::Int(if number % 5 == 0 { number } else { 7 }))], None);
+        model.game.now_ms += u64::from(number % 50 == 0);
+    }
+    model.check(&model.game.views(), &sample);
+    model.game.split(Token(1 << 58));
+    model.check(&model.game.views(), &sample);
+    model.game.maintain_all();
+    model.check(&model.game.views(), &sample);
+    for (number, player) in players.iter().enumerate() {
+        model.write(player, &[Change::Delete(0)], None);
+        if number % 300 == 0 {
+            model.check(&model.game.views(), &sample);
+        }
+    }
+    assert!(model.game.index_rows().is_empty());
+}
+
+#[test]
+fn erasure_leaves_the_player_in_no_row_of_any_period() {
+    let (mut model, players) = (Model::new(), players(80, 1));
+    model.create(0, None);
+    model.create(7, None);
+    for _ in 0..2 {
+        model.game.now_ms += SEASON_MS;
+        players.iter().for_each(|player| model.write(player, &[Change::Increment(1)], Some(30)));
+    }
+    assert_eq!(entries_of_player(&model.game.views()[0], &players[0]).expect("reads").len(), 2);
+    for player in &players {
+        assert!(model.game.index_names(player));
+        model.forget(player);
+        assert!(!model.game.index_names(player), "{player}");
+    }
+}
+
+#[test]
+fn a_backfill_is_never_read_in_part_and_misses_no_concurrent_write() {
+    let (mut game, mut players) = (Game::new(), players(3 * STEP_PLAYERS, 32));
+    players.sort_by_key(|player| Token::of(player));
+    let (early, new, late, deleted) = (&players[0], &players[20], &players[21], &players[22]);
+    for player in players.iter().filter(|player| *player != new) {
+        game.write(player, &[put(Kind::Int(100))], None);
+    }
+    game.declare(|boards| boards.push(definition(1, 2)));
+    game.run(game.plan());
+    assert!(matches!(game.scores(1), Err(Error::LeaderboardNotReady(_))));
+    let outdated = game.plan();
+    game.write(early, &[Change::Increment(3)], None);
+    game.write(late, &[Change::Increment(2)], None);
+    game.write(new, &[Change::Increment(101)], None);
+    game.write(deleted, &[Change::Delete(0)], None);
+    game.run(outdated);
+    game.maintain_all();
+    let scores = game.scores(1).expect("is ready");
+    assert_eq!(scores.len(), players.len() - 1);
+    let best = [(early, 103), (late, 102), (new, 101)].map(|(player, score)| (player.clone(), Kind::Int(score)));
+    assert_eq!(scores[..3], best);
+    assert!(scores[3..].iter().all(|(_, score)| *score == Kind::Int(100)));
+}
