@@ -19,6 +19,7 @@ mod escape;
 mod families;
 mod games;
 mod import;
+mod leaderboards;
 pub mod load_loop;
 mod merges;
 mod nodes;
@@ -52,6 +53,9 @@ pub enum Command {
     /// List event properties and declare their types
     #[command(subcommand, after_help = "Example: galoo property list --game sc2")]
     Property(properties::PropertyCommand),
+    /// Create, list, drop and read leaderboards
+    #[command(subcommand, after_help = "Example: galoo leaderboard create rpg high_score --cell stats:score")]
+    Leaderboard(leaderboards::LeaderboardCommand),
     /// Import events from NDJSON, JSON, CSV or Parquet files (`-` reads standard input)
     #[command(after_help = "Example: galoo import --game sc2 sc2.ndjson.zst")]
     Import(import::ImportArgs),
@@ -67,10 +71,11 @@ pub enum Command {
     /// Read a player's events in time order, or a game's events shard by shard
     #[command(after_help = "Example: galoo scan --game rpg --player ann --newest-first --limit 10")]
     Scan(data::ScanArgs),
-    /// Export all data about a player as NDJSON: cells, events and rollup rows
+    /// Export all data about a player as NDJSON: cells, leaderboard entries, events and rollup rows
     #[command(after_help = "\
 Each line is an object with one key. The lines come in this order:
   {\"cell\": ...}        a value of the player's state, including the retained older versions
+  {\"score\": ...}       the player's entry in one period of a leaderboard
   {\"event\": ...}       an event, in time order
   {\"rollup_row\": ...}  a rollup row for the player, with \"table\" and \"columns\"; times are Unix milliseconds
 
@@ -201,6 +206,7 @@ pub async fn run(command: Command) -> Result<(), Failure> {
         Command::Game(command) => games::run(command).await,
         Command::Family(command) => families::run(command).await,
         Command::Property(command) => properties::run(command).await,
+        Command::Leaderboard(command) => leaderboards::run(command).await,
         Command::Import(args) => import::run(args).await,
         Command::Append(args) => data::append(args).await,
         Command::Get(args) => data::get(args).await,

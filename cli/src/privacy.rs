@@ -15,7 +15,9 @@ use serde_json::json;
 use super::{
     Connection, Failure,
     data::{cell_json, player_id},
-    escape, output,
+    escape,
+    leaderboards::exported_json,
+    output,
 };
 
 #[derive(Args)]
@@ -40,7 +42,8 @@ pub(super) async fn export(args: ExportArgs) -> Result<(), Failure> {
         let cells = page.cells.iter().map(|cell| format!(r#"{{"cell":{}}}"#, cell_json(cell)));
         let events = page.events.iter().map(|event| format!(r#"{{"event":{}}}"#, output::event_json(event)));
         let rows = page.rollup_rows.iter().map(|row| format!(r#"{{"rollup_row":{}}}"#, row_json(row)));
-        let written = cells.chain(events).chain(rows).try_for_each(|line| writeln!(out, "{line}"));
+        let scores = page.leaderboard_entries.iter().map(|entry| json!({"score": exported_json(entry)}).to_string());
+        let written = cells.chain(scores).chain(events).chain(rows).try_for_each(|line| writeln!(out, "{line}"));
         output::printed(written.and_then(|()| out.flush()))?;
     }
     Ok(())

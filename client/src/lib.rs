@@ -14,6 +14,7 @@
 
 mod calls;
 mod error;
+mod leaderboards;
 mod nodes;
 mod producer;
 

@@ -3,6 +3,7 @@
 //! The state is a set of records, each a key and a protobuf message. [`MetaState::apply`] updates the state in memory
 //! and returns the changed records, which the caller writes in one batch with the applied index.
 
+mod leaderboards;
 mod lookups;
 pub(crate) mod members;
 mod merges;
@@ -48,6 +49,8 @@ pub struct MetaState {
     rollups: BTreeMap<RollupId, RollupRecord>,
     /// Declared families, by game and name.
     families: BTreeMap<(GameId, String), FamilyDefinition>,
+    /// Leaderboards, by game.
+    leaderboards: BTreeMap<GameId, galoo_proto::value::Leaderboards>,
     /// Declared properties, by game.
     properties: BTreeMap<GameId, PropertyDeclarations>,
     /// Views, by game and name.
@@ -92,6 +95,7 @@ const SHARD: &[u8] = b"shard/";
 const NODE: &[u8] = b"node/";
 const ROLLUP: &[u8] = b"rollup/";
 const FAMILY: &[u8] = b"family/";
+const LEADERBOARDS: &[u8] = b"leaderboards/";
 const PROPERTIES: &[u8] = b"properties/";
 const VIEW: &[u8] = b"view/";
 const LOOKUP: &[u8] = b"lookup/";
@@ -124,6 +128,9 @@ impl MetaState {
             } else if key.starts_with(ROLLUP) {
                 let rollup: RollupRecord = decode("rollup", value)?;
                 state.rollups.insert(rollup_id(&rollup), rollup);
+            } else if key.starts_with(LEADERBOARDS) {
+                let record: galoo_proto::meta::LeaderboardsRecord = decode("leaderboards", value)?;
+                state.leaderboards.insert(GameId(record.game), record.declared.unwrap_or_default());
             } else if key.starts_with(FAMILY) {
                 let record: FamilyRecord = decode("family", value)?;
                 let family = record.family.unwrap_or_default();
@@ -221,6 +228,7 @@ impl MetaState {
         let id = GameId(game.id);
         other.game(&game.name) == Some(game)
             && self.rollups(id).eq(other.rollups(id))
+            && self.leaderboards(id) == other.leaderboards(id)
             && self.families(id).eq(other.families(id))
             && self.properties(id) == other.properties(id)
     }
@@ -257,6 +265,8 @@ impl MetaState {
             Some(Body::EndRollup(end)) => self.end_rollup(&end),
             Some(Body::DefineFamily(define)) => self.define_family(define),
             Some(Body::DropFamily(drop)) => self.drop_family(drop),
+            Some(Body::CreateLeaderboard(create)) => self.create_leaderboard(create),
+            Some(Body::DropLeaderboard(drop)) => self.drop_leaderboard(&drop),
             Some(Body::DeclareProperty(declare)) => self.declare_property(declare),
             Some(Body::CreateView(create)) => self.create_view(create),
             Some(Body::DropViews(drop)) => self.drop_views(&drop),
@@ -395,6 +405,7 @@ impl MetaState {
         changes.extend(rollups.map(|(id, _)| (key(ROLLUP, &id.0.to_be_bytes()), None)));
         let families = self.families.extract_if(.., |place, _| place.0.0 == game.id);
         changes.extend(families.map(|(place, _)| (named_key(FAMILY, &place), None)));
+        changes.extend(self.drop_leaderboards_of(GameId(game.id)));
         let views = self.views.extract_if(.., |place, _| place.0.0 == game.id);
         changes.extend(views.map(|(place, _)| (named_key(VIEW, &place), None)));
         let lookups = self.lookups.extract_if(.., |place, _| place.0.0 == game.id);

@@ -5,6 +5,7 @@
 pub(crate) mod compactor;
 pub(crate) mod cutover;
 pub(crate) mod divergence;
+pub(crate) mod leaderboards;
 pub(crate) mod manual_compaction;
 pub(crate) mod materializer;
 pub(crate) mod merger;
@@ -63,6 +64,7 @@ impl Workers {
         });
         // These wait for other nodes, so shutdown does not wait for them.
         tokio::spawn(cutover::run(node.clone(), stopped.clone()));
+        tokio::spawn(leaderboards::run(node.clone(), stopped.clone()));
         tokio::spawn(rebuilder::run(node.clone(), stopped.clone()));
         tokio::spawn(retyper::run(node.clone(), stopped.clone()));
         tokio::spawn(rejoin::replace_former_node(node.clone()));

@@ -2,6 +2,7 @@
 
 pub(crate) mod families;
 pub(crate) mod games;
+pub(crate) mod leaderboards;
 pub(crate) mod lookups;
 pub(crate) mod properties;
 pub(crate) mod rollup_types;

@@ -55,6 +55,12 @@ pub enum NodeError {
     /// The rollup does not exist.
     #[error("rollup {0:?} does not exist")]
     UnknownRollup(String),
+    /// The leaderboard does not exist.
+    #[error("leaderboard {0:?} does not exist")]
+    UnknownLeaderboard(String),
+    /// The leaderboard already exists.
+    #[error("leaderboard {0:?} already exists")]
+    LeaderboardExists(String),
     /// The family is not declared.
     #[error("family {0:?} is not declared")]
     UnknownFamily(String),
@@ -166,6 +172,10 @@ impl NodeError {
             Self::OutcomeUnknown { .. } => ErrorKind::OutcomeUnknown,
             Self::Storage(Storage::HistoryExpired { .. } | Storage::TooManyCells { .. }) => ErrorKind::OutOfRange,
             Self::Storage(Storage::PropertyType(_) | Storage::Expression { .. }) => ErrorKind::FailedPrecondition,
+            Self::UnknownLeaderboard(_) => ErrorKind::NotFound,
+            Self::LeaderboardExists(_) => ErrorKind::AlreadyExists,
+            Self::Storage(Storage::LeaderboardNotReady(_)) => ErrorKind::Unavailable,
+            Self::Storage(Storage::PeriodNotRetained { .. }) => ErrorKind::OutOfRange,
             Self::Storage(Storage::SnapshotTooOld { .. }) => ErrorKind::Aborted,
             Self::Storage(_) => ErrorKind::DataLoss,
         }

@@ -11,6 +11,7 @@ pub(crate) mod erasures;
 pub(crate) mod forward;
 pub(crate) mod full_scan;
 mod get_many;
+mod leaderboards;
 pub(crate) mod reads;
 pub(crate) mod reroute;
 pub(crate) mod rollup_columns;

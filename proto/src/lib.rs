@@ -10,6 +10,7 @@ pub mod duration;
 pub mod hlc;
 pub mod ids;
 pub mod json;
+pub mod leaderboard;
 pub mod limits;
 pub mod shard_map;
 pub mod streams;

@@ -19,7 +19,9 @@ use datafusion::{
     logical_expr::{LogicalPlanBuilder, TableType, ident, lit},
     prelude::SessionContext,
 };
-use galoo_proto::{limits::VIEW_PARTS_MAX, meta::ViewDefinition, rollup::Rollup};
+use galoo_proto::{
+    leaderboard::SQL_TABLE as LEADERBOARDS, limits::VIEW_PARTS_MAX, meta::ViewDefinition, rollup::Rollup,
+};
 use galoo_storage::{
     rollup::{
         definition::{drift::Drift, versions::RollupVersions},
@@ -28,7 +30,9 @@ use galoo_storage::{
     view::View,
 };
 
-use crate::{EventsTable, ReadSnapshot, RollupTable, StateTable, events::Layouts, external};
+use crate::{
+    EventsTable, ReadSnapshot, RollupTable, StateTable, events::Layouts, external, leaderboards::LeaderboardsTable,
+};
 
 const EVENTS: &str = "events";
 const STATE: &str = "state";
@@ -113,6 +117,10 @@ impl GameTables {
         Ok(Arc::new(ViewTable::new(plan, Some(view.query.clone()))))
     }
 
+    fn is_leaderboards(&self, name: &str) -> bool {
+        name == LEADERBOARDS && LeaderboardsTable::exists(&self.cut.shards)
+    }
+
     fn find_view(&self, name: &str) -> Option<&ViewDefinition> {
         self.cut.views.iter().find(|view| view.name == name)
     }
@@ -143,11 +151,15 @@ impl SchemaProvider for GameTables {
         let tiers: BTreeSet<_> = rollups.iter().flat_map(Rollup::tables).filter(|name| self.is_tier(name)).collect();
         let own = OWN_TABLES.map(str::to_owned).into_iter().chain(tiers);
         let own = own.chain(self.cut.lookups.iter().flat_map(|lookups| lookups.table_names()));
-        own.chain(self.cut.views.iter().map(|view| view.name.clone())).collect()
+        let mut names: Vec<String> = own.chain(self.cut.views.iter().map(|view| view.name.clone())).collect();
+        if !names.iter().any(|name| name == LEADERBOARDS) && self.is_leaderboards(LEADERBOARDS) {
+            names.push(LEADERBOARDS.to_owned());
+        }
+        names
     }
 
     fn table_exist(&self, name: &str) -> bool {
-        if self.cut.lookups.as_ref().is_some_and(|lookups| lookups.table_exist(name)) {
+        if self.cut.lookups.as_ref().is_some_and(|lookups| lookups.table_exist(name)) || self.is_leaderboards(name) {
             return true;
         }
         !self.cut.shards.is_empty()
@@ -179,6 +191,8 @@ impl SchemaProvider for GameTables {
         }
         match self.find_view(name) {
             Some(view) => Ok(Some(self.view(view).await?)),
+            // This name is not reserved, so the game's own tables take precedence.
+            None if self.is_leaderboards(name) => Ok(Some(Arc::new(LeaderboardsTable::new(shards, as_of.is_some())))),
             None => Ok(None),
         }
     }

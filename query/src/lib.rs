@@ -26,6 +26,7 @@ mod fixture;
 mod game;
 mod json;
 mod latest_events;
+mod leaderboards;
 pub mod limits;
 mod memory;
 pub mod metrics;

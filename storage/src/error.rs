@@ -129,6 +129,17 @@ pub enum Error {
     /// A long-running operation was cancelled. It left no partial results.
     #[error("the operation was cancelled")]
     Cancelled,
+    /// A leaderboard cannot be read until its background work has advanced. The client can retry.
+    #[error("{0}; retry the read")]
+    LeaderboardNotReady(String),
+    /// The requested period of a leaderboard is no longer retained, or precedes the leaderboard.
+    #[error("leaderboard {leaderboard:?} has no such period: its oldest starts at {from_ms} in Unix milliseconds")]
+    PeriodNotRetained {
+        /// The leaderboard's name.
+        leaderboard: String,
+        /// The start of the oldest readable period, in Unix milliseconds.
+        from_ms: i64,
+    },
     /// A cursor is invalid or belongs to another scan.
     #[error("cursor does not belong to this scan")]
     Cursor,

@@ -23,6 +23,7 @@ use crate::{
     engine::{Direction, Engine, Family},
     key,
     key::{take_text, take_u64},
+    leaderboard::layout,
     properties::Kinds,
     rollup::{
         Definition,
@@ -298,6 +299,7 @@ fn meta(rest: &mut &[u8], value: &[u8]) -> Result<RowDescription> {
             ("rollup", vec![("rollup", number(rest)?.to_string())], format!("{rollup:?}"))
         }
         key::FAMILY => ("family", vec![("family", text(rest)?)], message::<FamilyDefinition>(value)?),
+        key::LEADERBOARD => ("leaderboards", vec![], message::<record::LeaderboardStates>(value)?),
         key::DECLARED => ("declared properties", vec![], message::<PropertyDeclarations>(value)?),
         key::ERASURE => ("erasure", vec![("player", text(rest)?)], message::<record::Erasure>(value)?),
         key::CHILD => ("child", vec![("shard", number(rest)?.to_string())], message::<record::Child>(value)?),
@@ -358,6 +360,7 @@ fn producers(rest: &mut &[u8], value: &[u8]) -> Result<RowDescription> {
             let outcomes = outcomes.iter().map(|(number, outcome)| format!("{number}: {outcome:?}"));
             ("outcome run", fields, outcomes.collect::<Vec<_>>().join(", "))
         }
+        key::LEADERBOARD => layout::describe(rest, value)?,
         key::PACKED_PRODUCERS => {
             let said = |(id, row)| Ok(format!("{id:?}: {}", message::<record::Producer>(row)?));
             let all = shard::unpack_producers(value)?.into_iter().map(said).collect::<Result<Vec<_>>>()?;

@@ -61,6 +61,9 @@ pub(crate) const DECLARED: u8 = 9;
 pub(crate) const CHILD: u8 = 10;
 pub(crate) const COLOCATED: u8 = 11;
 
+/// The tag of leaderboard rows in the meta and producers column families ([`crate::leaderboard::layout`]).
+pub(crate) const LEADERBOARD: u8 = 0x10;
+
 pub(crate) const ROW: u8 = 0;
 const CELL: u8 = 1;
 

@@ -18,6 +18,7 @@ pub mod erasure;
 pub mod error;
 pub mod inspect;
 pub mod key;
+pub mod leaderboard;
 mod lru;
 pub mod properties;
 pub mod rollup;

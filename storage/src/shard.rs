@@ -19,6 +19,7 @@ mod event_ids;
 mod events;
 mod families;
 mod group;
+mod leaderboards;
 mod merge;
 mod producers;
 mod properties;

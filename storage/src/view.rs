@@ -8,6 +8,7 @@
 mod batches;
 mod catalog;
 mod events;
+mod leaderboards;
 mod oldest;
 mod player;
 mod sparse;

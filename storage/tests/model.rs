@@ -12,6 +12,8 @@ mod disk_faults;
 mod formats;
 #[path = "model/groups.rs"]
 mod groups;
+#[path = "model/leaderboards.rs"]
+mod leaderboards;
 #[path = "model/merges.rs"]
 mod merges;
 #[path = "model/order.rs"]

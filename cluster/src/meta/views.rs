@@ -47,6 +47,7 @@ impl MetaState {
             parts += 1;
             let others = view.reads.iter().filter(|name| !self.is_rollup_table(game, name));
             let others = others.filter(|name| self.lookup_table(game, name).is_none());
+            let others = others.filter(|name| !self.is_leaderboards_table(game, name));
             let Some(others) = others.map(|name| self.view(game, name)).collect::<Option<Vec<_>>>() else {
                 return false;
             };

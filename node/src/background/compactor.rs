@@ -224,6 +224,7 @@ async fn compact(
         };
         let mut missing = node.missing_families(game, &view.families()?);
         missing.extend(node.missing_rollups(game, &view.rollups()?));
+        missing.extend(node.missing_leaderboards(game, &view)?);
         match node.missing_event_id_window(game, view.state().event_ids).await {
             Err(failure) if failure.is_transient() => settled = false,
             window => missing.extend(window?),

@@ -168,6 +168,9 @@ fn game(name: &str, outcome: MetaOutcome) -> Result<GameRecord, NodeError> {
                 | Reason::TooManyRollups
                 | Reason::FamilyUnknown
                 | Reason::TooManyFamilies
+                | Reason::LeaderboardExists
+                | Reason::LeaderboardUnknown
+                | Reason::TooManyLeaderboards
                 | Reason::PropertyUnknown
                 | Reason::ViewUnknown
                 | Reason::TooManyViews
@@ -202,6 +205,7 @@ fn game(name: &str, outcome: MetaOutcome) -> Result<GameRecord, NodeError> {
             meta_outcome::Result::Node(_)
             | meta_outcome::Result::Rollup(_)
             | meta_outcome::Result::Family(_)
+            | meta_outcome::Result::Leaderboards(_)
             | meta_outcome::Result::Properties(_)
             | meta_outcome::Result::View(_)
             | meta_outcome::Result::Version(_)

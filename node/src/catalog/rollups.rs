@@ -166,6 +166,7 @@ impl Node {
             Some(
                 command::outcome::Result::RollupChanged(_)
                 | command::outcome::Result::FamilyChanged(_)
+                | command::outcome::Result::Done(_)
                 | command::outcome::Result::EventIdWindowSet(_)
                 | command::outcome::Result::PropertiesDeclared(_),
             ) => Ok(()),

@@ -144,6 +144,9 @@ impl Node {
         let meta = self.meta.borrow().clone();
         let record = meta.game(game);
         let id = record.map_or(GameId(0), |game| GameId(game.id));
+        if meta.leaderboards(id).is_some() {
+            places.push(place("leaderboards", None, "removed from every period", CLEAN_FILES));
+        }
         // Each version of a per-player rollup has its own rows. Other rollups are listed once.
         let is_listed = |rollup: &&Rollup| names_players(rollup) || !rollup.is_replaced(meta.rollups(id));
         let rollups: Vec<&Rollup> = meta.rollups(id).filter(is_listed).collect();

@@ -70,6 +70,8 @@ impl CapacityCheck {
             | Body::Mutate(_)
             | Body::RegisterProducer(_)
             | Body::DefineRollup(_)
+            | Body::DeclareLeaderboards(_)
+            | Body::MaintainLeaderboard(_)
             | Body::DeclareProperties(_)
             | Body::DefineFamily(_) => Self::Required,
         }

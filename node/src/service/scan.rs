@@ -162,7 +162,7 @@ impl Service {
         Ok(scan(move |sink| scan_player(Pager::new(sink, request.limit), &view, &filter, &columns, direction, after)))
     }
 
-    /// Streams everything that is stored about one player: cells, then events, then rollup rows.
+    /// Streams everything that is stored about one player: cells, leaderboard entries, events and rollup rows.
     pub async fn export_player(&self, context: RequestContext, request: ExportPlayerRequest) -> Result<Pages, Status> {
         if let Some(peer) = self.route_player(context, &request.game, &request.player_id).await? {
             return Ok(Box::pin(data_client(&peer)?.export_player(peer.request(request)).await?.into_inner()));
@@ -179,6 +179,12 @@ impl Service {
                     page.push(cell);
                 }
                 if sink.blocking_send(Ok(ScanResponse { cells: page, ..Default::default() })).is_err() {
+                    return Ok(());
+                }
+            }
+            for page in galoo_storage::leaderboard::entries_of_player(&view, &player_id)?.chunks(PAGE_EVENTS_MAX) {
+                let page = ScanResponse { leaderboard_entries: page.to_vec(), ..Default::default() };
+                if sink.blocking_send(Ok(page)).is_err() {
                     return Ok(());
                 }
             }

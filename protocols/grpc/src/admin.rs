@@ -5,6 +5,10 @@ use galoo_node::{
     Config,
     service::{RequestContext, Service},
 };
+use galoo_proto::admin::{
+    CreateLeaderboardRequest, CreateLeaderboardResponse, DropLeaderboardRequest, DropLeaderboardResponse,
+    ListLeaderboardsRequest, ListLeaderboardsResponse,
+};
 use galoo_proto::{
     NodeId, ShardId, Token,
     admin::{
@@ -106,6 +110,32 @@ impl Admin for AdminService {
         let DefineFamilyRequest { game, family } = request.into_inner();
         let family = self.0.node()?.define_family(&game, family.unwrap_or_default()).await?;
         Ok(Response::new(DefineFamilyResponse { family: Some(family) }))
+    }
+
+    async fn create_leaderboard(
+        &self,
+        request: Request<CreateLeaderboardRequest>,
+    ) -> Result<Response<CreateLeaderboardResponse>, Status> {
+        let CreateLeaderboardRequest { game, leaderboard } = request.into_inner();
+        let status = self.0.node()?.create_leaderboard(&game, leaderboard.unwrap_or_default()).await?;
+        Ok(Response::new(CreateLeaderboardResponse { status: Some(status) }))
+    }
+
+    async fn list_leaderboards(
+        &self,
+        request: Request<ListLeaderboardsRequest>,
+    ) -> Result<Response<ListLeaderboardsResponse>, Status> {
+        let leaderboards = self.0.node()?.leaderboards(&request.into_inner().game).await?;
+        Ok(Response::new(ListLeaderboardsResponse { leaderboards }))
+    }
+
+    async fn drop_leaderboard(
+        &self,
+        request: Request<DropLeaderboardRequest>,
+    ) -> Result<Response<DropLeaderboardResponse>, Status> {
+        let DropLeaderboardRequest { game, name } = request.into_inner();
+        self.0.node()?.drop_leaderboard(&game, &name).await?;
+        Ok(Response::new(DropLeaderboardResponse {}))
     }
 
     async fn list_families(

@@ -127,6 +127,13 @@ impl Data for DataService {
         self.0.get_many(RequestContext::of(&request), request.into_inner()).await.map(Response::new)
     }
 
+    async fn read_leaderboard(
+        &self,
+        request: Request<galoo_proto::data::ReadLeaderboardRequest>,
+    ) -> Result<Response<galoo_proto::data::ReadLeaderboardResponse>, Status> {
+        self.0.read_leaderboard(RequestContext::of(&request), request.into_inner()).await.map(Response::new)
+    }
+
     type ScanPlayerStream = Pages;
 
     async fn scan_player(&self, request: Request<ScanPlayerRequest>) -> Result<Response<Pages>, Status> {

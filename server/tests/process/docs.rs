@@ -141,6 +141,11 @@ fn rollups() {
 }
 
 #[test]
+fn leaderboards() {
+    run_examples("docs/leaderboards.md");
+}
+
+#[test]
 fn game_metrics() {
     run_examples("docs/game-metrics.md");
 }

@@ -20,6 +20,7 @@ mod exports;
 mod game_metrics;
 mod in_process;
 mod invalid_input;
+mod leaderboards;
 mod postgresql;
 mod privacy;
 mod protocols;

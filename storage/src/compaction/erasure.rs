@@ -11,6 +11,7 @@ use crate::{
     Result,
     engine::{Engine, Family, WriteBatch},
     key,
+    leaderboard::layout,
     rollup::Definition,
     view::{Source, View},
 };
@@ -57,7 +58,7 @@ pub fn clean(view: &View) -> Result<Vec<String>> {
 }
 
 /// Compacts the engine ranges that may still hold deleted rows of the players returned by [`clean`]: player state,
-/// per-player rollup cells, and chunks that have become segments.
+/// per-player rollup cells, leaderboard indexes, and chunks that have become segments.
 pub fn rewrite_rows(engine: &dyn Engine, view: &View, players: &[String]) -> Result<()> {
     let keyspace = view.keyspace();
     let definitions = view.rollups()?.iter().map(Definition::of_row).collect::<Result<Vec<_>>>()?;
@@ -71,6 +72,13 @@ pub fn rewrite_rows(engine: &dyn Engine, view: &View, players: &[String]) -> Res
         }
         for (family, range) in ranges {
             engine.compact(family, Some(&range.start..&range.end))?;
+        }
+    }
+    if view.leaderboards_revision()? > 0 {
+        // Earlier versions of any node of a player's partition may contain the id.
+        let partitions: HashSet<u8> = players.iter().map(|player| layout::partition_of(Token::of(player))).collect();
+        for range in partitions.into_iter().map(|partition| layout::partition_rows(keyspace, partition)) {
+            engine.compact(Family::Producers, Some(&range.start..&range.end))?;
         }
     }
     let all = key::keyspace_range(keyspace);

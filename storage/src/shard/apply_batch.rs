@@ -23,6 +23,7 @@ use crate::{
     Error, Result,
     engine::{Direction, Engine, Family, WriteBatch},
     key,
+    leaderboard::Boards,
 };
 
 /// The size in bytes at which a run accepts no events from further entries. Reading one event reads its entire run.
@@ -64,6 +65,7 @@ pub(super) struct ApplyBatch {
     /// The event ids stored in this batch: the time of storage, by id hash.
     pub(super) event_ids: HashMap<u128, Hlc>,
     pub(super) producers: Table,
+    pub(super) leaderboards: Boards,
     /// The declared families.
     pub(super) families: Families,
     /// Whether the batch must be written before the next command is evaluated.
@@ -112,6 +114,7 @@ impl ApplyBatch {
             0 => Default::default(),
             _ => (read_properties(engine.as_ref(), keyspace)?, read_families(engine.as_ref(), keyspace)?),
         };
+        let leaderboards = if state.hlc == 0 { Boards::default() } else { Boards::read(engine.as_ref(), keyspace)? };
         Ok(Self {
             engine,
             keyspace,
@@ -132,6 +135,7 @@ impl ApplyBatch {
             properties,
             event_ids: HashMap::default(),
             producers: Table::default(),
+            leaderboards,
             families,
             write_now: false,
             taken: false,
@@ -349,6 +353,8 @@ impl ApplyBatch {
             Some(Body::DropBuckets(drop)) => self.drop_buckets(&drop),
             Some(Body::DefineFamily(family)) => Ok(self.define_family(family)),
             Some(Body::DropFamily(drop)) => Ok(self.drop_family(&drop)),
+            Some(Body::DeclareLeaderboards(declared)) => self.declare_leaderboards(declared),
+            Some(Body::MaintainLeaderboard(maintain)) => self.maintain_leaderboard(maintain),
             Some(Body::MoveGcTime(to)) => Ok(self.move_gc_time(Hlc(to.to))),
             Some(Body::ForgetPlayer(forget)) => {
                 if let Some(rejected) = self.reroute(forget.range) {

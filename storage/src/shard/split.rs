@@ -11,6 +11,7 @@
 //! ```text
 //! state, history, event ids           move with their players
 //! cells of rollups grouped by player  move with their players
+//! leaderboard indexes                 move by partition; the one around the split point is in both (leaderboard)
 //! cells of other rollups              stay; the parent keeps counting earlier events (rollup::maintain::scope)
 //! producers, declarations, catalogs   are in both: either shard may receive a retry of an earlier batch
 //! chunks, segments                    are in both: each reads its own players' events and drops the rest on rewrite
@@ -39,6 +40,7 @@ use crate::{
     engine::{Change, Direction, Engine, Family, Reader, WriteBatch},
     key,
     key::{keyspace_range, moved},
+    leaderboard::layout,
     rollup::{Definition, maintain::watermark},
     segment::SegmentFiles,
     view::{read_chunks, read_segments},
@@ -96,6 +98,7 @@ impl SplitCopy {
         };
         match (family, key.get(8)) {
             (Family::Cells | Family::History, _) => token(8),
+            (Family::Producers, Some(&key::LEADERBOARD)) => layout::reaches(key, self.start),
             (Family::Producers, Some(&key::EVENT_ID)) => token(17),
             (Family::Producers | Family::Chunks, _) => true,
             // Cells that are not keyed by a player have token 0, and no child's range starts at 0.
@@ -243,6 +246,7 @@ impl Shard {
         for family in [Family::Cells, Family::History] {
             batch.delete_range(family, key::players_from(from, start));
         }
+        batch.delete_range(Family::Producers, layout::partitions_from(from, start));
         let row = record::Child { nodes: split.nodes.clone(), index };
         batch.put(Family::Meta, key::child(from, child), row.encode_to_vec());
         Ok(())
