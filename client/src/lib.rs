@@ -20,6 +20,7 @@ mod calls;
 mod error;
 pub mod game;
 mod keyed;
+mod leaderboards;
 mod nodes;
 mod producer;
 mod support;

@@ -6,6 +6,7 @@ pub(crate) mod compactor;
 pub(crate) mod cutover;
 pub(crate) mod divergence;
 pub(crate) mod history_gc;
+pub(crate) mod leaderboards;
 pub(crate) mod manual_compaction;
 pub(crate) mod materializer;
 pub(crate) mod merger;
@@ -65,6 +66,7 @@ impl Workers {
         });
         // These wait for other nodes, so shutdown does not wait for them.
         tokio::spawn(cutover::run(node.clone(), stopped.clone()));
+        tokio::spawn(leaderboards::run(node.clone(), stopped.clone()));
         tokio::spawn(rebuilder::run(node.clone(), stopped.clone()));
         tokio::spawn(retyper::run(node.clone(), stopped.clone()));
         tokio::spawn(transaction_sweeper::run(node.clone(), stopped.clone()));

@@ -14,6 +14,7 @@ mod get_many;
 mod history;
 mod idempotency;
 pub(crate) mod latches;
+mod leaderboards;
 pub(crate) mod locks;
 pub(crate) mod reads;
 pub(crate) mod reroute;

@@ -9,6 +9,7 @@ mod batches;
 mod catalog;
 mod events;
 mod history;
+mod leaderboards;
 mod oldest;
 mod player;
 mod rollback;

@@ -16,6 +16,8 @@ mod groups;
 mod history;
 #[path = "model/idempotency.rs"]
 mod idempotency;
+#[path = "model/leaderboards.rs"]
+mod leaderboards;
 #[path = "model/merges.rs"]
 mod merges;
 #[path = "model/order.rs"]

@@ -77,6 +77,8 @@ impl CapacityCheck {
             | Body::DeclareInvariants(_)
             | Body::RegisterProducer(_)
             | Body::DefineRollup(_)
+            | Body::DeclareLeaderboards(_)
+            | Body::MaintainLeaderboard(_)
             | Body::DeclareProperties(_)
             | Body::DefineFamily(_) => Self::Required,
         }

@@ -22,6 +22,7 @@ mod http_api;
 mod idempotent_commands;
 mod in_process;
 mod invalid_input;
+mod leaderboards;
 mod postgresql;
 mod privacy;
 mod protocols;

@@ -25,6 +25,7 @@ use crate::{
     Error, Result,
     engine::{Direction, Engine, Family, WriteBatch},
     key,
+    leaderboard::Boards,
 };
 
 /// The size in bytes at which a run accepts no events from further entries. Reading one event reads its entire run.
@@ -66,6 +67,7 @@ pub(super) struct ApplyBatch {
     /// The event ids stored in this batch: the time of storage, by id hash.
     pub(super) event_ids: HashMap<u128, Hlc>,
     pub(super) producers: Table,
+    pub(super) leaderboards: Boards,
     /// The declared families.
     pub(super) families: Families,
     pub(super) invariants: Invariants,
@@ -121,6 +123,7 @@ impl ApplyBatch {
             _ => read_invariants(engine.as_ref(), keyspace)?,
         };
         let locks = LockTable::read(engine.as_ref(), keyspace, &state)?;
+        let leaderboards = if state.hlc == 0 { Boards::default() } else { Boards::read(engine.as_ref(), keyspace)? };
         Ok(Self {
             engine,
             keyspace,
@@ -141,6 +144,7 @@ impl ApplyBatch {
             properties,
             event_ids: HashMap::default(),
             producers: Table::default(),
+            leaderboards,
             families,
             invariants,
             locks,
@@ -378,6 +382,8 @@ impl ApplyBatch {
             Some(Body::DropBuckets(drop)) => self.drop_buckets(&drop),
             Some(Body::DefineFamily(family)) => Ok(self.define_family(family)),
             Some(Body::DropFamily(drop)) => Ok(self.drop_family(&drop)),
+            Some(Body::DeclareLeaderboards(declared)) => self.declare_leaderboards(declared),
+            Some(Body::MaintainLeaderboard(maintain)) => self.maintain_leaderboard(maintain),
             Some(Body::MoveGcTime(to)) => Ok(self.move_gc_time(Hlc(to.to))),
             Some(Body::ForgetPlayer(forget)) => {
                 if let Some(rejected) = self.reroute(forget.range) {

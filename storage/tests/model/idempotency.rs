@@ -79,7 +79,8 @@ fn the_formats_of_keys_and_transactions_are_as_they_were() {
     let dir = tempfile::tempdir().expect("directory");
     let mut world = World::new(dir.path(), Arc::new(MemoryEngine::default()), None);
     let range = Some(TokenRange::FULL.into());
-    let rule = Invariant { name: "r".into(), family: "f".into(), floor: Some(0), conserved: true, ..Default::default() };
+    let rule =
+        Invariant { name: "r".into(), family: "f".into(), floor: Some(0), conserved: true, ..Default::default() };
     world.apply(Body::DeclareInvariants(Invariants { invariants: vec![rule], revision: 1 }));
     send(&mut world, key_of(1, 7)).expect("is stored");
     let id = |started| Some(TransactionId { started, nonce: 5, epoch: 1 });
@@ -88,7 +89,12 @@ fn the_formats_of_keys_and_transactions_are_as_they_were() {
         let mutations = vec![Mutation { family: "f".into(), qualifier: "q".into(), change, ..Default::default() }];
         let events = vec![event((player, 1, 0))];
         let writes = vec![PlayerWrite { player_id: format!("p{player}"), mutations, events, ..Default::default() }];
-        Some(TransactionPart { writes, players: vec![0], properties: Vec::new(), idempotency: key_of(10 + u64::from(player), 7) })
+        Some(TransactionPart {
+            writes,
+            players: vec![0],
+            properties: Vec::new(),
+            idempotency: key_of(10 + u64::from(player), 7),
+        })
     };
     for (player, amount) in [(0, 1), (1, 2), (2, -1)] {
         let lock = Some(Lock { id: id(10 + u64::from(player)), home: 3, priority: 9, ..Default::default() });
