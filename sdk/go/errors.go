@@ -94,11 +94,14 @@ func (e *RejectedError) Unwrap() error {
 
 // OutcomeUnknownError is a write that may have been applied. Repeat the same write with [Key] to learn its result.
 type OutcomeUnknownError struct {
-	Key   string // The write's idempotency key.
+	Key   string // The write's idempotency key. A SQL statement has none: read the data to learn its result.
 	Cause error  // The failure of the last attempt.
 }
 
 func (e *OutcomeUnknownError) Error() string {
+	if e.Key == "" {
+		return fmt.Sprintf("galoo: the statement may have been applied; check before repeating it (%v)", e.Cause)
+	}
 	return fmt.Sprintf("galoo: the write may have been applied; repeat it with the key %q (%v)", e.Key, e.Cause)
 }
 

@@ -1,4 +1,4 @@
-// SQL queries.
+// SQL statements.
 
 package galoo
 
@@ -6,10 +6,21 @@ import (
 	"context"
 	"encoding/json"
 	"fmt"
+	"regexp"
 	"strings"
 )
 
 const sqlPath = "/sql"
+
+var (
+	queryStart = regexp.MustCompile(`(?i)^[\s(]*(select|with|values|table|show|explain)\b`)
+	writeHint  = regexp.MustCompile(`(?i)\b(insert|update|delete|merge|into|create)\b|;\s*\S`)
+)
+
+// mayWrite reports whether a statement may change data. It errs towards true, which only forgoes some retries.
+func mayWrite(statement string) bool {
+	return !queryStart.MatchString(statement) || writeHint.MatchString(statement)
+}
 
 // Column describes a column of a query result.
 type Column struct {
@@ -24,8 +35,10 @@ type Table struct {
 	Rows    [][]any
 }
 
-// SQL runs a query with parameters for $1, $2 and so on. A result over 64 MiB is an error. SQL has no idempotency key,
-// so a retry runs the statement again.
+// SQL runs a statement with parameters for $1, $2 and so on. A result over 64 MiB is an error.
+//
+// SQL has no idempotency key, so only queries are repeated after an ambiguous failure. A statement that may write
+// returns an [*OutcomeUnknownError] without a key instead.
 func (c *Client) SQL(ctx context.Context, query string, parameters ...any) (Table, error) {
 	encoded := make([]json.RawMessage, len(parameters))
 	for i, parameter := range parameters {
@@ -39,7 +52,8 @@ func (c *Client) SQL(ctx context.Context, query string, parameters ...any) (Tabl
 		Rows    [][]json.RawMessage
 	}
 	var table Table
-	err := post(ctx, c, sqlPath, "", object{"query": query, "parameters": encoded}, func(r *response) (err error) {
+	request := object{"query": query, "parameters": encoded}
+	err := postWith(ctx, c, sqlPath, effect{mayWrite: mayWrite(query)}, request, func(r *response) (err error) {
 		rows := make([][]any, len(r.Rows))
 		for i, row := range r.Rows {
 			if len(row) != len(r.Columns) {

@@ -136,7 +136,7 @@ func (s *Subscription) connect() error {
 	} else if s.options.FromStart {
 		path = "/events/stream?from=start"
 	}
-	return s.client.retry(s.ctx, "", func(attemptCtx context.Context, address string) error {
+	return s.client.retry(s.ctx, effect{}, func(attemptCtx context.Context, address string) error {
 		// The stream outlives the attempt, whose deadline applies only until the position arrives.
 		ctx, cancel := context.WithCancel(s.ctx)
 		defer context.AfterFunc(attemptCtx, cancel)()

@@ -49,8 +49,19 @@ func writeKey(options []WriteOption) (string, error) {
 	return key, nil
 }
 
+// effect describes what a request may change. The zero value is a read.
+type effect struct {
+	mayWrite bool
+	key      string // A write without a key is not sent again once it may have been applied.
+}
+
 // post sends a JSON request and passes the successful response to parse. The key is empty for reads.
 func post[R any](ctx context.Context, c *Client, path, key string, request object, parse func(*R) error) error {
+	return postWith(ctx, c, path, effect{mayWrite: key != "", key: key}, request, parse)
+}
+
+// postWith is like post, but also sends writes that have no key.
+func postWith[R any](ctx context.Context, c *Client, path string, e effect, request object, parse func(*R) error) error {
 	body, err := encodeJSON(request)
 	if err != nil {
 		return err
@@ -59,8 +70,8 @@ func post[R any](ctx context.Context, c *Client, path, key string, request objec
 		message := fmt.Sprintf("the request has %d bytes; the limit is %d", len(body), requestBytesMax)
 		return &Error{Code: CodeTooLarge, Message: message}
 	}
-	return c.retry(ctx, key, func(ctx context.Context, address string) error {
-		stream, err := c.send(ctx, address, path, key, body)
+	return c.retry(ctx, e, func(ctx context.Context, address string) error {
+		stream, err := c.send(ctx, address, path, e.key, body)
 		if err != nil {
 			return err
 		}
@@ -83,7 +94,7 @@ func post[R any](ctx context.Context, c *Client, path, key string, request objec
 }
 
 // retry runs attempts on successive addresses until one has a final result or the deadline passes.
-func (c *Client) retry(ctx context.Context, key string, attempt func(context.Context, string) error) error {
+func (c *Client) retry(ctx context.Context, e effect, attempt func(context.Context, string) error) error {
 	if err := ctx.Err(); err != nil {
 		return err
 	}
@@ -101,7 +112,8 @@ func (c *Client) retry(ctx context.Context, key string, attempt func(context.Con
 			return err
 		}
 		ambiguous = ambiguous || failure.ambiguous
-		if failure.Retryable {
+		mayApplyTwice := ambiguous && e.mayWrite && e.key == ""
+		if failure.Retryable && !mayApplyTwice {
 			node = c.failOver(node)
 			if sleep(ctx, failure.RetryAfter+backoff(failures, 20*time.Millisecond, time.Second)) {
 				continue
@@ -109,8 +121,8 @@ func (c *Client) retry(ctx context.Context, key string, attempt func(context.Con
 			failure.cause = errors.Join(ctx.Err(), failure.cause)
 			failure.Message = fmt.Sprintf("%s (%v after attempt %d)", failure.Message, ctx.Err(), failures+1)
 		}
-		if ambiguous && key != "" {
-			return &OutcomeUnknownError{Key: key, Cause: failure}
+		if ambiguous && e.mayWrite {
+			return &OutcomeUnknownError{Key: e.key, Cause: failure}
 		}
 		return failure
 	}
@@ -185,7 +197,7 @@ func responseError(response *http.Response) error {
 		return body.Error.toRejection()
 	default:
 		failure = body.Error.toError(status)
-		// Reads are safe to repeat, and all writes have a key.
+		// Reads and writes with a key are safe to repeat, and retry stops the others.
 		failure.Retryable = failure.Retryable || failure.Code == CodeOutcomeUnknown
 	}
 	seconds, err := strconv.ParseUint(response.Header.Get("Retry-After"), 10, 16)

@@ -1,0 +1,39 @@
+package galoo
+
+import (
+	"errors"
+	"net/http"
+	"strings"
+	"testing"
+)
+
+const emptyTable = `{"columns":[],"rows":[]}`
+
+func TestSQLWriteIsNotResentAfterAnAmbiguousFailure(t *testing.T) {
+	for _, failure := range []http.HandlerFunc{
+		disconnect, status(502, "proxy"), ok(`{"col`), fail(504, `"code":"outcome_unknown"`),
+	} {
+		m := serve(t, unavailable, failure, ok(emptyTable))
+		_, err := m.client().SQL(ctx, "INSERT INTO t VALUES (1)")
+		var unknown *OutcomeUnknownError
+		equal(t, errors.As(err, &unknown) && unknown.Key == "" && !strings.Contains(err.Error(), "key"), true)
+		equal(t, len(m.seen()), 2)
+	}
+	_, err := serve(t, fail(400, `"code":"sql_error"`)).client().SQL(ctx, "DROP TABLE t")
+	equal(t, CodeOf(err), CodeSQLError)
+}
+
+func TestOnlySQLQueriesAreResent(t *testing.T) {
+	for statement, want := range map[string]Code{
+		" (select created_at FROM t);\n":                     "",
+		"WITH a AS (SELECT 1) TABLE a":                       "",
+		"DROP TABLE t":                                       CodeOutcomeUnknown,
+		"SELECT 1; DROP TABLE t":                             CodeOutcomeUnknown,
+		"SELECT 1 INTO t":                                    CodeOutcomeUnknown,
+		"WITH a AS (SELECT 1) insert into t SELECT * FROM a": CodeOutcomeUnknown,
+		"-- comment\nSELECT 1":                               CodeOutcomeUnknown,
+	} {
+		_, err := serve(t, disconnect, ok(emptyTable)).client().SQL(ctx, statement)
+		equal(t, statement+string(CodeOf(err)), statement+string(want))
+	}
+}
