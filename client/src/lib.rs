@@ -11,6 +11,7 @@
 //! Idempotent data requests are retried for up to 60 seconds. These are reads, and writes that carry a batch number
 //! from a [`Producer`] or an idempotency key, which take effect once however often they are sent (P3, exactly once).
 //! Other writes are retried only if they definitely failed; otherwise the error reports that the outcome is unknown.
+//! Once an attempt may have been applied, [`Error::is_surely_not_done`] is false for the final error.
 //!
 //! A scan, tail or watch is retried only until its stream opens. Admin requests, such as creating a game, have no
 //! backoff: they go to the addresses passed to `connect`, with at most as many attempts as there are addresses.
@@ -23,6 +24,7 @@ mod keyed;
 mod nodes;
 mod producer;
 mod support;
+mod writes;
 
 use std::{future::Future, sync::Arc, time::Duration};
 
@@ -204,7 +206,9 @@ impl Client {
     pub async fn create_game_if_missing(&self, name: &str) -> Result<Option<admin::Game>> {
         let created = match self.create_game(name, 0, 0).await {
             // The outcome is unknown, for example because the leader failed. A second attempt resolves it.
-            Err(error) if error.is_retryable() && !error.is_surely_not_done() => self.create_game(name, 0, 0).await,
+            Err(error) if error.is_retryable() && !error.is_surely_not_done() => {
+                self.create_game(name, 0, 0).await.map_err(Error::after_uncertain_attempt)
+            }
             created => created,
         };
         match created {
@@ -450,13 +454,14 @@ impl Client {
                 _ => Err(Error::Malformed("expected an Append result")),
             }
         };
-        self.at(to, repeat, once).await
+        self.write_with(to, repeat, once, Error::after_uncertain_attempt).await
     }
 
     /// Atomically changes one player's state and stores the request's events. The inner error is a rejection, such as a
     /// failed precondition, and means that nothing changed.
     ///
-    /// Without a producer, the request is retried only if it definitely had no effect.
+    /// Without a producer, the request is retried only if it definitely had no effect. With one, the rejections
+    /// `PRODUCER_FENCED` and `PRODUCER_EXPIRED` describe only the last attempt (see [`Producer`]).
     pub async fn mutate(&self, request: data::MutateRequest) -> Result<Result<Mutated, Rejection>> {
         let repeat = if request.producer.is_some() { Repeat::Always } else { Repeat::IfNotDone };
         let to = To::LeaderOf { game: &request.game, player: &request.player_id };
@@ -467,7 +472,7 @@ impl Client {
                 _ => Err(Error::Malformed("expected a Mutate result")),
             }
         };
-        match self.at(to, repeat, once).await? {
+        match self.write_with(to, repeat, once, Error::after_uncertain_attempt).await? {
             Some(mutate_response::Result::Mutated(mutated)) => Ok(Ok(mutated)),
             Some(mutate_response::Result::Rejected(rejection)) => Ok(Err(rejection)),
             None => Err(Error::Malformed("Mutate returned no result")),

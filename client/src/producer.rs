@@ -140,6 +140,13 @@ impl Lane {
     }
 }
 
+/// Converts a stream's final error. A transient failure never rules out that unacknowledged batches were stored, by an
+/// earlier attempt or further along the pipeline.
+fn stream_error(error: Error) -> Error {
+    let denies_effect = error.is_surely_not_done() || matches!(error, Error::PartRetry { .. });
+    if denies_effect { error.after_uncertain_attempt() } else { error }
+}
+
 /// The acknowledgement of one batch of a stream.
 #[derive(Clone, Debug)]
 pub struct Answer {
@@ -215,7 +222,7 @@ impl AppendStream {
                 self.producer.client.nodes.failed(&lane.addr);
             }
             if !error.is_retryable() || !backoff.wait().await {
-                return Err(error);
+                return Err(stream_error(error));
             }
             self.reopen().await;
         };
@@ -234,7 +241,7 @@ impl AppendStream {
             self.waiting.pop_front();
             self.lane = lane;
         }
-        Ok(Answer { number, stored: decided? })
+        Ok(Answer { number, stored: decided.map_err(stream_error)? })
     }
 
     /// Opens a stream to another node and resends all unacknowledged batches in order.
@@ -257,7 +264,16 @@ impl AppendStream {
 
 #[cfg(test)]
 mod tests {
+    use std::time::Duration;
+
     use galoo_proto::{command::Appended, data::PartError};
+    use tokio::net::TcpListener;
+    use tonic::{
+        Status,
+        body::Body,
+        codec::{DecodeBuf, Decoder},
+        codegen::http::StatusCode,
+    };
 
     use super::*;
 
@@ -270,6 +286,34 @@ mod tests {
             AppendPart { shard: 1, events: 1, result: Some(result) }
         };
         AppendResponse { parts: parts.iter().map(part).collect(), ..Default::default() }
+    }
+
+    /// The decoder of a stream that ends without a response.
+    struct NoResponses;
+
+    impl Decoder for NoResponses {
+        type Item = AppendResponse;
+        type Error = Status;
+
+        fn decode(&mut self, _: &mut DecodeBuf<'_>) -> Result<Option<AppendResponse>, Status> {
+            Ok(None)
+        }
+    }
+
+    #[tokio::test]
+    async fn a_stream_that_ends_as_unavailable_may_have_stored_its_batches() {
+        let listener = TcpListener::bind("127.0.0.1:0").await.expect("binds");
+        let addr = listener.local_addr().expect("bound").to_string();
+        let client = Client::connect(&addr).await.expect("connects").with_deadline(Duration::ZERO);
+        let (game, producer_id) = ("g".to_owned(), "p".to_owned());
+        let producer = Producer { client, game, producer_id, epoch: 0, registered_at: Hlc(1) };
+        let (requests, _received) = mpsc::channel(1);
+        let answers = Streaming::new_response(NoResponses, Body::empty(), StatusCode::SERVICE_UNAVAILABLE, None, None);
+        let lane = Some(Lane { addr, requests, answers });
+        let mut stream = AppendStream { producer, lane, waiting: VecDeque::new(), window: 1 };
+        stream.send(0, Vec::new(), false).await.expect("is sent");
+        let error = stream.finish().await.expect_err("fails");
+        assert!(matches!(error, Error::Status { code: tonic::Code::Unknown, .. }), "{error:?}");
     }
 
     #[test]
