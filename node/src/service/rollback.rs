@@ -2,6 +2,7 @@
 //!
 //! An attempt compares the player's past and current cells in one view, and commits the differences and an event as one
 //! transaction, on the condition that the row still has that view's version. Otherwise it starts again.
+//! A row without cells has version 0 before and after an erasure, so its condition also covers the shard's erasures.
 //!
 //! Attempts differ in content, so they cannot share a transaction's idempotency key. The [`event`] stores the key
 //! instead, and each attempt looks for it in its view. If another attempt commits after that view, the precondition
@@ -62,11 +63,12 @@ async fn roll_back(node: &Arc<Node>, request: RollbackPlayerRequest) -> Result<R
     }
     for _ in 0..ATTEMPTS_MAX {
         let view = node.view_as_of(&request.game, Token::of(&request.player_id), to.0).await?;
-        let copy = request.clone();
+        let (copy, erased) = (request.clone(), view.erased());
         let planned = tokio::task::spawn_blocking(move || plan_attempt(&view, &copy, to));
         let (mut response, transaction) = planned.await.map_err(|_| NodeError::Stopping)??;
         let Some(transaction) = transaction else { return Ok(response) };
-        let rejection = match node.transact(transaction).await? {
+        let guard = erasure_guard(&transaction, erased);
+        let rejection = match node.transact_unless_erased(transaction, guard).await? {
             Ok(committed) => {
                 response.version = committed.version;
                 response.changes.iter_mut().for_each(|change| change.version = committed.version);
@@ -83,9 +85,17 @@ async fn roll_back(node: &Arc<Node>, request: RollbackPlayerRequest) -> Result<R
         tokio::time::sleep(Duration::from_millis(rand::random_range(0..=ATTEMPT_DELAY_MS_MAX))).await;
     }
     Err(NodeError::Refused(format!(
-        "cannot roll back: player {:?} changed during each of {ATTEMPTS_MAX} attempts; stop the player's writes first",
+        "cannot roll back: during each of {ATTEMPTS_MAX} attempts, player {:?} changed or its shard erased a player; \
+         stop the player's writes first",
         request.player_id
     )))
+}
+
+/// Returns `erased`, the shard's last erasure, if the transaction's own precondition cannot detect a later one. Other
+/// rollbacks are unguarded, so that erasures of other players do not restart them.
+fn erasure_guard(transaction: &TransactRequest, erased: Hlc) -> Option<Hlc> {
+    let mut preconditions = transaction.writes.iter().flat_map(|write| &write.preconditions);
+    preconditions.any(|precondition| precondition.test == Some(Test::Version(0))).then_some(erased)
 }
 
 /// Returns the response without a version, and the transaction to commit, if any.
@@ -235,6 +245,15 @@ mod tests {
         assert_eq!(validate::event(&writes[0].events[0]), Ok(()));
         let large = (0..5).map(|cell| put(&cell.to_string(), value::Kind::Bytes(vec![0; 1 << 20]))).collect();
         assert!(planned(large).expect_err("is too large").to_string().contains("--family"));
+    }
+
+    #[test]
+    fn only_the_rollback_of_an_empty_row_is_guarded_against_erasures() {
+        let guard = |row_version| {
+            let plan = RollbackPlan { changes: vec![put("x", value::Kind::Int(1))], row_version, now: Hlc(9) };
+            erasure_guard(&transaction(&RollbackPlayerRequest::default(), &plan).expect("fits"), Hlc(5))
+        };
+        assert_eq!([0, 7].map(guard), [Some(Hlc(5)), None]);
     }
 
     #[test]
