@@ -22,6 +22,9 @@ export ROCKSDB_STATIC := 1
 export GALOO_PYTHON ?= $(GALOO_CACHE)/venv/bin/python
 export GALOO_JDBC_JAR ?= $(GALOO_CACHE)/jars/postgresql.jar
 
+# .ci/setup installs Node.js and Go here if the system's are missing or too old.
+export PATH := $(GALOO_CACHE)/toolchains/node/bin:$(GALOO_CACHE)/toolchains/go/bin:$(PATH)
+
 # SEED=number replays a test run.
 ifdef SEED
 export GALOO_SEED := $(SEED)
@@ -36,7 +39,7 @@ RELEASE_DIR := $(CARGO_TARGET_DIR)/release
 # Expands to a non-empty string if the variable named $(1) is set and is not 0.
 enabled = $(filter-out 0,$($(1)))
 
-.PHONY: help setup demo build dist check lint unit doctest test test-full bench chaos sim fuzz clean
+.PHONY: help setup demo build dist sdks check lint unit doctest test test-full bench chaos sim fuzz clean
 
 help: ## list the targets
 	@awk -F ':.*## ' '/^[a-z-]+:.*## / {printf "  make %-10s %s\n", $$1, $$2}' $(MAKEFILE_LIST)
@@ -47,7 +50,7 @@ prepare-%:
 	@.ci/rocksdb
 	@.ci/claim-target
 
-setup: prepare-$(or $(LEVEL),test) ## install tools ahead of time; LEVEL=build, check, test (default), full, bench or dist
+setup: prepare-$(or $(LEVEL),test) ## install tools ahead of time; LEVEL=build, sdks, check, test (default), full, bench or dist
 
 # Places the binary from directory $(1) at bin/galoo without copying it. A hard link is preferred, because a later build
 # in the shared target directory does not change it.
@@ -67,19 +70,27 @@ build: prepare-build ## build the optimised binary at bin/galoo
 dist: prepare-dist build ## write a tarball, a Debian package and their checksums to dist/
 	packaging/build bin/galoo dist
 
-check: prepare-check ## check formatting, lints and documentation; warnings are errors
+sdks: prepare-sdks ## write the packages of the Python, TypeScript, Go and Rust SDKs to dist/sdk/
+	cargo fetch --locked --quiet
+	for sdk in python typescript go rust; do sdk/$$sdk/package dist/sdk/$$sdk; done
+
+check: prepare-check ## check formatting, lints and documentation, and run the SDKs' unit tests; warnings are errors
 	cargo fmt --all --check
 	.ci/lint-scripts
+	sdk/python/check
+	sdk/typescript/check
+	sdk/go/check
 	cargo clippy $(CARGO_FLAGS) --all-targets -- -D warnings
 	RUSTDOCFLAGS="-D warnings" cargo doc $(CARGO_FLAGS) --no-deps --document-private-items
 
 lint: check
 
-# The fault-injection tests load the galoo binary and two preload libraries, which nextest does not build for them.
+# The fault-injection tests load the galoo binary and two preload libraries, and the SDK tests run the Rust conformance
+# driver. nextest does not build these for them.
 BUILD_TEST_PROGRAMS := cargo build $(CARGO_FLAGS) --bins --examples
 
 unit: prepare-test ## run the tests without the lints; P=galoo-storage selects a crate, T=text filters test names
-	$(if $(filter galoo-jepsen,$(or $(P),galoo-jepsen)),$(BUILD_TEST_PROGRAMS))
+	$(if $(filter galoo-jepsen galoo-server,$(or $(P),galoo-jepsen)),$(BUILD_TEST_PROGRAMS))
 	PROPTEST_RNG_SEED=$${PROPTEST_RNG_SEED:-$(or $(SEED),1)} \
 		$(NEXTEST) run $(if $(P),-p $(P) --locked,$(CARGO_FLAGS)) $(if $(T),--final-status-level slow '$(T)')
 

@@ -1,0 +1,199 @@
+"""The asyncio client. It mirrors `_sync`."""
+
+import contextlib
+import functools
+import ssl
+import weakref
+from collections.abc import AsyncIterator, Awaitable, Callable, Iterable, Sequence
+from typing import TYPE_CHECKING, Self, TypeVar, Unpack
+
+from . import _operations
+from ._backlog import Backlog, OnError
+from ._buffer import AsyncEventBuffer
+from ._models import Appended, Committed, Entry, Event, Player, Ranking, StoredEvent, Table, events_frame
+from ._operations import LeaderboardQueries, ReadOptions, ScanOptions
+from ._protocol import Endpoint
+from ._stream import Stream
+from ._subscription import AsyncSubscription
+from ._transport import AsyncTransport
+from ._values import Parameter
+from ._writes import Writes
+
+if TYPE_CHECKING:
+    import pandas
+
+T = TypeVar("T")
+
+
+def connect_async(
+    addresses: str | Sequence[str],
+    game: str,
+    *,
+    api_key: str | None = None,
+    timeout: float = 60.0,
+    attempt_timeout: float = 25.0,
+    tls: ssl.SSLContext | None = None,
+) -> "AsyncGame":
+    """Returns a client that the tasks of one event loop can share. It opens connections when it first needs them.
+
+    `addresses` are the HTTP URLs of any nodes, as a list or separated by commas. `timeout` limits a request with all
+    its retries, and `attempt_timeout` one attempt, in seconds. `tls` verifies `https` addresses.
+    """
+    return AsyncGame(Endpoint(addresses, game, api_key, timeout, attempt_timeout), AsyncTransport(tls))
+
+
+class AsyncGame:
+    """The client of one game. `connect_async` creates it."""
+
+    def __init__(self, endpoint: Endpoint, transport: AsyncTransport) -> None:
+        self._endpoint = endpoint
+        self._transport = transport
+        self._subscriptions: weakref.WeakSet[AsyncSubscription] = weakref.WeakSet()
+        self._buffers: weakref.WeakSet[AsyncEventBuffer] = weakref.WeakSet()
+
+    async def append(self, events: Event | Iterable[Event], *, key: str | None = None) -> Appended:
+        """Stores up to 10,000 events exactly once. Raises `AppendFailed` if the server refuses some of them."""
+        encoded = [_operations.encode_event(event) for event in ([events] if isinstance(events, Event) else events)]
+        return await self._transport.run(_operations.append(self._endpoint, encoded, key))
+
+    def buffer(
+        self, *, batch_size: int = 1000, interval: float = 0.1, capacity: int = 100_000, on_error: OnError | None = None
+    ) -> AsyncEventBuffer:
+        """Returns a buffer of `capacity` events, which sends a batch when it is complete or after `interval` seconds.
+
+        `on_error` is a plain function. The sender calls it with each failed event and its error.
+        """
+        buffer = AsyncEventBuffer(self._transport, Backlog(self._endpoint, batch_size, interval, capacity, on_error))
+        self._buffers.add(buffer)
+        return buffer
+
+    async def get(self, player_id: str, **options: Unpack[ReadOptions]) -> Player:
+        """Reads a player's state."""
+        return (await self.get_many([player_id], **options))[0]
+
+    async def get_many(self, player_ids: Iterable[str], **options: Unpack[ReadOptions]) -> list[Player]:
+        """Reads up to 1,000 players at one instant, and returns them in the given order."""
+        return await self._transport.run(_operations.read(self._endpoint, player_ids, options))
+
+    def transaction(self) -> "AsyncTransaction":
+        """Returns an empty transaction. Nothing is sent or locked until `commit`."""
+        return AsyncTransaction(self._endpoint, self._transport)
+
+    async def update(
+        self,
+        player_ids: Iterable[str],
+        decide: Callable[[dict[str, Player], Writes], Awaitable[T] | T],
+        *,
+        source: bool = False,
+        sink: bool = False,
+        attempts: int = 50,
+    ) -> T:
+        """Reads the players, calls `decide(players, tx)`, commits its writes and returns its result.
+
+        If one of the players changes before the commit, this starts again, so `decide` must have no side effects. After
+        `attempts` conflicts, the last `Rejected` is raised. An exception from `decide` writes nothing. `decide`
+        may be a coroutine function.
+        """
+        result: T = await self._transport.run(
+            _operations.update(self._endpoint, player_ids, decide, source, sink, attempts)
+        )
+        return result
+
+    def scan(self, player_id: str | None = None, **options: Unpack[ScanOptions]) -> "AsyncScan":
+        """Selects a player's events in time order, or the game's events shard by shard."""
+        return AsyncScan(self._endpoint, self._transport, player_id, options)
+
+    async def subscribe(self, cursor: str | None = None, *, from_start: bool = False) -> AsyncSubscription:
+        """Follows the game's events after `cursor`. Without one, it starts now, or with the oldest retained event."""
+        subscription = await AsyncSubscription(self._transport, Stream(self._endpoint, cursor, from_start))._open()
+        self._subscriptions.add(subscription)
+        return subscription
+
+    def leaderboard(self, name: str, *, at_ms: int | None = None) -> "AsyncLeaderboard":
+        """Selects a leaderboard in the period that contains `at_ms`, by default the current one."""
+        return AsyncLeaderboard(LeaderboardQueries(self._endpoint, name, at_ms), self._transport)
+
+    async def sql(
+        self, query: str, parameters: Sequence[Parameter] = (), *, auth: tuple[str, str] | None = None
+    ) -> Table:
+        """Runs a query whose parameters are `$1`, `$2` and so on. `auth` is a SQL user's name and password."""
+        return await self._transport.run(_operations.sql(self._endpoint, query, parameters, auth))
+
+    async def close(self) -> None:
+        """Ends the subscriptions, flushes the buffers and closes the connections."""
+        async with contextlib.AsyncExitStack() as stack:
+            stack.push_async_callback(self._transport.client.aclose)
+            for buffer in list(self._buffers):
+                stack.push_async_callback(buffer.close)
+            for subscription in list(self._subscriptions):
+                stack.push_async_callback(subscription.close)
+
+    async def __aenter__(self) -> Self:
+        return self
+
+    async def __aexit__(self, *_: object) -> None:
+        await self.close()
+
+
+class AsyncTransaction(Writes):
+    """Writes that are applied together or not at all."""
+
+    def __init__(self, endpoint: Endpoint, transport: AsyncTransport) -> None:
+        super().__init__()
+        self._endpoint = endpoint
+        self._transport = transport
+
+    async def commit(self, *, key: str | None = None, source: bool = False, sink: bool = False) -> Committed:
+        """Applies the writes exactly once, or raises `Rejected`.
+
+        A call that repeats an earlier `key` gets the first result. `source` lets conserved sums grow, and `sink` lets
+        them shrink.
+        """
+        return await self._transport.run(_operations.commit(self._endpoint, self, key, source, sink))
+
+
+class AsyncScan:
+    """Selected events. Each iteration reads them again, one page at a time."""
+
+    def __init__(
+        self, endpoint: Endpoint, transport: AsyncTransport, player_id: str | None, options: ScanOptions
+    ) -> None:
+        self._page = functools.partial(_operations.scan_page, endpoint, player_id, options)
+        self._transport = transport
+
+    async def __aiter__(self) -> AsyncIterator[StoredEvent]:
+        cursor = None
+        while True:
+            events, cursor = await self._transport.run(self._page(cursor))
+            for event in events:
+                yield event
+            if cursor is None:
+                return
+
+    async def to_pandas(self) -> "pandas.DataFrame":
+        """Reads all events into a frame with a column per property."""
+        return events_frame([event async for event in self])
+
+
+class AsyncLeaderboard:
+    """One period of a leaderboard. To submit a score, write the leaderboard's cell."""
+
+    def __init__(self, queries: LeaderboardQueries, transport: AsyncTransport) -> None:
+        self._queries = queries
+        self._transport = transport
+
+    async def top(self, limit: int = 10, *, offset: int = 0) -> Ranking:
+        """Returns the ranks `offset + 1` to `offset + limit`."""
+        return await self._transport.run(self._queries.top(limit, offset))
+
+    async def rank(self, player_id: str) -> Entry | None:
+        """Returns a player's entry, or None if the player is not ranked."""
+        return next(iter(await self.around(player_id, before=0, after=0)), None)
+
+    async def around(self, player_id: str, *, before: int = 5, after: int = 5) -> Ranking:
+        """Returns a player's entry and its neighbours, or nothing if the player is not ranked."""
+        return await self._transport.run(self._queries.around(player_id, before, after))
+
+    async def among(self, player_ids: Iterable[str]) -> Ranking:
+        """Ranks these players among themselves, and omits those without a score."""
+        return await self._transport.run(self._queries.among(player_ids))

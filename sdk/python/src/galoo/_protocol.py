@@ -1,0 +1,217 @@
+"""Addresses, error responses and the retry policy, without I/O.
+
+An `Operation` is a generator that yields the steps that it needs. `_transport` performs them, blocking or with
+asyncio, so both clients share every decision.
+"""
+
+import json
+import random
+import re
+import time
+import uuid
+from collections.abc import Callable, Generator, Sequence
+from dataclasses import dataclass, field
+from typing import Any, TypeAlias, TypeVar
+from urllib.parse import quote
+
+import httpx
+
+from ._errors import GalooError, OutcomeUnknown, Rejected, Unavailable
+from ._values import decode
+
+BACKOFF_FIRST_SECONDS = 0.02
+BACKOFF_MAX_SECONDS = 1.0
+CONNECT_SECONDS = 5.0
+
+_VISIBLE_ASCII = re.compile(r"[!-~]+")
+
+
+@dataclass(frozen=True)
+class Request:
+    """The step that sends a POST. Its result is a `Response` or an `httpx.RequestError`."""
+
+    url: str
+    headers: dict[str, str] = field(repr=False)
+    body: bytes = field(repr=False)
+    timeout: float
+
+
+@dataclass(frozen=True)
+class Response:
+    """A complete HTTP response."""
+
+    status: int
+    body: bytes
+
+
+@dataclass(frozen=True)
+class Sleep:
+    """The step that waits."""
+
+    seconds: float
+
+
+@dataclass(frozen=True)
+class Call:
+    """The step that runs the caller's function. The asyncio client awaits an awaitable result."""
+
+    function: Callable[[], Any]
+
+
+T = TypeVar("T")
+Operation: TypeAlias = Generator[Request | Sleep | Call, Any, T]
+
+
+@dataclass(frozen=True)
+class Failure:
+    """A failed attempt."""
+
+    error: GalooError
+    retryable: bool
+    may_have_applied: bool
+
+
+def backoff(failures: int) -> float:
+    """Returns an exponential delay in seconds, with jitter, after this many earlier failures."""
+    return min(BACKOFF_FIRST_SECONDS * 2.0 ** min(failures, 16), BACKOFF_MAX_SECONDS) * random.uniform(0.25, 1)
+
+
+def server_error(fields: dict[str, Any]) -> GalooError:
+    """Returns the exception for the `error` object of a response."""
+    return GalooError(str(fields["message"]), code=str(fields["code"]), details=fields)
+
+
+def failure_of(outcome: Response | httpx.RequestError, url: str) -> Failure:
+    """Classifies a transport error or a response other than 200."""
+    if isinstance(outcome, httpx.RequestError):
+        unsent = isinstance(outcome, httpx.ConnectError | httpx.ConnectTimeout | httpx.PoolTimeout)
+        return Failure(GalooError(f"{url}: {outcome!r}", code="unavailable"), True, not unsent)
+    try:
+        fields = json.loads(outcome.body)["error"]
+        error = server_error(fields)
+    except (ValueError, KeyError, TypeError):
+        # A proxy, or a node that predates the API, wrote this response.
+        transient = outcome.status in (408, 429) or outcome.status >= 500
+        code = "unavailable" if transient else "not_found" if outcome.status == 404 else "internal"
+        error = GalooError(f"{url}: unexpected HTTP status {outcome.status}", code=code)
+        return Failure(error, transient, outcome.status >= 500 or outcome.status < 300)
+    if outcome.status == 409:
+        error = rejected = Rejected(error.message, code=error.code, details=fields)
+        rejected.write, rejected.index = fields.get("write"), fields.get("index")
+        rejected.found, rejected.invariant = decode(fields.get("found")), fields.get("invariant")
+        rejected.found_version = None if fields.get("found_version") is None else int(fields["found_version"])
+        rejected.duplicate = bool(fields.get("duplicate"))
+    retryable = bool(fields.get("retryable")) or outcome.status == 504
+    return Failure(error, retryable, outcome.status >= 500 and outcome.status != 503)
+
+
+def idempotency_key(key: str | None) -> str:
+    """Returns the caller's key, or a random one."""
+    if key is None:
+        return uuid.uuid4().hex
+    if len(key) > 128 or not _VISIBLE_ASCII.fullmatch(key):
+        raise GalooError(f"the idempotency key {key[:140]!r} must have 1 to 128 visible ASCII characters")
+    return key
+
+
+def path_segment(name: str) -> str:
+    """Percent-encodes the name of a game or a leaderboard."""
+    if name in ("", ".", ".."):
+        raise GalooError(f"{name!r} is not a valid name")
+    return quote(name, safe="")
+
+
+def _base_url(address: str) -> str:
+    # The messages omit the address, which may contain a password.
+    try:
+        url = httpx.URL(address if "://" in address else f"http://{address}")
+    except httpx.InvalidURL:
+        raise GalooError("an address is not a valid URL; use the form http://HOST:PORT") from None
+    if url.scheme not in ("http", "https") or not url.host or url.userinfo or url.query or url.fragment:
+        raise GalooError("an address must have the form http://HOST:PORT or https://HOST:PORT, without credentials")
+    return str(url).rstrip("/")
+
+
+class Endpoint:
+    """A game's URLs and credentials. All calls use one node until it fails, and then the next one."""
+
+    def __init__(
+        self, addresses: str | Sequence[str], game: str, api_key: str | None, timeout: float, attempt_timeout: float
+    ) -> None:
+        addresses = addresses.split(",") if isinstance(addresses, str) else addresses
+        if not addresses:
+            raise GalooError("no address was given")
+        if not (timeout > 0 and attempt_timeout > 0):
+            raise GalooError(f"timeout ({timeout}) and attempt_timeout ({attempt_timeout}) must be positive")
+        if api_key is not None and not _VISIBLE_ASCII.fullmatch(api_key):
+            raise GalooError("the API key must consist of visible ASCII characters; check for a trailing newline")
+        self.urls = [f"{_base_url(address.strip())}/v1/games/{path_segment(game)}" for address in addresses]
+        self.headers = {} if api_key is None else {"Authorization": f"Bearer {api_key}"}
+        self.timeout = timeout
+        self.attempt_timeout = attempt_timeout
+        self.current = 0
+
+    def fail_over(self, node: int, error: GalooError, failures: int) -> float:
+        """Leaves a node that failed, unless a concurrent call already has. Returns the delay before the retry."""
+        if self.current == node:
+            self.current = (node + 1) % len(self.urls)
+        return backoff(failures) + float(error.details.get("retry_after_ms") or 0) / 1000
+
+    def post(
+        self,
+        path: str,
+        body: bytes,
+        parse: Callable[[bytes], T | Failure],
+        *,
+        key: str | None = None,
+        headers: dict[str, str] | None = None,
+    ) -> Operation[T]:
+        """Sends the same request until it has a definite result or the deadline passes. A write has a `key`."""
+        headers = {"Content-Type": "application/json"} | self.headers | (headers or {})
+        if key is not None:
+            headers["Idempotency-Key"] = key
+        deadline = time.monotonic() + self.timeout
+        may_have_applied = False
+        failures = 0
+        while True:
+            node = self.current
+            url = self.urls[node] + path
+            outcome = yield Request(
+                url, headers, body, max(min(self.attempt_timeout, deadline - time.monotonic()), 0.01)
+            )
+            if isinstance(outcome, Response) and outcome.status == 200:
+                try:
+                    result = parse(outcome.body)
+                except (ValueError, KeyError, TypeError, ArithmeticError) as error:
+                    result = Failure(GalooError(f"{url}: invalid response: {error!r}", code="internal"), True, True)
+                if not isinstance(result, Failure):
+                    return result
+                failure = result
+            else:
+                failure = failure_of(outcome, url)
+
+            # These are the results of the key itself, so they also settle earlier attempts.
+            if isinstance(failure.error, Rejected) or failure.error.code == "idempotency_key_conflict":
+                raise failure.error
+            may_have_applied |= failure.may_have_applied
+            if failure.retryable:
+                delay = self.fail_over(node, failure.error, failures)
+                failures += 1
+                if time.monotonic() + delay < deadline:
+                    yield Sleep(delay)
+                    continue
+            if key is not None and may_have_applied:
+                message = f"the write may have been applied; repeat it with key={key!r}. Last error: {failure.error}"
+                raise OutcomeUnknown(message, key=key) from failure.error
+            raise gave_up(failure, self.timeout)
+
+
+def gave_up(failure: Failure, timeout: float) -> GalooError:
+    """Returns the exception for a call that wrote nothing and is not retried again."""
+    error = failure.error
+    if not failure.retryable:
+        return error
+    code = "unavailable" if error.code == "outcome_unknown" else error.code
+    return Unavailable(
+        f"no success within {timeout:g} s; last error: {error.message}", code=code, details=error.details
+    )

@@ -1,0 +1,160 @@
+"""Subscriptions, which connect a `Stream` to the network."""
+
+import asyncio
+import contextlib
+import socket
+import threading
+from collections.abc import AsyncGenerator, Generator
+from typing import Self
+
+import httpx
+
+from . import _stream
+from ._models import Batch
+from ._protocol import Response
+from ._stream import Stream
+from ._transport import AsyncTransport, Transport, check_open, timeouts
+
+
+def _interrupt(response: httpx.Response | None) -> None:
+    # Closing a socket does not wake a reader that is blocked on it, but shutting it down does.
+    if response is not None and not response.is_closed:
+        with contextlib.suppress(OSError):
+            response.extensions["network_stream"].get_extra_info("socket").shutdown(socket.SHUT_RDWR)
+
+
+class Subscription:
+    """An iterator over batches of new events. It reconnects by itself, without losing or repeating an event."""
+
+    def __init__(self, transport: Transport, stream: Stream) -> None:
+        self._client = transport.client
+        self._stream = stream
+        self._closed = threading.Event()
+        self._reading = threading.Lock()
+        self._response: httpx.Response | None = None
+        self._batches = self._follow()
+        # The first frame fixes the position, so every event that is stored after `subscribe` returns is delivered.
+        self.cursor: str = next(self._batches).cursor
+        """The position after the last delivered batch."""
+
+    def __iter__(self) -> Self:
+        return self
+
+    def __next__(self) -> Batch:
+        with self._reading:
+            for batch in self._batches:
+                if self._closed.is_set():
+                    break
+                self.cursor = batch.cursor
+                if batch.events:
+                    return batch
+            self._batches.close()
+        raise StopIteration
+
+    def close(self) -> None:
+        """Ends the iteration, also if another thread is waiting for a batch."""
+        self._closed.set()
+        _interrupt(self._response)
+        if self._reading.acquire(blocking=False):
+            self._batches.close()
+            self._reading.release()
+
+    def __enter__(self) -> Self:
+        return self
+
+    def __exit__(self, *_: object) -> None:
+        self.close()
+
+    def _follow(self) -> Generator[Batch, None, None]:
+        while not self._closed.is_set():
+            check_open(self._client)
+            url, headers = self._stream.connect()
+            timeout = timeouts(_stream.SILENCE_SECONDS)
+            outcome: Response | httpx.RequestError | None = None
+            try:
+                with self._client.stream("GET", url, headers=headers, timeout=timeout) as self._response:
+                    if self._response.status_code != 200:
+                        outcome = Response(self._response.status_code, self._response.read())
+                    elif not self._closed.is_set():
+                        for chunk in self._response.iter_bytes():
+                            yield from self._stream.feed(chunk)
+                            if self._stream.has_failed:
+                                break
+            except httpx.RequestError as error:
+                outcome = error
+            if not self._closed.is_set():
+                self._closed.wait(self._stream.disconnected(outcome))
+
+
+class AsyncSubscription:
+    """An asynchronous iterator over batches of new events. It reconnects without losing or repeating an event.
+
+    A wait for a batch can be cancelled, for example by `asyncio.timeout`, and repeated later.
+    """
+
+    def __init__(self, transport: AsyncTransport, stream: Stream) -> None:
+        self._client = transport.client
+        self._stream = stream
+        self._is_closed = False
+        self._batches = self._follow()
+        self._read: asyncio.Task[Batch | None] | None = None
+        self.cursor: str = ""
+        """The position after the last delivered batch."""
+
+    async def _open(self) -> Self:
+        # The first frame fixes the position, so every event that is stored after `subscribe` returns is delivered.
+        self.cursor = (await anext(self._batches)).cursor
+        return self
+
+    def __aiter__(self) -> Self:
+        return self
+
+    async def __anext__(self) -> Batch:
+        while not self._is_closed:
+            # The read is a task of its own, because a cancellation inside the generator would end the subscription.
+            read = self._read = self._read or asyncio.create_task(self._next_frame())
+            await asyncio.wait([read])
+            self._read = None
+            if self._is_closed or (batch := read.result()) is None:
+                break
+            self.cursor = batch.cursor
+            if batch.events:
+                return batch
+        raise StopAsyncIteration
+
+    async def close(self) -> None:
+        """Ends the iteration, also if another task is waiting for a batch."""
+        self._is_closed = True
+        if read := self._read:
+            read.cancel()
+            await asyncio.gather(read, return_exceptions=True)
+        await self._batches.aclose()
+
+    async def __aenter__(self) -> Self:
+        return self
+
+    async def __aexit__(self, *_: object) -> None:
+        await self.close()
+
+    async def _next_frame(self) -> Batch | None:
+        return await anext(self._batches, None)
+
+    async def _follow(self) -> AsyncGenerator[Batch, None]:
+        while True:
+            check_open(self._client)
+            url, headers = self._stream.connect()
+            timeout = timeouts(_stream.SILENCE_SECONDS)
+            outcome: Response | httpx.RequestError | None = None
+            try:
+                async with self._client.stream("GET", url, headers=headers, timeout=timeout) as response:
+                    if response.status_code != 200:
+                        outcome = Response(response.status_code, await response.aread())
+                    else:
+                        async for chunk in response.aiter_bytes():
+                            for batch in self._stream.feed(chunk):
+                                yield batch
+                            if self._stream.has_failed:
+                                break
+            except httpx.RequestError as error:
+                outcome = error
+            await asyncio.sleep(self._stream.disconnected(outcome))

@@ -1,0 +1,107 @@
+"""Conversion between native values and the JSON of the HTTP API."""
+
+import base64
+import json
+import math
+from collections.abc import Mapping, Sequence
+from datetime import date, datetime
+from decimal import Decimal
+from typing import Any, TypeAlias
+
+from ._errors import GalooError
+
+Value: TypeAlias = bool | int | float | str | bytes | Sequence[Any] | Mapping[str, Any] | None
+"""A cell's value. Integers have 64 bits. Lists and maps are stored as JSON, so they cannot contain bytes or NaN."""
+
+Parameter: TypeAlias = Value | Decimal | date
+"""A parameter of a SQL statement."""
+
+_WRAPPERS = frozenset(("$bytes", "$float", "$json"))
+
+
+def dumps(document: object) -> bytes:
+    """Serialises a document as UTF-8. A float is always written with a fraction or an exponent."""
+    try:
+        return json.dumps(document, ensure_ascii=False, allow_nan=False, separators=(",", ":")).encode()
+    except (TypeError, ValueError, RecursionError) as error:
+        raise GalooError(f"cannot encode the value as JSON: {error}") from None
+
+
+def copy_document(document: object) -> Any:
+    """Returns a deep copy of a JSON document."""
+    return json.loads(dumps(document))
+
+
+def present(**fields: object) -> dict[str, Any]:
+    """Returns the fields that are not None."""
+    return {name: value for name, value in fields.items() if value is not None}
+
+
+def encode(value: Value) -> Any:
+    """Returns the wire form of a value. Containers are copied, so the caller may change them afterwards."""
+    if isinstance(value, int) and not -(2**63) <= value < 2**63:
+        raise GalooError(f"an integer of {value.bit_length() + 1} bits exceeds the limit of 64", code="out_of_range")
+    if isinstance(value, float) and not math.isfinite(value):
+        return {"$float": "NaN" if math.isnan(value) else "Infinity" if value > 0 else "-Infinity"}
+    if value is None or isinstance(value, int | float | str):
+        return value
+    if isinstance(value, bytes | bytearray | memoryview):
+        return {"$bytes": base64.b64encode(value).decode()}
+    if isinstance(value, Mapping):
+        copy = copy_document(dict(value))
+        return copy if _WRAPPERS.isdisjoint(copy) else {"$json": copy}
+    return copy_document(list(value) if isinstance(value, Sequence) else value)
+
+
+def decode(wire: Any) -> Any:
+    """Returns the native form of a value."""
+    if isinstance(wire, dict) and len(wire) == 1:
+        if "$bytes" in wire:
+            return base64.b64decode(wire["$bytes"])
+        if "$float" in wire:
+            return float(wire["$float"])
+        if "$json" in wire:
+            return wire["$json"]
+    return wire
+
+
+def encode_parameter(value: Parameter) -> Any:
+    """Returns the wire form of a SQL parameter. Decimals, dates and timestamps are sent as text."""
+    if isinstance(value, date):
+        return value.isoformat()
+    return str(value) if isinstance(value, Decimal) else encode(value)
+
+
+def decode_sql(wire: Any, type_name: str) -> Any:
+    """Returns the native form of a SQL value from a document whose fractions were parsed as `Decimal`."""
+    if wire is None:
+        return None
+    if type_name.startswith("json"):
+        return _with_floats(wire)
+    if isinstance(wire, list):
+        return [decode_sql(element, type_name) for element in wire]
+    value = decode(wire)
+    if type_name.startswith("numeric"):
+        return Decimal(value)
+    if type_name.startswith(("double precision", "real")):
+        return float(value)
+    if isinstance(value, str):
+        try:
+            if type_name.startswith("timestamp"):
+                return datetime.fromisoformat(value)
+            if type_name.startswith("date"):
+                return date.fromisoformat(value)
+            if type_name.startswith("bytea"):
+                return bytes.fromhex(value.removeprefix("\\x"))
+        except ValueError:
+            # Python has no infinite times, and no years outside 1 to 9999.
+            return value
+    return value
+
+
+def _with_floats(document: Any) -> Any:
+    if isinstance(document, list):
+        return [_with_floats(element) for element in document]
+    if isinstance(document, dict):
+        return {name: _with_floats(member) for name, member in document.items()}
+    return float(document) if isinstance(document, Decimal) else document

@@ -1,0 +1,94 @@
+"""Values on the wire, paging, SQL types and pandas output."""
+
+import inspect
+from datetime import UTC, date, datetime
+from decimal import Decimal
+
+import galoo
+from server import COMMITTED, Case, stored
+
+WIRE_FORMS = [
+    (None, "null"),
+    (1.0, "1.0"),
+    (-(2**63), "-9223372036854775808"),
+    (float("-inf"), '{"$float":"-Infinity"}'),
+    (b"\xff", '{"$bytes":"/w=="}'),
+    ({"$bytes": "x"}, '{"$json":{"$bytes":"x"}}'),
+    ([{"$float": "NaN"}, 2.0], '[{"$float":"NaN"},2.0]'),
+]
+
+
+class Results(Case):
+    async def test_values_have_their_wire_forms_in_both_directions(self):
+        for value, wire in WIRE_FORMS:
+            server = self.serve('{"version":"1","duplicate":false,"results":[{"values":[' + wire + "]}]}")
+            tx = self.connect(server).transaction()
+            tx.player("a").put("f", "q", value)
+            self.assertEqual(repr((await self.do(tx.commit)).results), repr([[value]]))
+            self.assertIn(f'"value":{wire}', server.seen[0].body.decode())
+
+    async def test_values_are_checked_and_copied_when_they_are_added(self):
+        server = self.serve(COMMITTED)
+        tx = self.connect(server).transaction()
+        write, cyclic, changing = tx.player("a"), [], {"a": [1]}
+        cyclic.append(cyclic)
+        for value in (2**63, [float("nan")], {"a": b""}, {1, 2}, cyclic, ["\ud800"]):
+            await self.fails(galoo.GalooError, write.put, "f", "q", value)
+        write.put("f", "q", changing).event("t", changing)
+        changing["a"].append(2)
+        await self.do(tx.commit)
+        self.assertEqual(server.seen[0].body.count(b'{"a":[1]}'), 2)
+
+    async def test_a_scan_continues_past_an_empty_page(self):
+        pages = [([stored(1, n=2**53 + 1)], "x"), ([], "y"), ([stored(2, seq="own")], None)]
+        server = self.serve(*({"events": events, "cursor": cursor} for events, cursor in pages))
+        scan = self.connect(server).scan("a", where=[("n", "in", [1]), ("m", "absent")], page_size=5)
+        frame = await self.do(scan.to_pandas)
+        self.assertEqual((list(frame["seq"]), int(frame["n"][0]), frame["prop.seq"][1]), ([1, 2], 2**53 + 1, "own"))
+        self.assertEqual(frame["event_time"][1], datetime(1970, 1, 1, 0, 0, 0, 2000, UTC))
+        where = [{"property": "n", "op": "in", "value": [1]}, {"property": "m", "op": "absent"}]
+        self.assertEqual(server.seen[2].json, {"player_id": "a", "cursor": "y", "limit": 5, "where": where})
+
+    async def test_sql_values_are_native(self):
+        cases = [
+            ("numeric", "0.12345678901234567890123", Decimal("0.12345678901234567890123")),
+            ("numeric[]", "[1,null]", [Decimal(1), None]),
+            ("double precision", "0.1", 0.1),
+            ("jsonb", '{"$bytes":[0.5]}', {"$bytes": [0.5]}),
+            ("timestamp with time zone", '"2026-01-02T03:04:05Z"', datetime(2026, 1, 2, 3, 4, 5, tzinfo=UTC)),
+            ("timestamp without time zone", '"infinity"', "infinity"),
+            ("date", '"2026-01-02"', date(2026, 1, 2)),
+            ("bytea", '"\\\\x00ff"', b"\0\xff"),
+        ]
+        columns = ",".join(f'{{"name":"c","type":"{name}"}}' for name, _, _ in cases)
+        server = self.serve(f'{{"columns":[{columns}],"rows":[[{",".join(wire for _, wire, _ in cases)}]]}}')
+        table = await self.do(self.connect(server).sql, "q", [Decimal("1.10"), date(2026, 1, 2)], auth=("u", "p"))
+        self.assertEqual(repr(table.rows), repr([tuple(value for _, _, value in cases)]))
+        self.assertEqual(table.to_pandas().shape, (1, len(cases)))
+        [seen] = server.seen
+        self.assertEqual(
+            (seen.json["parameters"], seen.headers["Authorization"]), (["1.10", "2026-01-02"], "Basic dTpw")
+        )
+
+    async def test_leaderboards(self):
+        entry = {"rank": 3, "player_id": "a", "score": 1.5, "achieved_ms": 0}
+        server = self.serve({"entries": [entry], "total": 9}, {"entries": [], "total": 9})
+        board = self.connect(server).leaderboard("a/b", at_ms=0)
+        self.assertEqual(await self.do(board.rank, "a"), galoo.Entry(**entry))
+        self.assertIsNone(await self.do(board.rank, "b"))
+        self.assertEqual(list((await self.do(board.top)).to_pandas()), ["rank", "player_id", "score", "achieved"])
+        self.assertEqual(server.seen[0].path, "/v1/games/g/leaderboards/a%2Fb/query")
+        self.assertEqual(server.seen[0].json, {"at_ms": 0, "around": {"player_id": "a", "before": 0, "after": 0}})
+
+
+class AsyncResults(Results):
+    is_async = True
+
+    def test_both_clients_have_the_same_methods(self):
+        def methods(name):
+            public = {name: member for name, member in vars(getattr(galoo, name)).items() if name[0] != "_"}
+            parameters = {name: inspect.signature(member).parameters.values() for name, member in public.items()}
+            return {name: [(p.name, p.kind, p.default) for p in listed] for name, listed in parameters.items()}
+
+        for name in ("Game", "Transaction", "Scan", "Leaderboard", "EventBuffer", "Subscription"):
+            self.assertEqual(methods(name), methods(f"Async{name}"))
