@@ -298,7 +298,8 @@ class Scenarios(unittest.TestCase):
                 self.assertEqual([stored.properties["i"] for stored in stored], list(range(index, count, 3)))
 
     def test_a_buffer_reports_failed_events(self) -> None:
-        self.driver.error("buffer", player_ids=["buffer-valid", ""], event_type="partly", count=4)
+        error = self.driver.error("buffer", player_ids=["buffer-valid", ""], event_type="partly", count=4)
+        self.assertEqual(error["code"], "invalid_argument")
 
     def test_concurrent_updates_lose_nothing(self) -> None:
         self.commit(write("rich", op("put", "wallet:gold", 100)), write("heir", op("put", "wallet:gold", 0)))

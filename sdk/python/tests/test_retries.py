@@ -57,6 +57,14 @@ class Retries(Case):
         rejected = await self.fails(galoo.Rejected, commit(self.connect(self.serve(DROP, conflict))))
         self.assertEqual((rejected.write, rejected.index, rejected.found, rejected.found_version), (0, 2, b"\0", 9))
 
+    async def test_only_a_query_is_repeated_after_it_may_have_run(self):
+        empty = {"columns": [], "rows": []}
+        for statement in ("INSERT INTO t VALUES (1)", "with x as (select 1) delete from t", "DROP TABLE t"):
+            server = self.serve(UNAVAILABLE, DROP, empty)
+            await self.fails(galoo.OutcomeUnknown, self.connect(server).sql, statement)
+            self.assertEqual(len(server.seen), 2)
+        await self.do(self.connect(self.serve(DROP, empty)).sql, "\n(SELECT updated_at FROM t)")
+
     async def test_the_retry_delay_is_honoured(self):
         game = self.connect(self.serve(error(429, "resource_exhausted", True, retry_after_ms=150), COMMITTED))
         started = time.monotonic()

@@ -46,7 +46,11 @@ fn every_sdk_conforms_across_a_leader_kill() {
     let example = Path::new(GALOO).with_file_name("examples").join("conformance_driver");
     // The full tier builds the Rust driver from the packaged crate instead.
     let rust = tier::pick(format!("rust={}", example.display()), "rust".to_owned());
-    assert!(rust == "rust" || example.is_file(), "missing {example:?}: run `cargo build --workspace --examples`");
+    assert!(
+        rust == "rust" || example.is_file(),
+        "missing {}: run `cargo build --workspace --examples`",
+        example.display()
+    );
 
     let mut arguments = vec!["conformance", "--kills", tier::pick("1", "3"), "python", "python-async", rust.as_str()];
     for (sdk, program) in [("typescript", "npm"), ("go", "go")] {

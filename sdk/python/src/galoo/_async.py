@@ -116,7 +116,7 @@ class AsyncGame:
     async def sql(
         self, query: str, parameters: Sequence[Parameter] = (), *, auth: tuple[str, str] | None = None
     ) -> Table:
-        """Runs a query whose parameters are `$1`, `$2` and so on. `auth` is a SQL user's name and password."""
+        """Runs a statement with the parameters `$1`, `$2` and so on. `auth` is a SQL user's name and password."""
         return await self._transport.run(_operations.sql(self._endpoint, query, parameters, auth))
 
     async def close(self) -> None:

@@ -40,7 +40,10 @@ class Unavailable(GalooError):
 
 
 class OutcomeUnknown(GalooError):
-    """The write may have been applied. Repeat the same call with `key=error.key` to learn its result."""
+    """The write may have been applied. Repeat the same call with `key=error.key` to learn its result.
+
+    A SQL statement has no key, so `key` is empty.
+    """
 
     def __init__(self, message: str, *, key: str = "") -> None:
         super().__init__(message, code="outcome_unknown")

@@ -2,6 +2,7 @@
 
 import base64
 import json
+import re
 from collections.abc import Callable, Iterable, Sequence
 from decimal import Decimal
 from functools import partial
@@ -16,6 +17,10 @@ from ._writes import Writes
 Condition: TypeAlias = (
     tuple[str, Literal["eq", "ne", "lt", "le", "gt", "ge", "in"], Value] | tuple[str, Literal["exists", "absent"]]
 )
+
+# These may mistake a query for a write, which only costs it a retry, but never a write for a query.
+_QUERY_START = re.compile(r"[\s(]*(select|with|values|table|show)\b", re.IGNORECASE)
+_WRITE_WORD = re.compile(r"\b(insert|update|delete|merge|into)\b", re.IGNORECASE)
 
 
 class ReadOptions(TypedDict, total=False):
@@ -218,7 +223,7 @@ class LeaderboardQueries:
 def sql(
     endpoint: Endpoint, query: str, parameters: Sequence[Parameter], auth: tuple[str, str] | None
 ) -> Operation[Table]:
-    """Runs a query."""
+    """Runs a statement. The route has no idempotency keys, so one that may write is never run twice."""
 
     def parse(body: bytes) -> Table:
         document = json.loads(body, parse_float=Decimal)
@@ -233,4 +238,5 @@ def sql(
         raise GalooError("parameters must be a list of values, not one string")
     body = dumps({"query": query, "parameters": [encode_parameter(value) for value in parameters]})
     headers = {"Authorization": "Basic " + base64.b64encode(":".join(auth).encode()).decode()} if auth else None
-    return endpoint.post("/sql", body, parse, headers=headers)
+    is_query = bool(_QUERY_START.match(query)) and not _WRITE_WORD.search(query)
+    return endpoint.post("/sql", body, parse, headers=headers, is_repeatable=is_query)

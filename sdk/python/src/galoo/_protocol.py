@@ -165,8 +165,13 @@ class Endpoint:
         *,
         key: str | None = None,
         headers: dict[str, str] | None = None,
+        is_repeatable: bool = True,
     ) -> Operation[T]:
-        """Sends the same request until it has a definite result or the deadline passes. A write has a `key`."""
+        """Sends the same request until it has a definite result or the deadline passes.
+
+        A write has a `key`. A write that cannot have one is not `is_repeatable`, and is sent again only after attempts
+        that certainly had no effect.
+        """
         headers = {"Content-Type": "application/json"} | self.headers | (headers or {})
         if key is not None:
             headers["Idempotency-Key"] = key
@@ -197,12 +202,14 @@ class Endpoint:
             if failure.retryable:
                 delay = self.fail_over(node, failure.error, failures)
                 failures += 1
-                if time.monotonic() + delay < deadline:
+                if (is_repeatable or not may_have_applied) and time.monotonic() + delay < deadline:
                     yield Sleep(delay)
                     continue
             if key is not None and may_have_applied:
                 message = f"the write may have been applied; repeat it with key={key!r}. Last error: {failure.error}"
                 raise OutcomeUnknown(message, key=key) from failure.error
+            if not is_repeatable and may_have_applied:
+                raise OutcomeUnknown(f"the statement may have run. Last error: {failure.error}") from failure.error
             raise gave_up(failure, self.timeout)
 
 

@@ -111,7 +111,7 @@ class Game:
         return Leaderboard(LeaderboardQueries(self._endpoint, name, at_ms), self._transport)
 
     def sql(self, query: str, parameters: Sequence[Parameter] = (), *, auth: tuple[str, str] | None = None) -> Table:
-        """Runs a query whose parameters are `$1`, `$2` and so on. `auth` is a SQL user's name and password."""
+        """Runs a statement with the parameters `$1`, `$2` and so on. `auth` is a SQL user's name and password."""
         return self._transport.run(_operations.sql(self._endpoint, query, parameters, auth))
 
     def close(self) -> None:
