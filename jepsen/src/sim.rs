@@ -19,7 +19,7 @@
 //! Random faults rarely reproduce the known bugs of other systems, so a [`Scenario`] waits for the critical moment and
 //! injects its fault then. A [`Bug`] is a deliberate defect in the simulator's wrappers, which proves that the oracle
 //! detects it. Some scenarios add a [`workload`] for one feature: [`retention`] under [`clock`] jumps,
-//! [`snapshot_reads`], [`erasure`] or [`ordered_appends`].
+//! [`snapshot_reads`], [`erasure`], [`ordered_appends`] or [`transactions`].
 
 mod bug;
 mod clients;
@@ -43,6 +43,7 @@ mod snapshot_reads;
 mod snapshot_transfer;
 mod splits;
 mod stream;
+mod transactions;
 mod workload;
 
 use std::{
@@ -137,6 +138,16 @@ pub struct Report {
     pub rollup_rebuilds: u64,
     /// Parts of pipelined batches that a shard rejected because they arrived before their predecessor.
     pub out_of_order: u64,
+    /// Transactions whose commit was acknowledged to the request that made it.
+    pub transactions: u64,
+    /// Requests that returned the first result of their idempotency key.
+    pub duplicates: u64,
+    /// Locks that a resolver released without their coordinator.
+    pub recoveries: u64,
+    /// Reads of a whole game as of a past time that completed.
+    pub past_reads: u64,
+    /// Commands sent to collect transaction records.
+    pub collections: u64,
     /// Virtual time, in milliseconds.
     pub simulated_ms: u64,
 }
@@ -148,6 +159,7 @@ impl Report {
             other;
         let Self { hibernations, asleep, lost, changes, splits, merges, sprung, undecided, simulated_ms, .. } = other;
         let Self { workload_writes, expired, snapshot_reads, paused_reads, rollup_rebuilds, out_of_order, .. } = other;
+        let Self { transactions, duplicates, recoveries, past_reads, collections, .. } = other;
         self.acknowledged += acknowledged;
         self.reads += reads;
         self.leased += leased;
@@ -171,6 +183,11 @@ impl Report {
         self.paused_reads += paused_reads;
         self.rollup_rebuilds += rollup_rebuilds;
         self.out_of_order += out_of_order;
+        self.transactions += transactions;
+        self.duplicates += duplicates;
+        self.recoveries += recoveries;
+        self.past_reads += past_reads;
+        self.collections += collections;
         self.simulated_ms += simulated_ms;
     }
 }
@@ -213,6 +230,15 @@ impl fmt::Display for Report {
             f,
             ", {workload_writes} workload writes, {expired} events expired, {snapshot_reads} snapshot reads \
              ({paused_reads} with a write pause), {rollup_rebuilds} rollup rebuilds, {out_of_order} parts out of order"
+        )?;
+        let Self { transactions, duplicates, recoveries, past_reads, collections, .. } = self;
+        if *transactions == 0 {
+            return Ok(());
+        }
+        write!(
+            f,
+            ", {transactions} transactions, {duplicates} duplicates, {recoveries} recoveries, \
+             {past_reads} reads of the past, {collections} collections"
         )
     }
 }

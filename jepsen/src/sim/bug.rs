@@ -73,6 +73,33 @@ pub enum Bug {
     RetryHasNewNumber,
     /// The parts of a pipelined batch do not name their predecessor.
     PredecessorIsNotNamed,
+
+    /// A home shard forgets its commit records when it elects a leader.
+    HomeForgetsRecords,
+    /// A home shard forgets its fence when it elects a leader.
+    HomeForgetsFence,
+    /// A late commit or abort releases the locks of the next transaction in its shard.
+    LateResolveHitsNextTransaction,
+    /// A late commit of an aborted attempt counts as that of the next attempt.
+    LateCommitJoinsNextAttempt,
+    /// A single-player write changes a locked player.
+    MutateIgnoresLocks,
+    /// A resolver aborts a transaction that has no record, without raising the home shard's fence.
+    ResolverDoesNotFence,
+    /// A commit record is collected while its transaction still has locks.
+    RecordIsCollectedBeforeLocks,
+    /// A commit timestamp is not raised above the timestamps of the prepares.
+    CommitIsNotAbovePrepares,
+    /// The child of a split loses the locks and intents of its players.
+    SplitLosesIntents,
+    /// A client retries a transaction without its idempotency key.
+    RetryDropsKey,
+    /// A read of one player does not wait for the player's lock.
+    ReadIgnoresLocks,
+    /// A snapshot read does not resolve the locks of committed transactions.
+    SnapshotIgnoresUnresolved,
+    /// A read of the past does not wait for the transactions that were prepared before its time.
+    PastReadIgnoresLocks,
 }
 
 impl Bug {

@@ -469,13 +469,15 @@ impl World {
     fn apply_entry(&mut self, at: usize, group: GroupId, committed: &Committed) -> Result<(), Violation> {
         let (node, index) = (&mut self.nodes[at], committed.index);
         if self.bug == Bug::StampsGoBack && group != META && committed.data.is_empty() {
-            node.forget_stamp(group);
+            node.edit_state(group, |state| state.hlc = 1);
         }
+        let hidden_locks = node.alter_transactions(self.bug, group, &committed.data);
         let commands = node.commands(group, index, &committed.data);
         let mut entries = vec![node.prepare(group, committed)];
         // Batch two entries only if the oracle already knows their separate effects from other nodes. An entry that
         // merges a shard into the group is never batched with its successor.
         let alone = group != META && commands.iter().any(|command| joiner(command).is_some());
+        let alone = alone || self.bug.acts_between_entries();
         let behind = node.process.as_mut().filter(|_| !alone).and_then(|process| {
             let is_known = |index| group != META && self.oracle.knows_effect(group, index);
             let joins =
@@ -496,6 +498,9 @@ impl World {
         let is_applied = round.entries() > 0;
         let answers = process.applier().write(node.disk.engine.as_ref(), round).expect("engine write succeeds");
         let answers: Vec<_> = answers.into_iter().map(|(asker, outcome)| (asker, of_part(outcome))).collect();
+        if let Some(locks) = hidden_locks {
+            node.restore_locks(group, locks);
+        }
         if is_applied && behind.is_none() && self.oracle.changed(node.id, group, index, hash)? {
             for (command, (_, outcome)) in commands.iter().zip(&answers) {
                 let shard = addressee(command).map_or(group, |shard| GroupId(shard.0));

@@ -172,6 +172,18 @@ impl Disk {
         self.engine.flush().expect("in-memory flush succeeds");
     }
 
+    /// Changes the stored state of the shard in a keyspace. Returns whether there is one.
+    pub(crate) fn edit_state(&self, keyspace: Keyspace, edit: impl FnOnce(&mut ShardState)) -> bool {
+        let row = self.engine.get(Family::Meta, &key::state(keyspace)).expect("engine read succeeds");
+        let Some(row) = row else { return false };
+        let mut state = ShardState::decode(row.as_slice()).expect("the shard state decodes");
+        edit(&mut state);
+        let mut batch = WriteBatch::default();
+        batch.put(Family::Meta, key::state(keyspace), state.encode_to_vec());
+        self.engine.write(batch).expect("engine write succeeds");
+        true
+    }
+
     /// Deletes the stored outcomes of a shard's producer batches.
     fn forget_outcomes(&self, place: Keyspace) {
         let mut batch = WriteBatch::default();
@@ -409,6 +421,9 @@ impl Node {
 
     /// Creates the group of a child that was split off from `parent`, unless it already exists.
     fn open_child(&mut self, parent: GroupId, child: &Child) {
+        if self.bug == Bug::SplitLosesIntents {
+            self.drop_locks_of_child(child);
+        }
         let Some(process) = &mut self.process else { return };
         let machine = Shard::open_child(self.disk.engine.clone(), self.disk.files.clone(), child);
         let Some(machine) = machine.expect("the shard opens") else { return };
@@ -657,16 +672,13 @@ impl Node {
         self.view(group).map(|view| Checksum::of(&view).expect("shard checksum succeeds"))
     }
 
-    /// Resets a shard's last timestamp, for `Bug::StampsGoBack`.
-    pub(crate) fn forget_stamp(&mut self, group: GroupId) {
+    /// Changes a shard's stored state and reopens the shard, for a deliberate bug.
+    pub(crate) fn edit_state(&mut self, group: GroupId, edit: impl FnOnce(&mut ShardState)) {
         let Some(machine) = self.process.as_mut().and_then(|process| process.machines.get_mut(&group)) else { return };
-        let (engine, keyspace) = (&self.disk.engine, machine.keyspace());
-        let Some(row) = engine.get(Family::Meta, &key::state(keyspace)).expect("engine read succeeds") else { return };
-        let state = ShardState { hlc: 1, ..ShardState::decode(row.as_slice()).expect("the shard state decodes") };
-        let mut batch = WriteBatch::default();
-        batch.put(Family::Meta, key::state(keyspace), state.encode_to_vec());
-        engine.write(batch).expect("engine write succeeds");
-        *machine = machine.moved(keyspace).expect("the shard opens");
+        let keyspace = machine.keyspace();
+        if self.disk.edit_state(keyspace, edit) {
+            *machine = machine.moved(keyspace).expect("the shard opens");
+        }
     }
 
     /// Decodes an entry's commands for this node's state machine, and injects the bugs that skip or alter commands.

@@ -1,9 +1,10 @@
 //! The calls that a [workload](super::workload) makes to shard leaders, and the leaders' side of them.
 //!
 //! A call crosses the simulated network and is resent until a leader responds or the workload cancels it. Each call is
-//! retried on its own, so concurrent calls arrive in any order and possibly more than once.
+//! retried on its own, so concurrent calls arrive in any order and possibly more than once. A command that is not
+//! idempotent is [submitted](World::submit) instead, which delivers it at most once.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 
 use galoo_cluster::{machine::ApplyOutcome, snapshot_read::PAUSE_MS_MAX};
 use galoo_consensus::GroupId;
@@ -29,6 +30,8 @@ const RETRY_MS: u64 = 100;
 pub(crate) enum Call {
     /// Timestamps and proposes a command, at once or when its group resumes.
     Propose { shard: GroupId, body: Box<Body> },
+    /// Like [`Self::Propose`], but a copy that the network makes is ignored.
+    Submit { shard: GroupId, body: Box<Body> },
     /// Returns a group's read index, after pausing its writes for the reader `pause` if that is set.
     ReadIndex { group: GroupId, pause: Option<u64> },
 }
@@ -48,6 +51,10 @@ pub(super) struct Calls {
     pending: BTreeMap<u64, (Call, u64)>,
     outcomes: BTreeMap<u64, Outcome>,
     read_indexes: BTreeMap<u64, u64>,
+    /// The submitted commands, each with its response once that has arrived.
+    submitted: BTreeMap<u64, Option<Response>>,
+    /// The submitted commands that no node has received.
+    undelivered: BTreeSet<u64>,
 }
 
 impl Calls {
@@ -75,8 +82,17 @@ impl Calls {
         self.read_indexes.remove(&number)
     }
 
+    /// Takes the response to a [`Call::Submit`], if it has arrived. A refusal means that the command had no effect.
+    pub(super) fn take_submitted(&mut self, number: u64) -> Option<Response> {
+        self.submitted.get_mut(&number)?.take()
+    }
+
     /// Handles a node's response to any attempt of a call.
     pub(super) fn answered(&mut self, now: u64, number: u64, response: Response) {
+        if let Some(slot) = self.submitted.get_mut(&number) {
+            *slot = Some(response);
+            return;
+        }
         let Some((_, retry_at)) = self.pending.get_mut(&number) else { return };
         match response {
             Response::Refused { .. } | Response::Read(_) => *retry_at = (now + RETRY_MS).min(*retry_at),
@@ -122,11 +138,10 @@ impl World {
         let mut pending = std::mem::take(&mut self.calls.pending);
         for (number, (call, retry_at)) in pending.iter_mut().filter(|(_, (_, retry_at))| *retry_at <= now) {
             let target = match call {
-                Call::Propose { shard, .. } => *shard,
+                Call::Propose { shard, .. } | Call::Submit { shard, .. } => *shard,
                 Call::ReadIndex { group, .. } => *group,
             };
-            let leaders: Vec<u64> =
-                self.nodes.iter().filter(|node| node.leads_shard(target)).map(|node| node.id).collect();
+            let leaders = self.leaders_of(target);
             let to = if leaders.is_empty() { self.some_node() } else { *self.rng.of(&leaders) };
             *retry_at = now + TIMEOUT_MS + self.rng.below(TIMEOUT_MS);
             let packet = Packet::Call { number: *number, call: call.clone() };
@@ -135,14 +150,38 @@ impl World {
         self.calls.pending = pending;
     }
 
+    /// Returns the nodes that consider themselves the leader of a shard's group.
+    fn leaders_of(&self, shard: GroupId) -> Vec<u64> {
+        self.nodes.iter().filter(|node| node.leads_shard(shard)).map(|node| node.id).collect()
+    }
+
+    /// Sends a command once, from the node at index `at` to a leader. Returns the call's number, or `None` if the shard
+    /// has no leader.
+    pub(super) fn submit(&mut self, at: usize, shard: GroupId, body: &Body) -> Option<u64> {
+        let leaders = Some(self.leaders_of(shard)).filter(|leaders| !leaders.is_empty())?;
+        let (from, to) = (Endpoint::Node(self.nodes[at].id), Endpoint::Node(*self.rng.of(&leaders)));
+        self.calls.started += 1;
+        let number = self.calls.started;
+        self.calls.submitted.insert(number, None);
+        self.calls.undelivered.insert(number);
+        let packet = Packet::Call { number, call: Call::Submit { shard, body: Box::new(body.clone()) } };
+        self.network.send(self.now, from, to, packet, &mut self.rng);
+        Some(number)
+    }
+
     /// Handles a call on the node at index `at`.
     pub(super) fn called(&mut self, at: usize, number: u64, call: Call) {
+        if matches!(call, Call::Submit { .. }) && !self.calls.undelivered.remove(&number) {
+            return;
+        }
         let (requester, boot_time) = ((CLIENT, number), self.nodes[at].boot_time(self.now));
         let Some(process) = &mut self.nodes[at].process else { return };
         match call {
-            Call::Propose { shard, body } => {
+            Call::Propose { shard, body } | Call::Submit { shard, body } => {
+                // The reader that paused the group needs committed transactions to finish.
+                let is_exempt = matches!(*body, Body::ResolveTransaction(_));
                 let (group, command) = (process.group_of(shard), DeferredCommand { requester, shard, body: *body });
-                match process.pauses.deferred(group) {
+                match process.pauses.deferred(group).filter(|_| !is_exempt) {
                     Some(deferred) => deferred.push(command),
                     None => self.propose_or_refuse(at, command),
                 }

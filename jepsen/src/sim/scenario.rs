@@ -14,7 +14,7 @@ use galoo_proto::ShardId;
 use super::{
     Violation, World, clock, erasure, ineligible,
     node::{META, Node, Process, TICK_MS},
-    ordered_appends, retention, snapshot_reads,
+    ordered_appends, retention, snapshot_reads, transactions,
     workload::NewWorkload,
 };
 
@@ -264,6 +264,11 @@ pub const SCENARIOS: &[Scenario] = &[
             world.hand_over(at, to);
         })
     }),
+    // These workloads inject their own faults, and count crashed coordinators and late commands as triggers.
+    workload("bank", "a crash, a retry or a read splits or repeats a transfer", transactions::bank, |_| Ok(())),
+    workload("lists", "transactions are not strictly serializable", transactions::lists, |_| Ok(())),
+    workload("R11", "a re-elected coordinator forgets an open transaction", transactions::reelected_homes, |_| Ok(())),
+    workload("R14", "a late commit or abort hits the next transaction", transactions::late_commands, |_| Ok(())),
 ];
 
 /// Transfers leadership to two nodes at once. A node that grants a vote crashes and restarts before the second request.

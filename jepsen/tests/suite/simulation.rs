@@ -44,6 +44,19 @@ const BUGS: &[(Bug, Option<&str>)] = &[
     (Bug::StreamStopsAtJump, None),
     (Bug::RetryHasNewNumber, None),
     (Bug::PredecessorIsNotNamed, Some("order")),
+    (Bug::HomeForgetsRecords, Some("R11")),
+    (Bug::HomeForgetsFence, Some("R11")),
+    (Bug::LateResolveHitsNextTransaction, Some("R14")),
+    (Bug::LateCommitJoinsNextAttempt, Some("R14")),
+    (Bug::MutateIgnoresLocks, Some("bank")),
+    (Bug::ResolverDoesNotFence, Some("R14")),
+    (Bug::RecordIsCollectedBeforeLocks, Some("lists")),
+    (Bug::CommitIsNotAbovePrepares, Some("bank")),
+    (Bug::SplitLosesIntents, Some("lists")),
+    (Bug::RetryDropsKey, Some("bank")),
+    (Bug::ReadIgnoresLocks, Some("lists")),
+    (Bug::SnapshotIgnoresUnresolved, Some("bank")),
+    (Bug::PastReadIgnoresLocks, Some("bank")),
 ];
 
 /// Runs `seeds` on all cores and returns their reports. Panics if any seed fails.
@@ -143,6 +156,26 @@ fn pipelined_batches_keep_their_order() {
     assert!(all.out_of_order > count, "too few batches overtake their predecessor");
 }
 
+/// Runs a transaction workload, and asserts that it reached the paths of recovery.
+fn run_transactions(name: &str) -> (u64, Report) {
+    let (count, all) = run_workload(name);
+    assert!(all.transactions > 5 * count && all.snapshot_reads > count / 2, "too few transactions or snapshot reads");
+    assert!(all.duplicates > count / 2, "too few retries return the first result");
+    assert!(all.recoveries > count && all.collections > count, "too few locks are recovered or records collected");
+    (count, all)
+}
+
+#[test]
+fn transfers_conserve_the_total_in_every_read() {
+    let (count, all) = run_transactions("bank");
+    assert!(all.past_reads > count, "too few reads of the past complete");
+}
+
+#[test]
+fn list_appends_are_strictly_serializable() {
+    run_transactions("lists");
+}
+
 #[test]
 #[ignore = "full tier: fresh seeds"]
 fn fresh_seeds_keep_all_promises() {
@@ -160,7 +193,7 @@ fn a_seed_is_a_run() {
         let run = || run(seed, &Settings::default());
         assert_eq!(run(), run(), "seed {seed} is not deterministic");
     }
-    for name in ["retention", "snapshot", "erasure", "order"] {
+    for name in ["retention", "snapshot", "erasure", "order", "bank", "R14"] {
         let settings = Settings { scenario: Scenario::named(name), ..Settings::default() };
         assert_eq!(run(1_000, &settings), run(1_000, &settings), "scenario {name} is not deterministic");
     }
