@@ -3,8 +3,6 @@
 //! A node that predates keys ignores an append's key, so a retry would store the events twice. The client therefore
 //! checks the cluster version before its first keyed write.
 
-use std::sync::atomic::{AtomicBool, Ordering};
-
 use galoo_proto::{
     ClusterVersion, IDEMPOTENCY_KEY_METADATA,
     admin::TopologyRequest,
@@ -145,32 +143,6 @@ impl Client {
                  {active}; upgrade every node, then run `galoo cluster upgrade`"
             );
             Err(Error::Status { code: Code::FailedPrecondition, message })
-        }
-    }
-
-    /// Retries a write like [`Client::at`]. If any attempt may have been applied, the final error is `UNKNOWN`, even if
-    /// the last attempt definitely failed.
-    async fn write<T, F: Future<Output = Result<T>>>(
-        &self,
-        to: To<'_>,
-        repeat: Repeat,
-        once: impl Fn(String) -> F,
-    ) -> Result<T> {
-        let is_uncertain = &AtomicBool::new(false);
-        let watched = |addr: String| {
-            let attempt = once(addr);
-            async move {
-                let result = attempt.await;
-                is_uncertain.fetch_or(result.as_ref().is_err_and(Error::is_uncertain), Ordering::Relaxed);
-                result
-            }
-        };
-        match self.at(to, repeat, watched).await {
-            Err(error) if is_uncertain.load(Ordering::Relaxed) && !error.is_uncertain() => Err(Error::Status {
-                code: Code::Unknown,
-                message: format!("an earlier attempt may have been applied; the last one failed: {error}"),
-            }),
-            result => result,
         }
     }
 }

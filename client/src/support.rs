@@ -60,6 +60,6 @@ impl Client {
             let mut admin = self.nodes.admin(&addr)?;
             crate::call(admin.rollback_player(request.clone())).await
         };
-        self.at(to, Repeat::Always, once).await
+        self.write(to, Repeat::Always, once).await
     }
 }

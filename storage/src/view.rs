@@ -353,7 +353,7 @@ impl View {
     }
 
     /// Returns the HLC of the last erasure command.
-    pub(crate) fn erased(&self) -> Hlc {
+    pub fn erased(&self) -> Hlc {
         Hlc(self.state.erased_hlc)
     }
 

@@ -8,6 +8,8 @@
 mod catalog;
 #[path = "model/disk_faults.rs"]
 mod disk_faults;
+#[path = "model/erasure_guard.rs"]
+mod erasure_guard;
 #[path = "model/formats.rs"]
 mod formats;
 #[path = "model/groups.rs"]

@@ -12,6 +12,7 @@ import catchup
 import elastic
 import elsewhere
 import failover
+import http_ingest
 import idle
 import load
 import query
@@ -20,6 +21,7 @@ import rollup
 import simulator
 import storage
 import syncs
+import trades
 import writes
 from harness import Tools, table
 
@@ -30,6 +32,8 @@ BENCHMARKS = {
     "query": query,
     "reads": reads,
     "writes": writes,
+    "trades": trades,
+    "http_ingest": http_ingest,
     "storage": storage,
     "simulator": simulator,
     "balancer": balancer,

@@ -1,7 +1,7 @@
 //! A transaction in the form that shards execute: one write per player. Converts results back to the request's writes.
 
 use galoo_proto::{
-    Token, TokenRange,
+    Hlc, Token, TokenRange,
     command::{Committed, Idempotency, PropertyKinds, Rejection, TransactionPart, rejection::Reason},
     data::{TransactRequest, Transacted, Values},
     value::{Null, PlayerWrite, Value, mutation::Change, value::Kind},
@@ -27,6 +27,7 @@ pub struct Plan {
     pub(super) idempotency: Option<Idempotency>,
     pub(super) source: bool,
     pub(super) sink: bool,
+    erased: Option<Hlc>,
 }
 
 impl Plan {
@@ -50,7 +51,13 @@ impl Plan {
             }
         }
         let tokens = writes.iter().map(|write| Token::of(&write.player_id)).collect();
-        Self { writes, tokens, spans, properties, idempotency, source: request.source, sink: request.sink }
+        let (source, sink) = (request.source, request.sink);
+        Self { writes, tokens, spans, properties, idempotency, source, sink, erased: None }
+    }
+
+    /// If `erased` is given, requires it to be the time of the last erasure in the first player's shard.
+    pub fn with_last_erasure(self, erased: Option<Hlc>) -> Self {
+        Self { erased, ..self }
     }
 
     /// Returns the token of each distinct player. The first player's shard stores the idempotency key.
@@ -75,6 +82,7 @@ impl Plan {
         TransactionPart {
             properties: if has_events { self.properties.clone() } else { Vec::new() },
             idempotency: self.idempotency.filter(|_| players.first() == Some(&0)),
+            erased_hlc: self.erased.filter(|_| players.first() == Some(&0)).map(|time| time.0),
             writes,
             players,
         }

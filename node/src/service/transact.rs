@@ -5,7 +5,7 @@ use std::sync::Arc;
 use futures::future::join_all;
 use galoo_cluster::transaction::{Coordinator, Plan, Request, Response, Step, Verdict};
 use galoo_proto::{
-    ClusterVersion, GameId, ShardId,
+    ClusterVersion, GameId, Hlc, ShardId,
     command::{Mutated, Rejection},
     data::{MutateRequest, TransactRequest, Transacted},
     validate::{self, Invalid},
@@ -41,7 +41,18 @@ impl Node {
         request: TransactRequest,
         default_time_ms: i64,
     ) -> Result<Result<Transacted, Rejection>, NodeError> {
-        Ok(self.run_transaction(request, default_time_ms).await?.map(|(transacted, _)| transacted))
+        Ok(self.run_transaction(request, default_time_ms, None).await?.map(|(transacted, _)| transacted))
+    }
+
+    /// Like [`Self::transact`]. If `erased` is given, it is a precondition: the time of the last erasure in the first
+    /// player's shard.
+    pub(super) async fn transact_unless_erased(
+        self: &Arc<Self>,
+        request: TransactRequest,
+        erased: Option<Hlc>,
+    ) -> Result<Result<Transacted, Rejection>, NodeError> {
+        let completed = self.run_transaction(request, self.cluster_time_ms().cast_signed(), erased).await?;
+        Ok(completed.map(|(transacted, _)| transacted))
     }
 
     /// Like [`Self::mutate`], with an idempotency key instead of a producer.
@@ -56,14 +67,19 @@ impl Node {
         };
         let writes = vec![PlayerWrite { player_id, preconditions, mutations, events }];
         let request = TransactRequest { game, writes, idempotency_key: key.to_owned(), source: false, sink: false };
-        let completed = self.run_transaction(request, self.cluster_time_ms().cast_signed()).await?;
+        let completed = self.run_transaction(request, self.cluster_time_ms().cast_signed(), None).await?;
         Ok(completed.map(|(Transacted { version, results, duplicate }, first_seq)| {
             let values = results.into_iter().flat_map(|result| result.values).collect();
             Mutated { version, values, duplicate, first_seq }
         }))
     }
 
-    async fn run_transaction(self: &Arc<Self>, mut request: TransactRequest, default_time_ms: i64) -> Completed {
+    async fn run_transaction(
+        self: &Arc<Self>,
+        mut request: TransactRequest,
+        default_time_ms: i64,
+        erased: Option<Hlc>,
+    ) -> Completed {
         let deadline = Instant::now() + DEADLINE;
         let game = self.game(&request.game).await?;
         self.require_version(ClusterVersion::V2, "a transaction or an idempotency key")?;
@@ -78,7 +94,7 @@ impl Node {
         let kinds = events.into_iter().map(check_events).collect::<Result<Vec<_>, _>>()?;
         let properties = all_kinds(kinds.iter().flatten().flatten())?;
         drop(kinds);
-        let plan = Plan::new(request, properties, key);
+        let plan = Plan::new(request, properties, key).with_last_erasure(erased);
 
         let latched = self.latches.acquire(GameId(game.record.id), &game.shards, plan.tokens());
         let Ok((home, latches)) = tokio::time::timeout_at(deadline, latched).await else {

@@ -28,7 +28,7 @@ const EDGES: &[(&str, &str)] = &[
     ("cli", "auth client cluster harness import proto workload"),
     ("server", "auth cli cluster consensus flight grpc http node postgres proto query sql storage workspace-hack"),
     ("jepsen", "client cluster consensus harness proto storage workload"),
-    ("bench", "cli cluster proto storage"),
+    ("bench", "cli client cluster proto storage"),
     ("fuzz", "consensus import proto storage"),
     ("harness", ""),
     ("workload", "proto"),

@@ -31,6 +31,7 @@ mod reference;
 mod reimport;
 mod rollup_types;
 mod rust_sdk;
+mod sdks;
 mod split_erasure;
 mod sql_writes;
 mod statement_limits;

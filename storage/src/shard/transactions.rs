@@ -220,6 +220,10 @@ impl ApplyBatch {
 
     /// Evaluates the writes of a part. The `write` of a rejection is the player's index in the transaction.
     fn evaluate_part(&mut self, part: &TransactionPart) -> Result<Result<EvaluatedPart, Outcome>> {
+        if part.erased_hlc.is_some_and(|seen| seen != self.state.erased_hlc) {
+            let detail = "the shard has erased a player since the transaction was computed".to_owned();
+            return Ok(Err(rejected(Reason::PreconditionFailed, 0, detail)));
+        }
         let mut all = EvaluatedPart { writes: Vec::new(), results: Vec::new(), sums: Sums::default() };
         let (mut replaced_bytes, mut result_bytes) = (0, 0);
         for (write, player) in part.writes.iter().zip(&part.players) {

@@ -93,6 +93,7 @@ fn the_formats_of_keys_and_transactions_are_as_they_were() {
             writes,
             players: vec![0],
             properties: Vec::new(),
+            erased_hlc: None,
             idempotency: key_of(10 + u64::from(player), 7),
         })
     };

@@ -5,6 +5,10 @@
 mod cluster;
 mod engine;
 mod failover;
+mod ingest;
+mod players;
+mod ranks;
+mod trades;
 
 use std::{net::SocketAddr, time::Instant};
 
@@ -71,6 +75,12 @@ enum Peer {
     },
     /// Kill the leader and report how long writes are unavailable
     Failover(failover::Failover),
+    /// Trades of gold between random players, followed by a check of every balance
+    Trades(trades::Trades),
+    /// Fill a leaderboard and read the ranks of random players
+    Ranks(ranks::Ranks),
+    /// Pre-encoded batches of events, through HTTP or gRPC
+    Ingest(ingest::Ingest),
     /// Run the balancer on a model cluster that grows, fails and shrinks; the table goes to standard error
     Cluster {
         #[command(flatten)]
@@ -164,6 +174,9 @@ fn main() -> anyhow::Result<()> {
         Peer::Echo { bytes, load } => json!(runtime.block_on(echo(load, bytes))?),
         Peer::Fdatasync { file, count } => json!(fdatasync(&file, count)?),
         Peer::Failover(args) => runtime.block_on(failover::run(args))?,
+        Peer::Trades(args) => runtime.block_on(trades::run(args))?,
+        Peer::Ranks(args) => runtime.block_on(ranks::run(args))?,
+        Peer::Ingest(args) => runtime.block_on(ingest::run(args))?,
         Peer::Engine { measure } => engine::run(measure)?,
         Peer::Cluster { size } => json!(cluster::run(size, true)),
     };
