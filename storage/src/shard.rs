@@ -52,6 +52,7 @@ pub use self::{
     cells::is_computed,
     checksum::Checksum,
     colocated::{ColocatedShard, address, addressee, read_colocated},
+    event_ids::is_expiry_due,
     group::{Group, Shards},
     merge::{is_frozen_for_merge, joiner, may_replace},
     split::{Child, keyspace_of_child, read_children as children_in},

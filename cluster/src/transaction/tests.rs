@@ -356,8 +356,8 @@ fn a_lock_blocks_mutations_and_erasure_and_its_intent_outlives_expiry_and_garbag
     let responses = game.send(commit);
     game.now_ms += 10_000;
     game.apply(HIGH, Body::MoveGcTime(MoveGcTime { to: u64::MAX }));
-    game.resume(coordinator, responses);
-    assert_eq!(game.gold(), [7, 13]);
+    let Verdict::Committed(committed) = game.resume(coordinator, responses) else { panic!("is not committed") };
+    assert_eq!([game.gold(), game.gold_as_of(Some(Hlc(committed.version)))], [[7, 13]; 2]);
 }
 
 #[test]

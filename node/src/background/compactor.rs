@@ -15,12 +15,16 @@ use galoo_cluster::{
     machine::{META_KEYSPACE, Machine},
 };
 use galoo_consensus::{GroupId, StateMachine};
-use galoo_proto::{GameId, Hlc, Keyspace, SegmentId, ShardId, command::command::Body};
+use galoo_proto::{
+    GameId, Hlc, Keyspace, SegmentId, ShardId,
+    command::{SetEventIdWindow, command::Body},
+};
 use galoo_storage::{
     compaction,
     compaction::{Choice, Policy},
     engine::Family,
     rollup::maintain::expiry,
+    shard::is_expiry_due,
     view::{Source, View},
 };
 use tokio::{sync::watch, task::spawn_blocking};
@@ -257,6 +261,13 @@ async fn expire(node: &Arc<Node>, view: &View, now: Hlc, work: &mut CompactorSta
     let (shard, game, mut settled) = (view.shard(), GameId(view.state().game), true);
     if let Some(to) = work.history.next_time(node, view, now).await {
         settled &= passing(node.move_gc_time(shard, to).await)?;
+    }
+    if view.state().erased_slice > 0 {
+        settled = false;
+        if let Some(ids) = view.state().event_ids.filter(|_| is_expiry_due(view.state(), now)) {
+            let unchanged = SetEventIdWindow { window_ms: ids.window_ms };
+            passing(node.propagate_to_shard(shard, Body::SetEventIdWindow(unchanged)).await)?;
+        }
     }
     let retention_ms = node.events_retention_ms(game);
     if retention_ms > 0

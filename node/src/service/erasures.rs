@@ -181,7 +181,12 @@ impl Node {
                 "hashes are kept, so that nothing that is sent again brings the player back",
                 format!("at the first event with an id after two windows of {window:?}"),
             ),
-            place("answers", None, "kept for those who ask again", "once the producers acknowledge those mutations"),
+            place(
+                "answers",
+                None,
+                "kept for those who ask again",
+                "once the producers acknowledge those mutations, and for idempotency keys after two event id windows",
+            ),
             place(
                 "log",
                 None,

@@ -1,9 +1,9 @@
 //! `Transact`: validates a transaction and runs its [`Coordinator`].
 
-use std::sync::Arc;
+use std::{sync::Arc, time::Duration};
 
 use futures::future::join_all;
-use galoo_cluster::transaction::{Coordinator, Plan, Request, Response, Step, Verdict};
+use galoo_cluster::transaction::{ABANDONED_MS, Coordinator, Plan, Request, Response, Step, Verdict};
 use galoo_proto::{
     ClusterVersion, GameId, Hlc, ShardId,
     command::{Mutated, Rejection},
@@ -105,8 +105,13 @@ impl Node {
         let (reply, completed) = oneshot::channel();
         // The coordinator must release its locks even if the client leaves.
         self.runtime.spawn(async move {
-            let _latches = latches;
-            node.coordinate(&game, coordinator, home_shard, deadline, reply).await;
+            let mut coordinating = std::pin::pin!(node.coordinate(&game, coordinator, home_shard, deadline, reply));
+            // Once others may release this transaction's locks, it must not delay them with its latches either.
+            let is_slow = tokio::time::timeout(Duration::from_millis(ABANDONED_MS), &mut coordinating).await.is_err();
+            drop(latches);
+            if is_slow {
+                coordinating.await;
+            }
         });
         let completed: Completed = completed.await.unwrap_or(Err(NodeError::OutcomeUnknown { shard: home_shard }));
         let result = match &completed {

@@ -402,9 +402,9 @@ impl ApplyBatch {
     }
 
     /// Advances the garbage collection time, before which state can no longer be read. It never moves backwards and
-    /// stays below the current command's timestamp.
+    /// stays below the timestamp of the current command and of every transaction that may still commit.
     fn move_gc_time(&mut self, to: Hlc) -> Outcome {
-        let to = to.0.min(self.hlc.0 - 1);
+        let to = to.0.min(self.locks.oldest().unwrap_or(self.hlc.0 - 1));
         self.state.gc_hlc = self.state.gc_hlc.max(to);
         let moved = GcTimeMoved { gc_hlc: self.state.gc_hlc };
         Outcome { result: Some(outcome::Result::GcTimeMoved(moved)) }

@@ -45,6 +45,7 @@ impl ApplyBatch {
         erasure.times.push(time);
         self.set(Family::Meta, key, erasure.encode_to_vec());
         self.state.erased_hlc = time.hlc;
+        self.expire_ids_when_idle();
         // Later commands must not see the deleted ranges.
         self.write_now();
         let forgotten = PlayerForgotten { hlc: time.hlc, through_seq: time.through_seq, cells };

@@ -7,7 +7,8 @@
 //! regardless of the window's length. An id occupies its 41 bytes of key and value for about two windows at most while
 //! ids keep arriving, and longer otherwise.
 //!
-//! Forgetting a player keeps the hashes until they expire, so that a late retry does not bring the player back.
+//! Forgetting a player keeps the hashes until they expire, so that a late retry does not bring the player back. The
+//! slices then also advance while no ids arrive ([`is_expiry_due`]), because they hold the results of idempotency keys.
 
 use galoo_proto::{
     Hlc, Token,
@@ -24,6 +25,16 @@ use crate::{Error, Result, engine::Family, key};
 /// Returns the deduplication window in milliseconds.
 pub(super) fn window_ms(ids: &record::EventIds) -> u64 {
     if ids.window_ms == 0 { EVENT_ID_WINDOW_MS_DEFAULT } else { ids.window_ms }
+}
+
+/// The first command format in which slices advance without new ids.
+const IDLE_EXPIRY_SINCE_FORMAT: u32 = 11;
+
+/// Returns whether a `SetEventIdWindow` command at `now` would bring the ids and keys of a forgotten player closer to
+/// their deletion.
+pub fn is_expiry_due(state: &record::ShardState, now: Hlc) -> bool {
+    let is_old = |ids: record::EventIds| now.millis().saturating_sub(Hlc(ids.began_hlc).millis()) >= window_ms(&ids);
+    state.erased_slice > 0 && state.event_ids.is_some_and(is_old)
 }
 
 /// Hashes an event's id together with its player, so that ids are scoped to a player.
@@ -88,12 +99,25 @@ impl ApplyBatch {
             self.delete_range(Family::Producers, key::event_id_slices(keyspace, 0..slice - 1));
             self.delete_range(Family::Producers, key::key_outcome_slices(keyspace, 0..slice - 1));
         }
+        if slice >= self.state.erased_slice + 2 {
+            self.state.erased_slice = 0;
+        }
         slice
+    }
+
+    /// Makes the ids and keys stored so far expire even if no new ones arrive.
+    pub(super) fn expire_ids_when_idle(&mut self) {
+        if self.format >= IDLE_EXPIRY_SINCE_FORMAT {
+            self.state.erased_slice = self.state.event_ids.map_or(0, |ids| ids.slice);
+        }
     }
 
     /// Sets the deduplication window for both stored and future ids.
     pub(super) fn set_event_id_window(&mut self, window_ms: u64) -> Outcome {
         self.state.event_ids.get_or_insert_default().window_ms = window_ms;
+        if self.state.erased_slice > 0 {
+            self.slice();
+        }
         Outcome { result: Some(outcome::Result::EventIdWindowSet(EventIdWindowSet { window_ms })) }
     }
 }

@@ -52,6 +52,11 @@ impl LockTable {
         self.locks.entries.first().filter(|_| self.locks.entries.len() + more > LOCKS_MAX).map(locked)
     }
 
+    /// Returns the HLC of the oldest prepare that holds a lock.
+    pub(super) fn oldest(&self) -> Option<u64> {
+        Some(self.locks.entries.first()?.lock?.prepared_at)
+    }
+
     pub(super) fn acquire(&mut self, player: &str, lock: Lock) {
         let lock = Some(Lock { token: Token::of(player).0, ..lock });
         self.locks.entries.push(Entry { lock, player_id: player.to_owned() });

@@ -150,9 +150,9 @@ impl ApplyBatch {
         self.advance_to(Hlc(record.version));
         self.learn_properties(&intent.properties);
         self.remember_outcome(intent.idempotency, &committed(record.clone()));
-        // Replicas differ in the state before the garbage collection time, which no read can ask for.
+        // The lock has kept the garbage collection time below the commit, so replicas agree on the state at that time.
         let (write, now) = (intent.write.unwrap_or_default(), self.hlc);
-        self.hlc = Hlc(record.version.max(self.state.gc_hlc + 1));
+        self.hlc = Hlc(record.version);
         let evaluated = self.evaluate(&write, Evaluation::Prepared(&intent.computed))?;
         self.stage_write(&write, evaluated.map_err(|_| Error::row("intent", "rejected after its commit"))?)?;
         self.hlc = now;

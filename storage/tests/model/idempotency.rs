@@ -64,6 +64,24 @@ fn a_key_is_remembered_for_exactly_the_window_and_then_deleted() {
     assert!(described_rows(&world).iter().filter(|(kind, _)| *kind == "idempotency key").count() <= 14);
 }
 
+#[test]
+fn keys_from_before_an_erasure_are_deleted_even_if_no_new_ones_arrive() {
+    let dir = tempfile::tempdir().expect("directory");
+    let mut world = World::new(dir.path(), Arc::new(MemoryEngine::default()), None);
+    let window = || Body::SetEventIdWindow(SetEventIdWindow { window_ms: 10 });
+    world.apply(window());
+    send(&mut world, key_of(1, 7)).expect("is stored");
+    world.apply(Body::ForgetPlayer(ForgetPlayer { range: Some(TokenRange::FULL.into()), player_id: "p0".into() }));
+    let mut commands = 0;
+    for _ in 0..60 {
+        let is_due = galoo_storage::shard::is_expiry_due(world.shard.state(), world.shard.hlc());
+        commands += usize::from(is_due);
+        world.apply(if is_due { window() } else { Body::Seal(Seal { chunk: 0 }) });
+    }
+    assert_eq!(commands, 2);
+    assert!(described_rows(&world).iter().all(|(kind, _)| *kind != "idempotency key"));
+}
+
 /// Returns the kind and the bytes of every row.
 fn described_rows(world: &World) -> Vec<(&'static str, String)> {
     let inspector = Inspector::open(world.engine.clone(), [KEYSPACE]).expect("opens");
