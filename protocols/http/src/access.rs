@@ -1,11 +1,15 @@
 //! Decides whether a request may run, and reads the headers that accompany a body.
 //!
 //! A request with an API key has exactly the rights of that key. A request without one is trusted on the main listener,
-//! unless a web page of another origin sent it: a browser sends a `text/plain` POST to any address without a preflight.
+//! unless a web page may have sent it. A page can make a browser send a GET or a `text/plain` POST to any address
+//! without a preflight. With DNS rebinding, it can also make its own host name resolve to a loopback address, so that
+//! its requests are not cross-origin at all.
+
+use std::net::IpAddr;
 
 use axum::{
     extract::Request,
-    http::{HeaderMap, header},
+    http::{HeaderMap, HeaderValue, header, uri::Authority},
 };
 use galoo_node::ApiKeyScope;
 use galoo_proto::limits::IDEMPOTENCY_KEY_BYTES_MAX;
@@ -47,14 +51,44 @@ impl<'a> Authorization<'a> {
     }
 }
 
-/// Refuses a request from a web page whose origin is not allowed. Clients other than browsers send no `Origin`.
-pub(crate) fn check_origin(context: &Context, headers: &HeaderMap) -> Result<(), ApiError> {
-    let Some(origin) = headers.get(header::ORIGIN) else { return Ok(()) };
-    let allowed = context.allow_origin.as_ref().map(|allowed| allowed.as_bytes());
-    if allowed.is_some_and(|allowed| allowed == b"*" || allowed.eq_ignore_ascii_case(origin.as_bytes())) {
+/// Checks that a request without an API key does not come from an untrusted web page.
+pub(crate) fn check_keyless(context: &Context, headers: &HeaderMap) -> Result<(), ApiError> {
+    if context.is_loopback
+        && let Some(host) = headers.get(header::HOST)
+        && !is_localhost_or_address(host)
+    {
+        return Err(ApiError::denied(format!(
+            "the Host header is {host:?}; to prevent DNS rebinding, a request to a loopback listener without an API \
+             key must use localhost or an IP address"
+        )));
+    }
+    check_origin(context.allow_origin.as_ref(), headers)
+}
+
+/// Returns whether a `Host` header has a value that no DNS server controls.
+fn is_localhost_or_address(host: &HeaderValue) -> bool {
+    Authority::try_from(host.as_bytes()).is_ok_and(|authority| {
+        let name = authority.host();
+        name.eq_ignore_ascii_case("localhost") || name.trim_matches(['[', ']']).parse::<IpAddr>().is_ok()
+    })
+}
+
+/// Refuses a request from a web page, unless `allowed` is exactly its origin. `*` does not count, because it is set to
+/// publish live rollups. Clients other than browsers send neither of the headers that this function reads.
+fn check_origin(allowed: Option<&HeaderValue>, headers: &HeaderMap) -> Result<(), ApiError> {
+    let Some(origin) = headers.get(header::ORIGIN) else {
+        // The GET of a link, an image or a script has no `Origin`.
+        if headers.get("sec-fetch-site").is_some_and(|site| site == "cross-site" || site == "same-site") {
+            return Err(ApiError::denied("a page of another origin must use CORS, as fetch and EventSource do"));
+        }
+        return Ok(());
+    };
+    if allowed.is_some_and(|allowed| allowed != "*" && allowed.as_bytes().eq_ignore_ascii_case(origin.as_bytes())) {
         return Ok(());
     }
-    Err(ApiError::denied(format!("a page of the origin {origin:?} needs an API key, or the setting http_allow_origin")))
+    Err(ApiError::denied(format!(
+        "a page of the origin {origin:?} needs an API key, or http_allow_origin must name exactly that origin"
+    )))
 }
 
 /// Checks that the client may perform `operation` on `game`.
@@ -68,7 +102,7 @@ pub(crate) async fn authorize(
         if context.key_required {
             return Err(ApiError::unauthenticated("this listener requires the header Authorization: Bearer KEY"));
         }
-        return if operation == Operation::Read { Ok(()) } else { check_origin(context, headers) };
+        return check_keyless(context, headers);
     };
     let node = context.service.node()?;
     match node.check_api_key(key).await? {
@@ -129,5 +163,21 @@ fn is_ndjson(headers: &HeaderMap, operation: Operation) -> Result<bool, ApiError
         b"application/json" | b"text/plain" => Ok(false),
         b"application/x-ndjson" | b"application/ndjson" if operation == Operation::Append => Ok(true),
         _ => Err(ApiError::unsupported_media(format!("Content-Type is {value:?}; send application/json"))),
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn only_localhost_and_addresses_are_safe_hosts() {
+        let is_safe = |host: &'static str| is_localhost_or_address(&HeaderValue::from_static(host));
+        for host in ["localhost", "LocalHost:7480", "127.0.0.1", "127.0.0.2:7480", "[::1]", "[::1]:7480"] {
+            assert!(is_safe(host), "{host}");
+        }
+        for host in ["", "galoo", "a.example:7480", "localhost.a.example", "127.0.0.1.a.example", "alocalhost", "["] {
+            assert!(!is_safe(host), "{host}");
+        }
     }
 }

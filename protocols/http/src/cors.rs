@@ -1,7 +1,7 @@
 //! Cross-origin resource sharing (<https://fetch.spec.whatwg.org/#http-cors-protocol>).
 //!
-//! These headers only decide whether a page may read a response. [`crate::access::check_origin`] stops the writes that
-//! a browser sends without a preflight.
+//! These headers only decide whether a page may read a response. [`crate::access::check_keyless`] decides whether
+//! a request without an API key runs at all.
 
 use axum::{
     extract::{Request, State},
@@ -21,10 +21,16 @@ pub(crate) async fn apply(State(context): State<Context>, request: Request, next
         return next.run(request).await;
     }
     let is_preflight = *request.method() == Method::OPTIONS;
+    let has_origin = request.headers().contains_key(header::ORIGIN);
     let requested_headers = request.headers().get(header::ACCESS_CONTROL_REQUEST_HEADERS).cloned();
     let mut response = if is_preflight { StatusCode::NO_CONTENT.into_response() } else { next.run(request).await };
     let Some(origin) = context.allow_origin else { return response };
     let headers = response.headers_mut();
+    headers.append(header::VARY, HeaderValue::from_static("Origin"));
+    // A request without `Origin` needs no key. With `*` in its response, any page could read a cached copy.
+    if origin == "*" && !has_origin {
+        return response;
+    }
     headers.insert(header::ACCESS_CONTROL_ALLOW_ORIGIN, origin);
     if is_preflight {
         headers.insert(header::ACCESS_CONTROL_ALLOW_METHODS, HeaderValue::from_static("GET, POST, PUT, DELETE"));

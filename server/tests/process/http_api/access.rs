@@ -1,5 +1,7 @@
 //! API keys, SQL logins and requests from web pages.
 
+use std::io::BufRead;
+
 use super::Api;
 
 const EVENT: &str = r#"{"player_id":"a","event_type":"e"}"#;
@@ -11,11 +13,76 @@ const WRITES: [(&str, &str); 4] = [
     ("transactions", r#"{"writes":[{"player_id":"a","events":[{"event_type":"e"}]}]}"#),
     ("sql", QUERY),
 ];
+/// Routes that read with GET, other than the event stream and leaderboards.
+const READS: [&str; 3] = ["events", "players/a", "players/a/events"];
+const ROLLUP: &str = r#"{"query":
+    "CREATE ROLLUP r AS SELECT time_bucket('1 day', event_time) AS bucket, count(*) AS n FROM events GROUP BY 1"}"#;
 
 /// Creates a key and returns its header.
 fn key(api: &Api, game: &str, scope: &str) -> String {
     let created = api.galoo(&["key", "create", game, "--scope", scope]);
     format!("Authorization: Bearer {}", created["key"].as_str().expect("a key"))
+}
+
+/// Asserts that reads, writes and management requests with `header` are refused with a message that has `reason`.
+fn assert_refused(api: &Api, header: &str, reason: &str) {
+    let stored = api.events().len();
+    let reads = READS.into_iter().chain(["leaderboards/l/top", "/applications"]).map(|path| ("GET", path, ""));
+    let others = [("scan", "{}"), ("read", r#"{"player_ids":["a"]}"#), ("/live/applications", r#"{"Name":"n"}"#)];
+    let posts = WRITES.into_iter().chain(others).map(|(path, body)| ("POST", path, body));
+    for (method, path, body) in reads.chain(posts) {
+        // Basic credentials are not a key, and only the SQL route verifies them.
+        for headers in [vec![header], vec![header, "Authorization: Basic YTpi"]] {
+            let response = api.send(method, path, &headers, body.as_bytes());
+            assert!(response.status == 403 && response.text.contains(reason), "{path}: {}", response.text);
+        }
+    }
+    assert!(stream_head(api, "events/stream", header).contains(" 403 "));
+    assert_eq!(api.events().len(), stored);
+}
+
+/// Returns the status line and the headers of a response that may never end, in lower case.
+fn stream_head(api: &Api, path: &str, header: &str) -> String {
+    let lines = api.open("GET", path, &[header], b"").lines().map(|line| line.expect("a header"));
+    lines.take_while(|line| !line.is_empty()).collect::<Vec<_>>().join("\n").to_ascii_lowercase()
+}
+
+#[test]
+fn the_wildcard_origin_allows_only_live_rollups_and_requests_with_a_key() {
+    let api = Api::start(r#"http_allow_origin = "*""#);
+    let (page, allowed) = ("Origin: https://any.example", "access-control-allow-origin: *");
+    for header in [page, "Origin: null", "Origin: *"] {
+        assert_refused(&api, header, "http_allow_origin");
+    }
+    assert_refused(&api, "Sec-Fetch-Site: cross-site", "CORS");
+    assert!(!api.get("events").head.contains(allowed));
+    let backend = key(&api, "g", "backend");
+    assert!(api.send("OPTIONS", "events", &[page], b"").head.contains(allowed));
+    for (path, body) in WRITES {
+        api.post_with(path, &[page, &backend], body).ok();
+    }
+    for path in READS {
+        let response = api.send("GET", path, &[page, &backend], b"");
+        assert!(response.status == 200 && response.head.contains(allowed), "{path}: {}", response.head);
+    }
+    api.post("sql", ROLLUP).ok();
+    let head = stream_head(&api, "/games/g/rollups/r/live", page);
+    assert!(head.contains(" 200 ") && head.contains(allowed), "{head}");
+}
+
+#[test]
+fn a_loopback_listener_refuses_other_host_names_without_a_key() {
+    let api = Api::start("");
+    let rebound = "Host: rebound.example:7480";
+    assert_refused(&api, rebound, "DNS rebinding");
+    for host in ["Host: localhost:7480", "Host: 127.0.0.1:7480", "Host: [::1]:7480"] {
+        api.post_with("events", &[host], EVENT).ok();
+    }
+    api.post_with("events", &[rebound, &key(&api, "g", "ingest")], EVENT).ok();
+    api.post("sql", ROLLUP).ok();
+    for path in ["/healthz", "/metrics", "/games/g/rollups/r/live"] {
+        assert!(stream_head(&api, path, rebound).contains(" 200 "), "{path}");
+    }
 }
 
 #[test]
@@ -26,6 +93,10 @@ fn a_page_needs_the_allowed_origin_or_a_key() {
         api.post_with(path, &[plain, foreign], body).error(403, "permission_denied");
     }
     assert!(api.events().is_empty());
+    assert_refused(&api, foreign, "http_allow_origin");
+    for path in READS {
+        api.send("GET", path, &["Origin: https://good.example", "Sec-Fetch-Site: cross-site"], b"").ok();
+    }
     let backend = key(&api, "g", "backend");
     for (path, body) in WRITES {
         api.post_with(path, &[plain, "Origin: https://good.example"], body).ok();

@@ -1,0 +1,26 @@
+//! Checks the OpenAPI document against a node and against the router's source, with `tests/clients/openapi.py`.
+
+use std::process::Command;
+
+use serde_json::json;
+
+use super::Api;
+use crate::clients::{python_that_can, run};
+
+const SCRIPT: &str = concat!(env!("CARGO_MANIFEST_DIR"), "/tests/clients/openapi.py");
+const ROUTER_SOURCE: &str = concat!(env!("CARGO_MANIFEST_DIR"), "/../protocols/http/src");
+const ROLLUP: &str = "CREATE ROLLUP per_hour AS SELECT time_bucket('1 hour', event_time) AS bucket, count(*) AS n \
+    FROM events GROUP BY 1";
+
+#[test]
+fn the_document_describes_every_route() {
+    let needed = "import jsonschema, openapi_spec_validator";
+    let Some(python) = python_that_can("the_document_describes_every_route", needed) else { return };
+    let api = Api::start("");
+    api.galoo(&["game", "create", "rpg", "--shards", "2"]);
+    api.galoo(&["leaderboard", "create", "rpg", "arena", "--cell", "scores:arena"]);
+    api.post("/v1/games/rpg/sql", json!({"query": ROLLUP})).ok();
+    let mut command = Command::new(python);
+    command.arg(SCRIPT).arg(api.server.http().to_string()).arg(ROUTER_SOURCE);
+    run(command);
+}
