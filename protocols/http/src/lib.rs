@@ -7,7 +7,7 @@
 //! | module | responsibility |
 //! |---|---|
 //! | `connections`, `cors` | connection limits and request metrics; cross-origin headers |
-//! | `access` | API keys and the origin check |
+//! | `access` | API keys, and the origin and host checks |
 //! | `body`, `query` | bodies and their limits; query strings |
 //! | `json`, `value`, `error` | JSON parsing and output; cell values; the error response |
 //! | `events`, `scan`, `stream` | appends; scans; the event stream |
@@ -62,7 +62,9 @@ struct Context {
     service: Service,
     /// Whether every request needs an API key.
     key_required: bool,
-    /// The origin whose pages may use the API, or `*` for all.
+    /// Whether the listener is bound to a loopback address.
+    is_loopback: bool,
+    /// The origin whose pages may use the API without a key, or `*` to allow all pages that have one.
     allow_origin: Option<HeaderValue>,
     /// The memory of request bodies.
     requests: Budget,
@@ -73,7 +75,8 @@ struct Context {
 impl Context {
     fn new(node_handle: Arc<NodeHandle>, allow_origin: Option<HeaderValue>) -> Self {
         let (requests, responses) = (Budget::new("request bodies"), Budget::new("unread responses"));
-        Self { service: Service::new(node_handle), key_required: false, allow_origin, requests, responses }
+        let service = Service::new(node_handle);
+        Self { service, key_required: false, is_loopback: false, allow_origin, requests, responses }
     }
 
     /// Creates the state of the ingest listener, which requires a key and therefore allows every origin.
@@ -114,6 +117,7 @@ async fn serve_routes(
     listener: Listener,
     stopped: impl Future<Output = ()> + Send + 'static,
 ) -> std::io::Result<()> {
+    let context = Context { is_loopback: listener.local_addr()?.ip().to_canonical().is_loopback(), ..context };
     let routes: Router = routes
         .fallback(unknown_path)
         .method_not_allowed_fallback(unknown_method)

@@ -31,7 +31,7 @@ impl FromRequestParts<Context> for Manager {
     type Rejection = AwsError;
 
     async fn from_request_parts(parts: &mut Parts, context: &Context) -> Result<Self, AwsError> {
-        access::check_origin(context, &parts.headers)?;
+        access::check_keyless(context, &parts.headers)?;
         if context.key_required || presented_key(&parts.headers).and_then(ApiKeyHash::of).is_some() {
             return Err(AwsError::new(
                 StatusCode::FORBIDDEN,
