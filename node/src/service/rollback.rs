@@ -19,7 +19,10 @@ use galoo_proto::{
     data::TransactRequest,
     limits::{BATCH_BYTES_MAX, HISTORY_PAGE_BYTES_MAX, HISTORY_PAGE_CHANGES_MAX, MUTATIONS_MAX, TTL_MS_MAX},
     validate,
-    value::{Invariant, Mutation, Null, PlayerWrite, Precondition, Value, mutation::Change, precondition::Test, value},
+    value::{
+        Invariant, Leaderboard, Mutation, Null, PlayerWrite, Precondition, Value, leaderboard::Mode, mutation::Change,
+        precondition::Test, value,
+    },
 };
 use galoo_storage::view::{RollbackPlan, View};
 use prost::Message;
@@ -113,7 +116,7 @@ fn plan_attempt(
     if plan.changes.is_empty() {
         return Ok((response, None));
     }
-    let transaction = transaction(request, &plan)?;
+    let transaction = transaction(request, &plan, &view.leaderboard_definitions()?)?;
     if request.dry_run {
         response.violations = violations(&view.invariants()?.invariants, &plan.changes, request.source_and_sink);
     }
@@ -148,7 +151,11 @@ fn check_history(view: &View, request: &RollbackPlayerRequest, to: Hlc) -> Resul
 }
 
 /// Builds the transaction of a plan. Two rows have at most 200,000 cells, so it never needs too many writes.
-fn transaction(request: &RollbackPlayerRequest, plan: &RollbackPlan) -> Result<TransactRequest, NodeError> {
+fn transaction(
+    request: &RollbackPlayerRequest,
+    plan: &RollbackPlan,
+    boards: &[Leaderboard],
+) -> Result<TransactRequest, NodeError> {
     let write = |changes: &[CellChange]| PlayerWrite {
         player_id: request.player_id.clone(),
         mutations: changes.iter().map(|change| mutation(change, plan.now)).collect(),
@@ -156,8 +163,17 @@ fn transaction(request: &RollbackPlayerRequest, plan: &RollbackPlan) -> Result<T
     };
     let unchanged = Precondition { test: Some(Test::Version(plan.row_version)), ..Default::default() };
     let mut writes: Vec<PlayerWrite> = plan.changes.chunks(MUTATIONS_MAX).map(write).collect();
+    let mut preconditions = vec![unchanged];
+    for (mutation, change) in writes.iter_mut().flat_map(|write| &mut write.mutations).zip(&plan.changes) {
+        if let Some(difference) = summed_difference(change, boards) {
+            mutation.change = Some(Change::Increment(difference));
+            // The expiry of the old value would not change the row's version.
+            let (family, qualifier) = (change.family.clone(), change.qualifier.clone());
+            preconditions.push(Precondition { family, qualifier, test: change.old_value.clone().map(Test::Equals) });
+        }
+    }
     if let Some(first) = writes.first_mut() {
-        first.preconditions.push(unchanged);
+        first.preconditions = preconditions;
         first.events.push(event::of(request, plan));
     }
     let transaction = TransactRequest {
@@ -178,6 +194,20 @@ fn transaction(request: &RollbackPlayerRequest, plan: &RollbackPlan) -> Result<T
     Ok(transaction)
 }
 
+/// Returns the increment that restores an integer cell of a `sum` leaderboard. A put would add the restored value to
+/// the score instead of undoing the later increments.
+fn summed_difference(change: &CellChange, boards: &[Leaderboard]) -> Option<i64> {
+    let sums = |board: &Leaderboard| {
+        board.mode() == Mode::Sum && board.family == change.family && board.qualifier == change.qualifier
+    };
+    let difference = integer(change.new_value.as_ref())?.checked_sub(integer(change.old_value.as_ref())?)?;
+    boards.iter().any(sums).then_some(difference)
+}
+
+fn integer(value: Option<&Value>) -> Option<i64> {
+    if let Some(value::Kind::Int(int)) = value?.kind { Some(int) } else { None }
+}
+
 fn mutation(change: &CellChange, now: Hlc) -> Mutation {
     let (family, qualifier) = (change.family.clone(), change.qualifier.clone());
     let (edit, ttl_ms) = match (&change.new_value, change.expires_ms) {
@@ -193,16 +223,12 @@ fn mutation(change: &CellChange, now: Hlc) -> Mutation {
 
 /// Predicts the violations for a dry run. For a real rollback, the shard decides.
 fn violations(rules: &[Invariant], changes: &[CellChange], source_and_sink: bool) -> Vec<String> {
-    let integer = |value: &Option<Value>| match value {
-        Some(Value { kind: Some(value::Kind::Int(int)) }) => Some(*int),
-        _ => None,
-    };
     let violation = |rule: &Invariant, change: &CellChange| {
         if rule.family != change.family || !(rule.qualifier.is_empty() || rule.qualifier == change.qualifier) {
             return None;
         }
-        let new = integer(&change.new_value);
-        let growth = i128::from(new.unwrap_or(0)) - i128::from(integer(&change.old_value).unwrap_or(0));
+        let new = integer(change.new_value.as_ref());
+        let growth = i128::from(new.unwrap_or(0)) - i128::from(integer(change.old_value.as_ref()).unwrap_or(0));
         let effect = match (new, rule.floor, rule.ceiling) {
             (None, ..) if change.new_value.is_some() => "would not be an integer".to_owned(),
             (Some(new), Some(floor), _) if new < floor => format!("would be {new}, below the floor {floor}"),
@@ -233,7 +259,7 @@ mod tests {
 
     fn planned(changes: Vec<CellChange>) -> Result<TransactRequest, NodeError> {
         let plan = RollbackPlan { changes, row_version: 7, now: Hlc::from_millis(1_000) };
-        transaction(&RollbackPlayerRequest { player_id: "ann".into(), ..Default::default() }, &plan)
+        transaction(&RollbackPlayerRequest { player_id: "ann".into(), ..Default::default() }, &plan, &[])
     }
 
     #[test]
@@ -251,7 +277,7 @@ mod tests {
     fn only_the_rollback_of_an_empty_row_is_guarded_against_erasures() {
         let guard = |row_version| {
             let plan = RollbackPlan { changes: vec![put("x", value::Kind::Int(1))], row_version, now: Hlc(9) };
-            erasure_guard(&transaction(&RollbackPlayerRequest::default(), &plan).expect("fits"), Hlc(5))
+            erasure_guard(&transaction(&RollbackPlayerRequest::default(), &plan, &[]).expect("fits"), Hlc(5))
         };
         assert_eq!([0, 7].map(guard), [Some(Hlc(5)), None]);
     }

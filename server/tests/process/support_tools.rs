@@ -150,6 +150,25 @@ fn a_rollback_is_previewed_recorded_and_applied_once() {
 }
 
 #[test]
+fn a_rollback_undoes_increments_in_a_sum_leaderboard() {
+    let dir = tempfile::tempdir().expect("directory");
+    let server = started(&dir);
+    let score = |board: &str| one(&server, &format!("leaderboard top g {board}"))["entries"][0]["score"].clone();
+    for mode in ["sum", "latest", "best"] {
+        run(&server, &format!("leaderboard create g {mode} --cell stats:xp --mode {mode}")).expect("creates");
+    }
+    let to = put(&server, "g", "stats:xp --increment 10");
+    put(&server, "g", "stats:xp --increment 1000");
+    run(&server, &format!("player rollback g ann --to {to}")).expect("rolls back");
+    assert_eq!(state(&server), json!([["xp", 10]]));
+    assert_eq!(["sum", "latest", "best"].map(score), [json!(10), json!(10), json!(1010)]);
+
+    put(&server, "g", "stats:xp --delete");
+    run(&server, &format!("player rollback g ann --to {to}")).expect("rolls back");
+    assert_eq!(score("best"), json!(10));
+}
+
+#[test]
 fn history_retention_is_set_per_game() {
     let dir = tempfile::tempdir().expect("directory");
     let config = dir.path().join("galoo.toml");
