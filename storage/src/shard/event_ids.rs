@@ -9,6 +9,7 @@
 //!
 //! Forgetting a player keeps the hashes until they expire, so that a late retry does not bring the player back. The
 //! slices then also advance while no ids arrive ([`is_expiry_due`]), because they hold the results of idempotency keys.
+//! They also do so after a transaction with a key, whose result can contain the data of players in other shards.
 
 use galoo_proto::{
     Hlc, Token,
@@ -30,8 +31,8 @@ pub(super) fn window_ms(ids: &record::EventIds) -> u64 {
 /// The first command format in which slices advance without new ids.
 const IDLE_EXPIRY_SINCE_FORMAT: u32 = 11;
 
-/// Returns whether a `SetEventIdWindow` command at `now` would bring the ids and keys of a forgotten player closer to
-/// their deletion.
+/// Returns whether a `SetEventIdWindow` command at `now` would bring ids and keys that must expire in an idle shard
+/// closer to their deletion.
 pub fn is_expiry_due(state: &record::ShardState, now: Hlc) -> bool {
     let is_old = |ids: record::EventIds| now.millis().saturating_sub(Hlc(ids.began_hlc).millis()) >= window_ms(&ids);
     state.erased_slice > 0 && state.event_ids.is_some_and(is_old)

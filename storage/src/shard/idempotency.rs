@@ -53,5 +53,9 @@ impl ApplyBatch {
         };
         let slice = self.slice();
         self.set(Family::Producers, key::key_outcome(self.keyspace, slice, idempotency), first.encode_to_vec());
+        // The outcome of a transaction can contain the data of a player whom another shard erases later.
+        if !matches!(outcome.result, Some(outcome::Result::Appended(_))) {
+            self.expire_ids_when_idle();
+        }
     }
 }

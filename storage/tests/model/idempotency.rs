@@ -82,6 +82,28 @@ fn keys_from_before_an_erasure_are_deleted_even_if_no_new_ones_arrive() {
     assert!(described_rows(&world).iter().all(|(kind, _)| *kind != "idempotency key"));
 }
 
+/// The result may describe a player of another shard, whose erasure this shard never sees.
+#[test]
+fn the_result_of_a_transaction_is_deleted_even_if_no_new_keys_arrive() {
+    let dir = tempfile::tempdir().expect("directory");
+    let mut world = World::new(dir.path(), Arc::new(MemoryEngine::default()), None);
+    let window = || Body::SetEventIdWindow(SetEventIdWindow { window_ms: 10 });
+    let has_key = |world: &World| described_rows(world).iter().any(|(kind, _)| *kind == "idempotency key");
+    world.apply(window());
+    world.apply(Body::RecordRejection(galoo_proto::command::RecordRejection {
+        range: Some(TokenRange::FULL.into()),
+        player_id: "p0".into(),
+        idempotency: key_of(1, 7),
+        rejection: None,
+    }));
+    assert!(has_key(&world));
+    for _ in 0..30 {
+        let is_due = galoo_storage::shard::is_expiry_due(world.shard.state(), world.shard.hlc());
+        world.apply(if is_due { window() } else { Body::Seal(Seal { chunk: 0 }) });
+    }
+    assert!(!has_key(&world));
+}
+
 /// Returns the kind and the bytes of every row.
 fn described_rows(world: &World) -> Vec<(&'static str, String)> {
     let inspector = Inspector::open(world.engine.clone(), [KEYSPACE]).expect("opens");
