@@ -23,6 +23,9 @@ use crate::{
     node::{DEADLINE, RETRY_DELAY},
 };
 
+/// How often a waiting transaction checks whether its game has been dropped.
+const DROP_CHECK_INTERVAL: Duration = Duration::from_millis(500);
+
 /// A transaction's result, and the sequence number of its first event in the home shard.
 type Completed = Result<Result<(Transacted, u64), Rejection>, NodeError>;
 
@@ -97,15 +100,15 @@ impl Node {
         let plan = Plan::new(request, properties, key).with_last_erasure(erased);
 
         let latched = self.latches.acquire(GameId(game.record.id), &game.shards, plan.tokens());
-        let Ok((home, latches)) = tokio::time::timeout_at(deadline, latched).await else {
+        let Ok((home, latches)) = self.unless_dropped(&game, tokio::time::timeout_at(deadline, latched)).await? else {
             return Err(still_locked(game.shards.find(plan.tokens()[0]).0));
         };
         let (home_shard, _) = game.shards.find(home);
         let (node, coordinator) = (self.clone(), Coordinator::new(plan, home, rand::random()));
-        let (reply, completed) = oneshot::channel();
+        let ((reply, completed), routed) = (oneshot::channel(), game.clone());
         // The coordinator must release its locks even if the client leaves.
         self.runtime.spawn(async move {
-            let mut coordinating = std::pin::pin!(node.coordinate(&game, coordinator, home_shard, deadline, reply));
+            let mut coordinating = std::pin::pin!(node.coordinate(&routed, coordinator, home_shard, deadline, reply));
             // Once others may release this transaction's locks, it must not delay them with its latches either.
             let is_slow = tokio::time::timeout(Duration::from_millis(ABANDONED_MS), &mut coordinating).await.is_err();
             drop(latches);
@@ -113,7 +116,8 @@ impl Node {
                 coordinating.await;
             }
         });
-        let completed: Completed = completed.await.unwrap_or(Err(NodeError::OutcomeUnknown { shard: home_shard }));
+        let completed = self.unless_dropped(&game, completed).await?;
+        let completed: Completed = completed.unwrap_or(Err(NodeError::OutcomeUnknown { shard: home_shard }));
         let result = match &completed {
             Ok(Ok((transacted, _))) if transacted.duplicate => "duplicate",
             Ok(Ok(_)) => {
@@ -126,6 +130,23 @@ impl Node {
         };
         metrics::counter!("galoo_transactions_total", "result" => result).increment(1);
         completed
+    }
+
+    /// Waits for `future`, or fails once the game has been dropped, because its shards would never respond.
+    async fn unless_dropped<T>(
+        &self,
+        game: &galoo_cluster::router::Game,
+        future: impl Future<Output = T>,
+    ) -> Result<T, NodeError> {
+        let mut future = std::pin::pin!(future);
+        loop {
+            if let Ok(output) = tokio::time::timeout(DROP_CHECK_INTERVAL, &mut future).await {
+                return Ok(output);
+            }
+            if self.meta().game_with_id(GameId(game.record.id)).is_none() {
+                return Err(NodeError::UnknownGame(game.record.name.clone()));
+            }
+        }
     }
 
     async fn coordinate(

@@ -15,6 +15,7 @@ mod crate_edges;
 mod demo;
 mod docs;
 mod drivers;
+mod dropped_game;
 mod escaping;
 mod exports;
 mod game_metrics;
