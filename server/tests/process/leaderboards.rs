@@ -79,6 +79,12 @@ fn leaderboards_work_through_the_command_line_and_sql() {
     assert_eq!(winners, ["best", "bob", "total", "ann"]);
     let in_season = sql("select count(*) from leaderboards where period_start = timestamp '2020-01-01'");
     assert_eq!(in_season[0][0].as_deref(), Some("3"));
+    for (write, expected) in
+        [("delete from leaderboards", "cannot execute DELETE"), ("create table leaderboards (a int)", "already exists")]
+    {
+        let error = support::psql(server.pg().port(), "g", write).expect_err(write);
+        assert!(format!("{error:?}").contains(expected), "{write}: {error:?}");
+    }
 
     let exported = run(addr, "export --game g ann").1;
     let scores: Value = exported.iter().filter_map(|line| Some(line.get("score")?["score"].clone())).collect();

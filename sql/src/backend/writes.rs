@@ -53,6 +53,11 @@ impl NodeSql {
         }
     }
 
+    fn has_leaderboards_table(&self, game: &str) -> bool {
+        let meta = self.node.meta();
+        meta.game(game).is_some_and(|record| meta.leaderboards(galoo_proto::GameId(record.id)).is_some())
+    }
+
     fn is_rollup_table(&self, game: &str, name: &str) -> bool {
         let router = self.node.router();
         router.game(game).is_some_and(|game| game.rollups.iter().flat_map(Rollup::tables).any(|table| table == name))
@@ -175,7 +180,8 @@ impl WriteBackend for NodeSql {
             return Ok(Relation::Lookup(table.clone()));
         }
         let is_view = self.node.named_queries(game).iter().any(|view| view.name == name);
-        let is_other = is_view || BUILT_IN.contains(&name) || self.is_rollup_table(game, name);
+        let is_leaderboards = name == galoo_proto::leaderboard::SQL_TABLE && self.has_leaderboards_table(game);
+        let is_other = is_view || is_leaderboards || BUILT_IN.contains(&name) || self.is_rollup_table(game, name);
         Ok(if is_other { Relation::Other } else { Relation::Missing })
     }
 
