@@ -94,6 +94,29 @@ fn commands() -> Vec<Vec<u8>> {
     let published = PublishedTable { location: "lake/sc2".into(), ranges, published_ms: 1_767_225_600_000 };
     let table = LookupTable { name: "items".into(), revision: 7, definition: "{}".into(), rows: vec![1, 2] };
     let changes = vec![LookupChange { name: "items".into(), expected_revision: 0, table: Some(table) }];
+    let leaderboard = |name: &str| {
+        use galoo_proto::value::leaderboard::{Mode, Order, Period};
+        let board = galoo_proto::value::Leaderboard {
+            name: name.into(),
+            family: "stats".into(),
+            qualifier: "score".into(),
+            mode: Mode::Sum.into(),
+            order: Order::Ascending.into(),
+            period: Period::Season.into(),
+            season_start_ms: 1_767_225_600_000,
+            season_length_ms: 86_400_000,
+            periods_retained: 3,
+            id: 0,
+        };
+        Body::CreateLeaderboard(meta::CreateLeaderboard { game: game(), leaderboard: Some(board) })
+    };
+    let conserved = galoo_proto::value::Invariant {
+        name: "dropped".into(),
+        qualifier: "gems".into(),
+        ceiling: Some(9),
+        conserved: true,
+        ..invariant.clone()
+    };
     let bodies = [
         create("sc2", 3, 2),
         create("sc2", 1, 1),
@@ -157,6 +180,13 @@ fn commands() -> Vec<Vec<u8>> {
         Body::SetHistoryRetention(galoo_proto::meta::SetHistoryRetention { game: game(), retention_ms: 86_400_000 }),
         Body::SetInvariant(galoo_proto::meta::SetInvariant { game: game(), invariant: Some(invariant) }),
         Body::DropInvariant(galoo_proto::meta::DropInvariant { game: game(), name: "unknown".into() }),
+        Body::SetInvariant(meta::SetInvariant { game: game(), invariant: Some(conserved) }),
+        Body::DropInvariant(meta::DropInvariant { game: game(), name: "dropped".into() }),
+        leaderboard("laps"),
+        leaderboard("laps"),
+        leaderboard("dropped"),
+        Body::DropLeaderboard(meta::DropLeaderboard { game: game(), name: "dropped".into() }),
+        Body::DropLeaderboard(meta::DropLeaderboard { game: game(), name: "dropped".into() }),
     ];
     let commands = (1u64..).zip(bodies.map(Some).into_iter().chain([None]));
     commands.map(|(at, body)| MetaCommand { version: FORMAT_VERSION, hlc: at << 16, body }.encode_to_vec()).collect()
@@ -209,7 +239,7 @@ fn every_record_and_command_is_as_it_was() {
         rows.push(format!("{} {}", hex(key), hex(value)));
     }
     drop(stored);
-    assert_eq!(kinds.len(), 13, "the applied index and twelve kinds of records: {kinds:?}");
+    assert_eq!(kinds.len(), 14, "the applied index and thirteen kinds of records: {kinds:?}");
     let answered = |(command, outcome): (&Vec<u8>, &MetaOutcome)| {
         let outcome = outcome.encode_to_vec();
         format!("{} {}", hex(command), hex(&outcome))

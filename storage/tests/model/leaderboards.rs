@@ -6,7 +6,10 @@ use std::{cmp::Ordering, collections::BTreeMap, sync::Arc};
 use galoo_harness::tier;
 use galoo_proto::{
     GameId, Hlc, Keyspace, ShardId, Token, TokenRange,
-    command::{Command, ForgetPlayer, MutatePlayer, Outcome, Split, command::Body, outcome},
+    command::{
+        Command, ForgetPlayer, MaintainLeaderboard, MutatePlayer, Outcome, Split, command::Body, maintain_leaderboard,
+        outcome,
+    },
     data::{
         LeaderboardEntry, ReadLeaderboardRequest, ReadLeaderboardResponse,
         read_leaderboard_request::{Among, Around, Query, Top},
@@ -31,6 +34,8 @@ use galoo_storage::{
 };
 use proptest::prelude::*;
 use prost::Message;
+
+use super::formats::{self, expect_lines, hex};
 
 const FIRST: ShardId = ShardId(2);
 const SEASON_MS: u64 = 40;
@@ -626,4 +631,35 @@ fn a_backfill_is_never_read_in_part_and_misses_no_concurrent_write() {
     let best = [(early, 103), (late, 102), (new, 101)].map(|(player, score)| (player.clone(), Kind::Int(score)));
     assert_eq!(scores[..3], best);
     assert!(scores[3..].iter().all(|(_, score)| *score == Kind::Int(100)));
+}
+
+#[test]
+fn the_formats_of_leaderboards_are_as_they_were() {
+    use maintain_leaderboard::{Backfill, RemoveStale};
+    let (mut game, players) = (Game::new(), players(3, 1));
+    let maintain = |game: &mut Game, id, step| {
+        let outcome = game.apply(FIRST, Body::MaintainLeaderboard(MaintainLeaderboard { id, step: Some(step) }));
+        assert!(matches!(outcome.result, Some(outcome::Result::Done(done)) if done.changed), "{outcome:?}");
+    };
+    game.write(&players[0], &[put(Kind::Int(7))], None);
+    // The best score of all time, and the latest score of a season in ascending order.
+    game.declare(|boards| boards.extend([definition(1, 0), definition(2, 10)]));
+    for id in [1, 2] {
+        let backfill = Backfill { from: 0, next: None, player_ids: vec![players[0].clone()] };
+        maintain(&mut game, id, maintain_leaderboard::Step::Backfill(backfill));
+    }
+    game.now_ms += SEASON_MS;
+    let period = game.now_ms / SEASON_MS;
+    game.write(&players[1], &[put(Kind::Float(2.5))], Some(5));
+    game.write(&players[2], &[Change::Increment(-3)], Some(30));
+    game.now_ms += 10;
+    let stale = RemoveStale { period, player_ids: vec![players[1].clone()], pruned: Some(TokenRange::FULL.into()) };
+    maintain(&mut game, 2, maintain_leaderboard::Step::RemoveStale(stale));
+    maintain(&mut game, 2, maintain_leaderboard::Step::DropPeriodsBefore(period));
+
+    let rows = formats::rows(game.engine.as_ref()).into_iter();
+    let mut lines: Vec<_> =
+        rows.map(|(family, key, value)| format!("{} {} {}", family.name(), hex(&key), hex(&value))).collect();
+    lines.extend(game.log.iter().map(|logged| hex(&logged.command)));
+    expect_lines("leaderboards.txt", &lines);
 }
