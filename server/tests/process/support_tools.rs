@@ -131,7 +131,9 @@ fn a_rollback_is_previewed_recorded_and_applied_once() {
     assert_eq!(state(&server), json!([["boost", 2], ["gold", 100]]));
     let expiry = |cell: &Value| cell["expires_ms"].as_u64().expect("an expiry time");
     assert!(expiry(&one(&server, "get --game g ann bag:boost")).abs_diff(expiry(&history[2])) < 60_000);
-    assert_eq!(project(&lines(&server, "player history g ann")[6..], &keys), expected);
+    // Within one version, the history lists removals first.
+    let recorded = json!([expected[1], expected[0], expected[2]]);
+    assert_eq!(project(&lines(&server, "player history g ann")[6..], &keys), recorded);
 
     put(&server, "g", "bag:later 1");
     let repeated = one(&server, &keyed);

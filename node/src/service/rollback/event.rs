@@ -17,7 +17,7 @@ use serde_json::json;
 
 use crate::NodeError;
 
-const EVENT_TYPE: &str = "galoo_rollback";
+const EVENT_TYPE: &str = "galoo.rollback";
 /// Maximum total length of the cell names in the event, before JSON escaping.
 const CELL_NAMES_BYTES_MAX: usize = 64 << 10;
 /// Events per read while searching for a key.
@@ -83,7 +83,8 @@ pub(super) fn first_result(
             };
             let (times, limit) = (Hlc(version)..Hlc(version.saturating_add(1)), HISTORY_PAGE_CHANGES_MAX as usize);
             let query = HistoryQuery { selection: Selection::Row, times, cursor: None, limit };
-            let changes = view.history(player, &query)?.changes;
+            let mut changes = view.history(player, &query)?.changes;
+            changes.sort_by(|one, other| (&one.family, &one.qualifier).cmp(&(&other.family, &other.qualifier)));
             // Any client can append an event of this type, but an append changes no cells.
             if changes.is_empty() && version > view.state().gc_hlc {
                 continue;
