@@ -18,6 +18,7 @@ use crate::{
     Context,
     body::{self, Body},
     error::ApiError,
+    query::Query,
 };
 
 /// The class of a request, which determines the rights that it needs.
@@ -132,7 +133,9 @@ impl Post {
         request: Request,
     ) -> Result<Self, ApiError> {
         let headers = request.headers().clone();
-        let checked = authorize(context, &headers, game, operation).await;
+        // No POST route has query parameters, and a client that sends one expects it to have an effect.
+        let query = Query::parse(request.uri().query());
+        let checked = authorize(context, &headers, game, operation).await.and_then(|()| query.finish());
         match checked.and_then(|()| is_ndjson(&headers, operation)) {
             Ok(is_ndjson) => Ok(Self { body: body::read(context, request).await?, headers, is_ndjson }),
             Err(error) => {
@@ -161,7 +164,9 @@ fn is_ndjson(headers: &HeaderMap, operation: Operation) -> Result<bool, ApiError
     let media_type = value.as_bytes().split(|byte| *byte == b';').next().unwrap_or_default();
     match media_type.trim_ascii().to_ascii_lowercase().as_slice() {
         b"application/json" | b"text/plain" => Ok(false),
-        b"application/x-ndjson" | b"application/ndjson" if operation == Operation::Append => Ok(true),
+        b"application/x-ndjson" | b"application/ndjson" | b"application/jsonl" if operation == Operation::Append => {
+            Ok(true)
+        }
         _ => Err(ApiError::unsupported_media(format!("Content-Type is {value:?}; send application/json"))),
     }
 }

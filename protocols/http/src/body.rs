@@ -115,11 +115,25 @@ pub(crate) async fn read(context: &Context, request: Request) -> Result<Body, Ap
     }
     let body = received?;
     if !is_gzip(&parts.headers)? {
-        return Ok(body);
+        return check_text(&body).map(|()| body);
     }
     let budget = context.requests.clone();
     let inflated = tokio::task::spawn_blocking(move || inflate(&budget, &body)).await;
-    inflated.map_err(|_| ApiError::unavailable("the node is stopping"))?
+    let body = inflated.map_err(|_| ApiError::unavailable("the node is stopping"))??;
+    check_text(&body).map(|()| body)
+}
+
+/// Refuses a body that starts like gzip or UTF-16. As NDJSON, it would get status 200 and errors for arbitrary "lines".
+fn check_text(bytes: &[u8]) -> Result<(), ApiError> {
+    match bytes {
+        [0x1f, 0x8b, ..] => {
+            Err(ApiError::invalid("the body is gzip; compress it once and send Content-Encoding: gzip"))
+        }
+        [0xff, 0xfe, ..] | [0xfe, 0xff, ..] | [0, _, ..] | [_, 0, ..] => {
+            Err(ApiError::invalid("the body looks like UTF-16; encode it as UTF-8"))
+        }
+        _ => Ok(()),
+    }
 }
 
 async fn receive(budget: &Budget, chunks: &mut BodyDataStream) -> Result<Body, ApiError> {

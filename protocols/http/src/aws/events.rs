@@ -16,7 +16,7 @@ use super::{
     error::{AwsError, Reply},
     mapping, presented_key,
 };
-use crate::{Context, body};
+use crate::{Context, body, json::utf8};
 
 pub(super) async fn append(
     State(context): State<Context>,
@@ -32,7 +32,7 @@ pub(super) async fn append(
     let node = context.service.node()?;
     let bytes = body::read(&context, request).await?;
     let player_path = node.application(&game).unwrap_or_default().player_path;
-    let events = mapping::events(&bytes, &game, &player_path)
+    let events = mapping::events(utf8(&bytes)?.as_bytes(), &game, &player_path)
         .map_err(|detail| AwsError::new(StatusCode::BAD_REQUEST, detail))?;
     let mut results: Vec<Result<(), AwsError>> = Vec::with_capacity(events.len());
     for batch in batches(events) {

@@ -22,7 +22,7 @@ use super::{
     error::{AwsError, Reply},
     presented_key,
 };
-use crate::{Context, access, body};
+use crate::{Context, access, body, json::utf8};
 
 /// The node, for a request that may manage applications. Its meta replica has every acknowledged change.
 pub(super) struct Manager(Arc<Node>);
@@ -62,7 +62,7 @@ struct KeyState {
 
 async fn parse<T: DeserializeOwned>(context: &Context, request: Request) -> Result<T, AwsError> {
     let bytes = body::read(context, request).await?;
-    serde_json::from_slice(&bytes).map_err(|error| {
+    serde_json::from_str(utf8(&bytes)?).map_err(|error| {
         if error.is_data() { AwsError::invalid_parameter(error) } else { AwsError::new(StatusCode::BAD_REQUEST, error) }
     })
 }

@@ -20,8 +20,6 @@ use serde::{
 };
 use serde_json::{Number, Value, value::RawValue};
 
-/// The keys of `event_data` that name the player if the application has no path. They are those of the importer.
-const PLAYER_KEYS: [&str; 3] = ["user_id", "player_id", "device_id"];
 /// The number of players over which events without a player are spread. Changing it breaks deduplication.
 const PSEUDO_PLAYERS: u64 = 256;
 
@@ -64,8 +62,9 @@ impl<'de> Visitor<'de> for TextsVisitor {
     }
 }
 
+/// The fields of the pipeline's schema. Clients send others too: its own sample request has a `client_id`.
 #[derive(Deserialize)]
-#[serde(deny_unknown_fields, expecting = "an event object")]
+#[serde(expecting = "an event object")]
 struct PipelineEvent<'a> {
     event_id: String,
     event_type: String,
@@ -96,7 +95,10 @@ fn convert(text: &str, application: &str, player_path: &str) -> Result<Event, St
     if text.len() > EVENT_BYTES_MAX {
         return Err(format!("the event has {} bytes; the limit is {EVENT_BYTES_MAX}", text.len()));
     }
-    let given: PipelineEvent<'_> = serde_json::from_str(text).map_err(|error| error.to_string())?;
+    // In valid JSON, a line break is always whitespace. It would break exports that have one event per line.
+    let text = text.replace(['\n', '\r'], "");
+    let given: PipelineEvent<'_> = serde_json::from_str(&text).map_err(|error| error.to_string())?;
+    let fields: Members<'_> = serde_json::from_str(&text).map_err(|error| error.to_string())?;
     if !is_uuid(&given.event_id) {
         return Err(format!("event_id must be a UUID, but is {:?}", given.event_id));
     }
@@ -115,18 +117,17 @@ fn convert(text: &str, application: &str, player_path: &str) -> Result<Event, St
         }
     }
     properties.add("event_timestamp", &given.event_timestamp.to_string());
-    // In valid JSON, a line break is always whitespace. It would break exports that have one event per line.
-    let data_text = given.event_data.map(|data| data.get().replace(['\n', '\r'], ""));
-    let data: Members<'_> = serde_json::from_str(data_text.as_deref().unwrap_or("{}"))
+    let data_text = given.event_data.map(RawValue::get);
+    let data: Members<'_> = serde_json::from_str(data_text.unwrap_or("{}"))
         .map_err(|error| format!("event_data must be an object: {error}"))?;
-    if let Some(text) = &data_text {
+    if let Some(text) = data_text {
         properties.add("event_data", text);
     }
-    for (name, value) in &data {
+    for (name, value) in fields.iter().filter(|(name, _)| name.as_str() != "event_type").chain(&data) {
         properties.add_if_possible(name, value.get());
     }
     let player = match player_path {
-        "" => PLAYER_KEYS.iter().find_map(|key| player_at(&data, key)),
+        "" => default_player(&fields, &data),
         path => player_at(&data, path),
     };
     let event = Event {
@@ -158,6 +159,20 @@ fn time_ms(seconds: &Number) -> Result<i64, String> {
     time_ms
         .filter(|time_ms| (EVENT_TIME_MS_MIN..EVENT_TIME_MS_END).contains(time_ms))
         .ok_or_else(|| format!("event_timestamp is {seconds}; it must be Unix seconds in the years 1970 to 2199"))
+}
+
+/// Returns the player of an application without a path. The candidates and their order are those of the importer.
+fn default_player<'a>(fields: &Members<'a>, data: &Members<'a>) -> Option<String> {
+    let candidates = [
+        (fields, "user_id"),
+        (fields, "player_id"),
+        (data, "user_id"),
+        (data, "player_id"),
+        (fields, "client_id"),
+        (fields, "device_id"),
+        (data, "device_id"),
+    ];
+    candidates.into_iter().find_map(|(members, key)| player_at(members, key))
 }
 
 /// Returns the non-empty string or the integer at a dotted path.
@@ -245,6 +260,14 @@ mod tests {
     }
 
     #[test]
+    fn a_field_outside_the_schema_is_kept() {
+        let event = with("client_id", json!("ann"), "").unwrap();
+        assert_eq!((event.player_id.as_str(), &properties(&event)["client_id"]), ("ann", &json!("ann")));
+        let event = with("groups", json!({"shop": "b"}), "").unwrap();
+        assert!(properties(&event)["groups"]["shop"] == "b" && !event.properties.contains('\n'));
+    }
+
+    #[test]
     fn copying_never_makes_an_event_invalid() {
         let many: Value = (0..300).map(|key| (format!("k{key}"), 1)).collect();
         assert_eq!(properties(&with("event_data", many, "").unwrap()).as_object().unwrap().len(), EVENT_PROPERTIES_MAX);
@@ -278,7 +301,6 @@ mod tests {
             ("event_timestamp", json!("17"), "invalid type"),
             ("event_data", json!([]), "must be an object"),
             ("event_data", json!({"user_id": "p".repeat(257)}), "player_id"),
-            ("extra", json!(1), "unknown field"),
         ] {
             let error = with(field, value, "").unwrap_err();
             assert!(error.starts_with("events[0]: ") && error.contains(words), "{error}");

@@ -2,18 +2,23 @@
 //!
 //! A well-formed batch is parsed in one pass. Otherwise it is split into its elements, so that each can fail alone.
 
+use std::ops::Range;
+
 use galoo_proto::{
     limits::{BATCH_EVENTS_MAX, EVENT_TIME_UNSET},
     validate::Invalid,
     value::Event,
 };
 use serde::{Deserialize, de::IgnoredAny};
-use serde_json::value::RawValue;
+use serde_json::{Number, value::RawValue};
 
 use crate::{
     error::ApiError,
     json::{self, List, Object, PlayerId},
 };
+
+/// The years 2001 to 2286 in Unix seconds. As milliseconds they are in 1970, where retention would delete an event.
+const UNIX_SECONDS: Range<i64> = 1_000_000_000..10_000_000_000;
 
 /// An event as a client writes it.
 #[derive(Deserialize)]
@@ -21,7 +26,7 @@ use crate::{
 pub(crate) struct EventJson<'a> {
     player_id: Option<PlayerId>,
     event_type: String,
-    event_time_ms: Option<i64>,
+    event_time_ms: Option<Number>,
     #[serde(borrow)]
     properties: Option<&'a RawValue>,
     event_id: Option<String>,
@@ -30,17 +35,26 @@ pub(crate) struct EventJson<'a> {
 impl EventJson<'_> {
     /// Converts the event. `default_player` applies if it names no player. The node sets a missing time.
     pub(crate) fn into_event(self, default_player: Option<&str>) -> Result<Event, ApiError> {
-        if self.event_time_ms == Some(EVENT_TIME_UNSET) {
-            return Err(Invalid::Time { value: EVENT_TIME_UNSET }.into());
-        }
         let player_id = self.player_id.map(|id| id.0).or_else(|| default_player.map(str::to_owned));
         Ok(Event {
             player_id: player_id.ok_or_else(|| ApiError::invalid("player_id is missing"))?,
-            event_time_ms: self.event_time_ms.unwrap_or(EVENT_TIME_UNSET),
+            event_time_ms: self.event_time_ms.as_ref().map_or(Ok(EVENT_TIME_UNSET), time_ms)?,
             event_type: self.event_type,
             properties: self.properties.map(|raw| raw.get().to_owned()).unwrap_or_default(),
             event_id: self.event_id.unwrap_or_default(),
         })
+    }
+}
+
+/// Converts a client's event time. A fraction is rounded down, because many clocks return floats.
+fn time_ms(given: &Number) -> Result<i64, ApiError> {
+    // The cast saturates, and the node checks the range.
+    match given.as_i64().or_else(|| given.as_f64().map(|float| float.floor() as i64)).unwrap_or(i64::MAX) {
+        EVENT_TIME_UNSET => Err(Invalid::Time { value: EVENT_TIME_UNSET }.into()),
+        value if UNIX_SECONDS.contains(&value) => {
+            Err(ApiError::invalid(format!("event_time_ms is {given}, which looks like seconds; send milliseconds")))
+        }
+        value => Ok(value),
     }
 }
 
@@ -74,11 +88,19 @@ pub(super) fn events(body: &[u8], is_ndjson: bool) -> Result<Parsed, ApiError> {
         let events = elements(list)?.into_iter().map(|event| event.0.into_event(None));
         return Ok(Parsed { events: events.collect(), is_single: false });
     }
-    if !is_array && json::parse::<Shape>(body)?.events.is_none() {
+    if !is_array && json::parse::<Shape>(body).map_err(|error| explain(text, error))?.events.is_none() {
         return Ok(Parsed { events: vec![Ok(one(body)?)], is_single: true });
     }
     let events = elements(batch::<&RawValue>(text, is_array)?)?.into_iter().map(|raw| one(raw.get().as_bytes()));
     Ok(Parsed { events: events.collect(), is_single: false })
+}
+
+/// Replaces the parser's error for a JSON body that is really NDJSON.
+fn explain(text: &str, error: ApiError) -> ApiError {
+    if text.lines().take(2).filter(|line| json::parse::<Shape>(line.as_bytes()).is_ok()).count() < 2 {
+        return error;
+    }
+    ApiError::invalid("the body has one object per line; send Content-Type: application/x-ndjson")
 }
 
 fn batch<'a, T: Deserialize<'a>>(text: &'a str, is_array: bool) -> serde_json::Result<List<T, BATCH_EVENTS_MAX>> {
@@ -95,10 +117,35 @@ fn one(bytes: &[u8]) -> Result<Event, ApiError> {
 
 /// Parses NDJSON. Blank lines are skipped and have no result.
 fn lines(body: &[u8]) -> Result<Vec<Result<Event, ApiError>>, ApiError> {
+    if body.trim_ascii_start().starts_with(b"[") {
+        return Err(ApiError::invalid("the body is an array and not NDJSON; send Content-Type: application/json"));
+    }
     let lines = body.split(|byte| *byte == b'\n').filter(|line| !line.trim_ascii().is_empty());
     let events: Vec<_> = lines.take(BATCH_EVENTS_MAX + 1).map(one).collect();
     if events.len() > BATCH_EVENTS_MAX {
         return Err(ApiError::too_large(format!("the body has more than {BATCH_EVENTS_MAX} events")));
     }
     Ok(events)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    fn time_of(text: &str) -> Result<i64, String> {
+        let body = format!(r#"{{"player_id":"a","event_type":"e","event_time_ms":{text}}}"#);
+        one(body.as_bytes()).map(|event| event.event_time_ms).map_err(|error| error.message)
+    }
+
+    #[test]
+    fn a_time_may_be_a_float_but_not_in_seconds() {
+        for text in ["1700000000000", "1700000000000.9", "1.7e12"] {
+            assert_eq!(time_of(text), Ok(1_700_000_000_000));
+        }
+        assert_eq!([time_of("0"), time_of("-0.5"), time_of("null")], [Ok(0), Ok(-1), Ok(EVENT_TIME_UNSET)]);
+        for text in ["1700000000", "1700000000.25"] {
+            assert!(time_of(text).unwrap_err().contains("looks like seconds"), "{text}");
+        }
+        assert!(time_of("-1e300").is_err());
+    }
 }
