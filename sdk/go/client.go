@@ -73,7 +73,7 @@ func WithUpdateAttempts(n int) Option { return func(c *Client) { c.updateAttempt
 // requests. The default one honours the proxy environment variables, except for loopback addresses.
 func WithTransport(t http.RoundTripper) Option { return func(c *Client) { c.http.Transport = t } }
 
-// Connect returns a client for a game. Each address is a node's base URL, such as "http://127.0.0.1:9750". Connections
+// Connect returns a client for a game. Each address is a node's base URL, such as "http://127.0.0.1:7480". Connections
 // are opened on first use.
 func Connect(addresses []string, game string, options ...Option) (*Client, error) {
 	c := &Client{

@@ -12,7 +12,7 @@ import (
 var ctx = context.Background()
 
 func connect() *galoo.Client {
-	game, err := galoo.Connect([]string{"http://127.0.0.1:9750"}, "arena")
+	game, err := galoo.Connect([]string{"http://127.0.0.1:7480"}, "arena")
 	if err != nil {
 		log.Fatal(err)
 	}

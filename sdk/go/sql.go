@@ -8,6 +8,7 @@ import (
 	"fmt"
 	"regexp"
 	"strings"
+	"time"
 )
 
 const sqlPath = "/sql"
@@ -35,7 +36,8 @@ type Table struct {
 	Rows    [][]any
 }
 
-// SQL runs a statement with parameters for $1, $2 and so on. A result over 64 MiB is an error.
+// SQL runs a statement with parameters for $1, $2 and so on. A [time.Time] is converted to UTC. A result over
+// 64 MiB is an error.
 //
 // SQL has no idempotency key, so only queries are repeated after an ambiguous failure. A statement that may write
 // returns an [*OutcomeUnknownError] without a key instead.
@@ -43,7 +45,7 @@ func (c *Client) SQL(ctx context.Context, query string, parameters ...any) (Tabl
 	encoded := make([]json.RawMessage, len(parameters))
 	for i, parameter := range parameters {
 		var err error
-		if encoded[i], err = encodeValue(parameter); err != nil {
+		if encoded[i], err = encodeValue(inUTC(parameter)); err != nil {
 			return Table{}, fmt.Errorf("%w (parameter $%d)", err, i+1)
 		}
 	}
@@ -70,6 +72,20 @@ func (c *Client) SQL(ctx context.Context, query string, parameters ...any) (Tabl
 		return nil
 	})
 	return table, err
+}
+
+// inUTC converts a time parameter. Event times are UTC timestamps without a zone, and the conversion to that type
+// ignores an offset.
+func inUTC(parameter any) any {
+	switch t := parameter.(type) {
+	case time.Time:
+		return t.UTC().Format(time.RFC3339Nano)
+	case *time.Time:
+		if t != nil {
+			return inUTC(*t)
+		}
+	}
+	return parameter
 }
 
 func decodeSQL(data json.RawMessage, sqlType string, depth int) (any, error) {

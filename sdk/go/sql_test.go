@@ -5,6 +5,7 @@ import (
 	"net/http"
 	"strings"
 	"testing"
+	"time"
 )
 
 const emptyTable = `{"columns":[],"rows":[]}`
@@ -36,4 +37,11 @@ func TestOnlySQLQueriesAreResent(t *testing.T) {
 		_, err := serve(t, disconnect, ok(emptyTable)).client().SQL(ctx, statement)
 		equal(t, statement+string(CodeOf(err)), statement+string(want))
 	}
+}
+
+func TestSQLTimesAreSentInUTC(t *testing.T) {
+	m := serve(t, ok(emptyTable))
+	at := time.Date(2026, 1, 2, 3, 0, 0, 0, time.FixedZone("JST", 9*3600))
+	must(m.client().SQL(ctx, "q", at, &at, (*time.Time)(nil)))
+	equal(t, m.seen()[0].body, `{"parameters":["2026-01-01T18:00:00Z","2026-01-01T18:00:00Z",null],"query":"q"}`)
 }

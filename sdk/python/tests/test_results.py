@@ -70,6 +70,23 @@ class Results(Case):
             (seen.json["parameters"], seen.headers["Authorization"]), (["1.10", "2026-01-02"], "Basic dTpw")
         )
 
+    async def test_sql_parameters_keep_their_meaning(self):
+        server = self.serve({"columns": [], "rows": []})
+        game = self.connect(server)
+        await self.do(game.sql, "q", [datetime.fromisoformat("2026-01-02T03:00+09:00"), datetime(2026, 1, 2)])
+        self.assertEqual(server.seen[0].json["parameters"], ["2026-01-01T18:00:00+00:00", "2026-01-02T00:00:00"])
+        for parameters in ("ann", {"name": "ann"}, {1, 2}):
+            await self.fails(galoo.GalooError, game.sql, "q", parameters)
+
+    async def test_mixed_and_empty_columns_have_useful_dtypes(self):
+        events = [stored(1, price=5, id=2**53 + 1), stored(2, price=4.5, id=0.5), stored(3)]
+        table = {"columns": [{"name": "n", "type": "bigint"}], "rows": [[None]]}
+        game = self.connect(self.serve({"events": events, "cursor": None}, {"events": [], "cursor": None}, table))
+        frame = await self.do(game.scan().to_pandas)
+        self.assertEqual((frame["price"].dtype, frame["price"].sum(), frame["id"][0]), ("float64", 9.5, 2**53 + 1))
+        self.assertEqual(len((await self.do(game.scan().to_pandas))["event_time"].dt.date), 0)
+        self.assertEqual((await self.do(game.sql, "q")).to_pandas()["n"].dtype, "Int64")
+
     async def test_leaderboards(self):
         entry = {"rank": 3, "player_id": "a", "score": 1.5, "achieved_ms": 0}
         server = self.serve({"entries": [entry], "total": 9}, {"entries": [], "total": 9})

@@ -142,7 +142,7 @@ function addStep(write: PlayerWrite, step: Step): PlayerWrite {
     case "equals":
       return write.requireEquals(family, qualifier, value);
     case "within":
-      return write.requireWithin(family, qualifier, step);
+      return write.requireWithin(family, qualifier, { min: step.min, max: step.max });
     case "absent":
       return write.requireAbsent(...cell);
     case "exists":
@@ -179,7 +179,9 @@ async function handle(request: Request): Promise<unknown> {
       for (const { player_id: playerId, preconditions = [], mutations = [], events = [] } of request.writes) {
         const write = tx.player(playerId);
         for (const step of [...preconditions, ...mutations]) addStep(write, step);
-        for (const event of events.map(toEvent)) write.event(event.eventType, event.properties, event);
+        for (const { eventType, properties, eventTimeMs } of events.map(toEvent)) {
+          write.event(eventType, properties, { eventTimeMs });
+        }
       }
       const { key, source, sink } = request;
       const committed = await tx.commit({ key: key ?? undefined, source, sink });
@@ -228,8 +230,10 @@ async function handle(request: Request): Promise<unknown> {
     }
     case "top":
       return fromRanking(await game.leaderboard(request.leaderboard).top(request.limit));
-    case "around":
-      return fromRanking(await game.leaderboard(request.leaderboard).around(request.player_id, request));
+    case "around": {
+      const { before, after } = request;
+      return fromRanking(await game.leaderboard(request.leaderboard).around(request.player_id, { before, after }));
+    }
     case "among":
       return fromRanking(await game.leaderboard(request.leaderboard).among(request.player_ids));
     case "sql": {

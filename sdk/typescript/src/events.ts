@@ -2,6 +2,7 @@
 
 import { AppendFailed, type EventFailure, GalooError, OutcomeUnknown } from "./errors.js";
 import { Encoded, type JsonObject, type JsonValue, stringifyJson } from "./json.js";
+import { checkFields, checkOptions } from "./options.js";
 import { randomKey } from "./retry.js";
 import {
   type ApiRequest,
@@ -85,8 +86,12 @@ interface WireAppended {
   results: { status: string; error?: WireError }[];
 }
 
+// The last three let a caller append an event that a scan returned.
+const EVENT_FIELDS = ["playerId", "eventType", "eventTimeMs", "properties", "eventId", "shard", "seq", "ingestTimeMs"];
+
 /** Returns the wire form of an event. */
 export function encodeEvent(event: Omit<GameEvent, "playerId"> & { readonly playerId?: string }): Encoded {
+  checkFields("an event", event, EVENT_FIELDS);
   return new Encoded({
     player_id: event.playerId,
     event_type: event.eventType,
@@ -163,6 +168,7 @@ export async function append(
   events: readonly GameEvent[],
   options: WriteOptions,
 ): Promise<Appended> {
+  checkOptions(options, "key");
   const count = events.length;
   if (count === 0) return { stored: 0, duplicate: false };
   const key = options.key ?? randomKey();
@@ -180,6 +186,7 @@ export async function append(
 
 /** Implements `Game.scan`. */
 export async function* scan(transport: Transport, options: ScanOptions): AsyncGenerator<StoredEvent, void> {
+  checkOptions(options, "playerId", "fromMs", "toMs", "eventTypes", "where", "properties", "newestFirst", "pageSize");
   let cursor: string | undefined;
   do {
     const body = stringifyJson({

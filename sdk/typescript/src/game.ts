@@ -83,8 +83,8 @@ export class Game {
     return new Leaderboard(this.#transport, name);
   }
 
-  /** Runs a SQL statement with the parameters `$1`, `$2` and so on. */
-  sql(query: string, parameters: readonly Value[] = [], options: CallOptions = {}): Promise<SqlResult> {
+  /** Runs a SQL statement with the parameters `$1`, `$2` and so on. A `Date` is sent in UTC. */
+  sql(query: string, parameters: readonly (Value | Date)[] = [], options: CallOptions = {}): Promise<SqlResult> {
     return sql(this.#transport, query, parameters, options);
   }
 }

@@ -1,6 +1,7 @@
 /** Reads of a leaderboard. Scores are submitted by writing the leaderboard's cell. */
 
 import { Float, type JsonValue, stringifyJson } from "./json.js";
+import { checkOptions } from "./options.js";
 import { type CallOptions, pathSegment, type Transport } from "./transport.js";
 
 /** A player's position on a leaderboard. */
@@ -74,6 +75,7 @@ export class Leaderboard {
   }
 
   async #query(query: Record<string, JsonValue>, options: RankingOptions): Promise<Ranking> {
+    checkOptions(options, "atMs", "offset", "before", "after");
     const body = stringifyJson({ ...query, at_ms: options.atMs });
     return this.#transport.json({ path: this.#path, body }, options, (wire: WireRanking) => ({
       entries: wire.entries.map(({ rank, player_id: playerId, score, achieved_ms: achievedMs }) => ({

@@ -2,6 +2,7 @@
 
 import { GalooError } from "./errors.js";
 import { type JsonValue, stringifyJson } from "./json.js";
+import { checkOptions } from "./options.js";
 import type { CallOptions, Transport } from "./transport.js";
 import { decodeValue, type Value } from "./values.js";
 
@@ -88,6 +89,7 @@ export async function read<const Ids extends readonly string[]>(
   playerIds: Ids,
   options: ReadOptions,
 ): Promise<Players<Ids>> {
+  checkOptions(options, "family", "qualifier", "prefix", "asOfMs", "versions");
   const count = playerIds.length;
   if (count === 0) return [] as Players<Ids>;
   const { family, qualifier, prefix, asOfMs, versions } = options;

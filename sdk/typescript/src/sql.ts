@@ -1,5 +1,6 @@
 /** SQL statements. They have no idempotency key, so only queries are repeated after an ambiguous failure. */
 
+import { invalid } from "./errors.js";
 import { type JsonValue, stringifyJson } from "./json.js";
 import type { CallOptions, Transport } from "./transport.js";
 import { decodeValue, encodeValue, type Value } from "./values.js";
@@ -25,10 +26,10 @@ const WRITE_HINT = /\b(insert|update|delete|merge|into|create)\b|;\s*\S/i;
 export async function sql(
   transport: Transport,
   query: string,
-  parameters: readonly Value[],
+  parameters: readonly (Value | Date)[],
   options: CallOptions,
 ): Promise<SqlResult> {
-  const body = stringifyJson({ query, parameters: parameters.map(encodeValue) });
+  const body = stringifyJson({ query, parameters: parameters.map(encode) });
   // Errs towards "write", which only forgoes some retries.
   const isQuery = QUERY_START.test(query) && !WRITE_HINT.test(query);
   const request = isQuery ? { path: "sql", body } : { path: "sql", body, write: { key: undefined } };
@@ -37,6 +38,12 @@ export async function sql(
     const isJson = columns.map((column) => column.type.startsWith("json"));
     return { columns, rows: rows.map((row) => row.map((value, index) => (isJson[index] ? value : decode(value)))) };
   });
+}
+
+function encode(parameter: Value | Date): ReturnType<typeof encodeValue> {
+  if (!(parameter instanceof Date)) return encodeValue(parameter);
+  if (Number.isNaN(parameter.getTime())) throw invalid("a parameter is an invalid Date");
+  return encodeValue(parameter.toISOString());
 }
 
 function decode(wire: JsonValue): Value {

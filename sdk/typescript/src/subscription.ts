@@ -7,6 +7,7 @@
 
 import { GalooError, invalid, positive } from "./errors.js";
 import { decodeEvent, type StoredEvent, type WireEvent } from "./events.js";
+import { checkOptions } from "./options.js";
 import { Backoff, sleep } from "./retry.js";
 import { type Message, readMessages } from "./sse.js";
 import { type CallOptions, decodeError, type Transport, type WireError } from "./transport.js";
@@ -17,7 +18,7 @@ export interface SubscribeOptions extends CallOptions {
   readonly from?: "start" | "now" | undefined;
   /** The cursor of the last batch that was processed. */
   readonly cursor?: string | undefined;
-  /** Reconnects after this long without events or keep-alives, which come every 15 s. Default: 45,000. */
+  /** Reconnects after this long without events or keep-alives, which come every 10 s. Default: 45,000. */
   readonly idleTimeoutMs?: number | undefined;
 }
 
@@ -55,6 +56,7 @@ export class Subscription implements AsyncIterable<EventBatch> {
 
   /** @internal */
   static async open(transport: Transport, options: SubscribeOptions): Promise<Subscription> {
+    checkOptions(options, "from", "cursor", "idleTimeoutMs");
     const subscription = new Subscription(transport, options);
     try {
       await subscription.#connect();

@@ -3,6 +3,7 @@
 import { GalooError, positive, Rejected } from "./errors.js";
 import { encodeEvent } from "./events.js";
 import { Encoded, type JsonObject, type JsonValue, stringifyJson } from "./json.js";
+import { checkFields, checkOptions } from "./options.js";
 import { type Players, read } from "./players.js";
 import { Backoff, randomKey, sleep } from "./retry.js";
 import type { CallOptions, Transport, WriteOptions } from "./transport.js";
@@ -76,31 +77,34 @@ export class PlayerWrite {
   }
 
   /** Sets a cell. */
-  put(family: string, qualifier: string, value: Value, { ttlMs }: CellOptions = {}): this {
-    return this.#mutate({ op: "put", family, qualifier, value: encodeValue(value), ttl_ms: ttlMs });
+  put(family: string, qualifier: string, value: Value, options: CellOptions = {}): this {
+    return this.#write("put", family, qualifier, value, options);
   }
 
   /** Adds to an integer cell. An absent cell counts as 0. */
   increment(family: string, qualifier: string, amount: Integer, options: IncrementOptions = {}): this {
+    checkFields("the options", options, ["floor", "ceiling", "ttlMs"]);
     const { floor, ceiling, ttlMs } = options;
     const value = encodeValue(amount);
     return this.#mutate({ op: "increment", family, qualifier, value, floor, ceiling, ttl_ms: ttlMs });
   }
 
   /** Appends to a list. An absent cell counts as an empty list. */
-  append(family: string, qualifier: string, element: Value, { maxElements, ttlMs }: ListOptions = {}): this {
+  append(family: string, qualifier: string, element: Value, options: ListOptions = {}): this {
+    checkFields("the options", options, ["maxElements", "ttlMs"]);
+    const { maxElements, ttlMs } = options;
     const value = encodeValue(element);
     return this.#mutate({ op: "append", family, qualifier, value, max_elements: maxElements, ttl_ms: ttlMs });
   }
 
   /** Adds an element to a set. An absent cell counts as an empty set. */
-  setAdd(family: string, qualifier: string, element: Value, { ttlMs }: CellOptions = {}): this {
-    return this.#mutate({ op: "set_add", family, qualifier, value: encodeValue(element), ttl_ms: ttlMs });
+  setAdd(family: string, qualifier: string, element: Value, options: CellOptions = {}): this {
+    return this.#write("set_add", family, qualifier, element, options);
   }
 
   /** Removes an element from a set. */
-  setRemove(family: string, qualifier: string, element: Value, { ttlMs }: CellOptions = {}): this {
-    return this.#mutate({ op: "set_remove", family, qualifier, value: encodeValue(element), ttl_ms: ttlMs });
+  setRemove(family: string, qualifier: string, element: Value, options: CellOptions = {}): this {
+    return this.#write("set_remove", family, qualifier, element, options);
   }
 
   /** Deletes a cell. */
@@ -127,9 +131,10 @@ export class PlayerWrite {
   requireWithin(
     family: string,
     qualifier: string,
-    { min, max }: { readonly min?: Integer | undefined; readonly max?: Integer | undefined },
+    range: { readonly min?: Integer | undefined; readonly max?: Integer | undefined },
   ): this {
-    return this.#require({ op: "within", family, qualifier, min, max });
+    checkFields("the range", range, ["min", "max"]);
+    return this.#require({ op: "within", family, qualifier, min: range.min, max: range.max });
   }
 
   /** Requires that a cell, or without arguments the whole row, is absent. */
@@ -149,9 +154,15 @@ export class PlayerWrite {
 
   /** Stores an event of the player if the transaction commits. The default time is the server's clock. */
   event(eventType: string, properties?: JsonObject, options: { readonly eventTimeMs?: number | undefined } = {}): this {
+    checkFields("the options", options, ["eventTimeMs"]);
     const event = encodeEvent({ eventType, properties, eventTimeMs: options.eventTimeMs });
     (this.#wire.events ??= []).push(event);
     return this;
+  }
+
+  #write(op: string, family: string, qualifier: string, value: Value, options: CellOptions): this {
+    checkFields("the options", options, ["ttlMs"]);
+    return this.#mutate({ op, family, qualifier, value: encodeValue(value), ttl_ms: options.ttlMs });
   }
 
   #mutate(mutation: object): this {
@@ -197,6 +208,7 @@ export class Transaction extends Writes {
 }
 
 async function commit(transport: Transport, writes: readonly WireWrite[], options: CommitOptions): Promise<Committed> {
+  checkOptions(options, "key", "source", "sink");
   const body = stringifyJson({ writes, source: options.source, sink: options.sink });
   const request = { path: "transactions", body, write: { key: options.key ?? randomKey() } };
   return transport.json(request, options, ({ version, results, duplicate }: WireCommitted) => ({
@@ -213,6 +225,7 @@ export async function update<const Ids extends readonly string[], T>(
   decide: (players: Players<Ids>, tx: Writes) => T | Promise<T>,
   options: UpdateOptions,
 ): Promise<T> {
+  checkOptions(options, "attemptsMax", "source", "sink");
   const attemptsMax = positive("attemptsMax", options.attemptsMax ?? 100);
   const { deadlineMs, attemptTimeoutMs, signal, source, sink } = options;
   const limits = { deadlineMs, attemptTimeoutMs, signal };

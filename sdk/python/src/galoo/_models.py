@@ -10,6 +10,8 @@ from ._frames import frame
 if TYPE_CHECKING:
     import pandas
 
+_INSTANT = "timestamp with time zone"
+
 
 @dataclass(frozen=True, slots=True)
 class Event:
@@ -118,7 +120,7 @@ class Ranking:
     def to_pandas(self) -> "pandas.DataFrame":
         """Returns the columns `rank`, `player_id`, `score` and `achieved`."""
         rows = [(entry.rank, entry.player_id, entry.score, _instant(entry.achieved_ms)) for entry in self]
-        return frame(["rank", "player_id", "score", "achieved"], rows)
+        return frame(["rank", "player_id", "score", "achieved"], rows, ["bigint", "text", "double precision", _INSTANT])
 
 
 @dataclass(frozen=True, slots=True)
@@ -144,7 +146,7 @@ class Table:
 
     def to_pandas(self) -> "pandas.DataFrame":
         """Returns the result as a frame."""
-        return frame([column.name for column in self.columns], self.rows)
+        return frame([column.name for column in self.columns], self.rows, [column.type for column in self.columns])
 
 
 def events_frame(events: Sequence[StoredEvent]) -> "pandas.DataFrame":
@@ -161,7 +163,7 @@ def events_frame(events: Sequence[StoredEvent]) -> "pandas.DataFrame":
         while name in names:
             name = f"prop.{name}"
         names.append(name)
-    return frame(names, rows)
+    return frame(names, rows, ["text", "text", _INSTANT, _INSTANT, "bigint", "bigint"])
 
 
 def _instant(time_ms: int) -> datetime:

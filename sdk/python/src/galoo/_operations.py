@@ -3,7 +3,7 @@
 import base64
 import json
 import re
-from collections.abc import Callable, Iterable, Sequence
+from collections.abc import Callable, Iterable, Mapping, Sequence, Set
 from decimal import Decimal
 from functools import partial
 from typing import Any, Literal, TypeAlias, TypedDict
@@ -234,8 +234,8 @@ def sql(
         ]
         return Table(columns, rows)
 
-    if isinstance(parameters, str | bytes):
-        raise GalooError("parameters must be a list of values, not one string")
+    if isinstance(parameters, str | bytes | Mapping | Set):
+        raise GalooError(f"parameters must be a list of values for $1, $2 and so on, not a {type(parameters).__name__}")
     body = dumps({"query": query, "parameters": [encode_parameter(value) for value in parameters]})
     headers = {"Authorization": "Basic " + base64.b64encode(":".join(auth).encode()).decode()} if auth else None
     is_query = bool(_QUERY_START.match(query)) and not _WRITE_WORD.search(query)

@@ -4,7 +4,7 @@ import base64
 import json
 import math
 from collections.abc import Mapping, Sequence
-from datetime import date, datetime
+from datetime import UTC, date, datetime
 from decimal import Decimal
 from typing import Any, TypeAlias
 
@@ -67,6 +67,9 @@ def decode(wire: Any) -> Any:
 
 def encode_parameter(value: Parameter) -> Any:
     """Returns the wire form of a SQL parameter. Decimals, dates and timestamps are sent as text."""
+    if isinstance(value, datetime) and value.utcoffset() is not None:
+        # Event times are UTC timestamps without a zone, and the conversion to that type ignores an offset.
+        value = value.astimezone(UTC)
     if isinstance(value, date):
         return value.isoformat()
     return str(value) if isinstance(value, Decimal) else encode(value)
