@@ -41,10 +41,11 @@ pub fn table(header: &[&str], rows: impl IntoIterator<Item = Vec<String>>) -> Re
     line(table)
 }
 
-/// Formats an event as one JSON object. The text of its properties is copied verbatim.
+/// Formats an event as one JSON object. The text of its properties is copied, with spaces for line breaks.
 pub fn event_json(stored: &StoredEvent) -> String {
     let event = stored.event.clone().unwrap_or_default();
     let properties = if event.properties.is_empty() { "{}" } else { &event.properties };
+    let properties = properties.replace(['\n', '\r'], " ");
     format!(
         r#"{{"player_id":{},"event_time_ms":{},"event_type":{},"shard":{},"seq":{},"properties":{properties}}}"#,
         json!(event.player_id),

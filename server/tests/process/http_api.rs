@@ -2,6 +2,7 @@
 
 mod access;
 mod events;
+mod mistakes;
 mod openapi;
 mod sql;
 mod state;
