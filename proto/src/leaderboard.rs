@@ -131,8 +131,8 @@ pub fn check_read(request: &ReadLeaderboardRequest) -> Result<(), Invalid> {
         }
         Some(Query::Among(among)) => {
             let count = among.player_ids.len();
-            if !(1..=PLAYERS_READ_MAX).contains(&count) {
-                return Err(Invalid::Count { field: "player_ids", count, min: 1, max: PLAYERS_READ_MAX });
+            if count > PLAYERS_READ_MAX {
+                return Err(Invalid::Count { field: "player_ids", count, min: 0, max: PLAYERS_READ_MAX });
             }
             among.player_ids.iter().try_for_each(|player| validate::player_id(player))
         }

@@ -96,6 +96,7 @@ fn leaderboards_rank_players() {
     assert_eq!(ranks(api.get("leaderboards/rich/players/nobody").ok()), json!([]));
     let among = api.post("leaderboards/rich/query", json!({"among": ["a", "c"]})).ok();
     assert_eq!(ranks(among), json!([[1, "c", 20], [2, "a", 10]]));
+    assert_eq!(ranks(api.post("leaderboards/rich/query", json!({"among": []})).ok()), json!([]));
     api.post("leaderboards/rich/query", json!({"top": {}, "among": ["a"]})).error(400, "invalid_argument");
     api.get("leaderboards/other/top").error(404, "not_found");
 }
