@@ -192,6 +192,8 @@ impl Engine {
             // Views are parsed by this session and must mean the same as their original query. Dialects differ in
             // operator precedence.
             .set_str("datafusion.sql_parser.dialect", "postgresql")
+            // The check rejects valid plans: the physical form of `IS TRUE` is nullable, and the logical one is not.
+            .set_bool("datafusion.execution.skip_physical_aggregate_schema_check", true)
             .with_information_schema(true)
             .with_target_partitions(options.partitions)
             // Tables that benefit from parallelism already have several partitions.

@@ -295,6 +295,9 @@ pub(super) enum Usage {
     Concatenated,
     /// It is compiled as a pattern.
     Pattern,
+    /// It is an element of an `IN` list that varies by row. The call returns an array even for an empty batch, because
+    /// DataFusion takes an element for a constant if evaluating it on such a batch gives a scalar, as `CASE` can.
+    Listed,
 }
 
 /// Wraps an operand in a call that returns it unchanged, or fails if it is too large for its use.
@@ -337,9 +340,12 @@ impl ScalarUDFImpl for CheckSize {
         match self.usage {
             Usage::Pattern => return size::check_each(&operand, PATTERN_BYTES_MAX, "a pattern").map(|()| operand),
             Usage::Concatenated => size::check_each(&operand, VALUE_BYTES_MAX, "an operand of ||")?,
-            Usage::Copied => {}
+            Usage::Copied | Usage::Listed => {}
         }
         self.charge.set(size::of_column(&operand, args.number_rows))?;
-        Ok(operand)
+        match self.usage {
+            Usage::Listed => operand.into_array(args.number_rows).map(ColumnarValue::Array),
+            _ => Ok(operand),
+        }
     }
 }

@@ -107,6 +107,12 @@ pub(crate) fn guard_copies(plan: LogicalPlan, budget: &Budget) -> Result<Logical
         let has_keys = matches!(node, LogicalPlan::Aggregate(_) | LogicalPlan::Sort(_) | LogicalPlan::Join(_));
         let node = node.map_expressions(|root| {
             let root = root.transform_up(|mut expr| {
+                if let Expr::InList(list) = &mut expr
+                    && let Some(element) = list.list.iter_mut().find(|element| element.any_column_refs())
+                    && !matches!(element, Expr::Column(_))
+                {
+                    *element = checked(std::mem::take(element), Usage::Listed, budget);
+                }
                 // These expand a constant on their left to an array.
                 let left = match &mut expr {
                     Expr::InList(list) => Some(&mut list.expr),

@@ -11,7 +11,7 @@ use galoo_pgtypes::{Type, time::field_scale};
 use super::{
     Typer,
     coerce::common,
-    compare::{comparison, needs_key},
+    compare::{comparison, needs_key, opposite_zero},
     overloads::{choose, exactly, no_function, unsupported},
     types::{SqlType, Typed},
 };
@@ -270,7 +270,11 @@ impl Typer<'_> {
     fn null_if(&self, value: Typed, other: Typed) -> Result<Typed> {
         let (pair, ty) = self.unify("NULLIF", vec![value, other])?;
         if !needs_key(&ty) {
-            let call = self.builtin("nullif", pair)?;
+            let other_zero = pair.get(1).and_then(|other| opposite_zero(&other.expr));
+            let mut call = self.builtin("nullif", pair)?;
+            if let Some(zero) = other_zero {
+                call = self.builtin("nullif", vec![call, Typed::new(zero, ty.clone())])?;
+            }
             return Ok(Typed::new(call.expr, ty.represented_as(&call.ty.arrow)));
         }
         let [value, other] = exactly("nullif", pair)?;

@@ -38,6 +38,25 @@ pub(super) fn needs_key(ty: &SqlType) -> bool {
     ty.is(Type::Jsonb) || matches!(ty.arrow, DataType::Interval(_)) && ty.is(Type::Interval)
 }
 
+/// Returns the other zero if `key` is a floating-point constant 0 or -0. DataFusion's `IN`, `NULLIF` and simple `CASE`
+/// tell the two apart, unlike its comparisons.
+pub(super) fn opposite_zero(key: &Expr) -> Option<Expr> {
+    match key.as_literal()? {
+        ScalarValue::Float64(Some(zero)) if *zero == 0.0 => Some(lit(-zero)),
+        ScalarValue::Float32(Some(zero)) if *zero == 0.0 => Some(lit(-zero)),
+        _ => None,
+    }
+}
+
+/// Returns a key's expression, in which a floating-point -0 has become 0.
+pub(super) fn without_negative_zero(key: Typed) -> Expr {
+    match key.ty.arrow {
+        DataType::Float64 => key.expr + lit(0.0_f64),
+        DataType::Float32 => key.expr + lit(0.0_f32),
+        _ => key.expr,
+    }
+}
+
 impl Typer<'_> {
     /// Returns a value that DataFusion sorts and compares as PostgreSQL does `value`.
     pub(super) fn sort_key(&self, value: Typed) -> Result<Typed> {
@@ -138,8 +157,13 @@ impl Typer<'_> {
     }
 
     pub(super) fn in_list(&self, value: Typed, list: Vec<Typed>, is_negated: bool) -> Result<Expr> {
-        let mut keys = self.comparable([value].into_iter().chain(list).collect())?.into_iter().map(|key| key.expr);
-        Ok(keys.next().unwrap_or_default().in_list(keys.collect(), is_negated))
+        let keys = self.comparable([value].into_iter().chain(list).collect())?;
+        // Scans can use a column that is compared with constants, so those get both zeros instead.
+        let has_constants = keys.iter().skip(1).all(|key| key.expr.as_literal().is_some());
+        let mut keys = keys.into_iter().map(|key| if has_constants { key.expr } else { without_negative_zero(key) });
+        let (value, mut list): (_, Vec<Expr>) = (keys.next().unwrap_or_default(), keys.collect());
+        list.extend(list.iter().find_map(opposite_zero));
+        Ok(value.in_list(list, is_negated))
     }
 
     /// Types `value symbol ANY (array)`, or `ALL`.

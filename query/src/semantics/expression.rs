@@ -161,7 +161,8 @@ impl Typer<'_> {
         let (operand, tests): (_, Vec<Expr>) = match &case.expr {
             Some(operand) => {
                 let values = [operand.as_ref()].into_iter().chain(tests).map(|value| self.expression(value, scope));
-                let mut keys = self.comparable(values.collect::<Result<_>>()?)?.into_iter().map(|key| key.expr);
+                let keys = self.comparable(values.collect::<Result<_>>()?)?;
+                let mut keys = keys.into_iter().map(super::compare::without_negative_zero);
                 (keys.next().map(Box::new), keys.collect())
             }
             None => (None, tests.map(|test| self.condition(test, scope, "CASE/WHEN")).collect::<Result<_>>()?),

@@ -29,6 +29,7 @@ RELEASED_NAME = re.compile(
     r"substr\(|\)\["  # substr and subscripts
     r"|::[\w ]+(\([\d, ]+\))?\)*::|CAST\(.*(::|CAST\()|CAST\(.*\)::"  # a cast of a cast
     r"|(date|time|timestamp|timestamptz|interval) '[^']*'\)*(::| AS )"  # a cast of a typed constant
+    r"|trim\((LEADING|TRAILING)|END\)*::|CAST\(\(*CASE"  # a one-sided trim, and a cast of a CASE
     r"|ELSE .*(::|CAST\(|\w ').* END"  # a CASE that ends with either
 )
 INTERNAL_TEXT = re.compile(

@@ -10,6 +10,7 @@ use super::{
 const FIXED: &[(&str, &str, &str)] = &[
     ("Divide by zero", "22012", "division by zero"),
     ("ivision by zero", "22012", "division by zero"),
+    ("negative count not allowed", "22011", "negative substring length not allowed"),
     ("the node is stopping", "57P03", "the node is stopping"),
     ("Aggregate functions are not allowed in the WHERE", "42803", "aggregate functions are not allowed in WHERE"),
     ("Aggregate function calls cannot be nested", "42803", "aggregate function calls cannot be nested"),
