@@ -16,7 +16,7 @@ pub enum KeyCommand {
     Create {
         /// Game name
         game: String,
-        /// What the key allows
+        /// Permissions of the key
         #[arg(long)]
         scope: Scope,
         /// Label of the key, up to 256 bytes

@@ -58,7 +58,7 @@ pub enum Response {
     Unknown,
 }
 
-/// What the caller of a state machine does next.
+/// The next action of a state machine's caller.
 #[derive(Clone, Debug, PartialEq)]
 pub enum Step<T> {
     /// Send these commands concurrently, each at most once, and pass their responses in the same order.

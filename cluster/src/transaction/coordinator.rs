@@ -39,7 +39,7 @@ struct Participant {
     may_hold_locks: bool,
 }
 
-/// What follows once an attempt's locks are released.
+/// The coordinator's next action after an attempt's locks are released.
 #[derive(Debug)]
 enum Sequel {
     /// A new attempt, after waiting for this lock or backing off.
