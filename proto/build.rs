@@ -4,13 +4,14 @@ use std::{env, error::Error, fs, path::PathBuf};
 
 use prost::Message;
 
-const FILES: [&str; 8] = [
+const FILES: [&str; 9] = [
     "value.proto",
     "rollup.proto",
     "command.proto",
     "record.proto",
     "data.proto",
     "admin.proto",
+    "pipes.proto",
     "meta.proto",
     "peer.proto",
 ];
@@ -26,6 +27,8 @@ fn main() -> Result<(), Box<dyn Error>> {
         .bytes(".galoo.peer.v1.RaftMessage.message")
         .bytes(".galoo.peer.v1.ReadSegmentResponse.bytes")
         .bytes(".galoo.peer.v1.Row.value")
+        .bytes(".galoo.command.v1.RecordBatch.data")
+        .bytes(".galoo.record.v1.StoredBatch.data")
         .compile_fds(descriptors)?;
     Ok(())
 }

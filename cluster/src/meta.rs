@@ -12,6 +12,7 @@ mod publications;
 mod rollups;
 mod splits;
 mod state_rules;
+mod topics;
 mod users;
 mod version;
 mod views;
@@ -63,6 +64,8 @@ pub struct MetaState {
     users: BTreeMap<String, UserRecord>,
     /// API keys, by id. Copies of the state share them.
     api_keys: Arc<BTreeMap<String, galoo_proto::meta::ApiKeyRecord>>,
+    /// Topics, brokers and pipes.
+    streaming: Arc<topics::Streaming>,
     next: NextIds,
     cluster_version: ClusterVersion,
     /// The number of commands that changed the state since it was loaded. Caches compare it to detect changes.
@@ -161,6 +164,8 @@ impl MetaState {
             } else if key == VERSION {
                 let record: VersionRecord = decode("cluster version", value)?;
                 state.cluster_version = version::supported(record.version)?;
+            } else {
+                Arc::make_mut(&mut state.streaming).load(key, value)?;
             }
         }
         Ok(state)
@@ -286,6 +291,13 @@ impl MetaState {
             Some(Body::CreateApiKey(record)) => self.create_api_key(record, Hlc(command.hlc)),
             Some(Body::ChangeApiKey(change)) => self.change_api_key(&change, Hlc(command.hlc)),
             Some(Body::SetApplication(set)) => self.set_application(set, Hlc(command.hlc)),
+            Some(Body::CreateTopic(topic)) => self.create_topic(topic, Hlc(command.hlc)),
+            Some(Body::AlterTopic(alter)) => self.alter_topic(&alter),
+            Some(Body::DropTopic(drop)) => self.drop_topic(&drop.name),
+            Some(Body::SetBroker(broker)) => self.set_broker(broker),
+            Some(Body::CreatePipe(pipe)) => self.create_pipe(pipe, Hlc(command.hlc)),
+            Some(Body::SetPipePaused(set)) => self.set_pipe_paused(&set),
+            Some(Body::DropPipe(drop)) => self.drop_pipe(&drop),
             Some(Body::UpdateNode(update)) => self.update_node(&update.node.unwrap_or_default()),
             Some(Body::AdmitNode(admit)) => self.admit_node(admit),
             Some(Body::SetNodeState(set)) => self.set_node_state(&set),
@@ -413,6 +425,7 @@ impl MetaState {
         let Some(game) = self.games.remove(name) else { return refused(Reason::GameUnknown, 0, 0) };
         let mut changes = vec![(key(GAME, name.as_bytes()), None)];
         changes.extend(self.drop_api_keys(|record| record.game == name));
+        changes.extend(self.drop_pipes(|pipe| pipe.game == name));
         let shards = self.shards.extract_if(.., |_, shard| shard.game == game.id);
         changes.extend(shards.map(|(id, _)| (key(SHARD, &id.0.to_be_bytes()), None)));
         let rollups = self.rollups.extract_if(.., |_, rollup| rollup.game == game.id);

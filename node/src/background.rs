@@ -18,6 +18,7 @@ pub(crate) mod retyper;
 pub(crate) mod scheduler;
 pub(crate) mod scrubber;
 pub(crate) mod throttle;
+pub(crate) mod topics;
 pub(crate) mod transaction_sweeper;
 
 use std::sync::Arc;
@@ -69,6 +70,7 @@ impl Workers {
         tokio::spawn(leaderboards::run(node.clone(), stopped.clone()));
         tokio::spawn(rebuilder::run(node.clone(), stopped.clone()));
         tokio::spawn(retyper::run(node.clone(), stopped.clone()));
+        tokio::spawn(topics::run(node.clone(), stopped.clone()));
         tokio::spawn(transaction_sweeper::run(node.clone(), stopped.clone()));
         tokio::spawn(rejoin::replace_former_node(node.clone()));
         Self { storage, control }

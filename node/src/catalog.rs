@@ -11,5 +11,6 @@ pub(crate) mod lookups;
 pub(crate) mod properties;
 pub(crate) mod rollup_types;
 pub(crate) mod rollups;
+pub(crate) mod topics;
 pub(crate) mod users;
 pub(crate) mod views;

@@ -3,6 +3,7 @@
 use std::{net::SocketAddr, path::PathBuf, time::Duration};
 
 use galoo_cluster::clock::ClockLimits;
+use galoo_proto::pipes::TopicSettings;
 use galoo_storage::{compaction::Policy, engine::rocks};
 
 pub use crate::background::throttle::BYTES_PER_SECOND_MIN;
@@ -22,6 +23,12 @@ pub struct Config {
     pub http: SocketAddr,
     /// The address of the optional HTTP listener that serves only appends with an API key.
     pub ingest: Option<SocketAddr>,
+    /// The host and port at which clients reach this node's Kafka listener, if it has one.
+    pub kafka_advertised: Option<(String, u16)>,
+    /// The settings of topics that this node creates, unless the request has its own.
+    pub topic_defaults: TopicSettings,
+    /// The URL prefixes that webhooks may have.
+    pub webhook_allow: Vec<String>,
     /// The node's failure zone.
     pub zone: String,
     /// Addresses of the nodes to join or to bootstrap a cluster with. Empty for a single-node cluster.
@@ -75,6 +82,9 @@ impl Config {
             pg: loopback(5433),
             http: loopback(7480),
             ingest: None,
+            kafka_advertised: None,
+            topic_defaults: TopicSettings::default(),
+            webhook_allow: Vec::new(),
             zone: String::new(),
             join: Vec::new(),
             balance: true,

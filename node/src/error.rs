@@ -61,6 +61,23 @@ pub enum NodeError {
     /// The leaderboard already exists.
     #[error("leaderboard {0:?} already exists")]
     LeaderboardExists(String),
+    /// The topic does not exist.
+    #[error("topic {0:?} does not exist")]
+    UnknownTopic(String),
+    /// The topic already exists.
+    #[error("topic {0:?} already exists")]
+    TopicExists(String),
+    /// The game has no such pipe.
+    #[error("{kind} {name:?} does not exist")]
+    UnknownPipe {
+        /// The kind of pipe that was requested.
+        kind: &'static str,
+        /// The pipe's name.
+        name: String,
+    },
+    /// The game already has a pipe with this name.
+    #[error("a source, sink or alert named {0:?} already exists")]
+    PipeExists(String),
     /// The family is not declared.
     #[error("family {0:?} is not declared")]
     UnknownFamily(String),
@@ -176,8 +193,8 @@ impl NodeError {
             Self::OutcomeUnknown { .. } => ErrorKind::OutcomeUnknown,
             Self::Storage(Storage::HistoryExpired { .. } | Storage::TooManyCells { .. }) => ErrorKind::OutOfRange,
             Self::Storage(Storage::PropertyType(_) | Storage::Expression { .. }) => ErrorKind::FailedPrecondition,
-            Self::UnknownLeaderboard(_) => ErrorKind::NotFound,
-            Self::LeaderboardExists(_) => ErrorKind::AlreadyExists,
+            Self::UnknownLeaderboard(_) | Self::UnknownTopic(_) | Self::UnknownPipe { .. } => ErrorKind::NotFound,
+            Self::LeaderboardExists(_) | Self::TopicExists(_) | Self::PipeExists(_) => ErrorKind::AlreadyExists,
             Self::Storage(Storage::LeaderboardNotReady(_)) => ErrorKind::Unavailable,
             Self::Storage(Storage::PeriodNotRetained { .. }) => ErrorKind::OutOfRange,
             Self::Storage(Storage::SnapshotTooOld { .. }) => ErrorKind::Aborted,

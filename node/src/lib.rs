@@ -38,6 +38,7 @@ pub use self::{
     catalog::api_keys::ApiKeyGrant,
     catalog::rollup_types::type_changes,
     catalog::rollups::{Verified, rollup_status, tier_of},
+    catalog::topics::SYSTEM_EVENTS_RETENTION_MS,
     config::Config,
     error::{ErrorKind, NodeError},
     lifecycle::NodeHandle,

@@ -16,11 +16,13 @@ mod idempotency;
 pub(crate) mod latches;
 mod leaderboards;
 pub(crate) mod locks;
+mod partitions;
 pub(crate) mod reads;
 pub(crate) mod reroute;
 mod rollback;
 pub(crate) mod rollup_columns;
 pub(crate) mod routing;
+mod rows;
 pub(crate) mod scan;
 pub(crate) mod snapshot_reads;
 pub(crate) mod status;
@@ -32,6 +34,8 @@ pub use self::{
     append::{PartResult, check_event},
     append_stream::AppendStream,
     closed_timestamps::end_of_millisecond,
+    partitions::{PartitionPage, Placement},
+    rows::{FamilyScan, RowConsistency, RowSnapshot},
     routing::{RequestContext, Service},
     scan::Pages,
     watch::Watcher,

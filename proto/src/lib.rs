@@ -15,6 +15,7 @@ pub mod limits;
 pub mod shard_map;
 pub mod streams;
 pub mod tables;
+pub mod topic;
 pub mod validate;
 pub mod version;
 
@@ -56,6 +57,11 @@ mod galoo {
             tonic::include_proto!("galoo.admin.v1");
         }
     }
+    pub mod pipes {
+        pub mod v1 {
+            tonic::include_proto!("galoo.pipes.v1");
+        }
+    }
     pub mod meta {
         pub mod v1 {
             tonic::include_proto!("galoo.meta.v1");
@@ -78,6 +84,8 @@ pub use galoo::data::v1 as data;
 pub use galoo::meta::v1 as meta;
 /// The internal protocol between nodes (`peer.proto`).
 pub use galoo::peer::v1 as peer;
+/// Topics, sources, sinks and alerts (`pipes.proto`).
+pub use galoo::pipes::v1 as pipes;
 /// The records that a shard persists in RocksDB (`record.proto`).
 pub use galoo::record::v1 as record;
 /// Rollup definitions (`rollup.proto`).

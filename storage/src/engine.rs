@@ -25,7 +25,7 @@ pub enum Family {
     Cells,
     /// Events in chunks that are not yet in a segment.
     Chunks,
-    /// Producers, outcomes of their batches, registered sources.
+    /// Producers, outcomes of their batches, registered sources, transactions, leaderboards, topic partitions.
     Producers,
     /// Rollup cells and watermarks.
     Rollups,

@@ -381,6 +381,21 @@ fn producers(rest: &mut &[u8], value: &[u8]) -> Result<RowDescription> {
             let hash = ("hash", format!("{:016x}{:016x}", number(rest)?, number(rest)?));
             ("idempotency key", vec![slice, hash], message::<record::KeyOutcome>(value)?)
         }
+        key::PARTITION..=key::PARTITION_PIPE => {
+            let mut fields = vec![("token", format!("{:016x}", number(rest)?))];
+            let mut field = |name| Ok::<_, Error>((name, number(rest)?.to_string()));
+            fields.extend([field("topic")?, field("partition")?]);
+            let (kind, last, said) = match tag {
+                key::PARTITION => ("partition", None, message::<record::Partition>(value)?),
+                key::PARTITION_BATCH => ("record batch", Some("last offset"), message::<record::StoredBatch>(value)?),
+                key::PARTITION_PRODUCER => {
+                    ("partition producer", Some("producer"), message::<record::PartitionProducer>(value)?)
+                }
+                _ => ("pipe mark", Some("pipe"), message::<u64>(value)?),
+            };
+            fields.extend(last.map(field).transpose()?);
+            (kind, fields, said)
+        }
         key::LOCKS => ("locks", vec![], message::<record::Locks>(value)?),
         key::INTENT => {
             let token = ("token", format!("{:016x}", number(rest)?));

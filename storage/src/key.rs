@@ -32,6 +32,12 @@
 //!             ... | 0x09                                              -> Locks
 //!             ... | 0x0a token u64, player text                       -> Intent
 //!             ... | 0x0b started u64, nonce u64, epoch u64            -> Committed (a transaction record)
+//!             ... | 0x11 token u64, topic u64, index u64              -> Partition
+//!             ... | 0x12 token u64, topic u64, index u64, last offset u64
+//!                                                                     -> StoredBatch
+//!             ... | 0x13 token u64, topic u64, index u64, producer u64
+//!                                                                     -> PartitionProducer
+//!             ... | 0x14 token u64, topic u64, index u64, pipe u64    -> UInt64Value (the sink's last batch number)
 //! rollups     ... | 0x01 rollup u64                                   -> RollupMark (the watermark)
 //!             ... | 0x02 rollup u64, tier u8, token u64, bucket u64, groups
 //!                                                                     -> cell (see `rollup::aggregate::cell`)
@@ -48,13 +54,14 @@
 //! either 0x00 (null), or 0x01 followed by a bool u8, an integer u64 or a text. Instead of group values, 0xfe denotes
 //! the overflow group and 0xff the bucket's total.
 
+mod partitions;
 mod transactions;
 
 use std::{borrow::Cow, ops::Range};
 
 use galoo_proto::{ChunkId, Hlc, Keyspace, RollupId, SegmentId, Seq, ShardId, Token};
 
-pub(crate) use self::transactions::*;
+pub(crate) use self::{partitions::*, transactions::*};
 use crate::{Error, Result};
 
 pub(crate) const STATE: u8 = 1;
@@ -87,6 +94,10 @@ pub(crate) const KEY_OUTCOME: u8 = 8;
 pub(crate) const LOCKS: u8 = 9;
 pub(crate) const INTENT: u8 = 10;
 pub(crate) const TRANSACTION: u8 = 11;
+pub(crate) const PARTITION: u8 = 0x11;
+pub(crate) const PARTITION_BATCH: u8 = 0x12;
+pub(crate) const PARTITION_PRODUCER: u8 = 0x13;
+pub(crate) const PARTITION_PIPE: u8 = 0x14;
 
 pub(crate) const WATERMARK: u8 = 1;
 pub(crate) const ROLLUP_CELL: u8 = 2;

@@ -12,6 +12,7 @@ use galoo_proto::{
         AlterGame, CreateGame, DropGame, GameRecord, MetaOutcome, meta_command::Body, meta_outcome, rejection::Reason,
     },
     record::EventIds,
+    topic::SYSTEM_GAME,
     validate::{self, Invalid},
 };
 
@@ -38,6 +39,17 @@ impl Node {
         groups: u32,
     ) -> Result<GameRecord, NodeError> {
         validate::game_name(name)?;
+        self.create_any_game(name, shards, replicas, groups).await
+    }
+
+    /// Like [`Self::create_game`], without the check of the name.
+    pub(super) async fn create_any_game(
+        self: &Arc<Self>,
+        name: &str,
+        shards: u32,
+        replicas: u32,
+        groups: u32,
+    ) -> Result<GameRecord, NodeError> {
         let shards = if shards == 0 { DEFAULT_SHARDS } else { shards };
         if shards > GAME_SHARDS_MAX {
             let (count, max) = (shards as usize, GAME_SHARDS_MAX as usize);
@@ -117,6 +129,9 @@ impl Node {
 
     /// Drops a game and all its data.
     pub async fn drop_game(self: &Arc<Self>, name: &str) -> Result<GameRecord, NodeError> {
+        if name == SYSTEM_GAME {
+            return Err(NodeError::Refused(format!("game {name:?} stores topics and pipes, and cannot be dropped")));
+        }
         let game = game(name, self.propose_meta(Body::DropGame(DropGame { name: name.to_owned() })).await?)?;
         let mut router = self.router.subscribe();
         let gone = router.wait_for(|router| router.game(name).is_none());

@@ -270,7 +270,8 @@ impl ApplyWorker {
             if followed.is_closed() {
                 self.followed.remove(&group);
             } else {
-                followed.send_if_modified(|known| std::mem::replace(known, last) != last);
+                // Readers of topic partitions also wait here, and records have no sequence numbers.
+                followed.send_replace(last);
             }
         }
         if let Some(steps) = notable_steps(machine) {

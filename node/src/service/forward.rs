@@ -67,9 +67,11 @@ impl CapacityCheck {
             | Body::ResolveTransaction(_)
             | Body::RecoverTransaction(_)
             | Body::CollectTransactions(_)
+            | Body::TrimPartition(_)
             | Body::ForgetPlayer(_) => Self::FromReserve,
             Body::Append(_)
             | Body::AppendParts(_)
+            | Body::AppendRecords(_)
             | Body::Mutate(_)
             | Body::PrepareTransaction(_)
             | Body::CommitTransaction(_)

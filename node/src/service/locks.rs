@@ -102,7 +102,7 @@ impl Node {
     /// committed before the call.
     pub(super) async fn resolved_view(self: &Arc<Self>, game: &str, token: Token) -> Result<View, NodeError> {
         let open = || async { Ok(vec![self.view_of(game, token).await?]) };
-        Ok(self.after_first_locks(game, Some(token), open).await?.remove(0))
+        Ok(self.after_first_locks(game, Some(&[token]), open).await?.remove(0))
     }
 
     /// Like [`Self::game_views`], but a read of any one player includes every transaction that committed before the call.
@@ -110,20 +110,20 @@ impl Node {
         self.after_first_locks(game, None, || self.game_views(game)).await
     }
 
-    /// Calls `open` until the locks in its first views are gone: those on `token`, or all.
+    /// Calls `open` until the locks in its first views are gone: those on `tokens`, or all.
     ///
     /// A later lock belongs to a transaction that commits after the call began, so a read of one player may precede it.
-    async fn after_first_locks<F: Future<Output = Result<Vec<View>, NodeError>>>(
+    pub(super) async fn after_first_locks<F: Future<Output = Result<Vec<View>, NodeError>>>(
         self: &Arc<Self>,
         game: &str,
-        token: Option<Token>,
+        tokens: Option<&[Token]>,
         open: impl Fn() -> F,
     ) -> Result<Vec<View>, NodeError> {
         let (mut waiter, mut first) = (LockWaiter::until(Instant::now() + DEADLINE), None);
         loop {
             let views = open().await?;
             let mut locks = locks_in(&views).await?;
-            locks.retain(|lock| token.is_none_or(|token| lock.token == token.0));
+            locks.retain(|lock| tokens.is_none_or(|tokens| tokens.contains(&Token(lock.token))));
             let first: &Vec<Lock> = first.get_or_insert_with(|| locks.clone());
             let Some(lock) = locks.into_iter().find(|lock| first.contains(lock)) else { return Ok(views) };
             drop(views);

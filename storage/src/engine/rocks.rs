@@ -151,7 +151,11 @@ fn family_options(
             options.set_compaction_filter_factory(GcFilterFactory { family, times: gc_times.clone() });
             options.set_periodic_compaction_seconds(REWRITE_SECONDS);
         }
-        Family::Producers => filter(&mut table),
+        Family::Producers => {
+            filter(&mut table);
+            // Expired topic records must also leave the files of partitions that receive no writes.
+            options.set_periodic_compaction_seconds(REWRITE_SECONDS);
+        }
         Family::Rollups => {
             filter(&mut table);
             // Compact a file with many point tombstones regardless of its size, because scans must skip each tombstone

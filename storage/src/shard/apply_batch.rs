@@ -383,6 +383,8 @@ impl ApplyBatch {
             Some(Body::DefineFamily(family)) => Ok(self.define_family(family)),
             Some(Body::DropFamily(drop)) => Ok(self.drop_family(&drop)),
             Some(Body::DeclareLeaderboards(declared)) => self.declare_leaderboards(declared),
+            Some(Body::AppendRecords(append)) => self.append_records(append),
+            Some(Body::TrimPartition(trim)) => self.trim_partition(trim),
             Some(Body::MaintainLeaderboard(maintain)) => self.maintain_leaderboard(maintain),
             Some(Body::MoveGcTime(to)) => Ok(self.move_gc_time(Hlc(to.to))),
             Some(Body::ForgetPlayer(forget)) => {

@@ -14,6 +14,7 @@ use galoo_proto::{
     command::{MutatePlayer, Mutated, Outcome, Rejection, outcome, rejection::Reason},
     limits::{CELLS_READ_BYTES_MAX, MUTATIONS_MAX, ROW_BYTES_MAX, ROW_CELLS_MAX},
     record,
+    topic::INTERNAL_FAMILY_PREFIX,
     value::{Mutation, Null, PlayerWrite, Precondition, Value, mutation::Change, precondition::Test, value::Kind},
 };
 use prost::Message;
@@ -440,6 +441,9 @@ impl ApplyBatch {
 
     /// Adds a qualifier and its value's kind to the catalog.
     fn learn_qualifier(&mut self, family: &str, qualifier: &str, kind: u8) -> Result<()> {
+        if self.format >= 11 && family.starts_with(INTERNAL_FAMILY_PREFIX) {
+            return Ok(());
+        }
         let catalog = key::qualifier(self.keyspace, family, qualifier);
         let known = self.get(Family::Meta, &catalog)?.and_then(|kinds| kinds.first().copied()).unwrap_or(0);
         let all = known | kind;

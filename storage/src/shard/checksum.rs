@@ -136,6 +136,10 @@ fn rows_hash(view: &View, throttle: &mut dyn FnMut(usize) -> Step) -> Result<u64
         if is_newest {
             add(key, value);
         }
+        uncharged += key.len() + value.len();
+        if uncharged >= THROTTLE_BYTES {
+            charge(throttle, std::mem::take(&mut uncharged))?;
+        }
     }
     Ok(hash.digest())
 }

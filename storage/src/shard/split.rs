@@ -10,6 +10,7 @@
 //!
 //! ```text
 //! state, history, event ids, locks    move with their players
+//! topic partitions                    move as a whole, by their token
 //! cells of rollups grouped by player  move with their players
 //! leaderboard indexes                 move by partition; the one around the split point is in both (leaderboard)
 //! cells of other rollups              stay; the parent keeps counting earlier events (rollup::maintain::scope)
@@ -102,6 +103,7 @@ impl SplitCopy {
             (Family::Producers, Some(&key::LEADERBOARD)) => layout::reaches(key, self.start),
             (Family::Producers, Some(&key::EVENT_ID)) => token(17),
             (Family::Producers, Some(&key::INTENT)) => token(9),
+            (Family::Producers, Some(tag)) if key::PARTITION_TAGS.contains(tag) => token(9),
             (Family::Producers, Some(&key::LOCKS)) => false,
             (Family::Producers | Family::Chunks, _) => true,
             // Cells that are not keyed by a player have token 0, and no child's range starts at 0.
@@ -251,6 +253,9 @@ impl Shard {
         }
         batch.delete_range(Family::Producers, key::intents_from(from, start));
         batch.delete_range(Family::Producers, layout::partitions_from(from, start));
+        for tag in key::PARTITION_TAGS {
+            batch.delete_range(Family::Producers, key::partitions_from(from, tag, start));
+        }
         let row = record::Child { nodes: split.nodes.clone(), index };
         batch.put(Family::Meta, key::child(from, child), row.encode_to_vec());
         Ok(())

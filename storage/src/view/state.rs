@@ -234,7 +234,7 @@ impl View {
     }
 }
 
-fn cell(family: String, qualifier: String, Version { at, expires, value }: Version) -> Cell {
+pub(super) fn cell(family: String, qualifier: String, Version { at, expires, value }: Version) -> Cell {
     let expires_ms = if expires == NEVER { 0 } else { expires.millis() };
     Cell { family, qualifier, value: Some(value), version: at.0, expires_ms }
 }

@@ -1,0 +1,83 @@
+//! Background work for topics: announces this node's Kafka listener, and in the partitions that it leads deletes expired
+//! records, idle producers and the data of dropped topics.
+
+use std::{collections::HashMap, sync::Arc, time::Duration};
+
+use galoo_cluster::meta::MetaState;
+use galoo_proto::{
+    Hlc,
+    command::{PartitionId, trim_partition::Action},
+    topic::{PARTITION_PRODUCERS_MAX, SYSTEM_GAME},
+};
+use galoo_storage::view::View;
+use tokio::{sync::watch, task::spawn_blocking};
+use tracing::{debug, warn};
+
+use crate::{Node, NodeError};
+
+/// Interval between rounds.
+const ROUND: Duration = Duration::from_secs(1);
+/// Idle producers are looked for once in this many rounds, unless a partition is close to its limit.
+const PRODUCER_ROUNDS: u64 = 600;
+
+/// Runs until `stopped` becomes true.
+pub async fn run(node: Arc<Node>, mut stopped: watch::Receiver<bool>) {
+    let rounds = async {
+        for round in 0_u64.. {
+            if let Err(failure) = node.announce_broker().await {
+                debug!(%failure, "cannot announce the Kafka listener yet");
+            }
+            match trim(&node, round.is_multiple_of(PRODUCER_ROUNDS)).await {
+                Err(failure) if !failure.is_transient() => warn!(%failure, "topic retention failed; retrying"),
+                _ => {}
+            }
+            tokio::time::sleep(ROUND).await;
+        }
+    };
+    tokio::select! {
+        () = rounds => {}
+        _ = stopped.wait_for(|stopped| *stopped) => {}
+    }
+}
+
+async fn trim(node: &Arc<Node>, with_producers: bool) -> Result<(), NodeError> {
+    let (Some(game), Some(now)) = (node.router().game(SYSTEM_GAME).cloned(), node.expiry_time()) else { return Ok(()) };
+    for (shard, _) in game.shards.iter().filter(|(shard, _)| node.leads(*shard)) {
+        let due = || async {
+            let (view, meta) = (node.stale_view(shard)?, node.meta());
+            let planned = spawn_blocking(move || plan(&view, &meta, now, with_producers)).await;
+            Ok::<_, NodeError>(planned.map_err(|_| NodeError::Stopping)??)
+        };
+        if due().await?.is_empty() {
+            continue;
+        }
+        // Deletion is irreversible, and a lagging meta replica may lack a longer retention.
+        node.refresh_meta().await?;
+        for (id, action) in due().await? {
+            node.trim_partition(id, action).await?;
+        }
+    }
+    Ok(())
+}
+
+fn plan(
+    view: &View,
+    meta: &MetaState,
+    now: Hlc,
+    with_producers: bool,
+) -> galoo_storage::Result<Vec<(PartitionId, Action)>> {
+    let topics: HashMap<u64, _> = meta.topics().map(|topic| (topic.id, topic)).collect();
+    let mut actions = Vec::new();
+    for partition in view.partitions()? {
+        let id = partition.id.unwrap_or_default();
+        let Some(topic) = topics.get(&id.topic) else {
+            actions.extend(meta.knows_stream_id(id.topic).then_some((id, Action::Delete(true))));
+            continue;
+        };
+        actions.extend(view.expired_records(topic, &partition, now)?.map(|action| (id, action)));
+        if with_producers || partition.producers > PARTITION_PRODUCERS_MAX / 4 * 3 {
+            actions.extend(view.expired_producers(&partition, now)?.map(|action| (id, action)));
+        }
+    }
+    Ok(actions)
+}

@@ -1,0 +1,177 @@
+//! Declarations of topics, Kafka brokers and pipes, and the system game that stores their data.
+
+use std::sync::Arc;
+
+use galoo_cluster::META_GROUP;
+use galoo_proto::{
+    ClusterVersion, NodeId, ShardId,
+    meta::{AlterGame, NodeState, Rejection, meta_command::Body, meta_outcome, rejection::Reason},
+    pipes::{
+        AlterTopicRequest, Broker, DropPipeRequest, DropTopicRequest, Pipe, PipeKind, SetPipePausedRequest, Topic,
+        TopicSettings,
+    },
+    topic::{self, PIPE_BYTES_MAX, SYSTEM_GAME},
+    validate::{self, Invalid},
+};
+use prost::Message;
+
+use crate::{Node, NodeError};
+
+/// How long the system game retains its events, which are dead letters and the history of alerts: 14 days.
+pub const SYSTEM_EVENTS_RETENTION_MS: u64 = 14 * 86_400_000;
+
+fn unknown() -> NodeError {
+    NodeError::OutcomeUnknown { shard: ShardId(META_GROUP) }
+}
+
+impl Node {
+    /// Waits until [`Self::meta`] includes every change that was acknowledged before the call.
+    pub async fn refresh_meta(&self) -> Result<(), NodeError> {
+        self.barrier(ShardId(META_GROUP)).await.map(drop)
+    }
+
+    /// Creates the system game unless it exists. It is replicated like a game with the default settings.
+    pub async fn ensure_system_game(self: &Arc<Self>) -> Result<(), NodeError> {
+        if self.meta().game(SYSTEM_GAME).is_some_and(|game| game.events_retention_ms != 0) {
+            return Ok(());
+        }
+        self.require_version(ClusterVersion::V2, "a topic, a consumer group, a source, a sink or an alert")?;
+        match self.create_any_game(SYSTEM_GAME, 0, 0, 0).await {
+            Ok(_) | Err(NodeError::GameExists(_)) => {}
+            Err(error) => return Err(error),
+        }
+        let events_retention_ms = Some(SYSTEM_EVENTS_RETENTION_MS);
+        self.alter_game(AlterGame { name: SYSTEM_GAME.to_owned(), events_retention_ms, event_id_window_ms: None }).await?;
+        self.refresh_meta().await
+    }
+
+    /// Looks up a topic, after catching up with the meta group if it is unknown.
+    pub async fn topic(&self, name: &str) -> Result<Arc<Topic>, NodeError> {
+        topic::check_topic_name(name)?;
+        if self.meta().topic(name).is_none() {
+            self.refresh_meta().await?;
+        }
+        self.meta().topic(name).cloned().ok_or_else(|| NodeError::UnknownTopic(name.to_owned()))
+    }
+
+    /// Creates a topic. Absent settings select this node's defaults.
+    pub async fn create_topic(self: &Arc<Self>, name: &str, settings: TopicSettings) -> Result<Topic, NodeError> {
+        topic::check_topic_name(name)?;
+        topic::check_settings(&settings)?;
+        self.ensure_system_game().await?;
+        let topic = Topic::named(name).with(&self.config().topic_defaults).with(&settings);
+        self.change_topic(name, Body::CreateTopic(topic)).await
+    }
+
+    /// Changes the settings that are present. The number of partitions is fixed.
+    pub async fn alter_topic(self: &Arc<Self>, name: &str, settings: TopicSettings) -> Result<Topic, NodeError> {
+        topic::check_settings(&settings)?;
+        let alter = AlterTopicRequest { name: name.to_owned(), settings: Some(settings) };
+        self.change_topic(name, Body::AlterTopic(alter)).await
+    }
+
+    /// Drops a topic. Its records are deleted in the background.
+    pub async fn drop_topic(self: &Arc<Self>, name: &str) -> Result<Topic, NodeError> {
+        self.change_topic(name, Body::DropTopic(DropTopicRequest { name: name.to_owned() })).await
+    }
+
+    async fn change_topic(self: &Arc<Self>, name: &str, change: Body) -> Result<Topic, NodeError> {
+        topic::check_topic_name(name)?;
+        let Rejection { reason, limit, found } = match self.declare(change).await? {
+            meta_outcome::Result::Topic(topic) => return Ok(topic),
+            meta_outcome::Result::Rejected(rejection) => rejection,
+            _ => return Err(unknown()),
+        };
+        Err(match Reason::try_from(reason).unwrap_or_default() {
+            Reason::TopicExists => NodeError::TopicExists(name.to_owned()),
+            Reason::TopicUnknown => NodeError::UnknownTopic(name.to_owned()),
+            reason => NodeError::Refused(match reason {
+                Reason::TopicInUse => {
+                    let meta = self.meta();
+                    let users = meta.pipes().filter(|pipe| pipe.topic() == Some(name));
+                    let users: Vec<_> =
+                        users.map(|pipe| format!("{} {:?} of game {:?}", pipe.kind().noun(), pipe.name, pipe.game)).collect();
+                    format!("topic {name:?} is in use; first drop {}", users.join(", "))
+                }
+                Reason::PartitionsFixed => format!("topic {name:?} has {found} partitions, and that number is fixed"),
+                Reason::TooManyPartitions => {
+                    format!("too many partitions: the cluster has {found} without this topic; the limit is {limit}")
+                }
+                _ => format!("too many topics: the cluster has {found}; the limit is {limit}"),
+            }),
+        })
+    }
+
+    /// Commits a change, and waits until this node's meta state shows it.
+    async fn declare(self: &Arc<Self>, change: Body) -> Result<meta_outcome::Result, NodeError> {
+        self.require_version(ClusterVersion::V2, "a topic, a source, a sink or an alert")?;
+        let result = self.propose_meta(change).await?.result.ok_or_else(unknown)?;
+        // The change is committed, so a failed wait must not look like a failed change.
+        let _ = self.refresh_meta().await;
+        Ok(result)
+    }
+
+    /// Announces the address of this node's Kafka listener, or that it has none. Does nothing if that is known.
+    pub(crate) async fn announce_broker(self: &Arc<Self>) -> Result<(), NodeError> {
+        let node = self.identity().node().0;
+        let wanted = self.config().kafka_advertised.clone().map(|(host, port)| Broker { node, host, port: port.into() });
+        if self.meta().brokers().find(|broker| broker.node == node) == wanted.as_ref() {
+            return Ok(());
+        }
+        self.declare(Body::SetBroker(wanted.unwrap_or(Broker { node, ..Broker::default() }))).await.map(drop)
+    }
+
+    /// Returns the Kafka listeners of this node and of the members that it is connected to, in node order.
+    pub fn live_brokers(&self) -> Vec<Broker> {
+        let (meta, me) = (self.meta(), self.identity().node());
+        let is_live = |node: NodeId| {
+            meta.node(node).is_some_and(|record| record.state() != NodeState::NodeRemoved)
+                && self.transport.peer(node).is_some_and(|peer| peer.is_connected())
+        };
+        let others = meta.brokers().filter(|broker| broker.node != me.0 && is_live(NodeId(broker.node))).cloned();
+        let own = self.config().kafka_advertised.clone().map(|(host, port)| Broker { node: me.0, host, port: port.into() });
+        let mut brokers: Vec<_> = others.chain(own).collect();
+        brokers.sort_by_key(|broker| broker.node);
+        brokers
+    }
+
+    /// Declares a pipe, whose definition the caller has checked.
+    pub async fn declare_pipe(self: &Arc<Self>, pipe: Pipe) -> Result<Pipe, NodeError> {
+        validate::game_name(&pipe.game)?;
+        if pipe.encoded_len() > PIPE_BYTES_MAX {
+            let (bytes, bytes_max) = (pipe.encoded_len(), PIPE_BYTES_MAX);
+            return Err(Invalid::TooLong { field: "the definition", bytes, bytes_max }.into());
+        }
+        self.ensure_system_game().await?;
+        self.change_pipe(&pipe, pipe.kind(), Body::CreatePipe(pipe.clone())).await
+    }
+
+    /// Pauses or resumes a pipe.
+    pub async fn set_pipe_paused(self: &Arc<Self>, request: SetPipePausedRequest) -> Result<Pipe, NodeError> {
+        let named = Pipe { game: request.game.clone(), name: request.name.clone(), ..Pipe::default() };
+        self.change_pipe(&named, request.kind(), Body::SetPipePaused(request)).await
+    }
+
+    /// Removes a pipe's declaration.
+    pub async fn drop_pipe(self: &Arc<Self>, request: DropPipeRequest) -> Result<Pipe, NodeError> {
+        let named = Pipe { game: request.game.clone(), name: request.name.clone(), ..Pipe::default() };
+        self.change_pipe(&named, request.kind(), Body::DropPipe(request)).await
+    }
+
+    async fn change_pipe(self: &Arc<Self>, named: &Pipe, kind: PipeKind, change: Body) -> Result<Pipe, NodeError> {
+        topic::check_pipe_name(&named.name)?;
+        self.game(&named.game).await?;
+        let rejection = match self.declare(change).await? {
+            meta_outcome::Result::Pipe(pipe) => return Ok(pipe),
+            meta_outcome::Result::Rejected(rejection) => rejection,
+            _ => return Err(unknown()),
+        };
+        Err(match rejection.reason() {
+            Reason::GameUnknown => NodeError::UnknownGame(named.game.clone()),
+            Reason::TopicUnknown => NodeError::UnknownTopic(named.topic().unwrap_or_default().to_owned()),
+            Reason::PipeExists => NodeError::PipeExists(named.name.clone()),
+            Reason::PipeUnknown => NodeError::UnknownPipe { kind: kind.noun(), name: named.name.clone() },
+            _ => NodeError::Refused(format!("too many sources, sinks and alerts: the limit is {}", rejection.limit)),
+        })
+    }
+}

@@ -1,0 +1,186 @@
+//! The rules of topics and pipes that clients and nodes share: names, limits, defaults and the placement of partitions.
+
+use crate::{
+    Token,
+    command::PartitionId,
+    limits::TTL_MS_MAX,
+    pipes::{Pipe, PipeKind, Topic, TopicSettings, pipe::Definition, sink::Destination},
+    validate::Invalid,
+};
+
+/// The game whose shards store topics, consumer groups and the progress of pipes. Users cannot create this name.
+pub const SYSTEM_GAME: &str = "_system";
+/// Families with this prefix hold Galoo's own cells. Their qualifiers do not become SQL columns.
+pub const INTERNAL_FAMILY_PREFIX: &str = "_galoo.";
+
+/// Maximum number of topics in a cluster.
+pub const TOPICS_MAX: usize = 1_000;
+/// Maximum length of a topic's name, as in Kafka.
+pub const TOPIC_NAME_BYTES_MAX: usize = 249;
+/// Maximum number of partitions of a topic.
+pub const PARTITIONS_MAX: u32 = 1_024;
+/// Maximum number of partitions in a cluster.
+pub const CLUSTER_PARTITIONS_MAX: u64 = 10_000;
+/// Default retention of a topic: 24 hours.
+pub const RETENTION_MS_DEFAULT: u64 = 86_400_000;
+/// Default limit on the size of a record batch, as in Kafka.
+pub const BATCH_BYTES_DEFAULT: u32 = (1 << 20) + 12;
+/// Maximum size of the record batches that one command appends to a partition.
+pub const APPEND_BYTES_MAX: usize = 4 << 20;
+/// Maximum number of record batches that one command appends to a partition.
+pub const APPEND_BATCHES_MAX: usize = 1_024;
+/// Maximum number of idempotent producers that a partition tracks. Further ones wait until older ones are forgotten.
+pub const PARTITION_PRODUCERS_MAX: u64 = 20_000;
+/// Maximum number of sources, sinks and alerts of a game.
+pub const GAME_PIPES_MAX: usize = 100;
+/// Maximum number of sources, sinks and alerts in a cluster.
+pub const PIPES_MAX: usize = 1_000;
+/// Maximum length of a pipe's name.
+pub const PIPE_NAME_BYTES_MAX: usize = 63;
+/// Maximum encoded size of a pipe's definition.
+pub const PIPE_BYTES_MAX: usize = 64 << 10;
+
+/// Returns how long after its retention a record may still be readable. Deleting in steps keeps deletions cheap.
+pub fn retention_slack_ms(retention_ms: u64) -> u64 {
+    (retention_ms / 10).min(300_000)
+}
+
+fn check_name(field: &'static str, name: &str, max: usize, extra: &[u8], pattern: &'static str) -> Result<(), Invalid> {
+    if name.len() > max {
+        return Err(Invalid::TooLong { field, bytes: name.len(), bytes_max: max });
+    }
+    let is_allowed = |byte: u8| byte.is_ascii_alphanumeric() || extra.contains(&byte);
+    if matches!(name, "" | "." | "..") || !name.bytes().all(is_allowed) {
+        return Err(Invalid::Pattern { field, value: name.to_owned(), pattern });
+    }
+    Ok(())
+}
+
+/// Checks a topic's name under Kafka's rules.
+pub fn check_topic_name(name: &str) -> Result<(), Invalid> {
+    check_name("topic", name, TOPIC_NAME_BYTES_MAX, b"._-", "[A-Za-z0-9._-]+, other than . and ..")
+}
+
+/// Checks the name of a source, sink or alert.
+pub fn check_pipe_name(name: &str) -> Result<(), Invalid> {
+    check_name("name", name, PIPE_NAME_BYTES_MAX, b"_-", "[A-Za-z0-9_-]+")
+}
+
+/// Checks the settings that are present.
+pub fn check_settings(settings: &TopicSettings) -> Result<(), Invalid> {
+    let check = |field, value: Option<u64>, min, max, pattern| match value {
+        Some(value) if !(min..=max).contains(&value) => {
+            Err(Invalid::Pattern { field, value: value.to_string(), pattern })
+        }
+        _ => Ok(()),
+    };
+    check("partitions", settings.partitions.map(u64::from), 1, PARTITIONS_MAX.into(), "1 to 1024")?;
+    check("retention_ms", settings.retention_ms, 0, TTL_MS_MAX, "at most 100 years")?;
+    check("retention_bytes", settings.retention_bytes, 0, i64::MAX.cast_unsigned(), "below 2^63")?;
+    let batch_bytes = settings.batch_bytes_max.map(u64::from);
+    check("batch_bytes_max", batch_bytes, 64, APPEND_BYTES_MAX as u64, "64 to 4194304")
+}
+
+impl Topic {
+    /// Returns a new topic with one partition and the default settings.
+    pub fn named(name: &str) -> Self {
+        let (retention_ms, batch_bytes_max) = (RETENTION_MS_DEFAULT, BATCH_BYTES_DEFAULT);
+        Self { name: name.to_owned(), partitions: 1, retention_ms, batch_bytes_max, ..Self::default() }
+    }
+
+    /// Returns the topic with the settings that are present.
+    pub fn with(self, settings: &TopicSettings) -> Self {
+        Self {
+            partitions: settings.partitions.unwrap_or(self.partitions),
+            retention_ms: settings.retention_ms.unwrap_or(self.retention_ms),
+            retention_bytes: settings.retention_bytes.unwrap_or(self.retention_bytes),
+            batch_bytes_max: settings.batch_bytes_max.unwrap_or(self.batch_bytes_max),
+            ..self
+        }
+    }
+
+    /// Returns the id of a partition, or `None` if the topic does not have it.
+    pub fn partition(&self, index: u32) -> Option<PartitionId> {
+        (index < self.partitions).then_some(PartitionId { topic: self.id, index })
+    }
+}
+
+impl PartitionId {
+    /// Returns the partition's token in the system game. The function is part of the storage format.
+    ///
+    /// Multiples of the golden ratio spread any number of consecutive partitions evenly over the ring.
+    pub fn token(self) -> Token {
+        let first = Token::of(&format!("topic/{}", self.topic)).0;
+        Token(first.wrapping_add(u64::from(self.index).wrapping_mul(0x9e37_79b9_7f4a_7c15)))
+    }
+}
+
+impl Pipe {
+    /// Returns the kind of the pipe's definition.
+    pub fn kind(&self) -> PipeKind {
+        match self.definition {
+            None => PipeKind::Any,
+            Some(Definition::Source(_)) => PipeKind::Source,
+            Some(Definition::Sink(_)) => PipeKind::Sink,
+            Some(Definition::Alert(_)) => PipeKind::Alert,
+        }
+    }
+
+    /// Returns whether the pipe is of this kind.
+    pub fn is(&self, kind: PipeKind) -> bool {
+        kind == PipeKind::Any || kind == self.kind()
+    }
+
+    /// Returns the topic that the pipe reads or writes.
+    pub fn topic(&self) -> Option<&str> {
+        match &self.definition {
+            Some(Definition::Source(source)) => Some(&source.topic),
+            Some(Definition::Sink(sink)) => match &sink.destination {
+                Some(Destination::Topic(topic)) => Some(topic),
+                _ => None,
+            },
+            _ => None,
+        }
+    }
+}
+
+impl PipeKind {
+    /// Returns the kind's name in messages.
+    pub fn noun(self) -> &'static str {
+        match self {
+            Self::Any => "source, sink or alert",
+            Self::Source => "source",
+            Self::Sink => "sink",
+            Self::Alert => "alert",
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn partitions_spread_over_the_ring() {
+        let topic = Topic { id: 7, partitions: 16, ..Topic::named("t") };
+        let mut eighths = [0; 8];
+        for partition in (0..17).filter_map(|index| topic.partition(index)) {
+            eighths[(partition.token().0 >> 61) as usize] += 1;
+        }
+        assert_eq!(eighths.iter().sum::<u32>(), 16);
+        assert!(eighths.iter().all(|count| (1..=3).contains(count)), "{eighths:?}");
+    }
+
+    #[test]
+    fn names_and_settings_have_limits() {
+        assert_eq!(check_topic_name("Game.events_v-1"), Ok(()));
+        for wrong in ["", ".", "..", "a b", "a/b", "é", &"x".repeat(250)] {
+            assert!(check_topic_name(wrong).is_err(), "{wrong:?} passed");
+        }
+        assert!(check_pipe_name("a.b").is_err());
+        assert_eq!(check_settings(&TopicSettings::default()), Ok(()));
+        for partitions in [0, PARTITIONS_MAX + 1] {
+            assert!(check_settings(&TopicSettings { partitions: Some(partitions), ..Default::default() }).is_err());
+        }
+    }
+}

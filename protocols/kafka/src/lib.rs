@@ -1,0 +1,1 @@
+//! Galoo's Kafka protocol.

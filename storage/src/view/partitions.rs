@@ -1,0 +1,177 @@
+//! Reads topic partitions, and decides which of their records and producers have expired.
+
+use std::ops::{ControlFlow, Range};
+
+use galoo_proto::{
+    Hlc, Token,
+    command::{
+        PartitionId,
+        trim_partition::{Action, Forget},
+    },
+    pipes::{PartitionStatus, Topic},
+    record::{Partition, PartitionProducer, StoredBatch},
+    topic::{PARTITION_PRODUCERS_MAX, retention_slack_ms},
+};
+use prost::Message;
+
+use super::View;
+use crate::{
+    Error, Result,
+    engine::{Direction, Family},
+    key,
+    shard::decoded,
+};
+
+/// A partition forgets an idempotent producer that has been idle for this long, as Kafka does.
+const PRODUCER_IDLE_MS: u64 = 86_400_000;
+/// Maximum number of producers that one command forgets.
+const FORGOTTEN_MAX: usize = 4_096;
+
+impl View {
+    /// Decodes the rows of a range in order, until `visit` breaks.
+    fn visit_rows<M: Message + Default>(
+        &self,
+        range: &Range<Vec<u8>>,
+        mut visit: impl FnMut(M) -> ControlFlow<()>,
+    ) -> Result<()> {
+        let mut rows = self.reader.rows(Family::Producers, &range.start..&range.end, Direction::Forward)?;
+        while let Some((_, row)) = rows.next()? {
+            if visit(M::decode(row).map_err(|error| Error::row("partition row", error))?).is_break() {
+                break;
+            }
+        }
+        Ok(())
+    }
+
+    fn all_rows<M: Message + Default>(&self, range: &Range<Vec<u8>>) -> Result<Vec<M>> {
+        let mut all = Vec::new();
+        self.visit_rows(range, |row| {
+            all.push(row);
+            ControlFlow::Continue(())
+        })?;
+        Ok(all)
+    }
+
+    /// Visits the batches from the one that contains `offset`.
+    fn visit_batches(
+        &self,
+        id: PartitionId,
+        offset: u64,
+        visit: impl FnMut(StoredBatch) -> ControlFlow<()>,
+    ) -> Result<()> {
+        let start = key::partition_row(self.keyspace, key::PARTITION_BATCH, id, offset);
+        self.visit_rows(&(start..key::partition_rows(self.keyspace, key::PARTITION_BATCH, id).end), visit)
+    }
+
+    /// Returns the state of a partition. One that has never been written is empty.
+    pub fn partition(&self, id: PartitionId) -> Result<Partition> {
+        let stored = decoded("partition", self.reader.get(Family::Producers, &key::partition(self.keyspace, id))?)?;
+        Ok(stored.unwrap_or(Partition { id: Some(id), ..Partition::default() }))
+    }
+
+    /// Returns the state of all partitions in the shard.
+    pub fn partitions(&self) -> Result<Vec<Partition>> {
+        self.all_rows(&key::partitions_from(self.keyspace, key::PARTITION, Token(0)))
+    }
+
+    /// Returns a partition's offsets and size.
+    pub fn partition_status(&self, id: PartitionId) -> Result<PartitionStatus> {
+        let partition = self.partition(id)?;
+        let first = self.record_batches(&partition, partition.start_offset, 0)?;
+        let bytes = first.first().map_or(0, |first| partition.position - first.position);
+        Ok(PartitionStatus { start_offset: partition.start_offset, end_offset: partition.end_offset, bytes })
+    }
+
+    /// Returns the batches from the one that contains `offset`: the first, and as many more as fit in `bytes_max`.
+    /// The result is empty if the partition does not hold the offset.
+    pub fn record_batches(&self, partition: &Partition, offset: u64, bytes_max: usize) -> Result<Vec<StoredBatch>> {
+        let (mut batches, mut bytes) = (Vec::new(), 0);
+        if !(partition.start_offset..partition.end_offset).contains(&offset) {
+            return Ok(batches);
+        }
+        self.visit_batches(partition.id.unwrap_or_default(), offset, |batch| {
+            bytes += batch.data.len();
+            if batches.is_empty() || bytes <= bytes_max {
+                batches.push(batch);
+            }
+            if bytes < bytes_max { ControlFlow::Continue(()) } else { ControlFlow::Break(()) }
+        })?;
+        let mut next = offset;
+        for batch in &batches {
+            let end = batch.base_offset + u64::from(batch.count);
+            if !(batch.base_offset..end).contains(&next) {
+                return Err(Error::row("partition", format!("offset {next} is missing")));
+            }
+            next = end;
+        }
+        if batches.is_empty() {
+            return Err(Error::row("partition", format!("offset {offset} is missing")));
+        }
+        Ok(batches)
+    }
+
+    /// Returns the first offset whose batch passes a test, or the end offset. All later batches must pass it too.
+    fn first_offset_where(&self, partition: &Partition, passes: impl Fn(&StoredBatch) -> bool) -> Result<u64> {
+        let (mut low, mut high) = (partition.start_offset, partition.end_offset);
+        while low < high {
+            for batch in self.record_batches(partition, low + (high - low) / 2, 0)? {
+                if passes(&batch) {
+                    high = batch.base_offset.max(low);
+                } else {
+                    low = batch.base_offset + u64::from(batch.count);
+                }
+            }
+        }
+        Ok(low)
+    }
+
+    /// Returns the first batch that ends at or after `offset` and has a record with at least `timestamp`.
+    pub fn batch_at_time(&self, partition: &Partition, offset: u64, timestamp: i64) -> Result<Option<StoredBatch>> {
+        // The running maximum includes deleted batches, so the search gives only a lower bound.
+        let from = self.first_offset_where(partition, |batch| batch.running_timestamp_max >= timestamp)?.max(offset);
+        let mut found = None;
+        self.visit_batches(partition.id.unwrap_or_default(), from, |batch| {
+            found = Some(batch).filter(|batch| batch.timestamp_max >= timestamp);
+            if found.is_some() { ControlFlow::Break(()) } else { ControlFlow::Continue(()) }
+        })?;
+        Ok(found)
+    }
+
+    /// Returns the deletion that a topic's retention requires at `now`, if one is due.
+    pub fn expired_records(&self, topic: &Topic, partition: &Partition, now: Hlc) -> Result<Option<Action>> {
+        let Some(first) = self.record_batches(partition, partition.start_offset, 0)?.pop() else { return Ok(None) };
+        let age_ms = |batch: &StoredBatch| now.millis().saturating_sub(Hlc(batch.hlc).millis());
+        let bytes_from = |batch: &StoredBatch| partition.position - batch.position;
+        let Topic { retention_ms, retention_bytes, .. } = *topic;
+        let is_old = retention_ms != 0 && age_ms(&first) > retention_ms + retention_slack_ms(retention_ms) / 2;
+        let is_large = retention_bytes != 0 && bytes_from(&first) > retention_bytes + retention_bytes / 10;
+        if !is_old && !is_large {
+            return Ok(None);
+        }
+        // As in Kafka, the size limit never reduces a partition below that size.
+        let is_retained = |batch: &StoredBatch| {
+            (retention_ms == 0 || age_ms(batch) <= retention_ms)
+                && (retention_bytes == 0 || bytes_from(batch) - (batch.data.len() as u64) < retention_bytes)
+        };
+        let offset = self.first_offset_where(partition, is_retained)?;
+        Ok((offset > partition.start_offset).then_some(Action::BeforeOffset(offset)))
+    }
+
+    /// Returns the command that forgets idle producers, and the least recent ones beyond half the limit.
+    pub fn expired_producers(&self, partition: &Partition, now: Hlc) -> Result<Option<Action>> {
+        if partition.producers == 0 {
+            return Ok(None);
+        }
+        let range = key::partition_rows(self.keyspace, key::PARTITION_PRODUCER, partition.id.unwrap_or_default());
+        let mut producers: Vec<PartitionProducer> = self.all_rows(&range)?;
+        producers.sort_by_key(|producer| producer.hlc);
+        let idle = producers.partition_point(|producer| Hlc(producer.hlc).millis() + PRODUCER_IDLE_MS < now.millis());
+        let excess = producers.len().saturating_sub(PARTITION_PRODUCERS_MAX as usize / 2);
+        producers.truncate(idle.max(excess).min(FORGOTTEN_MAX));
+        let forget = |last: &PartitionProducer| Forget {
+            producers: producers.iter().map(|producer| producer.id).collect(),
+            idle_since: last.hlc,
+        };
+        Ok(producers.last().map(forget).map(Action::Forget))
+    }
+}

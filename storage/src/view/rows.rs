@@ -1,0 +1,124 @@
+//! Reads current player state in pieces, for callers that change it under a precondition on the row's version.
+
+use galoo_proto::{Hlc, Token, value::Cell};
+
+use super::{View, state::cell};
+use crate::{
+    Result,
+    cell::{CurrentCell, Header},
+    engine::{Direction, Family},
+    key::{self, CellKey, Selection},
+};
+
+/// A scan of one family opens a new iterator after this many cells of other families in one row.
+const SKIPPED_MAX: usize = 32;
+/// The number of cells at which a page of a family scan ends. The last token is always completed.
+const PAGE_CELLS_MAX: usize = 8_192;
+
+/// A page of a scan of one family.
+#[derive(Clone, Debug, Default, PartialEq)]
+pub struct FamilyPage {
+    /// Each live cell with its player, ordered by (token, player, qualifier).
+    pub cells: Vec<(String, Cell)>,
+    /// The token at which the next page starts, or `None` at the end of the shard.
+    pub next: Option<Token>,
+}
+
+impl View {
+    /// Returns the time at which the view decides which cells have expired.
+    pub fn read_time(&self) -> Hlc {
+        self.now
+    }
+
+    fn row_header(&self, player: &str) -> Result<Header> {
+        let row = self.reader.get(Family::Cells, &key::row(self.keyspace, player))?;
+        Ok(row.map(|row| Header::decode(&row)).transpose()?.unwrap_or_default())
+    }
+
+    /// Returns the version that a precondition on the whole row compares: 0 if the row has no live cell.
+    pub fn precondition_version(&self, player: &str) -> Result<u64> {
+        let header = self.row_header(player)?;
+        let is_live = header.cells > 0
+            && header.expires_last > self.now
+            && (header.expires_first > self.now || !self.live_cells(player, &Selection::Row, 1, 0)?.is_empty());
+        Ok(if is_live { header.version.0 } else { 0 })
+    }
+
+    /// Returns a value that differs between two views if the player's row changed in between.
+    pub fn row_change_token(&self, player: &str) -> Result<(Hlc, u64)> {
+        // A deleted row keeps the time of its deletion until an erasure or garbage collection removes it.
+        Ok((self.row_header(player)?.version, self.state.erased_hlc.max(self.state.gc_hlc)))
+    }
+
+    /// Decodes a cell's current value, unless it is deleted or has expired.
+    fn live_cell(&self, family: String, qualifier: String, row: &[u8]) -> Result<Option<Cell>> {
+        let newest = CurrentCell::decode(row)?.values.into_iter().next();
+        Ok(newest.filter(|newest| newest.expires > self.now).map(|newest| cell(family, qualifier, newest)))
+    }
+
+    /// Returns the first selected cells that are live. Stops at `count_max` cells, or after the cell that takes their
+    /// stored size above `bytes_max`.
+    pub fn live_cells(
+        &self,
+        player: &str,
+        selection: &Selection<'_>,
+        count_max: usize,
+        bytes_max: usize,
+    ) -> Result<Vec<Cell>> {
+        let range = key::cells(self.keyspace, player, selection);
+        let mut rows = self.reader.rows(Family::Cells, &range.start..&range.end, Direction::Forward)?;
+        let (mut cells, mut bytes) = (Vec::new(), 0);
+        while cells.len() < count_max
+            && bytes <= bytes_max
+            && let Some((key, row)) = rows.next()?
+        {
+            if let CellKey::Cell { family, qualifier, .. } = key::parse_cell(key)?
+                && let Some(cell) = self.live_cell(family, qualifier, row)?
+            {
+                bytes += key.len() + row.len();
+                cells.push(cell);
+            }
+        }
+        Ok(cells)
+    }
+
+    /// Returns the live cells of one family in about `players_max` rows, starting at the token `from`.
+    pub fn family_page(&self, wanted: &str, from: Token, players_max: usize) -> Result<FamilyPage> {
+        let mut range = key::players_from(self.keyspace, from);
+        let (mut page, mut players, mut current) = (FamilyPage::default(), 0, None::<(Token, String)>);
+        'seek: loop {
+            let (start, mut skipped) = (range.start.clone(), 0);
+            let mut rows = self.reader.rows(Family::Cells, &start..&range.end, Direction::Forward)?;
+            while let Some((key, row)) = rows.next()? {
+                let (player, names) = match key::parse_cell(key)? {
+                    CellKey::Row { player } => (player, None),
+                    CellKey::Cell { player, family, qualifier } => (player, Some((family, qualifier))),
+                };
+                if current.as_ref().is_none_or(|(_, known)| *known != player) {
+                    let token = Token::of(&player);
+                    let is_full = players >= players_max || page.cells.len() >= PAGE_CELLS_MAX;
+                    if is_full && current.is_some_and(|(last, _)| last != token) {
+                        page.next = Some(token);
+                        return Ok(page);
+                    }
+                    (current, players, skipped) = (Some((token, player.clone())), players + 1, 0);
+                }
+                let Some((family, qualifier)) = names else { continue };
+                if family == wanted {
+                    page.cells.extend(self.live_cell(family, qualifier, row)?.map(|cell| (player, cell)));
+                    continue;
+                }
+                skipped += 1;
+                if skipped > SKIPPED_MAX {
+                    range.start = if family.as_str() < wanted {
+                        key::cells(self.keyspace, &player, &Selection::Family(wanted)).start
+                    } else {
+                        key::player(self.keyspace, &player).end
+                    };
+                    continue 'seek;
+                }
+            }
+            return Ok(page);
+        }
+    }
+}
