@@ -35,8 +35,8 @@ pub use self::{
     append_stream::AppendStream,
     closed_timestamps::end_of_millisecond,
     partitions::{PartitionPage, Placement},
-    rows::{FamilyScan, RowConsistency, RowSnapshot},
     routing::{RequestContext, Service},
+    rows::{FamilyScan, RowConsistency, RowSnapshot},
     scan::Pages,
     watch::Watcher,
 };

@@ -3,6 +3,7 @@
 //! Flags and environment variables (both read by clap) override the configuration file, which overrides the defaults.
 
 mod memory;
+mod protocols;
 
 use std::{
     net::SocketAddr,
@@ -18,6 +19,9 @@ use galoo_sql::{PgLimits, QueryConfig};
 use galoo_storage::compaction::Policy;
 use serde::Deserialize;
 
+pub use self::protocols::{Kafka, Redis};
+use self::protocols::{KafkaFile, RedisFile};
+
 /// The validated configuration of a server process.
 #[derive(Clone, Debug)]
 pub struct Config {
@@ -31,6 +35,10 @@ pub struct Config {
     pub iceberg: Option<Iceberg>,
     /// The certificate for Postgres clients that request TLS.
     pub tls: Option<Arc<Tls>>,
+    /// The Kafka listener, if it is enabled.
+    pub kafka: Option<Kafka>,
+    /// The Redis listener, if it is enabled.
+    pub redis: Option<Redis>,
 }
 
 /// The TOML configuration file. Every key is optional, and unknown keys are rejected.
@@ -50,6 +58,7 @@ pub struct File {
     http: Option<SocketAddr>,
     http_allow_origin: Option<String>,
     ingest: Option<SocketAddr>,
+    webhook_allow: Option<Vec<String>>,
     zone: Option<String>,
     join: Option<Vec<String>>,
     /// The total memory budget, shared by the memtables, caches and queries.
@@ -58,6 +67,8 @@ pub struct File {
     storage: StorageFile,
     query: QueryFile,
     iceberg: IcebergFile,
+    kafka: KafkaFile,
+    redis: RedisFile,
     tls: Option<TlsFile>,
 }
 
@@ -189,6 +200,16 @@ pub struct Overrides {
     pub http: Option<SocketAddr>,
     /// `--ingest`.
     pub ingest: Option<SocketAddr>,
+    /// `--kafka`.
+    pub kafka: Option<SocketAddr>,
+    /// `--kafka-advertise`.
+    pub kafka_advertise: Option<String>,
+    /// `--redis`.
+    pub redis: Option<SocketAddr>,
+    /// `--redis-game`.
+    pub redis_game: Option<String>,
+    /// `--webhook-allow`.
+    pub webhook_allow: Option<Vec<String>>,
     /// `--zone`.
     pub zone: Option<String>,
     /// `--join`.
@@ -230,6 +251,16 @@ pub enum ConfigError {
         min: u64,
         /// The maximum, inclusive.
         max: u64,
+    },
+    /// A text value is invalid.
+    #[error("invalid {field} value {value:?}: {reason}")]
+    Value {
+        /// The flag.
+        field: &'static str,
+        /// The configured value.
+        value: String,
+        /// The rule that it violates.
+        reason: String,
     },
     /// The `--join` list is invalid.
     #[error("invalid --join value {value:?}: {reason}")]
@@ -371,8 +402,11 @@ impl Config {
         let node = node(&file, &given, galoo_node::Config::new(data_dir))?;
         // The Postgres listener needs no such check: it rejects remote clients until a user exists.
         // Neither does the ingest listener, which requires an API key.
+        let (kafka, redis) = (file.kafka.listener(&given)?, file.redis.listener(&given)?);
         if !given.insecure {
-            for (field, addr) in [("--grpc", node.grpc), ("--http", node.http)] {
+            let optional = (kafka.iter().map(|kafka| ("--kafka", kafka.listen)))
+                .chain(redis.iter().map(|redis| ("--redis", redis.listen)));
+            for (field, addr) in [("--grpc", node.grpc), ("--http", node.http)].into_iter().chain(optional) {
                 if !addr.ip().is_loopback() {
                     return Err(ConfigError::NotLoopback { field, addr });
                 }
@@ -383,6 +417,8 @@ impl Config {
             queries: queries(&file.query, &node.data_dir, node.memory.queries, given.insecure)?,
             iceberg: Iceberg::new(&file.iceberg)?,
             tls: file.tls.map(|tls| Tls::open(tls.certificate, tls.key)).transpose()?.map(Arc::new),
+            kafka,
+            redis,
             node,
         })
     }
@@ -406,6 +442,12 @@ fn node(file: &File, given: &Overrides, default: galoo_node::Config) -> Result<g
         pg: given.pg.or(file.pg).unwrap_or(default.pg),
         http: given.http.or(file.http).unwrap_or(default.http),
         ingest: given.ingest.or(file.ingest),
+        // The server sets it once the listener is bound.
+        kafka_advertised: None,
+        topic_defaults: file.kafka.topic_defaults()?,
+        webhook_allow: protocols::webhook_allow(
+            given.webhook_allow.clone().or(file.webhook_allow.clone()).unwrap_or_default(),
+        )?,
         zone: zone(given.zone.clone().or(file.zone.clone()).unwrap_or(default.zone))?,
         join: join(given.join.clone().or(file.join.clone()).unwrap_or(default.join))?,
         balance: cluster.balance.unwrap_or(default.balance),

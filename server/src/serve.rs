@@ -37,6 +37,21 @@ pub(super) struct ServerArgs {
     /// [default: none]
     #[arg(long, env = "GALOO_INGEST")]
     ingest: Option<SocketAddr>,
+    /// Listen address of the Kafka protocol [default: none]
+    #[arg(long, env = "GALOO_KAFKA")]
+    kafka: Option<SocketAddr>,
+    /// Address at which Kafka clients reach this node [default: the --kafka address]
+    #[arg(long, env = "GALOO_KAFKA_ADVERTISE", value_name = "HOST:PORT")]
+    kafka_advertise: Option<String>,
+    /// Listen address of the Redis protocol [default: none]
+    #[arg(long, env = "GALOO_REDIS")]
+    redis: Option<SocketAddr>,
+    /// Game that stores the Redis keys; created on first use [default: redis]
+    #[arg(long, env = "GALOO_REDIS_GAME", value_name = "NAME")]
+    redis_game: Option<String>,
+    /// URL prefixes that the webhooks of sinks and alerts may call; may be repeated [default: none]
+    #[arg(long, env = "GALOO_WEBHOOK_ALLOW", value_delimiter = ',', value_name = "URL_PREFIX")]
+    webhook_allow: Option<Vec<String>>,
     /// Failure zone of the node
     #[arg(long, env = "GALOO_ZONE")]
     zone: Option<String>,
@@ -47,8 +62,8 @@ pub(super) struct ServerArgs {
     /// Configuration file (TOML); flags and environment variables override it
     #[arg(long, env = "GALOO_CONFIG")]
     config: Option<PathBuf>,
-    /// Allow gRPC and HTTP on non-loopback addresses, and remote SQL clients while no user exists; any client that can
-    /// connect can then read and write all data
+    /// Allow gRPC, HTTP, Kafka and Redis on non-loopback addresses, and remote SQL clients while no user exists; any
+    /// client that can connect can then read and write all data
     #[arg(long)]
     insecure: bool,
     /// Print logs and status lines as JSON
@@ -85,6 +100,11 @@ fn config(args: &ServerArgs) -> Result<Config, ConfigError> {
         pg: args.pg,
         http: args.http,
         ingest: args.ingest,
+        kafka: args.kafka,
+        kafka_advertise: args.kafka_advertise.clone(),
+        redis: args.redis,
+        redis_game: args.redis_game.clone(),
+        webhook_allow: args.webhook_allow.clone(),
         zone: args.zone.clone(),
         join: args.join.clone(),
         insecure: args.insecure,
@@ -93,18 +113,19 @@ fn config(args: &ServerArgs) -> Result<Config, ConfigError> {
 }
 
 /// Prints the node's state and addresses to standard output. Supervisors and scripts wait for this line.
-fn announce(state: &str, config: &galoo_node::Config, json: bool) {
-    let galoo_node::Config { grpc, pg, http, ingest, .. } = config;
+fn announce(state: &str, config: &Config, json: bool) {
+    let galoo_node::Config { grpc, pg, http, ingest, .. } = config.node;
+    let (kafka, redis) =
+        (config.kafka.as_ref().map(|kafka| kafka.listen), config.redis.as_ref().map(|redis| redis.listen));
+    let all = [("grpc", Some(grpc)), ("pg", Some(pg)), ("http", Some(http))];
+    let all = all.into_iter().chain([("ingest", ingest), ("kafka", kafka), ("redis", redis)]);
+    let listeners = all.filter_map(|(name, addr)| Some((name, addr?)));
     if json {
-        let (grpc, pg, http) = (grpc.to_string(), pg.to_string(), http.to_string());
-        let mut line = serde_json::json!({"state": state, "grpc": grpc, "pg": pg, "http": http});
-        if let Some(ingest) = ingest {
-            line["ingest"] = ingest.to_string().into();
-        }
+        let mut line = serde_json::json!({"state": state});
+        listeners.for_each(|(name, addr)| line[name] = addr.to_string().into());
         println!("{line}");
     } else {
-        let ingest = ingest.map(|ingest| format!(" ingest={ingest}")).unwrap_or_default();
-        println!("galoo {state} grpc={grpc} pg={pg} http={http}{ingest}");
+        println!("galoo {state}{}", listeners.map(|(name, addr)| format!(" {name}={addr}")).collect::<String>());
     }
 }
 
@@ -126,13 +147,13 @@ async fn serve(config: Config, args: &ServerArgs, threads: &Threads) -> anyhow::
     };
     let run = async {
         if server.node_handle().begun().is_none() {
-            announce("waiting", server.node_handle().config(), args.json);
+            announce("waiting", server.config(), args.json);
         }
         if let Err(failure) = server.start().await {
             rejoin::after(&failure, server.node_handle().config()).await;
             return failure;
         }
-        announce("ready", server.node_handle().config(), args.json);
+        announce("ready", server.config(), args.json);
         server.failed().await
     };
     let result = tokio::select! {

@@ -24,7 +24,7 @@ use tokio::{
 use tracing::{debug, warn};
 
 use crate::{
-    config::{Config, Iceberg},
+    config::{Config, Iceberg, Kafka, Redis},
     http_sql::HttpSql,
     telemetry,
 };
@@ -111,6 +111,8 @@ pub struct Server {
     http_sql: Arc<HttpSql>,
     /// Bound by `open`, and served from `start` on.
     postgres: Option<TcpListener>,
+    kafka: Option<(TcpListener, galoo_kafka::Config)>,
+    redis: Option<(TcpListener, galoo_redis::Config)>,
     listeners: JoinSet<anyhow::Result<()>>,
     workers: Option<Workers>,
     stop: watch::Sender<bool>,
@@ -131,6 +133,16 @@ impl Server {
             Some(addr) => Some(Listener::new(bind("ingest", addr).await?, Protocol::Ingest, limits.reserve_ingest())),
             None => None,
         };
+        let (mut kafka, mut redis) = (None, None);
+        if let Some(Kafka { listen, advertise, auto_create_topics }) = &mut config.kafka {
+            let (auto_create_topics, connections_max) = (*auto_create_topics, limits.reserve_protocol());
+            kafka = Some((bind("Kafka", listen).await?, galoo_kafka::Config { auto_create_topics, connections_max }));
+            config.node.kafka_advertised = Some(advertise.clone().unwrap_or((listen.ip().to_string(), listen.port())));
+        }
+        if let Some(Redis { listen, game }) = &mut config.redis {
+            let (game, connections_max) = (game.clone(), limits.reserve_protocol());
+            redis = Some((bind("Redis", listen).await?, galoo_redis::Config { game, connections_max }));
+        }
         let grpc = Listener::new(bind("gRPC", &mut config.node.grpc).await?, Protocol::Grpc, limits.grpc);
         let postgres = bind("the Postgres protocol", &mut config.node.pg).await?;
         let http = Listener::new(bind("HTTP", &mut config.node.http).await?, Protocol::Http, limits.http);
@@ -156,6 +168,8 @@ impl Server {
             query_gate,
             http_sql,
             postgres: Some(postgres),
+            kafka,
+            redis,
             listeners,
             workers: None,
             stop,
@@ -165,6 +179,11 @@ impl Server {
     /// Returns the node's lifecycle state and configuration.
     pub fn node_handle(&self) -> &Arc<NodeHandle> {
         &self.node_handle
+    }
+
+    /// Returns the configuration, with the bound addresses.
+    pub fn config(&self) -> &Config {
+        &self.config
     }
 
     /// Waits until the node belongs to a cluster, starts it, and begins to serve clients.
@@ -177,11 +196,18 @@ impl Server {
         };
         let sql = self.start_sql(&node, postgres)?;
         self.workers = Some(Workers::spawn(&node, &self.background, Some(sql), &self.stop.subscribe()));
+        if let Some((listener, config)) = self.kafka.take() {
+            self.listeners.spawn(galoo_kafka::serve(node.clone(), listener, config, self.stop.subscribe()).map(Ok));
+        }
+        if let Some((listener, config)) = self.redis.take() {
+            self.listeners.spawn(galoo_redis::serve(node.clone(), listener, config, self.stop.subscribe()).map(Ok));
+        }
         self.node_handle.serve();
         Ok(())
     }
 
-    /// Starts the query engine and serves it over the Postgres protocol, Flight SQL and HTTP.
+    /// Starts the query engine and serves it over the Postgres protocol, Flight SQL and HTTP. Also starts
+    /// the pipes, whose alerts run queries.
     fn start_sql(&mut self, node: &Arc<Node>, postgres: TcpListener) -> anyhow::Result<Arc<dyn QueryMemory>> {
         let (config, threads) = (&self.config, &self.queries);
         let options = galoo_query::Options {
@@ -207,6 +233,8 @@ impl Server {
         self.query_gate.open(QueryThreads::new(worker, flight, threads.clone(), sql.share().clone()));
         let http = galoo_sql::Shared::new(sql.clone(), activity.clone(), limits.clone());
         self.http_sql.open(http, threads.clone(), self.stop.subscribe());
+        let host = galoo_sql::pipe_host(sql.clone(), activity.clone(), limits.clone(), threads.clone());
+        self.listeners.spawn(galoo_pipes::run(node.clone(), host, self.stop.subscribe()).map(Ok));
         let serving = galoo_postgres::serve(postgres, sql, activity, stopped(&self.stop), limits, config.tls.clone());
         self.listeners.spawn_on(async { Ok(serving.await?) }, threads);
         Ok(Arc::new(EngineMemory(engine)))

@@ -381,7 +381,7 @@ fn producers(rest: &mut &[u8], value: &[u8]) -> Result<RowDescription> {
             let hash = ("hash", format!("{:016x}{:016x}", number(rest)?, number(rest)?));
             ("idempotency key", vec![slice, hash], message::<record::KeyOutcome>(value)?)
         }
-        key::PARTITION..=key::PARTITION_PIPE => {
+        tag @ key::PARTITION..=key::PARTITION_PIPE => {
             let mut fields = vec![("token", format!("{:016x}", number(rest)?))];
             let mut field = |name| Ok::<_, Error>((name, number(rest)?.to_string()));
             fields.extend([field("topic")?, field("partition")?]);

@@ -41,6 +41,7 @@ pub use self::{
     history::{HistoryPage, HistoryQuery},
     player::PlayerPage,
     rollback::RollbackPlan,
+    rows::FamilyPage,
     sparse::SparseRanges,
     state::{CellQuery, RowCells, StateScan, newest},
     transactions::is_locked,

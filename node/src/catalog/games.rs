@@ -186,6 +186,15 @@ fn game(name: &str, outcome: MetaOutcome) -> Result<GameRecord, NodeError> {
                 | Reason::LeaderboardExists
                 | Reason::LeaderboardUnknown
                 | Reason::TooManyLeaderboards
+                | Reason::TopicExists
+                | Reason::TopicUnknown
+                | Reason::TooManyTopics
+                | Reason::TooManyPartitions
+                | Reason::PartitionsFixed
+                | Reason::TopicInUse
+                | Reason::PipeExists
+                | Reason::PipeUnknown
+                | Reason::TooManyPipes
                 | Reason::PropertyUnknown
                 | Reason::InvariantUnknown
                 | Reason::TooManyInvariants
@@ -225,6 +234,9 @@ fn game(name: &str, outcome: MetaOutcome) -> Result<GameRecord, NodeError> {
             | meta_outcome::Result::Rollup(_)
             | meta_outcome::Result::Family(_)
             | meta_outcome::Result::Leaderboards(_)
+            | meta_outcome::Result::Topic(_)
+            | meta_outcome::Result::Broker(_)
+            | meta_outcome::Result::Pipe(_)
             | meta_outcome::Result::Properties(_)
             | meta_outcome::Result::View(_)
             | meta_outcome::Result::ApiKey(_)

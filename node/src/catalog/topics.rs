@@ -41,7 +41,8 @@ impl Node {
             Err(error) => return Err(error),
         }
         let events_retention_ms = Some(SYSTEM_EVENTS_RETENTION_MS);
-        self.alter_game(AlterGame { name: SYSTEM_GAME.to_owned(), events_retention_ms, event_id_window_ms: None }).await?;
+        self.alter_game(AlterGame { name: SYSTEM_GAME.to_owned(), events_retention_ms, event_id_window_ms: None })
+            .await?;
         self.refresh_meta().await
     }
 
@@ -89,8 +90,9 @@ impl Node {
                 Reason::TopicInUse => {
                     let meta = self.meta();
                     let users = meta.pipes().filter(|pipe| pipe.topic() == Some(name));
-                    let users: Vec<_> =
-                        users.map(|pipe| format!("{} {:?} of game {:?}", pipe.kind().noun(), pipe.name, pipe.game)).collect();
+                    let users: Vec<_> = users
+                        .map(|pipe| format!("{} {:?} of game {:?}", pipe.kind().noun(), pipe.name, pipe.game))
+                        .collect();
                     format!("topic {name:?} is in use; first drop {}", users.join(", "))
                 }
                 Reason::PartitionsFixed => format!("topic {name:?} has {found} partitions, and that number is fixed"),
@@ -114,7 +116,8 @@ impl Node {
     /// Announces the address of this node's Kafka listener, or that it has none. Does nothing if that is known.
     pub(crate) async fn announce_broker(self: &Arc<Self>) -> Result<(), NodeError> {
         let node = self.identity().node().0;
-        let wanted = self.config().kafka_advertised.clone().map(|(host, port)| Broker { node, host, port: port.into() });
+        let wanted =
+            self.config().kafka_advertised.clone().map(|(host, port)| Broker { node, host, port: port.into() });
         if self.meta().brokers().find(|broker| broker.node == node) == wanted.as_ref() {
             return Ok(());
         }
@@ -129,7 +132,8 @@ impl Node {
                 && self.transport.peer(node).is_some_and(|peer| peer.is_connected())
         };
         let others = meta.brokers().filter(|broker| broker.node != me.0 && is_live(NodeId(broker.node))).cloned();
-        let own = self.config().kafka_advertised.clone().map(|(host, port)| Broker { node: me.0, host, port: port.into() });
+        let own =
+            self.config().kafka_advertised.clone().map(|(host, port)| Broker { node: me.0, host, port: port.into() });
         let mut brokers: Vec<_> = others.chain(own).collect();
         brokers.sort_by_key(|broker| broker.node);
         brokers

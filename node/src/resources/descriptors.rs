@@ -12,6 +12,8 @@ const OPEN_FILES_MAX: u64 = 1 << 20;
 const OPEN_FILES_ADVISED: u64 = 4_096;
 /// Maximum connections of the ingest listener. It also bounds the memory that clients without a key can occupy.
 const INGEST_CONNECTIONS_MAX: usize = 2_048;
+/// Maximum connections of the Kafka listener, and of the Redis listener.
+const PROTOCOL_CONNECTIONS_MAX: usize = 10_000;
 
 /// The maximum number of client connections of each listener.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -49,6 +51,13 @@ impl ConnectionLimits {
         let ingest = (self.grpc / 2).min(INGEST_CONNECTIONS_MAX);
         self.grpc -= ingest;
         ingest
+    }
+
+    /// Takes the connections of the Kafka or the Redis listener out of the gRPC share, and returns their number.
+    pub fn reserve_protocol(&mut self) -> usize {
+        let share = (self.grpc / 3).clamp(1, PROTOCOL_CONNECTIONS_MAX);
+        self.grpc = self.grpc.saturating_sub(share).max(1);
+        share
     }
 
     fn of(open_files: usize) -> Self {

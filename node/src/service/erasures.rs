@@ -3,12 +3,15 @@
 use std::{collections::HashMap, sync::Arc, time::Duration};
 
 use futures::future::try_join_all;
+use galoo_cluster::meta::MetaState;
 use galoo_proto::{
-    GameId, RollupId, ShardId, Token,
+    GameId, Hlc, RollupId, ShardId, Token,
     admin::{ErasedPlace, Erasure, ForgetPlayerResponse, ListErasuresResponse},
     command::{self, command::Body, outcome},
     limits::{ERASURE_TIMES_MAX, ERASURES_MAX, EVENT_ID_WINDOW_MS_DEFAULT},
+    pipes::PipeKind,
     rollup::{Erasure as Policy, Rollup},
+    topic::retention_slack_ms,
     validate,
 };
 use galoo_storage::{
@@ -23,7 +26,7 @@ use galoo_storage::{
 use tokio::{task::spawn_blocking, time::timeout};
 use tracing::warn;
 
-use crate::{Node, NodeError, error::unexpected, replication::DriverError};
+use crate::{Node, NodeError, SYSTEM_EVENTS_RETENTION_MS, error::unexpected, replication::DriverError};
 
 /// The receipt's description of when erased data leaves a node's files.
 const CLEAN_FILES: &str = "on each node, one minute after it stops listing the player as pending";
@@ -122,6 +125,30 @@ fn rollup_erasure_status(rollup: &Rollup, held: Option<&PlayerFootprint>, reache
     }
 }
 
+/// Returns the receipt entries for the game's sources and sinks. Records are opaque, so only retention removes them.
+fn pipe_places(meta: &MetaState, game: &str, erased: Hlc) -> Vec<ErasedPlace> {
+    let pipes = || meta.pipes().filter(|pipe| pipe.game == game);
+    let expiring = |name: String, lifetime_ms: u64| {
+        let done = format!("kept until retention removes it, by {} (Unix ms)", erased.millis() + lifetime_ms);
+        place(name, None, &done, "on each node, when compaction next rewrites the files after that time")
+    };
+    let mut places = Vec::new();
+    for topic in meta.topics().filter(|topic| pipes().any(|pipe| pipe.topic() == Some(&topic.name))) {
+        let name = format!("topic {}", topic.name);
+        places.push(match topic.retention_ms {
+            0 => place(name, None, "kept: the topic has no retention time", "after its records are deleted"),
+            retention_ms => expiring(name, retention_ms + retention_slack_ms(retention_ms)),
+        });
+    }
+    if pipes().next().is_some() {
+        places.push(expiring("dead letters and alert history".to_owned(), SYSTEM_EVENTS_RETENTION_MS));
+    }
+    let external = pipes().filter(|pipe| pipe.is(PipeKind::Sink) && pipe.topic().is_none());
+    let done = "not reached: erase the delivered events at the destination";
+    places.extend(external.map(|sink| place(format!("sink {}", sink.name), None, done, "outside Galoo")));
+    places
+}
+
 impl Node {
     /// Erases a player. Returns once the data is no longer readable. The player's shard must have a replica on this
     /// node.
@@ -163,6 +190,7 @@ impl Node {
             Ok(HashMap::new())
         };
         places.extend(rollups.into_iter().map(|rollup| rollup_erasure_status(rollup, held.as_ref(), &reaches)));
+        places.extend(pipe_places(&meta, game, Hlc(forgotten.hlc)));
         if may_be_split {
             places.push(place(
                 "split copies",

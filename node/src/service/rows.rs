@@ -117,7 +117,9 @@ impl Node {
                 rows.change_tokens(players, &tokens)?
             } else {
                 let (rows, players, tokens) = (rows.clone(), players.to_vec(), tokens.clone());
-                spawn_blocking(move || rows.change_tokens(&players, &tokens)).await.map_err(|_| NodeError::Stopping)??
+                spawn_blocking(move || rows.change_tokens(&players, &tokens))
+                    .await
+                    .map_err(|_| NodeError::Stopping)??
             };
             if changes.is_some() && (rows.0.len() == 1 || changes == previous) {
                 return Ok(rows);

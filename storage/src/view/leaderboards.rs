@@ -1,6 +1,6 @@
 //! The parts of a view that [`crate::leaderboard`] reads.
 
-use galoo_proto::{Hlc, value::Leaderboard};
+use galoo_proto::value::Leaderboard;
 
 use super::View;
 use crate::{Result, leaderboard::Boards};
@@ -18,10 +18,5 @@ impl View {
 
     pub(crate) fn boards(&self) -> Result<Boards> {
         Boards::read(self.reader(), self.keyspace)
-    }
-
-    /// Returns the time at which the view judges expiry.
-    pub(crate) fn read_time(&self) -> Hlc {
-        self.now
     }
 }

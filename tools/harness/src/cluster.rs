@@ -40,6 +40,10 @@ pub struct Node {
     pub http: SocketAddr,
     /// The address of the ingest listener, if the node has one. See [`Cluster::with_ingest`].
     pub ingest: Option<SocketAddr>,
+    /// The address of the Kafka listener, if the node has one. See [`Cluster::with_kafka`].
+    pub kafka: Option<SocketAddr>,
+    /// The address of the Redis listener, if the node has one. See [`Cluster::with_redis`].
+    pub redis: Option<SocketAddr>,
     /// The data directory.
     pub data: PathBuf,
     /// The file that collects the node's standard error across restarts.
@@ -75,7 +79,7 @@ fn on(dir: &Path, place: usize, addresses: &[SocketAddr]) -> Node {
     let name = format!("node{}", place + 1);
     let (data, log) = (dir.join(&name), dir.join(name + ".log"));
     let (grpc, pg, http) = (addresses[0], addresses[1], addresses[2]);
-    Node { grpc, pg, http, ingest: None, data, log, binary: None, variables: Vec::new() }
+    Node { grpc, pg, http, ingest: None, kafka: None, redis: None, data, log, binary: None, variables: Vec::new() }
 }
 
 impl Cluster {
@@ -101,9 +105,23 @@ impl Cluster {
     }
 
     /// Gives every node an ingest listener on a free port.
-    pub fn with_ingest(mut self) -> Result<Self> {
+    pub fn with_ingest(self) -> Result<Self> {
+        self.with_listener(|node| &mut node.ingest)
+    }
+
+    /// Gives every node a Kafka listener on a free port.
+    pub fn with_kafka(self) -> Result<Self> {
+        self.with_listener(|node| &mut node.kafka)
+    }
+
+    /// Gives every node a Redis listener on a free port.
+    pub fn with_redis(self) -> Result<Self> {
+        self.with_listener(|node| &mut node.redis)
+    }
+
+    fn with_listener(mut self, field: fn(&mut Node) -> &mut Option<SocketAddr>) -> Result<Self> {
         let addresses = free_addresses(self.count())?;
-        self.nodes.iter_mut().zip(addresses).for_each(|(node, address)| node.ingest = Some(address));
+        self.nodes.iter_mut().zip(addresses).for_each(|(node, address)| *field(node) = Some(address));
         Ok(self)
     }
 
@@ -142,14 +160,16 @@ impl Cluster {
 
     /// Starts a node with `join` as its `--join` addresses.
     pub fn launch_to_join(&mut self, node: usize, join: &str) -> Result<()> {
-        let Node { grpc, pg, http, ingest, data, log, binary, variables } = &self.nodes[node];
+        let Node { grpc, pg, http, ingest, kafka, redis, data, log, binary, variables } = &self.nodes[node];
         let mut command = binary.as_ref().unwrap_or(&self.galoo).command(&["server", "--join", join]);
         command.arg("--data-dir").arg(data).args(&self.arguments);
         for (front, address) in [("--grpc", grpc), ("--pg", pg), ("--http", http)] {
             command.args([front, &address.to_string()]);
         }
-        if let Some(ingest) = ingest {
-            command.args(["--ingest", &ingest.to_string()]);
+        for (flag, address) in [("--ingest", ingest), ("--kafka", kafka), ("--redis", redis)] {
+            if let Some(address) = address {
+                command.args([flag, &address.to_string()]);
+            }
         }
         command.envs(self.variables.iter().chain(variables).map(|(name, value)| (name, value)));
         if self.group == ProcessGroup::Separate {
