@@ -39,10 +39,10 @@ RELEASE_DIR := $(CARGO_TARGET_DIR)/release
 # Expands to a non-empty string if the variable named $(1) is set and is not 0.
 enabled = $(filter-out 0,$($(1)))
 
-.PHONY: help setup demo build dist sdks check lint unit doctest test test-full bench chaos sim fuzz clean
+.PHONY: help setup dev-binary demo build dist sdks check lint unit doctest test test-full bench chaos sim fuzz clean
 
 help: ## list the targets
-	@awk -F ':.*## ' '/^[a-z-]+:.*## / {printf "  make %-10s %s\n", $$1, $$2}' $(MAKEFILE_LIST)
+	@awk -F ':.*## ' '/^[a-z-]+:.*## / {printf "  make %-13s %s\n", $$1, $$2}' $(MAKEFILE_LIST)
 
 # Installs the tools of one level of .ci/setup, compiles RocksDB and prepares the shared target directory.
 prepare-%:
@@ -57,11 +57,22 @@ setup: prepare-$(or $(LEVEL),test) ## install tools ahead of time; LEVEL=build, 
 link_binary = mkdir -p bin && rm -f bin/galoo && \
 	{ ln "$(1)/galoo" bin/galoo 2>/dev/null || ln -s "$$(realpath "$(1)/galoo")" bin/galoo; }
 
-demo: prepare-build ## run three nodes through a load and a crash; DATA=file or EVENTS=1000000; ONCE=1 exits at the end
+dev-binary: prepare-build
 	@echo 'Building bin/galoo (a development build; `make build` produces an optimised one)'
 	@.ci/quiet-cargo build $(CARGO_FLAGS) --bin galoo
 	@$(call link_binary,$(DEV_DIR))
+
+demo: dev-binary ## run three nodes through a load and a crash; DATA=file or EVENTS=1000000; ONCE=1 exits at the end
 	@bin/galoo demo $(if $(DATA),--data "$(DATA)") $(if $(EVENTS),--events $(EVENTS)) $(if $(call enabled,ONCE),--once)
+
+example-trade: ## run a Flask trade engine on Galoo's Kafka and Redis ports; GALOO_BIN=file skips the build
+example-hosts: ## the same for a store whose purchases are analysed by internet provider
+example-shop: ## the same for a sword shop with guilds
+
+.PHONY: example-trade example-hosts example-shop
+example-trade example-hosts example-shop: example-%: $(if $(GALOO_BIN),,dev-binary)
+	@.ci/setup flask
+	@$(GALOO_PYTHON) examples/drivers/$*.py
 
 build: prepare-build ## build the optimised binary at bin/galoo
 	cargo build $(CARGO_FLAGS) --release --bin galoo

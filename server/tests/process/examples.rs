@@ -1,0 +1,84 @@
+//! Runs the backends in `examples` as `make example-NAME` does, and compares the printed answers with the known ones.
+
+use std::time::Duration;
+
+use tokio::process::Command;
+
+use crate::{clients::python_that_can, support};
+
+const HOSTS: &str = "\
+What do each provider's customers buy? (provider, knife, helmet, shield, sword, gauntlets)
+  att | 4 | 2 | 5 | 2 | 1
+  comcast | 6 | 3 | 6 | 3 | 1
+  cox | 8 | 20 | 6 | 3 | 1
+  earthlink | 25 | 3 | 6 | 3 | 1
+  frontier | 3 | 1 | 3 | 2 | 1
+  google | 3 | 1 | 3 | 2 | 0
+Which items are the most popular?
+  knife purchased | 49
+  helmet purchased | 30
+  shield purchased | 29
+";
+
+const SHOP: &str = "\
+How many events are there? (all, purchases, swords, guild events)
+  1144 | 364 | 260 | 780
+Who spends the most? (player, purchases, money)
+  user1.comcast.com | 156 | 2808
+  user2.att.com | 156 | 1248
+  user2.comcast.com | 52 | 260
+Which items sell best?
+  estoc | 104
+  sabre | 104
+How large are the guilds?
+  grubs | 156
+  secret_club | 104
+  house_stark | 52
+How large are they according to Redis?
+  grubs | 156
+  secret_club | 104
+  house_stark | 52
+";
+
+const TRADE: &str = "\
+How many trades were made? (trades, events)
+  10000 | 20000
+Which items are traded the most?
+  6 | Milk | 1986
+  8 | Leather | 1955
+  7 | Venison | 1917
+Who first had the most diverse inventory? (player, distinct items, trade)
+  565 | 11 | 5979
+Who first had the most valuable inventory? (player, value, trade)
+  858 | 80904950 | 387
+What does Redis hold? (players, gold, fewest and most items of a player)
+  1000 | 753125000 | 899 | 899
+What is the SHA-256 of the final state?
+  a7d80021c271e1de95403f84711cddc588b280b218ea6cd002fdac7834088e44
+";
+
+fn assert_answers(example: &str, expected: &str) {
+    let Some(python) = python_that_can(example, "import flask, kafka, redis") else { return };
+    let mut command = Command::new(python);
+    command.arg(format!("{}/../examples/drivers/{example}.py", env!("CARGO_MANIFEST_DIR")));
+    command.env("GALOO_BIN", env!("CARGO_BIN_EXE_galoo"));
+    let output = support::output(command, Duration::from_secs(galoo_harness::tier::pick(540, 3300)));
+    assert!(output.status.success(), "{}", String::from_utf8_lossy(&output.stderr));
+    assert_eq!(String::from_utf8_lossy(&output.stdout), expected);
+}
+
+#[test]
+fn the_store_reports_purchases_by_provider() {
+    assert_answers("hosts", HOSTS);
+}
+
+#[test]
+fn the_shop_reports_sales_and_guilds() {
+    assert_answers("shop", SHOP);
+}
+
+#[test]
+#[ignore = "full tier: 10,000 trades, one at a time"]
+fn the_trade_engine_reports_items_and_its_final_state() {
+    assert_answers("trade", TRADE);
+}
