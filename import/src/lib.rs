@@ -11,7 +11,8 @@
 //! 0.1.0. [`plan`] and [`mapper`] extend them. The results of the basic rules must never change, because an input that
 //! was first imported under them is recognized by the events that they produce.
 //!
-//! [`manifest`] and [`read_back`] determine which lines an earlier import has stored.
+//! [`manifest`] and [`read_back`] determine which lines an earlier import has stored. [`message`] applies the field
+//! mapping to the records of a topic.
 //!
 //! Invariants:
 //!
@@ -34,6 +35,7 @@ pub mod json;
 pub mod manifest;
 pub mod mapper;
 pub mod mapping;
+pub mod message;
 mod names;
 pub mod paths;
 pub mod plan;

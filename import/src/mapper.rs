@@ -30,7 +30,7 @@ use crate::{
 const EXACT_DIGITS_MAX: usize = 15;
 
 /// Maximum size of the properties with their envelope keys, as a multiple of the line.
-const GROWTH_MAX: usize = 3;
+pub(crate) const GROWTH_MAX: usize = 3;
 
 /// The rules under which an input is mapped.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -282,7 +282,7 @@ fn check_digits(role: Role, path: &FieldPath, value: Value<'_>) -> Result<(), Ba
     )))
 }
 
-fn id_of(role: Role, path: &FieldPath, value: Value<'_>, is_table: bool) -> Result<String, BadLine> {
+pub(crate) fn id_of(role: Role, path: &FieldPath, value: Value<'_>, is_table: bool) -> Result<String, BadLine> {
     if is_table {
         check_digits(role, path, value)?;
     }

@@ -1,1 +1,43 @@
-//! Sources, sinks and alerts.
+//! Sources, sinks and alerts, together called pipes.
+//!
+//! The meta group stores a pipe's definition, and a row of the system game stores its progress. The pipe runs on the
+//! leader of that row's shard.
+//!
+//! | module | responsibility |
+//! |---|---|
+//! | `manage` | creates, pauses, drops and lists pipes |
+//! | `runner` | starts and stops the runs of this node; `budget` bounds their memory, `backoff` spaces their retries |
+//! | `checkpoint` | a pipe's durable progress, which fences all runs but the latest |
+//! | `journal` | dead letters and alert history |
+//! | `cleanup` | deletes the data of dropped pipes |
+//! | `source` | loads a topic into a game's events |
+//! | `sink` | divides a game's events into batches, and delivers them to a topic |
+//! | `webhook`, `files` | the other destinations of sinks |
+//! | `alert` | evaluates a query and reports incidents |
+//! | `host` | the services that the SQL layer provides |
+
+mod alert;
+mod backoff;
+mod budget;
+mod checkpoint;
+mod cleanup;
+mod error;
+mod files;
+pub mod host;
+mod journal;
+mod manage;
+mod runner;
+mod sink;
+mod source;
+mod webhook;
+
+pub use self::{
+    alert::AlertTransition,
+    host::{Host, QueryLimits, QueryRows},
+    journal::{DeadLetter, Pages},
+    manage::{
+        alert_history, alert_history_pages, create, dead_letter_pages, dead_letters, drop_pipe, set_paused, statuses,
+    },
+    runner::run,
+    webhook::{check_allow_entry, shown_url},
+};

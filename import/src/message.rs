@@ -1,0 +1,302 @@
+//! Converts one message of a stream, such as a Kafka record, into an event.
+//!
+//! A stream has no sample from which to detect fields, so each message is mapped on its own. The result depends only on
+//! the message and the options. Values are read as [`crate::mapper`] reads them.
+//!
+//! | role | if its field is not specified |
+//! |---|---|
+//! | player | the message's key, or without one the field `player_id` |
+//! | time | the message's timestamp |
+//! | type | the field `event_type` or `type`, or else a constant |
+//!
+//! A specified field is required, except for the event id. The option `from` specifies a product's fields and
+//! envelopes.
+
+use galoo_proto::value::Event;
+
+use crate::{
+    envelope,
+    fields::{FieldNameError, FieldPath, Found, Role},
+    json::{JsonError, Kind, Members},
+    mapper::{GROWTH_MAX, id_of},
+    mapping::{self, BadLine, EVENT_BYTES_MAX, PROPERTIES_MAX, shown, text_of, time_text},
+    repair,
+    source::LINE_BYTES_MAX,
+    time_format::TimeFormat,
+    timestamp::{EVENT_TIME_MS, TimeUnit, TimeUnitOption},
+    vendor::VendorOption,
+};
+
+/// A message of a stream.
+#[derive(Debug, Clone, Copy)]
+pub struct Message<'a> {
+    /// The key. An empty key counts as none.
+    pub key: Option<&'a [u8]>,
+    /// The value, which should be a JSON object.
+    pub value: Option<&'a [u8]>,
+    /// The timestamp in Unix milliseconds.
+    pub time_ms: i64,
+}
+
+/// Converts messages into events. The caller checks the events against the store's limits.
+#[derive(Debug, Clone)]
+pub struct MessageMapper {
+    /// The specified player, time and type fields. In each list, the first field with a value counts.
+    fields: [Vec<FieldPath>; 3],
+    event_id: Option<FieldPath>,
+    envelopes: Vec<FieldPath>,
+    unit: TimeUnitOption,
+    format: TimeFormat,
+    default_player: FieldPath,
+    default_types: [FieldPath; 2],
+    constant_type: String,
+    members: Members,
+}
+
+impl MessageMapper {
+    /// Creates a mapper from options that are named like the flags of `galoo import`, with underscores. The suffix
+    /// `_field` is optional. Messages without a type get `constant_type`.
+    ///
+    /// # Errors
+    /// An option is unknown, repeated, invalid or has no effect.
+    pub fn new<'a>(options: impl IntoIterator<Item = (&'a str, &'a str)>, constant_type: &str) -> Result<Self, String> {
+        let mut mapper = Self {
+            fields: Default::default(),
+            event_id: None,
+            envelopes: Vec::new(),
+            unit: TimeUnitOption::Auto,
+            format: TimeFormat::Auto,
+            default_player: FieldPath::known("player_id"),
+            default_types: ["event_type", "type"].map(FieldPath::known),
+            constant_type: constant_type.to_owned(),
+            members: Members::default(),
+        };
+        let (mut seen, mut vendor) = (Vec::new(), VendorOption::None);
+        for (name, value) in options {
+            let path = |role| {
+                let invalid =
+                    |FieldNameError { bytes, max, .. }| format!("option {name} has {bytes} bytes, not 1 to {max}");
+                FieldPath::new(role, value).map_err(invalid)
+            };
+            match name {
+                "player" | "player_field" => mapper.fields[0] = vec![path(Role::Player)?],
+                "time" | "time_field" => mapper.fields[1] = vec![path(Role::Time)?],
+                "type" | "type_field" => mapper.fields[2] = vec![path(Role::Type)?],
+                "id" | "id_field" => mapper.event_id = Some(path(Role::EventId)?),
+                "from" => vendor = value.parse()?,
+                "time_unit" => mapper.unit = value.parse::<TimeUnitOption>().map_err(|error| error.to_string())?,
+                "time_format" => mapper.format = value.parse()?,
+                _ => {
+                    return Err(format!(
+                        "unknown option {:?}: expected player, time, time_unit, time_format, type, id or from",
+                        shown(name)
+                    ));
+                }
+            }
+            let name = name.strip_suffix("_field").unwrap_or(name);
+            if seen.contains(&name) {
+                return Err(format!("option {name} is specified twice"));
+            }
+            seen.push(name);
+        }
+        match vendor {
+            VendorOption::None => {}
+            VendorOption::Auto => return Err("a product cannot be detected in a stream; name it in `from`".to_owned()),
+            VendorOption::Given(vendor) => {
+                let paths = |names: &[&str]| names.iter().map(|name| FieldPath::known(name)).collect();
+                for (fields, names) in
+                    mapper.fields.iter_mut().zip(vendor.fields).filter(|(fields, _)| fields.is_empty())
+                {
+                    *fields = paths(names);
+                }
+                mapper.envelopes = paths(vendor.envelopes);
+            }
+        }
+        match (mapper.unit != TimeUnitOption::Auto, mapper.format != TimeFormat::Auto) {
+            (true, true) => Err("specify time_unit or time_format, not both".to_owned()),
+            (true, _) | (_, true) if mapper.fields[1].is_empty() => {
+                Err("time_unit and time_format apply to a field; also specify the option time".to_owned())
+            }
+            _ => Ok(mapper),
+        }
+    }
+
+    /// Maps a message.
+    ///
+    /// # Errors
+    /// The first problem found.
+    pub fn map(&mut self, message: Message<'_>) -> Result<Event, BadLine> {
+        let value = message.value.ok_or_else(|| BadLine::Other("the value is null".to_owned()))?;
+        if value.len() > LINE_BYTES_MAX {
+            return Err(BadLine::Other(format!("the value has {} bytes, the limit is {LINE_BYTES_MAX}", value.len())));
+        }
+        let line = std::str::from_utf8(value).map_err(|error| BadLine::NotUtf8 { at: error.valid_up_to() })?;
+        let repaired = repair::read(line, &mut self.members).map_err(|error| match error {
+            JsonError::Members { .. } => BadLine::Properties { max: PROPERTIES_MAX },
+            other => BadLine::Json(other),
+        })?;
+        let line = repaired.as_ref().map_or(line, |repaired| &repaired.text);
+
+        let (player_id, player_member) = self.player(line, message.key)?;
+        let (event_time_ms, time_member) = self.time(line, message.time_ms)?;
+        let (event_type, type_member) = self.event_type(line)?;
+        let id = self.event_id.as_ref().and_then(|path| Some((path, path.lookup(line, &self.members)?)));
+        let id = id.filter(|(_, found)| found.value().kind != Kind::Null);
+        let event_id = id.map(|(path, found)| id_of(Role::EventId, path, found.value(), false)).transpose()?;
+        let mut properties = mapping::properties(line, &self.members, [player_member, time_member, type_member])?;
+        if !self.envelopes.is_empty() {
+            let bytes_max = EVENT_BYTES_MAX.saturating_sub(player_id.len() + event_type.len());
+            let bytes_max = bytes_max.min(GROWTH_MAX * line.len());
+            envelope::copy_keys(&mut properties, bytes_max, &self.envelopes, line, &self.members);
+        }
+        Ok(Event { player_id, event_time_ms, event_type, properties, event_id: event_id.unwrap_or_default() })
+    }
+
+    /// Returns the role's first specified field with a value, or else one that is empty. `None` if none is specified.
+    fn specified<'a>(&self, role: Role, line: &'a str) -> Result<Option<(&FieldPath, Found<'a>)>, BadLine> {
+        let paths = &self.fields[role as usize];
+        let Some(main) = paths.first() else { return Ok(None) };
+        let present = paths.iter().filter_map(|path| Some((path, path.lookup(line, &self.members)?)));
+        let best = present.min_by_key(|(_, found)| found.is_empty());
+        best.map(Some).ok_or_else(|| BadLine::Missing { role, field: main.name().to_owned() })
+    }
+
+    /// Returns the player id and the index of the member that it was taken from.
+    fn player(&self, line: &str, key: Option<&[u8]>) -> Result<(String, Option<usize>), BadLine> {
+        let other = |reason: &str| BadLine::Other(reason.to_owned());
+        let (path, found) = match (self.specified(Role::Player, line)?, key.filter(|key| !key.is_empty())) {
+            (Some(found), _) => found,
+            (None, Some(key)) => {
+                let key = std::str::from_utf8(key).map_err(|_| other("the key is not UTF-8, so it is no player id"))?;
+                return Ok((key.to_owned(), None));
+            }
+            (None, None) => {
+                let missing =
+                    || other("no player: the record has no key and no field player_id (see the option player)");
+                (&self.default_player, self.default_player.lookup(line, &self.members).ok_or_else(missing)?)
+            }
+        };
+        Ok((id_of(Role::Player, path, found.value(), false)?, found.member))
+    }
+
+    fn event_type(&self, line: &str) -> Result<(String, Option<usize>), BadLine> {
+        let found = self.specified(Role::Type, line)?.or_else(|| {
+            let mut present =
+                self.default_types.iter().filter_map(|path| Some((path, path.lookup(line, &self.members)?)));
+            present.find(|(_, found)| !found.is_empty() && found.value().string().is_some())
+        });
+        match found {
+            Some((path, found)) => Ok((text_of(Role::Type, path, found.value())?.into_owned(), found.member)),
+            None => Ok((self.constant_type.clone(), None)),
+        }
+    }
+
+    fn time(&self, line: &str, default_ms: i64) -> Result<(i64, Option<usize>), BadLine> {
+        let Some((path, found)) = self.specified(Role::Time, line)? else { return Ok((default_ms, None)) };
+        let invalid = |problem: &str| {
+            BadLine::Other(format!("time field {} is {}, {problem}", path.name(), shown(found.value().text)))
+        };
+        let text = time_text(found.value()).ok_or_else(|| invalid("which is not a time"))?;
+        let unit = match self.unit {
+            TimeUnitOption::Given(unit) => unit,
+            TimeUnitOption::Auto if self.format != TimeFormat::Auto => TimeUnit::Rfc3339,
+            TimeUnitOption::Auto => unit_of(path.name(), &text).map_err(invalid)?,
+        };
+        let time_ms =
+            if unit == TimeUnit::Rfc3339 { self.format.milliseconds(&text) } else { unit.milliseconds(&text) };
+        match time_ms {
+            Some(time_ms) if EVENT_TIME_MS.contains(&time_ms) => Ok((time_ms, found.member)),
+            Some(_) => Err(invalid("which is outside 1970-01-01 to 2200-01-01")),
+            None => Err(invalid("which is not a valid time in the expected format (see time_unit and time_format)")),
+        }
+    }
+}
+
+/// Returns the unit that a field's name and one value show, or why the value is ambiguous.
+fn unit_of(field: &str, text: &str) -> Result<TimeUnit, &'static str> {
+    let Some(number) = TimeUnit::Milliseconds.milliseconds(text) else { return Ok(TimeUnit::Rfc3339) };
+    match (TimeUnit::of_suffix(field), TimeUnit::of_magnitude(number)) {
+        (Some(named), Some(shown)) if named != shown => Err("which is not in the unit of its name (see time_unit)"),
+        (Some(unit), _) => Ok(unit),
+        // In milliseconds, a number such as 202503011200 would be in 1976.
+        (None, _) if text.len() == 12 && text.starts_with("20") => Err("which looks like a date (see time_format)"),
+        (None, Some(unit)) => Ok(unit),
+        (None, None) => Err("whose unit is unclear (see time_unit and time_format)"),
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    type Options<'a> = &'a [(&'a str, &'a str)];
+
+    fn map(options: Options<'_>, key: Option<&str>, value: &str) -> Result<String, String> {
+        let mut mapper = MessageMapper::new(options.iter().copied(), "topic")?;
+        let message = Message { key: key.map(str::as_bytes), value: Some(value.as_bytes()), time_ms: 7 };
+        let Event { player_id, event_time_ms, event_type, properties, event_id } =
+            mapper.map(message).map_err(|error| error.to_string())?;
+        Ok(format!("{player_id} {event_time_ms} {event_type} {properties}{event_id}"))
+    }
+
+    #[test]
+    fn fields_override_the_key_the_timestamp_and_the_constant_type() {
+        let segment = r#"{"userId":null,"anonymousId":"a","event":"buy","sentAt":1798259708,"properties":{"n":1}}"#;
+        let trade = r#"{"player_id":12,"t":"12/26/2026, 04:35:08.250937","event_type":"trade","n":1.50}"#;
+        let table: [(Options<'_>, _, _, _); 12] = [
+            (
+                &[("from", "segment")],
+                None,
+                segment,
+                r#"a 1798259708000 buy {"userId":null,"properties":{"n":1},"n":1}"#,
+            ),
+            (&[], Some("k"), r#"{"a":1}"#, r#"k 7 topic {"a":1}"#),
+            (&[], Some("k"), r#"{"type":"b","event_type":"a"}"#, r#"k 7 a {"type":"b"}"#),
+            (&[], Some("k"), r#"{"type":3,"x":NaN}"#, r#"k 7 topic {"type":3,"x":null}"#),
+            (&[], Some(""), r#"{"player_id":12.0,"type":"b"}"#, "12 7 b {}"),
+            (&[("player", "Host")], Some("k"), r#"{"Host":"h:5000"}"#, "h:5000 7 topic {}"),
+            (
+                &[("player_field", "u.id"), ("id", "e")],
+                None,
+                r#"{"u":{"id":1},"e":2}"#,
+                r#"1 7 topic {"u":{"id":1},"e":2}2"#,
+            ),
+            (&[("time", "t"), ("time_format", "month-first")], None, trade, r#"12 1798259708250 trade {"n":1.50}"#),
+            (
+                &[("time", "t"), ("time_format", "%m/%d/%Y, %H:%M:%S.%f")],
+                None,
+                trade,
+                r#"12 1798259708250 trade {"n":1.50}"#,
+            ),
+            (&[("time", "t")], Some("k"), r#"{"t":1798259708.25}"#, "k 1798259708250 topic {}"),
+            (&[("time", "t")], Some("k"), r#"{"t":"2026-12-26 04:35:08"}"#, "k 1798259708000 topic {}"),
+            (&[("time", "t"), ("time_unit", "s")], Some("k"), r#"{"t":5}"#, "k 5000 topic {}"),
+        ];
+        for (options, key, value, expected) in table {
+            assert_eq!(map(options, key, value).as_deref(), Ok(expected), "{options:?} {value}");
+        }
+    }
+
+    #[test]
+    fn doubtful_messages_and_options_are_rejected() {
+        let table: [(Options<'_>, _, _); 13] = [
+            (&[], "{}", "no player"),
+            (&[], "[1]", "object"),
+            (&[("player", "Host")], r#"{"player_id":1}"#, "missing player field Host"),
+            (&[("type", "kind")], r#"{"player_id":1}"#, "missing type field kind"),
+            (&[("time", "t")], r#"{"player_id":1}"#, "missing time field t"),
+            (&[("time", "t")], r#"{"player_id":1,"t":"01/02/2026"}"#, "time_format"),
+            (&[("time", "t")], r#"{"player_id":1,"t":5}"#, "unit is unclear"),
+            (&[("time", "t")], r#"{"player_id":1,"t":202503011200}"#, "looks like a date"),
+            (&[("time", "t_ms")], r#"{"player_id":1,"t_ms":1798259708}"#, "unit of its name"),
+            (&[("time_unit", "s")], "{}", "also specify"),
+            (&[("player", "a"), ("player_field", "b")], "{}", "twice"),
+            (&[("player", "")], "{}", "1 to 1024"),
+            (&[("delimiter", ";")], "{}", "unknown option"),
+        ];
+        for (options, value, expected) in table {
+            let error = map(options, None, value).unwrap_err();
+            assert!(error.contains(expected), "{options:?} {value}: {error}");
+        }
+    }
+}

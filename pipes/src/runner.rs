@@ -1,0 +1,153 @@
+//! Runs each pipe on the leader of the system shard that holds its checkpoint.
+//!
+//! The choice of node only avoids duplicate work. Correctness comes from the checkpoint, which fences all runs but the
+//! latest, so a run may be cancelled at any point.
+
+use std::{
+    collections::HashMap,
+    sync::{
+        Arc,
+        atomic::{AtomicU64, Ordering},
+    },
+    time::Duration,
+};
+
+use galoo_node::{Node, unix_ms};
+use galoo_proto::{
+    Token,
+    pipes::{Pipe, PipeKind, pipe::Definition, sink::Destination},
+};
+use tokio::{
+    sync::watch,
+    task::{AbortHandle, JoinSet},
+    time::{Instant, sleep},
+};
+use tracing::{debug, warn};
+
+use crate::{
+    Host, alert, backoff,
+    budget::Budget,
+    checkpoint::{self, Checkpoint},
+    cleanup,
+    error::PipeError,
+    files::FileSink,
+    manage,
+    sink::{self, TopicSink},
+    source,
+    webhook::WebhookSink,
+};
+
+/// Interval at which the node compares its runs with its copy of the declarations and leaders. This needs no I/O.
+const ROUND: Duration = Duration::from_millis(100);
+/// Maximum delay before a failed run restarts.
+const RESTART_DELAY_MAX: Duration = Duration::from_secs(5);
+/// A run that lasts this long resets the backoff.
+const HEALTHY_AFTER: Duration = Duration::from_secs(30);
+
+/// The resources of one pipe's runs.
+pub(crate) struct Context {
+    pub(crate) node: Arc<Node>,
+    pub(crate) pipe: Arc<Pipe>,
+    pub(crate) budget: Arc<Budget>,
+    host: Arc<dyn Host>,
+    /// When the oldest record or event of the current batch was stored, in Unix milliseconds. `u64::MAX` if idle.
+    oldest_ms: AtomicU64,
+}
+
+impl Context {
+    /// Records for the lag metric when the oldest data in progress was stored.
+    pub(crate) fn set_oldest(&self, oldest_ms: Option<u64>) {
+        self.oldest_ms.store(oldest_ms.unwrap_or(u64::MAX), Ordering::Relaxed);
+    }
+}
+
+/// Runs the pipes that belong to this node. Returns once `stopped` is true and all runs have ended.
+pub async fn run(node: Arc<Node>, host: Arc<dyn Host>, mut stopped: watch::Receiver<bool>) {
+    let (budget, mut tasks) = (Arc::new(Budget::new()), JoinSet::new());
+    tasks.spawn(cleanup::run(node.clone()));
+    let mut running: HashMap<(u64, bool), (Arc<Context>, AbortHandle)> = HashMap::new();
+    loop {
+        while tasks.try_join_next().is_some() {}
+        let meta = node.meta();
+        // A paused source runs until it has completed its open batch, which the game could otherwise forget.
+        let wanted =
+            meta.pipes().filter(|pipe| (!pipe.paused || pipe.is(PipeKind::Source)) && is_led_here(&node, pipe.id));
+        let wanted: HashMap<_, _> = wanted.map(|pipe| ((pipe.id, pipe.paused), pipe.clone())).collect();
+        running.retain(|key, (context, task)| {
+            let is_kept = wanted.contains_key(key) && (context.pipe.paused || !task.is_finished());
+            if !is_kept {
+                task.abort();
+            }
+            is_kept
+        });
+        for (key, pipe) in wanted {
+            running.entry(key).or_insert_with(|| {
+                let (node, budget, host) = (node.clone(), budget.clone(), host.clone());
+                let context = Arc::new(Context { node, pipe, budget, host, oldest_ms: AtomicU64::new(u64::MAX) });
+                (context.clone(), tasks.spawn(supervise(context)))
+            });
+        }
+        for kind in [PipeKind::Source, PipeKind::Sink] {
+            let of_kind = running.values().map(|(context, _)| context).filter(|context| context.pipe.is(kind));
+            let oldest_ms = of_kind.map(|context| context.oldest_ms.load(Ordering::Relaxed)).min().unwrap_or(u64::MAX);
+            let lag = Duration::from_millis(unix_ms().saturating_sub(oldest_ms));
+            metrics::gauge!("galoo_pipe_lag_seconds", "kind" => kind.noun()).set(lag);
+        }
+        drop(meta);
+        tokio::select! {
+            () = sleep(ROUND) => {}
+            _ = stopped.wait_for(|stopped| *stopped) => break,
+        }
+    }
+    tasks.shutdown().await;
+}
+
+fn is_led_here(node: &Node, pipe: u64) -> bool {
+    node.system_placement(Token::of(&checkpoint::row(pipe))).leader == Some(node.identity().node())
+}
+
+/// Restarts a pipe's run until it completes, which only that of a paused source does.
+async fn supervise(context: Arc<Context>) {
+    let (Pipe { game, name, .. }, mut failures) = (&*context.pipe, 0_u32);
+    loop {
+        let began = Instant::now();
+        match run_once(&context).await {
+            Ok(()) => return context.set_oldest(None),
+            Err(PipeError::Superseded) => debug!(game, pipe = name, "pipe run was fenced"),
+            Err(error) => {
+                metrics::counter!("galoo_pipe_failures_total", "kind" => context.pipe.kind().noun()).increment(1);
+                warn!(game, pipe = name, %error, "pipe failed; restarting it from its checkpoint");
+            }
+        }
+        failures = if began.elapsed() >= HEALTHY_AFTER { 1 } else { failures.saturating_add(1) };
+        sleep(backoff::delay(failures).min(RESTART_DELAY_MAX)).await;
+    }
+}
+
+async fn run_once(context: &Context) -> Result<(), PipeError> {
+    let mut checkpoint = Checkpoint::load(&context.node, &context.pipe).await?;
+    let result = drive(context, &mut checkpoint).await;
+    if let Err(error @ (PipeError::Node(_) | PipeError::Failed(_))) = &result {
+        // This is safe after a commit with an unknown outcome: the precondition lets at most one of the two succeed.
+        let _ = checkpoint.report(&error.to_string()).await;
+    }
+    result
+}
+
+async fn drive(context: &Context, checkpoint: &mut Checkpoint) -> Result<(), PipeError> {
+    let Context { node, pipe, host, .. } = context;
+    manage::check_loop(node, pipe)?;
+    let unsupported = || PipeError::Failed("this version of Galoo does not support the definition".to_owned());
+    match pipe.definition.as_ref().ok_or_else(unsupported)? {
+        Definition::Source(source) => source::run(context, source, checkpoint).await,
+        Definition::Alert(_) => alert::run(node, host, pipe, checkpoint).await,
+        Definition::Sink(sink) => {
+            let mut destination: Box<dyn sink::Destination> = match sink.destination.as_ref().ok_or_else(unsupported)? {
+                Destination::Topic(topic) => Box::new(TopicSink::new(node, pipe, topic)),
+                Destination::Webhook(hook) => Box::new(WebhookSink::new(node, pipe, hook)?),
+                Destination::Files(files) => Box::new(FileSink::new(host.clone(), pipe, files)),
+            };
+            sink::run(context, sink, destination.as_mut(), checkpoint).await
+        }
+    }
+}

@@ -1,0 +1,231 @@
+//! Reads a sink's events from views of its game's shards. Every function blocks.
+//!
+//! Retention hides events without a trace other than a gap in a shard's sequence numbers. Splits and erasures also
+//! leave gaps, as does retention in the events that predate the sink. A gap that could have such a cause counts as a
+//! loss only if retention has reached the time at which the sink was last caught up.
+
+use std::sync::Arc;
+
+use galoo_proto::{
+    Hlc, Seq,
+    data::{self, PropertyCondition, ShardPosition, property_condition::Test as Asked},
+    value::{StoredEvent, Value, value::Kind},
+};
+use galoo_storage::{
+    Result,
+    scan::{Column, Condition, EventFilter, Scalar, Test},
+    view::View,
+};
+
+use super::{SinkEvent, positions};
+
+/// Maximum number of sequence numbers that one scan passes, however few events match.
+const SCAN_SEQS_MAX: u64 = 200_000;
+/// Minimum number of sequence numbers per read.
+const WINDOW_SEQS_MIN: u64 = 64;
+/// Maximum number of sequence numbers per shard whose events a status counts.
+const COUNTED_SEQS_MAX: u64 = 100_000;
+
+/// Converts a validated filter.
+pub(super) fn filter(filter: Option<&data::EventFilter>) -> EventFilter {
+    let filter = filter.cloned().unwrap_or_default();
+    EventFilter {
+        time_ms: filter.from_ms.unwrap_or(i64::MIN)..filter.to_ms.unwrap_or(i64::MAX),
+        event_types: Some(filter.event_types).filter(|types| !types.is_empty()),
+        conditions: filter.properties.into_iter().filter_map(condition).collect(),
+        ..EventFilter::default()
+    }
+}
+
+fn condition(PropertyCondition { name: property, test }: PropertyCondition) -> Option<Condition> {
+    let test = match test? {
+        Asked::Equals(value) => Test::Is(vec![scalar(value)?]),
+        Asked::NotEquals(value) => Test::IsNot(scalar(value)?),
+        Asked::Less(value) => Test::Less(scalar(value)?),
+        Asked::AtMost(value) => Test::AtMost(scalar(value)?),
+        Asked::Greater(value) => Test::Greater(scalar(value)?),
+        Asked::AtLeast(value) => Test::AtLeast(scalar(value)?),
+        Asked::Exists(_) => Test::Exists,
+        Asked::Absent(_) => Test::Absent,
+        Asked::AnyOf(any) => Test::Is(any.values.into_iter().filter_map(scalar).collect()),
+    };
+    Some(Condition { property, test })
+}
+
+fn scalar(value: Value) -> Option<Scalar> {
+    Some(match value.kind? {
+        Kind::Null(_) => Scalar::Null,
+        Kind::Bool(value) => Scalar::Bool(value),
+        Kind::Int(value) => Scalar::Int(value),
+        Kind::Float(value) => Scalar::Float(value),
+        Kind::String(value) => Scalar::String(value),
+        Kind::Bytes(_) | Kind::Json(_) => return None,
+    })
+}
+
+fn convert(view: &View, stored: StoredEvent) -> SinkEvent {
+    let event = stored.event.unwrap_or_default();
+    // A line break in valid JSON is whitespace between tokens.
+    let properties = match event.properties {
+        text if text.trim_ascii().is_empty() => "{}".to_owned(),
+        text if text.contains(['\n', '\r']) => text.replace(['\n', '\r'], " "),
+        text => text,
+    };
+    SinkEvent {
+        player_id: event.player_id,
+        event_time_ms: event.event_time_ms,
+        event_type: event.event_type,
+        properties,
+        ingest_time_ms: Hlc(stored.ingest_hlc).millis().cast_signed(),
+        game_id: view.state().game,
+        seq: stored.seq,
+    }
+}
+
+/// Returns the matching events in `(after, through]`.
+fn events(view: &View, filter: &EventFilter, after: u64, through: u64) -> impl Iterator<Item = Result<SinkEvent>> {
+    let events = view.events_after(Seq(after), EventFilter { seqs: 0..=through, ..filter.clone() });
+    events.map(move |stored| Ok(convert(view, stored?)))
+}
+
+/// Returns all visible events in `(after, through]`, without their properties.
+fn bare_events(view: &View, after: u64, through: u64) -> impl Iterator<Item = Result<StoredEvent>> {
+    let filter = EventFilter { seqs: 0..=through, ..EventFilter::default() };
+    view.events_after(Seq(after), filter).with_columns(Column::event(Some(&[])))
+}
+
+fn count(view: &View, after: u64, through: u64) -> Result<u64> {
+    bare_events(view, after, through).try_fold(0, |count, event| event.map(|_| count + 1))
+}
+
+/// The events that a sink has found after its position, and not yet assigned to a batch.
+#[derive(Debug, Default)]
+pub(super) struct Found {
+    /// The position up to which the shards were scanned.
+    pub(super) through: Vec<ShardPosition>,
+    /// The number of sequence numbers scanned.
+    pub(super) seqs: u64,
+    /// The number of matching events.
+    pub(super) count: usize,
+    /// The sum of their sizes.
+    pub(super) bytes: usize,
+    /// When the first of them was stored, in Unix milliseconds.
+    pub(super) oldest_ms: Option<u64>,
+    /// The events, if the scan retains them.
+    pub(super) events: Vec<SinkEvent>,
+    /// An upper bound on the number of events that expired before they were scanned.
+    pub(super) expired: u64,
+    /// Whether the last scan reached the end of every shard.
+    pub(super) is_at_end: bool,
+    /// A time in Unix milliseconds before which every stored event has been scanned, except those in the backlog.
+    pub(super) caught_up_ms: u64,
+}
+
+/// The settings of a sink's scans.
+pub(super) struct Scanner {
+    pub(super) filter: EventFilter,
+    pub(super) events_max: usize,
+    pub(super) bytes_max: usize,
+    /// Whether to retain the events or only count them.
+    pub(super) retains_events: bool,
+    /// The end of the events that predate the sink.
+    pub(super) backlog: Arc<[ShardPosition]>,
+}
+
+impl Scanner {
+    pub(super) fn is_full(&self, found: &Found) -> bool {
+        found.count >= self.events_max || found.bytes >= self.bytes_max
+    }
+
+    /// Extends `found` until it is full or the shards end. `turn` selects the first shard, so that none starves.
+    pub(super) fn scan(&self, views: &[View], found: &mut Found, turn: u64) -> Result<()> {
+        let mut seqs = positions::resolve(&found.through, views);
+        let backlog = positions::resolve(&self.backlog, views);
+        let (first, mut left) = ((turn % views.len().max(1) as u64) as usize, SCAN_SEQS_MAX);
+        for index in (first..views.len()).chain(0..first) {
+            let (view, after) = (&views[index], seqs[index]);
+            let through = self.scan_shard(view, found, after, view.state().last_seq.min(after + left))?;
+            found.expired += expired(view, after, through, backlog[index], found.caught_up_ms)?;
+            found.seqs += through - after;
+            left -= through - after;
+            seqs[index] = through;
+        }
+        found.is_at_end = views.iter().zip(&seqs).all(|(view, seq)| *seq >= view.state().last_seq);
+        found.through =
+            views.iter().zip(seqs).map(|(view, seq)| ShardPosition { shard: view.shard().0, seq }).collect();
+        Ok(())
+    }
+
+    /// Adds events of `(after, end]` to `found`, and returns the last sequence number that it passed.
+    fn scan_shard(&self, view: &View, found: &mut Found, mut after: u64, end: u64) -> Result<u64> {
+        // A read decodes its whole window, so the window grows only while the filter leaves the batch short.
+        let mut window = (self.events_max.saturating_sub(found.count) as u64).max(WINDOW_SEQS_MIN);
+        while after < end && !self.is_full(found) {
+            let through = end.min(after.saturating_add(window));
+            for event in events(view, &self.filter, after, through) {
+                let event = event?;
+                let (seq, stored_ms) = (event.seq, event.ingest_time_ms.cast_unsigned());
+                found.count += 1;
+                found.bytes += event.size();
+                found.oldest_ms = Some(found.oldest_ms.map_or(stored_ms, |oldest_ms| oldest_ms.min(stored_ms)));
+                found.events.extend(self.retains_events.then_some(event));
+                if self.is_full(found) {
+                    return Ok(seq);
+                }
+            }
+            (after, window) = (through, window.saturating_mul(4));
+        }
+        Ok(after)
+    }
+}
+
+/// Returns an upper bound on the events in `(after, through]` that retention has hidden from the sink.
+fn expired(view: &View, after: u64, through: u64, backlog: u64, caught_up_ms: u64) -> Result<u64> {
+    let state = view.state();
+    let after = match u64::try_from(state.events_from_ms).unwrap_or(0) {
+        0 => return Ok(0),
+        cutoff_ms if cutoff_ms > caught_up_ms => after,
+        _ if Hlc(state.erased_hlc).millis() >= caught_up_ms => return Ok(0),
+        _ => after.max(backlog).max(state.split.map_or(0, |split| split.seq)),
+    };
+    Ok(if after < through { (through - after).saturating_sub(count(view, after, through)?) } else { 0 })
+}
+
+/// Returns the matching events between two positions.
+pub(super) fn read(
+    views: &[View],
+    filter: &EventFilter,
+    after: &[ShardPosition],
+    through: &[ShardPosition],
+) -> Result<Vec<SinkEvent>> {
+    let ranges = positions::resolve(after, views).into_iter().zip(positions::resolve(through, views));
+    views.iter().zip(ranges).flat_map(|(view, (after, through))| events(view, filter, after, through)).collect()
+}
+
+/// Returns the number of events after a position, and when the oldest of them was stored.
+///
+/// For a shard that is far behind, the number may include events of its siblings and events that were removed.
+pub(super) fn lag(views: &[View], after: &[ShardPosition]) -> Result<(u64, Option<u64>)> {
+    let (mut lag, mut oldest_ms) = (0, None);
+    for (view, after) in views.iter().zip(positions::resolve(after, views)) {
+        let (state, seqs) = (view.state(), view.state().last_seq.saturating_sub(after));
+        let is_shared = state.split.is_some_and(|split| after < split.seq);
+        let has_gaps = is_shared || state.events_from_ms > 0 || state.erased_hlc != 0;
+        lag += if has_gaps && seqs <= COUNTED_SEQS_MAX { count(view, after, state.last_seq)? } else { seqs };
+        let first = first_stored_ms(view, after)?;
+        oldest_ms = oldest_ms.into_iter().chain(first).min();
+    }
+    Ok((lag, oldest_ms))
+}
+
+fn first_stored_ms(view: &View, mut after: u64) -> Result<Option<u64>> {
+    let mut window = WINDOW_SEQS_MIN;
+    while after < view.state().last_seq {
+        let through = after.saturating_add(window);
+        if let Some(event) = bare_events(view, after, through).next() {
+            return Ok(Some(Hlc(event?.ingest_hlc).millis()));
+        }
+        (after, window) = (through, window.saturating_mul(4));
+    }
+    Ok(None)
+}

@@ -1,0 +1,301 @@
+//! Sources: load the records of a topic into a game's events exactly once.
+//!
+//! A source first commits the offset ranges of a batch as an *intent*, with the dead letters of its bad records. It
+//! then appends the events as a named producer with the batch's number, and confirms the batch with the next commit.
+//! Mapping is deterministic, so a run that finds an open intent sends the same events under the same number, and the
+//! shards that already have them skip them. Unlike event ids, a producer's numbers do not expire with time.
+//!
+//! A shard may evict an idle producer, and then rejects its batches. If the batch cannot have been stored there, the
+//! source commits a new producer name and sends the rejected part again. Otherwise the part's records become dead
+//! letters, because sending them could store them twice.
+//!
+//! The checkpoint's state is the protobuf encoding of [`State`].
+
+mod draft;
+mod partitions;
+
+use std::sync::Arc;
+
+use futures::{StreamExt, TryStreamExt, stream};
+use galoo_import::message::MessageMapper;
+use galoo_node::{ErrorKind, Node, NodeError};
+use galoo_proto::{
+    Hlc, Token, TokenRange,
+    command::{self, BatchId, rejection::Reason},
+    data::AppendRequest,
+    pipes::{Source, Topic},
+};
+use prost::Message;
+use tokio::time::sleep;
+
+use self::{
+    draft::{Draft, Loaded, Range},
+    partitions::Partitions,
+};
+use crate::{
+    backoff,
+    checkpoint::{Change, Checkpoint},
+    error::PipeError,
+    runner::Context,
+};
+
+/// Attempts of one append before the run fails, which releases its memory.
+const ATTEMPTS_MAX: u32 = 3;
+/// Partitions whose lag one status reads concurrently.
+const LAG_READS_MAX: usize = 8;
+
+#[derive(Clone, PartialEq, Message)]
+struct State {
+    /// The first offset of each partition that is not yet known to be loaded or rejected.
+    #[prost(uint64, repeated, tag = "1")]
+    offsets: Vec<u64>,
+    /// The number of the open batch, or else of the last one.
+    #[prost(uint64, tag = "2")]
+    number: u64,
+    /// The records of the open batch, in the order of its events. Empty if no batch is open.
+    #[prost(message, repeated, tag = "3")]
+    intent: Vec<Range>,
+    /// The players of the open batch whose events an earlier producer has stored.
+    #[prost(message, repeated, tag = "4")]
+    stored: Vec<command::TokenRange>,
+    /// The number of producers so far, which is part of the current one's name.
+    #[prost(uint64, tag = "5")]
+    producers: u64,
+    /// The registration of the current producer.
+    #[prost(fixed64, tag = "6")]
+    registered_at: u64,
+}
+
+fn decode(source: &Source, topic: &Topic, state: &[u8]) -> Result<State, NodeError> {
+    let corrupt = |error| NodeError::Refused(format!("the source's checkpoint is corrupt: {error}"));
+    let mut state = State::decode(state).map_err(corrupt)?;
+    if state.offsets.is_empty() {
+        state.offsets.clone_from(&source.start_offsets);
+    }
+    state.offsets.resize(topic.partitions as usize, 0);
+    Ok(state)
+}
+
+fn mapper(source: &Source) -> Result<MessageMapper, NodeError> {
+    let options = source.mapping.iter().map(|option| (option.name.as_str(), option.value.as_str()));
+    MessageMapper::new(options, &source.topic)
+        .map_err(|reason| NodeError::Refused(format!("invalid mapping: {reason}")))
+}
+
+/// Checks a source's mapping.
+pub(crate) fn check(source: &Source) -> Result<(), NodeError> {
+    mapper(source).map(drop)
+}
+
+/// Returns the number of records that a source has not processed, and when the oldest was stored in Unix milliseconds.
+pub(crate) async fn lag(node: &Arc<Node>, source: &Source, state: &[u8]) -> Result<(u64, Option<u64>), NodeError> {
+    let topic = node.topic(&source.topic).await?;
+    let offsets = decode(source, &topic, state)?.offsets;
+    let starts: Vec<_> =
+        (0..).zip(offsets).filter_map(|(index, offset)| Some((topic.partition(index)?, offset))).collect();
+    let of_partition = |(id, offset)| async move {
+        let mut page = node.read_partition(id, offset, 0).await?;
+        if offset < page.start_offset {
+            page = node.read_partition(id, page.start_offset, 0).await?;
+        }
+        let oldest_ms = page.batches.first().map(|batch| Hlc(batch.hlc).millis());
+        Ok::<_, NodeError>((page.end_offset.saturating_sub(offset.max(page.start_offset)), oldest_ms))
+    };
+    let lags: Vec<_> = stream::iter(starts).map(of_partition).buffered(LAG_READS_MAX).try_collect().await?;
+    Ok((lags.iter().map(|(lag, _)| lag).sum(), lags.iter().filter_map(|(_, oldest_ms)| *oldest_ms).min()))
+}
+
+/// Loads records until an error occurs or the call is cancelled. A paused source only completes its open batch.
+pub(crate) async fn run(context: &Context, source: &Source, checkpoint: &mut Checkpoint) -> Result<(), PipeError> {
+    let (topic, mapper) = (context.node.topic(&source.topic).await?, mapper(source)?);
+    let state = decode(source, &topic, checkpoint.state())?;
+    let mut partitions = Partitions::new(context, topic, mapper);
+    let mut loader = Loader { context, checkpoint, state, confirmation: None };
+    if !loader.state.intent.is_empty() {
+        let (draft, _reservation) = partitions.read_again(&loader.state.intent).await?;
+        context.set_oldest(draft.oldest_ms);
+        loader.load(draft.events, true).await?;
+        loader.change().dead_letters.extend(draft.rejected);
+        loader.commit().await?;
+    }
+    if context.pipe.paused {
+        return Ok(());
+    }
+    loop {
+        let (draft, reservation) = partitions.read(&loader.state.offsets).await?;
+        context.set_oldest(draft.oldest_ms);
+        if !draft.ranges.is_empty() {
+            loader.process(draft).await?;
+            continue;
+        }
+        drop(reservation);
+        if loader.confirmation.is_some() || !loader.checkpoint.error().is_empty() {
+            loader.commit().await?;
+        }
+        partitions.wait().await;
+    }
+}
+
+struct Loader<'a> {
+    context: &'a Context,
+    checkpoint: &'a mut Checkpoint,
+    state: State,
+    /// The counts and dead letters that the next commit stores.
+    confirmation: Option<Change>,
+}
+
+/// The shards' responses to one append.
+#[derive(Default)]
+struct Responses {
+    /// The players whose events are stored.
+    stored: Vec<TokenRange>,
+    /// The number of those events, except the ones with a repeated event id.
+    count: u64,
+    /// A failure other than an evicted producer.
+    failure: Option<PipeError>,
+    has_unknown_outcome: bool,
+}
+
+impl Loader<'_> {
+    fn change(&mut self) -> &mut Change {
+        self.confirmation.get_or_insert_default()
+    }
+
+    async fn commit(&mut self) -> Result<(), PipeError> {
+        let change = self.confirmation.take().unwrap_or_default();
+        self.checkpoint.commit(Change { state: self.state.encode_to_vec(), ..change }).await
+    }
+
+    fn producer_id(&self) -> String {
+        let pipe = &self.context.pipe;
+        format!("source:pipe/{}/{:x}/{}", pipe.id, pipe.created_hlc, self.state.producers)
+    }
+
+    /// Switches to a new producer, which takes effect with the next commit.
+    async fn register(&mut self) -> Result<(), PipeError> {
+        self.state.producers += 1;
+        let Context { node, pipe, .. } = self.context;
+        self.state.registered_at = node.register_producer(&pipe.game, &self.producer_id()).await?.0;
+        Ok(())
+    }
+
+    /// Commits a draft as the next batch, and loads it.
+    async fn process(&mut self, draft: Draft) -> Result<(), PipeError> {
+        if self.state.producers == 0 {
+            self.register().await?;
+        }
+        self.state.number += 1;
+        self.state.intent = draft.ranges;
+        self.change().dead_letters.extend(draft.rejected);
+        if draft.events.is_empty() {
+            self.close_batch();
+            return self.commit().await;
+        }
+        self.commit().await?;
+        self.load(draft.events, false).await
+    }
+
+    fn close_batch(&mut self) {
+        self.state.stored.clear();
+        for range in std::mem::take(&mut self.state.intent) {
+            if let Some(offset) = self.state.offsets.get_mut(range.partition as usize) {
+                *offset = range.end;
+            }
+        }
+    }
+
+    /// Stores the events of the open batch, and leaves its confirmation for the next commit.
+    async fn load(&mut self, mut events: Vec<Loaded>, mut may_be_stored: bool) -> Result<(), PipeError> {
+        let mut stored: Vec<TokenRange> = self.state.stored.iter().map(|range| (*range).into()).collect();
+        let (mut count, mut attempts) = (0, 0);
+        retain_outside(&mut events, &stored);
+        while !events.is_empty() {
+            let responses = self.append(&events).await?;
+            count += responses.count;
+            attempts += 1;
+            may_be_stored |= responses.has_unknown_outcome;
+            // Each shard's part stays the same when the parts of other shards are removed.
+            retain_outside(&mut events, &responses.stored);
+            stored.extend(responses.stored);
+            match responses.failure {
+                None if events.is_empty() => break,
+                Some(failure) if attempts >= ATTEMPTS_MAX => return Err(failure),
+                Some(_) => {}
+                None if may_be_stored => {
+                    let reason = "the record may or may not be loaded: the source was interrupted, and the game has \
+                                  evicted its producer since";
+                    self.change().dead_letters.extend(events.drain(..).map(|event| event.rejected(reason)));
+                    break;
+                }
+                None => {
+                    self.register().await?;
+                    self.state.stored = stored.iter().map(|range| (*range).into()).collect();
+                    self.change().delivered += std::mem::take(&mut count);
+                    self.commit().await?;
+                }
+            }
+            sleep(backoff::delay(attempts)).await;
+        }
+        self.change().delivered += count;
+        self.close_batch();
+        Ok(())
+    }
+
+    async fn append(&mut self, events: &[Loaded]) -> Result<Responses, PipeError> {
+        // The game may have been dropped, and its name reused.
+        self.checkpoint.check_declaration()?;
+        let (producer_id, State { number, registered_at, .. }) = (self.producer_id(), &self.state);
+        let (number, registered_at) = (*number, *registered_at);
+        let request = AppendRequest {
+            game: self.context.pipe.game.clone(),
+            producer: Some(BatchId { producer_id, number, acked_below: number, registered_at, ..BatchId::default() }),
+            events: events.iter().map(|loaded| loaded.event.clone()).collect(),
+        };
+        let mut responses = Responses::default();
+        for part in self.context.node.append(request).await? {
+            let repeated = match part.result {
+                Ok(Ok(appended)) => appended.repeated.into(),
+                // The shard stored this batch before retention removed some of its records.
+                Ok(Err(rejection)) if rejection.reason() == Reason::BatchConflict => 0,
+                Ok(Err(rejection)) if rejection.reason() == Reason::ProducerExpired => continue,
+                Ok(Err(rejection)) => {
+                    responses.failure = Some(PipeError::Failed(format!("{}: {}", part.shard, rejection.detail)));
+                    continue;
+                }
+                Err(error) => {
+                    responses.has_unknown_outcome |= error.kind() == ErrorKind::OutcomeUnknown;
+                    responses.failure = Some(error.into());
+                    continue;
+                }
+            };
+            responses.count += (part.events as u64).saturating_sub(repeated);
+            responses.stored.push(part.range);
+        }
+        Ok(responses)
+    }
+}
+
+/// Removes the events of the players in `ranges`.
+fn retain_outside(events: &mut Vec<Loaded>, ranges: &[TokenRange]) {
+    events.retain(|loaded| {
+        let token = Token::of(&loaded.event.player_id);
+        !ranges.iter().any(|range| range.contains(token))
+    });
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn the_stored_state_is_stable() {
+        let (intent, stored) = (vec![Range { partition: 1, start: 2, end: 3 }], vec![command::TokenRange::default()]);
+        let state = State { offsets: vec![0, 2], number: 4, intent, stored, producers: 5, registered_at: 6 };
+        let golden = [10, 2, 0, 2, 16, 4, 26, 6, 8, 1, 16, 2, 24, 3, 34, 0, 40, 5, 49, 6, 0, 0, 0, 0, 0, 0, 0];
+        assert_eq!(state.encode_to_vec(), golden);
+        let source = Source { start_offsets: vec![7, 8], ..Source::default() };
+        let topic = Topic { partitions: 2, ..Topic::named("t") };
+        assert_eq!(decode(&source, &topic, &golden).unwrap(), state);
+        assert_eq!(decode(&source, &topic, &[]).unwrap().offsets, [7, 8]);
+    }
+}
