@@ -1,0 +1,158 @@
+//! The CreateTopics, DeleteTopics and CreatePartitions APIs. Any node accepts them, not only the reported controller.
+
+use std::{collections::HashSet, sync::Arc};
+
+use galoo_proto::{
+    pipes::{Topic, TopicSettings},
+    topic::{CLUSTER_PARTITIONS_MAX, PARTITIONS_MAX, TOPICS_MAX, check_topic_name},
+};
+use kafka_protocol::{
+    ResponseError,
+    messages::{
+        CreatePartitionsRequest, CreatePartitionsResponse, CreateTopicsRequest, CreateTopicsResponse,
+        DeleteTopicsRequest, DeleteTopicsResponse, create_partitions_response::CreatePartitionsTopicResult,
+        create_topics_request::CreatableTopic, create_topics_response::CreatableTopicResult,
+        delete_topics_response::DeletableTopicResult,
+    },
+};
+use tokio::time::Instant;
+
+use crate::{
+    Broker, Failure,
+    failure::code_and_message,
+    settings,
+    topics::{REQUEST_TIMEOUT, Topics, before, repeated},
+};
+
+/// Looks up a topic for an admin client.
+pub(crate) fn existing(topics: Topics<'_>, name: &str) -> Result<Arc<Topic>, Failure> {
+    topics.topic(name).map_err(|failure| match failure.code {
+        ResponseError::UnknownTopicOrPartition => Failure::new(failure.code, format!("topic {name:?} does not exist")),
+        _ => Failure { code: ResponseError::RequestTimedOut, ..failure },
+    })
+}
+
+pub(crate) fn listed_twice() -> Failure {
+    Failure::new(ResponseError::InvalidRequest, "the request lists a name more than once")
+}
+
+pub(crate) async fn create_topics(broker: &Broker, request: CreateTopicsRequest) -> CreateTopicsResponse {
+    let (topics, deadline) = (Topics::current(&broker.node).await, Instant::now() + REQUEST_TIMEOUT);
+    let repeated = repeated(request.topics.iter().map(|topic| topic.name.clone()));
+    let (mut seen, mut results) = (HashSet::new(), Vec::new());
+    for topic in request.topics {
+        if !seen.insert(topic.name.clone()) {
+            continue;
+        }
+        let name = topic.name.as_str();
+        let result = match parse(&topic) {
+            _ if repeated.contains(&topic.name) => Err(listed_twice()),
+            _ if topics.topic(name).is_ok() => {
+                Err(Failure::new(ResponseError::TopicAlreadyExists, format!("topic {name:?} already exists")))
+            }
+            Err(failure) => Err(failure),
+            Ok(settings) if request.validate_only => check_capacity(broker, &settings),
+            Ok(settings) => {
+                let create = async { broker.node.create_topic(name, settings).await.map_err(Failure::of_admin) };
+                before(deadline, create).await.map(drop)
+            }
+        };
+        let (code, message) = code_and_message(result);
+        results.push(
+            CreatableTopicResult::default().with_name(topic.name).with_error_code(code).with_error_message(message),
+        );
+    }
+    CreateTopicsResponse::default().with_topics(results)
+}
+
+/// Checks a new topic. Any valid replication factor is accepted, because the system game's applies.
+fn parse(topic: &CreatableTopic) -> Result<TopicSettings, Failure> {
+    check_topic_name(&topic.name)
+        .map_err(|error| Failure::new(ResponseError::InvalidTopicException, error.to_string()))?;
+    if !topic.assignments.is_empty() {
+        let message = "Galoo places replicas itself; give a number of partitions instead of an assignment";
+        return Err(Failure::new(ResponseError::InvalidReplicaAssignment, message));
+    }
+    if !matches!(topic.replication_factor, -1 | 1..) {
+        let message = format!("the replication factor must be positive or -1, not {}", topic.replication_factor);
+        return Err(Failure::new(ResponseError::InvalidReplicationFactor, message));
+    }
+    let partitions = u32::try_from(topic.num_partitions).ok().filter(|count| (1..=PARTITIONS_MAX).contains(count));
+    if partitions.is_none() && topic.num_partitions != -1 {
+        let message = format!("a topic has 1 to {PARTITIONS_MAX} partitions, not {}", topic.num_partitions);
+        return Err(Failure::new(ResponseError::InvalidPartitions, message));
+    }
+    let mut settings = TopicSettings { partitions, ..TopicSettings::default() };
+    topic.configs.iter().try_for_each(|config| settings::set(&mut settings, &config.name, config.value.as_deref()))?;
+    Ok(settings)
+}
+
+/// Checks the limits that the meta group enforces when it creates a topic.
+fn check_capacity(broker: &Broker, settings: &TopicSettings) -> Result<(), Failure> {
+    let (meta, added) = (broker.node.meta(), settings::defaults(&broker.node).with(settings).partitions);
+    let partitions: u64 = meta.topics().map(|topic| topic.partitions).chain([added]).map(u64::from).sum();
+    if meta.topics().count() < TOPICS_MAX && partitions <= CLUSTER_PARTITIONS_MAX {
+        return Ok(());
+    }
+    let message = format!("a cluster has at most {TOPICS_MAX} topics and {CLUSTER_PARTITIONS_MAX} partitions");
+    Err(Failure::new(ResponseError::PolicyViolation, message))
+}
+
+pub(crate) async fn delete_topics(broker: &Broker, request: DeleteTopicsRequest) -> DeleteTopicsResponse {
+    let (repeated, deadline) = (repeated(request.topic_names.clone()), Instant::now() + REQUEST_TIMEOUT);
+    let (mut seen, mut results) = (HashSet::new(), Vec::new());
+    for name in request.topic_names {
+        if !seen.insert(name.clone()) {
+            continue;
+        }
+        let result = if repeated.contains(&name) {
+            Err(listed_twice())
+        } else if check_topic_name(&name).is_err() {
+            Err(ResponseError::UnknownTopicOrPartition.into())
+        } else {
+            before(deadline, async { broker.node.drop_topic(&name).await.map_err(Failure::of_admin) }).await
+        };
+        let (code, message) = code_and_message(result);
+        if code == ResponseError::PolicyViolation.code() {
+            // The offered versions have no field for the reason.
+            tracing::info!(topic = name.as_str(), reason = message.as_deref(), "cannot delete a topic");
+        }
+        results.push(DeletableTopicResult::default().with_name(Some(name)).with_error_code(code));
+    }
+    DeleteTopicsResponse::default().with_responses(results)
+}
+
+/// Refuses every request, because the number of a topic's partitions is fixed.
+pub(crate) async fn create_partitions(broker: &Broker, request: CreatePartitionsRequest) -> CreatePartitionsResponse {
+    let topics = Topics::current(&broker.node).await;
+    let results = request.topics.into_iter().map(|topic| {
+        let (code, message) = code_and_message::<()>(existing(topics, &topic.name).and_then(|topic| {
+            let message =
+                format!("topic {:?} has {} partitions, and that number is fixed", topic.name, topic.partitions);
+            Err(Failure::new(ResponseError::InvalidPartitions, message))
+        }));
+        CreatePartitionsTopicResult::default().with_name(topic.name).with_error_code(code).with_error_message(message)
+    });
+    CreatePartitionsResponse::default().with_results(results.collect())
+}
+
+#[cfg(test)]
+mod tests {
+    use kafka_protocol::messages::TopicName;
+
+    use super::*;
+
+    #[test]
+    fn each_wrong_field_of_a_new_topic_has_its_own_code() {
+        let parsed = |name: &'static str, partitions, replicas| {
+            let topic = CreatableTopic::default().with_name(TopicName(name.into())).with_num_partitions(partitions);
+            parse(&topic.with_replication_factor(replicas))
+                .map(|settings| settings.partitions)
+                .map_err(|failure| failure.code)
+        };
+        assert_eq!([parsed("t", -1, -1), parsed("t", 1_024, 5)], [Ok(None), Ok(Some(1_024))]);
+        assert_eq!([0, -2, 1_025].map(|count| parsed("t", count, 1)), [Err(ResponseError::InvalidPartitions); 3]);
+        assert_eq!(parsed("t", 1, 0), Err(ResponseError::InvalidReplicationFactor));
+        assert_eq!(parsed("a b", 1, 1), Err(ResponseError::InvalidTopicException));
+    }
+}
