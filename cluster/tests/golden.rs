@@ -19,6 +19,7 @@ use galoo_proto::{
         PublishedRange, PublishedTable, RaiseVersion, RecordPublication, ReplicaGone, SetNodeState, SetReplicas,
         SetUser, SettleMerge, SettleReplicas, SplitShard, UpdateNode, UserRecord, ViewDefinition, meta_command::Body,
     },
+    pipes,
     rollup::{Aggregate, Bucket, Column, Erasure, Rollup, Tier, column},
     value::{FamilyDefinition, PropertyDefinition, ValueKind},
 };
@@ -117,6 +118,30 @@ fn commands() -> Vec<Vec<u8>> {
         conserved: true,
         ..invariant.clone()
     };
+    let topic = |name: &str| Body::CreateTopic(pipes::Topic { partitions: 3, ..pipes::Topic::named(name) });
+    let retention = Some(pipes::TopicSettings { retention_bytes: Some(1 << 30), ..Default::default() });
+    let pipe = |name: &str, definition| {
+        Body::CreatePipe(pipes::Pipe {
+            game: game(),
+            name: name.into(),
+            definition: Some(definition),
+            ..Default::default()
+        })
+    };
+    let mapping = vec![pipes::MappingOption { name: "player".into(), value: "Host".into() }];
+    let source = pipes::Source { topic: "events".into(), mapping, from_end: true, start_offsets: vec![1, 0, 2] };
+    let webhook =
+        pipes::Webhook { url: "https://a.example/".into(), secret: "s".into(), batch_events_max: 5, attempts_max: 6 };
+    let alert =
+        pipes::Alert { query: "SELECT 1".into(), every_ms: 1, hold_ms: 2, recover_ms: 3, webhook: Some(webhook) };
+    let files = pipes::Files { location: "out".into(), format: 1, flush_bytes: 7, flush_ms: 8 };
+    let sink = pipes::Sink {
+        filter: Some(galoo_proto::data::EventFilter { event_types: vec!["buy".into()], ..Default::default() }),
+        filter_text: "event_type = 'buy'".into(),
+        from_start: false,
+        destination: Some(pipes::sink::Destination::Files(files)),
+        start_positions: vec![galoo_proto::data::ShardPosition { shard: 2, seq: 9 }],
+    };
     let bodies = [
         create("sc2", 3, 2),
         create("sc2", 1, 1),
@@ -187,6 +212,18 @@ fn commands() -> Vec<Vec<u8>> {
         leaderboard("dropped"),
         Body::DropLeaderboard(meta::DropLeaderboard { game: game(), name: "dropped".into() }),
         Body::DropLeaderboard(meta::DropLeaderboard { game: game(), name: "dropped".into() }),
+        topic("events"),
+        topic("events"),
+        topic("dropped"),
+        Body::AlterTopic(pipes::AlterTopicRequest { name: "events".into(), settings: retention }),
+        Body::DropTopic(pipes::DropTopicRequest { name: "dropped".into() }),
+        Body::SetBroker(pipes::Broker { node: 2, host: "10.0.0.2".into(), port: 9092 }),
+        pipe("load", pipes::pipe::Definition::Source(source.clone())),
+        pipe("dropped", pipes::pipe::Definition::Source(source)),
+        pipe("archive", pipes::pipe::Definition::Sink(sink)),
+        pipe("outage", pipes::pipe::Definition::Alert(alert)),
+        Body::SetPipePaused(pipes::SetPipePausedRequest { game: game(), name: "load".into(), kind: 1, paused: true }),
+        Body::DropPipe(pipes::DropPipeRequest { game: game(), name: "dropped".into(), kind: 0 }),
     ];
     let commands = (1u64..).zip(bodies.map(Some).into_iter().chain([None]));
     commands.map(|(at, body)| MetaCommand { version: FORMAT_VERSION, hlc: at << 16, body }.encode_to_vec()).collect()

@@ -26,6 +26,8 @@ mod merges;
 mod order;
 #[path = "model/partial_apply.rs"]
 mod partial_apply;
+#[path = "model/partitions.rs"]
+mod partitions;
 #[path = "model/privacy.rs"]
 mod privacy;
 #[path = "model/producer_outcomes.rs"]

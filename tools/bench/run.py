@@ -15,6 +15,7 @@ import failover
 import http_ingest
 import idle
 import load
+import protocols
 import query
 import reads
 import rollup
@@ -34,6 +35,7 @@ BENCHMARKS = {
     "writes": writes,
     "trades": trades,
     "http_ingest": http_ingest,
+    "protocols": protocols,
     "storage": storage,
     "simulator": simulator,
     "balancer": balancer,

@@ -34,7 +34,7 @@ fn run_examples(page: &str) {
     let elements = markdown::parse(&text);
     let mut shell = Shell::start(&repository().join("examples"));
     if elements.iter().any(|(_, element)| matches!(element, Element::Directive("node"))) {
-        shell.run(page, "galoo server --data-dir ../node &");
+        shell.run(page, "galoo server --data-dir ../node --kafka 127.0.0.1:9092 --redis 127.0.0.1:6379 &");
     }
 
     let mut game = None;

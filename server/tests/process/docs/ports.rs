@@ -1,7 +1,7 @@
 //! Replaces the ports that the documentation uses with free ones.
 //!
-//! These are the default ports 7400, 5433 and 7480, and the ports 17400 to 17699 of cluster examples. The latter are
-//! replaced in aligned groups of ten, so that a shell word such as `1740$i` keeps working.
+//! These are the default ports 7400, 5433 and 7480, Kafka's 9092, Redis's 6379, and the ports 17400 to 17699 of cluster
+//! examples. The latter are replaced in aligned groups of ten, so that a shell word such as `1740$i` keeps working.
 
 use std::collections::BTreeMap;
 
@@ -25,7 +25,7 @@ impl Ports {
             let is_cluster_port = matches!(digits.get(..3), Some("174" | "175" | "176"))
                 && digits.len() + usize::from(after.starts_with('$')) == 5;
             replaced.push_str(before);
-            if matches!(digits, "7400" | "5433" | "7480") {
+            if matches!(digits, "7400" | "5433" | "7480" | "9092" | "6379") {
                 let port = self.replacements.entry(digits.to_owned()).or_insert_with(free_port);
                 replaced.push_str(&port.to_string());
             } else if is_cluster_port {
