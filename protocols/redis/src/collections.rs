@@ -1,0 +1,129 @@
+//! The commands on hashes, lists, sets and sorted sets.
+//!
+//! Each type is built on a [`Collection`](crate::store::Collection). Replies, error texts and the order in which
+//! arguments and types are checked are those of Redis 8, which `server/tests/redis/differential.py` verifies.
+
+mod algebra;
+mod arguments;
+mod hash;
+mod list;
+mod ranges;
+mod ring;
+mod sample;
+mod scan;
+mod set;
+mod sorted_set;
+#[cfg(test)]
+mod tests;
+mod tree;
+
+use bytes::Bytes;
+
+use self::{
+    algebra::Operation::{Difference, Intersection, Union},
+    ranges::By,
+    ring::End::{Left, Right},
+    sorted_set::Order::{Ascending, Descending},
+};
+use crate::{
+    command::{Command, Keys},
+    reply::{Error, Reply},
+    store::{Context, Kind},
+};
+
+/// The destination and the inputs of `ZUNIONSTORE` and `ZINTERSTORE`.
+const STORE_KEYS: Keys = Keys::Counted { count_at: 2 };
+
+/// The command table of all collection types.
+pub(crate) const COMMANDS: &[Command] = &[
+    // Hashes
+    Command::write("hdel", -3, Keys::ONE, |c, args| remove(c, args, Kind::Hash)),
+    Command::read("hexists", 3, Keys::ONE, hash::hexists),
+    Command::read("hget", 3, Keys::ONE, hash::hget),
+    Command::read("hgetall", 2, Keys::ONE, hash::hgetall),
+    Command::write("hincrby", 4, Keys::ONE, hash::hincrby),
+    Command::write("hincrbyfloat", 4, Keys::ONE, hash::hincrbyfloat),
+    Command::read("hkeys", 2, Keys::ONE, hash::hkeys),
+    Command::read("hlen", 2, Keys::ONE, |c, args| len(c, args, Kind::Hash)),
+    Command::read("hmget", -3, Keys::ONE, hash::hmget),
+    Command::write("hmset", -4, Keys::ONE, hash::hmset),
+    Command::read("hrandfield", -2, Keys::ONE, hash::hrandfield),
+    Command::read("hscan", -3, Keys::ONE, |c, args| scan::scan(c, args, Kind::Hash)),
+    Command::write("hset", -4, Keys::ONE, hash::hset),
+    Command::write("hsetnx", 4, Keys::ONE, hash::hsetnx),
+    Command::read("hstrlen", 3, Keys::ONE, hash::hstrlen),
+    Command::read("hvals", 2, Keys::ONE, hash::hvals),
+    // Lists
+    Command::read("lindex", 3, Keys::ONE, list::lindex),
+    Command::write("linsert", 5, Keys::ONE, list::linsert),
+    Command::read("llen", 2, Keys::ONE, |c, args| len(c, args, Kind::List)),
+    Command::write("lmove", 5, Keys::TWO, list::lmove),
+    Command::write("lpop", -2, Keys::ONE, |c, args| list::pop(c, args, Left)),
+    Command::read("lpos", -3, Keys::ONE, list::lpos),
+    Command::write("lpush", -3, Keys::ONE, |c, args| list::push(c, args, Left)),
+    Command::write("lpushx", -3, Keys::ONE, |c, args| list::push_if_exists(c, args, Left)),
+    Command::read("lrange", 4, Keys::ONE, list::lrange),
+    Command::write("lrem", 4, Keys::ONE, list::lrem),
+    Command::write("lset", 4, Keys::ONE, list::lset),
+    Command::write("ltrim", 4, Keys::ONE, list::ltrim),
+    Command::write("rpop", -2, Keys::ONE, |c, args| list::pop(c, args, Right)),
+    Command::write("rpoplpush", 3, Keys::TWO, |c, args| list::move_value(c, args, Right, Left)),
+    Command::write("rpush", -3, Keys::ONE, |c, args| list::push(c, args, Right)),
+    Command::write("rpushx", -3, Keys::ONE, |c, args| list::push_if_exists(c, args, Right)),
+    // Sets
+    Command::write("sadd", -3, Keys::ONE, set::sadd),
+    Command::read("scard", 2, Keys::ONE, |c, args| len(c, args, Kind::Set)),
+    Command::read("sdiff", -2, Keys::ALL, |c, args| algebra::read_set(c, args, Difference)),
+    Command::write("sdiffstore", -3, Keys::ALL, |c, args| algebra::store_set(c, args, Difference)),
+    Command::read("sinter", -2, Keys::ALL, |c, args| algebra::read_set(c, args, Intersection)),
+    Command::read("sintercard", -3, Keys::Counted { count_at: 1 }, algebra::sintercard),
+    Command::write("sinterstore", -3, Keys::ALL, |c, args| algebra::store_set(c, args, Intersection)),
+    Command::read("sismember", 3, Keys::ONE, set::sismember),
+    Command::read("smembers", 2, Keys::ONE, set::smembers),
+    Command::read("smismember", -3, Keys::ONE, set::smismember),
+    Command::write("smove", 4, Keys::TWO, set::smove),
+    Command::write("spop", -2, Keys::ONE, set::spop),
+    Command::read("srandmember", -2, Keys::ONE, set::srandmember),
+    Command::write("srem", -3, Keys::ONE, |c, args| remove(c, args, Kind::Set)),
+    Command::read("sscan", -3, Keys::ONE, |c, args| scan::scan(c, args, Kind::Set)),
+    Command::read("sunion", -2, Keys::ALL, |c, args| algebra::read_set(c, args, Union)),
+    Command::write("sunionstore", -3, Keys::ALL, |c, args| algebra::store_set(c, args, Union)),
+    // Sorted sets
+    Command::write("zadd", -4, Keys::ONE, sorted_set::zadd),
+    Command::read("zcard", 2, Keys::ONE, |c, args| len(c, args, Kind::SortedSet)),
+    Command::read("zcount", 4, Keys::ONE, |c, args| ranges::count(c, args, By::Score)),
+    Command::write("zincrby", 4, Keys::ONE, sorted_set::zincrby),
+    Command::write("zinterstore", -4, STORE_KEYS, |c, args| algebra::store_sorted_set(c, args, Intersection)),
+    Command::read("zlexcount", 4, Keys::ONE, |c, args| ranges::count(c, args, By::Member)),
+    Command::read("zmscore", -3, Keys::ONE, sorted_set::zmscore),
+    Command::write("zpopmax", -2, Keys::ONE, |c, args| ranges::pop(c, args, Descending)),
+    Command::write("zpopmin", -2, Keys::ONE, |c, args| ranges::pop(c, args, Ascending)),
+    Command::read("zrandmember", -2, Keys::ONE, sorted_set::zrandmember),
+    Command::read("zrange", -4, Keys::ONE, |c, args| ranges::read(c, args, None)),
+    Command::read("zrangebylex", -4, Keys::ONE, |c, args| ranges::read(c, args, Some((By::Member, Ascending)))),
+    Command::read("zrangebyscore", -4, Keys::ONE, |c, args| ranges::read(c, args, Some((By::Score, Ascending)))),
+    Command::read("zrank", -3, Keys::ONE, |c, args| sorted_set::rank(c, args, Ascending)),
+    Command::write("zrem", -3, Keys::ONE, sorted_set::zrem),
+    Command::write("zremrangebylex", 4, Keys::ONE, |c, args| ranges::remove(c, args, By::Member)),
+    Command::write("zremrangebyrank", 4, Keys::ONE, |c, args| ranges::remove(c, args, By::Rank)),
+    Command::write("zremrangebyscore", 4, Keys::ONE, |c, args| ranges::remove(c, args, By::Score)),
+    Command::read("zrevrange", -4, Keys::ONE, |c, args| ranges::read(c, args, Some((By::Rank, Descending)))),
+    Command::read("zrevrangebylex", -4, Keys::ONE, |c, args| ranges::read(c, args, Some((By::Member, Descending)))),
+    Command::read("zrevrangebyscore", -4, Keys::ONE, |c, args| ranges::read(c, args, Some((By::Score, Descending)))),
+    Command::read("zrevrank", -3, Keys::ONE, |c, args| sorted_set::rank(c, args, Descending)),
+    Command::read("zscan", -3, Keys::ONE, |c, args| scan::scan(c, args, Kind::SortedSet)),
+    Command::read("zscore", 3, Keys::ONE, sorted_set::zscore),
+    Command::write("zunionstore", -4, STORE_KEYS, |c, args| algebra::store_sorted_set(c, args, Union)),
+];
+
+/// Evaluates `HLEN`, `LLEN`, `SCARD` or `ZCARD`.
+fn len(context: &mut Context, args: &[Bytes], kind: Kind) -> Result<Reply, Error> {
+    context.collection(&args[1], kind)?.len().map(Reply::count)
+}
+
+/// Evaluates `HDEL` or `SREM`.
+fn remove(context: &mut Context, args: &[Bytes], kind: Kind) -> Result<Reply, Error> {
+    let mut collection = context.collection(&args[1], kind)?;
+    let removed = args[2..].iter().map(|name| Ok(u64::from(collection.remove(name)?.is_some())));
+    removed.sum::<Result<u64, Error>>().map(Reply::count)
+}

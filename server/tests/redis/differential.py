@@ -1,0 +1,250 @@
+"""Sends the same generated commands to Galoo and to a real Redis, and compares the raw replies.
+
+Usage: differential.py ADDRESS[,ADDRESS...] [--seed N] [--count N]
+
+The test deletes all keys at ADDRESS. With `redis` as the address it compares two real servers, which checks the test.
+
+Each round starts without keys, uses two connections to different nodes in RESP2 or RESP3, and ends by comparing all
+data. Types, values and error texts must be equal. Only these are normalized: the order of sets, hash fields and keys,
+the time that passes between the two servers' replies, scan cursors, and the choice of random elements. The test reduces
+a failing round to a few commands and prints them.
+"""
+
+import argparse
+import contextlib
+import random
+import sys
+import time
+
+from operations import ALL_KEYS, LEX, Command, Generator, Step
+from resp import Connection, Reply, real_redis
+
+ROUND_COMMANDS = 250
+FAILURES_MAX = 3
+REDUCE_SECONDS_MAX = 15
+SCAN_CALLS_MAX = 10_000
+# Less than half the distance between two generated expiry times.
+CLOCK_SLACK_SECONDS = 400
+
+UNORDERED = {b"SMEMBERS", b"SINTER", b"SUNION", b"SDIFF", b"KEYS", b"HKEYS", b"HVALS"}
+UNITS_PER_SECOND = {b"TTL": 1, b"EXPIRETIME": 1, b"PTTL": 1000, b"PEXPIRETIME": 1000}
+CURSOR_POSITIONS = {b"SCAN": 1, b"HSCAN": 2, b"SSCAN": 2, b"ZSCAN": 2}
+READ_ALL = {
+    b"string": (b"GET",),
+    b"hash": (b"HGETALL",),
+    b"list": (b"LRANGE", b"0", b"-1"),
+    b"set": (b"SMEMBERS",),
+    b"zset": (b"ZRANGE", b"0", b"-1", b"WITHSCORES"),
+}
+SAMPLED_TYPES = {b"SPOP": b"set", b"SRANDMEMBER": b"set", b"HRANDFIELD": b"hash", b"ZRANDMEMBER": b"zset"}
+
+
+class Difference(Exception):
+    """The servers replied differently to a command."""
+
+    def __init__(self, command: Command, ours: object, theirs: object) -> None:
+        super().__init__(f"{show(command)}\n    galoo: {ours!r:.600}\n    redis: {theirs!r:.600}")
+        self.name = command[0].upper()
+
+
+def show(command: Command) -> str:
+    return " ".join(repr(word)[1:] if not word.isalnum() else word.decode() for word in command)[:400]
+
+
+def pairs(elements: list) -> list:
+    return list(zip(elements[::2], elements[1::2], strict=True))
+
+
+def leaves(reply: Reply) -> list[Reply]:
+    return [leaf for element in reply.value for leaf in leaves(element)] if isinstance(reply.value, list) else [reply]
+
+
+def shape(reply: Reply) -> object:
+    """Returns a reply without the contents of its strings and numbers."""
+    if isinstance(reply.value, list):
+        return reply.kind, [shape(element) for element in reply.value]
+    return reply if reply.kind == "-" or reply.value is None else reply.kind
+
+
+def is_same(command: Command, ours: Reply, theirs: Reply) -> bool:
+    name = command[0].upper()
+    if ours.kind != theirs.kind or ours == theirs:
+        return ours == theirs
+    if isinstance(ours.value, list) and isinstance(theirs.value, list):
+        if name in UNORDERED:
+            return sorted(ours.value) == sorted(theirs.value)
+        return name == b"HGETALL" and sorted(pairs(ours.value)) == sorted(pairs(theirs.value))
+    if name in UNITS_PER_SECOND and ours.kind == ":":
+        times = int(ours.value), int(theirs.value)
+        return min(times) > 0 and max(times) - min(times) < CLOCK_SLACK_SECONDS * UNITS_PER_SECOND[name]
+    return False
+
+
+def scan(connection: Connection, command: Command) -> object:
+    """Follows a scan to its end, and returns the distinct elements, or the error."""
+    name = command[0].upper()
+    words, at, found = list(command), CURSOR_POSITIONS[name], set()
+    for _ in range(SCAN_CALLS_MAX):
+        reply = connection.call(*words)
+        if reply.kind == "-":
+            return reply
+        cursor, page = reply.value
+        assert (reply.kind, cursor.kind, page.kind) == ("*", "$", "*") and int(cursor.value) < 2**64, reply
+        is_paired = name == b"ZSCAN" or (name == b"HSCAN" and words[-1].upper() != b"NOVALUES")
+        elements = pairs(page.value) if is_paired else page.value
+        # The digits of a score in this reply depend on how Redis stores the sorted set.
+        found.update([(m, s.kind, float(s.value)) for m, s in elements] if name == b"ZSCAN" else elements)
+        if cursor.value == b"0":
+            # The elements that follow an arbitrary cursor are not specified.
+            return sorted(found) if command[at] == b"0" else "a page"
+        words[at] = cursor.value
+    return "a scan without an end"
+
+
+class Pair:
+    """One connection to each server."""
+
+    def __init__(self, stack: contextlib.ExitStack, ours: str, theirs: str, protocol: int) -> None:
+        self.ours, self.theirs = (stack.enter_context(contextlib.closing(Connection(at))) for at in (ours, theirs))
+        self.queued: list[Command] = []
+        self.is_in_transaction = False
+        for connection in (self.ours, self.theirs):
+            assert connection.call(b"HELLO", b"%d" % protocol).kind == ("%" if protocol == 3 else "*")
+
+    def run(self, commands: list[Command]) -> None:
+        name = commands[0][0].upper()
+        if name in CURSOR_POSITIONS or name in SAMPLED_TYPES:
+            # Only the reduction of a failure can move such a command into a transaction.
+            if not self.is_in_transaction:
+                (self.scan if name in CURSOR_POSITIONS else self.sample)(commands[0])
+            return
+        for replies in zip(commands, self.ours.pipeline(commands), self.theirs.pipeline(commands), strict=True):
+            self.compare(*replies)
+
+    def compare(self, command: Command, ours: Reply, theirs: Reply) -> None:
+        name = command[0].upper()
+        if name == b"EXEC" and isinstance(theirs.value, list) and isinstance(ours.value, list):
+            if (ours.kind, len(ours.value)) != (theirs.kind, len(theirs.value)):
+                raise Difference(command, ours, theirs)
+            for replies in zip(self.queued, ours.value, theirs.value, strict=True):
+                if not is_same(*replies):
+                    raise Difference(*replies)
+        elif not is_same(command, ours, theirs):
+            raise Difference(command, ours, theirs)
+        if theirs == ("+", b"QUEUED"):
+            self.queued.append(command)
+        elif name in (b"EXEC", b"DISCARD"):
+            self.queued, self.is_in_transaction = [], False
+        elif name == b"MULTI":
+            self.is_in_transaction = True
+
+    def scan(self, command: Command) -> None:
+        ours, theirs = scan(self.ours, command), scan(self.theirs, command)
+        if ours != theirs:
+            raise Difference(command, ours, theirs)
+
+    def sample(self, command: Command) -> None:
+        """Requires a reply of the same shape whose elements exist, and are distinct unless the count is negative."""
+        name, key = command[0].upper(), command[1] if command[1:] else b""
+        read, *arguments = READ_ALL[SAMPLED_TYPES[name]]
+        stored = leaves(self.theirs.call(read, key, *arguments))
+        ours, theirs = self.ours.call(*command), self.theirs.call(*command)
+        if shape(ours) != shape(theirs):
+            raise Difference(command, ours, theirs)
+        if theirs.kind == "-" or not theirs.value:
+            return
+        chosen = leaves(ours)
+        if len(command) == 4:
+            chosen, stored = pairs(chosen), pairs(stored)
+        elif SAMPLED_TYPES[name] != b"set":
+            stored = stored[::2]
+        may_repeat = len(command) > 2 and command[2].startswith(b"-")
+        if not set(chosen) <= set(stored) or not (may_repeat or len(set(chosen)) == len(chosen)):
+            raise Difference(command, ours, f"a sample of {stored}")
+        if name == b"SPOP":
+            self.theirs.call(b"SADD", key, *(member.value for member in leaves(theirs)))
+            self.theirs.call(b"SREM", key, *(member.value for member in chosen))
+
+    def compare_data(self) -> None:
+        commands: list[Command] = [(b"KEYS", b"*")]
+        for key in self.theirs.call(b"KEYS", b"*").value:
+            read, *arguments = READ_ALL[self.theirs.call(b"TYPE", key.value).value]
+            commands += [(b"TYPE", key.value), (b"PTTL", key.value), (read, key.value, *arguments)]
+        self.run(commands)
+
+
+def play(addresses: list[str], reference: str, protocol: int, steps: list[Step]) -> Difference | None:
+    """Runs a round from an empty database, and returns its first difference."""
+    with contextlib.ExitStack() as stack:
+        *clients, observer = (Pair(stack, addresses[i % len(addresses)], reference, protocol) for i in range(3))
+        for connection in (observer.ours, observer.theirs):
+            keys = [key.value for key in connection.call(b"KEYS", b"*").value]
+            assert connection.call(b"DEL", LEX, *ALL_KEYS, *keys).kind == ":"
+        try:
+            for step in steps:
+                clients[step.connection].run(step.commands)
+            observer.compare_data()
+        except Difference as difference:
+            return difference
+    return None
+
+
+def reduce(steps: list[Step], difference: Difference, replay) -> tuple[list[Step], Difference]:
+    """Removes ever smaller runs of commands, as long as the same kind of command still differs."""
+
+    def regroup(commands: list[tuple[int, Command]]) -> list[Step]:
+        groups: dict[int, list[Command]] = {}
+        for step, command in commands:
+            groups.setdefault(step, []).append(command)
+        return [Step(steps[step].connection, group) for step, group in groups.items()]
+
+    commands = [(i, command) for i, step in enumerate(steps) for command in step.commands]
+    deadline, size = time.monotonic() + REDUCE_SECONDS_MAX, len(commands) // 2
+    while size:
+        end = len(commands)
+        while end > 0 and time.monotonic() < deadline:
+            start = max(0, end - size)
+            rest = commands[:start] + commands[end:]
+            if (found := replay(regroup(rest))) and found.name == difference.name:
+                commands, difference = rest, found
+            end = start
+        size //= 2
+    return regroup(commands), difference
+
+
+def main() -> int:
+    parser = argparse.ArgumentParser(description=__doc__, formatter_class=argparse.RawDescriptionHelpFormatter)
+    parser.add_argument("addresses")
+    parser.add_argument("--seed", type=int, default=1)
+    parser.add_argument("--count", type=int, default=3000, help="the number of commands")
+    options = parser.parse_args()
+    print(f"seed {options.seed}", flush=True)
+
+    failures = 0
+    with contextlib.ExitStack() as stack:
+        reference = stack.enter_context(real_redis())
+        is_self_test = options.addresses == "redis"
+        addresses = [stack.enter_context(real_redis())] if is_self_test else options.addresses.split(",")
+        for number in range(-(-options.count // ROUND_COMMANDS)):
+            rng = random.Random(f"{options.seed}/{number}")
+            protocol, nodes = 2 + number % 2, rng.sample(addresses, len(addresses))
+            steps = Generator(rng).steps(ROUND_COMMANDS)
+
+            def replay(steps: list[Step], nodes=nodes, protocol=protocol) -> Difference | None:
+                return play(nodes, reference, protocol, steps)
+
+            if difference := replay(steps):
+                steps, difference = reduce(steps, difference, replay)
+                print(f"round {number} of seed {options.seed}, RESP{protocol}:")
+                for step in steps[-30:]:
+                    print(f"  connection {step.connection}: " + "; ".join(map(show, step.commands)))
+                print(f"  differs at {difference}", flush=True)
+                failures += 1
+                if failures == FAILURES_MAX:
+                    break
+    print(f"{failures} rounds differ" if failures else f"{options.count} commands, no difference")
+    return int(failures > 0)
+
+
+if __name__ == "__main__":
+    sys.exit(main())
