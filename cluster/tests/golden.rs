@@ -276,7 +276,7 @@ fn every_record_and_command_is_as_it_was() {
         rows.push(format!("{} {}", hex(key), hex(value)));
     }
     drop(stored);
-    assert_eq!(kinds.len(), 14, "the applied index and thirteen kinds of records: {kinds:?}");
+    assert_eq!(kinds.len(), 17, "the applied index and sixteen kinds of records: {kinds:?}");
     let answered = |(command, outcome): (&Vec<u8>, &MetaOutcome)| {
         let outcome = outcome.encode_to_vec();
         format!("{} {}", hex(command), hex(&outcome))
