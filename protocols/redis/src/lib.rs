@@ -1,1 +1,39 @@
-//! Galoo's Redis protocol.
+//! The Redis protocol: RESP2 and RESP3 on the players' state of one game. `docs/redis.md` is the manual.
+//!
+//! Every node serves every key. A request passes through these modules:
+//!
+//! 1. [`server`] and [`connection`] read it, and [`resp`] decodes it.
+//! 2. [`session`] looks it up in the [`table`], and handles `MULTI` and `WATCH`. [`handshake`] and [`keyspace`] execute
+//!    the commands that name no key.
+//! 3. [`executor`] groups it with other commands, and [`database`] runs the group as an optimistic transaction.
+//! 4. [`evaluate`] calls its handler in [`strings`], [`keys`] or [`collections`]. Handlers are synchronous, and use
+//!    only the [`store`], which maps keys to cells.
+//! 5. [`commit`] writes the changes, and [`reply`] encodes the result.
+
+mod collections;
+mod command;
+mod commit;
+mod connection;
+mod database;
+mod evaluate;
+mod executor;
+mod glob;
+mod handshake;
+mod keys;
+mod keyspace;
+mod limits;
+mod memory;
+mod number;
+mod reply;
+pub mod resp;
+mod server;
+mod session;
+mod store;
+mod strings;
+mod sweep;
+mod table;
+#[cfg(test)]
+mod tests;
+mod turn;
+
+pub use self::server::{Config, serve};

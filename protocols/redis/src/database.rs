@@ -1,0 +1,307 @@
+//! The game that stores the keys, and optimistic transactions on it.
+//!
+//! An attempt reads a snapshot, evaluates the units, and commits their changes with a precondition on the version of
+//! every row that it read. After a conflict it starts again. Replies are returned only for an attempt that committed,
+//! or that changed nothing and read all rows at one instant.
+
+use std::{collections::BTreeMap, sync::Arc, time::Duration};
+
+use galoo_node::{
+    ErrorKind, Node, NodeError,
+    service::{RowConsistency, RowSnapshot},
+};
+use galoo_proto::{
+    ClusterVersion,
+    command::rejection::Reason,
+    limits::MUTATIONS_MAX,
+    value::{Mutation, PlayerWrite, Precondition, precondition::Test},
+};
+use tokio::{
+    sync::{Mutex, Semaphore},
+    task::spawn_blocking,
+    time::{Instant, sleep},
+};
+
+use crate::{
+    commit::{CommitError, Committer},
+    evaluate::{Evaluated, Stop, Unit, evaluate},
+    limits::{DEADLINE, READ_BYTES_MAX, REPLY_BYTES_MAX},
+    memory::{Budget, OUT_OF_MEMORY},
+    reply::{Error, Reply},
+    store::Context,
+    turn::Turn,
+};
+
+/// Size of the commands, of the cells read and of the replies up to which an evaluation is small. A small evaluation
+/// needs no permit, and runs on the async thread if its rows are local.
+const SMALL_BYTES_MAX: usize = 256 << 10;
+/// Maximum number of concurrent large evaluations.
+const LARGE_EVALUATIONS_MAX: usize = 2;
+/// Number of conflicts after which a [`Turn`] is claimed.
+const CONFLICTS_BEFORE_TURN: u32 = 2;
+/// The length of a turn for each conflict so far.
+const TURN_PER_CONFLICT: Duration = Duration::from_millis(100);
+const UNAVAILABLE_DELAY: Duration = Duration::from_millis(50);
+
+/// The error for a command that waited for other writers until its deadline.
+pub(crate) const CONTENDED: Error = Error::fixed(
+    "TRYAGAIN the command was not applied, because other writes to its keys took precedence for 30 seconds",
+);
+const UNKNOWN: Error =
+    Error::fixed("UNKNOWN the command may or may not have been applied, because its shard became unavailable");
+
+/// The game that stores the keys.
+pub(crate) struct Database {
+    pub node: Arc<Node>,
+    pub game: String,
+    pub budget: Budget,
+    committer: Committer,
+    creating: Mutex<()>,
+    large_evaluations: Semaphore,
+}
+
+/// What the attempts of a group of units have learned.
+#[derive(Default)]
+struct Progress {
+    /// The number of units that the next attempt evaluates at most.
+    count: usize,
+    needs_instant: bool,
+    conflicts: u32,
+    /// The player of the last conflict.
+    contended: Option<String>,
+    held_turns: BTreeMap<String, Turn>,
+}
+
+/// The result of an attempt that did not fail.
+enum Attempt {
+    Done(Vec<Reply>),
+    Retry(Duration),
+}
+
+/// The version and the turn of each row.
+type RowStates = BTreeMap<String, (u64, Turn)>;
+
+impl Database {
+    pub fn new(node: Arc<Node>, game: String) -> Self {
+        let (committer, large_evaluations) =
+            (Committer::new(node.clone(), game.clone()), Semaphore::new(LARGE_EVALUATIONS_MAX));
+        Self { node, game, budget: Budget::default(), committer, creating: Mutex::default(), large_evaluations }
+    }
+
+    /// Creates the game unless it exists.
+    pub async fn ensure_game(&self) -> Result<(), NodeError> {
+        self.node.require_version(ClusterVersion::V2, "the Redis protocol")?;
+        if self.node.router().game(&self.game).is_some() {
+            return Ok(());
+        }
+        let _only_creator = self.creating.lock().await;
+        match self.node.game(&self.game).await {
+            Err(NodeError::UnknownGame(_)) => {}
+            found => return found.map(drop),
+        }
+        match Box::pin(self.node.create_game(&self.game, 0, 0, 0)).await {
+            Ok(_) | Err(NodeError::GameExists(_)) => Ok(()),
+            Err(error) => Err(error),
+        }
+    }
+
+    /// Executes the first units in order, at least one, and returns their replies. The others have had no effect.
+    pub async fn execute(&self, units: &[Arc<Unit>]) -> Vec<Reply> {
+        let (deadline, mut progress) =
+            (Instant::now() + DEADLINE, Progress { count: units.len(), ..Progress::default() });
+        loop {
+            let (delay, error) = match self.attempt(&units[..progress.count], &mut progress, deadline).await {
+                Ok(Attempt::Retry(delay)) => (delay, CONTENDED),
+                Ok(Attempt::Done(replies)) => {
+                    for (player, turn) in progress.held_turns {
+                        Box::pin(turn.release(&self.node, &self.game, &player)).await;
+                    }
+                    return replies;
+                }
+                Err(error) => match retry_delay(&error) {
+                    Some(delay) => {
+                        (delay, Error::Command(format!("TRYAGAIN the command was not applied: {error}").into()))
+                    }
+                    None => return vec![Error::from(error).into(); progress.count],
+                },
+            };
+            if Instant::now() + delay >= deadline {
+                return vec![error.into(); progress.count];
+            }
+            if !delay.is_zero() {
+                sleep(delay).await;
+            }
+        }
+    }
+
+    async fn attempt(
+        &self,
+        units: &[Arc<Unit>],
+        progress: &mut Progress,
+        deadline: Instant,
+    ) -> Result<Attempt, NodeError> {
+        self.ensure_game().await?;
+        let (players, may_write) = (players_of(units), units.iter().any(|unit| unit.is_write));
+        let is_instant = progress.needs_instant || !may_write || players.len() <= 1;
+        let consistency = if is_instant { RowConsistency::Instant } else { RowConsistency::PerRow };
+        let rows = self.node.read_rows(&self.game, &players, consistency).await?;
+        let Evaluated { replies, mutations } = match self.evaluate(&rows, units).await {
+            Ok(evaluated) => evaluated,
+            Err(Stop::Limit(error)) => return Ok(Attempt::Done(vec![error.into()])),
+            Err(Stop::Failed(error)) => return Err(error),
+        };
+        if mutations.is_empty() {
+            progress.needs_instant = true;
+            return Ok(if is_instant { Attempt::Done(replies) } else { Attempt::Retry(Duration::ZERO) });
+        }
+        let _charge = self.budget.charge(replies.iter().map(Reply::size).sum());
+        let units = &units[..replies.len()];
+        let states = row_states(rows, players_of(units)).await?;
+        if let Some(delay) = self.wait_for_turn(&states, progress).await {
+            return Ok(Attempt::Retry(delay));
+        }
+        let (writes, ended_turns) = writes(states, mutations, &progress.held_turns);
+        let written: Vec<String> = writes.iter().map(|write| write.player_id.clone()).collect();
+        let (outcome, attempt) = match self.committer.commit(writes, deadline).await {
+            Ok(()) => {
+                progress.held_turns.retain(|player, _| !ended_turns.contains(player));
+                ("committed", Ok(Attempt::Done(replies)))
+            }
+            Err(CommitError::Failed(error)) => ("failed", Err(error)),
+            Err(CommitError::Unknown) => {
+                progress.held_turns.clear();
+                ("unknown", Ok(Attempt::Done(vec![UNKNOWN.into(); units.len()])))
+            }
+            Err(CommitError::Rejected(rejection)) => match rejection.reason() {
+                Reason::PreconditionFailed => {
+                    let player = written.into_iter().nth(rejection.write.unwrap_or(0) as usize);
+                    ("conflict", Ok(Attempt::Retry(progress.note_conflict(units, player))))
+                }
+                Reason::ProducerExpired => ("failed", Ok(Attempt::Retry(Duration::ZERO))),
+                // Only some of the units may be at fault.
+                _ if units.len() > 1 => {
+                    progress.count = units.len() / 2;
+                    ("rejected", Ok(Attempt::Retry(Duration::ZERO)))
+                }
+                _ => ("rejected", Ok(Attempt::Done(vec![Error::new(&rejection.detail).into()]))),
+            },
+        };
+        metrics::counter!("galoo_redis_commits_total", "result" => outcome).increment(1);
+        attempt
+    }
+
+    async fn evaluate(&self, rows: &RowSnapshot, units: &[Arc<Unit>]) -> Result<Evaluated, Stop> {
+        let job = |read_bytes_max, reply_bytes_max| {
+            let (rows, units) = (rows.clone(), units.to_vec());
+            move || evaluate(|| Context::new(rows.clone(), read_bytes_max), &units, reply_bytes_max)
+        };
+        if units.iter().map(|unit| unit.bytes).sum::<usize>() <= SMALL_BYTES_MAX {
+            match run(rows.is_local(), job(SMALL_BYTES_MAX, SMALL_BYTES_MAX)).await.map_err(Stop::Failed)? {
+                Err(Stop::Limit(_)) => {}
+                result => return result,
+            }
+        }
+        let _permit = self.large_evaluations.acquire().await;
+        if self.budget.is_exhausted() {
+            return Err(Stop::Limit(OUT_OF_MEMORY));
+        }
+        run(false, job(READ_BYTES_MAX, REPLY_BYTES_MAX)).await.map_err(Stop::Failed)?
+    }
+
+    /// Returns the delay before a new attempt if this one must yield to another node, or has claimed a turn.
+    async fn wait_for_turn(&self, states: &RowStates, progress: &mut Progress) -> Option<Duration> {
+        progress
+            .held_turns
+            .retain(|player, held| states.get(player).is_none_or(|(_, turn)| turn.version == held.version));
+        // The holder of a turn never waits, so that two holders cannot wait for each other.
+        if progress.held_turns.is_empty() && states.values().any(|(_, turn)| turn.is_taken) {
+            return Some(jitter(2));
+        }
+        // A claim is tried once per conflict, because the row may be too full for a turn.
+        let player = progress.contended.take().filter(|_| progress.conflicts >= CONFLICTS_BEFORE_TURN)?;
+        let (_, turn) = states.get(&player).filter(|(_, turn)| !turn.is_taken)?;
+        let claim = turn.claim(&self.node, &self.game, &player, TURN_PER_CONFLICT * progress.conflicts);
+        let claimed = Box::pin(claim).await;
+        progress.held_turns.extend(claimed.map(|turn| (player, turn)));
+        Some(Duration::ZERO)
+    }
+}
+
+impl Progress {
+    /// Records a failed precondition, and returns the delay before the next attempt.
+    fn note_conflict(&mut self, units: &[Arc<Unit>], player: Option<String>) -> Duration {
+        (self.conflicts, self.contended) = (self.conflicts + 1, player);
+        if self.conflicts >= CONFLICTS_BEFORE_TURN {
+            // Each further row of a pipeline makes another conflict more likely.
+            let is_covered = |unit: &&Arc<Unit>| unit.players.iter().all(|player| units[0].players.contains(player));
+            self.count = units.iter().take_while(is_covered).count();
+        }
+        if self.held_turns.is_empty() && self.conflicts <= CONFLICTS_BEFORE_TURN {
+            Duration::ZERO
+        } else {
+            jitter(self.conflicts)
+        }
+    }
+}
+
+/// Returns a random delay of up to `2^exponent` milliseconds, and at most 32.
+fn jitter(exponent: u32) -> Duration {
+    Duration::from_micros(rand::random_range(1..=1_000 << exponent.min(5)))
+}
+
+/// Returns the delay before a retry, if the error is transient and the attempt had no effect.
+fn retry_delay(error: &NodeError) -> Option<Duration> {
+    match (error, error.kind()) {
+        (NodeError::Stopping, _) => None,
+        (_, ErrorKind::ResourceExhausted { retry_after }) => Some(retry_after),
+        // An unknown outcome here is that of creating the game or a producer, never that of the commit.
+        (_, ErrorKind::Unavailable | ErrorKind::Aborted | ErrorKind::OutcomeUnknown) => Some(UNAVAILABLE_DELAY),
+        _ => None,
+    }
+}
+
+fn players_of(units: &[Arc<Unit>]) -> Vec<String> {
+    let mut players: Vec<&String> = units.iter().flat_map(|unit| &unit.players).collect();
+    players.sort_unstable();
+    players.dedup();
+    players.into_iter().cloned().collect()
+}
+
+/// Runs a job on this thread if it is quick, and on a blocking thread otherwise.
+async fn run<T: Send + 'static>(is_quick: bool, job: impl FnOnce() -> T + Send + 'static) -> Result<T, NodeError> {
+    if is_quick { Ok(job()) } else { spawn_blocking(job).await.map_err(|_| NodeError::Stopping) }
+}
+
+async fn row_states(rows: RowSnapshot, players: Vec<String>) -> Result<RowStates, NodeError> {
+    let is_local = rows.is_local();
+    let state = move |player: String| {
+        let state = (rows.version(&player)?, Turn::read(&rows, &player)?);
+        Ok((player, state))
+    };
+    run(is_local, move || players.into_iter().map(state).collect::<Result<RowStates, NodeError>>()).await?
+}
+
+/// Returns the writes that commit `mutations` if no row has changed, and the players whose turns they end.
+fn writes(
+    states: RowStates,
+    mut mutations: BTreeMap<String, Vec<Mutation>>,
+    held_turns: &BTreeMap<String, Turn>,
+) -> (Vec<PlayerWrite>, Vec<String>) {
+    let (mut writes, mut ended_turns) = (Vec::new(), Vec::new());
+    for (player_id, (version, turn)) in states {
+        let mut rest = mutations.remove(&player_id).unwrap_or_default();
+        if held_turns.contains_key(&player_id) || (turn.version != 0 && !turn.is_taken) {
+            rest.push(Turn::end());
+            ended_turns.push(player_id.clone());
+        }
+        let mut preconditions = vec![Precondition { test: Some(Test::Version(version)), ..Precondition::default() }];
+        let mut rest = rest.into_iter();
+        while !preconditions.is_empty() || rest.len() > 0 {
+            let (preconditions, mutations) =
+                (std::mem::take(&mut preconditions), rest.by_ref().take(MUTATIONS_MAX).collect());
+            writes.push(PlayerWrite { player_id: player_id.clone(), preconditions, mutations, events: Vec::new() });
+        }
+    }
+    assert!(mutations.is_empty(), "a command changed a key that its table entry does not declare");
+    (writes, ended_turns)
+}

@@ -1,0 +1,152 @@
+//! Evaluates a sequence of commands and transactions on one snapshot, without writing.
+
+use std::{collections::BTreeMap, sync::Arc};
+
+use bytes::Bytes;
+use galoo_node::NodeError;
+use galoo_proto::value::Mutation;
+
+use crate::{
+    command::Command,
+    limits::REPLY_BYTES_MAX,
+    reply::{Error, Reply},
+    resp::command_bytes,
+    store::{Context, layout},
+};
+
+/// A command with its arguments.
+pub(crate) struct Call {
+    pub command: &'static Command,
+    pub args: Vec<Bytes>,
+}
+
+/// Commands that take effect together: a single one, or those of a transaction.
+pub(crate) struct Unit {
+    calls: Vec<Call>,
+    /// For a transaction, the watched keys with their fingerprints.
+    watched: Option<Vec<(Bytes, u64)>>,
+    /// The players of all keys, sorted and distinct.
+    pub players: Vec<String>,
+    /// Whether a command may change data.
+    pub is_write: bool,
+    /// The size of the commands.
+    pub bytes: usize,
+}
+
+impl Unit {
+    pub fn command(command: &'static Command, args: Vec<Bytes>) -> Arc<Self> {
+        Self::new(vec![Call { command, args }], None)
+    }
+
+    pub fn transaction(calls: Vec<Call>, watched: Vec<(Bytes, u64)>) -> Arc<Self> {
+        Self::new(calls, Some(watched))
+    }
+
+    fn new(calls: Vec<Call>, watched: Option<Vec<(Bytes, u64)>>) -> Arc<Self> {
+        let keys = calls.iter().flat_map(|call| call.command.keys.of(&call.args));
+        let keys = keys.chain(watched.iter().flatten().map(|(key, _)| key));
+        let mut players: Vec<String> = keys.map(|key| layout::player(key)).collect();
+        players.sort_unstable();
+        players.dedup();
+        let is_write = calls.iter().any(|call| call.command.is_write);
+        let bytes = calls.iter().map(|call| command_bytes(&call.args)).sum();
+        Arc::new(Self { calls, watched, players, is_write, bytes })
+    }
+
+    /// Returns the unit's reply, after subtracting its size from `reply_bytes_left`.
+    fn evaluate(&self, context: &mut Context, reply_bytes_left: &mut usize) -> Result<Reply, Stop> {
+        for (key, expected) in self.watched.iter().flatten() {
+            match context.fingerprint(key) {
+                Ok(found) if found == Some(*expected) => {}
+                Err(Error::Node(error)) => return Err(Stop::Failed(error)),
+                _ => return context.exceeded_limit().map_or(Ok(Reply::NullArray), |limit| Err(Stop::Limit(limit))),
+            }
+        }
+        let mut replies = Vec::with_capacity(self.calls.len());
+        for Call { command, args } in &self.calls {
+            let reply = match context.run(command, args) {
+                Err(Error::Node(error)) => return Err(Stop::Failed(error)),
+                result => result.unwrap_or_else(Reply::from),
+            };
+            if let Some(limit) = context.exceeded_limit() {
+                return Err(Stop::Limit(limit));
+            }
+            *reply_bytes_left =
+                reply_bytes_left.checked_sub(reply.size()).ok_or(Stop::Limit(Error::REPLY_TOO_LARGE))?;
+            replies.push(reply);
+        }
+        Ok(if self.watched.is_some() { Reply::Array(replies) } else { replies.swap_remove(0) })
+    }
+}
+
+/// The reason that an evaluation was abandoned.
+pub(crate) enum Stop {
+    /// A unit exceeded a size limit.
+    Limit(Error),
+    /// The snapshot could not be read.
+    Failed(NodeError),
+}
+
+/// The outcome of units if their mutations are committed.
+pub(crate) struct Evaluated {
+    pub replies: Vec<Reply>,
+    pub mutations: BTreeMap<String, Vec<Mutation>>,
+}
+
+/// Evaluates as many of the first units as fit in the limits together, and at least one.
+pub(crate) fn evaluate(
+    new_context: impl Fn() -> Context,
+    mut units: &[Arc<Unit>],
+    reply_bytes_max: usize,
+) -> Result<Evaluated, Stop> {
+    'again: loop {
+        let (mut context, mut replies) = (new_context(), Vec::with_capacity(units.len()));
+        let mut reply_bytes_left = reply_bytes_max.min(REPLY_BYTES_MAX);
+        for unit in units {
+            match unit.evaluate(&mut context, &mut reply_bytes_left) {
+                Ok(reply) => replies.push(reply),
+                // The unit may have been applied in part, so the earlier ones need a new context.
+                Err(Stop::Limit(_)) if !replies.is_empty() => {
+                    units = &units[..replies.len()];
+                    continue 'again;
+                }
+                Err(stop) => return Err(stop),
+            }
+        }
+        return Ok(Evaluated { replies, mutations: context.into_mutations() });
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::table::{Target, resolve};
+
+    fn call(args: &[&str]) -> Call {
+        let args: Vec<Bytes> = args.iter().map(|arg| Bytes::copy_from_slice(arg.as_bytes())).collect();
+        let Ok(Target::Keyed(command)) = resolve(&args) else { panic!("unknown command") };
+        Call { command, args }
+    }
+
+    #[test]
+    fn a_transaction_that_does_not_fit_is_left_out_entirely() {
+        let value = "x".repeat(1 << 20);
+        let sets =
+            |keys: &[&str]| Unit::transaction(keys.iter().map(|key| call(&["SET", key, &value])).collect(), Vec::new());
+        let Ok(evaluated) = evaluate(Context::empty, &[sets(&["a", "b"]), sets(&["c", "d"])], usize::MAX) else {
+            panic!()
+        };
+        assert_eq!(evaluated.replies.len(), 1);
+        assert_eq!(evaluated.mutations.keys().collect::<Vec<_>>(), ["a", "b"]);
+        assert!(matches!(evaluate(Context::empty, &[sets(&["a", "b", "c", "d"])], usize::MAX), Err(Stop::Limit(_))));
+    }
+
+    #[test]
+    fn an_earlier_unit_aborts_only_the_watchers_of_its_key() {
+        let watching = |key: &'static str| Unit::transaction(vec![call(&["INCR", "{t}n"])], vec![(key.into(), 0)]);
+        let units = [watching("{t}n"), watching("{t}n"), watching("{t}other")];
+        let Ok(evaluated) = evaluate(Context::empty, &units, usize::MAX) else { panic!() };
+        let committed = |value| Reply::Array(vec![Reply::Integer(value)]);
+        assert_eq!(evaluated.replies, [committed(1), Reply::NullArray, committed(2)]);
+    }
+}

@@ -1,0 +1,228 @@
+//! The commands that need no stored data, most of which clients send when they connect.
+
+use std::net::SocketAddr;
+
+use bytes::Bytes;
+
+use crate::{
+    command::{Keys, is},
+    glob::Glob,
+    reply::{Error, Protocol, Reply, excerpt, integer, parse_integer},
+    table::{TABLE, Target},
+};
+
+/// The Redis release whose commands are the model. Clients choose features by it.
+const REDIS_VERSION: &str = "7.2.0";
+const NAME_BYTES_MAX: usize = 1_024;
+
+/// Executes a command whose arity has been checked.
+pub(crate) type LocalCommand = fn(&mut Client, &[Bytes]) -> Result<Reply, Error>;
+
+/// The names and arities.
+pub(crate) const COMMANDS: &[(&str, i32, LocalCommand)] = &[
+    ("hello", -1, hello),
+    ("auth", -2, |_, args| auth(&args[1..]).map(|()| Reply::OK)),
+    ("ping", -1, ping),
+    ("echo", 2, |_, args| Ok(Reply::Bulk(args[1].clone()))),
+    ("select", 2, |_, args| check_database(&args[1]).map(|()| Reply::OK)),
+    ("client", -2, client),
+    ("command", -1, command),
+    ("config", -2, config),
+    ("info", -1, info),
+    ("time", 1, time),
+];
+
+/// What a connection's local commands read and change.
+pub(crate) struct Client {
+    pub id: u64,
+    pub address: SocketAddr,
+    pub protocol: Protocol,
+    pub name: Option<Bytes>,
+    /// The cluster time of the current command in Unix milliseconds.
+    pub now_ms: u64,
+}
+
+/// Accepts only database 0.
+pub(crate) fn check_database(index: &[u8]) -> Result<(), Error> {
+    if integer(index)? == 0 {
+        Ok(())
+    } else {
+        Err(Error::fixed("ERR DB index is out of range; Galoo has only database 0"))
+    }
+}
+
+/// Behaves like a Redis server without passwords.
+fn auth(credentials: &[Bytes]) -> Result<(), Error> {
+    match credentials {
+        [_] => Err(Error::fixed(
+            "ERR AUTH <password> called without any password configured for the default user. Are you sure your \
+             configuration is correct?",
+        )),
+        [user, _] if user == "default" => Ok(()),
+        [_, _] => Err(Error::fixed("WRONGPASS invalid username-password pair or user is disabled.")),
+        _ => Err(Error::SYNTAX),
+    }
+}
+
+fn client_name(name: &Bytes) -> Result<Option<Bytes>, Error> {
+    if !name.iter().all(u8::is_ascii_graphic) {
+        return Err(Error::fixed("ERR Client names cannot contain spaces, newlines or special characters."));
+    }
+    if name.len() > NAME_BYTES_MAX {
+        return Err(Error::fixed("ERR a client name has at most 1024 bytes"));
+    }
+    Ok(Some(name.clone()).filter(|name| !name.is_empty()))
+}
+
+fn protocol_number(protocol: Protocol) -> i64 {
+    if protocol == Protocol::Resp3 { 3 } else { 2 }
+}
+
+fn hello(client: &mut Client, args: &[Bytes]) -> Result<Reply, Error> {
+    let protocol = match args.get(1).map(|version| parse_integer(version)) {
+        None => client.protocol,
+        Some(Some(2)) => Protocol::Resp2,
+        Some(Some(3)) => Protocol::Resp3,
+        Some(Some(_)) => return Err(Error::fixed("NOPROTO unsupported protocol version")),
+        Some(None) => return Err(Error::fixed("ERR Protocol version is not an integer or out of range")),
+    };
+    let (mut options, mut name) = (args.get(2..).unwrap_or_default(), client.name.clone());
+    while let [option, rest @ ..] = options {
+        options = match rest {
+            [_, _, later @ ..] if is(option, "auth") => auth(&rest[..2]).map(|()| later)?,
+            [given, later @ ..] if is(option, "setname") => {
+                name = client_name(given)?;
+                later
+            }
+            _ => return Err(Error::new(format_args!("Syntax error in HELLO option '{}'", excerpt(option)))),
+        };
+    }
+    (client.protocol, client.name) = (protocol, name);
+    let fields = [
+        ("server", Reply::bulk("redis")),
+        ("version", Reply::bulk(REDIS_VERSION)),
+        ("proto", Reply::Integer(protocol_number(protocol))),
+        ("id", Reply::count(client.id)),
+        ("mode", Reply::bulk("standalone")),
+        ("role", Reply::bulk("master")),
+        ("modules", Reply::Array(Vec::new())),
+    ];
+    Ok(Reply::Map(fields.into_iter().map(|(name, value)| (Reply::bulk(name), value)).collect()))
+}
+
+fn ping(_: &mut Client, args: &[Bytes]) -> Result<Reply, Error> {
+    match args {
+        [_] => Ok(Reply::Status("PONG")),
+        [_, message] => Ok(Reply::Bulk(message.clone())),
+        _ => Err(Error::arity("ping")),
+    }
+}
+
+fn time(client: &mut Client, _: &[Bytes]) -> Result<Reply, Error> {
+    Ok(Reply::bulks([client.now_ms / 1_000, client.now_ms % 1_000 * 1_000].map(|part| part.to_string().into())))
+}
+
+/// Returns a command's subcommand in lower case, and its arguments.
+fn subcommand(args: &[Bytes]) -> (String, &[Bytes]) {
+    (args.get(1).map(|name| excerpt(name).to_ascii_lowercase()).unwrap_or_default(), args.get(2..).unwrap_or_default())
+}
+
+fn unknown_subcommand(name: &str, supported: &str) -> Error {
+    Error::new(format_args!("unknown subcommand '{name}' or wrong number of arguments. Galoo supports {supported}."))
+}
+
+fn client(client: &mut Client, args: &[Bytes]) -> Result<Reply, Error> {
+    let (name, args) = subcommand(args);
+    match (name.as_str(), args) {
+        ("id", []) => Ok(Reply::count(client.id)),
+        ("getname", []) => Ok(Reply::optional(client.name.clone())),
+        ("setname", [name]) => {
+            client.name = client_name(name)?;
+            Ok(Reply::OK)
+        }
+        ("info", []) => {
+            let (Client { id, address, .. }, resp) = (&*client, protocol_number(client.protocol));
+            let name = String::from_utf8_lossy(client.name.as_deref().unwrap_or_default());
+            Ok(Reply::Text(format!("id={id} addr={address} name={name} db=0 user=default resp={resp}\n")))
+        }
+        ("setinfo", [field, _]) if is(field, "lib-name") || is(field, "lib-ver") => Ok(Reply::OK),
+        ("no-evict" | "no-touch", [mode]) if is(mode, "on") || is(mode, "off") => Ok(Reply::OK),
+        _ => Err(unknown_subcommand(&name, "CLIENT ID, GETNAME, SETNAME, INFO, SETINFO, NO-EVICT and NO-TOUCH")),
+    }
+}
+
+/// Returns the entry of `COMMAND INFO` for a lower-case name.
+fn describe(name: &[u8]) -> Reply {
+    let Some((name, &(arity, target))) = TABLE.get_key_value(name) else { return Reply::Null };
+    let (mut flags, mut positions) = (Vec::new(), [0; 3]);
+    if let Target::Keyed(command) = target {
+        flags.push(Reply::Status(if command.is_write { "write" } else { "readonly" }));
+        match command.keys {
+            Keys::Range { first, last, step } => positions = [first as i64, last as i64, step as i64],
+            Keys::Counted { count_at } => {
+                flags.push(Reply::Status("movablekeys"));
+                positions = [(count_at > 1).into(); 3];
+            }
+        }
+    }
+    let entry = [Reply::bulk(*name), Reply::Integer(arity.into()), Reply::Set(flags)].into_iter();
+    // The ACL categories, tips, key specifications and subcommands are empty.
+    Reply::Array(entry.chain(positions.map(Reply::Integer)).chain(vec![Reply::Set(Vec::new()); 4]).collect())
+}
+
+fn command(_: &mut Client, args: &[Bytes]) -> Result<Reply, Error> {
+    let (name, args) = subcommand(args);
+    match (name.as_str(), args) {
+        ("" | "info", []) => Ok(Reply::Array(TABLE.keys().map(|name| describe(name)).collect())),
+        ("info", names) if names.len() <= 1_000 => {
+            Ok(Reply::Array(names.iter().map(|name| describe(&name.to_ascii_lowercase())).collect()))
+        }
+        ("count", []) => Ok(Reply::count(TABLE.len())),
+        ("list", []) => Ok(Reply::bulks(TABLE.keys().map(|name| Bytes::from_static(name)))),
+        ("docs", _) => Ok(Reply::Map(Vec::new())),
+        _ => Err(unknown_subcommand(&name, "COMMAND COUNT, DOCS, INFO and LIST")),
+    }
+}
+
+fn config(_: &mut Client, args: &[Bytes]) -> Result<Reply, Error> {
+    const SETTINGS: [(&str, &str); 8] = [
+        ("appendonly", "yes"),
+        ("appendfsync", "always"),
+        ("save", ""),
+        ("databases", "1"),
+        ("maxmemory", "0"),
+        ("maxmemory-policy", "noeviction"),
+        ("notify-keyspace-events", ""),
+        ("timeout", "0"),
+    ];
+    let (name, patterns) = subcommand(args);
+    if name != "get" || !(1..=1_000).contains(&patterns.len()) {
+        return Err(unknown_subcommand(&name, "CONFIG GET"));
+    }
+    let patterns: Vec<_> = patterns.iter().map(|pattern| excerpt(pattern).to_ascii_lowercase()).collect();
+    let is_wanted = |name: &str| {
+        patterns.iter().any(|pattern| Glob::new(pattern.as_bytes()).matches(name.as_bytes()).unwrap_or(false))
+    };
+    let wanted = SETTINGS.into_iter().filter(|(name, _)| is_wanted(name));
+    Ok(Reply::Map(wanted.map(|(name, value)| (Reply::bulk(name), Reply::bulk(value))).collect()))
+}
+
+fn info(_: &mut Client, args: &[Bytes]) -> Result<Reply, Error> {
+    let server = format!(
+        "redis_version:{REDIS_VERSION} redis_mode:standalone server_name:galoo server_version:{}",
+        env!("CARGO_PKG_VERSION")
+    );
+    let sections = [
+        ("Server", server.as_str()),
+        ("Memory", "maxmemory:0 maxmemory_policy:noeviction"),
+        ("Persistence", "loading:0 aof_enabled:1"),
+        ("Replication", "role:master connected_slaves:0"),
+        ("Cluster", "cluster_enabled:0"),
+    ];
+    let is_named = |name: &str| args[1..].iter().any(|wanted| is(wanted, name));
+    let wants_all = args.len() == 1 || ["all", "default", "everything"].into_iter().any(is_named);
+    let wanted = sections.into_iter().filter(|(name, _)| wants_all || is_named(name));
+    let texts: Vec<_> =
+        wanted.map(|(name, fields)| format!("# {name}\r\n{}\r\n", fields.replace(' ', "\r\n"))).collect();
+    Ok(Reply::Text(texts.join("\r\n")))
+}

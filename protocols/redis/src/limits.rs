@@ -1,0 +1,34 @@
+//! The limits of the Redis protocol. `docs/redis.md` lists them for users.
+
+use std::time::Duration;
+
+use galoo_proto::limits::BATCH_BYTES_MAX;
+
+/// Maximum size of a command, counting 32 bytes for each argument in addition to its length.
+pub(crate) const COMMAND_BYTES_MAX: usize = 16 << 20;
+/// Maximum length of an inline command or of a header line, as in Redis.
+pub(crate) const LINE_BYTES_MAX: usize = 64 << 10;
+/// Maximum size of the queued commands and watched keys of a connection.
+pub(crate) const QUEUED_BYTES_MAX: usize = 16 << 20;
+/// Maximum size of a reply, and of the replies of one evaluation.
+pub(crate) const REPLY_BYTES_MAX: usize = 64 << 20;
+/// Maximum size of the cells that one evaluation reads.
+pub(crate) const READ_BYTES_MAX: usize = 128 << 20;
+/// Maximum size of the changes of one commit. The remainder of a request is for player ids and preconditions.
+pub(crate) const WRITE_BYTES_MAX: usize = BATCH_BYTES_MAX - (64 << 10);
+/// Maximum number of players that a command or transaction without writes reads.
+pub(crate) const READ_PLAYERS_MAX: usize = 10_000;
+/// Maximum number of commands and transactions that share an evaluation.
+pub(crate) const GROUP_UNITS_MAX: usize = 1_024;
+/// Size of a connection's unsent replies at which it stops executing commands.
+pub(crate) const OUTPUT_BYTES_PAUSE: usize = 16 << 20;
+/// Size of a connection's unexecuted input at which it stops reading.
+pub(crate) const INPUT_BYTES_PAUSE: usize = 64 << 20;
+/// Memory that a connection may use even if the node's budget is exhausted.
+pub(crate) const CONNECTION_BYTES_FREE: usize = 128 << 10;
+/// Memory for the commands and replies of all connections of a node.
+pub(crate) const NODE_BYTES_MAX: usize = 512 << 20;
+/// Time after which a command is no longer retried. An attempt that has begun can take 20 seconds more.
+pub(crate) const DEADLINE: Duration = Duration::from_secs(30);
+/// Time after which a connection is closed if it neither completes its command nor reads its replies.
+pub(crate) const STALL_TIMEOUT: Duration = Duration::from_secs(60);

@@ -1,0 +1,254 @@
+//! Replies and errors, and their encoding in RESP2 and RESP3.
+//!
+//! A command returns one [`Reply`] for both protocols. The variants that exist only in RESP3 fall back to the shape that
+//! Redis uses in RESP2.
+
+use std::{borrow::Cow, io::Write};
+
+use bytes::Bytes;
+use galoo_node::NodeError;
+
+pub(crate) use crate::number::{LongDouble, format_double, parse_double, parse_double_bound, parse_integer};
+
+/// The protocol version of a connection.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub(crate) enum Protocol {
+    /// The version of a new connection.
+    #[default]
+    Resp2,
+    /// The version after `HELLO 3`.
+    Resp3,
+}
+
+/// The result of a command.
+#[derive(Clone, Debug, PartialEq)]
+pub(crate) enum Reply {
+    /// A simple string, such as `OK`.
+    Status(&'static str),
+    /// An error, starting with its code. Commands return an [`Error`] instead, which also undoes their changes.
+    Error(Cow<'static, str>),
+    /// An integer.
+    Integer(i64),
+    /// A binary string.
+    Bulk(Bytes),
+    /// Text for a person: a verbatim string in RESP3, a bulk string in RESP2.
+    Text(String),
+    /// A missing value: `$-1` in RESP2.
+    Null,
+    /// A missing array: `*-1` in RESP2.
+    NullArray,
+    /// A score: a bulk string in RESP2.
+    Double(f64),
+    /// An array.
+    Array(Vec<Reply>),
+    /// A set: an array in RESP2.
+    Set(Vec<Reply>),
+    /// A map: a flat array in RESP2.
+    Map(Vec<(Reply, Reply)>),
+    /// An array of two-element arrays in RESP3, and a flat array in RESP2, as for `ZRANGE ... WITHSCORES`.
+    Pairs(Vec<(Reply, Reply)>),
+}
+
+impl Reply {
+    /// The status `OK`.
+    pub const OK: Self = Self::Status("OK");
+
+    /// Returns an integer reply for a count.
+    pub fn count(count: impl TryInto<i64>) -> Self {
+        Self::Integer(count.try_into().unwrap_or(i64::MAX))
+    }
+
+    /// Returns the integer 1 or 0.
+    pub fn flag(flag: bool) -> Self {
+        Self::Integer(flag.into())
+    }
+
+    /// Returns a bulk string.
+    pub fn bulk(value: impl Into<Bytes>) -> Self {
+        Self::Bulk(value.into())
+    }
+
+    /// Returns a bulk string, or null.
+    pub fn optional(value: Option<Bytes>) -> Self {
+        value.map_or(Self::Null, Self::Bulk)
+    }
+
+    /// Returns an array of bulk strings.
+    pub fn bulks(values: impl IntoIterator<Item = Bytes>) -> Self {
+        Self::Array(values.into_iter().map(Self::Bulk).collect())
+    }
+
+    /// Returns an upper bound of the encoded size, which also approximates the size in memory.
+    pub fn size(&self) -> usize {
+        size_of::<Self>()
+            + match self {
+                Self::Status(text) => text.len(),
+                Self::Error(text) => text.len(),
+                Self::Bulk(value) => value.len(),
+                Self::Text(text) => text.len(),
+                Self::Integer(_) | Self::Null | Self::NullArray | Self::Double(_) => 0,
+                Self::Array(items) | Self::Set(items) => items.iter().map(Self::size).sum(),
+                Self::Map(pairs) | Self::Pairs(pairs) => pairs.iter().map(|(a, b)| a.size() + b.size()).sum(),
+            }
+    }
+
+    /// Appends the encoding to `out`.
+    pub fn encode(&self, protocol: Protocol, out: &mut Vec<u8>) {
+        fn line(out: &mut Vec<u8>, kind: char, text: impl std::fmt::Display) {
+            // Writing to a vector cannot fail.
+            let _ = write!(out, "{kind}{text}\r\n");
+        }
+        fn bulk(out: &mut Vec<u8>, kind: char, value: &[u8]) {
+            line(out, kind, value.len());
+            out.extend_from_slice(value);
+            out.extend_from_slice(b"\r\n");
+        }
+        let resp3 = protocol == Protocol::Resp3;
+        match self {
+            Self::Status(text) => line(out, '+', text),
+            Self::Error(text) => line(out, '-', text.replace(['\r', '\n'], " ")),
+            Self::Integer(value) => line(out, ':', value),
+            Self::Bulk(value) => bulk(out, '$', value),
+            Self::Text(text) if resp3 => bulk(out, '=', format!("txt:{text}").as_bytes()),
+            Self::Text(text) => bulk(out, '$', text.as_bytes()),
+            Self::Null | Self::NullArray if resp3 => line(out, '_', ""),
+            Self::Null => line(out, '$', -1),
+            Self::NullArray => line(out, '*', -1),
+            Self::Double(value) if resp3 => line(out, ',', format_double(*value)),
+            Self::Double(value) => bulk(out, '$', format_double(*value).as_bytes()),
+            Self::Array(items) | Self::Set(items) => {
+                line(out, if resp3 && matches!(self, Self::Set(_)) { '~' } else { '*' }, items.len());
+                items.iter().for_each(|item| item.encode(protocol, out));
+            }
+            Self::Map(pairs) | Self::Pairs(pairs) => {
+                let is_nested = resp3 && matches!(self, Self::Pairs(_));
+                let kind = if resp3 && !is_nested { '%' } else { '*' };
+                line(out, kind, if resp3 { pairs.len() } else { 2 * pairs.len() });
+                for (first, second) in pairs {
+                    if is_nested {
+                        line(out, '*', 2);
+                    }
+                    first.encode(protocol, out);
+                    second.encode(protocol, out);
+                }
+            }
+        }
+    }
+}
+
+/// The reason that a command failed. The store undoes the command's changes.
+#[derive(Debug, thiserror::Error)]
+pub(crate) enum Error {
+    /// The command is wrong. Send the text, which starts with a code such as `ERR`, to the client.
+    #[error("{0}")]
+    Command(Cow<'static, str>),
+    /// The snapshot could not be read. Evaluate the command again if the error is transient.
+    #[error("ERR {0}")]
+    Node(#[from] NodeError),
+}
+
+impl Error {
+    /// An option is unknown, incomplete or in conflict with another.
+    pub const SYNTAX: Self = Self::fixed("ERR syntax error");
+    /// The key has another type.
+    pub const WRONG_TYPE: Self = Self::fixed("WRONGTYPE Operation against a key holding the wrong kind of value");
+    /// An argument or a value is not a 64-bit integer.
+    pub const NOT_INTEGER: Self = Self::fixed("ERR value is not an integer or out of range");
+    /// An argument or a value is not a number.
+    pub const NOT_FLOAT: Self = Self::fixed("ERR value is not a valid float");
+    /// A count is negative.
+    pub const NOT_POSITIVE: Self = Self::fixed("ERR value is out of range, must be positive");
+    /// A sum does not fit in 64 bits.
+    pub const OVERFLOW: Self = Self::fixed("ERR increment or decrement would overflow");
+    /// A sum is not finite.
+    pub const NOT_FINITE: Self = Self::fixed("ERR increment would produce NaN or Infinity");
+    /// The command needs an existing key.
+    pub const NO_SUCH_KEY: Self = Self::fixed("ERR no such key");
+    /// A list has no element at the index.
+    pub const INDEX_RANGE: Self = Self::fixed("ERR index out of range");
+    /// A scan's cursor is not an unsigned integer.
+    pub const CURSOR: Self = Self::fixed("ERR invalid cursor");
+    /// The reply would exceed [`REPLY_BYTES_MAX`](crate::limits::REPLY_BYTES_MAX).
+    pub const REPLY_TOO_LARGE: Self = Self::fixed("ERR the reply exceeds the limit of 64 MiB; request less at a time");
+    /// The command would read more than [`READ_BYTES_MAX`](crate::limits::READ_BYTES_MAX).
+    pub const READ_TOO_LARGE: Self = Self::fixed("ERR a command or transaction can read at most 128 MiB");
+    /// The command would write more than [`WRITE_BYTES_MAX`](crate::limits::WRITE_BYTES_MAX).
+    pub const WRITE_TOO_LARGE: Self = Self::fixed("ERR a command or transaction can write at most 4 MiB");
+    /// A value does not fit in a cell.
+    pub const VALUE_TOO_LARGE: Self = Self::fixed("ERR string exceeds maximum allowed size (1 MiB)");
+
+    /// Returns an error with this exact text, which starts with a code such as `ERR`.
+    pub const fn fixed(text: &'static str) -> Self {
+        Self::Command(Cow::Borrowed(text))
+    }
+
+    /// Returns an error with the code `ERR` followed by `message`.
+    pub fn new(message: impl std::fmt::Display) -> Self {
+        Self::Command(format!("ERR {message}").into())
+    }
+
+    /// Returns the error for a wrong number of arguments. `command` is in lower case.
+    pub fn arity(command: &str) -> Self {
+        Self::new(format_args!("wrong number of arguments for '{command}' command"))
+    }
+}
+
+impl From<Error> for Reply {
+    fn from(error: Error) -> Self {
+        match error {
+            Error::Command(text) => Self::Error(text),
+            Error::Node(_) => Self::Error(error.to_string().into()),
+        }
+    }
+}
+
+/// Parses an integer argument, or fails with [`Error::NOT_INTEGER`].
+pub(crate) fn integer(text: &[u8]) -> Result<i64, Error> {
+    parse_integer(text).ok_or(Error::NOT_INTEGER)
+}
+
+/// Parses a score, or fails with [`Error::NOT_FLOAT`].
+pub(crate) fn double(text: &[u8]) -> Result<f64, Error> {
+    parse_double(text).ok_or(Error::NOT_FLOAT)
+}
+
+/// Parses the cursor of a scan, or fails with [`Error::CURSOR`].
+pub(crate) fn cursor(text: &[u8]) -> Result<u64, Error> {
+    str::from_utf8(text).ok().and_then(|text| text.parse().ok()).ok_or(Error::CURSOR)
+}
+
+/// Returns the first 128 bytes of an argument, for an error message.
+pub(crate) fn excerpt(argument: &[u8]) -> Cow<'_, str> {
+    String::from_utf8_lossy(&argument[..argument.len().min(128)])
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn each_shape_has_its_encoding_in_both_protocols() {
+        let pair = || vec![(Reply::bulk("a"), Reply::Double(1.5))];
+        let flat = "*2\r\n$1\r\na\r\n$3\r\n1.5\r\n";
+        for (reply, resp2, resp3) in [
+            (Reply::Null, "$-1\r\n", "_\r\n"),
+            (Reply::NullArray, "*-1\r\n", "_\r\n"),
+            (Error::new("a\r\nb").into(), "-ERR a  b\r\n", "-ERR a  b\r\n"),
+            (Reply::Text("hi".into()), "$2\r\nhi\r\n", "=6\r\ntxt:hi\r\n"),
+            (
+                Reply::Set(vec![Reply::Integer(i64::MIN)]),
+                "*1\r\n:-9223372036854775808\r\n",
+                "~1\r\n:-9223372036854775808\r\n",
+            ),
+            (Reply::Map(pair()), flat, "%1\r\n$1\r\na\r\n,1.5\r\n"),
+            (Reply::Pairs(pair()), flat, "*1\r\n*2\r\n$1\r\na\r\n,1.5\r\n"),
+        ] {
+            for (protocol, expected) in [(Protocol::Resp2, resp2), (Protocol::Resp3, resp3)] {
+                let mut out = Vec::new();
+                reply.encode(protocol, &mut out);
+                assert_eq!(String::from_utf8(out).unwrap(), expected);
+                assert!(reply.size() >= expected.len());
+            }
+        }
+    }
+}

@@ -1,0 +1,84 @@
+//! Accepts connections, and stops them gracefully.
+
+use std::{sync::Arc, time::Duration};
+
+use galoo_node::Node;
+use socket2::{SockRef, TcpKeepalive};
+use tokio::{
+    io::AsyncWriteExt,
+    net::{TcpListener, TcpStream},
+    sync::watch,
+    task::JoinSet,
+    time::{sleep, timeout},
+};
+
+use crate::{
+    connection::{Connection, count_closed},
+    database::Database,
+    executor::Executor,
+    handshake::Client,
+    reply::Protocol,
+    session::Session,
+    sweep,
+};
+
+/// Time that commands in progress get to finish when the node stops.
+const STOP_GRACE: Duration = Duration::from_secs(3);
+/// Idle time after which TCP probes whether the client still exists, as in Redis.
+const KEEPALIVE: Duration = Duration::from_secs(300);
+const ACCEPT_RETRY_DELAY: Duration = Duration::from_millis(100);
+
+/// The settings of the Redis listener.
+#[derive(Clone, Debug)]
+pub struct Config {
+    /// The game that stores the keys. It is created on first use.
+    pub game: String,
+    /// Maximum number of open connections. Further ones get an error and are closed.
+    pub connections_max: usize,
+}
+
+/// Serves Redis clients until `stopped` is true, and returns once all its tasks have released the node.
+pub async fn serve(node: Arc<Node>, listener: TcpListener, config: Config, mut stopped: watch::Receiver<bool>) {
+    let (abort, aborted) = watch::channel(false);
+    let executor = Executor::new(Database::new(node, config.game), aborted);
+    let sweeper = tokio::spawn(sweep::run(executor.clone()));
+    let (mut connections, mut next_id, open) = (JoinSet::new(), 1, metrics::gauge!("galoo_redis_connections"));
+    let connection_stopped = stopped.clone();
+    loop {
+        open.set(connections.len() as f64);
+        let accepted = tokio::select! {
+            biased;
+            _ = stopped.wait_for(|stopped| *stopped) => break,
+            Some(_) = connections.join_next() => continue,
+            accepted = listener.accept() => accepted,
+        };
+        match accepted {
+            Ok((stream, _)) if connections.len() >= config.connections_max => refuse(stream).await,
+            Ok((stream, address)) => {
+                // Both options fail only if the client has already left.
+                let _ = stream.set_nodelay(true);
+                let _ = SockRef::from(&stream).set_tcp_keepalive(&TcpKeepalive::new().with_time(KEEPALIVE));
+                let client = Client { id: next_id, address, protocol: Protocol::Resp2, name: None, now_ms: 0 };
+                let connection = Connection::new(stream, Session::new(executor.clone(), client));
+                connections.spawn(connection.run(executor.database.budget.clone(), connection_stopped.clone()));
+                next_id += 1;
+            }
+            Err(error) => {
+                tracing::warn!(%error, "cannot accept a Redis connection");
+                sleep(ACCEPT_RETRY_DELAY).await;
+            }
+        }
+    }
+    drop((listener, executor));
+    sweeper.abort();
+    let _ = timeout(STOP_GRACE, async { while connections.join_next().await.is_some() {} }).await;
+    connections.shutdown().await;
+    abort.send_replace(true);
+    abort.closed().await;
+}
+
+async fn refuse(mut stream: TcpStream) {
+    count_closed("limit");
+    // The send buffer of a new socket is empty, so this does not wait for the client.
+    let _ = stream.write_all(b"-ERR max number of clients reached\r\n").await;
+}

@@ -1,0 +1,416 @@
+//! A synchronous transaction on a snapshot of a few rows.
+//!
+//! Commands read and change keys through a [`Context`]. It sees its own changes, undoes those of a failed command, and
+//! finally yields mutations. It performs no writes itself, so the caller can discard it and evaluate again.
+
+mod collection;
+mod entry;
+pub(crate) mod layout;
+mod overlay;
+
+use std::collections::{BTreeMap, HashMap};
+
+use bytes::Bytes;
+use galoo_node::service::RowSnapshot;
+use galoo_proto::{
+    limits::{CELL_BYTES_MAX, QUALIFIER_BYTES_MAX},
+    value::Mutation,
+};
+
+pub(crate) use self::collection::Collection;
+use self::{
+    entry::Entry,
+    layout::{Header, VALUE},
+    overlay::{Change, Changes, Source},
+};
+use crate::{
+    command::Command,
+    limits::WRITE_BYTES_MAX,
+    reply::{Error, Reply},
+};
+
+/// The type of a key. The order is persisted.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) enum Kind {
+    String,
+    Hash,
+    List,
+    Set,
+    SortedSet,
+}
+
+impl Kind {
+    const ALL: [Self; 5] = [Self::String, Self::Hash, Self::List, Self::Set, Self::SortedSet];
+
+    /// Returns the name that `TYPE` reports.
+    pub fn name(self) -> &'static str {
+        ["string", "hash", "list", "set", "zset"][self as usize]
+    }
+}
+
+/// What a key had before the current command changed it.
+enum Undo {
+    Header { header: Option<Header>, changed_by: u64 },
+    Cell { kind: Kind, qualifier: String, change: Option<Change> },
+    Family { kind: Kind, changes: Changes },
+}
+
+/// The keys that commands read and change.
+pub(crate) struct Context {
+    source: Source,
+    now_ms: u64,
+    indexes: HashMap<Vec<u8>, usize>,
+    entries: Vec<Entry>,
+    /// The number of the current command, from 1.
+    command: u64,
+    undo: Vec<(usize, Undo)>,
+    write_bytes: usize,
+    is_full: bool,
+}
+
+impl Context {
+    /// Starts a transaction that may read `read_bytes_max` from the snapshot.
+    pub fn new(rows: RowSnapshot, read_bytes_max: usize) -> Self {
+        Self::at(rows.now_ms(), Source { rows: Some(rows), bytes_left: read_bytes_max, is_exhausted: false })
+    }
+
+    fn at(now_ms: u64, source: Source) -> Self {
+        let (indexes, entries, undo) = Default::default();
+        Self { source, now_ms, indexes, entries, command: 1, undo, write_bytes: 0, is_full: false }
+    }
+
+    /// Returns the time of the snapshot in Unix milliseconds.
+    pub fn now_ms(&self) -> u64 {
+        self.now_ms
+    }
+
+    /// Runs a command whose arity has been checked. If it fails, it has changed nothing.
+    pub fn run(&mut self, command: &Command, args: &[Bytes]) -> Result<Reply, Error> {
+        let write_bytes = self.write_bytes;
+        let result = (command.run)(self, args).and_then(|reply| self.finish_command().map(|()| reply));
+        while let Some((index, undo)) = self.undo.pop().filter(|_| result.is_err()) {
+            let entry = &mut self.entries[index];
+            match undo {
+                Undo::Header { header, changed_by } => (entry.header, entry.changed_by) = (header, changed_by),
+                Undo::Cell { kind, qualifier, change } => drop(entry.overlay(kind).replace(&qualifier, change)),
+                Undo::Family { kind, changes } => entry.overlay(kind).changes = changes,
+            }
+            self.write_bytes = write_bytes;
+        }
+        self.undo.clear();
+        self.command += 1;
+        result
+    }
+
+    /// Deletes the keys that the command left empty.
+    fn finish_command(&mut self) -> Result<(), Error> {
+        let changed = self.undo.iter().filter(|(_, undo)| matches!(undo, Undo::Header { .. }));
+        for index in changed.map(|(index, _)| *index).collect::<Vec<_>>() {
+            if self.kind_at(index)?.is_none() {
+                self.delete_at(index)?;
+                self.entries[index].adopt_public_cells(&mut self.source)?;
+            }
+        }
+        self.check_write_bytes()
+    }
+
+    /// Returns the limit that a command has hit, if any. It may succeed without the commands before it.
+    pub fn exceeded_limit(&self) -> Option<Error> {
+        self.source.is_exhausted.then_some(Error::READ_TOO_LARGE).or(self.is_full.then_some(Error::WRITE_TOO_LARGE))
+    }
+
+    /// Returns the changes of all commands, by player.
+    pub fn into_mutations(self) -> BTreeMap<String, Vec<Mutation>> {
+        let mut mutations = BTreeMap::<_, Vec<_>>::new();
+        for entry in self.entries.into_iter().filter(|entry| entry.changed_by != 0) {
+            let of_player = mutations.entry(entry.private.player.clone()).or_default();
+            entry.mutations(self.now_ms, of_player);
+        }
+        mutations
+    }
+
+    /// Returns the type of a key, or `None` if it does not exist.
+    pub fn kind(&mut self, key: &[u8]) -> Result<Option<Kind>, Error> {
+        let index = self.open(key)?;
+        self.kind_at(index)
+    }
+
+    /// Opens a collection, which is empty if the key does not exist. Fails with WRONGTYPE if it has another type.
+    pub fn collection(&mut self, key: &[u8], kind: Kind) -> Result<Collection<'_>, Error> {
+        let key = self.open_as(key, kind)?;
+        Ok(Collection { context: self, key, kind })
+    }
+
+    /// Returns a string. Fails with WRONGTYPE if the key has another type.
+    pub fn string(&mut self, key: &[u8]) -> Result<Option<Bytes>, Error> {
+        let index = self.open_as(key, Kind::String)?;
+        self.cell(index, Kind::String, VALUE)
+    }
+
+    /// Replaces a key of any type with a string, and keeps its expiry.
+    pub fn set_string(&mut self, key: &[u8], value: Bytes) -> Result<(), Error> {
+        let index = self.open(key)?;
+        let expires_ms = self.header(index).and_then(|header| header.expires_ms);
+        self.header_mut(index, Kind::String).expires_ms = expires_ms;
+        self.set_cell(index, Kind::String, VALUE.to_owned(), Some(value))
+    }
+
+    /// Deletes a key of any type with its expiry, at constant cost. Returns whether it existed.
+    pub fn delete(&mut self, key: &[u8]) -> Result<bool, Error> {
+        let index = self.open(key)?;
+        let existed = self.kind_at(index)?.is_some();
+        self.delete_at(index)?;
+        self.purge(key)?;
+        Ok(existed)
+    }
+
+    /// Deletes the stored remains of a key that has expired, or whose cells another client has deleted.
+    pub fn purge(&mut self, key: &[u8]) -> Result<(), Error> {
+        let index = self.open(key)?;
+        let entry = &self.entries[index];
+        if entry.changed_by == 0 && entry.is_stale {
+            self.touch(index);
+        }
+        Ok(())
+    }
+
+    /// Returns the expiry time of a key in Unix milliseconds, or `None` if it has none or does not exist.
+    pub fn expiry(&mut self, key: &[u8]) -> Result<Option<u64>, Error> {
+        let index = self.open(key)?;
+        Ok(self.header(index).and_then(|header| header.expires_ms))
+    }
+
+    /// Sets or removes the expiry time of a key, if it exists. A time that has passed deletes the key.
+    pub fn set_expiry(&mut self, key: &[u8], expires_ms: Option<u64>) -> Result<(), Error> {
+        let index = self.open(key)?;
+        let Some(kind) = self.kind_at(index)? else { return Ok(()) };
+        if expires_ms.is_some_and(|expires_ms| expires_ms <= self.now_ms) {
+            return self.delete_at(index);
+        }
+        self.header_mut(index, kind).expires_ms = expires_ms;
+        if kind == Kind::String {
+            // The value's TTL changes only if it is written.
+            let value = self.cell(index, kind, VALUE)?;
+            self.set_cell(index, kind, VALUE.to_owned(), value)?;
+        }
+        Ok(())
+    }
+
+    /// Replaces the key `to` with a copy of another key, `from`, including its expiry.
+    pub fn copy(&mut self, from: &[u8], to: &[u8]) -> Result<(), Error> {
+        let (source, target) = (self.open(from)?, self.open(to)?);
+        let header = self.header(source).cloned().ok_or(Error::NO_SUCH_KEY)?;
+        let kind = header.kind();
+        self.delete_at(target)?;
+        match kind {
+            Kind::String => {
+                let value = self.cell(source, kind, VALUE)?;
+                self.set_cell(target, kind, VALUE.to_owned(), value)?;
+            }
+            // The fields have other qualifiers in a public family than in a private one.
+            Kind::Hash => {
+                for (field, value) in self.collection(from, kind)?.scan(std::ops::Bound::Unbounded, usize::MAX)? {
+                    self.collection(to, kind)?.put(&field, value)?;
+                }
+            }
+            Kind::List | Kind::Set | Kind::SortedSet => {
+                for (qualifier, value) in self.cells(source, kind, ("", ""), usize::MAX)? {
+                    self.set_cell(target, kind, qualifier, Some(value))?;
+                }
+                *self.header_mut(target, kind) = header.clone();
+            }
+        }
+        self.header_mut(target, kind).expires_ms = header.expires_ms;
+        Ok(())
+    }
+
+    /// Returns a number that changes with the key, for `WATCH`. Returns `None` if a command here has changed the key.
+    pub fn fingerprint(&mut self, key: &[u8]) -> Result<Option<u64>, Error> {
+        let index = self.open(key)?;
+        let entry = &mut self.entries[index];
+        (entry.changed_by == 0).then(|| entry.fingerprint(&mut self.source)).transpose()
+    }
+
+    fn open(&mut self, key: &[u8]) -> Result<usize, Error> {
+        if let Some(index) = self.indexes.get(key) {
+            return Ok(*index);
+        }
+        self.entries.push(Entry::load(&mut self.source, key, self.now_ms)?);
+        self.indexes.insert(key.to_vec(), self.entries.len() - 1);
+        Ok(self.entries.len() - 1)
+    }
+
+    fn open_as(&mut self, key: &[u8], kind: Kind) -> Result<usize, Error> {
+        let index = self.open(key)?;
+        let has_other_type = self.header(index).is_some_and(|header| header.kind() != kind);
+        if has_other_type && self.kind_at(index)?.is_some() { Err(Error::WRONG_TYPE) } else { Ok(index) }
+    }
+
+    fn kind_at(&mut self, index: usize) -> Result<Option<Kind>, Error> {
+        let Some(kind) = self.header(index).map(Header::kind) else { return Ok(None) };
+        // A key has a header and no content only during a command that changes it.
+        let is_empty = self.entries[index].changed_by == self.command && self.is_empty(index, kind)?;
+        Ok((!is_empty).then_some(kind))
+    }
+
+    fn delete_at(&mut self, index: usize) -> Result<(), Error> {
+        if let Some(kind) = self.header(index).map(Header::kind) {
+            self.clear(index, kind);
+            self.entries[index].header = None;
+        }
+        self.check_write_bytes()
+    }
+
+    fn header(&self, index: usize) -> Option<&Header> {
+        self.entries[index].header.as_ref()
+    }
+
+    /// Returns the header for a change, after creating the key or replacing one of another type.
+    fn header_mut(&mut self, index: usize, kind: Kind) -> &mut Header {
+        self.touch(index);
+        if let Some(other) = self.entries[index].header.take_if(|header| header.kind() != kind) {
+            self.clear(index, other.kind());
+        }
+        self.entries[index].header.get_or_insert_with(|| Header::new(kind))
+    }
+
+    /// Marks a key as changed by the current command.
+    fn touch(&mut self, index: usize) {
+        let (entry, command) = (&self.entries[index], self.command);
+        if entry.changed_by != command {
+            self.undo.push((index, Undo::Header { header: entry.header.clone(), changed_by: entry.changed_by }));
+            self.change(index, |entry| entry.changed_by = command);
+        }
+    }
+
+    /// Changes an entry and keeps `write_bytes` up to date.
+    fn change<T>(&mut self, index: usize, change: impl FnOnce(&mut Entry) -> T) -> T {
+        let entry = &mut self.entries[index];
+        self.write_bytes -= entry.write_bytes();
+        let result = change(entry);
+        self.write_bytes += entry.write_bytes();
+        result
+    }
+
+    fn check_write_bytes(&mut self) -> Result<(), Error> {
+        let is_full = self.write_bytes > WRITE_BYTES_MAX;
+        self.is_full |= is_full;
+        if is_full { Err(Error::WRITE_TOO_LARGE) } else { Ok(()) }
+    }
+
+    /// Deletes the content of a key. A string owns only one cell of its family.
+    fn clear(&mut self, index: usize, kind: Kind) {
+        self.touch(index);
+        if kind == Kind::String {
+            return self.record(index, kind, VALUE.to_owned(), None);
+        }
+        let cleared = Changes { is_cleared: true, ..Changes::default() };
+        let changes = self.change(index, |entry| std::mem::replace(&mut entry.overlay(kind).changes, cleared));
+        self.undo.push((index, Undo::Family { kind, changes }));
+    }
+
+    fn set_cell(&mut self, index: usize, kind: Kind, qualifier: String, value: Option<Bytes>) -> Result<(), Error> {
+        if qualifier.len() > QUALIFIER_BYTES_MAX {
+            return Err(Error::fixed("ERR the field is too long; the limit is 1024 bytes, or 509 if it is not UTF-8"));
+        }
+        if value.as_ref().is_some_and(|value| value.len() > CELL_BYTES_MAX) {
+            return Err(Error::VALUE_TOO_LARGE);
+        }
+        self.header_mut(index, kind);
+        self.record(index, kind, qualifier, value);
+        self.check_write_bytes()
+    }
+
+    fn record(&mut self, index: usize, kind: Kind, qualifier: String, value: Option<Bytes>) {
+        let command = self.command;
+        let change =
+            self.change(index, |entry| entry.overlay(kind).replace(&qualifier, Some(Change { value, command })));
+        // Only the first change by a command is logged, so rewriting a page many times takes no more memory.
+        if change.as_ref().is_none_or(|change| change.command != command) {
+            self.undo.push((index, Undo::Cell { kind, qualifier, change }));
+        }
+    }
+
+    fn cell(&mut self, index: usize, kind: Kind, qualifier: &str) -> Result<Option<Bytes>, Error> {
+        self.entries[index].overlay(kind).get(&mut self.source, qualifier)
+    }
+
+    fn cells(
+        &mut self,
+        index: usize,
+        kind: Kind,
+        range: (&str, &str),
+        count: usize,
+    ) -> Result<Vec<(String, Bytes)>, Error> {
+        self.entries[index].overlay(kind).scan(&mut self.source, range, count)
+    }
+
+    fn is_empty(&mut self, index: usize, kind: Kind) -> Result<bool, Error> {
+        self.entries[index].is_empty(&mut self.source, kind)
+    }
+
+    fn is_public(&self, index: usize, kind: Kind) -> bool {
+        self.entries[index].is_public(kind)
+    }
+}
+
+#[cfg(test)]
+impl Context {
+    /// Returns a context on empty rows. Its time is 1,000 seconds after 1970.
+    pub fn empty() -> Self {
+        Self::at(1_000_000, Source { rows: None, bytes_left: usize::MAX, is_exhausted: false })
+    }
+
+    /// Runs a command of the table, such as `&["HSET", "k", "f", "v"]`. Errors are returned as [`Reply::Error`].
+    pub fn call(&mut self, args: &[impl AsRef<[u8]>]) -> Reply {
+        let args: Vec<Bytes> = args.iter().map(|arg| Bytes::copy_from_slice(arg.as_ref())).collect();
+        match crate::table::resolve(&args) {
+            Ok(crate::table::Target::Keyed(command)) => self.run(command, &args).unwrap_or_else(Reply::from),
+            Ok(_) => panic!("the command has no keys"),
+            Err(error) => error.into(),
+        }
+    }
+
+    /// Runs lines of the form `COMMAND ARGS => REPLY`, where the reply is in RESP2 with spaces for line ends.
+    pub fn check(&mut self, script: &str) {
+        for line in script.lines().map(str::trim).filter(|line| !line.is_empty()) {
+            let (command, expected) = line.split_once(" => ").unwrap();
+            let mut out = Vec::new();
+            self.call(&command.split(' ').collect::<Vec<_>>()).encode(crate::reply::Protocol::Resp2, &mut out);
+            assert_eq!(String::from_utf8(out).unwrap().replace("\r\n", " ").trim(), expected, "{command}");
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_failed_command_changes_nothing() {
+        let mut context = Context::empty();
+        context.check("SET a 1 PX 5 => +OK\nHSET h f 1 => :1");
+        let (write_bytes, large) = (context.write_bytes, "x".repeat(CELL_BYTES_MAX + 1));
+        let reply = context.call(&["MSET", "a", "2", "a", "3", "h", "2", "new", "2", "large", &large]);
+        assert_eq!(reply, Error::VALUE_TOO_LARGE.into());
+        context.check("MGET a new => *2 $1 1 $-1\nPTTL a => :5\nHGET h f => $1 1");
+        assert_eq!(context.write_bytes, write_bytes);
+        assert_eq!(context.into_mutations().keys().collect::<Vec<_>>(), ["a", "h"]);
+    }
+
+    #[test]
+    fn the_changes_fit_in_one_request() {
+        let mut context = Context::empty();
+        let mut count = 0;
+        while context.call(&["SET", &format!("{{t}}{count:0500}"), "-9000000000000000000", "PX", "99999"]) == Reply::OK
+        {
+            count += 1;
+        }
+        assert!(count > 1_000 && context.exceeded_limit().is_some());
+        let mutations = context.into_mutations().remove("t").unwrap();
+        assert!(
+            prost::Message::encoded_len(&galoo_proto::value::PlayerWrite { mutations, ..Default::default() })
+                <= WRITE_BYTES_MAX
+        );
+    }
+}

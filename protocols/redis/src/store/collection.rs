@@ -1,0 +1,124 @@
+//! A hash, list, set or sorted set: named elements, numbered pages and a few numbers.
+
+use std::ops::Bound;
+
+use bytes::Bytes;
+
+use super::{Context, Kind, layout};
+use crate::reply::Error;
+
+/// The number of header numbers of a collection.
+pub(crate) const NUMBERS: usize = 4;
+
+/// A handle to a collection, from [`Context::collection`]. All state is in the context, so reopening it is cheap.
+///
+/// The key does not exist until the collection has an element. If it has none when the command ends, the key is deleted
+/// with its pages, numbers and expiry. Reads see earlier changes. Stored cells that were read once are cached.
+///
+/// All keys of a player together hold at most 100,000 elements and pages, and 16 MiB. A name and its value together
+/// have at most 1 MiB, and so has a page. A field of a hash has at most 1 KiB.
+/// One command writes at most 4 MiB. The store enforces these limits.
+pub(crate) struct Collection<'a> {
+    pub(super) context: &'a mut Context,
+    pub(super) key: usize,
+    pub(super) kind: Kind,
+}
+
+impl Collection<'_> {
+    /// Returns the number of elements, which the store maintains. For a hash, this may read all elements.
+    pub fn len(&mut self) -> Result<u64, Error> {
+        if !self.is_public() {
+            return Ok(self.context.header(self.key).map_or(0, |header| header.len));
+        }
+        Ok(self.context.cells(self.key, self.kind, ("", ""), usize::MAX)?.len() as u64)
+    }
+
+    /// Returns whether there is no element, which means that the key does not exist. This is always cheap.
+    pub fn is_empty(&mut self) -> Result<bool, Error> {
+        self.context.is_empty(self.key, self.kind)
+    }
+
+    /// Returns the header number at `index`, which is below [`NUMBERS`]. The numbers of a new collection are 0.
+    pub fn number(&self, index: usize) -> i64 {
+        self.context.header(self.key).and_then(|header| header.numbers.get(index).copied()).unwrap_or(0)
+    }
+
+    /// Sets the header number at `index`, which is below [`NUMBERS`].
+    pub fn set_number(&mut self, index: usize, value: i64) {
+        debug_assert!(index < NUMBERS);
+        let numbers = &mut self.context.header_mut(self.key, self.kind).numbers;
+        numbers.resize(numbers.len().max(index + 1), 0);
+        numbers[index] = value;
+    }
+
+    /// Returns the value of an element.
+    pub fn get(&mut self, name: &[u8]) -> Result<Option<Bytes>, Error> {
+        let qualifier = layout::element_qualifier(name, self.is_public());
+        let value = self.context.cell(self.key, self.kind, &qualifier)?;
+        value.map(|value| Ok(layout::element(&qualifier, value, self.is_public())?.1)).transpose()
+    }
+
+    /// Sets an element, and returns whether it is new. The name and the value are arbitrary bytes and may be empty.
+    ///
+    /// This is a write even if the value is the same, and it aborts transactions that watch the key.
+    pub fn put(&mut self, name: &[u8], value: Bytes) -> Result<bool, Error> {
+        let qualifier = layout::element_qualifier(name, self.is_public());
+        let is_new = self.context.cell(self.key, self.kind, &qualifier)?.is_none();
+        let value = layout::element_cell(name, value, self.is_public());
+        self.context.set_cell(self.key, self.kind, qualifier, Some(value))?;
+        if is_new && !self.is_public() {
+            self.context.header_mut(self.key, self.kind).len += 1;
+        }
+        Ok(is_new)
+    }
+
+    /// Removes an element and returns its value. Removing a missing element is not a write.
+    pub fn remove(&mut self, name: &[u8]) -> Result<Option<Bytes>, Error> {
+        let Some(value) = self.get(name)? else { return Ok(None) };
+        self.context.set_cell(self.key, self.kind, layout::element_qualifier(name, self.is_public()), None)?;
+        let header = self.context.header_mut(self.key, self.kind);
+        header.len = header.len.saturating_sub(1);
+        Ok(Some(value))
+    }
+
+    /// Returns the first `count` (name, value) pairs from `start` on. Fewer are returned only at the end, so
+    /// `scan(Bound::Unbounded, usize::MAX)` returns everything.
+    ///
+    /// The order is the byte order of the names if they have at most 256 bytes, except in a hash. Otherwise it is
+    /// unspecified but stable. The start need not exist.
+    pub fn scan(&mut self, start: Bound<&[u8]>, count: usize) -> Result<Vec<(Bytes, Bytes)>, Error> {
+        let is_public = self.is_public();
+        let (first, end) = layout::element_range(is_public);
+        let from = match start {
+            Bound::Unbounded => first.to_owned(),
+            Bound::Included(name) => layout::element_qualifier(name, is_public),
+            Bound::Excluded(name) => layout::element_qualifier(name, is_public) + "\0",
+        };
+        let cells = self.context.cells(self.key, self.kind, (&from, end), count)?;
+        cells.into_iter().map(|(qualifier, value)| layout::element(&qualifier, value, is_public)).collect()
+    }
+
+    /// Returns an auxiliary page. Pages are not elements, and a hash has none.
+    pub fn page(&mut self, id: u64) -> Result<Option<Bytes>, Error> {
+        self.context.cell(self.key, self.kind, &layout::page_qualifier(id))
+    }
+
+    /// Sets an auxiliary page.
+    pub fn put_page(&mut self, id: u64, page: Bytes) -> Result<(), Error> {
+        self.context.set_cell(self.key, self.kind, layout::page_qualifier(id), Some(page))
+    }
+
+    /// Removes all elements and pages and resets the numbers, at constant cost. The expiry stays if the command adds
+    /// elements again.
+    pub fn clear(&mut self) {
+        if self.context.header(self.key).is_some() {
+            self.context.clear(self.key, self.kind);
+            let header = self.context.header_mut(self.key, self.kind);
+            (header.len, header.numbers) = (0, Vec::new());
+        }
+    }
+
+    fn is_public(&self) -> bool {
+        self.context.is_public(self.key, self.kind)
+    }
+}

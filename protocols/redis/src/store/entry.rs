@@ -1,0 +1,162 @@
+//! One key in a [`Context`](super::Context): how its state derives from stored cells, and the mutations that store it.
+//!
+//! The cells of a public family decide what a string or hash contains, not the header, because gRPC and SQL clients
+//! change them too. A public family that has cells but no live header is a hash.
+
+use galoo_proto::{
+    Hlc,
+    limits::TTL_MS_MAX,
+    value::{Cell, Mutation, Null, mutation},
+};
+use xxhash_rust::xxh3::Xxh3;
+
+use super::{
+    Kind,
+    layout::{self, HEADERS, Header, Location, VALUE},
+    overlay::{Change, Changes, Overlay, Source},
+};
+use crate::reply::Error;
+
+/// An upper bound of the encoded size of a header's mutation, without the key, and of deleting both families.
+const HEADER_BYTES: usize = 320;
+
+pub(super) struct Entry {
+    qualifier: String,
+    /// The version of the stored header, or 0 if there is none.
+    stored_version: u64,
+    /// Whether the stored header belongs to a key that has expired or has lost its cells.
+    pub is_stale: bool,
+    /// `None` if the key does not exist.
+    pub header: Option<Header>,
+    pub public: Option<Overlay>,
+    pub private: Overlay,
+    /// The number of the last command that changed the key, or 0. Only changed keys are committed.
+    pub changed_by: u64,
+}
+
+impl Entry {
+    /// Reads a key. The deletion of an expired key is recorded, but committed only if a command then changes the key.
+    pub fn load(source: &mut Source, key: &[u8], now_ms: u64) -> Result<Self, Error> {
+        let Location { player, header: qualifier, public, private } = Location::of(key)?;
+        let cell = source.cell(&player, HEADERS, &qualifier)?;
+        let mut entry = Self {
+            qualifier,
+            stored_version: cell.as_ref().map_or(0, |cell| cell.version),
+            is_stale: false,
+            header: cell.as_ref().map(Header::of).transpose()?,
+            public: public.map(|family| Overlay::new(player.clone(), family)),
+            private: Overlay::new(player, private),
+            changed_by: 0,
+        };
+        if let Some(expired) = entry.header.take_if(|header| header.is_expired(now_ms)) {
+            entry.expire(source, &expired)?;
+        }
+        if let Some(kind) = entry.header.as_ref().map(Header::kind)
+            && entry.is_empty(source, kind)?
+        {
+            entry.header = None;
+        }
+        entry.is_stale = cell.is_some() && entry.header.is_none();
+        entry.adopt_public_cells(source)?;
+        Ok(entry)
+    }
+
+    /// Deletes the cells of an expired key, except those that another client wrote after the expiry.
+    fn expire(&mut self, source: &mut Source, header: &Header) -> Result<(), Error> {
+        let (kind, header_version) = (header.kind(), self.stored_version);
+        let is_old = |cell: &Cell| cell.version <= header_version || !header.is_expired(Hlc(cell.version).millis());
+        let is_public = self.is_public(kind);
+        let overlay = self.overlay(kind);
+        let cells = if is_public { stored_cells(source, overlay, kind)? } else { Vec::new() };
+        if !is_public || (kind == Kind::Hash && cells.iter().all(is_old)) {
+            overlay.changes = Changes { is_cleared: true, ..Changes::default() };
+            return Ok(());
+        }
+        for cell in cells.into_iter().filter(is_old) {
+            overlay.replace(&cell.qualifier, Some(Change { value: None, command: 0 }));
+        }
+        Ok(())
+    }
+
+    /// Makes an absent key a hash if its public family has cells.
+    pub fn adopt_public_cells(&mut self, source: &mut Source) -> Result<(), Error> {
+        if self.header.is_none() && self.public.is_some() && !self.is_empty(source, Kind::Hash)? {
+            self.header = Some(Header::new(Kind::Hash));
+        }
+        Ok(())
+    }
+
+    pub fn is_public(&self, kind: Kind) -> bool {
+        self.public.is_some() && matches!(kind, Kind::String | Kind::Hash)
+    }
+
+    /// Returns the family that stores the key if it has this type.
+    pub fn overlay(&mut self, kind: Kind) -> &mut Overlay {
+        match (&mut self.public, kind) {
+            (Some(public), Kind::String | Kind::Hash) => public,
+            _ => &mut self.private,
+        }
+    }
+
+    pub fn is_empty(&mut self, source: &mut Source, kind: Kind) -> Result<bool, Error> {
+        Ok(if kind == Kind::String {
+            self.overlay(kind).get(source, VALUE)?.is_none()
+        } else if self.is_public(kind) {
+            self.overlay(kind).scan(source, ("", ""), 1)?.is_empty()
+        } else {
+            self.header.as_ref().is_none_or(|header| header.len == 0)
+        })
+    }
+
+    /// Returns a number that differs between two snapshots if the stored key changed, unless it is absent in both.
+    pub fn fingerprint(&mut self, source: &mut Source) -> Result<u64, Error> {
+        let Some(kind) = self.header.as_ref().map(Header::kind) else { return Ok(0) };
+        let mut hash = Xxh3::new();
+        hash.update(&[kind as u8, self.header.as_ref().is_some_and(|header| header.expires_ms.is_some()).into()]);
+        hash.update(&self.stored_version.to_le_bytes());
+        if self.is_public(kind) {
+            for cell in stored_cells(source, self.overlay(kind), kind)? {
+                hash.update(&cell.version.to_le_bytes());
+            }
+        }
+        Ok(hash.digest())
+    }
+
+    /// Returns an upper bound of the encoded size of [`Self::mutations`].
+    pub fn write_bytes(&self) -> usize {
+        let cells = self.private.changes.bytes + self.public.as_ref().map_or(0, |public| public.changes.bytes);
+        if self.changed_by == 0 { 0 } else { HEADER_BYTES + self.qualifier.len() + cells }
+    }
+
+    /// Appends the mutations that store the key's changes.
+    pub fn mutations(self, now_ms: u64, out: &mut Vec<Mutation>) {
+        // The header decides when a key expires. The TTL only removes a string from SQL and from disk without a sweep.
+        let string = self.header.as_ref().filter(|header| header.kind() == Kind::String);
+        let ttl_ms = string.and_then(|header| header.expires_ms).map(|at| at.saturating_sub(now_ms).max(1));
+        let ttl_ms = ttl_ms.filter(|ttl_ms| *ttl_ms <= TTL_MS_MAX);
+        let mut push = |family: &str, qualifier, change| {
+            let ttl_ms = ttl_ms.filter(|_| matches!(change, mutation::Change::Put(_)));
+            let family = family.to_owned();
+            out.push(Mutation { family, qualifier, change: Some(change), ttl_ms, ..Mutation::default() });
+        };
+        let put_or_delete =
+            |value: Option<_>| value.map_or(mutation::Change::Delete(Null::Null.into()), mutation::Change::Put);
+        for Overlay { family, changes, .. } in self.public.into_iter().chain([self.private]) {
+            if changes.is_cleared {
+                push(&family, String::new(), mutation::Change::DeleteFamily(Null::Null.into()));
+            }
+            for (qualifier, change) in changes.cells {
+                push(&family, qualifier, put_or_delete(change.value.as_deref().map(layout::to_value)));
+            }
+        }
+        push(HEADERS, self.qualifier, put_or_delete(self.header.as_ref().map(Header::to_value)));
+    }
+}
+
+/// Returns the stored cells of a string or a hash in a public family.
+fn stored_cells(source: &mut Source, overlay: &Overlay, kind: Kind) -> Result<Vec<Cell>, Error> {
+    if kind == Kind::String {
+        return Ok(source.cell(&overlay.player, &overlay.family, VALUE)?.into_iter().collect());
+    }
+    source.cells(&overlay.player, &overlay.family, ("", ""), usize::MAX)
+}

@@ -1,0 +1,156 @@
+//! The uncommitted changes of one family of one row, and reads that merge them with a snapshot.
+
+use std::{
+    collections::{BTreeMap, HashMap},
+    ops::Bound,
+};
+
+use bytes::Bytes;
+use galoo_node::service::RowSnapshot;
+use galoo_proto::value::Cell;
+
+use super::layout;
+use crate::reply::Error;
+
+/// The cost of a cell in addition to its bytes, which bounds the work of reading many small cells.
+const CELL_OVERHEAD_BYTES: usize = 64;
+/// An upper bound of the encoding overhead of a mutation.
+const MUTATION_OVERHEAD_BYTES: usize = 32;
+const PAGE_CELLS_MAX: usize = 4_096;
+const PAGE_BYTES_MAX: usize = 256 << 10;
+
+/// A snapshot with a limit on how much is read from it.
+pub(super) struct Source {
+    /// `None` stands for empty rows.
+    pub rows: Option<RowSnapshot>,
+    pub bytes_left: usize,
+    pub is_exhausted: bool,
+}
+
+impl Source {
+    fn spend(&mut self, bytes: usize) -> Result<(), Error> {
+        let left = self.bytes_left.checked_sub(bytes + CELL_OVERHEAD_BYTES);
+        self.is_exhausted |= left.is_none();
+        self.bytes_left = left.ok_or(Error::READ_TOO_LARGE)?;
+        Ok(())
+    }
+
+    pub fn cell(&mut self, player: &str, family: &str, qualifier: &str) -> Result<Option<Cell>, Error> {
+        let cell = self.rows.as_ref().map(|rows| rows.cell(player, family, qualifier)).transpose()?.flatten();
+        self.spend(cell.as_ref().map_or(0, prost::Message::encoded_len))?;
+        Ok(cell)
+    }
+
+    /// Returns the first `count` stored cells with a qualifier in `[from, to)`. An empty bound is open.
+    pub fn cells(&mut self, player: &str, family: &str, range: (&str, &str), count: usize) -> Result<Vec<Cell>, Error> {
+        let (mut from, mut cells) = (range.0.to_owned(), Vec::new());
+        while let Some(rows) = self.rows.as_ref().filter(|_| cells.len() < count) {
+            let wanted = PAGE_CELLS_MAX.min(count - cells.len());
+            let page = rows.cells(player, family, (&from, range.1), wanted, PAGE_BYTES_MAX)?;
+            let Some(last) = page.last() else { break };
+            from = format!("{}\0", last.qualifier);
+            page.iter().try_for_each(|cell| self.spend(prost::Message::encoded_len(cell)))?;
+            cells.extend(page);
+        }
+        Ok(cells)
+    }
+}
+
+/// A changed cell.
+pub(super) struct Change {
+    /// `None` if the cell is deleted.
+    pub value: Option<Bytes>,
+    /// The number of the command that made the change.
+    pub command: u64,
+}
+
+/// The changes of a family.
+#[derive(Default)]
+pub(super) struct Changes {
+    /// Whether all stored cells are deleted before `cells` apply.
+    pub is_cleared: bool,
+    pub cells: BTreeMap<String, Change>,
+    /// An upper bound of the encoded size of `cells`.
+    pub bytes: usize,
+}
+
+/// A family as the commands so far have left it.
+pub(super) struct Overlay {
+    pub player: String,
+    pub family: String,
+    pub changes: Changes,
+    /// The results of point reads from the snapshot.
+    cache: HashMap<String, Option<Bytes>>,
+}
+
+impl Overlay {
+    pub fn new(player: String, family: String) -> Self {
+        Self { player, family, changes: Changes::default(), cache: HashMap::new() }
+    }
+
+    pub fn get(&mut self, source: &mut Source, qualifier: &str) -> Result<Option<Bytes>, Error> {
+        if let Some(change) = self.changes.cells.get(qualifier) {
+            return Ok(change.value.clone());
+        }
+        if self.changes.is_cleared {
+            return Ok(None);
+        }
+        if let Some(cached) = self.cache.get(qualifier) {
+            return Ok(cached.clone());
+        }
+        let value = source.cell(&self.player, &self.family, qualifier)?.map(|cell| layout::to_bytes(cell.value));
+        self.cache.insert(qualifier.to_owned(), value.clone());
+        Ok(value)
+    }
+
+    /// Records or forgets the change of a cell, and returns the previous one.
+    pub fn replace(&mut self, qualifier: &str, change: Option<Change>) -> Option<Change> {
+        let overhead = self.family.len() + qualifier.len() + MUTATION_OVERHEAD_BYTES;
+        let size = |change: &Change| overhead + change.value.as_ref().map_or(0, Bytes::len);
+        self.changes.bytes += change.as_ref().map_or(0, size);
+        let previous = match change {
+            Some(change) => self.changes.cells.insert(qualifier.to_owned(), change),
+            None => self.changes.cells.remove(qualifier),
+        };
+        self.changes.bytes -= previous.as_ref().map_or(0, size);
+        previous
+    }
+
+    /// Returns the first `count` cells with a qualifier in `[from, to)`. An empty bound is open.
+    pub fn scan(&self, source: &mut Source, range: (&str, &str), count: usize) -> Result<Vec<(String, Bytes)>, Error> {
+        let (mut from, to, mut found) = (range.0.to_owned(), range.1, Vec::new());
+        let mut wanted = count;
+        while found.len() < count {
+            let stored = source.cells(
+                &self.player,
+                &self.family,
+                (&from, to),
+                if self.changes.is_cleared { 0 } else { wanted },
+            )?;
+            // Changes after a full page belong to the next round, because stored cells may precede them.
+            let next = stored.last().filter(|_| stored.len() == wanted).map(|last| format!("{}\0", last.qualifier));
+            let end = next.as_deref().unwrap_or(to);
+            let changes = self.changes.cells.range::<str, _>((Bound::Included(from.as_str()), Bound::Unbounded));
+            let mut changes =
+                changes.take_while(|(qualifier, _)| end.is_empty() || qualifier.as_str() < end).peekable();
+            let mut stored = stored.into_iter().peekable();
+            while found.len() < count {
+                let is_first = |(qualifier, _): &(&String, &Change)| {
+                    stored.peek().is_none_or(|cell| **qualifier <= cell.qualifier)
+                };
+                if let Some((qualifier, change)) = changes.next_if(is_first) {
+                    source.spend(qualifier.len())?;
+                    stored.next_if(|cell| cell.qualifier == *qualifier);
+                    found.extend(change.value.clone().map(|value| (qualifier.clone(), value)));
+                } else if let Some(cell) = stored.next() {
+                    found.push((cell.qualifier, layout::to_bytes(cell.value)));
+                } else {
+                    break;
+                }
+            }
+            let Some(next) = next else { break };
+            (from, wanted) = (next, wanted.saturating_mul(2));
+        }
+        Ok(found)
+    }
+}

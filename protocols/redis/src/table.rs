@@ -1,0 +1,114 @@
+//! Finds a request's command by name, and checks its arity.
+
+use std::{collections::HashMap, sync::LazyLock};
+
+use bytes::Bytes;
+
+use crate::{
+    collections,
+    command::Command,
+    handshake::{self, LocalCommand},
+    keys,
+    keyspace::KeyspaceCommand,
+    reply::{Error, excerpt},
+    session::Control,
+    strings,
+};
+
+/// A command, by the part of the server that executes it.
+#[derive(Clone, Copy)]
+pub(crate) enum Target {
+    /// It reads or changes named keys.
+    Keyed(&'static Command),
+    /// It reads or changes all keys.
+    Keyspace(KeyspaceCommand),
+    /// It needs no stored data.
+    Local(LocalCommand),
+    /// It controls the transaction or the connection.
+    Control(Control),
+}
+
+/// The commands by lower-case name, with their arities.
+pub(crate) static TABLE: LazyLock<HashMap<&[u8], (i32, Target)>> = LazyLock::new(|| {
+    let keyed = [strings::COMMANDS, keys::COMMANDS, collections::COMMANDS].into_iter().flatten();
+    keyed
+        .map(|command| (command.name, command.arity, Target::Keyed(command)))
+        .chain(KeyspaceCommand::ALL.map(|(name, arity, command)| (name, arity, Target::Keyspace(command))))
+        .chain(handshake::COMMANDS.iter().map(|&(name, arity, run)| (name, arity, Target::Local(run))))
+        .chain(Control::ALL.map(|(name, arity, control)| (name, arity, Target::Control(control))))
+        .map(|(name, arity, target)| (name.as_bytes(), (arity, target)))
+        .collect()
+});
+
+/// Redis commands that Galoo does not implement, by feature.
+const UNSUPPORTED: &[(&str, &str)] = &[
+    ("pub/sub", "publish subscribe unsubscribe psubscribe punsubscribe pubsub spublish ssubscribe sunsubscribe"),
+    ("scripts and functions", "eval evalsha eval_ro evalsha_ro script function fcall fcall_ro"),
+    (
+        "streams",
+        "xadd xread xreadgroup xrange xrevrange xlen xdel xtrim xack xgroup xinfo xpending xclaim xautoclaim xsetid",
+    ),
+    ("blocking commands", "blpop brpop brpoplpush blmove blmpop bzpopmin bzpopmax bzmpop"),
+    (
+        "Redis Cluster, Sentinel and replication",
+        "cluster asking readonly readwrite sentinel replicaof slaveof sync psync replconf failover role wait waitaof",
+    ),
+    ("bitmaps", "setbit getbit bitcount bitpos bitop bitfield bitfield_ro"),
+    ("HyperLogLog", "pfadd pfcount pfmerge"),
+    ("geospatial indexes", "geoadd geodist geohash geopos georadius georadiusbymember geosearch geosearchstore"),
+    (
+        "the expiry of hash fields",
+        "hexpire hpexpire hexpireat hpexpireat httl hpttl hexpiretime hpexpiretime hpersist hgetex hsetex",
+    ),
+    ("more than one database", "move swapdb"),
+    (
+        "Redis's administration commands",
+        "acl save bgsave bgrewriteaof lastsave shutdown debug monitor slowlog latency memory module object dump restore migrate",
+    ),
+    ("this command", "sort sort_ro lcs lmpop zmpop zunion zinter zintercard zdiff zdiffstore zrangestore hgetdel"),
+];
+
+/// Returns the command that `args` invoke.
+pub(crate) fn resolve(args: &[Bytes]) -> Result<Target, Error> {
+    let given = args.first().map(|name| excerpt(name)).unwrap_or_default();
+    let name = given.to_ascii_lowercase();
+    if let Some(&(arity, target)) = TABLE.get(name.as_bytes()) {
+        let count = arity.unsigned_abs() as usize;
+        let is_valid = args.len() == count || (arity < 0 && args.len() > count);
+        return if is_valid { Ok(target) } else { Err(Error::arity(&name)) };
+    }
+    if let Some((feature, _)) = UNSUPPORTED.iter().find(|(_, names)| names.split(' ').any(|known| known == name)) {
+        return Err(Error::new(format_args!("unsupported command '{name}': Galoo does not support {feature}")));
+    }
+    let mut shown = String::new();
+    for arg in args.iter().skip(1) {
+        let Some(left) = 128_usize.checked_sub(shown.len()).filter(|left| *left > 0) else { break };
+        shown += &format!("'{}' ", excerpt(&arg[..arg.len().min(left)]));
+    }
+    let shown = if shown.is_empty() { shown } else { format!(", with args beginning with: {shown}") };
+    Err(Error::new(format_args!("unknown command '{given}'{shown}")))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn the_manual_lists_every_command() {
+        let manual = include_str!("../../../docs/redis.md");
+        let words: Vec<&str> = manual.split(['`', ' ', '\n']).collect();
+        for name in TABLE.keys().map(|name| str::from_utf8(name).unwrap()) {
+            assert!(words.contains(&name.to_uppercase().as_str()), "{name} is missing");
+            assert!(UNSUPPORTED.iter().all(|(_, names)| names.split(' ').all(|other| other != name)), "{name}");
+        }
+    }
+
+    #[test]
+    fn errors_say_why_a_command_is_refused() {
+        crate::store::Context::empty().check(
+            "GET => -ERR wrong number of arguments for 'get' command
+            Nope a b => -ERR unknown command 'Nope', with args beginning with: 'a' 'b'
+            EVAL x 0 => -ERR unsupported command 'eval': Galoo does not support scripts and functions",
+        );
+    }
+}

@@ -1,0 +1,271 @@
+//! Tests through a socket against an in-process node. `server/tests/redis/` has those with real clients and clusters.
+
+use std::{net::SocketAddr, sync::Arc, time::Duration};
+
+use galoo_node::{Node, NodeHandle, Workers, service::RowConsistency};
+use galoo_proto::{
+    data::MutateRequest,
+    value::{Invariant, Mutation, Null, Value, mutation::Change, value::Kind},
+};
+use tokio::{
+    io::{AsyncBufReadExt, AsyncReadExt, AsyncWriteExt, BufReader},
+    net::{TcpListener, TcpStream},
+    sync::watch,
+    task::JoinSet,
+};
+
+use crate::{Config, serve, store::layout::HEADERS};
+
+const CONNECTIONS_MAX: usize = 20;
+
+/// A node with two listeners. They share no queues or locks, so their writes conflict like those of two nodes.
+struct Fixture {
+    node: Arc<Node>,
+    addresses: Vec<SocketAddr>,
+}
+
+async fn with_node(test: impl AsyncFnOnce(&Fixture)) {
+    let directory = tempfile::tempdir().unwrap();
+    let (stop, stopped) = watch::channel(false);
+    let handle = Arc::new(NodeHandle::open(galoo_node::Config::new(directory.path().into()), stopped.clone()).unwrap());
+    let node = handle.start_node().await.unwrap();
+    let workers = Workers::spawn(&node, &tokio::runtime::Handle::current(), None, &stopped);
+    handle.serve();
+    let (mut fixture, mut servers) = (Fixture { node: node.clone(), addresses: Vec::new() }, JoinSet::new());
+    for _ in 0..2 {
+        let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
+        fixture.addresses.push(listener.local_addr().unwrap());
+        let config = Config { game: "redis".into(), connections_max: CONNECTIONS_MAX };
+        servers.spawn(serve(node.clone(), listener, config, stopped.clone()));
+    }
+    let mut idle = fixture.client(0).await;
+    idle.check("PING => +PONG").await;
+    test(&fixture).await;
+    stop.send_replace(true);
+    servers.join_all().await;
+    assert_eq!(idle.reply().await, "");
+    workers.join().await;
+    tokio::task::spawn_blocking(move || node.stop()).await.unwrap();
+}
+
+impl Fixture {
+    async fn client(&self, listener: usize) -> Client {
+        Client(BufReader::new(TcpStream::connect(self.addresses[listener]).await.unwrap()))
+    }
+
+    /// Changes a cell of the player `ann` as a gRPC client does.
+    async fn write(&self, family: &str, qualifier: &str, value: Option<Kind>) {
+        let change =
+            Some(value.map_or(Change::Delete(Null::Null.into()), |kind| Change::Put(Value { kind: Some(kind) })));
+        let mutations =
+            vec![Mutation { family: family.into(), qualifier: qualifier.into(), change, ..Mutation::default() }];
+        let request =
+            MutateRequest { game: "redis".into(), player_id: "ann".into(), mutations, ..MutateRequest::default() };
+        self.node.mutate(request).await.unwrap().unwrap();
+    }
+
+    async fn read(&self, player: &str, family: &str, qualifier: &str) -> Option<Kind> {
+        let rows = self.node.read_rows("redis", &[player.into()], RowConsistency::Instant).await.unwrap();
+        rows.cell(player, family, qualifier).unwrap()?.value?.kind
+    }
+}
+
+async fn eventually(mut condition: impl AsyncFnMut() -> bool) {
+    let wait = async {
+        while !condition().await {
+            tokio::time::sleep(Duration::from_millis(10)).await;
+        }
+    };
+    tokio::time::timeout(Duration::from_secs(120), wait).await.unwrap();
+}
+
+struct Client(BufReader<TcpStream>);
+
+impl Client {
+    async fn send(&mut self, text: &str) {
+        self.0.write_all(text.as_bytes()).await.unwrap();
+    }
+
+    /// Reads a RESP2 reply as words, without the lengths of strings. Returns an empty string after the last one.
+    async fn reply(&mut self) -> String {
+        let (mut words, mut left) = (Vec::new(), 1);
+        while left > 0 {
+            let mut line = String::new();
+            self.0.read_line(&mut line).await.unwrap();
+            let mut word = line.trim_end().to_owned();
+            let length = |prefix| word.strip_prefix(prefix).and_then(|length: &str| length.parse::<usize>().ok());
+            left = left - 1 + length('*').unwrap_or(0);
+            if let Some(length) = length('$') {
+                let mut value = vec![0; length + 2];
+                self.0.read_exact(&mut value).await.unwrap();
+                word = String::from_utf8_lossy(&value[..length]).into_owned();
+            }
+            words.push(word);
+        }
+        words.join(" ")
+    }
+
+    async fn call(&mut self, command: &str) -> String {
+        self.send(&format!("{command}\r\n")).await;
+        self.reply().await
+    }
+
+    /// Sends lines of the form `COMMAND => START OF REPLY` as one pipeline.
+    async fn check(&mut self, script: &str) {
+        let lines: Vec<_> = script.lines().map(|line| line.split_once(" => ").unwrap()).collect();
+        self.send(&lines.iter().map(|(command, _)| format!("{command}\r\n")).collect::<String>()).await;
+        for (command, expected) in lines {
+            let reply = self.reply().await;
+            let is_expected = reply == expected || (expected.starts_with('-') && reply.starts_with(expected));
+            assert!(is_expected, "{command:.80}: {reply:.200} is not {expected}");
+        }
+    }
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_hash_is_its_family_whichever_client_writes_it() {
+    with_node(async |fixture| {
+        let mut client = fixture.client(0).await;
+        client
+            .check("HSET {ann}:bag a 1 c 007 e 5 => :3\nSET ann x => +OK\nSET {ann} y => +OK\nRPUSH x:{ann} z => :1")
+            .await;
+        assert_eq!(fixture.read("ann", "bag", "a").await, Some(Kind::Int(1)));
+        assert_eq!(fixture.read("ann", "bag", "c").await, Some(Kind::String("007".into())));
+        fixture.write("bag", "b", Some(Kind::Bool(true))).await;
+        fixture.write("bag", "e", None).await;
+        fixture.write("wallet", "gold", Some(Kind::Int(9))).await;
+        let script = "HLEN {ann}:bag => :3
+            HDEL {ann}:bag a => :1
+            HSET {ann}:bag bb 2 z 3 => :2
+            HGETALL {ann}:bag => *8 b true bb 2 c 007 z 3
+            HINCRBY {ann}:bag z 1 => :4
+            HGET {ann}:wallet gold => 9
+            MGET ann {ann} => *2 x y
+            DEL ann {ann} x:{ann} => :3
+            KEYS * => *1 {ann}:bag
+            FLUSHALL => +OK
+            DBSIZE => :0";
+        client.check(script).await;
+        assert_eq!(fixture.read("ann", "bag", "b").await, None);
+        assert_eq!(fixture.read("ann", "wallet", "gold").await, Some(Kind::Int(9)));
+
+        client.check("WATCH {ann}:wallet => +OK").await;
+        fixture.write("wallet", "gold", Some(Kind::Int(8))).await;
+        client.check("MULTI => +OK\nEXEC => *-1").await;
+
+        // A rejected command does not take the rest of its pipeline with it.
+        let floor =
+            Invariant { name: "solvent".into(), family: "wallet".into(), floor: Some(0), ..Invariant::default() };
+        fixture.node.set_invariant("redis", floor).await.unwrap();
+        client
+            .check("INCR a => :1\nHINCRBY {ann}:wallet gold -9 => -ERR\nINCR a => :2\nHGET {ann}:wallet gold => 8")
+            .await;
+    })
+    .await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn expired_keys_are_deleted_without_later_writes_of_other_clients() {
+    with_node(async |fixture| {
+        let mut client = fixture.client(0).await;
+        let script = "SET s v PX 50 => +OK
+            SET kept v EX 1000 => +OK
+            PERSIST kept => :1
+            SADD set a => :1
+            HSET {ann}:bag old 1 => :1
+            PEXPIRE set 50 => :1
+            PEXPIRE {ann}:bag 50 => :1";
+        client.check(script).await;
+        eventually(async || client.call("EXISTS s set {ann}:bag").await == ":0").await;
+        fixture.write("bag", "new", Some(Kind::Int(2))).await;
+        client.check("HGETALL {ann}:bag => *2 new 2\nTTL {ann}:bag => :-1").await;
+        eventually(async || fixture.read("set", HEADERS, "set").await.is_none()).await;
+        eventually(async || fixture.read("s", "redis", "value").await.is_none()).await;
+        eventually(async || fixture.read("ann", "bag", "old").await.is_none()).await;
+        client.check("HGETALL {ann}:bag => *2 new 2\nSADD set b => :1\nSMEMBERS set => *1 b\nTTL kept => :-1").await;
+    })
+    .await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn transactions_follow_redis() {
+    with_node(async |fixture| {
+        let (mut client, mut other) = (fixture.client(0).await, fixture.client(1).await);
+        let script = "EXEC => -ERR EXEC without MULTI
+            MULTI => +OK
+            SET a x => +QUEUED
+            PING => +QUEUED
+            INCR a => +QUEUED
+            INCR b => +QUEUED
+            EXEC => *4 +OK +PONG -ERR value is not an integer or out of range :1
+            MULTI => +OK
+            INCR b => +QUEUED
+            GET => -ERR wrong number
+            EXEC => -EXECABORT
+            WATCH {t}a b => +OK";
+        client.check(script).await;
+        other.check("SET {t}b 1 => +OK").await;
+        client.check("MULTI => +OK\nINCR b => +QUEUED\nEXEC => *1 :2\nWATCH b => +OK").await;
+        other.check("SET b 2 => +OK").await;
+        client.check("MULTI => +OK\nINCR b => +QUEUED\nEXEC => *-1\nGET b => 2\nMULTI => +OK\nEXEC => *0").await;
+
+        let keys = |count| (0..count).map(|index| format!(" k{index}")).collect::<String>();
+        let pairs = |count| (0..count).map(|index| format!(" k{index} v")).collect::<String>();
+        let (many, fields) = (keys(200), pairs(2_500));
+        client.check(&format!("MSET{} => -ERR a command\nMSET{} => +OK", pairs(65), pairs(64))).await;
+        client.check(&format!("EXISTS{many} => :64\nDEL{many} => :64\nHSET h{fields} => :2500\nHLEN h => :2500")).await;
+    })
+    .await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn concurrent_increments_are_applied_once() {
+    with_node(async |fixture| {
+        let mut clients = JoinSet::new();
+        for index in 0..16 {
+            let mut client = fixture.client(index % 2).await;
+            clients.spawn(async move {
+                let mut seen = Vec::new();
+                for _ in 0..20 {
+                    if index % 3 == 0 {
+                        client.send("INCR other\r\nINCR n\r\n").await;
+                        client.reply().await;
+                    } else {
+                        client.send("INCR n\r\n").await;
+                    }
+                    seen.push(client.reply().await[1..].parse::<u32>().unwrap());
+                }
+                seen
+            });
+        }
+        let mut seen = clients.join_all().await.concat();
+        seen.sort_unstable();
+        assert_eq!(seen, (1..=320).collect::<Vec<_>>());
+        fixture.client(0).await.check("GET other => 120").await;
+    })
+    .await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn connections_have_limits() {
+    with_node(async |fixture| {
+        // The replies exceed the output limit and the socket buffers before the client reads any.
+        let (mut client, word) = (fixture.client(0).await, "x".repeat(1 << 20));
+        client.send(&format!("*2\r\n$4\r\nECHO\r\n${}\r\n{word}\r\n", word.len()).repeat(60)).await;
+        for _ in 0..60 {
+            assert!(client.reply().await == word);
+        }
+        assert_eq!(client.call("*1\r\n:1").await, "-ERR Protocol error: expected '$', got ':'");
+        assert_eq!(client.reply().await, "");
+
+        assert_eq!(fixture.client(0).await.call("POST / HTTP/1.1\r\nSET k v").await, "");
+        let mut open = Vec::new();
+        for _ in 0..CONNECTIONS_MAX {
+            let mut client = fixture.client(1).await;
+            client.check("EXISTS k => :0").await;
+            open.push(client);
+        }
+        assert_eq!(fixture.client(1).await.reply().await, "-ERR max number of clients reached");
+    })
+    .await;
+}
