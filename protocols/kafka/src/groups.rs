@@ -1,0 +1,123 @@
+//! Consumer groups under Kafka's classic protocol: membership, committed offsets and their administration.
+//!
+//! Each group is one row of the system game ([`format`]), so it survives failover, splits and moves like any row. One
+//! broker coordinates the group ([`ownership`]) and runs a task for it ([`coordinator`]), which drives the pure
+//! [`membership`] state machine and writes the row under a precondition that fences all other writers ([`row`]).
+//!
+//! The handlers in [`api`] only convert messages and wait for the task, so they may be cancelled at any point. Those
+//! of members queue their request when they are first polled, which preserves the order of a connection's commits.
+
+mod api;
+mod coordinator;
+mod format;
+mod limits;
+mod membership;
+mod offsets;
+mod ownership;
+mod protocols;
+mod registry;
+mod row;
+
+use std::{sync::Arc, time::Duration};
+
+use futures::{StreamExt, stream};
+use galoo_node::Node;
+use galoo_proto::topic::SYSTEM_GAME;
+use kafka_protocol::ResponseError;
+use tokio::sync::{Semaphore, oneshot, watch};
+use tracing::debug;
+
+use self::{
+    coordinator::{Reply, Request},
+    format::Head,
+    limits::{GROUP_ID_BYTES_MAX, LOADS_MAX, SCANS_MAX},
+    registry::Registry,
+    row::Failure,
+};
+
+/// The pause between two searches for expired and abandoned groups.
+const SWEEP_INTERVAL: Duration = Duration::from_secs(60);
+
+/// The client that sent a request.
+pub(crate) struct Caller {
+    pub(crate) client_id: String,
+    pub(crate) host: String,
+    /// The version of the request and of its response.
+    pub(crate) version: i16,
+}
+
+/// The group coordinator of a node.
+pub(crate) struct Groups {
+    node: Arc<Node>,
+    registry: Registry,
+    loads: Semaphore,
+    scans: Semaphore,
+}
+
+fn check_group_id(group: &str) -> Result<(), ResponseError> {
+    if group.len() <= GROUP_ID_BYTES_MAX { Ok(()) } else { Err(ResponseError::InvalidGroupId) }
+}
+
+impl Groups {
+    pub(crate) fn new(node: Arc<Node>) -> Arc<Self> {
+        let (loads, scans) = (Semaphore::new(LOADS_MAX), Semaphore::new(SCANS_MAX));
+        Arc::new(Self { node, registry: Registry::new(), loads, scans })
+    }
+
+    /// Expires groups until the node stops, and then ends the tasks of all groups.
+    pub(crate) async fn run(self: Arc<Self>, mut stopped: watch::Receiver<bool>) {
+        let sweeps = async {
+            loop {
+                if let Err(error) = self.sweep().await {
+                    debug!(%error, "sweep of consumer groups failed");
+                }
+                tokio::time::sleep(SWEEP_INTERVAL).await;
+            }
+        };
+        tokio::select! {
+            () = sweeps => {}
+            _ = stopped.wait_for(|stopped| *stopped) => {}
+        }
+        self.registry.stop().await;
+    }
+
+    /// Deletes expired groups. Also loads groups that have stored members but no task, so that members which
+    /// disappeared together with their coordinator time out.
+    async fn sweep(self: &Arc<Self>) -> Result<(), Failure> {
+        if self.node.meta().game(SYSTEM_GAME).is_none() {
+            return Ok(());
+        }
+        let heads = self.heads().await?;
+        self.registry.set_stored_groups(heads.len());
+        let (me, live) = (self.node.identity().node().0, ownership::live_nodes(&self.node));
+        let expiry_time_ms = self.node.expiry_time_ms();
+        let due = heads.into_iter().filter_map(|(group, head)| {
+            let may_be_mine = head.owner == me || !live.contains(&head.owner);
+            let is_abandoned = head.has_members && !self.registry.is_loaded(&group);
+            (may_be_mine && (is_abandoned || head.has_expired(expiry_time_ms))).then_some(group)
+        });
+        let due: Vec<String> = due.collect();
+        // The next sweep repeats a request that failed.
+        let expire = |group: String| async move { self.call(&group, Request::Expire).await.unwrap_or(()) };
+        stream::iter(due).for_each_concurrent(LOADS_MAX / 2, expire).await;
+        Ok(())
+    }
+
+    async fn heads(&self) -> Result<Vec<(String, Head)>, Failure> {
+        let _permit = self.scans.acquire().await;
+        row::scan_heads(&self.node).await
+    }
+
+    /// Sends a request to a group's task, and waits for the response.
+    async fn call<T>(
+        self: &Arc<Self>,
+        group: &str,
+        request: impl FnOnce(Reply<T>) -> Request,
+    ) -> Result<T, ResponseError> {
+        check_group_id(group)?;
+        let (reply, response) = oneshot::channel();
+        let serve = |queue| coordinator::serve(Arc::clone(self), group.to_owned(), queue);
+        self.registry.send(group, request(reply), serve)?;
+        response.await.unwrap_or(Err(ResponseError::NotCoordinator))
+    }
+}
