@@ -1,0 +1,261 @@
+//! Sends a signed message to a webhook, and decides what follows a failure.
+//!
+//! A request goes only to the URL that the allow list matched: redirects are not followed and proxy variables are
+//! ignored. Errors contain neither the URL nor the response's body, because both may hold secrets.
+
+use std::{error::Error, time::Duration};
+
+use chrono::DateTime;
+use galoo_proto::pipes::Webhook;
+use reqwest::{Client, StatusCode, header, redirect};
+use url::Url;
+
+use super::{allow, signature::SigningKey};
+use crate::backoff;
+
+/// With [`backoff::delay`], 30 attempts span 16 to 22 minutes.
+const ATTEMPTS_DEFAULT: u32 = 30;
+const CONNECT_TIMEOUT: Duration = Duration::from_secs(5);
+/// The time limit of a whole attempt, including the response.
+const REQUEST_TIMEOUT: Duration = Duration::from_secs(15);
+/// The longest `Retry-After` that takes effect.
+const RETRY_AFTER_MAX: Duration = Duration::from_secs(600);
+/// A response's body is read only so that the connection can be reused. A longer one closes it.
+const RESPONSE_BYTES_MAX: usize = 64 << 10;
+const RESPONSE_BODY_TIMEOUT: Duration = Duration::from_secs(1);
+
+/// The result of one attempt.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub(crate) enum Attempt {
+    Delivered,
+    /// Show the error, and send the same message again after the delay.
+    Retry {
+        error: String,
+        after: Duration,
+    },
+    /// Store the message as dead letters, and continue with the next one.
+    GiveUp {
+        reason: String,
+    },
+}
+
+/// A webhook that receives one message at a time.
+pub(crate) struct Endpoint {
+    client: Client,
+    url: Url,
+    key: SigningKey,
+    allow_list: Vec<String>,
+    attempts_max: u32,
+    /// The id of the latest message, and how often this endpoint has tried to send it.
+    latest: (String, u32),
+}
+
+impl Endpoint {
+    /// Creates the endpoint without connecting to it.
+    pub(crate) fn new(allow_list: &[String], webhook: &Webhook) -> Result<Self, String> {
+        let url = allow::parse(&webhook.url)?;
+        let client = Client::builder()
+            .no_proxy()
+            .redirect(redirect::Policy::none())
+            .tls_built_in_root_certs(url.scheme() == "https")
+            .connect_timeout(CONNECT_TIMEOUT)
+            .timeout(REQUEST_TIMEOUT)
+            .pool_max_idle_per_host(1)
+            .user_agent(concat!("Galoo/", env!("CARGO_PKG_VERSION")))
+            .build()
+            .map_err(|error| format!("failed to create the webhook's HTTP client: {}", cause(error)))?;
+        Ok(Self {
+            client,
+            url,
+            key: SigningKey::parse(&webhook.secret)?,
+            allow_list: allow_list.to_vec(),
+            attempts_max: if webhook.attempts_max == 0 { ATTEMPTS_DEFAULT } else { webhook.attempts_max },
+            latest: (String::new(), 0),
+        })
+    }
+
+    /// Makes one attempt to deliver a JSON body. `id` identifies the message to the receiver and contains no dot.
+    pub(crate) async fn send(&mut self, id: &str, body: String) -> Attempt {
+        if self.latest.0 != id {
+            self.latest = (id.to_owned(), 0);
+        }
+        self.latest.1 = self.latest.1.saturating_add(1);
+        let attempts = self.latest.1;
+        let backoff = backoff::delay(attempts);
+        if let Err(error) = allow::check_allowed(&self.allow_list, &self.url) {
+            // The receiver is not at fault, and another node or a restart may deliver the message.
+            return Attempt::Retry { error, after: backoff };
+        }
+        let (error, is_permanent, retry_after) = match self.post(id, body).await {
+            Ok((status, _)) if status.is_success() => return Attempt::Delivered,
+            Ok((status, retry_after)) => {
+                let note = if status.is_redirection() { ", and redirects are not followed" } else { "" };
+                (format!("the webhook responded with {status}{note}"), is_permanent(status), retry_after)
+            }
+            Err(error) if error.is_timeout() => ("the webhook request timed out".to_owned(), false, None),
+            Err(error) => (format!("the webhook request failed: {}", cause(error)), false, None),
+        };
+        if is_permanent || attempts >= self.attempts_max {
+            return Attempt::GiveUp { reason: format!("{error} (attempt {attempts})") };
+        }
+        Attempt::Retry { error, after: backoff.max(retry_after.unwrap_or_default()) }
+    }
+
+    /// Returns the response's status and `Retry-After`.
+    async fn post(&self, id: &str, body: String) -> reqwest::Result<(StatusCode, Option<Duration>)> {
+        let unix_seconds = galoo_node::unix_ms() / 1_000;
+        let request = self
+            .client
+            .post(self.url.clone())
+            .header(header::CONTENT_TYPE, "application/json")
+            .header("webhook-id", id)
+            .header("webhook-timestamp", unix_seconds)
+            .header("webhook-signature", self.key.sign(id, unix_seconds, body.as_bytes()));
+        let mut response = request.body(body).send().await?;
+        let status = response.status();
+        let retry_after = response.headers().get(header::RETRY_AFTER).and_then(|value| value.to_str().ok());
+        let retry_after = retry_after.and_then(|text| parse_retry_after(text, galoo_node::unix_ms()));
+        let drain = async {
+            let mut bytes = 0;
+            while bytes <= RESPONSE_BYTES_MAX
+                && let Ok(Some(chunk)) = response.chunk().await
+            {
+                bytes += chunk.len();
+            }
+        };
+        let _ = tokio::time::timeout(RESPONSE_BODY_TIMEOUT, drain).await;
+        Ok((status, retry_after))
+    }
+}
+
+/// Returns whether the same request cannot succeed later. The exceptions are timeout, conflict, too early and too many.
+fn is_permanent(status: StatusCode) -> bool {
+    status.is_client_error() && !matches!(status.as_u16(), 408 | 409 | 425 | 429)
+}
+
+/// Parses a number of seconds or an HTTP date.
+fn parse_retry_after(text: &str, now_ms: u64) -> Option<Duration> {
+    let of_date = || {
+        let at_ms = u64::try_from(DateTime::parse_from_rfc2822(text).ok()?.timestamp_millis()).ok()?;
+        Some(Duration::from_millis(at_ms.saturating_sub(now_ms)))
+    };
+    text.parse().ok().map(Duration::from_secs).or_else(of_date).map(|delay| delay.min(RETRY_AFTER_MAX))
+}
+
+/// Returns the innermost cause, such as `Connection refused`.
+fn cause(error: reqwest::Error) -> String {
+    let error = error.without_url();
+    let mut cause: &dyn Error = &error;
+    while let Some(source) = cause.source() {
+        cause = source;
+    }
+    cause.to_string()
+}
+
+#[cfg(test)]
+mod tests {
+    use std::sync::{
+        Arc,
+        atomic::{AtomicUsize, Ordering},
+    };
+
+    use tokio::{
+        io::{AsyncReadExt, AsyncWriteExt},
+        net::TcpListener,
+    };
+
+    use super::*;
+
+    /// Starts a server that gives every request the same response. Returns its URL and its count of connections.
+    async fn serve(head: String, is_endless: bool) -> (String, Arc<AtomicUsize>) {
+        let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
+        let (url, count) = (format!("http://{}", listener.local_addr().unwrap()), Arc::new(AtomicUsize::new(0)));
+        let counter = count.clone();
+        tokio::spawn(async move {
+            loop {
+                let (mut stream, _) = listener.accept().await.unwrap();
+                counter.fetch_add(1, Ordering::SeqCst);
+                let mut request = Vec::new();
+                while !request.ends_with(b"{}") && stream.read_buf(&mut request).await.unwrap() > 0 {}
+                let response = format!("HTTP/1.1 {head}\r\nconnection: close\r\n\r\nhidden");
+                stream.write_all(response.as_bytes()).await.unwrap();
+                while is_endless && stream.write_all(&[0; 4096]).await.is_ok() {}
+            }
+        });
+        (url, count)
+    }
+
+    fn endpoint(allow_list: &[String], url: &str, attempts_max: u32) -> Endpoint {
+        let url = format!("{url}/path?token=hidden");
+        Endpoint::new(allow_list, &Webhook { url, secret: "hidden".into(), attempts_max, ..Webhook::default() })
+            .unwrap()
+    }
+
+    /// Sends the messages in turn. Each result is `d`elivered, `r`etry or `g`ive up.
+    async fn results(mut endpoint: Endpoint, ids: &str) -> String {
+        let mut results = String::new();
+        for id in ids.chars() {
+            let attempt = endpoint.send(&id.to_string(), "{}".to_owned()).await;
+            assert!(!format!("{attempt:?}").contains("hidden"), "{attempt:?}");
+            results.push(match attempt {
+                Attempt::Delivered => 'd',
+                Attempt::Retry { .. } => 'r',
+                Attempt::GiveUp { .. } => 'g',
+            });
+        }
+        results
+    }
+
+    #[tokio::test]
+    async fn the_status_decides_and_each_message_has_its_own_attempts() {
+        for (head, expected) in
+            [("200 OK", "dddd"), ("400 No", "gggg"), ("410 No", "gggg"), ("429 No", "rrgr"), ("503 No", "rrgr")]
+        {
+            let (url, _) = serve(head.to_owned(), false).await;
+            assert_eq!(results(endpoint(std::slice::from_ref(&url), &url, 3), "aaab").await, expected, "{head}");
+        }
+        let (url, _) = serve("no HTTP".to_owned(), false).await;
+        assert_eq!(results(endpoint(std::slice::from_ref(&url), &url, 2), "aa").await, "rg");
+    }
+
+    #[tokio::test]
+    async fn an_unlisted_destination_gets_no_request_and_causes_no_dead_letter() {
+        let (url, count) = serve("200 OK".to_owned(), false).await;
+        assert_eq!(results(endpoint(&[format!("{url}/other")], &url, 1), "aaa").await, "rrr");
+        assert_eq!(count.load(Ordering::SeqCst), 0);
+    }
+
+    #[tokio::test]
+    async fn a_redirect_is_not_followed() {
+        let (target, count) = serve("200 OK".to_owned(), false).await;
+        let (url, _) = serve(format!("307 Moved\r\nlocation: {target}"), false).await;
+        assert_eq!(results(endpoint(std::slice::from_ref(&url), &url, 2), "aa").await, "rg");
+        assert_eq!(count.load(Ordering::SeqCst), 0);
+    }
+
+    #[tokio::test]
+    async fn an_endless_response_is_abandoned() {
+        let (url, _) = serve("200 OK".to_owned(), true).await;
+        assert_eq!(results(endpoint(std::slice::from_ref(&url), &url, 1), "ab").await, "dd");
+    }
+
+    #[tokio::test]
+    async fn retry_after_extends_the_delay() {
+        let (url, _) = serve("429 No\r\nretry-after: 7".to_owned(), false).await;
+        let attempt = endpoint(std::slice::from_ref(&url), &url, 0).send("a", "{}".to_owned()).await;
+        assert!(matches!(attempt, Attempt::Retry { after, .. } if after == Duration::from_secs(7)), "{attempt:?}");
+        for (text, seconds) in [
+            ("18446744073709551615", Some(600)),
+            ("Thu, 01 Jan 1970 00:01:10 GMT", Some(60)),
+            ("Thu, 01 Jan 1970 00:00:01 GMT", Some(0)),
+            ("-1", None),
+        ] {
+            assert_eq!(parse_retry_after(text, 10_000), seconds.map(Duration::from_secs), "{text}");
+        }
+    }
+
+    #[test]
+    fn the_default_attempts_outlast_a_quarter_of_an_hour() {
+        assert!((1..ATTEMPTS_DEFAULT).map(backoff::delay).sum::<Duration>() > Duration::from_secs(15 * 60));
+    }
+}
