@@ -26,6 +26,7 @@ pub mod load_loop;
 mod merges;
 mod nodes;
 pub mod output;
+mod pipes;
 mod players;
 mod privacy;
 mod properties;
@@ -35,6 +36,7 @@ mod shards;
 mod splits;
 mod sql;
 mod status;
+mod topics;
 mod users;
 
 use clap::{Args, Subcommand};
@@ -102,6 +104,18 @@ Check whether files still contain the player: galoo forget --game rpg ann --pend
     /// List, verify and watch a game's rollups
     #[command(subcommand, after_help = "Example: galoo rollup verify --game sc2 per_hour")]
     Rollup(rollups::RollupCommand),
+    /// Create, alter, list and drop Kafka topics
+    #[command(subcommand, after_help = "Example: galoo topic create events --partitions 8")]
+    Topic(topics::TopicCommand),
+    /// Manage sources, which load a topic into a game's events
+    #[command(subcommand, after_help = "Example: galoo source create load --game rpg --topic events")]
+    Source(pipes::SourceCommand),
+    /// Manage sinks, which deliver a game's events to a topic, a webhook or files
+    #[command(subcommand, after_help = "Example: galoo sink list --game rpg")]
+    Sink(pipes::SinkCommand),
+    /// List, pause, resume and drop alerts; create them in SQL with CREATE ALERT
+    #[command(subcommand, after_help = "Example: galoo alert list --game rpg")]
+    Alert(pipes::AlertCommand),
     /// Follow events as they are stored
     #[command(after_help = "Example: galoo tail --game rpg --from-start")]
     Tail(data::TailArgs),
@@ -234,6 +248,10 @@ pub async fn run(command: Command) -> Result<(), Failure> {
         Command::Export(args) => privacy::export(args).await,
         Command::Forget(args) => privacy::forget(args).await,
         Command::Rollup(command) => rollups::run(command).await,
+        Command::Topic(command) => topics::run(command).await,
+        Command::Source(command) => pipes::source(command).await,
+        Command::Sink(command) => pipes::sink(command).await,
+        Command::Alert(command) => pipes::alert(command).await,
         Command::Tail(args) => data::tail(args).await,
         Command::Sql(args) => sql::run(args).await,
         Command::Report(args) => report::run(args).await,

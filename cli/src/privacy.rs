@@ -109,11 +109,20 @@ pub(super) async fn forget(args: ForgetArgs) -> Result<(), Failure> {
     };
     let warnings: Vec<String> = receipt.places.iter().filter(|place| place.incomplete).map(warning).collect();
     let row = |ErasedPlace { place, count, done, clean, .. }| {
-        vec![place, count.map_or_else(String::new, |count: u64| count.to_string()), done, clean]
+        vec![place, count.map_or_else(String::new, |count: u64| count.to_string()), with_date(done), clean]
     };
     output::table(&["location", "count", "action", "physically removed"], receipt.places.into_iter().map(row))?;
     warnings.into_iter().for_each(output::say);
     Ok(())
+}
+
+/// Replaces a receipt's trailing `N (Unix ms)` with the date and time.
+fn with_date(action: String) -> String {
+    let dated = || {
+        let (before, unix_ms) = action.strip_suffix(" (Unix ms)")?.rsplit_once(' ')?;
+        Some(format!("{before} {} UTC", output::time_text(unix_ms.parse().ok()?)))
+    };
+    dated().unwrap_or(action)
 }
 
 /// Prints the pending erasures of every node, for all players or only for `player`.

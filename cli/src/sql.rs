@@ -207,7 +207,11 @@ impl Session {
             match entered(&mut text, &line) {
                 InputState::Incomplete => {}
                 InputState::Complete => {
-                    let _ = editor.add_history_entry(text.trim());
+                    // The history is saved to a file, which must not hold a webhook's secret.
+                    let lower = text.to_ascii_lowercase();
+                    if !(lower.contains("webhook") && lower.contains("secret")) {
+                        let _ = editor.add_history_entry(text.trim());
+                    }
                     match self.run(&text).await {
                         Ok(()) => {}
                         Err(Failure::BrokenPipe) => return Err(Failure::BrokenPipe),

@@ -23,6 +23,7 @@ pub mod game;
 mod keyed;
 mod leaderboards;
 mod nodes;
+mod pipes;
 mod producer;
 mod support;
 mod writes;
@@ -181,12 +182,22 @@ impl Client {
         request: &R,
         ask: impl Fn(AdminClient<Channel>, R) -> F,
     ) -> Result<T> {
+        self.at_seed(Nodes::admin, request, ask).await
+    }
+
+    /// Calls a service of the current seed. Tries the next seed only if the request definitely had no effect.
+    async fn at_seed<S, R: Clone, T, F: Future<Output = Result<Response<T>, Status>>>(
+        &self,
+        service: fn(&Nodes, &str) -> Result<S>,
+        request: &R,
+        ask: impl Fn(S, R) -> F,
+    ) -> Result<T> {
         let mut tries = self.nodes.given();
         loop {
             let addr = self.nodes.chosen();
             tries -= 1;
-            let admin = self.nodes.admin(&addr)?;
-            match call(ask(admin, request.clone())).await {
+            let service = service(&self.nodes, &addr)?;
+            match call(ask(service, request.clone())).await {
                 Err(error) if tries > 0 && error.is_surely_not_done() => self.nodes.failed(&addr),
                 // This request cannot be repeated, but the next one must not go to the same dead node.
                 Err(error) if error.is_retryable() => {

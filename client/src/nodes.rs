@@ -17,6 +17,7 @@ use galoo_proto::{
     admin::{TopologyRequest, TopologyResponse, admin_client::AdminClient},
     data::data_client::DataClient,
     limits::GRPC_MESSAGE_BYTES_MAX,
+    pipes::pipes_client::PipesClient,
     shard_map::ShardRanges,
     streams::ChannelPool,
 };
@@ -227,6 +228,10 @@ impl Nodes {
 
     pub(crate) fn admin(&self, addr: &str) -> Result<AdminClient<Channel>> {
         Ok(AdminClient::new(self.channel(addr)?).max_decoding_message_size(GRPC_MESSAGE_BYTES_MAX))
+    }
+
+    pub(crate) fn pipes(&self, addr: &str) -> Result<PipesClient<Channel>> {
+        Ok(PipesClient::new(self.channel(addr)?).max_decoding_message_size(GRPC_MESSAGE_BYTES_MAX))
     }
 }
 

@@ -5,6 +5,8 @@ mod define;
 mod destinations;
 mod lake;
 mod node;
+mod pipe_host;
+mod pipes;
 mod system;
 pub mod warmer;
 mod writes;
@@ -23,9 +25,10 @@ use futures::future::BoxFuture;
 use galoo_auth::Login;
 use object_store::{ObjectStore, path::Path};
 
-pub use self::{cluster::NodeCluster, lake::publish, node::NodeSql};
+pub use self::{cluster::NodeCluster, lake::publish, node::NodeSql, pipe_host::pipe_host};
 use crate::{
     SqlError,
+    pipes::PipeChange,
     statement::UserChange,
     transaction::TransactionSnapshot,
     write::{VisibleTables, WriteBackend},
@@ -61,7 +64,7 @@ pub struct SessionRequest {
 /// The data and operations that SQL sessions need from a node.
 #[async_trait]
 pub trait SqlBackend: Send + Sync + 'static {
-    /// Returns the names of the games, which are the databases.
+    /// Returns the names of the games, which are the databases. The system game is not among them.
     fn games(&self) -> Vec<String>;
 
     /// Returns the current time in Unix milliseconds, which relative `AS OF` times refer to.
@@ -83,6 +86,11 @@ pub trait SqlBackend: Send + Sync + 'static {
     /// Creates, alters or drops a user.
     async fn change_user(&self, _change: UserChange) -> Result<(), SqlError> {
         Err(SqlError::new("0A000", "this backend does not support user management"))
+    }
+
+    /// Creates, alters or drops a topic, or a pipe of `game`. The caller has checked an alert's query.
+    async fn change_pipe(&self, _game: &str, _change: &PipeChange) -> Result<(), SqlError> {
+        Err(SqlError::new("0A000", "this backend does not support topics, sources, sinks or alerts"))
     }
 
     /// Returns a DataFusion context over one read snapshot of each shard of the game.

@@ -4,7 +4,7 @@
 //! committed before the result is returned.
 
 mod parameters;
-mod rows;
+pub(crate) mod rows;
 
 use std::sync::{Arc, Mutex};
 
@@ -35,7 +35,7 @@ pub struct JsonQueries {
 pub struct JsonStatement {
     /// The client, which has been authenticated.
     pub caller: QueryCaller,
-    /// Whether the client's rights end at its game. It then cannot manage users or write files.
+    /// Whether the client's rights end at its game. It then cannot manage users, topics or pipes, or write files.
     pub is_confined: bool,
     /// The text of one statement.
     pub text: String,
@@ -71,6 +71,9 @@ impl JsonQueries {
         if request.is_confined && matches!(kind, Kind::User(_) | Kind::Export(_)) {
             return Err(SqlError::new("42501", "an API key cannot manage users or export to files"));
         }
+        if request.is_confined && matches!(kind, Kind::Pipe(_)) {
+            return Err(SqlError::new("42501", "an API key cannot manage topics, sources, sinks or alerts"));
+        }
         let (seat, mut cancels) = shared.activity.enter(&caller.user, &caller.game, caller.addr);
         seat.begins(&kind.shown(&piece.text), "http".to_owned());
         let identity =
@@ -87,7 +90,9 @@ impl JsonQueries {
             () = until(deadline) => Err(canceled("statement timeout")),
             error = interrupted => Err(match kind {
                 // These take effect without a commit, so they may already have done so.
-                Kind::Define(_) | Kind::User(_) | Kind::Export(_) => SqlError { code: "40003", ..error },
+                Kind::Define(_) | Kind::User(_) | Kind::Pipe(_) | Kind::Export(_) => {
+                    SqlError { code: "40003", ..error }
+                }
                 _ => error,
             }),
             result = work => result,
@@ -130,6 +135,7 @@ async fn execute(session: Writer<'_>, kind: &Kind, piece: &RawStatement, values:
             let change = change.clone()?;
             shared.backend.change_user(change).await?;
         }
+        Kind::Pipe(change) => change.clone()?.run(shared, identity).await?,
         Kind::Export(target) => {
             Box::pin(export::run(shared, identity, settings, target)).await?;
         }

@@ -15,6 +15,7 @@
 //! | [`plan`] | parsing, rewriting, planning and execution; plan caching and coalescing of identical queries |
 //! | [`copy`] | `COPY` options and exports to files |
 //! | [`mod@write`] | `INSERT`, `COPY FROM`, temporary tables and lookup tables |
+//! | [`pipes`] | statements about topics, sources, sinks and alerts |
 //! | [`activity`] | the registry of connections, running statements and slow statements |
 //! | [`cancel`] | cancellation errors and deadlines |
 //! | `columns` | names and types of result columns |
@@ -37,6 +38,7 @@ pub mod copy;
 mod error;
 mod functions;
 mod json_query;
+pub mod pipes;
 pub mod plan;
 mod queries;
 pub mod session;
@@ -47,7 +49,7 @@ pub mod write;
 
 pub use crate::{
     activity::Activity,
-    backend::{NodeCluster, NodeSql, SessionRequest, SnapshotScope, SqlBackend, publish, warmer},
+    backend::{NodeCluster, NodeSql, SessionRequest, SnapshotScope, SqlBackend, pipe_host, publish, warmer},
     catalog::EMPTY_DATABASES,
     columns::Columns,
     config::{PgLimits, QueryConfig},

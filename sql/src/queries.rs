@@ -152,6 +152,10 @@ impl Queries {
                 running.guard(self.0.backend.change_user(change?)).await?;
                 return Ok(nothing());
             }
+            Kind::Pipe(change) => {
+                running.guard(change?.run(&self.0, &self.identity(asker)?)).await?;
+                return Ok(nothing());
+            }
             Kind::Define(refusal) => {
                 let define = async { self.0.backend.define(&asker.game, &piece.text).await };
                 running.guard(define).await?.ok_or(refusal)?;

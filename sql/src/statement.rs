@@ -30,6 +30,7 @@ pub use self::{
 use crate::{
     SqlError,
     copy::export::Export,
+    pipes::PipeChange,
     session::{DEFAULT_ISOLATION, DEFAULT_READ_ONLY, READ_ONLY, Scope},
     transaction::Isolation,
     write::Write,
@@ -118,6 +119,8 @@ pub enum Kind {
     Define(SqlError),
     /// A user management statement. Its text may contain a password and must not be shown.
     User(Result<UserChange, SqlError>),
+    /// A statement about a topic, a source, a sink or an alert. Its text may contain a secret and must not be shown.
+    Pipe(Result<PipeChange, SqlError>),
     /// A statement that changes events, a lookup table or a temporary table.
     Write(Arc<Write>),
     /// An invalid or unsupported statement, with the error to return.
@@ -134,14 +137,28 @@ impl Kind {
         matches!(self, Self::Commit | Self::Rollback | Self::RollbackTo(_))
     }
 
-    /// Returns the statement text to show in activity views, with passwords removed.
+    /// Whether the statement is DDL, which takes effect at once and is not undone by a rollback.
+    pub fn is_ddl(&self) -> bool {
+        matches!(self, Self::Define(_) | Self::User(_) | Self::Pipe(_))
+    }
+
+    /// Returns the statement text to show in activity views, with passwords and secrets removed.
     pub fn shown<'a>(&self, text: &'a str) -> Cow<'a, str> {
         match self {
             Self::User(Ok(change)) => change.to_string().into(),
             Self::User(Err(_)) => "a statement about users".into(),
+            Self::Pipe(Ok(change)) => change.to_string().into(),
+            Self::Pipe(Err(_)) => "a statement about topics, sources, sinks or alerts".into(),
+            // A misspelled statement has a real secret too.
+            Self::Define(_) | Self::Refused(_) if has_webhook_secret(text) => "a statement with a webhook".into(),
             _ => text.into(),
         }
     }
+}
+
+fn has_webhook_secret(text: &str) -> bool {
+    let text = text.to_ascii_lowercase();
+    text.contains("webhook") && text.contains("secret")
 }
 
 /// Splits SQL text into statements, and skips empty ones.
@@ -238,11 +255,12 @@ fn as_of(tokens: &[Token]) -> (usize, Option<String>) {
     }
 }
 
-/// Expands `SHOW ROLLUPS` or `VERIFY ROLLUP` to the equivalent query. Returns `None` for other statements.
+/// Expands `VERIFY ROLLUP` or a listing such as `SHOW ROLLUPS` to its query. Returns `None` for other statements.
 fn long_form(tokens: &[Token]) -> Result<Option<String>, SqlError> {
     let words = Keywords(tokens);
-    if words.is(0, "show") && words.is(1, "rollups") && tokens.len() == 2 {
-        return Ok(Some("SELECT * FROM galoo.rollups".to_owned()));
+    let is_listing = |table: &str| ["rollups", "topics", "sources", "sinks", "alerts"].contains(&table);
+    if tokens.len() == 2 && words.is(0, "show") && is_listing(&words.at(1)) {
+        return Ok(Some(format!("SELECT * FROM galoo.{}", words.at(1))));
     }
     if !words.is(0, "verify") || !words.is(1, "rollup") {
         return Ok(None);
@@ -304,6 +322,7 @@ pub fn classify(piece: &RawStatement) -> Kind {
     match kind_of(piece) {
         kind if piece.as_of.is_none() || kind == Kind::Query => kind,
         Kind::User(_) => Kind::User(Err(syntax_error(MISPLACED_AS_OF))),
+        Kind::Pipe(_) => Kind::Pipe(Err(syntax_error(MISPLACED_AS_OF))),
         _ => syntax(MISPLACED_AS_OF),
     }
 }
@@ -312,6 +331,9 @@ fn kind_of(piece: &RawStatement) -> Kind {
     let words = Keywords(&piece.tokens);
     if let Some(change) = UserChange::parse(&piece.tokens) {
         return Kind::User(change);
+    }
+    if let Some(change) = PipeChange::parse(piece) {
+        return Kind::Pipe(change);
     }
     if let Some(write) = Write::parse(piece) {
         return write.map_or_else(Kind::Refused, |write| Kind::Write(Arc::new(write)));

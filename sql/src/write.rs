@@ -31,7 +31,7 @@ mod run;
 mod state;
 mod syntax;
 mod table;
-mod tokens;
+pub(crate) mod tokens;
 mod visible;
 
 use std::{

@@ -26,8 +26,11 @@ use galoo_proto::{
         UpgradeClusterResponse, VerifyRollupRequest, VerifyRollupResponse, admin_server::Admin,
     },
     meta::AlterGame,
+    topic::SYSTEM_GAME,
 };
 use tonic::{Request, Response, Status};
+
+use crate::system_game::check_writable;
 
 /// How long `InitCluster` waits for this node to start serving.
 const START_WAIT: std::time::Duration = std::time::Duration::from_secs(15);
@@ -44,6 +47,7 @@ impl Admin for AdminService {
     }
 
     async fn alter_game(&self, request: Request<AlterGameRequest>) -> Result<Response<AlterGameResponse>, Status> {
+        check_writable(&request.get_ref().name)?;
         let AlterGameRequest { name, events_retention_ms, event_id_window_ms } = request.into_inner();
         let alter = AlterGame { name, events_retention_ms, event_id_window_ms };
         let record = self.0.node()?.alter_game(alter).await?;
@@ -54,6 +58,7 @@ impl Admin for AdminService {
         &self,
         request: Request<galoo_proto::admin::SetHistoryRetentionRequest>,
     ) -> Result<Response<AlterGameResponse>, Status> {
+        check_writable(&request.get_ref().game)?;
         let request = request.into_inner();
         let record = self.0.node()?.set_history_retention(&request.game, request.history_retention_ms).await?;
         Ok(Response::new(AlterGameResponse { game: Some(record.into()) }))
@@ -63,6 +68,7 @@ impl Admin for AdminService {
         &self,
         request: Request<galoo_proto::admin::SetInvariantRequest>,
     ) -> Result<Response<galoo_proto::admin::SetInvariantResponse>, Status> {
+        check_writable(&request.get_ref().game)?;
         let request = request.into_inner();
         self.0.node()?.set_invariant(&request.game, request.invariant.unwrap_or_default()).await?;
         Ok(Response::new(galoo_proto::admin::SetInvariantResponse {}))
@@ -80,6 +86,7 @@ impl Admin for AdminService {
         &self,
         request: Request<galoo_proto::admin::DropInvariantRequest>,
     ) -> Result<Response<galoo_proto::admin::DropInvariantResponse>, Status> {
+        check_writable(&request.get_ref().game)?;
         let request = request.into_inner();
         self.0.node()?.drop_invariant(&request.game, &request.name).await?;
         Ok(Response::new(galoo_proto::admin::DropInvariantResponse {}))
@@ -96,6 +103,7 @@ impl Admin for AdminService {
         &self,
         request: Request<galoo_proto::admin::RollbackPlayerRequest>,
     ) -> Result<Response<galoo_proto::admin::RollbackPlayerResponse>, Status> {
+        check_writable(&request.get_ref().game)?;
         self.0.rollback_player(RequestContext::of(&request), request.into_inner()).await.map(Response::new)
     }
 
@@ -103,6 +111,7 @@ impl Admin for AdminService {
         &self,
         request: Request<ForgetPlayerRequest>,
     ) -> Result<Response<ForgetPlayerResponse>, Status> {
+        check_writable(&request.get_ref().game)?;
         self.0.forget_player(RequestContext::of(&request), request.into_inner()).await.map(Response::new)
     }
 
@@ -128,10 +137,12 @@ impl Admin for AdminService {
     }
 
     async fn list_games(&self, _: Request<ListGamesRequest>) -> Result<Response<ListGamesResponse>, Status> {
-        Ok(Response::new(ListGamesResponse { games: self.0.node()?.games().into_iter().map(Into::into).collect() }))
+        let games = self.0.node()?.games().into_iter().filter(|game| game.name != SYSTEM_GAME);
+        Ok(Response::new(ListGamesResponse { games: games.map(Into::into).collect() }))
     }
 
     async fn drop_game(&self, request: Request<DropGameRequest>) -> Result<Response<DropGameResponse>, Status> {
+        check_writable(&request.get_ref().name)?;
         self.0.node()?.drop_game(&request.into_inner().name).await?;
         Ok(Response::new(DropGameResponse {}))
     }
@@ -140,6 +151,7 @@ impl Admin for AdminService {
         &self,
         request: Request<DeclarePropertyRequest>,
     ) -> Result<Response<DeclarePropertyResponse>, Status> {
+        check_writable(&request.get_ref().game)?;
         let DeclarePropertyRequest { game, property } = request.into_inner();
         self.0.node()?.declare_property(&game, property.unwrap_or_default()).await?;
         Ok(Response::new(DeclarePropertyResponse {}))
@@ -156,6 +168,7 @@ impl Admin for AdminService {
         &self,
         request: Request<DefineFamilyRequest>,
     ) -> Result<Response<DefineFamilyResponse>, Status> {
+        check_writable(&request.get_ref().game)?;
         let DefineFamilyRequest { game, family } = request.into_inner();
         let family = self.0.node()?.define_family(&game, family.unwrap_or_default()).await?;
         Ok(Response::new(DefineFamilyResponse { family: Some(family) }))
@@ -165,6 +178,7 @@ impl Admin for AdminService {
         &self,
         request: Request<CreateLeaderboardRequest>,
     ) -> Result<Response<CreateLeaderboardResponse>, Status> {
+        check_writable(&request.get_ref().game)?;
         let CreateLeaderboardRequest { game, leaderboard } = request.into_inner();
         let status = self.0.node()?.create_leaderboard(&game, leaderboard.unwrap_or_default()).await?;
         Ok(Response::new(CreateLeaderboardResponse { status: Some(status) }))
@@ -182,6 +196,7 @@ impl Admin for AdminService {
         &self,
         request: Request<DropLeaderboardRequest>,
     ) -> Result<Response<DropLeaderboardResponse>, Status> {
+        check_writable(&request.get_ref().game)?;
         let DropLeaderboardRequest { game, name } = request.into_inner();
         self.0.node()?.drop_leaderboard(&game, &name).await?;
         Ok(Response::new(DropLeaderboardResponse {}))
@@ -196,6 +211,7 @@ impl Admin for AdminService {
     }
 
     async fn drop_family(&self, request: Request<DropFamilyRequest>) -> Result<Response<DropFamilyResponse>, Status> {
+        check_writable(&request.get_ref().game)?;
         let DropFamilyRequest { game, name } = request.into_inner();
         self.0.node()?.drop_family(&game, &name).await?;
         Ok(Response::new(DropFamilyResponse {}))

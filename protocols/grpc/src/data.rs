@@ -18,6 +18,8 @@ use galoo_proto::data::{
 };
 use tonic::{Request, Response, Status, Streaming};
 
+use crate::system_game::check_writable;
+
 /// Batches of one append stream that are in flight. Further batches wait in the HTTP/2 flow-control window.
 const STREAM_BATCHES_MAX: usize = 64;
 /// The status message that ends an append stream whose order could no longer be kept.
@@ -29,6 +31,7 @@ pub(super) struct DataService(pub(super) Service);
 
 impl DataService {
     async fn append_batch(&self, request: AppendRequest, key: Option<String>) -> Result<AppendResponse, Status> {
+        check_writable(&request.game)?;
         let parts = match key {
             None => self.0.node()?.append(request).await?,
             Some(key) => Box::pin(self.0.node()?.append_once(request, &key)).await?,
@@ -37,6 +40,7 @@ impl DataService {
     }
 
     async fn mutate_player(&self, request: MutateRequest, key: Option<String>) -> Result<MutateResponse, Status> {
+        check_writable(&request.game)?;
         let result = match key {
             None => self.0.node()?.mutate(request).await?,
             Some(key) => Box::pin(self.0.node()?.mutate_once(request, &key)).await?,
@@ -49,6 +53,7 @@ impl DataService {
     }
 
     async fn run_transaction(&self, request: TransactRequest) -> Result<TransactResponse, Status> {
+        check_writable(&request.game)?;
         let result = match self.0.node()?.transact(request).await? {
             Ok(committed) => transact_response::Result::Committed(committed),
             Err(rejection) => transact_response::Result::Rejected(rejection),
@@ -119,7 +124,11 @@ impl Data for DataService {
                 if stream.is_closed() {
                     return Err(Status::unavailable(STREAM_CLOSED));
                 }
-                Ok::<_, Status>(stream.begin(request?).await)
+                let request = request?;
+                Ok::<_, Status>(match check_writable(&request.game) {
+                    Ok(()) => stream.begin(request).await,
+                    Err(error) => Err(error),
+                })
             }
         });
         let answers = begun.map(|begun| async move {
@@ -202,6 +211,7 @@ impl Data for DataService {
         request: Request<RegisterProducerRequest>,
     ) -> Result<Response<RegisterProducerResponse>, Status> {
         let request = request.into_inner();
+        check_writable(&request.game)?;
         let registered_at = self.0.node()?.register_producer(&request.game, &request.producer_id).await?.0;
         Ok(Response::new(RegisterProducerResponse { registered_at }))
     }

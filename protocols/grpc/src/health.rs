@@ -26,7 +26,7 @@ enum Probe {
 impl Probe {
     fn of(request: &HealthCheckRequest) -> Result<Self, Status> {
         match request.service.as_str() {
-            "" | "galoo.data.v1.Data" | "galoo.admin.v1.Admin" => Ok(Self::Readiness),
+            "" | "galoo.data.v1.Data" | "galoo.admin.v1.Admin" | "galoo.pipes.v1.Pipes" => Ok(Self::Readiness),
             "liveness" => Ok(Self::Liveness),
             _ => Err(Status::not_found("service not registered")),
         }

@@ -1,4 +1,4 @@
-//! The gRPC server: the data, admin and peer services, reflection and health.
+//! The gRPC server: the data, admin, pipes and peer services, reflection and health.
 //!
 //! All services are registered from the start. Health reports `SERVING` while the node is ready. Raft connections
 //! share the port ([`transport::taken_out`]).
@@ -7,6 +7,8 @@ mod admin;
 mod data;
 mod health;
 mod limits;
+mod pipes;
+mod system_game;
 
 use std::{future::Future, sync::Arc, time::Duration};
 
@@ -44,11 +46,14 @@ pub async fn serve(
     extra: Routes,
     stopped: impl Future<Output = ()> + Send,
 ) -> anyhow::Result<()> {
-    use galoo_proto::{admin::admin_server::AdminServer, data::data_server::DataServer};
+    use galoo_proto::{
+        admin::admin_server::AdminServer, data::data_server::DataServer, pipes::pipes_server::PipesServer,
+    };
     let data = DataServer::new(data::DataService(Service::new(node_handle.clone())))
         .max_decoding_message_size(GRPC_MESSAGE_BYTES_MAX)
         .max_encoding_message_size(GRPC_MESSAGE_BYTES_MAX);
     let admin = AdminServer::new(admin::AdminService(Service::new(node_handle.clone())));
+    let pipes = PipesServer::new(pipes::PipesService(Service::new(node_handle.clone())));
     let reflection = || {
         tonic_reflection::server::Builder::configure()
             .register_encoded_file_descriptor_set(FILE_DESCRIPTORS)
@@ -68,6 +73,7 @@ pub async fn serve(
         .add_service(reflection().build_v1alpha()?)
         .add_service(data)
         .add_service(admin)
+        .add_service(pipes)
         .add_service(transport::peer_service(node_handle.clone()))
         .serve_with_incoming_shutdown(transport::taken_out(node_handle, listener), stopped)
         .await?;

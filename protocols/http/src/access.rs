@@ -12,7 +12,7 @@ use axum::{
     http::{HeaderMap, HeaderValue, header, uri::Authority},
 };
 use galoo_node::ApiKeyScope;
-use galoo_proto::limits::IDEMPOTENCY_KEY_BYTES_MAX;
+use galoo_proto::{limits::IDEMPOTENCY_KEY_BYTES_MAX, topic::SYSTEM_GAME};
 
 use crate::{
     Context,
@@ -99,6 +99,9 @@ pub(crate) async fn authorize(
     game: &str,
     operation: Operation,
 ) -> Result<(), ApiError> {
+    if game == SYSTEM_GAME {
+        return Err(ApiError::denied(format!("game {game:?} stores Galoo's own data and has no HTTP routes")));
+    }
     let Authorization::Key(key) = Authorization::of(headers)? else {
         if context.key_required {
             return Err(ApiError::unauthenticated("this listener requires the header Authorization: Bearer KEY"));

@@ -325,7 +325,7 @@ impl Connection {
 
     /// Executes a statement that is not a query.
     pub(super) async fn run_other(&mut self, kind: &Kind, text: &str) -> Result<CommandResult, Failure> {
-        if matches!(kind, Kind::Define(_) | Kind::User(_)) && self.settings().is_read_only() {
+        if kind.is_ddl() && self.settings().is_read_only() {
             return Err(read_only_transaction("DDL").into());
         }
         if matches!(kind, Kind::Begin(..) | Kind::SetIsolation(_) | Kind::Nothing("SET") | Kind::Set { .. })
@@ -482,6 +482,16 @@ impl Connection {
                 self.link.guard(async { Ok(work.await?) }).await?;
                 tag.to_owned()
             }
+            Kind::Pipe(change) => {
+                let change = change.clone()?;
+                // An alert's query sees only committed lookup tables.
+                if self.block == TransactionState::None && self.settings().writes().has_changed_lookups() {
+                    self.commit_writes().await?;
+                }
+                let work = Box::pin(change.run(&self.shared.sql, &self.identity));
+                self.link.guard(async { Ok(work.await?) }).await?;
+                change.tag()
+            }
             Kind::Export(export) => {
                 let work = export::run(&self.shared.sql, &self.identity, &self.settings, export);
                 format!("COPY {}", self.link.guard(async { Ok(work.await?) }).await?)
@@ -491,7 +501,7 @@ impl Connection {
                 return Err(SqlError::new("XX000", "query was dispatched as a utility statement").into());
             }
         };
-        self.has_applied_ddl |= self.block != TransactionState::None && matches!(kind, Kind::Define(_) | Kind::User(_));
+        self.has_applied_ddl |= self.block != TransactionState::None && kind.is_ddl();
         Ok(CommandResult::Tag(tag))
     }
 

@@ -38,7 +38,7 @@ use super::{
     destinations,
     node::{NodeSql, disk_capacity, sql_error},
 };
-use crate::SqlError;
+use crate::{SqlBackend, SqlError};
 
 /// The Iceberg table property that stores the progress.
 const PUBLISHED: &str = "galoo.published";
@@ -247,7 +247,7 @@ pub async fn publish(sql: Arc<NodeSql>, dir: String, every: Duration, mut stoppi
         loop {
             tokio::time::sleep(every).await;
             let router = sql.node.router();
-            for game in router.names() {
+            for game in sql.games() {
                 let first = router.game(&game).and_then(|game| game.shards.iter().next().map(|(shard, _)| shard));
                 if !first.is_some_and(|shard| sql.node.leads(shard)) {
                     continue;

@@ -19,6 +19,7 @@ use datafusion::{
 use futures::future::BoxFuture;
 use galoo_auth::Login;
 use galoo_node::{CapacityError, Node, NodeError, service::end_of_millisecond};
+use galoo_proto::topic::SYSTEM_GAME;
 use galoo_query::{Engine, ReadSnapshot, Share};
 use galoo_storage::view::View;
 use object_store::{ObjectStore, path::Path};
@@ -31,6 +32,7 @@ use super::{
 };
 use crate::{
     Activity, QueryConfig, SessionRequest, SnapshotScope, SqlBackend, SqlError,
+    pipes::PipeChange,
     statement::UserChange,
     write::{VisibleTables, WriteBackend},
 };
@@ -102,8 +104,8 @@ pub(super) fn sql_error(error: &NodeError) -> SqlError {
         | NodeError::UnknownProperty(_) => "42P01",
         NodeError::UnknownUser(_) | NodeError::UnknownApiKey(_) => "42704",
         NodeError::UserExists(_) => "42710",
-        NodeError::UnknownLeaderboard(_) => "42704",
-        NodeError::LeaderboardExists(_) => "42710",
+        NodeError::UnknownLeaderboard(_) | NodeError::UnknownTopic(_) | NodeError::UnknownPipe { .. } => "42704",
+        NodeError::LeaderboardExists(_) | NodeError::TopicExists(_) | NodeError::PipeExists(_) => "42710",
         NodeError::HasDependents { .. } => "2BP01",
         NodeError::Invalid(_) | NodeError::Refused(_) | NodeError::GameExists(_) => "22023",
         NodeError::ResourceExhausted(CapacityError::Disk(_)) => "53100",
@@ -171,7 +173,7 @@ impl NodeSql {
     }
 
     fn has_game(&self, game: &str) -> bool {
-        self.node.router().game(game).is_some()
+        game != SYSTEM_GAME && self.node.router().game(game).is_some()
     }
 
     pub(super) fn context_of(&self, game: &str, cut: ReadSnapshot) -> Result<SessionContext, SqlError> {
@@ -182,7 +184,7 @@ impl NodeSql {
 #[async_trait]
 impl SqlBackend for NodeSql {
     fn games(&self) -> Vec<String> {
-        self.node.router().names()
+        self.node.router().names().into_iter().filter(|game| game != SYSTEM_GAME).collect()
     }
 
     fn now_ms(&self) -> i64 {
@@ -210,6 +212,10 @@ impl SqlBackend for NodeSql {
             },
         };
         changed.map_err(|error| sql_error(&error))
+    }
+
+    async fn change_pipe(&self, game: &str, change: &PipeChange) -> Result<(), SqlError> {
+        self.apply_pipe_change(game, change).await
     }
 
     async fn context(&self, game: &str, wanted: SessionRequest) -> Result<SessionContext, SqlError> {
@@ -274,6 +280,9 @@ impl SqlBackend for NodeSql {
     }
 
     async fn define(&self, game: &str, sql: &str) -> Result<Option<String>, SqlError> {
+        if game == SYSTEM_GAME {
+            return Err(sql_error(&NodeError::UnknownGame(game.to_owned())));
+        }
         self.define_any(game, sql).await
     }
 }

@@ -2,6 +2,8 @@
 //!
 //! The table schemas are static. Rows are computed only when a table is scanned.
 
+mod pipes;
+
 use std::{
     fmt,
     sync::Arc,
@@ -15,7 +17,7 @@ use datafusion::{
         datatypes::{DataType, Field, Schema, SchemaRef, TimeUnit},
     },
     catalog::{SchemaProvider, Session, TableFunctionArgs, TableFunctionImpl, TableProvider},
-    common::{ScalarValue, plan_err},
+    common::{ScalarValue, internal_err, plan_err},
     error::{DataFusionError, Result},
     execution::{SendableRecordBatchStream, TaskContext},
     logical_expr::{Expr, TableType},
@@ -25,7 +27,7 @@ use datafusion::{
         streaming::{PartitionStream, StreamingTableExec},
     },
 };
-use futures::stream;
+use futures::{StreamExt, stream};
 use galoo_node::{Node, NodeError, Verified, rollup_status, type_changes};
 use galoo_proto::{
     RollupId,
@@ -36,6 +38,7 @@ use galoo_proto::{
 use galoo_storage::view::{Source, View};
 use tokio::task::spawn_blocking;
 
+use self::pipes::PipeTable;
 use crate::activity::{Activity, Session as Connection};
 
 /// The name of the system schema.
@@ -260,12 +263,13 @@ enum Table {
     Properties,
     Queries,
     SlowQueries,
+    Pipes(PipeTable),
     /// The result of `verify_rollup`.
     Verified(VerifyRollupRequest),
 }
 
 /// The system tables by name.
-const TABLES: [(&str, Table); 7] = [
+const TABLES: [(&str, Table); 14] = [
     ("nodes", Table::Nodes),
     ("shards", Table::Shards),
     ("segments", Table::Segments),
@@ -273,6 +277,13 @@ const TABLES: [(&str, Table); 7] = [
     ("properties", Table::Properties),
     ("queries", Table::Queries),
     ("slow_queries", Table::SlowQueries),
+    ("topics", Table::Pipes(PipeTable::Topics)),
+    ("topic_partitions", Table::Pipes(PipeTable::TopicPartitions)),
+    ("sources", Table::Pipes(PipeTable::Sources)),
+    ("sinks", Table::Pipes(PipeTable::Sinks)),
+    ("alerts", Table::Pipes(PipeTable::Alerts)),
+    ("dead_letters", Table::Pipes(PipeTable::DeadLetters)),
+    ("alert_history", Table::Pipes(PipeTable::AlertHistory)),
 ];
 
 impl Table {
@@ -284,6 +295,7 @@ impl Table {
             Self::Rollups => schema_of(&rollups()),
             Self::Properties => schema_of(&properties()),
             Self::Queries | Self::SlowQueries => schema_of(&queries()),
+            Self::Pipes(table) => table.schema(),
             Self::Verified(_) => schema_of(&verified()),
         }
     }
@@ -338,6 +350,7 @@ impl SystemTables {
                 sessions.retain(|one| one.database == self.game && (*table == Table::SlowQueries || runs(one)));
                 batch_of(&queries(), &sessions)
             }
+            Table::Pipes(_) => internal_err!("the tables of pipes are read as streams"),
             Table::Verified(request) => {
                 let told = self.node.verify_rollup(request).await.map_err(failed)?;
                 batch_of(&verified(), &[told])
@@ -469,7 +482,10 @@ impl PartitionStream for SystemTable {
 
     fn execute(&self, _: Arc<TaskContext>) -> SendableRecordBatchStream {
         let table = self.clone();
-        let rows = stream::once(async move { table.of.rows(&table.table).await });
+        let rows = match self.table {
+            Table::Pipes(pipes) => pipes.scan(table.of.node, table.of.game),
+            _ => stream::once(async move { table.of.rows(&table.table).await }).boxed(),
+        };
         Box::pin(RecordBatchStreamAdapter::new(self.schema.clone(), rows))
     }
 }

@@ -17,7 +17,7 @@ use crate::{Columns, SqlError};
 const RESULT_BYTES_MAX: usize = 64 << 20;
 
 /// A result that is being encoded.
-pub(super) struct JsonRows {
+pub(crate) struct JsonRows {
     columns: Vec<Column>,
     text: String,
     rows: usize,
@@ -34,7 +34,7 @@ struct Column {
 }
 
 impl JsonRows {
-    pub(super) fn new(columns: Columns, rows_max: usize) -> Self {
+    pub(crate) fn new(columns: Columns, rows_max: usize) -> Self {
         let columns: Vec<Column> = columns.fields.into_iter().map(Column::new).collect();
         let described = columns.iter().map(|column| {
             let kind = format!("{}{}", column.element_name, if column.is_array { "[]" } else { "" });
@@ -44,7 +44,7 @@ impl JsonRows {
         Self { columns, text, rows: 0, rows_max }
     }
 
-    pub(super) fn push(&mut self, batch: &RecordBatch) -> Result<(), SqlError> {
+    pub(crate) fn push(&mut self, batch: &RecordBatch) -> Result<(), SqlError> {
         if batch.num_columns() != self.columns.len() {
             let message = format!("result has {} columns instead of {}", batch.num_columns(), self.columns.len());
             return Err(SqlError::new("0A000", message));
@@ -74,7 +74,7 @@ impl JsonRows {
         check_size(&self.text)
     }
 
-    pub(super) fn finish(mut self) -> String {
+    pub(crate) fn finish(mut self) -> String {
         self.text.push_str("]}");
         self.text
     }

@@ -1,4 +1,4 @@
-//! A cursor over the tokens of a write statement.
+//! A cursor over the tokens of a write statement or of a statement about pipes.
 //!
 //! A write is cut into clauses at its top-level keywords. Expressions and queries keep their original text, so the
 //! query planner reads them exactly as it reads a `SELECT`.
@@ -16,10 +16,10 @@ use crate::{
 };
 
 /// A token and its byte range in the statement.
-pub(super) type Located = (Token, Range<usize>);
+pub(crate) type Located = (Token, Range<usize>);
 
 /// Returns by how much a token changes the nesting depth of parentheses and brackets.
-pub(super) fn nesting(token: &Token) -> i32 {
+pub(crate) fn nesting(token: &Token) -> i32 {
     match token {
         Token::LParen | Token::LBracket => 1,
         Token::RParen | Token::RBracket => -1,
@@ -28,7 +28,7 @@ pub(super) fn nesting(token: &Token) -> i32 {
 }
 
 /// Tokenizes a statement, without whitespace and comments. Fails if its parentheses are unbalanced.
-pub(super) fn tokenize(text: &str) -> Result<Vec<Located>, SqlError> {
+pub(crate) fn tokenize(text: &str) -> Result<Vec<Located>, SqlError> {
     let (mut offsets, mut items, mut depth) = (Offsets::new(text), Vec::new(), 0);
     for TokenWithSpan { token, span } in Tokenizer::new(&PostgreSqlDialect {}, text).tokenize_with_location()? {
         depth += nesting(&token);
@@ -44,18 +44,18 @@ pub(super) fn tokenize(text: &str) -> Result<Vec<Located>, SqlError> {
 
 /// The unread tokens of a statement or of one of its clauses.
 #[derive(Clone, Copy)]
-pub(super) struct Tokens<'a> {
-    pub(super) source: &'a str,
-    pub(super) items: &'a [Located],
+pub(crate) struct Tokens<'a> {
+    pub(crate) source: &'a str,
+    pub(crate) items: &'a [Located],
 }
 
 impl<'a> Tokens<'a> {
-    pub(super) fn is_empty(&self) -> bool {
+    pub(crate) fn is_empty(&self) -> bool {
         self.items.is_empty()
     }
 
     /// Returns the original text of the unread tokens.
-    pub(super) fn text(&self) -> &'a str {
+    pub(crate) fn text(&self) -> &'a str {
         match (self.items.first(), self.items.last()) {
             (Some((_, first)), Some((_, last))) => &self.source[first.start..last.end],
             _ => "",
@@ -63,12 +63,12 @@ impl<'a> Tokens<'a> {
     }
 
     /// Returns the text of a clause that must not be empty.
-    pub(super) fn required(&self) -> Result<String, SqlError> {
+    pub(crate) fn required(&self) -> Result<String, SqlError> {
         if self.is_empty() { Err(self.unexpected()) } else { Ok(self.text().to_owned()) }
     }
 
     /// Returns a syntax error at the next token.
-    pub(super) fn unexpected(&self) -> SqlError {
+    pub(crate) fn unexpected(&self) -> SqlError {
         match self.items.first() {
             Some((token, _)) => SqlError::new("42601", format!("syntax error at or near \"{token}\"")),
             None => syntax_error("a clause is incomplete"),
@@ -83,19 +83,19 @@ impl<'a> Tokens<'a> {
     }
 
     /// Returns the first of `phrases` that comes next. A phrase is keywords separated by spaces.
-    pub(super) fn peek<'p>(&self, phrases: &[&'p str]) -> Option<&'p str> {
+    pub(crate) fn peek<'p>(&self, phrases: &[&'p str]) -> Option<&'p str> {
         phrases.iter().copied().find(|phrase| self.has_at(0, phrase))
     }
 
     /// Consumes the next `count` tokens and returns them.
-    pub(super) fn advance(&mut self, count: usize) -> Self {
+    pub(crate) fn advance(&mut self, count: usize) -> Self {
         let (taken, rest) = self.items.split_at(count.min(self.items.len()));
         self.items = rest;
         Self { source: self.source, items: taken }
     }
 
     /// Consumes a phrase if it comes next.
-    pub(super) fn eat(&mut self, phrase: &str) -> bool {
+    pub(crate) fn eat(&mut self, phrase: &str) -> bool {
         let is_next = self.has_at(0, phrase);
         if is_next {
             self.advance(phrase.split(' ').count());
@@ -104,23 +104,23 @@ impl<'a> Tokens<'a> {
     }
 
     /// Consumes a token if it comes next.
-    pub(super) fn eat_token(&mut self, token: &Token) -> bool {
+    pub(crate) fn eat_token(&mut self, token: &Token) -> bool {
         let is_next = self.items.first().is_some_and(|(next, _)| next == token);
         self.advance(usize::from(is_next));
         is_next
     }
 
-    pub(super) fn expect(&mut self, phrase: &str) -> Result<(), SqlError> {
+    pub(crate) fn expect(&mut self, phrase: &str) -> Result<(), SqlError> {
         if self.eat(phrase) { Ok(()) } else { Err(self.unexpected()) }
     }
 
     /// Fails unless all tokens have been read.
-    pub(super) fn end(&self) -> Result<(), SqlError> {
+    pub(crate) fn end(&self) -> Result<(), SqlError> {
         if self.is_empty() { Ok(()) } else { Err(self.unexpected()) }
     }
 
     /// Consumes an identifier. It is folded to lower case unless it is quoted.
-    pub(super) fn identifier(&mut self) -> Result<String, SqlError> {
+    pub(crate) fn identifier(&mut self) -> Result<String, SqlError> {
         let Some((Token::Word(word), _)) = self.items.first() else { return Err(self.unexpected()) };
         let name = if word.quote_style.is_some() { word.value.clone() } else { word.value.to_ascii_lowercase() };
         self.advance(1);
@@ -139,7 +139,7 @@ impl<'a> Tokens<'a> {
     }
 
     /// Consumes and returns the tokens before the first of `phrases` outside parentheses.
-    pub(super) fn until(&mut self, phrases: &[&str]) -> Self {
+    pub(crate) fn until(&mut self, phrases: &[&str]) -> Self {
         // A word is not a clause's keyword in `t.word`, `AS word` and `IS DISTINCT FROM`.
         let is_keyword = |at: usize| {
             at == 0
@@ -152,7 +152,7 @@ impl<'a> Tokens<'a> {
     }
 
     /// Consumes a parenthesized group if one comes next, and returns its contents.
-    pub(super) fn group(&mut self) -> Option<Self> {
+    pub(crate) fn group(&mut self) -> Option<Self> {
         if self.items.first()?.0 != Token::LParen {
             return None;
         }
@@ -162,7 +162,7 @@ impl<'a> Tokens<'a> {
     }
 
     /// Splits the tokens at the commas outside parentheses.
-    pub(super) fn list(mut self) -> Vec<Self> {
+    pub(crate) fn list(mut self) -> Vec<Self> {
         let mut parts = Vec::new();
         loop {
             let end = self.position(|_, token| *token == Token::Comma);
@@ -174,7 +174,7 @@ impl<'a> Tokens<'a> {
     }
 
     /// Consumes a parenthesized list of column names. Returns no names if no list comes next.
-    pub(super) fn names(&mut self) -> Result<Vec<String>, SqlError> {
+    pub(crate) fn names(&mut self) -> Result<Vec<String>, SqlError> {
         let name = |mut part: Self| -> Result<String, SqlError> {
             let name = part.identifier()?;
             part.end().map(|()| name)

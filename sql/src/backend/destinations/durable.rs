@@ -35,7 +35,7 @@ pub(super) struct StagedFile {
     root: PathBuf,
     /// The final path.
     path: PathBuf,
-    /// `PATH#N`, a form that `object_store` omits from listings.
+    /// `.NAME#N` beside the final path. `object_store` omits such a name from listings, and Hive readers skip it.
     temporary: PathBuf,
     /// After a rename, another writer may have reused the temporary name.
     is_renamed: AtomicBool,
@@ -47,8 +47,10 @@ impl StagedFile {
         fs::create_dir_all(path.parent().unwrap_or(&root))?;
         let mut number = 1u64;
         loop {
-            let mut temporary = path.clone();
-            temporary.as_mut_os_string().push(format!("#{number}"));
+            let mut name = std::ffi::OsString::from(".");
+            name.push(path.file_name().unwrap_or_default());
+            name.push(format!("#{number}"));
+            let temporary = path.with_file_name(name);
             match File::create_new(&temporary) {
                 Ok(file) => return Ok(Self { file, root, path, temporary, is_renamed: AtomicBool::new(false) }),
                 Err(error) if error.kind() == io::ErrorKind::AlreadyExists => number += 1,

@@ -1,0 +1,137 @@
+//! `galoo source`, `galoo sink` and `galoo alert`: create, list, pause, resume and drop a game's pipes.
+
+mod create;
+mod listing;
+
+use clap::{Args, Subcommand};
+use galoo_proto::pipes::PipeKind;
+use serde_json::json;
+
+use self::create::{NewSink, NewSource};
+use super::{Connection, Failure, output};
+
+#[derive(Subcommand)]
+pub enum SourceCommand {
+    /// Create a source, which loads the JSON records of a topic into a game's events exactly once
+    #[command(after_help = "Example: galoo source create load --game rpg --topic events --player-field user")]
+    Create(Box<NewSource>),
+    /// List a game's sources with their state and lag
+    #[command(after_help = "Example: galoo source list --game rpg")]
+    List(GameArgs),
+    /// Pause a source; the topic's retention still applies
+    #[command(after_help = "Example: galoo source pause load --game rpg")]
+    Pause(PipeArgs),
+    /// Resume a paused source at its position
+    #[command(after_help = "Example: galoo source resume load --game rpg")]
+    Resume(PipeArgs),
+    /// Drop a source and its dead letters; the loaded events remain
+    #[command(after_help = "Example: galoo source drop load --game rpg")]
+    Drop(PipeArgs),
+}
+
+#[derive(Subcommand)]
+pub enum SinkCommand {
+    /// Create a sink; for conditions on properties, use CREATE SINK in SQL
+    #[command(after_help = "Example: galoo sink create sales --game rpg --type purchase --topic purchases")]
+    Create(Box<NewSink>),
+    /// List a game's sinks with their state and lag
+    #[command(after_help = "Example: galoo sink list --game rpg")]
+    List(GameArgs),
+    /// Pause a sink; the game's retention still applies
+    #[command(after_help = "Example: galoo sink pause sales --game rpg")]
+    Pause(PipeArgs),
+    /// Resume a paused sink at its position
+    #[command(after_help = "Example: galoo sink resume sales --game rpg")]
+    Resume(PipeArgs),
+    /// Drop a sink and its dead letters
+    #[command(after_help = "Example: galoo sink drop sales --game rpg")]
+    Drop(PipeArgs),
+}
+
+#[derive(Subcommand)]
+pub enum AlertCommand {
+    /// List a game's alerts with their state
+    #[command(after_help = "Example: galoo alert list --game rpg")]
+    List(GameArgs),
+    /// Stop evaluating an alert until it is resumed
+    #[command(after_help = "Example: galoo alert pause no_sales --game rpg")]
+    Pause(PipeArgs),
+    /// Resume a paused alert
+    #[command(after_help = "Example: galoo alert resume no_sales --game rpg")]
+    Resume(PipeArgs),
+    /// Drop an alert and its history
+    #[command(after_help = "Example: galoo alert drop no_sales --game rpg")]
+    Drop(PipeArgs),
+}
+
+#[derive(Args)]
+pub struct GameArgs {
+    /// Game name
+    #[arg(long)]
+    game: String,
+    #[command(flatten)]
+    connection: Connection,
+}
+
+#[derive(Args)]
+pub struct PipeArgs {
+    /// Name: 1 to 63 letters, digits, underscores and hyphens, unique among the game's sources, sinks and alerts
+    name: String,
+    /// Game name
+    #[arg(long)]
+    game: String,
+    #[command(flatten)]
+    connection: Connection,
+}
+
+pub(super) async fn source(command: SourceCommand) -> Result<(), Failure> {
+    let kind = PipeKind::Source;
+    match command {
+        SourceCommand::Create(new) => new.create().await,
+        SourceCommand::List(args) => listing::list(kind, args).await,
+        SourceCommand::Pause(args) => args.set_paused(kind, true).await,
+        SourceCommand::Resume(args) => args.set_paused(kind, false).await,
+        SourceCommand::Drop(args) => args.remove(kind).await,
+    }
+}
+
+pub(super) async fn sink(command: SinkCommand) -> Result<(), Failure> {
+    let kind = PipeKind::Sink;
+    match command {
+        SinkCommand::Create(new) => new.create().await,
+        SinkCommand::List(args) => listing::list(kind, args).await,
+        SinkCommand::Pause(args) => args.set_paused(kind, true).await,
+        SinkCommand::Resume(args) => args.set_paused(kind, false).await,
+        SinkCommand::Drop(args) => args.remove(kind).await,
+    }
+}
+
+pub(super) async fn alert(command: AlertCommand) -> Result<(), Failure> {
+    let kind = PipeKind::Alert;
+    match command {
+        AlertCommand::List(args) => listing::list(kind, args).await,
+        AlertCommand::Pause(args) => args.set_paused(kind, true).await,
+        AlertCommand::Resume(args) => args.set_paused(kind, false).await,
+        AlertCommand::Drop(args) => args.remove(kind).await,
+    }
+}
+
+impl PipeArgs {
+    async fn set_paused(self, kind: PipeKind, paused: bool) -> Result<(), Failure> {
+        let pipe = self.connection.connect().await?.set_pipe_paused(&self.game, kind, &self.name, paused).await?;
+        self.report(if paused { "paused" } else { "resumed" }, kind, &listing::object(&pipe))
+    }
+
+    async fn remove(self, kind: PipeKind) -> Result<(), Failure> {
+        self.connection.connect().await?.drop_pipe(&self.game, kind, &self.name).await?;
+        self.report("dropped", kind, &json!({"dropped": self.name}))
+    }
+
+    fn report(&self, verb: &str, kind: PipeKind, object: &serde_json::Value) -> Result<(), Failure> {
+        if self.connection.json {
+            output::line(object)
+        } else {
+            output::line(format_args!("{verb} {} {} of {}", kind.noun(), self.name, self.game))
+        }
+    }
+}

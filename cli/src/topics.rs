@@ -1,0 +1,155 @@
+//! `galoo topic`: creates, alters, lists and drops topics.
+
+use clap::{ArgGroup, Args, Subcommand};
+use galoo_proto::{
+    Hlc,
+    duration::{duration_or_never_ms, duration_text},
+    pipes::{PartitionStatus, Topic, TopicSettings, TopicStatus},
+};
+use serde_json::{Value, json};
+
+use super::{Connection, Failure, output};
+
+#[derive(Subcommand)]
+pub enum TopicCommand {
+    /// Create a topic
+    #[command(after_help = "Example: galoo topic create events --partitions 8 --retention 7d")]
+    Create {
+        /// Topic name: 1 to 249 letters, digits, dots, underscores and hyphens
+        name: String,
+        /// Number of partitions, 1 to 1024; it cannot be changed later [default: the node's kafka.partitions]
+        #[arg(long, value_name = "N")]
+        partitions: Option<u32>,
+        #[command(flatten)]
+        settings: Settings,
+        #[command(flatten)]
+        connection: Connection,
+    },
+    /// Change a topic's settings; deleted records cannot be restored
+    #[command(after_help = "Example: galoo topic alter events --retention never")]
+    #[command(group(ArgGroup::new("change").required(true).multiple(true)
+        .args(["retention", "retention_bytes", "batch_bytes_max"])))]
+    Alter {
+        /// Topic name
+        name: String,
+        #[command(flatten)]
+        settings: Settings,
+        #[command(flatten)]
+        connection: Connection,
+    },
+    /// List topics; --json includes the offsets of each partition
+    #[command(after_help = "Example: galoo topic list")]
+    List {
+        #[command(flatten)]
+        connection: Connection,
+    },
+    /// Drop a topic and all its records
+    #[command(after_help = "Example: galoo topic drop events")]
+    Drop {
+        /// Topic name
+        name: String,
+        #[command(flatten)]
+        connection: Connection,
+    },
+}
+
+#[derive(Args)]
+pub struct Settings {
+    /// Delete records this long after they were stored: 90s, 15m, 12h, 30d or never (24h in a new topic, unless the
+    /// node sets kafka.retention_ms)
+    #[arg(long, value_name = "TIME", value_parser = duration_or_never_ms)]
+    retention: Option<u64>,
+    /// Delete a partition's oldest records above this size; 0 means no limit (0 in a new topic)
+    #[arg(long, value_name = "BYTES")]
+    retention_bytes: Option<u64>,
+    /// Maximum size of a record batch, 64 to 4194304 (1048588 in a new topic)
+    #[arg(long, value_name = "BYTES")]
+    batch_bytes_max: Option<u32>,
+}
+
+impl Settings {
+    fn with(self, partitions: Option<u32>) -> TopicSettings {
+        let Self { retention, retention_bytes, batch_bytes_max } = self;
+        TopicSettings { partitions, retention_ms: retention, retention_bytes, batch_bytes_max }
+    }
+}
+
+fn object(topic: &Topic) -> Value {
+    json!({
+        "name": topic.name,
+        "partitions": topic.partitions,
+        "retention_ms": topic.retention_ms,
+        "retention_bytes": topic.retention_bytes,
+        "batch_bytes_max": topic.batch_bytes_max,
+        "created_ms": Hlc(topic.created_hlc).millis(),
+    })
+}
+
+/// Returns the number of retained records and their size in bytes.
+fn totals(partitions: &[PartitionStatus]) -> (u64, u64) {
+    let records = partitions.iter().map(|one| one.end_offset.saturating_sub(one.start_offset)).sum();
+    (records, partitions.iter().map(|one| one.bytes).sum())
+}
+
+fn status_object(TopicStatus { topic, partitions }: TopicStatus) -> Value {
+    let mut object = object(&topic.unwrap_or_default());
+    let (records, bytes) = totals(&partitions);
+    let offsets = partitions.iter().enumerate().map(|(index, one)| {
+        json!({"partition": index, "start_offset": one.start_offset, "end_offset": one.end_offset, "bytes": one.bytes})
+    });
+    (object["records"], object["bytes"], object["offsets"]) = (records.into(), bytes.into(), offsets.collect());
+    object
+}
+
+fn size_limit_text(topic: &Topic) -> String {
+    if topic.retention_bytes == 0 { "none".to_owned() } else { format!("{} bytes", topic.retention_bytes) }
+}
+
+fn row(TopicStatus { topic, partitions }: TopicStatus) -> Vec<String> {
+    let (topic, (records, bytes)) = (topic.unwrap_or_default(), totals(&partitions));
+    let (expiry, limit) = (duration_text(topic.retention_ms), size_limit_text(&topic));
+    vec![topic.name, topic.partitions.to_string(), records.to_string(), bytes.to_string(), expiry, limit]
+}
+
+fn report(verb: &str, topic: &Topic, connection: &Connection) -> Result<(), Failure> {
+    if connection.json {
+        return output::line(object(topic));
+    }
+    output::line(format_args!(
+        "{verb} topic {}: partitions: {}; records expire: {}; partition size limit: {}",
+        topic.name,
+        topic.partitions,
+        duration_text(topic.retention_ms),
+        size_limit_text(topic)
+    ))
+}
+
+pub(super) async fn run(command: TopicCommand) -> Result<(), Failure> {
+    match command {
+        TopicCommand::Create { name, partitions, settings, connection } => {
+            let topic = connection.connect().await?.create_topic(&name, settings.with(partitions)).await?;
+            report("created", &topic, &connection)
+        }
+        TopicCommand::Alter { name, settings, connection } => {
+            let topic = connection.connect().await?.alter_topic(&name, settings.with(None)).await?;
+            report("altered", &topic, &connection)
+        }
+        TopicCommand::List { connection } => {
+            let topics = connection.connect().await?.list_topics().await?.into_iter();
+            if connection.json {
+                output::line(topics.map(status_object).collect::<Value>())
+            } else {
+                let titles = ["topic", "partitions", "records", "bytes", "records expire", "partition size limit"];
+                output::table(&titles, topics.map(row))
+            }
+        }
+        TopicCommand::Drop { name, connection } => {
+            connection.connect().await?.drop_topic(&name).await?;
+            if connection.json {
+                output::line(json!({"dropped": name}))
+            } else {
+                output::line(format_args!("dropped topic {name}"))
+            }
+        }
+    }
+}

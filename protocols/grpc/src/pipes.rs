@@ -1,0 +1,92 @@
+//! The `galoo.pipes.v1.Pipes` service: topics, sources, sinks and alerts.
+
+use galoo_node::service::Service;
+use galoo_pipes::shown_url;
+use galoo_proto::pipes::{
+    AlterTopicRequest, CreatePipeRequest, CreateTopicRequest, DropPipeRequest, DropTopicRequest, ListPipesRequest,
+    ListPipesResponse, ListTopicsRequest, ListTopicsResponse, Pipe, PipeKind, SetPipePausedRequest, Sink, Topic,
+    TopicStatus, pipe::Definition, pipes_server::Pipes, sink::Destination,
+};
+use tonic::{Request, Response, Status};
+
+pub(super) struct PipesService(pub(super) Service);
+
+/// Removes the query string of a webhook's URL, which often holds a token.
+fn without_query_string(mut pipe: Pipe) -> Pipe {
+    let webhook = match &mut pipe.definition {
+        Some(Definition::Sink(Sink { destination: Some(Destination::Webhook(webhook)), .. })) => Some(webhook),
+        Some(Definition::Alert(alert)) => alert.webhook.as_mut(),
+        _ => None,
+    };
+    if let Some(webhook) = webhook {
+        webhook.url = shown_url(&webhook.url);
+    }
+    pipe
+}
+
+/// Rejects a kind that this version does not know, which would otherwise match pipes of every kind.
+fn known_kind(kind: i32) -> Result<PipeKind, Status> {
+    PipeKind::try_from(kind).map_err(|_| Status::invalid_argument(format!("kind {kind} is not a PipeKind")))
+}
+
+#[tonic::async_trait]
+impl Pipes for PipesService {
+    async fn create_topic(&self, request: Request<CreateTopicRequest>) -> Result<Response<Topic>, Status> {
+        let CreateTopicRequest { name, settings } = request.into_inner();
+        Ok(Response::new(self.0.node()?.create_topic(&name, settings.unwrap_or_default()).await?))
+    }
+
+    async fn alter_topic(&self, request: Request<AlterTopicRequest>) -> Result<Response<Topic>, Status> {
+        let AlterTopicRequest { name, settings } = request.into_inner();
+        Ok(Response::new(self.0.node()?.alter_topic(&name, settings.unwrap_or_default()).await?))
+    }
+
+    async fn drop_topic(&self, request: Request<DropTopicRequest>) -> Result<Response<Topic>, Status> {
+        Ok(Response::new(self.0.node()?.drop_topic(&request.into_inner().name).await?))
+    }
+
+    async fn list_topics(&self, _: Request<ListTopicsRequest>) -> Result<Response<ListTopicsResponse>, Status> {
+        let node = self.0.node()?;
+        node.refresh_meta().await?;
+        let mut declared: Vec<Topic> = node.meta().topics().map(|topic| Topic::clone(topic)).collect();
+        declared.sort_by(|a, b| a.name.cmp(&b.name));
+        let mut topics = Vec::new();
+        for topic in declared {
+            topics.push(TopicStatus { partitions: node.partition_statuses(&topic).await?, topic: Some(topic) });
+        }
+        Ok(Response::new(ListTopicsResponse { topics }))
+    }
+
+    async fn create_pipe(&self, request: Request<CreatePipeRequest>) -> Result<Response<Pipe>, Status> {
+        let pipe = request.into_inner().pipe.ok_or_else(|| Status::invalid_argument("pipe is required"))?;
+        if pipe.kind() == PipeKind::Alert {
+            return Err(Status::invalid_argument("create an alert in SQL with CREATE ALERT, which checks its query"));
+        }
+        // Only the SQL layer knows the export directory, so it alone can check an absolute path.
+        if let Some(Definition::Sink(Sink { destination: Some(Destination::Files(files)), .. })) = &pipe.definition
+            && files.location.starts_with('/')
+        {
+            return Err(Status::invalid_argument("location must be relative to the export directory, or an s3:// URL"));
+        }
+        Ok(Response::new(without_query_string(galoo_pipes::create(self.0.node()?, pipe).await?)))
+    }
+
+    async fn set_pipe_paused(&self, request: Request<SetPipePausedRequest>) -> Result<Response<Pipe>, Status> {
+        known_kind(request.get_ref().kind)?;
+        Ok(Response::new(without_query_string(galoo_pipes::set_paused(self.0.node()?, request.into_inner()).await?)))
+    }
+
+    async fn drop_pipe(&self, request: Request<DropPipeRequest>) -> Result<Response<Pipe>, Status> {
+        known_kind(request.get_ref().kind)?;
+        Ok(Response::new(without_query_string(galoo_pipes::drop_pipe(self.0.node()?, request.into_inner()).await?)))
+    }
+
+    async fn list_pipes(&self, request: Request<ListPipesRequest>) -> Result<Response<ListPipesResponse>, Status> {
+        let ListPipesRequest { game, kind } = request.into_inner();
+        let mut pipes = galoo_pipes::statuses(self.0.node()?, &game, known_kind(kind)?).await?;
+        for status in &mut pipes {
+            status.pipe = status.pipe.take().map(without_query_string);
+        }
+        Ok(Response::new(ListPipesResponse { pipes }))
+    }
+}

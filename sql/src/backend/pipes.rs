@@ -1,0 +1,86 @@
+//! Executes the statements about topics, sources, sinks and alerts.
+
+use galoo_node::NodeError;
+use galoo_proto::pipes::{
+    DropPipeRequest, Pipe, PipeKind, SetPipePausedRequest, Sink, pipe::Definition, sink::Destination,
+};
+
+use super::{
+    destinations,
+    node::{NodeSql, sql_error},
+};
+use crate::{
+    SqlError,
+    pipes::{Action, PipeChange, filter},
+};
+
+impl NodeSql {
+    pub(super) async fn apply_pipe_change(&self, game: &str, change: &PipeChange) -> Result<(), SqlError> {
+        let (node, PipeChange { name, is_conditional, action }) = (&self.node, change);
+        let changed = match action {
+            Action::CreateTopic(settings) => node.create_topic(name, *settings).await.map(drop),
+            Action::AlterTopic(settings) => node.alter_topic(name, *settings).await.map(drop),
+            Action::DropTopic => match node.drop_topic(name).await {
+                Err(NodeError::Refused(message)) if node.meta().pipes().any(|pipe| pipe.topic() == Some(name)) => {
+                    return Err(SqlError::new("2BP01", message));
+                }
+                dropped => dropped.map(drop),
+            },
+            Action::Create(kind, definition) => {
+                // The checks of the definition depend on the game's data, so they can fail for a pipe that exists.
+                if *is_conditional && self.has_pipe(game, *kind, name).await? {
+                    return Ok(());
+                }
+                let mut definition = Definition::clone(definition);
+                if let Definition::Sink(sink) = &mut definition {
+                    self.resolve_sink(game, sink).await?;
+                }
+                let (game_name, definition) = (game.to_owned(), Some(definition));
+                let pipe = Pipe { game: game_name, name: name.clone(), definition, ..Pipe::default() };
+                return match galoo_pipes::create(node, pipe).await {
+                    Err(NodeError::PipeExists(_)) if *is_conditional && self.has_pipe(game, *kind, name).await? => {
+                        Ok(())
+                    }
+                    created => created.map(drop).map_err(|error| sql_error(&error)),
+                };
+            }
+            Action::SetPaused(kind, paused) => {
+                let (game, name, kind) = (game.to_owned(), name.clone(), (*kind).into());
+                galoo_pipes::set_paused(node, SetPipePausedRequest { game, name, kind, paused: *paused })
+                    .await
+                    .map(drop)
+            }
+            Action::Drop(kind) => {
+                let (game, name, kind) = (game.to_owned(), name.clone(), (*kind).into());
+                galoo_pipes::drop_pipe(node, DropPipeRequest { game, name, kind }).await.map(drop)
+            }
+        };
+        match changed {
+            Err(NodeError::TopicExists(_) | NodeError::UnknownTopic(_) | NodeError::UnknownPipe { .. })
+                if *is_conditional =>
+            {
+                Ok(())
+            }
+            changed => changed.map_err(|error| sql_error(&error)),
+        }
+    }
+
+    async fn has_pipe(&self, game: &str, kind: PipeKind, name: &str) -> Result<bool, SqlError> {
+        self.node.refresh_meta().await.map_err(|error| sql_error(&error))?;
+        Ok(self.node.meta().pipes().any(|pipe| pipe.game == game && pipe.name == name && pipe.is(kind)))
+    }
+
+    /// Checks the location of a sink's files, and converts its condition to a filter.
+    async fn resolve_sink(&self, game: &str, sink: &mut Sink) -> Result<(), SqlError> {
+        if let Some(Destination::Files(files)) = &sink.destination {
+            let reworded =
+                |error: SqlError| SqlError { message: error.message.replacen("COPY TO", "TO FILES", 1), ..error };
+            destinations::open(&files.location, &self.copies).map_err(reworded)?;
+        }
+        if !sink.filter_text.is_empty() {
+            let known = self.node.properties(game).await.map_err(|error| sql_error(&error))?;
+            sink.filter = Some(filter::convert(&sink.filter_text, &known.properties)?);
+        }
+        Ok(())
+    }
+}

@@ -1,0 +1,108 @@
+//! The statements that create, alter and drop topics, sources, sinks and alerts.
+//!
+//! Their text can contain a webhook's secret. Activity views therefore show only the verb and the name, and no error
+//! quotes a token that could be the secret.
+//!
+//! | module | responsibility |
+//! |---|---|
+//! | `syntax`, `options` | parsing |
+//! | `filter` | a sink's `WHERE` clause as an event filter |
+
+pub(crate) mod filter;
+mod options;
+mod syntax;
+
+use std::{
+    fmt,
+    sync::{Arc, Mutex},
+};
+
+use datafusion::sql::sqlparser::tokenizer::Token;
+use galoo_proto::pipes::{PipeKind, TopicSettings, pipe::Definition};
+
+use crate::{
+    Shared, SqlError, plan,
+    session::{Identity, Settings},
+    statement::{self, Kind},
+};
+
+/// A parsed statement about a topic or a pipe. Its `Display` and `Debug` output omit the definition.
+#[derive(Clone, PartialEq)]
+pub struct PipeChange {
+    pub(crate) name: String,
+    /// Whether the statement has `IF EXISTS` or `IF NOT EXISTS`.
+    pub(crate) is_conditional: bool,
+    pub(crate) action: Action,
+}
+
+/// What a [`PipeChange`] does to the object that it names.
+#[derive(Clone, PartialEq)]
+pub(crate) enum Action {
+    CreateTopic(TopicSettings),
+    AlterTopic(TopicSettings),
+    DropTopic,
+    /// A sink has only its `filter_text`, because the filter depends on the game's properties.
+    Create(PipeKind, Box<Definition>),
+    SetPaused(PipeKind, bool),
+    Drop(PipeKind),
+}
+
+impl fmt::Display for PipeChange {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        write!(f, "{} {:?}", self.tag(), self.name)
+    }
+}
+
+impl fmt::Debug for PipeChange {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        fmt::Display::fmt(self, f)
+    }
+}
+
+impl PipeChange {
+    /// Returns the command tag.
+    pub fn tag(&self) -> String {
+        let (verb, noun) = match &self.action {
+            Action::CreateTopic(_) => ("CREATE", "topic"),
+            Action::AlterTopic(_) => ("ALTER", "topic"),
+            Action::DropTopic => ("DROP", "topic"),
+            Action::Create(kind, _) => ("CREATE", kind.noun()),
+            Action::SetPaused(kind, _) => ("ALTER", kind.noun()),
+            Action::Drop(kind) => ("DROP", kind.noun()),
+        };
+        format!("{verb} {}", noun.to_ascii_uppercase())
+    }
+
+    /// Executes the statement. A topic belongs to the cluster, and a pipe to the session's game.
+    pub async fn run(&self, shared: &Shared, identity: &Identity) -> Result<(), SqlError> {
+        let is_of_topic = matches!(self.action, Action::CreateTopic(_) | Action::AlterTopic(_) | Action::DropTopic);
+        if !is_of_topic && !identity.is_game {
+            let message = format!("{} needs a game, and database {:?} is not one", self.tag(), identity.database);
+            return Err(SqlError::new("3D000", message).with_hint("connect to the game's database"));
+        }
+        if let Action::Create(_, definition) = &self.action
+            && let Definition::Alert(alert) = &**definition
+        {
+            Box::pin(check_alert_query(shared, identity, &alert.query)).await?;
+        }
+        shared.backend.change_pipe(&identity.database, self).await
+    }
+}
+
+/// Plans an alert's query as it will be evaluated: in a new session, without temporary tables or settings.
+async fn check_alert_query(shared: &Shared, identity: &Identity, query: &str) -> Result<(), SqlError> {
+    let not_a_query = || SqlError::new("42601", "the condition of an alert must be one SELECT query");
+    let piece = statement::one(query)?;
+    if piece.tokens.iter().any(|token| matches!(token, Token::Placeholder(name) if name.starts_with('$'))) {
+        return Err(SqlError::new("42P02", "the query of an alert cannot have parameters"));
+    }
+    if statement::classify(&piece) != Kind::Query {
+        return Err(not_a_query());
+    }
+    let parsed = plan::parse(&piece)?;
+    if parsed.tag != "SELECT" {
+        return Err(not_a_query());
+    }
+    let settings = Arc::new(Mutex::new(Settings::default()));
+    plan::plan(shared, identity, &settings, &parsed, false).await.map(drop)
+}

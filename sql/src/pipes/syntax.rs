@@ -1,0 +1,359 @@
+//! Parses the statements about topics and pipes, whose grammar is in `docs/sql-reference.md`.
+//!
+//! A syntax error names what was expected instead of the token that was found, which could be a secret.
+
+use galoo_proto::{
+    pipes::{
+        Alert, Files, MappingOption, PipeKind, Sink, Source, TopicSettings, Webhook, files::Format, pipe::Definition,
+        sink::Destination,
+    },
+    topic::PIPE_BYTES_MAX,
+};
+
+use super::{
+    Action, PipeChange,
+    options::{Options, duration_ms, invalid, string},
+};
+use crate::{
+    SqlError,
+    statement::{Keywords, RawStatement, syntax_error},
+    write::tokens::{self, Tokens},
+};
+
+/// The options of a source that map a record's fields, which are the flags of `galoo import`.
+const MAPPING: [&str; 6] = ["player_field", "time_field", "time_unit", "time_format", "type_field", "id_field"];
+/// The interval of an alert without `EVERY`: one minute.
+const EVERY_MS_DEFAULT: u64 = 60_000;
+/// The description of a valid duration in errors.
+const DURATION: &str = "a positive duration such as '30 seconds' or '7 days', without months or years";
+
+impl PipeChange {
+    /// Parses a statement about a topic or a pipe. Returns `None` for any other statement.
+    pub(crate) fn parse(piece: &RawStatement) -> Option<Result<Self, SqlError>> {
+        let words = Keywords(&piece.tokens);
+        let verb = Some(words.at(0)).filter(|verb| ["create", "alter", "drop"].contains(&verb.as_str()))?;
+        let replaces = words.is(1, "or") && words.is(2, "replace");
+        let kind = match words.at(if replaces { 3 } else { 1 }).as_str() {
+            "topic" => None,
+            "source" => Some(PipeKind::Source),
+            "sink" => Some(PipeKind::Sink),
+            "alert" => Some(PipeKind::Alert),
+            _ => return None,
+        };
+        if replaces {
+            let error = SqlError::new("0A000", "OR REPLACE is not supported for topics, sources, sinks and alerts");
+            return Some(Err(error.with_hint("run DROP first")));
+        }
+        if piece.text.len() > PIPE_BYTES_MAX {
+            let message = format!("the statement has {} bytes; the limit is {PIPE_BYTES_MAX}", piece.text.len());
+            return Some(Err(SqlError::new("54000", message)));
+        }
+        Some(tokens::tokenize(&piece.text).and_then(|items| {
+            let mut rest = Tokens { source: &piece.text, items: &items };
+            rest.advance(2);
+            statement(&verb, kind, rest)
+        }))
+    }
+}
+
+fn expected(what: &str) -> SqlError {
+    syntax_error(&format!("expected {what}"))
+}
+
+fn expect(rest: &mut Tokens<'_>, phrase: &str) -> Result<(), SqlError> {
+    if rest.eat(phrase) { Ok(()) } else { Err(expected(&phrase.to_ascii_uppercase())) }
+}
+
+/// Parses what follows the verb and the noun. `kind` is `None` for a topic.
+fn statement(verb: &str, kind: Option<PipeKind>, mut rest: Tokens<'_>) -> Result<PipeChange, SqlError> {
+    let rest = &mut rest;
+    let is_conditional = rest.eat(if verb == "create" { "if not exists" } else { "if exists" });
+    let name = match kind {
+        None => topic_name(rest)?,
+        Some(kind) => rest.identifier().map_err(|_| expected(&format!("the name of the {}", kind.noun())))?,
+    };
+    let action = match (verb, kind) {
+        ("create", None) => Action::CreateTopic(topic_settings(Options::parse(rest, "with")?)?),
+        ("alter", None) if rest.peek(&["set"]).is_none() => return Err(expected("SET (name = value, ...)")),
+        ("alter", None) => Action::AlterTopic(topic_settings(Options::parse(rest, "set")?)?),
+        (_, None) => Action::DropTopic,
+        ("create", Some(kind)) => Action::Create(
+            kind,
+            Box::new(match kind {
+                PipeKind::Source => Definition::Source(source(rest)?),
+                PipeKind::Alert => Definition::Alert(alert(rest)?),
+                PipeKind::Sink | PipeKind::Any => Definition::Sink(sink(rest)?),
+            }),
+        ),
+        ("alter", Some(kind)) if rest.eat("pause") => Action::SetPaused(kind, true),
+        ("alter", Some(kind)) if rest.eat("resume") => Action::SetPaused(kind, false),
+        ("alter", Some(_)) => return Err(expected("PAUSE or RESUME")),
+        (_, Some(kind)) => Action::Drop(kind),
+    };
+    end(rest)?;
+    Ok(PipeChange { name, is_conditional, action })
+}
+
+fn end(rest: &Tokens<'_>) -> Result<(), SqlError> {
+    let Some((_, range)) = rest.items.first() else { return Ok(()) };
+    let position = rest.source.get(..range.start).map_or(0, |before| before.chars().count()) + 1;
+    Err(expected(&format!("the end of the statement at character {position}"))
+        .with_hint("options belong in WITH (name = value, ...), and a name with a dot or a hyphen in double quotes"))
+}
+
+fn topic_name(rest: &mut Tokens<'_>) -> Result<String, SqlError> {
+    string(rest).or_else(|| rest.identifier().ok()).ok_or_else(|| expected("the name of a topic"))
+}
+
+fn positive_duration_ms(text: &str) -> Option<u64> {
+    duration_ms(text).filter(|ms| *ms > 0)
+}
+
+fn topic_settings(mut options: Options) -> Result<TopicSettings, SqlError> {
+    let retention = |text: &str| if matches!(text, "forever" | "never") { Some(0) } else { positive_duration_ms(text) };
+    let settings = TopicSettings {
+        partitions: options.integer("partitions", 1)?,
+        retention_ms: options.parsed("retention", &format!("'forever' or {DURATION}"), retention)?,
+        retention_bytes: options.integer("retention_bytes", 0)?,
+        batch_bytes_max: options.integer("batch_bytes_max", 1)?,
+    };
+    options.finish().map(|()| settings)
+}
+
+/// Reads the option `start`, and returns whether it is `earliest`.
+fn starts_earliest(options: &mut Options) -> Result<Option<bool>, SqlError> {
+    options.parsed("start", "'earliest' or 'latest'", |text| match text {
+        "earliest" => Some(true),
+        "latest" => Some(false),
+        _ => None,
+    })
+}
+
+fn source(rest: &mut Tokens<'_>) -> Result<Source, SqlError> {
+    expect(rest, "from topic")?;
+    let topic = topic_name(rest)?;
+    let mut options = Options::parse(rest, "with")?;
+    for name in MAPPING {
+        name.strip_suffix("_field").map_or(Ok(()), |alias| options.alias(alias, name))?;
+    }
+    let given = |name: &'static str| Some(MappingOption { name: name.to_owned(), value: options.text(name)? });
+    let mapping = MAPPING.into_iter().filter_map(given).collect();
+    let from_end = starts_earliest(&mut options)? == Some(false);
+    options.finish().map(|()| Source { topic, mapping, from_end, ..Source::default() })
+}
+
+/// Reads the options that the webhooks of sinks and alerts share.
+fn webhook(url: String, options: &mut Options) -> Result<Webhook, SqlError> {
+    let (secret, attempts_max) = (options.text("secret"), options.integer("attempts", 1)?);
+    Ok(Webhook {
+        url,
+        secret: secret.unwrap_or_default(),
+        attempts_max: attempts_max.unwrap_or(0),
+        batch_events_max: 0,
+    })
+}
+
+fn files(location: String, options: &mut Options) -> Result<Files, SqlError> {
+    let format = options.parsed("format", "'parquet' or 'ndjson'", |text| match text {
+        "parquet" => Some(Format::Parquet),
+        "ndjson" => Some(Format::Ndjson),
+        _ => None,
+    })?;
+    Ok(Files {
+        location,
+        format: format.unwrap_or(Format::Parquet).into(),
+        flush_bytes: options.integer("flush_bytes", 1)?.unwrap_or(0),
+        flush_ms: options.parsed("flush_interval", DURATION, positive_duration_ms)?.unwrap_or(0),
+    })
+}
+
+fn sink(rest: &mut Tokens<'_>) -> Result<Sink, SqlError> {
+    const DESTINATIONS: [&str; 3] = ["to topic", "to webhook", "to files"];
+    if rest.eat("from") && rest.identifier().ok().is_none_or(|table| table != "events") {
+        return Err(SqlError::new("0A000", "a sink can read only FROM events"));
+    }
+    let filter_text = if rest.eat("where") { rest.until(&DESTINATIONS).required()? } else { String::new() };
+    let phrase = rest.peek(&DESTINATIONS).ok_or_else(|| expected("TO TOPIC, TO WEBHOOK or TO FILES"))?;
+    rest.advance(2);
+    let target = match phrase {
+        "to topic" => topic_name(rest)?,
+        _ => string(rest).ok_or_else(|| expected(&format!("a string after {}", phrase.to_ascii_uppercase())))?,
+    };
+    let mut options = Options::parse(rest, "with")?;
+    let destination = match phrase {
+        "to topic" => Destination::Topic(target),
+        "to files" => Destination::Files(files(target, &mut options)?),
+        _ => {
+            let webhook = webhook(target, &mut options)?;
+            Destination::Webhook(Webhook {
+                batch_events_max: options.integer("batch_events", 1)?.unwrap_or(0),
+                ..webhook
+            })
+        }
+    };
+    let from_start = starts_earliest(&mut options)? == Some(true);
+    options.finish().map(|()| Sink { filter_text, from_start, destination: Some(destination), ..Sink::default() })
+}
+
+/// Consumes `PHRASE [INTERVAL] 'duration'` if it comes next. Returns the duration in milliseconds.
+fn timing(rest: &mut Tokens<'_>, phrase: &str, parse: fn(&str) -> Option<u64>) -> Result<Option<u64>, SqlError> {
+    if !rest.eat(phrase) {
+        return Ok(None);
+    }
+    rest.eat("interval");
+    string(rest).as_deref().and_then(parse).map(Some).ok_or_else(|| invalid(&phrase.to_ascii_uppercase(), DURATION))
+}
+
+fn alert(rest: &mut Tokens<'_>) -> Result<Alert, SqlError> {
+    expect(rest, "when")?;
+    let query = rest.group().filter(|query| !query.is_empty());
+    let query = query.ok_or_else(|| expected("a query in parentheses after WHEN"))?.text().to_owned();
+    let every_ms = timing(rest, "every", positive_duration_ms)?.unwrap_or(EVERY_MS_DEFAULT);
+    let hold_ms = timing(rest, "for", duration_ms)?.unwrap_or(0);
+    let recover_ms = timing(rest, "recover after", duration_ms)?.unwrap_or(0);
+    expect(rest, "to webhook")
+        .map_err(|error| error.with_hint("the order is EVERY, FOR, RECOVER AFTER, TO WEBHOOK"))?;
+    let url = string(rest).ok_or_else(|| expected("a string after TO WEBHOOK"))?;
+    let mut options = Options::parse(rest, "with")?;
+    let webhook = Some(webhook(url, &mut options)?);
+    options.finish().map(|()| Alert { query, every_ms, hold_ms, recover_ms, webhook })
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::statement::{Kind, classify, one};
+
+    fn change(sql: &str) -> Result<PipeChange, SqlError> {
+        match classify(&one(sql).unwrap()) {
+            Kind::Pipe(change) => change,
+            other => panic!("{sql}: {other:?}"),
+        }
+    }
+
+    fn definition(sql: &str) -> Definition {
+        let Action::Create(_, definition) = change(sql).unwrap().action else { panic!("{sql}") };
+        *definition
+    }
+
+    fn hook(secret: &str) -> Webhook {
+        Webhook { url: "http://h/".to_owned(), secret: secret.to_owned(), ..Webhook::default() }
+    }
+
+    #[test]
+    fn names_verbs_and_topic_settings_are_parsed() {
+        let sized = TopicSettings { partitions: Some(8), retention_ms: Some(129_600_000), ..TopicSettings::default() };
+        let forever = TopicSettings { retention_ms: Some(0), retention_bytes: Some(0), ..TopicSettings::default() };
+        for (sql, name, is_conditional, action) in [
+            ("CREATE TOPIC T", "t", false, Action::CreateTopic(TopicSettings::default())),
+            (
+                "create topic if not exists \"A.b\" with (partitions = 8, retention = '1 day 12 hours')",
+                "A.b",
+                true,
+                Action::CreateTopic(sized),
+            ),
+            (
+                "ALTER TOPIC 'a-b' SET (retention = FOREVER, retention_bytes = 0)",
+                "a-b",
+                false,
+                Action::AlterTopic(forever),
+            ),
+            ("DROP TOPIC IF EXISTS t", "t", true, Action::DropTopic),
+            ("ALTER SINK s PAUSE", "s", false, Action::SetPaused(PipeKind::Sink, true)),
+            ("ALTER ALERT IF EXISTS s RESUME", "s", true, Action::SetPaused(PipeKind::Alert, false)),
+            ("DROP SOURCE s", "s", false, Action::Drop(PipeKind::Source)),
+        ] {
+            assert_eq!(change(sql), Ok(PipeChange { name: name.to_owned(), is_conditional, action }), "{sql}");
+        }
+        assert_eq!(one("SHOW sinks").unwrap().text, "SELECT * FROM galoo.sinks");
+    }
+
+    #[test]
+    fn definitions_are_parsed() {
+        let option = |name: &str, value: &str| MappingOption { name: name.to_owned(), value: value.to_owned() };
+        let mapping = vec![option("player_field", "Host"), option("time_format", "%Y")];
+        assert_eq!(
+            definition("CREATE SOURCE s FROM TOPIC t WITH (time_format = '%Y', player = 'Host', start = 'latest')"),
+            Definition::Source(Source { topic: "t".to_owned(), mapping, from_end: true, ..Source::default() })
+        );
+        let sink = |filter: &str, from_start, destination| {
+            let filter_text = filter.to_owned();
+            Definition::Sink(Sink { filter_text, from_start, destination: Some(destination), ..Sink::default() })
+        };
+        assert_eq!(
+            definition("CREATE SINK s FROM events WHERE to = 'TO TOPIC x' TO TOPIC t WITH (start = earliest)"),
+            sink("to = 'TO TOPIC x'", true, Destination::Topic("t".to_owned()))
+        );
+        assert_eq!(
+            definition("CREATE SINK s TO WEBHOOK 'http://h/' WITH (secret = 'It''s', attempts = 2, batch_events = 3)"),
+            sink("", false, Destination::Webhook(Webhook { attempts_max: 2, batch_events_max: 3, ..hook("It's") }))
+        );
+        let files = Files { location: "d".to_owned(), format: Format::Ndjson.into(), flush_bytes: 9, flush_ms: 500 };
+        assert_eq!(
+            definition("CREATE SINK s TO FILES 'd' WITH (format = NDJSON, flush_bytes = 9, flush_interval = '500 ms')"),
+            sink("", false, Destination::Files(files))
+        );
+        let query = "SELECT (1) FOR UPDATE".to_owned();
+        assert_eq!(
+            definition(
+                "CREATE ALERT a WHEN (SELECT (1) FOR UPDATE) EVERY '1 minute' FOR INTERVAL '5m' RECOVER AFTER \
+                 '2 seconds' TO WEBHOOK 'http://h/' WITH (secret = $$k$$)"
+            ),
+            Definition::Alert(Alert {
+                query,
+                every_ms: 60_000,
+                hold_ms: 300_000,
+                recover_ms: 2_000,
+                webhook: Some(hook("k"))
+            })
+        );
+    }
+
+    #[test]
+    fn invalid_statements_are_refused_without_their_secret() {
+        for (sql, code) in [
+            ("CREATE TOPIC", "42601"),
+            ("CREATE TOPIC a.b", "42601"),
+            ("CREATE TOPIC t WITH ()", "42601"),
+            ("CREATE TOPIC t WITH (partitions = 1, PARTITIONS = 2)", "42601"),
+            ("CREATE TOPIC t WITH (partitions = -1)", "22023"),
+            ("CREATE TOPIC t WITH (partitions = 4294967297)", "22023"),
+            ("CREATE TOPIC t WITH (retention = '0 seconds')", "22023"),
+            ("CREATE TOPIC t WITH (retention = '-1 day')", "22023"),
+            ("CREATE TOPIC t WITH (retention = '1 month')", "22023"),
+            ("CREATE TOPIC t WITH (retention = 5)", "22023"),
+            ("ALTER TOPIC t", "42601"),
+            ("ALTER SINK s", "42601"),
+            ("DROP SINK a, b", "42601"),
+            ("CREATE SOURCE s FROM TOPIC t WITH (player = 'a', player_field = 'b')", "42601"),
+            ("CREATE SOURCE s FROM TOPIC t WITH (start = 'now')", "22023"),
+            ("CREATE SINK s FROM players TO TOPIC t", "0A000"),
+            ("CREATE SINK s WHERE TO TOPIC t", "42601"),
+            ("CREATE SINK s TO TOPIC t WITH (secret = 'hunter2')", "42601"),
+            ("CREATE SINK s WHERE a = 1 WEBHOOK 'u' WITH (secret = 'hunter2')", "42601"),
+            ("CREATE SINK s TO WEBHOOK 'u' 'hunter2'", "42601"),
+            ("CREATE SINK s TO WEBHOOK 'u' WITH (secret 'hunter2')", "42601"),
+            ("CREATE SINK s TO WEBHOOK 'u' WITH (secret = hunter2)", "42601"),
+            ("CREATE SINK s TO WEBHOOK 'u' WITH (hunter2)", "42601"),
+            ("CREATE SINK s TO WEBHOOK 'u' WITH (attempts = 'hunter2')", "22023"),
+            ("CREATE SINK s TO WEBHOOK 'u' WITH (secret = 'hunter2') AS OF '-1 hour'", "42601"),
+            ("CREATE OR REPLACE SINK s TO WEBHOOK 'u' WITH (secret = 'hunter2')", "0A000"),
+            ("CREATE ALERT a WHEN SELECT 1 TO WEBHOOK 'u' WITH (secret = 'hunter2')", "42601"),
+            ("CREATE ALERT a WHEN (SELECT 1) EVERY '0s' TO WEBHOOK 'u'", "22023"),
+            ("CREATE ALERT a WHEN (SELECT 1) TO WEBHOOK 'u' WITH (batch_events = 1)", "42601"),
+        ] {
+            let error = change(sql).unwrap_err();
+            assert_eq!(error.code, code, "{sql}: {error}");
+            assert!(!format!("{error:?}").contains("hunter2"), "{error}");
+        }
+    }
+
+    #[test]
+    fn activity_views_do_not_show_secrets() {
+        for start in ["CREATE SINK s", "CREATE SINK", "CREATE SINKS s", "PREPARE p AS CREATE SINK s"] {
+            let sql = format!("{start} TO WEBHOOK 'u' WITH (secret = 'hunter2')");
+            let shown = classify(&one(&sql).unwrap()).shown(&sql).into_owned();
+            assert!(!shown.contains("hunter2"), "{shown}");
+        }
+    }
+}
