@@ -134,7 +134,7 @@ impl Connection<'_> {
             }
             Body::Produce(_) => Err(Closed::Encoding("Produce requests are answered together".to_owned())),
             Body::Fetch(request) => {
-                let (response, memory) = fetch::fetch(broker, version, request).await;
+                let (response, memory) = fetch::fetch(broker, request).await;
                 self.response(header, version, &response, memory)
             }
             Body::ListOffsets(request) => respond!(offsets::list_offsets(broker, request).await),

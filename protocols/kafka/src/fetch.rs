@@ -5,14 +5,14 @@
 //! than `min_bytes`, the request discards it and waits for an append.
 //!
 //! A record is visible only once it is committed, and there are no transactions. The high watermark and the last stable
-//! offset therefore both equal the partition's end offset.
+//! offset therefore both equal the partition's end offset. As in Kafka 4, every version may receive every codec:
+//! kafka-python 2.0 decompresses Zstandard although it fetches with version 4.
 
 use std::time::Duration;
 
 use futures::{StreamExt, stream, stream::FuturesUnordered};
 use galoo_node::{Node, service::PartitionPage};
 use galoo_proto::{command::PartitionId, record::StoredBatch, topic::APPEND_BYTES_MAX};
-use galoo_records::Compression;
 use kafka_protocol::{
     ResponseError,
     messages::{
@@ -40,8 +40,6 @@ const STALL_TIMEOUT: Duration = Duration::from_secs(5);
 const REREAD_PAUSE: Duration = Duration::from_millis(20);
 /// Maximum number of partitions whose records a request reads concurrently.
 const READS_MAX: usize = 4;
-/// The first version whose consumers can decompress Zstandard.
-const ZSTD_VERSION: i16 = 10;
 
 /// A requested partition, and its part of the response.
 struct Slot {
@@ -95,18 +93,9 @@ struct Filled {
 impl Filled {
     /// Adds whole batches to a slot within both limits. The response's first batch is exempt, so that a consumer can
     /// always advance.
-    fn add(&mut self, slot: &mut Slot, batches: &[StoredBatch], bytes_max: usize, version: i16) {
-        let is_zstd = |batch: &StoredBatch| {
-            galoo_records::header(&batch.data).is_ok_and(|header| header.compression == Compression::Zstd)
-        };
+    fn add(&mut self, slot: &mut Slot, batches: &[StoredBatch], bytes_max: usize) {
         let (capacity, mut bytes, mut count) = (slot.bytes_max.min(bytes_max.saturating_sub(self.bytes)), 0, 0);
         for batch in batches {
-            if version < ZSTD_VERSION && is_zstd(batch) {
-                if count == 0 {
-                    slot.offsets = Err(ResponseError::UnsupportedCompressionType);
-                }
-                break;
-            }
             if bytes + batch.data.len() > capacity && self.bytes + bytes > 0 {
                 break;
             }
@@ -128,7 +117,7 @@ fn non_negative(value: i32) -> usize {
 }
 
 /// Returns the response, and the reservation for its records.
-pub(crate) async fn fetch(broker: &Broker, version: i16, request: FetchRequest) -> (FetchResponse, Reservation) {
+pub(crate) async fn fetch(broker: &Broker, request: FetchRequest) -> (FetchResponse, Reservation) {
     // Epoch 0 asks for a new session, which the response's session id 0 declines, and -1 asks for none.
     if !matches!(request.session_epoch, -1 | 0) {
         let response = FetchResponse::default().with_error_code(ResponseError::FetchSessionIdNotFound.code());
@@ -158,7 +147,7 @@ pub(crate) async fn fetch(broker: &Broker, version: i16, request: FetchRequest) 
     let memory = loop {
         probe(node, &mut slots).await;
         let began = Instant::now();
-        let (filled, memory) = read(broker, &mut slots, bytes_max, version).await;
+        let (filled, memory) = read(broker, &mut slots, bytes_max).await;
         let is_over = Instant::now() >= deadline || broker.is_stopped() || slots.is_empty();
         if is_over || filled.bytes >= bytes_min || filled.is_cut || slots.iter().any(|slot| slot.offsets.is_err()) {
             metrics::counter!("galoo_kafka_fetched_bytes_total").increment(filled.bytes as u64);
@@ -211,7 +200,7 @@ async fn probe(node: &Node, slots: &mut [Slot]) {
 }
 
 /// Reads the partitions that have records, in the order of the request. One that is skipped stays empty.
-async fn read(broker: &Broker, slots: &mut [Slot], bytes_max: usize, version: i16) -> (Filled, Reservation) {
+async fn read(broker: &Broker, slots: &mut [Slot], bytes_max: usize) -> (Filled, Reservation) {
     let (mut reads, mut wanted, mut read_bytes_max) = (Vec::new(), 0_usize, 0);
     let last = slots.iter().rposition(Slot::has_records);
     for (position, slot) in slots.iter().enumerate() {
@@ -241,7 +230,7 @@ async fn read(broker: &Broker, slots: &mut [Slot], bytes_max: usize, version: i1
             Ok(None) => break,
             Ok(Some((position, Ok(page)))) => {
                 let batches = slots[position].update(page.map_err(Failure::from));
-                filled.add(&mut slots[position], &batches, bytes_max, version);
+                filled.add(&mut slots[position], &batches, bytes_max);
                 // Further reads would probably be discarded.
                 if !batches.is_empty() && slots[position].records.is_empty() && filled.bytes > bytes_max / 2 {
                     break;
@@ -289,7 +278,7 @@ fn response(request: FetchRequest, slots: Vec<Slot>) -> FetchResponse {
 #[cfg(test)]
 mod tests {
     use galoo_records::BatchBuilder;
-    use proptest::prelude::*;
+    use proptest::{collection::vec, prelude::*};
 
     use super::*;
 
@@ -315,30 +304,16 @@ mod tests {
         assert_eq!([4, 5, 8, 9, 10, u64::MAX].map(offsets), [out, Ok(true), Ok(true), Ok(false), out, out]);
     }
 
-    #[test]
-    fn an_old_consumer_reads_up_to_the_first_zstd_batch() {
-        let fetched = |version, from: usize| {
-            let (mut slot, mut batches) = partition(&[1, 1], 1_000);
-            batches[1].data = [&batches[1].data[..22], &[4], &batches[1].data[23..]].concat().into();
-            Filled::default().add(&mut slot, &batches[from..], 1_000, version);
-            slot.offsets.map(|_| galoo_records::split(slot.records.into()).unwrap().len())
-        };
-        assert_eq!(
-            [fetched(10, 0), fetched(9, 0), fetched(9, 1)],
-            [Ok(2), Ok(1), Err(ResponseError::UnsupportedCompressionType)]
-        );
-    }
-
     proptest! {
         #[test]
         fn only_the_first_batch_of_a_response_exceeds_a_limit(
-            partitions in proptest::collection::vec((proptest::collection::vec(0_usize..300, 0..5), 0_usize..900), 1..5),
+            partitions in vec((vec(0_usize..300, 0..5), 0_usize..900), 1..5),
             bytes_max in 0_usize..2_000,
         ) {
             let (mut filled, mut count) = (Filled::default(), 0);
             for (sizes, partition_bytes_max) in &partitions {
                 let (mut slot, batches) = partition(sizes, *partition_bytes_max);
-                filled.add(&mut slot, &batches, bytes_max, 11);
+                filled.add(&mut slot, &batches, bytes_max);
                 let (bytes, added) = (slot.records.len(), galoo_records::split(slot.records.into())?.len());
                 count += added;
                 prop_assert!(count <= 1 || (bytes <= *partition_bytes_max && filled.bytes <= bytes_max));

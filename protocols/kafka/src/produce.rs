@@ -140,8 +140,13 @@ fn check_batch(version: i16, topic: &Topic, data: Bytes) -> Result<Bytes, Failur
         let message = format!("the batch has {} bytes; max.message.bytes is {}", data.len(), topic.batch_bytes_max);
         return Err(Failure::new(ResponseError::MessageTooLarge, message));
     }
-    let [batch] = <[Bytes; 1]>::try_from(galoo_records::split(data)?)
-        .map_err(|_| invalid("a request must have exactly one record batch per partition"))?;
+    let batches = match galoo_records::split(data) {
+        // As in Kafka, a partial batch counts as none. A producer would retry a corrupt one in vain.
+        Err(galoo_records::Error::Corrupt(_)) => Vec::new(),
+        batches => batches?,
+    };
+    let [batch] = <[Bytes; 1]>::try_from(batches)
+        .map_err(|_| invalid("a request must have exactly one complete record batch per partition"))?;
     let header = galoo_records::header(&batch)?;
     if header.is_control {
         return Err(invalid("clients cannot write control records"));
@@ -299,7 +304,7 @@ mod tests {
         assert_eq!(check(3, batch.len() - 1, &batch), Some(ResponseError::MessageTooLarge));
         assert_eq!(check(3, 999, &[]), Some(ResponseError::InvalidRecord));
         assert_eq!(check(3, 999, &batch.repeat(2)), Some(ResponseError::InvalidRecord));
-        assert_eq!(check(3, 999, &batch[..batch.len() - 1]), Some(ResponseError::CorruptMessage));
+        assert_eq!(check(3, 999, &batch[..batch.len() - 1]), Some(ResponseError::InvalidRecord));
         assert_eq!(check(3, 999, &with_attributes(0x20)), Some(ResponseError::InvalidRecord));
         assert_eq!(check(3, 999, &with_attributes(0x10)), Some(ResponseError::TransactionalIdAuthorizationFailed));
         assert_eq!(check(6, 999, &with_attributes(4)), Some(ResponseError::UnsupportedCompressionType));

@@ -164,11 +164,12 @@ mod tests {
         ) {
             let input: Vec<u8> = (0..).zip(&sizes).flat_map(|(id, bytes)| produce(id, *bytes)).collect();
             let ((mut client, server), (queue, mut queued)) = (tokio::io::duplex(fragment), mpsc::channel(100));
-            let (budget, runtime) = (Budget::default(), tokio::runtime::Builder::new_current_thread().enable_time().build()?);
+            let budget = Budget::default();
+            let runtime = tokio::runtime::Builder::new_current_thread().enable_time().build()?;
             let write = pin!(async move { client.write_all(&input).await });
             let (written, read) = runtime.block_on(futures::future::join(write, read_requests(server, &budget, queue)));
             prop_assert!(written.is_ok() && read.is_ok());
-            let ids = std::iter::from_fn(|| queued.try_recv().ok()).map(|request| request.receipt.header.correlation_id);
+            let ids = std::iter::from_fn(|| Some(queued.try_recv().ok()?.receipt.header.correlation_id));
             prop_assert!(ids.eq(0..i32::try_from(sizes.len())?));
         }
     }

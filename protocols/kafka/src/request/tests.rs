@@ -88,7 +88,7 @@ fn only_api_versions_is_answered_outside_its_versions() {
 proptest! {
     #[test]
     fn a_changed_request_decodes_within_its_size_or_is_rejected(
-        (_, mut request) in proptest::sample::select(samples().into_iter().map(|(api, _, bytes)| (api.name, bytes)).collect::<Vec<_>>()),
+        mut request in proptest::sample::select(samples().into_iter().map(|(.., bytes)| bytes).collect::<Vec<_>>()),
         changes in proptest::collection::vec((any::<proptest::sample::Index>(), any::<u8>()), 1..4),
     ) {
         for (at, byte) in changes {
