@@ -34,8 +34,16 @@ use serde::de::IgnoredAny;
 pub type Target = fn(&[u8]);
 
 /// All fuzz targets with their names.
-pub const TARGETS: [(&str, Target); 5] =
-    [("rows", rows), ("blocks", blocks), ("log", log), ("properties", properties), ("lines", lines)];
+pub const TARGETS: [(&str, Target); 8] = [
+    ("rows", rows),
+    ("blocks", blocks),
+    ("log", log),
+    ("properties", properties),
+    ("lines", lines),
+    ("kafka", kafka),
+    ("records", records),
+    ("redis", galoo_redis::resp::fuzz),
+];
 
 /// Returns the names of all targets.
 pub fn names() -> Vec<&'static str> {
@@ -166,9 +174,40 @@ fn lines(bytes: &[u8]) {
     drop(galoo_import::detect::detect(MappingOptions::default(), [bytes]));
 }
 
+/// Decodes a Kafka request without its size prefix.
+fn kafka(bytes: &[u8]) {
+    drop(galoo_kafka::fuzz_request(bytes));
+}
+
+/// Validates a Kafka record batch after correcting its length and checksum. A valid batch must have the records that
+/// its header announces, and must be served unchanged.
+fn records(bytes: &[u8]) {
+    drop(galoo_records::split(Bytes::copy_from_slice(bytes)));
+    let mut batch = bytes.to_vec();
+    if batch.len() >= galoo_records::HEADER_BYTES {
+        batch[8..12].copy_from_slice(&u32::try_from(bytes.len() - 12).unwrap_or(0).to_be_bytes());
+        batch[17..21].copy_from_slice(&crc32c::crc32c(&bytes[21..]).to_be_bytes());
+    }
+    let Ok((stored, header)) = galoo_records::validate(batch.into()) else { return };
+    let (mut next, mut timestamp_max) = (7, i64::MIN);
+    for record in galoo_records::records(&stored, next).expect("the batch was validated") {
+        let record = record.expect("the batch was validated");
+        assert_eq!(record.offset, next);
+        (next, timestamp_max) = (next + 1, timestamp_max.max(record.timestamp));
+    }
+    assert_eq!((next - 7, timestamp_max), (header.count.into(), header.timestamp_max));
+    let mut served = Vec::new();
+    galoo_records::write_at_offset(&mut served, &stored, 7);
+    let served = Bytes::from(served);
+    assert_eq!(galoo_records::validate(served.clone()), Ok((served, header)));
+}
+
 #[cfg(test)]
 mod tests {
-    use std::{fs, path::Path};
+    use std::{
+        fs,
+        path::{Path, PathBuf},
+    };
 
     use galoo_proto::command::Seal;
     use galoo_storage::snapshot::Export;
@@ -226,6 +265,22 @@ mod tests {
         seeds
     }
 
+    /// A seed that its decoder rejects would lead the fuzzer nowhere.
+    #[test]
+    fn the_seeds_of_kafka_are_valid() {
+        let files = |target| {
+            let directory = fs::read_dir(Path::new(CORPUS).join(target)).expect("lists");
+            directory.map(|file| file.expect("lists").path()).map(|path| (fs::read(&path).expect("reads"), path))
+        };
+        let is_seed = |(_, path): &(Vec<u8>, PathBuf)| path.extension().is_some_and(|extension| extension == "valid");
+        for (bytes, path) in files("kafka").filter(is_seed) {
+            assert_eq!(galoo_kafka::fuzz_request(&bytes).ok(), path.file_stem().and_then(|stem| stem.to_str()));
+        }
+        for (bytes, path) in files("records").filter(is_seed) {
+            assert!(galoo_records::validate(bytes.into()).is_ok(), "{}", path.display());
+        }
+    }
+
     /// Runs every seed, every prefix of it, and every single-bit flip.
     #[test]
     fn seeds_and_what_is_next_to_them_are_survived() {
@@ -255,6 +310,6 @@ mod tests {
                 }
             }
         }
-        assert!(files >= 28, "{files} seeds");
+        assert!(files >= 60, "{files} seeds");
     }
 }
