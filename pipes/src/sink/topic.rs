@@ -11,15 +11,16 @@ use galoo_node::{Node, NodeError};
 use galoo_proto::{
     command::{PipeMark, RecordBatch, batch_result::Status},
     pipes::{Pipe, Topic},
-    topic::APPEND_BATCHES_MAX,
 };
 use galoo_records::BatchBuilder;
 
 use super::{Batch, Destination, Rejected, Retry, Thresholds};
 use crate::{backoff, error::blocking};
 
-/// With one further event of 1 MiB, a batch fits one append even if each event needs its own record batch.
-const THRESHOLDS: Thresholds = Thresholds { events: APPEND_BATCHES_MAX, bytes: 2 << 20, wait: Duration::ZERO };
+/// With one further event of 1 MiB, a batch fits one append.
+const THRESHOLDS: Thresholds = Thresholds { events: 5_000, bytes: 2 << 20, wait: Duration::ZERO };
+/// The lowest limit on a record batch. It keeps the number of record batches within what one append allows.
+const RECORD_BATCH_BYTES_MIN: usize = 8 << 10;
 /// An upper bound on the bytes of a record other than its key and value.
 const RECORD_OVERHEAD_BYTES: usize = 32;
 /// Partitions that a batch is appended to concurrently.
@@ -73,11 +74,12 @@ impl Destination for TopicSink {
 /// Returns the record batches of each partition. An event that exceeds the topic's batch size gets a batch of its own.
 fn encode(topic: &Topic, batch: &Batch) -> BTreeMap<u32, Vec<RecordBatch>> {
     let mut builders: BTreeMap<u32, Vec<BatchBuilder>> = BTreeMap::new();
+    let bytes_max = (topic.batch_bytes_max as usize).max(RECORD_BATCH_BYTES_MIN);
     for event in &batch.events {
         let (key, value) = (event.player_id.as_bytes(), event.json(&batch.game));
         let builders = builders.entry(partition_of(key, topic.partitions)).or_default();
         let bytes = key.len() + value.len() + RECORD_OVERHEAD_BYTES;
-        if builders.last().is_none_or(|last| last.bytes() + bytes > topic.batch_bytes_max as usize) {
+        if builders.last().is_none_or(|last| last.bytes() + bytes > bytes_max) {
             builders.push(BatchBuilder::default());
         }
         if let Some(last) = builders.last_mut() {
@@ -116,7 +118,10 @@ fn murmur2(data: &[u8]) -> u32 {
 
 #[cfg(test)]
 mod tests {
-    use galoo_proto::{limits::EVENT_BYTES_MAX, topic::APPEND_BYTES_MAX};
+    use galoo_proto::{
+        limits::EVENT_BYTES_MAX,
+        topic::{APPEND_BATCHES_MAX, APPEND_BYTES_MAX},
+    };
 
     use super::*;
     use crate::sink::SinkEvent;
@@ -137,11 +142,11 @@ mod tests {
 
     #[test]
     fn records_keep_their_order_within_the_size_limit() {
-        let topic = Topic { partitions: 4, batch_bytes_max: 600, ..Topic::named("t") };
-        let batch = Batch { events: (0..30).map(|seq| event(seq, 10)).collect(), ..Batch::default() };
+        let topic = Topic { partitions: 4, batch_bytes_max: 9_000, ..Topic::named("t") };
+        let batch = Batch { events: (0..30).map(|seq| event(seq, 2_000)).collect(), ..Batch::default() };
         let mut count = 0;
         for (index, batches) in encode(&topic, &batch) {
-            assert!(batches.iter().all(|batch| batch.data.len() <= 600));
+            assert!(batches.iter().all(|batch| batch.data.len() <= 9_000));
             let decode = |batch: &RecordBatch| galoo_records::records(&batch.data, 0).unwrap();
             let records: Vec<_> = batches.iter().flat_map(decode).map(Result::unwrap).collect();
             assert!(records.is_sorted_by_key(|record| record.timestamp));
@@ -154,11 +159,13 @@ mod tests {
     #[test]
     fn the_largest_batch_fits_one_append() {
         let topic = Topic { batch_bytes_max: 64, ..Topic::named("t") };
-        let padding = THRESHOLDS.bytes / THRESHOLDS.events - event(0, 0).size();
-        let mut events: Vec<_> = (1..THRESHOLDS.events as u64).map(|seq| event(seq, padding)).collect();
-        events.push(event(0, EVENT_BYTES_MAX));
-        let batches = encode(&topic, &Batch { events, ..Batch::default() }).remove(&0).unwrap();
-        assert_eq!(batches.len(), APPEND_BATCHES_MAX);
-        assert!(batches.iter().map(|batch| batch.data.len()).sum::<usize>() <= APPEND_BYTES_MAX);
+        for padding in [THRESHOLDS.bytes / THRESHOLDS.events - event(0, 0).size(), RECORD_BATCH_BYTES_MIN / 2] {
+            let count = THRESHOLDS.bytes / event(0, padding).size();
+            let mut events = vec![event(0, padding); count];
+            events.push(event(0, EVENT_BYTES_MAX));
+            let batches = encode(&topic, &Batch { events, ..Batch::default() }).remove(&0).unwrap();
+            assert!(batches.len() <= APPEND_BATCHES_MAX);
+            assert!(batches.iter().map(|batch| batch.data.len()).sum::<usize>() <= APPEND_BYTES_MAX);
+        }
     }
 }

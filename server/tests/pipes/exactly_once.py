@@ -1,0 +1,308 @@
+"""Checks sources and sinks to topics on a cluster that it starts.
+
+Usage: exactly_once.py GALOO (behaviour | faults ROUNDS) [FIRST_PORT]
+"""
+
+import collections
+import contextlib
+import http.client
+import json
+import re
+import subprocess
+import sys
+import tempfile
+import threading
+import time
+from pathlib import Path
+
+import psycopg
+from confluent_kafka import Consumer, Producer, TopicPartition
+from confluent_kafka.admin import AdminClient
+from kafka.partitioner.default import murmur2
+
+sys.path.insert(0, str(Path(__file__).parents[3] / "sdk" / "conformance"))
+from cluster import Cluster, expect, expect_equal, reserve_ports, spawn, wait_until
+
+GAME = "rpg"
+
+
+class KafkaCluster(Cluster):
+    """A cluster whose nodes also have fixed Kafka and PostgreSQL ports."""
+
+    def __init__(self, binary, scratch, ports):
+        count = len(ports) // 4
+        super().__init__(binary, scratch, ports[: 2 * count])
+        self.extra = {node.grpc: ports[2 * count + 2 * i :][:2] for i, node in enumerate(self.nodes)}
+        self.brokers = ",".join(f"127.0.0.1:{kafka}" for kafka, _ in self.extra.values())
+
+    def _launch(self, node):
+        node.directory.mkdir(exist_ok=True)
+        kafka, pg = self.extra[node.grpc]
+        command = [self.binary, "server", "--data-dir", str(node.directory / "data")]
+        command += ["--config", str(self.scratch / "galoo.toml"), "--join", ",".join(n.grpc for n in self.nodes)]
+        command += ["--grpc", node.grpc, "--http", f"127.0.0.1:{node.http_port}"]
+        command += ["--pg", f"127.0.0.1:{pg}", "--kafka", f"127.0.0.1:{kafka}"]
+        with open(node.directory / "stdout", "wb") as stdout, open(node.directory / "log", "ab") as log:
+            node.process = spawn(command, subprocess.DEVNULL, stdout, log)
+
+    def sql(self, statement, game=GAME):
+        port = next(self.extra[node.grpc][1] for node in self.nodes if node.process)
+        with psycopg.connect(host="127.0.0.1", port=port, dbname=game, user="galoo", autocommit=True) as connection:
+            cursor = connection.execute(statement)
+            return cursor.fetchall() if cursor.description else None
+
+    def status(self, kind, name, game=GAME):
+        return next(pipe for pipe in self.cli(kind, "list", "--game", game) if pipe["name"] == name)
+
+    def wait_for(self, kind, name, game=GAME, **expected):
+        seen = {}
+
+        def matches():
+            seen.update(self.status(kind, name, game))
+            return all(seen[key] == value for key, value in expected.items())
+
+        try:
+            wait_until(matches, f"{kind} {name} to show {expected}")
+        except AssertionError as error:
+            raise AssertionError(f"{error}; it shows {seen}") from None
+
+    def producer(self):
+        settings = {"enable.idempotence": True, "linger.ms": 2, "partitioner": "murmur2_random", "log_level": 0}
+        return Producer({"bootstrap.servers": self.brokers, "reconnect.backoff.max.ms": 200, **settings})
+
+    def produce(self, topic, records):
+        """Sends (key, value) pairs, and waits until they are acknowledged."""
+        producer, errors = self.producer(), []
+        for key, value in records:
+            producer.produce(topic, value, key, timestamp=1_700_000_000_000, on_delivery=lambda e, _: errors.append(e))
+        expect(producer.flush(60) == 0 and not any(errors), f"producing failed: {errors}")
+
+    def consume(self, topic):
+        """Returns all records of a topic, in order within each partition."""
+        ends = self.sql(f"SELECT partition, end_offset FROM galoo.topic_partitions WHERE topic = '{topic}'")
+        consumer = Consumer({"bootstrap.servers": self.brokers, "group.id": "unused", "enable.auto.commit": False})
+        consumer.assign([TopicPartition(topic, partition, 0) for partition, _ in ends])
+        records = []
+
+        def is_complete():
+            records.extend(record for record in consumer.consume(10_000, 0.05) if not record.error())
+            return len(records) >= sum(end for _, end in ends)
+
+        wait_until(is_complete, f"the records of {topic}")
+        consumer.close()
+        return records
+
+    def metric(self, node, pattern):
+        with contextlib.closing(http.client.HTTPConnection("127.0.0.1", node.http_port)) as connection:
+            connection.request("GET", "/metrics")
+            text = connection.getresponse().read().decode()
+        return sum(float(value) for value in re.findall(rf"^{re.escape(pattern)} (\S+)$", text, re.MULTILINE))
+
+
+def expect_refused(cluster, statement, message, game=GAME):
+    try:
+        cluster.sql(statement, game)
+    except psycopg.Error as error:
+        expect(message in str(error), f"{statement}: {error}")
+    else:
+        raise AssertionError(f"{statement} succeeded")
+
+
+def check_mapping_and_dead_letters(cluster):
+    cluster.sql("CREATE SOURCE hosts FROM TOPIC events WITH (player = 'Host')")
+    good = b'{"event_type": "purchase", "Host": "a.example"}'
+    values = [good, good, b"not json", None, b'{"event_type": "x"}', b"\xff", b'{"Host": "%s"}' % (b"h" * 300), good]
+    cluster.produce("events", [(None, value) for value in values])
+    cluster.wait_for("source", "hosts", state="running", lag=0, lag_ms=0, loaded=3, dead_letters=5)
+    events = cluster.sql("SELECT player_id, event_type, event_time FROM events")
+    expect_equal([(p, e, t.timestamp()) for p, e, t in events], [("a.example", "purchase", 1.7e9)] * 3, "events")
+    letters = cluster.sql('SELECT topic, partition, "offset", payload, reason FROM galoo.dead_letters ORDER BY 3')
+    expect_equal([row[:3] for row in letters], [("events", 0, offset) for offset in range(2, 7)], "dead letters")
+    expect_equal(letters[0][3], "not json", "the payload")
+    for row, word in zip(letters[1:], ["null", "missing player", "UTF-8", "256"], strict=True):
+        expect(word in row[4], f"the reason {row[4]!r} lacks {word!r}")
+    expect_equal(cluster.metric(cluster.nodes[0], 'galoo_pipe_dead_letters_total{kind="source"}'), 5, "the metric")
+
+    cluster.sql("CREATE SOURCE later FROM TOPIC events WITH (start = 'latest')")
+    cluster.sql("DROP SOURCE hosts")
+    cluster.produce("events", [("k", b'{"n": 1}')])
+    cluster.wait_for("source", "later", lag=0, loaded=1, dead_letters=0)
+    expect_equal(cluster.sql("SELECT event_type FROM events WHERE player_id = 'k'"), [("events",)], "the default type")
+    expect_refused(cluster, "CREATE SINK back TO TOPIC events", "loop")
+    expect_refused(cluster, "CREATE SOURCE bad FROM TOPIC unused WITH (time_unit = 'days')", "unknown time unit")
+
+
+def check_pause_and_deleted_records(cluster):
+    cluster.sql("ALTER SOURCE later PAUSE")
+    cluster.produce("events", [("k", json.dumps({"n": n})) for n in range(2, 12)])
+    cluster.wait_for("source", "later", state="paused", lag=10, loaded=1)
+    expect(cluster.status("source", "later")["lag_ms"] > 0, "a paused source has no lag_ms")
+    admin = AdminClient({"bootstrap.servers": cluster.brokers})
+    for deletion in admin.delete_records([TopicPartition("events", 0, 13)]).values():
+        deletion.result()
+    cluster.sql("ALTER SOURCE later RESUME")
+    cluster.wait_for("source", "later", state="running", lag=0, loaded=7, dead_letters=1)
+    reasons = cluster.sql("SELECT reason FROM galoo.dead_letters")
+    expect_equal(reasons, [("offsets 9 to 12 were deleted from the topic before they were loaded",)], "the gap")
+
+
+def check_sinks(cluster):
+    cluster.sql("CREATE SINK large WHERE n >= 10 TO TOPIC large WITH (start = 'earliest')")
+    cluster.sql("CREATE SINK fresh TO TOPIC fresh")
+    cluster.wait_for("sink", "large", lag=0, delivered=2)
+    cluster.sql("ALTER SINK fresh PAUSE")
+    cluster.produce("events", [("k", b'{"n": 12}'), ("k", b'{"n": 0}')])
+    cluster.wait_for("source", "later", lag=0, loaded=9)
+    cluster.wait_for("sink", "large", lag=0, delivered=3)
+    cluster.wait_for("sink", "fresh", state="paused", lag=2, delivered=0)
+    cluster.sql("ALTER SINK fresh RESUME")
+    cluster.wait_for("sink", "fresh", state="running", lag=0, delivered=2)
+    large, fresh = ([json.loads(record.value()) for record in cluster.consume(name)] for name in ["large", "fresh"])
+    expect_equal([event["properties"]["n"] for event in large + fresh], [10, 11, 12, 12, 0], "delivered events")
+    expect_equal(large[2], fresh[0], "one event in two sinks")
+
+    # The events are older than the new retention, so they expire before the paused sink can deliver them.
+    cluster.sql("ALTER SINK fresh PAUSE")
+    cluster.produce("events", [("k", b"{}")] * 3)
+    cluster.wait_for("sink", "fresh", lag=3)
+    cluster.cli("game", "alter", GAME, "--retention", "1d")
+    wait_until(lambda: cluster.sql("SELECT count(*) FROM events") == [(0,)], "the events to expire")
+    cluster.sql("ALTER SINK fresh RESUME")
+    cluster.wait_for("sink", "fresh", lag=0, delivered=2, dead_letters=1)
+    [(reason,)] = cluster.sql("SELECT reason FROM galoo.dead_letters WHERE pipe = 'fresh'")
+    expect(reason.startswith("up to 3 events expired"), reason)
+
+
+def check_cleanup(cluster):
+    def system_events():
+        return sum(shard["events"] for shard in cluster.cli("checksum", "--game", "_system"))
+
+    expect(system_events() > 0, "the system game has no dead letters")
+    cluster.cli("game", "drop", GAME)
+    wait_until(lambda: system_events() == 0, "the dead letters of the dropped game to be deleted")
+
+
+def behaviour(cluster):
+    cluster.cli("game", "create", GAME, "--shards", "2")
+    for check in [check_mapping_and_dead_letters, check_pause_and_deleted_records, check_sinks, check_cleanup]:
+        check(cluster)
+
+
+class Traffic(threading.Thread):
+    """Produces numbered records for 50 players until it is stopped. Every 97th is not JSON."""
+
+    def __init__(self, cluster):
+        super().__init__(daemon=True)
+        self.producer, self.stopping, self.errors = cluster.producer(), threading.Event(), []
+        self.numbers, self.bad = collections.defaultdict(list), 0
+
+    def run(self):
+        n = 0
+        while not self.stopping.is_set():
+            for _ in range(10):
+                n += 1
+                player, is_bad = f"p{n % 50}", n % 97 == 0
+                value = f"bad {n}" if is_bad else json.dumps({"type": "move", "n": n})
+                self.producer.produce("in", value, player, on_delivery=lambda e, _: e and self.errors.append(e))
+                self.bad += is_bad
+                self.numbers[player] += [] if is_bad else [n]
+            self.producer.poll(0)
+            time.sleep(0.005)
+
+    def finish(self):
+        self.stopping.set()
+        self.join()
+        expect(self.producer.flush(100) == 0 and not self.errors, f"producing failed: {self.errors}")
+
+
+def faults(cluster, rounds):
+    cluster.cli("game", "create", GAME, "--shards", "2")
+    for topic in ["in", "out"]:
+        cluster.cli("topic", "create", topic, "--partitions", "4")
+    cluster.sql("CREATE SINK copy TO TOPIC 'out'")
+    cluster.sql("CREATE SOURCE load FROM TOPIC 'in'")
+    traffic = Traffic(cluster)
+    traffic.start()
+
+    def wait_for_progress():
+        before = cluster.status("sink", "copy")["delivered"]
+        wait_until(lambda: cluster.status("sink", "copy")["delivered"] > before, "the pipes to make progress")
+
+    def split(game, turn):
+        shards = cluster.shards(game)
+        cluster.cli("shard", "split", f"s{shards[turn % len(shards)]['shard']}")
+
+    for turn in range(rounds):
+        # The leader of the system game runs both pipes.
+        runner = cluster.nodes[turn % 3]
+        cluster.lead_all("_system", runner)
+        wait_for_progress()
+        cluster.kill(runner)
+        wait_for_progress()
+        cluster.restart(runner)
+        split(GAME, turn)
+        split("_system", turn)
+        wait_for_progress()
+        # A sink that is behind at a split must read the parent's events in both shards.
+        cluster.sql("ALTER SINK copy PAUSE")
+        wait_until(lambda: cluster.status("sink", "copy")["lag"] > 100, "the sink to lag")
+        split(GAME, -1)
+        cluster.sql("ALTER SOURCE load PAUSE")
+        cluster.sql("ALTER SINK copy RESUME")
+        cluster.sql("ALTER SOURCE load RESUME")
+    traffic.finish()
+
+    count = sum(map(len, traffic.numbers.values()))
+    cluster.wait_for("source", "load", state="running", lag=0, loaded=count, dead_letters=traffic.bad)
+    cluster.wait_for("sink", "copy", state="running", lag=0, delivered=count, dead_letters=0)
+    stored = sorted(cluster.sql("SELECT player_id, n FROM events"))
+    expect_equal(stored, sorted((p, n) for p, numbers in traffic.numbers.items() for n in numbers), "stored events")
+    payloads = cluster.sql("SELECT count(*), count(DISTINCT payload) FROM galoo.dead_letters")
+    expect_equal(payloads, [(traffic.bad, traffic.bad)], "dead letters")
+
+    delivered, ids = collections.defaultdict(list), set()
+    for record in cluster.consume("out"):
+        event = json.loads(record.value())
+        expect_equal(record.key().decode(), event["player_id"], "the key")
+        expect_equal(record.partition(), (murmur2(record.key()) & 0x7FFFFFFF) % 4, "the partition")
+        delivered[event["player_id"]].append(event["properties"]["n"])
+        ids.add(event["id"])
+    expect_equal(delivered, traffic.numbers, "each player's delivered events, in order")
+    expect_equal(len(ids), count, "distinct ids")
+    print(f"{count} events and {traffic.bad} dead letters, exactly once after {rounds} rounds of faults")
+
+
+@contextlib.contextmanager
+def running(binary, nodes, first_port=None):
+    with contextlib.ExitStack() as stack:
+        scratch = Path(stack.enter_context(tempfile.TemporaryDirectory()))
+        ports = list(range(first_port, first_port + 4 * nodes)) if first_port else reserve_ports(stack, 4 * nodes)
+        cluster = KafkaCluster(binary, scratch, ports)
+        try:
+            cluster.form()
+            yield cluster
+            cluster.check_running()
+        except Exception:
+            for log in sorted(scratch.glob("node*/log")):
+                print(f"--- last lines of {log.parent.name}:\n{log.read_text()[-4096:]}", file=sys.stderr)
+            raise
+        finally:
+            for node in cluster.nodes:
+                if node.process:
+                    node.process.kill()
+                    node.process.wait()
+
+
+def main():
+    binary, scenario, *numbers = sys.argv[1:]
+    numbers = [int(number) for number in numbers]
+    if scenario == "faults":
+        with running(binary, 3, *numbers[1:]) as cluster:
+            faults(cluster, numbers[0])
+    else:
+        with running(binary, 1, *numbers) as cluster:
+            behaviour(cluster)
+
+
+if __name__ == "__main__":
+    main()
