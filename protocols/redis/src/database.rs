@@ -29,7 +29,7 @@ use crate::{
     memory::{Budget, OUT_OF_MEMORY},
     reply::{Error, Reply},
     store::Context,
-    turn::Turn,
+    turn::{Claim, Turn},
 };
 
 /// Size of the commands, of the cells read and of the replies up to which an evaluation is small. A small evaluation
@@ -69,6 +69,8 @@ struct Progress {
     conflicts: u32,
     /// The player of the last conflict.
     contended: Option<String>,
+    /// The duration of the last attempt that had a conflict. A turn must outlast the next one.
+    attempt_time: Duration,
     held_turns: BTreeMap<String, Turn>,
 }
 
@@ -141,6 +143,7 @@ impl Database {
         deadline: Instant,
     ) -> Result<Attempt, NodeError> {
         self.ensure_game().await?;
+        let began = Instant::now();
         let (players, may_write) = (players_of(units), units.iter().any(|unit| unit.is_write));
         let is_instant = progress.needs_instant || !may_write || players.len() <= 1;
         let consistency = if is_instant { RowConsistency::Instant } else { RowConsistency::PerRow };
@@ -174,6 +177,7 @@ impl Database {
             }
             Err(CommitError::Rejected(rejection)) => match rejection.reason() {
                 Reason::PreconditionFailed => {
+                    progress.attempt_time = began.elapsed();
                     let player = written.into_iter().nth(rejection.write.unwrap_or(0) as usize);
                     ("conflict", Ok(Attempt::Retry(progress.note_conflict(units, player))))
                 }
@@ -217,12 +221,14 @@ impl Database {
         if progress.held_turns.is_empty() && states.values().any(|(_, turn)| turn.is_taken) {
             return Some(jitter(2));
         }
-        // A claim is tried once per conflict, because the row may be too full for a turn.
         let player = progress.contended.take().filter(|_| progress.conflicts >= CONFLICTS_BEFORE_TURN)?;
         let (_, turn) = states.get(&player).filter(|(_, turn)| !turn.is_taken)?;
-        let claim = turn.claim(&self.node, &self.game, &player, TURN_PER_CONFLICT * progress.conflicts);
-        let claimed = Box::pin(claim).await;
-        progress.held_turns.extend(claimed.map(|turn| (player, turn)));
+        let length = TURN_PER_CONFLICT * progress.conflicts + progress.attempt_time * 4;
+        match Box::pin(turn.claim(&self.node, &self.game, &player, length)).await {
+            Claim::Won(turn) => drop(progress.held_turns.insert(player, turn)),
+            Claim::Lost => progress.contended = Some(player),
+            Claim::Failed => {}
+        }
         Some(Duration::ZERO)
     }
 }

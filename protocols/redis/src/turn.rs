@@ -11,6 +11,7 @@ use std::{sync::Arc, time::Duration};
 use galoo_node::{Node, NodeError, service::RowSnapshot};
 use galoo_proto::{
     Hlc,
+    command::rejection::Reason,
     data::MutateRequest,
     value::{Mutation, Null, Precondition, Value, mutation::Change, precondition::Test, value::Kind},
 };
@@ -31,6 +32,16 @@ pub(crate) struct Turn {
     pub is_taken: bool,
 }
 
+/// The result of [`Turn::claim`].
+pub(crate) enum Claim {
+    /// This node has the turn.
+    Won(Turn),
+    /// Another node was faster. Claim again after its turn.
+    Lost,
+    /// The claim could not be written, perhaps because the row is full. Commit without a turn.
+    Failed,
+}
+
 impl Turn {
     pub fn read(rows: &RowSnapshot, player: &str) -> Result<Self, NodeError> {
         let Some(cell) = rows.cell(player, FAMILY, QUALIFIER)? else { return Ok(Self::default()) };
@@ -44,19 +55,24 @@ impl Turn {
         mutation(Change::Delete(Null::Null.into()), None)
     }
 
-    /// Claims the turn unless another node has done so since the snapshot. Returns the new turn.
-    pub async fn claim(self, node: &Arc<Node>, game: &str, player: &str, length: Duration) -> Option<Self> {
+    /// Claims the turn unless another node has done so since the snapshot.
+    pub async fn claim(self, node: &Arc<Node>, game: &str, player: &str, length: Duration) -> Claim {
         let length_ms = length.min(Duration::from_millis(LENGTH_MS_MAX)).as_millis() as i64;
         let put = mutation(Change::Put(Value { kind: Some(Kind::Int(length_ms)) }), Some(TTL_MS));
-        Some(Self { version: self.replace(node, game, player, put).await?, is_taken: true })
+        match node.mutate(self.replacement(game, player, put)).await {
+            Ok(Ok(mutated)) => Claim::Won(Self { version: mutated.version, is_taken: true }),
+            Ok(Err(rejection)) if rejection.reason() == Reason::PreconditionFailed => Claim::Lost,
+            _ => Claim::Failed,
+        }
     }
 
     /// Ends a turn that no commit has ended.
     pub async fn release(self, node: &Arc<Node>, game: &str, player: &str) {
-        self.replace(node, game, player, Self::end()).await;
+        // After a failure, the turn runs out.
+        let _ = node.mutate(self.replacement(game, player, Self::end())).await;
     }
 
-    async fn replace(self, node: &Arc<Node>, game: &str, player: &str, mutation: Mutation) -> Option<u64> {
+    fn replacement(self, game: &str, player: &str, mutation: Mutation) -> MutateRequest {
         let unchanged = Precondition {
             family: FAMILY.into(),
             qualifier: QUALIFIER.into(),
@@ -64,8 +80,7 @@ impl Turn {
         };
         let (game, player_id) = (game.to_owned(), player.to_owned());
         let (preconditions, mutations) = (vec![unchanged], vec![mutation]);
-        let request = MutateRequest { game, player_id, preconditions, mutations, ..MutateRequest::default() };
-        Some(node.mutate(request).await.ok()?.ok()?.version)
+        MutateRequest { game, player_id, preconditions, mutations, ..MutateRequest::default() }
     }
 }
 

@@ -18,6 +18,11 @@ const CELL_OVERHEAD_BYTES: usize = 64;
 const MUTATION_OVERHEAD_BYTES: usize = 32;
 const PAGE_CELLS_MAX: usize = 4_096;
 const PAGE_BYTES_MAX: usize = 256 << 10;
+/// Number of point reads of a family after which the next page of the family is cached.
+const MISSES_PER_PREFETCH: usize = 8;
+/// Cells in such a page. It is larger for a remote snapshot, where each point read is a round trip.
+const PREFETCH_CELLS_LOCAL: usize = 16;
+const PREFETCH_CELLS_REMOTE: usize = 1_024;
 
 /// A snapshot with a limit on how much is read from it.
 pub(super) struct Source {
@@ -44,16 +49,27 @@ impl Source {
     /// Returns the first `count` stored cells with a qualifier in `[from, to)`. An empty bound is open.
     pub fn cells(&mut self, player: &str, family: &str, range: (&str, &str), count: usize) -> Result<Vec<Cell>, Error> {
         let (mut from, mut cells) = (range.0.to_owned(), Vec::new());
-        while let Some(rows) = self.rows.as_ref().filter(|_| cells.len() < count) {
-            let wanted = PAGE_CELLS_MAX.min(count - cells.len());
-            let page = rows.cells(player, family, (&from, range.1), wanted, PAGE_BYTES_MAX)?;
+        while cells.len() < count {
+            let page = self.page(player, family, (&from, range.1), count - cells.len())?;
             let Some(last) = page.last() else { break };
-            from = format!("{}\0", last.qualifier);
-            page.iter().try_for_each(|cell| self.spend(prost::Message::encoded_len(cell)))?;
+            from = successor(&last.qualifier);
             cells.extend(page);
         }
         Ok(cells)
     }
+
+    /// Like [`Self::cells`], in one request. Only an empty page proves that no cell follows.
+    fn page(&mut self, player: &str, family: &str, range: (&str, &str), count: usize) -> Result<Vec<Cell>, Error> {
+        let Some(rows) = &self.rows else { return Ok(Vec::new()) };
+        let page = rows.cells(player, family, range, count.min(PAGE_CELLS_MAX), PAGE_BYTES_MAX)?;
+        page.iter().try_for_each(|cell| self.spend(prost::Message::encoded_len(cell)))?;
+        Ok(page)
+    }
+}
+
+/// Returns the first qualifier after `qualifier`.
+pub(super) fn successor(qualifier: &str) -> String {
+    format!("{qualifier}\0")
 }
 
 /// A changed cell.
@@ -79,13 +95,17 @@ pub(super) struct Overlay {
     pub player: String,
     pub family: String,
     pub changes: Changes,
-    /// The results of point reads from the snapshot.
+    /// Stored cells that have been read.
     cache: HashMap<String, Option<Bytes>>,
+    misses: usize,
+    /// The cache has every stored cell whose qualifier is below this. `None` if it has all of them.
+    prefetched_below: Option<String>,
 }
 
 impl Overlay {
     pub fn new(player: String, family: String) -> Self {
-        Self { player, family, changes: Changes::default(), cache: HashMap::new() }
+        let (changes, cache) = Default::default();
+        Self { player, family, changes, cache, misses: 0, prefetched_below: Some(String::new()) }
     }
 
     pub fn get(&mut self, source: &mut Source, qualifier: &str) -> Result<Option<Bytes>, Error> {
@@ -98,9 +118,25 @@ impl Overlay {
         if let Some(cached) = self.cache.get(qualifier) {
             return Ok(cached.clone());
         }
+        if self.prefetched_below.as_deref().is_none_or(|end| qualifier < end) {
+            return Ok(None);
+        }
         let value = source.cell(&self.player, &self.family, qualifier)?.map(|cell| layout::to_bytes(cell.value));
         self.cache.insert(qualifier.to_owned(), value.clone());
+        self.misses += 1;
+        if self.misses.is_multiple_of(MISSES_PER_PREFETCH) {
+            self.prefetch(source)?;
+        }
         Ok(value)
+    }
+
+    fn prefetch(&mut self, source: &mut Source) -> Result<(), Error> {
+        let (Some(rows), Some(from)) = (&source.rows, &self.prefetched_below) else { return Ok(()) };
+        let count = if rows.is_local() { PREFETCH_CELLS_LOCAL } else { PREFETCH_CELLS_REMOTE };
+        let page = source.page(&self.player, &self.family, (from, ""), count)?;
+        self.prefetched_below = page.last().map(|last| successor(&last.qualifier));
+        self.cache.extend(page.into_iter().map(|cell| (cell.qualifier, Some(layout::to_bytes(cell.value)))));
+        Ok(())
     }
 
     /// Records or forgets the change of a cell, and returns the previous one.
@@ -128,7 +164,7 @@ impl Overlay {
                 if self.changes.is_cleared { 0 } else { wanted },
             )?;
             // Changes after a full page belong to the next round, because stored cells may precede them.
-            let next = stored.last().filter(|_| stored.len() == wanted).map(|last| format!("{}\0", last.qualifier));
+            let next = stored.last().filter(|_| stored.len() == wanted).map(|last| successor(&last.qualifier));
             let end = next.as_deref().unwrap_or(to);
             let changes = self.changes.cells.range::<str, _>((Bound::Included(from.as_str()), Bound::Unbounded));
             let mut changes =
