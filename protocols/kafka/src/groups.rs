@@ -35,8 +35,8 @@ use self::{
     row::Failure,
 };
 
-/// The pause between two searches for expired and abandoned groups.
-const SWEEP_INTERVAL: Duration = Duration::from_secs(60);
+/// The time between two searches for expired and abandoned groups.
+const SWEEP_INTERVAL_SECONDS: u64 = 60;
 
 /// The client that sent a request.
 pub(crate) struct Caller {
@@ -68,10 +68,17 @@ impl Groups {
     pub(crate) async fn run(self: Arc<Self>, mut stopped: watch::Receiver<bool>) {
         let sweeps = async {
             loop {
+                let due_ms = self.node.expiry_time_ms() + SWEEP_INTERVAL_SECONDS * 1_000;
                 if let Err(error) = self.sweep().await {
                     debug!(%error, "sweep of consumer groups failed");
                 }
-                tokio::time::sleep(SWEEP_INTERVAL).await;
+                // The expiry time jumps when the node or the operator accepts the clock.
+                for _ in 0..SWEEP_INTERVAL_SECONDS {
+                    tokio::time::sleep(Duration::from_secs(1)).await;
+                    if self.node.expiry_time_ms() >= due_ms {
+                        break;
+                    }
+                }
             }
         };
         tokio::select! {

@@ -5,14 +5,47 @@ from concurrent.futures import ThreadPoolExecutor
 
 import confluent_kafka
 import kafka
+import wire
 from checks import check, equal, main, until
-from wire import Connection, batch, new_topic
+from wire import batch
 
 PARTITIONS = 4
 ALL = set(range(PARTITIONS))
 UNKNOWN_TOPIC_OR_PARTITION, OFFSET_METADATA_TOO_LARGE, NOT_COORDINATOR = 3, 12, 16
 ILLEGAL_GENERATION, INVALID_GROUP_ID, UNKNOWN_MEMBER_ID = 22, 24, 25
 NON_EMPTY_GROUP, GROUP_ID_NOT_FOUND, MEMBER_ID_REQUIRED, GROUP_SUBSCRIBED_TO_TOPIC = 68, 69, 79, 86
+
+
+class Connection(wire.Connection):
+    """Unlike `wire.Group`, it does not retry a group's requests, so that a check sees every error."""
+
+    def coordinator(self, group):
+        """Returns a connection to the group's coordinator, once it serves the group."""
+
+        def attempt():
+            found = self.call("FindCoordinator", 2, key=group, key_type=0)
+            if found.error_code:
+                return None
+            connection = Connection(f"{found.host}:{found.port}")
+            return connection.call("OffsetFetch", 5, group_id=group, topics=None).error_code == 0 and connection
+
+        return until("a coordinator", attempt)
+
+    def commit(self, group, topic, offset, note, partition=0):
+        entry = {"partition_index": partition, "committed_offset": offset, "committed_metadata": note}
+        topics = [{"name": topic, "partitions": [entry]}]
+        response = self.call("OffsetCommit", 7, group_id=group, member_id="", topics=topics)
+        return response.topics[0].partitions[0].error_code
+
+    def committed(self, group, topic, partition=0, version=5):
+        topics = [{"name": topic, "partition_indexes": [partition]}]
+        found = self.call("OffsetFetch", version, group_id=group, topics=topics).topics[0].partitions[0]
+        return found.error_code, found.committed_offset, found.metadata
+
+
+def new_topic(servers, topic, partitions=1):
+    wire.new_topic(servers, topic, partitions)
+    return Connection(servers)
 
 
 def subscription(topic):

@@ -3,7 +3,8 @@
     group_failover.py SCENARIO GALOO GRPC_ADDRESSES KAFKA_ADDRESSES
 
 The parent process owns the nodes. The script prints `kill NODE...`, `start NODE...` or `pid NODE` with indexes into the
-addresses, and the parent replies with one line when it is done. The balancer must be off.
+addresses, and the parent replies with one line when it is done. After `skip NODE...`, those nodes start with a clock
+that is eight days ahead. The balancer must be off.
 """
 
 import faulthandler
@@ -19,8 +20,7 @@ from concurrent.futures import ThreadPoolExecutor
 
 from checks import WAIT_SECONDS, equal, until
 from confluent_kafka import OFFSET_BEGINNING, Consumer, KafkaException, Producer, TopicPartition
-from consumer_groups import NOT_COORDINATOR, describe, join_alone, listings
-from wire import Connection, new_topic
+from consumer_groups import NOT_COORDINATOR, Connection, describe, join_alone, listings, new_topic
 
 TOPIC = GROUP = "purchases"
 PARTITIONS = range(6)
@@ -311,10 +311,28 @@ def fencing(cluster):
     equal(Connection(cluster.servers).coordinator(GROUP).committed(GROUP, TOPIC)[1], 4)
 
 
+def expiry(cluster):
+    """After eight days, a group without members is gone, and a group with a member still has its offsets."""
+    connection = new_topic(cluster.servers, TOPIC)
+    for group in ("active", "empty"):
+        equal(connection.coordinator(group).commit(group, TOPIC, 1, ""), 0)
+    join_alone(connection.coordinator("active"), "active", TOPIC, session_ms=1_800_000)
+    nodes = sorted(cluster.up)
+    cluster.kill(*nodes)
+    cluster.request("skip", *nodes)
+    cluster.start(*nodes)
+
+    equal(listings(cluster.servers, "empty"), 1)
+    cluster.cli("cluster", "confirm-clock")
+    until("the expiry", lambda: listings(cluster.servers, "empty") == 0)
+    offsets = [Connection(cluster.servers).coordinator(g).committed(g, TOPIC)[1] for g in ("active", "empty")]
+    equal(offsets, [1, -1])
+
+
 if __name__ == "__main__":
     scenario, *arguments = sys.argv[1:]
     if scenario == "member":
         consume(*arguments)
     else:
         faulthandler.dump_traceback_later(5 * WAIT_SECONDS, exit=True)
-        {"failover": failover, "fencing": fencing}[scenario](Cluster(*arguments))
+        {"failover": failover, "fencing": fencing, "expiry": expiry}[scenario](Cluster(*arguments))

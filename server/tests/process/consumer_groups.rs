@@ -16,6 +16,12 @@ use crate::{
 
 const SCRIPTS: &str = concat!(env!("CARGO_MANIFEST_DIR"), "/tests/kafka");
 const IMPORTS: &str = "import confluent_kafka, kafka";
+/// The environment of a node whose wall clock is eight days ahead. The dynamic linker expands `$LIB`.
+const LATER: [(&str, &str); 3] = [
+    ("LD_PRELOAD", "/usr/$LIB/faketime/libfaketimeMT.so.1"),
+    ("FAKETIME", "+8d"),
+    ("FAKETIME_DONT_FAKE_MONOTONIC", "1"),
+];
 
 /// Starts nodes without the balancer, so that leaders and replicas stay where a script puts them. Also returns the
 /// Kafka addresses.
@@ -46,6 +52,9 @@ fn run_scenario(test: &str, scenario: &str, nodes: usize) {
         match action {
             "kill" => drop(done(cluster.kill(&nodes))),
             "start" => done(cluster.start_again(&nodes)),
+            "skip" => nodes.iter().for_each(|node| {
+                cluster.node_mut(*node).variables = LATER.map(|(name, value)| (name.into(), value.into())).to_vec();
+            }),
             _ => assert_eq!(action, "pid"),
         }
         writeln!(replies, "{}", cluster.process_id(nodes[0]).unwrap_or(0)).expect("the script reads its reply");
@@ -67,6 +76,11 @@ fn groups_rebalance_and_keep_their_rules() {
 #[test]
 fn a_group_loses_a_member_while_the_leader_is_killed_and_shards_split() {
     run_scenario("a_group_loses_a_member_while_the_leader_is_killed_and_shards_split", "failover", 3);
+}
+
+#[test]
+fn only_a_group_without_members_expires() {
+    run_scenario("only_a_group_without_members_expires", "expiry", 1);
 }
 
 #[test]
