@@ -1,17 +1,18 @@
 """Sends the same generated commands to Galoo and to a real Redis, and compares the raw replies.
 
-Usage: differential.py ADDRESS[,ADDRESS...] [--seed N] [--count N]
+Usage: differential.py ADDRESS[,ADDRESS...] [--seed N] [--count N] [--first-round N]
 
 The test deletes all keys at ADDRESS. With `redis` as the address it compares two real servers, which checks the test.
 
 Each round starts without keys, uses two connections to different nodes in RESP2 or RESP3, and ends by comparing all
 data. Types, values and error texts must be equal. Only these are normalized: the order of sets, hash fields and keys,
-the time that passes between the two servers' replies, scan cursors, and the choice of random elements. The test reduces
-a failing round to a few commands and prints them.
+the time that passes between the two servers' replies, scan cursors, the choice of random elements, the sign of a
+zero score, and invalid UTF-8 that an error quotes. The test reduces a failing round and prints its commands.
 """
 
 import argparse
 import contextlib
+import math
 import random
 import sys
 import time
@@ -21,7 +22,7 @@ from resp import Connection, Reply, real_redis
 
 ROUND_COMMANDS = 250
 FAILURES_MAX = 3
-REDUCE_SECONDS_MAX = 15
+REDUCE_SECONDS_MAX = 30
 SCAN_CALLS_MAX = 10_000
 # Less than half the distance between two generated expiry times.
 CLOCK_SLACK_SECONDS = 400
@@ -43,8 +44,12 @@ class Difference(Exception):
     """The servers replied differently to a command."""
 
     def __init__(self, command: Command, ours: object, theirs: object) -> None:
-        super().__init__(f"{show(command)}\n    galoo: {ours!r:.600}\n    redis: {theirs!r:.600}")
+        ours, theirs = repr(ours), repr(theirs)
+        # Long replies are shown from just before their first difference.
+        start = max(0, next((i for i, (a, b) in enumerate(zip(ours, theirs, strict=False)) if a != b), 0) - 200)
+        super().__init__(f"{show(command)}\n    galoo: {ours[start:]:.600}\n    redis: {theirs[start:]:.600}")
         self.name = command[0].upper()
+        self.steps_played = 0
 
 
 def show(command: Command) -> str:
@@ -66,14 +71,25 @@ def shape(reply: Reply) -> object:
     return reply if reply.kind == "-" or reply.value is None else reply.kind
 
 
+def unsigned_zeros(reply: Reply) -> Reply:
+    """Replaces the score -0 with 0. Redis keeps the sign only in large sorted sets."""
+    if isinstance(reply.value, list):
+        return Reply(reply.kind, [unsigned_zeros(element) for element in reply.value])
+    return Reply(reply.kind, b"0") if reply.value == b"-0" else reply
+
+
 def is_same(command: Command, ours: Reply, theirs: Reply) -> bool:
     name = command[0].upper()
+    if name.startswith(b"Z"):
+        ours, theirs = unsigned_zeros(ours), unsigned_zeros(theirs)
     if ours.kind != theirs.kind or ours == theirs:
         return ours == theirs
     if isinstance(ours.value, list) and isinstance(theirs.value, list):
         if name in UNORDERED:
             return sorted(ours.value) == sorted(theirs.value)
         return name == b"HGETALL" and sorted(pairs(ours.value)) == sorted(pairs(theirs.value))
+    if ours.kind == "-":
+        return ours.value.decode() == theirs.value.decode(errors="replace")
     if name in UNITS_PER_SECOND and ours.kind == ":":
         times = int(ours.value), int(theirs.value)
         return min(times) > 0 and max(times) - min(times) < CLOCK_SLACK_SECONDS * UNITS_PER_SECOND[name]
@@ -151,9 +167,11 @@ class Pair:
         ours, theirs = self.ours.call(*command), self.theirs.call(*command)
         if shape(ours) != shape(theirs):
             raise Difference(command, ours, theirs)
-        if theirs.kind == "-" or not theirs.value:
+        if theirs.kind == "-" or theirs.value in (None, []):
             return
         chosen = leaves(ours)
+        if name == b"ZRANDMEMBER":
+            chosen, stored = ([unsigned_zeros(leaf) for leaf in side] for side in (chosen, stored))
         if len(command) == 4:
             chosen, stored = pairs(chosen), pairs(stored)
         elif SAMPLED_TYPES[name] != b"set":
@@ -180,11 +198,14 @@ def play(addresses: list[str], reference: str, protocol: int, steps: list[Step])
         for connection in (observer.ours, observer.theirs):
             keys = [key.value for key in connection.call(b"KEYS", b"*").value]
             assert connection.call(b"DEL", LEX, *ALL_KEYS, *keys).kind == ":"
+        played = 0
         try:
             for step in steps:
+                played += 1
                 clients[step.connection].run(step.commands)
             observer.compare_data()
         except Difference as difference:
+            difference.steps_played = played
             return difference
     return None
 
@@ -217,6 +238,7 @@ def main() -> int:
     parser.add_argument("addresses")
     parser.add_argument("--seed", type=int, default=1)
     parser.add_argument("--count", type=int, default=3000, help="the number of commands")
+    parser.add_argument("--first-round", type=int, default=0)
     options = parser.parse_args()
     print(f"seed {options.seed}", flush=True)
 
@@ -225,7 +247,7 @@ def main() -> int:
         reference = stack.enter_context(real_redis())
         is_self_test = options.addresses == "redis"
         addresses = [stack.enter_context(real_redis())] if is_self_test else options.addresses.split(",")
-        for number in range(-(-options.count // ROUND_COMMANDS)):
+        for number in range(options.first_round, options.first_round + math.ceil(options.count / ROUND_COMMANDS)):
             rng = random.Random(f"{options.seed}/{number}")
             protocol, nodes = 2 + number % 2, rng.sample(addresses, len(addresses))
             steps = Generator(rng).steps(ROUND_COMMANDS)
@@ -234,7 +256,7 @@ def main() -> int:
                 return play(nodes, reference, protocol, steps)
 
             if difference := replay(steps):
-                steps, difference = reduce(steps, difference, replay)
+                steps, difference = reduce(steps[: difference.steps_played], difference, replay)
                 print(f"round {number} of seed {options.seed}, RESP{protocol}:")
                 for step in steps[-30:]:
                     print(f"  connection {step.connection}: " + "; ".join(map(show, step.commands)))

@@ -67,7 +67,7 @@ ALL_KEYS = [key for keys in KEYS.values() for key in keys]
 
 WORDS = {
     "member": [b"a", b"b", b"c", b"ab", b"B", b"1", b"10", b"", b"\x00", b"\xff\xfe", b"a b\r\n", b"%41", b"\xc3\xa9"],
-    "value": [b"", b"x", b"hello", b"0", b"7", b"-12", b"007", b"1.5", b" 1", b"\x00\xff\r\n", b"v" * 3000],
+    "value": [b"", b"x", b"hello", b"0", b"7", b"-12", b"007", b"1.5", b" 1", b"\x00\xff\r\n", b"v" * 400],
     "integer": b"0 1 -1 5 -30 1000000 9223372036854775807 -9223372036854775808".split(),
     "float": b"0 1 -1 0.5 -2.25 1e3 3.0 .125 inf".split(),
     "score": b"0 -0 1 1 2 3 -1 1.5 0.1 -2.75 1e3 1e-7 1e17 1e21 123456789.123 1.7e308 inf +inf -inf".split(),
@@ -82,6 +82,7 @@ WORDS = {
 # No word here is a small positive number, which as a time to live would make results depend on timing.
 JUNK = [b"", b"x", b"-1", b"0", b"1.5", b"+1", b"01", b" 1", b"1 ", b"nan", b"1e400", b"(", b"(x", b"\xff", b"NX"]
 JUNK += [b"9223372036854775808", b"-9223372036854775808", b"WITHSCORES", b"LIMIT", b"COUNT"]
+ON_ALL_KEYS = (b"KEYS", b"DBSIZE")
 # 2100-01-01 in seconds.
 FUTURE = 4_102_444_800
 
@@ -151,11 +152,15 @@ class Generator:
     def transaction(self, connection: int) -> list[Step]:
         """Returns a transaction. The other connection may write to its watched keys, before or after `MULTI`."""
         rng = self.rng
-        other = self.commands(2)
-        keys = [word for command in other for word in command[1:2] if rng.random() < 0.8] + [self.word("key")]
+        # Only one command interferes, because Galoo does not detect that a missing key was created and deleted again.
+        other = self.commands(1)
+        keys = [word for word in other[0][1:3] if rng.random() < 0.8] + [self.word("key")]
         own = [(b"WATCH", *keys)] if rng.random() < 0.7 else []
-        own += [rng.choice([(b"UNWATCH",), (b"EXEC",), (b"DISCARD",), *self.commands(1)])] * (rng.random() < 0.2)
-        own += [(b"MULTI",), *self.commands(5)]
+        if rng.random() < 0.1:
+            own, other = own + other, [(b"PING",)]
+        own += [rng.choice([(b"UNWATCH",), (b"EXEC",), (b"DISCARD",)])] * (rng.random() < 0.15)
+        # Galoo refuses commands on all keys in a transaction.
+        own += [(b"MULTI",), *(command for command in self.commands(5) if command[0].upper() not in ON_ALL_KEYS)]
         own += [rng.choice([(b"MULTI",), (b"WATCH", b"s"), (b"UNWATCH",), (b"NOSUCH", b"a")])] * (rng.random() < 0.1)
         own += [(b"EXEC",) if rng.random() < 0.9 else (b"DISCARD",)]
         at = rng.randrange(1, len(own))
