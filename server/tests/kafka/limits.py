@@ -48,8 +48,18 @@ def one_request_covers_many_partitions(servers, topic):
     fields["topic_data"][0]["partition_data"] = [{"index": index, "records": data} for index in range(count)]
     results = connection.call("Produce", 8, **fields).responses[0].partition_responses
     equal([(result.index, result.error_code) for result in results], [(index, 0) for index in range(count)])
-    positions = [(index, 0, 1000) for index in range(count)]
-    equal(offsets(connection.call("Fetch", 11, **fetch_fields(topic, positions))), [[0]] * count)
+    unread = set(range(count))
+
+    def all_are_read():
+        # A slow node responds with the partitions that it has read so far.
+        fields = fetch_fields(topic, [(index, 0, 1000) for index in sorted(unread)])
+        for partition in connection.call("Fetch", 11, **fields).responses[0].partitions:
+            if partition.records:
+                equal([decode(one) for one in whole_batches(partition.records)], [decode(data)])
+                unread.remove(partition.partition_index)
+        return not unread
+
+    until("the record of each partition", all_are_read)
 
 
 @check
