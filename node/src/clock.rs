@@ -26,6 +26,8 @@ use crate::{Node, NodeError, background::scheduler::Change, unix_ms};
 pub(crate) const PROBE_INTERVAL: Duration = Duration::from_secs(1);
 /// The interval until another node has responded. The node leads no group during that time.
 const FIRST_PROBE_INTERVAL: Duration = Duration::from_millis(50);
+/// A peer that misses this many probes in a row is silent. With their timeouts, that takes about eight seconds.
+const SILENT_PROBES: u32 = 4;
 /// Interval between writes of the clock record. It must be well below [`galoo_cluster::clock::EXPIRY_SLACK_MS`].
 const SAVE_INTERVAL: Duration = Duration::from_secs(60);
 /// A larger step of the expiry time, as after a confirmation, makes the workers visit every shard.
@@ -43,6 +45,8 @@ struct ClockState {
     hlc: Hlc,
     /// The state of each peer according to its latest probe response.
     peers: HashMap<NodeId, PeerState>,
+    /// The number of consecutive probes that each peer has not answered.
+    missed_probes: HashMap<NodeId, u32>,
 }
 
 #[derive(Clone, Copy, PartialEq, Eq)]
@@ -58,7 +62,15 @@ impl NodeClock {
     pub(crate) fn open(data_dir: &Path, limits: ClockLimits) -> Self {
         let cluster =
             ClusterClock::new(limits, record::read(data_dir), LocalTime { wall_ms: unix_ms(), monotonic_ms: 0 });
-        Self { started: Instant::now(), state: Mutex::new(ClockState { cluster, hlc: Hlc(0), peers: HashMap::new() }) }
+        Self {
+            started: Instant::now(),
+            state: Mutex::new(ClockState {
+                cluster,
+                hlc: Hlc(0),
+                peers: HashMap::new(),
+                missed_probes: HashMap::new(),
+            }),
+        }
     }
 
     /// Returns the milliseconds since the node started.
@@ -188,6 +200,11 @@ impl Node {
         }
     }
 
+    /// Returns whether a peer has stopped answering probes. The connection to a hung node stays open much longer.
+    pub(crate) fn is_silent(&self, node: NodeId) -> bool {
+        self.clock.lock().0.missed_probes.get(&node).is_some_and(|missed| *missed >= SILENT_PROBES)
+    }
+
     /// Probes the other members once and updates cluster time.
     pub(crate) async fn check_clock(&self) {
         let (meta, me) = (self.meta(), self.identity.node());
@@ -203,7 +220,10 @@ impl Node {
         let (mut state, now) = self.clock.lock();
         let mut round = ProbeRound { members: others.len() + 1, ..Default::default() };
         state.peers.retain(|node, _| others.contains(node));
+        state.missed_probes.retain(|node, _| others.contains(node));
         for (node, response, sent_ms, received_ms) in responses {
+            let missed = state.missed_probes.entry(node).or_default();
+            *missed = if response.is_ok() { 0 } else { missed.saturating_add(1) };
             match response {
                 Ok(ProbeResponse { wall_ms, verified, skewed, trusted_ms, expiry_limit_ms, .. }) => {
                     let record = (trusted_ms > 0).then_some(ClockRecord { trusted_ms, expiry_limit_ms });

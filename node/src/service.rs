@@ -37,6 +37,6 @@ pub use self::{
     partitions::{PartitionPage, Placement},
     routing::{RequestContext, Service},
     rows::{FamilyScan, RowConsistency, RowSnapshot},
-    scan::Pages,
+    scan::{Pages, filter::storage_filter},
     watch::Watcher,
 };

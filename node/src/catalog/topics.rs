@@ -124,12 +124,13 @@ impl Node {
         self.declare(Body::SetBroker(wanted.unwrap_or(Broker { node, ..Broker::default() }))).await.map(drop)
     }
 
-    /// Returns the Kafka listeners of this node and of the members that it is connected to, in node order.
+    /// Returns the Kafka listeners of this node and of the members that respond to it, in node order.
     pub fn live_brokers(&self) -> Vec<Broker> {
         let (meta, me) = (self.meta(), self.identity().node());
         let is_live = |node: NodeId| {
             meta.node(node).is_some_and(|record| record.state() != NodeState::NodeRemoved)
                 && self.transport.peer(node).is_some_and(|peer| peer.is_connected())
+                && !self.is_silent(node)
         };
         let others = meta.brokers().filter(|broker| broker.node != me.0 && is_live(NodeId(broker.node))).cloned();
         let own =

@@ -1,7 +1,7 @@
 //! Scans of a player or a game, player exports and the change stream, as streams of bounded pages.
 
 mod cursor;
-mod filter;
+pub(super) mod filter;
 mod rollup_rows;
 mod tail;
 

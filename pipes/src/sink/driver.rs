@@ -113,7 +113,7 @@ pub(crate) async fn run(
         }
     }
     let scanner = Arc::new(Scanner {
-        filter: reader::filter(sink.filter.as_ref()),
+        filter: galoo_node::service::storage_filter(sink.filter.clone().unwrap_or_default()),
         events_max: thresholds.events.max(1),
         bytes_max: thresholds.bytes.clamp(1, BATCH_BYTES_MAX),
         retains_events: thresholds.wait.is_zero(),

@@ -6,14 +6,10 @@
 
 use std::sync::Arc;
 
-use galoo_proto::{
-    Hlc, Seq,
-    data::{self, PropertyCondition, ShardPosition, property_condition::Test as Asked},
-    value::{StoredEvent, Value, value::Kind},
-};
+use galoo_proto::{Hlc, Seq, data::ShardPosition, value::StoredEvent};
 use galoo_storage::{
     Result,
-    scan::{Column, Condition, EventFilter, Scalar, Test},
+    scan::{Column, EventFilter},
     view::View,
 };
 
@@ -25,43 +21,6 @@ const SCAN_SEQS_MAX: u64 = 200_000;
 const WINDOW_SEQS_MIN: u64 = 64;
 /// Maximum number of sequence numbers per shard whose events a status counts.
 const COUNTED_SEQS_MAX: u64 = 100_000;
-
-/// Converts a validated filter.
-pub(super) fn filter(filter: Option<&data::EventFilter>) -> EventFilter {
-    let filter = filter.cloned().unwrap_or_default();
-    EventFilter {
-        time_ms: filter.from_ms.unwrap_or(i64::MIN)..filter.to_ms.unwrap_or(i64::MAX),
-        event_types: Some(filter.event_types).filter(|types| !types.is_empty()),
-        conditions: filter.properties.into_iter().filter_map(condition).collect(),
-        ..EventFilter::default()
-    }
-}
-
-fn condition(PropertyCondition { name: property, test }: PropertyCondition) -> Option<Condition> {
-    let test = match test? {
-        Asked::Equals(value) => Test::Is(vec![scalar(value)?]),
-        Asked::NotEquals(value) => Test::IsNot(scalar(value)?),
-        Asked::Less(value) => Test::Less(scalar(value)?),
-        Asked::AtMost(value) => Test::AtMost(scalar(value)?),
-        Asked::Greater(value) => Test::Greater(scalar(value)?),
-        Asked::AtLeast(value) => Test::AtLeast(scalar(value)?),
-        Asked::Exists(_) => Test::Exists,
-        Asked::Absent(_) => Test::Absent,
-        Asked::AnyOf(any) => Test::Is(any.values.into_iter().filter_map(scalar).collect()),
-    };
-    Some(Condition { property, test })
-}
-
-fn scalar(value: Value) -> Option<Scalar> {
-    Some(match value.kind? {
-        Kind::Null(_) => Scalar::Null,
-        Kind::Bool(value) => Scalar::Bool(value),
-        Kind::Int(value) => Scalar::Int(value),
-        Kind::Float(value) => Scalar::Float(value),
-        Kind::String(value) => Scalar::String(value),
-        Kind::Bytes(_) | Kind::Json(_) => return None,
-    })
-}
 
 fn convert(view: &View, stored: StoredEvent) -> SinkEvent {
     let event = stored.event.unwrap_or_default();

@@ -298,9 +298,11 @@ def fencing(cluster):
         cluster.up.remove(paused)
         delayed = [send_commit(old, offset) for offset in (1, 2, 3)]
         # The client must not wait for the paused node, so all others have to notice its absence.
+        paused_at = time.monotonic()
         for node in cluster.up:
             connection = Connection(cluster.kafka[node])
             until("a lost peer", lambda c=connection: len(c.call("Metadata", 8, topics=[]).brokers) == len(cluster.up))
+        assert time.monotonic() - paused_at < 28, "the node was advertised until its connection timed out"
         until("another coordinator", is_replaced)
         new = Connection(cluster.servers).coordinator(GROUP)
         equal(new.receive(*send_commit(new, 4)).topics[0].partitions[0].error_code, 0)

@@ -189,3 +189,28 @@ fn export() {
 fn operations() {
     run_examples("docs/operations.md");
 }
+
+#[test]
+fn kafka() {
+    run_examples("docs/kafka.md");
+}
+
+#[test]
+fn redis() {
+    run_examples("docs/redis.md");
+}
+
+#[test]
+fn pipes() {
+    run_examples("docs/pipes.md");
+}
+
+#[test]
+fn sinks() {
+    run_examples("docs/sinks.md");
+}
+
+#[test]
+fn alerts() {
+    run_examples("docs/alerts.md");
+}

@@ -135,3 +135,10 @@ fn responses_equal_those_of_kafka() {
     let seed = tier::seed(1).to_string();
     run_with_jars("responses_equal_those_of_kafka", "kafka", "kafka/libs", "differential", &["--seed", &seed]);
 }
+
+#[test]
+#[ignore = "full tier: sends hundreds of megabytes"]
+fn requests_beyond_the_limits_are_refused() {
+    let Some(brokers) = Brokers::start("requests_beyond_the_limits_are_refused") else { return };
+    run(brokers.script("limits", &[]));
+}

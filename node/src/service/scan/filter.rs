@@ -22,13 +22,17 @@ pub(super) fn scanned(
     let filter = filter.unwrap_or_default();
     validate::event_filter(&filter)?;
     projection.map_or(Ok(()), validate::projection)?;
-    let filter = scan::EventFilter {
+    Ok((storage_filter(filter), Column::event(projection.map(|projection| projection.properties.as_slice()))))
+}
+
+/// Converts a validated filter to its storage form.
+pub fn storage_filter(filter: EventFilter) -> scan::EventFilter {
+    scan::EventFilter {
         time_ms: filter.from_ms.unwrap_or(i64::MIN)..filter.to_ms.unwrap_or(i64::MAX),
         event_types: Some(filter.event_types).filter(|types| !types.is_empty()),
         conditions: filter.properties.into_iter().filter_map(condition).collect(),
         ..scan::EventFilter::default()
-    };
-    Ok((filter, Column::event(projection.map(|projection| projection.properties.as_slice()))))
+    }
 }
 
 /// Converts a validated property condition.

@@ -76,7 +76,9 @@ impl Shell {
         }
         // A psql example that omits the port must fail instead of reaching a PostgreSQL server on this machine.
         command.env("PGPORT", free_port().to_string());
-        command.env("PATH", format!("{}:{}", work.join("bin").display(), env::var("PATH").expect("PATH is set")));
+        let cache = env::var("GALOO_CACHE").unwrap_or_default();
+        let path = env::var("PATH").expect("PATH is set");
+        command.env("PATH", format!("{}:{path}:{cache}/redis/bin", work.join("bin").display()));
         command.env("HOME", dir.path()).env("DOCS_TEST_DIR", dir.path()).env("no_proxy", "*").current_dir(&work);
         command.process_group(0).stdin(Stdio::piped()).stdout(Stdio::null()).stderr(Stdio::null());
 
