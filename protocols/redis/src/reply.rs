@@ -1,7 +1,7 @@
 //! Replies and errors, and their encoding in RESP2 and RESP3.
 //!
-//! A command returns one [`Reply`] for both protocols. The variants that exist only in RESP3 fall back to the shape that
-//! Redis uses in RESP2.
+//! A command returns one [`Reply`] for both protocols. The variants that exist only in RESP3 fall back to the shape
+//! that Redis uses in RESP2.
 
 use std::{borrow::Cow, io::Write};
 

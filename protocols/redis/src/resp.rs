@@ -227,7 +227,8 @@ mod tests {
     proptest! {
         #[test]
         fn commands_round_trip(commands in vec(vec(vec(any::<u8>(), 0..20), 1..5), 0..5), fragment in 1..40_usize) {
-            let commands: Vec<Vec<Bytes>> = commands.into_iter().map(|args| args.into_iter().map(Bytes::from).collect()).collect();
+            let commands: Vec<Vec<Bytes>> =
+                commands.into_iter().map(|args| args.into_iter().map(Bytes::from).collect()).collect();
             let mut input = Vec::new();
             commands.iter().for_each(|args| Reply::bulks(args.clone()).encode(Protocol::Resp2, &mut input));
             prop_assert_eq!(decode_all(&input, fragment), (commands, None));

@@ -63,7 +63,8 @@ const UNSUPPORTED: &[(&str, &str)] = &[
     ("more than one database", "move swapdb"),
     (
         "Redis's administration commands",
-        "acl save bgsave bgrewriteaof lastsave shutdown debug monitor slowlog latency memory module object dump restore migrate",
+        "acl save bgsave bgrewriteaof lastsave shutdown debug monitor slowlog latency memory \
+         module object dump restore migrate",
     ),
     ("this command", "sort sort_ro lcs lmpop zmpop zunion zinter zintercard zdiff zdiffstore zrangestore hgetdel"),
 ];

@@ -9,8 +9,8 @@
 //! | A page | the key's private family | `p` and 16 hexadecimal digits |
 //!
 //! The player is the key's `{tag}`, or else the whole key. The public family is `redis` for a key without a tag, and
-//! `name` for `{tag}:name`. The private family is `_galoo.redis.` and a digest of the key. No two keys of a player share
-//! a family, so one mutation deletes a collection.
+//! `name` for `{tag}:name`. The private family is `_galoo.redis.` and a digest of the key. No two keys of a player
+//! share a family, so one mutation deletes a collection.
 
 use bytes::Bytes;
 use galoo_proto::{
