@@ -18,6 +18,7 @@ import apache
 from checks import until
 from kafka.record.util import calc_crc32c
 from wire import (
+    COORDINATOR_ERRORS,
     EARLIEST,
     LATEST,
     UNKNOWN_TOPIC_OR_PARTITION,
@@ -32,9 +33,15 @@ from wire import (
 TIME_MS = 1_700_000_000_000
 BATCH_BYTES_MAX = 3000
 SEQUENCES = 1 << 31
+# NOT_LEADER_OR_FOLLOWER and NOT_ENOUGH_REPLICAS, after which a client retries.
+NOTHING_WRITTEN = (6, 19)
 
 # Each entry has a reason, and a predicate of the operation's description, Galoo's response and Kafka's response.
-DELIBERATE = {}
+DELIBERATE = {
+    "of two errors in a produce, Galoo reports the invalid acks and Kafka the unknown partition": (
+        lambda operation, galoo, kafka: operation.get("acks") == 2 and (galoo, kafka) == ((21,), (3,))
+    ),
+}
 
 
 class DivergenceError(Exception):
@@ -53,6 +60,24 @@ class Side:
         self.topic = f"{self.prefix}-{episode}"
         self.producers = [self.connections[0].producer_id() for _ in range(3)]
         self.coordinator = self.connections[0].coordinator(self.topic)
+
+    def through_coordinator(self, request):
+        """Runs `request(connection)`, whose result starts with an error code. Follows the coordinator if it moves."""
+
+        def attempt():
+            result = request(self.coordinator)
+            if result[0] not in COORDINATOR_ERRORS:
+                return result
+            self.coordinator = self.connections[0].coordinator(self.topic)
+            return None
+
+        return until("the coordinator", attempt)
+
+    def commit(self, *arguments):
+        return self.through_coordinator(lambda connection: (connection.commit(self.topic, self.topic, *arguments),))
+
+    def committed(self, *arguments):
+        return self.through_coordinator(lambda connection: connection.committed(self.topic, self.topic, *arguments))
 
 
 def with_crc(data):
@@ -92,7 +117,13 @@ class Episode:
     def compare(self, description, request):
         """Runs `request(side, connection)` on both sides. Returns Kafka's result, which starts with an error code."""
         broker = self.rng.randrange(60)
-        galoo, kafka = (request(side, side.connections[broker % len(side.connections)]) for side in self.sides)
+
+        def respond(side):
+            result = request(side, side.connections[broker % len(side.connections)])
+            # Galoo's balancer moves leaders at any time.
+            return result[0] not in NOTHING_WRITTEN and result
+
+        galoo, kafka = (until("a leader", lambda side=side: respond(side)) for side in self.sides)
         self.history.append(f"{description} -> {kafka!r:.150}")
         if galoo == kafka:
             self.outcomes[f"{description['op']}: error code {kafka[0]}"] += 1
@@ -166,8 +197,11 @@ class Episode:
         elif case == "old epoch":
             epoch = max(epoch - 1, 0)
 
+        # Encoded once, because gzip's output contains the current time.
+        data = batch(records, codec, (0, epoch, sequence))
+
         def encode(side):
-            return batch(records, codec, (side.producers[producer], epoch, sequence))
+            return with_crc(patched(data, 43, side.producers[producer].to_bytes(8)))
 
         description = {"case": case, "producer": producer, "epoch": epoch, "sequence": sequence}
         if self.send(description, partition, encode, len(records)):
@@ -175,7 +209,7 @@ class Episode:
             self.accepted[key].append((epoch, sequence, records, codec))
 
     def read(self, positions, max_bytes):
-        version, isolation = self.rng.randint(10, 11), self.rng.randrange(2)
+        version, isolation = self.rng.randint(4, 11), self.rng.randrange(2)
 
         def summary(found):
             if found.error_code:
@@ -231,14 +265,14 @@ class Episode:
         offset, note = self.offset(partition), self.rng.choice([None, "", "état", "x" * 4096, "x" * 4097])
         self.compare(
             {"op": "commit", "partition": partition, "offset": offset, "metadata": note and len(note)},
-            lambda side, _: (side.coordinator.commit(side.topic, side.topic, offset, note, partition, version),),
+            lambda side, _: side.commit(offset, note, partition, version),
         )
 
     def committed(self):
         partition, version = self.partition(), self.rng.randint(1, 5)
         self.compare(
             {"op": "fetch committed", "partition": partition},
-            lambda side, _: side.coordinator.committed(side.topic, side.topic, partition, version),
+            lambda side, _: side.committed(partition, version),
         )
 
     def create(self):
@@ -267,7 +301,7 @@ class Episode:
         # A topic's committed offsets are deleted with it, in Kafka asynchronously.
         for side in self.sides:
             for p in range(self.partitions):
-                until("no offset", lambda s=side, p=p: s.coordinator.committed(s.topic, s.topic, p)[1] == -1)
+                until("no offset", lambda s=side, p=p: s.committed(p)[1] == -1)
 
     def create_invalid(self):
         cases = [{"topic": name} for name in ("", ".", "..", "a b", "a/b", "é", "x" * 250, "{}")]

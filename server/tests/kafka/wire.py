@@ -169,7 +169,10 @@ class Connection:
 
     def committed(self, group, topic, partition=0, version=5):
         topics = [{"name": topic, "partition_indexes": [partition]}]
-        found = self.call("OffsetFetch", version, group_id=group, topics=topics).topics[0].partitions[0]
+        response = self.call("OffsetFetch", version, group_id=group, topics=topics)
+        if response.error_code:
+            return response.error_code, -1, None
+        found = response.topics[0].partitions[0]
         return found.error_code, found.committed_offset, found.metadata
 
 

@@ -153,7 +153,7 @@ def admin_calls(servers, topic):
 @check
 def transactions_are_refused(servers, name):
     """The only check that fails against Kafka. A retriable error would make the client wait for its timeout."""
-    producer = Producer({"bootstrap.servers": servers, "transactional.id": name, "log_level": 0})
+    producer = Producer({"bootstrap.servers": servers, "transactional.id": name})
     error = error_of(lambda: producer.init_transactions(WAIT_SECONDS))
     assert error.fatal() and not error.retriable(), error
 
