@@ -6,8 +6,8 @@ The test deletes all keys at ADDRESS. With `redis` as the address it compares tw
 
 Each round starts without keys, uses two connections to different nodes in RESP2 or RESP3, and ends by comparing all
 data. Types, values and error texts must be equal. Only these are normalized: the order of sets, hash fields and keys,
-the time that passes between the two servers' replies, scan cursors, the choice of random elements, the sign of a
-zero score, and invalid UTF-8 that an error quotes. The test reduces a failing round and prints its commands.
+the time that passes between the two servers' replies, scan cursors, the choice of random elements, two spellings of one
+score, and invalid UTF-8 that an error quotes. The test reduces a failing round and prints its commands.
 """
 
 import argparse
@@ -71,25 +71,30 @@ def shape(reply: Reply) -> object:
     return reply if reply.kind == "-" or reply.value is None else reply.kind
 
 
-def unsigned_zeros(reply: Reply) -> Reply:
-    """Replaces the score -0 with 0. Redis keeps the sign only in large sorted sets."""
-    if isinstance(reply.value, list):
-        return Reply(reply.kind, [unsigned_zeros(element) for element in reply.value])
-    return Reply(reply.kind, b"0") if reply.value == b"-0" else reply
+def as_number(leaf: Reply) -> Reply:
+    with contextlib.suppress(ValueError, TypeError):
+        return Reply(leaf.kind, float(leaf.value))
+    return leaf
+
+
+def is_same_score(ours: Reply, theirs: Reply) -> bool:
+    """Redis keeps the sign of zero only in large sorted sets, and prints a few scores with needless digits."""
+    is_number = ours != theirs and as_number(ours) == as_number(theirs)
+    return ours == theirs or (is_number and (b"-0" in (ours.value, theirs.value) or len(theirs.value) > 16))
 
 
 def is_same(command: Command, ours: Reply, theirs: Reply) -> bool:
     name = command[0].upper()
-    if name.startswith(b"Z"):
-        ours, theirs = unsigned_zeros(ours), unsigned_zeros(theirs)
     if ours.kind != theirs.kind or ours == theirs:
         return ours == theirs
+    if ours.kind == "-":
+        return ours.value.decode() == theirs.value.decode(errors="replace")
+    if name.startswith(b"Z"):
+        return shape(ours) == shape(theirs) and all(map(is_same_score, leaves(ours), leaves(theirs)))
     if isinstance(ours.value, list) and isinstance(theirs.value, list):
         if name in UNORDERED:
             return sorted(ours.value) == sorted(theirs.value)
         return name == b"HGETALL" and sorted(pairs(ours.value)) == sorted(pairs(theirs.value))
-    if ours.kind == "-":
-        return ours.value.decode() == theirs.value.decode(errors="replace")
     if name in UNITS_PER_SECOND and ours.kind == ":":
         times = int(ours.value), int(theirs.value)
         return min(times) > 0 and max(times) - min(times) < CLOCK_SLACK_SECONDS * UNITS_PER_SECOND[name]
@@ -170,8 +175,9 @@ class Pair:
         if theirs.kind == "-" or theirs.value in (None, []):
             return
         chosen = leaves(ours)
-        if name == b"ZRANDMEMBER":
-            chosen, stored = ([unsigned_zeros(leaf) for leaf in side] for side in (chosen, stored))
+        if name == b"ZRANDMEMBER" and len(command) == 4:
+            for side in (chosen, stored):
+                side[1::2] = map(as_number, side[1::2])
         if len(command) == 4:
             chosen, stored = pairs(chosen), pairs(stored)
         elif SAMPLED_TYPES[name] != b"set":

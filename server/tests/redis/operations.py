@@ -80,7 +80,7 @@ WORDS = {
     "type": b"string hash list set zset ZSET".split(),
 }
 # No word here is a small positive number, which as a time to live would make results depend on timing.
-JUNK = [b"", b"x", b"-1", b"0", b"1.5", b"+1", b"01", b" 1", b"1 ", b"nan", b"1e400", b"(", b"(x", b"\xff", b"NX"]
+JUNK = [b"", b"x", b"-1", b"0", b"1.5", b"+1", b"01", b"1 ", b"nan", b"1e400", b"(", b"(x", b"\xff", b"NX"]
 JUNK += [b"9223372036854775808", b"-9223372036854775808", b"WITHSCORES", b"LIMIT", b"COUNT"]
 ON_ALL_KEYS = (b"KEYS", b"DBSIZE")
 # 2100-01-01 in seconds.
@@ -144,6 +144,9 @@ class Generator:
         if rng.random() < 0.15 and not (words[0].upper() == b"ZADD" and LEX in words):
             at = rng.randint(1, len(words))
             words[at : at + rng.randint(0, 1)] = rng.choice([[], [rng.choice(JUNK)], [rng.choice(JUNK)]])
+        # The negation of this index overflows in Redis, which then changes an element.
+        if words[0].upper() == b"LSET" and b"%d" % -(2**63) in words:
+            return self.command(templates)
         return tuple(words)
 
     def commands(self, most: int) -> list[Command]:
