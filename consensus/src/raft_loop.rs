@@ -379,6 +379,14 @@ impl RaftLoop {
         self.replica(group).ok_or(Rejection::NotLeader { leader: 0 })?.read(ticket)
     }
 
+    /// Sends the commit index of a group that this node leads to the followers, which otherwise learn it up to a tick
+    /// later. Call it when a follower waits for that index to serve a read.
+    pub fn announce_commit(&mut self, group: GroupId) {
+        if let Some(replica) = self.replica(group) {
+            replica.announce_commit();
+        }
+    }
+
     /// Sets a group's target membership. While this node leads in `term`, it moves towards the target one step per
     /// tick. New nodes must [join](Self::join) the group.
     ///

@@ -372,9 +372,16 @@ impl Replica {
     /// Broadcasts the commit index at most once per tick. Further commits in that tick are piggybacked on later appends
     /// or broadcast in the next tick.
     fn broadcast_commit(&mut self) {
+        if self.told_at < self.now {
+            self.announce_commit();
+        }
+    }
+
+    /// Broadcasts the commit index now, unless it has been broadcast.
+    pub(crate) fn announce_commit(&mut self) {
         let raft = &mut self.node.raft;
         let committed = raft.raft_log.committed;
-        if raft.state == StateRole::Leader && committed > self.told && self.told_at < self.now {
+        if raft.state == StateRole::Leader && committed > self.told {
             (self.told, self.told_at) = (committed, self.now);
             raft.bcast_append();
         }

@@ -132,6 +132,9 @@ enum Input {
         group: GroupId,
         reply: Reply<u64>,
     },
+    AnnounceCommit {
+        group: GroupId,
+    },
     /// Raft messages from another node. The permit holds their share of the limit on incoming bytes.
     Step {
         messages: Vec<(GroupId, wire::Message)>,
@@ -252,6 +255,8 @@ pub struct Driver {
     store: Arc<Store>,
     writes: Arc<LogWriteLatency>,
     failures: Arc<Failures>,
+    /// The last read index of each group that was given to another node.
+    announced: Arc<Mutex<HashMap<GroupId, u64>>>,
     threads: Arc<std::sync::Mutex<Vec<JoinHandle<()>>>>,
 }
 
@@ -301,7 +306,7 @@ impl Driver {
         };
         threads.push(spawn("raft".to_owned(), move || raft_thread.run(received))?);
         let threads = Arc::new(std::sync::Mutex::new(threads));
-        Ok(Self { inputs, apply, roles, leases, store, writes, failures, threads })
+        Ok(Self { inputs, apply, roles, leases, store, writes, failures, announced: Arc::default(), threads })
     }
 
     /// Creates or opens a group on this node, or joins it if `record` is `None`. Returns once the replica is running.
@@ -329,6 +334,7 @@ impl Driver {
     }
 
     async fn remove_group(&self, group: GroupId, joined: bool) -> anyhow::Result<()> {
+        self.announced.lock().expect("announcement lock poisoned").remove(&group);
         let (done, destroyed) = oneshot::channel();
         self.send(Input::Destroy { group, joined, done });
         Ok(destroyed.await??)
@@ -357,6 +363,14 @@ impl Driver {
         let (reply, answer) = oneshot::channel();
         self.send(Input::Read { group, reply });
         answer.await.unwrap_or(Err(DriverError::NotReady("it stopped")))
+    }
+
+    /// Tells the followers that `index` is committed, because one of them waits for it to serve a read.
+    pub fn announce_commit(&self, group: GroupId, index: u64) {
+        // Reads of an unchanged group must not wake the Raft thread.
+        if self.announced.lock().expect("announcement lock poisoned").insert(group, index) != Some(index) {
+            self.send(Input::AnnounceCommit { group });
+        }
     }
 
     /// Waits until the group has applied `index` on this node.

@@ -136,6 +136,8 @@ def freshness(tools: Tools, plan: Plan) -> list[Figure]:
                 if turn >= 0:
                     p50.values.append(statistics.median(delays_ms))
                     p99.values.append(statistics.quantiles(delays_ms, n=100, method="inclusive")[98])
+        producer.flush()
+        del producer
     return [p50, p99]
 
 

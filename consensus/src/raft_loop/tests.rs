@@ -235,6 +235,23 @@ fn followers_are_told_of_commits_once_a_tick() {
     }
 }
 
+#[test]
+fn a_follower_that_reads_is_told_of_a_commit_within_the_tick() {
+    let mut nodes = TestCluster::new(3);
+    let leader = nodes.leader();
+    let follower = (leader + 1) % 3;
+    for ticket in 1..=3 {
+        nodes.loops[leader].propose(GROUP, Ticket(ticket), b"word").expect("proposed");
+        nodes.settle();
+    }
+    assert_ne!(nodes.applied[follower], nodes.applied[leader]);
+    nodes.loops[leader].announce_commit(GROUP);
+    nodes.settle();
+    assert_eq!(nodes.applied[follower], nodes.applied[leader]);
+    nodes.loops[leader].announce_commit(GROUP);
+    assert!(nodes.ready_batch(leader).messages.is_empty(), "an index is announced once");
+}
+
 /// All reads between two ready batches share one read index round.
 #[test]
 fn reads_of_a_turn_ask_together() {

@@ -254,6 +254,7 @@ impl RaftThread {
                 }
             }
             Input::SetTargetMembers { group, term, members } => self.raft.want(group, term, &members),
+            Input::AnnounceCommit { group } => self.raft.announce_commit(group),
             Input::Transfer { group, to } => self.raft.transfer_leader(group, to),
             Input::MayLead(may_lead) => self.raft.set_may_lead(may_lead),
             Input::ApplyFailed { group } => self.raft.apply_failed(group),

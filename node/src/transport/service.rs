@@ -255,7 +255,9 @@ impl Peer for PeerService {
         request: Request<ReadIndexesRequest>,
     ) -> Result<Response<ReadIndexesResponse>, Status> {
         let node = self.checked(request.metadata())?;
-        Ok(Response::new(node.own_read_indexes(request.into_inner()).await))
+        let response = node.own_read_indexes(request.into_inner()).await;
+        response.indexes.iter().for_each(|read| node.driver().announce_commit(GroupId(read.group), read.index));
+        Ok(Response::new(response))
     }
 
     async fn resume_writes(
@@ -271,8 +273,12 @@ impl Peer for PeerService {
 
     async fn read_index(&self, request: Request<ReadIndexRequest>) -> Result<Response<ReadIndexResponse>, Status> {
         let node = self.checked(request.metadata())?;
-        let result = match node.own_read_index(GroupId(request.get_ref().group)).await {
-            Ok(index) => read_index_response::Result::Index(index),
+        let group = GroupId(request.get_ref().group);
+        let result = match node.own_read_index(group).await {
+            Ok(index) => {
+                node.driver().announce_commit(group, index);
+                read_index_response::Result::Index(index)
+            }
             Err(error) => read_index_response::Result::NotDone(not_done(error)),
         };
         Ok(Response::new(ReadIndexResponse { result: Some(result) }))

@@ -30,7 +30,10 @@ const EDGES: &[(&str, &str)] = &[
     ("flight", "auth node proto query sql"),
     ("postgres", "auth pgtypes sql"),
     ("cli", "auth client cluster harness import proto workload"),
-    ("server", "auth cli cluster consensus flight grpc http kafka node pipes postgres proto query redis sql storage workspace-hack"),
+    (
+        "server",
+        "auth cli cluster consensus flight grpc http kafka node pipes postgres proto query redis sql storage workspace-hack",
+    ),
     ("jepsen", "client cluster consensus harness proto storage workload"),
     ("bench", "cli client cluster proto storage"),
     ("fuzz", "consensus import kafka proto records redis storage"),
