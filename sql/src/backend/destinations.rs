@@ -32,6 +32,11 @@ pub fn open(target: &str, below: &DiskPath) -> Result<ExportDir, SqlError> {
         if bucket.is_empty() {
             return Err(invalid("the URL has no bucket name"));
         }
+        // The name goes into request URLs unescaped, and `object_store` panics on an invalid URL.
+        let is_plain = |character: char| character.is_ascii_alphanumeric() || "-._:".contains(character);
+        if bucket.starts_with('.') || !bucket.chars().all(is_plain) {
+            return Err(invalid("a bucket name can have only letters, digits and - . _ : and cannot start with a dot"));
+        }
         let dir = Path::parse(dir.trim_matches('/')).map_err(|error| invalid(&error.to_string()))?;
         let store = AmazonS3Builder::from_env().with_bucket_name(bucket).build().map_err(failed)?;
         let uri = format!("s3://{bucket}/{dir}");
@@ -70,6 +75,9 @@ mod tests {
         assert_eq!(opened(dir.path().join("daily").to_str().unwrap()), Ok("daily".to_owned()));
         for outside in ["/etc", "../x", "a/../../x", "", "gs://bucket/x", "s3:///x"] {
             assert_eq!(opened(outside), Err("22023"), "{outside:?}");
+        }
+        for invalid in ["s3://<bucket>/x", "s3://my bucket/x", "s3://a#/x", "s3://a?b", "s3://../x"] {
+            assert_eq!(opened(invalid), Err("22023"), "{invalid:?}");
         }
     }
 }
