@@ -1,5 +1,8 @@
 //! The error that ends one run of a pipe.
 
+use std::panic::AssertUnwindSafe;
+
+use futures::FutureExt;
 use galoo_node::NodeError;
 
 /// Why a pipe stopped running. The runner starts it again from its checkpoint unless it was paused or dropped.
@@ -32,5 +35,27 @@ where
         Ok(result) => result,
         Err(error) if error.is_cancelled() => Err(NodeError::Stopping.into()),
         Err(error) => Err(NodeError::Refused(format!("internal error: {error}")).into()),
+    }
+}
+
+/// Converts a panic of `run` into a failure, so that the status shows it and the restart backs off.
+pub(crate) async fn catch_panic(run: impl Future<Output = Result<(), PipeError>>) -> Result<(), PipeError> {
+    match AssertUnwindSafe(run).catch_unwind().await {
+        Ok(result) => result,
+        Err(_) => Err(PipeError::Failed("internal error: the pipe panicked; see the node's log".to_owned())),
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    async fn broken() -> Result<(), PipeError> {
+        panic!("a bug")
+    }
+
+    #[tokio::test]
+    async fn a_panic_becomes_a_failure() {
+        assert!(matches!(catch_panic(broken()).await, Err(PipeError::Failed(_))));
     }
 }

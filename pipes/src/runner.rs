@@ -29,7 +29,7 @@ use crate::{
     budget::Budget,
     checkpoint::{self, Checkpoint},
     cleanup,
-    error::PipeError,
+    error::{PipeError, catch_panic},
     files::FileSink,
     manage,
     sink::{self, TopicSink},
@@ -126,7 +126,7 @@ async fn supervise(context: Arc<Context>) {
 
 async fn run_once(context: &Context) -> Result<(), PipeError> {
     let mut checkpoint = Checkpoint::load(&context.node, &context.pipe).await?;
-    let result = drive(context, &mut checkpoint).await;
+    let result = catch_panic(Box::pin(drive(context, &mut checkpoint))).await;
     if let Err(error @ (PipeError::Node(_) | PipeError::Failed(_))) = &result {
         // This is safe after a commit with an unknown outcome: the precondition lets at most one of the two succeed.
         let _ = checkpoint.report(&error.to_string()).await;
