@@ -40,6 +40,10 @@ pub struct NewSource {
     /// event id window
     #[arg(long)]
     id_field: Option<String>,
+    /// Product whose export format the records have: posthog, mixpanel, amplitude, segment, ga4, firebase, unity,
+    /// playfab, gameanalytics or aws
+    #[arg(long, value_name = "NAME")]
+    from: Option<String>,
     #[command(flatten)]
     pipe: PipeArgs,
 }
@@ -53,6 +57,7 @@ impl NewSource {
             ("time_format", self.time_format),
             ("type_field", self.type_field),
             ("id_field", self.id_field),
+            ("from", self.from),
         ];
         let given =
             |(name, value): (&str, Option<String>)| Some(MappingOption { name: name.to_owned(), value: value? });

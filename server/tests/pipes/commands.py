@@ -211,6 +211,9 @@ def sources_and_sinks(node):
     node.cli("alert drop out --game g", 3)
     node.cli("source list --game missing", 3)
     node.cli("source create s --game copy --topic t --time-unit weeks", 3)
+    node.cli("source create by_cli --game copy --topic exports --from segment")
+    node.sql("CREATE SOURCE by_sql FROM TOPIC exports WITH (from = 'segment')", "copy")
+    expect(node.sql("SELECT mapping FROM galoo.sources WHERE topic = 'exports'", "copy"), [("from = 'segment'",)] * 2)
     [entry] = [line for line in node.cli("forget --game g nobody").splitlines() if "topic t" in line]
     assert " UTC" in entry, entry
 
