@@ -168,6 +168,12 @@ impl MessageMapper {
             (Some(found), _) => found,
             (None, Some(key)) => {
                 let key = std::str::from_utf8(key).map_err(|_| other("the key is not UTF-8, so it is no player id"))?;
+                // Small binary integers, such as those of Kafka's `LongSerializer`, are valid UTF-8.
+                if key.contains(char::is_control) {
+                    return Err(other(
+                        "the key has a control character, so it is no player id (see the option player)",
+                    ));
+                }
                 return Ok((key.to_owned(), None));
             }
             (None, None) => {
@@ -275,6 +281,13 @@ mod tests {
         for (options, key, value, expected) in table {
             assert_eq!(map(options, key, value).as_deref(), Ok(expected), "{options:?} {value}");
         }
+    }
+
+    #[test]
+    fn a_binary_key_is_no_player_id() {
+        let key = Some("\0\0\0\x05");
+        assert!(map(&[], key, "{}").unwrap_err().contains("control character"));
+        assert_eq!(map(&[("player", "p")], key, r#"{"p":5}"#).as_deref(), Ok("5 7 topic {}"));
     }
 
     #[test]
