@@ -4,6 +4,7 @@
 //! positions before the first attempt to deliver it, so every attempt on every node covers the same range.
 
 mod driver;
+mod filter;
 mod positions;
 mod reader;
 mod topic;

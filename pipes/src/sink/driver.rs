@@ -25,7 +25,9 @@ use prost::Message;
 use tokio::time::{Instant, sleep, timeout};
 
 use super::{
-    BATCH_BYTES_MAX, Batch, Destination, Rejected, SinkEvent, positions,
+    BATCH_BYTES_MAX, Batch, Destination, Rejected, SinkEvent,
+    filter::Filter,
+    positions,
     reader::{self, Found, Scanner},
 };
 use crate::{
@@ -113,7 +115,7 @@ pub(crate) async fn run(
         }
     }
     let scanner = Arc::new(Scanner {
-        filter: galoo_node::service::storage_filter(sink.filter.clone().unwrap_or_default()),
+        filter: Filter::new(galoo_node::service::storage_filter(sink.filter.clone().unwrap_or_default())),
         events_max: thresholds.events.max(1),
         bytes_max: thresholds.bytes.clamp(1, BATCH_BYTES_MAX),
         retains_events: thresholds.wait.is_zero(),

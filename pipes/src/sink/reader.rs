@@ -13,7 +13,7 @@ use galoo_storage::{
     view::View,
 };
 
-use super::{SinkEvent, positions};
+use super::{SinkEvent, filter::Filter, positions};
 
 /// Maximum number of sequence numbers that one scan passes, however few events match.
 const SCAN_SEQS_MAX: u64 = 200_000;
@@ -42,9 +42,14 @@ fn convert(view: &View, stored: StoredEvent) -> SinkEvent {
 }
 
 /// Returns the matching events in `(after, through]`.
-fn events(view: &View, filter: &EventFilter, after: u64, through: u64) -> impl Iterator<Item = Result<SinkEvent>> {
-    let events = view.events_after(Seq(after), EventFilter { seqs: 0..=through, ..filter.clone() });
-    events.map(move |stored| Ok(convert(view, stored?)))
+fn events(view: &View, filter: &Filter, after: u64, through: u64) -> impl Iterator<Item = Result<SinkEvent>> {
+    let events = view.events_after(Seq(after), EventFilter { seqs: 0..=through, ..filter.pushed_down.clone() });
+    let accepted = move |stored: Result<StoredEvent>| -> Result<Option<SinkEvent>> {
+        let stored = stored?;
+        let is_accepted = filter.accepts(stored.event.as_ref().map_or("", |event| event.properties.as_str()))?;
+        Ok(is_accepted.then(|| convert(view, stored)))
+    };
+    events.filter_map(move |stored| accepted(stored).transpose())
 }
 
 /// Returns all visible events in `(after, through]`, without their properties.
@@ -82,7 +87,7 @@ pub(super) struct Found {
 
 /// The settings of a sink's scans.
 pub(super) struct Scanner {
-    pub(super) filter: EventFilter,
+    pub(super) filter: Filter,
     pub(super) events_max: usize,
     pub(super) bytes_max: usize,
     /// Whether to retain the events or only count them.
@@ -153,7 +158,7 @@ fn expired(view: &View, after: u64, through: u64, backlog: u64, caught_up_ms: u6
 /// Returns the matching events between two positions.
 pub(super) fn read(
     views: &[View],
-    filter: &EventFilter,
+    filter: &Filter,
     after: &[ShardPosition],
     through: &[ShardPosition],
 ) -> Result<Vec<SinkEvent>> {

@@ -37,6 +37,8 @@ CONDITIONS = [
     "\"Host\" < 'b'",
     "mixed <> 'x'",
     "mixed IS NOT NULL",
+    "quoted > 1",
+    "quoted <> 80",
     "paid <> true",
     "paid",
     '"prop.seq" = 1',
@@ -182,7 +184,7 @@ def filters(node):
         assert selected, condition
         expect(sorted(delivered), selected, condition)
         node.sql(f"DROP SINK f{number}")
-    for condition, sqlstate in [("quoted > 1", "0A000"), ("gold = '5'", "42804"), ("Host = 'a'", "42703")]:
+    for condition, sqlstate in [("mixed > 'a'", "0A000"), ("gold = '5'", "42804"), ("Host = 'a'", "42703")]:
         node.refused(f"CREATE SINK s WHERE {condition} TO TOPIC t", sqlstate)
     for location in ["../up", node.directory / "beside"]:
         node.refused(f"CREATE SINK s TO FILES '{location}'", "22023")

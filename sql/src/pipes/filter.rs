@@ -1,8 +1,8 @@
 //! Converts a sink's `WHERE` clause to the [`EventFilter`] that selects the same events, or refuses it.
 //!
-//! SQL reads a property as a column of one type, and converts values of other JSON types. A filter compares each value
-//! by its own JSON type. The two agree on values of the constant's type, on nulls and on absent properties. A
-//! comparison is therefore refused if the game already has values on which they could disagree.
+//! SQL reads a property as a column of one type, and converts values of other JSON types. A sink converts only quoted
+//! numbers, when it compares them with a number. The two agree on these, on values of the constant's type, on nulls and
+//! on absent properties. A comparison is refused if the game already has values on which they could disagree.
 
 use datafusion::sql::sqlparser::{
     ast::{BinaryOperator, Expr, Ident, UnaryOperator, Value as Literal},
@@ -260,7 +260,8 @@ fn check_values(known: &PropertyStatus, comparison: Comparison, constant: &Kind)
         "text" => (Type::Text, known.strings),
         // A property beyond the limit on columns has no type.
         "" => return Ok(()),
-        _ => (Type::Number, numbers),
+        // A string in a numeric column is a quoted number or a misfit.
+        _ => (Type::Number, numbers + known.strings),
     };
     if column != type_of(constant) {
         let message = format!("column {:?} is of type {}, but its constant is not", known.name, known.column_type);
@@ -299,6 +300,7 @@ mod tests {
         let is_number = Test::AtLeast(value(Kind::Float(f64::MIN)));
         for (condition, name, tests) in [
             ("GOLD > 100", "gold", vec![Test::Greater(int(100))]),
+            ("quoted > 1", "quoted", vec![Test::Greater(int(1))]),
             ("(-1.5 > (gold))", "gold", vec![Test::Less(value(Kind::Float(-1.5)))]),
             (
                 "gold BETWEEN -9223372036854775808 AND 2",
@@ -328,7 +330,7 @@ mod tests {
             ("0A000", &["gold = 1 OR gold = 2", "gold IS NULL", "gold = NULL", "gold NOT IN (1, NULL)", "true"][..]),
             ("0A000", &["gold + 1 > 2", "gold > later", "NOT gold = 1", "gold NOT BETWEEN 1 AND 2", "gold > 1e30"]),
             ("0A000", &["event_type <> 'a'", "player_id = 'ann'", "seq > 1", "gold = $1", "gold = -'1'"]),
-            ("0A000", &["quoted > 1", "mixed = '5'", "mixed > 'a'", "misfit > 1", "misfit IS NOT NULL"]),
+            ("0A000", &["mixed = '5'", "mixed > 'a'", "misfit > 1", "misfit IS NOT NULL"]),
             ("42804", &["gold = '1'", "\"Host\" = 1", "gold", "later IN (1, 'a')", "event_type = 1"]),
             ("42703", &["Host = 'a'", "host = 'a'", "\"GOLD\" = 1", "Later = 1"]),
             ("22023", &["event_type = 'a' AND event_type = 'b'"]),
