@@ -101,7 +101,8 @@ def webhooks(rig):
 
 def read_parquet(directory):
     """Reads a sink's files with pyarrow, in the order of their batches."""
-    paths = sorted(directory.glob("date=*/*"), key=lambda path: (path.name, path))
+    # A killed node can leave a temporary file, which `*` would match despite its leading dot.
+    paths = sorted(directory.glob("date=*/*.parquet"), key=lambda path: (path.name, path))
     rows = pyarrow.dataset.dataset(paths).to_table().to_pylist()
     return [{**row, "properties": json.loads(row["properties"])} for row in rows]
 
