@@ -2,17 +2,21 @@
 //!
 //! One request runs at a time, as in Kafka, except that consecutive Produce requests that have already arrived run as
 //! one. A pipelining producer therefore pays for one round of replication instead of one per request.
+//!
+//! An offset commit is refused if the client has disconnected, or if it was pipelined behind a commit that failed with
+//! a coordinator error. In both cases the client may already have sent a newer commit on another connection.
 
 use std::{net::SocketAddr, sync::Arc};
 
 use bytes::BufMut;
+use futures::FutureExt;
 use kafka_protocol::{
     ResponseError,
-    messages::{FindCoordinatorResponse, ProduceRequest},
+    messages::{FindCoordinatorResponse, OffsetCommitResponse, ProduceRequest},
     protocol::Encodable,
 };
 use tokio::{
-    io::AsyncWriteExt,
+    io::{AsyncWriteExt, Interest},
     net::{TcpStream, tcp::OwnedWriteHalf},
     sync::mpsc,
 };
@@ -37,7 +41,7 @@ pub(crate) async fn run(broker: Arc<Broker>, socket: TcpStream, peer: SocketAddr
     // This fails only on a broken connection, which its first read reports.
     let _ = socket.set_nodelay(true);
     let ((input, output), (queue, queued)) = (socket.into_split(), mpsc::channel(QUEUED_MAX));
-    let mut connection = Connection { broker: &broker, socket: output, peer };
+    let mut connection = Connection { broker: &broker, socket: output, peer, commit_error: None };
     let read = async {
         let read = broker.unless_stopped(read_requests(input, &broker.budget, queue)).await;
         // The requests that have arrived are still answered. A producer with acks=0 disconnects right after its last.
@@ -62,6 +66,8 @@ struct Connection<'a> {
     broker: &'a Broker,
     socket: OwnedWriteHalf,
     peer: SocketAddr,
+    /// The coordinator error of a commit, while the requests that were pipelined behind it are answered.
+    commit_error: Option<ResponseError>,
 }
 
 /// An encoded response with its size prefix.
@@ -76,6 +82,9 @@ impl Connection<'_> {
         while queued.recv_many(&mut requests, QUEUED_MAX).await > 0 {
             let (mut produces, mut receipts) = (Vec::new(), Vec::new());
             for Request { body, receipt } in std::mem::take(&mut requests) {
+                if !receipt.is_pipelined {
+                    self.commit_error = None;
+                }
                 if let Body::Produce(request) = body {
                     produces.push((receipt.header.version, request));
                     receipts.push(receipt);
@@ -112,7 +121,7 @@ impl Connection<'_> {
         result
     }
 
-    async fn answer(&self, header: &Header, body: Body) -> Result<Response, Closed> {
+    async fn answer(&mut self, header: &Header, body: Body) -> Result<Response, Closed> {
         let (broker, groups, version) = (self.broker, &self.broker.groups, header.version);
         let client_id = String::from_utf8_lossy(&header.client_id).into_owned();
         let caller = &Caller { client_id, host: format!("/{}", self.peer.ip()), version };
@@ -153,13 +162,24 @@ impl Connection<'_> {
             Body::SyncGroup(request) => coordinate!(groups.sync_group(caller, request)),
             Body::Heartbeat(request) => coordinate!(groups.heartbeat(caller, request)),
             Body::LeaveGroup(request) => respond!(groups.leave_group(caller, request).await),
-            Body::OffsetCommit(request) => respond!(groups.offset_commit(caller, request).await),
+            Body::OffsetCommit(request) => {
+                let refusal = self.commit_error.or(self.is_disconnected().then_some(ResponseError::NotCoordinator));
+                let response = groups.offset_commit(request, refusal).await;
+                self.commit_error = coordinator_error(&response);
+                respond!(response)
+            }
             Body::OffsetFetch(request) => coordinate!(groups.offset_fetch(caller, request)),
             Body::OffsetDelete(request) => respond!(groups.offset_delete(caller, request).await),
             Body::DescribeGroups(request) => coordinate!(groups.describe_groups(caller, request)),
             Body::ListGroups(request) => coordinate!(groups.list_groups(caller, request)),
             Body::DeleteGroups(request) => respond!(groups.delete_groups(caller, request).await),
         }
+    }
+
+    /// Returns whether the client has closed its side of the connection, even if some of its requests are unread.
+    fn is_disconnected(&self) -> bool {
+        let ready = self.socket.ready(Interest::READABLE).now_or_never();
+        matches!(ready, Some(Ok(ready)) if ready.is_read_closed())
     }
 
     /// Encodes a response. A large one without reserved memory cannot wait for it, because it already exists.
@@ -199,6 +219,14 @@ fn record(receipt: &Receipt) {
     let api = receipt.header.api;
     metrics::counter!("galoo_kafka_requests_total", "api" => api).increment(1);
     metrics::histogram!("galoo_kafka_request_seconds", "api" => api).record(receipt.received.elapsed().as_secs_f64());
+}
+
+/// Returns the error of a commit after which clients retry, possibly on another connection.
+fn coordinator_error(response: &OffsetCommitResponse) -> Option<ResponseError> {
+    use ResponseError::{CoordinatorLoadInProgress, CoordinatorNotAvailable, NotCoordinator};
+    [NotCoordinator, CoordinatorNotAvailable, CoordinatorLoadInProgress].into_iter().find(|error| {
+        response.topics.iter().flat_map(|topic| &topic.partitions).any(|partition| partition.error_code == error.code())
+    })
 }
 
 /// Refuses to find the coordinator of anything but a consumer group.

@@ -3,7 +3,7 @@
 //! The reader continues after a Produce request, so that further ones arrive while the first is replicated. After any
 //! other request it waits for the response, because that may take minutes and later requests would occupy memory.
 
-use std::{io, time::Duration};
+use std::{io, pin::pin, time::Duration};
 
 use tokio::{
     io::{AsyncBufReadExt, AsyncRead, AsyncReadExt, BufReader},
@@ -54,6 +54,8 @@ pub(crate) struct Request {
 pub(crate) struct Receipt {
     pub(crate) header: Header,
     pub(crate) received: Instant,
+    /// The request arrived before the last earlier one other than Produce was answered.
+    pub(crate) is_pipelined: bool,
     _memory: [Reservation; 3],
 }
 
@@ -65,7 +67,7 @@ pub(crate) async fn read_requests(
 ) -> Result<(), Closed> {
     let mut socket = BufReader::new(socket);
     let (allowance, window) = (Pool::new(ALLOWANCE_BYTES), Pool::new(WINDOW_BYTES));
-    let mut idle_timeout = FIRST_REQUEST_TIMEOUT;
+    let (mut idle_timeout, mut is_pipelined) = (FIRST_REQUEST_TIMEOUT, false);
     while !within(idle_timeout, socket.fill_buf()).await?.is_empty() {
         idle_timeout = IDLE_TIMEOUT;
         let size = within(TRANSFER_TIMEOUT, socket.read_i32()).await?;
@@ -81,12 +83,21 @@ pub(crate) async fn read_requests(
         let decoded_memory = allowance.reserve_or(&budget.decoded, (checked.elements + 1) * ELEMENT_BYTES).await;
         let (header, body) = checked.decode()?;
         let reads_ahead = matches!(body, Body::Produce(_));
-        let receipt = Receipt { header, received: Instant::now(), _memory: [unanswered, frame_memory, decoded_memory] };
+        let memory = [unanswered, frame_memory, decoded_memory];
+        let receipt = Receipt { header, received: Instant::now(), is_pipelined, _memory: memory };
         if queue.send(Request { body, receipt }).await.is_err() {
             break;
         }
         if !reads_ahead {
-            drop(window.reserve(WINDOW_BYTES).await);
+            let mut answered = pin!(window.reserve(WINDOW_BYTES));
+            is_pipelined = tokio::select! {
+                biased;
+                _ = &mut answered => false,
+                _ = socket.fill_buf() => true,
+            };
+            if is_pipelined {
+                drop(answered.await);
+            }
         }
     }
     Ok(())
@@ -99,8 +110,6 @@ pub(crate) async fn within<T>(limit: Duration, operation: impl Future<Output = i
 
 #[cfg(test)]
 mod tests {
-    use std::pin::pin;
-
     use futures::FutureExt;
     use proptest::prelude::*;
     use tokio::io::AsyncWriteExt;
@@ -138,6 +147,22 @@ mod tests {
         let count = |input: &[&[u8]]| read(&input.concat(), &Budget::default()).0.len();
         assert_eq!(count(&[&produce(1, 0), &produce(2, 0), LIST_GROUPS, &produce(3, 0)]), 3);
         assert_eq!(count(&[&produce(1, WINDOW_BYTES / 2), &produce(2, WINDOW_BYTES / 2), &produce(3, 0)]), 2);
+    }
+
+    #[tokio::test]
+    async fn a_request_is_pipelined_if_it_arrives_before_the_previous_response() {
+        let ((mut client, server), (queue, mut queued)) = (tokio::io::duplex(100), mpsc::channel(100));
+        let budget = Budget::default();
+        let mut reader = pin!(tokio::task::unconstrained(read_requests(server, &budget, queue)));
+        // Dropping a request stands for its response.
+        let mut answer_next = || {
+            assert!(reader.as_mut().now_or_never().is_none());
+            queued.try_recv().ok().map(|request| request.receipt.is_pipelined)
+        };
+        client.write_all(&LIST_GROUPS.repeat(2)).await.unwrap();
+        assert_eq!([answer_next(), answer_next(), answer_next()], [Some(false), Some(true), None]);
+        client.write_all(LIST_GROUPS).await.unwrap();
+        assert_eq!(answer_next(), Some(false));
     }
 
     #[tokio::test]

@@ -1,5 +1,6 @@
 """Consumer groups without faults: rebalances with real clients, and the rules and limits with single requests."""
 
+import socket
 import threading
 from concurrent.futures import ThreadPoolExecutor
 
@@ -17,7 +18,7 @@ NON_EMPTY_GROUP, GROUP_ID_NOT_FOUND, MEMBER_ID_REQUIRED, GROUP_SUBSCRIBED_TO_TOP
 
 
 class Connection(wire.Connection):
-    """Unlike `wire.Group`, it does not retry a group's requests, so that a check sees every error."""
+    """It does not retry a group's requests, so that a check sees every error."""
 
     def coordinator(self, group):
         """Returns a connection to the group's coordinator, once it serves the group."""
@@ -233,6 +234,22 @@ def only_the_coordinator_accepts_commits(servers, name):
     equal(new_topic(servers, name).coordinator(name).commit(name, name, 1, ""), 0)
     codes = sorted(Connection(server).commit(name, name, 2, "") for server in servers.split(","))
     equal(codes, [0] + [NOT_COORDINATOR] * (len(codes) - 1))
+
+
+@check
+def a_commit_on_a_closed_connection_does_not_replace_a_newer_one(servers, name):
+    connection = new_topic(servers, name)
+    old, new = connection.coordinator(name), connection.coordinator(name)
+    # The fetch delays the commit until the topic has a record.
+    fetch = old.send("Fetch", 11, **wire.fetch_fields(name, [(0, 0, 1000)], wait_ms=30_000))
+    topics = [{"name": name, "partitions": [{"partition_index": 0, "committed_offset": 1}]}]
+    commit = old.send("OffsetCommit", 7, group_id=name, member_id="", topics=topics)
+    old.socket.shutdown(socket.SHUT_WR)
+    equal(new.commit(name, name, 2, ""), 0)
+    equal(new.produce(name, batch([(1, None, b"", [])])).error_code, 0)
+    old.receive(*fetch)
+    equal(old.receive(*commit).topics[0].partitions[0].error_code, NOT_COORDINATOR)
+    equal(new.committed(name, name), (0, 2, ""))
 
 
 @check

@@ -2,13 +2,16 @@
 
 use std::{collections::HashSet, sync::Arc};
 
-use kafka_protocol::messages::{
-    OffsetCommitRequest, OffsetCommitResponse, OffsetDeleteRequest, OffsetDeleteResponse, OffsetFetchRequest,
-    OffsetFetchResponse, TopicName,
-    offset_commit_request::OffsetCommitRequestPartition,
-    offset_commit_response::{OffsetCommitResponsePartition, OffsetCommitResponseTopic},
-    offset_delete_response::{OffsetDeleteResponsePartition, OffsetDeleteResponseTopic},
-    offset_fetch_response::{OffsetFetchResponsePartition, OffsetFetchResponseTopic},
+use kafka_protocol::{
+    ResponseError,
+    messages::{
+        OffsetCommitRequest, OffsetCommitResponse, OffsetDeleteRequest, OffsetDeleteResponse, OffsetFetchRequest,
+        OffsetFetchResponse, TopicName,
+        offset_commit_request::OffsetCommitRequestPartition,
+        offset_commit_response::{OffsetCommitResponsePartition, OffsetCommitResponseTopic},
+        offset_delete_response::{OffsetDeleteResponsePartition, OffsetDeleteResponseTopic},
+        offset_fetch_response::{OffsetFetchResponsePartition, OffsetFetchResponseTopic},
+    },
 };
 
 use super::{code, codes, identity, text};
@@ -33,17 +36,21 @@ fn fetched(version: i16, index: i32, offset: Option<&Offset>) -> OffsetFetchResp
 }
 
 impl Groups {
+    /// Commits offsets. With a `refusal`, it stores nothing and reports that error for every partition.
     pub(crate) async fn offset_commit(
         self: &Arc<Self>,
-        _caller: &Caller,
         request: OffsetCommitRequest,
+        refusal: Option<ResponseError>,
     ) -> OffsetCommitResponse {
         let generation = request.generation_id_or_member_epoch;
         let sender = identity(&request.member_id, request.group_instance_id.as_ref(), generation);
         let topics = request.topics.iter();
         let commit: Commit =
             topics.map(|topic| (topic.name.to_string(), topic.partitions.iter().map(committed).collect())).collect();
-        let mut next_code = codes(self.call(&request.group_id, |reply| Request::Commit(sender, commit, reply)).await);
+        let mut next_code = codes(match refusal {
+            Some(error) => Err(error),
+            None => self.call(&request.group_id, |reply| Request::Commit(sender, commit, reply)).await,
+        });
         let topics = request.topics.into_iter().map(|topic| {
             let partitions = topic.partitions.iter().map(|partition| {
                 let error_code = next_code();
