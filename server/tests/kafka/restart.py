@@ -1,7 +1,7 @@
 """Checks that a cluster keeps its state across a restart. Run the check `before`, restart, then run `after`."""
 
-from checks import CODECS, RECORDS, check, equal, main
-from wire import EARLIEST, LATEST, Connection, batch, decode, new_topic, whole_batches
+from checks import CODECS, RECORDS, check, equal, main, until
+from wire import COORDINATOR_ERRORS, EARLIEST, LATEST, Connection, batch, decode, new_topic, whole_batches
 
 TOPIC = GROUP = "restart"
 TIMED = [(1_700_000_000_000 + i, *record) for i, record in enumerate(RECORDS)]
@@ -11,6 +11,16 @@ def batches(producer):
     return [batch(TIMED, codec, (producer, 0, i * len(TIMED))) for i, codec in enumerate([0, *CODECS.values()])]
 
 
+def through_coordinator(connection, request):
+    """Repeats a request while the coordinator moves. Its result is a tuple that starts with the error code."""
+
+    def attempt():
+        result = request(connection.coordinator(GROUP))
+        return result[0] not in COORDINATOR_ERRORS and result
+
+    return until("the coordinator's response", attempt)
+
+
 @check
 def before(servers, _):
     connection = new_topic(servers, TOPIC, 2, {"max.message.bytes": 200_000})
@@ -18,7 +28,7 @@ def before(servers, _):
     for data in batches(producer):
         equal(connection.produce(TOPIC, data, 1).error_code, 0)
     equal(connection.delete_records(TOPIC, 2, 1).low_watermark, 2)
-    equal(connection.coordinator(GROUP).commit(GROUP, TOPIC, 7, str(producer), 1), 0)
+    equal(through_coordinator(connection, lambda c: (c.commit(GROUP, TOPIC, 7, str(producer), 1),)), (0,))
 
 
 @check
@@ -26,7 +36,7 @@ def after(servers, _):
     for address in servers.split(","):
         connection = Connection(address)
         connection.await_topic(TOPIC, 2)
-        error, offset, producer = connection.coordinator(GROUP).committed(GROUP, TOPIC, 1)
+        error, offset, producer = through_coordinator(connection, lambda c: c.committed(GROUP, TOPIC, 1))
         equal((error, offset), (0, 7))
         assert connection.producer_id() != int(producer)
         sent = batches(int(producer))
