@@ -196,8 +196,8 @@ impl Database {
 
     async fn evaluate(&self, rows: &RowSnapshot, units: &[Arc<Unit>]) -> Result<Evaluated, Stop> {
         let job = |read_bytes_max, reply_bytes_max| {
-            let (rows, units) = (rows.clone(), units.to_vec());
-            move || evaluate(|| Context::new(rows.clone(), read_bytes_max), &units, reply_bytes_max)
+            let (rows, units, families) = (rows.clone(), units.to_vec(), self.invariant_families());
+            move || evaluate(|| Context::new(rows.clone(), read_bytes_max), &units, reply_bytes_max, &families)
         };
         if units.iter().map(|unit| unit.bytes).sum::<usize>() <= SMALL_BYTES_MAX {
             match run(rows.is_local(), job(SMALL_BYTES_MAX, SMALL_BYTES_MAX)).await.map_err(Stop::Failed)? {
@@ -210,6 +210,13 @@ impl Database {
             return Err(Stop::Limit(OUT_OF_MEMORY));
         }
         run(false, job(READ_BYTES_MAX, REPLY_BYTES_MAX)).await.map_err(Stop::Failed)?
+    }
+
+    /// Returns the families that the game's invariants cover.
+    fn invariant_families(&self) -> Vec<String> {
+        let meta = self.node.meta();
+        let Some(declared) = meta.game(&self.game).and_then(|game| game.invariants.as_ref()) else { return Vec::new() };
+        declared.invariants.iter().map(|invariant| invariant.family.clone()).collect()
     }
 
     /// Returns the delay before a new attempt if this one must yield to another node, or has claimed a turn.

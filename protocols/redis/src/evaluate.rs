@@ -94,10 +94,14 @@ pub(crate) struct Evaluated {
 }
 
 /// Evaluates as many of the first units as fit in the limits together, and at least one.
+///
+/// A unit that changes one of `invariant_families` is the last. The shard checks only the final values of a commit, so
+/// a later unit could hide a violation.
 pub(crate) fn evaluate(
     new_context: impl Fn() -> Context,
     mut units: &[Arc<Unit>],
     reply_bytes_max: usize,
+    invariant_families: &[String],
 ) -> Result<Evaluated, Stop> {
     'again: loop {
         let (mut context, mut replies) = (new_context(), Vec::with_capacity(units.len()));
@@ -111,6 +115,9 @@ pub(crate) fn evaluate(
                     continue 'again;
                 }
                 Err(stop) => return Err(stop),
+            }
+            if !invariant_families.is_empty() && context.has_changed_any(invariant_families) {
+                break;
             }
         }
         return Ok(Evaluated { replies, mutations: context.into_mutations() });
@@ -133,19 +140,22 @@ mod tests {
         let value = "x".repeat(1 << 20);
         let sets =
             |keys: &[&str]| Unit::transaction(keys.iter().map(|key| call(&["SET", key, &value])).collect(), Vec::new());
-        let Ok(evaluated) = evaluate(Context::empty, &[sets(&["a", "b"]), sets(&["c", "d"])], usize::MAX) else {
+        let Ok(evaluated) = evaluate(Context::empty, &[sets(&["a", "b"]), sets(&["c", "d"])], usize::MAX, &[]) else {
             panic!()
         };
         assert_eq!(evaluated.replies.len(), 1);
         assert_eq!(evaluated.mutations.keys().collect::<Vec<_>>(), ["a", "b"]);
-        assert!(matches!(evaluate(Context::empty, &[sets(&["a", "b", "c", "d"])], usize::MAX), Err(Stop::Limit(_))));
+        assert!(matches!(
+            evaluate(Context::empty, &[sets(&["a", "b", "c", "d"])], usize::MAX, &[]),
+            Err(Stop::Limit(_))
+        ));
     }
 
     #[test]
     fn an_earlier_unit_aborts_only_the_watchers_of_its_key() {
         let watching = |key: &'static str| Unit::transaction(vec![call(&["INCR", "{t}n"])], vec![(key.into(), 0)]);
         let units = [watching("{t}n"), watching("{t}n"), watching("{t}other")];
-        let Ok(evaluated) = evaluate(Context::empty, &units, usize::MAX) else { panic!() };
+        let Ok(evaluated) = evaluate(Context::empty, &units, usize::MAX, &[]) else { panic!() };
         let committed = |value| Reply::Array(vec![Reply::Integer(value)]);
         assert_eq!(evaluated.replies, [committed(1), Reply::NullArray, committed(2)]);
     }

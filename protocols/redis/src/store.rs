@@ -119,6 +119,12 @@ impl Context {
         self.source.is_exhausted.then_some(Error::READ_TOO_LARGE).or(self.is_full.then_some(Error::WRITE_TOO_LARGE))
     }
 
+    /// Returns whether a command has changed a key whose public family is one of `families`.
+    pub fn has_changed_any(&self, families: &[String]) -> bool {
+        let changed = self.entries.iter().filter(|entry| entry.changed_by != 0);
+        changed.filter_map(|entry| entry.public.as_ref()).any(|public| families.contains(&public.family))
+    }
+
     /// Returns the changes of all commands, by player.
     pub fn into_mutations(self) -> BTreeMap<String, Vec<Mutation>> {
         let mut mutations = BTreeMap::<_, Vec<_>>::new();

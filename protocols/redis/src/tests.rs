@@ -160,6 +160,8 @@ async fn a_hash_is_its_family_whichever_client_writes_it() {
         client
             .check("INCR a => :1\nHINCRBY {ann}:wallet gold -9 => -ERR\nINCR a => :2\nHGET {ann}:wallet gold => 8")
             .await;
+        // A later command of the pipeline does not hide the violation.
+        client.check("HINCRBY {ann}:wallet gold -9 => -ERR invariant\nHSET {ann}:wallet gold 7 => :0").await;
     })
     .await;
 }
