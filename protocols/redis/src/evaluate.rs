@@ -64,7 +64,7 @@ impl Unit {
         }
         let mut replies = Vec::with_capacity(self.calls.len());
         for Call { command, args } in &self.calls {
-            let reply = match context.run(command, args) {
+            let mut reply = match context.run(command, args) {
                 Err(Error::Node(error)) => return Err(Stop::Failed(error)),
                 result => result.unwrap_or_else(Reply::from),
             };
@@ -73,6 +73,10 @@ impl Unit {
             }
             *reply_bytes_left =
                 reply_bytes_left.checked_sub(reply.size()).ok_or(Stop::Limit(Error::REPLY_TOO_LARGE))?;
+            // A slice of a changed value or page would retain it after the next change, and no limit counts that.
+            if context.has_changes() {
+                reply.detach();
+            }
             replies.push(reply);
         }
         Ok(if self.watched.is_some() { Reply::Array(replies) } else { replies.swap_remove(0) })
@@ -149,6 +153,16 @@ mod tests {
             evaluate(Context::empty, &[sets(&["a", "b", "c", "d"])], usize::MAX, &[]),
             Err(Stop::Limit(_))
         ));
+    }
+
+    #[test]
+    fn replies_do_not_retain_changed_values() {
+        let first_byte = || call(&["GETRANGE", "k", "0", "0"]);
+        let calls = vec![call(&["SETRANGE", "k", "1000", "x"]), first_byte(), first_byte()];
+        let units = [Unit::transaction(calls, Vec::new())];
+        let Ok(evaluated) = evaluate(Context::empty, &units, usize::MAX, &[]) else { panic!() };
+        let Reply::Array(replies) = &evaluated.replies[0] else { panic!() };
+        assert!(matches!(&replies[1], Reply::Bulk(byte) if byte.is_unique()));
     }
 
     #[test]

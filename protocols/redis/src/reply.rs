@@ -92,6 +92,21 @@ impl Reply {
             }
     }
 
+    /// Replaces the strings with copies, so that the reply retains no more memory than [`Self::size`] reports.
+    pub fn detach(&mut self) {
+        match self {
+            Self::Bulk(value) => *value = Bytes::copy_from_slice(value),
+            Self::Array(items) | Self::Set(items) => items.iter_mut().for_each(Self::detach),
+            Self::Map(pairs) | Self::Pairs(pairs) => {
+                for (first, second) in pairs {
+                    first.detach();
+                    second.detach();
+                }
+            }
+            _ => {}
+        }
+    }
+
     /// Appends the encoding to `out`.
     pub fn encode(&self, protocol: Protocol, out: &mut Vec<u8>) {
         fn line(out: &mut Vec<u8>, kind: char, text: impl std::fmt::Display) {

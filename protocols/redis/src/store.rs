@@ -119,6 +119,11 @@ impl Context {
         self.source.is_exhausted.then_some(Error::READ_TOO_LARGE).or(self.is_full.then_some(Error::WRITE_TOO_LARGE))
     }
 
+    /// Returns whether a command has changed a key.
+    pub fn has_changes(&self) -> bool {
+        self.write_bytes > 0
+    }
+
     /// Returns whether a command has changed a key whose public family is one of `families`.
     pub fn has_changed_any(&self, families: &[String]) -> bool {
         let changed = self.entries.iter().filter(|entry| entry.changed_by != 0);
