@@ -5,6 +5,7 @@
 
 use std::{collections::HashMap, sync::Arc, time::Duration};
 
+use bytes::Bytes;
 use galoo_proto::{ShardId, Token};
 use tokio::{
     task::spawn_blocking,
@@ -23,6 +24,8 @@ const INTERVAL: Duration = Duration::from_secs(2);
 const PAGE_PLAYERS_MAX: usize = 1_000;
 /// The sweep pauses this many times as long as it has scanned.
 const PAUSE_FACTOR: u32 = 50;
+/// Time after which an unchanged shard is scanned again for keys whose deletion was rejected.
+const REJECTED_RETRY_MS: u64 = 60_000;
 
 /// Deletes the keys that are still expired when it runs.
 const PURGE: Command = Command::write("purge", -2, Keys::ALL, |context, args| {
@@ -77,14 +80,34 @@ async fn sweep(executor: &Arc<Executor>, shard: ShardId, start: Token) -> Result
             }
         }
         if !expired.is_empty() {
-            let count = expired.len() as u64;
-            in_steps(executor, &PURGE, expired).await?;
+            let count = purge(executor, expired).await?;
             metrics::counter!("galoo_redis_keys_swept_total").increment(count);
             // A shard whose time lags this node's has kept the keys, so check it again.
-            due_ms = 0;
+            due_ms = if count > 0 { 0 } else { due_ms.min(now_ms + REJECTED_RETRY_MS) };
         }
         sleep(pause).await;
         next = page.next;
     }
     Ok(due_ms)
+}
+
+/// Deletes expired keys, and returns the number that were not rejected.
+///
+/// An invariant can reject one key, and a limit can reject a group of large ones. Neither must keep the others.
+async fn purge(executor: &Arc<Executor>, keys: Vec<Bytes>) -> Result<u64, Error> {
+    let is_rejection = |error: &Error| error.to_string().starts_with("ERR ");
+    match in_steps(executor, &PURGE, keys.clone()).await {
+        Ok(_) => return Ok(keys.len() as u64),
+        Err(error) if is_rejection(&error) => {}
+        Err(error) => return Err(error),
+    }
+    let mut count = 0;
+    for key in keys {
+        match in_steps(executor, &PURGE, vec![key]).await {
+            Ok(_) => count += 1,
+            Err(error) if is_rejection(&error) => tracing::debug!(%error, "cannot delete an expired Redis key"),
+            Err(error) => return Err(error),
+        }
+    }
+    Ok(count)
 }

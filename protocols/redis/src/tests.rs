@@ -190,6 +190,21 @@ async fn expired_keys_are_deleted_without_later_writes_of_other_clients() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
+async fn a_key_that_an_invariant_keeps_does_not_stop_the_sweep() {
+    with_node(async |fixture| {
+        let mut client = fixture.client(0).await;
+        client.check("HSET {ann}:bank coins 5 => :1\nSADD {ann}:set a => :1").await;
+        let conserved =
+            Invariant { name: "coins".into(), family: "bank".into(), conserved: true, ..Invariant::default() };
+        fixture.node.set_invariant("redis", conserved).await.unwrap();
+        client.check("PEXPIRE {ann}:bank 1 => :1\nPEXPIRE {ann}:set 50 => :1").await;
+        eventually(async || fixture.read("ann", HEADERS, "{ann}:set").await.is_none()).await;
+        assert_eq!(fixture.read("ann", "bank", "coins").await, Some(Kind::Int(5)));
+    })
+    .await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
 async fn transactions_follow_redis() {
     with_node(async |fixture| {
         let (mut client, mut other) = (fixture.client(0).await, fixture.client(1).await);
