@@ -54,6 +54,10 @@ pub(crate) struct Header {
     /// The numbers of [`Collection::number`](super::Collection::number).
     #[prost(sint64, repeated, tag = "5")]
     pub numbers: Vec<i64>,
+    /// A random number that differs in each stored version. A player's rollback writes only the cells that differ, and
+    /// `WATCH` and expiry need it to write the header whenever it restores the key's content.
+    #[prost(fixed32, tag = "6")]
+    nonce: u32,
 }
 
 impl Header {
@@ -69,7 +73,8 @@ impl Header {
     }
 
     pub(super) fn to_value(&self) -> Value {
-        Value { kind: Some(value::Kind::Bytes(self.encode_to_vec())) }
+        let stored = Self { nonce: rand::random(), ..self.clone() };
+        Value { kind: Some(value::Kind::Bytes(stored.encode_to_vec())) }
     }
 
     /// Returns the type of the key.
@@ -264,6 +269,13 @@ mod tests {
         assert_eq!(element_qualifier(b"\xff", true), "_hex:ff");
         assert_eq!(page_qualifier(26), "p000000000000001a");
         assert!(element_cell(&[b'n'; 257], "v".into(), false).starts_with(b"\0\0\x01\x01nn"));
+    }
+
+    #[test]
+    fn each_stored_header_differs_so_that_a_rollback_restores_it() {
+        let header = Header::new(Kind::String);
+        assert_ne!(header.to_value(), header.to_value());
+        assert_eq!(Header { nonce: 7, ..header }.encode_to_vec(), [8, 1, 53, 7, 0, 0, 0]);
     }
 
     #[test]
