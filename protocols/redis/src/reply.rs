@@ -6,7 +6,7 @@
 use std::{borrow::Cow, io::Write};
 
 use bytes::Bytes;
-use galoo_node::NodeError;
+use galoo_node::{ErrorKind, NodeError};
 
 pub(crate) use crate::number::{LongDouble, format_double, parse_double, parse_double_bound, parse_integer};
 
@@ -212,7 +212,14 @@ impl From<Error> for Reply {
     fn from(error: Error) -> Self {
         match error {
             Error::Command(text) => Self::Error(text),
-            Error::Node(_) => Self::Error(error.to_string().into()),
+            Error::Node(cause) => {
+                let is_transient = matches!(
+                    cause.kind(),
+                    ErrorKind::Unavailable | ErrorKind::Aborted | ErrorKind::ResourceExhausted { .. }
+                );
+                let code = if is_transient { "TRYAGAIN" } else { "ERR" };
+                Self::Error(format!("{code} {cause}").into())
+            }
         }
     }
 }
@@ -240,6 +247,13 @@ pub(crate) fn excerpt(argument: &[u8]) -> Cow<'_, str> {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn only_a_transient_failure_of_the_node_asks_for_a_retry() {
+        let reply = |error: NodeError| Reply::from(Error::Node(error));
+        assert!(matches!(reply(NodeError::Stopping), Reply::Error(text) if text.starts_with("TRYAGAIN ")));
+        assert!(matches!(reply(NodeError::Refused("no".into())), Reply::Error(text) if text.starts_with("ERR ")));
+    }
 
     #[test]
     fn each_shape_has_its_encoding_in_both_protocols() {
