@@ -64,7 +64,7 @@ impl Unit {
         }
         let mut replies = Vec::with_capacity(self.calls.len());
         for Call { command, args } in &self.calls {
-            let reply = match context.run(command, args) {
+            let mut reply = match context.run(command, args) {
                 Err(Error::Node(error)) => return Err(Stop::Failed(error)),
                 result => result.unwrap_or_else(Reply::from),
             };
@@ -73,6 +73,10 @@ impl Unit {
             }
             *reply_bytes_left =
                 reply_bytes_left.checked_sub(reply.size()).ok_or(Stop::Limit(Error::REPLY_TOO_LARGE))?;
+            // A slice of a changed value or page would retain it after the next change, and no limit counts that.
+            if context.has_changes() {
+                reply.detach();
+            }
             replies.push(reply);
         }
         Ok(if self.watched.is_some() { Reply::Array(replies) } else { replies.swap_remove(0) })
@@ -94,10 +98,14 @@ pub(crate) struct Evaluated {
 }
 
 /// Evaluates as many of the first units as fit in the limits together, and at least one.
+///
+/// A unit that changes one of `invariant_families` is the last. The shard checks only the final values of a commit, so
+/// a later unit could hide a violation.
 pub(crate) fn evaluate(
     new_context: impl Fn() -> Context,
     mut units: &[Arc<Unit>],
     reply_bytes_max: usize,
+    invariant_families: &[String],
 ) -> Result<Evaluated, Stop> {
     'again: loop {
         let (mut context, mut replies) = (new_context(), Vec::with_capacity(units.len()));
@@ -111,6 +119,9 @@ pub(crate) fn evaluate(
                     continue 'again;
                 }
                 Err(stop) => return Err(stop),
+            }
+            if !invariant_families.is_empty() && context.has_changed_any(invariant_families) {
+                break;
             }
         }
         return Ok(Evaluated { replies, mutations: context.into_mutations() });
@@ -133,19 +144,32 @@ mod tests {
         let value = "x".repeat(1 << 20);
         let sets =
             |keys: &[&str]| Unit::transaction(keys.iter().map(|key| call(&["SET", key, &value])).collect(), Vec::new());
-        let Ok(evaluated) = evaluate(Context::empty, &[sets(&["a", "b"]), sets(&["c", "d"])], usize::MAX) else {
+        let Ok(evaluated) = evaluate(Context::empty, &[sets(&["a", "b"]), sets(&["c", "d"])], usize::MAX, &[]) else {
             panic!()
         };
         assert_eq!(evaluated.replies.len(), 1);
         assert_eq!(evaluated.mutations.keys().collect::<Vec<_>>(), ["a", "b"]);
-        assert!(matches!(evaluate(Context::empty, &[sets(&["a", "b", "c", "d"])], usize::MAX), Err(Stop::Limit(_))));
+        assert!(matches!(
+            evaluate(Context::empty, &[sets(&["a", "b", "c", "d"])], usize::MAX, &[]),
+            Err(Stop::Limit(_))
+        ));
+    }
+
+    #[test]
+    fn replies_do_not_retain_changed_values() {
+        let first_byte = || call(&["GETRANGE", "k", "0", "0"]);
+        let calls = vec![call(&["SETRANGE", "k", "1000", "x"]), first_byte(), first_byte()];
+        let units = [Unit::transaction(calls, Vec::new())];
+        let Ok(evaluated) = evaluate(Context::empty, &units, usize::MAX, &[]) else { panic!() };
+        let Reply::Array(replies) = &evaluated.replies[0] else { panic!() };
+        assert!(matches!(&replies[1], Reply::Bulk(byte) if byte.is_unique()));
     }
 
     #[test]
     fn an_earlier_unit_aborts_only_the_watchers_of_its_key() {
         let watching = |key: &'static str| Unit::transaction(vec![call(&["INCR", "{t}n"])], vec![(key.into(), 0)]);
         let units = [watching("{t}n"), watching("{t}n"), watching("{t}other")];
-        let Ok(evaluated) = evaluate(Context::empty, &units, usize::MAX) else { panic!() };
+        let Ok(evaluated) = evaluate(Context::empty, &units, usize::MAX, &[]) else { panic!() };
         let committed = |value| Reply::Array(vec![Reply::Integer(value)]);
         assert_eq!(evaluated.replies, [committed(1), Reply::NullArray, committed(2)]);
     }

@@ -6,7 +6,7 @@
 use std::{borrow::Cow, io::Write};
 
 use bytes::Bytes;
-use galoo_node::NodeError;
+use galoo_node::{ErrorKind, NodeError};
 
 pub(crate) use crate::number::{LongDouble, format_double, parse_double, parse_double_bound, parse_integer};
 
@@ -90,6 +90,21 @@ impl Reply {
                 Self::Array(items) | Self::Set(items) => items.iter().map(Self::size).sum(),
                 Self::Map(pairs) | Self::Pairs(pairs) => pairs.iter().map(|(a, b)| a.size() + b.size()).sum(),
             }
+    }
+
+    /// Replaces the strings with copies, so that the reply retains no more memory than [`Self::size`] reports.
+    pub fn detach(&mut self) {
+        match self {
+            Self::Bulk(value) => *value = Bytes::copy_from_slice(value),
+            Self::Array(items) | Self::Set(items) => items.iter_mut().for_each(Self::detach),
+            Self::Map(pairs) | Self::Pairs(pairs) => {
+                for (first, second) in pairs {
+                    first.detach();
+                    second.detach();
+                }
+            }
+            _ => {}
+        }
     }
 
     /// Appends the encoding to `out`.
@@ -197,7 +212,14 @@ impl From<Error> for Reply {
     fn from(error: Error) -> Self {
         match error {
             Error::Command(text) => Self::Error(text),
-            Error::Node(_) => Self::Error(error.to_string().into()),
+            Error::Node(cause) => {
+                let is_transient = matches!(
+                    cause.kind(),
+                    ErrorKind::Unavailable | ErrorKind::Aborted | ErrorKind::ResourceExhausted { .. }
+                );
+                let code = if is_transient { "TRYAGAIN" } else { "ERR" };
+                Self::Error(format!("{code} {cause}").into())
+            }
         }
     }
 }
@@ -225,6 +247,13 @@ pub(crate) fn excerpt(argument: &[u8]) -> Cow<'_, str> {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn only_a_transient_failure_of_the_node_asks_for_a_retry() {
+        let reply = |error: NodeError| Reply::from(Error::Node(error));
+        assert!(matches!(reply(NodeError::Stopping), Reply::Error(text) if text.starts_with("TRYAGAIN ")));
+        assert!(matches!(reply(NodeError::Refused("no".into())), Reply::Error(text) if text.starts_with("ERR ")));
+    }
 
     #[test]
     fn each_shape_has_its_encoding_in_both_protocols() {

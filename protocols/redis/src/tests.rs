@@ -160,6 +160,8 @@ async fn a_hash_is_its_family_whichever_client_writes_it() {
         client
             .check("INCR a => :1\nHINCRBY {ann}:wallet gold -9 => -ERR\nINCR a => :2\nHGET {ann}:wallet gold => 8")
             .await;
+        // A later command of the pipeline does not hide the violation.
+        client.check("HINCRBY {ann}:wallet gold -9 => -ERR invariant\nHSET {ann}:wallet gold 7 => :0").await;
     })
     .await;
 }
@@ -183,6 +185,21 @@ async fn expired_keys_are_deleted_without_later_writes_of_other_clients() {
         eventually(async || fixture.read("s", "redis", "value").await.is_none()).await;
         eventually(async || fixture.read("ann", "bag", "old").await.is_none()).await;
         client.check("HGETALL {ann}:bag => *2 new 2\nSADD set b => :1\nSMEMBERS set => *1 b\nTTL kept => :-1").await;
+    })
+    .await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_key_that_an_invariant_keeps_does_not_stop_the_sweep() {
+    with_node(async |fixture| {
+        let mut client = fixture.client(0).await;
+        client.check("HSET {ann}:bank coins 5 => :1\nSADD {ann}:set a => :1").await;
+        let conserved =
+            Invariant { name: "coins".into(), family: "bank".into(), conserved: true, ..Invariant::default() };
+        fixture.node.set_invariant("redis", conserved).await.unwrap();
+        client.check("PEXPIRE {ann}:bank 1 => :1\nPEXPIRE {ann}:set 50 => :1").await;
+        eventually(async || fixture.read("ann", HEADERS, "{ann}:set").await.is_none()).await;
+        assert_eq!(fixture.read("ann", "bank", "coins").await, Some(Kind::Int(5)));
     })
     .await;
 }
