@@ -7,7 +7,8 @@ use galoo_cluster::meta::MetaState;
 use galoo_proto::{
     Hlc,
     command::{PartitionId, trim_partition::Action},
-    topic::{PARTITION_PRODUCERS_MAX, SYSTEM_GAME},
+    pipes::Topic,
+    topic::{PARTITION_PRODUCERS_MAX, SYSTEM_GAME, retention_slack_ms},
 };
 use galoo_storage::view::View;
 use tokio::{sync::watch, task::spawn_blocking};
@@ -27,7 +28,7 @@ pub async fn run(node: Arc<Node>, mut stopped: watch::Receiver<bool>) {
             if let Err(failure) = node.announce_broker().await {
                 debug!(%failure, "cannot announce the Kafka listener yet");
             }
-            match trim(&node, round.is_multiple_of(PRODUCER_ROUNDS)).await {
+            match trim(&node, round).await {
                 Err(failure) if !failure.is_transient() => warn!(%failure, "topic retention failed; retrying"),
                 _ => {}
             }
@@ -40,12 +41,12 @@ pub async fn run(node: Arc<Node>, mut stopped: watch::Receiver<bool>) {
     }
 }
 
-async fn trim(node: &Arc<Node>, with_producers: bool) -> Result<(), NodeError> {
+async fn trim(node: &Arc<Node>, round: u64) -> Result<(), NodeError> {
     let (Some(game), Some(now)) = (node.router().game(SYSTEM_GAME).cloned(), node.expiry_time()) else { return Ok(()) };
     for (shard, _) in game.shards.iter().filter(|(shard, _)| node.leads(*shard)) {
         let due = || async {
             let (view, meta) = (node.stale_view(shard)?, node.meta());
-            let planned = spawn_blocking(move || plan(&view, &meta, now, with_producers)).await;
+            let planned = spawn_blocking(move || plan(&view, &meta, now, round)).await;
             Ok::<_, NodeError>(planned.map_err(|_| NodeError::Stopping)??)
         };
         if due().await?.is_empty() {
@@ -60,12 +61,14 @@ async fn trim(node: &Arc<Node>, with_producers: bool) -> Result<(), NodeError> {
     Ok(())
 }
 
-fn plan(
-    view: &View,
-    meta: &MetaState,
-    now: Hlc,
-    with_producers: bool,
-) -> galoo_storage::Result<Vec<(PartitionId, Action)>> {
+/// Returns whether a round checks a topic's retention. A check reads each partition's first batch, so a retention time
+/// is checked only four times per slack.
+fn is_retention_due(topic: &Topic, round: u64) -> bool {
+    let rounds = retention_slack_ms(topic.retention_ms) / 4 / ROUND.as_millis() as u64;
+    topic.retention_bytes != 0 || (topic.retention_ms != 0 && round.is_multiple_of(rounds.max(1)))
+}
+
+fn plan(view: &View, meta: &MetaState, now: Hlc, round: u64) -> galoo_storage::Result<Vec<(PartitionId, Action)>> {
     let topics: HashMap<u64, _> = meta.topics().map(|topic| (topic.id, topic)).collect();
     let mut actions = Vec::new();
     for partition in view.partitions()? {
@@ -74,10 +77,26 @@ fn plan(
             actions.extend(meta.knows_stream_id(id.topic).then_some((id, Action::Delete(true))));
             continue;
         };
-        actions.extend(view.expired_records(topic, &partition, now)?.map(|action| (id, action)));
-        if with_producers || partition.producers > PARTITION_PRODUCERS_MAX / 4 * 3 {
+        if is_retention_due(topic, round) {
+            actions.extend(view.expired_records(topic, &partition, now)?.map(|action| (id, action)));
+        }
+        if round.is_multiple_of(PRODUCER_ROUNDS) || partition.producers > PARTITION_PRODUCERS_MAX / 4 * 3 {
             actions.extend(view.expired_producers(&partition, now)?.map(|action| (id, action)));
         }
     }
     Ok(actions)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_long_retention_is_checked_rarely() {
+        let checks = |retention_ms, retention_bytes| {
+            let topic = Topic { retention_ms, retention_bytes, ..Topic::named("t") };
+            (0..300).filter(|round| is_retention_due(&topic, *round)).count()
+        };
+        assert_eq!([checks(0, 0), checks(86_400_000, 0), checks(1_000, 0), checks(0, 1)], [0, 4, 300, 300]);
+    }
 }
