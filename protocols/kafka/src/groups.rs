@@ -1,6 +1,6 @@
 //! Consumer groups under Kafka's classic protocol: membership, committed offsets and their administration.
 //!
-//! Each group is one row of the system game ([`format`]), so it survives failover, splits and moves like any row. One
+//! Each group is one row of the system game (`format.rs`), so it survives failover, splits and moves like any row. One
 //! broker coordinates the group ([`ownership`]) and runs a task for it ([`coordinator`]), which drives the pure
 //! [`membership`] state machine and writes the row under a precondition that fences all other writers ([`row`]).
 //!
