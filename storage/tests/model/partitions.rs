@@ -128,7 +128,8 @@ impl Game {
 
     /// Copies some rows for a split at `start`, and then completes the split if `complete` is set.
     fn split(&mut self, start: Token, steps: usize, complete: bool) {
-        let ((parent, range), child) = (self.owner(start), ShardId(FIRST.0 + self.shards.len() as u64));
+        // As in a cluster, two different splits never have the same child id.
+        let ((parent, range), child) = (self.owner(start), ShardId(FIRST.0 + 1 + (start.0 >> 32)));
         if range.start == start.0 {
             return;
         }
