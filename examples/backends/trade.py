@@ -32,7 +32,7 @@ ITEMS = {
     "19": ("Trophy of War", 50),
     "20": ("Proof of Loyalty", 1_000_000),
 }
-# What a new player of each class owns.
+# The starting inventory of each class.
 CLASSES = {
     "blacksmith": {"gold": 1000, "items": {"1": 400, "2": 499}},
     "alchemist": {"gold": 1000, "items": {"3": 100, "4": 799}},

@@ -35,7 +35,7 @@ pub struct PipeChange {
     pub(crate) action: Action,
 }
 
-/// What a [`PipeChange`] does to the object that it names.
+/// The action of a [`PipeChange`] on the named object.
 #[derive(Clone, PartialEq)]
 pub(crate) enum Action {
     CreateTopic(TopicSettings),

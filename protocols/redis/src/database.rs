@@ -60,7 +60,7 @@ pub(crate) struct Database {
     large_evaluations: Semaphore,
 }
 
-/// What the attempts of a group of units have learned.
+/// The retry state of a group of units.
 #[derive(Default)]
 struct Progress {
     /// The number of units that the next attempt evaluates at most.

@@ -32,7 +32,7 @@ pub(crate) const COMMANDS: &[(&str, i32, LocalCommand)] = &[
     ("time", 1, time),
 ];
 
-/// What a connection's local commands read and change.
+/// The connection state that local commands read and change.
 pub(crate) struct Client {
     pub id: u64,
     pub address: SocketAddr,

@@ -48,7 +48,7 @@ impl Kind {
     }
 }
 
-/// What a key had before the current command changed it.
+/// The state of a key before the current command changed it.
 enum Undo {
     Header { header: Option<Header>, changed_by: u64 },
     Cell { kind: Kind, qualifier: String, change: Option<Change> },

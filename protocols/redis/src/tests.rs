@@ -231,7 +231,7 @@ async fn transactions_follow_redis() {
         let (many, fields) = (keys(200), pairs(2_500));
         client.check(&format!("MSET{} => -ERR a command\nMSET{} => +OK", pairs(65), pairs(64))).await;
         client.check(&format!("EXISTS{many} => :64\nDEL{many} => :64\nHSET h{fields} => :2500\nHLEN h => :2500")).await;
-        // So many reads of one family prefetch it, which must neither hide fields nor invent them.
+        // Repeated reads of one family trigger a prefetch, which must not change the set of fields.
         client.check(&format!("HDEL h{many} => :200")).await;
         client.check(&format!("HSET h{} => :700\nHLEN h => :3000", pairs(3_000))).await;
     })
