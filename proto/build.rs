@@ -4,7 +4,8 @@ use std::{env, error::Error, fs, path::PathBuf};
 
 use prost::Message;
 
-const FILES: [&str; 9] = [
+const FILES: &[&str] = &[
+    "access.proto",
     "value.proto",
     "rollup.proto",
     "command.proto",

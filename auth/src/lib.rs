@@ -1,18 +1,18 @@
 //! Credentials and encryption: user names, SCRAM-SHA-256 passwords, API keys and TLS certificates.
 //!
-//! The Postgres protocol checks passwords and offers TLS, and HTTP checks API keys. gRPC and Flight SQL do neither.
-//!
 //! This crate opens no sockets and stores no users. The replicated metadata stores a [`Verifier`] for each user, and a
 //! protocol carries the messages of an [`Exchange`].
 
 mod api_keys;
+mod certificates;
 mod scram;
 mod tls;
 mod users;
 
 pub use crate::{
     api_keys::ApiKeyHash,
-    scram::{Exchange, InvalidVerifier, MECHANISM, Verifier},
+    certificates::{CertificateRole, Certificates, NODE_NAME, OPERATOR_NAME},
+    scram::{Exchange, InvalidVerifier, MECHANISM, PasswordDigest, Verifier},
     tls::{Tls, TlsError},
     users::{Login, USER_NAME_BYTES_MAX, check_user_name},
 };

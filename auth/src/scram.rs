@@ -18,6 +18,7 @@ use base64::{Engine, engine::general_purpose::STANDARD as BASE64};
 use ring::{digest, hmac};
 use subtle::ConstantTimeEq;
 
+pub use self::password::PasswordDigest;
 use crate::AuthError;
 
 /// The only supported SASL mechanism.

@@ -33,7 +33,7 @@ struct LoadedCertificate {
 }
 
 /// The modification time and size of a file, or `None` if they cannot be read.
-type FileStamp = Option<(SystemTime, u64)>;
+pub(crate) type FileStamp = Option<(SystemTime, u64)>;
 
 /// A certificate or its private key could not be loaded.
 #[derive(Debug, thiserror::Error)]
@@ -41,6 +41,12 @@ type FileStamp = Option<(SystemTime, u64)>;
 pub struct TlsError {
     path: PathBuf,
     reason: String,
+}
+
+impl TlsError {
+    pub(crate) fn new(path: &Path, reason: impl fmt::Display) -> Self {
+        Self { path: path.to_owned(), reason: reason.to_string() }
+    }
 }
 
 impl fmt::Debug for Tls {
@@ -74,16 +80,17 @@ impl Tls {
     }
 }
 
+pub(crate) fn stamp(path: &Path) -> FileStamp {
+    let file = path.metadata().ok()?;
+    Some((file.modified().ok()?, file.len()))
+}
+
 fn written(certificate: &Path, key: &Path) -> [FileStamp; 2] {
-    [certificate, key].map(|path| {
-        let file = path.metadata().ok()?;
-        Some((file.modified().ok()?, file.len()))
-    })
+    [certificate, key].map(stamp)
 }
 
 fn load(certificate: &Path, key: &Path) -> Result<TlsAcceptor, TlsError> {
-    let failed =
-        |path: &Path, reason: &dyn fmt::Display| TlsError { path: path.to_owned(), reason: reason.to_string() };
+    let failed = |path: &Path, reason: &dyn fmt::Display| TlsError::new(path, reason);
     let chain = CertificateDer::pem_file_iter(certificate).and_then(Iterator::collect::<Result<Vec<_>, _>>);
     let chain = chain.map_err(|error| failed(certificate, &error))?;
     let secret = PrivateKeyDer::from_pem_file(key).map_err(|error| failed(key, &error))?;

@@ -66,6 +66,8 @@ fn scope_name(key: &ApiKey) -> &'static str {
     match key.scope() {
         ApiKeyScope::Ingest => "ingest",
         ApiKeyScope::Backend => "backend",
+        ApiKeyScope::Analyst => "analyst",
+        ApiKeyScope::Operator => "operator",
     }
 }
 

@@ -3,6 +3,7 @@
 //! The state is a set of records, each a key and a protobuf message. [`MetaState::apply`] updates the state in memory
 //! and returns the changed records, which the caller writes in one batch with the applied index.
 
+mod access;
 mod api_keys;
 mod leaderboards;
 mod lookups;
@@ -64,6 +65,8 @@ pub struct MetaState {
     users: BTreeMap<String, UserRecord>,
     /// API keys, by id. Copies of the state share them.
     api_keys: Arc<BTreeMap<String, galoo_proto::meta::ApiKeyRecord>>,
+    /// Grants and rate limits. Copies of the state share them.
+    access: Arc<access::AccessRecords>,
     /// Topics, brokers and pipes.
     streaming: Arc<topics::Streaming>,
     next: NextIds,
@@ -159,6 +162,8 @@ impl MetaState {
             } else if key.starts_with(api_keys::API_KEY) {
                 let record: galoo_proto::meta::ApiKeyRecord = decode("API key", value)?;
                 Arc::make_mut(&mut state.api_keys).insert(record.id.clone(), record);
+            } else if key.starts_with(access::ACCESS) {
+                state.put_access(decode("access record", value)?);
             } else if key == NEXT {
                 state.next = decode("next ids", value)?;
             } else if key == VERSION {
@@ -291,6 +296,7 @@ impl MetaState {
             Some(Body::CreateApiKey(record)) => self.create_api_key(record, Hlc(command.hlc)),
             Some(Body::ChangeApiKey(change)) => self.change_api_key(&change, Hlc(command.hlc)),
             Some(Body::SetApplication(set)) => self.set_application(set, Hlc(command.hlc)),
+            Some(Body::ChangeAccess(change)) => self.change_access(change),
             Some(Body::CreateTopic(topic)) => self.create_topic(topic, Hlc(command.hlc)),
             Some(Body::AlterTopic(alter)) => self.alter_topic(&alter),
             Some(Body::DropTopic(drop)) => self.drop_topic(&drop.name),
@@ -425,6 +431,7 @@ impl MetaState {
         let Some(game) = self.games.remove(name) else { return refused(Reason::GameUnknown, 0, 0) };
         let mut changes = vec![(key(GAME, name.as_bytes()), None)];
         changes.extend(self.drop_api_keys(|record| record.game == name));
+        changes.extend(self.drop_access_to(name));
         changes.extend(self.drop_pipes(|pipe| pipe.game == name));
         let shards = self.shards.extract_if(.., |_, shard| shard.game == game.id);
         changes.extend(shards.map(|(id, _)| (key(SHARD, &id.0.to_be_bytes()), None)));

@@ -79,7 +79,7 @@ fn commands() -> Vec<Vec<u8>> {
     };
     let user = |name: &str, exists| {
         let user = Some(UserRecord { name: name.into(), verifier: "SCRAM-SHA-256$4096:YQ==$Yg==:Yw==".into() });
-        Body::SetUser(SetUser { user, exists })
+        Body::SetUser(SetUser { user, exists, without_roles: false })
     };
     let api_key = |id: &str| {
         let (id, hash, scope) = (id.into(), vec![7; 32], meta::ApiKeyScope::Backend.into());

@@ -66,6 +66,7 @@ impl Workers {
             tokio::join!(repair, memory, throttle, balancer, rejoin);
         });
         // These wait for other nodes, so shutdown does not wait for them.
+        tokio::spawn(crate::access::audit::run(node.clone(), stopped.clone()));
         tokio::spawn(cutover::run(node.clone(), stopped.clone()));
         tokio::spawn(leaderboards::run(node.clone(), stopped.clone()));
         tokio::spawn(rebuilder::run(node.clone(), stopped.clone()));

@@ -6,6 +6,7 @@ use galoo_cluster::clock::ClockLimits;
 use galoo_proto::pipes::TopicSettings;
 use galoo_storage::{compaction::Policy, engine::rocks};
 
+use crate::access::Security;
 pub use crate::background::throttle::BYTES_PER_SECOND_MIN;
 
 const MIB: usize = 1 << 20;
@@ -29,6 +30,8 @@ pub struct Config {
     pub topic_defaults: TopicSettings,
     /// The URL prefixes that webhooks may have.
     pub webhook_allow: Vec<String>,
+    /// Whether connections need TLS and credentials.
+    pub security: Security,
     /// The node's failure zone.
     pub zone: String,
     /// Addresses of the nodes to join or to bootstrap a cluster with. Empty for a single-node cluster.
@@ -85,6 +88,7 @@ impl Config {
             kafka_advertised: None,
             topic_defaults: TopicSettings::default(),
             webhook_allow: Vec::new(),
+            security: Security::Insecure,
             zone: String::new(),
             join: Vec::new(),
             balance: true,

@@ -24,6 +24,20 @@ pub enum NodeError {
     /// The request is malformed or exceeds a limit.
     #[error(transparent)]
     Invalid(#[from] Invalid),
+    /// The credentials are missing, wrong or revoked.
+    #[error("authentication failed: {0}")]
+    Unauthenticated(&'static str),
+    /// The client lacks a grant, which the message names.
+    #[error("permission denied: {0}")]
+    PermissionDenied(String),
+    /// A rate limit was exceeded. Nothing was written; retry after the delay.
+    #[error("{cause}; retry in {} ms", .retry_after.as_millis())]
+    RateLimited {
+        /// The limit that was exceeded.
+        cause: String,
+        /// The delay before the next attempt.
+        retry_after: Duration,
+    },
     /// The game does not exist.
     #[error("game {0:?} does not exist")]
     UnknownGame(String),
@@ -143,6 +157,10 @@ pub enum NodeError {
 pub enum ErrorKind {
     /// The request is malformed or exceeds a limit. Fix the request.
     InvalidArgument,
+    /// The client must present valid credentials.
+    Unauthenticated,
+    /// The client needs another grant.
+    PermissionDenied,
     /// The request names an object that does not exist.
     NotFound,
     /// The request creates an object that already exists.
@@ -173,6 +191,9 @@ impl NodeError {
         let exhausted = |retry_after| ErrorKind::ResourceExhausted { retry_after };
         match self {
             Self::Invalid(_) | Self::Storage(Storage::Cursor) => ErrorKind::InvalidArgument,
+            Self::Unauthenticated(_) => ErrorKind::Unauthenticated,
+            Self::PermissionDenied(_) => ErrorKind::PermissionDenied,
+            Self::RateLimited { retry_after, .. } => exhausted(*retry_after),
             Self::UnknownGame(_)
             | Self::UnknownRollup(_)
             | Self::UnknownFamily(_)
@@ -213,6 +234,8 @@ impl From<NodeError> for Status {
         let message = error.to_string();
         match error.kind() {
             ErrorKind::InvalidArgument => Self::invalid_argument(message),
+            ErrorKind::Unauthenticated => Self::unauthenticated(message),
+            ErrorKind::PermissionDenied => Self::permission_denied(message),
             ErrorKind::NotFound => Self::not_found(message),
             ErrorKind::AlreadyExists => Self::already_exists(message),
             ErrorKind::FailedPrecondition => Self::failed_precondition(message),

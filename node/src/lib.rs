@@ -4,6 +4,7 @@
 //! |---|---|
 //! | [`lifecycle`] | the data directory; bootstrapping, joining and rejoining a cluster |
 //! | [`service`] | the operations that protocols call |
+//! | [`access`] | authentication, authorization, rate limits and the audit log |
 //! | `catalog` | games, families, properties, rollups, views and users |
 //! | `clock` | cluster time, timestamps and the probes that check the wall clock |
 //! | `placement` | replica membership, splits, merges and the balancer |
@@ -16,6 +17,7 @@
 //!
 //! To run a node, call [`NodeHandle::open`] with a [`Config`], then [`NodeHandle::start_node`] and [`Workers::spawn`].
 
+pub mod access;
 mod background;
 mod catalog;
 mod clock;

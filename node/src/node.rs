@@ -86,8 +86,7 @@ pub struct Node {
     pub(crate) transport: Arc<Transport>,
     pub(crate) driver: Driver,
     pub(crate) meta: watch::Receiver<Arc<MetaState>>,
-    /// When `meta` was last known to be current, for API key checks.
-    pub(crate) meta_freshness: crate::catalog::api_keys::freshness::MetaFreshness,
+    pub(crate) access: crate::access::AccessState,
     pub(crate) router: watch::Sender<Arc<Router>>,
     pub(crate) store: Arc<Store>,
     /// The next keyspace id that this process has never used.
@@ -218,7 +217,7 @@ impl Node {
             transport,
             driver,
             meta,
-            meta_freshness: Default::default(),
+            access: Default::default(),
             router: watch::Sender::default(),
             store,
             next_place,

@@ -6,6 +6,7 @@
 pub(crate) mod admission;
 pub(crate) mod append;
 pub(crate) mod append_stream;
+mod call_metrics;
 mod closed_timestamps;
 pub(crate) mod erasures;
 pub(crate) mod forward;
@@ -33,6 +34,7 @@ pub(crate) mod write_pause;
 pub use self::{
     append::{PartResult, check_event},
     append_stream::AppendStream,
+    call_metrics::{CallOutcome, record_call},
     closed_timestamps::end_of_millisecond,
     partitions::{PartitionPage, Placement},
     routing::{RequestContext, Service},

@@ -6,6 +6,7 @@
 //! typed ids ([`ids`]), the public limits and their validation ([`limits`], [`validate`]), timestamps ([`hlc`]) and
 //! token ownership ([`shard_map`]).
 
+pub mod access;
 pub mod duration;
 pub mod hlc;
 pub mod ids;
@@ -27,6 +28,11 @@ pub use version::ClusterVersion;
 /// The code that prost and tonic generate from the `.proto` files, in modules that match the package names.
 #[allow(missing_docs, clippy::all, clippy::unwrap_used, reason = "generated; the .proto files hold the docs")]
 mod galoo {
+    pub mod access {
+        pub mod v1 {
+            tonic::include_proto!("galoo.access.v1");
+        }
+    }
     pub mod value {
         pub mod v1 {
             tonic::include_proto!("galoo.value.v1");

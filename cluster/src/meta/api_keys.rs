@@ -7,6 +7,7 @@ use std::sync::Arc;
 
 use galoo_proto::{
     Hlc,
+    access::subject::Kind,
     limits::{API_KEYS_MAX, GAME_API_KEYS_MAX},
     meta::{
         ApiKeyRecord, ApiKeyScope, Application, ChangeApiKey, MetaOutcome, SetApplication, meta_outcome,
@@ -35,7 +36,7 @@ impl MetaState {
     }
 
     pub(super) fn create_api_key(&mut self, record: ApiKeyRecord, at: Hlc) -> (MetaOutcome, Vec<RecordChange>) {
-        if !self.games.contains_key(&record.game) {
+        if !self.games.contains_key(&record.game) && record.scope() != ApiKeyScope::Operator {
             return refused(Reason::GameUnknown, 0, 0);
         }
         // Ids are random, so this is a duplicate command. The proposer compares the hash.
@@ -52,7 +53,8 @@ impl MetaState {
     }
 
     pub(super) fn change_api_key(&mut self, change: &ChangeApiKey, at: Hlc) -> (MetaOutcome, Vec<RecordChange>) {
-        if !self.games.contains_key(&change.game) {
+        // Operator keys have no game.
+        if !self.games.contains_key(&change.game) && !change.game.is_empty() {
             return refused(Reason::GameUnknown, 0, 0);
         }
         let Some(record) = self.api_key(&change.id).filter(|record| record.game == change.game).cloned() else {
@@ -72,7 +74,12 @@ impl MetaState {
 
     pub(super) fn drop_api_keys(&mut self, is_dropped: impl Fn(&ApiKeyRecord) -> bool) -> Vec<RecordChange> {
         let dropped = Arc::make_mut(&mut self.api_keys).extract_if(.., |_, record| is_dropped(record));
-        dropped.map(|(id, _)| (key(API_KEY, id.as_bytes()), None)).collect()
+        let mut changes = Vec::new();
+        for id in dropped.map(|(id, _)| id).collect::<Vec<_>>() {
+            changes.push((key(API_KEY, id.as_bytes()), None));
+            changes.extend(self.drop_access(Kind::Key, &id));
+        }
+        changes
     }
 
     /// Registers or updates an application. Removing a registration also revokes the game's ingest keys.

@@ -1,6 +1,7 @@
-//! The user accounts of the Postgres protocol. Users belong to the cluster, not to a game.
+//! The user accounts. Users belong to the cluster, not to a game.
 
 use galoo_proto::{
+    access::{AccessRecord, Subject, subject::Kind},
     limits::USERS_MAX,
     meta::{MetaOutcome, SetUser, UserRecord, meta_outcome, rejection::Reason},
 };
@@ -33,14 +34,20 @@ impl MetaState {
             }
             _ => {}
         }
-        self.users.insert(user.name.clone(), user.clone());
-        let changes = vec![(key(USER, user.name.as_bytes()), Some(user.encode_to_vec()))];
+        let is_new = self.users.insert(user.name.clone(), user.clone()).is_none();
+        let mut changes = vec![(key(USER, user.name.as_bytes()), Some(user.encode_to_vec()))];
+        if is_new && set.without_roles {
+            let subject = Some(Subject::new(Kind::User, &user.name));
+            changes.push(self.put_access(AccessRecord { subject, ..AccessRecord::default() }));
+        }
         (outcome(user), changes)
     }
 
     pub(super) fn drop_user(&mut self, name: &str) -> (MetaOutcome, Vec<RecordChange>) {
         let Some(user) = self.users.remove(name) else { return refused(Reason::UserUnknown, 0, 0) };
-        (outcome(user), vec![(key(USER, name.as_bytes()), None)])
+        let mut changes = vec![(key(USER, name.as_bytes()), None)];
+        changes.extend(self.drop_access(Kind::User, name));
+        (outcome(user), changes)
     }
 }
 
@@ -55,7 +62,7 @@ mod tests {
         let (mut state, mut apply) = of_one_node();
         let set = |name: &str, verifier: &str, exists| {
             let user = Some(UserRecord { name: name.into(), verifier: verifier.into() });
-            Body::SetUser(SetUser { user, exists })
+            Body::SetUser(SetUser { user, exists, without_roles: false })
         };
         let drop = |name: &str| Body::DropUser(DropUser { name: name.into() });
         assert_eq!(reason(&apply(&mut state, set("ann", "1", Some(true)))), Some(Reason::UserUnknown));

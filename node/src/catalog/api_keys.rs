@@ -1,15 +1,9 @@
 //! API keys: creating, listing, changing and checking them.
-//!
-//! A node checks a key against its own meta replica, which may lag. It accepts a key only if the replica was current
-//! at most [`REVOCATION_DELAY_MAX`] before the check, and rejects a well-formed key only if the replica was current
-//! after the check began. So a new key works at once, and a node without a quorum soon accepts no key.
 
-pub(crate) mod freshness;
-
-use std::{sync::Arc, time::Duration};
+use std::sync::Arc;
 
 use galoo_auth::ApiKeyHash;
-use galoo_cluster::META_GROUP;
+use galoo_cluster::{META_GROUP, meta::MetaState};
 use galoo_proto::{
     ClusterVersion, ShardId,
     admin::{ApiKey, CreateApiKeyRequest, CreateApiKeyResponse},
@@ -17,21 +11,18 @@ use galoo_proto::{
     meta::{ApiKeyRecord, ApiKeyScope, ChangeApiKey, MetaOutcome, meta_command::Body, meta_outcome, rejection::Reason},
     validate::{self, Invalid},
 };
-use tokio::time::Instant;
 
-use crate::{Node, NodeError, replication::DriverError};
+use crate::{Node, NodeError};
 
-/// Maximum time for which a node accepts a key after it was disabled or revoked.
-const REVOCATION_DELAY_MAX: Duration = Duration::from_secs(5);
-/// How long a check waits for the meta group. It is long enough for a leader election.
-const QUORUM_WAIT: Duration = Duration::from_secs(5);
 /// The length of a key's id.
 const ID_BYTES: usize = 16;
 
 /// The access that a valid API key gives.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct ApiKeyGrant {
-    /// The name of the key's game.
+    /// The key's id.
+    pub id: String,
+    /// The name of the key's game, which is empty for an operator key.
     pub game: String,
     /// The permitted operations.
     pub scope: ApiKeyScope,
@@ -75,11 +66,15 @@ impl Node {
         request: CreateApiKeyRequest,
     ) -> Result<CreateApiKeyResponse, NodeError> {
         let CreateApiKeyRequest { game, scope, name, description } = request;
-        validate::game_name(&game)?;
         check_labels(&name, &description)?;
-        if ApiKeyScope::try_from(scope).is_err() {
-            let value = scope.to_string();
-            return Err(Invalid::Pattern { field: "scope", value, pattern: "ingest (0) or backend (1)" }.into());
+        match ApiKeyScope::try_from(scope) {
+            Ok(ApiKeyScope::Operator) if game.is_empty() => {}
+            Ok(ApiKeyScope::Operator) => return Err(NodeError::Refused("an operator key has no game".to_owned())),
+            Ok(_) => validate::game_name(&game)?,
+            Err(_) => {
+                let pattern = "ingest (0), backend (1), analyst (2) or operator (3)";
+                return Err(Invalid::Pattern { field: "scope", value: scope.to_string(), pattern }.into());
+            }
         }
         self.require_version(ClusterVersion::V2, "an API key")?;
         let (secret, hash) = ApiKeyHash::generate();
@@ -100,10 +95,15 @@ impl Node {
         Ok(CreateApiKeyResponse { key: Some(without_hash(record)), secret })
     }
 
-    /// Returns a game's API keys, oldest first.
+    /// Returns a game's API keys, or the operator keys if `game` is empty, oldest first.
     pub async fn api_keys(&self, game: &str) -> Result<Vec<ApiKey>, NodeError> {
-        validate::game_name(game)?;
-        let (meta, _) = self.latest(game).await?;
+        let meta = if game.is_empty() {
+            self.sync_catalog().await?;
+            self.meta()
+        } else {
+            validate::game_name(game)?;
+            self.latest(game).await?.0
+        };
         let mut keys: Vec<ApiKey> = meta.api_keys(game).cloned().map(without_hash).collect();
         keys.sort_by_key(|key| key.created_ms);
         Ok(keys)
@@ -125,7 +125,9 @@ impl Node {
         id: &str,
         enabled: Option<bool>,
     ) -> Result<ApiKey, NodeError> {
-        validate::game_name(game)?;
+        if !game.is_empty() {
+            validate::game_name(game)?;
+        }
         // The message does not quote the value, which may be a secret that was passed by mistake.
         if id.len() > ID_BYTES {
             return Err(Invalid::TooLong { field: "key id", bytes: id.len(), bytes_max: ID_BYTES }.into());
@@ -144,25 +146,11 @@ impl Node {
     /// [`NodeError::Unavailable`] if the node cannot confirm within five seconds that its list of keys is current.
     pub async fn check_api_key(&self, secret: &str) -> Result<Option<ApiKeyGrant>, NodeError> {
         let Some(hash) = ApiKeyHash::of(secret) else { return Ok(None) };
-        let began = Instant::now();
-        // The age is read first, so that it applies to the state in which the key is found.
-        if self.meta_freshness.was_current(began, REVOCATION_DELAY_MAX)
-            && let Some(grant) = self.local_grant(&hash)
-        {
-            return Ok(Some(grant));
-        }
-        let confirmed = self.meta_freshness.confirm(began, || self.sync_catalog());
-        // Boxed, so that this rare path does not enlarge the future of every request.
-        Box::pin(tokio::time::timeout(QUORUM_WAIT, confirmed)).await.map_err(|_| NodeError::Unavailable {
-            shard: ShardId(META_GROUP),
-            reason: DriverError::NotReady("this node cannot check API keys without a quorum"),
-        })??;
-        Ok(self.local_grant(&hash))
-    }
-
-    fn local_grant(&self, hash: &ApiKeyHash) -> Option<ApiKeyGrant> {
-        let meta = self.meta.borrow();
-        let record = meta.api_key(&hash.id()).filter(|record| record.enabled && hash.matches(&record.hash))?;
-        Some(ApiKeyGrant { game: record.game.clone(), scope: record.scope() })
+        let id = hash.id();
+        let find = |meta: &MetaState| {
+            let record = meta.api_key(&id).filter(|record| record.enabled && hash.matches(&record.hash))?;
+            Some(ApiKeyGrant { id: id.clone(), game: record.game.clone(), scope: record.scope() })
+        };
+        self.checked(find, Option::is_some).await
     }
 }

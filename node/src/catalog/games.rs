@@ -195,6 +195,7 @@ fn game(name: &str, outcome: MetaOutcome) -> Result<GameRecord, NodeError> {
                 | Reason::PipeExists
                 | Reason::PipeUnknown
                 | Reason::TooManyPipes
+                | Reason::TooManyGrants
                 | Reason::PropertyUnknown
                 | Reason::InvariantUnknown
                 | Reason::TooManyInvariants
@@ -237,6 +238,7 @@ fn game(name: &str, outcome: MetaOutcome) -> Result<GameRecord, NodeError> {
             | meta_outcome::Result::Topic(_)
             | meta_outcome::Result::Broker(_)
             | meta_outcome::Result::Pipe(_)
+            | meta_outcome::Result::Access(_)
             | meta_outcome::Result::Properties(_)
             | meta_outcome::Result::View(_)
             | meta_outcome::Result::ApiKey(_)

@@ -1,4 +1,4 @@
-//! Users of the Postgres protocol, stored in the meta group.
+//! Users, stored in the meta group.
 //!
 //! Each node authenticates clients against its own meta replica. A change is visible on the node that made it when the
 //! call returns, and shortly afterwards on the others.
@@ -8,14 +8,15 @@ use std::sync::Arc;
 use galoo_auth::{Login, Verifier};
 use galoo_cluster::META_GROUP;
 use galoo_proto::{
-    ShardId,
+    ClusterVersion, ShardId,
     meta::{DropUser, MetaOutcome, SetUser, UserRecord, meta_command, meta_outcome, rejection::Reason},
 };
 
 use crate::{Node, NodeError};
 
 impl Node {
-    /// Creates a user or changes a password.
+    /// Creates a user or changes a password. A new user has no role if this node has certificates, and otherwise the
+    /// operator role.
     ///
     /// `exists` requires the user to exist (`Some(true)`) or not to exist (`Some(false)`). `None` accepts both.
     pub async fn set_user(
@@ -25,11 +26,20 @@ impl Node {
         exists: Option<bool>,
     ) -> Result<(), NodeError> {
         let user = Some(UserRecord { name: name.to_owned(), verifier: verifier.to_string() });
-        let outcome = self.propose_meta(meta_command::Body::SetUser(SetUser { user, exists })).await?;
+        let without_roles = self.config.security.certificates().is_some();
+        if without_roles && self.meta().user(name).is_none() {
+            self.require_version(ClusterVersion::V2, "a new user in secure mode")?;
+        }
+        let set = SetUser {
+            user,
+            exists,
+            without_roles: without_roles && self.meta().cluster_version() >= ClusterVersion::V2,
+        };
+        let outcome = self.propose_meta(meta_command::Body::SetUser(set)).await?;
         self.user_changed(name, outcome).await
     }
 
-    /// Drops a user. Existing connections stay open.
+    /// Drops a user.
     pub async fn drop_user(self: &Arc<Self>, name: &str) -> Result<(), NodeError> {
         let drop = DropUser { name: name.to_owned() };
         let outcome = self.propose_meta(meta_command::Body::DropUser(drop)).await?;

@@ -36,6 +36,8 @@ use tonic::{
 };
 use tracing::warn;
 
+use crate::access::Origin;
+
 /// Time for a new connection to send its HTTP/2 preface, its Raft handshake or its first HTTP request.
 const HANDSHAKE_TIMEOUT: Duration = Duration::from_secs(10);
 /// An HTTP connection is closed after this long without a request. It exceeds the usual scrape intervals.
@@ -236,7 +238,7 @@ impl Listener {
                     self.table.sweep(Instant::now());
                     self.next_sweep = Instant::now() + SWEEP_INTERVAL;
                 }
-                Some(Ok((stream, _))) => return self.admit(stream).await,
+                Some(Ok((stream, client))) => return self.admit(stream, client).await,
                 // The client gave up while its connection was queued.
                 Some(Err(error)) if error.kind() == ErrorKind::ConnectionAborted => {}
                 Some(Err(error)) => {
@@ -252,7 +254,7 @@ impl Listener {
     }
 
     /// Adds a connection to the table, after another has closed if the table is full.
-    async fn admit(&mut self, stream: TcpStream) -> Socket {
+    async fn admit(&mut self, stream: TcpStream, client: SocketAddr) -> Socket {
         let permit = loop {
             if self.capacity.available_permits() == 0 {
                 self.table.evict();
@@ -274,7 +276,8 @@ impl Listener {
         };
         self.last_id += 1;
         self.table.lock().entries.insert(self.last_id, entry);
-        let registration = Registration(Connection { table: self.table.clone(), id: self.last_id });
+        let origin = Origin { ip: client.ip().to_canonical(), certificate: None };
+        let registration = Registration(Connection { table: self.table.clone(), id: self.last_id, origin });
         let preface_bytes_left = if self.table.protocol == Protocol::Grpc { HTTP2_PREFACE_BYTES } else { 0 };
         Socket { stream, registration, close, preface_bytes_left }
     }
@@ -285,9 +288,15 @@ impl Listener {
 pub struct Connection {
     table: Arc<Table>,
     id: u64,
+    origin: Origin,
 }
 
 impl Connection {
+    /// Returns the client's address and the role of its certificate.
+    pub fn origin(&self) -> Origin {
+        self.origin
+    }
+
     /// Keeps the connection open until the result is dropped.
     pub fn begin_request(&self) -> Result<RequestGuard, TooManyConnections> {
         let busy_max = self.table.busy_max;
@@ -335,7 +344,7 @@ pub struct RequestGuard(Connection);
 
 impl Drop for RequestGuard {
     fn drop(&mut self) {
-        let Connection { table, id } = &self.0;
+        let Connection { table, id, .. } = &self.0;
         let mut state = table.lock();
         let State { entries, busy } = &mut *state;
         if let Some(entry) = entries.get_mut(id) {

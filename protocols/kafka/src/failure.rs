@@ -52,6 +52,7 @@ impl From<NodeError> for Failure {
     fn from(error: NodeError) -> Self {
         let code = match error.kind() {
             ErrorKind::InvalidArgument => ResponseError::InvalidRequest,
+            ErrorKind::Unauthenticated | ErrorKind::PermissionDenied => ResponseError::TopicAuthorizationFailed,
             ErrorKind::NotFound => ResponseError::UnknownTopicOrPartition,
             ErrorKind::AlreadyExists => ResponseError::TopicAlreadyExists,
             _ if matches!(error, NodeError::NotLocal { .. }) => ResponseError::NotLeaderOrFollower,

@@ -1,4 +1,4 @@
-//! Writes local export files so that they survive a power loss.
+//! Writes local files so that they survive a power loss.
 //!
 //! A file is written under a temporary name, synced, and then given its final name, after which its directories are
 //! synced. After a power loss, a file is therefore complete or absent, and it is present if its write had returned.
@@ -95,7 +95,7 @@ impl Drop for StagedFile {
         if !*self.is_renamed.get_mut()
             && let Err(error) = fs::remove_file(&self.temporary)
         {
-            tracing::warn!(path = %self.temporary.display(), %error, "failed to remove a temporary export file");
+            tracing::warn!(path = %self.temporary.display(), %error, "failed to remove a temporary file");
         }
     }
 }

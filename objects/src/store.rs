@@ -1,8 +1,8 @@
-//! The object store to which `COPY` and Iceberg publishing write.
+//! An object store with durable writes.
 //!
 //! It adds two guarantees to the stores of the `object_store` crate: a write to the local disk is durable when it
-//! returns, and a multipart upload that is dropped before it completes is aborted. A cancelled or failed statement just
-//! drops its writers.
+//! returns, and a multipart upload that is dropped before it completes is aborted. A cancelled or failed writer just
+//! drops its upload.
 
 use std::{fmt, io, path::PathBuf, sync::Arc};
 
@@ -21,13 +21,13 @@ const WRITTEN: PutResult = PutResult { e_tag: None, version: None };
 
 /// An object store with durable local writes and self-aborting uploads.
 #[derive(Debug)]
-pub(super) struct ExportStore {
+pub(super) struct DurableStore {
     inner: Arc<dyn ObjectStore>,
     /// If the store is on the local disk: `inner` with its concrete type, and its root directory.
     local: Option<(Arc<LocalFileSystem>, PathBuf)>,
 }
 
-impl ExportStore {
+impl DurableStore {
     /// Opens the existing directory whose canonical path is `root`.
     pub(super) fn local(root: PathBuf) -> Result<Self> {
         let files = Arc::new(LocalFileSystem::new_with_prefix(&root)?);
@@ -41,7 +41,7 @@ impl ExportStore {
 }
 
 fn failed(source: impl Into<Box<dyn std::error::Error + Send + Sync>>) -> Error {
-    Error::Generic { store: "export", source: source.into() }
+    Error::Generic { store: "local", source: source.into() }
 }
 
 /// Runs blocking work on the local file `location`.
@@ -56,14 +56,14 @@ where
     })
 }
 
-impl fmt::Display for ExportStore {
+impl fmt::Display for DurableStore {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         fmt::Display::fmt(&self.inner, f)
     }
 }
 
 #[async_trait]
-impl ObjectStore for ExportStore {
+impl ObjectStore for DurableStore {
     async fn put_opts(&self, location: &Path, payload: PutPayload, options: PutOptions) -> Result<PutResult> {
         let Some((files, root)) = &self.local else { return self.inner.put_opts(location, payload, options).await };
         let must_be_new = match options.mode {
@@ -211,7 +211,7 @@ mod tests {
     #[tokio::test]
     async fn local_files_appear_complete_and_leave_no_temporary_files() {
         let dir = tempfile::tempdir().unwrap();
-        let store = ExportStore::local(dir.path().canonicalize().unwrap()).unwrap();
+        let store = DurableStore::local(dir.path().canonicalize().unwrap()).unwrap();
         let (path, file) = (Path::from("a/file"), dir.path().join("a/file"));
         let mut upload = store.put_multipart(&path).await.unwrap();
         let (first, second) = (upload.put_part("one ".into()), upload.put_part("two".into()));

@@ -1,0 +1,1 @@
+//! Backups, the log archive and restores.

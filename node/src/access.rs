@@ -1,0 +1,234 @@
+//! Authentication, authorization, rate limits and the audit log, for all protocols.
+//!
+//! A protocol turns a client's credentials into a [`Principal`] ([`login`]), and calls [`Node::authorize`] or
+//! [`Node::admit_client`] before each operation. A principal holds only an identity: every check reads the current grants, so
+//! a revocation also affects open connections.
+//!
+//! Checks read the local meta replica, which may lag. A request is permitted only if the replica was current at most
+//! [`REVOCATION_DELAY_MAX`] before the check, and denied only if it was current after the check began. So a new grant
+//! works at once, and a node without a quorum soon accepts only certificates.
+
+pub(crate) mod audit;
+pub(crate) mod freshness;
+mod grants;
+mod login;
+mod rate_limit;
+mod throttle;
+
+use std::{fmt, net::IpAddr, sync::Arc, time::Duration};
+
+use galoo_auth::{CertificateRole, Certificates};
+use galoo_cluster::{META_GROUP, meta::MetaState};
+pub use galoo_proto::access::{Action, Permission};
+use galoo_proto::{
+    ShardId,
+    access::{Grant, Role, subject::Kind},
+};
+use tokio::time::Instant;
+
+pub use self::{
+    audit::{AuditEntry, AuditPages},
+    login::{Credentials, PasswordLogin},
+};
+use crate::{Node, NodeError, replication::DriverError};
+
+/// Maximum time for which a node permits an operation after its grant was revoked.
+const REVOCATION_DELAY_MAX: Duration = Duration::from_secs(5);
+/// How long a check waits for the meta group. It is long enough for a leader election.
+const QUORUM_WAIT: Duration = Duration::from_secs(5);
+/// Interval at which a running stream or statement repeats its check.
+const RECHECK_INTERVAL: Duration = Duration::from_secs(1);
+
+/// The security mode of a node.
+#[derive(Clone, Debug, Default)]
+pub enum Security {
+    /// No certificates. Clients without credentials are trusted.
+    #[default]
+    Insecure,
+    /// The node offers TLS, but still trusts plaintext and clients without credentials, so that a cluster can be
+    /// switched over one node at a time.
+    Transitional(Arc<Certificates>),
+    /// Every connection needs TLS and credentials.
+    Secure(Arc<Certificates>),
+}
+
+impl Security {
+    /// Returns the certificates, unless the mode is [`Self::Insecure`].
+    pub fn certificates(&self) -> Option<&Arc<Certificates>> {
+        match self {
+            Self::Insecure => None,
+            Self::Transitional(certificates) | Self::Secure(certificates) => Some(certificates),
+        }
+    }
+
+    /// Returns whether TLS and credentials are required.
+    pub fn is_enforced(&self) -> bool {
+        matches!(self, Self::Secure(_))
+    }
+}
+
+/// What a listener knows about a connection.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub struct Origin {
+    /// The client's address.
+    pub ip: IpAddr,
+    /// The role of the client's certificate.
+    pub certificate: Option<CertificateRole>,
+}
+
+/// An authenticated client.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub enum Principal {
+    /// A client without credentials on a node that does not require them, or Galoo's own background work.
+    Trusted,
+    /// The holder of a node or operator certificate.
+    Certificate(CertificateRole),
+    /// A user. The login ends when the user is dropped or its password changes.
+    User {
+        /// The user's name.
+        name: Arc<str>,
+        /// The hash of the verifier that the login was checked against.
+        verifier_hash: u128,
+    },
+    /// An API key, by its id.
+    Key(Arc<str>),
+}
+
+impl fmt::Display for Principal {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        match self {
+            Self::Trusted => f.write_str("anonymous"),
+            Self::Certificate(CertificateRole::Node) => f.write_str("node certificate"),
+            Self::Certificate(CertificateRole::Operator) => f.write_str("operator certificate"),
+            Self::User { name, .. } => write!(f, "user {name}"),
+            Self::Key(id) => write!(f, "key {id}"),
+        }
+    }
+}
+
+impl Principal {
+    /// Returns whether the principal may do everything, regardless of the replicated metadata.
+    pub fn is_unrestricted(&self) -> bool {
+        matches!(self, Self::Trusted | Self::Certificate(_))
+    }
+}
+
+/// A principal with the protocol and address of its connection.
+#[derive(Clone, Debug)]
+pub struct Client {
+    /// The authenticated identity.
+    pub principal: Principal,
+    /// The protocol's name in metrics and in the audit log.
+    pub protocol: &'static str,
+    /// The client's address.
+    pub ip: IpAddr,
+}
+
+/// The access state that a node holds in memory.
+#[derive(Default)]
+pub(crate) struct AccessState {
+    freshness: freshness::MetaFreshness,
+    buckets: rate_limit::Buckets,
+    failures: throttle::LoginFailures,
+    verified: login::VerifiedPasswords,
+    pub(crate) audit: audit::AuditQueue,
+}
+
+fn verifier_hash(verifier: &str) -> u128 {
+    xxhash_rust::xxh3::xxh3_128(verifier.as_bytes())
+}
+
+/// Returns whether `principal` has `permission` in `meta`, or `None` if its credentials are no longer valid.
+fn decide(meta: &MetaState, principal: &Principal, permission: Permission<'_>) -> Option<bool> {
+    let any =
+        |grants: &[Grant]| permission == Permission::Login || grants.iter().any(|grant| grant.permits(permission));
+    match principal {
+        Principal::Trusted | Principal::Certificate(_) => Some(true),
+        Principal::User { name, verifier_hash: hash } => {
+            meta.user(name).filter(|user| verifier_hash(&user.verifier) == *hash)?;
+            Some(meta.access(Kind::User, name).is_none_or(|record| any(&record.grants)))
+        }
+        Principal::Key(id) => {
+            let key = meta.api_key(id).filter(|key| key.enabled)?;
+            let by_scope = key.role() == Role::Operator
+                || matches!(permission, Permission::Game(game, action) if game == key.game && key.role().permits(action));
+            Some(by_scope || any(meta.access(Kind::Key, id).map_or(&[], |record| &record.grants)))
+        }
+    }
+}
+
+impl Node {
+    /// Checks that `principal` has `permission`.
+    ///
+    /// # Errors
+    /// [`NodeError::PermissionDenied`]; [`NodeError::Unauthenticated`] if the credentials have been revoked; or
+    /// [`NodeError::Unavailable`] if the node cannot confirm within five seconds that its grants are current.
+    pub async fn authorize(&self, principal: &Principal, permission: Permission<'_>) -> Result<(), NodeError> {
+        if principal.is_unrestricted() {
+            return Ok(());
+        }
+        let decided = self.checked(|meta| decide(meta, principal, permission), |decided| *decided == Some(true));
+        match decided.await? {
+            Some(true) => Ok(()),
+            Some(false) => Err(NodeError::PermissionDenied(format!("{principal} needs {permission}"))),
+            None => Err(NodeError::Unauthenticated("the credentials have been changed or revoked")),
+        }
+    }
+
+    /// Authorizes `action` on `game`, and counts `operations` against the rate limits of the principal and the game.
+    ///
+    /// # Errors
+    /// Those of [`Self::authorize`], and [`NodeError::RateLimited`].
+    pub async fn admit_client(
+        &self,
+        principal: &Principal,
+        game: &str,
+        action: Action,
+        operations: u64,
+    ) -> Result<(), NodeError> {
+        self.authorize(principal, Permission::Game(game, action)).await?;
+        self.limit_rate(principal, Some(game), operations)
+    }
+
+    /// Returns whether the local metadata gives `principal` the permission. Use it to filter listings, after
+    /// [`Self::authorize`] has checked the request.
+    pub fn permits(&self, principal: &Principal, permission: Permission<'_>) -> bool {
+        decide(&self.meta.borrow(), principal, permission) == Some(true)
+    }
+
+    /// Waits until `principal` no longer has `permission`, and returns the error that ends its stream or statement.
+    pub async fn revoked(&self, principal: &Principal, permission: Permission<'_>) -> NodeError {
+        if principal.is_unrestricted() {
+            return std::future::pending().await;
+        }
+        loop {
+            tokio::time::sleep(RECHECK_INTERVAL).await;
+            if let Err(error) = self.authorize(principal, permission).await {
+                return error;
+            }
+        }
+    }
+
+    /// Evaluates `check` on a meta state that is recent enough for its result: see the module documentation.
+    pub(crate) async fn checked<T>(
+        &self,
+        check: impl Fn(&MetaState) -> T,
+        is_permitted: impl Fn(&T) -> bool,
+    ) -> Result<T, NodeError> {
+        let began = Instant::now();
+        // The age is read first, so that it applies to the state that is checked.
+        if self.access.freshness.was_current(began, REVOCATION_DELAY_MAX) {
+            let result = check(&self.meta.borrow());
+            if is_permitted(&result) {
+                return Ok(result);
+            }
+        }
+        let confirmed = self.access.freshness.confirm(began, || self.sync_catalog());
+        // Boxed, so that this rare path does not enlarge the future of every request.
+        Box::pin(tokio::time::timeout(QUORUM_WAIT, confirmed)).await.map_err(|_| NodeError::Unavailable {
+            shard: ShardId(META_GROUP),
+            reason: DriverError::NotReady("this node cannot check credentials without a quorum"),
+        })??;
+        Ok(check(&self.meta.borrow()))
+    }
+}

@@ -1,0 +1,213 @@
+//! Turns credentials into a [`Principal`].
+//!
+//! Wherever a protocol has a password, it may be the secret of an API key instead, with any user name. Failed password
+//! logins are throttled. Keys are not, because they cannot be guessed.
+
+use std::{
+    collections::HashMap,
+    net::IpAddr,
+    sync::{Mutex, MutexGuard},
+};
+
+use base64::{Engine, prelude::BASE64_STANDARD};
+use galoo_auth::{ApiKeyHash, PasswordDigest, Verifier};
+use galoo_proto::{access::subject::Kind, limits::USERS_MAX};
+use tokio::{sync::Semaphore, time::Instant};
+
+use super::{AuditEntry, Client, Origin, Principal, verifier_hash};
+use crate::{Node, NodeError};
+
+/// Maximum passwords that are hashed at once, which leaves CPU time for requests during a flood of logins.
+const HASHING_MAX: usize = 1;
+
+const WRONG_PASSWORD: &str = "the user name or the password is wrong";
+
+/// The credentials that a client presents. The type has no `Debug`, so that it cannot be logged.
+#[derive(Clone, PartialEq, Eq)]
+pub enum Credentials {
+    /// No credentials, except possibly a certificate.
+    None,
+    /// The secret of an API key.
+    Key(String),
+    /// A user name and its password.
+    Password(String, String),
+}
+
+impl Credentials {
+    /// Parses an `Authorization` header: `Bearer KEY`, a bare key, or `Basic` with a user and a password.
+    pub fn of_header(header: Option<&[u8]>) -> Result<Self, NodeError> {
+        let Some(header) = header else { return Ok(Self::None) };
+        let malformed = || NodeError::Unauthenticated("the authorization header must be Bearer KEY or Basic BASE64");
+        let text = str::from_utf8(header).map_err(|_| malformed())?.trim();
+        match text.split_once(' ') {
+            Some((scheme, key)) if scheme.eq_ignore_ascii_case("bearer") => Ok(Self::Key(key.trim_start().to_owned())),
+            Some((scheme, pair)) if scheme.eq_ignore_ascii_case("basic") => {
+                let pair = BASE64_STANDARD.decode(pair.trim_start()).ok().and_then(|pair| String::from_utf8(pair).ok());
+                let (user, password) = pair.as_ref().and_then(|pair| pair.split_once(':')).ok_or_else(malformed)?;
+                Ok(Self::Password(user.to_owned(), password.to_owned()))
+            }
+            _ => Ok(Self::Key(text.to_owned())),
+        }
+    }
+}
+
+/// The last accepted password of each user, so that protocols without sessions need not hash it for every request.
+pub(super) struct VerifiedPasswords {
+    digests: Mutex<HashMap<String, PasswordDigest>>,
+    hashing: Semaphore,
+}
+
+impl Default for VerifiedPasswords {
+    fn default() -> Self {
+        Self { digests: Mutex::default(), hashing: Semaphore::new(HASHING_MAX) }
+    }
+}
+
+impl VerifiedPasswords {
+    fn lock(&self) -> MutexGuard<'_, HashMap<String, PasswordDigest>> {
+        self.digests.lock().expect("password cache lock poisoned")
+    }
+}
+
+/// A password login in progress. Pass it to [`Node::finish_login`] with the result of the exchange.
+pub struct PasswordLogin {
+    /// The verifier to check the client against. For an unknown user it is a mock that accepts no password.
+    pub verifier: Verifier,
+    name: String,
+    /// Absent for an unknown user.
+    principal: Option<Principal>,
+    protocol: &'static str,
+    ip: IpAddr,
+}
+
+impl Node {
+    /// Authenticates a client. Credentials take precedence over a certificate.
+    ///
+    /// # Errors
+    /// [`NodeError::Unauthenticated`], or [`NodeError::RateLimited`] after too many wrong passwords.
+    pub async fn authenticate(
+        &self,
+        protocol: &'static str,
+        origin: Origin,
+        credentials: &Credentials,
+    ) -> Result<Client, NodeError> {
+        let ip = origin.ip;
+        let principal = match credentials {
+            Credentials::None => self.config.security.without_credentials(origin)?,
+            Credentials::Password(name, password) if ApiKeyHash::of(password).is_none() => {
+                Box::pin(self.check_password(protocol, ip, name, password)).await?
+            }
+            Credentials::Key(secret) | Credentials::Password(_, secret) => match self.check_api_key(secret).await? {
+                Some(grant) => Principal::Key(grant.id.into()),
+                None => {
+                    // The id is a hash of the secret, so it is safe to record.
+                    let key = ApiKeyHash::of(secret)
+                        .map_or_else(|| "malformed key".to_owned(), |hash| format!("key {}", hash.id()));
+                    self.audit_failed_login(AuditEntry::failed_login(protocol, ip, key));
+                    return Err(NodeError::Unauthenticated("the API key is unknown or disabled"));
+                }
+            },
+        };
+        Ok(Client { principal, protocol, ip })
+    }
+
+    async fn check_password(
+        &self,
+        protocol: &'static str,
+        ip: IpAddr,
+        name: &str,
+        password: &str,
+    ) -> Result<Principal, NodeError> {
+        self.access.failures.check(ip, name, Instant::now())?;
+        let login = self.look_up_user(protocol, ip, name, true).await?;
+        let (cache, digest) = (&self.access.verified, login.verifier.digest(password));
+        let is_cached = || cache.lock().get(name).is_some_and(|known| known.matches(&digest));
+        if is_cached() {
+            return self.finish_login(login, true);
+        }
+        let _turn = cache.hashing.acquire().await.map_err(|_| NodeError::Stopping)?;
+        // Logins that were queued together must not all get an attempt.
+        self.access.failures.check(ip, name, Instant::now())?;
+        // The password may have just been changed on another node.
+        let login = self.look_up_user(protocol, ip, name, false).await?;
+        let (verifier, password) = (login.verifier.clone(), password.to_owned());
+        let digest = verifier.digest(&password);
+        let hashed = tokio::task::spawn_blocking(move || verifier.accepts(&password));
+        let is_accepted = hashed.await.map_err(|_| NodeError::Stopping)?;
+        let principal = self.finish_login(login, is_accepted)?;
+        let mut digests = cache.lock();
+        if digests.len() >= USERS_MAX {
+            digests.clear();
+        }
+        digests.insert(name.to_owned(), digest);
+        Ok(principal)
+    }
+
+    /// Begins a password login, for a protocol that runs a SCRAM exchange.
+    ///
+    /// # Errors
+    /// [`NodeError::RateLimited`] after too many wrong passwords.
+    pub async fn begin_login(
+        &self,
+        protocol: &'static str,
+        ip: IpAddr,
+        name: &str,
+    ) -> Result<PasswordLogin, NodeError> {
+        self.access.failures.check(ip, name, Instant::now())?;
+        self.look_up_user(protocol, ip, name, false).await
+    }
+
+    async fn look_up_user(
+        &self,
+        protocol: &'static str,
+        ip: IpAddr,
+        name: &str,
+        may_lag: bool,
+    ) -> Result<PasswordLogin, NodeError> {
+        let is_insecure = self.config.security.certificates().is_none();
+        // Release 0.1.0 checks a password without a quorum, and leaves the session open when the user is dropped.
+        let is_legacy = is_insecure && self.meta.borrow().access(Kind::User, name).is_none();
+        let user = match is_legacy {
+            true => self.meta.borrow().user(name).cloned(),
+            // An unknown user takes the same path as a known one, so that the delay does not reveal it.
+            false => self.checked(|meta| meta.user(name).cloned(), |_| may_lag).await?,
+        };
+        let known = user.and_then(|user| {
+            let identity = Principal::User { name: name.into(), verifier_hash: verifier_hash(&user.verifier) };
+            Some((user.verifier.parse().ok()?, if is_legacy { Principal::Trusted } else { identity }))
+        });
+        let (verifier, principal) = match known {
+            Some((verifier, principal)) => (verifier, Some(principal)),
+            None => (Verifier::mock_for_unknown_user(name, &self.identity.cluster_id), None),
+        };
+        Ok(PasswordLogin { verifier, name: name.to_owned(), principal, protocol, ip })
+    }
+
+    /// Completes a password login. A failure is throttled and audited.
+    pub fn finish_login(&self, login: PasswordLogin, is_accepted: bool) -> Result<Principal, NodeError> {
+        let PasswordLogin { name, principal, protocol, ip, .. } = login;
+        // Exchanges that began together must not all get an answer.
+        self.access.failures.check(ip, &name, Instant::now())?;
+        if let Some(principal) = principal.clone().filter(|_| is_accepted) {
+            return Ok(principal);
+        }
+        self.access.failures.record(ip, &name, Instant::now());
+        // An unknown name may be a password that was typed into the wrong field.
+        let shown = principal.map_or_else(|| "unknown user".to_owned(), |_| format!("user {name}"));
+        self.audit_failed_login(AuditEntry::failed_login(protocol, ip, shown));
+        Err(NodeError::Unauthenticated(WRONG_PASSWORD))
+    }
+}
+
+impl super::Security {
+    /// Returns the principal of a client that presents no key or password. This needs no running node.
+    pub fn without_credentials(&self, origin: Origin) -> Result<Principal, NodeError> {
+        match origin.certificate {
+            Some(role) => Ok(Principal::Certificate(role)),
+            None if self.is_enforced() => {
+                Err(NodeError::Unauthenticated("an API key or a user and password is required"))
+            }
+            None => Ok(Principal::Trusted),
+        }
+    }
+}

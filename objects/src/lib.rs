@@ -1,0 +1,79 @@
+//! Opens a local directory or an S3 bucket as an object store whose writes are durable when they return.
+
+mod durable;
+mod store;
+
+use std::{
+    path::{Path as DiskPath, PathBuf},
+    sync::Arc,
+};
+
+use object_store::{ObjectStore, aws::AmazonS3Builder, path::Path};
+
+use self::store::DurableStore;
+
+/// A location could not be opened.
+#[derive(Debug, thiserror::Error)]
+pub enum Error {
+    /// The location is malformed.
+    #[error("{0}")]
+    Invalid(String),
+    /// The directory could not be created.
+    #[error(transparent)]
+    Io(#[from] std::io::Error),
+    /// The store's configuration is invalid.
+    #[error(transparent)]
+    Store(#[from] object_store::Error),
+}
+
+/// A directory in an object store.
+#[derive(Clone, Debug)]
+pub struct Location {
+    /// The object store that contains the directory.
+    pub store: Arc<dyn ObjectStore>,
+    /// The path within `store`.
+    pub path: Path,
+    /// The absolute `file://` or `s3://` URI, for use by other programs.
+    pub uri: String,
+}
+
+impl Location {
+    /// Opens `s3://bucket/prefix` or an absolute directory, which is created if necessary.
+    pub fn open(target: &str) -> Result<Self, Error> {
+        if let Some(place) = target.strip_prefix("s3://") {
+            return Self::in_bucket(place);
+        }
+        if !DiskPath::new(target).is_absolute() {
+            return Err(Error::Invalid("use an absolute directory or s3://bucket/prefix".to_owned()));
+        }
+        let (store, root) = local(DiskPath::new(target))?;
+        Ok(Self { store, path: Path::default(), uri: format!("file://{}", root.display()) })
+    }
+
+    /// Opens `bucket/prefix`.
+    ///
+    /// Access is configured only by the `AWS_*` variables that `docs/export.md` lists, in the process's environment. AWS
+    /// profiles and configuration files are not read.
+    pub fn in_bucket(place: &str) -> Result<Self, Error> {
+        let invalid = |why: &str| Error::Invalid(why.to_owned());
+        let (bucket, dir) = place.split_once('/').unwrap_or((place, ""));
+        if bucket.is_empty() {
+            return Err(invalid("the URL has no bucket name"));
+        }
+        // The name goes into request URLs unescaped, and `object_store` panics on an invalid URL.
+        let is_plain = |character: char| character.is_ascii_alphanumeric() || "-._:".contains(character);
+        if bucket.starts_with('.') || !bucket.chars().all(is_plain) {
+            return Err(invalid("a bucket name can have only letters, digits and - . _ : and cannot start with a dot"));
+        }
+        let path = Path::parse(dir.trim_matches('/')).map_err(|error| invalid(&error.to_string()))?;
+        let store = AmazonS3Builder::from_env().with_bucket_name(bucket).build()?;
+        let uri = format!("s3://{bucket}/{path}");
+        Ok(Self { store: Arc::new(DurableStore::remote(Arc::new(store))), path, uri })
+    }
+}
+
+/// Opens a directory, which is created if necessary. Returns the store and the directory's canonical path.
+pub fn local(dir: &DiskPath) -> Result<(Arc<dyn ObjectStore>, PathBuf), Error> {
+    let root = durable::create_root(dir)?;
+    Ok((Arc::new(DurableStore::local(root.clone())?), root))
+}
