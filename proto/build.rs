@@ -11,6 +11,7 @@ const FILES: &[&str] = &[
     "command.proto",
     "record.proto",
     "data.proto",
+    "debug.proto",
     "admin.proto",
     "pipes.proto",
     "meta.proto",

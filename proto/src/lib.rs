@@ -58,6 +58,11 @@ mod galoo {
             tonic::include_proto!("galoo.data.v1");
         }
     }
+    pub mod debug {
+        pub mod v1 {
+            tonic::include_proto!("galoo.debug.v1");
+        }
+    }
     pub mod admin {
         pub mod v1 {
             tonic::include_proto!("galoo.admin.v1");
@@ -86,6 +91,8 @@ pub use galoo::admin::v1 as admin;
 pub use galoo::command::v1 as command;
 /// The data API (`data.proto`).
 pub use galoo::data::v1 as data;
+/// Diagnostics of one node (`debug.proto`).
+pub use galoo::debug::v1 as debug;
 /// The commands and records of the meta group (`meta.proto`).
 pub use galoo::meta::v1 as meta;
 /// The internal protocol between nodes (`peer.proto`).
