@@ -3,6 +3,7 @@
 use galoo_auth::{Verifier, check_user_name};
 use galoo_node::{
     Config,
+    access::{Action, Permission},
     service::{RequestContext, Service},
 };
 use galoo_proto::admin::{
@@ -30,7 +31,7 @@ use galoo_proto::{
 };
 use tonic::{Request, Response, Status};
 
-use crate::system_game::check_writable;
+use crate::{gate, system_game::check_writable};
 
 /// How long `InitCluster` waits for this node to start serving.
 const START_WAIT: std::time::Duration = std::time::Duration::from_secs(15);
@@ -136,8 +137,11 @@ impl Admin for AdminService {
         Ok(Response::new(self.0.node()?.verify_rollup(&request.into_inner()).await?))
     }
 
-    async fn list_games(&self, _: Request<ListGamesRequest>) -> Result<Response<ListGamesResponse>, Status> {
-        let games = self.0.node()?.games().into_iter().filter(|game| game.name != SYSTEM_GAME);
+    async fn list_games(&self, request: Request<ListGamesRequest>) -> Result<Response<ListGamesResponse>, Status> {
+        let (node, principal) = (self.0.node()?, gate::client(&request)?.principal);
+        let is_shown =
+            |game: &str| game != SYSTEM_GAME && node.permits(&principal, Permission::Game(game, Action::Describe));
+        let games = node.games().into_iter().filter(|game| is_shown(&game.name));
         Ok(Response::new(ListGamesResponse { games: games.map(Into::into).collect() }))
     }
 
@@ -318,8 +322,11 @@ impl Admin for AdminService {
         Ok(Response::new(formed))
     }
 
-    async fn topology(&self, _: Request<TopologyRequest>) -> Result<Response<TopologyResponse>, Status> {
-        Ok(Response::new(self.0.node()?.topology()))
+    async fn topology(&self, request: Request<TopologyRequest>) -> Result<Response<TopologyResponse>, Status> {
+        let (node, principal) = (self.0.node()?, gate::client(&request)?.principal);
+        let mut topology = node.topology();
+        topology.games.retain(|game| node.permits(&principal, Permission::Game(&game.name, Action::Describe)));
+        Ok(Response::new(topology))
     }
 
     async fn compact(&self, request: Request<CompactRequest>) -> Result<Response<CompactResponse>, Status> {

@@ -1,13 +1,19 @@
 //! The `galoo.data.v1.Data` service: appends, player state, scans and streams.
 
+mod access;
 mod calls;
 
-use std::pin::Pin;
+use std::{
+    pin::Pin,
+    sync::{Arc, OnceLock},
+    time::Instant,
+};
 
 use futures::{Stream, StreamExt, TryStreamExt};
 use galoo_node::{
     NodeError,
-    service::{AppendStream, Pages, PartResult, RequestContext, Service, Watcher},
+    access::{Action, AuditEntry, Client},
+    service::{AppendStream, CallOutcome, Pages, PartResult, RequestContext, Service, Watcher, record_call},
 };
 use galoo_proto::data::{
     AnswerBatch, AppendPart, AppendRequest, AppendResponse, CallBatch, CallError, ExportPlayerRequest, GetManyRequest,
@@ -16,9 +22,9 @@ use galoo_proto::data::{
     ScanPlayerRequest, TailRequest, TransactRequest, TransactResponse, WatchRollupRequest, append_part,
     data_server::Data, mutate_response, part_error, transact_response,
 };
-use tonic::{Request, Response, Status, Streaming};
+use tonic::{Code, Request, Response, Status, Streaming};
 
-use crate::system_game::check_writable;
+use crate::{gate, system_game::check_writable};
 
 /// Batches of one append stream that are in flight. Further batches wait in the HTTP/2 flow-control window.
 const STREAM_BATCHES_MAX: usize = 64;
@@ -30,7 +36,13 @@ const STREAM_CLOSED: &str =
 pub(super) struct DataService(pub(super) Service);
 
 impl DataService {
-    async fn append_batch(&self, request: AppendRequest, key: Option<String>) -> Result<AppendResponse, Status> {
+    async fn append_batch(
+        &self,
+        client: &Client,
+        request: AppendRequest,
+        key: Option<String>,
+    ) -> Result<AppendResponse, Status> {
+        self.admit(client, &request.game, Action::Append, request.events.len()).await?;
         check_writable(&request.game)?;
         let parts = match key {
             None => self.0.node()?.append(request).await?,
@@ -39,7 +51,13 @@ impl DataService {
         Ok(AppendResponse { parts: parts.into_iter().map(part).collect(), error: None })
     }
 
-    async fn mutate_player(&self, request: MutateRequest, key: Option<String>) -> Result<MutateResponse, Status> {
+    async fn mutate_player(
+        &self,
+        client: &Client,
+        request: MutateRequest,
+        key: Option<String>,
+    ) -> Result<MutateResponse, Status> {
+        self.admit(client, &request.game, Action::Write, 1 + request.events.len()).await?;
         check_writable(&request.game)?;
         let result = match key {
             None => self.0.node()?.mutate(request).await?,
@@ -52,13 +70,25 @@ impl DataService {
         Ok(MutateResponse { result: Some(result) })
     }
 
-    async fn run_transaction(&self, request: TransactRequest) -> Result<TransactResponse, Status> {
+    async fn run_transaction(&self, client: &Client, request: TransactRequest) -> Result<TransactResponse, Status> {
+        let operations = request.writes.iter().map(|write| 1 + write.events.len()).sum();
+        self.admit(client, &request.game, Action::Write, operations).await?;
         check_writable(&request.game)?;
         let result = match self.0.node()?.transact(request).await? {
             Ok(committed) => transact_response::Result::Committed(committed),
             Err(rejection) => transact_response::Result::Rejected(rejection),
         };
         Ok(TransactResponse { result: Some(result) })
+    }
+
+    async fn read_player(
+        &self,
+        client: &Client,
+        context: RequestContext,
+        request: GetRequest,
+    ) -> Result<GetResponse, Status> {
+        self.admit(client, &request.game, Action::Read, 1).await?;
+        self.0.get(context, request).await
     }
 }
 
@@ -70,7 +100,19 @@ fn idempotency_key<T>(request: &Request<T>) -> Result<Option<String>, Status> {
 }
 
 fn call_error(status: &Status) -> CallError {
-    CallError { code: status.code().into(), message: status.message().to_owned() }
+    let delay = status.metadata().get("galoo-retry-after-ms").and_then(|delay| delay.to_str().ok()?.parse().ok());
+    CallError { code: status.code().into(), message: status.message().to_owned(), retry_after_ms: delay.unwrap_or(0) }
+}
+
+/// Classifies a batch for the metrics. Its failures are in the response, not in the call's status.
+fn outcome_of(response: &AppendResponse) -> CallOutcome {
+    let of_part = |part: &AppendPart| match &part.result {
+        Some(append_part::Result::Error(error)) if error.rejection.is_some() => Some(CallOutcome::Rejected),
+        Some(append_part::Result::Error(_)) => Some(CallOutcome::Error),
+        _ => None,
+    };
+    let of_batch = response.error.as_ref().map(|error| Code::from(error.code).into());
+    of_batch.or_else(|| response.parts.iter().find_map(of_part)).unwrap_or(CallOutcome::Ok)
 }
 
 fn part(result: PartResult) -> AppendPart {
@@ -101,8 +143,11 @@ fn part(result: PartResult) -> AppendPart {
 #[tonic::async_trait]
 impl Data for DataService {
     async fn append(&self, request: Request<AppendRequest>) -> Result<Response<AppendResponse>, Status> {
-        let key = idempotency_key(&request)?;
-        Ok(Response::new(self.append_batch(request.into_inner(), key).await?))
+        let (client, key) = (gate::client(&request)?, idempotency_key(&request)?);
+        let mut response = Response::new(self.append_batch(&client, request.into_inner(), key).await?);
+        let outcome = outcome_of(response.get_ref());
+        response.extensions_mut().insert(outcome);
+        Ok(response)
     }
 
     type AppendStreamStream = Pin<Box<dyn Stream<Item = Result<AppendResponse, Status>> + Send>>;
@@ -111,31 +156,43 @@ impl Data for DataService {
         &self,
         request: Request<Streaming<AppendRequest>>,
     ) -> Result<Response<Self::AppendStreamStream>, Status> {
-        let stream = AppendStream::new(self.0.node()?.clone());
+        let (node, principal) = (self.0.node()?.clone(), gate::client(&request)?.principal);
+        let stream = AppendStream::new(node.clone());
         let mut stopping = self.0.node_handle().stopping();
         let stopped = async move {
             let _ = stopping.wait_for(|stopping| *stopping).await;
         };
         let requests = request.into_inner().take_until(Box::pin(stopped));
+        // Set when a batch is not admitted, so that no later batch is stored without it.
+        let refusal = Arc::new(OnceLock::<Status>::new());
         // `then` submits the batches in order, and `buffered` yields their responses in the same order.
         let begun = requests.then(move |request| {
-            let stream = stream.clone();
+            let (stream, node, principal, refusal) = (stream.clone(), node.clone(), principal.clone(), refusal.clone());
             async move {
+                if let Some(refusal) = refusal.get() {
+                    return Err(refusal.clone());
+                }
                 if stream.is_closed() {
                     return Err(Status::unavailable(STREAM_CLOSED));
                 }
                 let request = request?;
+                let admitted = access::admit_in_order(&node, &principal, &request).await;
+                admitted.map_err(|error| refusal.get_or_init(|| error.into()).clone())?;
+                let began = Instant::now();
                 Ok::<_, Status>(match check_writable(&request.game) {
-                    Ok(()) => stream.begin(request).await,
-                    Err(error) => Err(error),
+                    Ok(()) => (began, stream.begin(request).await),
+                    Err(error) => (began, Err(error)),
                 })
             }
         });
         let answers = begun.map(|begun| async move {
-            Ok(match begun? {
+            let (began, begun) = begun?;
+            let response = match begun {
                 Ok(answer) => AppendResponse { parts: answer.await.into_iter().map(part).collect(), error: None },
                 Err(error) => AppendResponse { parts: Vec::new(), error: Some(call_error(&error.into())) },
-            })
+            };
+            record_call(gate::PROTOCOL, "Append", outcome_of(&response), began.elapsed());
+            Ok(response)
         });
         Ok(Response::new(Box::pin(answers.buffered(STREAM_BATCHES_MAX))))
     }
@@ -144,24 +201,30 @@ impl Data for DataService {
 
     async fn calls(&self, request: Request<Streaming<CallBatch>>) -> Result<Response<Self::CallsStream>, Status> {
         self.0.node()?;
-        let answers = calls::serve(self.clone(), request.into_inner(), self.0.node_handle().stopping());
+        let client = Arc::new(gate::client(&request)?);
+        let answers = calls::serve(self.clone(), client, request.into_inner(), self.0.node_handle().stopping());
         Ok(Response::new(Box::pin(answers)))
     }
 
     async fn mutate(&self, request: Request<MutateRequest>) -> Result<Response<MutateResponse>, Status> {
-        let key = idempotency_key(&request)?;
-        Ok(Response::new(self.mutate_player(request.into_inner(), key).await?))
+        let (client, key) = (gate::client(&request)?, idempotency_key(&request)?);
+        Ok(Response::new(self.mutate_player(&client, request.into_inner(), key).await?))
     }
 
     async fn transact(&self, request: Request<TransactRequest>) -> Result<Response<TransactResponse>, Status> {
-        Ok(Response::new(self.run_transaction(request.into_inner()).await?))
+        Ok(Response::new(self.run_transaction(&gate::client(&request)?, request.into_inner()).await?))
     }
 
     async fn get(&self, request: Request<GetRequest>) -> Result<Response<GetResponse>, Status> {
-        self.0.get(RequestContext::of(&request), request.into_inner()).await.map(Response::new)
+        self.read_player(&gate::client(&request)?, RequestContext::of(&request), request.into_inner())
+            .await
+            .map(Response::new)
     }
 
     async fn get_many(&self, request: Request<GetManyRequest>) -> Result<Response<GetManyResponse>, Status> {
+        let GetManyRequest { of_each, player_ids } = request.get_ref();
+        let game = of_each.as_ref().map_or("", |of_each| &of_each.game);
+        self.admit(&gate::client(&request)?, game, Action::Read, player_ids.len()).await?;
         self.0.get_many(RequestContext::of(&request), request.into_inner()).await.map(Response::new)
     }
 
@@ -169,25 +232,33 @@ impl Data for DataService {
         &self,
         request: Request<galoo_proto::data::ReadLeaderboardRequest>,
     ) -> Result<Response<galoo_proto::data::ReadLeaderboardResponse>, Status> {
+        self.admit(&gate::client(&request)?, &request.get_ref().game, Action::Read, 1).await?;
         self.0.read_leaderboard(RequestContext::of(&request), request.into_inner()).await.map(Response::new)
     }
 
     type ScanPlayerStream = Pages;
 
     async fn scan_player(&self, request: Request<ScanPlayerRequest>) -> Result<Response<Pages>, Status> {
-        self.0.scan_player(RequestContext::of(&request), request.into_inner()).await.map(Response::new)
+        let reader = self.reader(&request, &request.get_ref().game).await?;
+        Ok(Response::new(reader.guard(self.0.scan_player(RequestContext::of(&request), request.into_inner()).await?)))
     }
 
     type ExportPlayerStream = Pages;
 
     async fn export_player(&self, request: Request<ExportPlayerRequest>) -> Result<Response<Pages>, Status> {
-        self.0.export_player(RequestContext::of(&request), request.into_inner()).await.map(Response::new)
+        let reader = self.reader(&request, &request.get_ref().game).await?;
+        if !gate::is_node(&reader.client) {
+            let player = AuditEntry::player(&request.get_ref().player_id);
+            reader.node.audit(AuditEntry::new(&reader.client, "export_player", &reader.game, &player, Code::Ok)).await;
+        }
+        Ok(Response::new(reader.guard(self.0.export_player(RequestContext::of(&request), request.into_inner()).await?)))
     }
 
     type ScanGameStream = Pages;
 
     async fn scan_game(&self, request: Request<ScanGameRequest>) -> Result<Response<Pages>, Status> {
-        self.0.scan_game(RequestContext::of(&request), request.into_inner()).await.map(Response::new)
+        let reader = self.reader(&request, &request.get_ref().game).await?;
+        Ok(Response::new(reader.guard(self.0.scan_game(RequestContext::of(&request), request.into_inner()).await?)))
     }
 
     type WatchRollupStream = Pin<Box<dyn Stream<Item = Result<RollupBucket, Status>> + Send>>;
@@ -196,20 +267,25 @@ impl Data for DataService {
         &self,
         request: Request<WatchRollupRequest>,
     ) -> Result<Response<Self::WatchRollupStream>, Status> {
+        let reader = self.reader(&request, &request.get_ref().game).await?;
         let watcher = Watcher::new(self.0.node()?.clone(), request.into_inner()).await?;
-        Ok(Response::new(Box::pin(watcher.buckets(self.0.node_handle().stopping()).map_err(Status::from))))
+        Ok(Response::new(
+            reader.guard(Box::pin(watcher.buckets(self.0.node_handle().stopping()).map_err(Status::from))),
+        ))
     }
 
     type TailStream = Pages;
 
     async fn tail(&self, request: Request<TailRequest>) -> Result<Response<Pages>, Status> {
-        self.0.tail(RequestContext::of(&request), request.into_inner()).await.map(Response::new)
+        let reader = self.reader(&request, &request.get_ref().game).await?;
+        Ok(Response::new(reader.guard(self.0.tail(RequestContext::of(&request), request.into_inner()).await?)))
     }
 
     async fn register_producer(
         &self,
         request: Request<RegisterProducerRequest>,
     ) -> Result<Response<RegisterProducerResponse>, Status> {
+        self.admit(&gate::client(&request)?, &request.get_ref().game, Action::Append, 1).await?;
         let request = request.into_inner();
         check_writable(&request.game)?;
         let registered_at = self.0.node()?.register_producer(&request.game, &request.producer_id).await?.0;
@@ -220,6 +296,7 @@ impl Data for DataService {
         &self,
         request: Request<ListProducersRequest>,
     ) -> Result<Response<ListProducersResponse>, Status> {
+        self.admit(&gate::client(&request)?, &request.get_ref().game, Action::Append, 1).await?;
         self.0.list_producers(RequestContext::of(&request), request.into_inner()).await.map(Response::new)
     }
 }

@@ -1,13 +1,16 @@
-//! The gRPC server: the data, admin, pipes and peer services, reflection and health.
+//! The gRPC server: the data, admin, pipes, access and peer services, reflection and health.
 //!
 //! All services are registered from the start. Health reports `SERVING` while the node is ready. Raft connections
 //! share the port ([`transport::taken_out`]).
 
+mod access;
 mod admin;
 mod data;
+mod gate;
 mod health;
 mod limits;
 mod pipes;
+mod rules;
 mod system_game;
 
 use std::{future::Future, sync::Arc, time::Duration};
@@ -29,6 +32,7 @@ use tonic_health::pb::health_server::HealthServer;
 use tower::util::MapResponseLayer;
 
 pub use self::limits::SCANS_MAX;
+use self::rules::Guarded;
 
 /// HTTP/2 flow-control window of a stream: the protocol's default of 64 KiB throttles batches.
 const STREAM_WINDOW_BYTES: u32 = 4 << 20;
@@ -47,13 +51,16 @@ pub async fn serve(
     stopped: impl Future<Output = ()> + Send,
 ) -> anyhow::Result<()> {
     use galoo_proto::{
-        admin::admin_server::AdminServer, data::data_server::DataServer, pipes::pipes_server::PipesServer,
+        access::access_server::AccessServer, admin::admin_server::AdminServer, data::data_server::DataServer,
+        pipes::pipes_server::PipesServer,
     };
     let data = DataServer::new(data::DataService(Service::new(node_handle.clone())))
         .max_decoding_message_size(GRPC_MESSAGE_BYTES_MAX)
         .max_encoding_message_size(GRPC_MESSAGE_BYTES_MAX);
-    let admin = AdminServer::new(admin::AdminService(Service::new(node_handle.clone())));
-    let pipes = PipesServer::new(pipes::PipesService(Service::new(node_handle.clone())));
+    let service = Service::new(node_handle.clone());
+    let admin = AdminServer::new(Guarded(service.clone(), Arc::new(admin::AdminService(service.clone()))));
+    let pipes = PipesServer::new(Guarded(service.clone(), Arc::new(pipes::PipesService(service.clone()))));
+    let access = AccessServer::new(Guarded(service.clone(), Arc::new(access::AccessService(service))));
     let reflection = || {
         tonic_reflection::server::Builder::configure()
             .register_encoded_file_descriptor_set(FILE_DESCRIPTORS)
@@ -62,7 +69,7 @@ pub async fn serve(
     let health = HealthServer::new(health::HealthService(node_handle.clone()));
     Server::builder()
         .layer(MapResponseLayer::new(blames_caller))
-        .layer(limits::LimitLayer)
+        .layer(limits::LimitLayer(node_handle.clone()))
         .initial_stream_window_size(STREAM_WINDOW_BYTES)
         .initial_connection_window_size(CONNECTION_WINDOW_BYTES)
         .max_concurrent_streams(STREAMS_MAX)
@@ -74,6 +81,7 @@ pub async fn serve(
         .add_service(data)
         .add_service(admin)
         .add_service(pipes)
+        .add_service(access)
         .add_service(transport::peer_service(node_handle.clone()))
         .serve_with_incoming_shutdown(transport::taken_out(node_handle, listener), stopped)
         .await?;

@@ -1,4 +1,5 @@
-//! Applies the node's limits on busy connections and on open scans to every gRPC call, including Flight SQL.
+//! Applies the node's limits on busy connections and on open scans to every gRPC call, including Flight SQL, and
+//! passes the call on to [`gate`].
 
 use std::{
     convert::Infallible,
@@ -7,7 +8,10 @@ use std::{
 };
 
 use futures::future::BoxFuture;
-use galoo_node::transport::listener::{Connection, RequestGuard, is_from_node};
+use galoo_node::{
+    NodeHandle,
+    transport::listener::{Connection, RequestGuard, is_from_node},
+};
 use galoo_proto::streams::with_guard;
 use tokio::sync::{OwnedSemaphorePermit, Semaphore};
 use tonic::{
@@ -19,6 +23,8 @@ use tonic::{
 };
 use tower::{Layer, Service};
 
+use crate::gate;
+
 /// Maximum open scans, exports and tails per node. Each occupies a blocking thread while its client does not read, so
 /// the runtime needs this many in addition to those for other requests.
 pub const SCANS_MAX: usize = 2_048;
@@ -27,19 +33,20 @@ pub const SCANS_MAX: usize = 2_048;
 const SCAN_METHODS: [&str; 4] = ["ScanPlayer", "ExportPlayer", "ScanGame", "Tail"];
 
 #[derive(Clone)]
-pub(super) struct LimitLayer;
+pub(super) struct LimitLayer(pub(super) Arc<NodeHandle>);
 
 impl Layer<Routes> for LimitLayer {
     type Service = Limited;
 
     fn layer(&self, routes: Routes) -> Limited {
-        Limited { routes, scans: Arc::new(Semaphore::new(SCANS_MAX)) }
+        Limited { node_handle: self.0.clone(), routes, scans: Arc::new(Semaphore::new(SCANS_MAX)) }
     }
 }
 
 /// The gRPC services behind the limits.
 #[derive(Clone)]
 pub(super) struct Limited {
+    node_handle: Arc<NodeHandle>,
     routes: Routes,
     scans: Arc<Semaphore>,
 }
@@ -85,11 +92,16 @@ impl Service<Request<Body>> for Limited {
     }
 
     fn call(&mut self, mut request: Request<Body>) -> Self::Future {
+        let origin =
+            request.extensions().get::<(TcpConnectInfo, Connection)>().map(|(_, connection)| connection.origin());
+        let Some(origin) = origin else {
+            return Box::pin(std::future::ready(Ok(Status::internal("the call has no connection").into_http())));
+        };
         let guards = match (admit_request(&mut request), self.admit_scan(request.uri().path())) {
             (Ok(in_flight), Ok(scan)) => (in_flight, scan),
             (Err(status), _) | (_, Err(status)) => return Box::pin(std::future::ready(Ok(status.into_http()))),
         };
-        let response = self.routes.call(request);
+        let response = gate::serve(self.node_handle.clone(), self.routes.clone(), origin, request);
         Box::pin(async move { response.await.map(|response| with_guard(response, guards)) })
     }
 }

@@ -1,6 +1,9 @@
 //! The `galoo.pipes.v1.Pipes` service: topics, sources, sinks and alerts.
 
-use galoo_node::service::Service;
+use galoo_node::{
+    access::{Action, Permission},
+    service::Service,
+};
 use galoo_pipes::shown_url;
 use galoo_proto::pipes::{
     AlterTopicRequest, CreatePipeRequest, CreateTopicRequest, DropPipeRequest, DropTopicRequest, ListPipesRequest,
@@ -8,6 +11,8 @@ use galoo_proto::pipes::{
     TopicStatus, pipe::Definition, pipes_server::Pipes, sink::Destination,
 };
 use tonic::{Request, Response, Status};
+
+use crate::gate;
 
 pub(super) struct PipesService(pub(super) Service);
 
@@ -45,10 +50,12 @@ impl Pipes for PipesService {
         Ok(Response::new(self.0.node()?.drop_topic(&request.into_inner().name).await?))
     }
 
-    async fn list_topics(&self, _: Request<ListTopicsRequest>) -> Result<Response<ListTopicsResponse>, Status> {
+    async fn list_topics(&self, request: Request<ListTopicsRequest>) -> Result<Response<ListTopicsResponse>, Status> {
         let node = self.0.node()?;
         node.refresh_meta().await?;
         let mut declared: Vec<Topic> = node.meta().topics().map(|topic| Topic::clone(topic)).collect();
+        let principal = gate::client(&request)?.principal;
+        declared.retain(|topic| node.permits(&principal, Permission::Topic(&topic.name, Action::Describe)));
         declared.sort_by(|a, b| a.name.cmp(&b.name));
         let mut topics = Vec::new();
         for topic in declared {
@@ -82,8 +89,11 @@ impl Pipes for PipesService {
     }
 
     async fn list_pipes(&self, request: Request<ListPipesRequest>) -> Result<Response<ListPipesResponse>, Status> {
+        let (node, principal) = (self.0.node()?, gate::client(&request)?.principal);
         let ListPipesRequest { game, kind } = request.into_inner();
-        let mut pipes = galoo_pipes::statuses(self.0.node()?, &game, known_kind(kind)?).await?;
+        let mut pipes = galoo_pipes::statuses(node, &game, known_kind(kind)?).await?;
+        let is_shown = |pipe: &Pipe| node.permits(&principal, Permission::Game(&pipe.game, Action::Read));
+        pipes.retain(|status| status.pipe.as_ref().is_some_and(is_shown));
         for status in &mut pipes {
             status.pipe = status.pipe.take().map(without_query_string);
         }

@@ -1,17 +1,23 @@
 //! Multiplexes a client's calls over one stream. Calls run concurrently, and responses are sent in completion order.
 
+use std::{sync::Arc, time::Instant};
+
 use futures::{
     FutureExt, Stream, StreamExt,
     future::BoxFuture,
     stream::{self, FuturesUnordered},
 };
-use galoo_node::service::RequestContext;
+use galoo_node::{
+    access::Client,
+    service::{CallOutcome, RequestContext, record_call},
+};
 use galoo_proto::data::{AnswerBatch, Call, CallAnswer, CallBatch, call, call_answer};
 use prost::Message;
 use tokio::sync::watch;
 use tonic::{Status, Streaming};
 
-use super::{DataService, call_error};
+use super::{DataService, call_error, outcome_of};
+use crate::gate::PROTOCOL;
 
 /// Limit on concurrent calls per stream, which the last batch read may exceed. Further calls wait in the HTTP/2
 /// flow-control window.
@@ -24,18 +30,21 @@ const BATCH_BYTES_MAX: usize = 1 << 20;
 /// No new calls are read while the connection does not accept responses (backpressure).
 pub(super) fn serve(
     service: DataService,
+    client: Arc<Client>,
     calls: Streaming<CallBatch>,
     mut stopping: watch::Receiver<bool>,
 ) -> impl Stream<Item = Result<AnswerBatch, Status>> {
     let stopped = async move {
         let _ = stopping.wait_for(|stopping| *stopping).await;
     };
-    let serving = CallStream { service, calls, open: true, stopped: stopped.boxed(), running: FuturesUnordered::new() };
+    let serving =
+        CallStream { service, client, calls, open: true, stopped: stopped.boxed(), running: FuturesUnordered::new() };
     stream::unfold(serving, |mut serving| async move { Some((Ok(serving.answers().await?), serving)) })
 }
 
 struct CallStream {
     service: DataService,
+    client: Arc<Client>,
     calls: Streaming<CallBatch>,
     /// Whether more calls may arrive.
     open: bool,
@@ -60,7 +69,8 @@ impl CallStream {
                 }
                 batch = self.calls.message(), if self.open && self.running.len() < RUNNING_MAX => match batch {
                     Ok(Some(batch)) => {
-                        let begun = batch.calls.into_iter().map(|call| answer(self.service.clone(), call).boxed());
+                        let begin = |call| answer(self.service.clone(), self.client.clone(), call).boxed();
+                        let begun = batch.calls.into_iter().map(begin);
                         self.running.extend(begun);
                     }
                     Ok(None) | Err(_) => self.open = false,
@@ -72,18 +82,27 @@ impl CallStream {
     }
 }
 
-async fn answer(service: DataService, Call { id, request }: Call) -> CallAnswer {
+async fn answer(service: DataService, client: Arc<Client>, Call { id, request }: Call) -> CallAnswer {
     use call::Request::{Append, Get, Mutate, Transact};
-    let done = match request {
-        Some(Append(request)) => service.append_batch(request, None).await.map(call_answer::Result::Append),
-        Some(Mutate(request)) => service.mutate_player(request, None).await.map(call_answer::Result::Mutate),
+    use call_answer::Result as Answer;
+    let began = Instant::now();
+    let (name, done) = match request {
+        Some(Append(request)) => ("Append", service.append_batch(&client, request, None).await.map(Answer::Append)),
+        Some(Mutate(request)) => ("Mutate", service.mutate_player(&client, request, None).await.map(Answer::Mutate)),
         // Boxed, because otherwise every call's future would be as large as that of a forwarded `Get`.
         Some(Get(request)) => {
-            Box::pin(service.0.get(RequestContext::default(), request)).await.map(call_answer::Result::Get)
+            ("Get", Box::pin(service.read_player(&client, RequestContext::default(), request)).await.map(Answer::Get))
         }
-        Some(Transact(request)) => Box::pin(service.run_transaction(request)).await.map(call_answer::Result::Transact),
-        None => Err(Status::unimplemented("the call has no request type that this server version supports")),
+        Some(Transact(request)) => {
+            ("Transact", Box::pin(service.run_transaction(&client, request)).await.map(Answer::Transact))
+        }
+        None => ("Calls", Err(Status::unimplemented("the call has no request type that this server version supports"))),
     };
-    let result = done.unwrap_or_else(|status| call_answer::Result::Error(call_error(&status)));
-    CallAnswer { id, result: Some(result) }
+    let outcome = match &done {
+        Ok(Answer::Append(response)) => outcome_of(response),
+        Ok(_) => CallOutcome::Ok,
+        Err(status) => status.code().into(),
+    };
+    record_call(PROTOCOL, name, outcome, began.elapsed());
+    CallAnswer { id, result: Some(done.unwrap_or_else(|status| Answer::Error(call_error(&status)))) }
 }

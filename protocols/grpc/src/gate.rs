@@ -1,0 +1,180 @@
+//! Authenticates every call on the gRPC port, checks that the caller may use the service, and records its metrics.
+//!
+//! The services of this crate check each call's own permission ([`crate::rules`]), because that depends on the
+//! request's game. A service that is not listed here needs a node certificate.
+
+use std::{
+    collections::HashMap,
+    convert::Infallible,
+    sync::{Arc, LazyLock},
+    time::Instant,
+};
+
+use galoo_auth::{ApiKeyHash, CertificateRole};
+use galoo_node::{
+    NodeError, NodeHandle,
+    access::{AuditEntry, Client, Credentials, Origin, Permission, Principal},
+    service::{CallOutcome, record_call},
+};
+use galoo_proto::FILE_DESCRIPTORS;
+use prost::Message;
+use prost_types::FileDescriptorSet;
+use tonic::{
+    Code, Status,
+    body::Body,
+    codegen::http::{HeaderMap, Request, Response, header::AUTHORIZATION},
+    service::Routes,
+};
+use tower::ServiceExt;
+
+/// The protocol's name in metrics and in the audit log.
+pub(super) const PROTOCOL: &str = "grpc";
+/// The metadata entry that marks a call from another node.
+const FROM_NODE: &str = "galoo-from";
+
+/// The callers that a service admits.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+enum Audience {
+    /// Any client. Health probes have no credentials, and Flight SQL has its own login.
+    Anyone,
+    /// Any authenticated client.
+    Clients,
+    Operators,
+    Nodes,
+}
+
+fn audience(path: &str) -> Audience {
+    let service = path.strip_prefix('/').and_then(|path| path.split('/').next()).unwrap_or_default();
+    match service.rsplit_once('.').map_or("", |(package, _)| package) {
+        "grpc.health.v1" | "arrow.flight.protocol" => Audience::Anyone,
+        "galoo.data.v1" | "galoo.admin.v1" | "galoo.pipes.v1" | "galoo.access.v1" => Audience::Clients,
+        "grpc.reflection.v1" | "grpc.reflection.v1alpha" => Audience::Clients,
+        "galoo.backup.v1" | "galoo.restore.v1" | "galoo.debug.v1" => Audience::Operators,
+        _ => Audience::Nodes,
+    }
+}
+
+/// The name of each of Galoo's methods, by its path.
+static METHODS: LazyLock<HashMap<String, String>> = LazyLock::new(|| {
+    let mut methods = HashMap::new();
+    for file in FileDescriptorSet::decode(FILE_DESCRIPTORS).expect("the descriptors are valid").file {
+        for service in &file.service {
+            let path = |name| format!("/{}.{}/{name}", file.package(), service.name());
+            methods.extend(service.method.iter().map(|method| (path(method.name()), method.name().to_owned())));
+        }
+    }
+    methods
+});
+
+/// Converts a method's name to the form of an action in the audit log.
+fn snake_case(method: &str) -> String {
+    let words = method.chars().enumerate().flat_map(|(index, letter)| {
+        (index > 0 && letter.is_ascii_uppercase()).then_some('_').into_iter().chain([letter.to_ascii_lowercase()])
+    });
+    words.collect()
+}
+
+/// Returns the caller, which [`serve`] has authenticated.
+pub(super) fn client<T>(request: &tonic::Request<T>) -> Result<Client, Status> {
+    request.extensions().get::<Client>().cloned().ok_or_else(|| Status::internal("the call was not authenticated"))
+}
+
+/// Returns whether the client is another node, which has already counted and audited the request.
+pub(super) fn is_node(client: &Client) -> bool {
+    client.principal == Principal::Certificate(CertificateRole::Node)
+}
+
+async fn authenticate(node_handle: &NodeHandle, origin: Origin, headers: &mut HeaderMap) -> Result<Client, Status> {
+    let security = &node_handle.config().security;
+    let mut credentials = Credentials::of_header(headers.get(AUTHORIZATION).map(|value| value.as_bytes()));
+    // Release 0.1.0 ignores this header, which a proxy may set. It has no API keys.
+    let is_key = matches!(&credentials, Ok(Credentials::Key(key)) if ApiKeyHash::of(key).is_some());
+    if security.certificates().is_none() && !is_key {
+        credentials = Ok(Credentials::None);
+    }
+    let client = match credentials? {
+        // A certificate also works while the node is starting or has no quorum.
+        Credentials::None => {
+            let principal = match security.without_credentials(origin)? {
+                Principal::Trusted if headers.contains_key(FROM_NODE) => Principal::Certificate(CertificateRole::Node),
+                principal => principal,
+            };
+            Client { principal, protocol: PROTOCOL, ip: origin.ip }
+        }
+        credentials => node_handle.node()?.authenticate(PROTOCOL, origin, &credentials).await?,
+    };
+    if !is_node(&client) {
+        headers.remove(FROM_NODE);
+    }
+    Ok(client)
+}
+
+async fn admit(
+    node_handle: &NodeHandle,
+    audience: Audience,
+    method: Option<&str>,
+    origin: Origin,
+    headers: &mut HeaderMap,
+) -> Result<Client, Status> {
+    let client = authenticate(node_handle, origin, headers).await?;
+    match audience {
+        Audience::Nodes if !is_node(&client) && node_handle.config().security.is_enforced() => {
+            let needed = format!("{} needs a node certificate for this service", client.principal);
+            return Err(NodeError::PermissionDenied(needed).into());
+        }
+        Audience::Operators if !client.principal.is_unrestricted() => {
+            let node = node_handle.node()?;
+            if let Err(denial) = node.authorize(&client.principal, Permission::Operate).await {
+                let (denial, action) = (Status::from(denial), snake_case(method.unwrap_or_default()));
+                node.audit(AuditEntry::new(&client, &action, "", "", denial.code())).await;
+                return Err(denial);
+            }
+        }
+        _ => {}
+    }
+    Ok(client)
+}
+
+/// Runs a call if the caller is admitted. The latency of a streaming call is the time until its response begins.
+pub(super) async fn serve(
+    node_handle: Arc<NodeHandle>,
+    routes: Routes,
+    origin: Origin,
+    mut request: Request<Body>,
+) -> Result<Response<Body>, Infallible> {
+    let (began, audience) = (Instant::now(), audience(request.uri().path()));
+    if audience == Audience::Anyone {
+        request.extensions_mut().insert(origin);
+        return routes.oneshot(request).await;
+    }
+    let method = METHODS.get(request.uri().path()).map(String::as_str);
+    let (response, is_counted) = match admit(&node_handle, audience, method, origin, request.headers_mut()).await {
+        Ok(client) => {
+            let is_counted = !is_node(&client) && audience != Audience::Nodes;
+            request.extensions_mut().insert(client);
+            (routes.oneshot(request).await?, is_counted)
+        }
+        Err(status) => (status.into_http(), true),
+    };
+    if let Some(method) = method.filter(|_| is_counted) {
+        let code =
+            response.headers().get(Status::GRPC_STATUS).map_or(Code::Ok, |code| Code::from_bytes(code.as_bytes()));
+        let outcome = response.extensions().get::<CallOutcome>().copied().unwrap_or(code.into());
+        record_call(PROTOCOL, method, outcome, began.elapsed());
+    }
+    Ok(response)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn an_unlisted_service_is_for_nodes() {
+        for path in ["/galoo.peer.v1.Peer/Join", "/worker.WorkerService/ExecuteTask", "/", "//galoo.data.v1.Data/Get"] {
+            assert_eq!(audience(path), Audience::Nodes, "{path}");
+        }
+        assert_eq!(audience("/galoo.data.v1.Data/Get"), Audience::Clients);
+        assert_eq!(snake_case(&METHODS["/galoo.admin.v1.Admin/CreateApiKey"]), "create_api_key");
+    }
+}
