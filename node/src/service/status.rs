@@ -249,7 +249,8 @@ impl Node {
         let games =
             state.games().map(|game| GameTopology { name: game.name.clone(), shards: shards(game.id).collect() });
         let cluster_version = state.cluster_version().number();
-        TopologyResponse { version: state.version(), nodes, games: games.collect(), cluster_version }
+        let pg_addr = self.config.pg.to_string();
+        TopologyResponse { version: state.version(), nodes, games: games.collect(), cluster_version, pg_addr }
     }
 }
 
