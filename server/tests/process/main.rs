@@ -3,6 +3,7 @@
 //! All modules share one executable, so the server's dependencies are linked once. [`support`] starts the processes.
 //! The scripts, queries and fixtures that the tests read are in the sibling directories of this one.
 
+mod access;
 mod analytics;
 mod answers;
 mod apply_failure;
@@ -33,11 +34,13 @@ mod postgresql;
 mod privacy;
 mod protocols;
 mod query_limit;
+mod recovery;
 mod redis;
 mod reference;
 mod reimport;
 mod rollup_types;
 mod rust_sdk;
+mod scripts;
 mod sdks;
 mod sinks;
 mod split_erasure;

@@ -1,0 +1,123 @@
+"""Checks revocation, listings, rate limits, login throttling and the audit log over gRPC.
+
+Usage: grpc_behaviour.py GALOO
+"""
+
+import dataclasses
+import json
+import queue
+import sys
+
+import grpc
+from grpc_client import GrpcClient
+from grpc_operations import BATCH, PLAYER
+from world import GAME, OTHER_GAME, TOPIC, Denied, expect, expect_equal, running, wait_until
+
+
+def code(call):
+    try:
+        call()
+    except Denied:
+        return "denied"
+    except grpc.RpcError as error:
+        return error.code()
+    return "ok"
+
+
+def revocation_ends_open_streams(world, client):
+    reader, (writer, key_id) = world.user("reader", "analyst"), world.key("ingest")
+    tail = client.stream(reader, "Data.Tail", [{"game": GAME, "from_start": True}])
+    batches = queue.Queue()
+    appends = client.stream(writer, "Data.AppendStream", iter(batches.get, None))
+    batches.put(BATCH)
+    next(tail), next(appends)
+    world.cli("user", "revoke", "reader", "analyst", "--game", GAME, node=world.nodes[1])
+    expect_equal(code(lambda: list(tail)), grpc.StatusCode.PERMISSION_DENIED, "the tail")
+    world.cli("key", "revoke", GAME, key_id, node=world.nodes[1])
+    wait_until(lambda: code(lambda: client.call(writer, "Data.Append", BATCH)) == "denied", "the revocation")
+    batches.put(BATCH)
+    expect_equal(code(lambda: next(appends)), grpc.StatusCode.UNAUTHENTICATED, "the append stream")
+    batches.put(None)
+
+
+def a_dropped_game_leaves_no_grants(world, client):
+    world.cli("game", "create", "brief", "--shards", "1")
+    user = world.user("brief", "backend", "brief")
+    read = {"game": "brief", "player_id": "ann"}
+    client.call(user, "Data.Get", read)
+    world.cli("game", "drop", "brief", "--yes")
+    world.cli("game", "create", "brief", "--shards", "1")
+    expect_equal(code(lambda: client.call(user, "Data.Get", read)), "denied", "a new game with the same name")
+
+
+def listings_show_only_granted_objects(world, client):
+    analyst = world.identity("analyst", "key")
+    for method in ["Admin.ListGames", "Admin.Topology"]:
+        expect_equal([game.name for game in client.call(analyst, method).games], [GAME], method)
+    expect_equal([one.topic.name for one in client.call(analyst, "Pipes.ListTopics").topics], [TOPIC], "the topics")
+
+
+def rate_limits_have_a_retry_delay(world, client):
+    key, key_id = world.key("backend")
+    large = {**BATCH, "events": BATCH["events"] * 1_000}
+    for subject, identity in [(["key", "limit", key_id], key), (["game", "limit", GAME], world.identity("backend"))]:
+        world.cli(*subject, "1", node=world.nodes[0])
+        client.call(identity, "Data.Append", large)
+        try:
+            client.call(identity, "Data.Get", PLAYER)
+            raise AssertionError(f"{subject} has no effect")
+        except grpc.RpcError as error:
+            expect_equal(error.code(), grpc.StatusCode.RESOURCE_EXHAUSTED, "the status")
+            expect(int(dict(error.trailing_metadata())["galoo-retry-after-ms"]) > 500_000, error.details())
+        answer = client.call(identity, "Data.Calls", {"calls": [{"get": PLAYER}]}).answers[0]
+        expect(answer.error.retry_after_ms > 500_000, str(answer))
+        client.call(world.identity("other"), "Data.Get", {**PLAYER, "game": OTHER_GAME})
+        world.cli(*subject, "0", node=world.nodes[0])
+        client.call(identity, "Data.Get", PLAYER)
+
+
+def wrong_passwords_are_throttled(world, client):
+    user = world.user("guessed", "analyst")
+    wrong = dataclasses.replace(user, secret="a-wrong-password")
+    codes = []
+    wait_until(lambda: codes.append(code(lambda: client.call(wrong, "Data.Get", PLAYER))) or codes[-1] != "denied", "")
+    expect(len(codes) > 10 and codes[-1] == grpc.StatusCode.RESOURCE_EXHAUSTED, str(codes))
+    client.call(world.identity("analyst"), "Data.Get", PLAYER)
+
+
+def actions_are_audited_without_secrets(world, client):
+    operator, backend = world.identity("operator", "certificate"), world.identity("backend")
+    client.call(backend, "Admin.ForgetPlayer", {"game": GAME, "player_id": "erased-player"})
+    code(lambda: client.call(backend, "Admin.DropGame", {"name": GAME}))
+    entries = []
+
+    def has_all():
+        pages = client.stream(operator, "Data.ScanPlayer", [{"game": "_system", "player_id": "audit"}])
+        entries[:] = [json.loads(stored.event.properties) for page in pages for stored in page.events]
+        return {(entry["principal"], entry["action"], entry["game"], entry["outcome"]) for entry in entries} >= {
+            ("operator certificate", "create_game", GAME, "ok"),
+            ("operator certificate", "change_access", "", "ok"),
+            ("user backend", "forget_player", GAME, "ok"),
+            ("user backend", "drop_game", GAME, "denied"),
+            ("user guessed", "login", "", "denied"),
+        }
+
+    wait_until(has_all, "the audit entries")
+    recorded = json.dumps(entries) + world.logs()
+    for secret in ["erased-player", "a-wrong-password", "password-of-", "gk_", "SCRAM-SHA-256$"]:
+        expect(secret not in recorded, f"{secret} is recorded")
+
+
+def main(binary):
+    with running(binary) as world:
+        client = GrpcClient(world)
+        revocation_ends_open_streams(world, client)
+        a_dropped_game_leaves_no_grants(world, client)
+        listings_show_only_granted_objects(world, client)
+        rate_limits_have_a_retry_delay(world, client)
+        wrong_passwords_are_throttled(world, client)
+        actions_are_audited_without_secrets(world, client)
+
+
+if __name__ == "__main__":
+    main(*sys.argv[1:])

@@ -1,0 +1,131 @@
+"""The gRPC rows of the access table. A destructive call names an object that does not exist."""
+
+import functools
+
+import grpc
+from grpc_client import DENIALS, GrpcClient
+from world import (
+    ANALYZE,
+    ANYONE,
+    APPEND,
+    DEFINE,
+    GAME,
+    LOGIN,
+    NOBODY,
+    OPERATE,
+    OTHER_TOPIC,
+    READ,
+    TOPIC,
+    WRITE,
+    Denied,
+    Operation,
+    expect,
+)
+
+KINDS = ("user", "key", "certificate", "none")
+# The services that only nodes may call.
+NODE_SERVICES = ("Peer", "BackupPeer")
+# Errors that show that the call was let through.
+REJECTIONS = (
+    grpc.StatusCode.INVALID_ARGUMENT,
+    grpc.StatusCode.NOT_FOUND,
+    grpc.StatusCode.ALREADY_EXISTS,
+    grpc.StatusCode.FAILED_PRECONDITION,
+)
+
+IN_GAME = {"game": GAME}
+PLAYER = {"game": GAME, "player_id": "ann"}
+MISSING = {"game": GAME, "name": "missing"}
+BATCH = {"game": GAME, "events": [{"player_id": "ann", "event_type": "login", "event_time_ms": 1}]}
+
+
+def pipe(**definition):
+    # The name is invalid, so nothing is created.
+    return {"pipe": {"game": GAME, "name": "", **definition}}
+
+
+def table():
+    yield from [
+        ("Health.Check", ANYONE, {}),
+        ("Health.Watch", ANYONE, {}),
+        ("ServerReflection.ServerReflectionInfo", LOGIN, {"list_services": ""}),
+        ("Access.WhoAmI", LOGIN, {}),
+        ("Data.Append", APPEND, BATCH),
+        ("Data.Append", OPERATE, {**BATCH, "game": "_system"}),
+        ("Data.AppendStream", APPEND, BATCH),
+        ("Data.Calls", APPEND, {"calls": [{"append": BATCH}]}),
+        ("Data.Calls", WRITE, {"calls": [{"mutate": PLAYER}]}),
+        ("Data.Calls", WRITE, {"calls": [{"transact": IN_GAME}]}),
+        ("Data.Calls", READ, {"calls": [{"get": PLAYER}]}),
+        ("Data.RegisterProducer", APPEND, {"game": GAME, "producer_id": "p"}),
+        ("Data.ListProducers", APPEND, {"game": GAME, "group": "p"}),
+        ("Data.Mutate", WRITE, PLAYER),
+        ("Data.Transact", WRITE, IN_GAME),
+        ("Data.Get", READ, PLAYER),
+        ("Data.Get", OPERATE, {"game": "_system", "player_id": "audit"}),
+        ("Data.Get", OPERATE, {"game": "missing", "player_id": "ann"}),
+        ("Data.GetMany", READ, {"of_each": IN_GAME, "player_ids": ["ann"]}),
+        ("Data.ReadLeaderboard", READ, IN_GAME),
+        ("Data.ScanPlayer", READ, PLAYER),
+        ("Data.ExportPlayer", READ, PLAYER),
+        ("Data.ScanGame", READ, IN_GAME),
+        ("Data.Tail", READ, {"game": GAME, "from_start": True}),
+        ("Data.WatchRollup", READ, IN_GAME),
+        ("Admin.PlayerHistory", READ, PLAYER),
+        ("Admin.VerifyRollup", ANALYZE, IN_GAME),
+        ("Admin.RollbackPlayer", WRITE, {"game": GAME, "player_id": "missing"}),
+        ("Admin.ForgetPlayer", WRITE, {"game": GAME, "player_id": "missing"}),
+        ("Admin.AlterGame", OPERATE, {"name": GAME}),
+        ("Admin.CreateGame", OPERATE, {"name": GAME}),
+        ("Admin.DropGame", OPERATE, {"name": "missing"}),
+        ("Admin.CreateApiKey", OPERATE, {"game": GAME, "scope": 9}),
+        ("Pipes.ListTopics", LOGIN, {}),
+        ("Pipes.CreateTopic", DEFINE, {"name": TOPIC}),
+        ("Pipes.AlterTopic", DEFINE, {"name": TOPIC}),
+        ("Pipes.DropTopic", DEFINE, {"name": "rpg.missing"}),
+        ("Pipes.ListPipes", READ, IN_GAME),
+        ("Pipes.CreatePipe", DEFINE, pipe(source={"topic": TOPIC})),
+        ("Pipes.CreatePipe", OPERATE, pipe(source={"topic": OTHER_TOPIC})),
+        ("Pipes.CreatePipe", WRITE, pipe(sink={"topic": TOPIC})),
+        ("Pipes.CreatePipe", OPERATE, pipe(sink={"topic": OTHER_TOPIC})),
+        ("Pipes.CreatePipe", OPERATE, pipe(sink={"files": {"location": "daily"}})),
+        ("Pipes.CreatePipe", OPERATE, pipe(sink={"webhook": {"url": "invalid"}})),
+    ]
+    for name in ["SetPipePaused", "DropPipe"]:
+        yield f"Pipes.{name}", ANALYZE, {**MISSING, "kind": "PIPE_KIND_SINK"}
+        yield f"Pipes.{name}", DEFINE, MISSING
+    for allowed, fields, names in [
+        (LOGIN, {}, "Topology ListGames Readiness"),
+        (READ, IN_GAME, "ListInvariants ListFamilies ListLeaderboards ListProperties ListErasures ListRollups"),
+        (DEFINE, IN_GAME, "SetInvariant DefineFamily CreateLeaderboard DeclareProperty"),
+        (DEFINE, MISSING, "DropInvariant DropFamily DropLeaderboard"),
+        (OPERATE, IN_GAME, "SetHistoryRetention Checksum Compact ListApiKeys EnableApiKey RevokeApiKey"),
+        (OPERATE, {}, "InitCluster UpgradeCluster ConfirmClock Status SetUser ListUsers DropUser SetNodeState"),
+        (OPERATE, {}, "TransferLeader SetReplicas SplitShard CancelSplit MergeShard CancelMerge"),
+    ]:
+        yield from ((f"Admin.{name}", allowed, fields) for name in names.split())
+    for name in ["Access.ChangeAccess", "Access.ListAccess", "Diagnostics.Collect"]:
+        yield name, OPERATE, {}
+
+
+def run(client, name, fields, identity):
+    try:
+        # The header of a forwarded request must not help a client.
+        response = client.call(identity, name, fields, [("galoo-from", "2")])
+    except grpc.RpcError as error:
+        if error.code() not in REJECTIONS:
+            raise
+        return
+    if name == "Data.Calls" and response.answers[0].error.code in [code.value[0] for code in DENIALS]:
+        raise Denied(response.answers[0].error.message)
+
+
+def operations(world):
+    client, rows = GrpcClient(world), list(table())
+    rows += [(name, NOBODY, {}) for name in client.methods if name.split(".")[0] in NODE_SERVICES]
+    missing = set(client.methods) - {name for name, _, _ in rows}
+    expect(not missing, f"the access table lacks the gRPC methods {sorted(missing)}")
+    calls = [
+        (f"{name} {fields}", allowed, functools.partial(run, client, name, fields)) for name, allowed, fields in rows
+    ]
+    return [Operation("grpc", *call, KINDS) for call in calls]
