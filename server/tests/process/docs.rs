@@ -214,3 +214,13 @@ fn sinks() {
 fn alerts() {
     run_examples("docs/alerts.md");
 }
+
+#[test]
+fn security() {
+    run_examples("docs/security.md");
+}
+
+#[test]
+fn recovery() {
+    run_examples("docs/recovery.md");
+}
