@@ -1,42 +1,64 @@
 //! Decides whether a request may run, and reads the headers that accompany a body.
 //!
-//! A request with an API key has exactly the rights of that key. A request without one is trusted on the main listener,
-//! unless a web page may have sent it. A page can make a browser send a GET or a `text/plain` POST to any address
-//! without a preflight. With DNS rebinding, it can also make its own host name resolve to a loopback address, so that
-//! its requests are not cross-origin at all.
+//! A request with credentials has exactly their rights. A request without any is trusted on the main listener of a node
+//! that is not in secure mode, unless a web page may have sent it. A page can make a browser send a GET or a
+//! `text/plain` POST to any address without a preflight, and the browser adds cached Basic credentials. With DNS
+//! rebinding, a page can also make its own host name resolve to a loopback address, so that its requests are not
+//! cross-origin at all.
 
-use std::net::IpAddr;
+use std::{net::IpAddr, sync::Arc};
 
 use axum::{
-    extract::Request,
-    http::{HeaderMap, HeaderValue, header, uri::Authority},
+    extract::{ConnectInfo, FromRequestParts, Request},
+    http::{Extensions, HeaderMap, HeaderValue, StatusCode, header, request::Parts, uri::Authority},
 };
-use galoo_node::ApiKeyScope;
+use futures::{Stream, StreamExt, stream};
+use galoo_node::{
+    Node, NodeError,
+    access::{Action, Client, Credentials, Origin, Permission, Principal},
+};
 use galoo_proto::{limits::IDEMPOTENCY_KEY_BYTES_MAX, topic::SYSTEM_GAME};
 
 use crate::{
-    Context,
+    Context, PROTOCOL,
     body::{self, Body},
+    connections,
     error::ApiError,
     query::Query,
 };
 
-/// The class of a request, which determines the rights that it needs.
-#[derive(Clone, Copy, PartialEq, Eq)]
-pub(crate) enum Operation {
-    /// Stores events. An ingest key allows nothing else.
-    Append,
-    /// Changes nothing.
-    Read,
-    /// Changes state or runs SQL.
-    Write,
+/// The parts of a request that identify its sender, before authentication.
+pub(crate) struct Caller {
+    pub(crate) headers: HeaderMap,
+    pub(crate) origin: Origin,
+}
+
+impl Caller {
+    pub(crate) fn of(request: &Request) -> Result<Self, ApiError> {
+        Self::new(request.headers(), request.extensions())
+    }
+
+    fn new(headers: &HeaderMap, extensions: &Extensions) -> Result<Self, ApiError> {
+        let Some(ConnectInfo(client)) = extensions.get::<ConnectInfo<connections::Client>>() else {
+            return Err(ApiError::new(StatusCode::INTERNAL_SERVER_ERROR, "internal", "the request has no connection"));
+        };
+        Ok(Self { headers: headers.clone(), origin: client.connection.origin() })
+    }
+}
+
+impl FromRequestParts<Context> for Caller {
+    type Rejection = ApiError;
+
+    async fn from_request_parts(parts: &mut Parts, _: &Context) -> Result<Self, ApiError> {
+        Self::new(&parts.headers, &parts.extensions)
+    }
 }
 
 /// The content of the `Authorization` header.
 pub(crate) enum Authorization<'a> {
     Absent,
     Key(&'a str),
-    /// The base64 text of a SQL user's name and password. Only the SQL route checks it.
+    /// The base64 text of a SQL user's name and password. Without certificates, only the SQL route checks it.
     Basic(&'a str),
 }
 
@@ -92,35 +114,86 @@ fn check_origin(allowed: Option<&HeaderValue>, headers: &HeaderMap) -> Result<()
     )))
 }
 
-/// Checks that the client may perform `operation` on `game`.
+/// Returns the client that sent a request.
+///
+/// A node without certificates ignores Basic credentials, and rejects an unknown key with 403 instead of 401.
+pub(crate) async fn authenticate(context: &Context, headers: &HeaderMap, origin: Origin) -> Result<Client, ApiError> {
+    let security = context.security();
+    let has_certificates = security.certificates().is_some();
+    let credentials = match Authorization::of(headers)? {
+        Authorization::Key(key) => Credentials::Key(key.to_owned()),
+        _ if context.key_required => {
+            return Err(ApiError::unauthenticated("this listener requires the header Authorization: Bearer KEY"));
+        }
+        Authorization::Basic(_) if has_certificates => {
+            check_origin(context.allow_origin.as_ref(), headers)?;
+            Credentials::of_header(headers.get(header::AUTHORIZATION).map(HeaderValue::as_bytes))?
+        }
+        Authorization::Basic(_) | Authorization::Absent => {
+            let principal = security.without_credentials(origin)?;
+            check_keyless(context, headers)?;
+            return Ok(Client { principal, protocol: PROTOCOL, ip: origin.ip });
+        }
+    };
+    context.service.node()?.authenticate(PROTOCOL, origin, &credentials).await.map_err(|error| match error {
+        NodeError::Unauthenticated(reason) if !has_certificates => ApiError::denied(reason),
+        error => error.into(),
+    })
+}
+
+/// Authenticates a request, and checks that its client may perform `action` on `game`.
 pub(crate) async fn authorize(
     context: &Context,
-    headers: &HeaderMap,
+    caller: &Caller,
     game: &str,
-    operation: Operation,
-) -> Result<(), ApiError> {
+    action: Action,
+) -> Result<Client, ApiError> {
+    let client = authenticate(context, &caller.headers, caller.origin).await?;
     if game == SYSTEM_GAME {
         return Err(ApiError::denied(format!("game {game:?} stores Galoo's own data and has no HTTP routes")));
     }
-    let Authorization::Key(key) = Authorization::of(headers)? else {
-        if context.key_required {
-            return Err(ApiError::unauthenticated("this listener requires the header Authorization: Bearer KEY"));
-        }
-        return check_keyless(context, headers);
-    };
-    let node = context.service.node()?;
-    match node.check_api_key(key).await? {
-        None => Err(ApiError::denied("the API key is unknown or disabled")),
-        Some(grant) if grant.game != game => Err(ApiError::denied("the API key belongs to another game")),
-        Some(grant) if matches!(grant.scope, ApiKeyScope::Ingest) && operation != Operation::Append => {
-            Err(ApiError::denied("an ingest key can only append events"))
-        }
-        Some(_) => Ok(()),
+    if !client.principal.is_unrestricted() {
+        context.service.node()?.authorize(&client.principal, Permission::Game(game, action)).await?;
     }
+    Ok(client)
 }
 
-/// An authorized POST request.
+/// Counts `operations` against the rate limits of `client` and `game`.
+pub(crate) fn limit_rate(context: &Context, client: &Client, game: &str, operations: usize) -> Result<(), ApiError> {
+    // A request to a node that is not running fails later, after it has been validated.
+    let Ok(node) = context.service.node() else { return Ok(()) };
+    Ok(node.limit_rate(&client.principal, Some(game), operations as u64)?)
+}
+
+/// Authorizes a read of `game` that counts as one operation.
+pub(crate) async fn admit_read(context: &Context, caller: &Caller, game: &str) -> Result<Client, ApiError> {
+    let client = authorize(context, caller, game, Action::Read).await?;
+    limit_rate(context, &client, game, 1)?;
+    Ok(client)
+}
+
+/// Ends `items` with an error once `principal` may no longer read `game`.
+pub(crate) fn until_revoked<T, E: From<NodeError>>(
+    items: impl Stream<Item = Result<T, E>>,
+    node: Arc<Node>,
+    principal: Principal,
+    game: String,
+) -> impl Stream<Item = Result<T, E>> {
+    let revoked = async move { node.revoked(&principal, Permission::Game(&game, Action::Read)).await };
+    stream::unfold(Some((Box::pin(items), Box::pin(revoked))), |state| async move {
+        let (mut items, mut revoked) = state?;
+        let item = tokio::select! {
+            biased;
+            error = &mut revoked => return Some((Err(error.into()), None)),
+            item = items.next() => item?,
+        };
+        Some((item, Some((items, revoked))))
+    })
+}
+
+/// An authorized POST request. Its handler applies the rate limits, because the body has the number of operations.
 pub(crate) struct Post {
+    pub(crate) client: Client,
     pub(crate) headers: HeaderMap,
     pub(crate) body: Body,
     /// Whether the body has one JSON text per line. Only an append accepts that.
@@ -132,15 +205,20 @@ impl Post {
     pub(crate) async fn accept(
         context: &Context,
         game: &str,
-        operation: Operation,
+        action: Action,
         request: Request,
     ) -> Result<Self, ApiError> {
-        let headers = request.headers().clone();
+        let caller = Caller::of(&request)?;
         // No POST route has query parameters, and a client that sends one expects it to have an effect.
         let query = Query::parse(request.uri().query());
-        let checked = authorize(context, &headers, game, operation).await.and_then(|()| query.finish());
-        match checked.and_then(|()| is_ndjson(&headers, operation)) {
-            Ok(is_ndjson) => Ok(Self { body: body::read(context, request).await?, headers, is_ndjson }),
+        let checked = authorize(context, &caller, game, action).await.and_then(|client| {
+            query.finish()?;
+            Ok((client, is_ndjson(&caller.headers, action)?))
+        });
+        match checked {
+            Ok((client, is_ndjson)) => {
+                Ok(Self { client, body: body::read(context, request).await?, headers: caller.headers, is_ndjson })
+            }
             Err(error) => {
                 body::discard(request.into_body().into_data_stream()).await;
                 Err(error)
@@ -162,14 +240,12 @@ impl Post {
 }
 
 /// Checks the `Content-Type` header, and returns whether it names NDJSON instead of JSON.
-fn is_ndjson(headers: &HeaderMap, operation: Operation) -> Result<bool, ApiError> {
+fn is_ndjson(headers: &HeaderMap, action: Action) -> Result<bool, ApiError> {
     let Some(value) = headers.get(header::CONTENT_TYPE) else { return Ok(false) };
     let media_type = value.as_bytes().split(|byte| *byte == b';').next().unwrap_or_default();
     match media_type.trim_ascii().to_ascii_lowercase().as_slice() {
         b"application/json" | b"text/plain" => Ok(false),
-        b"application/x-ndjson" | b"application/ndjson" | b"application/jsonl" if operation == Operation::Append => {
-            Ok(true)
-        }
+        b"application/x-ndjson" | b"application/ndjson" | b"application/jsonl" if action == Action::Append => Ok(true),
         _ => Err(ApiError::unsupported_media(format!("Content-Type is {value:?}; send application/json"))),
     }
 }

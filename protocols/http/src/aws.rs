@@ -5,12 +5,14 @@
 
 mod error;
 mod events;
+mod guard;
 mod management;
 mod mapping;
 
 use axum::{
     Router,
     http::{HeaderMap, header::AUTHORIZATION},
+    middleware,
     routing::{get, post},
 };
 
@@ -19,7 +21,7 @@ use crate::Context;
 /// The path prefixes of every route. `/live` is the name of the product's API Gateway stage.
 const PREFIXES: [&str; 2] = ["", "/live"];
 
-/// Returns the route that appends events. It always requires an API key.
+/// Returns the route that appends events. It always requires credentials.
 pub(crate) fn event_routes() -> Router<Context> {
     PREFIXES.into_iter().fold(Router::new(), |routes, prefix| {
         routes.route(&format!("{prefix}/applications/{{id}}/events"), post(events::append))
@@ -27,8 +29,8 @@ pub(crate) fn event_routes() -> Router<Context> {
 }
 
 /// Returns all routes, for the main HTTP port.
-pub(crate) fn routes() -> Router<Context> {
-    PREFIXES.into_iter().fold(event_routes(), |routes, prefix| {
+pub(crate) fn routes(context: &Context) -> Router<Context> {
+    let management = PREFIXES.into_iter().fold(Router::new(), |routes, prefix| {
         routes
             .route(
                 &format!("{prefix}/applications"),
@@ -48,7 +50,8 @@ pub(crate) fn routes() -> Router<Context> {
                 &format!("{prefix}/applications/{{id}}/authorizations/{{key}}"),
                 get(management::get_key).put(management::put_key).delete(management::delete_key),
             )
-    })
+    });
+    management.route_layer(middleware::from_fn_with_state(context.clone(), guard::apply)).merge(event_routes())
 }
 
 /// Returns the last word of the `Authorization` header, which is the key with or without a `Bearer` scheme.

@@ -10,15 +10,18 @@ use std::{
 use axum::{
     body::Body,
     extract::{ConnectInfo, Request, State, connect_info::Connected},
-    http::Method,
+    http::{HeaderValue, Method, StatusCode, header::WWW_AUTHENTICATE},
     middleware::Next,
     response::{IntoResponse, Response},
     serve::IncomingStream,
 };
-use galoo_node::transport::listener::{Connection, Listener, Socket};
+use galoo_node::{
+    service::{CallOutcome, record_call},
+    transport::listener::{Connection, Listener, Socket},
+};
 use galoo_proto::streams::with_guard;
 
-use crate::{Context, error::ApiError, is_monitoring};
+use crate::{Context, PROTOCOL, error::ApiError, is_live_rollup, is_monitoring};
 
 /// A [`Listener`] for [`axum::serve()`].
 pub(super) struct HttpListener(pub(super) Listener);
@@ -60,11 +63,17 @@ pub(super) async fn account(
     request: Request,
     next: Next,
 ) -> Response {
-    if is_monitoring(request.uri().path()) {
+    let (path, started) = (request.uri().path(), Instant::now());
+    if is_monitoring(path) {
+        let is_call = is_live_rollup(path);
         client.connection.touch();
-        return next.run(request).await;
+        let response = next.run(request).await;
+        if is_call {
+            record_call(PROTOCOL, "live_rollup", outcome(response.status()), started.elapsed());
+        }
+        return with_challenges(&context, response);
     }
-    let (route, started) = (route_label(request.method(), request.uri().path()), Instant::now());
+    let route = route_label(request.method(), path);
     let response = match client.connection.begin_request() {
         Ok(in_flight) => with_guard(next.run(request).await.map(tonic::body::Body::new), in_flight).map(Body::new),
         Err(full) => ApiError::unavailable(full.to_string()).into_response(),
@@ -75,6 +84,29 @@ pub(super) async fn account(
         .increment(1);
     metrics::histogram!("galoo_http_request_seconds", "listener" => listener, "route" => route)
         .record(started.elapsed().as_secs_f64());
+    record_call(PROTOCOL, route, outcome(response.status()), started.elapsed());
+    with_challenges(&context, response)
+}
+
+fn outcome(status: StatusCode) -> CallOutcome {
+    match status.as_u16() {
+        ..=399 => CallOutcome::Ok,
+        401 | 403 => CallOutcome::Denied,
+        429 => CallOutcome::Throttled,
+        500.. => CallOutcome::Error,
+        _ => CallOutcome::Rejected,
+    }
+}
+
+/// Lists the authentication schemes that the listener accepts in a response with status 401.
+fn with_challenges(context: &Context, mut response: Response) -> Response {
+    if response.status() == StatusCode::UNAUTHORIZED {
+        let headers = response.headers_mut();
+        headers.insert(WWW_AUTHENTICATE, HeaderValue::from_static("Bearer"));
+        if context.security().certificates().is_some() && !context.key_required {
+            headers.append(WWW_AUTHENTICATE, HeaderValue::from_static(r#"Basic realm="galoo", charset="UTF-8""#));
+        }
+    }
     response
 }
 

@@ -1,7 +1,7 @@
 //! Cross-origin resource sharing (<https://fetch.spec.whatwg.org/#http-cors-protocol>).
 //!
-//! These headers only decide whether a page may read a response. [`crate::access::check_keyless`] decides whether
-//! a request without an API key runs at all.
+//! These headers only decide whether a page may read a response. [`crate::access::authenticate`] decides whether
+//! a request runs at all.
 
 use axum::{
     extract::{Request, State},
@@ -10,17 +10,19 @@ use axum::{
     response::{IntoResponse, Response},
 };
 
-use crate::{Context, is_monitoring};
+use crate::{Context, is_live_rollup, is_monitoring};
 
 /// How long a browser may cache a preflight, in seconds. Chromium accepts no more.
 const PREFLIGHT_CACHE_SECONDS: &str = "7200";
 
 /// Answers preflights, and adds the allowed origin to every API response, including errors.
 pub(crate) async fn apply(State(context): State<Context>, request: Request, next: Next) -> Response {
-    if is_monitoring(request.uri().path()) {
+    let (path, is_preflight) = (request.uri().path(), *request.method() == Method::OPTIONS);
+    // In secure mode, a page sends a key for a live rollup, which needs a preflight.
+    let takes_key = is_live_rollup(path) && context.security().certificates().is_some();
+    if is_monitoring(path) && !(is_preflight && takes_key) {
         return next.run(request).await;
     }
-    let is_preflight = *request.method() == Method::OPTIONS;
     let has_origin = request.headers().contains_key(header::ORIGIN);
     let requested_headers = request.headers().get(header::ACCESS_CONTROL_REQUEST_HEADERS).cloned();
     let mut response = if is_preflight { StatusCode::NO_CONTENT.into_response() } else { next.run(request).await };

@@ -28,7 +28,7 @@ pub(crate) struct ApiError {
     pub(crate) message: String,
     code: &'static str,
     is_retryable: bool,
-    retry_after_ms: Option<u64>,
+    pub(crate) retry_after_ms: Option<u64>,
     /// Further members of the error object, each with a leading comma.
     details: String,
 }
@@ -117,9 +117,6 @@ impl IntoResponse for ApiError {
         *response.status_mut() = self.status;
         if let Some(ms) = self.retry_after_ms {
             response.headers_mut().insert(header::RETRY_AFTER, HeaderValue::from(ms.div_ceil(1_000)));
-        }
-        if self.status == StatusCode::UNAUTHORIZED {
-            response.headers_mut().insert(header::WWW_AUTHENTICATE, HeaderValue::from_static("Bearer"));
         }
         response
     }

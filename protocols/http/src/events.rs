@@ -15,13 +15,14 @@ use axum::{
 };
 use galoo_node::{
     NodeError,
+    access::Action,
     service::{PartResult, check_event},
 };
 use galoo_proto::{Token, TokenRange, data::AppendRequest, validate, value::Event};
 
 use crate::{
     Context,
-    access::{Operation, Post},
+    access::{Post, limit_rate},
     error::ApiError,
     json,
 };
@@ -40,7 +41,7 @@ async fn append(
     request: Request,
 ) -> Result<Response, ApiError> {
     let Path(game) = path?;
-    let post = Post::accept(&context, &game, Operation::Append, request).await?;
+    let post = Post::accept(&context, &game, Action::Append, request).await?;
     let (node, key) = (context.service.node()?, post.idempotency_key()?);
     let now_ms = node.cluster_time_ms().cast_signed();
     let store = |events: Vec<Event>| {
@@ -48,6 +49,7 @@ async fn append(
         node.append_stamped(AppendRequest { game: game.clone(), producer: None, events }, key, now_ms)
     };
     let parse::Parsed { events, is_single } = parse::events(&post.body, post.is_ndjson)?;
+    limit_rate(&context, &post.client, &game, events.len())?;
     let (events, mut slots) = separate(events, false);
     let mut parts = store(events).await;
     if matches!(parts, Err(NodeError::Invalid(_))) && !is_single {

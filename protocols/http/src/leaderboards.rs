@@ -3,11 +3,10 @@
 use axum::{
     Router,
     extract::{Path, RawQuery, Request, State, rejection::PathRejection},
-    http::HeaderMap,
     response::Response,
     routing::{get, post},
 };
-use galoo_node::service::RequestContext;
+use galoo_node::{access::Action, service::RequestContext};
 use galoo_proto::{
     data::{
         LeaderboardEntry, ReadLeaderboardRequest,
@@ -19,7 +18,7 @@ use serde::Deserialize;
 
 use crate::{
     Context,
-    access::{Operation, Post, authorize},
+    access::{Caller, Post, admit_read, limit_rate},
     body,
     error::ApiError,
     json::{self, List, PlayerId},
@@ -73,10 +72,10 @@ async fn get_top(
     State(context): State<Context>,
     path: Result<Path<(String, String)>, PathRejection>,
     RawQuery(query): RawQuery,
-    headers: HeaderMap,
+    caller: Caller,
 ) -> Result<Response, ApiError> {
     let Path((game, leaderboard)) = path?;
-    authorize(&context, &headers, &game, Operation::Read).await?;
+    admit_read(&context, &caller, &game).await?;
     let mut query = Query::parse(query.as_deref());
     let (selection, at_ms) = (top(query.take("limit")?, query.take("offset")?), query.take::<i64>("at_ms")?);
     query.finish()?;
@@ -87,10 +86,10 @@ async fn get_around(
     State(context): State<Context>,
     path: Result<Path<(String, String, String)>, PathRejection>,
     RawQuery(query): RawQuery,
-    headers: HeaderMap,
+    caller: Caller,
 ) -> Result<Response, ApiError> {
     let Path((game, leaderboard, player)) = path?;
-    authorize(&context, &headers, &game, Operation::Read).await?;
+    admit_read(&context, &caller, &game).await?;
     let mut query = Query::parse(query.as_deref());
     let (selection, at_ms) = (around(player, query.take("before")?, query.take("after")?), query.take::<i64>("at_ms")?);
     query.finish()?;
@@ -103,7 +102,8 @@ async fn post_query(
     request: Request,
 ) -> Result<Response, ApiError> {
     let Path((game, leaderboard)) = path?;
-    let post = Post::accept(&context, &game, Operation::Read, request).await?;
+    let post = Post::accept(&context, &game, Action::Read, request).await?;
+    limit_rate(&context, &post.client, &game, 1)?;
     let given: QueryJson = json::parse(&post.body)?;
     let selection = match (given.top, given.around, given.among) {
         (Some(TopJson { limit, offset }), None, None) => top(limit, offset),

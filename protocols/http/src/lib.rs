@@ -7,7 +7,7 @@
 //! | module | responsibility |
 //! |---|---|
 //! | `connections`, `cors` | connection limits and request metrics; cross-origin headers |
-//! | `access` | API keys, and the origin and host checks |
+//! | `access`, `monitoring` | credentials, roles and rate limits, and the origin and host checks; access to the metrics |
 //! | `body`, `query` | bodies and their limits; query strings |
 //! | `json`, `value`, `error` | JSON parsing and output; cell values; the error response |
 //! | `events`, `scan`, `stream` | appends; scans; the event stream |
@@ -25,6 +25,7 @@ mod events;
 mod ingest;
 mod json;
 mod leaderboards;
+mod monitoring;
 mod query;
 mod rollups;
 mod scan;
@@ -38,14 +39,16 @@ use std::{future::Future, sync::Arc};
 use axum::{
     Router,
     extract::State,
-    http::{HeaderValue, Method, StatusCode, Uri},
+    http::{HeaderMap, HeaderValue, Method, StatusCode, Uri, header::AUTHORIZATION},
     middleware,
+    response::Response,
     routing::get,
 };
-use galoo_node::{NodeHandle, service::Service, transport::listener::Listener};
+use galoo_node::{NodeHandle, access::Security, service::Service, transport::listener::Listener};
 use metrics_exporter_prometheus::PrometheusHandle;
 
 use self::{
+    access::Caller,
     body::Budget,
     connections::{Client, HttpListener},
     error::ApiError,
@@ -55,6 +58,9 @@ pub use self::{
     sql::{SqlCredentials, SqlFailure, SqlRequest, SqlRunner},
     stream::STREAMS_MAX,
 };
+
+/// The protocol's name in metrics and in the audit log.
+const PROTOCOL: &str = "http";
 
 /// The state of the request handlers of one listener.
 #[derive(Clone)]
@@ -83,6 +89,19 @@ impl Context {
     fn for_ingest(node_handle: Arc<NodeHandle>) -> Self {
         Self { key_required: true, ..Self::new(node_handle, Some(HeaderValue::from_static("*"))) }
     }
+
+    fn security(&self) -> &Security {
+        &self.service.node_handle().config().security
+    }
+
+    /// Returns whether a route that is public without certificates must authenticate a request with these headers.
+    fn checks_public_route(&self, headers: &HeaderMap) -> bool {
+        match self.security() {
+            Security::Insecure => false,
+            Security::Transitional(_) => headers.contains_key(AUTHORIZATION),
+            Security::Secure(_) => true,
+        }
+    }
 }
 
 /// Serves until `stopped` resolves. `allow_origin` is the value of the `Access-Control-Allow-Origin` response header.
@@ -94,20 +113,21 @@ pub async fn serve(
     sql: Arc<dyn SqlRunner>,
     stopped: impl Future<Output = ()> + Send + 'static,
 ) -> std::io::Result<()> {
+    let context = Context::new(node_handle, allow_origin);
     let routes = Router::new()
         .route("/healthz", get(|| async { "ok\n" }))
         .route("/readyz", get(ready))
-        .route("/metrics", get(move || async move { metrics.render() }))
         .route("/games/{game}/rollups/{table}/live", get(rollups::live))
-        .route("/v1/openapi.json", get(|| async { json::response(include_str!("../openapi.json")) }))
+        .route("/v1/openapi.json", get(openapi))
+        .merge(monitoring::routes(metrics))
         .merge(events::append_routes())
         .merge(scan::routes())
         .merge(stream::routes())
         .merge(state::routes())
         .merge(leaderboards::routes())
         .merge(sql::routes(sql))
-        .merge(aws::routes());
-    serve_routes(routes, Context::new(node_handle, allow_origin), listener, stopped).await
+        .merge(aws::routes(&context));
+    serve_routes(routes, context, listener, stopped).await
 }
 
 /// Serves `routes` with CORS, connection accounting and JSON errors for unknown paths and methods.
@@ -130,7 +150,18 @@ async fn serve_routes(
 
 /// Returns whether a path is a probe, the metrics or a live rollup. The API's middleware does not apply to these.
 fn is_monitoring(path: &str) -> bool {
-    matches!(path, "/healthz" | "/readyz" | "/metrics") || path.starts_with("/games/")
+    matches!(path, "/healthz" | "/readyz" | "/metrics") || is_live_rollup(path)
+}
+
+fn is_live_rollup(path: &str) -> bool {
+    path.starts_with("/games/")
+}
+
+async fn openapi(State(context): State<Context>, caller: Caller) -> Result<Response, ApiError> {
+    if context.checks_public_route(&caller.headers) {
+        access::authenticate(&context, &caller.headers, caller.origin).await?;
+    }
+    Ok(json::response(include_str!("../openapi.json")))
 }
 
 async fn unknown_path(uri: Uri) -> ApiError {

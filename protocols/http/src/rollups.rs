@@ -1,5 +1,5 @@
 //! `/games/GAME/rollups/TABLE/live`, which sends each changed bucket of a rollup as a server-sent event. Its errors are
-//! plain text.
+//! plain text, except those of access control.
 
 use std::convert::Infallible;
 
@@ -7,12 +7,12 @@ use axum::{
     extract::{ConnectInfo, Path, RawQuery, State},
     http::{HeaderMap, StatusCode, header::ACCESS_CONTROL_ALLOW_ORIGIN},
     response::{
-        Sse,
+        IntoResponse, Response, Sse,
         sse::{Event, KeepAlive},
     },
 };
 use futures::{Stream, StreamExt};
-use galoo_node::{NodeError, service::Watcher};
+use galoo_node::{NodeError, access::Principal, service::Watcher};
 use galoo_proto::{
     data::{RollupBucket, WatchRollupRequest},
     json::bucket_json,
@@ -20,7 +20,11 @@ use galoo_proto::{
 use serde_json::json;
 use tonic::{Code, Status};
 
-use crate::{Context, connections::Client};
+use crate::{
+    Context,
+    access::{Caller, admit_read, until_revoked},
+    connections::Client,
+};
 
 /// Maps a gRPC error to an HTTP status code and response body.
 fn refusal(status: &Status) -> (StatusCode, String) {
@@ -35,10 +39,30 @@ fn refusal(status: &Status) -> (StatusCode, String) {
 
 /// Streams a rollup's buckets, starting at the optional `?from_ms=` timestamp.
 pub(crate) async fn live(
-    State(Context { service, allow_origin, .. }): State<Context>,
+    State(context): State<Context>,
     ConnectInfo(client): ConnectInfo<Client>,
     Path((game, table)): Path<(String, String)>,
     RawQuery(query): RawQuery,
+    caller: Caller,
+) -> Response {
+    let principal = if context.checks_public_route(&caller.headers) {
+        match admit_read(&context, &caller, &game).await {
+            Ok(admitted) => admitted.principal,
+            Err(error) => return error.into_response(),
+        }
+    } else {
+        Principal::Trusted
+    };
+    subscribe(context, client, principal, game, table, query).await.into_response()
+}
+
+async fn subscribe(
+    Context { service, allow_origin, .. }: Context,
+    client: Client,
+    principal: Principal,
+    game: String,
+    table: String,
+    query: Option<String>,
 ) -> Result<(HeaderMap, Sse<impl Stream<Item = Result<Event, Infallible>>>), (StatusCode, String)> {
     let from_ms = match query.as_deref() {
         None | Some("") => None,
@@ -52,9 +76,9 @@ pub(crate) async fn live(
         client.connection.begin_request().map_err(|full| (StatusCode::SERVICE_UNAVAILABLE, format!("{full}\n")))?;
     let node_handle = service.node_handle();
     let node = node_handle.node().map_err(|status| refusal(&status))?.clone();
-    let watcher = Watcher::new(node, WatchRollupRequest { game, table, from_ms }).await;
+    let watcher = Watcher::new(node.clone(), WatchRollupRequest { game: game.clone(), table, from_ms }).await;
     let watcher = watcher.map_err(|error| refusal(&error.into()))?;
-    let events = watcher.buckets(node_handle.stopping()).map(move |bucket| {
+    let events = until_revoked(watcher.buckets(node_handle.stopping()), node, principal, game).map(move |bucket| {
         // The stream owns the guard, which keeps the connection open.
         let _in_flight = &in_flight;
         Ok(event(bucket))

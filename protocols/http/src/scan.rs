@@ -3,13 +3,15 @@
 use axum::{
     Router,
     extract::{Path, RawQuery, Request, State, rejection::PathRejection},
-    http::HeaderMap,
     response::Response,
     routing::{get, post},
 };
 use base64::{Engine, engine::general_purpose::URL_SAFE_NO_PAD};
 use futures::StreamExt;
-use galoo_node::service::{Pages, RequestContext};
+use galoo_node::{
+    access::Action,
+    service::{Pages, RequestContext},
+};
 use galoo_proto::{
     Hlc,
     data::{
@@ -24,7 +26,7 @@ use serde_json::value::RawValue;
 
 use crate::{
     Context,
-    access::{Operation, Post, authorize},
+    access::{Caller, Post, admit_read, limit_rate},
     body,
     error::ApiError,
     json::{self, List, PlayerId},
@@ -217,10 +219,10 @@ async fn game_events(
     State(context): State<Context>,
     path: Result<Path<String>, PathRejection>,
     RawQuery(query): RawQuery,
-    headers: HeaderMap,
+    caller: Caller,
 ) -> Result<Response, ApiError> {
     let Path(game) = path?;
-    authorize(&context, &headers, &game, Operation::Read).await?;
+    admit_read(&context, &caller, &game).await?;
     let scan = Scan::of_query(None, query.as_deref())?;
     scan.run(&context, game).await
 }
@@ -229,10 +231,10 @@ async fn player_events(
     State(context): State<Context>,
     path: Result<Path<(String, String)>, PathRejection>,
     RawQuery(query): RawQuery,
-    headers: HeaderMap,
+    caller: Caller,
 ) -> Result<Response, ApiError> {
     let Path((game, player)) = path?;
-    authorize(&context, &headers, &game, Operation::Read).await?;
+    admit_read(&context, &caller, &game).await?;
     let scan = Scan::of_query(Some(player), query.as_deref())?;
     scan.run(&context, game).await
 }
@@ -243,7 +245,8 @@ async fn scan(
     request: Request,
 ) -> Result<Response, ApiError> {
     let Path(game) = path?;
-    let post = Post::accept(&context, &game, Operation::Read, request).await?;
+    let post = Post::accept(&context, &game, Action::Read, request).await?;
+    limit_rate(&context, &post.client, &game, 1)?;
     let scan = Scan::of_body(&post.body)?;
     scan.run(&context, game).await
 }

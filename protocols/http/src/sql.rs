@@ -11,13 +11,14 @@ use axum::{
 };
 use base64::{Engine, engine::general_purpose::STANDARD};
 use futures::future::BoxFuture;
+use galoo_node::access::Action;
 use galoo_proto::value::Value;
 use serde::Deserialize;
 use serde_json::value::RawValue;
 
 use crate::{
     Context,
-    access::{Authorization, Operation, Post},
+    access::{Authorization, Post},
     body,
     connections::Client,
     error::ApiError,
@@ -127,7 +128,7 @@ async fn run(
     request: Request,
 ) -> Result<Response, ApiError> {
     let Path(game) = path?;
-    let post = Post::accept(&context, &game, Operation::Write, request).await?;
+    let post = Post::accept(&context, &game, Action::Write, request).await?;
     let SqlJson { query, parameters } = json::parse(&post.body)?;
     let (parameters, credentials) = (parameters.convert("parameters", value::decode)?, credentials(&post.headers)?);
     // SQL sees only the games that this node already knows, and the game may have just been created on another.

@@ -5,11 +5,13 @@ mod writes;
 use axum::{
     Router,
     extract::{Path, RawQuery, Request, State, rejection::PathRejection},
-    http::HeaderMap,
     response::Response,
     routing::{get, post},
 };
-use galoo_node::service::{RequestContext, end_of_millisecond};
+use galoo_node::{
+    access::Action,
+    service::{RequestContext, end_of_millisecond},
+};
 use galoo_proto::{
     command::Rejection,
     data::{GetManyRequest, GetRequest, PlayerCells, TransactRequest, Transacted, Values},
@@ -20,7 +22,7 @@ use serde::Deserialize;
 
 use crate::{
     Context,
-    access::{Operation, Post, authorize},
+    access::{Caller, Post, admit_read, limit_rate},
     body,
     error::ApiError,
     json::{self, List, PlayerId},
@@ -73,10 +75,10 @@ async fn read_one(
     State(context): State<Context>,
     path: Result<Path<(String, String)>, PathRejection>,
     RawQuery(query): RawQuery,
-    headers: HeaderMap,
+    caller: Caller,
 ) -> Result<Response, ApiError> {
     let Path((game, player)) = path?;
-    authorize(&context, &headers, &game, Operation::Read).await?;
+    admit_read(&context, &caller, &game).await?;
     let mut query = Query::parse(query.as_deref());
     let given = ReadJson {
         player_ids: List::default(),
@@ -97,10 +99,11 @@ async fn read_many(
     request: Request,
 ) -> Result<Response, ApiError> {
     let Path(game) = path?;
-    let post = Post::accept(&context, &game, Operation::Read, request).await?;
+    let post = Post::accept(&context, &game, Action::Read, request).await?;
     let given: ReadJson = json::parse(&post.body)?;
     let of_each = given.selection(game);
     let player_ids = given.player_ids.convert("player_ids", |id| Ok(id.0))?;
+    limit_rate(&context, &post.client, &of_each.game, player_ids.len())?;
     let players = read(&context, of_each, player_ids).await?;
     body::respond(&context, format!(r#"{{"players":{}}}"#, json::array(players)))
 }
@@ -137,6 +140,8 @@ async fn commit(
     mut request: TransactRequest,
 ) -> Result<Result<Transacted, Rejection>, ApiError> {
     let (node, key) = (context.service.node()?, post.idempotency_key()?);
+    let operations = request.writes.iter().map(|write| 1 + write.events.len()).sum();
+    limit_rate(context, &post.client, &request.game, operations)?;
     request.idempotency_key = key.unwrap_or_default().to_owned();
     let outcome = node.transact_stamped(request, node.cluster_time_ms().cast_signed()).await;
     outcome.map_err(|error| ApiError::of_write(error, key.is_some()))
@@ -152,7 +157,7 @@ async fn mutate(
     request: Request,
 ) -> Result<Response, ApiError> {
     let Path((game, player)) = path?;
-    let post = Post::accept(&context, &game, Operation::Write, request).await?;
+    let post = Post::accept(&context, &game, Action::Write, request).await?;
     let request = writes::mutation_request(game, player, &post.body)?;
     let outcome = commit(&context, &post, request).await?;
     let Transacted { version, results, duplicate } =
@@ -167,7 +172,7 @@ async fn transact(
     request: Request,
 ) -> Result<Response, ApiError> {
     let Path(game) = path?;
-    let post = Post::accept(&context, &game, Operation::Write, request).await?;
+    let post = Post::accept(&context, &game, Action::Write, request).await?;
     let request = writes::transaction_request(game, &post.body)?;
     let players: Vec<String> = request.writes.iter().map(|write| json::string(&write.player_id)).collect();
     let Transacted { version, results, duplicate } = commit(&context, &post, request).await??;

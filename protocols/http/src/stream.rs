@@ -27,7 +27,7 @@ use tonic::Status;
 
 use crate::{
     Context,
-    access::{Operation, authorize},
+    access::{Caller, admit_read, until_revoked},
     error::ApiError,
     query::Query,
     scan::write_events,
@@ -118,14 +118,15 @@ async fn subscribe(
     Extension(slots): Extension<Arc<Semaphore>>,
     path: Result<Path<String>, PathRejection>,
     RawQuery(query): RawQuery,
-    headers: HeaderMap,
+    caller: Caller,
 ) -> Result<Response, ApiError> {
     let Path(game) = path?;
-    authorize(&context, &headers, &game, Operation::Read).await?;
-    let request = tail_request(game, query.as_deref(), &headers)?;
+    let client = admit_read(&context, &caller, &game).await?;
+    let request = tail_request(game.clone(), query.as_deref(), &caller.headers)?;
     let full = |_| ApiError::exhausted(format!("too many open event streams: the limit is {STREAMS_MAX} per node"));
     let slot = slots.try_acquire_owned().map_err(full)?;
     let pages = context.service.tail(RequestContext::default(), request).await.map_err(ApiError::of_read)?;
+    let pages = until_revoked(pages, context.service.node()?.clone(), client.principal, game);
     // A stream that another node serves would otherwise delay this node's shutdown.
     let mut stopping = context.service.node_handle().stopping();
     let stopped = async move {

@@ -3,12 +3,14 @@
 use std::fmt::Display;
 
 use axum::{
+    Extension,
     http::{HeaderValue, StatusCode, header},
     response::{IntoResponse, Response},
 };
 use galoo_node::NodeError;
 use serde_json::{Value, json};
 
+use super::guard::Affected;
 use crate::error::ApiError;
 
 /// Maximum characters of a message. A parser's message may quote any amount of input.
@@ -19,7 +21,8 @@ pub(super) struct Reply(pub(super) Value);
 
 impl IntoResponse for Reply {
     fn into_response(self) -> Response {
-        ([(header::CONTENT_TYPE, "application/json")], self.0.to_string()).into_response()
+        ([(header::CONTENT_TYPE, "application/json")], Extension(Affected::of(&self.0)), self.0.to_string())
+            .into_response()
     }
 }
 
@@ -29,6 +32,8 @@ pub(super) struct AwsError {
     status: StatusCode,
     code: &'static str,
     detail: String,
+    /// The delay that a response with status 429 states.
+    retry_after_seconds: u64,
 }
 
 impl AwsError {
@@ -40,7 +45,12 @@ impl AwsError {
             500.. => "InternalFailure",
             _ => "BadRequest",
         };
-        Self { status, code, detail: detail.to_string().chars().take(DETAIL_CHARS_MAX).collect() }
+        Self {
+            status,
+            code,
+            detail: detail.to_string().chars().take(DETAIL_CHARS_MAX).collect(),
+            retry_after_seconds: 1,
+        }
     }
 
     /// Reports an invalid field of a management request.
@@ -56,7 +66,8 @@ impl AwsError {
 
 impl From<ApiError> for AwsError {
     fn from(error: ApiError) -> Self {
-        Self::new(error.status, &error.message)
+        let retry_after_seconds = error.retry_after_ms.map_or(1, |ms| ms.div_ceil(1_000));
+        Self { retry_after_seconds, ..Self::new(error.status, &error.message) }
     }
 }
 
@@ -77,7 +88,7 @@ impl IntoResponse for AwsError {
         let body = Reply(json!({"error": self.code, "error_detail": self.detail}));
         let mut response = (self.status, body).into_response();
         if self.status == StatusCode::TOO_MANY_REQUESTS {
-            response.headers_mut().insert(header::RETRY_AFTER, HeaderValue::from_static("1"));
+            response.headers_mut().insert(header::RETRY_AFTER, HeaderValue::from(self.retry_after_seconds));
         }
         response
     }

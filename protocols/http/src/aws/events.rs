@@ -6,34 +6,48 @@ use std::sync::Arc;
 
 use axum::{
     extract::{Path, Request, State},
-    http::{HeaderMap, StatusCode},
+    http::StatusCode,
 };
-use galoo_node::Node;
-use galoo_proto::{Token, data::AppendRequest, limits::BATCH_BYTES_MAX, validate::event_bytes, value::Event};
+use galoo_node::{
+    Node, NodeError,
+    access::{Action, Client, Credentials, Permission},
+};
+use galoo_proto::{
+    Token, data::AppendRequest, limits::BATCH_BYTES_MAX, topic::SYSTEM_GAME, validate::event_bytes, value::Event,
+};
 use serde_json::{Value, json};
 
 use super::{
     error::{AwsError, Reply},
     mapping, presented_key,
 };
-use crate::{Context, body, json::utf8};
+use crate::{
+    Context, PROTOCOL,
+    access::{self, Caller},
+    body,
+    json::utf8,
+};
 
 pub(super) async fn append(
     State(context): State<Context>,
     Path(game): Path<String>,
-    headers: HeaderMap,
+    caller: Caller,
     request: Request,
 ) -> Result<Reply, AwsError> {
     // The key comes first, so that a client without one cannot make the node buffer a body.
-    if let Err(error) = authorize(&context, &headers, &game).await {
-        body::discard(request.into_body().into_data_stream()).await;
-        return Err(error);
-    }
+    let client = match authorize(&context, &caller, &game).await {
+        Ok(client) => client,
+        Err(error) => {
+            body::discard(request.into_body().into_data_stream()).await;
+            return Err(error);
+        }
+    };
     let node = context.service.node()?;
     let bytes = body::read(&context, request).await?;
     let player_path = node.application(&game).unwrap_or_default().player_path;
     let events = mapping::events(utf8(&bytes)?.as_bytes(), &game, &player_path)
         .map_err(|detail| AwsError::new(StatusCode::BAD_REQUEST, detail))?;
+    access::limit_rate(&context, &client, &game, events.len())?;
     let mut results: Vec<Result<(), AwsError>> = Vec::with_capacity(events.len());
     for batch in batches(events) {
         results.extend(store(node, &game, batch).await);
@@ -52,14 +66,26 @@ pub(super) async fn append(
     Ok(Reply(json!({"Total": results.len(), "FailedRecordCount": failed, "Events": records})))
 }
 
-async fn authorize(context: &Context, headers: &HeaderMap, game: &str) -> Result<(), AwsError> {
-    let node = context.service.node()?;
-    let grant = node.check_api_key(presented_key(headers).unwrap_or_default()).await?;
-    if grant.is_some_and(|grant| grant.game == game) {
-        return Ok(());
+async fn authorize(context: &Context, caller: &Caller, game: &str) -> Result<Client, AwsError> {
+    if context.security().is_enforced() {
+        return Ok(access::authorize(context, caller, game, Action::Append).await?);
     }
-    let detail = "the Authorization header must have an enabled API key of this application";
-    Err(AwsError::new(StatusCode::FORBIDDEN, detail))
+    // Unlike the other routes, this one never trusts a client without a key.
+    let node = context.service.node()?;
+    let key = Credentials::Key(presented_key(&caller.headers).unwrap_or_default().to_owned());
+    let checked = async {
+        let client = node.authenticate(PROTOCOL, caller.origin, &key).await?;
+        node.authorize(&client.principal, Permission::Game(game, Action::Append)).await?;
+        Ok::<_, NodeError>(client)
+    };
+    match checked.await {
+        Ok(client) if game != SYSTEM_GAME => Ok(client),
+        Ok(_) | Err(NodeError::Unauthenticated(_) | NodeError::PermissionDenied(_)) => {
+            let detail = "the Authorization header must have an enabled API key of this application";
+            Err(AwsError::new(StatusCode::FORBIDDEN, detail))
+        }
+        Err(error) => Err(error.into()),
+    }
 }
 
 /// Partitions events into append batches, in order. Stored events are larger than the request, so one may not suffice.

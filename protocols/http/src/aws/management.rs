@@ -1,6 +1,6 @@
 //! The routes that manage applications and their authorizations.
 //!
-//! Like the admin API, they trust every client of the main HTTP port. AWS signatures are ignored.
+//! [`super::guard`] authorizes and audits their requests.
 
 use std::sync::Arc;
 
@@ -9,7 +9,6 @@ use axum::{
     http::{StatusCode, request::Parts},
 };
 use chrono::{DateTime, SecondsFormat};
-use galoo_auth::ApiKeyHash;
 use galoo_node::{ApiKeyScope, Node, NodeError};
 use galoo_proto::{
     admin::{ApiKey, CreateApiKeyRequest},
@@ -18,26 +17,16 @@ use galoo_proto::{
 use serde::{Deserialize, de::DeserializeOwned};
 use serde_json::{Value, json};
 
-use super::{
-    error::{AwsError, Reply},
-    presented_key,
-};
-use crate::{Context, access, body, json::utf8};
+use super::error::{AwsError, Reply};
+use crate::{Context, body, json::utf8};
 
-/// The node, for a request that may manage applications. Its meta replica has every acknowledged change.
+/// The node, for a management request. Its meta replica has every acknowledged change.
 pub(super) struct Manager(Arc<Node>);
 
 impl FromRequestParts<Context> for Manager {
     type Rejection = AwsError;
 
-    async fn from_request_parts(parts: &mut Parts, context: &Context) -> Result<Self, AwsError> {
-        access::check_keyless(context, &parts.headers)?;
-        if context.key_required || presented_key(&parts.headers).and_then(ApiKeyHash::of).is_some() {
-            return Err(AwsError::new(
-                StatusCode::FORBIDDEN,
-                "an API key cannot manage applications or authorizations",
-            ));
-        }
+    async fn from_request_parts(_: &mut Parts, context: &Context) -> Result<Self, AwsError> {
         let node = context.service.node()?;
         node.sync_catalog().await?;
         Ok(Self(node.clone()))
