@@ -14,6 +14,7 @@ const FILES: &[&str] = &[
     "debug.proto",
     "admin.proto",
     "pipes.proto",
+    "restore.proto",
     "meta.proto",
     "peer.proto",
 ];

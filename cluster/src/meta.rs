@@ -10,6 +10,7 @@ mod lookups;
 pub(crate) mod members;
 mod merges;
 mod publications;
+mod restores;
 mod rollups;
 mod splits;
 mod state_rules;
@@ -182,9 +183,9 @@ impl MetaState {
         nodes.into_iter().map(record).collect()
     }
 
-    /// Returns all games in name order.
+    /// Returns all games in name order, except [staged](Self::staged_games) ones.
     pub fn games(&self) -> impl Iterator<Item = &GameRecord> {
-        self.games.values()
+        self.games.values().filter(|game| !restores::is_staged(game))
     }
 
     /// Looks up a game by name.
@@ -277,6 +278,9 @@ impl MetaState {
             Some(Body::DropGame(drop)) => self.drop_game(&drop.name),
             Some(Body::AlterGame(alter)) => self.alter_game(&alter),
             Some(Body::SetHistoryRetention(set)) => self.set_history_retention(&set),
+            Some(Body::StageGame(stage)) => self.stage_game(stage),
+            Some(Body::PublishGames(publish)) => self.publish_games(publish, Hlc(command.hlc)),
+            Some(Body::ResumeRetention(resume)) => self.resume_retention(&resume),
             Some(Body::SetInvariant(set)) => self.set_invariant(set),
             Some(Body::DropInvariant(drop)) => self.drop_invariant(&drop),
             Some(Body::RecordPublication(record)) => self.record_publication(record),

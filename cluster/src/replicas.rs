@@ -42,7 +42,7 @@ pub enum ReplicaAction {
     Create(Members),
     /// Join the shard's existing group.
     Join,
-    /// Wait. The replica will be created when this node applies the split in the parent's log.
+    /// Wait. The replica will be created when this node applies the split in the parent's log, or by a restore.
     Wait,
     /// Destroy the replica, which has this record in the log.
     Destroy(GroupRecord),
@@ -129,6 +129,7 @@ impl LocalNode<'_> {
             _ if was_here => ReplicaAction::Join,
             parent if parent != 0 && self.will_split(ShardId(parent), shard)? => ReplicaAction::Wait,
             _ if !first.contains(&self.me.0) => ReplicaAction::Join,
+            0 if !shard.former_ids.is_empty() => ReplicaAction::Wait,
             0 => ReplicaAction::Create(Members::voting(first)),
             _ => ReplicaAction::Create(Members { learners: first, ..Members::default() }),
         })

@@ -12,6 +12,7 @@
 //! | [`transport`] | connections to and from other nodes |
 //! | `remote_read` | reads of shards that have no replica on this node |
 //! | `background` | compaction, rollup materialization, scrubbing and repair |
+//! | [`staging`] | hidden games that a restore fills, replicates and publishes |
 //! | `resources` | disk, memory and file descriptor limits |
 //! | `readiness` | whether the node should receive client traffic |
 //!
@@ -31,6 +32,7 @@ mod remote_read;
 mod replication;
 mod resources;
 pub mod service;
+pub mod staging;
 pub mod transport;
 
 pub use galoo_proto::meta::ApiKeyScope;

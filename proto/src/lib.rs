@@ -48,6 +48,11 @@ mod galoo {
             tonic::include_proto!("galoo.command.v1");
         }
     }
+    pub mod restore {
+        pub mod v1 {
+            tonic::include_proto!("galoo.restore.v1");
+        }
+    }
     pub mod record {
         pub mod v1 {
             tonic::include_proto!("galoo.record.v1");
@@ -101,6 +106,8 @@ pub use galoo::peer::v1 as peer;
 pub use galoo::pipes::v1 as pipes;
 /// The records that a shard persists in RocksDB (`record.proto`).
 pub use galoo::record::v1 as record;
+/// The restore API (`restore.proto`).
+pub use galoo::restore::v1 as restore;
 /// Rollup definitions (`rollup.proto`).
 pub use galoo::rollup::v1 as rollup;
 /// Events, cells and mutations (`value.proto`).

@@ -27,6 +27,8 @@ mod merge;
 mod partitions;
 mod producers;
 mod properties;
+mod relabel;
+mod replay;
 mod rollups;
 mod split;
 mod transactions;
@@ -56,6 +58,8 @@ pub use self::{
     event_ids::is_expiry_due,
     group::{Group, Shards},
     merge::{is_frozen_for_merge, joiner, may_replace},
+    relabel::{NewIds, RESTORED_INDEX},
+    replay::Replay,
     split::{Child, keyspace_of_child, read_children as children_in},
     transactions::check_result_bytes,
     write_stats::WriteStats,

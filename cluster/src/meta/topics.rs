@@ -86,7 +86,7 @@ impl MetaState {
         (id, (NEXT.to_vec(), Some(self.next.encode_to_vec())))
     }
 
-    fn put_topic(&mut self, topic: Topic, mut changes: Vec<RecordChange>) -> Applied {
+    pub(super) fn put_topic(&mut self, topic: Topic, mut changes: Vec<RecordChange>) -> Applied {
         changes.push((key(TOPIC, topic.name.as_bytes()), Some(topic.encode_to_vec())));
         Arc::make_mut(&mut self.streaming).topics.insert(topic.name.clone(), Arc::new(topic.clone()));
         (outcome(meta_outcome::Result::Topic(topic)), changes)
@@ -137,7 +137,7 @@ impl MetaState {
         (outcome(meta_outcome::Result::Broker(broker)), vec![(key(BROKER, &node.0.to_be_bytes()), value)])
     }
 
-    fn put_pipe(&mut self, pipe: Pipe, mut changes: Vec<RecordChange>) -> Applied {
+    pub(super) fn put_pipe(&mut self, pipe: Pipe, mut changes: Vec<RecordChange>) -> Applied {
         changes.push((key(PIPE, &pipe.id.to_be_bytes()), Some(pipe.encode_to_vec())));
         Arc::make_mut(&mut self.streaming).pipes.insert((pipe.game.clone(), pipe.name.clone()), Arc::new(pipe.clone()));
         (outcome(meta_outcome::Result::Pipe(pipe)), changes)

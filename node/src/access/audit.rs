@@ -126,6 +126,17 @@ impl Default for AuditQueue {
     }
 }
 
+fn event(entry: &AuditEntry, time_ms: i64) -> Event {
+    Event {
+        player_id: ROW.to_owned(),
+        event_time_ms: time_ms,
+        event_type: EVENT_TYPE.to_owned(),
+        properties: serde_json::to_string(entry).expect("an entry is valid JSON"),
+        // Makes the retries of the append idempotent.
+        event_id: format!("{:032x}", rand::random::<u128>()),
+    }
+}
+
 fn count_dropped() {
     metrics::counter!("galoo_audit_entries_dropped_total").increment(1);
 }
@@ -171,16 +182,19 @@ impl Node {
         info!(target: "audit", principal, protocol, address, action, game, detail, outcome, "audit");
         // A cluster of version 1 has no system game, so the log line is the only record.
         self.require_version(ClusterVersion::V2, "the audit log").ok()?;
-        let event = Event {
-            player_id: ROW.to_owned(),
-            event_time_ms: self.cluster_time_ms().cast_signed(),
-            event_type: EVENT_TYPE.to_owned(),
-            properties: serde_json::to_string(&entry).expect("an entry is valid JSON"),
-            // Makes the retries of the append idempotent.
-            event_id: format!("{:032x}", rand::random::<u128>()),
-        };
+        let event = event(&entry, self.cluster_time_ms().cast_signed());
         let (stored, waiting) = oneshot::channel();
         self.access.audit.sender.try_send((event, stored)).map(|()| waiting).map_err(|_| count_dropped()).ok()
+    }
+
+    /// Stores entries again that were read from a system game which a restore has replaced.
+    pub async fn copy_audit(self: &Arc<Self>, entries: &[AuditEntry]) -> Result<(), NodeError> {
+        for batch in entries.chunks(BATCH_MAX) {
+            if !self.store_audit(batch.iter().map(|entry| event(entry, entry.time_ms)).collect()).await? {
+                return Err(NodeError::Refused("the system game did not store the entries".to_owned()));
+            }
+        }
+        Ok(())
     }
 
     async fn store_audit(self: &Arc<Self>, events: Vec<Event>) -> Result<bool, NodeError> {

@@ -234,6 +234,8 @@ async fn compact(
     if node.leads(shard) {
         let game = GameId(view.state().game);
         settled &= match node.expiry_time() {
+            // Resuming changes the game's record, which causes another visit.
+            Some(_) if node.meta().is_retention_paused(game) => true,
             Some(now) => expire(node, &view, now, work).await?,
             None => false,
         };

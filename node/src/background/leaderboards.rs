@@ -7,7 +7,7 @@ use std::{
 };
 
 use galoo_proto::{
-    ShardId,
+    GameId, ShardId,
     command::{command::Body, outcome},
 };
 use galoo_storage::leaderboard::maintenance::{STEP_PLAYERS, plan};
@@ -64,7 +64,7 @@ async fn visit(node: &Arc<Node>, shard: ShardId) -> Result<NextVisit, NodeError>
     if view.leaderboards_revision()? == 0 {
         return Ok(NextVisit::AfterChange);
     }
-    let expiry_time = node.expiry_time();
+    let expiry_time = node.expiry_time().filter(|_| !node.meta().is_retention_paused(GameId(view.state().game)));
     let planned = spawn_blocking(move || plan(&view, expiry_time, STEP_PLAYERS)).await;
     let planned = planned.map_err(|_| NodeError::Stopping)??;
     let mut changed = false;

@@ -5,7 +5,7 @@ use std::{collections::HashMap, sync::Arc, time::Duration};
 
 use galoo_cluster::meta::MetaState;
 use galoo_proto::{
-    Hlc,
+    GameId, Hlc,
     command::{PartitionId, trim_partition::Action},
     pipes::Topic,
     topic::{PARTITION_PRODUCERS_MAX, SYSTEM_GAME, retention_slack_ms},
@@ -70,13 +70,16 @@ fn is_retention_due(topic: &Topic, round: u64) -> bool {
 
 fn plan(view: &View, meta: &MetaState, now: Hlc, round: u64) -> galoo_storage::Result<Vec<(PartitionId, Action)>> {
     let topics: HashMap<u64, _> = meta.topics().map(|topic| (topic.id, topic)).collect();
-    let mut actions = Vec::new();
+    let (mut actions, is_paused) = (Vec::new(), meta.is_retention_paused(GameId(view.state().game)));
     for partition in view.partitions()? {
         let id = partition.id.unwrap_or_default();
         let Some(topic) = topics.get(&id.topic) else {
             actions.extend(meta.knows_stream_id(id.topic).then_some((id, Action::Delete(true))));
             continue;
         };
+        if is_paused {
+            continue;
+        }
         if is_retention_due(topic, round) {
             actions.extend(view.expired_records(topic, &partition, now)?.map(|action| (id, action)));
         }

@@ -199,6 +199,7 @@ fn game(name: &str, outcome: MetaOutcome) -> Result<GameRecord, NodeError> {
                 | Reason::PropertyUnknown
                 | Reason::InvariantUnknown
                 | Reason::TooManyInvariants
+                | Reason::IdsTaken
                 | Reason::ViewUnknown
                 | Reason::TooManyViews
                 | Reason::UserExists

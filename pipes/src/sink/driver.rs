@@ -15,7 +15,7 @@ use std::{sync::Arc, time::Duration};
 use futures::future::select_all;
 use galoo_node::{Node, NodeError, unix_ms};
 use galoo_proto::{
-    Hlc, ShardId,
+    GameId, Hlc, ShardId,
     data::ShardPosition,
     limits::EVENT_BYTES_MAX,
     pipes::{Pipe, Sink},
@@ -94,9 +94,23 @@ fn decode(sink: &Sink, state: &[u8]) -> Result<State, NodeError> {
     State::decode(state).map_err(|error| NodeError::Refused(format!("the sink's checkpoint is corrupt: {error}")))
 }
 
+impl State {
+    /// Replaces the shard ids from before a restore of the game with the current ones.
+    fn with_restored_ids(mut self, node: &Node, game: &str) -> Self {
+        let meta = node.meta();
+        let Some(game) = meta.game(game).filter(|game| game.restored.is_some()) else { return self };
+        let through = self.intent.iter_mut().flat_map(|intent| &mut intent.through);
+        for position in self.position.iter_mut().chain(&mut self.backlog).chain(through) {
+            let restored = meta.restored_shard(GameId(game.id), ShardId(position.shard));
+            position.shard = restored.map_or(position.shard, |shard| shard.0);
+        }
+        self
+    }
+}
+
 /// Returns the number of events that a sink has not processed, and when the oldest was stored in Unix milliseconds.
 pub(crate) async fn lag(node: &Node, game: &str, sink: &Sink, state: &[u8]) -> Result<(u64, Option<u64>), NodeError> {
-    let (state, views) = (decode(sink, state)?, node.game_views(game).await?);
+    let (state, views) = (decode(sink, state)?.with_restored_ids(node, game), node.game_views(game).await?);
     blocking(move || Ok(reader::lag(&views, &state.position)?)).await
 }
 
@@ -107,7 +121,8 @@ pub(crate) async fn run(
     destination: &mut dyn Destination,
     checkpoint: &mut Checkpoint,
 ) -> Result<(), PipeError> {
-    let (mut state, thresholds) = (decode(sink, checkpoint.state())?, destination.thresholds());
+    let mut state = decode(sink, checkpoint.state())?.with_restored_ids(&context.node, &context.pipe.game);
+    let thresholds = destination.thresholds();
     if state.caught_up_ms == 0 {
         state.caught_up_ms = Hlc(context.pipe.created_hlc).millis().max(1);
         if sink.from_start {

@@ -135,7 +135,7 @@ impl<S: Shards> Group<S> {
     }
 }
 
-fn decode(bytes: &[u8]) -> Result<Command> {
+pub(super) fn decode(bytes: &[u8]) -> Result<Command> {
     let command = Command::decode(bytes).map_err(|error| Error::row("command", error))?;
     if command.version > FORMAT_VERSION {
         return Err(Error::NewerFormat { what: "command", found: command.version, known: FORMAT_VERSION });

@@ -57,6 +57,11 @@ impl LockTable {
         Some(self.locks.entries.first()?.lock?.prepared_at)
     }
 
+    /// Returns whether an attempt has a lock.
+    pub(super) fn holds(&self, id: TransactionId) -> bool {
+        self.locks.entries.iter().any(|entry| entry.lock.is_some_and(|lock| lock.id == Some(id)))
+    }
+
     pub(super) fn acquire(&mut self, player: &str, lock: Lock) {
         let lock = Some(Lock { token: Token::of(player).0, ..lock });
         self.locks.entries.push(Entry { lock, player_id: player.to_owned() });

@@ -89,9 +89,7 @@ impl ApplyBatch {
         let CommitTransaction { id, part, prepared, source, sink, .. } = commit;
         let (id, part, has_participants) = (id.unwrap_or_default(), part.unwrap_or_default(), !prepared.is_empty());
         if has_participants {
-            // Conservation is checked across shards, so they must all have used the same rules.
-            let has_other_rules = prepared.iter().any(|other| other.invariants_revision != self.invariants.revision);
-            if id.started <= self.state.transactions.unwrap_or_default().fence || has_other_rules {
+            if self.is_fenced(id, &prepared) {
                 return self.decision(id);
             }
             self.advance_to(Hlc(prepared.iter().map(|other| other.hlc).max().unwrap_or(0) + 1));
@@ -129,6 +127,13 @@ impl ApplyBatch {
         let outcome = committed(record);
         self.remember_outcome(part.idempotency, &outcome);
         Ok(outcome)
+    }
+
+    /// Returns whether an attempt with the `prepared` participants can no longer commit.
+    pub(super) fn is_fenced(&self, id: TransactionId, prepared: &[Prepared]) -> bool {
+        // Conservation is checked across shards, so they must all have used the same rules.
+        let has_other_rules = prepared.iter().any(|other| other.invariants_revision != self.invariants.revision);
+        id.started <= self.state.transactions.unwrap_or_default().fence || has_other_rules
     }
 
     pub(super) fn resolve_transaction(&mut self, resolve: ResolveTransaction) -> Result<Outcome> {

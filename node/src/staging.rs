@@ -1,0 +1,255 @@
+//! The cluster's side of a restore: hidden games that are filled on one node, replicated and then published.
+//!
+//! ```text
+//! stage       the meta group has the game under a hidden name, with this node as the only voter of its groups
+//! install     this node fills a keyspace and starts each group's log after it, like the child of a split
+//! replicate   ordinary membership changes copy the groups to their final nodes
+//! publish     one meta command gives the games their names
+//! ```
+//!
+//! Until the last step, dropping the hidden games undoes everything. A keyspace that a crash leaves without a group is
+//! removed at the next start.
+
+use std::{
+    collections::{BTreeMap, HashMap},
+    sync::Arc,
+    time::Duration,
+};
+
+use galoo_cluster::{
+    machine::Machine,
+    meta::{MetaState, range},
+    replicas::record_of,
+};
+use galoo_consensus::{GroupId, log_store::LogStore};
+use galoo_proto::{
+    ClusterVersion, GameId, Keyspace, NodeId, ShardId, Token, TokenRange,
+    command::{ForgetPlayer, command, outcome},
+    meta::{
+        ChangeLookupTables, CreateView, DropGame, GameRecord, LookupChange, MetaOutcome, NodeState, PublishGames,
+        ResumeRetention, StageGame, meta_command::Body, meta_outcome, rejection::Reason,
+    },
+};
+use galoo_storage::{
+    shard::{Child, RESTORED_INDEX, Shard},
+    snapshot::{Export, Import},
+};
+use tokio::task::spawn_blocking;
+use tracing::{debug, info};
+
+use crate::{Node, NodeError, error::unexpected, node::DEADLINE, placement::members::refusal};
+
+/// Maximum attempts of an idempotent meta command whose outcome is unknown or that found no leader.
+const ATTEMPTS_MAX: u32 = 5;
+/// Delay before the next attempt.
+const ATTEMPT_DELAY: Duration = Duration::from_millis(200);
+
+fn rejection(outcome: &MetaOutcome) -> Option<Reason> {
+    match &outcome.result {
+        Some(meta_outcome::Result::Rejected(rejection)) => Some(rejection.reason()),
+        _ => None,
+    }
+}
+
+fn discarded() -> NodeError {
+    NodeError::Refused("the restored data was discarded by another restore or by an operator".to_owned())
+}
+
+impl Node {
+    async fn propose_idempotent(self: &Arc<Self>, body: Body) -> Result<MetaOutcome, NodeError> {
+        self.require_version(ClusterVersion::V2, "a restore")?;
+        for _ in 1..ATTEMPTS_MAX {
+            match self.propose_meta(body.clone()).await {
+                Err(NodeError::OutcomeUnknown { .. } | NodeError::Unavailable { .. } | NodeError::Busy { .. }) => {}
+                outcome => return outcome,
+            }
+            tokio::time::sleep(ATTEMPT_DELAY).await;
+        }
+        self.propose_meta(body).await
+    }
+
+    /// Returns whether a node is this one, or responds to this one.
+    pub fn is_reachable(&self, node: NodeId) -> bool {
+        node == self.identity.node()
+            || (self.transport.peer(node).is_some_and(|peer| peer.is_connected()) && !self.is_silent(node))
+    }
+
+    /// Returns the reachable active nodes, ordered so that neighbours are in different zones where possible.
+    pub fn placement_candidates(&self) -> Vec<u64> {
+        let (meta, mut ranks) = (self.meta(), HashMap::<&str, usize>::new());
+        let is_candidate = |id, state| state == NodeState::NodeActive && self.is_reachable(NodeId(id));
+        let mut nodes = Vec::new();
+        for node in meta.nodes().filter(|node| is_candidate(node.id, node.state())) {
+            let rank = ranks.entry(&node.zone).or_default();
+            nodes.push((*rank, &node.zone, node.id));
+            *rank += 1;
+        }
+        nodes.sort_unstable();
+        nodes.into_iter().map(|(_, _, id)| id).collect()
+    }
+
+    /// Adds a hidden game. Returns false if one of its ids is no longer free.
+    pub async fn stage_game(self: &Arc<Self>, stage: StageGame) -> Result<bool, NodeError> {
+        let outcome = self.propose_idempotent(Body::StageGame(stage)).await?;
+        self.refresh_meta().await?;
+        match rejection(&outcome) {
+            None => Ok(true),
+            Some(Reason::IdsTaken) => Ok(false),
+            Some(Reason::TooManyGames) => Err(NodeError::Refused("the cluster has too many games".to_owned())),
+            Some(_) => Err(refusal(&outcome)),
+        }
+    }
+
+    /// Copies the lookup tables and views of `game` in `source` to the staged game with the hidden name `staged`.
+    pub async fn stage_tables(
+        self: &Arc<Self>,
+        staged: &str,
+        source: &MetaState,
+        game: GameId,
+    ) -> Result<(), NodeError> {
+        let failed = |name: &str, reason: Reason| {
+            NodeError::Refused(format!("cannot restore the table or view {name:?}: {}", reason.as_str_name()))
+        };
+        for table in source.lookup_tables(game) {
+            let change =
+                LookupChange { name: table.name.clone(), expected_revision: 0, table: Some((**table).clone()) };
+            let change = ChangeLookupTables { game: staged.to_owned(), changes: vec![change] };
+            if let Some(reason) = rejection(&self.propose_idempotent(Body::ChangeLookupTables(change)).await?) {
+                return Err(failed(&table.name, reason));
+            }
+        }
+        let mut left: BTreeMap<_, _> = source.views(game).map(|view| (view.name.clone(), view.clone())).collect();
+        // A view follows those that it reads.
+        while let Some(view) =
+            left.values().find(|view| view.reads.iter().all(|read| !left.contains_key(read))).cloned()
+        {
+            left.remove(&view.name);
+            let (name, create) =
+                (view.name.clone(), CreateView { game: staged.to_owned(), view: Some(view), replace: true });
+            if let Some(reason) = rejection(&self.propose_idempotent(Body::CreateView(create)).await?) {
+                return Err(failed(&name, reason));
+            }
+        }
+        left.keys().next().map_or(Ok(()), |name| Err(failed(name, Reason::ViewInvalid)))
+    }
+
+    /// Starts a staged group on this node from the snapshot of its shards.
+    pub async fn install_group(
+        self: &Arc<Self>,
+        game: GameId,
+        group: ShardId,
+        export: Export,
+    ) -> Result<(), NodeError> {
+        let (node, keyspace) = (self.clone(), Keyspace(self.next_place()));
+        let fill = move || {
+            let mut import = Import::new(node.engine.clone(), keyspace, Some(node.files.clone()))?;
+            while let Some(cursor) = import.cursor() {
+                node.disk_capacity().map_err(crate::CapacityError::Disk)?;
+                let block = export.block(cursor)?;
+                import.take(&block)?;
+            }
+            import.finish_shard(group, RESTORED_INDEX)?;
+            Ok(Shard::open(node.engine.clone(), node.files.clone(), keyspace, group, game, TokenRange::FULL)?)
+        };
+        let installed = async {
+            let filled: Result<Shard, NodeError> = spawn_blocking(fill).await.map_err(|_| NodeError::Stopping)?;
+            let machine = Machine::Shard(Box::new(filled?));
+            self.meta().shard(group).ok_or_else(discarded)?;
+            let nodes = vec![self.identity.node().0];
+            let record = record_of(&Child { shard: group, keyspace, index: RESTORED_INDEX, nodes });
+            let opened = self.driver.open(GroupId(group.0), Some(record), machine).await;
+            opened.map_err(|failure| NodeError::Refused(format!("cannot open {group}: {failure}")))
+        };
+        let installed = installed.await;
+        if installed.is_err() && self.log.record(GroupId(group.0)).is_ok_and(|record| record.is_none()) {
+            self.remove_keyspace(keyspace);
+        }
+        installed
+    }
+
+    /// Starts the membership changes that a staged game still needs. Returns the number of its groups that have their
+    /// full replication, and the number of all its groups.
+    pub async fn replicate_staged(self: &Arc<Self>, game: GameId) -> Result<(usize, usize), NodeError> {
+        let meta = self.meta();
+        let replicas = meta.game_with_id(game).ok_or_else(discarded)?.replicas as usize;
+        let (nodes, mut done, mut all) = (self.placement_candidates(), 0, 0);
+        for shard in meta.shards().filter(|shard| shard.game == game.0 && shard.group == 0) {
+            all += 1;
+            let is_placed = shard.voters.len() == replicas && (shard.generation > 0 || shard.parent != 0);
+            if !shard.wanted.is_empty() || nodes.len() < replicas {
+                continue;
+            }
+            let node = |replica: usize| nodes[(game.0 as usize + all + replica) % nodes.len()];
+            let target: Vec<u64> = (0..replicas).map(node).collect();
+            if is_placed || target == shard.voters {
+                done += 1;
+            } else if let Err(failure) = self.set_replicas(ShardId(shard.id), target).await {
+                debug!(shard = shard.id, %failure, "cannot place a restored shard yet");
+            }
+        }
+        Ok((done, all))
+    }
+
+    /// Erases a player in a staged game.
+    pub async fn forget_in_staged(self: &Arc<Self>, game: GameId, player: &str) -> Result<(), NodeError> {
+        let meta = self.meta();
+        let owner = meta.shards().find(|shard| shard.game == game.0 && range(shard).contains(Token::of(player)));
+        let (shard, range) = owner.map(|shard| (ShardId(shard.id), range(shard))).ok_or_else(discarded)?;
+        let forget = ForgetPlayer { range: Some(range.into()), player_id: player.to_owned() };
+        let outcome = self.propose(shard, command::Body::ForgetPlayer(forget)).await?;
+        match outcome.result {
+            Some(outcome::Result::PlayerForgotten(_)) => Ok(()),
+            _ => Err(unexpected(shard, &outcome)),
+        }
+    }
+
+    /// Publishes staged games once each of their groups has a leader. Returns when this node routes to them.
+    pub async fn publish_games(self: &Arc<Self>, publish: PublishGames) -> Result<(), NodeError> {
+        let (meta, games) = (self.meta(), publish.games.clone());
+        for shard in meta.shards().filter(|shard| shard.group == 0 && games.iter().any(|game| game.id == shard.game)) {
+            self.read_index(ShardId(shard.id)).await?;
+        }
+        let refused = |reason: &str| Err(NodeError::Refused(format!("{reason} was created during the restore")));
+        match rejection(&self.propose_idempotent(Body::PublishGames(publish)).await?) {
+            None => {}
+            Some(Reason::GameExists) => return refused("a game with the same name"),
+            Some(Reason::TopicExists) => return refused("a topic, source, sink or alert"),
+            Some(_) => return Err(discarded()),
+        }
+        let mut router = self.router.subscribe();
+        let routed = router.wait_for(|router| {
+            games.iter().all(|named| router.game(&named.name).is_some_and(|game| game.record.id == named.id))
+        });
+        // The games are published, so a failed wait must not look like a failed restore.
+        let _ = tokio::time::timeout(DEADLINE, routed).await;
+        Ok(())
+    }
+
+    /// Drops the staged games whose restoring node `is_abandoned`.
+    pub async fn discard_staged(self: &Arc<Self>, is_abandoned: impl Fn(NodeId) -> bool) -> Result<(), NodeError> {
+        let node_of = |game: &GameRecord| NodeId(game.restored.as_ref().map_or(0, |restored| restored.staging_node));
+        let meta = self.meta();
+        let names: Vec<_> =
+            meta.staged_games().filter(|game| is_abandoned(node_of(game))).map(|game| game.name.clone()).collect();
+        for name in names {
+            // A published game no longer has its hidden name.
+            self.propose_idempotent(Body::DropGame(DropGame { name: name.clone() })).await?;
+            info!(game = name, "discarded the data of an unfinished restore");
+        }
+        Ok(())
+    }
+
+    /// Returns the games whose retention a restore has paused.
+    pub fn games_with_paused_retention(&self) -> Vec<GameRecord> {
+        let is_paused = |game: &&GameRecord| game.restored.as_ref().is_some_and(|restored| restored.retention_paused);
+        self.meta().games().filter(is_paused).cloned().collect()
+    }
+
+    /// Resumes the retention of a restored game.
+    pub async fn resume_retention(self: &Arc<Self>, game: &GameRecord) -> Result<(), NodeError> {
+        match rejection(&self.propose_idempotent(Body::ResumeRetention(ResumeRetention { game: game.id })).await?) {
+            None => self.refresh_meta().await,
+            Some(_) => Err(NodeError::UnknownGame(game.name.clone())),
+        }
+    }
+}

@@ -1,0 +1,402 @@
+//! Rebuilds a game's shards as of a past time, the *cut*, from snapshots and the committed entries of their Raft groups.
+//!
+//! The cut is taken per shard, by the timestamp that the shard gives a command. That can be later than the timestamp in
+//! the log, because a shard's timestamps only grow and a commit is raised above its prepares (INV-T1). A shard applies
+//! the commands up to the cut and *stops* at the first later one. The result is the state that `AS OF` reads show.
+//!
+//! Shards of one group may stop at different entries, so commands go to each shard directly, not through
+//! [`super::Group`]. Use a scratch engine: the shards have the ids of the original cluster until [`super::relabel`].
+
+mod players;
+
+use std::{
+    collections::{BTreeMap, BTreeSet},
+    sync::Arc,
+};
+
+use galoo_proto::{
+    GameId, Hlc, Keyspace, ShardId, Token, TokenRange,
+    command::{
+        CollectTransactions, Command, ForgetPlayer, Join, Outcome, ResolveTransaction, Seal, Thaw, command::Body,
+        outcome,
+    },
+    record::{Merge, ShardState},
+    shard_map::ShardRanges,
+};
+
+use super::{
+    ColocatedShard, FORMAT_VERSION, Shard, addressee,
+    apply_batch::{ApplyBatch, ApplyItem, CommandHeader},
+    decoded,
+    events::Append,
+    group::decode,
+    joiner, read_colocated, read_locks, read_state,
+};
+use crate::{
+    Error, Result,
+    engine::{Engine, Family, WriteBatch},
+    key,
+    segment::SegmentFiles,
+    snapshot::Import,
+    view::View,
+};
+
+/// The number of commands after which the staged changes of all shards are written.
+const STAGED_COMMANDS_MAX: usize = 256;
+/// The total size of commands after which the staged changes of all shards are written, in bytes.
+const STAGED_COMMAND_BYTES_MAX: usize = 8 << 20;
+
+/// Returns the scratch keyspace of a group's primary shard. The following ones are free for its co-located shards.
+fn keyspace_of(shard: ShardId) -> Keyspace {
+    Keyspace(shard.0 << 8)
+}
+
+fn inconsistent(reason: String) -> Error {
+    Error::row("backup", reason)
+}
+
+fn frozen_for(shard: &Shard, join: Join) -> Option<Merge> {
+    shard.state.merge.filter(|merge| merge.frozen && merge.number == join.merge)
+}
+
+/// The shards of one game during a replay.
+pub struct Replay {
+    pub(super) engine: Arc<dyn Engine>,
+    pub(super) files: Arc<SegmentFiles>,
+    game: GameId,
+    cut: Hlc,
+    pub(super) shards: BTreeMap<ShardId, ReplayedShard>,
+    /// The shards with changes that have not been written, and the number and size of the commands behind them.
+    staged: (BTreeSet<ShardId>, usize, usize),
+    /// The players whose erasure was found after the cut.
+    erased_later: BTreeSet<String>,
+}
+
+pub(super) struct ReplayedShard {
+    pub(super) shard: Shard,
+    /// The group whose log the shard currently follows.
+    pub(super) group: ShardId,
+    is_stopped: bool,
+    /// The timestamp of the last command that the shard took from a log. [`Replay::finish`] sets it.
+    replayed_to: Hlc,
+    /// The resolutions after the cut of transactions that committed before it.
+    late_commits: Vec<ResolveTransaction>,
+}
+
+impl ApplyBatch {
+    /// Returns whether the shard would give a command a timestamp after `cut`.
+    fn is_after(&self, cut: Hlc, header: CommandHeader, item: &ApplyItem<'_>) -> bool {
+        if self.is_frozen() && !self.is_thawed_by(item) {
+            return false;
+        }
+        let raised_to = match item {
+            ApplyItem::Command(Some(Body::CommitTransaction(commit))) if self.reroute(commit.range).is_none() => {
+                let prepares = commit.prepared.iter().map(|prepared| prepared.hlc.saturating_add(1));
+                prepares.max().filter(|_| !self.is_fenced(commit.id.unwrap_or_default(), &commit.prepared))
+            }
+            ApplyItem::Command(Some(Body::ResolveTransaction(resolve))) if self.reroute(resolve.range).is_none() => {
+                let committed = resolve.committed.as_ref().filter(|_| self.locks.holds(resolve.id.unwrap_or_default()));
+                committed.map(|committed| committed.version)
+            }
+            _ => None,
+        };
+        header.hlc.0.max(self.state.hlc.saturating_add(1)).max(raised_to.unwrap_or(0)) > cut.0
+    }
+}
+
+impl Replay {
+    /// Starts a replay of `game`, which applies every command until [`Self::set_cut`]. Replays of different games can
+    /// share an engine.
+    pub fn new(engine: Arc<dyn Engine>, files: Arc<SegmentFiles>, game: GameId) -> Self {
+        let (shards, staged, erased_later) = Default::default();
+        Self { engine, files, game, cut: Hlc(u64::MAX), shards, staged, erased_later }
+    }
+
+    /// From now on, applies only commands up to and including `cut`.
+    pub fn set_cut(&mut self, cut: Hlc) {
+        self.cut = cut;
+    }
+
+    /// Starts the import of a group's snapshot. Call [`Self::add_group`] after it has finished.
+    pub fn import(&self, group: ShardId) -> Result<Import> {
+        Import::new(self.engine.clone(), keyspace_of(group), Some(self.files.clone()))
+    }
+
+    /// Adds a group's shards from its imported snapshot. Without a snapshot, or if the group had not applied anything,
+    /// it starts with the empty shards `initial`.
+    ///
+    /// # Errors
+    /// Fails if the snapshot belongs to another game.
+    pub fn add_group(&mut self, group: ShardId, initial: &[(ShardId, TokenRange)]) -> Result<()> {
+        let (keyspace, range) = (keyspace_of(group), TokenRange::FULL);
+        let shards: Vec<_> = if read_state(self.engine.as_ref(), keyspace)?.is_some() {
+            let primary = ColocatedShard { shard: group, keyspace, range };
+            read_colocated(self.engine.as_ref(), keyspace)?.into_iter().chain([primary]).collect()
+        } else {
+            initial
+                .iter()
+                .map(|&(shard, range)| ColocatedShard { shard, keyspace: keyspace_of(shard), range })
+                .collect()
+        };
+        for place in shards {
+            let shard = self.open(place)?;
+            if shard.state.game != self.game.0 || self.shards.contains_key(&place.shard) {
+                return Err(inconsistent(format!("{} is in the snapshot of another game or group", place.shard)));
+            }
+            self.insert(shard, group);
+        }
+        Ok(())
+    }
+
+    fn open(&self, place: ColocatedShard) -> Result<Shard> {
+        let (engine, files) = (self.engine.clone(), self.files.clone());
+        let shard = Shard::open(engine, files, place.keyspace, place.shard, self.game, place.range)?;
+        // Like a co-located shard, it receives only its own commands.
+        Ok(Shard { first: Some(place.shard), children: Vec::new(), ..shard })
+    }
+
+    fn insert(&mut self, shard: Shard, group: ShardId) {
+        let id = ShardId(shard.state.shard);
+        self.shards.insert(
+            id,
+            ReplayedShard { shard, group, is_stopped: false, replayed_to: Hlc(0), late_commits: Vec::new() },
+        );
+    }
+
+    /// Returns the index that a group's primary shard has stored, or `None` if the game has no such group yet.
+    pub fn applied(&self, group: ShardId) -> Option<u64> {
+        self.shards.get(&group).filter(|replayed| replayed.group == group).map(|replayed| replayed.shard.applied())
+    }
+
+    /// Returns whether an entry of `group` adds a shard whose own log has not been applied up to the merge yet.
+    pub fn must_wait(&mut self, group: ShardId, commands: &[&[u8]]) -> Result<bool> {
+        for command in commands.iter().filter(|command| joiner(command).is_some()) {
+            let Some(Body::Join(join)) = decode(command)?.body else { continue };
+            self.write_all()?;
+            let is_ready = |replayed: &ReplayedShard| {
+                replayed.group == group || replayed.is_stopped || frozen_for(&replayed.shard, join).is_some()
+            };
+            if !self.shards.get(&ShardId(join.shard)).is_some_and(is_ready) {
+                return Ok(true);
+            }
+        }
+        Ok(false)
+    }
+
+    /// Applies the next entry of a group. If it [must wait](Self::must_wait), first apply all other groups' entries.
+    pub fn apply(&mut self, group: ShardId, index: u64, commands: &[&[u8]]) -> Result<()> {
+        let mut has_split = false;
+        for bytes in commands {
+            let Command { version, hlc, body } = decode(bytes)?;
+            let header = CommandHeader { format: version, hlc: Hlc(hlc) };
+            has_split |= matches!(body, Some(Body::Split(_)));
+            let body = match body {
+                Some(Body::AppendParts(all)) => {
+                    for part in &all.parts {
+                        let item = ApplyItem::Part(Append::part(&all, part));
+                        self.deliver(group, ShardId(part.shard), index, header, item)?;
+                    }
+                    continue;
+                }
+                // The primary shard may have stopped, so the shard joins without it. The primary only takes the
+                // timestamp, from a command that seals nothing.
+                Some(Body::Join(join)) => {
+                    self.join(group, index, header.hlc, join)?;
+                    Some(Body::Seal(Seal { chunk: 0 }))
+                }
+                // Records are kept, because the resolution that made one obsolete may be after the cut.
+                Some(Body::CollectTransactions(collect)) => {
+                    Some(Body::CollectTransactions(CollectTransactions { before: 0, ..collect }))
+                }
+                body => body,
+            };
+            self.deliver(group, addressee(bytes).unwrap_or(group), index, header, ApplyItem::Command(body))?;
+        }
+        self.staged.1 += commands.len();
+        self.staged.2 += commands.iter().map(|command| command.len()).sum::<usize>();
+        if has_split || self.staged.1 >= STAGED_COMMANDS_MAX || self.staged.2 >= STAGED_COMMAND_BYTES_MAX {
+            self.write_all()?;
+        }
+        Ok(())
+    }
+
+    fn deliver(
+        &mut self,
+        group: ShardId,
+        to: ShardId,
+        index: u64,
+        header: CommandHeader,
+        item: ApplyItem<'_>,
+    ) -> Result<()> {
+        // The group rejected commands for other shards.
+        let Some(replayed) = self.shards.get_mut(&to).filter(|replayed| replayed.group == group) else { return Ok(()) };
+        let batch = replayed.shard.pending_batch()?;
+        replayed.is_stopped = replayed.is_stopped || batch.is_after(self.cut, header, &item);
+        if !replayed.is_stopped {
+            self.staged.0.insert(to);
+            return take(&mut replayed.shard, index, header, item).map(drop);
+        }
+        match item {
+            ApplyItem::Command(Some(Body::ForgetPlayer(forget))) => drop(self.erased_later.insert(forget.player_id)),
+            ApplyItem::Command(Some(Body::ResolveTransaction(resolve))) => {
+                let is_committed = resolve.committed.as_ref().is_some_and(|record| record.version <= self.cut.0);
+                if is_committed && batch.locks.holds(resolve.id.unwrap_or_default()) {
+                    replayed.late_commits.push(resolve);
+                }
+            }
+            _ => {}
+        }
+        Ok(())
+    }
+
+    /// Moves a frozen shard into `group`, as [`ApplyBatch::join`] does.
+    fn join(&mut self, group: ShardId, index: u64, at: Hlc, join: Join) -> Result<()> {
+        self.write_all()?;
+        // A shard that is missing was split off after the cut.
+        let Some(replayed) = self.shards.get_mut(&ShardId(join.shard)) else { return Ok(()) };
+        if replayed.group == group {
+            return Ok(());
+        }
+        let (shard, id) = (&mut replayed.shard, ShardId(join.shard));
+        let Some(merge) = frozen_for(shard, join).filter(|_| !replayed.is_stopped) else {
+            if !replayed.is_stopped && at <= self.cut {
+                return Err(inconsistent(format!("the log of {id} ends before its merge into {group}")));
+            }
+            replayed.is_stopped = true;
+            return Ok(());
+        };
+        shard.state = ShardState {
+            applied: index,
+            applied_commands: 0,
+            entries_before: shard.state.entries_before + shard.state.applied,
+            merge: Some(Merge { frozen: false, joined: group.0, ..merge }),
+            ..shard.state
+        };
+        shard.pending_batch = None;
+        replayed.group = group;
+        Ok(())
+    }
+
+    /// Writes the staged changes, and adds the children of splits.
+    fn write_all(&mut self) -> Result<()> {
+        for id in std::mem::take(&mut self.staged).0 {
+            let Some(replayed) = self.shards.get_mut(&id) else { continue };
+            write(&mut replayed.shard, None)?;
+            for child in replayed.shard.take_children() {
+                let place = ColocatedShard { shard: child.shard, keyspace: child.keyspace, range: TokenRange::FULL };
+                self.insert(self.open(place)?, child.shard);
+            }
+        }
+        Ok(())
+    }
+
+    /// Ends the replay of the logs. Cancels unfinished merges, applies the intents of the transactions that committed up
+    /// to the cut, and discards all others.
+    ///
+    /// # Errors
+    /// Fails unless the shards cover the token ring exactly once (INV-M1).
+    pub fn finish(&mut self) -> Result<()> {
+        self.write_all()?;
+        self.shards.values_mut().for_each(|replayed| replayed.replayed_to = replayed.shard.hlc());
+        let ranges = self.ranges()?;
+        for (id, range) in ranges.iter() {
+            self.run(id, Body::Thaw(Thaw { merge: u64::MAX }))?;
+            let late_commits = self.shards.get_mut(&id).map(|replayed| std::mem::take(&mut replayed.late_commits));
+            for resolve in late_commits.unwrap_or_default() {
+                self.run(id, Body::ResolveTransaction(ResolveTransaction { range: Some(range.into()), ..resolve }))?;
+            }
+        }
+        self.write_all()?;
+        for (id, range) in ranges.iter() {
+            let shard = &self.shards[&id].shard;
+            let locks = read_locks(self.engine.as_ref(), shard.keyspace, &shard.state)?;
+            for lock in locks.entries.into_iter().filter_map(|entry| entry.lock) {
+                let home = self.shards[&ranges.find(Token(lock.home)).0].shard.keyspace;
+                let record =
+                    self.engine.get(Family::Producers, &key::transaction(home, lock.id.unwrap_or_default()))?;
+                let committed = decoded("transaction", record)?;
+                let resolve = ResolveTransaction { range: Some(range.into()), id: lock.id, committed };
+                self.run(id, Body::ResolveTransaction(resolve))?;
+            }
+        }
+        self.write_all()
+    }
+
+    fn ranges(&self) -> Result<ShardRanges> {
+        let ranges = self.shards.iter().map(|(id, replayed)| (replayed.shard.range(), *id)).collect();
+        ShardRanges::new(ranges).ok_or_else(|| inconsistent("the shards do not cover the token ring once".to_owned()))
+    }
+
+    /// Applies a command that is in no log.
+    fn run(&mut self, id: ShardId, body: Body) -> Result<Outcome> {
+        let replayed = self.shards.get_mut(&id).ok_or_else(|| inconsistent(format!("{id} is missing")))?;
+        let batch = replayed.shard.pending_batch()?;
+        batch.state.applied_commands = 0;
+        let (index, header) =
+            (batch.index.max(batch.entered()) + 1, CommandHeader { format: FORMAT_VERSION, hlc: Hlc(0) });
+        self.staged.0.insert(id);
+        take(&mut replayed.shard, index, header, ApplyItem::Command(Some(body)))
+    }
+
+    /// After [`Self::finish`], repeats the erasures that the shards have not replayed, and returns their number.
+    ///
+    /// These are the erasures in the logs after the cut, and those of `journal` that are later than their shard. Its
+    /// entries are a player's token and the time of the erasure. `is_player` tells whether an entry, given by its
+    /// index, is of the player with an id.
+    pub fn forget(&mut self, journal: &[(Token, Hlc)], is_player: impl Fn(usize, &str) -> bool) -> Result<usize> {
+        let (ranges, mut all) = (self.ranges()?, std::mem::take(&mut self.erased_later));
+        let mut later = BTreeMap::<ShardId, BTreeMap<Token, Vec<usize>>>::new();
+        for (index, (token, at)) in journal.iter().enumerate() {
+            let (id, _) = ranges.find(*token);
+            if *at > self.shards[&id].replayed_to {
+                later.entry(id).or_default().entry(*token).or_default().push(index);
+            }
+        }
+        for (_, view) in self.views()? {
+            let Some(entries) = later.get(&view.shard()) else { continue };
+            let is_erased = |player: &String| entries[&Token::of(player)].iter().any(|index| is_player(*index, player));
+            all.extend(players::find(&view, &entries.keys().copied().collect())?.into_iter().filter(is_erased));
+        }
+        let count = all.len();
+        for player_id in all {
+            let (id, range) = ranges.find(Token::of(&player_id));
+            let outcome = self.run(id, Body::ForgetPlayer(ForgetPlayer { range: Some(range.into()), player_id }))?;
+            if !matches!(outcome.result, Some(outcome::Result::PlayerForgotten(_))) {
+                return Err(inconsistent(format!("{id} rejected an erasure")));
+            }
+        }
+        self.write_all().map(|()| count)
+    }
+
+    /// After [`Self::finish`], returns each shard's group and a view of the shard, in id order.
+    pub fn views(&self) -> Result<Vec<(ShardId, View)>> {
+        let reader = self.engine.snapshot_pinned();
+        let open = |(id, replayed): (&ShardId, &ReplayedShard)| {
+            let view = View::open(reader.clone(), replayed.shard.keyspace, self.files.clone())?;
+            Ok((replayed.group, view.ok_or_else(|| inconsistent(format!("{id} has no state")))?))
+        };
+        self.shards.iter().map(open).collect()
+    }
+}
+
+/// Evaluates a command of the entry at `index`.
+fn take(shard: &mut Shard, index: u64, header: CommandHeader, item: ApplyItem<'_>) -> Result<Outcome> {
+    let bytes_max = shard.staged_bytes_max;
+    let batch = shard.pending_batch()?;
+    if batch.entered() != index {
+        batch.enter(index);
+    }
+    if batch.is_to_be_written_before(&item, bytes_max) {
+        write(shard, Some(index))?;
+    }
+    shard.take(header, item)
+}
+
+fn write(shard: &mut Shard, within: Option<u64>) -> Result<()> {
+    let mut batch = WriteBatch::default();
+    shard.finish_batch(within, &mut batch)?;
+    shard.engine.write(batch)
+}
+
+#[cfg(test)]
+mod tests;
