@@ -11,7 +11,10 @@ mod users;
 
 pub use crate::{
     api_keys::ApiKeyHash,
-    certificates::{CertificateRole, Certificates, NODE_NAME, OPERATOR_NAME},
+    certificates::{
+        Authority, CERTIFICATE_DAYS_MAX, CertificateInfo, CertificateRole, Certificates, Expiry, IssueError, NODE_NAME,
+        OPERATOR_NAME, certificate_problem,
+    },
     scram::{Exchange, InvalidVerifier, MECHANISM, PasswordDigest, Verifier},
     tls::{Tls, TlsError},
     users::{Login, USER_NAME_BYTES_MAX, check_user_name},

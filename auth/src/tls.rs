@@ -12,12 +12,10 @@ use std::{
 
 use tokio_rustls::{
     TlsAcceptor,
-    rustls::{
-        ServerConfig,
-        crypto::ring,
-        pki_types::{CertificateDer, PrivateKeyDer, pem::PemObject},
-    },
+    rustls::{ServerConfig, crypto::ring},
 };
+
+use crate::certificates::inspect::{read_chain, read_key};
 
 /// A certificate and its private key, loaded from PEM files.
 pub struct Tls {
@@ -90,12 +88,9 @@ fn written(certificate: &Path, key: &Path) -> [FileStamp; 2] {
 }
 
 fn load(certificate: &Path, key: &Path) -> Result<TlsAcceptor, TlsError> {
-    let failed = |path: &Path, reason: &dyn fmt::Display| TlsError::new(path, reason);
-    let chain = CertificateDer::pem_file_iter(certificate).and_then(Iterator::collect::<Result<Vec<_>, _>>);
-    let chain = chain.map_err(|error| failed(certificate, &error))?;
-    let secret = PrivateKeyDer::from_pem_file(key).map_err(|error| failed(key, &error))?;
+    let (chain, secret) = (read_chain(certificate)?, read_key(key)?);
     let config = ServerConfig::builder_with_provider(Arc::new(ring::default_provider()));
     let config = config.with_safe_default_protocol_versions().map(|config| config.with_no_client_auth());
     let config = config.and_then(|config| config.with_single_cert(chain, secret));
-    Ok(TlsAcceptor::from(Arc::new(config.map_err(|error| failed(certificate, &error))?)))
+    Ok(TlsAcceptor::from(Arc::new(config.map_err(|error| TlsError::new(certificate, error))?)))
 }

@@ -12,6 +12,7 @@
 
 mod api_keys;
 mod bench;
+mod cert;
 mod cluster;
 mod compact;
 mod data;
@@ -131,6 +132,9 @@ Check whether files still contain the player: galoo forget --game rpg ann --pend
     /// Manage the API keys of the HTTP API
     #[command(subcommand, after_help = "Example: galoo key create rpg --scope ingest")]
     Key(api_keys::KeyCommand),
+    /// Create and list the certificates of secure mode
+    #[command(subcommand, after_help = "Example: galoo cert init --certs-dir certs")]
+    Cert(cert::CertCommand),
     /// Show nodes, games and shards
     #[command(after_help = "Example: galoo status --json")]
     Status(status::StatusArgs),
@@ -257,6 +261,7 @@ pub async fn run(command: Command) -> Result<(), Failure> {
         Command::Report(args) => report::run(args).await,
         Command::User(command) => users::run(command).await,
         Command::Key(command) => api_keys::run(command).await,
+        Command::Cert(command) => cert::run(command),
         Command::Bench(command) => bench::run(command).await,
         Command::Status(args) => status::status(args).await,
         Command::Node(command) => nodes::node(command).await,

@@ -170,7 +170,8 @@ impl Node {
         let addr = location::own_addr(&meta.borrow(), me, config.grpc).await;
         let nodes = location::addrs(&meta.borrow());
         let lineage = node_handle.begin_run(&identity, &log, nodes).await?;
-        let transport = Arc::new(Transport::with_lineage(identity.cluster_id.clone(), me, addr, lineage));
+        let security = config.security.clone();
+        let transport = Arc::new(Transport::with_lineage(identity.cluster_id.clone(), me, addr, lineage, security));
         transport.set_nodes(location::addrs(&meta.borrow()));
         transport.found(found);
         let throttle = Arc::new(Throttle::new(config.background_bytes_per_second));

@@ -3,7 +3,7 @@
 //! Each peer has two connections. One carries Raft messages ([`frames`]). The other is gRPC, and carries one stream of
 //! forwarded commands and unary calls. Both state the cluster id, the sender, the recipient and the sender's address.
 //! The Raft listener and the peer service reject a wrong cluster or recipient, except in bootstrap and join calls. This
-//! catches misconfiguration; it is not authentication.
+//! catches misconfiguration. Authentication is by mutual TLS, in secure mode ([`dial`]).
 //!
 //! Relayed client requests and query stages use further connections, which are opened on demand ([`Peer`]).
 //!
@@ -14,6 +14,7 @@
 //! has it. The address is used only after the Raft handshake has shown that the caller is not a copy of that node
 //! (`lifecycle::lineage`).
 
+mod dial;
 pub mod frames;
 mod incoming;
 pub mod listener;
@@ -24,7 +25,6 @@ mod service;
 use std::{
     collections::{BTreeMap, HashMap},
     sync::{Arc, Mutex, RwLock},
-    time::Duration,
 };
 
 use galoo_consensus::{GroupId, wire};
@@ -36,28 +36,22 @@ use tokio::{sync::Semaphore, task::AbortHandle};
 use tonic::{
     Request, Status,
     metadata::{AsciiMetadataValue, MetadataMap},
-    transport::{Channel, Endpoint},
 };
 
 pub use self::{
+    dial::connect,
     incoming::taken_out,
     peer::{NotSent, Peer},
     service::peer_service,
 };
 use crate::{
+    access::Security,
     lifecycle::lineage::{Fence, Lineage},
     placement::location,
 };
 
 /// Maximum bytes of incoming messages that wait for the Raft thread. At the limit, connections are not read.
 pub const INCOMING_BYTES_MAX: usize = 64 << 20;
-/// Timeout of one connection attempt.
-const CONNECT_TIMEOUT: Duration = Duration::from_secs(2);
-/// Keep-alive interval and timeout. A connection that is silent for about twice this long is closed.
-const KEEP_ALIVE: Duration = Duration::from_secs(2);
-/// HTTP/2 flow-control windows: the protocol's default of 64 KiB throttles streams.
-const STREAM_WINDOW_BYTES: u32 = 4 << 20;
-const CONNECTION_WINDOW_BYTES: u32 = 16 << 20;
 
 const CLUSTER: &str = "galoo-cluster";
 const FROM: &str = "galoo-from";
@@ -79,6 +73,7 @@ pub(crate) struct CallerIdentity {
     node: NodeId,
     addr: String,
     lineage: Arc<Lineage>,
+    security: Security,
 }
 
 impl CallerIdentity {
@@ -123,35 +118,21 @@ pub fn was_forwarded(metadata: &MetadataMap) -> bool {
     metadata.contains_key(FROM)
 }
 
-/// Returns the gRPC endpoint for a node's address, with the timeouts and windows for peer connections.
-pub fn endpoint(addr: &str) -> Result<Endpoint, tonic::transport::Error> {
-    Ok(Endpoint::from_shared(format!("http://{addr}"))?
-        .tcp_nodelay(true)
-        .connect_timeout(CONNECT_TIMEOUT)
-        .initial_stream_window_size(STREAM_WINDOW_BYTES)
-        .initial_connection_window_size(CONNECTION_WINDOW_BYTES)
-        .http2_keep_alive_interval(KEEP_ALIVE)
-        .keep_alive_timeout(KEEP_ALIVE)
-        .keep_alive_while_idle(true))
-}
-
-/// Connects to an address, without retries.
-pub async fn connect(addr: &str) -> Result<Channel, String> {
-    let cause = |error: tonic::transport::Error| {
-        std::error::Error::source(&error).map_or_else(|| error.to_string(), ToString::to_string)
-    };
-    endpoint(addr).map_err(cause)?.connect().await.map_err(cause)
-}
-
 impl Transport {
-    /// Creates the transport of a node that advertises `addr`.
+    /// Creates the transport of a node without certificates that advertises `addr`.
     pub fn new(cluster_id: String, node: NodeId, addr: String) -> Self {
-        Self::with_lineage(cluster_id, node, addr, Arc::default())
+        Self::with_lineage(cluster_id, node, addr, Arc::default(), Security::Insecure)
     }
 
     /// Like [`Transport::new`], for a node that reports its runs and checks those of its peers.
-    pub(crate) fn with_lineage(cluster_id: String, node: NodeId, addr: String, lineage: Arc<Lineage>) -> Self {
-        let stated = Arc::new(CallerIdentity { cluster_id, node, addr, lineage });
+    pub(crate) fn with_lineage(
+        cluster_id: String,
+        node: NodeId,
+        addr: String,
+        lineage: Arc<Lineage>,
+        security: Security,
+    ) -> Self {
+        let stated = Arc::new(CallerIdentity { cluster_id, node, addr, lineage, security });
         let incoming = Arc::new(Semaphore::new(INCOMING_BYTES_MAX));
         Self { stated, peers: RwLock::default(), tasks: Mutex::default(), incoming }
     }

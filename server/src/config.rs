@@ -13,8 +13,9 @@ use std::{
 };
 
 use axum::http::HeaderValue;
-use galoo_auth::{Tls, TlsError};
+use galoo_auth::{Certificates, Tls, TlsError};
 use galoo_cluster::clock::ClockLimits;
+use galoo_node::access::Security;
 use galoo_sql::{PgLimits, QueryConfig};
 use galoo_storage::compaction::Policy;
 use serde::Deserialize;
@@ -33,7 +34,7 @@ pub struct Config {
     pub queries: QueryConfig,
     /// The Iceberg publishing settings, or `None` if publishing is disabled.
     pub iceberg: Option<Iceberg>,
-    /// The certificate for Postgres clients that request TLS.
+    /// The certificate of `[tls]`, for Postgres clients. On that port, it takes precedence over the node certificate.
     pub tls: Option<Arc<Tls>>,
     /// The Kafka listener, if it is enabled.
     pub kafka: Option<Kafka>,
@@ -53,6 +54,7 @@ pub struct Config {
 #[serde(deny_unknown_fields, default)]
 pub struct File {
     data_dir: Option<PathBuf>,
+    certs_dir: Option<PathBuf>,
     grpc: Option<SocketAddr>,
     pg: Option<SocketAddr>,
     http: Option<SocketAddr>,
@@ -214,7 +216,9 @@ pub struct Overrides {
     pub zone: Option<String>,
     /// `--join`.
     pub join: Option<Vec<String>>,
-    /// `--insecure`: allows listeners on non-loopback addresses.
+    /// `--certs-dir`.
+    pub certs_dir: Option<PathBuf>,
+    /// `--insecure`: allows plaintext and clients without credentials, also on non-loopback addresses.
     pub insecure: bool,
 }
 
@@ -312,7 +316,7 @@ pub enum ConfigError {
     /// An unauthenticated listener has a non-loopback address and `--insecure` is not set.
     #[error(
         "{field} is {addr}, but this listener has no authentication; use a loopback address, \
-         or pass --insecure to allow remote clients"
+         pass --certs-dir for secure mode, or pass --insecure to allow remote clients"
     )]
     NotLoopback {
         /// The listener's flag.
@@ -402,8 +406,9 @@ impl Config {
         let node = node(&file, &given, galoo_node::Config::new(data_dir))?;
         // The Postgres listener needs no such check: it rejects remote clients until a user exists.
         // Neither does the ingest listener, which requires an API key.
-        let (kafka, redis) = (file.kafka.listener(&given)?, file.redis.listener(&given)?);
-        if !given.insecure {
+        let allows_remote = given.insecure || node.security.is_enforced();
+        let (kafka, redis) = (file.kafka.listener(&given, allows_remote)?, file.redis.listener(&given)?);
+        if !allows_remote {
             let optional = (kafka.iter().map(|kafka| ("--kafka", kafka.listen)))
                 .chain(redis.iter().map(|redis| ("--redis", redis.listen)));
             for (field, addr) in [("--grpc", node.grpc), ("--http", node.http)].into_iter().chain(optional) {
@@ -424,6 +429,13 @@ impl Config {
     }
 }
 
+/// Selects the security mode, and loads the certificates.
+fn security(file: &File, given: &Overrides) -> Result<Security, ConfigError> {
+    let Some(dir) = given.certs_dir.as_ref().or(file.certs_dir.as_ref()) else { return Ok(Security::Insecure) };
+    let certificates = Arc::new(Certificates::open(dir.clone())?);
+    Ok(if given.insecure { Security::Transitional(certificates) } else { Security::Secure(certificates) })
+}
+
 /// The largest size, count or duration in milliseconds of a key that has no tighter limit.
 const VALUE_MAX: u64 = 1 << 40;
 
@@ -438,6 +450,7 @@ fn node(file: &File, given: &Overrides, default: galoo_node::Config) -> Result<g
     let cpu_percent = within("query.cpu_percent", query.cpu_percent, default.query_cpu_percent_min.into(), 1, 100)?;
     Ok(galoo_node::Config {
         data_dir: default.data_dir,
+        security: security(file, given)?,
         grpc: given.grpc.or(file.grpc).unwrap_or(default.grpc),
         pg: given.pg.or(file.pg).unwrap_or(default.pg),
         http: given.http.or(file.http).unwrap_or(default.http),

@@ -8,7 +8,10 @@ use std::{net::SocketAddr, path::PathBuf};
 
 use clap::Args;
 use galoo_cli::Failure;
-use galoo_node::lifecycle::{BootstrapError, DuplicateNode, data_dir::DataDirError, rejoin};
+use galoo_node::{
+    access::Security,
+    lifecycle::{BootstrapError, DuplicateNode, data_dir::DataDirError, rejoin},
+};
 use tokio::signal::unix::{SignalKind, signal};
 use tracing::{info, warn};
 use tracing_subscriber::filter::LevelFilter;
@@ -62,8 +65,13 @@ pub(super) struct ServerArgs {
     /// Configuration file (TOML); flags and environment variables override it
     #[arg(long, env = "GALOO_CONFIG")]
     config: Option<PathBuf>,
+    /// Run in secure mode with ca.crt, node.crt and node.key from this directory: every connection needs TLS and
+    /// credentials, and listeners may have any address; see `galoo cert init`
+    #[arg(long, env = "GALOO_CERTS_DIR", value_name = "DIR")]
+    certs_dir: Option<PathBuf>,
     /// Allow gRPC, HTTP, Kafka and Redis on non-loopback addresses, and remote SQL clients while no user exists; any
-    /// client that can connect can then read and write all data
+    /// client that can connect can then read and write all data. With --certs-dir, offer TLS without requiring it, to
+    /// switch a running cluster to secure mode
     #[arg(long)]
     insecure: bool,
     /// Print logs and status lines as JSON
@@ -107,6 +115,7 @@ fn config(args: &ServerArgs) -> Result<Config, ConfigError> {
         webhook_allow: args.webhook_allow.clone(),
         zone: args.zone.clone(),
         join: args.join.clone(),
+        certs_dir: args.certs_dir.clone(),
         insecure: args.insecure,
     };
     Config::new(file, given)
@@ -129,11 +138,26 @@ fn announce(state: &str, config: &Config, json: bool) {
     }
 }
 
+/// Logs the security mode, as a warning unless it is secure mode.
+fn log_security(security: &Security, allows_remote: bool) {
+    match security {
+        Security::Secure(_) => info!("secure mode: TLS and credentials are required"),
+        Security::Transitional(_) => warn!(
+            "INSECURE: TLS is offered but not required, and any client that reaches these addresses can read and write \
+             all data; restart without --insecure once all nodes and clients use TLS"
+        ),
+        Security::Insecure if allows_remote => {
+            warn!("INSECURE: any client that reaches these addresses can read and write all data");
+        }
+        Security::Insecure => {
+            warn!("insecure mode: any local process can read and write all data; use --certs-dir for secure mode");
+        }
+    }
+}
+
 /// Serves until a signal arrives or a listener fails.
 async fn serve(config: Config, args: &ServerArgs, threads: &Threads) -> anyhow::Result<()> {
-    if args.insecure {
-        warn!("INSECURE: any client that reaches these addresses can read and write all data");
-    }
+    log_security(&config.node.security, args.insecure);
     // Installed before the first line is printed: a supervisor may send a signal as soon as it reads that line.
     let mut interrupt = signal(SignalKind::interrupt())?;
     let mut terminate = signal(SignalKind::terminate())?;

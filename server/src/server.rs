@@ -128,9 +128,11 @@ impl Server {
         let front = &mut config.queries.front;
         front.handshakes_max = limits.postgres_handshakes;
         front.connections_max = front.connections_max.min(limits.postgres_sessions);
+        let security = config.node.security.clone();
+        let listener = |socket, protocol, limit| Listener::new(socket, protocol, limit, security.clone());
         // Ports come first: a node that cannot be reached must not open its data.
         let ingest = match &mut config.node.ingest {
-            Some(addr) => Some(Listener::new(bind("ingest", addr).await?, Protocol::Ingest, limits.reserve_ingest())),
+            Some(addr) => Some(listener(bind("ingest", addr).await?, Protocol::Ingest, limits.reserve_ingest())),
             None => None,
         };
         let (mut kafka, mut redis) = (None, None);
@@ -143,9 +145,9 @@ impl Server {
             let (game, connections_max) = (game.clone(), limits.reserve_protocol());
             redis = Some((bind("Redis", listen).await?, galoo_redis::Config { game, connections_max }));
         }
-        let grpc = Listener::new(bind("gRPC", &mut config.node.grpc).await?, Protocol::Grpc, limits.grpc);
+        let grpc = listener(bind("gRPC", &mut config.node.grpc).await?, Protocol::Grpc, limits.grpc);
         let postgres = bind("the Postgres protocol", &mut config.node.pg).await?;
-        let http = Listener::new(bind("HTTP", &mut config.node.http).await?, Protocol::Http, limits.http);
+        let http = listener(bind("HTTP", &mut config.node.http).await?, Protocol::Http, limits.http);
         let metrics = telemetry::start_metrics()?;
         let stop = watch::Sender::new(false);
         let node_handle = Arc::new(NodeHandle::open(config.node.clone(), stop.subscribe())?);

@@ -22,7 +22,7 @@ use tonic::Code;
 use tracing::{info, warn};
 
 use super::{JoinFailure, NodeHandle, data_dir::Identity, new_cluster_id};
-use crate::transport;
+use crate::{access::Security, transport};
 
 /// A node that does not respond within this time is considered unreachable.
 pub(super) const ANSWER_TIMEOUT: Duration = Duration::from_secs(5);
@@ -100,10 +100,10 @@ pub enum BootstrapError {
 }
 
 /// Requests the identity of the node at `addr`.
-pub(super) async fn identify(addr: &str) -> Result<IdentifyResponse, BootstrapError> {
+pub(super) async fn identify(addr: &str, security: &Security) -> Result<IdentifyResponse, BootstrapError> {
     let unreachable = |reason: String| BootstrapError::Unreachable { addr: addr.to_owned(), reason };
     let asked = async {
-        let channel = transport::connect(addr).await?;
+        let channel = transport::connect(addr, security).await?;
         let answer = PeerClient::new(channel).identify(IdentifyRequest {}).await;
         answer.map(tonic::Response::into_inner).map_err(|status| status.message().to_owned())
     };
@@ -184,7 +184,7 @@ impl NodeHandle {
             Some(identity) => identity.addrs,
             None => self.config.join.clone(),
         };
-        let who = try_join_all(addrs.iter().map(|addr| identify(addr))).await?;
+        let who = try_join_all(addrs.iter().map(|addr| identify(addr, &self.config.security))).await?;
         if !who.iter().any(|node| node.instance == self.instance) {
             return Err(BootstrapError::NotListed(addrs.join(",")));
         }
@@ -213,7 +213,7 @@ impl NodeHandle {
     async fn make_member(&self, addr: &str, request: JoinRequest) -> Result<(), BootstrapError> {
         let addr = addr.to_owned();
         let asked = async {
-            let channel = transport::connect(&addr).await.map_err(tonic::Status::unavailable)?;
+            let channel = transport::connect(&addr, &self.config.security).await.map_err(tonic::Status::unavailable)?;
             PeerClient::new(channel).join(request).await
         };
         match tokio::time::timeout(ANSWER_TIMEOUT, asked).await {
@@ -296,7 +296,8 @@ impl NodeHandle {
                 "the data directory was created without --join; running as a single node"
             );
         }
-        let asked = self.config.join.iter().map(|addr| async move { (addr, identify(addr).await) });
+        let asked =
+            self.config.join.iter().map(|addr| async move { (addr, identify(addr, &self.config.security).await) });
         let mut found = Vec::new();
         for (addr, who) in futures::future::join_all(asked).await {
             match who {

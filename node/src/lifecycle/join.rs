@@ -4,7 +4,7 @@
 //! member that lost its data rejoins the same way. With a new id, nothing depends on its earlier votes and
 //! acknowledgements.
 
-use std::time::Duration;
+use std::{collections::BTreeSet, time::Duration};
 
 use galoo_proto::{
     ClusterVersion, NodeId,
@@ -21,6 +21,8 @@ use crate::transport;
 
 /// Interval between probes for a cluster at the `--join` addresses.
 const LOOK_EVERY: Duration = Duration::from_secs(1);
+/// Maximum distinct failures to reach a `--join` address that are logged. Each is logged once.
+const FAILURES_LOGGED_MAX: usize = 100;
 
 impl NodeHandle {
     /// Waits until the node belongs to a bootstrapped cluster, either as an initial member or by joining it.
@@ -28,23 +30,32 @@ impl NodeHandle {
     /// # Errors
     /// Fails if the `--join` addresses belong to different clusters, or if the node's disk fails.
     pub async fn joined(&self) -> Result<Identity, BootstrapError> {
+        let mut logged = BTreeSet::new();
         loop {
             tokio::select! {
                 identity = self.formed() => return Ok(identity),
                 () = tokio::time::sleep(LOOK_EVERY) => {}
             }
             if self.identity().is_none() {
-                self.request_join().await?;
+                self.request_join(&mut logged).await?;
             }
         }
     }
 
     /// Requests admission from the cluster at the `--join` addresses, if there is one.
-    async fn request_join(&self) -> Result<(), BootstrapError> {
+    async fn request_join(&self, logged: &mut BTreeSet<String>) -> Result<(), BootstrapError> {
         let mut found: Option<(String, String)> = None;
         let mut members = Vec::new();
         for addr in &self.config.join {
-            let Ok(who) = identify(addr).await else { continue };
+            let who = match identify(addr, &self.config.security).await {
+                Ok(who) => who,
+                Err(error) => {
+                    if logged.len() < FAILURES_LOGGED_MAX && logged.insert(error.to_string()) {
+                        info!(%error, "cannot identify a --join address; retrying");
+                    }
+                    continue;
+                }
+            };
             match &found {
                 _ if !who.begun => continue,
                 None => found = Some((addr.clone(), who.cluster_id)),
@@ -78,7 +89,7 @@ impl NodeHandle {
         let version_max = ClusterVersion::NEWEST.number();
         let request = AdmitRequest { instance, addr: grpc, zone: self.config.zone.clone(), version_max };
         let asked = async {
-            let channel = transport::connect(addr).await?;
+            let channel = transport::connect(addr, &self.config.security).await?;
             let answer = PeerClient::new(channel).admit(request).await;
             answer.map(tonic::Response::into_inner).map_err(|status| status.message().to_owned())
         };

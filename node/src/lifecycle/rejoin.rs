@@ -84,7 +84,7 @@ pub(super) async fn after_restore(config: &Config, identity: &Identity, marker: 
     let others: Vec<String> = config.join.iter().chain(&marker.addrs).cloned().collect();
     let (mut was_spared, mut logged) = (false, None);
     loop {
-        let status = status_of_any(&others, identity).await;
+        let status = status_of_any(config, &others, identity).await;
         // This process responds to no status request, so a reachable node with its id is another process.
         let mut nodes = status.iter().flat_map(|status| &status.nodes);
         if let Some(other) = nodes.find(|node| node.id == me.0 && node.reachable) {
@@ -108,7 +108,7 @@ pub(super) async fn after_restore(config: &Config, identity: &Identity, marker: 
 
 /// Wipes and rejoins if the cluster can spare this node. Returns only if it cannot, with the reason.
 async fn begin(config: &Config, identity: &Identity, others: Vec<String>, reason: &str) -> String {
-    let Some(status) = status_of_any(&others, identity).await else { return UNREACHABLE.to_owned() };
+    let Some(status) = status_of_any(config, &others, identity).await else { return UNREACHABLE.to_owned() };
     match spared(&status, identity.node()) {
         Ok(()) => wipe(config, identity.node(), &status, reason),
         Err(why) => why,
@@ -138,10 +138,10 @@ pub(super) fn restart() -> ! {
 }
 
 /// Returns the status from the first of `addrs` at which a member of this node's cluster is running.
-async fn status_of_any(addrs: &[String], identity: &Identity) -> Option<StatusResponse> {
+async fn status_of_any(config: &Config, addrs: &[String], identity: &Identity) -> Option<StatusResponse> {
     for addr in addrs {
         let asked = async {
-            let client = AdminClient::new(transport::connect(addr).await.ok()?);
+            let client = AdminClient::new(transport::connect(addr, &config.security).await.ok()?);
             let mut client = client.max_decoding_message_size(GRPC_MESSAGE_BYTES_MAX);
             Some(client.status(StatusRequest::default()).await.ok()?.into_inner())
         };

@@ -28,7 +28,7 @@ use super::{
     lineage::{Fence, Lineage},
     rejoin,
 };
-use crate::Node;
+use crate::{Config, Node};
 
 const MARKER: &str = "restored.json";
 
@@ -62,8 +62,8 @@ pub(super) fn marker(dir: &Path, identity: Option<&Identity>) -> Result<Option<R
 }
 
 /// Returns whether a process other than the run `run_id` responds at `addr` as `node` of this cluster.
-async fn other_run_responds(addr: &str, cluster_id: &str, node: NodeId, run_id: u64) -> bool {
-    identify(addr)
+async fn other_run_responds(config: &Config, addr: &str, cluster_id: &str, node: NodeId, run_id: u64) -> bool {
+    identify(addr, &config.security)
         .await
         .is_ok_and(|who| who.cluster_id == cluster_id && who.node_id == node.0 && who.instance != run_id)
 }
@@ -85,7 +85,7 @@ impl Node {
         }
         // A new run is a restart only if the previous process is gone.
         if let Some(addr) = self.transport.peer(from).map(|peer| peer.addr())
-            && other_run_responds(&addr, &caller.cluster_id, from, caller.run_id).await
+            && other_run_responds(&self.config, &addr, &caller.cluster_id, from, caller.run_id).await
         {
             let refused = format!("{from} is already running at {addr}; the caller at {} is a copy", caller.addr);
             return Some(Welcome { refused, running_at: addr, ..Welcome::default() });
@@ -115,7 +115,7 @@ impl NodeHandle {
         // A copy of a single-node cluster has no peers to mislead, so it may run beside the original.
         if nodes.len() > 1
             && let Some((_, addr)) = nodes.iter().find(|(id, _)| *id == node)
-            && other_run_responds(addr, cluster_id, node, self.instance).await
+            && other_run_responds(&self.config, addr, cluster_id, node, self.instance).await
         {
             return Err(DuplicateNode { node, addr: addr.clone() }.into());
         }

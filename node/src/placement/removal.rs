@@ -71,7 +71,7 @@ impl Node {
             let channel = match peer.channel() {
                 Ok(channel) => channel,
                 // A peer that no longer knows this node rejects its regular connection.
-                Err(_) => transport::connect(&peer.addr()).await.ok()?,
+                Err(_) => transport::connect(&peer.addr(), &self.config.security).await.ok()?,
             };
             let response = PeerClient::new(channel).was_removed(request).await.ok()?;
             Some(response.into_inner().removed)

@@ -7,6 +7,8 @@
 //! connection   PREFACE | Caller ->   <- Welcome   RaftBatch -> ...
 //! frame        length u32 (big-endian) | protobuf, see peer.proto
 //! ```
+//!
+//! If the nodes have certificates, the same bytes run inside TLS.
 
 use std::{io, time::Duration};
 
@@ -20,15 +22,18 @@ use galoo_proto::{
 use prost::Message;
 use socket2::{SockRef, TcpKeepalive};
 use tokio::{
-    io::{AsyncReadExt, AsyncWriteExt},
+    io::{AsyncRead, AsyncReadExt, AsyncWrite, AsyncWriteExt},
     net::TcpStream,
     time::timeout,
 };
 use tokio_util::codec::{FramedRead, LengthDelimitedCodec};
 use tonic::Status;
 
-use super::CONNECT_TIMEOUT;
-use crate::lifecycle::lineage::{Fence, Lineage};
+use super::dial::{Stream, dial, tcp_of};
+use crate::{
+    access::Security,
+    lifecycle::lineage::{Fence, Lineage},
+};
 
 /// The first bytes of a connection. No HTTP request or TLS hello starts with the same first byte.
 const PREFACE: &[u8] = b"\x01galoo.raft.v1\n";
@@ -37,7 +42,7 @@ const HEAD_BYTES: usize = size_of::<u32>();
 /// TCP keep-alive probes start after this idle time, and the connection fails after as long again. The gRPC connection
 /// to a peer may be alive while this one is dead.
 const IDLE_MAX: Duration = Duration::from_secs(5);
-/// Timeout for a connection's first byte and for the peer's part of the handshake. A starting node responds slowly.
+/// Timeout for the peer's part of the handshake. A starting node responds slowly.
 const HANDSHAKE_TIMEOUT: Duration = Duration::from_secs(20);
 
 /// Encodes a message as a frame.
@@ -58,10 +63,10 @@ fn codec() -> LengthDelimitedCodec {
     LengthDelimitedCodec::builder().length_field_length(HEAD_BYTES).max_frame_length(FRAME_BYTES_MAX).new_codec()
 }
 
-type Frames = FramedRead<TcpStream, LengthDelimitedCodec>;
+type Frames<S> = FramedRead<S, LengthDelimitedCodec>;
 
 /// Reads and decodes the next frame. Returns `None` at the end of the connection.
-async fn next<M: Message + Default>(frames: &mut Frames) -> io::Result<Option<M>> {
+async fn next<M: Message + Default>(frames: &mut Frames<impl AsyncRead + Unpin>) -> io::Result<Option<M>> {
     let Some(frame) = frames.next().await.transpose()? else { return Ok(None) };
     M::decode(frame.freeze()).map(Some).map_err(io::Error::other)
 }
@@ -70,18 +75,22 @@ fn late(_: tokio::time::error::Elapsed) -> io::Error {
     io::Error::new(io::ErrorKind::TimedOut, "the peer timed out")
 }
 
-/// Returns whether an accepted connection uses this protocol. Peeks at the first byte without consuming it.
-pub async fn begins(stream: &TcpStream) -> io::Result<bool> {
-    let mut first = [0];
-    let bytes = timeout(HANDSHAKE_TIMEOUT, stream.peek(&mut first)).await.map_err(late)??;
-    Ok(bytes == first.len() && PREFACE.starts_with(&first))
+/// Returns whether a connection that starts with `received` uses this protocol. The first byte decides.
+pub fn begins(received: &[u8]) -> bool {
+    received.first() == PREFACE.first()
 }
 
 /// Connects to a node and completes the handshake. Fences this node if the peer rejects it as restored or a duplicate.
-pub(super) async fn connect(addr: &str, caller: &Caller, lineage: &Lineage) -> Result<TcpStream, Status> {
-    let mut stream = timeout(CONNECT_TIMEOUT, TcpStream::connect(addr)).await.map_err(late)??;
-    keep_alive(&stream)?;
+pub(super) async fn connect(
+    addr: &str,
+    caller: &Caller,
+    lineage: &Lineage,
+    security: &Security,
+) -> Result<Stream, Status> {
+    let mut stream = dial(addr, security).await?;
+    keep_alive(tcp_of(&stream))?;
     stream.write_all(&[PREFACE, &frame(&lineage.handshake(caller))].concat()).await?;
+    stream.flush().await?;
     let mut frames = FramedRead::new(stream, codec());
     let welcome = timeout(HANDSHAKE_TIMEOUT, next(&mut frames)).await.map_err(late)??;
     let Welcome { refused, restored, running_at, .. } =
@@ -97,7 +106,6 @@ pub(super) async fn connect(addr: &str, caller: &Caller, lineage: &Lineage) -> R
 
 fn keep_alive(stream: &TcpStream) -> io::Result<()> {
     let socket = SockRef::from(stream);
-    socket.set_tcp_nodelay(true)?;
     socket.set_tcp_keepalive(&TcpKeepalive::new().with_time(IDLE_MAX).with_interval(IDLE_MAX))?;
     // Also time out when sent data is never acknowledged.
     #[cfg(target_os = "linux")]
@@ -106,27 +114,20 @@ fn keep_alive(stream: &TcpStream) -> io::Result<()> {
 }
 
 /// Waits until the peer closes an established connection. Any data from the peer is an error.
-pub(super) async fn ended(stream: &TcpStream) -> Status {
-    loop {
-        let read = match stream.readable().await {
-            Ok(()) => stream.try_read(&mut [0]),
-            Err(error) => Err(error),
-        };
-        match read {
-            Ok(0) => return Status::ok("closed by the other node"),
-            Ok(_) => return Status::internal("the peer sent unexpected data on a one-way Raft connection"),
-            Err(error) if error.kind() == io::ErrorKind::WouldBlock => {}
-            Err(error) => return error.into(),
-        }
+pub(super) async fn ended(stream: &mut (impl AsyncRead + Unpin)) -> Status {
+    match stream.read_u8().await {
+        Ok(_) => Status::internal("the peer sent unexpected data on a one-way Raft connection"),
+        Err(error) if error.kind() == io::ErrorKind::UnexpectedEof => Status::ok("closed by the other node"),
+        Err(error) => error.into(),
     }
 }
 
 /// An incoming Raft connection from another node.
-pub struct Incoming(Frames);
+pub struct Incoming<S>(Frames<S>);
 
-impl Incoming {
+impl<S: AsyncRead + AsyncWrite + Unpin> Incoming<S> {
     /// Reads the preface and the caller's identity.
-    pub async fn accept(mut stream: TcpStream) -> io::Result<(Self, Caller)> {
+    pub async fn accept(mut stream: S) -> io::Result<(Self, Caller)> {
         let begin = async {
             let mut preface = [0; PREFACE.len()];
             stream.read_exact(&mut preface).await?;
@@ -142,12 +143,17 @@ impl Incoming {
 
     /// Completes the handshake. The default `welcome` accepts the peer.
     pub async fn answer(&mut self, welcome: &Welcome) -> io::Result<()> {
-        self.0.get_mut().write_all(&frame(welcome)).await
+        self.0.get_mut().write_all(&frame(welcome)).await?;
+        self.0.get_mut().flush().await
     }
 
     /// Reads the next batch of messages. Returns `None` when the peer closes the connection.
     pub async fn batch(&mut self) -> io::Result<Option<RaftBatch>> {
-        next(&mut self.0).await
+        match next(&mut self.0).await {
+            // A peer closes a TLS connection without a closing alert.
+            Err(error) if error.kind() == io::ErrorKind::UnexpectedEof => Ok(None),
+            batch => batch,
+        }
     }
 }
 
@@ -172,16 +178,15 @@ mod tests {
         for refused in ["", "another cluster"] {
             let accept = async {
                 let (stream, _) = listener.accept().await?;
-                assert!(begins(&stream).await?);
                 let (mut incoming, stated) = Incoming::accept(stream).await?;
                 assert_eq!(stated, caller);
                 let welcome = Welcome { refused: refused.to_owned(), ..Welcome::default() };
                 incoming.answer(&welcome).await.map(|()| incoming)
             };
-            let (incoming, connected) = tokio::join!(accept, connect(&addr, &caller, &lineage));
+            let (incoming, connected) = tokio::join!(accept, connect(&addr, &caller, &lineage, &Security::Insecure));
             let mut incoming = incoming.expect("accepts");
             if !refused.is_empty() {
-                assert_eq!(connected.expect_err("refused").message(), refused);
+                assert_eq!(connected.err().as_ref().map(Status::message), Some(refused));
                 continue;
             }
             let mut connected = connected.expect("let in");
@@ -194,7 +199,7 @@ mod tests {
             assert_eq!(incoming.batch().await.expect("comes"), Some(batch(10)));
             assert_eq!(incoming.batch().await.expect("comes"), Some(batch(100_000)));
             drop(incoming);
-            assert_eq!(ended(&connected).await.code(), tonic::Code::Ok);
+            assert_eq!(ended(&mut connected).await.code(), tonic::Code::Ok);
         }
     }
 
@@ -214,7 +219,7 @@ mod tests {
             let mut stranger = TcpStream::connect(&addr).await.expect("connects");
             let (stream, _) = listener.accept().await.expect("accepts");
             stranger.write_all(&sent).await.expect("sends");
-            assert_eq!(begins(&stream).await.expect("says something"), starts, "{sent:?}");
+            assert_eq!(begins(&sent), starts, "{sent:?}");
             drop(stranger);
             assert!(!starts || Incoming::accept(stream).await.is_err(), "{sent:?}");
         }

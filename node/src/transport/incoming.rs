@@ -1,8 +1,11 @@
 //! Accepts Raft connections from other nodes on the gRPC port (see [`crate::transport::frames`]).
+//!
+//! In secure mode, a Raft connection needs a node certificate, and every other connection needs TLS.
 
-use std::{io, sync::Arc};
+use std::{convert::Infallible, io, sync::Arc};
 
-use futures::Stream;
+use futures::{Stream, future::ready, stream::once};
+use galoo_auth::CertificateRole;
 use galoo_consensus::{GroupId, wire};
 use galoo_proto::{
     NodeId,
@@ -10,7 +13,8 @@ use galoo_proto::{
 };
 use tokio::sync::mpsc;
 use tokio_stream::wrappers::ReceiverStream;
-use tonic::Status;
+use tonic::{Status, body::Body, codegen::http, transport::Server};
+use tower::service_fn;
 use tracing::{debug, warn};
 
 use super::{
@@ -21,6 +25,11 @@ use crate::{Node, lifecycle::NodeHandle, placement::location};
 
 /// Maximum accepted connections that are queued for the gRPC server.
 const CONNECTIONS_AHEAD_MAX: usize = 16;
+/// The errors for connections that secure mode refuses.
+const NEEDS_TLS: &str = "this node runs in secure mode and requires TLS; connect with the cluster's CA certificate \
+                         (--certs-dir or --ca-cert)";
+const NEEDS_CERTIFICATE: &str =
+    "the peer runs in secure mode and requires a node certificate; start this node with --certs-dir";
 
 /// Serves incoming Raft connections until the node stops. Returns a stream of all other connections, for gRPC.
 pub fn taken_out(node_handle: Arc<NodeHandle>, mut listener: Listener) -> impl Stream<Item = io::Result<Socket>> {
@@ -38,22 +47,45 @@ pub fn taken_out(node_handle: Arc<NodeHandle>, mut listener: Listener) -> impl S
     ReceiverStream::new(rest)
 }
 
-async fn sort(node_handle: Arc<NodeHandle>, stream: Socket, others: mpsc::Sender<io::Result<Socket>>) {
-    match stream.is_raft().await {
-        Ok(true) => match serve(&node_handle, stream).await {
-            Ok(()) => {}
-            Err(status) => warn!(ended = status.message(), "incoming Raft connection failed"),
-        },
-        Ok(false) => drop(others.send(Ok(stream)).await),
-        Err(error) => debug!(%error, "connection failed before its first byte"),
+async fn sort(node_handle: Arc<NodeHandle>, mut stream: Socket, others: mpsc::Sender<io::Result<Socket>>) {
+    let is_raft = match stream.is_raft().await {
+        Ok(is_raft) => is_raft,
+        Err(error) => return debug!(%error, "connection failed before its first byte"),
+    };
+    let (is_secure, origin) = (node_handle.config().security.is_enforced(), stream.connection().origin());
+    if is_raft && is_secure && origin.certificate != Some(CertificateRole::Node) {
+        // The caller logs the refusal. It is not a warning here, because any client could fill the log.
+        debug!(peer = %origin.ip, "refused a Raft connection without a node certificate");
+        let refusal = Welcome { refused: NEEDS_CERTIFICATE.to_owned(), ..Welcome::default() };
+        let _ = stream.refuse(&frames::frame(&refusal)).await;
+    } else if is_raft {
+        if let Err(status) = serve(&node_handle, stream).await {
+            warn!(ended = status.message(), "incoming Raft connection failed");
+        }
+    } else if is_secure && !stream.is_encrypted() {
+        refuse_calls(stream).await;
+    } else {
+        let _ = others.send(Ok(stream)).await;
+    }
+}
+
+/// Fails every gRPC call on a plaintext connection, until the listener closes it at the handshake's deadline.
+async fn refuse_calls(mut stream: Socket) {
+    stream.keep_deadline();
+    let refuse = service_fn(|_: http::Request<Body>| {
+        ready(Ok::<_, Infallible>(Status::unauthenticated(NEEDS_TLS).into_http::<Body>()))
+    });
+    let connection = once(ready(Ok::<_, Infallible>(stream)));
+    if let Err(error) = Server::builder().serve_with_incoming(refuse, connection).await {
+        debug!(%error, "cannot refuse a plaintext connection");
     }
 }
 
 /// Passes incoming messages to the Raft thread until either side closes the connection.
 async fn serve(node_handle: &NodeHandle, stream: Socket) -> Result<(), Status> {
-    let source = stream.peer_addr()?;
+    let source = stream.connection().origin().ip;
     let (mut incoming, mut caller) = stream.into_peer(frames::Incoming::accept).await?;
-    caller.addr = location::replace_wildcard(&caller.addr, source.ip());
+    caller.addr = location::replace_wildcard(&caller.addr, source);
     let entered = node_handle.entered(&caller).await.and_then(|()| node_handle.starting_node());
     if let Ok(node) = &entered
         && let Some(rejection) = node.check_runs(&caller).await

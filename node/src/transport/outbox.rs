@@ -7,18 +7,21 @@
 
 use std::{
     collections::VecDeque,
+    future::poll_fn,
     io,
+    pin::Pin,
     sync::{
         Arc, Mutex, MutexGuard,
         atomic::{AtomicU64, Ordering},
     },
+    task::{Context, Poll, Waker, ready},
     time::Duration,
 };
 
 use bytes::{Buf, Bytes};
 use galoo_consensus::GroupId;
 use galoo_proto::peer::{RaftBatch, RaftMessage};
-use tokio::{net::TcpStream, sync::Notify, time::timeout};
+use tokio::{io::AsyncWrite, sync::Notify, time::timeout};
 
 use super::frames::frame;
 
@@ -41,7 +44,7 @@ struct OutboxState {
     /// The queued frames. The first may be partly sent.
     frames: VecDeque<Bytes>,
     bytes: usize,
-    connection: Option<Arc<TcpStream>>,
+    connection: Option<Pin<Box<dyn AsyncWrite + Send>>>,
     closed: bool,
     /// The number of durable writes of this node's log.
     log_writes: Arc<AtomicU64>,
@@ -57,25 +60,28 @@ impl OutboxState {
         self.frames.push_back(frame);
     }
 
-    /// Queues a frame without messages if the write count has changed since the last frame.
+    /// Queues a frame without messages if the write count has changed since the last frame, unless frames wait.
     fn report_log_writes(&mut self) {
-        if self.log_writes.load(Ordering::Acquire) != self.reported {
+        if self.frames.is_empty() && self.log_writes.load(Ordering::Acquire) != self.reported {
             self.put(Vec::new());
         }
     }
 
-    /// Writes queued frames without blocking. Fails with `WouldBlock` if some remain.
-    fn write(&mut self) -> io::Result<()> {
+    /// Writes and flushes the queued frames.
+    fn poll_write(&mut self, context: &mut Context<'_>) -> Poll<io::Result<()>> {
+        let Some(connection) = &mut self.connection else { return Poll::Pending };
         while let Some(frame) = self.frames.front_mut() {
-            let connection = self.connection.as_ref().ok_or(io::ErrorKind::NotConnected)?;
-            let bytes = connection.try_write(frame)?;
+            let bytes = ready!(connection.as_mut().poll_write(context, frame))?;
+            if bytes == 0 {
+                return Poll::Ready(Err(io::ErrorKind::WriteZero.into()));
+            }
             frame.advance(bytes);
             self.bytes -= bytes;
             if frame.is_empty() {
                 self.frames.pop_front();
             }
         }
-        Ok(())
+        connection.as_mut().poll_flush(context)
     }
 }
 
@@ -107,7 +113,7 @@ impl Outbox {
             waiting.put(together);
         }
         // The connection's task retries the write and handles any error.
-        if waiting.write().is_err() {
+        if !matches!(waiting.poll_write(&mut Context::from_waker(Waker::noop())), Poll::Ready(Ok(()))) {
             self.filled.notify_one();
         }
         dropped
@@ -125,23 +131,27 @@ impl Outbox {
     /// Writes queued frames to `connection` until it fails, and returns the error.
     ///
     /// The caller must close the outbox after this future ends or is dropped, because a frame may be partly sent.
-    pub(super) async fn write_to(&self, connection: &Arc<TcpStream>, log_writes: &Arc<AtomicU64>) -> io::Error {
+    pub(super) async fn write_to(
+        &self,
+        connection: impl AsyncWrite + Send + 'static,
+        log_writes: &Arc<AtomicU64>,
+    ) -> io::Error {
         self.lock().log_writes = log_writes.clone();
-        self.lock().connection = Some(connection.clone());
+        self.lock().connection = Some(Box::pin(connection));
         loop {
-            let written = self.lock().write();
-            let waited = match written {
-                Ok(()) => {
-                    if timeout(REPORT_INTERVAL, self.filled.notified()).await.is_err() {
+            let failed = poll_fn(|context| match self.lock().poll_write(context) {
+                Poll::Ready(Err(error)) => Poll::Ready(error),
+                _ => Poll::Pending,
+            });
+            // A blocked `push` replaces this task's waker on the socket and notifies it, so the task polls again.
+            tokio::select! {
+                biased;
+                error = failed => return error,
+                notified = timeout(REPORT_INTERVAL, self.filled.notified()) => {
+                    if notified.is_err() {
                         self.lock().report_log_writes();
                     }
-                    Ok(())
                 }
-                Err(error) if error.kind() == io::ErrorKind::WouldBlock => connection.writable().await,
-                Err(error) => Err(error),
-            };
-            if let Err(error) = waited {
-                return error;
             }
         }
     }
@@ -149,7 +159,10 @@ impl Outbox {
 
 #[cfg(test)]
 mod tests {
-    use tokio::{io::AsyncReadExt, net::TcpListener};
+    use tokio::{
+        io::AsyncReadExt,
+        net::{TcpListener, TcpStream},
+    };
 
     use super::*;
 
@@ -177,10 +190,9 @@ mod tests {
         let outbox = Arc::new(Outbox::default());
         // Push before the connection exists, then while the receiver is not reading, then behind that backlog.
         assert_eq!(outbox.push(messages(&[1])), []);
-        let connection = Arc::new(connection);
         let writer = tokio::spawn({
-            let (outbox, connection) = (outbox.clone(), connection.clone());
-            async move { outbox.write_to(&connection, &Arc::default()).await }
+            let outbox = outbox.clone();
+            async move { outbox.write_to(connection, &Arc::default()).await }
         });
         let sizes: Vec<usize> = std::iter::once(1).chain((0..40).map(|place| (1 << 20) - place)).chain([2]).collect();
         while outbox.lock().connection.is_none() {

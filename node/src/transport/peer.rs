@@ -33,7 +33,7 @@ use tonic::{Request, Response, Status, body::Body, codegen::http, transport::Cha
 use tower::{ServiceExt, util::BoxCloneSyncService};
 use tracing::{info, warn};
 
-use super::{CallerIdentity, connect, endpoint, frames, outbox::Outbox};
+use super::{CallerIdentity, dial, frames, outbox::Outbox};
 use crate::{
     replication::DriverError,
     resources::{
@@ -114,15 +114,6 @@ fn not_done(answer: NotDone) -> DriverError {
         Reason::EngineStalled => DriverError::ResourceExhausted(EngineStalled { slowed_to: answer.slowed_to }.into()),
         Reason::OutcomeUnknown | Reason::Unspecified => DriverError::OutcomeUnknown,
     }
-}
-
-/// Creates a pool whose connections run on the current runtime, so that a busy query runtime cannot delay their pings.
-fn pool_to(addr: &str) -> Option<ChannelPool> {
-    let runtime = tokio::runtime::Handle::current();
-    Some(ChannelPool::new(endpoint(addr).ok()?, move |endpoint| {
-        let _entered = runtime.enter();
-        endpoint.connect_lazy()
-    }))
 }
 
 impl Peer {
@@ -369,10 +360,10 @@ impl Peer {
         loop {
             let addr = moved.borrow_and_update().clone();
             self.outbox.open();
-            match connect(&addr).await {
+            match dial::connect(&addr, &self.stated.security).await {
                 Ok(channel) => {
                     let since = tokio::time::Instant::now();
-                    self.pool.send_replace(pool_to(&addr));
+                    self.pool.send_replace(dial::pool(&addr, &self.stated.security));
                     self.channel.send_replace(Some(channel.clone()));
                     info!(peer = %self.id, addr, "connected to peer");
                     let ended = tokio::select! {
@@ -410,13 +401,14 @@ impl Peer {
 
     /// Opens the Raft connection and sends messages until it closes.
     async fn raft_frames(&self, addr: &str) -> Status {
-        let connection = match frames::connect(addr, &self.stated.caller(self.id), &self.stated.lineage).await {
-            Ok(connection) => Arc::new(connection),
+        let CallerIdentity { lineage, security, .. } = &*self.stated;
+        let (mut reader, writer) = match frames::connect(addr, &self.stated.caller(self.id), lineage, security).await {
+            Ok(connection) => tokio::io::split(connection),
             Err(status) => return status,
         };
         tokio::select! {
-            error = self.outbox.write_to(&connection, self.stated.lineage.log_writes()) => error.into(),
-            ended = frames::ended(&connection) => ended,
+            error = self.outbox.write_to(writer, lineage.log_writes()) => error.into(),
+            ended = frames::ended(&mut reader) => ended,
         }
     }
 

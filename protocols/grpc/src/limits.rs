@@ -10,7 +10,7 @@ use std::{
 use futures::future::BoxFuture;
 use galoo_node::{
     NodeHandle,
-    transport::listener::{Connection, RequestGuard, is_from_node},
+    transport::listener::{Connection, RequestGuard},
 };
 use galoo_proto::streams::with_guard;
 use tokio::sync::{OwnedSemaphorePermit, Semaphore};
@@ -71,7 +71,7 @@ fn admit_request(request: &mut Request<Body>) -> Result<Option<RequestGuard>, St
     };
     // `tonic::Request::remote_addr` looks for this type.
     request.extensions_mut().insert(addresses);
-    if is_from_node(request) {
+    if connection.is_from_node(request) {
         connection.release();
         Ok(None)
     } else if request.uri().path().starts_with("/grpc.health.v1.Health/") {

@@ -67,12 +67,12 @@ fn advertised(value: &str) -> Result<(String, u16), ConfigError> {
 }
 
 impl KafkaFile {
-    pub(super) fn listener(&self, given: &Overrides) -> Result<Option<Kafka>, ConfigError> {
+    pub(super) fn listener(&self, given: &Overrides, allows_remote: bool) -> Result<Option<Kafka>, ConfigError> {
         let advertise = given.kafka_advertise.as_deref().or(self.advertise.as_deref());
         let listen = match (given.kafka.or(self.listen), advertise) {
             (None, None) => return Ok(None),
             (None, Some(_)) => return Err(ConfigError::Missing("--kafka, which --kafka-advertise requires,")),
-            (Some(listen), None) if listen.ip().is_unspecified() && given.insecure => {
+            (Some(listen), None) if listen.ip().is_unspecified() && allows_remote => {
                 return Err(ConfigError::Missing("--kafka-advertise, which a wildcard --kafka address requires,"));
             }
             (Some(listen), _) => listen,
