@@ -9,7 +9,7 @@ use std::{
     process::ExitStatus,
 };
 
-use anyhow::{Context, Result};
+use anyhow::{Context, Result, ensure};
 use serde_json::Value;
 use tokio::{
     io::{AsyncReadExt, AsyncWriteExt},
@@ -27,6 +27,17 @@ pub struct Replica {
     pub events: u64,
     /// The checksum of the replica's logical content.
     pub checksum: u64,
+}
+
+/// The security flags of a node.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub enum Security {
+    /// No flags.
+    Insecure,
+    /// `--certs-dir` with this directory, and `--insecure`.
+    Transitional(PathBuf),
+    /// `--certs-dir` with this directory.
+    Secure(PathBuf),
 }
 
 /// A node's addresses and paths. Its ports are chosen once, so it keeps its addresses across restarts.
@@ -52,11 +63,14 @@ pub struct Node {
     pub binary: Option<Galoo>,
     /// Extra environment variables for this node.
     pub variables: Vec<(String, OsString)>,
+    /// The node's security flags. See [`Cluster::secure`].
+    pub security: Security,
 }
 
 /// The nodes of one cluster. Dropping it kills the running nodes, and prints the logs during a panic.
 pub struct Cluster {
     galoo: Galoo,
+    certs_dir: PathBuf,
     nodes: Vec<Node>,
     running: Vec<Option<Process>>,
     /// Extra command-line arguments for every node.
@@ -79,7 +93,19 @@ fn on(dir: &Path, place: usize, addresses: &[SocketAddr]) -> Node {
     let name = format!("node{}", place + 1);
     let (data, log) = (dir.join(&name), dir.join(name + ".log"));
     let (grpc, pg, http) = (addresses[0], addresses[1], addresses[2]);
-    Node { grpc, pg, http, ingest: None, kafka: None, redis: None, data, log, binary: None, variables: Vec::new() }
+    Node {
+        grpc,
+        pg,
+        http,
+        ingest: None,
+        kafka: None,
+        redis: None,
+        data,
+        log,
+        binary: None,
+        variables: Vec::new(),
+        security: Security::Insecure,
+    }
 }
 
 impl Cluster {
@@ -90,6 +116,7 @@ impl Cluster {
         let running = (0..count).map(|_| None).collect();
         Ok(Self {
             galoo,
+            certs_dir: dir.join("certs"),
             nodes: nodes.collect(),
             running,
             arguments: Vec::new(),
@@ -102,6 +129,24 @@ impl Cluster {
     pub fn in_groups_of_their_own(mut self) -> Self {
         self.group = ProcessGroup::Separate;
         self
+    }
+
+    /// Creates certificates in [`Self::certs_dir`], and runs every node in secure mode. The commands of [`Self::galoo`]
+    /// use the operator certificate.
+    pub fn secure(mut self) -> Result<Self> {
+        let mut init = self.galoo.command(&["cert", "init", "--certs-dir"]);
+        let output = init.arg(&self.certs_dir).as_std_mut().output().context("cannot run galoo cert init")?;
+        ensure!(output.status.success(), "galoo cert init: {}", String::from_utf8_lossy(&output.stderr).trim());
+        self.galoo = self.galoo.clone().with_variable("GALOO_CERTS_DIR", &self.certs_dir);
+        for node in &mut self.nodes {
+            node.security = Security::Secure(self.certs_dir.clone());
+        }
+        Ok(self)
+    }
+
+    /// Returns the directory with the CA, the node certificate and the operator certificate of [`Self::secure`].
+    pub fn certs_dir(&self) -> &Path {
+        &self.certs_dir
     }
 
     /// Gives every node an ingest listener on a free port.
@@ -160,9 +205,15 @@ impl Cluster {
 
     /// Starts a node with `join` as its `--join` addresses.
     pub fn launch_to_join(&mut self, node: usize, join: &str) -> Result<()> {
-        let Node { grpc, pg, http, ingest, kafka, redis, data, log, binary, variables } = &self.nodes[node];
+        let Node { grpc, pg, http, ingest, kafka, redis, data, log, binary, variables, security } = &self.nodes[node];
         let mut command = binary.as_ref().unwrap_or(&self.galoo).command(&["server", "--join", join]);
         command.arg("--data-dir").arg(data).args(&self.arguments);
+        command.env_remove("GALOO_CERTS_DIR");
+        match security {
+            Security::Insecure => &mut command,
+            Security::Transitional(dir) => command.args(["--insecure", "--certs-dir"]).arg(dir),
+            Security::Secure(dir) => command.arg("--certs-dir").arg(dir),
+        };
         for (front, address) in [("--grpc", grpc), ("--pg", pg), ("--http", http)] {
             command.args([front, &address.to_string()]);
         }
@@ -212,6 +263,13 @@ impl Cluster {
     pub async fn stop(&mut self, node: usize) -> Result<ExitStatus> {
         let process = self.running[node].take().with_context(|| format!("node {node} is not running"))?;
         process.stop().await
+    }
+
+    /// Stops a node with SIGTERM, starts it with other security flags, and waits until it is ready.
+    pub async fn restart_with(&mut self, node: usize, security: Security) -> Result<()> {
+        self.stop(node).await?;
+        self.nodes[node].security = security;
+        self.start_again(&[node]).await
     }
 
     /// Kills every running node.
@@ -279,12 +337,14 @@ impl Cluster {
         self.galoo.json(&["status", "--addr", &self.grpc(node)]).await
     }
 
-    /// Returns a node's metric, or 0 if it is absent. `name` includes the labels in Prometheus text format.
+    /// Returns a node's metric, or 0 if it is absent. `name` includes the labels in Prometheus text format. The request
+    /// is plaintext, so a node in secure mode gives an error.
     pub async fn metric(&self, node: usize, name: &str) -> Result<f64> {
         let mut http = TcpStream::connect(self.nodes[node].http).await?;
         http.write_all(b"GET /metrics HTTP/1.0\r\n\r\n").await?;
         let mut answer = String::new();
         http.read_to_string(&mut answer).await?;
+        ensure!(!answer.starts_with("HTTP/1.1 400"), "node {node} refused the request: {answer}");
         let value = answer.lines().find_map(|line| line.strip_prefix(name)?.trim().parse().ok());
         Ok(value.unwrap_or_default())
     }

@@ -1,6 +1,7 @@
 //! Runs `galoo` commands to completion.
 
 use std::{
+    ffi::OsString,
     path::{Path, PathBuf},
     process::{Output, Stdio},
     time::Duration,
@@ -25,12 +26,19 @@ pub async fn output(mut command: Command, run_max: Duration) -> Result<Output> {
 #[derive(Clone, Debug)]
 pub struct Galoo {
     binary: PathBuf,
+    variables: Vec<(String, OsString)>,
 }
 
 impl Galoo {
     /// Wraps the binary at the given path.
     pub fn new(binary: PathBuf) -> Self {
-        Self { binary }
+        Self { binary, variables: Vec::new() }
+    }
+
+    /// Adds an environment variable for every command.
+    pub fn with_variable(mut self, name: &str, value: impl Into<OsString>) -> Self {
+        self.variables.push((name.to_owned(), value.into()));
+        self
     }
 
     /// Returns the path of the binary.
@@ -41,7 +49,7 @@ impl Galoo {
     /// Builds a command without starting it.
     pub fn command(&self, arguments: &[&str]) -> Command {
         let mut command = Command::new(&self.binary);
-        command.args(arguments);
+        command.args(arguments).envs(self.variables.iter().map(|(name, value)| (name, value)));
         command
     }
 

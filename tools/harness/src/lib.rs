@@ -16,7 +16,7 @@ mod process;
 pub mod tier;
 
 pub use self::{
-    cluster::{Cluster, Node, Replica},
+    cluster::{Cluster, Node, Replica, Security},
     command::{Galoo, output},
     ports::free_addresses,
     process::Process,
