@@ -21,6 +21,8 @@ pub mod listener;
 mod outbox;
 mod peer;
 mod service;
+#[cfg(test)]
+mod tls_tests;
 
 use std::{
     collections::{BTreeMap, HashMap},
