@@ -22,6 +22,7 @@ import rollup
 import simulator
 import storage
 import syncs
+import tls
 import trades
 import writes
 from harness import Tools, table
@@ -33,6 +34,7 @@ BENCHMARKS = {
     "query": query,
     "reads": reads,
     "writes": writes,
+    "tls": tls,
     "trades": trades,
     "http_ingest": http_ingest,
     "protocols": protocols,
