@@ -2,6 +2,7 @@
 //! connections to removed nodes.
 
 use std::{
+    io::ErrorKind,
     net::{IpAddr, SocketAddr},
     sync::Arc,
     time::Duration,
@@ -75,10 +76,18 @@ pub(crate) async fn own_addr(meta: &MetaState, me: NodeId, served: SocketAddr) -
 ///
 /// The registered address may be a host name, and the listen address may be a wildcard.
 async fn registered_addr(meta: &MetaState, me: NodeId, served: SocketAddr) -> String {
-    let known = meta.nodes().find(|node| node.id == me.0).map(|node| node.grpc_addr.clone());
-    let Some(known) = known else { return served.to_string() };
+    let Some(record) = meta.node(me) else { return served.to_string() };
+    let known = record.grpc_addr.clone();
     let Some((host, port)) = known.rsplit_once(':') else { return served.to_string() };
     if served.ip().is_unspecified() {
+        // A node that joined has registered one of its own IP addresses, which a restarted container no longer has. A
+        // founder's address comes from `--join` and may be translated, so it need not be local.
+        if record.instance != 0
+            && let Ok(addr) = known.parse::<SocketAddr>()
+            && UdpSocket::bind((addr.ip(), 0)).await.is_err_and(|error| error.kind() == ErrorKind::AddrNotAvailable)
+        {
+            return served.to_string();
+        }
         return if port.parse() == Ok(served.port()) { known } else { format!("{host}:{}", served.port()) };
     }
     let leads_here = match tokio::net::lookup_host(&known).await {
@@ -153,6 +162,19 @@ mod tests {
         assert_eq!(of("localhost:7", "127.0.0.1:7").await, "localhost:7", "the name leads here");
         assert_eq!(of("10.0.0.1:7", "0.0.0.0:7").await, "10.0.0.1:7", "every interface is served");
         assert_eq!(of("10.0.0.1:7", "0.0.0.0:8").await, "10.0.0.1:8");
+    }
+
+    #[tokio::test]
+    async fn a_joined_node_replaces_an_address_that_it_no_longer_has() {
+        // 192.0.2.0/24 is reserved for documentation, so no interface has it.
+        for (known, expected) in [("192.0.2.1:8", "127.0.0.1:8"), ("127.0.0.2:8", "127.0.0.2:8")] {
+            let founder = NodeRecord { id: 1, grpc_addr: "127.0.0.1:7".to_owned(), ..Default::default() };
+            let joined = NodeRecord { id: 2, grpc_addr: known.to_owned(), instance: 5, ..Default::default() };
+            let records = MetaState::formed([founder, joined]);
+            let pairs = records.iter().filter_map(|(key, value)| Some((key.as_slice(), value.as_deref()?)));
+            let meta = MetaState::load(pairs).expect("loads");
+            assert_eq!(own_addr(&meta, NodeId(2), "0.0.0.0:8".parse().expect("an address")).await, expected);
+        }
     }
 
     #[tokio::test]
