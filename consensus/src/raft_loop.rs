@@ -16,7 +16,7 @@ use crate::{
     replica::{Replica, ReplicaEffects, WakeReason},
 };
 pub use crate::{
-    replica::{LogTruncated, Rejection, Role},
+    replica::{LogTruncated, Progress, Rejection, Role},
     snapshot::{Limits, OfferRejected, SnapshotFetch, SnapshotOffer},
 };
 
@@ -575,6 +575,13 @@ impl RaftLoop {
     /// Returns the role of this node's replica of `group`.
     pub fn role(&self, group: GroupId) -> Option<Role> {
         self.replicas.get(&group).map(Replica::role)
+    }
+
+    /// Returns the progress of all replicas. It takes time proportional to their number.
+    pub fn progress(&self) -> Progress {
+        let mut total = Progress::default();
+        self.replicas.values().for_each(|replica| replica.add_progress(&mut total));
+        total
     }
 
     /// Returns whether any group was touched since its last ready batch. A batch is due in that case, and after every

@@ -5,6 +5,7 @@ mod hibernation;
 mod incarnation;
 mod leases;
 mod members;
+mod progress;
 mod snapshots;
 
 use std::{
@@ -19,6 +20,7 @@ use raft::{
 };
 
 pub(crate) use self::hibernation::WakeReason;
+pub use self::progress::Progress;
 use self::{
     eligibility::Eligibility,
     hibernation::{Hibernation, HibernationMessage, HibernationRound},

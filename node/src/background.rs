@@ -5,6 +5,7 @@
 pub(crate) mod compactor;
 pub(crate) mod cutover;
 pub(crate) mod divergence;
+pub(crate) mod gauges;
 pub(crate) mod history_gc;
 pub(crate) mod leaderboards;
 pub(crate) mod manual_compaction;
@@ -68,6 +69,7 @@ impl Workers {
         // These wait for other nodes, so shutdown does not wait for them.
         tokio::spawn(crate::access::audit::run(node.clone(), stopped.clone()));
         tokio::spawn(cutover::run(node.clone(), stopped.clone()));
+        tokio::spawn(gauges::run(node.clone(), stopped.clone()));
         tokio::spawn(leaderboards::run(node.clone(), stopped.clone()));
         tokio::spawn(rebuilder::run(node.clone(), stopped.clone()));
         tokio::spawn(retyper::run(node.clone(), stopped.clone()));

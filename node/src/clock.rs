@@ -20,7 +20,7 @@ use tokio::task::spawn_blocking;
 use tonic::Code;
 use tracing::{debug, error, info};
 
-use crate::{Node, NodeError, background::scheduler::Change, unix_ms};
+use crate::{Node, NodeError, background::{gauges, scheduler::Change}, unix_ms};
 
 /// Interval between rounds of probes.
 pub(crate) const PROBE_INTERVAL: Duration = Duration::from_secs(1);
@@ -227,7 +227,9 @@ impl Node {
             match response {
                 Ok(ProbeResponse { wall_ms, verified, skewed, trusted_ms, expiry_limit_ms, .. }) => {
                     let record = (trusted_ms > 0).then_some(ClockRecord { trusted_ms, expiry_limit_ms });
-                    round.peers.push(PeerClock { wall_ms, verified, record, sent_ms, received_ms });
+                    let clock = PeerClock { wall_ms, verified, record, sent_ms, received_ms };
+                    gauges::publish_clock_offset(node, &clock, now);
+                    round.peers.push(clock);
                     state.peers.insert(node, if skewed { PeerState::Skewed } else { PeerState::Healthy });
                 }
                 Err(status) if status.code() == Code::Unimplemented => {

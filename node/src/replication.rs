@@ -36,7 +36,7 @@ use galoo_consensus::{
     GroupId, Leases,
     log_store::{GroupRecord, shared::SharedLog},
     members::Members,
-    raft_loop::{Limits, RaftLoop, ReadAuthority, Rejection, Role, SnapshotOffer, Timing},
+    raft_loop::{Limits, Progress, RaftLoop, ReadAuthority, Rejection, Role, SnapshotOffer, Timing},
     wire,
 };
 use galoo_proto::Seq;
@@ -170,6 +170,8 @@ enum Input {
         group: GroupId,
         reply: oneshot::Sender<(Members, bool)>,
     },
+    /// Requests the progress of all groups.
+    Progress(oneshot::Sender<Progress>),
     /// Sets the target members, if this node is still the leader in `term`.
     SetTargetMembers {
         group: GroupId,
@@ -417,6 +419,13 @@ impl Driver {
         let (reply, answer) = oneshot::channel();
         self.send(Input::Members { group, reply });
         answer.await.ok()
+    }
+
+    /// Returns the replication progress of all groups, or `None` after shutdown.
+    pub async fn progress(&self) -> Option<Progress> {
+        let (reply, response) = oneshot::channel();
+        self.send(Input::Progress(reply));
+        response.await.ok()
     }
 
     /// Sets the group's target members, if this node leads it in `term`; see [`RaftLoop::want`].

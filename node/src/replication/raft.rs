@@ -253,6 +253,7 @@ impl RaftThread {
                     let _ = reply.send((members.clone(), self.raft.converged_members(group).is_some()));
                 }
             }
+            Input::Progress(reply) => drop(reply.send(self.raft.progress())),
             Input::SetTargetMembers { group, term, members } => self.raft.want(group, term, &members),
             Input::AnnounceCommit { group } => self.raft.announce_commit(group),
             Input::Transfer { group, to } => self.raft.transfer_leader(group, to),

@@ -1,6 +1,11 @@
 //! The rate, errors and latency of client requests, per protocol and call.
 
-use std::time::Duration;
+use std::{cell::RefCell, collections::HashMap, time::Duration};
+
+use metrics::{Counter, Histogram};
+
+/// The label values of [`CallOutcome`], in the order of its variants.
+const OUTCOMES: [&str; 5] = ["ok", "rejected", "denied", "throttled", "error"];
 
 /// How a request ended.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -30,16 +35,46 @@ impl From<tonic::Code> for CallOutcome {
     }
 }
 
+/// The series of one call.
+struct CallSeries {
+    /// All outcomes exist from the first request on, so that Prometheus sees the first error as an increase.
+    outcomes: [Counter; OUTCOMES.len()],
+    latency: Histogram,
+}
+
+impl CallSeries {
+    fn new(protocol: &'static str, call: &'static str) -> Self {
+        let counter = |outcome| metrics::counter!("galoo_requests_total", "protocol" => protocol, "call" => call, "outcome" => outcome);
+        let latency = metrics::histogram!("galoo_request_duration_seconds", "protocol" => protocol, "call" => call);
+        Self { outcomes: OUTCOMES.map(counter), latency }
+    }
+}
+
+thread_local! {
+    /// The series by protocol and call. The cache saves each request the allocations and the lock of a registry lookup.
+    static SERIES: RefCell<HashMap<(&'static str, &'static str), CallSeries>> = RefCell::default();
+}
+
 /// Counts one request. Both names are static, so that clients cannot add label values.
 pub fn record_call(protocol: &'static str, call: &'static str, outcome: CallOutcome, elapsed: Duration) {
-    let outcome = match outcome {
-        CallOutcome::Ok => "ok",
-        CallOutcome::Rejected => "rejected",
-        CallOutcome::Denied => "denied",
-        CallOutcome::Throttled => "throttled",
-        CallOutcome::Error => "error",
-    };
-    metrics::counter!("galoo_requests_total", "protocol" => protocol, "call" => call, "outcome" => outcome)
-        .increment(1);
-    metrics::histogram!("galoo_request_duration_seconds", "protocol" => protocol, "call" => call).record(elapsed);
+    // This fails only for a request that is dropped while its thread exits.
+    let _ = SERIES.try_with(|all| {
+        let mut all = all.borrow_mut();
+        let series = all.entry((protocol, call)).or_insert_with(|| CallSeries::new(protocol, call));
+        series.outcomes[outcome as usize].increment(1);
+        series.latency.record(elapsed);
+    });
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn each_outcome_has_the_label_of_its_name() {
+        use CallOutcome::{Denied, Error, Ok, Rejected, Throttled};
+        for outcome in [Ok, Rejected, Denied, Throttled, Error] {
+            assert_eq!(OUTCOMES[outcome as usize], format!("{outcome:?}").to_lowercase());
+        }
+    }
 }

@@ -10,6 +10,7 @@
 mod api;
 mod coordinator;
 mod format;
+mod lag;
 mod limits;
 mod membership;
 mod offsets;
@@ -83,6 +84,7 @@ impl Groups {
         };
         tokio::select! {
             () = sweeps => {}
+            () = self.publish_lag() => {}
             _ = stopped.wait_for(|stopped| *stopped) => {}
         }
         self.registry.stop().await;

@@ -1,0 +1,36 @@
+//! A summary of replication progress, for monitoring. Reading it does not wake a hibernating group.
+
+use std::collections::BTreeMap;
+
+use super::Replica;
+
+/// The progress of all replicas on one node.
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+pub struct Progress {
+    /// The number of replicas that receive ticks.
+    pub active: u64,
+    /// The number of replicas that hibernate.
+    pub hibernating: u64,
+    /// Committed entries that this node's replicas have not applied.
+    pub unapplied_entries: u64,
+    /// For each other node, the committed entries that it has not acknowledged, in the groups that this node leads.
+    ///
+    /// A member that has never responded to this leader counts as lacking the whole log.
+    pub lag_entries: BTreeMap<u64, u64>,
+}
+
+impl Replica {
+    /// Adds this replica to `total`.
+    pub(crate) fn add_progress(&self, total: &mut Progress) {
+        let raft = &self.node.raft;
+        let committed = raft.raft_log.committed;
+        total.hibernating += u64::from(self.is_hibernating());
+        total.active += u64::from(!self.is_hibernating());
+        total.unapplied_entries += committed.saturating_sub(self.applied);
+        if self.role.leads {
+            for (member, progress) in raft.prs().iter().filter(|(member, _)| **member != raft.id) {
+                *total.lag_entries.entry(*member).or_default() += committed.saturating_sub(progress.matched);
+            }
+        }
+    }
+}
