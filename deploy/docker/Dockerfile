@@ -1,0 +1,37 @@
+# Build in the root of the checkout: docker build -f deploy/docker/Dockerfile -t galoo:0.1.0 .
+FROM rust:1.95-bookworm AS build
+RUN apt-get update \
+    && apt-get install -y --no-install-recommends clang libclang-dev \
+    && rm -rf /var/lib/apt/lists/*
+WORKDIR /src
+COPY . .
+RUN --mount=type=cache,target=/usr/local/cargo/registry --mount=type=cache,target=/src/target \
+    cargo install --locked --path server --root /out && strip /out/bin/galoo
+
+FROM debian:bookworm-slim
+# The public CA certificates are for webhooks and object stores, and curl is for the health check.
+# A new named volume inherits the owner of the directory that it is mounted on.
+RUN apt-get update \
+    && apt-get install -y --no-install-recommends ca-certificates curl \
+    && rm -rf /var/lib/apt/lists/* \
+    && groupadd --gid 10001 galoo \
+    && useradd --uid 10001 --gid galoo --home-dir /var/lib/galoo --no-create-home --shell /usr/sbin/nologin galoo \
+    && install -d -m 755 /etc/galoo \
+    && install -d -o galoo -g galoo -m 750 /var/lib/galoo /etc/galoo/certs /etc/galoo/operator
+COPY --from=build /out/bin/galoo /usr/local/bin/galoo
+
+# Numeric, so that Kubernetes can verify that the user is not root.
+USER 10001:10001
+WORKDIR /var/lib/galoo
+# A subdirectory, because the root of a volume can hold other files, such as lost+found.
+ENV GALOO_DATA_DIR=/var/lib/galoo/data \
+    GALOO_CERTS_DIR=/etc/galoo/certs \
+    GALOO_GRPC=0.0.0.0:7400 \
+    GALOO_PG=0.0.0.0:5433 \
+    GALOO_HTTP=0.0.0.0:7480
+VOLUME /var/lib/galoo
+EXPOSE 7400 5433 7480
+HEALTHCHECK --interval=10s --timeout=5s --start-period=60s \
+    CMD ["curl", "--fail", "--silent", "--cacert", "/etc/galoo/certs/ca.crt", "https://localhost:7480/readyz"]
+ENTRYPOINT ["galoo"]
+CMD ["server"]
