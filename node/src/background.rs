@@ -2,6 +2,7 @@
 //!
 //! [`scheduler`] decides when a worker visits a shard, and [`throttle`] slows workers down during client writes.
 
+pub(crate) mod cold_sweeper;
 pub(crate) mod compactor;
 pub(crate) mod cutover;
 pub(crate) mod divergence;
@@ -11,6 +12,7 @@ pub(crate) mod leaderboards;
 pub(crate) mod manual_compaction;
 pub(crate) mod materializer;
 pub(crate) mod merger;
+pub(crate) mod offloader;
 pub(crate) mod query_limit;
 pub(crate) mod rebuilder;
 pub(crate) mod repair;
@@ -55,8 +57,10 @@ impl Workers {
         let merger = merger::run(node.clone(), stopped.clone());
         let scrubber = scrubber::run(node.clone(), stopped.clone());
         let divergence = divergence::run(node.clone(), stopped.clone());
+        let offloader = offloader::run(node.clone(), stopped.clone());
+        let cold_sweeper = cold_sweeper::run(node.clone(), stopped.clone());
         let storage = low_priority.spawn(async {
-            tokio::join!(compactor, materializer, merger, scrubber, divergence);
+            tokio::join!(compactor, materializer, merger, scrubber, divergence, offloader, cold_sweeper);
         });
         let repair = repair::run(node.clone(), stopped.clone());
         let memory = memory::run(node.clone(), queries, stopped.clone());

@@ -65,6 +65,8 @@ pub struct Config {
     pub disk_reserve_bytes: u64,
     /// Raft log size above which the engine is flushed, so that the log can be truncated.
     pub log_bytes: u64,
+    /// The object store for old segments, if any.
+    pub cold: Option<crate::cold::ColdConfig>,
     /// The location below which each game is periodically published as an Iceberg table, if any.
     pub iceberg_dir: Option<String>,
     /// Retention waits for an Iceberg table for at most this long after its last publication. Zero disables waiting.
@@ -105,6 +107,7 @@ impl Config {
             scrub_bytes_per_second: 8 << 20,
             disk_reserve_bytes: 1 << 30,
             log_bytes: 256 << 20,
+            cold: None,
             iceberg_dir: None,
             iceberg_hold_max: Duration::from_hours(7 * 24),
             query_cpu_percent_min: 10,

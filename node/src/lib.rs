@@ -7,6 +7,7 @@
 //! | [`access`] | authentication, authorization, rate limits and the audit log |
 //! | `catalog` | games, families, properties, rollups, views and users |
 //! | `clock` | cluster time, timestamps and the probes that check the wall clock |
+//! | [`cold`] | the object store for old segments |
 //! | `placement` | replica membership, splits, merges and the balancer |
 //! | `replication` | the Raft thread and the apply threads |
 //! | [`transport`] | connections to and from other nodes |
@@ -22,6 +23,7 @@ pub mod access;
 mod background;
 mod catalog;
 mod clock;
+pub mod cold;
 pub mod config;
 mod error;
 pub mod lifecycle;

@@ -78,6 +78,7 @@ pub struct Node {
     pub(crate) engine: Arc<dyn Engine>,
     pub(crate) log: Arc<SharedLog>,
     pub(crate) files: Arc<SegmentFiles>,
+    pub(crate) cold: Option<Arc<crate::cold::ColdStorage>>,
     pub(crate) indexes: Arc<ChunkIndexes>,
     pub(crate) sparse: Arc<SparseRanges>,
     pub(crate) manual_compactions: ManualCompactions,
@@ -151,7 +152,7 @@ impl Node {
         let memtables = Memtables::new(engine.clone(), config.memory.memtables);
         let log = Arc::new(SharedLog::open(&node_handle.dir().join("log"), config.log_bytes)?);
         let Memory { segment_pages, segment_readers, .. } = config.memory;
-        let files = SegmentFiles::new(&node_handle.dir().join("segments"))?;
+        let (files, cold) = crate::cold::open_files(&config, &identity)?;
         let files = Arc::new(files.with_pages(segment_pages).with_readers(segment_readers));
         node_handle.dir().sync()?;
         let records = log.groups()?;
@@ -210,6 +211,7 @@ impl Node {
             engine,
             log,
             files,
+            cold,
             indexes,
             sparse: Arc::default(),
             manual_compactions: ManualCompactions::default(),

@@ -23,7 +23,7 @@ pub(super) fn create_root(root: &Path) -> io::Result<PathBuf> {
     Ok(root)
 }
 
-fn sync_dir(dir: &Path) -> io::Result<()> {
+pub(super) fn sync_dir(dir: &Path) -> io::Result<()> {
     File::open(dir)?.sync_all()
 }
 

@@ -1,5 +1,6 @@
 //! Opens a local directory or an S3 bucket as an object store whose writes are durable when they return.
 
+mod blocking;
 mod durable;
 mod store;
 
@@ -10,6 +11,7 @@ use std::{
 
 use object_store::{ObjectStore, aws::AmazonS3Builder, path::Path};
 
+pub use self::blocking::BlockingStore;
 use self::store::DurableStore;
 
 /// A location could not be opened.
@@ -43,10 +45,7 @@ impl Location {
         if let Some(place) = target.strip_prefix("s3://") {
             return Self::in_bucket(place);
         }
-        if !DiskPath::new(target).is_absolute() {
-            return Err(Error::Invalid("use an absolute directory or s3://bucket/prefix".to_owned()));
-        }
-        let (store, root) = local(DiskPath::new(target))?;
+        let (store, root) = local(absolute(target)?)?;
         Ok(Self { store, path: Path::default(), uri: format!("file://{}", root.display()) })
     }
 
@@ -55,6 +54,10 @@ impl Location {
     /// Access is configured only by the `AWS_*` variables that `docs/export.md` lists, in the process's environment. AWS
     /// profiles and configuration files are not read.
     pub fn in_bucket(place: &str) -> Result<Self, Error> {
+        Self::with_client(place, AmazonS3Builder::from_env())
+    }
+
+    fn with_client(place: &str, client: AmazonS3Builder) -> Result<Self, Error> {
         let invalid = |why: &str| Error::Invalid(why.to_owned());
         let (bucket, dir) = place.split_once('/').unwrap_or((place, ""));
         if bucket.is_empty() {
@@ -66,10 +69,15 @@ impl Location {
             return Err(invalid("a bucket name can have only letters, digits and - . _ : and cannot start with a dot"));
         }
         let path = Path::parse(dir.trim_matches('/')).map_err(|error| invalid(&error.to_string()))?;
-        let store = AmazonS3Builder::from_env().with_bucket_name(bucket).build()?;
+        let store = client.with_bucket_name(bucket).build()?;
         let uri = format!("s3://{bucket}/{path}");
         Ok(Self { store: Arc::new(DurableStore::remote(Arc::new(store))), path, uri })
     }
+}
+
+fn absolute(target: &str) -> Result<&DiskPath, Error> {
+    let dir = Some(DiskPath::new(target)).filter(|dir| dir.is_absolute());
+    dir.ok_or_else(|| Error::Invalid("use an absolute directory or s3://bucket/prefix".to_owned()))
 }
 
 /// Opens a directory, which is created if necessary. Returns the store and the directory's canonical path.

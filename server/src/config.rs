@@ -2,6 +2,7 @@
 //!
 //! Flags and environment variables (both read by clap) override the configuration file, which overrides the defaults.
 
+mod cold;
 mod memory;
 mod protocols;
 
@@ -68,6 +69,7 @@ pub struct File {
     cluster: ClusterFile,
     storage: StorageFile,
     query: QueryFile,
+    cold: Option<cold::ColdFile>,
     iceberg: IcebergFile,
     kafka: KafkaFile,
     redis: RedisFile,
@@ -510,6 +512,7 @@ fn node(file: &File, given: &Overrides, default: galoo_node::Config) -> Result<g
             1 << 60,
         )?,
         log_bytes: within("storage.log_bytes", storage.log_bytes, default.log_bytes, MIB, VALUE_MAX)?,
+        cold: file.cold.as_ref().map(cold::ColdFile::config).transpose()?,
         iceberg_dir: file.iceberg.folder.clone(),
         iceberg_hold_max: millis("iceberg.hold_ms_max", file.iceberg.hold_ms_max, default.iceberg_hold_max, 0)?,
         query_cpu_percent_min: u32::try_from(cpu_percent).unwrap_or(u32::MAX),

@@ -122,16 +122,19 @@ struct OfflineStore {
     engine: Arc<dyn Engine>,
     files: Arc<SegmentFiles>,
     inspector: Inspector,
+    /// Holds the cache of cold segments.
+    _cache: tempfile::TempDir,
 }
 
 impl OfflineStore {
     fn open(path: &Path) -> Result<Self, Failure> {
         let folder = locked(path)?;
         let engine: Arc<dyn Engine> = Arc::new(RocksEngine::open_read_only(&folder.join("data")).map_err(failed)?);
-        let files = Arc::new(SegmentFiles::new(&folder.join("segments")).map_err(failed)?);
+        let cache = tempfile::tempdir().context("cannot create a temporary directory")?;
+        let files = Arc::new(galoo_node::cold::open_offline(&folder.join("segments"), cache.path())?);
         let shards = keyspaces(engine.as_ref()).map_err(failed)?.into_iter().filter(|one| *one != META_KEYSPACE);
         let inspector = Inspector::open(engine.clone(), shards).map_err(failed)?;
-        Ok(Self { _dir: folder, engine, files, inspector })
+        Ok(Self { _dir: folder, engine, files, inspector, _cache: cache })
     }
 
     fn view(&self, keyspace: Keyspace) -> Result<View, Failure> {

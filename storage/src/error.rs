@@ -5,6 +5,9 @@
 
 use std::path::PathBuf;
 
+use arrow::error::ArrowError;
+use parquet::errors::ParquetError;
+
 /// A failure of the storage layer.
 #[derive(Debug, thiserror::Error)]
 pub enum Error {
@@ -49,10 +52,10 @@ pub enum Error {
     },
     /// A segment's columns could not be written or read.
     #[error("segment: {0}")]
-    Segment(#[from] parquet::errors::ParquetError),
+    Segment(#[source] ParquetError),
     /// An Arrow operation failed, for example because columns do not match their schema.
     #[error("columns: {0}")]
-    Columns(#[from] arrow::error::ArrowError),
+    Columns(#[source] ArrowError),
     /// A command or record has a format that is too new for this binary.
     #[error("{what} has format version {found}; the newest supported version is {known}: upgrade this binary")]
     NewerFormat {
@@ -123,7 +126,8 @@ pub enum Error {
         /// The age of the snapshot.
         age: std::time::Duration,
     },
-    /// A remote read failed because the other node is unreachable or has released the snapshot. The client can retry.
+    /// A remote read failed because the cold store or the other node is unreachable, or that node has released the
+    /// snapshot. The client can retry.
     #[error("{0}; retry the read")]
     Remote(String),
     /// A long-running operation was cancelled. It left no partial results.
@@ -151,5 +155,25 @@ pub type Result<T, E = Error> = std::result::Result<T, E>;
 impl Error {
     pub(crate) fn row(what: &'static str, reason: impl ToString) -> Self {
         Self::CorruptRow { what, reason: reason.to_string() }
+    }
+
+    /// Recovers an [`Error::Remote`] that has passed through the Parquet reader, which keeps only an error's text.
+    /// Otherwise a retryable failure would be reported as data loss.
+    fn remote_in(text: &str) -> Option<Self> {
+        let (_, cause) = text.strip_suffix("; retry the read")?.split_once("External: ")?;
+        Some(Self::Remote(cause.to_owned()))
+    }
+}
+
+impl From<ParquetError> for Error {
+    fn from(error: ParquetError) -> Self {
+        Self::remote_in(&error.to_string()).unwrap_or(Self::Segment(error))
+    }
+}
+
+impl From<ArrowError> for Error {
+    fn from(error: ArrowError) -> Self {
+        let is_from_reader = matches!(error, ArrowError::ParquetError(_) | ArrowError::ExternalError(_));
+        is_from_reader.then(|| Self::remote_in(&error.to_string())).flatten().unwrap_or(Self::Columns(error))
     }
 }

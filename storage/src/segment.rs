@@ -15,6 +15,7 @@
 //! segment's record in the engine holds the file's length and a CRC-32 of each 64 KiB block.
 
 mod blocks;
+mod cold;
 mod files;
 mod kinds;
 mod merge;
@@ -24,13 +25,15 @@ mod time_index;
 mod write;
 
 pub(crate) use self::{
-    blocks::BLOCK_BYTES,
+    blocks::{BLOCK_BYTES, SegmentBytes},
+    cold::Object,
     files::{failed, sync_dirs},
     merge::merge,
     read::SegmentFile,
 };
 pub use self::{
     blocks::{OnRead, RemoteFiles},
+    cold::{ColdOptions, ColdStats, ColdStore, ColdTier, SENTINEL},
     files::SegmentFiles,
     merge::RetainFilter,
     quarantine::QuarantinedSegment,

@@ -38,7 +38,7 @@ use crate::{
     Error, Result,
     engine::{Direction, Family, Reader},
     key,
-    segment::{SegmentFile, SegmentFiles, has_file},
+    segment::{SegmentBytes, SegmentFiles, has_file},
     shard,
     view::read_segments,
 };
@@ -163,7 +163,7 @@ pub struct Export {
 /// An exported keyspace and its open segment files.
 struct ExportedKeyspace {
     keyspace: Keyspace,
-    files: Vec<(record::Segment, Arc<SegmentFile>)>,
+    files: Vec<(record::Segment, SegmentBytes)>,
 }
 
 impl ExportedKeyspace {
@@ -186,7 +186,7 @@ impl Export {
     }
 
     /// Exports all shards of a Raft group with their segments. `first` is the primary shard's keyspace. Opens every
-    /// segment file.
+    /// segment file, but reads none.
     pub fn of_shards(reader: Arc<dyn Reader>, first: Keyspace, files: &SegmentFiles) -> Result<Self> {
         let colocated_shards = shard::read_colocated(reader.as_ref(), first)?;
         let mut keyspaces = Vec::with_capacity(1 + colocated_shards.len());
@@ -195,7 +195,7 @@ impl Export {
         {
             let records = read_segments(reader.as_ref(), keyspace)?;
             let shard = ShardId(shard::read_state(reader.as_ref(), keyspace)?.unwrap_or_default().shard);
-            let open = |record: record::Segment| files.open(shard, keyspace, &record).map(|file| (record, file));
+            let open = |record: record::Segment| files.open_bytes(shard, keyspace, &record).map(|file| (record, file));
             let files = records.into_iter().filter(has_file).map(open).collect::<Result<_>>()?;
             keyspaces.push(ExportedKeyspace { keyspace, files });
         }

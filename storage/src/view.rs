@@ -314,6 +314,16 @@ impl View {
         self.files.open(self.shard(), self.keyspace, segment)
     }
 
+    /// Returns the object of a source that is a cold segment.
+    pub(crate) fn cold_object(&self, source: &Source) -> Option<Arc<crate::segment::Object>> {
+        match source {
+            Source::Segment(segment) if segment.rows > 0 => {
+                self.files.object(self.keyspace, galoo_proto::SegmentId(segment.id))
+            }
+            _ => None,
+        }
+    }
+
     /// Returns the HLC of the last command in the view.
     pub fn hlc(&self) -> Hlc {
         Hlc(self.state.hlc)

@@ -10,7 +10,7 @@ use std::{
     time::{Duration, Instant},
 };
 
-use galoo_proto::{Hlc, Keyspace, SegmentId, Seq, ShardId, record};
+use galoo_proto::{Hlc, Keyspace, SegmentId, Seq, ShardId, Token, record};
 use galoo_storage::{
     compaction::{
         ExpiryAction, MergeMode, RetiredFiles, choose_erasure, choose_expired, choose_merge, clean, commit_clean,
@@ -53,7 +53,7 @@ pub async fn run(node: Arc<Node>, mut stopped: watch::Receiver<bool>) {
     let mut failed: HashMap<ShardId, Instant> = HashMap::new();
     let mut rounds = node.rounds(ROUND);
     loop {
-        let mut merged = false;
+        let (mut merged, mut erasure_waits) = (false, false);
         let now = Instant::now();
         failed.retain(|_, again_at| *again_at > now);
         for (shard, keyspace) in node.due(&mut rounds) {
@@ -67,6 +67,7 @@ pub async fn run(node: Arc<Node>, mut stopped: watch::Receiver<bool>) {
                 last: 0,
                 since: now,
                 clean: None,
+                cold_copies: None,
                 has_deleted_entries: false,
                 settled: false,
             });
@@ -80,6 +81,7 @@ pub async fn run(node: Arc<Node>, mut stopped: watch::Receiver<bool>) {
                 stopped: &stopped,
             };
             let done = work.next(known).await;
+            erasure_waits |= known.cold_copies.is_some();
             if *stopped.borrow() {
                 return;
             }
@@ -106,7 +108,7 @@ pub async fn run(node: Arc<Node>, mut stopped: watch::Receiver<bool>) {
                 }
             }
         }
-        if let Err(failure) = sweep(&node, &mut retired).await {
+        if let Err(failure) = sweep(&node, &mut retired, erasure_waits).await {
             warn!(%failure, "failed to remove files of merged segments; retrying");
         }
         tokio::select! {
@@ -124,6 +126,8 @@ struct ShardMergeState {
     /// A snapshot mark and the erased players that had no readable data at that mark. Engine snapshots older than the
     /// mark may still see their data.
     clean: Option<(u64, HashSet<Forgotten>)>,
+    /// The objects in cold storage that may still hold events of the players in `clean`.
+    cold_copies: Option<HashSet<Arc<str>>>,
     /// Erasure entries were deleted, and the compaction that removes them from the engine's files has not succeeded.
     has_deleted_entries: bool,
     /// The shard needs no work until it changes.
@@ -173,7 +177,11 @@ impl MergeContext<'_> {
             Some(ExpiryAction::Drop(range)) => return self.drop_sources(view, sources[range].to_vec()).await,
             _ if !self.has_capacity => return Ok(None),
             Some(ExpiryAction::Rewrite(segment)) => Some(segment),
-            None if self.looks => choose_erasure(&view, covered)?,
+            None if self.looks => {
+                // This may wait for cold storage, and must not block the workers that share the merger's task.
+                let view = view.clone();
+                spawn_blocking(move || choose_erasure(&view, covered)).await??
+            }
             None => None,
         };
         if let Some(segment) = segment {
@@ -204,6 +212,9 @@ impl MergeContext<'_> {
     async fn clean(&self, view: View, known: &mut ShardMergeState) -> anyhow::Result<()> {
         let (engine, shard, keyspace) = (self.node.engine().clone(), self.shard, self.keyspace);
         if known.clean.as_ref().is_some_and(|(mark, _)| engine.has_snapshot_before(*mark)) {
+            return Ok(());
+        }
+        if self.has_cold_copies(&view, known)? {
             return Ok(());
         }
         let Some((_, found)) = known.clean.take() else {
@@ -239,6 +250,20 @@ impl MergeContext<'_> {
         // The erasure entries contain player ids too, and the engine retains them while this view can see them.
         drop(view);
         self.compact_deleted_entries(known).await
+    }
+
+    /// Returns whether cold storage may still hold events of the players in `known.clean`.
+    ///
+    /// Only objects that existed at the first call count, so that later rewrites cannot delay the erasure indefinitely.
+    fn has_cold_copies(&self, view: &View, known: &mut ShardMergeState) -> anyhow::Result<bool> {
+        let (Some(tier), Some((_, players))) = (self.node.files().cold(), &known.clean) else { return Ok(false) };
+        let tokens: Vec<_> = players.iter().map(|(player, _)| Token::of(player)).collect();
+        let Some(mut copies) = tier.copies(view, &tokens)? else { return Ok(true) };
+        if let Some(before) = &known.cold_copies {
+            copies.retain(|name| before.contains(name));
+        }
+        known.cold_copies = Some(copies).filter(|copies| !copies.is_empty());
+        Ok(known.cold_copies.is_some())
     }
 
     /// Compacts deleted erasure entries out of the engine, if there are any. After a failure, the next visit retries.
@@ -283,18 +308,28 @@ impl MergeContext<'_> {
             }
             None => MergeMode::WhenMany,
         };
-        let Some(chosen) = choose_merge(&self.node.config().compaction, &segments, eagerness) else {
+        // A cold segment counts as full, so that no merge downloads it.
+        let policy = &self.node.config().compaction;
+        let mut count = segments.len();
+        for segment in segments.iter_mut().filter(|segment| self.is_cold(segment)) {
+            segment.event_bytes = policy.merged_bytes_max;
+            count -= 1;
+        }
+        let Some(chosen) = choose_merge(policy, &segments, eagerness) else {
             if let Some(through) = eager_through.filter(|_| is_built) {
                 self.node.manual_compactions().done(self.shard, through);
             }
             return Ok(None);
         };
-        let count = segments.len();
         let segments = segments[chosen].to_vec();
         let kept = kept(&view, Seq(segments.last().map_or(0, |last| last.last_seq)))?;
         drop(view);
         let is_urgent = eagerness == MergeMode::Always || count > SEGMENTS_MANY;
         self.rewrite(segments, kept, if is_urgent { PAUSE_FACTOR_URGENT } else { PAUSE_FACTOR }).await
+    }
+
+    fn is_cold(&self, segment: &record::Segment) -> bool {
+        segment.rows > 0 && self.node.files().is_cold(self.keyspace, SegmentId(segment.id))
     }
 
     /// Rewrites `segments` as one segment with the events that `kept` retains. `rest` is the pause factor.
@@ -319,16 +354,24 @@ impl MergeContext<'_> {
         debug!(shard = %self.shard, count, rows, bytes, committed, ?took, "merged segments");
         if !committed {
             self.node.files().remove(keyspace, SegmentId(merged.id))?;
+        } else if segments.iter().all(|segment| self.is_cold(segment)) {
+            // Rewriting all of a shard's history, as after a split, must not fill the local disk.
+            let mut stopped = self.stopped.clone();
+            tokio::select! {
+                () = self.node.offload_now(shard, keyspace, merged, true) => {}
+                _ = stopped.wait_for(|stopped| *stopped) => {}
+            }
         }
         Ok(committed.then_some(segments))
     }
 }
 
-async fn sweep(node: &Arc<Node>, retired: &mut RetiredFiles) -> anyhow::Result<()> {
+/// Removes obsolete files. If `erasure_waits` for their cold objects, flushes the engine at once to release them.
+async fn sweep(node: &Arc<Node>, retired: &mut RetiredFiles, erasure_waits: bool) -> anyhow::Result<()> {
     if retired.is_empty() {
         return Ok(());
     }
-    if retired.wants_flush(Instant::now()) {
+    if retired.wants_flush(Instant::now()) || (erasure_waits && retired.has_unflushed()) {
         let (engine, count) = (node.engine().clone(), retired.len());
         spawn_blocking(move || engine.flush()).await??;
         retired.flushed(count);

@@ -2,6 +2,7 @@
 //!
 //! - A corrupt segment is quarantined until its shard is rebuilt ([`crate::background::repair`]). Reads of it fail with
 //!   the file and offset, even for parts that are intact.
+//! - A cold segment is not downloaded. Only the existence and the size of its object are checked.
 //! - A corrupt engine makes the node wipe and rejoin ([`crate::lifecycle::rejoin`]).
 //! - A corrupt Raft log file is harmless until one of its entries is read, but it prevents the node from starting.
 
@@ -11,7 +12,7 @@ use std::{
     time::{Duration, Instant},
 };
 
-use galoo_proto::{Keyspace, ShardId};
+use galoo_proto::{Keyspace, SegmentId, ShardId};
 use galoo_storage::{Error, scan::Step, view::Source};
 use tokio::{sync::watch, task::spawn_blocking};
 use tracing::{debug, error, warn};
@@ -25,6 +26,8 @@ const PASS_INTERVAL: Duration = Duration::from_secs(24 * 60 * 60);
 const START_DELAY: Duration = Duration::from_secs(30);
 /// Pause factor. The scrubber's rate is low enough that it need not pause for client writes.
 const REST: u32 = 0;
+/// The bytes charged for checking a cold segment, which limits the rate of requests to the store.
+const PROBE_BYTES: usize = 64 << 10;
 /// Advice to the operator about a corrupt Raft log file.
 pub const LOG_ADVICE: &str = "do not stop this node, because it cannot restart with a corrupt log file: keep it \
     running until log truncation removes the file, and check its disk";
@@ -109,11 +112,20 @@ fn segments(node: &Arc<Node>, shard: ShardId, keyspace: Keyspace, take: &mut dyn
     // An open view would pin the files of segments that are merged meanwhile.
     drop(view);
     for segment in segments {
-        match node.files().scrub(shard, keyspace, &segment, take) {
+        let scrubbed = if node.files().is_cold(keyspace, SegmentId(segment.id)) {
+            match take(PROBE_BYTES) {
+                Step::Continue => node.files().probe(shard, keyspace, &segment).map(|()| true),
+                Step::Cancel => Ok(false),
+            }
+        } else {
+            node.files().scrub(shard, keyspace, &segment, take)
+        };
+        match scrubbed {
             Ok(true) => {}
             Ok(false) => return false,
             // The repair task reports the quarantined segment, if it still belongs to the shard.
             Err(failure @ Error::CorruptSegment(_)) => debug!(%shard, %failure, "scrubbing found a corrupt segment"),
+            Err(failure @ Error::Remote(_)) => debug!(%shard, %failure, "scrubbing skipped a cold segment"),
             Err(failure) => {
                 metrics::counter!("galoo_damage_found_total").increment(1);
                 error!(%shard, %failure, "failed to scrub a segment");

@@ -17,7 +17,8 @@
 //! restored.json present while a node that was restored from an older copy waits to rejoin (see `restore`)
 //! log/          the shared Raft log
 //! data/         RocksDB
-//! segments/     Parquet files
+//! segments/     Parquet files, and the markers of those in cold storage (see [`crate::cold`])
+//! cold-cache/   cached parts of cold segments; emptied at each start
 //! borrowed/     appears empty: remote segments are cached in unnamed files, which disappear when the process exits
 //! ```
 

@@ -285,7 +285,14 @@ impl Node {
             self.disk_capacity()?;
             let block = self.block(group, fetch, cursor).await?;
             bytes += block.len() as u64;
+            let before = (import.received().0, import.received().1.len());
             import = spawn_blocking(move || import.take(&block).map(|()| import)).await??;
+            // Old segments move to cold storage as they arrive, so the replica needs no disk space for all of them.
+            let (filling, received) = import.received();
+            let completed = received.last().filter(|_| (filling, received.len()) != before).cloned();
+            if let Some(segment) = completed.filter(|segment| self.has_only_old_events(segment)) {
+                self.offload_now(ShardId(group.0), filling, segment, false).await;
+            }
             #[expect(clippy::cast_precision_loss, reason = "a rate limit need not be exact")]
             let due = started + Duration::from_secs_f64(bytes as f64 / PULL_BYTES_PER_SECOND);
             tokio::time::sleep_until(due).await;

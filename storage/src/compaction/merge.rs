@@ -183,6 +183,11 @@ impl RetiredFiles {
         self.files.is_empty()
     }
 
+    /// Returns whether any file awaits an engine flush.
+    pub fn has_unflushed(&self) -> bool {
+        self.files.iter().any(|file| !file.flushed)
+    }
+
     /// Returns whether the engine should be flushed so that retired files can be deleted.
     pub fn wants_flush(&self, now: Instant) -> bool {
         let unflushed = || self.files.iter().filter(|file| !file.flushed);

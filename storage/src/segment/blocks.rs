@@ -9,6 +9,7 @@
 //! slices that they need.
 //!
 //! A remote segment is read in the same way. Its blocks are fetched on first access into an unnamed temporary file.
+//! A cold segment is read from its object ([`super::cold`]).
 
 use std::{
     fs::File,
@@ -28,6 +29,7 @@ use parquet::{
 };
 
 use super::{
+    cold::{ColdFile, ColdTier, Object, marker},
     files::failed,
     quarantine::{Quarantine, QuarantinedSegment},
 };
@@ -122,6 +124,14 @@ pub(super) struct Origin {
     pub(super) quarantine: Arc<Quarantine>,
     /// The source of a remote file. If set, `path` is the directory for the temporary copy.
     pub(super) remote: Option<Arc<dyn RemoteFiles>>,
+    pub(super) cold: Option<Arc<ColdTier>>,
+}
+
+/// The source of an open segment's bytes.
+pub(super) enum Backing {
+    /// The segment's file, or the temporary copy of a remote one.
+    File(File),
+    Cold(ColdFile),
 }
 
 impl Origin {
@@ -135,12 +145,12 @@ impl Origin {
     }
 
     /// Quarantines the file and returns the corruption error.
-    fn corrupt(&self, offset: u64, reason: String) -> Error {
+    pub(super) fn corrupt(&self, offset: u64, reason: String) -> Error {
         self.quarantine.put(self.damaged(offset, reason))
     }
 
     /// Opens the file and checks its length against the record. For a remote file, creates the temporary copy.
-    fn open(&self, record: &record::Segment) -> Result<File> {
+    pub(super) fn open(&self, record: &record::Segment) -> Result<Backing> {
         let blocks = record.file_bytes.div_ceil(BLOCK_BYTES as u64);
         if self.remote.is_some() {
             if blocks != record.block_crcs.len() as u64 {
@@ -148,17 +158,30 @@ impl Origin {
             }
             let made =
                 tempfile::tempfile_in(&self.path).and_then(|file| file.set_len(record.file_bytes).map(|()| file));
-            return made.map_err(|source| failed("create a temporary file in", &self.path, source));
+            return made.map(Backing::File).map_err(|source| failed("create a temporary file in", &self.path, source));
         }
-        let file = File::open(&self.path).map_err(|source| match source.kind() {
-            io::ErrorKind::NotFound => self.corrupt(0, "the file is missing".to_owned()),
-            _ => self.failed(source),
-        })?;
+        // The file is tried first, because it is removed only after its marker exists.
+        let file = match File::open(&self.path) {
+            Err(source) if source.kind() == io::ErrorKind::NotFound => return self.open_cold(record),
+            file => file.map_err(|source| self.failed(source))?,
+        };
         let length = file.metadata().map_err(|source| self.failed(source))?.len();
         if length == record.file_bytes && blocks == record.block_crcs.len() as u64 {
-            return Ok(file);
+            return Ok(Backing::File(file));
         }
         Err(self.corrupt(length, format!("the file has {length} bytes, expected {}", record.file_bytes)))
+    }
+
+    /// Opens a segment that has no file.
+    fn open_cold(&self, record: &record::Segment) -> Result<Backing> {
+        match self.cold.as_ref().and_then(|cold| Some((cold, cold.marker((self.keyspace, self.segment))?))) {
+            Some((cold, Ok(object))) => Ok(Backing::Cold(ColdFile::new(cold.clone(), object, record))),
+            Some((_, Err(reason))) => Err(self.corrupt(0, format!("its cold storage marker is unreadable: {reason}"))),
+            None if self.cold.is_none() && marker::path(&self.path).exists() => {
+                Err(self.failed(io::Error::other("the segment is in cold storage, which is not configured")))
+            }
+            None => Err(self.corrupt(0, "the file is missing".to_owned())),
+        }
     }
 
     /// Returns the error for a failed read at `offset`. Quarantines a local file if the failure means corruption.
@@ -197,7 +220,10 @@ pub(super) fn scrub(
     record: &record::Segment,
     throttle: &mut dyn FnMut(usize) -> Step,
 ) -> Result<bool> {
-    let file = origin.open(record)?;
+    let file = match origin.open(record)? {
+        Backing::File(file) => file,
+        Backing::Cold(file) => return file.scrub(origin, throttle),
+    };
     let length = record.file_bytes;
     let mut block = vec![0; BLOCK_BYTES];
     for (at, recorded) in (0u64..).zip(&record.block_crcs) {
@@ -217,7 +243,7 @@ pub(super) struct Blocks(Arc<Inner>, Option<Arc<ReadStats>>);
 
 struct Inner {
     origin: Origin,
-    file: File,
+    backing: Backing,
     file_bytes: usize,
     /// The recorded CRC of each block.
     crcs: Vec<u32>,
@@ -229,13 +255,23 @@ struct Inner {
 /// A callback that receives the path and offset of each range that a reader requests: pages, footer and indexes.
 pub type OnRead = Arc<dyn Fn(&Path, u64) + Send + Sync>;
 
+/// An open segment that is read sequentially as bytes. Opening it reads nothing, and its reads bypass the cold cache.
+pub(crate) struct SegmentBytes(pub(super) Blocks);
+
+impl SegmentBytes {
+    /// Returns a CRC-verified byte range of the file.
+    pub(crate) fn bytes(&self, offset: u64, length: usize) -> Result<Bytes> {
+        self.0.read(offset, length, false)
+    }
+}
+
 impl Blocks {
     /// Opens a file that a segment's record describes.
     pub(super) fn open(origin: Origin, record: &record::Segment, on_read: Option<OnRead>) -> Result<Self> {
-        let file = origin.open(record)?;
+        let backing = origin.open(record)?;
         let file_bytes = usize::try_from(record.file_bytes).map_err(|error| Error::row("segment", error))?;
         let slices = vec![OnceLock::new(); record.block_crcs.len()];
-        let inner = Inner { origin, file, file_bytes, crcs: record.block_crcs.clone(), slices, on_read };
+        let inner = Inner { origin, backing, file_bytes, crcs: record.block_crcs.clone(), slices, on_read };
         Ok(Self(Arc::new(inner), None))
     }
 
@@ -249,9 +285,21 @@ impl Blocks {
         self.0.crcs.len() * (size_of::<u32>() + size_of::<OnceLock<SliceCrcs>>())
     }
 
+    /// Returns the object that a cold segment is read from.
+    pub(super) fn object(&self) -> Option<&Arc<Object>> {
+        match &self.0.backing {
+            Backing::File(_) => None,
+            Backing::Cold(file) => Some(&file.object),
+        }
+    }
+
     /// Returns a verified copy of a byte range of the file.
     pub(super) fn checked(&self, start: u64, length: usize) -> Result<Bytes> {
-        let Inner { origin, file_bytes, .. } = &*self.0;
+        self.read(start, length, true)
+    }
+
+    fn read(&self, start: u64, length: usize, uses_cold_cache: bool) -> Result<Bytes> {
+        let Inner { origin, backing, file_bytes, .. } = &*self.0;
         let outside = || {
             let reason = format!("read of {length} bytes is out of bounds: the file has {file_bytes} bytes");
             Error::from(origin.damaged(start, reason))
@@ -261,33 +309,37 @@ impl Blocks {
         if length == 0 {
             return Ok(Bytes::new());
         }
+        let file = match backing {
+            Backing::File(file) => file,
+            Backing::Cold(file) => return file.read(origin, start..end, uses_cold_cache),
+        };
         let blocks = start / BLOCK_BYTES..end.div_ceil(BLOCK_BYTES);
         for block in blocks.clone() {
             if !self.is_verified(block) {
                 match &origin.remote {
-                    None => self.verify(block)?,
-                    Some(remote) => self.fetch(remote.as_ref(), self.with_read_ahead(block..blocks.end))?,
+                    None => self.verify(file, block)?,
+                    Some(remote) => self.fetch(file, remote.as_ref(), self.with_read_ahead(block..blocks.end))?,
                 }
             }
         }
         let slices = start - start % SLICE_BYTES..end.next_multiple_of(SLICE_BYTES).min(*file_bytes);
-        let mut read = self.read_slices(slices.clone());
+        let mut read = self.read_slices(file, slices.clone());
         if read.is_err()
             && let Some(remote) = &origin.remote
         {
             // Replace the corrupt part of the temporary copy.
             for block in blocks {
-                self.fetch(remote.as_ref(), block..block + 1)?;
+                self.fetch(file, remote.as_ref(), block..block + 1)?;
             }
-            read = self.read_slices(slices.clone());
+            read = self.read_slices(file, slices.clone());
         }
         let bytes = read.map_err(|(offset, failure)| origin.read_error(offset as u64, failure))?;
         Ok(bytes.slice(start - slices.start..end - slices.start))
     }
 
     /// Reads whole slices of verified blocks and checks their CRCs. An error includes the offset of the failure.
-    fn read_slices(&self, range: Range<usize>) -> Result<Bytes, (usize, ReadFailure)> {
-        let bytes = read_range(&self.0.file, range.clone()).map_err(|source| (range.start, ReadFailure::Io(source)))?;
+    fn read_slices(&self, file: &File, range: Range<usize>) -> Result<Bytes, (usize, ReadFailure)> {
+        let bytes = read_range(file, range.clone()).map_err(|source| (range.start, ReadFailure::Io(source)))?;
         for (offset, slice) in range.step_by(SLICE_BYTES).zip(bytes.chunks(SLICE_BYTES)) {
             let crcs = self.0.slices[offset / BLOCK_BYTES].get().expect("the caller verified the block");
             check_crc(slice, crcs[offset % BLOCK_BYTES / SLICE_BYTES]).map_err(|failure| (offset, failure))?;
@@ -304,11 +356,11 @@ impl Blocks {
         self.0.slices[block].get_or_init(|| slice_crcs(bytes));
     }
 
-    fn verify(&self, block: usize) -> Result<()> {
+    fn verify(&self, file: &File, block: usize) -> Result<()> {
         let inner = &self.0;
         let offset = block * BLOCK_BYTES;
         let mut bytes = vec![0; BLOCK_BYTES.min(inner.file_bytes - offset)];
-        inner.origin.verify(&inner.file, &mut bytes, offset as u64, inner.crcs[block])?;
+        inner.origin.verify(file, &mut bytes, offset as u64, inner.crcs[block])?;
         self.set_verified(block, &bytes);
         Ok(())
     }
@@ -322,8 +374,8 @@ impl Blocks {
     }
 
     /// Fetches blocks from the remote node into the temporary copy.
-    fn fetch(&self, remote: &dyn RemoteFiles, blocks: Range<usize>) -> Result<()> {
-        let Inner { origin, file, file_bytes, crcs, .. } = &*self.0;
+    fn fetch(&self, file: &File, remote: &dyn RemoteFiles, blocks: Range<usize>) -> Result<()> {
+        let Inner { origin, file_bytes, crcs, .. } = &*self.0;
         let offset = blocks.start * BLOCK_BYTES;
         let length = (blocks.end * BLOCK_BYTES).min(*file_bytes) - offset;
         let bytes = remote.fetch(origin.keyspace, origin.segment, offset as u64, length)?;

@@ -1,5 +1,7 @@
 //! Manages a node's segment files: their paths, the cache of open files, and the removal of unreferenced files.
 
+mod tiering;
+
 use std::{
     collections::HashSet,
     fs, io,
@@ -12,7 +14,8 @@ use galoo_proto::{Keyspace, SegmentId, ShardId, record};
 use prost::Message;
 
 use super::{
-    blocks::{OnRead, Origin, RemoteFiles, scrub},
+    blocks::{Blocks, OnRead, Origin, RemoteFiles, SegmentBytes, scrub},
+    cold::{ColdTier, marker},
     has_file,
     quarantine::{Quarantine, QuarantinedSegment},
     read::{Decoded, SegmentFile},
@@ -43,6 +46,7 @@ pub struct SegmentFiles {
     on_read: Option<OnRead>,
     /// The source of the files if they are remote.
     remote: Option<Arc<dyn RemoteFiles>>,
+    cold: Option<Arc<ColdTier>>,
 }
 
 type OpenFiles = Lru<(Keyspace, SegmentId), Arc<SegmentFile>>;
@@ -58,6 +62,7 @@ impl SegmentFiles {
             quarantine: Arc::default(),
             on_read: None,
             remote: None,
+            cold: None,
         })
     }
 
@@ -139,6 +144,10 @@ impl SegmentFiles {
         let file = self.open_uncached(shard, keyspace, record)?;
         let copied = self.remote.as_ref().map_or(0, |_| usize::try_from(record.file_bytes).unwrap_or(usize::MAX / 2));
         self.lock().put((keyspace, id), file.clone(), OPEN_BYTES + file.memory_bytes() + copied);
+        // If the segment has moved or was removed meanwhile, the cache must not keep its old file or object alive.
+        if file.object().map(Arc::as_ptr) != self.object(keyspace, id).as_ref().map(Arc::as_ptr) {
+            self.lock().retain(|open| *open != (keyspace, id));
+        }
         Ok(file)
     }
 
@@ -156,7 +165,20 @@ impl SegmentFiles {
         }
     }
 
-    /// Reads a segment file from disk and verifies every block's CRC. Quarantines the file if it is corrupt.
+    /// Opens a segment for copying. Never contacts the cold store, so the apply thread may call it.
+    pub(crate) fn open_bytes(
+        &self,
+        shard: ShardId,
+        keyspace: Keyspace,
+        record: &record::Segment,
+    ) -> Result<SegmentBytes> {
+        match self.quarantine.error(keyspace, SegmentId(record.id)) {
+            Some(error) => Err(error),
+            None => Blocks::open(self.origin(shard, keyspace, record), record, None).map(SegmentBytes),
+        }
+    }
+
+    /// Reads a segment file or its cold object and verifies every block's CRC. Quarantines the file if it is corrupt.
     ///
     /// `throttle` is called before each block with its size, and may block. Returns false if it cancels the scrub.
     ///
@@ -191,7 +213,7 @@ impl SegmentFiles {
         let seqs = record.first_seq..=record.last_seq;
         let path = if self.remote.is_some() { self.dir.clone() } else { self.path(keyspace, segment) };
         let (quarantine, remote) = (self.quarantine.clone(), self.remote.clone());
-        Origin { path, shard, keyspace, segment, seqs, quarantine, remote }
+        Origin { path, shard, keyspace, segment, seqs, quarantine, remote, cold: self.cold.clone() }
     }
 
     /// Returns the keyspaces that have a directory. No other keyspace has segment files.
@@ -204,11 +226,19 @@ impl SegmentFiles {
     ///
     /// A crash leaves such a file if it happens before the file's record is durable.
     pub fn remove_unknown(&self, known: &HashSet<(Keyspace, SegmentId)>) -> Result<usize> {
+        if let Some(cold) = &self.cold {
+            cold.retain(|key| known.contains(key));
+        }
         let known: HashSet<PathBuf> = known.iter().map(|(keyspace, segment)| self.path(*keyspace, *segment)).collect();
+        // A marker is in use only if its segment's file is gone.
+        let is_marker_in_use = |path: &Path| {
+            let file = path.with_extension("parquet");
+            marker::path(&file) == path && known.contains(&file) && !file.exists()
+        };
         let mut removed = 0;
         for keyspace in list(&self.dir)?.into_iter().filter(|path| path.is_dir()) {
             for path in list(&keyspace)? {
-                if !known.contains(&path) {
+                if !known.contains(&path) && !is_marker_in_use(&path) {
                     fs::remove_file(&path).map_err(|source| failed("remove", &path, source))?;
                     removed += 1;
                 }
@@ -219,18 +249,20 @@ impl SegmentFiles {
 
     /// Deletes a segment file whose record has been durably removed. Readers that have it open are not affected.
     pub fn remove(&self, keyspace: Keyspace, segment: SegmentId) -> Result<()> {
+        let path = self.path(keyspace, segment);
+        let removed = remove_if_present(&path, |path| fs::remove_file(path));
+        if let Some(cold) = &self.cold {
+            cold.release((keyspace, segment));
+        }
         self.lock().retain(|open| *open != (keyspace, segment));
         self.decoded.retain(|of, one| (of, one) != (keyspace, segment));
         self.quarantine.retain(|of, one| (of, one) != (keyspace, segment));
-        let path = self.path(keyspace, segment);
-        match fs::remove_file(&path) {
-            Err(source) if source.kind() != io::ErrorKind::NotFound => Err(failed("remove", &path, source)),
-            _ => Ok(()),
-        }
+        removed?;
+        remove_if_present(&marker::path(&path), |path| fs::remove_file(path))
     }
 
     /// Durably hard-links segment files into another keyspace, so that each file lives until its last link is removed.
-    /// Copies the files if linking fails.
+    /// Copies the files if linking fails. Cold segments share their objects in the same way.
     pub(crate) fn share(&self, from: Keyspace, to: Keyspace, segments: &[record::Segment]) -> Result<()> {
         let mut last = None;
         for segment in segments.iter().filter(|segment| has_file(segment)).map(|segment| SegmentId(segment.id)) {
@@ -238,8 +270,15 @@ impl SegmentFiles {
             if let Some(dir) = name.parent().filter(|_| last.is_none()) {
                 fs::create_dir_all(dir).map_err(|source| failed("create", dir, source))?;
             }
-            let copy = |_| fs::copy(&file, &name).and_then(|_| fs::File::open(&name)?.sync_all());
-            fs::hard_link(&file, &name).or_else(copy).map_err(|source| failed("link", &name, source))?;
+            let link_marker = || link(&marker::path(&file), &marker::path(&name));
+            let linked = match link(&file, &name) {
+                Err(source) if source.kind() == io::ErrorKind::NotFound => match &self.cold {
+                    Some(cold) => cold.share((from, segment), (to, segment), link_marker),
+                    None => link_marker(),
+                },
+                linked => linked,
+            };
+            linked.map_err(|source| failed("link", &name, source))?;
             last = Some(name);
         }
         last.map_or(Ok(()), |last| sync_dirs(&last))
@@ -247,18 +286,30 @@ impl SegmentFiles {
 
     /// Deletes all files of a keyspace whose records have been durably removed.
     pub fn remove_keyspace(&self, keyspace: Keyspace) -> Result<()> {
+        let removed = remove_if_present(&self.dir.join(keyspace.to_string()), |dir| match &self.cold {
+            Some(cold) => cold.close_keyspace(keyspace, || fs::remove_dir_all(dir)),
+            None => fs::remove_dir_all(dir),
+        });
         self.lock().retain(|(of, _)| *of != keyspace);
         self.decoded.retain(|of, _| of != keyspace);
         self.quarantine.retain(|of, _| of != keyspace);
-        let dir = self.dir.join(keyspace.to_string());
-        match fs::remove_dir_all(&dir) {
-            Err(source) if source.kind() != io::ErrorKind::NotFound => Err(failed("remove", &dir, source)),
-            _ => Ok(()),
-        }
+        removed
     }
 
     fn lock(&self) -> std::sync::MutexGuard<'_, OpenFiles> {
         self.open.lock().expect("open segment cache lock is poisoned")
+    }
+}
+
+/// Hard-links a file, or durably copies it if linking fails.
+fn link(from: &Path, to: &Path) -> io::Result<()> {
+    fs::hard_link(from, to).or_else(|_| fs::copy(from, to).and_then(|_| fs::File::open(to)?.sync_all()))
+}
+
+fn remove_if_present(path: &Path, remove: impl FnOnce(&Path) -> io::Result<()>) -> Result<()> {
+    match remove(path) {
+        Err(source) if source.kind() != io::ErrorKind::NotFound => Err(failed("remove", path, source)),
+        _ => Ok(()),
     }
 }
 
@@ -275,7 +326,7 @@ pub(crate) fn failed(action: &'static str, path: &Path, source: io::Error) -> Er
     Error::File { action, path: path.to_owned(), source }
 }
 
-fn list(dir: &Path) -> Result<Vec<PathBuf>> {
+pub(super) fn list(dir: &Path) -> Result<Vec<PathBuf>> {
     let entries = fs::read_dir(dir).map_err(|source| failed("list", dir, source))?;
     let paths = entries.map(|entry| entry.map(|entry| entry.path()));
     paths.collect::<io::Result<_>>().map_err(|source| failed("list", dir, source))

@@ -33,6 +33,7 @@ pub(super) use self::decoded::Decoded;
 use super::{
     PropertyTag,
     blocks::{Blocks, OnRead, Origin},
+    cold::Object,
     names,
     write::read_type,
 };
@@ -110,6 +111,11 @@ impl SegmentFile {
     /// Returns the block reader and metadata needed to read the whole file.
     pub(super) fn reader(&self) -> (Blocks, ArrowReaderMetadata) {
         (self.blocks.clone(), self.metadata.clone())
+    }
+
+    /// Returns the object that a cold segment is read from.
+    pub(super) fn object(&self) -> Option<&Arc<Object>> {
+        self.blocks.object()
     }
 
     /// The file's columns, with the types that readers see.

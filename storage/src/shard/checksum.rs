@@ -55,7 +55,14 @@ impl Checksum {
         let filter = Arc::new(EventFilter::default());
         let (mut events, mut sum) = (0, 0u64);
         for source in view.sources()? {
-            let before = events;
+            // An object never changes, so a cold segment without hidden events is downloaded only once.
+            let object = view.cold_object(source);
+            let object = if object.is_some() && view.reads_all_of(source)? { object } else { None };
+            if let Some(known) = object.as_ref().and_then(|object| object.events_hash.get()) {
+                (events, sum) = (events + source.rows(), sum.wrapping_add(*known));
+                continue;
+            }
+            let (before, sum_before) = (events, sum);
             for batch in view.source_batches(source, &columns, &filter)? {
                 let batch = batch?;
                 let text = |column: usize| batch.column(column).as_string_view();
@@ -83,6 +90,9 @@ impl Checksum {
                 read == rows || (read < rows && !view.reads_all_of(source)?),
                 "INV-S4: read {read} events from a source that has {rows}"
             );
+            if let Some(object) = object {
+                object.events_hash.get_or_init(|| sum.wrapping_sub(sum_before));
+            }
         }
         let sum = sum.wrapping_add(rows_hash(view, throttle)?).wrapping_add(view.state().last_seq);
         Ok(Self { applied: view.state().applied, events, sum })

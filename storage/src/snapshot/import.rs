@@ -83,6 +83,11 @@ impl Import {
         self.next.as_deref()
     }
 
+    /// Returns the keyspace that is being filled, and the segments whose files it has received so far.
+    pub fn received(&self) -> (Keyspace, &[record::Segment]) {
+        (self.keyspace(), &self.segments)
+    }
+
     /// Imports the next block. After an error, the block is discarded and may be fetched again.
     ///
     /// # Errors

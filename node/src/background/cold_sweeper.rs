@@ -1,0 +1,181 @@
+//! The cold sweeper: deletes the objects that no segment needs, and publishes the metrics of cold storage.
+//!
+//! Objects that lose their last reference are deleted in the next round. A periodic listing finds those that a crash
+//! left behind, and the prefixes of nodes that have left the cluster.
+
+use std::{
+    collections::{BTreeMap, BTreeSet},
+    sync::Arc,
+    time::{Duration, Instant},
+};
+
+use galoo_cluster::META_GROUP;
+use galoo_proto::{NodeId, ShardId};
+use galoo_storage::segment::{ColdStats, ColdTier};
+use tokio::{sync::watch, task::spawn_blocking, time::sleep};
+use tracing::{info, warn};
+
+use crate::{
+    Node,
+    cold::{ColdStorage, node_of},
+};
+
+/// Pause between two rounds.
+const ROUND: Duration = Duration::from_secs(1);
+/// The longest pause after a failed round. The pause doubles with each consecutive failure.
+const FAILED_DELAY_MAX: Duration = Duration::from_secs(16);
+/// Interval between two listings of the store.
+const LIST_INTERVAL: Duration = Duration::from_secs(60 * 60);
+/// The number of objects that one blocking task deletes, so that a shutdown does not wait for long.
+const DELETES_MAX: usize = 64;
+/// The name of the empty object that makes a prefix visible before its first upload.
+const CLAIM: &str = "claim";
+
+/// Runs the sweeper until `stopped` becomes true. Returns at once without cold storage.
+pub async fn run(node: Arc<Node>, mut stopped: watch::Receiver<bool>) {
+    let (Some(storage), Some(tier)) = (node.cold.clone(), node.files().cold().cloned()) else { return };
+    let publish_all = async {
+        loop {
+            publish(tier.stats());
+            sleep(ROUND).await;
+        }
+    };
+    let own = async {
+        let (mut listed_at, mut delay) = (None, ROUND);
+        loop {
+            let swept = sweep_own(&tier, &mut listed_at).await;
+            delay = next_delay(delay, swept);
+            sleep(delay).await;
+        }
+    };
+    let others = async {
+        let (mut checked, mut delay) = (None::<(BTreeSet<u64>, Instant)>, ROUND);
+        loop {
+            let members: BTreeSet<u64> = node.meta().nodes().map(|node| node.id).collect();
+            if checked.as_ref().is_none_or(|(before, at)| *before != members || at.elapsed() >= LIST_INTERVAL) {
+                let swept = sweep_removed_nodes(&node, &storage, &tier).await;
+                checked = swept.is_ok().then(|| (members, Instant::now()));
+                delay = next_delay(delay, swept);
+            }
+            sleep(delay).await;
+        }
+    };
+    tokio::select! {
+        () = publish_all => {}
+        () = own => {}
+        () = others => {}
+        _ = stopped.wait_for(|stopped| *stopped) => {}
+    }
+}
+
+/// Reports a failed round, and returns the pause before the next one.
+fn next_delay(previous: Duration, round: anyhow::Result<()>) -> Duration {
+    let Err(failure) = round else { return ROUND };
+    let delay = (previous * 2).min(FAILED_DELAY_MAX);
+    metrics::counter!("galoo_cold_sweep_failures_total").increment(1);
+    warn!(%failure, retry_in = ?delay, "failed to delete obsolete objects from cold storage; retrying");
+    delay
+}
+
+fn publish(stats: ColdStats) {
+    metrics::gauge!("galoo_cold_segments").set(stats.segments as f64);
+    metrics::gauge!("galoo_cold_bytes").set(stats.bytes as f64);
+    metrics::gauge!("galoo_cold_inherited_segments").set(stats.inherited as f64);
+    metrics::gauge!("galoo_cold_obsolete_objects").set(stats.obsolete as f64);
+    metrics::gauge!("galoo_cold_cache_bytes").set(stats.cache_bytes as f64);
+    metrics::counter!("galoo_cold_cache_hits_total").absolute(stats.cache_hits);
+    metrics::counter!("galoo_cold_cache_misses_total").absolute(stats.cache_misses);
+    metrics::counter!("galoo_cold_fetched_bytes_total").absolute(stats.fetched_bytes);
+    metrics::counter!("galoo_cold_read_failures_total").absolute(stats.read_failures);
+    // An alert on the rate of a counter misses its first failure unless the counter starts at 0.
+    metrics::counter!("galoo_cold_uploaded_bytes_total").increment(0);
+    metrics::counter!("galoo_cold_upload_failures_total").increment(0);
+    metrics::counter!("galoo_cold_sweep_failures_total").increment(0);
+}
+
+/// Creates this directory's claim if it is missing.
+fn claim(storage: &ColdStorage, tier: &ColdTier) -> anyhow::Result<()> {
+    tier.check_store()?;
+    let name = format!("{}/{CLAIM}", storage.prefix);
+    if storage.store.size(&name)?.is_none() {
+        storage.store.write(&name, bytes::Bytes::new())?;
+    }
+    Ok(())
+}
+
+/// Deletes this directory's obsolete objects. Then lists its prefix to find more, unless `listed_at` is recent.
+async fn sweep_own(tier: &Arc<ColdTier>, listed_at: &mut Option<Instant>) -> anyhow::Result<()> {
+    loop {
+        let tier = tier.clone();
+        if spawn_blocking(move || tier.delete_obsolete(DELETES_MAX)).await?? == 0 {
+            break;
+        }
+    }
+    if listed_at.is_none_or(|at| at.elapsed() >= LIST_INTERVAL) {
+        let tier = tier.clone();
+        *listed_at = spawn_blocking(move || tier.find_leftovers()).await??.then(Instant::now);
+    }
+    Ok(())
+}
+
+/// Returns the prefixes of the nodes that are not members, or the node that has several prefixes.
+///
+/// Several prefixes show that a data directory was copied. If the copy runs as a second cluster with the same id, a
+/// node that one cluster has removed may still be a member of the other.
+fn abandoned(prefixes: Vec<String>, is_member: impl Fn(NodeId) -> bool) -> Result<Vec<String>, NodeId> {
+    let mut by_node = BTreeMap::new();
+    for prefix in prefixes {
+        let Some(node) = node_of(&prefix) else { continue };
+        if by_node.insert(node, prefix).is_some() {
+            return Err(node);
+        }
+    }
+    Ok(by_node.into_iter().filter(|(node, _)| !is_member(*node)).map(|(_, prefix)| prefix).collect())
+}
+
+/// Deletes the objects of nodes whose replicas have been replaced and whose records are gone.
+async fn sweep_removed_nodes(node: &Arc<Node>, storage: &Arc<ColdStorage>, tier: &Arc<ColdTier>) -> anyhow::Result<()> {
+    let cluster = &node.identity().cluster_id;
+    let (lister, tier, parent) = (storage.clone(), tier.clone(), cluster.clone());
+    let list = move || {
+        claim(&lister, &tier)?;
+        anyhow::Ok(lister.store.list_prefixes(&parent)?)
+    };
+    let prefixes = spawn_blocking(list).await??;
+    // A node writes only after it has joined, so metadata that is newer than the listing has every listed member.
+    node.barrier(ShardId(META_GROUP)).await?;
+    let meta = node.meta();
+    let prefixes = abandoned(prefixes, |listed| meta.node(listed).is_some()).unwrap_or_else(|copied| {
+        warn!(
+            node = %copied,
+            "a node has several prefixes in cold storage, so the objects of removed nodes are kept; delete the prefix \
+             that no data directory uses"
+        );
+        Vec::new()
+    });
+    for prefix in prefixes.into_iter().map(|prefix| format!("{cluster}/{prefix}")) {
+        let (lister, parent) = (storage.clone(), prefix.clone());
+        let names = spawn_blocking(move || lister.store.list(&parent)).await??;
+        for name in &names {
+            let (storage, name) = (storage.clone(), format!("{prefix}/{name}"));
+            spawn_blocking(move || storage.store.delete(&name)).await??;
+        }
+        if !names.is_empty() {
+            info!(prefix, objects = names.len(), "deleted the cold objects of a removed node");
+        }
+    }
+    Ok(())
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn prefixes_of_removed_nodes_are_deleted_unless_a_directory_was_copied() {
+        let of =
+            |prefixes: &[&str]| abandoned(prefixes.iter().map(|one| (*one).to_owned()).collect(), |node| node.0 < 3);
+        assert_eq!(of(&["n1-a", "n2-b", "n3-c", "other"]), Ok(vec!["n3-c".to_owned()]));
+        assert_eq!(of(&["n1-a", "n1-b", "n3-c"]), Err(NodeId(1)));
+    }
+}
