@@ -1,0 +1,317 @@
+"""Checks cold storage on nodes that it starts.
+
+Usage: run.py GALOO (reads | lifecycle | cluster | s3 WEED)
+
+The environment variable COLD_FIRST_PORT selects fixed ports.
+"""
+
+import contextlib
+import http.client
+import io
+import json
+import os
+import random
+import re
+import shutil
+import subprocess
+import sys
+import tempfile
+import time
+from pathlib import Path
+
+import psycopg
+import pyarrow.parquet
+from stores import Bucket, Directory
+
+sys.path.insert(0, str(Path(__file__).parents[3] / "sdk" / "conformance"))
+from cluster import EXIT_UNAVAILABLE, Cluster, expect, expect_equal, reserve_ports, spawn, wait_until
+
+GAME = "rpg"
+CACHE_BYTES = 2 << 20
+DAY_MS = 86_400_000
+NEVER_MS = 1 << 40
+ROLLUP = "SELECT time_bucket('1 day', event_time) AS day, count(*) AS n, sum(gold) AS gold FROM events GROUP BY 1"
+
+
+class ColdCluster(Cluster):
+    """A cluster with a cold store and fixed PostgreSQL ports."""
+
+    def __init__(self, binary, scratch, ports, store):
+        count = len(ports) // 3
+        super().__init__(binary, scratch, ports[: 2 * count])
+        self.pg = {node.grpc: port for node, port in zip(self.nodes, ports[2 * count :], strict=True)}
+        self.store = store
+        self.configure(NEVER_MS)
+
+    def configure(self, after_ms, location=None):
+        text = "[cluster]\nbalance = false\n[storage]\nseal_age_ms = 200\nsegment_age_ms = 200\n"
+        if after_ms is not None:
+            text += f"[cold]\nlocation = '{location or self.store.location}'\nafter_ms = {after_ms}\n"
+            text += f"cache_bytes = {CACHE_BYTES}\ntimeout_ms = 3000\n"
+        (self.scratch / "galoo.toml").write_text(text)
+
+    def command(self, node):
+        command = [self.binary, "server", "--data-dir", str(node.directory / "data")]
+        command += ["--config", str(self.scratch / "galoo.toml"), "--join", ",".join(n.grpc for n in self.nodes)]
+        command += ["--grpc", node.grpc, "--http", f"127.0.0.1:{node.http_port}"]
+        return [*command, "--pg", f"127.0.0.1:{self.pg[node.grpc]}"]
+
+    def _launch(self, node):
+        node.directory.mkdir(exist_ok=True)
+        with open(node.directory / "stdout", "wb") as stdout, open(node.directory / "log", "ab") as log:
+            node.process = spawn(self.command(node), subprocess.DEVNULL, stdout, log)
+
+    def running(self):
+        return [node for node in self.nodes if node.process]
+
+    def restart_all(self):
+        for node in self.running():
+            self.kill(node)
+            self.restart(node)
+
+    def run(self, *words):
+        return subprocess.run([self.binary, *words], capture_output=True, text=True, timeout=120)
+
+    def sql(self, statement, node=None):
+        port = self.pg[(node or self.running()[0]).grpc]
+        with psycopg.connect(host="127.0.0.1", port=port, dbname=GAME, user="galoo", autocommit=True) as connection:
+            cursor = connection.execute(statement)
+            return cursor.fetchall() if cursor.description else None
+
+    def metric(self, node, name):
+        with contextlib.closing(http.client.HTTPConnection("127.0.0.1", node.http_port)) as connection:
+            connection.request("GET", "/metrics")
+            text = connection.getresponse().read().decode()
+        return sum(float(value) for value in re.findall(rf"^{name} (\S+)$", text, re.MULTILINE))
+
+    def load(self, days_ago, count):
+        """Imports events that do not compress, and turns them into segments."""
+        chance, start_ms = random.Random(days_ago), int(time.time() * 1000) - days_ago * DAY_MS
+        path = self.scratch / f"events-{days_ago}.ndjson"
+        with open(path, "w") as file:
+            for n in range(count):
+                event = {"player_id": f"p{n % 200}", "event_time": start_ms + n, "event_type": "loot", "gold": n}
+                print(json.dumps({**event, "note": chance.randbytes(150).hex()}), file=file)
+        self.cli("import", "--game", GAME, str(path))
+        self.cli("compact", "--game", GAME)
+
+    def scan(self, player, node=None):
+        done = self.run(
+            "scan", "--game", GAME, "--player", player, "--json", "--addr", (node or self.running()[0]).grpc
+        )
+        expect(done.returncode == 0, done.stderr)
+        return [(event["event_time_ms"], event["properties"]) for event in map(json.loads, done.stdout.splitlines())]
+
+    def results(self, node=None):
+        totals = "SELECT player_id, count(*), sum(gold), min(note), max(note) FROM events GROUP BY 1 ORDER BY 1"
+        return self.sql(totals, node), self.scan("p7", node), self.sql("SELECT * FROM daily ORDER BY 1", node)
+
+    def files(self, pattern, node=None):
+        """Returns matching files in the segment directories. Tolerates directories that disappear meanwhile."""
+        dirs = [one.directory / "data" / "segments" for one in ([node] if node else self.running())]
+        paths = [Path(parent, name) for top in dirs for parent, _, names in os.walk(top) for name in names]
+        return [path for path in paths if path.match(pattern)]
+
+    def objects(self):
+        return {name for name in self.store.names() if name.endswith(".parquet")}
+
+    def marked(self, node=None):
+        names = set()
+        for marker in self.files("*.cold", node):
+            with contextlib.suppress(FileNotFoundError):
+                names.add(marker.read_text().split("\n")[2])
+        return names
+
+    def wait_until_cold(self):
+        """Waits until every segment is cold and the store has exactly the objects that markers name."""
+        wait_until(lambda: not self.files("*.parquet") and self.marked() == self.objects(), "all segments to be cold")
+
+    def is_pending(self, player):
+        answers = self.run("forget", "--game", GAME, player, "--pending", "--json", "--addr", self.running()[0].grpc)
+        expect(answers.returncode == 0, answers.stderr)
+        return f'"{player}"' in answers.stdout
+
+
+def prepare(cluster, *options):
+    """Loads a game, moves it to cold storage, and returns its results from before the move."""
+    cluster.cli("game", "create", GAME, *options)
+    cluster.load(100, 20_000)
+    cluster.sql(f"CREATE ROLLUP daily AS {ROLLUP}")
+    before = cluster.results()
+    expect(cluster.files("*.parquet") and not cluster.objects(), "young segments have moved")
+    cluster.configure(0)
+    cluster.restart_all()
+    cluster.wait_until_cold()
+    for node in cluster.nodes:
+        expect_equal(cluster.results(node), before, f"results on n{node.id}")
+        cached = sum(path.stat().st_size for path in (node.directory / "data" / "cold-cache").iterdir())
+        expect(cached <= CACHE_BYTES, f"the cache has {cached} bytes")
+    return before
+
+
+def check_backfill_and_metrics(cluster, before):
+    [node] = cluster.nodes
+    cluster.sql(f"CREATE ROLLUP later AS {ROLLUP.replace('count(*)', 'count(note)')}")
+    expect_equal(cluster.sql("SELECT * FROM later ORDER BY 1"), before[2], "a rollup of cold events")
+    cluster.sql("DROP ROLLUP later")
+    stored = sum(len(cluster.store.read(name)) for name in cluster.objects())
+    expect(stored > CACHE_BYTES, f"the segments have only {stored} bytes")
+    wait_until(lambda: cluster.metric(node, "galoo_cold_bytes") == stored, "the metric of cold bytes")
+    for name in ["segments", "cache_bytes", "cache_hits_total", "cache_misses_total"]:
+        wait_until(lambda name=name: cluster.metric(node, f"galoo_cold_{name}") > 0, f"the metric {name}")
+
+
+def check_outage(cluster, before):
+    [node] = cluster.nodes
+    cluster.kill(node)
+    with cluster.store.outage():
+        cluster.restart(node)
+        try:
+            cluster.sql("SELECT max(note) FROM events")
+            raise AssertionError("cold segments are readable without the store")
+        except psycopg.Error as error:
+            expect(error.sqlstate == "57P03" and "cold storage at" in str(error), f"{error.sqlstate}: {error}")
+        scan = cluster.run("scan", "--game", GAME, "--player", "p7", "--addr", node.grpc)
+        expect(scan.returncode == EXIT_UNAVAILABLE and "is unavailable" in scan.stderr, scan.stderr)
+        cluster.cli("append", "--game", GAME, "newcomer", "login")
+        recent = "SELECT player_id FROM events WHERE event_time > now() - interval '1 day'"
+        expect_equal(cluster.sql(recent), [("newcomer",)], "recent events")
+        wait_until(lambda: cluster.metric(node, "galoo_cold_upload_failures_total") > 0, "a failed upload")
+    cluster.wait_until_cold()
+    expect_equal(cluster.scan("p7"), before[1], "a scan after the outage")
+    expect_equal(cluster.metric(node, "galoo_damage_found_total"), 0, "corruption")
+
+
+def check_stopped_node(cluster):
+    [node] = cluster.nodes
+    node.process.terminate()
+    expect_equal(node.process.wait(), 0, "the exit code")
+    node.process = None
+    check = cluster.run("debug", "check", str(node.directory / "data"), "--json")
+    expect(check.returncode == 0 and json.loads(check.stdout)["files"] > 0, check.stdout + check.stderr)
+    for settings, message in [((None,), "no [cold] section"), ((0, cluster.scratch / "other"), "but cold.location is")]:
+        cluster.configure(*settings)
+        start = cluster.run(*cluster.command(node)[1:])
+        expect(
+            start.returncode != 0 and message in start.stderr and cluster.store.location in start.stderr, start.stderr
+        )
+    cluster.configure(0)
+    cluster.restart(node)
+
+
+def check_erasure(cluster, player):
+    """The erasure is pending while the store is down, and ends only when no object has the player."""
+    with cluster.store.outage():
+        cluster.cli("forget", "--game", GAME, player)
+        wait_until(lambda: "segment merge failed" in "".join(logs(cluster)), "the rewrite to fail")
+        expect(cluster.is_pending(player), "the erasure ended without the store")
+    wait_until(lambda: not cluster.is_pending(player), "the erasure")
+    for name in cluster.objects():
+        with contextlib.suppress(FileNotFoundError):
+            players = pyarrow.parquet.read_table(io.BytesIO(cluster.store.read(name)), columns=["player_id"])
+            expect(player not in players["player_id"].to_pylist(), f"{name} has the erased player")
+    expect_equal(cluster.scan(player), [], "the erased player's events")
+    cluster.wait_until_cold()
+
+
+def logs(cluster):
+    return [(node.directory / "log").read_text() for node in cluster.nodes]
+
+
+def check_retention_and_drop(cluster):
+    old = cluster.objects()
+    cluster.load(1, 1_000)
+    cluster.wait_until_cold()
+    expect(old < cluster.objects(), "a manual compaction has merged cold segments")
+    expired = {name for name in old if len(cluster.store.read(name)) > 100_000}
+    cluster.cli("game", "alter", GAME, "--retention", "30d")
+    wait_until(lambda: not expired & cluster.objects(), "expired objects to be deleted")
+    expect_equal(cluster.sql("SELECT count(*) FROM events WHERE event_type = 'loot'"), [(1_000,)], "retained events")
+    cluster.cli("game", "drop", GAME)
+    wait_until(lambda: not cluster.objects(), "the objects of the dropped game to be deleted")
+
+
+def check_leftover_and_copy(cluster):
+    [node] = cluster.nodes
+    before, originals = cluster.results(), cluster.objects()
+    cluster.kill(node)
+    (cluster.store.root / min(originals).replace(".parquet", "99.parquet")).write_bytes(b"left by a crash")
+    data, aside = node.directory / "data", node.directory / "original"
+    shutil.copytree(data.rename(aside), data)
+    cluster.restart(node)
+    wait_until(lambda: not cluster.marked() & originals, "the copy to have its own objects")
+    expect_equal(cluster.results(), before, "results of the copy")
+    cluster.cli("game", "drop", GAME)
+    wait_until(lambda: len(cluster.objects()) == len(originals) + 1, "the copy to delete only its own objects")
+    cluster.kill(node)
+    shutil.rmtree(data)
+    aside.rename(data)
+    cluster.restart(node)
+    wait_until(lambda: cluster.objects() == originals, "the leftover to be deleted")
+    expect_equal(cluster.results(), before, "results of the original")
+
+
+def check_placement_and_repair(cluster, before):
+    [shard] = cluster.shards(GAME)
+    name = f"s{shard['shard']}"
+    [spare] = [node for node in cluster.nodes if node.id not in shard["voters"]]
+    first, second, third = (node for node in cluster.nodes if node is not spare)
+    cluster.cli("shard", "move", name, "--from", f"n{first.id}", "--to", f"n{spare.id}")
+    wait_until(lambda: cluster.marked(spare) and not cluster.marked(first), "the markers to move")
+    cluster.wait_until_cold()
+    expect_equal(cluster.results(spare), before, "results of the new replica")
+
+    cluster.kill(second)
+    lost = cluster.marked(second)
+    for one in lost:
+        (cluster.store.root / one).unlink()
+    cluster.restart(second)
+    cluster.run("checksum", "--local", "--game", GAME, "--addr", second.grpc)
+    wait_until(lambda: cluster.metric(second, "galoo_shards_rebuilt_total") > 0, "the repair")
+    expect_equal(cluster.results(second), before, "results after the repair")
+
+    cluster.kill(third)
+    cluster.cli("node", "remove", f"n{third.id}", "--dead")
+    wait_until(lambda: all(f"/n{third.id}-" not in one for one in cluster.store.names()), "its prefix to be deleted")
+    cluster.nodes.remove(third)
+
+    cluster.cli("shard", "split", name)
+    expect_equal(cluster.results(), before, "results after the split")
+    cluster.check_replicas(GAME)
+
+
+def main():
+    binary, mode, *arguments = sys.argv[1:]
+    with contextlib.ExitStack() as stack:
+        scratch = Path(stack.enter_context(tempfile.TemporaryDirectory()))
+        first_port = int(os.environ.get("COLD_FIRST_PORT", 0))
+        ports = list(range(first_port, first_port + 12)) if first_port else reserve_ports(stack, 12)
+        store = Bucket(stack, scratch, arguments[0], ports[3:11]) if mode == "s3" else Directory(scratch)
+        cluster = ColdCluster(binary, scratch, ports if mode == "cluster" else ports[:3], store)
+        try:
+            cluster.form()
+            before = prepare(cluster, "--shards", "1" if mode == "cluster" else "2")
+            if mode in ("reads", "s3"):
+                check_backfill_and_metrics(cluster, before)
+                check_outage(cluster, before)
+                check_stopped_node(cluster)
+            if mode == "lifecycle":
+                check_leftover_and_copy(cluster)
+            if mode == "cluster":
+                check_placement_and_repair(cluster, before)
+            if mode != "reads":
+                check_erasure(cluster, "p7")
+                check_retention_and_drop(cluster)
+            cluster.check_running()
+        except Exception:
+            for log in logs(cluster):
+                print(f"--- last lines of a node:\n{log[-4096:]}", file=sys.stderr)
+            raise
+        finally:
+            for node in cluster.running():
+                node.process.kill()
+                node.process.wait()
+
+
+if __name__ == "__main__":
+    main()
