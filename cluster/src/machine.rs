@@ -20,6 +20,9 @@ use crate::meta::{MetaDecodeError, MetaState, RecordChange};
 /// keyspace.
 pub const META_KEYSPACE: Keyspace = Keyspace(0);
 
+/// The key and value of a record of the meta group.
+pub type StoredRecord = (Vec<u8>, Vec<u8>);
+
 /// A replicated state machine.
 pub enum Machine {
     /// The state machine of a shard.
@@ -223,14 +226,19 @@ impl MetaMachine {
         Ok((Self { engine, keyspace, applied, state, changed }, watched))
     }
 
-    fn load(engine: &dyn Engine, keyspace: Keyspace) -> Result<(MetaState, u64), MachineError> {
+    /// Reads the keys and values of the records in `keyspace`.
+    pub fn stored_records(engine: &dyn Engine, keyspace: Keyspace) -> Result<Vec<StoredRecord>, MachineError> {
         let mut records = Vec::new();
         let (start, end) = (key(keyspace, RECORD, &[]), key(keyspace, RECORD + 1, &[]));
         let mut rows = engine.rows(Family::Meta, &start..&end, Direction::Forward)?;
         while let Some((key, value)) = rows.next()? {
             records.push((key[start.len()..].to_vec(), value.to_vec()));
         }
-        drop(rows);
+        Ok(records)
+    }
+
+    fn load(engine: &dyn Engine, keyspace: Keyspace) -> Result<(MetaState, u64), MachineError> {
+        let records = Self::stored_records(engine, keyspace)?;
         let state = MetaState::load(records.iter().map(|(key, value)| (key.as_slice(), value.as_slice())))?;
         Ok((state, index(engine.get(Family::Meta, &key(keyspace, APPLIED, &[]))?)))
     }

@@ -10,6 +10,7 @@ mod lookups;
 pub(crate) mod members;
 mod merges;
 mod publications;
+mod recovery;
 mod restores;
 mod rollups;
 mod splits;

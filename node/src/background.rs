@@ -76,6 +76,7 @@ impl Workers {
         tokio::spawn(gauges::run(node.clone(), stopped.clone()));
         tokio::spawn(leaderboards::run(node.clone(), stopped.clone()));
         tokio::spawn(rebuilder::run(node.clone(), stopped.clone()));
+        tokio::spawn(crate::placement::regrowth::run(node.clone(), stopped.clone()));
         tokio::spawn(retyper::run(node.clone(), stopped.clone()));
         tokio::spawn(topics::run(node.clone(), stopped.clone()));
         tokio::spawn(transaction_sweeper::run(node.clone(), stopped.clone()));

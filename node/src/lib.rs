@@ -15,6 +15,7 @@
 //! | `background` | compaction, rollup materialization, scrubbing and repair |
 //! | [`staging`] | hidden games that a restore fills, replicates and publishes |
 //! | `resources` | disk, memory and file descriptor limits |
+//! | [`recovery`] | rebuilding a cluster from a surviving minority |
 //! | `readiness` | whether the node should receive client traffic |
 //!
 //! To run a node, call [`NodeHandle::open`] with a [`Config`], then [`NodeHandle::start_node`] and [`Workers::spawn`].
@@ -30,6 +31,7 @@ pub mod lifecycle;
 mod node;
 mod placement;
 mod readiness;
+pub mod recovery;
 mod remote_read;
 mod replication;
 mod resources;

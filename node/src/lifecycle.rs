@@ -73,6 +73,11 @@ impl NodeHandle {
     /// Opens the data directory. An uninitialized one becomes a single-node cluster unless `config.join` lists nodes.
     pub fn open(mut config: Config, stopping: watch::Receiver<bool>) -> anyhow::Result<Self> {
         let dir = DataDir::open(&config.data_dir)?;
+        anyhow::ensure!(
+            !dir.join(crate::recovery::WORK_DIR).exists(),
+            "data directory {} holds an interrupted recovery; empty it and run galoo recover again",
+            config.data_dir.display()
+        );
         if let Some(RejoinMarker { node, reason, addrs }) = dir.wipe_for_rejoin()? {
             warn!(former = %NodeId(node), reason, "local data was set aside; rejoining the cluster as a new node");
             config.join = addrs;
@@ -295,6 +300,6 @@ pub enum JoinFailure {
 }
 
 /// Returns a random cluster id of 32 hex digits.
-fn new_cluster_id() -> String {
+pub(crate) fn new_cluster_id() -> String {
     format!("{:032x}", rand::random::<u128>())
 }

@@ -9,5 +9,6 @@ pub(crate) mod location;
 pub(crate) mod members;
 pub(crate) mod merges;
 pub(crate) mod reconcile;
+pub(crate) mod regrowth;
 pub(crate) mod removal;
 pub(crate) mod splits;

@@ -6,7 +6,7 @@ use clap::{CommandFactory, FromArgMatches, Parser, Subcommand};
 use galoo_cli::{Failure, output};
 use tracing_subscriber::filter::LevelFilter;
 
-use crate::{debug, generate, serve, telemetry};
+use crate::{debug, generate, recover, serve, telemetry};
 
 /// Galoo: a distributed storage engine for game events.
 #[derive(Parser)]
@@ -30,6 +30,9 @@ enum Command {
     /// Inspect the data directory of a stopped node without modifying it
     #[command(subcommand, after_help = "Example: galoo debug check /var/lib/galoo")]
     Debug(debug::DebugCommand),
+    /// Rebuild a cluster from the data directories of a surviving minority; may lose acknowledged writes
+    #[command(after_help = "Example: galoo recover /var/lib/galoo --out /var/lib/galoo-recovered --dry-run")]
+    Recover(recover::RecoverArgs),
     /// Print a shell completion script
     #[command(after_help = "Example: galoo completions bash > ~/.local/share/bash-completion/completions/galoo")]
     Completions(generate::CompletionsArgs),
@@ -58,6 +61,10 @@ pub fn run() -> ExitCode {
         Command::Debug(command) => {
             telemetry::start_logs(LevelFilter::WARN, false);
             debug::run(command)
+        }
+        Command::Recover(args) => {
+            telemetry::start_logs(LevelFilter::WARN, false);
+            recover::run(args)
         }
         Command::Completions(args) => generate::completions(&args, command()),
         Command::Man(args) => generate::man_pages(&args, command()),

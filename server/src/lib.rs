@@ -7,6 +7,7 @@ pub mod config;
 mod debug;
 mod generate;
 mod http_sql;
+mod recover;
 mod serve;
 mod server;
 mod telemetry;
