@@ -206,7 +206,7 @@ impl Survivor {
         copy("segments", |_| true)?;
         copy("log", |_| false)?;
         let engine: Arc<dyn Engine> = Arc::new(RocksEngine::open(&dir.join("data"), &Options::default())?);
-        let files = Arc::new(SegmentFiles::new(&dir.join("segments"))?);
+        let files = Arc::new(crate::cold::open_offline(&dir.join("segments"), &dir.join("cold-cache"))?);
         let log = SharedLog::open(&dir.join("log"), u64::MAX / 2)?;
         let meta_group = GroupId(META_GROUP);
         let meta_record = log.record(meta_group)?.filter(GroupRecord::has_state);
