@@ -107,8 +107,9 @@ pub struct Exchange {
     verifier: Verifier,
     /// The client-first (without its header) and server-first messages, which the proof signs.
     said: String,
-    /// The required prefix of the client-final message.
-    begins: String,
+    /// The accepted prefixes of the client-final message. In the second, the client nonce is repeated, as librdkafka
+    /// sends it before version 2.6.1. The proof covers the server nonce in both.
+    begins: [String; 2],
 }
 
 impl Exchange {
@@ -126,7 +127,7 @@ impl Exchange {
         let client = rest.split(',').next().and_then(|part| part.strip_prefix("r="));
         let client = client.filter(|nonce| !nonce.is_empty()).ok_or_else(malformed)?;
         let answer = format!("r={client}{nonce},s={},i={}", BASE64.encode(&verifier.salt), verifier.iterations);
-        let begins = format!("c={},r={client}{nonce}", BASE64.encode(header));
+        let begins = ["", client].map(|again| format!("c={},r={again}{client}{nonce}", BASE64.encode(header)));
         Ok((Self { verifier, said: format!("{bare},{answer}"), begins }, answer))
     }
 
@@ -136,7 +137,7 @@ impl Exchange {
         let malformed =
             || AuthError::MalformedScram("expected a client-final message of the form c=BINDING,r=NONCES,p=PROOF");
         let (unproved, proof) = last.rsplit_once(",p=").ok_or_else(malformed)?;
-        if unproved != self.begins {
+        if !self.begins.iter().any(|begins| begins == unproved) {
             return Err(malformed());
         }
         let mut client_key: [u8; HASH_BYTES] =

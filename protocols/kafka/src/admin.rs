@@ -19,6 +19,7 @@ use tokio::time::Instant;
 
 use crate::{
     Broker, Failure,
+    access::Rights,
     failure::code_and_message,
     settings,
     topics::{REQUEST_TIMEOUT, Topics, before, repeated},
@@ -28,6 +29,7 @@ use crate::{
 pub(crate) fn existing(topics: Topics<'_>, name: &str) -> Result<Arc<Topic>, Failure> {
     topics.topic(name).map_err(|failure| match failure.code {
         ResponseError::UnknownTopicOrPartition => Failure::new(failure.code, format!("topic {name:?} does not exist")),
+        ResponseError::TopicAuthorizationFailed => failure,
         _ => Failure { code: ResponseError::RequestTimedOut, ..failure },
     })
 }
@@ -36,8 +38,12 @@ pub(crate) fn listed_twice() -> Failure {
     Failure::new(ResponseError::InvalidRequest, "the request lists a name more than once")
 }
 
-pub(crate) async fn create_topics(broker: &Broker, request: CreateTopicsRequest) -> CreateTopicsResponse {
-    let (topics, deadline) = (Topics::current(&broker.node).await, Instant::now() + REQUEST_TIMEOUT);
+pub(crate) async fn create_topics(
+    broker: &Broker,
+    rights: Rights<'_>,
+    request: CreateTopicsRequest,
+) -> CreateTopicsResponse {
+    let (topics, deadline) = (Topics::current(rights).await, Instant::now() + REQUEST_TIMEOUT);
     let repeated = repeated(request.topics.iter().map(|topic| topic.name.clone()));
     let (mut seen, mut results) = (HashSet::new(), Vec::new());
     for topic in request.topics {
@@ -45,7 +51,7 @@ pub(crate) async fn create_topics(broker: &Broker, request: CreateTopicsRequest)
             continue;
         }
         let name = topic.name.as_str();
-        let result = match parse(&topic) {
+        let result = match rights.check(name).and_then(|()| parse(&topic)) {
             _ if repeated.contains(&topic.name) => Err(listed_twice()),
             _ if topics.topic(name).is_ok() => {
                 Err(Failure::new(ResponseError::TopicAlreadyExists, format!("topic {name:?} already exists")))
@@ -98,7 +104,11 @@ fn check_capacity(broker: &Broker, settings: &TopicSettings) -> Result<(), Failu
     Err(Failure::new(ResponseError::PolicyViolation, message))
 }
 
-pub(crate) async fn delete_topics(broker: &Broker, request: DeleteTopicsRequest) -> DeleteTopicsResponse {
+pub(crate) async fn delete_topics(
+    broker: &Broker,
+    rights: Rights<'_>,
+    request: DeleteTopicsRequest,
+) -> DeleteTopicsResponse {
     let (repeated, deadline) = (repeated(request.topic_names.clone()), Instant::now() + REQUEST_TIMEOUT);
     let (mut seen, mut results) = (HashSet::new(), Vec::new());
     for name in request.topic_names {
@@ -107,6 +117,8 @@ pub(crate) async fn delete_topics(broker: &Broker, request: DeleteTopicsRequest)
         }
         let result = if repeated.contains(&name) {
             Err(listed_twice())
+        } else if let Err(denied) = rights.check(&name) {
+            Err(denied)
         } else if check_topic_name(&name).is_err() {
             Err(ResponseError::UnknownTopicOrPartition.into())
         } else {
@@ -123,8 +135,11 @@ pub(crate) async fn delete_topics(broker: &Broker, request: DeleteTopicsRequest)
 }
 
 /// Refuses every request, because the number of a topic's partitions is fixed.
-pub(crate) async fn create_partitions(broker: &Broker, request: CreatePartitionsRequest) -> CreatePartitionsResponse {
-    let topics = Topics::current(&broker.node).await;
+pub(crate) async fn create_partitions(
+    rights: Rights<'_>,
+    request: CreatePartitionsRequest,
+) -> CreatePartitionsResponse {
+    let topics = Topics::current(rights).await;
     let results = request.topics.into_iter().map(|topic| {
         let (code, message) = code_and_message::<()>(existing(topics, &topic.name).and_then(|topic| {
             let message =

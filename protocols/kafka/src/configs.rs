@@ -16,6 +16,7 @@ use tokio::time::Instant;
 
 use crate::{
     Broker, Failure,
+    access::Rights,
     admin::{existing, listed_twice},
     failure::code_and_message,
     request::PRODUCE_BYTES_MAX,
@@ -24,7 +25,7 @@ use crate::{
 };
 
 /// Resource types.
-const TOPIC: i8 = 2;
+pub(crate) const TOPIC: i8 = 2;
 const BROKER: i8 = 4;
 
 /// The sources of a value.
@@ -36,8 +37,12 @@ const FROM_DEFAULT: i8 = 5;
 const SET: i8 = 0;
 const DELETE: i8 = 1;
 
-pub(crate) async fn describe(broker: &Broker, request: DescribeConfigsRequest) -> DescribeConfigsResponse {
-    let topics = Topics::current(&broker.node).await;
+pub(crate) async fn describe(
+    broker: &Broker,
+    rights: Rights<'_>,
+    request: DescribeConfigsRequest,
+) -> DescribeConfigsResponse {
+    let topics = Topics::current(rights).await;
     let describe_one = |resource: DescribeConfigsResource| {
         let keys = resource.configuration_keys.as_deref().unwrap_or_default();
         let (mut configs, found) = (Vec::new(), entries(broker, topics, &resource));
@@ -102,7 +107,7 @@ fn entries(
 }
 
 /// Answers AlterConfigs, in which an absent key returns to its default.
-pub(crate) async fn replace(broker: &Broker, request: AlterConfigsRequest) -> AlterConfigsResponse {
+pub(crate) async fn replace(broker: &Broker, rights: Rights<'_>, request: AlterConfigsRequest) -> AlterConfigsResponse {
     let (defaults, mut changes) = (settings::defaults(&broker.node), Vec::new());
     for resource in &request.resources {
         let mut settings = TopicSettings::default();
@@ -113,7 +118,7 @@ pub(crate) async fn replace(broker: &Broker, request: AlterConfigsRequest) -> Al
             .try_for_each(|config| settings::set(&mut settings, &config.name, config.value.as_deref()));
         changes.push((resource.resource_type, resource.resource_name.as_str(), parsed.map(|()| settings)));
     }
-    let results = change_all(broker, changes, request.validate_only).await;
+    let results = change_all(broker, rights, changes, request.validate_only).await;
     let responses = request.resources.into_iter().zip(results).map(|(resource, result)| {
         let (code, message) = code_and_message(result);
         alter_configs_response::AlterConfigsResourceResponse::default()
@@ -126,7 +131,11 @@ pub(crate) async fn replace(broker: &Broker, request: AlterConfigsRequest) -> Al
 }
 
 /// Answers IncrementalAlterConfigs, in which an absent key keeps its value.
-pub(crate) async fn alter(broker: &Broker, request: IncrementalAlterConfigsRequest) -> IncrementalAlterConfigsResponse {
+pub(crate) async fn alter(
+    broker: &Broker,
+    rights: Rights<'_>,
+    request: IncrementalAlterConfigsRequest,
+) -> IncrementalAlterConfigsResponse {
     let (defaults, mut changes) = (settings::defaults(&broker.node), Vec::new());
     for resource in &request.resources {
         changes.push((
@@ -135,7 +144,7 @@ pub(crate) async fn alter(broker: &Broker, request: IncrementalAlterConfigsReque
             operations(&resource.configs, &defaults),
         ));
     }
-    let results = change_all(broker, changes, request.validate_only).await;
+    let results = change_all(broker, rights, changes, request.validate_only).await;
     let responses = request.resources.into_iter().zip(results).map(|(resource, result)| {
         let (code, message) = code_and_message(result);
         incremental_alter_configs_response::AlterConfigsResourceResponse::default()
@@ -165,10 +174,11 @@ fn operations(configs: &[AlterableConfig], defaults: &Topic) -> Result<TopicSett
 /// Changes resources, each given by its type, its name and its parsed settings.
 async fn change_all(
     broker: &Broker,
+    rights: Rights<'_>,
     changes: Vec<(i8, &str, Result<TopicSettings, Failure>)>,
     validate_only: bool,
 ) -> Vec<Result<(), Failure>> {
-    let (topics, deadline) = (Topics::current(&broker.node).await, Instant::now() + REQUEST_TIMEOUT);
+    let (topics, deadline) = (Topics::current(rights).await, Instant::now() + REQUEST_TIMEOUT);
     let (repeated, mut results) = (repeated(changes.iter().map(|(kind, name, _)| (*kind, *name))), Vec::new());
     for (kind, name, settings) in changes {
         let checked = match kind {

@@ -6,29 +6,46 @@
 //! An offset commit is refused if the client has disconnected, or if it was pipelined behind a commit that failed with
 //! a coordinator error. In both cases the client may already have sent a newer commit on another connection.
 
-use std::{net::SocketAddr, sync::Arc};
+use std::{
+    net::{IpAddr, SocketAddr},
+    sync::Arc,
+};
 
 use bytes::BufMut;
 use futures::FutureExt;
+use galoo_node::{
+    NodeError,
+    access::{Client, Permission, Principal},
+    service::{CallOutcome, record_call},
+};
 use kafka_protocol::{
     ResponseError,
-    messages::{FindCoordinatorResponse, OffsetCommitResponse, ProduceRequest},
+    messages::{
+        FindCoordinatorResponse, OffsetCommitResponse, ProduceRequest, SaslAuthenticateResponse, SaslHandshakeResponse,
+    },
     protocol::Encodable,
 };
 use tokio::{
-    io::{AsyncWriteExt, Interest},
-    net::{TcpStream, tcp::OwnedWriteHalf},
+    io::{AsyncReadExt, AsyncWrite, AsyncWriteExt, Interest},
+    net::TcpStream,
     sync::mpsc,
+    time::timeout,
 };
 
 use crate::{
-    Broker, admin,
+    Broker, PROTOCOL,
+    access::Rights,
+    admin,
     budget::{ALLOWANCE_BYTES, Reservation},
     configs, count_shed, fetch,
     groups::Caller,
-    metadata, offsets, produce,
-    reader::{Closed, Receipt, Request, TRANSFER_TIMEOUT, read_requests, within},
-    request::{self, API_VERSIONS, Body, Header},
+    login::{LOGIN_TIMEOUT, Login},
+    metadata, offsets,
+    outcome::{Codes, audit, code_of_any},
+    produce,
+    reader::{Closed, FIRST_REQUEST_TIMEOUT, IDLE_TIMEOUT, Receipt, Request, TRANSFER_TIMEOUT, read_requests, within},
+    request::{self, Body, Header},
+    socket,
 };
 
 /// Maximum number of requests that wait for their turn, and of Produce requests that run as one.
@@ -36,36 +53,74 @@ const QUEUED_MAX: usize = 1_024;
 /// The key type of a FindCoordinator request for a transaction.
 const TRANSACTION_KEY: i8 = 1;
 
-/// Serves a client until it disconnects, breaks the protocol or stalls, or until the node stops.
+/// Serves a client until it disconnects, breaks the protocol, stalls or is revoked, or until the node stops.
 pub(crate) async fn run(broker: Arc<Broker>, socket: TcpStream, peer: SocketAddr) {
     // This fails only on a broken connection, which its first read reports.
     let _ = socket.set_nodelay(true);
-    let ((input, output), (queue, queued)) = (socket.into_split(), mpsc::channel(QUEUED_MAX));
-    let mut connection = Connection { broker: &broker, socket: output, peer, commit_error: None };
-    let read = async {
-        let read = broker.unless_stopped(read_requests(input, &broker.budget, queue)).await;
-        // The requests that have arrived are still answered. A producer with acks=0 disconnects right after its last.
-        Ok(read.unwrap_or(Ok(())))
-    };
-    let Err(closed) = tokio::try_join!(read, connection.answer_all(queued)).and_then(|(read, ())| read) else { return };
+    let Err(closed) = serve(&broker, &socket, peer.ip()).await else { return };
     match closed {
         Closed::Malformed(_) => {
             count_shed("malformed");
             tracing::info!(%peer, reason = %closed, "closed a kafka connection");
             return;
         }
+        // This also tells the operator about a client that sends no credentials, which gets no response.
+        Closed::Login(_) => return tracing::info!(%peer, reason = %closed, "closed a kafka connection"),
         Closed::Encoding(_) => tracing::error!(%peer, reason = %closed, "closed a kafka connection"),
         Closed::Timeout => count_shed("timeout"),
         Closed::Busy => count_shed("busy"),
-        Closed::Unacknowledged | Closed::Stopping | Closed::Io(_) => {}
+        Closed::Unacknowledged | Closed::Revoked(_) | Closed::Stopping | Closed::Io(_) => {}
     }
     tracing::debug!(%peer, reason = %closed, "closed a kafka connection");
 }
 
-struct Connection<'a> {
+async fn serve(broker: &Broker, socket: &TcpStream, ip: IpAddr) -> Result<(), Closed> {
+    let node = &*broker.node;
+    let security = &node.config().security;
+    let opened = async {
+        let (mut stream, is_encrypted) = within(FIRST_REQUEST_TIMEOUT, socket::open(socket, security)).await?;
+        if !broker.offers_sasl() {
+            let client = Client { principal: Principal::Trusted, protocol: PROTOCOL, ip };
+            return Ok((stream, client, Vec::new()));
+        }
+        let (client, consumed) = Login { node, stream: &mut *stream, ip, is_encrypted }.run().await?;
+        Ok::<_, Closed>((stream, client, consumed))
+    };
+    // A client that needs no login may stay idle after ApiVersions.
+    let patience = if security.is_enforced() { LOGIN_TIMEOUT } else { IDLE_TIMEOUT };
+    let opened = broker.unless_stopped(timeout(patience, Box::pin(opened))).await.ok_or(Closed::Stopping)?;
+    let (stream, client, consumed) = opened.map_err(|_| Closed::Timeout)??;
+
+    let ((input, output), (queue, queued)) = (tokio::io::split(stream), mpsc::channel(QUEUED_MAX));
+    let mut connection = Connection { broker, client: &client, socket, output, commit_error: None };
+    let read = async {
+        let first_timeout = if broker.offers_sasl() { IDLE_TIMEOUT } else { FIRST_REQUEST_TIMEOUT };
+        let read = read_requests(AsyncReadExt::chain(&consumed[..], input), &broker.budget, queue, first_timeout);
+        // The requests that have arrived are still answered. A producer with acks=0 disconnects right after its last.
+        Ok(match while_logged_in(broker, &client, read).await {
+            Err(Closed::Stopping) => Ok(()),
+            read => read.flatten(),
+        })
+    };
+    let served = tokio::try_join!(read, connection.answer_all(queued)).and_then(|(read, ())| read);
+    // Clients log an error if TLS ends without its closing message.
+    let _ = connection.output.shutdown().now_or_never();
+    served
+}
+
+/// Runs `work`, and cancels it if the node stops or the client's credentials are revoked first.
+async fn while_logged_in<T>(broker: &Broker, client: &Client, work: impl Future<Output = T>) -> Result<T, Closed> {
+    tokio::select! {
+        done = broker.unless_stopped(work) => done.ok_or(Closed::Stopping),
+        error = broker.node.revoked(&client.principal, Permission::Login) => Err(Closed::Revoked(error.into())),
+    }
+}
+
+struct Connection<'a, W> {
     broker: &'a Broker,
-    socket: OwnedWriteHalf,
-    peer: SocketAddr,
+    client: &'a Client,
+    socket: &'a TcpStream,
+    output: W,
     /// The coordinator error of a commit, while the requests that were pipelined behind it are answered.
     commit_error: Option<ResponseError>,
 }
@@ -73,38 +128,51 @@ struct Connection<'a> {
 /// An encoded response with its size prefix.
 struct Response {
     frame: Vec<u8>,
+    outcome: CallOutcome,
     _memory: Reservation,
 }
 
-impl Connection<'_> {
+impl<W: AsyncWrite + Unpin> Connection<'_, W> {
     async fn answer_all(&mut self, mut queued: mpsc::Receiver<Request>) -> Result<(), Closed> {
         let mut requests = Vec::new();
         while queued.recv_many(&mut requests, QUEUED_MAX).await > 0 {
-            let (mut produces, mut receipts) = (Vec::new(), Vec::new());
+            let (mut produces, mut receipts, mut producer) = (Vec::new(), Vec::new(), None);
             for Request { body, receipt } in std::mem::take(&mut requests) {
                 if !receipt.is_pipelined {
                     self.commit_error = None;
                 }
+                if !matches!(body, Body::Produce(_)) {
+                    self.produce(producer.take(), std::mem::take(&mut produces), std::mem::take(&mut receipts)).await?;
+                }
+                let rights = Rights::of(&self.broker.node, self.client, &body).await.map_err(|error| {
+                    let is_revoked = matches!(error, NodeError::Unauthenticated(_));
+                    record(&receipt, if is_revoked { CallOutcome::Denied } else { CallOutcome::Error });
+                    Closed::Revoked(error.into())
+                })?;
                 if let Body::Produce(request) = body {
+                    producer = Some(rights);
                     produces.push((receipt.header.version, request));
                     receipts.push(receipt);
                     continue;
                 }
-                self.produce(std::mem::take(&mut produces), std::mem::take(&mut receipts)).await?;
-                let response = Box::pin(self.answer(&receipt.header, body)).await?;
+                let response = Box::pin(self.answer(rights, &receipt.header, body)).await?;
                 self.send(&response.frame).await?;
-                record(&receipt);
+                record(&receipt, response.outcome);
             }
-            self.produce(produces, receipts).await?;
+            self.produce(producer, produces, receipts).await?;
         }
         Ok(())
     }
 
-    async fn produce(&mut self, requests: Vec<(i16, ProduceRequest)>, receipts: Vec<Receipt>) -> Result<(), Closed> {
-        if requests.is_empty() {
-            return Ok(());
-        }
-        let responses = Box::pin(produce::produce(self.broker, &requests)).await;
+    /// Runs the collected Produce requests. `rights` is absent if there are none.
+    async fn produce(
+        &mut self,
+        rights: Option<Rights<'_>>,
+        requests: Vec<(i16, ProduceRequest)>,
+        receipts: Vec<Receipt>,
+    ) -> Result<(), Closed> {
+        let Some(rights) = rights else { return Ok(()) };
+        let responses = Box::pin(produce::produce(self.broker, rights, &requests)).await;
         // The receipts reserve more memory than these responses take.
         let (mut frames, mut result) = (Vec::new(), Ok(()));
         for (((version, request), receipt), response) in requests.iter().zip(&receipts).zip(&responses) {
@@ -115,16 +183,18 @@ impl Connection<'_> {
                 // As in Kafka, a closed connection is the only way to make such a producer refresh its metadata.
                 result = Err(Closed::Unacknowledged);
             }
-            record(receipt);
+            record(receipt, response.outcome());
         }
         self.send(&frames).await?;
         result
     }
 
-    async fn answer(&mut self, header: &Header, body: Body) -> Result<Response, Closed> {
+    async fn answer(&mut self, rights: Rights<'_>, header: &Header, body: Body) -> Result<Response, Closed> {
         let (broker, groups, version) = (self.broker, &self.broker.groups, header.version);
         let client_id = String::from_utf8_lossy(&header.client_id).into_owned();
-        let caller = &Caller { client_id, host: format!("/{}", self.peer.ip()), version };
+        let client = self.client;
+        let caller =
+            &Caller { principal: client.principal.clone(), client_id, host: format!("/{}", client.ip), version };
         macro_rules! respond {
             ($response:expr) => {
                 self.response(header, version, &$response, Reservation::default())
@@ -132,30 +202,64 @@ impl Connection<'_> {
         }
         macro_rules! coordinate {
             ($call:expr) => {
-                respond!(broker.unless_stopped($call).await.ok_or(Closed::Stopping)?)
+                respond!(while_logged_in(broker, client, $call).await?)
             };
         }
+        // Audits the entries of a list in the response, unless the request only validates.
+        macro_rules! administer {
+            ($action:literal, $is_change:expr, $call:expr, $list:ident, |$entry:ident| $result:expr) => {{
+                let is_change = $is_change;
+                let response = $call.await;
+                let results = response.$list.iter().filter(|_| is_change).map(|$entry| $result).collect();
+                audit(rights, $action, results).await;
+                respond!(response)
+            }};
+        }
+        let topic = |name: &str, code: i16| (format!("topic {name}"), code);
         match body {
-            Body::ApiVersions if API_VERSIONS.contains(&version) => respond!(request::api_versions()),
             Body::ApiVersions => {
-                let response = request::api_versions().with_error_code(ResponseError::UnsupportedVersion.code());
-                self.response(header, 0, &response, Reservation::default())
+                let (version, response) = request::api_versions(version, broker.offers_sasl());
+                self.response(header, version, &response, Reservation::default())
+            }
+            // A connection logs in once, before its other requests.
+            Body::SaslHandshake(_) => {
+                respond!(SaslHandshakeResponse::default().with_error_code(ResponseError::IllegalSaslState.code()))
+            }
+            Body::SaslAuthenticate(_) => {
+                respond!(SaslAuthenticateResponse::default().with_error_code(ResponseError::IllegalSaslState.code()))
             }
             Body::Produce(_) => Err(Closed::Encoding("Produce requests are answered together".to_owned())),
             Body::Fetch(request) => {
-                let (response, memory) = fetch::fetch(broker, request).await;
+                let (response, memory) = fetch::fetch(broker, rights, request).await;
                 self.response(header, version, &response, memory)
             }
-            Body::ListOffsets(request) => respond!(offsets::list_offsets(broker, request).await),
-            Body::DeleteRecords(request) => respond!(offsets::delete_records(broker, request).await),
-            Body::Metadata(request) => respond!(metadata::metadata(broker, version, request).await),
+            Body::ListOffsets(request) => respond!(offsets::list_offsets(broker, rights, request).await),
+            Body::DeleteRecords(request) => {
+                administer!("delete_records", true, offsets::delete_records(broker, rights, request), topics, |entry| {
+                    topic(&entry.name, code_of_any(entry.partitions.iter().map(|partition| partition.error_code)))
+                })
+            }
+            Body::Metadata(request) => respond!(metadata::metadata(broker, rights, version, request).await),
             Body::InitProducerId(request) => respond!(produce::init_producer_id(broker, request).await),
-            Body::CreateTopics(request) => respond!(admin::create_topics(broker, request).await),
-            Body::DeleteTopics(request) => respond!(admin::delete_topics(broker, request).await),
-            Body::CreatePartitions(request) => respond!(admin::create_partitions(broker, request).await),
-            Body::DescribeConfigs(request) => respond!(configs::describe(broker, request).await),
-            Body::AlterConfigs(request) => respond!(configs::replace(broker, request).await),
-            Body::IncrementalAlterConfigs(request) => respond!(configs::alter(broker, request).await),
+            Body::CreateTopics(request) => {
+                let (is_change, call) = (!request.validate_only, admin::create_topics(broker, rights, request));
+                administer!("create_topic", is_change, call, topics, |entry| topic(&entry.name, entry.error_code))
+            }
+            Body::DeleteTopics(request) => {
+                administer!("drop_topic", true, admin::delete_topics(broker, rights, request), responses, |entry| {
+                    topic(entry.name.as_ref().map_or("", |name| name.as_str()), entry.error_code)
+                })
+            }
+            Body::CreatePartitions(request) => respond!(admin::create_partitions(rights, request).await),
+            Body::DescribeConfigs(request) => respond!(configs::describe(broker, rights, request).await),
+            Body::AlterConfigs(request) => {
+                let (is_change, call) = (!request.validate_only, configs::replace(broker, rights, request));
+                administer!("alter_topic", is_change, call, responses, |at| topic(&at.resource_name, at.error_code))
+            }
+            Body::IncrementalAlterConfigs(request) => {
+                let (is_change, call) = (!request.validate_only, configs::alter(broker, rights, request));
+                administer!("alter_topic", is_change, call, responses, |at| topic(&at.resource_name, at.error_code))
+            }
             Body::FindCoordinator(request) if request.key_type != 0 => respond!(no_coordinator(request.key_type)),
             Body::FindCoordinator(request) => coordinate!(groups.find_coordinator(caller, request)),
             Body::JoinGroup(request) => coordinate!(groups.join_group(caller, request)),
@@ -164,15 +268,28 @@ impl Connection<'_> {
             Body::LeaveGroup(request) => respond!(groups.leave_group(caller, request).await),
             Body::OffsetCommit(request) => {
                 let refusal = self.commit_error.or(self.is_disconnected().then_some(ResponseError::NotCoordinator));
-                let response = groups.offset_commit(request, refusal).await;
+                let response = groups.offset_commit(caller, request, refusal).await;
                 self.commit_error = coordinator_error(&response);
                 respond!(response)
             }
             Body::OffsetFetch(request) => coordinate!(groups.offset_fetch(caller, request)),
-            Body::OffsetDelete(request) => respond!(groups.offset_delete(caller, request).await),
+            Body::OffsetDelete(request) => {
+                let group = format!("group {}", request.group_id.as_str());
+                let response = groups.offset_delete(caller, request).await;
+                let partitions = response.topics.iter().flat_map(|topic| &topic.partitions);
+                let failed = Some(response.error_code).filter(|code| *code != 0);
+                let code = failed.unwrap_or_else(|| code_of_any(partitions.map(|partition| partition.error_code)));
+                audit(rights, "delete_offsets", vec![(group, code)]).await;
+                respond!(response)
+            }
             Body::DescribeGroups(request) => coordinate!(groups.describe_groups(caller, request)),
             Body::ListGroups(request) => coordinate!(groups.list_groups(caller, request)),
-            Body::DeleteGroups(request) => respond!(groups.delete_groups(caller, request).await),
+            Body::DeleteGroups(request) => {
+                let call = groups.delete_groups(caller, request);
+                administer!("delete_group", true, call, results, |entry| {
+                    (format!("group {}", entry.group_id.as_str()), entry.error_code)
+                })
+            }
         }
     }
 
@@ -187,7 +304,7 @@ impl Connection<'_> {
         &self,
         header: &Header,
         version: i16,
-        message: &impl Encodable,
+        message: &(impl Encodable + Codes),
         mut memory: Reservation,
     ) -> Result<Response, Closed> {
         let bytes = message.compute_size(version).map_err(|error| Closed::Encoding(error.to_string()))?;
@@ -196,16 +313,22 @@ impl Connection<'_> {
         }
         let mut frame = Vec::with_capacity(bytes + 8);
         encode(&mut frame, header.correlation_id, version, message)?;
-        Ok(Response { frame, _memory: memory })
+        Ok(Response { frame, outcome: message.outcome(), _memory: memory })
     }
 
     async fn send(&mut self, frames: &[u8]) -> Result<(), Closed> {
-        within(TRANSFER_TIMEOUT, self.socket.write_all(frames)).await
+        within(TRANSFER_TIMEOUT, self.output.write_all(frames)).await?;
+        within(TRANSFER_TIMEOUT, self.output.flush()).await
     }
 }
 
 /// Appends a response with its size prefix.
-fn encode(frames: &mut Vec<u8>, correlation_id: i32, version: i16, message: &impl Encodable) -> Result<(), Closed> {
+pub(crate) fn encode(
+    frames: &mut Vec<u8>,
+    correlation_id: i32,
+    version: i16,
+    message: &impl Encodable,
+) -> Result<(), Closed> {
     let start = frames.len();
     frames.put_i32(0);
     frames.put_i32(correlation_id);
@@ -215,8 +338,9 @@ fn encode(frames: &mut Vec<u8>, correlation_id: i32, version: i16, message: &imp
     Ok(())
 }
 
-fn record(receipt: &Receipt) {
+fn record(receipt: &Receipt, outcome: CallOutcome) {
     let api = receipt.header.api;
+    record_call(PROTOCOL, api, outcome, receipt.received.elapsed());
     metrics::counter!("galoo_kafka_requests_total", "api" => api).increment(1);
     metrics::histogram!("galoo_kafka_request_seconds", "api" => api).record(receipt.received.elapsed().as_secs_f64());
 }

@@ -20,10 +20,11 @@ use kafka_protocol::{
         fetch_response::{FetchableTopicResponse, PartitionData},
     },
 };
-use tokio::time::{Instant, sleep_until, timeout, timeout_at};
+use tokio::time::{Instant, sleep, sleep_until, timeout, timeout_at};
 
 use crate::{
     Broker, Failure,
+    access::{Rights, throttle_time_ms},
     budget::Reservation,
     topics::{ShardLimits, Topics, signed},
 };
@@ -38,6 +39,8 @@ const GRACE: Duration = Duration::from_secs(1);
 const STALL_TIMEOUT: Duration = Duration::from_secs(5);
 /// Minimum pause before records that were too few are read again.
 const REREAD_PAUSE: Duration = Duration::from_millis(20);
+/// Maximum delay of a throttled response. Many clients wait for its `throttle_time_ms` in addition.
+const THROTTLE_DELAY_MAX: Duration = Duration::from_secs(1);
 /// Maximum number of partitions whose records a request reads concurrently.
 const READS_MAX: usize = 4;
 
@@ -86,6 +89,7 @@ impl Slot {
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 struct Filled {
     bytes: usize,
+    records: u64,
     /// A partition has further records, so waiting would not enlarge the response.
     is_cut: bool,
 }
@@ -108,6 +112,7 @@ impl Filled {
             next = batch.base_offset + u64::from(batch.count);
         }
         self.bytes += bytes;
+        self.records += next.saturating_sub(slot.offset);
         self.is_cut |= slot.offsets.is_ok_and(|(_, end)| next < end);
     }
 }
@@ -117,7 +122,7 @@ fn non_negative(value: i32) -> usize {
 }
 
 /// Returns the response, and the reservation for its records.
-pub(crate) async fn fetch(broker: &Broker, request: FetchRequest) -> (FetchResponse, Reservation) {
+pub(crate) async fn fetch(broker: &Broker, rights: Rights<'_>, request: FetchRequest) -> (FetchResponse, Reservation) {
     // Epoch 0 asks for a new session, which the response's session id 0 declines, and -1 asks for none.
     if !matches!(request.session_epoch, -1 | 0) {
         let response = FetchResponse::default().with_error_code(ResponseError::FetchSessionIdNotFound.code());
@@ -126,7 +131,7 @@ pub(crate) async fn fetch(broker: &Broker, request: FetchRequest) -> (FetchRespo
     let node = &*broker.node;
     let deadline = Instant::now() + Duration::from_millis(non_negative(request.max_wait_ms) as u64).min(WAIT_MAX);
     let names = request.topics.iter().map(|topic| topic.topic.as_str()).collect();
-    let topics = Topics::with(node, names).await;
+    let topics = Topics::with(rights, names).await;
     let mut slots = Vec::new();
     for topic in &request.topics {
         for partition in &topic.partitions {
@@ -144,12 +149,21 @@ pub(crate) async fn fetch(broker: &Broker, request: FetchRequest) -> (FetchRespo
 
     let (bytes_min, bytes_max) =
         (non_negative(request.min_bytes), non_negative(request.max_bytes).min(RESPONSE_BYTES_MAX));
+    let mut throttle = Duration::ZERO;
     let memory = loop {
         probe(node, &mut slots).await;
         let began = Instant::now();
         let (filled, memory) = read(broker, &mut slots, bytes_max).await;
         let is_over = Instant::now() >= deadline || broker.is_stopped() || slots.is_empty();
         if is_over || filled.bytes >= bytes_min || filled.is_cut || slots.iter().any(|slot| slot.offsets.is_err()) {
+            if filled.records > 0
+                && let Err(delay) = rights.count(filled.records)
+            {
+                // As in Kafka, a throttled response has no records, so it holds no memory while it is delayed.
+                slots.iter_mut().for_each(|slot| slot.records = Vec::new());
+                throttle = delay;
+                break Reservation::default();
+            }
             metrics::counter!("galoo_kafka_fetched_bytes_total").increment(filled.bytes as u64);
             break memory;
         }
@@ -159,7 +173,15 @@ pub(crate) async fn fetch(broker: &Broker, request: FetchRequest) -> (FetchRespo
             // A stream of small appends must not make the request spend all its time on reading again.
             sleep_until(deadline.min(Instant::now() + REREAD_PAUSE.max(began.elapsed() * 4))).await;
         }
-        let appended = broker.unless_stopped(timeout_at(deadline, wait_for_append(node, &slots))).await;
+        let appended = broker.unless_stopped(timeout_at(deadline, wait_for_change(rights, &slots))).await;
+        let are_current = rights.are_current().await;
+        for slot in &mut slots {
+            if !rights.permits(&slot.name) {
+                slot.offsets = Err(ResponseError::TopicAuthorizationFailed);
+            } else if !are_current {
+                slot.offsets = Err(ResponseError::NotLeaderOrFollower);
+            }
+        }
         if filled.bytes == 0 && !matches!(appended, Some(Ok(()))) {
             break Reservation::default();
         }
@@ -168,12 +190,15 @@ pub(crate) async fn fetch(broker: &Broker, request: FetchRequest) -> (FetchRespo
     // The partitions of a deleted topic become empty, which must not make a consumer reset its position.
     let is_out_of_range = |slot: &Slot| slot.offsets == Err(ResponseError::OffsetOutOfRange);
     if slots.iter().any(is_out_of_range) {
-        let topics = Topics::current(node).await;
+        let topics = Topics::current(rights).await;
         for slot in slots.iter_mut().filter(|slot| is_out_of_range(slot) && !topics.has(&slot.name, slot.id.topic)) {
             slot.offsets = Err(ResponseError::UnknownTopicOrPartition);
         }
     }
-    (response(request, slots), memory)
+    if !throttle.is_zero() {
+        broker.unless_stopped(sleep(throttle.min(THROTTLE_DELAY_MAX))).await;
+    }
+    (response(request, slots).with_throttle_time_ms(throttle_time_ms(throttle)), memory)
 }
 
 /// Reads the offsets of all partitions that have no error. One that does not respond in time gets an error.
@@ -220,7 +245,7 @@ async fn read(broker: &Broker, slots: &mut [Slot], bytes_max: usize) -> (Filled,
     let in_flight = reads.len().min(READS_MAX) * read_bytes_max.max(APPEND_BYTES_MAX);
     let needed = in_flight + wanted.min(bytes_max).max(APPEND_BYTES_MAX);
     let Ok(mut memory) = timeout(STALL_TIMEOUT, broker.budget.records.reserve(needed)).await else {
-        return (Filled { bytes: 0, is_cut: true }, Reservation::default());
+        return (Filled { is_cut: true, ..Filled::default() }, Reservation::default());
     };
 
     let (mut reads, mut filled, began) = (stream::iter(reads).buffered(READS_MAX), Filled::default(), Instant::now());
@@ -247,13 +272,17 @@ async fn read(broker: &Broker, slots: &mut [Slot], bytes_max: usize) -> (Filled,
     (filled, memory)
 }
 
-/// Waits until any partition may have a record after its known end.
-async fn wait_for_append(node: &Node, slots: &[Slot]) {
+/// Waits until any partition may have a record after its known end, or may no longer be read.
+async fn wait_for_change(rights: Rights<'_>, slots: &[Slot]) {
     let mut waits = FuturesUnordered::new();
     for slot in slots {
-        waits.push(node.wait_for_record(slot.id, slot.offsets.map_or(0, |(_, end)| end)));
+        waits.push(rights.node.wait_for_record(slot.id, slot.offsets.map_or(0, |(_, end)| end)));
     }
-    waits.next().await;
+    let names: Vec<_> = slots.iter().map(|slot| &slot.name).collect();
+    tokio::select! {
+        _ = waits.next() => {}
+        () = rights.revoked(&names) => {}
+    }
 }
 
 fn response(request: FetchRequest, slots: Vec<Slot>) -> FetchResponse {

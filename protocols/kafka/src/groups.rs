@@ -4,9 +4,12 @@
 //! broker coordinates the group ([`ownership`]) and runs a task for it ([`coordinator`]), which drives the pure
 //! [`membership`] state machine and writes the row under a precondition that fences all other writers ([`row`]).
 //!
+//! [`access`] decides which clients may use a group.
+//!
 //! The handlers in [`api`] only convert messages and wait for the task, so they may be cancelled at any point. Those
 //! of members queue their request when they are first polled, which preserves the order of a connection's commits.
 
+mod access;
 mod api;
 mod coordinator;
 mod format;
@@ -22,7 +25,7 @@ mod row;
 use std::{sync::Arc, time::Duration};
 
 use futures::{StreamExt, stream};
-use galoo_node::Node;
+use galoo_node::{Node, access::Principal};
 use galoo_proto::topic::SYSTEM_GAME;
 use kafka_protocol::ResponseError;
 use tokio::sync::{Semaphore, oneshot, watch};
@@ -41,6 +44,7 @@ const SWEEP_INTERVAL_SECONDS: u64 = 60;
 
 /// The client that sent a request.
 pub(crate) struct Caller {
+    pub(crate) principal: Principal,
     pub(crate) client_id: String,
     pub(crate) host: String,
     /// The version of the request and of its response.
@@ -107,7 +111,8 @@ impl Groups {
         });
         let due: Vec<String> = due.collect();
         // The next sweep repeats a request that failed.
-        let expire = |group: String| async move { self.call(&group, Request::Expire).await.unwrap_or(()) };
+        let expire =
+            |group: String| async move { self.call(&Principal::Trusted, &group, Request::Expire).await.unwrap_or(()) };
         stream::iter(due).for_each_concurrent(LOADS_MAX / 2, expire).await;
         Ok(())
     }
@@ -120,13 +125,14 @@ impl Groups {
     /// Sends a request to a group's task, and waits for the response.
     async fn call<T>(
         self: &Arc<Self>,
+        principal: &Principal,
         group: &str,
         request: impl FnOnce(Reply<T>) -> Request,
     ) -> Result<T, ResponseError> {
         check_group_id(group)?;
         let (reply, response) = oneshot::channel();
         let serve = |queue| coordinator::serve(Arc::clone(self), group.to_owned(), queue);
-        self.registry.send(group, request(reply), serve)?;
+        self.registry.send(group, principal.clone(), request(reply), serve)?;
         response.await.unwrap_or(Err(ResponseError::NotCoordinator))
     }
 }

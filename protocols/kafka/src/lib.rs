@@ -10,6 +10,8 @@
 //!
 //! | module | responsibility |
 //! |---|---|
+//! | `socket`, `login` | TLS; the SASL exchange |
+//! | `access`, `outcome` | permissions and rate limits; request metrics and the audit log |
 //! | `reader` | framing, read-ahead and timeouts |
 //! | `request` | the supported APIs and versions, and decoding |
 //! | `schema` | the check of lengths and counts that precedes decoding |
@@ -25,6 +27,7 @@
 //! | `configs`, `settings` | the configuration APIs, and the meaning of each key |
 //! | `groups` | consumer groups and committed offsets |
 
+mod access;
 mod admin;
 mod budget;
 mod configs;
@@ -32,13 +35,16 @@ mod connection;
 mod failure;
 mod fetch;
 mod groups;
+mod login;
 mod metadata;
 mod offsets;
+mod outcome;
 mod produce;
 mod reader;
 mod request;
 mod schema;
 mod settings;
+mod socket;
 mod topics;
 
 use std::{sync::Arc, time::Duration};
@@ -50,9 +56,14 @@ use tokio::{
     task::{JoinError, JoinSet},
 };
 
-pub use self::request::{Malformed, fuzz_request};
 use self::{budget::Budget, failure::Failure, groups::Groups};
+pub use self::{
+    login::fuzz_sasl,
+    request::{Malformed, fuzz_request},
+};
 
+/// The protocol's name in metrics and in the audit log.
+const PROTOCOL: &str = "kafka";
 /// Backoff after a failed `accept` (usually out of file descriptors), so that the loop does not spin.
 const ACCEPT_RETRY: Duration = Duration::from_millis(100);
 /// How long the requests that have arrived may take to finish when the node stops.
@@ -77,6 +88,10 @@ struct Broker {
 }
 
 impl Broker {
+    fn offers_sasl(&self) -> bool {
+        self.node.config().security.certificates().is_some()
+    }
+
     fn is_stopped(&self) -> bool {
         *self.stopped.borrow() || self.stopped.has_changed().is_err()
     }

@@ -5,7 +5,7 @@
 
 use std::{collections::HashSet, sync::Arc};
 
-use galoo_node::{NodeError, service::Placement};
+use galoo_node::{NodeError, access::Action, service::Placement};
 use galoo_proto::{
     pipes::{Topic, TopicSettings},
     topic::check_topic_name,
@@ -21,25 +21,34 @@ use tokio::time::Instant;
 
 use crate::{
     Broker, Failure,
+    access::Rights,
+    outcome::audit,
     topics::{REQUEST_TIMEOUT, Topics, before},
 };
 
-pub(crate) async fn metadata(broker: &Broker, version: i16, request: MetadataRequest) -> MetadataResponse {
+pub(crate) async fn metadata(
+    broker: &Broker,
+    rights: Rights<'_>,
+    version: i16,
+    request: MetadataRequest,
+) -> MetadataResponse {
     let (node, deadline) = (&broker.node, Instant::now() + REQUEST_TIMEOUT);
-    let topics = Topics::current(node).await;
+    let topics = Topics::current(rights).await;
     let may_create = request.allow_auto_topic_creation && broker.config.auto_create_topics;
     let mut found = Vec::new();
     // In version 0, an empty list means all topics.
     match request.topics.filter(|named| version > 0 || !named.is_empty()) {
         None => {
-            found.extend(node.meta().topics().map(|topic| (TopicName(topic.name.clone().into()), Ok(topic.clone()))))
+            let meta = node.meta();
+            let visible = meta.topics().filter(|topic| rights.permits(&topic.name));
+            found.extend(visible.map(|topic| (TopicName(topic.name.clone().into()), Ok(topic.clone()))));
         }
         Some(named) => {
             let mut seen = HashSet::new();
             for topic in named {
                 let name = topic.name.unwrap_or_default();
                 if seen.insert(name.clone()) {
-                    let topic = find(broker, topics, &name, may_create.then_some(deadline)).await;
+                    let topic = find(broker, rights, topics, &name, may_create.then_some(deadline)).await;
                     found.push((name, topic));
                 }
             }
@@ -73,16 +82,21 @@ pub(crate) async fn metadata(broker: &Broker, version: i16, request: MetadataReq
 /// Looks up a topic. With `create_before`, a missing topic is created.
 async fn find(
     broker: &Broker,
+    rights: Rights<'_>,
     topics: Topics<'_>,
     name: &str,
     create_before: Option<Instant>,
 ) -> Result<Arc<Topic>, ResponseError> {
     check_topic_name(name).map_err(|_| ResponseError::InvalidTopicException)?;
-    let mut found = topics.topic(name);
+    let (mut found, mut is_created) = (topics.topic(name), false);
     if let Some(deadline) = create_before.filter(|_| found.is_err()) {
+        rights.to(Action::Define).check(name).map_err(|denied| denied.code)?;
         let create = async {
             match broker.node.create_topic(name, TopicSettings::default()).await {
-                Ok(topic) => Ok(Arc::new(topic)),
+                Ok(topic) => {
+                    is_created = true;
+                    Ok(Arc::new(topic))
+                }
                 Err(NodeError::TopicExists(_)) => Ok(broker.node.topic(name).await?),
                 Err(error) => {
                     // The response has no field for the reason.
@@ -92,9 +106,14 @@ async fn find(
             }
         };
         found = before(deadline, create).await;
+        if is_created {
+            audit(rights, "create_topic", vec![(format!("topic {name}, automatically"), 0)]).await;
+        }
     }
     found.map_err(|failure| match failure.code {
-        ResponseError::UnknownTopicOrPartition | ResponseError::PolicyViolation => failure.code,
+        ResponseError::UnknownTopicOrPartition
+        | ResponseError::PolicyViolation
+        | ResponseError::TopicAuthorizationFailed => failure.code,
         _ => ResponseError::LeaderNotAvailable,
     })
 }

@@ -20,6 +20,7 @@ use tokio::{
 
 use crate::{
     Broker, Failure,
+    access::Rights,
     topics::{REQUEST_TIMEOUT, ShardLimits, Topics, before, repeated, signed},
 };
 
@@ -32,8 +33,12 @@ const LIST_TIMEOUT: Duration = Duration::from_secs(10);
 /// How long one search may hold memory for a batch.
 const SEARCH_TIMEOUT: Duration = Duration::from_secs(5);
 
-pub(crate) async fn list_offsets(broker: &Broker, request: ListOffsetsRequest) -> ListOffsetsResponse {
-    let (topics, deadline) = (Topics::current(&broker.node).await, Instant::now() + LIST_TIMEOUT);
+pub(crate) async fn list_offsets(
+    broker: &Broker,
+    rights: Rights<'_>,
+    request: ListOffsetsRequest,
+) -> ListOffsetsResponse {
+    let (topics, deadline) = (Topics::current(rights).await, Instant::now() + LIST_TIMEOUT);
     let mut keys = Vec::new();
     for topic in &request.topics {
         keys.extend(topic.partitions.iter().map(|partition| (&topic.name, partition.partition_index)));
@@ -117,8 +122,12 @@ fn first_at_time(
     Ok(None)
 }
 
-pub(crate) async fn delete_records(broker: &Broker, request: DeleteRecordsRequest) -> DeleteRecordsResponse {
-    let (topics, deadline) = (Topics::current(&broker.node).await, Instant::now() + REQUEST_TIMEOUT);
+pub(crate) async fn delete_records(
+    broker: &Broker,
+    rights: Rights<'_>,
+    request: DeleteRecordsRequest,
+) -> DeleteRecordsResponse {
+    let (topics, deadline) = (Topics::current(rights).await, Instant::now() + REQUEST_TIMEOUT);
     let (mut limits, mut deletions) = (ShardLimits::default(), Vec::new());
     for topic in &request.topics {
         for partition in &topic.partitions {

@@ -26,6 +26,7 @@ use tokio::{task::spawn_blocking, time::Instant};
 
 use crate::{
     Broker, Failure,
+    access::{Rights, throttle_time_ms},
     topics::{REQUEST_TIMEOUT, Topics, before, signed},
 };
 
@@ -81,13 +82,17 @@ pub(crate) async fn init_producer_id(broker: &Broker, request: InitProducerIdReq
 }
 
 /// Runs consecutive requests of a connection, each with its version, and returns one response for each.
-pub(crate) async fn produce(broker: &Broker, requests: &[(i16, ProduceRequest)]) -> Vec<ProduceResponse> {
+pub(crate) async fn produce(
+    broker: &Broker,
+    rights: Rights<'_>,
+    requests: &[(i16, ProduceRequest)],
+) -> Vec<ProduceResponse> {
     let deadline = Instant::now() + REQUEST_TIMEOUT;
     let mut names = Vec::new();
     for (_, request) in requests {
         names.extend(request.topic_data.iter().map(|topic| topic.name.as_str()));
     }
-    let topics = Topics::with(&broker.node, names).await;
+    let topics = Topics::with(rights, names).await;
     let mut entries = Vec::new();
     for (version, request) in requests {
         for topic in &request.topic_data {
@@ -100,8 +105,15 @@ pub(crate) async fn produce(broker: &Broker, requests: &[(i16, ProduceRequest)])
             }
         }
     }
-    let entries = validate_all(broker, entries).await;
-    let mut results = append_all(broker, entries, deadline).await.into_iter();
+    let mut entries = validate_all(broker, entries).await;
+    let records: u64 = entries.iter().flatten().map(|entry| u64::from(entry.batch.count)).sum();
+    let (delay, admitted) = if records > 0 { rights.throttle(records).await } else { (Duration::ZERO, Ok(())) };
+    if !delay.is_zero() {
+        // A permission may have been revoked meanwhile.
+        let still_admitted = |entry: Entry| admitted.clone().and(rights.check(&entry.topic.name)).map(|()| entry);
+        entries = entries.into_iter().map(|entry| entry.and_then(still_admitted)).collect();
+    }
+    let mut results = append_all(broker, rights, entries, deadline).await.into_iter();
 
     let mut partition_response = |index| {
         let response = PartitionProduceResponse::default().with_index(index);
@@ -121,7 +133,9 @@ pub(crate) async fn produce(broker: &Broker, requests: &[(i16, ProduceRequest)])
             let partitions = topic.partition_data.iter().map(|partition| partition_response(partition.index));
             TopicProduceResponse::default().with_name(topic.name.clone()).with_partition_responses(partitions.collect())
         });
-        responses.push(ProduceResponse::default().with_responses(topics.collect()));
+        responses.push(
+            ProduceResponse::default().with_responses(topics.collect()).with_throttle_time_ms(throttle_time_ms(delay)),
+        );
     }
     responses
 }
@@ -197,6 +211,7 @@ fn validate(data: Bytes) -> Result<RecordBatch, Failure> {
 /// Appends to all partitions concurrently, and returns one result per entry.
 async fn append_all(
     broker: &Broker,
+    rights: Rights<'_>,
     entries: Vec<Result<Entry, Failure>>,
     deadline: Instant,
 ) -> Vec<Result<Stored, Failure>> {
@@ -221,7 +236,7 @@ async fn append_all(
     // This node may not know yet that a topic was deleted and created again, and would acknowledge records that went to
     // the old one. The check is concurrent with the appends, so it adds no latency.
     let appended = stream::iter(appends).buffered(APPENDS_MAX).collect::<Vec<_>>();
-    let (appended, topics) = tokio::join!(appended, Topics::current(&broker.node));
+    let (appended, topics) = tokio::join!(appended, Topics::current(rights));
     for (run, appended) in runs.values().zip(appended) {
         let exists = topics.has(&run.topic.name, run.topic.id);
         for (position, result) in run.positions.iter().zip(appended) {

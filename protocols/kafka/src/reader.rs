@@ -5,6 +5,7 @@
 
 use std::{io, pin::pin, time::Duration};
 
+use galoo_node::NodeError;
 use tokio::{
     io::{AsyncBufReadExt, AsyncRead, AsyncReadExt, BufReader},
     sync::mpsc,
@@ -17,9 +18,9 @@ use crate::{
 };
 
 /// The time in which a new connection must begin its first request.
-const FIRST_REQUEST_TIMEOUT: Duration = Duration::from_secs(30);
+pub(crate) const FIRST_REQUEST_TIMEOUT: Duration = Duration::from_secs(30);
 /// A connection is closed after this long without a request, as in Kafka.
-const IDLE_TIMEOUT: Duration = Duration::from_secs(600);
+pub(crate) const IDLE_TIMEOUT: Duration = Duration::from_secs(600);
 /// The time in which a request that has begun must arrive, and in which the client must accept a response.
 pub(crate) const TRANSFER_TIMEOUT: Duration = Duration::from_secs(30);
 /// Maximum size of the unanswered requests of one connection.
@@ -38,6 +39,10 @@ pub(crate) enum Closed {
     Unacknowledged,
     #[error("the response cannot be encoded: {0}")]
     Encoding(String),
+    #[error("the login failed: {0}")]
+    Login(&'static str),
+    #[error("the client's credentials are not valid any more, or cannot be checked: {0}")]
+    Revoked(Box<NodeError>),
     #[error("the node is stopping")]
     Stopping,
     #[error(transparent)]
@@ -59,15 +64,17 @@ pub(crate) struct Receipt {
     _memory: [Reservation; 3],
 }
 
-/// Sends requests to `queue` until the client closes its side of the connection.
+/// Sends requests to `queue` until the client closes its side of the connection. The first must begin within
+/// `idle_timeout`.
 pub(crate) async fn read_requests(
     socket: impl AsyncRead + Unpin,
     budget: &Budget,
     queue: mpsc::Sender<Request>,
+    mut idle_timeout: Duration,
 ) -> Result<(), Closed> {
     let mut socket = BufReader::new(socket);
     let (allowance, window) = (Pool::new(ALLOWANCE_BYTES), Pool::new(WINDOW_BYTES));
-    let (mut idle_timeout, mut is_pipelined) = (FIRST_REQUEST_TIMEOUT, false);
+    let mut is_pipelined = false;
     while !within(idle_timeout, socket.fill_buf()).await?.is_empty() {
         idle_timeout = IDLE_TIMEOUT;
         let size = within(TRANSFER_TIMEOUT, socket.read_i32()).await?;
@@ -128,7 +135,7 @@ mod tests {
     /// Polls a reader of `input` once, and returns the requests that it has queued and its result.
     fn read(input: &[u8], budget: &Budget) -> (Vec<Request>, Option<Result<(), Closed>>) {
         let (queue, mut queued) = mpsc::channel(100);
-        let result = tokio::task::unconstrained(read_requests(input, budget, queue)).now_or_never();
+        let result = tokio::task::unconstrained(read_requests(input, budget, queue, IDLE_TIMEOUT)).now_or_never();
         (std::iter::from_fn(|| queued.try_recv().ok()).collect(), result)
     }
 
@@ -153,7 +160,7 @@ mod tests {
     async fn a_request_is_pipelined_if_it_arrives_before_the_previous_response() {
         let ((mut client, server), (queue, mut queued)) = (tokio::io::duplex(100), mpsc::channel(100));
         let budget = Budget::default();
-        let mut reader = pin!(tokio::task::unconstrained(read_requests(server, &budget, queue)));
+        let mut reader = pin!(tokio::task::unconstrained(read_requests(server, &budget, queue, IDLE_TIMEOUT)));
         // Dropping a request stands for its response.
         let mut answer_next = || {
             assert!(reader.as_mut().now_or_never().is_none());
@@ -192,7 +199,7 @@ mod tests {
             let budget = Budget::default();
             let runtime = tokio::runtime::Builder::new_current_thread().enable_time().build()?;
             let write = pin!(async move { client.write_all(&input).await });
-            let (written, read) = runtime.block_on(futures::future::join(write, read_requests(server, &budget, queue)));
+            let (written, read) = runtime.block_on(futures::future::join(write, read_requests(server, &budget, queue, IDLE_TIMEOUT)));
             prop_assert!(written.is_ok() && read.is_ok());
             let ids = std::iter::from_fn(|| Some(queued.try_recv().ok()?.receipt.header.correlation_id));
             prop_assert!(ids.eq(0..i32::try_from(sizes.len())?));

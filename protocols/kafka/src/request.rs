@@ -15,6 +15,7 @@ use std::ops::RangeInclusive;
 
 use bytes::{Buf, Bytes};
 use kafka_protocol::{
+    ResponseError,
     messages::{self, ApiKey, ApiVersionsResponse, api_versions_response::ApiVersion},
     protocol::Decodable,
 };
@@ -29,7 +30,7 @@ pub(crate) const PRODUCE_BYTES_MAX: usize = 16 << 20;
 /// Maximum size of any other request. It is lower because such a request may wait for minutes.
 const OTHER_BYTES_MAX: usize = 2 << 20;
 /// The versions of ApiVersions. Its body only names the client's software, and is not read.
-pub(crate) const API_VERSIONS: RangeInclusive<i16> = 0..=3;
+const API_VERSIONS: RangeInclusive<i16> = 0..=3;
 
 /// Why a request cannot be answered. The protocol has no response for these cases, so the connection is closed.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
@@ -74,8 +75,8 @@ struct Api {
 
 macro_rules! apis {
     ($($key:ident($message:ident) $versions:expr, $fields:expr;)*) => {
-        /// The body of a request.
-        #[derive(Debug)]
+        /// The body of a request. It may hold a password, so only tests can format it.
+        #[cfg_attr(test, derive(Debug))]
         pub(crate) enum Body {
             ApiVersions,
             $($key(messages::$message),)*
@@ -122,6 +123,8 @@ apis! {
     ];
     Metadata(MetadataRequest) 0..=8, [Array(&[Text]), Since(4, &[Fixed(1)]), Since(8, &[Fixed(2)])];
     InitProducerId(InitProducerIdRequest) 0..=1, [Text, Fixed(4)];
+    SaslHandshake(SaslHandshakeRequest) 0..=1, [Text];
+    SaslAuthenticate(SaslAuthenticateRequest) 0..=1, [Blob];
 
     CreateTopics(CreateTopicsRequest) 2..=4, [
         Array(&[Text, Fixed(6), Array(&[Fixed(4), Array(&[Fixed(4)])]), Array(&[Text, Text])]),
@@ -169,16 +172,21 @@ apis! {
     DeleteGroups(DeleteGroupsRequest) 0..=1, [Array(&[Text])];
 }
 
-/// Returns the offered versions.
-pub(crate) fn api_versions() -> ApiVersionsResponse {
+/// Returns the response to an ApiVersions request of `version`, and the version in which to encode it.
+pub(crate) fn api_versions(version: i16, offers_sasl: bool) -> (i16, ApiVersionsResponse) {
     let offer = |api: &Api| {
         // librdkafka compresses only if Produce is offered from version 0. Kafka 4 also offers and rejects 0 to 2.
         let first = if api.key == ApiKey::Produce { 0 } else { *api.versions.start() };
         ApiVersion::default().with_api_key(api.key as i16).with_min_version(first).with_max_version(*api.versions.end())
     };
-    let mut offers: Vec<_> = APIS.iter().map(offer).collect();
+    let is_offered = |api: &&Api| offers_sasl || !matches!(api.key, ApiKey::SaslHandshake | ApiKey::SaslAuthenticate);
+    let mut offers: Vec<_> = APIS.iter().filter(is_offered).map(offer).collect();
     offers.sort_by_key(|offer| offer.api_key);
-    ApiVersionsResponse::default().with_api_keys(offers)
+    let response = ApiVersionsResponse::default().with_api_keys(offers);
+    match API_VERSIONS.contains(&version) {
+        true => (version, response),
+        false => (0, response.with_error_code(ResponseError::UnsupportedVersion.code())),
+    }
 }
 
 /// The header of a request.

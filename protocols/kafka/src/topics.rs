@@ -12,7 +12,7 @@ use galoo_proto::{ShardId, command::PartitionId, pipes::Topic, topic::SYSTEM_GAM
 use kafka_protocol::ResponseError;
 use tokio::time::{Instant, timeout, timeout_at};
 
-use crate::{Failure, budget::Pool};
+use crate::{Failure, access::Rights, budget::Pool};
 
 /// The time that a request may take, other than a long poll. It is below the 30 seconds after which clients give up.
 pub(crate) const REQUEST_TIMEOUT: Duration = Duration::from_secs(25);
@@ -21,31 +21,32 @@ const REFRESH_TIMEOUT: Duration = Duration::from_millis(500);
 /// Maximum number of partitions of one shard that a request reads concurrently.
 const SHARD_READS_MAX: usize = 8;
 
-/// This node's copy of the topics.
+/// This node's copy of the topics, as far as a request may use them.
 #[derive(Clone, Copy)]
 pub(crate) struct Topics<'a> {
-    node: &'a Node,
+    rights: Rights<'a>,
     /// The copy includes every change that was acknowledged before the request, so a missing topic does not exist.
     is_current: bool,
 }
 
 impl<'a> Topics<'a> {
     /// Catches up with the meta group. Known topics stay usable while that group is unavailable.
-    pub(crate) async fn current(node: &'a Node) -> Self {
-        Self { node, is_current: matches!(timeout(REFRESH_TIMEOUT, node.refresh_meta()).await, Ok(Ok(()))) }
+    pub(crate) async fn current(rights: Rights<'a>) -> Self {
+        Self { rights, is_current: matches!(timeout(REFRESH_TIMEOUT, rights.node.refresh_meta()).await, Ok(Ok(()))) }
     }
 
     /// Catches up with the meta group only if one of the names is unknown.
-    pub(crate) async fn with(node: &'a Node, names: Vec<&str>) -> Self {
-        let meta = node.meta();
+    pub(crate) async fn with(rights: Rights<'a>, names: Vec<&str>) -> Self {
+        let meta = rights.node.meta();
         if names.iter().all(|name| meta.topic(name).is_some()) {
-            return Self { node, is_current: false };
+            return Self { rights, is_current: false };
         }
-        Self::current(node).await
+        Self::current(rights).await
     }
 
     pub(crate) fn topic(&self, name: &str) -> Result<Arc<Topic>, Failure> {
-        self.node.meta().topic(name).cloned().ok_or_else(|| match self.is_current {
+        self.rights.check(name)?;
+        self.rights.node.meta().topic(name).cloned().ok_or_else(|| match self.is_current {
             true => ResponseError::UnknownTopicOrPartition.into(),
             false => Failure::unavailable("the list of topics is unavailable"),
         })
@@ -59,7 +60,7 @@ impl<'a> Topics<'a> {
 
     /// Returns whether the name still belongs to the topic with this id.
     pub(crate) fn has(&self, name: &str, id: u64) -> bool {
-        self.node.meta().topic(name).is_some_and(|topic| topic.id == id)
+        self.rights.node.meta().topic(name).is_some_and(|topic| topic.id == id)
     }
 }
 

@@ -19,6 +19,7 @@ use tracing::{debug, info, warn};
 pub(super) use self::requests::{Commit, Reply, Request};
 use super::{
     Groups,
+    access::Subscribed,
     format::{FORMAT, Head},
     membership::{Joined, Membership},
     offsets::{OffsetTable, Offsets},
@@ -45,6 +46,8 @@ struct Coordinator {
     row: Row,
     head: Head,
     membership: Membership<Reply<Joined>, Reply<bytes::Bytes>>,
+    /// The subscriptions of `membership`, or `None` if they may have changed.
+    subscribed: Option<Subscribed>,
     offsets: Offsets,
     memory: Memory,
     /// The estimated memory of `membership`, which is costly to compute.
@@ -118,6 +121,7 @@ impl Coordinator {
             row,
             head: stored.unwrap_or_else(|| new_head(me)),
             membership,
+            subscribed: None,
             offsets,
             memory,
             membership_bytes,
@@ -178,17 +182,23 @@ impl Coordinator {
 
     async fn serve_batch(&mut self, batch: Vec<Queued>) -> Result<(), Failure> {
         let (now, started) = (self.now(), Instant::now());
-        // A stale catalog would map the name of a recreated topic to its former id.
-        if batch.iter().any(|queued| queued.request.names_topics()) {
+        // A stale catalog would map the name of a recreated topic to its former id, or miss a new grant.
+        if batch.iter().any(|queued| queued.request.names_topics() || !self.permits(&queued.principal, &queued.request))
+        {
             timed(self.groups.node.refresh_meta()).await?;
         }
         let must_confirm = self.confirmed_at.elapsed() >= CONFIRM_INTERVAL
             || batch.iter().any(|queued| queued.request.is_linearizable());
         for queued in batch {
-            self.apply(now, queued.request);
+            if self.permits(&queued.principal, &queued.request) {
+                self.apply(now, &queued.principal, queued.request);
+            } else {
+                queued.request.deny();
+            }
         }
         let expired = self.membership.tick(now);
         if expired > 0 {
+            self.subscribed = None;
             metrics::counter!("galoo_kafka_group_members_expired_total").increment(expired as u64);
             info!(group = self.id, members = expired, "consumer group members timed out");
         }
@@ -236,6 +246,7 @@ impl Coordinator {
             return Ok(is_deletion);
         }
         if let Some(roster) = &roster {
+            self.subscribed = None;
             self.head.has_members = !roster.members.is_empty();
             if roster.is_stable {
                 metrics::counter!("galoo_kafka_group_assignments_total").increment(1);

@@ -9,6 +9,7 @@ use std::{
     },
 };
 
+use galoo_node::access::Principal;
 use kafka_protocol::ResponseError;
 use tokio::{
     sync::{
@@ -25,6 +26,7 @@ use super::{
 
 /// A request in a group's queue. The permits bound all queues of the node together.
 pub(super) struct Queued {
+    pub(super) principal: Principal,
     pub(super) request: Request,
     _permit: OwnedSemaphorePermit,
 }
@@ -77,6 +79,7 @@ impl Registry {
     pub(super) fn send<F: Future<Output = ()> + Send + 'static>(
         &self,
         group: &str,
+        principal: Principal,
         request: Request,
         serve: impl FnOnce(UnboundedReceiver<Queued>) -> F,
     ) -> Result<(), ResponseError> {
@@ -96,7 +99,8 @@ impl Registry {
             tasks.running.spawn(serve(receiver));
             metrics::gauge!("galoo_kafka_groups_loaded").increment(1);
         }
-        let sent = tasks.queues.get(group).and_then(|queue| queue.send(Queued { request, _permit: permit }).ok());
+        let sent =
+            tasks.queues.get(group).and_then(|queue| queue.send(Queued { principal, request, _permit: permit }).ok());
         sent.ok_or(ResponseError::NotCoordinator)
     }
 
@@ -205,18 +209,18 @@ mod tests {
     #[tokio::test]
     async fn queues_and_tasks_are_bounded() {
         let (registry, refused) = (Registry::new(), Err(ResponseError::CoordinatorNotAvailable));
-        assert_eq!(registry.send("0", heartbeat(QUEUED_BYTES_MAX / 2), stalled), Ok(()));
-        assert_eq!(registry.send("1", heartbeat(QUEUED_BYTES_MAX / 2), stalled), refused);
+        assert_eq!(registry.send("0", Principal::Trusted, heartbeat(QUEUED_BYTES_MAX / 2), stalled), Ok(()));
+        assert_eq!(registry.send("1", Principal::Trusted, heartbeat(QUEUED_BYTES_MAX / 2), stalled), refused);
         for group in 0..LOADED_GROUPS_MAX {
-            assert_eq!(registry.send(&group.to_string(), heartbeat(0), stalled), Ok(()));
+            assert_eq!(registry.send(&group.to_string(), Principal::Trusted, heartbeat(0), stalled), Ok(()));
         }
-        assert_eq!(registry.send("more", heartbeat(0), stalled), refused);
+        assert_eq!(registry.send("more", Principal::Trusted, heartbeat(0), stalled), refused);
         drop(Registration::new(&registry, "7"));
-        assert_eq!(registry.send("more", heartbeat(0), stalled), Ok(()));
+        assert_eq!(registry.send("more", Principal::Trusted, heartbeat(0), stalled), Ok(()));
 
         registry.stop().await;
         assert_eq!(registry.queued_bytes.available_permits(), QUEUED_BYTES_MAX);
-        assert_eq!(registry.send("0", heartbeat(0), stalled), Err(ResponseError::NotCoordinator));
+        assert_eq!(registry.send("0", Principal::Trusted, heartbeat(0), stalled), Err(ResponseError::NotCoordinator));
     }
 
     #[test]

@@ -81,7 +81,7 @@ fn only_api_versions_is_answered_outside_its_versions() {
             Err(Malformed::Unsupported { key: key as i16, version })
         );
     }
-    let produce = &api_versions().api_keys[0];
+    let produce = &api_versions(0, false).1.api_keys[0];
     assert_eq!((produce.api_key, produce.min_version, produce.max_version), (0, 0, 8));
 }
 

@@ -59,7 +59,7 @@ impl Groups {
         caller: &Caller,
         request: DescribeGroupsRequest,
     ) -> DescribeGroupsResponse {
-        let describe = |id: GroupId| async move { (self.call(&id, Request::Describe).await, id) };
+        let describe = |id: GroupId| async move { (self.call(&caller.principal, &id, Request::Describe).await, id) };
         let mut results = stream::iter(distinct(request.groups)).map(describe).buffered(LOADS_MAX);
         let (mut groups, mut spare_bytes) = (Vec::new(), DESCRIBED_BYTES_MAX);
         while let Some((result, id)) = results.next().await {
@@ -79,17 +79,21 @@ impl Groups {
         DescribeGroupsResponse::default().with_groups(groups)
     }
 
-    /// Lists this broker's share of the groups. Clients merge the lists of all brokers.
-    pub(crate) async fn list_groups(self: &Arc<Self>, _caller: &Caller, _: ListGroupsRequest) -> ListGroupsResponse {
-        let mut heads = match self.heads().await {
+    /// Lists the client's groups among this broker's share. Clients merge the lists of all brokers.
+    pub(crate) async fn list_groups(self: &Arc<Self>, caller: &Caller, _: ListGroupsRequest) -> ListGroupsResponse {
+        let listed = async {
+            let mut heads = self.heads().await?;
+            let (me, live) = (self.node.identity().node().0, ownership::live_nodes(&self.node));
+            heads.retain(|(group, head)| ownership::lister(group, head, &live) == Some(me));
+            self.visible(&caller.principal, heads).await
+        };
+        let heads = match listed.await {
             Ok(heads) => heads,
             Err(error) => {
                 warn!(%error, "cannot list consumer groups");
                 return ListGroupsResponse::default().with_error_code(ResponseError::CoordinatorNotAvailable.code());
             }
         };
-        let (me, live) = (self.node.identity().node().0, ownership::live_nodes(&self.node));
-        heads.retain(|(group, head)| ownership::lister(group, head, &live) == Some(me));
         let groups = heads.into_iter().map(|(group, head)| {
             ListedGroup::default().with_group_id(GroupId(group.into())).with_protocol_type(head.protocol_type.into())
         });
@@ -98,11 +102,11 @@ impl Groups {
 
     pub(crate) async fn delete_groups(
         self: &Arc<Self>,
-        _caller: &Caller,
+        caller: &Caller,
         request: DeleteGroupsRequest,
     ) -> DeleteGroupsResponse {
         let delete = |id: GroupId| async move {
-            let result = self.call(&id, Request::Delete).await;
+            let result = self.call(&caller.principal, &id, Request::Delete).await;
             DeletableGroupResult::default().with_group_id(id).with_error_code(code(&result))
         };
         let results = stream::iter(distinct(request.groups_names)).map(delete).buffered(LOADS_MAX).collect().await;

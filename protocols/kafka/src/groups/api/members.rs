@@ -60,10 +60,15 @@ impl Groups {
     /// Like [`Self::call`], but refuses the empty group id, which as in Kafka can only store offsets.
     async fn call_as_member<T>(
         self: &Arc<Self>,
+        caller: &Caller,
         group: &str,
         request: impl FnOnce(Reply<T>) -> Request,
     ) -> Result<T, ResponseError> {
-        if group.is_empty() { Err(ResponseError::InvalidGroupId) } else { self.call(group, request).await }
+        if group.is_empty() {
+            Err(ResponseError::InvalidGroupId)
+        } else {
+            self.call(&caller.principal, group, request).await
+        }
     }
 
     async fn coordinator_of(&self, request: &FindCoordinatorRequest) -> Result<Broker, (ResponseError, String)> {
@@ -107,7 +112,7 @@ impl Groups {
         // The wait can last as long as the rebalance timeout.
         drop(request);
         let result = match join.check() {
-            Ok(()) => self.call_as_member(&group, |reply| Request::Join(join, reply)).await,
+            Ok(()) => self.call_as_member(caller, &group, |reply| Request::Join(join, reply)).await,
             Err(error) => Err(error),
         };
         let response = JoinGroupResponse::default().with_error_code(code(&result));
@@ -132,20 +137,20 @@ impl Groups {
             .with_member_id(id)
     }
 
-    pub(crate) async fn sync_group(self: &Arc<Self>, _caller: &Caller, request: SyncGroupRequest) -> SyncGroupResponse {
+    pub(crate) async fn sync_group(self: &Arc<Self>, caller: &Caller, request: SyncGroupRequest) -> SyncGroupResponse {
         let sender = identity(&request.member_id, request.group_instance_id.as_ref(), request.generation_id);
         let assignments = request.assignments.iter();
         let assignments =
             assignments.map(|each| (each.member_id.to_string(), Bytes::copy_from_slice(&each.assignment))).collect();
         let group = request.group_id.to_string();
         drop(request);
-        let result = self.call_as_member(&group, |reply| Request::Sync(sender, assignments, reply)).await;
+        let result = self.call_as_member(caller, &group, |reply| Request::Sync(sender, assignments, reply)).await;
         SyncGroupResponse::default().with_error_code(code(&result)).with_assignment(result.unwrap_or_default())
     }
 
-    pub(crate) async fn heartbeat(self: &Arc<Self>, _caller: &Caller, request: HeartbeatRequest) -> HeartbeatResponse {
+    pub(crate) async fn heartbeat(self: &Arc<Self>, caller: &Caller, request: HeartbeatRequest) -> HeartbeatResponse {
         let sender = identity(&request.member_id, request.group_instance_id.as_ref(), request.generation_id);
-        let result = self.call_as_member(&request.group_id, |reply| Request::Heartbeat(sender, reply)).await;
+        let result = self.call_as_member(caller, &request.group_id, |reply| Request::Heartbeat(sender, reply)).await;
         HeartbeatResponse::default().with_error_code(code(&result))
     }
 
@@ -163,7 +168,7 @@ impl Groups {
         } else {
             vec![identity(&request.member_id, None, -1)]
         };
-        let results = self.call_as_member(&request.group_id, |reply| Request::Leave(members, reply)).await;
+        let results = self.call_as_member(caller, &request.group_id, |reply| Request::Leave(members, reply)).await;
         let (has_failed, mut next_code) = (results.is_err(), codes(results));
         if has_failed || caller.version < 3 {
             return response.with_error_code(next_code());

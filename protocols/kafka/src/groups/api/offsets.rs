@@ -17,6 +17,7 @@ use kafka_protocol::{
 use super::{code, codes, identity, text};
 use crate::groups::{
     Caller, Groups,
+    access::may_read,
     coordinator::{Commit, Request},
     format::Offset,
 };
@@ -39,6 +40,7 @@ impl Groups {
     /// Commits offsets. With a `refusal`, it stores nothing and reports that error for every partition.
     pub(crate) async fn offset_commit(
         self: &Arc<Self>,
+        caller: &Caller,
         request: OffsetCommitRequest,
         refusal: Option<ResponseError>,
     ) -> OffsetCommitResponse {
@@ -49,7 +51,9 @@ impl Groups {
             topics.map(|topic| (topic.name.to_string(), topic.partitions.iter().map(committed).collect())).collect();
         let mut next_code = codes(match refusal {
             Some(error) => Err(error),
-            None => self.call(&request.group_id, |reply| Request::Commit(sender, commit, reply)).await,
+            None => {
+                self.call(&caller.principal, &request.group_id, |reply| Request::Commit(sender, commit, reply)).await
+            }
         });
         let topics = request.topics.into_iter().map(|topic| {
             let partitions = topic.partitions.iter().map(|partition| {
@@ -70,7 +74,7 @@ impl Groups {
         caller: &Caller,
         request: OffsetFetchRequest,
     ) -> OffsetFetchResponse {
-        let result = self.call(&request.group_id, Request::FetchOffsets).await;
+        let result = self.call(&caller.principal, &request.group_id, Request::FetchOffsets).await;
         let (error_code, version) = (code(&result), caller.version);
         // Version 1 can only report an error for each partition.
         if error_code != 0 && version >= 2 {
@@ -85,7 +89,9 @@ impl Groups {
             // A stored offset is reported once, so that repeating a partition cannot multiply its metadata.
             let mut reported = HashSet::new();
             for topic in requested {
-                let id = meta.topic(&topic.name).map(|topic| topic.id);
+                let is_denied = error_code == 0 && !may_read(&self.node, &caller.principal, &topic.name);
+                let error_code = if is_denied { ResponseError::TopicAuthorizationFailed.code() } else { error_code };
+                let id = meta.topic(&topic.name).filter(|_| !is_denied).map(|topic| topic.id);
                 let partitions = topic.partition_indexes.iter().filter_map(|&index| {
                     let stored = id.zip(u32::try_from(index).ok()).and_then(|key| table.get_key_value(&key));
                     let is_first = stored.is_none_or(|(key, _)| reported.insert(*key));
@@ -98,7 +104,7 @@ impl Groups {
                 let stored = table.range((topic.id, 0)..=(topic.id, u32::MAX));
                 let partitions: Vec<_> =
                     stored.map(|((_, index), offset)| fetched(version, index.cast_signed(), Some(offset))).collect();
-                if !partitions.is_empty() {
+                if !partitions.is_empty() && may_read(&self.node, &caller.principal, &topic.name) {
                     add(TopicName(text(&topic.name)), partitions);
                 }
             }
@@ -108,14 +114,15 @@ impl Groups {
 
     pub(crate) async fn offset_delete(
         self: &Arc<Self>,
-        _caller: &Caller,
+        caller: &Caller,
         request: OffsetDeleteRequest,
     ) -> OffsetDeleteResponse {
         let topics = request.topics.iter().map(|topic| {
             (topic.name.to_string(), topic.partitions.iter().map(|partition| partition.partition_index).collect())
         });
         let topics = topics.collect();
-        let results = self.call(&request.group_id, |reply| Request::DeleteOffsets(topics, reply)).await;
+        let results =
+            self.call(&caller.principal, &request.group_id, |reply| Request::DeleteOffsets(topics, reply)).await;
         if results.is_err() {
             return OffsetDeleteResponse::default().with_error_code(code(&results));
         }

@@ -3,6 +3,7 @@
 use std::collections::{BTreeMap, BTreeSet, HashSet};
 
 use bytes::Bytes;
+use galoo_node::access::Principal;
 use galoo_proto::pipes::Topic;
 use kafka_protocol::ResponseError;
 use prost::Message;
@@ -10,6 +11,7 @@ use tokio::sync::oneshot;
 
 use super::{Coordinator, new_head};
 use crate::groups::{
+    access::{Subscribed, may_read},
     format::{Offset, OffsetKey, Roster},
     membership::{Description, Identity, Join, Joined, Membership},
     offsets::{OFFSET_BYTES, OffsetTable, Offsets},
@@ -67,6 +69,22 @@ impl Request {
         REQUEST_BYTES + contents
     }
 
+    /// Answers with GROUP_AUTHORIZATION_FAILED.
+    pub(super) fn deny(self) {
+        fn send<T>(reply: Reply<T>) {
+            // The client may have disconnected.
+            let _ = reply.send(Err(ResponseError::GroupAuthorizationFailed));
+        }
+        match self {
+            Self::Join(_, reply) => send(reply),
+            Self::Sync(.., reply) => send(reply),
+            Self::Heartbeat(_, reply) | Self::Delete(reply) | Self::Expire(reply) => send(reply),
+            Self::Leave(_, reply) | Self::Commit(.., reply) | Self::DeleteOffsets(_, reply) => send(reply),
+            Self::FetchOffsets(reply) => send(reply),
+            Self::Describe(reply) => send(reply),
+        }
+    }
+
     pub(super) fn names_topics(&self) -> bool {
         matches!(self, Self::Commit(..) | Self::FetchOffsets(_) | Self::DeleteOffsets(..))
     }
@@ -83,7 +101,26 @@ fn key_of(topic: Option<&Topic>, index: i32) -> Result<OffsetKey, ResponseError>
 }
 
 impl Coordinator {
-    pub(super) fn apply(&mut self, now: u64, request: Request) {
+    /// Returns whether a client may send a request to the group in its current state.
+    pub(super) fn permits(&mut self, principal: &Principal, request: &Request) -> bool {
+        if principal.is_unrestricted() {
+            return true;
+        }
+        let (node, membership) = (&self.groups.node, &self.membership);
+        if let Request::Join(join, _) = request
+            && !Subscribed::of(&join.protocol_type, std::iter::once(&join.profile)).may_join(node, principal)
+        {
+            return false;
+        }
+        let subscribed =
+            self.subscribed.get_or_insert_with(|| Subscribed::of(membership.protocol_type(), membership.profiles()));
+        subscribed.permit(node, principal, self.offsets.table()).unwrap_or(true)
+    }
+
+    pub(super) fn apply(&mut self, now: u64, principal: &Principal, request: Request) {
+        if matches!(request, Request::Join(..) | Request::Leave(..)) {
+            self.subscribed = None;
+        }
         match request {
             Request::Join(join, reply) => match self.check_group_limit() {
                 Ok(()) => {
@@ -107,12 +144,12 @@ impl Coordinator {
                 self.defer(reply, Ok(results));
             }
             Request::Commit(sender, topics, reply) => {
-                let results = self.commit(now, &sender, topics);
+                let results = self.commit(now, principal, &sender, topics);
                 self.defer(reply, results);
             }
             Request::FetchOffsets(reply) => self.fetches.push(reply),
             Request::DeleteOffsets(topics, reply) => {
-                let results = self.delete_offsets(&topics);
+                let results = self.delete_offsets(principal, &topics);
                 self.defer(reply, results);
             }
             Request::Describe(reply) => {
@@ -139,7 +176,13 @@ impl Coordinator {
         if self.exists { Ok(()) } else { self.groups.registry.check_group_limit() }
     }
 
-    fn commit(&mut self, now: u64, sender: &Identity, topics: Commit) -> Result<Results, ResponseError> {
+    fn commit(
+        &mut self,
+        now: u64,
+        principal: &Principal,
+        sender: &Identity,
+        topics: Commit,
+    ) -> Result<Results, ResponseError> {
         if !self.exists && sender.generation >= 0 {
             return Err(ResponseError::IllegalGeneration);
         }
@@ -148,6 +191,10 @@ impl Coordinator {
         let (meta, bytes_max) = (self.groups.node.meta(), self.offsets.bytes() + self.memory.spare());
         let (mut results, mut is_pruned) = (Results::new(), false);
         for (name, partitions) in topics {
+            if !may_read(&self.groups.node, principal, &name) {
+                results.extend(partitions.iter().map(|_| Err(ResponseError::TopicAuthorizationFailed)));
+                continue;
+            }
             let topic = meta.topic(&name).map(|topic| &**topic);
             for (index, offset) in partitions {
                 results.push(key_of(topic, index).and_then(|key| {
@@ -173,7 +220,11 @@ impl Coordinator {
         self.offsets.remove_topics(|id| meta.knows_stream_id(id) && !existing.contains(&id));
     }
 
-    fn delete_offsets(&mut self, topics: &[(String, Vec<i32>)]) -> Result<Results, ResponseError> {
+    fn delete_offsets(
+        &mut self,
+        principal: &Principal,
+        topics: &[(String, Vec<i32>)],
+    ) -> Result<Results, ResponseError> {
         if !self.exists {
             return Err(ResponseError::GroupIdNotFound);
         }
@@ -185,6 +236,10 @@ impl Coordinator {
         let subscribed: Option<BTreeSet<&[u8]>> = subscriptions.map(|all| all.into_iter().flatten().collect());
         let (meta, mut results) = (self.groups.node.meta(), Results::new());
         for (name, partitions) in topics {
+            if !may_read(&self.groups.node, principal, name) {
+                results.extend(partitions.iter().map(|_| Err(ResponseError::TopicAuthorizationFailed)));
+                continue;
+            }
             let topic = meta.topic(name).map(|topic| &**topic);
             let is_subscribed = subscribed.as_ref().is_none_or(|subscribed| subscribed.contains(name.as_bytes()));
             for &index in partitions {
