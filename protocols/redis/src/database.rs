@@ -90,19 +90,25 @@ impl Database {
         Self { node, game, budget: Budget::default(), committer, creating: Mutex::default(), large_evaluations }
     }
 
-    /// Creates the game unless it exists.
+    /// Checks that the game exists. Outside secure mode, where every client may do that, it creates the game.
     pub async fn ensure_game(&self) -> Result<(), NodeError> {
+        self.open_game(!self.node.config().security.is_enforced()).await.map(drop)
+    }
+
+    /// Checks that the game exists or creates it, and returns whether it was created.
+    pub async fn open_game(&self, may_create: bool) -> Result<bool, NodeError> {
         self.node.require_version(ClusterVersion::V2, "the Redis protocol")?;
         if self.node.router().game(&self.game).is_some() {
-            return Ok(());
+            return Ok(false);
         }
         let _only_creator = self.creating.lock().await;
         match self.node.game(&self.game).await {
-            Err(NodeError::UnknownGame(_)) => {}
-            found => return found.map(drop),
+            Err(NodeError::UnknownGame(_)) if may_create => {}
+            found => return found.map(|_| false),
         }
         match Box::pin(self.node.create_game(&self.game, 0, 0, 0)).await {
-            Ok(_) | Err(NodeError::GameExists(_)) => Ok(()),
+            Ok(_) => Ok(true),
+            Err(NodeError::GameExists(_)) => Ok(false),
             Err(error) => Err(error),
         }
     }

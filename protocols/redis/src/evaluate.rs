@@ -53,6 +53,10 @@ impl Unit {
         Arc::new(Self { calls, watched, players, is_write, bytes })
     }
 
+    pub fn command_count(&self) -> usize {
+        self.calls.len()
+    }
+
     /// Returns the unit's reply, after subtracting its size from `reply_bytes_left`.
     fn evaluate(&self, context: &mut Context, reply_bytes_left: &mut usize) -> Result<Reply, Stop> {
         for (key, expected) in self.watched.iter().flatten() {

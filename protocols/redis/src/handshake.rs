@@ -3,6 +3,7 @@
 use std::net::SocketAddr;
 
 use bytes::Bytes;
+use galoo_node::access::Credentials;
 
 use crate::{
     command::{Keys, is},
@@ -21,7 +22,7 @@ pub(crate) type LocalCommand = fn(&mut Client, &[Bytes]) -> Result<Reply, Error>
 /// The names and arities.
 pub(crate) const COMMANDS: &[(&str, i32, LocalCommand)] = &[
     ("hello", -1, hello),
-    ("auth", -2, |_, args| auth(&args[1..]).map(|()| Reply::OK)),
+    ("auth", -2, |client, args| auth(client, &args[1..]).map(|()| Reply::OK)),
     ("ping", -1, ping),
     ("echo", 2, |_, args| Ok(Reply::Bulk(args[1].clone()))),
     ("select", 2, |_, args| check_database(&args[1]).map(|()| Reply::OK)),
@@ -38,6 +39,8 @@ pub(crate) struct Client {
     pub address: SocketAddr,
     pub protocol: Protocol,
     pub name: Option<Bytes>,
+    /// Whether the session has verified the [`credentials`] of the current command.
+    pub is_verified: bool,
     /// The cluster time of the current command in Unix milliseconds.
     pub now_ms: u64,
 }
@@ -51,9 +54,30 @@ pub(crate) fn check_database(index: &[u8]) -> Result<(), Error> {
     }
 }
 
-/// Behaves like a Redis server without passwords.
-fn auth(credentials: &[Bytes]) -> Result<(), Error> {
+/// Returns the credentials of an `AUTH` or `HELLO` command. A lone password is a key or that of the user `default`.
+pub(crate) fn credentials(args: &[Bytes]) -> Option<Credentials> {
+    let text = |bytes: &[u8]| String::from_utf8_lossy(bytes).into_owned();
+    let mut options = match args {
+        [name, password] if is(name, "auth") => return Some(Credentials::Password("default".into(), text(password))),
+        [name, _, _] if is(name, "auth") => args,
+        [name, _, options @ ..] if is(name, "hello") => options,
+        _ => return None,
+    };
+    loop {
+        options = match options {
+            [option, user, password, ..] if is(option, "auth") => {
+                return Some(Credentials::Password(text(user), text(password)));
+            }
+            [_, _, later @ ..] => later,
+            _ => return None,
+        };
+    }
+}
+
+/// Behaves like a Redis server without passwords, unless the session has verified the credentials.
+fn auth(client: &Client, credentials: &[Bytes]) -> Result<(), Error> {
     match credentials {
+        [_] | [_, _] if client.is_verified => Ok(()),
         [_] => Err(Error::fixed(
             "ERR AUTH <password> called without any password configured for the default user. Are you sure your \
              configuration is correct?",
@@ -89,7 +113,7 @@ fn hello(client: &mut Client, args: &[Bytes]) -> Result<Reply, Error> {
     let (mut options, mut name) = (args.get(2..).unwrap_or_default(), client.name.clone());
     while let [option, rest @ ..] = options {
         options = match rest {
-            [_, _, later @ ..] if is(option, "auth") => auth(&rest[..2]).map(|()| later)?,
+            [_, _, later @ ..] if is(option, "auth") => auth(client, &rest[..2]).map(|()| later)?,
             [given, later @ ..] if is(option, "setname") => {
                 name = client_name(given)?;
                 later

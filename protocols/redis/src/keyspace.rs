@@ -3,6 +3,7 @@
 use std::sync::Arc;
 
 use bytes::Bytes;
+use galoo_node::access::Action;
 use galoo_proto::{Token, limits::TRANSACTION_PLAYERS_MAX};
 
 use crate::{
@@ -53,6 +54,14 @@ impl KeyspaceCommand {
         ("flushdb", -1, Self::Flush),
         ("flushall", -1, Self::Flush),
     ];
+
+    /// Returns the action that the command performs on the game.
+    pub fn action(self) -> Action {
+        match self {
+            Self::Keys | Self::Scan | Self::Size | Self::RandomKey => Action::Read,
+            Self::Flush => Action::Define,
+        }
+    }
 
     pub async fn run(self, executor: &Arc<Executor>, args: &[Bytes]) -> Result<Reply, Error> {
         executor.database.ensure_game().await?;

@@ -4,12 +4,13 @@
 //!
 //! 1. [`server`] and [`connection`] read it, and [`resp`] decodes it.
 //! 2. [`session`] looks it up in the [`table`], and handles `MULTI` and `WATCH`. [`handshake`] and [`keyspace`] execute
-//!    the commands that name no key.
+//!    the commands that name no key, and [`access`] checks the login and the permission.
 //! 3. [`executor`] groups it with other commands, and [`database`] runs the group as an optimistic transaction.
 //! 4. [`evaluate`] calls its handler in [`strings`], [`keys`] or [`collections`]. Handlers are synchronous, and use
 //!    only the [`store`], which maps keys to cells.
 //! 5. [`commit`] writes the changes, and [`reply`] encodes the result.
 
+mod access;
 mod collections;
 mod command;
 mod commit;

@@ -28,6 +28,12 @@ pub(crate) const INPUT_BYTES_PAUSE: usize = 64 << 20;
 pub(crate) const CONNECTION_BYTES_FREE: usize = 128 << 10;
 /// Memory for the commands and replies of all connections of a node.
 pub(crate) const NODE_BYTES_MAX: usize = 512 << 20;
+/// Maximum size of a command before the login in secure mode.
+pub(crate) const LOGIN_BYTES_MAX: usize = 16 << 10;
+/// Maximum number of commands before the login in secure mode.
+pub(crate) const LOGIN_COMMANDS_MAX: usize = 64;
+/// Time for the TLS handshake, and then for the login in secure mode.
+pub(crate) const LOGIN_TIMEOUT: Duration = Duration::from_secs(10);
 /// Time after which a command is no longer retried. An attempt that has begun can take 20 seconds more.
 pub(crate) const DEADLINE: Duration = Duration::from_secs(30);
 /// Time after which a connection is closed if it neither completes its command nor reads its replies.

@@ -1,6 +1,6 @@
 //! Accepts connections, and stops them gracefully.
 
-use std::{sync::Arc, time::Duration};
+use std::{io, sync::Arc, time::Duration};
 
 use galoo_node::Node;
 use socket2::{SockRef, TcpKeepalive};
@@ -13,7 +13,7 @@ use tokio::{
 };
 
 use crate::{
-    connection::{Connection, count_closed},
+    connection::{self, Connection, count_closed},
     database::Database,
     executor::Executor,
     handshake::Client,
@@ -58,9 +58,15 @@ pub async fn serve(node: Arc<Node>, listener: TcpListener, config: Config, mut s
                 // Both options fail only if the client has already left.
                 let _ = stream.set_nodelay(true);
                 let _ = SockRef::from(&stream).set_tcp_keepalive(&TcpKeepalive::new().with_time(KEEPALIVE));
-                let client = Client { id: next_id, address, protocol: Protocol::Resp2, name: None, now_ms: 0 };
-                let connection = Connection::new(stream, Session::new(executor.clone(), client));
-                connections.spawn(connection.run(executor.database.budget.clone(), connection_stopped.clone()));
+                let client = Client {
+                    id: next_id,
+                    address,
+                    protocol: Protocol::Resp2,
+                    name: None,
+                    is_verified: false,
+                    now_ms: 0,
+                };
+                connections.spawn(run(executor.clone(), stream, client, connection_stopped.clone()));
                 next_id += 1;
             }
             Err(error) => {
@@ -75,6 +81,20 @@ pub async fn serve(node: Arc<Node>, listener: TcpListener, config: Config, mut s
     connections.shutdown().await;
     abort.send_replace(true);
     abort.closed().await;
+}
+
+async fn run(
+    executor: Arc<Executor>,
+    socket: TcpStream,
+    client: Client,
+    mut stopped: watch::Receiver<bool>,
+) -> io::Result<()> {
+    let stream = tokio::select! {
+        stream = connection::open(socket, &executor.database.node.config().security) => stream?,
+        _ = stopped.wait_for(|stopped| *stopped) => return Ok(()),
+    };
+    let budget = executor.database.budget.clone();
+    Connection::new(stream, Session::new(executor, client)).run(budget, stopped).await
 }
 
 async fn refuse(mut stream: TcpStream) {

@@ -9,19 +9,22 @@ use std::{
 };
 
 use bytes::Bytes;
+use galoo_node::{access::Action, service::record_call};
 use galoo_proto::limits::TRANSACTION_PLAYERS_MAX;
+use tokio::time::Instant;
 
 use crate::{
+    access::{self, Access, NO_LOGIN, PROTOCOL, keyed_action},
     command::{Command, Keys},
     evaluate::{Call, Unit},
     executor::Executor,
-    handshake::{Client, LocalCommand},
+    handshake::{self, Client, LocalCommand},
     keys::DELETE,
     keyspace::in_steps,
     limits::{GROUP_UNITS_MAX, QUEUED_BYTES_MAX},
     reply::{Error, Protocol, Reply},
     resp::command_bytes,
-    table::{Target, resolve},
+    table::{Target, label, resolve},
 };
 
 /// Size of the waiting commands at which no more are accepted.
@@ -84,11 +87,28 @@ enum Barrier {
     Exec(Arc<Unit>, Vec<(usize, LocalCommand, Vec<Bytes>)>),
 }
 
+/// The accounting of a [`Pending`] command.
+struct Receipt {
+    /// The command's name, or `None` for a last reply that answers no command.
+    name: Option<&'static str>,
+    bytes: usize,
+    received: Instant,
+    /// Whether the rate limits have counted the command.
+    is_counted: bool,
+}
+
+impl Receipt {
+    fn new(name: Option<&'static str>, bytes: usize) -> Self {
+        Self { name, bytes, received: Instant::now(), is_counted: false }
+    }
+}
+
 /// A connection's commands and state.
 pub(crate) struct Session {
     executor: Arc<Executor>,
     client: Client,
-    pending: VecDeque<(Pending, usize)>,
+    pub access: Access,
+    pending: VecDeque<(Pending, Receipt)>,
     pending_bytes: usize,
     transaction: Option<Transaction>,
     watched: HashMap<Bytes, u64>,
@@ -103,6 +123,7 @@ impl Session {
         let (pending, watched) = Default::default();
         let (is_watch_broken, is_closing) = (false, false);
         Self {
+            access: Access::new(executor.clone(), client.address.ip()),
             executor,
             client,
             pending,
@@ -138,15 +159,25 @@ impl Session {
 
     /// Accepts no more commands, and sends `last` after the replies of the pending ones.
     pub fn close(&mut self, last: Option<Reply>) {
-        self.pending.extend(last.map(|reply| (Pending::Ready(reply), 0)));
+        self.pending.extend(last.map(|reply| (Pending::Ready(reply), Receipt::new(None, 0))));
         self.is_closing = true;
     }
 
     /// Adds a command to the queue.
     pub fn accept(&mut self, args: Vec<Bytes>) {
-        let mut bytes = command_bytes(&args);
+        let (name, mut bytes) = (label(&args[0]), command_bytes(&args));
         let pending = match resolve(&args) {
             Ok(Target::Control(Control::Quit)) => return self.close(Some(Reply::OK)),
+            _ if self.access.needs_login() && !matches!(name, "auth" | "hello" | "reset") => {
+                Pending::Ready(NO_LOGIN.into())
+            }
+            // The commands of a transaction run with one identity.
+            _ if self.transaction.is_some()
+                && self.access.checks_credentials()
+                && handshake::credentials(&args).is_some() =>
+            {
+                Pending::Ready(self.refuse(Error::fixed("ERR AUTH inside MULTI is not allowed")).into())
+            }
             Ok(target) => self.route(target, args, bytes).unwrap_or_else(|error| Pending::Ready(error.into())),
             Err(error) => Pending::Ready(self.refuse(error).into()),
         };
@@ -156,7 +187,7 @@ impl Session {
             Pending::Barrier(Barrier::Command(..)) => {}
         }
         self.pending_bytes += bytes;
-        self.pending.push_back((pending, bytes));
+        self.pending.push_back((pending, Receipt::new(Some(name), bytes)));
     }
 
     /// Makes an open transaction fail at `EXEC`.
@@ -232,30 +263,90 @@ impl Session {
 
     /// Executes the next group of commands, and appends the replies that are then complete to `out`.
     pub async fn step(&mut self, out: &mut Vec<u8>) {
-        let mut units = Vec::new();
-        for (pending, _) in &self.pending {
-            match pending {
-                Pending::Unit(unit) => units.push(unit.clone()),
-                Pending::Ready(_) => {}
-                Pending::Barrier(_) => break,
-            }
-        }
+        let units = self.admit_units().await;
         let had_units = !units.is_empty();
         let mut replies = if had_units { self.executor.execute(&units).await } else { Vec::new() }.into_iter();
-        while let Some((pending, bytes)) = self.pending.pop_front() {
+        while let Some((pending, receipt)) = self.pending.pop_front() {
             let reply = match pending {
                 Pending::Ready(reply) => reply,
                 Pending::Unit(_) if replies.len() > 0 => replies.next().unwrap_or(Reply::Null),
                 Pending::Barrier(barrier) if !had_units => {
-                    Box::pin(self.run_alone(barrier)).await.unwrap_or_else(Reply::from)
+                    Box::pin(self.run_barrier(receipt.name.unwrap_or_default(), barrier)).await
                 }
-                later => return self.pending.push_front((later, bytes)),
+                later => return self.pending.push_front((later, receipt)),
             };
-            self.pending_bytes -= bytes;
+            self.pending_bytes -= receipt.bytes;
+            if let Some(name) = receipt.name {
+                record_call(PROTOCOL, name, access::outcome(&reply), receipt.received.elapsed());
+            }
             let result = if matches!(reply, Reply::Error(_)) { "error" } else { "ok" };
             metrics::counter!("galoo_redis_commands_total", "result" => result).increment(1);
             reply.encode(self.client.protocol, out);
         }
+    }
+
+    /// Returns the units before the first barrier that may run, and replaces the others by their errors.
+    async fn admit_units(&mut self) -> Vec<Arc<Unit>> {
+        // The decisions for reads and for writes, each made at most once.
+        let (mut units, mut decisions) = (Vec::new(), [None, None]);
+        for (pending, receipt) in &mut self.pending {
+            let unit = match pending {
+                Pending::Unit(unit) => unit.clone(),
+                Pending::Ready(_) => continue,
+                Pending::Barrier(_) => break,
+            };
+            let decision: &mut Option<Option<Reply>> = &mut decisions[usize::from(unit.is_write)];
+            if decision.is_none() {
+                *decision = Some(self.access.authorize(Some(keyed_action(unit.is_write))).await.err().map(Reply::from));
+            }
+            let mut refusal = decision.clone().flatten();
+            if refusal.is_none() && !std::mem::replace(&mut receipt.is_counted, true) {
+                refusal = self.access.limit_rate(unit.command_count()).err().map(Reply::from);
+            }
+            match refusal {
+                Some(reply) => *pending = Pending::Ready(reply),
+                None => units.push(unit),
+            }
+        }
+        units
+    }
+
+    /// Checks and runs a barrier, and audits it if it is administrative.
+    async fn run_barrier(&mut self, name: &'static str, barrier: Barrier) -> Reply {
+        let (action, commands) = match &barrier {
+            Barrier::Exec(unit, _) => (Some(keyed_action(unit.is_write)), unit.command_count()),
+            Barrier::Command(Target::Keyed(command), _) => (Some(keyed_action(command.is_write)), 1),
+            Barrier::Command(Target::Keyspace(command), _) => (Some(command.action()), 1),
+            Barrier::Command(Target::Control(Control::Watch), _) => (Some(Action::Read), 1),
+            Barrier::Command(Target::Local(_) | Target::Control(_), _) => (None, 0),
+        };
+        let result = async {
+            match (&barrier, action) {
+                (Barrier::Command(Target::Local(_), args), _) => {
+                    self.client.is_verified = false;
+                    match handshake::credentials(args).filter(|_| self.access.checks_credentials()) {
+                        Some(credentials) => {
+                            self.access.log_in(&credentials).await?;
+                            self.client.is_verified = true;
+                        }
+                        None => self.access.authorize(None).await?,
+                    }
+                }
+                // `UNWATCH` and `RESET` only discard the connection's state.
+                (_, None) => {}
+                (_, action) => {
+                    self.access.authorize(action).await?;
+                    self.access.limit_rate(commands)?;
+                }
+            }
+            self.run_alone(barrier).await
+        };
+        let reply = result.await.unwrap_or_else(Reply::from);
+        self.is_watch_broken |= name == "watch" && matches!(reply, Reply::Error(_));
+        if action == Some(Action::Define) {
+            self.access.audit_reply(name, &reply).await;
+        }
+        reply
     }
 
     async fn run_alone(&mut self, barrier: Barrier) -> Result<Reply, Error> {
@@ -268,17 +359,14 @@ impl Session {
             Barrier::Command(Target::Local(run), args) => run(&mut self.client, &args),
             Barrier::Command(Target::Keyspace(command), args) => command.run(&self.executor, &args).await,
             Barrier::Command(Target::Keyed(_), mut args) => in_steps(&self.executor, &DELETE, args.split_off(1)).await,
-            Barrier::Command(Target::Control(Control::Watch), args) => {
-                let result = self.watch(args).await;
-                self.is_watch_broken |= result.is_err();
-                result
-            }
+            Barrier::Command(Target::Control(Control::Watch), args) => self.watch(args).await,
             Barrier::Command(Target::Control(control), _) => {
                 self.end_transaction();
                 if control != Control::Reset {
                     return Ok(Reply::OK);
                 }
                 (self.client.protocol, self.client.name) = (Protocol::Resp2, None);
+                self.access.log_out();
                 Ok(Reply::Status("RESET"))
             }
         }

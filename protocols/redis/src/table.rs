@@ -69,6 +69,12 @@ const UNSUPPORTED: &[(&str, &str)] = &[
     ("this command", "sort sort_ro lcs lmpop zmpop zunion zinter zintercard zdiff zdiffstore zrangestore hgetdel"),
 ];
 
+/// Returns a command's name in metrics, which is one of a fixed set.
+pub(crate) fn label(name: &[u8]) -> &'static str {
+    let known = TABLE.get_key_value(excerpt(name).to_ascii_lowercase().as_bytes());
+    known.and_then(|(name, _)| str::from_utf8(name).ok()).unwrap_or("unknown")
+}
+
 /// Returns the command that `args` invoke.
 pub(crate) fn resolve(args: &[Bytes]) -> Result<Target, Error> {
     let given = args.first().map(|name| excerpt(name)).unwrap_or_default();

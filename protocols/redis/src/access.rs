@@ -1,0 +1,169 @@
+//! A connection's login, the permission of each command, and the rate limits.
+//!
+//! Permissions are checked when a command runs, not when it is received or queued in a transaction.
+
+use std::{net::IpAddr, sync::Arc};
+
+use galoo_node::{
+    NodeError,
+    access::{Action, AuditEntry, Client, Credentials, Origin, Permission},
+    service::CallOutcome,
+};
+use tokio::time::{Instant, sleep_until};
+use tonic::Code;
+
+use crate::{
+    executor::Executor,
+    limits::{LOGIN_COMMANDS_MAX, LOGIN_TIMEOUT},
+    reply::{Error, Reply},
+};
+
+/// The protocol's name in metrics and in the audit log.
+pub(crate) const PROTOCOL: &str = "redis";
+pub(crate) const NO_LOGIN: Error = Error::fixed("NOAUTH Authentication required.");
+const WRONG_PASSWORD: Error = Error::fixed("WRONGPASS invalid username-password pair or user is disabled.");
+/// The start of the error of a rate limit.
+const THROTTLED: &str = "TRYAGAIN rate limited:";
+
+/// Returns the action of commands on named keys.
+pub(crate) fn keyed_action(is_write: bool) -> Action {
+    if is_write { Action::Write } else { Action::Read }
+}
+
+/// Classifies a reply for the request metrics.
+pub(crate) fn outcome(reply: &Reply) -> CallOutcome {
+    let Reply::Error(text) = reply else { return CallOutcome::Ok };
+    match text.split(' ').next() {
+        _ if text.starts_with(THROTTLED) => CallOutcome::Throttled,
+        Some("OOM") => CallOutcome::Throttled,
+        Some("NOAUTH" | "NOPERM" | "WRONGPASS") => CallOutcome::Denied,
+        Some("TRYAGAIN" | "UNKNOWN") => CallOutcome::Error,
+        _ => CallOutcome::Rejected,
+    }
+}
+
+/// Converts the error of an access check.
+fn refusal(error: NodeError) -> Error {
+    match error {
+        NodeError::Unauthenticated(reason) => Error::Command(format!("NOAUTH {reason}").into()),
+        NodeError::PermissionDenied(_) => Error::Command(format!("NOPERM {error}").into()),
+        NodeError::RateLimited { .. } => Error::Command(format!("{THROTTLED} {error}").into()),
+        error => error.into(),
+    }
+}
+
+/// The identity of a connection.
+pub(crate) struct Access {
+    executor: Arc<Executor>,
+    ip: IpAddr,
+    /// Absent in secure mode until the client has logged in.
+    client: Option<Client>,
+    /// The time by which the client must log in, and the commands that it may still send before that.
+    allowance: (Instant, usize),
+}
+
+impl Access {
+    pub fn new(executor: Arc<Executor>, ip: IpAddr) -> Self {
+        let principal = executor.database.node.config().security.without_credentials(Origin { ip, certificate: None });
+        let client = principal.ok().map(|principal| Client { principal, protocol: PROTOCOL, ip });
+        Self { executor, ip, client, allowance: (Instant::now() + LOGIN_TIMEOUT, LOGIN_COMMANDS_MAX) }
+    }
+
+    /// Returns whether the node checks the credentials of `AUTH` and `HELLO`.
+    pub fn checks_credentials(&self) -> bool {
+        self.executor.database.node.config().security.certificates().is_some()
+    }
+
+    pub fn needs_login(&self) -> bool {
+        self.client.is_none()
+    }
+
+    /// Counts a command, and returns whether the client has sent too many without logging in.
+    pub fn exceeds_allowance(&mut self) -> bool {
+        self.allowance.1 = self.allowance.1.saturating_sub(self.needs_login().into());
+        self.allowance.1 == 0 && self.needs_login()
+    }
+
+    /// Replaces the identity. After a failure it stays as it was.
+    pub async fn log_in(&mut self, credentials: &Credentials) -> Result<(), Error> {
+        let origin = Origin { ip: self.ip, certificate: None };
+        match self.executor.database.node.authenticate(PROTOCOL, origin, credentials).await {
+            Ok(client) => self.client = Some(client),
+            Err(NodeError::Unauthenticated(_)) => return Err(WRONG_PASSWORD),
+            Err(error) => return Err(refusal(error)),
+        }
+        Ok(())
+    }
+
+    /// Restores the identity of a new connection.
+    pub fn log_out(&mut self) {
+        if !self.needs_login() {
+            *self = Self::new(self.executor.clone(), self.ip);
+        }
+    }
+
+    /// Waits until the connection must be closed, and returns the reason for the metrics.
+    pub fn expired(&self) -> impl Future<Output = &'static str> + use<> {
+        let (principal, deadline) = (self.client.as_ref().map(|client| client.principal.clone()), self.allowance.0);
+        let node = self.executor.database.node.clone();
+        async move {
+            let Some(principal) = principal else {
+                sleep_until(deadline).await;
+                return "login";
+            };
+            // Without a quorum, commands fail but the connection stays open.
+            while !matches!(node.revoked(&principal, Permission::Login).await, NodeError::Unauthenticated(_)) {}
+            "revoked"
+        }
+    }
+
+    /// Checks that the client may perform `action` on the game, or without one that its login is still valid.
+    pub async fn authorize(&self, action: Option<Action>) -> Result<(), Error> {
+        let (database, client) = (&self.executor.database, self.client.as_ref().ok_or(NO_LOGIN)?);
+        let permission = action.map_or(Permission::Login, |action| Permission::Game(&database.game, action));
+        database.node.authorize(&client.principal, permission).await.map_err(refusal)?;
+        if action.is_some() && self.checks_credentials() && database.node.router().game(&database.game).is_none() {
+            return Box::pin(self.create_game(client)).await;
+        }
+        Ok(())
+    }
+
+    async fn create_game(&self, client: &Client) -> Result<(), Error> {
+        let database = &self.executor.database;
+        match database.open_game(database.node.permits(&client.principal, Permission::Operate)).await {
+            Ok(true) => self.audit("create_game", Code::Ok).await,
+            Ok(false) => {}
+            Err(NodeError::UnknownGame(game)) => {
+                let text =
+                    format!("NOPERM game {game:?} does not exist; an operator must run: galoo game create {game}");
+                return Err(Error::Command(text.into()));
+            }
+            Err(error) => return Err(error.into()),
+        }
+        Ok(())
+    }
+
+    /// Counts commands against the rate limits of the client and the game.
+    pub fn limit_rate(&self, commands: usize) -> Result<(), Error> {
+        let (database, client) = (&self.executor.database, self.client.as_ref().ok_or(NO_LOGIN)?);
+        database.node.limit_rate(&client.principal, Some(&database.game), commands as u64).map_err(refusal)
+    }
+
+    /// Audits an administrative command by its reply. One that failed may have been done in part.
+    pub async fn audit_reply(&self, command: &str, reply: &Reply) {
+        let code = match outcome(reply) {
+            CallOutcome::Ok => Code::Ok,
+            CallOutcome::Denied => Code::PermissionDenied,
+            CallOutcome::Throttled => return,
+            CallOutcome::Rejected | CallOutcome::Error => Code::Unknown,
+        };
+        self.audit(command, code).await;
+    }
+
+    async fn audit(&self, action: &str, code: Code) {
+        let database = &self.executor.database;
+        if let Some(client) = &self.client {
+            database.node.audit(AuditEntry::new(client, action, &database.game, "", code)).await;
+        }
+    }
+}
