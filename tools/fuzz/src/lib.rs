@@ -6,6 +6,8 @@
 //! `make fuzz` runs libFuzzer on each target, starting from its seeds in `corpus/`. The unit tests run the seeds and
 //! simple mutations of them in every build. Inputs that have exposed a bug are kept as seeds.
 
+mod raft;
+
 use std::{
     collections::BTreeMap,
     sync::{Arc, LazyLock},
@@ -34,10 +36,11 @@ use serde::de::IgnoredAny;
 pub type Target = fn(&[u8]);
 
 /// All fuzz targets with their names.
-pub const TARGETS: [(&str, Target); 8] = [
+pub const TARGETS: [(&str, Target); 9] = [
     ("rows", rows),
     ("blocks", blocks),
     ("log", log),
+    ("raft", raft::connection),
     ("properties", properties),
     ("lines", lines),
     ("kafka", kafka),
@@ -174,8 +177,9 @@ fn lines(bytes: &[u8]) {
     drop(galoo_import::detect::detect(MappingOptions::default(), [bytes]));
 }
 
-/// Decodes a Kafka request without its size prefix.
+/// Decodes a Kafka request without its size prefix. The same bytes also serve as a SASL token.
 fn kafka(bytes: &[u8]) {
+    galoo_kafka::fuzz_sasl(bytes);
     drop(galoo_kafka::fuzz_request(bytes));
 }
 
