@@ -20,18 +20,6 @@ NON_EMPTY_GROUP, GROUP_ID_NOT_FOUND, MEMBER_ID_REQUIRED, GROUP_SUBSCRIBED_TO_TOP
 class Connection(wire.Connection):
     """It does not retry a group's requests, so that a check sees every error."""
 
-    def coordinator(self, group):
-        """Returns a connection to the group's coordinator, once it serves the group."""
-
-        def attempt():
-            found = self.call("FindCoordinator", 2, key=group, key_type=0)
-            if found.error_code:
-                return None
-            connection = Connection(f"{found.host}:{found.port}")
-            return connection.call("OffsetFetch", 5, group_id=group, topics=None).error_code == 0 and connection
-
-        return until("a coordinator", attempt)
-
     def commit(self, group, topic, offset, note, partition=0):
         entry = {"partition_index": partition, "committed_offset": offset, "committed_metadata": note}
         topics = [{"name": topic, "partitions": [entry]}]

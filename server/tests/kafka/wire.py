@@ -5,7 +5,7 @@ import socket
 import struct
 
 from checks import WAIT_SECONDS, equal, until
-from kafka.protocol import admin, consumer, metadata, producer
+from kafka.protocol import admin, consumer, metadata, producer, sasl
 from kafka.record.default_records import DefaultRecordBatch, DefaultRecordBatchBuilder
 
 EARLIEST, LATEST = -2, -1
@@ -16,7 +16,8 @@ COORDINATOR_ERRORS = (14, 15, 16)
 
 
 def message_class(name):
-    return next(getattr(module, name) for module in (admin, consumer, metadata, producer) if hasattr(module, name))
+    modules = (admin, consumer, metadata, producer, sasl)
+    return next(getattr(module, name) for module in modules if hasattr(module, name))
 
 
 def build(container, fields):
@@ -85,6 +86,10 @@ class Connection:
         self.socket.setsockopt(socket.IPPROTO_TCP, socket.TCP_NODELAY, 1)
         self.reader = self.socket.makefile("rb")
         self.ids = itertools.count(1)
+
+    def another(self, servers):
+        """Returns a connection of the same kind to another broker."""
+        return type(self)(servers)
 
     def send(self, api, version, **fields):
         correlation_id = next(self.ids)
@@ -156,7 +161,7 @@ class Connection:
             found = self.call("FindCoordinator", 2, key=group, key_type=0)
             if found.error_code:
                 return None
-            connection = Connection(f"{found.host}:{found.port}")
+            connection = self.another(f"{found.host}:{found.port}")
             return connection.call("OffsetFetch", 5, group_id=group, topics=None).error_code == 0 and connection
 
         return until("a coordinator", attempt)

@@ -13,3 +13,20 @@ fn every_operation_is_permitted_to_exactly_its_roles() {
 fn grpc_calls_are_revoked_limited_throttled_and_audited() {
     run_script("access/grpc_behaviour.py", CLIENTS, &[]);
 }
+
+#[test]
+fn http_kafka_and_redis_are_revoked_limited_throttled_and_audited() {
+    run_script("access/protocol_behaviour.py", CLIENTS, &[]);
+}
+
+#[test]
+#[ignore = "full tier: waits for the timeouts of a lost quorum"]
+fn metrics_are_served_without_a_quorum() {
+    run_script("access/protocol_behaviour.py", CLIENTS, &["metrics_outlast_the_quorum"]);
+}
+
+#[test]
+#[ignore = "full tier: starts the JVM and needs the programs of `.ci/setup full`"]
+fn real_clients_log_in_over_tls() {
+    run_script("access/secure_clients.py", CLIENTS, &[]);
+}

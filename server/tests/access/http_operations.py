@@ -1,0 +1,94 @@
+"""The HTTP rows of the access table: every operation of the OpenAPI document, and the ingest listener."""
+
+import contextlib
+import functools
+import json
+import ssl
+from http.client import HTTPSConnection
+
+from world import ANYONE, APPEND, GAME, LOGIN, NOBODY, OPERATE, READ, WRITE, Denied, Operation, expect
+
+WAIT_SECONDS = 60
+EVENT = {"player_id": "ann", "event_type": "login"}
+PIPELINE_EVENT = {"event_id": "e", "event_type": "login", "event_name": "login", "event_timestamp": 1_700_000_000}
+PUT = {"mutations": [{"op": "put", "family": "bag", "qualifier": "a", "value": 1}]}
+# Nothing has these names, so the management routes change nothing.
+PATH_VALUES = {"game": GAME, "player": "ann", "name": "missing", "table": "missing", "id": "missing", "key": "missing"}
+
+# Each operation's roles and request body.
+TABLE = {
+    "appendEvents": (APPEND, EVENT),
+    "appendPipelineEvents": (APPEND, {"events": [PIPELINE_EVENT]}),
+    "mutatePlayer": (WRITE, PUT),
+    "transact": (WRITE, {"writes": [{"player_id": "ann", **PUT}]}),
+    "scanEvents": (READ, {}),
+    "readPlayers": (READ, {"player_ids": ["ann"]}),
+    "queryLeaderboard": (READ, {"top": {}}),
+    "runSql": (READ, {"query": "SELECT count(*) FROM events"}),
+    **dict.fromkeys(["listEvents", "listPlayerEvents", "streamEvents", "readPlayer"], (READ, None)),
+    **dict.fromkeys(["readTop", "readRank", "watchRollup"], (READ, None)),
+    **dict.fromkeys(["checkLiveness", "checkReadiness"], (ANYONE, None)),
+    **dict.fromkeys(["readMetrics", "readOpenApi"], (LOGIN, None)),
+    **dict.fromkeys(["createApplication", "putApplication", "createAuthorization", "putAuthorization"], (OPERATE, {})),
+    **dict.fromkeys(["listApplications", "getApplication", "deleteApplication"], (OPERATE, None)),
+    **dict.fromkeys(["listAuthorizations", "getAuthorization", "deleteAuthorization"], (OPERATE, None)),
+}
+
+
+@functools.cache
+def tls(ca):
+    return ssl.create_default_context(cafile=ca)
+
+
+@contextlib.contextmanager
+def request(world, identity, method, path, body=None, headers=(), listener="http"):
+    """Sends a request to the first node, and yields the response before its body is read."""
+    headers = {"Content-Type": "application/json", **dict(headers)}
+    if identity.authorization:
+        headers["Authorization"] = identity.authorization
+    connection = HTTPSConnection("127.0.0.1", world.ports[listener], timeout=WAIT_SECONDS, context=tls(world.ca))
+    with contextlib.closing(connection):
+        connection.request(method, path, None if body is None else json.dumps(body), headers)
+        yield connection.getresponse()
+
+
+def run(world, method, path, body, listener, identity):
+    with request(world, identity, method, path, body, listener=listener) as response:
+        if response.status in (401, 403):
+            is_unknown = identity.role in ("none", "wrong") or (listener, identity.kind) == ("ingest", "user")
+            expect(response.status == (401 if is_unknown else 403), f"the status is {response.status}")
+            expect(is_unknown == ("WWW-Authenticate" in response.headers), "only a 401 has a challenge")
+            raise Denied(response.read().decode())
+        expect(response.status in (200, 400, 404) or path == "/readyz", f"the status is {response.status}")
+
+
+def operations(world):
+    with request(world, world.identity("operator"), "GET", "/v1/openapi.json") as response:
+        document = json.load(response)
+    rows, names = [], set()
+
+    def add(allowed, method, path, body, kinds=("user", "key", "none"), listener="http"):
+        call = functools.partial(run, world, method.upper(), path, body, listener)
+        rows.append(Operation("http", f"{method} {path} on {listener}", allowed, call, kinds))
+
+    for template, item in document["paths"].items():
+        for method in sorted(item.keys() - {"servers", "parameters"}):
+            name = item[method]["operationId"]
+            expect(name in TABLE, f"the access table lacks the HTTP operation {name}")
+            names.add(name)
+            allowed, body = TABLE[name]
+            for server in item.get("servers", document["servers"]):
+                values = PATH_VALUES | ({"id": GAME} if allowed == APPEND else {})
+                path = server["url"].rstrip("/") + template.format_map(values)
+                if name == "readMetrics":
+                    add(allowed, method, path, body, ("user", "none"))
+                    add(allowed - {"ingest"}, method, path, body, ("key",))
+                else:
+                    add(allowed, method, path, body)
+                if allowed == APPEND:
+                    add(allowed, method, path, body, ("key", "none"), "ingest")
+                    add(NOBODY, method, path, body, ("user",), "ingest")
+    expect(names == set(TABLE), f"the document lacks {sorted(set(TABLE) - names)}")
+    add(NOBODY, "get", "/v1/games/_system/players/audit/events", None)
+    add(OPERATE, "get", "/v1/games/missing/events", None)
+    return rows
