@@ -16,9 +16,9 @@ use tokio::{
 const TLS_HANDSHAKE: u8 = 0x16;
 
 /// A plaintext or TLS stream. Writes must be flushed.
-pub(crate) trait Stream: AsyncRead + AsyncWrite + Send + Unpin {}
+pub(crate) trait Stream: AsyncRead + AsyncWrite + Send + Sync + Unpin {}
 
-impl<T: AsyncRead + AsyncWrite + Send + Unpin> Stream for T {}
+impl<T: AsyncRead + AsyncWrite + Send + Sync + Unpin> Stream for T {}
 
 /// Returns the stream on a socket, and whether it is encrypted.
 pub(crate) async fn open<'a>(socket: &'a TcpStream, security: &Security) -> io::Result<(Box<dyn Stream + 'a>, bool)> {
