@@ -1,21 +1,23 @@
-//! `galoo key`: manages the API keys of the HTTP API.
+//! `galoo key`: manages API keys. An operator key belongs to no game, so its commands omit the game.
 
 use clap::{Args, Subcommand, ValueEnum};
 use galoo_proto::{
+    access::{Subject, subject::Kind},
     admin::{ApiKey, CreateApiKeyRequest},
     meta::ApiKeyScope,
 };
 use serde_json::{Value, json};
 
-use super::{Connection, Failure, output};
+use super::{Connection, Failure, access, output};
 
 #[derive(Subcommand)]
 pub enum KeyCommand {
     /// Create a key and print its secret, which cannot be shown again
     #[command(after_help = "Example: galoo key create rpg --scope ingest --name 'web client'")]
     Create {
-        /// Game name
-        game: String,
+        /// Game name; omit it for an operator key
+        #[arg(required_if_eq_any = [("scope", "ingest"), ("scope", "backend"), ("scope", "analyst")])]
+        game: Option<String>,
         /// Permissions of the key
         #[arg(long)]
         scope: Scope,
@@ -28,8 +30,8 @@ pub enum KeyCommand {
     /// List a game's keys, without their secrets
     #[command(after_help = "Example: galoo key list rpg")]
     List {
-        /// Game name
-        game: String,
+        /// Game name; omit it to list the operator keys
+        game: Option<String>,
         #[command(flatten)]
         connection: Connection,
     },
@@ -42,12 +44,37 @@ pub enum KeyCommand {
     /// Delete a key permanently; takes effect within five seconds
     #[command(after_help = "Example: galoo key revoke rpg 5f0c2a9d41e7b386")]
     Revoke(KeyArgs),
+    /// Give a key a role in addition to its scope
+    #[command(after_help = "Example: galoo key grant 5f0c2a9d41e7b386 ingest --topics 'rpg.*'")]
+    Grant {
+        /// Key id, as `galoo key list` shows it
+        id: String,
+        #[command(flatten)]
+        grant: access::GrantArgs,
+    },
+    /// Remove a role that `galoo key grant` added
+    #[command(after_help = "Example: galoo key revoke-grant 5f0c2a9d41e7b386 ingest --topics 'rpg.*'")]
+    RevokeGrant {
+        /// Key id, as `galoo key list` shows it
+        id: String,
+        #[command(flatten)]
+        grant: access::GrantArgs,
+    },
+    /// Limit the rate of a key's operations
+    #[command(after_help = "Example: galoo key limit 5f0c2a9d41e7b386 1000")]
+    Limit {
+        /// Key id, as `galoo key list` shows it
+        id: String,
+        #[command(flatten)]
+        limit: access::LimitArgs,
+    },
 }
 
 #[derive(Args)]
+#[command(allow_missing_positional = true)]
 pub struct KeyArgs {
-    /// Game name
-    game: String,
+    /// Game name; omit it for an operator key
+    game: Option<String>,
     /// Key id, as `galoo key list` shows it
     id: String,
     #[command(flatten)]
@@ -60,6 +87,21 @@ pub enum Scope {
     Ingest,
     /// Read and write all data of the game; for servers
     Backend,
+    /// Read the game, and define its views and rollups; for dashboards
+    Analyst,
+    /// Do everything in the cluster; for automation
+    Operator,
+}
+
+impl KeyArgs {
+    fn game(&self) -> &str {
+        self.game.as_deref().unwrap_or_default()
+    }
+}
+
+/// Names the owner of a key in a message.
+fn owner(game: &str) -> &str {
+    if game.is_empty() { "the cluster" } else { game }
 }
 
 fn scope_name(key: &ApiKey) -> &'static str {
@@ -96,8 +138,13 @@ pub(super) async fn run(command: KeyCommand) -> Result<(), Failure> {
             let scope = match scope {
                 Scope::Ingest => ApiKeyScope::Ingest,
                 Scope::Backend => ApiKeyScope::Backend,
+                Scope::Analyst => ApiKeyScope::Analyst,
+                Scope::Operator if game.is_none() => ApiKeyScope::Operator,
+                Scope::Operator => {
+                    return Err(Failure::Refused("an operator key applies to the whole cluster; omit the game".into()));
+                }
             };
-            let name = name.unwrap_or_default();
+            let (game, name) = (game.unwrap_or_default(), name.unwrap_or_default());
             let request = CreateApiKeyRequest { game, scope: scope.into(), name, description: String::new() };
             let created = connection.connect().await?.create_api_key(request).await?;
             let key = created.key.unwrap_or_default();
@@ -107,28 +154,31 @@ pub(super) async fn run(command: KeyCommand) -> Result<(), Failure> {
                 return output::line(object);
             }
             // Standard output has only the secret, so that a script can capture it.
-            let (scope, id, game) = (scope_name(&key), &key.id, &key.game);
+            let (scope, id, game) = (scope_name(&key), &key.id, owner(&key.game));
             output::say(format_args!("created {scope} key {id} for {game}; its secret is shown only once"));
             output::line(created.secret)
         }
         KeyCommand::List { game, connection } => {
-            let keys = connection.connect().await?.list_api_keys(&game).await?;
+            let keys = connection.connect().await?.list_api_keys(&game.unwrap_or_default()).await?;
             if connection.json {
                 output::line(keys.iter().map(object).collect::<Value>())
             } else {
                 output::table(&["id", "scope", "state", "created", "name"], keys.into_iter().map(row))
             }
         }
+        KeyCommand::Grant { id, grant } => access::grant(Subject::new(Kind::Key, &id), grant).await,
+        KeyCommand::RevokeGrant { id, grant } => access::revoke(Subject::new(Kind::Key, &id), grant).await,
+        KeyCommand::Limit { id, limit } => access::limit(Subject::new(Kind::Key, &id), limit).await,
         KeyCommand::Disable(args) => {
-            args.connection.connect().await?.enable_api_key(&args.game, &args.id, false).await?;
+            args.connection.connect().await?.enable_api_key(args.game(), &args.id, false).await?;
             report(&args, "disabled")
         }
         KeyCommand::Enable(args) => {
-            args.connection.connect().await?.enable_api_key(&args.game, &args.id, true).await?;
+            args.connection.connect().await?.enable_api_key(args.game(), &args.id, true).await?;
             report(&args, "enabled")
         }
         KeyCommand::Revoke(args) => {
-            args.connection.connect().await?.revoke_api_key(&args.game, &args.id).await?;
+            args.connection.connect().await?.revoke_api_key(args.game(), &args.id).await?;
             report(&args, "revoked")
         }
     }
@@ -138,6 +188,6 @@ fn report(args: &KeyArgs, state: &str) -> Result<(), Failure> {
     if args.connection.json {
         output::line(json!({"id": args.id, "state": state}))
     } else {
-        output::line(format_args!("{state} key {} of {}", args.id, args.game))
+        output::line(format_args!("{state} key {} of {}", args.id, owner(args.game())))
     }
 }

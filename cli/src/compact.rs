@@ -3,7 +3,6 @@
 use std::{io::IsTerminal, time::Duration};
 
 use clap::Args;
-use galoo_client::Client;
 use galoo_proto::admin::CompactResponse;
 use serde_json::json;
 
@@ -25,12 +24,13 @@ pub struct CompactArgs {
 }
 
 pub(super) async fn compact(args: CompactArgs) -> Result<(), Failure> {
-    let mut nodes = args.connection.connect().await?.topology().await?.nodes;
+    let seed = args.connection.connect().await?;
+    let mut nodes = seed.topology().await?.nodes;
     nodes.sort_by_key(|node| node.id);
     let mut told = Vec::with_capacity(nodes.len());
     let mut clients = Vec::with_capacity(nodes.len());
     for node in &nodes {
-        let client = Client::connect(&node.addr).await?;
+        let client = seed.connect_to_node(&node.addr).await?;
         told.push(client.compact(&args.game, true).await?);
         clients.push(client);
     }

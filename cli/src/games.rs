@@ -2,13 +2,14 @@
 
 use clap::Subcommand;
 use galoo_proto::{
+    access::{Subject, subject::Kind},
     admin::{AlterGameRequest, Game},
     duration::{duration_ms, duration_or_never_ms, duration_text},
     limits::EVENT_ID_WINDOW_MS_DEFAULT,
 };
 use serde_json::json;
 
-use super::{Connection, Failure, output};
+use super::{Connection, Failure, access, output};
 
 #[derive(Subcommand)]
 pub enum GameCommand {
@@ -48,6 +49,14 @@ pub enum GameCommand {
         history_retention: Option<u64>,
         #[command(flatten)]
         connection: Connection,
+    },
+    /// Limit the rate of all clients' operations on a game
+    #[command(after_help = "Example: galoo game limit sc2 50000")]
+    Limit {
+        /// Game name
+        name: String,
+        #[command(flatten)]
+        limit: access::LimitArgs,
     },
     /// List games
     #[command(after_help = "Example: galoo game list")]
@@ -117,6 +126,7 @@ pub(super) async fn run(command: GameCommand) -> Result<(), Failure> {
                 ))
             }
         }
+        GameCommand::Limit { name, limit } => access::limit(Subject::new(Kind::Game, &name), limit).await,
         GameCommand::List { connection } => {
             let games = connection.connect().await?.list_games().await?;
             if connection.json {

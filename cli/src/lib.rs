@@ -7,14 +7,16 @@
 //! | 0 | success, or standard output was closed by its reader |
 //! | 1 | failure; the message gives the cause |
 //! | 2 | usage error |
-//! | 3 | rejected: invalid input or conflicting state (already exists, does not exist, precondition failed) |
+//! | 3 | rejected: invalid input, conflicting state (such as a failed precondition), or access denied |
 //! | 4 | cluster unavailable or outcome unknown; repeating a write without `--idempotency-key` may apply it twice |
 
+mod access;
 mod api_keys;
 mod bench;
 mod cert;
 mod cluster;
 mod compact;
+mod connection;
 mod data;
 mod demo;
 mod escape;
@@ -40,9 +42,10 @@ mod status;
 mod topics;
 mod users;
 
-use clap::{Args, Subcommand};
-use galoo_client::Client;
+use clap::Subcommand;
 use tonic::Code;
+
+pub use self::connection::Connection;
 
 /// The commands that are clients of a cluster.
 #[derive(Subcommand)]
@@ -126,15 +129,18 @@ Check whether files still contain the player: galoo forget --game rpg ann --pend
     /// Run the queries of a SQL file and print the results as CSV, Markdown or HTML with charts
     #[command(after_help = "Example: galoo report daily.sql --game sc2 --format html > daily.html")]
     Report(report::ReportArgs),
-    /// Manage SQL users and their passwords
+    /// Manage users: their passwords, roles and rate limits
     #[command(subcommand, after_help = "Example: galoo user set grafana")]
     User(users::UserCommand),
-    /// Manage the API keys of the HTTP API
+    /// Manage API keys: their roles and rate limits
     #[command(subcommand, after_help = "Example: galoo key create rpg --scope ingest")]
     Key(api_keys::KeyCommand),
     /// Create and list the certificates of secure mode
     #[command(subcommand, after_help = "Example: galoo cert init --certs-dir certs")]
     Cert(cert::CertCommand),
+    /// Show the identity and the roles of the given credentials
+    #[command(after_help = "Example: galoo whoami --certs-dir certs")]
+    Whoami(access::WhoamiArgs),
     /// Show nodes, games and shards
     #[command(after_help = "Example: galoo status --json")]
     Status(status::StatusArgs),
@@ -158,30 +164,13 @@ Check whether files still contain the player: galoo forget --game rpg ann --pend
     Demo(demo::DemoArgs),
 }
 
-/// The options of every command that connects to a node.
-#[derive(Args, Clone)]
-pub struct Connection {
-    /// gRPC address of any node, or a comma-separated list of which the first reachable one is used
-    #[arg(long, default_value = "127.0.0.1:7400", env = "GALOO_ADDR")]
-    addr: String,
-    /// Print JSON
-    #[arg(long)]
-    json: bool,
-}
-
-impl Connection {
-    async fn connect(&self) -> Result<Client, Failure> {
-        Ok(Client::connect(&self.addr).await?)
-    }
-}
-
 /// The reason that a command failed. Each variant has its own exit code.
 #[derive(Debug, thiserror::Error)]
 pub enum Failure {
     /// An unexpected error (exit code 1).
     #[error("{0:#}")]
     Failed(#[from] anyhow::Error),
-    /// The input is invalid or conflicts with the current state (exit code 3).
+    /// The input is invalid or conflicts with the current state, or access is denied (exit code 3).
     #[error("{0}")]
     Refused(String),
     /// The cluster is unavailable or the outcome is unknown (exit code 4).
@@ -210,6 +199,10 @@ impl From<galoo_client::Error> for Failure {
                 | Code::AlreadyExists
                 | Code::FailedPrecondition
                 | Code::OutOfRange => Self::Refused(message),
+                Code::Unauthenticated => Self::Refused(format!("{message}; {}", connection::CREDENTIALS_HINT)),
+                Code::PermissionDenied => {
+                    Self::Refused(format!("{message}; `galoo whoami` shows the roles of these credentials"))
+                }
                 Code::Unavailable | Code::Unknown | Code::DeadlineExceeded | Code::ResourceExhausted => {
                     Self::Unreachable(message)
                 }
@@ -262,6 +255,7 @@ pub async fn run(command: Command) -> Result<(), Failure> {
         Command::User(command) => users::run(command).await,
         Command::Key(command) => api_keys::run(command).await,
         Command::Cert(command) => cert::run(command),
+        Command::Whoami(args) => access::whoami(args).await,
         Command::Bench(command) => bench::run(command).await,
         Command::Status(args) => status::status(args).await,
         Command::Node(command) => nodes::node(command).await,

@@ -131,7 +131,7 @@ async fn pending(client: &Client, game: &str, player: Option<&str>, json: bool) 
     nodes.sort_by_key(|node| node.id);
     let mut told = Vec::new();
     for node in nodes {
-        let pending = Client::connect(&node.addr).await?.list_erasures(game).await?;
+        let pending = client.connect_to_node(&node.addr).await?.list_erasures(game).await?;
         let asked = pending.erasures.into_iter().filter(|one| player.is_none_or(|player| one.player_id == player));
         told.extend(asked.map(|erasure| (node.id, erasure)));
     }

@@ -194,7 +194,7 @@ async fn transfer(args: TransferArgs) -> Result<(), Failure> {
             return Err(Failure::Unreachable(message));
         }
         if let Some(leader) = nodes.iter().find(|node| node.id == known.leader) {
-            let asked = match Client::connect(&leader.grpc_addr).await {
+            let asked = match client.connect_to_node(&leader.grpc_addr).await {
                 Ok(client) => client.transfer_leader(shard, to).await,
                 Err(failure) => Err(failure),
             };

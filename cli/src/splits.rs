@@ -80,7 +80,8 @@ async fn split_at(
     // Send the request to the leader, which has the data to choose a split point.
     let leader = client.status().await?.nodes.into_iter().find(|node| node.id == known.leader);
     let leader = leader.ok_or_else(|| Failure::Unreachable(format!("s{shard} has no leader; retry later")))?;
-    let (child, start) = Client::connect(&leader.grpc_addr).await?.split_shard(shard, start, way.dry_run).await?;
+    let (child, start) =
+        client.connect_to_node(&leader.grpc_addr).await?.split_shard(shard, start, way.dry_run).await?;
     let bytes = known.segment_bytes + known.chunk_bytes;
     if !way.connection.json {
         let what = if child == 0 { "would be split".to_owned() } else { format!("is splitting off s{child}") };

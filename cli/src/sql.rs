@@ -3,7 +3,10 @@
 //! It runs a command given with `-c`, a script from standard input, or an interactive prompt with history. Statements
 //! run in order. Commands and scripts stop at the first error, like `psql -v ON_ERROR_STOP=1`.
 
-use std::{error::Error as _, io::IsTerminal, net::SocketAddr};
+mod login;
+mod tls;
+
+use std::{error::Error as _, io::IsTerminal};
 
 use anyhow::{Context, anyhow};
 use clap::Args;
@@ -15,7 +18,7 @@ use sqlparser::{
     tokenizer::{Location, Token, Tokenizer},
 };
 use tokio::task::block_in_place;
-use tokio_postgres::{AsyncMessage, NoTls, SimpleQueryMessage, types::Type};
+use tokio_postgres::{SimpleQueryMessage, types::Type};
 
 use super::{Connection, Failure, output};
 
@@ -30,13 +33,17 @@ pub struct SqlArgs {
 
 /// The options of a SQL session.
 #[derive(Args)]
+#[command(mut_arg("user", |user| user.env("PGUSER").help(
+    "Log in as this user, with the password from --password-file, GALOO_PASSWORD, PGPASSWORD or a prompt [default: \
+     GALOO_USER, or galoo]"
+)))]
 pub struct SessionArgs {
     /// Game name
     #[arg(long)]
     pub(super) game: String,
-    /// User name, if the cluster has users; the password is read from PGPASSWORD
-    #[arg(long, default_value = "galoo", env = "PGUSER")]
-    user: String,
+    /// Address of the Postgres port, if it differs from the one that the node reports
+    #[arg(long, value_name = "HOST:PORT")]
+    pg_addr: Option<String>,
     #[command(flatten)]
     connection: Connection,
 }
@@ -48,16 +55,6 @@ pub(super) async fn run(args: SqlArgs) -> Result<(), Failure> {
         None if std::io::stdin().is_terminal() => session.interactive(&args.asked.game).await,
         None => session.script().await,
     }
-}
-
-/// Returns the hosts to try for a node whose Postgres listener is bound to `pg`. For a wildcard address, these are the
-/// hosts of `asked`, the comma-separated gRPC addresses.
-fn hosts(pg: SocketAddr, asked: &str) -> Vec<String> {
-    if !pg.ip().is_unspecified() {
-        return vec![pg.ip().to_string()];
-    }
-    let host = |addr: &str| addr.rsplit_once(':').map_or(addr, |(host, _)| host).trim_matches(['[', ']']).to_owned();
-    asked.split(',').map(|addr| host(addr.trim())).collect()
 }
 
 fn failure(error: tokio_postgres::Error) -> Failure {
@@ -92,30 +89,9 @@ pub(super) struct Session {
 type Rows = (Vec<String>, Vec<Vec<Option<String>>>);
 
 impl Session {
-    /// Gets the node's Postgres address over gRPC and connects to it.
-    pub(super) async fn open(SessionArgs { game, user, connection }: &SessionArgs) -> Result<Self, Failure> {
-        let status = connection.connect().await?.status().await?;
-        let address: SocketAddr = status
-            .pg_addr
-            .parse()
-            .with_context(|| format!("the node reported an invalid Postgres address {:?}", status.pg_addr))?;
-        let mut config = tokio_postgres::Config::new();
-        for host in hosts(address, &connection.addr) {
-            config.host(host);
-        }
-        config.port(address.port()).dbname(game).user(user);
-        if let Some(password) = std::env::var_os("PGPASSWORD") {
-            config.password(password.as_encoded_bytes());
-        }
-        let (client, mut messages) = config.connect(NoTls).await.map_err(failure)?;
-        tokio::spawn(async move {
-            while let Some(Ok(message)) = std::future::poll_fn(|context| messages.poll_message(context)).await {
-                if let AsyncMessage::Notice(notice) = message {
-                    output::say(format_args!("warning: {}", notice.message()));
-                }
-            }
-        });
-        Ok(Self { client, json: connection.json })
+    /// Connects to the node's Postgres port.
+    pub(super) async fn open(args: &SessionArgs) -> Result<Self, Failure> {
+        Ok(Self { client: login::connect(args).await?, json: args.connection.json })
     }
 
     /// Runs one statement. Fails if it returns more than `rows_max` rows.
@@ -306,14 +282,6 @@ mod tests {
         let cut = statements("select 'é;';\nselect \";\" -- ;\n; /* ; */ show x");
         assert_eq!(cut, ["select 'é;'", "\nselect \";\" -- ;\n", " /* ; */ show x"]);
         assert_eq!(statements("select 1; select 'open"), ["select 1; select 'open"]);
-    }
-
-    #[test]
-    fn a_node_on_all_addresses_is_asked_where_it_was_found() {
-        let at = |pg: &str, asked: &str| hosts(pg.parse().expect("an address"), asked);
-        assert_eq!(at("10.0.0.7:5433", "lobby:7400"), ["10.0.0.7"]);
-        assert_eq!(at("0.0.0.0:5433", "lobby:7400, 10.0.0.7:7400"), ["lobby", "10.0.0.7"]);
-        assert_eq!(at("[::]:5433", "[fd00::7]:7400"), ["fd00::7"]);
     }
 
     #[test]

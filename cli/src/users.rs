@@ -1,21 +1,22 @@
-//! `galoo user`: manages the users of the Postgres protocol.
+//! `galoo user`: manages users, with their passwords, roles and rate limits.
 
 use std::io::IsTerminal;
 
 use anyhow::Context;
 use clap::Subcommand;
 use galoo_auth::Verifier;
+use galoo_proto::access::{AccessRecord, Subject, subject::Kind};
 use serde_json::json;
 use tokio::task::block_in_place;
 
-use super::{Connection, Failure, output};
+use super::{Connection, Failure, access, output};
 
 #[derive(Subcommand)]
 pub enum UserCommand {
     /// Create a user or change a user's password
     ///
     /// The password is read from a prompt, or from the first line of a pipe. Once a user exists, every SQL client must
-    /// authenticate.
+    /// authenticate. In a secure cluster, a new user has no role until `galoo user grant`.
     #[command(after_help = "Example: galoo user set grafana < password.txt")]
     Set {
         /// User name, 1 to 63 bytes
@@ -23,13 +24,43 @@ pub enum UserCommand {
         #[command(flatten)]
         connection: Connection,
     },
-    /// List the users
+    /// List the users and their roles; --json prints only the names
     #[command(after_help = "Example: galoo user list")]
     List {
         #[command(flatten)]
         connection: Connection,
     },
-    /// Drop a user; dropping the last one turns password authentication off
+    /// Give a user a role
+    #[command(after_help = "Example: galoo user grant grafana analyst --game rpg")]
+    Grant {
+        /// User name
+        name: String,
+        #[command(flatten)]
+        grant: access::GrantArgs,
+    },
+    /// Remove a role from a user; takes effect within seconds, also on open connections
+    #[command(after_help = "Example: galoo user revoke grafana analyst --game rpg")]
+    Revoke {
+        /// User name
+        name: String,
+        #[command(flatten)]
+        grant: access::GrantArgs,
+    },
+    /// Limit the rate of a user's operations
+    #[command(after_help = "Example: galoo user limit grafana 100")]
+    Limit {
+        /// User name
+        name: String,
+        #[command(flatten)]
+        limit: access::LimitArgs,
+    },
+    /// List the grants and rate limits of all users, API keys and games
+    #[command(after_help = "Example: galoo user grants --json")]
+    Grants {
+        #[command(flatten)]
+        connection: Connection,
+    },
+    /// Drop a user; in an insecure cluster, dropping the last one turns password authentication off
     #[command(after_help = "Example: galoo user drop grafana")]
     Drop {
         /// User name
@@ -52,13 +83,23 @@ pub(super) async fn run(command: UserCommand) -> Result<(), Failure> {
             }
         }
         UserCommand::List { connection } => {
-            let names = connection.connect().await?.list_users().await?;
+            let client = connection.connect().await?;
+            let names = client.list_users().await?;
             if connection.json {
-                output::line(json!(names))
-            } else {
-                output::table(&["user"], names.into_iter().map(|name| vec![name]))
+                return output::line(json!(names));
+            }
+            match client.list_access().await {
+                // The node predates roles.
+                Err(galoo_client::Error::Status { code: tonic::Code::Unimplemented, .. }) => {
+                    output::table(&["user"], names.into_iter().map(|name| vec![name]))
+                }
+                records => output::table(&["user", "roles"], records?.into_iter().filter_map(user_row)),
             }
         }
+        UserCommand::Grant { name, grant } => access::grant(Subject::new(Kind::User, &name), grant).await,
+        UserCommand::Revoke { name, grant } => access::revoke(Subject::new(Kind::User, &name), grant).await,
+        UserCommand::Limit { name, limit } => access::limit(Subject::new(Kind::User, &name), limit).await,
+        UserCommand::Grants { connection } => access::list(&connection.connect().await?, connection.json).await,
         UserCommand::Drop { name, connection } => {
             connection.connect().await?.drop_user(&name).await?;
             if connection.json {
@@ -68,6 +109,11 @@ pub(super) async fn run(command: UserCommand) -> Result<(), Failure> {
             }
         }
     }
+}
+
+fn user_row(record: AccessRecord) -> Option<Vec<String>> {
+    let user = record.subject.filter(|subject| subject.kind() == Kind::User)?;
+    Some(vec![user.name, access::grants_text(&record.grants)])
 }
 
 /// Reads a new password: twice without echo from a terminal, or from the first line of a pipe.

@@ -1,4 +1,4 @@
-//! Managing the API keys of the HTTP API.
+//! Managing API keys. The game of an operator key is empty.
 
 use galoo_proto::admin::{
     ApiKey, CreateApiKeyRequest, CreateApiKeyResponse, EnableApiKeyRequest, ListApiKeysRequest, RevokeApiKeyRequest,

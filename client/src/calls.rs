@@ -19,9 +19,9 @@ use tokio::{
     sync::{mpsc, oneshot},
     time::{Instant, Sleep},
 };
-use tonic::{Code, transport::Channel};
+use tonic::Code;
 
-use crate::{Error, Result};
+use crate::{Error, NodeChannel, Result};
 
 /// Maximum number of queued calls. Further callers wait.
 const WAITING_MAX: usize = 1_024;
@@ -41,7 +41,7 @@ pub(crate) struct Calls {
 
 impl Calls {
     /// Opens a stream to a node. A background task establishes the connection.
-    pub(crate) fn open(data: DataClient<Channel>) -> Self {
+    pub(crate) fn open(data: DataClient<NodeChannel>) -> Self {
         let (waiting, received) = mpsc::channel(WAITING_MAX);
         let sent = Sent::default();
         let outgoing = Outgoing::new(received, sent.clone());
@@ -61,9 +61,7 @@ impl Calls {
         // If the stream is closed, the call is dropped, which sends its error reply.
         let _ = self.waiting.send(waiting).await;
         match answer.await.unwrap_or(Err(Error::StreamEnded))? {
-            call_answer::Result::Error(error) => {
-                Err(Error::Status { code: Code::from_i32(error.code), message: error.message })
-            }
+            call_answer::Result::Error(error) => Err(Error::of_call(error)),
             answer => Ok(answer),
         }
     }
@@ -176,7 +174,7 @@ impl Stream for Outgoing {
     }
 }
 
-async fn run(mut data: DataClient<Channel>, outgoing: Outgoing, sent: Sent) {
+async fn run(mut data: DataClient<NodeChannel>, outgoing: Outgoing, sent: Sent) {
     let broken = match data.calls(outgoing).await {
         // A status without a source came from the node, which rejected the stream before executing any call. A
         // transport error can have the same code, but leaves the outcome of the calls already sent unknown.
@@ -208,6 +206,7 @@ mod tests {
 
     async fn fails(addr: SocketAddr) -> Error {
         let channel = Endpoint::from_shared(format!("http://{addr}")).expect("an address").connect_lazy();
+        let channel = crate::options::Connector::default().authenticated(channel);
         let request = GetRequest { player_id: PLAYER.to_owned(), ..Default::default() };
         Calls::open(DataClient::new(channel)).call(call::Request::Get(request)).await.expect_err("no node responds")
     }

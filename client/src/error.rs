@@ -1,7 +1,12 @@
 //! The client's errors, organised by what the caller should do next.
 
-use galoo_proto::command::Rejection;
+use std::time::Duration;
+
+use galoo_proto::{command::Rejection, data::CallError};
 use tonic::{Code, Status};
+
+/// The metadata key of a status's retry delay, in milliseconds.
+const RETRY_AFTER: &str = "galoo-retry-after-ms";
 
 /// The result type of this crate.
 pub type Result<T, E = Error> = std::result::Result<T, E>;
@@ -95,6 +100,32 @@ impl Error {
         }
     }
 
+    /// Returns whether the node refused the credentials (`UNAUTHENTICATED`) or found no sufficient role
+    /// (`PERMISSION_DENIED`). The denied attempt had no effect, and a retry does not help.
+    pub fn is_denied(&self) -> bool {
+        matches!(self, Self::Status { code: Code::Unauthenticated | Code::PermissionDenied, .. })
+    }
+
+    /// Returns the time that the node asked the client to wait, for example because of a rate limit.
+    pub fn retry_after(&self) -> Option<Duration> {
+        let Self::Status { code: Code::ResourceExhausted, message } = self else { return None };
+        let delay_ms: u32 = message.strip_suffix(" ms")?.rsplit_once("; retry in ")?.1.parse().ok()?;
+        Some(Duration::from_millis(delay_ms.into()))
+    }
+
+    /// Creates a status error. The variant cannot gain a field, so the end of the message carries the retry delay.
+    fn with_delay(code: Code, message: String, retry_after_ms: u32) -> Self {
+        match (Self::Status { code, message }) {
+            error if code != Code::ResourceExhausted || retry_after_ms == 0 || error.retry_after().is_some() => error,
+            error => Self::Status { code, message: format!("{error}; retry in {retry_after_ms} ms") },
+        }
+    }
+
+    /// Converts the error of one call in a stream.
+    pub(crate) fn of_call(error: CallError) -> Self {
+        Self::with_delay(Code::from_i32(error.code), error.message, error.retry_after_ms)
+    }
+
     /// Returns whether a write that failed with this error may have taken effect, wholly or in part, without a
     /// rejection that says so.
     pub(crate) fn is_uncertain(&self) -> bool {
@@ -130,6 +161,25 @@ impl Error {
 
 impl From<Status> for Error {
     fn from(status: Status) -> Self {
-        Self::Status { code: status.code(), message: status.message().to_owned() }
+        let delay_ms = status.metadata().get(RETRY_AFTER).and_then(|value| value.to_str().ok()?.parse().ok());
+        Self::with_delay(status.code(), status.message().to_owned(), delay_ms.unwrap_or(0))
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn the_retry_delay_survives_the_conversion_of_a_status() {
+        for message in ["the disk is full", "the disk is full; retry in 250 ms"] {
+            let mut status = Status::resource_exhausted(message);
+            status.metadata_mut().insert(RETRY_AFTER, 250.into());
+            let error = Error::from(status);
+            assert_eq!(error.retry_after(), Some(Duration::from_millis(250)));
+            assert_eq!(error.to_string(), "the disk is full; retry in 250 ms");
+        }
+        assert_eq!(Error::from(Status::resource_exhausted("busy")).retry_after(), None);
+        assert_eq!(Error::from(Status::not_found("game; retry in 5 ms")).retry_after(), None);
     }
 }

@@ -15,7 +15,11 @@
 //!
 //! A scan, tail or watch is retried only until its stream opens. Admin requests, such as creating a game, have no
 //! backoff: they go to the addresses passed to `connect`, with at most as many attempts as there are addresses.
+//!
+//! [`Client::connect_with`] adds TLS and credentials. A retry after a rate limit waits for the delay that the node
+//! names. A request that is [denied](Error::is_denied) is not retried.
 
+mod access;
 mod api_keys;
 mod calls;
 mod error;
@@ -23,6 +27,7 @@ pub mod game;
 mod keyed;
 mod leaderboards;
 mod nodes;
+mod options;
 mod pipes;
 mod producer;
 mod support;
@@ -37,15 +42,15 @@ use galoo_proto::{
     command::{Mutated, Rejection},
     data::{self, call, call_answer, data_client::DataClient, mutate_response},
     meta::NodeState,
-    streams::ChannelPool,
     value::{Cell, FamilyDefinition, PropertyDefinition},
 };
-use tonic::{Code, Response, Status, transport::Channel};
+use tonic::{Code, Response, Status};
 
-use self::nodes::Nodes;
+use self::nodes::{Nodes, Pool};
 pub use self::{
     error::{Error, Result},
     keyed::{Appended, random_key},
+    options::{ConnectOptions, NodeChannel},
     producer::{Answer, AppendStream, Producer, Stored},
 };
 
@@ -105,12 +110,14 @@ impl Backoff {
         Self { deadline: tokio::time::Instant::now() + client.retry_for, delay: RETRY_DELAY }
     }
 
-    /// Sleeps before the next retry. Returns `false` at once if the retry would start after the deadline.
-    pub(crate) async fn wait(&mut self) -> bool {
-        if tokio::time::Instant::now() + self.delay >= self.deadline {
+    /// Sleeps before the next retry, for at least the delay that the node `requested`. Returns `false` at once if the
+    /// retry would start after the deadline.
+    pub(crate) async fn wait(&mut self, requested: Option<Duration>) -> bool {
+        let delay = self.delay.max(requested.unwrap_or_default());
+        if tokio::time::Instant::now() + delay >= self.deadline {
             return false;
         }
-        tokio::time::sleep(self.delay.mul_f64(1.0 + rand::random::<f64>() / 2.0)).await;
+        tokio::time::sleep(delay + self.delay.mul_f64(rand::random::<f64>() / 2.0)).await;
         self.delay = (self.delay * 2).min(RETRY_DELAY_MAX);
         true
     }
@@ -120,7 +127,28 @@ impl Client {
     /// Connects to a cluster through a comma-separated list of gRPC addresses, such as `127.0.0.1:7400,127.0.0.1:7410`.
     /// One reachable node is enough.
     pub async fn connect(addrs: &str) -> Result<Self> {
-        Ok(Self { nodes: Arc::new(Nodes::connect(addrs).await?), retry_for: RETRY_FOR })
+        Self::connect_with(addrs, ConnectOptions::new()).await
+    }
+
+    /// Like [`Client::connect`], with TLS or credentials. The node checks the credentials with each request, not here.
+    ///
+    /// Fails with `INVALID_ARGUMENT` if the options are malformed or would send credentials in plaintext.
+    pub async fn connect_with(addrs: &str, options: ConnectOptions) -> Result<Self> {
+        let seeds: Vec<String> = addrs.split(',').map(|addr| addr.trim().to_owned()).collect();
+        let connector = Arc::new(options::Connector::new(&seeds, options)?);
+        Ok(Self { nodes: Arc::new(Nodes::connect(seeds, connector).await?), retry_for: RETRY_FOR })
+    }
+
+    /// Returns a client with the same options whose admin requests go to `addr`, an address that the cluster reported.
+    pub async fn connect_to_node(&self, addr: &str) -> Result<Self> {
+        let nodes = Nodes::connect(vec![addr.to_owned()], self.nodes.connector.clone()).await?;
+        Ok(Self { nodes: Arc::new(nodes), retry_for: self.retry_for })
+    }
+
+    /// Returns a channel to the node that receives admin requests, for services that this client does not wrap. Calls
+    /// on it have no timeout and are not retried.
+    pub fn channel(&self) -> Result<NodeChannel> {
+        self.nodes.channel(&self.nodes.chosen())
     }
 
     /// Sets the time after which no further attempt of a request starts: 60 seconds by default, and at most a day. An
@@ -145,8 +173,13 @@ impl Client {
             match call(addr.clone()).await {
                 Err(error) if error.is_of_connection() || repeat.allows(&error) => {
                     tracing::debug!(%error, addr, "request failed");
-                    self.nodes.failed(&addr);
-                    if !repeat.allows(&error) || !backoff.wait().await {
+                    // A node that names a delay is healthy, so the topology is still valid.
+                    if error.retry_after().is_some() {
+                        self.nodes.skip(&addr);
+                    } else {
+                        self.nodes.failed(&addr);
+                    }
+                    if !repeat.allows(&error) || !backoff.wait(error.retry_after()).await {
                         return Err(error);
                     }
                 }
@@ -167,7 +200,7 @@ impl Client {
         to: To<'_>,
         repeat: Repeat,
         request: &R,
-        ask: impl Fn(DataClient<ChannelPool>, R) -> F,
+        ask: impl Fn(DataClient<Pool>, R) -> F,
     ) -> Result<T> {
         self.at(to, repeat, |addr| {
             let asked = self.nodes.data(&addr).map(|data| ask(data, request.clone()));
@@ -180,7 +213,7 @@ impl Client {
     async fn admin<R: Clone, T, F: Future<Output = Result<Response<T>, Status>>>(
         &self,
         request: &R,
-        ask: impl Fn(AdminClient<Channel>, R) -> F,
+        ask: impl Fn(AdminClient<NodeChannel>, R) -> F,
     ) -> Result<T> {
         self.at_seed(Nodes::admin, request, ask).await
     }
@@ -216,6 +249,10 @@ impl Client {
 
     /// Creates a game with the default settings and returns it, or returns `None` if it already exists.
     pub async fn create_game_if_missing(&self, name: &str) -> Result<Option<admin::Game>> {
+        // Only an operator may create games, but every role may list its own.
+        if self.nodes.connector.is_secured() && self.list_games().await?.iter().any(|game| game.name == name) {
+            return Ok(None);
+        }
         let created = match self.create_game(name, 0, 0).await {
             // The outcome is unknown, for example because the leader failed. A second attempt resolves it.
             Err(error) if error.is_retryable() && !error.is_surely_not_done() => {
@@ -237,7 +274,7 @@ impl Client {
         game.ok_or(Error::Malformed("CreateGame returned no game"))
     }
 
-    /// Lists all games.
+    /// Lists the games on which the client has a role.
     pub async fn list_games(&self) -> Result<Vec<admin::Game>> {
         Ok(self
             .admin(&admin::ListGamesRequest {}, |mut admin, request| async move { admin.list_games(request).await })
@@ -506,7 +543,7 @@ impl Client {
 
     /// Reads the same cells of several players, in request order. The read sees all players at one instant.
     pub async fn get_many(&self, request: data::GetManyRequest) -> Result<Vec<data::PlayerCells>> {
-        let ask = |mut data: DataClient<ChannelPool>, request| async move { data.get_many(request).await };
+        let ask = |mut data: DataClient<Pool>, request| async move { data.get_many(request).await };
         Ok(self.ask(To::Anyone, Repeat::Always, &request, ask).await?.players)
     }
 
@@ -515,7 +552,7 @@ impl Client {
         &self,
         request: data::ReadLeaderboardRequest,
     ) -> Result<data::ReadLeaderboardResponse> {
-        let ask = |mut data: DataClient<ChannelPool>, request| async move { data.read_leaderboard(request).await };
+        let ask = |mut data: DataClient<Pool>, request| async move { data.read_leaderboard(request).await };
         self.ask(To::Anyone, Repeat::Always, &request, ask).await
     }
 
@@ -524,7 +561,7 @@ impl Client {
         &self,
         request: data::ScanPlayerRequest,
     ) -> Result<impl Stream<Item = Result<data::ScanResponse>> + use<>> {
-        let ask = |mut data: DataClient<ChannelPool>, request| async move { data.scan_player(request).await };
+        let ask = |mut data: DataClient<Pool>, request| async move { data.scan_player(request).await };
         let to = To::LeaderOf { game: &request.game, player: &request.player_id };
         Ok(self.ask(to, Repeat::Always, &request, ask).await?.map_err(Error::from))
     }
@@ -535,7 +572,7 @@ impl Client {
         &self,
         request: data::ExportPlayerRequest,
     ) -> Result<impl Stream<Item = Result<data::ScanResponse>> + use<>> {
-        let ask = |mut data: DataClient<ChannelPool>, request| async move { data.export_player(request).await };
+        let ask = |mut data: DataClient<Pool>, request| async move { data.export_player(request).await };
         let to = To::LeaderOf { game: &request.game, player: &request.player_id };
         Ok(self.ask(to, Repeat::Always, &request, ask).await?.map_err(Error::from))
     }
@@ -545,7 +582,7 @@ impl Client {
         &self,
         request: data::ScanGameRequest,
     ) -> Result<impl Stream<Item = Result<data::ScanResponse>> + use<>> {
-        let ask = |mut data: DataClient<ChannelPool>, request| async move { data.scan_game(request).await };
+        let ask = |mut data: DataClient<Pool>, request| async move { data.scan_game(request).await };
         Ok(self.ask(To::Anyone, Repeat::Always, &request, ask).await?.map_err(Error::from))
     }
 
@@ -555,7 +592,7 @@ impl Client {
         &self,
         request: data::TailRequest,
     ) -> Result<impl Stream<Item = Result<data::ScanResponse>> + use<>> {
-        let ask = |mut data: DataClient<ChannelPool>, request| async move { data.tail(request).await };
+        let ask = |mut data: DataClient<Pool>, request| async move { data.tail(request).await };
         Ok(self.ask(To::Anyone, Repeat::Always, &request, ask).await?.map_err(Error::from))
     }
 
@@ -564,7 +601,7 @@ impl Client {
         &self,
         request: data::WatchRollupRequest,
     ) -> Result<impl Stream<Item = Result<data::RollupBucket>> + use<>> {
-        let ask = |mut data: DataClient<ChannelPool>, request| async move { data.watch_rollup(request).await };
+        let ask = |mut data: DataClient<Pool>, request| async move { data.watch_rollup(request).await };
         Ok(self.ask(To::Anyone, Repeat::Always, &request, ask).await?.map_err(Error::from))
     }
 
@@ -572,14 +609,14 @@ impl Client {
     /// [`Producer::register`]).
     pub async fn register_producer(&self, game: &str, producer_id: &str) -> Result<Hlc> {
         let request = data::RegisterProducerRequest { game: game.to_owned(), producer_id: producer_id.to_owned() };
-        let ask = |mut data: DataClient<ChannelPool>, request| async move { data.register_producer(request).await };
+        let ask = |mut data: DataClient<Pool>, request| async move { data.register_producer(request).await };
         Ok(Hlc(self.ask(To::Anyone, Repeat::Always, &request, ask).await?.registered_at))
     }
 
     /// Lists the ids of the registered producers in a group. The group of an imported file is `file:NAME`.
     pub async fn list_producers(&self, game: &str, group: &str) -> Result<Vec<String>> {
         let request = data::ListProducersRequest { game: game.to_owned(), group: group.to_owned() };
-        let ask = |mut data: DataClient<ChannelPool>, request| async move { data.list_producers(request).await };
+        let ask = |mut data: DataClient<Pool>, request| async move { data.list_producers(request).await };
         Ok(self.ask(To::Anyone, Repeat::Always, &request, ask).await?.producer_ids)
     }
 }

@@ -8,12 +8,13 @@
 
 use std::{
     collections::HashMap,
-    sync::{Mutex, MutexGuard},
+    sync::{Arc, Mutex, MutexGuard},
     time::Duration,
 };
 
 use galoo_proto::{
     ShardId, Token, TokenRange,
+    access::access_client::AccessClient,
     admin::{TopologyRequest, TopologyResponse, admin_client::AdminClient},
     data::data_client::DataClient,
     limits::GRPC_MESSAGE_BYTES_MAX,
@@ -24,10 +25,11 @@ use galoo_proto::{
 use tokio::{sync::OnceCell, time::Instant};
 use tonic::transport::{Channel, Endpoint};
 
-use crate::{Error, Result, calls::Calls};
+use crate::{Error, NodeChannel, Result, calls::Calls, options::Connector};
 
-/// Timeout for establishing a connection.
-const CONNECT_TIMEOUT: Duration = Duration::from_secs(5);
+/// A pool of connections that carry the client's credentials.
+pub(crate) type Pool = NodeChannel<ChannelPool>;
+
 /// Timeout for fetching the topology. Without a topology, requests go to any node.
 const TOPOLOGY_TIMEOUT: Duration = Duration::from_secs(2);
 /// The topology is refreshed after this time, and on the next request after a failure.
@@ -39,6 +41,7 @@ const TOPOLOGY_AGE_MIN: Duration = Duration::from_millis(500);
 pub(crate) struct Nodes {
     /// The seed addresses that the caller passed to `connect`.
     given: Vec<String>,
+    pub(crate) connector: Arc<Connector>,
     state: Mutex<State>,
     /// Set once the cluster is known to support idempotency keys. A cluster version never decreases.
     pub(crate) has_keys: OnceCell<()>,
@@ -93,35 +96,20 @@ impl Map {
     }
 }
 
-fn endpoint(addr: &str) -> Result<Endpoint> {
-    let endpoint = Endpoint::from_shared(format!("http://{addr}"));
-    let endpoint = endpoint.map_err(|error| Error::Unreachable { addr: addr.to_owned(), reason: error.to_string() })?;
-    Ok(endpoint
-        .tcp_nodelay(true)
-        .connect_timeout(CONNECT_TIMEOUT)
-        .initial_stream_window_size(4 << 20)
-        .initial_connection_window_size(16 << 20)
-        .http2_keep_alive_interval(Duration::from_secs(5))
-        .keep_alive_timeout(Duration::from_secs(5)))
-}
-
 impl Nodes {
-    /// Connects to the first reachable address in a comma-separated list.
-    pub(crate) async fn connect(addrs: &str) -> Result<Self> {
-        let given: Vec<String> = addrs.split(',').map(|addr| addr.trim().to_owned()).collect();
+    /// Connects to the first reachable address in `given`.
+    pub(crate) async fn connect(given: Vec<String>, connector: Arc<Connector>) -> Result<Self> {
         let mut failed = None;
         for (turn, addr) in given.iter().enumerate() {
-            match endpoint(addr)?.connect().await {
+            // An invalid address is an error even if a later one is reachable.
+            connector.endpoint(addr)?;
+            match connector.connect(addr).await {
                 Ok(channel) => {
                     let channels = HashMap::from([(addr.clone(), channel)]);
                     let state = State { channels, turn, seed: turn, ..State::default() };
-                    return Ok(Self { given, state: Mutex::new(state), has_keys: OnceCell::new() });
+                    return Ok(Self { given, connector, state: Mutex::new(state), has_keys: OnceCell::new() });
                 }
-                Err(error) => {
-                    let cause = std::error::Error::source(&error);
-                    let reason = cause.map_or_else(|| error.to_string(), ToString::to_string);
-                    failed = Some(Error::Unreachable { addr: addr.clone(), reason });
-                }
+                Err(error) => failed = Some(error),
             }
         }
         Err(failed.unwrap_or(Error::Malformed("the list of addresses is empty")))
@@ -171,31 +159,41 @@ impl Nodes {
         let addr = self.any();
         let Ok(mut admin) = self.admin(&addr) else { return };
         match tokio::time::timeout(TOPOLOGY_TIMEOUT, admin.topology(TopologyRequest {})).await {
-            Ok(Ok(topology)) => self.lock().map = Map::new(topology.into_inner()),
+            Ok(Ok(topology)) => {
+                let mut map = Map::new(topology.into_inner());
+                // A seed forwards the requests for nodes that must not receive the credentials.
+                map.addrs.retain(|_, addr| self.connector.check(addr).is_ok());
+                self.lock().map = map;
+            }
             Ok(Err(_)) | Err(_) => self.failed(&addr),
         }
     }
 
-    /// Records a failure: moves on from `addr` if it is the current node or seed, and marks the topology as stale.
+    /// Records a failure: moves on from `addr` and marks the topology as stale.
     pub(crate) fn failed(&self, addr: &str) {
+        self.skip(addr);
+        self.lock().asked_at = None;
+    }
+
+    /// Moves on from `addr` if it is the current node or seed.
+    pub(crate) fn skip(&self, addr: &str) {
         let its_turn = self.any() == addr;
         let mut state = self.lock();
         state.turn += usize::from(its_turn);
         if self.given[state.seed] == addr {
             state.seed = (state.seed + 1) % self.given.len();
         }
-        state.asked_at = None;
     }
 
     /// Returns the channel to a node. It connects on first use and reconnects automatically.
-    fn channel(&self, addr: &str) -> Result<Channel> {
+    pub(crate) fn channel(&self, addr: &str) -> Result<NodeChannel> {
         let mut state = self.lock();
         if let Some(channel) = state.channels.get(addr) {
-            return Ok(channel.clone());
+            return Ok(self.connector.authenticated(channel.clone()));
         }
-        let channel = endpoint(addr)?.connect_lazy();
+        let channel = self.connector.endpoint(addr)?.connect_lazy();
         state.channels.insert(addr.to_owned(), channel.clone());
-        Ok(channel)
+        Ok(self.connector.authenticated(channel))
     }
 
     /// Returns the call stream to a node, opening a new one if there is none or it has closed.
@@ -214,23 +212,27 @@ impl Nodes {
         if let Some(pool) = state.pools.get(addr) {
             return Ok(pool.clone());
         }
-        let pool = ChannelPool::new(endpoint(addr)?, Endpoint::connect_lazy);
+        let pool = ChannelPool::new(self.connector.endpoint(addr)?, Endpoint::connect_lazy);
         state.pools.insert(addr.to_owned(), pool.clone());
         Ok(pool)
     }
 
     /// Returns a client of the data service. A stalled stream of this client delays no other call.
-    pub(crate) fn data(&self, addr: &str) -> Result<DataClient<ChannelPool>> {
-        Ok(DataClient::new(self.pool(addr)?)
+    pub(crate) fn data(&self, addr: &str) -> Result<DataClient<Pool>> {
+        Ok(DataClient::new(self.connector.authenticated(self.pool(addr)?))
             .max_decoding_message_size(GRPC_MESSAGE_BYTES_MAX)
             .max_encoding_message_size(GRPC_MESSAGE_BYTES_MAX))
     }
 
-    pub(crate) fn admin(&self, addr: &str) -> Result<AdminClient<Channel>> {
+    pub(crate) fn admin(&self, addr: &str) -> Result<AdminClient<NodeChannel>> {
         Ok(AdminClient::new(self.channel(addr)?).max_decoding_message_size(GRPC_MESSAGE_BYTES_MAX))
     }
 
-    pub(crate) fn pipes(&self, addr: &str) -> Result<PipesClient<Channel>> {
+    pub(crate) fn access(&self, addr: &str) -> Result<AccessClient<NodeChannel>> {
+        Ok(AccessClient::new(self.channel(addr)?).max_decoding_message_size(GRPC_MESSAGE_BYTES_MAX))
+    }
+
+    pub(crate) fn pipes(&self, addr: &str) -> Result<PipesClient<NodeChannel>> {
         Ok(PipesClient::new(self.channel(addr)?).max_decoding_message_size(GRPC_MESSAGE_BYTES_MAX))
     }
 }
@@ -243,7 +245,8 @@ mod tests {
     fn admin_requests_leave_a_failed_seed_while_data_requests_use_a_discovered_node() {
         let map = Map { addrs: HashMap::from([(3, "c".to_owned())]), ..Map::default() };
         let state = Mutex::new(State { map, ..State::default() });
-        let nodes = Nodes { given: vec!["a".to_owned(), "b".to_owned()], state, has_keys: OnceCell::new() };
+        let given = vec!["a".to_owned(), "b".to_owned()];
+        let nodes = Nodes { given, connector: Arc::default(), state, has_keys: OnceCell::new() };
         nodes.failed("a");
         nodes.failed("b");
         assert_eq!((nodes.any().as_str(), nodes.chosen().as_str()), ("c", "a"));

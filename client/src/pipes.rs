@@ -5,7 +5,7 @@ use galoo_proto::pipes::{
     ListTopicsRequest, Pipe, PipeKind, PipeStatus, SetPipePausedRequest, Topic, TopicSettings, TopicStatus,
     pipes_client::PipesClient,
 };
-use tonic::{Response, Status, transport::Channel};
+use tonic::{Response, Status};
 
 use crate::{Client, Result, nodes::Nodes};
 
@@ -13,7 +13,7 @@ impl Client {
     async fn pipes<R: Clone, T, F: Future<Output = Result<Response<T>, Status>>>(
         &self,
         request: &R,
-        ask: impl Fn(PipesClient<Channel>, R) -> F,
+        ask: impl Fn(PipesClient<crate::NodeChannel>, R) -> F,
     ) -> Result<T> {
         self.at_seed(Nodes::pipes, request, ask).await
     }

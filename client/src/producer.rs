@@ -26,8 +26,7 @@ pub struct Stored {
 /// Sums the results of a batch's parts, or returns the first error.
 pub(crate) fn stored(response: &AppendResponse) -> Result<Stored> {
     if let Some(error) = &response.error {
-        let code = tonic::Code::from_i32(error.code);
-        return Err(Error::Status { code, message: error.message.clone() });
+        return Err(Error::of_call(error.clone()));
     }
     let mut all = Stored::default();
     for part in &response.parts {
@@ -178,7 +177,8 @@ impl AppendStream {
             answers.push(self.answer().await?);
         }
         if self.lane.is_none() {
-            self.reopen().await;
+            // A failure is reported when the response is awaited.
+            let _ = self.reopen().await;
         }
         let acked_below =
             self.waiting.front().and_then(|first| first.producer.as_ref()).map_or(number, |first| first.number);
@@ -204,13 +204,14 @@ impl AppendStream {
     /// Waits for the oldest batch's acknowledgement, retrying after transient failures.
     async fn answer(&mut self) -> Result<Answer> {
         let mut backoff = Backoff::new(&self.producer.client);
-        if self.lane.is_none() {
-            self.reopen().await;
-        }
         let response = loop {
+            let opened = if self.lane.is_none() { self.reopen().await } else { Ok(()) };
             let answered = match &mut self.lane {
                 Some(lane) => lane.answers.message().await.map_err(Error::from),
-                None => Err(Error::StreamEnded),
+                None => Err(opened
+                    .err()
+                    .filter(|error| error.is_denied() || error.retry_after().is_some())
+                    .unwrap_or(Error::StreamEnded)),
             };
             let error = match answered {
                 Ok(Some(response)) => break response,
@@ -221,10 +222,10 @@ impl AppendStream {
                 tracing::debug!(%error, addr = lane.addr, "append stream failed");
                 self.producer.client.nodes.failed(&lane.addr);
             }
-            if !error.is_retryable() || !backoff.wait().await {
-                return Err(stream_error(error));
+            if !error.is_retryable() || !backoff.wait(error.retry_after()).await {
+                // A revocation ends the stream with batches in flight, which may be stored.
+                return Err(if error.is_denied() { error.after_uncertain_attempt() } else { stream_error(error) });
             }
-            self.reopen().await;
         };
         // The batch stays queued, and the stream stays detached, until the outcome is final. If this future is
         // cancelled or fails with a retryable error, the next call opens a new stream and resends the whole queue.
@@ -235,6 +236,9 @@ impl AppendStream {
         if decided.as_ref().is_err_and(Error::is_retryable) {
             // The node holds back the later batches of this stream, so they are resent on a new one.
             lane = None;
+            if let Some(delay) = decided.as_ref().err().and_then(Error::retry_after) {
+                tokio::time::sleep(delay.min(self.producer.client.retry_for)).await;
+            }
             decided = self.store(request).await;
         }
         if !decided.as_ref().is_err_and(Error::is_retryable) {
@@ -245,14 +249,15 @@ impl AppendStream {
     }
 
     /// Opens a stream to another node and resends all unacknowledged batches in order.
-    async fn reopen(&mut self) {
-        let Ok(lane) = Lane::open(&self.producer.client, self.window).await else { return };
+    async fn reopen(&mut self) -> Result<()> {
+        let lane = Lane::open(&self.producer.client, self.window).await?;
         for request in &self.waiting {
             if lane.requests.send(request.clone()).await.is_err() {
                 break;
             }
         }
         self.lane = Some(lane);
+        Ok(())
     }
 
     /// Sends one batch outside the stream, with retries. Only the oldest batch may be sent this way, because it has no

@@ -135,8 +135,8 @@ pub(super) async fn load(source: Source, client: Client, dir: PathBuf, meter: Me
     match source {
         Source::Game(config) => simulated(config, client, meter).await,
         Source::File(file) => {
-            // The import uses `client`, so this address is never used.
-            let connection = Connection { addr: String::new(), json: true };
+            // The import uses `client`, and prints nothing, so the connection options are unused.
+            let connection = Connection::default();
             let args = ImportArgs::detecting(file, GAME.to_owned(), dir.join("rejected.ndjson"), connection);
             let import =
                 tokio::task::spawn_blocking(|| Import::open(args)).await.context("the reader thread failed")??;

@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-use galoo_client::{Client, Error};
+use galoo_client::{Client, ConnectOptions, Error};
 use galoo_proto::{
     admin::{ReadinessProblem, StatusResponse},
     meta::NodeState,
@@ -40,13 +40,20 @@ type Finding = (State, String);
 /// Runs the check and prints its result. Any state other than OK is a [`Failure::Check`].
 pub(super) async fn run(connection: &Connection) -> Result<(), Failure> {
     let addr = &connection.addr;
-    let (state, summary) = match tokio::time::timeout(CHECK_TIMEOUT, query(addr)).await {
+    let checked = async {
+        let options = connection.login().and_then(|login| connection.options(login.as_ref()));
+        match options {
+            Ok(options) => query(addr, options).await,
+            Err(failure) => Ok(vec![(State::Unknown, failure.to_string())]),
+        }
+    };
+    let (state, summary) = match tokio::time::timeout(CHECK_TIMEOUT, checked).await {
         Ok(Ok(findings)) => summarize(findings),
         Ok(Err(Error::Status { code: tonic::Code::Unimplemented, .. })) => {
             (State::Unknown, format!("the node at {addr} is too old to report its readiness; upgrade it"))
         }
         Ok(Err(error)) if error.is_retryable() => (State::Critical, error.to_string()),
-        Ok(Err(error)) => (State::Unknown, error.to_string()),
+        Ok(Err(error)) => (State::Unknown, Failure::from(error).to_string()),
         Err(_) => (State::Critical, format!("no response from {addr} within {CHECK_TIMEOUT:?}")),
     };
     // Nagios reads only the first line, and takes the text after `|` for performance data.
@@ -61,8 +68,8 @@ pub(super) async fn run(connection: &Connection) -> Result<(), Failure> {
     if state == State::Ok { Ok(()) } else { Err(Failure::Check(state as u8)) }
 }
 
-async fn query(addr: &str) -> Result<Vec<Finding>, Error> {
-    let client = Client::connect(addr).await?;
+async fn query(addr: &str, options: ConnectOptions) -> Result<Vec<Finding>, Error> {
+    let client = Client::connect_with(addr, options).await?;
     let mut findings: Vec<_> = client.readiness().await?.into_iter().map(of_problem).collect();
     // The status of a node that is cut off or has not started adds nothing reliable.
     if findings.iter().all(|(state, _)| *state < State::Critical) {

@@ -65,7 +65,7 @@ impl Pages {
             }
             self.open = None;
             let backoff = self.backoff.get_or_insert(Backoff::new(&self.client));
-            if !error.is_retryable() || !backoff.wait().await {
+            if !error.is_retryable() || !backoff.wait(error.retry_after()).await {
                 self.backoff = None;
                 return Err(error);
             }

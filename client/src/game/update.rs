@@ -47,7 +47,7 @@ impl Game {
             if let Some(error) = unless_conflict(error, &guarded) {
                 return Err(error.into());
             }
-            if !backoff.wait().await {
+            if !backoff.wait(None).await {
                 return Err(Error::Contended { attempts }.into());
             }
         }
