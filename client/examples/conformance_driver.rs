@@ -13,7 +13,7 @@ use std::{
 };
 
 use galoo_client::{
-    Client,
+    Client, ConnectOptions,
     game::{BufferOptions, Error, Event, Game, Json, Player, Result, Standings, Start, StoredEvent, Value, Write},
 };
 use serde_json::{Map, Value as Tree, json};
@@ -25,9 +25,24 @@ async fn main() -> Result<(), Box<dyn std::error::Error>> {
     let [game, addrs] = arguments.as_slice() else {
         return Err("usage: conformance_driver GAME ADDR[,ADDR...]".into());
     };
-    let game = Client::connect(addrs).await?.game(game);
+    let mut options = ConnectOptions::new();
+    if let Ok(file) = std::env::var("GALOO_CA_CERT") {
+        options = options.with_ca_pem(std::fs::read(file)?);
+    }
+    if let Ok(key) = std::env::var("GALOO_API_KEY") {
+        options = options.with_api_key(key);
+    }
+    if let Ok(user) = std::env::var("GALOO_USER") {
+        options = options.with_password(user, std::env::var("GALOO_PASSWORD")?);
+    }
+    // The other SDKs connect on first use, so the protocol reports a connection error with each request.
+    let game = Client::connect_with(addrs, options).await.map(|client| client.game(game));
     for line in std::io::stdin().lock().lines() {
-        let response = match run(&game, &serde_json::from_str::<Tree>(&line?)?).await {
+        let result = match &game {
+            Ok(game) => run(game, &serde_json::from_str::<Tree>(&line?)?).await,
+            Err(error) => Err(Error::Request(error.clone())),
+        };
+        let response = match result {
             Ok(result) => json!({"ok": result}),
             Err(error) => json!({"error": error_tree(&error)}),
         };

@@ -42,9 +42,12 @@ def wait_until(condition: Callable[[], object], subject: str) -> None:
         time.sleep(0.05)
 
 
-def spawn(command: Sequence[str], stdin: int, stdout: int | IO[bytes], stderr: IO[bytes]) -> subprocess.Popen[bytes]:
+def spawn(
+    command: Sequence[str], stdin: int, stdout: int | IO[bytes], stderr: IO[bytes], **variables: str
+) -> subprocess.Popen[bytes]:
     """Starts a program that the kernel kills when the calling thread ends, so call this from the main thread."""
-    return subprocess.Popen(["setpriv", "--pdeathsig", "KILL", *command], stdin=stdin, stdout=stdout, stderr=stderr)
+    command = ["setpriv", "--pdeathsig", "KILL", *command]
+    return subprocess.Popen(command, stdin=stdin, stdout=stdout, stderr=stderr, env=os.environ | variables)
 
 
 def reserve_ports(stack: contextlib.ExitStack, count: int) -> list[int]:
@@ -61,6 +64,14 @@ def reserve_ports(stack: contextlib.ExitStack, count: int) -> list[int]:
     raise OSError(f"no block of {count} free ports in {PORTS}")
 
 
+def create_certificates(binary: str, directory: Path) -> Path:
+    """Creates a CA with a node and an operator certificate, and returns the CA's certificate file."""
+    command = [binary, "cert", "init", "--certs-dir", str(directory), "--hosts", "localhost"]
+    done = subprocess.run(command, capture_output=True, text=True, timeout=WAIT_SECONDS_MAX)
+    expect(done.returncode == 0, f"galoo cert init: {done.stderr}")
+    return directory / "ca.crt"
+
+
 @dataclass
 class Node:
     """A node, which keeps its ports across restarts. `id` is known once the cluster has formed."""
@@ -68,6 +79,7 @@ class Node:
     directory: Path
     grpc_port: int
     http_port: int
+    scheme: str
     id: int = 0
     process: subprocess.Popen[bytes] | None = None
 
@@ -77,16 +89,20 @@ class Node:
 
     @property
     def url(self) -> str:
-        return f"http://127.0.0.1:{self.http_port}"
+        return f"{self.scheme}://127.0.0.1:{self.http_port}"
 
 
 class Cluster:
     """Nodes with the balancer disabled, so that leaders and replicas stay where a test puts them."""
 
-    def __init__(self, binary: str, scratch: Path, ports: list[int]) -> None:
+    def __init__(self, binary: str, scratch: Path, ports: list[int], is_secure: bool = False) -> None:
         self.binary = binary
         self.scratch = scratch
-        self.nodes = [Node(scratch / f"node{i // 2 + 1}", ports[i], ports[i + 1]) for i in range(0, len(ports), 2)]
+        self.ca_file = create_certificates(binary, scratch / "certs") if is_secure else None
+        self._certs_options = ["--certs-dir", str(scratch / "certs")] if is_secure else []
+        scheme = "https" if is_secure else "http"
+        pairs = zip(ports[::2], ports[1::2], strict=True)
+        self.nodes = [Node(scratch / f"node{i}", grpc, http, scheme) for i, (grpc, http) in enumerate(pairs, 1)]
         self.urls = [node.url for node in self.nodes]
         (scratch / "galoo.toml").write_text("[cluster]\nbalance = false\n")
 
@@ -115,13 +131,13 @@ class Cluster:
         self._launch(node)
         self._wait_for_line(node, "galoo ready")
 
-    def cli(self, *words: str, node: Node | None = None) -> Any:
+    def cli(self, *words: str, node: Node | None = None, stdin: str = "") -> Any:
         """Runs a command with `--json`, and repeats it while the cluster is unavailable."""
         addresses = node.grpc if node else ",".join(node.grpc for node in self.nodes if node.process)
         deadline = time.monotonic() + WAIT_SECONDS_MAX
         while True:
-            command = [self.binary, *words, "--addr", addresses, "--json"]
-            done = subprocess.run(command, capture_output=True, text=True, timeout=WAIT_SECONDS_MAX)
+            command = [self.binary, *words, "--addr", addresses, "--json", *self._certs_options]
+            done = subprocess.run(command, input=stdin, capture_output=True, text=True, timeout=WAIT_SECONDS_MAX)
             if done.returncode != EXIT_UNAVAILABLE or time.monotonic() > deadline:
                 expect(done.returncode == 0, f"galoo {' '.join(words)}: {done.stdout}{done.stderr}")
                 return json.loads(done.stdout or "null")
@@ -166,6 +182,7 @@ class Cluster:
         command = [self.binary, "server", "--data-dir", str(node.directory / "data")]
         command += ["--config", str(self.scratch / "galoo.toml"), "--join", ",".join(n.grpc for n in self.nodes)]
         command += ["--grpc", node.grpc, "--http", f"127.0.0.1:{node.http_port}", "--pg", "127.0.0.1:0"]
+        command += self._certs_options
         with open(node.directory / "stdout", "wb") as stdout, open(node.directory / "log", "ab") as log:
             node.process = spawn(command, subprocess.DEVNULL, stdout, log)
 
@@ -178,11 +195,11 @@ class Cluster:
 
 
 @contextlib.contextmanager
-def running(binary: str, nodes: int) -> Iterator[Cluster]:
+def running(binary: str, nodes: int, *, is_secure: bool = False) -> Iterator[Cluster]:
     """Runs a new cluster until the block ends. If the block fails, prints the end of each node's log."""
     with contextlib.ExitStack() as stack:
         scratch = Path(stack.enter_context(tempfile.TemporaryDirectory()))
-        cluster = Cluster(binary, scratch, reserve_ports(stack, 2 * nodes))
+        cluster = Cluster(binary, scratch, reserve_ports(stack, 2 * nodes), is_secure)
         try:
             cluster.form()
             yield cluster

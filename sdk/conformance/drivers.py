@@ -50,12 +50,13 @@ def build(name: str, scratch: Path) -> Sdk:
 
 
 class Driver:
-    """A running driver. Its standard error is the suite's."""
+    """A running driver. Its standard error is the suite's, and `variables` are added to its environment."""
 
-    def __init__(self, sdk: Sdk, game: str, ports: Sequence[int]) -> None:
+    def __init__(self, sdk: Sdk, game: str, ports: Sequence[int], **variables: str) -> None:
         self.sdk = sdk
-        addresses = ",".join(f"{'' if sdk.uses_grpc else 'http://'}127.0.0.1:{port}" for port in ports)
-        self._process = spawn([str(sdk.program), game, addresses], subprocess.PIPE, subprocess.PIPE, sys.stderr.buffer)
+        scheme = "" if sdk.uses_grpc else "https://" if "GALOO_CA_CERT" in variables else "http://"
+        command = [str(sdk.program), game, ",".join(f"{scheme}127.0.0.1:{port}" for port in ports)]
+        self._process = spawn(command, subprocess.PIPE, subprocess.PIPE, sys.stderr.buffer, **variables)
         assert self._process.stdin and self._process.stdout
         self._input, self._output = self._process.stdin, self._process.stdout
 

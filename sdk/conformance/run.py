@@ -14,17 +14,20 @@ import drivers
 import failover
 import trade
 from scenarios import Scenarios
+from security import Security
 
 from cluster import expect, running
 
 
 def conformance(binary: str, names: list[str], kills: int) -> None:
-    """Runs the scenarios and the failover test for each SDK on one cluster."""
+    """Runs each SDK's scenarios and security checks on a secure cluster, and the failover test on an insecure one."""
     with tempfile.TemporaryDirectory() as scratch:
         sdks = [drivers.build(name, Path(scratch)) for name in names]
+        with running(binary, 3, is_secure=True) as cluster:
+            suite = unittest.TestSuite(tests.for_sdk(cluster, sdk) for tests in (Scenarios, Security) for sdk in sdks)
+            expect(unittest.TextTestRunner().run(suite).wasSuccessful(), "some scenarios failed")
         with running(binary, 3) as cluster:
-            suite = unittest.TestSuite(Scenarios.for_sdk(cluster, sdk) for sdk in sdks)
-            failures = [] if unittest.TextTestRunner().run(suite).wasSuccessful() else ["some scenarios failed"]
+            failures = []
             for victim in cluster.nodes[:kills]:
                 failures += failover.run(cluster, sdks, victim)
             expect(not failures, "\n".join(failures))

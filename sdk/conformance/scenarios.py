@@ -1,4 +1,4 @@
-"""The scenarios that every SDK must pass on a healthy cluster.
+"""The scenarios that every SDK must pass on a healthy, secure cluster, with a backend key.
 
 Each SDK has its own game. Stored data is also read with a second client, so that an encoding error cannot be cancelled
 by the same error in decoding.
@@ -81,6 +81,7 @@ class Scenarios(unittest.TestCase):
     sdk: ClassVar[Sdk]
     name: ClassVar[str]
     ports: ClassVar[list[int]]
+    login: ClassVar[dict[str, str]]
     driver: ClassVar[Driver]
     observer: ClassVar[galoo.Game]
 
@@ -94,8 +95,11 @@ class Scenarios(unittest.TestCase):
     def setUpClass(cls) -> None:
         create_game(cls.cluster, cls.name)
         cls.ports = [cls.sdk.port(node) for node in cls.cluster.nodes]
-        cls.driver = cls.enterClassContext(Driver(cls.sdk, cls.name, cls.ports))
-        cls.observer = cls.enterClassContext(galoo.connect(cls.cluster.urls[::-1], cls.name))
+        key, ca_file = cls.cluster.cli("key", "create", cls.name, "--scope", "backend")["key"], cls.cluster.ca_file
+        cls.login = {"GALOO_CA_CERT": str(ca_file), "GALOO_API_KEY": key}
+        cls.driver = cls.enterClassContext(Driver(cls.sdk, cls.name, cls.ports, **cls.login))
+        observer = galoo.connect(cls.cluster.urls[::-1], cls.name, api_key=key, ca_file=ca_file)
+        cls.observer = cls.enterClassContext(observer)
 
     @classmethod
     def tearDownClass(cls) -> None:
@@ -213,7 +217,7 @@ class Scenarios(unittest.TestCase):
         writes = [write(f"once-{i}", op("increment", "n:x", 1), events=[{"event_type": "paid"}]) for i in range(6)]
         first = self.commit(*writes, key="order-1")
         # Another process, through another node.
-        with Driver(self.sdk, self.name, self.ports[::-1]) as other:
+        with Driver(self.sdk, self.name, self.ports[::-1], **self.login) as other:
             self.assertEqual(other.ok("transact", writes=writes, key="order-1"), first | {"duplicate": True})
         self.assertFalse(first["duplicate"])
         self.rejected("idempotency_key_conflict", *writes[:5], key="order-1")
@@ -271,7 +275,9 @@ class Scenarios(unittest.TestCase):
             with self.subTest(request=f"{fields}"[:200]):
                 self.assertIn(self.driver.error(name, **fields)["code"], ("invalid_argument", "out_of_range"))
         self.assertEqual(self.driver.error("top", leaderboard="missing", limit=1)["code"], "not_found")
-        with Driver(self.sdk, "missing", self.ports) as other:
+        # Only an operator learns that a game does not exist.
+        operator = self.login | {"GALOO_API_KEY": self.cluster.cli("key", "create", "--scope", "operator")["key"]}
+        with Driver(self.sdk, "missing", self.ports, **operator) as other:
             self.assertEqual(other.error("get", player_ids=["a"])["code"], "not_found")
         self.assertEqual(self.state("invalid-0"), [{}])
 
@@ -315,7 +321,7 @@ class Scenarios(unittest.TestCase):
         append(range(50))
         first = self.driver.ok("subscribe", event_type="feed", count=1)
         append(range(50, 80))
-        with Driver(self.sdk, self.name, self.ports[::-1]) as other:
+        with Driver(self.sdk, self.name, self.ports[::-1], **self.login) as other:
             other.send("subscribe", event_type="feed", cursor=first["cursor"], count=100 - len(first["events"]))
             append(range(80, 100))
             events = first["events"] + other.result()["events"]
@@ -363,6 +369,6 @@ class Scenarios(unittest.TestCase):
 
     def test_an_address_that_refuses_connections_is_skipped(self) -> None:
         closed = reserve_ports(self.enterContext(contextlib.ExitStack()), 1)
-        with Driver(self.sdk, self.name, closed + self.ports[:1]) as other:
+        with Driver(self.sdk, self.name, closed + self.ports[:1], **self.login) as other:
             other.ok("transact", writes=[write("skipped", op("increment", "n:x", 1))])
         self.assertEqual(self.state("skipped"), [{"n:x": 1}])

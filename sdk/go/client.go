@@ -17,7 +17,6 @@
 package galoo
 
 import (
-	"encoding/base64"
 	"fmt"
 	"net"
 	"net/http"
@@ -38,27 +37,12 @@ type Client struct {
 	attemptTimeout time.Duration
 	updateAttempts int
 	// Authorization headers are closures, so that no fmt verb or reflection-based logger can print them.
-	keyAuth, sqlAuth func() string
+	auth, sqlAuth func() string
+	security      security
 }
 
 // Option configures a [Client].
 type Option func(*Client)
-
-// WithAPIKey sends the API key with every request. An empty key sends none.
-func WithAPIKey(key string) Option {
-	return func(c *Client) {
-		c.keyAuth = nil
-		if key != "" {
-			c.keyAuth = func() string { return "Bearer " + key }
-		}
-	}
-}
-
-// WithSQLUser makes [Client.SQL] authenticate as a SQL user instead of with the API key.
-func WithSQLUser(user, password string) Option {
-	header := "Basic " + base64.StdEncoding.EncodeToString([]byte(user+":"+password))
-	return func(c *Client) { c.sqlAuth = func() string { return header } }
-}
 
 // WithTimeout limits a request, including all of its retries. The default is 60 seconds.
 func WithTimeout(d time.Duration) Option { return func(c *Client) { c.timeout = d } }
@@ -69,7 +53,7 @@ func WithAttemptTimeout(d time.Duration) Option { return func(c *Client) { c.att
 // WithUpdateAttempts limits how often [Client.Update] reads and decides. The default is 100.
 func WithUpdateAttempts(n int) Option { return func(c *Client) { c.updateAttempts = n } }
 
-// WithTransport replaces the HTTP transport, for example to configure TLS or tracing. The transport must not retry
+// WithTransport replaces the HTTP transport, for example to add tracing. The transport must not retry
 // requests. The default one honours the proxy environment variables, except for loopback addresses.
 func WithTransport(t http.RoundTripper) Option { return func(c *Client) { c.http.Transport = t } }
 
@@ -91,8 +75,11 @@ func Connect(addresses []string, game string, options ...Option) (*Client, error
 		return nil, invalid("a game name and at least one address are required")
 	case c.timeout <= 0 || c.attemptTimeout <= 0 || c.updateAttempts <= 0:
 		return nil, invalid("timeouts and the number of update attempts must be positive")
-	case c.keyAuth != nil && !visibleASCII(strings.TrimPrefix(c.keyAuth(), "Bearer ")):
-		return nil, invalid("the API key must consist of visible ASCII characters")
+	case c.http.Transport != nil && c.security.hasTLSOptions():
+		return nil, invalid("TLS options apply only to the default transport")
+	}
+	if err := c.checkCredentials(); err != nil {
+		return nil, err
 	}
 	for i, address := range addresses {
 		u, err := url.Parse(address)
@@ -101,13 +88,22 @@ func Connect(addresses []string, game string, options ...Option) (*Client, error
 			// The address is not quoted, because it may contain a password.
 			return nil, invalid("address %d must be an http:// or https:// URL without credentials or a query", i)
 		}
+		if err := c.checkEncrypted(u); err != nil {
+			return nil, err
+		}
 		c.addresses = append(c.addresses, strings.TrimRight(address, "/"))
 	}
 	if c.http.Transport == nil {
+		config, err := c.security.tlsConfig()
+		if err != nil {
+			return nil, err
+		}
 		c.ownsTransport = true
 		c.http.Transport = &http.Transport{
 			Proxy:               http.ProxyFromEnvironment,
 			DialContext:         (&net.Dialer{Timeout: 5 * time.Second}).DialContext,
+			TLSClientConfig:     config,
+			TLSHandshakeTimeout: 5 * time.Second,
 			MaxIdleConnsPerHost: 128,
 			IdleConnTimeout:     30 * time.Second,
 		}

@@ -41,6 +41,14 @@ const (
 // ErrClosed is returned by a [Buffer] or a [Subscription] after Close.
 var ErrClosed = errors.New("galoo: closed")
 
+// Denials, for [errors.Is]. A denied call wrote nothing and was not retried.
+var (
+	// ErrUnauthenticated means that the credentials are missing, wrong or revoked.
+	ErrUnauthenticated = errors.New("galoo: unauthenticated")
+	// ErrPermissionDenied means that the credentials lack the role that the error's message names.
+	ErrPermissionDenied = errors.New("galoo: permission denied")
+)
+
 // CodeOf returns the code of an error from this package, or "" if it has none.
 func CodeOf(err error) Code {
 	var unknown *OutcomeUnknownError
@@ -71,6 +79,12 @@ func (e *Error) Error() string { return fmt.Sprintf("galoo: %s: %s", e.Code, e.M
 
 // Unwrap returns the underlying network or context error, if any.
 func (e *Error) Unwrap() error { return e.cause }
+
+// Is matches [ErrUnauthenticated] and [ErrPermissionDenied].
+func (e *Error) Is(target error) bool {
+	return (target == ErrUnauthenticated && e.Code == CodeUnauthenticated) ||
+		(target == ErrPermissionDenied && e.Code == CodePermissionDenied)
+}
 
 // RejectedError is a transaction that the game's state did not allow. Nothing changed. The rejection is the result of
 // its idempotency key, so a new decision needs a new key.

@@ -6,7 +6,6 @@ import (
 	"bytes"
 	"context"
 	crand "crypto/rand"
-	"crypto/tls"
 	"encoding/hex"
 	"encoding/json"
 	"errors"
@@ -100,7 +99,7 @@ func (c *Client) retry(ctx context.Context, e effect, attempt func(context.Conte
 	}
 	ctx, cancel := context.WithTimeout(ctx, c.timeout)
 	defer cancel()
-	ambiguous := false
+	ambiguous, onlyTLSFailed := false, true
 	node := c.preferred.Load()
 	for failures := 0; ; failures++ {
 		attemptCtx, cancelAttempt := context.WithTimeout(ctx, c.attemptTimeout)
@@ -112,6 +111,10 @@ func (c *Client) retry(ctx context.Context, e effect, attempt func(context.Conte
 			return err
 		}
 		ambiguous = ambiguous || failure.ambiguous
+		onlyTLSFailed = onlyTLSFailed && tlsHint(failure) != ""
+		if onlyTLSFailed && failures+1 == len(c.addresses) {
+			return failure
+		}
 		mayApplyTwice := ambiguous && e.mayWrite && e.key == ""
 		if failure.Retryable && !mayApplyTwice {
 			node = c.failOver(node)
@@ -156,8 +159,8 @@ func (c *Client) send(ctx context.Context, address, path, key string, body []byt
 	}
 	if path == sqlPath && c.sqlAuth != nil {
 		request.Header.Set("Authorization", c.sqlAuth())
-	} else if c.keyAuth != nil {
-		request.Header.Set("Authorization", c.keyAuth())
+	} else if c.auth != nil {
+		request.Header.Set("Authorization", c.auth())
 	}
 	response, err := c.http.Do(request)
 	if err != nil {
@@ -171,9 +174,11 @@ func (c *Client) send(ctx context.Context, address, path, key string, body []byt
 }
 
 func networkError(err error) *Error {
+	if hint := tlsHint(err); hint != "" {
+		return &Error{Code: CodeUnavailable, Message: err.Error() + "; " + hint, Retryable: true, cause: err}
+	}
 	var op *net.OpError
-	var certificate *tls.CertificateVerificationError
-	unsent := (errors.As(err, &op) && op.Op == "dial") || errors.As(err, &certificate)
+	unsent := errors.As(err, &op) && op.Op == "dial"
 	return &Error{Code: CodeUnavailable, Message: err.Error(), Retryable: true, cause: err, ambiguous: !unsent}
 }
 
@@ -190,8 +195,13 @@ func responseError(response *http.Response) error {
 		// The response is from a proxy, which may have forwarded the request. Its body may echo request headers.
 		failure = &Error{Code: CodeInternal, Status: status, ambiguous: status < 300 || status >= 500}
 		failure.Message = fmt.Sprintf("HTTP status %d without a Galoo error; check the address", status)
-		if status >= 500 || status == http.StatusTooManyRequests || status == http.StatusRequestTimeout {
+		switch {
+		case status >= 500 || status == http.StatusTooManyRequests || status == http.StatusRequestTimeout:
 			failure.Code, failure.Retryable = CodeUnavailable, true
+		case status == http.StatusUnauthorized:
+			failure.Code = CodeUnauthenticated
+		case status == http.StatusForbidden:
+			failure.Code = CodePermissionDenied
 		}
 	case status == http.StatusConflict:
 		return body.Error.toRejection()

@@ -6,6 +6,7 @@ Usage: driver.py sync|async GAME ADDRESS[,ADDRESS...]
 import asyncio
 import dataclasses
 import json
+import os
 import sys
 from collections.abc import Awaitable, Callable
 from concurrent.futures import ThreadPoolExecutor
@@ -204,12 +205,18 @@ def serve(respond: Callable[[Request], object]) -> None:
 
 
 def main(mode: str, name: str, addresses: str) -> None:
+    user = os.environ.get("GALOO_USER")
+    options: dict[str, Any] = {
+        "ca_file": os.environ.get("GALOO_CA_CERT"),
+        "api_key": os.environ.get("GALOO_API_KEY"),
+        "auth": (user, os.environ["GALOO_PASSWORD"]) if user else None,
+    }
     if mode == "sync":
-        with galoo.connect(addresses, name) as game:
+        with galoo.connect(addresses, name, **options) as game:
             serve(lambda request: handle(game, request))
     else:
         with asyncio.Runner() as runner:
-            async_game = galoo.connect_async(addresses, name)
+            async_game = galoo.connect_async(addresses, name, **options)
             serve(lambda request: runner.run(handle_async(async_game, request)))
             runner.run(async_game.close())
 

@@ -50,7 +50,7 @@ class Retries(Case):
 
     async def test_only_a_result_of_the_key_settles_an_earlier_attempt(self):
         denied = error(403, "permission_denied")
-        await self.fails(galoo.GalooError, commit(self.connect(self.serve(denied))))
+        await self.fails(galoo.PermissionDenied, commit(self.connect(self.serve(denied))))
         await self.fails(galoo.OutcomeUnknown, commit(self.connect(self.serve(DROP, denied))))
         await self.fails(galoo.OutcomeUnknown, commit(self.connect(self.serve(error(500, "internal")))))
         conflict = error(409, "cell_conflict", write=0, index=2, found={"$bytes": "AA=="}, found_version="9")

@@ -4,6 +4,7 @@
  * line, using only the public API of the installed package.
  */
 
+import { readFileSync } from "node:fs";
 import { createInterface } from "node:readline";
 
 import {
@@ -23,6 +24,7 @@ import {
   stringifyJson,
   type Value,
 } from "galoo";
+import { tlsFetch } from "galoo/node";
 
 type Tagged = ["null"] | ["bool", boolean] | ["int" | "float" | "string" | "bytes" | "json", string];
 
@@ -72,7 +74,14 @@ type Request =
 
 const [name, addresses] = process.argv.slice(2);
 if (name === undefined || addresses === undefined) throw new Error("usage: driver GAME ADDR[,ADDR...]");
-const game = connect(addresses.split(","), { game: name, exactFloats: true });
+const { GALOO_CA_CERT: caFile, GALOO_API_KEY: apiKey, GALOO_USER: user, GALOO_PASSWORD: password = "" } = process.env;
+const game = connect(addresses.split(","), {
+  game: name,
+  exactFloats: true,
+  apiKey,
+  user: user === undefined ? undefined : { name: user, password },
+  fetch: caFile === undefined ? undefined : tlsFetch({ ca: readFileSync(caFile, "utf8") }),
+});
 
 function toNative(tagged: Tagged): Value {
   switch (tagged[0]) {

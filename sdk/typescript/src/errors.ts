@@ -57,6 +57,23 @@ export class GalooError extends Error {
   }
 }
 
+/** The credentials are missing, wrong or revoked. The call was not retried. */
+export class Unauthenticated extends GalooError {
+  override name = "Unauthenticated";
+}
+
+/** The credentials lack the role that the message names. The call was not retried. */
+export class PermissionDenied extends GalooError {
+  override name = "PermissionDenied";
+}
+
+/** Returns an error of the class that belongs to its code. */
+export function errorOf(code: ErrorCode, message: string, details: ErrorDetails = {}): GalooError {
+  if (code === "unauthenticated") return new Unauthenticated(code, message, details);
+  if (code === "permission_denied") return new PermissionDenied(code, message, details);
+  return new GalooError(code, message, details);
+}
+
 /** The location and the values of a rejection. Each field is undefined if it does not apply. */
 export interface RejectionDetails {
   /** The index of the rejected write in the transaction. */

@@ -5,10 +5,11 @@
  * the write ends with a result, with an error that settles its outcome, or with `OutcomeUnknown`.
  */
 
-import { GalooError, invalid, OutcomeUnknown, positive, Rejected } from "./errors.js";
+import { errorOf, GalooError, invalid, OutcomeUnknown, positive, Rejected } from "./errors.js";
 import { type JsonValue, parseJson, type ParseOptions } from "./json.js";
 import { Backoff, sleep } from "./retry.js";
-import { decodeValue, toBase64 } from "./values.js";
+import { authorizations, type Fetch, type SecurityOptions, tlsHint } from "./security.js";
+import { decodeValue } from "./values.js";
 
 /** Time limits, for a client or for one call. */
 export interface Timeouts {
@@ -31,13 +32,9 @@ export interface WriteOptions extends CallOptions {
 }
 
 /** Options of `connect`. */
-export interface ConnectOptions extends Timeouts, ParseOptions {
+export interface ConnectOptions extends Timeouts, ParseOptions, SecurityOptions {
   /** The name of the game. */
   readonly game: string;
-  /** An API key of the game. Ship only ingest keys in game clients. */
-  readonly apiKey?: string | undefined;
-  /** The credentials for `sql`, if the cluster has SQL users and `apiKey` is not a backend key. */
-  readonly sqlUser?: { readonly name: string; readonly password: string } | undefined;
 }
 
 /** A request to a route of the game. */
@@ -76,6 +73,9 @@ export class MaybeApplied extends Error {
   }
 }
 
+/** A connection that the TLS settings prevented. Nothing was sent. */
+class TlsFailed extends GalooError {}
+
 const REJECTIONS = ["precondition_failed", "cell_conflict", "row_too_large", "invariant_violated", "already_exists"];
 /** Codes that every attempt with the same body and key gets, so that no earlier attempt can have been applied. */
 const SETTLING = [...REJECTIONS, "invalid_argument", "too_large", "idempotency_key_conflict"];
@@ -100,30 +100,27 @@ export function decodeError(wire: WireError): GalooError {
     });
   }
   const { retryable, retry_after_ms: retryAfterMs, sqlstate } = wire;
-  return new GalooError(code, message, { retryable, retryAfterMs, sqlstate });
+  return errorOf(code, message, { retryable, retryAfterMs, sqlstate });
 }
 
 /** The connection settings of one game, and the address that currently responds. */
 export class Transport {
   readonly #origins: readonly string[];
   readonly #game: string;
-  readonly #authorization: string | undefined;
-  readonly #sqlAuthorization: string | undefined;
+  readonly #authorizations: ReturnType<typeof authorizations>;
+  readonly #customFetch: Fetch | undefined;
   readonly #parseOptions: ParseOptions;
   readonly #deadlineMs: number;
   readonly #attemptTimeoutMs: number;
   #current = 0;
 
   constructor(addresses: readonly string[], options: ConnectOptions) {
-    const { game, apiKey, sqlUser, exactFloats } = options;
+    const { game, exactFloats } = options;
     if (addresses.length === 0) throw invalid("at least one address is required");
-    // Checked here, because fetch would quote an invalid header value in its error.
-    if (apiKey !== undefined && !/^[!-~]+$/.test(apiKey)) throw invalid("apiKey must be visible ASCII characters");
     this.#origins = addresses.map(baseUrl);
     this.#game = pathSegment("game", game);
-    this.#authorization = apiKey && `Bearer ${apiKey}`;
-    this.#sqlAuthorization =
-      sqlUser && `Basic ${toBase64(new TextEncoder().encode(`${sqlUser.name}:${sqlUser.password}`))}`;
+    this.#authorizations = authorizations(this.#origins, options);
+    this.#customFetch = options.fetch;
     this.#parseOptions = { exactFloats };
     this.#deadlineMs = positive("deadlineMs", options.deadlineMs ?? 60_000);
     this.#attemptTimeoutMs = positive("attemptTimeoutMs", options.attemptTimeoutMs ?? 25_000);
@@ -158,10 +155,11 @@ export class Transport {
     const attemptMs = positive("attemptTimeoutMs", options.attemptTimeoutMs ?? this.#attemptTimeoutMs);
     const backoff = new Backoff(20, 1_000);
     let maybeApplied = false;
+    let onlyTlsFailed = true;
     const outcome = (error: GalooError): GalooError =>
       write && maybeApplied && !SETTLING.includes(error.code) ? new OutcomeUnknown(write.key, error) : error;
 
-    for (;;) {
+    for (let attempts = 1; ; attempts++) {
       if (signal?.aborted) throw outcome(cancelled(signal));
       const node = this.#current;
       const timeoutMs = Math.max(1, Math.min(attemptMs, deadline - performance.now()));
@@ -173,6 +171,8 @@ export class Transport {
         maybeApplied ||= failure instanceof MaybeApplied || AMBIGUOUS.includes(error.code);
       }
       if (!error.retryable && error.code !== "outcome_unknown") throw outcome(error);
+      onlyTlsFailed &&= error instanceof TlsFailed;
+      if (onlyTlsFailed && attempts === this.#origins.length) throw error;
       // Concurrent requests that fail on the same node move on by one address, not by one each.
       if (this.#current === node) this.failOver();
       const isUnsafe = write !== undefined && write.key === undefined && maybeApplied;
@@ -221,7 +221,9 @@ export class Transport {
       if (signal?.aborted) throw new MaybeApplied(cancelled(signal));
       const code = (cause as { cause?: { code?: string } }).cause?.code;
       const reason = timedOut ? `no response in ${Math.round(timeoutMs)} ms` : (code ?? String(cause));
-      const error = new GalooError("unavailable", `request to ${origin} failed: ${reason}`, { retryable: true, cause });
+      const [message, hint] = [`request to ${origin} failed: ${reason}`, tlsHint(code)];
+      if (hint) throw new TlsFailed("unavailable", `${message}; ${hint}`, { retryable: true, cause });
+      const error = new GalooError("unavailable", message, { retryable: true, cause });
       throw NOT_CONNECTED.includes(reason) ? error : new MaybeApplied(error);
     } finally {
       clearTimeout(timer);
@@ -235,13 +237,14 @@ export class Transport {
 
   #fetch({ path, body, headers: extra, write }: ApiRequest, init: RequestInit): Promise<Response> {
     const headers: Record<string, string> = { ...extra };
-    const authorization = (path === "sql" ? this.#sqlAuthorization : undefined) ?? this.#authorization;
+    const authorization = this.#authorizations[path === "sql" ? "sql" : "other"];
     if (authorization !== undefined) headers.Authorization = authorization;
     if (write?.key !== undefined) headers["Idempotency-Key"] = write.key;
     if (body !== undefined) headers["Content-Type"] = "application/json";
     const method = body === undefined ? "GET" : "POST";
     const url = `${this.#origin()}/v1/games/${this.#game}/${path}`;
-    return fetch(url, { ...init, method, headers, body: body ?? null, redirect: "manual", credentials: "omit" });
+    const send = this.#customFetch ?? fetch;
+    return send(url, { ...init, method, headers, body: body ?? null, redirect: "manual", credentials: "omit" });
   }
 
   /** Converts a failed response, which may come from a proxy instead of Galoo. */
@@ -258,7 +261,7 @@ export class Transport {
     }
     const retryAfterMs = 1_000 * Number(headers.get("Retry-After")) || undefined;
     if (status === 429) return new GalooError("resource_exhausted", message, { retryable: true, retryAfterMs });
-    return new GalooError(PROXY_CODES[status] ?? "failed_precondition", message);
+    return errorOf(PROXY_CODES[status] ?? "failed_precondition", message);
   }
 }
 

@@ -59,7 +59,12 @@ func main() {
 	if len(os.Args) != 3 {
 		log.Fatal("usage: driver GAME ADDR[,ADDR...]")
 	}
-	game, err := galoo.Connect(strings.Split(os.Args[2], ","), os.Args[1])
+	login := galoo.WithAPIKey(os.Getenv("GALOO_API_KEY"))
+	if user := os.Getenv("GALOO_USER"); user != "" {
+		login = galoo.WithUser(user, os.Getenv("GALOO_PASSWORD"))
+	}
+	ca := galoo.WithCAFile(os.Getenv("GALOO_CA_CERT"))
+	game, err := galoo.Connect(strings.Split(os.Args[2], ","), os.Args[1], ca, login)
 	if err != nil {
 		log.Fatal(err)
 	}

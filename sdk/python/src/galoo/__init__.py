@@ -6,7 +6,17 @@ operations of `_operations`, which do no I/O themselves.
 
 from ._async import AsyncGame, AsyncLeaderboard, AsyncScan, AsyncTransaction, connect_async
 from ._buffer import AsyncEventBuffer, EventBuffer
-from ._errors import AppendFailed, BufferFull, EventsFailed, GalooError, OutcomeUnknown, Rejected, Unavailable
+from ._errors import (
+    AppendFailed,
+    BufferFull,
+    EventsFailed,
+    GalooError,
+    OutcomeUnknown,
+    PermissionDenied,
+    Rejected,
+    Unauthenticated,
+    Unavailable,
+)
 from ._models import Appended, Batch, Cell, Column, Committed, Entry, Event, Player, Ranking, StoredEvent, Table
 from ._subscription import AsyncSubscription, Subscription
 from ._sync import Game, Leaderboard, Scan, Transaction, connect
@@ -35,6 +45,7 @@ __all__ = [
     "Game",
     "Leaderboard",
     "OutcomeUnknown",
+    "PermissionDenied",
     "Player",
     "PlayerWrite",
     "Ranking",
@@ -44,6 +55,7 @@ __all__ = [
     "Subscription",
     "Table",
     "Transaction",
+    "Unauthenticated",
     "Unavailable",
     "Value",
     "Writes",

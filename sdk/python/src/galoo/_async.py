@@ -13,6 +13,7 @@ from ._buffer import AsyncEventBuffer
 from ._models import Appended, Committed, Entry, Event, Player, Ranking, StoredEvent, Table, events_frame
 from ._operations import LeaderboardQueries, ReadOptions, ScanOptions
 from ._protocol import Endpoint
+from ._security import Credentials, FilePath, tls_context
 from ._stream import Stream
 from ._subscription import AsyncSubscription
 from ._transport import AsyncTransport
@@ -30,16 +31,24 @@ def connect_async(
     game: str,
     *,
     api_key: str | None = None,
+    auth: tuple[str, str] | None = None,
+    ca_file: FilePath | None = None,
     timeout: float = 60.0,
     attempt_timeout: float = 25.0,
     tls: ssl.SSLContext | None = None,
+    allow_plaintext_credentials: bool = False,
 ) -> "AsyncGame":
     """Returns a client that the tasks of one event loop can share. It opens connections when it first needs them.
 
     `addresses` are the HTTP URLs of any nodes, as a list or separated by commas. `timeout` limits a request with all
-    its retries, and `attempt_timeout` one attempt, in seconds. `tls` verifies `https` addresses.
+    its retries, and `attempt_timeout` one attempt, in seconds.
+
+    The credentials are `api_key` or `auth=(user, password)`. They go only to `https` or loopback addresses, unless
+    `allow_plaintext_credentials` is set. `ca_file` names the trusted CA certificates; `tls` replaces all TLS settings.
     """
-    return AsyncGame(Endpoint(addresses, game, api_key, timeout, attempt_timeout), AsyncTransport(tls))
+    credentials = Credentials(api_key, auth, allow_plaintext_credentials)
+    endpoint = Endpoint(addresses, game, credentials, timeout, attempt_timeout, needs_tls=ca_file is not None)
+    return AsyncGame(endpoint, AsyncTransport(tls_context(tls, ca_file)))
 
 
 class AsyncGame:

@@ -35,6 +35,14 @@ class Rejected(GalooError):
     """The idempotency key was used before, and this rejection was its first result."""
 
 
+class Unauthenticated(GalooError):
+    """The credentials are missing, wrong or revoked. Nothing was written, and the call was not retried."""
+
+
+class PermissionDenied(GalooError):
+    """The credentials lack the role that the message names. Nothing was written, and the call was not retried."""
+
+
 class Unavailable(GalooError):
     """No node served the call before the deadline. Nothing was written, so the call can be repeated."""
 

@@ -1,6 +1,5 @@
 """The requests and responses of each call, as operations that do no I/O."""
 
-import base64
 import json
 import re
 from collections.abc import Callable, Iterable, Mapping, Sequence, Set
@@ -11,6 +10,7 @@ from typing import Any, Literal, TypeAlias, TypedDict
 from ._errors import AppendFailed, GalooError, Rejected
 from ._models import Appended, Cell, Column, Committed, Entry, Event, Player, Ranking, StoredEvent, Table
 from ._protocol import Call, Endpoint, Failure, Operation, Sleep, backoff, idempotency_key, path_segment, server_error
+from ._security import basic
 from ._values import Parameter, Value, decode, decode_sql, dumps, encode, encode_parameter, present
 from ._writes import Writes
 
@@ -237,6 +237,8 @@ def sql(
     if isinstance(parameters, str | bytes | Mapping | Set):
         raise GalooError(f"parameters must be a list of values for $1, $2 and so on, not a {type(parameters).__name__}")
     body = dumps({"query": query, "parameters": [encode_parameter(value) for value in parameters]})
-    headers = {"Authorization": "Basic " + base64.b64encode(":".join(auth).encode()).decode()} if auth else None
+    if auth:
+        endpoint.credentials.check_encrypted(endpoint.urls)
+    headers = basic(auth) if auth else None
     is_query = bool(_QUERY_START.match(query)) and not _WRITE_WORD.search(query)
     return endpoint.post("/sql", body, parse, headers=headers, is_repeatable=is_query)

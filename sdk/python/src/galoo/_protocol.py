@@ -6,7 +6,6 @@ asyncio, so both clients share every decision.
 
 import json
 import random
-import re
 import time
 import uuid
 from collections.abc import Callable, Generator, Sequence
@@ -16,14 +15,15 @@ from urllib.parse import quote
 
 import httpx
 
-from ._errors import GalooError, OutcomeUnknown, Rejected, Unavailable
+from ._errors import GalooError, OutcomeUnknown, PermissionDenied, Rejected, Unauthenticated, Unavailable
+from ._security import VISIBLE_ASCII, Credentials, tls_hint
 from ._values import decode
 
 BACKOFF_FIRST_SECONDS = 0.02
 BACKOFF_MAX_SECONDS = 1.0
 CONNECT_SECONDS = 5.0
 
-_VISIBLE_ASCII = re.compile(r"[!-~]+")
+_DENIALS = {"unauthenticated": Unauthenticated, "permission_denied": PermissionDenied}
 
 
 @dataclass(frozen=True)
@@ -69,6 +69,7 @@ class Failure:
     error: GalooError
     retryable: bool
     may_have_applied: bool
+    is_tls: bool = False
 
 
 def backoff(failures: int) -> float:
@@ -78,12 +79,15 @@ def backoff(failures: int) -> float:
 
 def server_error(fields: dict[str, Any]) -> GalooError:
     """Returns the exception for the `error` object of a response."""
-    return GalooError(str(fields["message"]), code=str(fields["code"]), details=fields)
+    code = str(fields["code"])
+    return _DENIALS.get(code, GalooError)(str(fields["message"]), code=code, details=fields)
 
 
 def failure_of(outcome: Response | httpx.RequestError, url: str) -> Failure:
     """Classifies a transport error or a response other than 200."""
     if isinstance(outcome, httpx.RequestError):
+        if isinstance(outcome, httpx.ConnectError) and (hint := tls_hint(outcome)):
+            return Failure(GalooError(f"{url}: {outcome}; {hint}", code="unavailable"), True, False, is_tls=True)
         unsent = isinstance(outcome, httpx.ConnectError | httpx.ConnectTimeout | httpx.PoolTimeout)
         return Failure(GalooError(f"{url}: {outcome!r}", code="unavailable"), True, not unsent)
     try:
@@ -92,8 +96,9 @@ def failure_of(outcome: Response | httpx.RequestError, url: str) -> Failure:
     except (ValueError, KeyError, TypeError):
         # A proxy, or a node that predates the API, wrote this response.
         transient = outcome.status in (408, 429) or outcome.status >= 500
-        code = "unavailable" if transient else "not_found" if outcome.status == 404 else "internal"
-        error = GalooError(f"{url}: unexpected HTTP status {outcome.status}", code=code)
+        codes = {401: "unauthenticated", 403: "permission_denied", 404: "not_found"}
+        code = "unavailable" if transient else codes.get(outcome.status, "internal")
+        error = _DENIALS.get(code, GalooError)(f"{url}: unexpected HTTP status {outcome.status}", code=code)
         return Failure(error, transient, outcome.status >= 500 or outcome.status < 300)
     if outcome.status == 409:
         error = rejected = Rejected(error.message, code=error.code, details=fields)
@@ -109,7 +114,7 @@ def idempotency_key(key: str | None) -> str:
     """Returns the caller's key, or a random one."""
     if key is None:
         return uuid.uuid4().hex
-    if len(key) > 128 or not _VISIBLE_ASCII.fullmatch(key):
+    if len(key) > 128 or not VISIBLE_ASCII.fullmatch(key):
         raise GalooError(f"the idempotency key {key[:140]!r} must have 1 to 128 visible ASCII characters")
     return key
 
@@ -121,14 +126,16 @@ def path_segment(name: str) -> str:
     return quote(name, safe="")
 
 
-def _base_url(address: str) -> str:
+def _base_url(address: str, needs_tls: bool) -> str:
     # The messages omit the address, which may contain a password.
     try:
-        url = httpx.URL(address if "://" in address else f"http://{address}")
+        url = httpx.URL(address if "://" in address else f"{'https' if needs_tls else 'http'}://{address}")
     except httpx.InvalidURL:
         raise GalooError("an address is not a valid URL; use the form http://HOST:PORT") from None
     if url.scheme not in ("http", "https") or not url.host or url.userinfo or url.query or url.fragment:
         raise GalooError("an address must have the form http://HOST:PORT or https://HOST:PORT, without credentials")
+    if needs_tls and url.scheme != "https":
+        raise GalooError("with ca_file, every address must use https://")
     return str(url).rstrip("/")
 
 
@@ -136,17 +143,25 @@ class Endpoint:
     """A game's URLs and credentials. All calls use one node until it fails, and then the next one."""
 
     def __init__(
-        self, addresses: str | Sequence[str], game: str, api_key: str | None, timeout: float, attempt_timeout: float
+        self,
+        addresses: str | Sequence[str],
+        game: str,
+        credentials: Credentials,
+        timeout: float,
+        attempt_timeout: float,
+        *,
+        needs_tls: bool,
     ) -> None:
         addresses = addresses.split(",") if isinstance(addresses, str) else addresses
         if not addresses:
             raise GalooError("no address was given")
         if not (timeout > 0 and attempt_timeout > 0):
             raise GalooError(f"timeout ({timeout}) and attempt_timeout ({attempt_timeout}) must be positive")
-        if api_key is not None and not _VISIBLE_ASCII.fullmatch(api_key):
-            raise GalooError("the API key must consist of visible ASCII characters; check for a trailing newline")
-        self.urls = [f"{_base_url(address.strip())}/v1/games/{path_segment(game)}" for address in addresses]
-        self.headers = {} if api_key is None else {"Authorization": f"Bearer {api_key}"}
+        self.urls = [f"{_base_url(address.strip(), needs_tls)}/v1/games/{path_segment(game)}" for address in addresses]
+        self.credentials = credentials
+        self.headers = credentials.headers
+        if self.headers:
+            credentials.check_encrypted(self.urls)
         self.timeout = timeout
         self.attempt_timeout = attempt_timeout
         self.current = 0
@@ -177,7 +192,7 @@ class Endpoint:
             headers["Idempotency-Key"] = key
         deadline = time.monotonic() + self.timeout
         may_have_applied = False
-        failures = 0
+        failures = tls_failures = 0
         while True:
             node = self.current
             url = self.urls[node] + path
@@ -202,6 +217,9 @@ class Endpoint:
             if failure.retryable:
                 delay = self.fail_over(node, failure.error, failures)
                 failures += 1
+                tls_failures += failure.is_tls
+                if tls_failures == failures == len(self.urls):
+                    raise Unavailable(failure.error.message, code="unavailable")
                 if (is_repeatable or not may_have_applied) and time.monotonic() + delay < deadline:
                     yield Sleep(delay)
                     continue

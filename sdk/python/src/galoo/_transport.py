@@ -1,7 +1,6 @@
 """Performs the steps of an operation with httpx: `Transport` blocks, and `AsyncTransport` uses asyncio."""
 
 import asyncio
-import functools
 import inspect
 import ssl
 import time
@@ -17,16 +16,10 @@ T = TypeVar("T")
 CONNECTIONS_MAX = 100
 
 
-@functools.cache
-def _default_tls() -> ssl.SSLContext:
-    # Loading the root certificates takes tens of milliseconds, so clients share them.
-    return httpx.create_ssl_context()
-
-
-def _client_options(tls: ssl.SSLContext | None) -> dict[str, Any]:
+def _client_options(tls: ssl.SSLContext) -> dict[str, Any]:
     limits = httpx.Limits(max_connections=CONNECTIONS_MAX, max_keepalive_connections=CONNECTIONS_MAX)
     # Proxy variables and .netrc are meant for the web, and must not redirect database traffic.
-    return {"verify": tls or _default_tls(), "limits": limits, "trust_env": False}
+    return {"verify": tls, "limits": limits, "trust_env": False}
 
 
 def timeouts(seconds: float) -> httpx.Timeout:
@@ -43,7 +36,7 @@ def check_open(client: httpx.Client | httpx.AsyncClient) -> None:
 class Transport:
     """A thread-safe connection pool."""
 
-    def __init__(self, tls: ssl.SSLContext | None) -> None:
+    def __init__(self, tls: ssl.SSLContext) -> None:
         self.client = httpx.Client(**_client_options(tls))
 
     def run(self, operation: Operation[T]) -> T:
@@ -87,7 +80,7 @@ class Transport:
 class AsyncTransport:
     """A connection pool for one event loop."""
 
-    def __init__(self, tls: ssl.SSLContext | None) -> None:
+    def __init__(self, tls: ssl.SSLContext) -> None:
         self.client = httpx.AsyncClient(**_client_options(tls))
 
     async def run(self, operation: Operation[T]) -> T:

@@ -1,0 +1,66 @@
+/// <reference types="node" />
+/** `galoo/node`: TLS settings for Node.js, whose global `fetch` has none. */
+
+import type { IncomingMessage } from "node:http";
+import { Agent, request } from "node:https";
+import { createSecureContext } from "node:tls";
+
+import { invalid } from "./errors.js";
+import { checkFields } from "./options.js";
+import type { Fetch } from "./security.js";
+
+/** An idle connection is closed after this time, as in the global `fetch`. */
+const IDLE_MS_MAX = 4_000;
+
+/** TLS settings. Each is the content of a PEM file. */
+export interface TlsOptions {
+  /** The only trusted CA certificates. Default: those of Node.js. */
+  readonly ca?: string | undefined;
+  /** A client certificate, for a proxy that requires one. */
+  readonly cert?: string | undefined;
+  /** The private key of `cert`. */
+  readonly key?: string | undefined;
+}
+
+/**
+ * Returns a value for the `fetch` option of `connect`. It accepts only `https` addresses.
+ *
+ * ```ts
+ * const fetch = tlsFetch({ ca: readFileSync("ca.crt", "utf8") });
+ * const game = connect("https://a:7480", { game: "arena", apiKey, fetch });
+ * ```
+ */
+export function tlsFetch(options: TlsOptions): Fetch {
+  checkFields("the TLS options", options, ["ca", "cert", "key"]);
+  if (options.ca?.includes("-----BEGIN CERTIFICATE-----") === false) throw invalid("ca must be PEM text, not a path");
+  const agent = new Agent({ secureContext: createSecureContext(options), keepAlive: true, timeout: IDLE_MS_MAX });
+  return async (url, { method, headers, body, signal }) => {
+    if (!url.startsWith("https:")) throw invalid("with tlsFetch, every address must use https://");
+    const response = await new Promise<IncomingMessage>((resolve, reject) => {
+      const settings = { agent, method, headers: headers as Record<string, string>, signal: signal ?? undefined };
+      const sent = request(url, settings, resolve);
+      sent.on("error", (cause) => {
+        // The handshake reports this failure only as EPROTO.
+        if (cause.message.includes("wrong version")) Object.assign(cause, { code: "ERR_SSL_WRONG_VERSION_NUMBER" });
+        reject(new TypeError("fetch failed", { cause }));
+      });
+      sent.end(body ?? undefined);
+    });
+    const { statusCode: status = 500, headers: received } = response;
+    return new Response(streamOf(response), { status, headers: { "Retry-After": received["retry-after"] ?? "" } });
+  };
+}
+
+function streamOf(response: IncomingMessage): ReadableStream<Uint8Array> {
+  const chunks = response[Symbol.asyncIterator]() as AsyncIterator<Uint8Array, undefined>;
+  return new ReadableStream({
+    async pull(controller) {
+      const chunk = await chunks.next();
+      if (chunk.done) controller.close();
+      else controller.enqueue(chunk.value);
+    },
+    cancel() {
+      response.destroy();
+    },
+  });
+}
