@@ -64,6 +64,7 @@ struct SecurityArgs {
 pub(crate) enum Login {
     User { name: String, password: String },
     Key(String),
+    Operator { certificate_pem: Vec<u8>, key_pem: Vec<u8> },
 }
 
 /// Returns an environment variable, unless it is empty.
@@ -111,18 +112,29 @@ impl Connection {
         if let Some(pem) = self.ca_pem()? {
             options = options.with_ca_pem(pem);
         }
-        Ok(match (login, &self.security.certs_dir) {
-            (Some(Login::User { name, password }), _) => options.with_password(name, password),
-            (Some(Login::Key(key)), _) => options.with_api_key(key),
-            (None, Some(dir)) if dir.join("operator.key").exists() => {
-                options.with_client_certificate(read(&dir.join("operator.crt"))?, read(&dir.join("operator.key"))?)
+        Ok(match login {
+            Some(Login::User { name, password }) => options.with_password(name, password),
+            Some(Login::Key(key)) => options.with_api_key(key),
+            Some(Login::Operator { certificate_pem, key_pem }) => {
+                options.with_client_certificate(certificate_pem, key_pem)
             }
-            (None, _) => options,
+            None => options,
         })
     }
 
+    /// Returns the operator certificate, if the certificate directory has its key.
+    pub(crate) fn operator(&self) -> Result<Option<Login>, Failure> {
+        let Some(dir) = self.security.certs_dir.as_ref().filter(|dir| dir.join("operator.key").exists()) else {
+            return Ok(None);
+        };
+        let (certificate_pem, key_pem) = (read(&dir.join("operator.crt"))?, read(&dir.join("operator.key"))?);
+        Ok(Some(Login::Operator { certificate_pem, key_pem }))
+    }
+
     pub(crate) fn login(&self) -> Result<Option<Login>, Failure> {
-        let Some(name) = self.user() else { return Ok(self.api_key()?.map(Login::Key)) };
+        let Some(name) = self.user() else {
+            return self.api_key()?.map_or_else(|| self.operator(), |key| Ok(Some(Login::Key(key))));
+        };
         let password = self.password()?.map_or_else(|| self.prompt(name), Ok)?;
         Ok(Some(Login::User { name: name.to_owned(), password }))
     }

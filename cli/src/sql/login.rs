@@ -1,11 +1,9 @@
 //! Finds a node's Postgres port and logs in to it.
-//!
-//! The Postgres port takes no client certificate, so the operator certificate only serves to find the port.
 
 use std::{error::Error as _, net::SocketAddr};
 
 use anyhow::Context;
-use galoo_auth::NODE_NAME;
+use galoo_auth::{NODE_NAME, OPERATOR_NAME};
 use tokio::io::{AsyncRead, AsyncWrite};
 use tokio_postgres::{AsyncMessage, Client, Config, NoTls, Socket, config::SslMode};
 
@@ -79,7 +77,10 @@ fn login(connection: &Connection, user: Option<&str>, has_tls: bool) -> Result<O
         (None, Some(user)) if has_tls => Some(connection.prompt(user)?),
         (password, _) => password,
     };
-    Ok(password.map(|password| Login::User { name: user.unwrap_or(DEFAULT_USER).to_owned(), password }))
+    match password {
+        Some(password) => Ok(Some(Login::User { name: user.unwrap_or(DEFAULT_USER).to_owned(), password })),
+        None => connection.operator(),
+    }
 }
 
 /// Opens a session, and prints its notices in the background.
@@ -100,11 +101,12 @@ pub(super) async fn connect(SessionArgs { game, pg_addr, connection }: &SessionA
     match &login {
         Some(Login::User { name, password }) => config.user(name).password(password),
         Some(Login::Key(key)) => config.user(KEY_USER).password(key),
+        Some(Login::Operator { .. }) => config.user(OPERATOR_NAME),
         None => config.user(user.as_deref().unwrap_or(DEFAULT_USER)),
     };
     let opened = match ca_pem {
         Some(pem) => {
-            let tls = Connector::new(&pem, target.is_reported.then_some(NODE_NAME))?;
+            let tls = Connector::new(&pem, target.is_reported.then_some(NODE_NAME), login.as_ref())?;
             config.ssl_mode(SslMode::Require).connect(tls).await.map(started)
         }
         None => config.connect(NoTls).await.map(started),

@@ -18,9 +18,11 @@ use tokio_rustls::{
     rustls::{
         ClientConfig, RootCertStore,
         crypto::ring,
-        pki_types::{CertificateDer, ServerName, pem::PemObject},
+        pki_types::{CertificateDer, PrivateKeyDer, ServerName, pem::PemObject},
     },
 };
+
+use crate::connection::Login;
 
 /// Opens TLS connections to a Postgres port.
 #[derive(Clone)]
@@ -31,13 +33,21 @@ pub(super) struct Connector {
 }
 
 impl Connector {
-    pub(super) fn new(ca_pem: &[u8], name: Option<&str>) -> anyhow::Result<Self> {
+    pub(super) fn new(ca_pem: &[u8], name: Option<&str>, login: Option<&Login>) -> anyhow::Result<Self> {
         let mut roots = RootCertStore::empty();
         roots.add_parsable_certificates(CertificateDer::pem_slice_iter(ca_pem).flatten());
         let config = ClientConfig::builder_with_provider(Arc::new(ring::default_provider()))
             .with_safe_default_protocol_versions()?
-            .with_root_certificates(roots)
-            .with_no_client_auth();
+            .with_root_certificates(roots);
+        let config = match login {
+            Some(Login::Operator { certificate_pem, key_pem }) => {
+                let chain = CertificateDer::pem_slice_iter(certificate_pem).flatten().collect();
+                let key = PrivateKeyDer::from_pem_slice(key_pem)
+                    .map_err(|_| anyhow::anyhow!("operator.key is not a PEM private key"))?;
+                config.with_client_auth_cert(chain, key)?
+            }
+            _ => config.with_no_client_auth(),
+        };
         Ok(Self { tls: Arc::new(config).into(), name: name.map(str::to_owned) })
     }
 }
