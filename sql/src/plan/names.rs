@@ -157,6 +157,26 @@ mod tests {
     }
 
     #[test]
+    fn nested_casts_keep_released_names_and_are_otherwise_called_as_in_postgres() {
+        for (expr, name) in [
+            ("'1'::bigint::text", "int8"),
+            ("(case when a then 1 end)::text", "case"),
+            ("'{}'::bigint[]::text", "text"),
+            ("cast(cast('{}' as int[]) as bigint[])::text::varchar", "varchar"),
+            ("'1'::jsonb::bigint", "int8"),
+            ("'1'::text::jsonb", "jsonb"),
+            ("json '1'::text", "text"),
+            ("(case when a then '1' end)::json", "json"),
+            ("case when a then b else '{}'::bigint[] end", "case"),
+            ("a::bigint[]::text", "a"),
+            ("array[1]::bigint[]::text", "array"),
+            ("(select '{}'::bigint[])::text", "int8"),
+        ] {
+            assert_eq!(names(&format!("select {expr}"), 1), [Some(name.to_owned())], "{expr}");
+        }
+    }
+
+    #[test]
     fn names_are_placed_around_a_star() {
         let some = |name: &str| Some(name.to_owned());
         assert_eq!(names("select now(), *, upper(a) from t", 5), [some("now"), None, None, None, some("upper")]);
