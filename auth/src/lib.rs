@@ -6,6 +6,7 @@
 mod api_keys;
 mod certificates;
 mod scram;
+pub mod startup;
 mod tls;
 mod users;
 
@@ -17,7 +18,7 @@ pub use crate::{
     },
     scram::{Exchange, InvalidVerifier, MECHANISM, PasswordDigest, Verifier},
     tls::{Tls, TlsError},
-    users::{Login, USER_NAME_BYTES_MAX, check_user_name},
+    users::{USER_NAME_BYTES_MAX, check_user_name},
 };
 
 /// Invalid input from a client. Retrying with the same input fails again.

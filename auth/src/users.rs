@@ -1,21 +1,9 @@
-//! User names and the login method of a user.
+//! User names.
 
-use crate::{AuthError, Verifier};
+use crate::AuthError;
 
 /// Maximum length of a user name in bytes, as in PostgreSQL.
 pub const USER_NAME_BYTES_MAX: usize = 63;
-
-/// How to authenticate a client that connects under a given user name.
-#[derive(Debug, Clone, PartialEq, Eq)]
-pub enum Login {
-    /// No users exist, so no password is required.
-    Trust,
-    /// The client must prove that it knows the password of this verifier.
-    Password(Verifier),
-    /// The user does not exist. To hide that, the exchange still runs, against a verifier from
-    /// [`Verifier::mock_for_unknown_user`], and then fails.
-    Reject(Verifier),
-}
 
 /// Validates a user name.
 ///

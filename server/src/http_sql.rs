@@ -1,20 +1,18 @@
-//! Runs the SQL of the HTTP API on the query threads, with the logins of the Postgres protocol.
-//!
-//! A client is trusted while no user exists. Unlike on the Postgres port, its address needs no check, because the HTTP
-//! port leaves the loopback interface only with `--insecure`.
+//! Runs the SQL of the HTTP API on the query threads.
 
 use std::sync::{Arc, OnceLock};
 
 use futures::{FutureExt, future::BoxFuture};
-use galoo_auth::Login;
-use galoo_http::{SqlCredentials, SqlFailure, SqlRequest, SqlRunner};
-use galoo_sql::{JsonQueries, JsonStatement, QueryCaller, Shared, SqlBackend, SqlError, cancel::canceled};
+use galoo_http::{SqlFailure, SqlRequest, SqlRunner};
+use galoo_sql::{
+    JsonQueries, JsonStatement, QueryCaller, Shared, SqlBackend, SqlError, access::Access, cancel::canceled,
+};
 use tokio::{
     runtime::Handle,
     sync::{oneshot, watch},
 };
 
-/// The user name of a statement without Basic credentials, as `current_user` and the activity views show it.
+/// The user name of a statement without credentials, as `current_user` and the activity views show it.
 const DEFAULT_USER: &str = "http";
 
 /// The SQL engine of the HTTP server, which starts before the node. Statements fail until [`HttpSql::open`] is called.
@@ -39,11 +37,15 @@ impl HttpSql {
 impl SqlRunner for HttpSql {
     fn run(&self, request: SqlRequest) -> BoxFuture<'static, Result<String, SqlFailure>> {
         let Some(engine) = self.0.get() else {
-            let failure = SqlFailure { sqlstate: "57P03", message: "the node has not started yet".to_owned() };
+            let failure = SqlFailure {
+                sqlstate: "57P03",
+                message: "the node has not started yet".to_owned(),
+                retry_after_ms: None,
+            };
             return std::future::ready(Err(failure)).boxed();
         };
         let (mut respond, response) = oneshot::channel();
-        let (client, running) = (request.client, engine.clone());
+        let (client, running) = (request.addr, engine.clone());
         // The task outlives a disconnected client, so that it can finish a commit.
         let work = async move {
             let result = running.run(request, &mut respond).await;
@@ -53,9 +55,10 @@ impl SqlRunner for HttpSql {
         let answer = async move {
             let result =
                 response.await.unwrap_or_else(|_| Err(SqlError::new("XX000", "the statement ended abnormally")));
-            result.map_err(|SqlError { code, message, hint }| SqlFailure {
-                sqlstate: code,
-                message: hint.map(|hint| format!("{message}; {hint}")).unwrap_or(message),
+            result.map_err(|error| SqlFailure {
+                sqlstate: error.code,
+                retry_after_ms: error.retry_after_ms(),
+                message: error.hint.map(|hint| format!("{}; {hint}", error.message)).unwrap_or(error.message),
             })
         };
         answer.boxed()
@@ -69,10 +72,11 @@ impl Engine {
         request: SqlRequest,
         respond: &mut oneshot::Sender<Result<String, SqlError>>,
     ) -> Result<String, SqlError> {
-        let SqlRequest { game, client, credentials, query, parameters } = request;
-        let is_confined = matches!(credentials, SqlCredentials::BackendKey);
-        let caller = QueryCaller { user: self.authenticate(credentials)?, game, addr: client };
-        let statement = JsonStatement { caller, is_confined, text: query, parameters };
+        let SqlRequest { game, addr, client, user, query, parameters } = request;
+        let node = self.backend.node().ok_or_else(|| SqlError::new("XX000", "the SQL backend has no node"))?;
+        let access = Access::new(node.clone(), client);
+        let user = access.user_name(user.as_deref().unwrap_or(DEFAULT_USER));
+        let statement = JsonStatement { caller: QueryCaller { access, user, game, addr }, text: query, parameters };
         let mut stop = self.stop.clone();
         let stopped = async move {
             let _ = stop.wait_for(|stop| *stop).await;
@@ -84,32 +88,5 @@ impl Engine {
             }
         };
         self.queries.run(&statement, interrupted).await
-    }
-
-    /// Returns the user name of a client that may run SQL.
-    fn authenticate(&self, credentials: SqlCredentials) -> Result<String, SqlError> {
-        match credentials {
-            SqlCredentials::BackendKey => Ok(DEFAULT_USER.to_owned()),
-            SqlCredentials::Anonymous => match self.backend.login(DEFAULT_USER) {
-                Login::Trust => Ok(DEFAULT_USER.to_owned()),
-                _ => Err(SqlError::new("28000", "SQL requires a user's Basic credentials or a backend key")),
-            },
-            SqlCredentials::Password { user, password } => {
-                let is_accepted = match self.backend.login(&user) {
-                    Login::Trust => true,
-                    Login::Password(verifier) => verifier.accepts(&password),
-                    // The hash is computed anyway, so that the response time does not reveal which users exist.
-                    Login::Reject(verifier) => {
-                        std::hint::black_box(verifier.accepts(&password));
-                        false
-                    }
-                };
-                if is_accepted {
-                    Ok(user)
-                } else {
-                    Err(SqlError::new("28P01", format!("password authentication failed for user \"{user}\"")))
-                }
-            }
-        }
     }
 }

@@ -17,10 +17,11 @@ use std::{
     time::{Duration, Instant, SystemTime},
 };
 
+use galoo_node::access::Principal;
 use tokio::sync::watch;
 
 /// Recorded statement text is truncated to this many bytes.
-const TEXT_BYTES_MAX: usize = 4 << 10;
+pub(crate) const TEXT_BYTES_MAX: usize = 4 << 10;
 
 /// A statement that runs at least this long is added to the slow statement log when it ends.
 const SLOW_AFTER: Duration = Duration::from_secs(1);
@@ -43,6 +44,8 @@ pub struct Session {
     pub pid: i32,
     /// The user name that the client gave.
     pub user: String,
+    /// The authenticated identity, as [`Principal`] displays it.
+    pub principal: String,
     /// The database, which is normally a game.
     pub database: String,
     /// The client's address.
@@ -103,6 +106,7 @@ impl Activity {
     /// Registers a connection. Returns its slot and a counter that each cancel request increments.
     pub fn enter(
         self: &Arc<Self>,
+        principal: &Principal,
         user: &str,
         database: &str,
         client: SocketAddr,
@@ -114,6 +118,7 @@ impl Activity {
         let session = Session {
             pid,
             user: user.to_owned(),
+            principal: principal.to_string(),
             database: database.to_owned(),
             client,
             connected_at: SystemTime::now(),
@@ -130,6 +135,11 @@ impl Activity {
         let seats = lock(&self.seats);
         let taken = seats.get(&pid).filter(|taken| secret.is_none_or(|secret| secret == taken.secret));
         taken.map(|taken| taken.requests.send_modify(|count| *count = count.wrapping_add(1))).is_some()
+    }
+
+    /// Returns the principal of connection `pid`, as in [`Session::principal`].
+    pub(crate) fn principal_of(&self, pid: i32) -> Option<String> {
+        lock(&self.seats).get(&pid).map(|taken| taken.session.principal.clone())
     }
 
     /// Returns the open connections, oldest first.
@@ -191,7 +201,7 @@ mod tests {
     use super::*;
 
     fn enter(activity: &Arc<Activity>) -> (ConnectionSlot, watch::Receiver<u64>) {
-        activity.enter("ann", "game", ([127, 0, 0, 1], 9).into())
+        activity.enter(&Principal::Trusted, "ann", "game", ([127, 0, 0, 1], 9).into())
     }
 
     #[test]

@@ -15,6 +15,7 @@ use std::{net::SocketAddr, sync::Arc};
 
 use async_trait::async_trait;
 use datafusion::{
+    catalog::SchemaProvider,
     error::DataFusionError,
     execution::{SessionState, TaskContext},
     logical_expr::LogicalPlan,
@@ -22,12 +23,17 @@ use datafusion::{
     prelude::SessionContext,
 };
 use futures::future::BoxFuture;
-use galoo_auth::Login;
+use galoo_node::Node;
 use object_store::{ObjectStore, path::Path};
 
 pub use self::{cluster::NodeCluster, lake::publish, node::NodeSql, pipe_host::pipe_host};
+pub(crate) use self::{
+    node::sql_error,
+    system::{VERIFY_ROLLUP, is_of_game},
+};
 use crate::{
     SqlError,
+    access::Access,
     pipes::PipeChange,
     statement::UserChange,
     transaction::TransactionSnapshot,
@@ -59,6 +65,10 @@ pub struct SessionRequest {
     pub time_zone: String,
     /// The connection's temporary tables and uncommitted writes.
     pub tables: VisibleTables,
+    /// The client whose view of the system tables the statement gets, or `None` if it needs no system tables.
+    pub access: Option<Access>,
+    /// Whether the client may not read the game. The context then has only the connection's temporary tables.
+    pub hides_game: bool,
 }
 
 /// The data and operations that SQL sessions need from a node.
@@ -78,12 +88,17 @@ pub trait SqlBackend: Send + Sync + 'static {
         Ok(Some(self.now_ms()))
     }
 
-    /// Returns how to authenticate a client that connects as the given user.
-    fn login(&self, _user: &str) -> Login {
-        Login::Trust
+    /// Returns the node whose users, keys and grants apply, or `None` if every client is trusted.
+    fn node(&self) -> Option<&Arc<Node>> {
+        None
     }
 
-    /// Creates, alters or drops a user.
+    /// Returns the system tables of a session that reads no game.
+    fn cluster_tables(&self, _access: &Access) -> Option<Arc<dyn SchemaProvider>> {
+        None
+    }
+
+    /// Creates, alters or drops a user, or changes a grant.
     async fn change_user(&self, _change: UserChange) -> Result<(), SqlError> {
         Err(SqlError::new("0A000", "this backend does not support user management"))
     }
@@ -138,6 +153,11 @@ pub trait SqlBackend: Send + Sync + 'static {
         let message = format!("COPY TO {target:?}: this backend supports only COPY TO STDOUT");
         Err(SqlError::new("0A000", message)
             .with_hint("use psql's \\copy (query) TO 'file' to write a file on the client"))
+    }
+
+    /// Returns the form of an export's target that grants are compared with. Opens nothing.
+    fn destination(&self, target: &str) -> String {
+        target.to_owned()
     }
 
     /// Runs `COPY events TO 'directory' (FORMAT iceberg)`: appends the game's unpublished events to the Iceberg table

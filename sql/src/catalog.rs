@@ -149,10 +149,15 @@ impl Catalogs {
             .catalog(database)
             .ok_or_else(|| SqlError::new("XX000", format!("context has no catalog \"{database}\"")))?;
         let own = list(&inner).await?;
-        let tables = self.database(database)?.tables(shared.backend.games(), &own);
+        let tables = self.database(database)?.tables(identity.access.visible_games(shared.backend.games()), &own);
         let information = Arc::new(InformationSchema::new(database, own));
         let settings_here = settings.lock().unwrap_or_else(PoisonError::into_inner).all();
-        let pg_catalog = Arc::new(PgCatalog { tables, settings: settings_here, activity: shared.activity.clone() });
+        let pg_catalog = Arc::new(PgCatalog {
+            tables,
+            settings: settings_here,
+            activity: shared.activity.clone(),
+            access: identity.access.clone(),
+        });
         let catalog = Arc::new(LayeredCatalog { inner, pg_catalog, information });
 
         context.state_ref().write().config_mut().set_extension(Arc::new(ExtraTypes(Arc::new(PgOidTypePlanner))));

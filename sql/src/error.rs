@@ -12,8 +12,9 @@ use datafusion::{
     error::DataFusionError,
     sql::sqlparser::{parser::ParserError, tokenizer::TokenizerError},
 };
-use galoo_auth::AuthError;
+use galoo_auth::{AuthError, startup::Malformed};
 use galoo_query::limits::{TOO_COMPLEX, TOO_LARGE};
+use tonic::Code;
 
 use self::wording::{between, presentable};
 use crate::SqlBackend;
@@ -41,6 +42,26 @@ impl SqlError {
     pub fn with_hint(mut self, hint: impl Into<String>) -> Self {
         self.hint = Some(hint.into());
         self
+    }
+
+    /// Returns the class of the error, by which metrics and the audit log count it.
+    pub fn status_code(&self) -> Code {
+        match (self.code, self.code.get(..2).unwrap_or_default()) {
+            ("42501", _) => Code::PermissionDenied,
+            ("57014", _) => Code::Cancelled,
+            ("40003", _) => Code::Unknown,
+            (_, "28") => Code::Unauthenticated,
+            (_, "53") => Code::ResourceExhausted,
+            (_, "57") => Code::Unavailable,
+            (_, "XX" | "58") => Code::Internal,
+            _ => Code::InvalidArgument,
+        }
+    }
+
+    /// Returns the delay that the error of a rate limit states, in milliseconds.
+    pub fn retry_after_ms(&self) -> Option<u64> {
+        let (_, delay) = self.message.rsplit_once("; retry in ").filter(|_| self.code == "53400")?;
+        delay.strip_suffix(" ms")?.parse().ok()
     }
 
     /// Converts a query error, letting `backend` map the errors that its own tables raised.
@@ -77,6 +98,12 @@ impl From<TokenizerError> for SqlError {
 impl From<galoo_pgtypes::Error> for SqlError {
     fn from(error: galoo_pgtypes::Error) -> Self {
         Self { code: error.code, message: error.message, hint: error.hint }
+    }
+}
+
+impl From<Malformed> for SqlError {
+    fn from(error: Malformed) -> Self {
+        Self::new(error.code, error.message)
     }
 }
 

@@ -21,9 +21,12 @@ use datafusion::{
     prelude::SessionContext,
 };
 use datafusion_pg_catalog::pg_catalog as pg;
+use tonic::Code;
 
 use self::to_char::ToChar;
 use crate::{
+    SqlError,
+    access::{Access, DENIED, Permission},
     activity::Activity,
     catalog::{OWNER, PUBLIC},
     session::{Identity, Scope, Settings, VERSION_TEXT},
@@ -154,7 +157,11 @@ pub(crate) fn register(
     let inner = datafusion::functions_nested::string::array_to_string_udf();
     context.register_udf(ScalarUDF::new_from_impl(ArrayToString { inner, signature: any() }));
     let signature = Signature::exact(vec![DataType::Int64], Volatility::Volatile);
-    context.register_udf(ScalarUDF::new_from_impl(Cancel { activity: activity.clone(), signature }));
+    context.register_udf(ScalarUDF::new_from_impl(Cancel {
+        activity: activity.clone(),
+        access: identity.access.clone(),
+        signature,
+    }));
     for name in ["current_setting", "set_config"] {
         context.register_udf(ScalarUDF::new_from_impl(Setting { name, settings: settings.clone(), signature: any() }));
     }
@@ -229,7 +236,25 @@ impl ScalarUDFImpl for ArrayToString {
 #[derive(Debug)]
 struct Cancel {
     activity: Arc<Activity>,
+    access: Access,
     signature: Signature,
+}
+
+impl Cancel {
+    /// Cancels the statement of a connection, and returns whether it exists.
+    fn stop(&self, pid: i32) -> Result<bool> {
+        let Some(owner) = self.activity.principal_of(pid) else { return Ok(false) };
+        if owner != self.access.principal().to_string() {
+            let audit = self.access.audit("cancel_query", "", &format!("pid {pid} of {owner}"));
+            if !self.access.permits(Permission::Operate) {
+                audit.finish_later(Code::PermissionDenied);
+                let message = "permission denied: cancelling the query of another user needs the operator role";
+                return Err(DataFusionError::External(Box::new(SqlError::new(DENIED, message))));
+            }
+            audit.finish_later(Code::Ok);
+        }
+        Ok(self.activity.stop(pid, None))
+    }
 }
 
 impl PartialEq for Cancel {
@@ -266,8 +291,9 @@ impl ScalarUDFImpl for Cancel {
             .ok_or_else(|| DataFusionError::Plan("function pg_cancel_backend expects a process id".to_owned()))?;
         let pids = pids.to_array(args.number_rows)?;
         let stopped = pids.as_primitive::<Int64Type>().iter();
-        let stopped = stopped.map(|pid| Some(i32::try_from(pid?).is_ok_and(|pid| self.activity.stop(pid, None))));
-        Ok(ColumnarValue::Array(Arc::new(stopped.collect::<BooleanArray>())))
+        let stopped =
+            stopped.map(|pid| pid.map(|pid| i32::try_from(pid).map_or(Ok(false), |pid| self.stop(pid))).transpose());
+        Ok(ColumnarValue::Array(Arc::new(stopped.collect::<Result<BooleanArray>>()?)))
     }
 }
 
@@ -296,7 +322,7 @@ impl Hash for Setting {
 impl Setting {
     fn answer(&self, name: &str, value: Option<&str>, flag: Option<bool>) -> Result<Option<String>> {
         let mut settings = self.settings.lock().unwrap_or_else(PoisonError::into_inner);
-        let error = |error: crate::SqlError| DataFusionError::External(Box::new(error));
+        let error = |error: SqlError| DataFusionError::External(Box::new(error));
         if self.name == "set_config" {
             let scope = if flag == Some(true) { Scope::Local } else { Scope::Session };
             match value {

@@ -16,8 +16,8 @@ use tokio::{sync::Semaphore, time::Instant};
 use self::rows::JsonRows;
 use crate::{
     Columns, QueryCaller, Shared, SqlError,
+    access::{Access, run_command},
     cancel::{canceled, until},
-    copy::export,
     plan,
     session::{Identity, Scope, Settings},
     statement::{self, Kind, RawStatement},
@@ -35,8 +35,6 @@ pub struct JsonQueries {
 pub struct JsonStatement {
     /// The client, which has been authenticated.
     pub caller: QueryCaller,
-    /// Whether the client's rights end at its game. It then cannot manage users, topics or pipes, or write files.
-    pub is_confined: bool,
     /// The text of one statement.
     pub text: String,
     /// The values of `$1`, `$2` and so on.
@@ -52,7 +50,7 @@ impl JsonQueries {
     /// Runs a statement and returns `{"columns":[{"name":...,"type":...}],"rows":[[...]]}`. Both are empty for a
     /// statement that is not a query.
     ///
-    /// If `interrupted` resolves before the commit begins, the statement fails with that error.
+    /// If `interrupted` resolves or a permission is revoked before the commit begins, the statement fails.
     pub async fn run(
         &self,
         request: &JsonStatement,
@@ -62,28 +60,35 @@ impl JsonQueries {
         let _session = self.sessions.try_acquire().map_err(|_| {
             SqlError::new("53300", format!("too many statements: the limit is {}", shared.limits.connections_max))
         })?;
+        caller.access.connect(&caller.game).await?;
         if !shared.backend.games().contains(&caller.game) {
             return Err(SqlError::new("3D000", format!("game {:?} does not exist", caller.game)));
         }
         let piece = statement::one(&request.text)?;
         check_parameter_count(&piece, request.parameters.len())?;
         let kind = statement::classify(&piece);
-        if request.is_confined && matches!(kind, Kind::User(_) | Kind::Export(_)) {
-            return Err(SqlError::new("42501", "an API key cannot manage users or export to files"));
-        }
-        if request.is_confined && matches!(kind, Kind::Pipe(_)) {
-            return Err(SqlError::new("42501", "an API key cannot manage topics, sources, sinks or alerts"));
-        }
-        let (seat, mut cancels) = shared.activity.enter(&caller.user, &caller.game, caller.addr);
+        let (seat, mut cancels) =
+            shared.activity.enter(&caller.access.principal(), &caller.user, &caller.game, caller.addr);
         seat.begins(&kind.shown(&piece.text), "http".to_owned());
-        let identity =
-            Identity { user: caller.user.clone(), database: caller.game.clone(), is_game: true, pid: seat.pid };
+        let identity = Identity {
+            user: caller.user.clone(),
+            database: caller.game.clone(),
+            is_game: true,
+            pid: seat.pid,
+            access: caller.access.clone(),
+        };
         let (mut settings, timeout) = (Settings::default(), shared.limits.statement_timeout);
         settings.set(Scope::Session, "statement_timeout", &timeout.as_millis().to_string())?;
         let settings = Arc::new(Mutex::new(settings));
         let session = Writer { shared, identity: &identity, settings: &settings };
         let deadline = (!timeout.is_zero()).then(|| Instant::now() + timeout);
         let work = Box::pin(execute(session, &kind, &piece, &request.parameters));
+        let interrupted = async {
+            tokio::select! {
+                error = interrupted => error,
+                error = caller.access.revoked() => error,
+            }
+        };
         let result = tokio::select! {
             biased;
             _ = cancels.changed() => Err(canceled("user request")),
@@ -119,6 +124,7 @@ fn check_parameter_count(piece: &RawStatement, given: usize) -> Result<(), SqlEr
 /// Runs a statement up to its commit.
 async fn execute(session: Writer<'_>, kind: &Kind, piece: &RawStatement, values: &[Value]) -> Result<String, SqlError> {
     let Writer { shared, identity, settings } = session;
+    Access::admit(shared, identity, kind, &piece.text).await?;
     match kind {
         Kind::Query => return Box::pin(query(session, piece, values)).await,
         Kind::Write(write) if !write.is_copy() => {
@@ -128,16 +134,8 @@ async fn execute(session: Writer<'_>, kind: &Kind, piece: &RawStatement, values:
             drop(plan);
             session.run(write, values.as_ref()).await?;
         }
-        Kind::Define(refusal) => {
-            shared.backend.define(&identity.database, &piece.text).await?.ok_or_else(|| refusal.clone())?;
-        }
-        Kind::User(change) => {
-            let change = change.clone()?;
-            shared.backend.change_user(change).await?;
-        }
-        Kind::Pipe(change) => change.clone()?.run(shared, identity).await?,
-        Kind::Export(target) => {
-            Box::pin(export::run(shared, identity, settings, target)).await?;
+        Kind::Define(_) | Kind::User(_) | Kind::Pipe(_) | Kind::Export(_) => {
+            Box::pin(run_command(shared, identity, settings, kind, &piece.text)).await?;
         }
         Kind::Refused(error) => return Err(error.clone()),
         _ => return Err(needs_session()),

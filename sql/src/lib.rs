@@ -16,6 +16,7 @@
 //! | [`copy`] | `COPY` options and exports to files |
 //! | [`mod@write`] | `INSERT`, `COPY FROM`, temporary tables and lookup tables |
 //! | [`pipes`] | statements about topics, sources, sinks and alerts |
+//! | [`access`] | logins, the permissions of statements, revocation and audit entries |
 //! | [`activity`] | the registry of connections, running statements and slow statements |
 //! | [`cancel`] | cancellation errors and deadlines |
 //! | `columns` | names and types of result columns |
@@ -28,6 +29,7 @@
 //! | `config` | limits |
 //! | `error` | [`SqlError`] and the mapping to SQLSTATE codes |
 
+pub mod access;
 pub mod activity;
 mod backend;
 pub mod cancel;

@@ -17,11 +17,15 @@ use std::{
     sync::{Arc, Mutex},
 };
 
-use datafusion::sql::sqlparser::tokenizer::Token;
+use datafusion::{common::tree_node::TreeNodeRecursion, logical_expr::LogicalPlan, sql::sqlparser::tokenizer::Token};
 use galoo_proto::pipes::{PipeKind, TopicSettings, pipe::Definition};
 
 use crate::{
-    Shared, SqlError, plan,
+    Shared, SqlError,
+    access::Permission,
+    backend::is_of_game,
+    catalog::PUBLIC,
+    plan,
     session::{Identity, Settings},
     statement::{self, Kind},
 };
@@ -74,7 +78,7 @@ impl PipeChange {
     }
 
     /// Executes the statement. A topic belongs to the cluster, and a pipe to the session's game.
-    pub async fn run(&self, shared: &Shared, identity: &Identity) -> Result<(), SqlError> {
+    pub(crate) async fn run(&self, shared: &Shared, identity: &Identity) -> Result<(), SqlError> {
         let is_of_topic = matches!(self.action, Action::CreateTopic(_) | Action::AlterTopic(_) | Action::DropTopic);
         if !is_of_topic && !identity.is_game {
             let message = format!("{} needs a game, and database {:?} is not one", self.tag(), identity.database);
@@ -104,5 +108,28 @@ async fn check_alert_query(shared: &Shared, identity: &Identity, query: &str) ->
         return Err(not_a_query());
     }
     let settings = Arc::new(Mutex::new(Settings::default()));
-    plan::plan(shared, identity, &settings, &parsed, false).await.map(drop)
+    let planned = plan::plan(shared, identity, &settings, &parsed, false).await?;
+    // An alert runs without a client, so nothing would filter the rows of these tables.
+    if reads_beyond_game(&planned.plan)? {
+        let hint = "only an operator's alert may read pg_catalog or the system tables about the cluster";
+        identity.access.require(Permission::Operate).await.map_err(|error| error.with_hint(hint))?;
+    }
+    Ok(())
+}
+
+/// Returns whether a plan reads a table whose rows can differ between two readers of the game.
+fn reads_beyond_game(plan: &LogicalPlan) -> Result<bool, SqlError> {
+    let mut is_beyond = false;
+    plan.apply_with_subqueries(|node| {
+        if let LogicalPlan::TableScan(scan) = node {
+            let table = scan.table_name.table();
+            is_beyond |= match scan.table_name.schema() {
+                None | Some(PUBLIC) => table.starts_with("pg_"),
+                Some(plan::SYSTEM) => !is_of_game(table),
+                Some(_) => true,
+            };
+        }
+        Ok(TreeNodeRecursion::Continue)
+    })?;
+    Ok(is_beyond)
 }

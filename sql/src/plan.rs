@@ -65,6 +65,8 @@ use self::{
 };
 use crate::{
     SessionRequest, Shared, SnapshotScope, SqlError,
+    access::{Action, DENIED, Permission, without_quoted_secret},
+    backend::VERIFY_ROLLUP,
     catalog::{self, PUBLIC, information_schema::INFORMATION_SCHEMA},
     copy::Copy,
     error::read_only,
@@ -78,7 +80,7 @@ const SHARED_BYTES_MAX: usize = 1 << 20;
 const REST_MAX: Duration = Duration::from_millis(100);
 
 /// The schema of the system tables.
-const SYSTEM: &str = "galoo";
+pub(crate) const SYSTEM: &str = "galoo";
 
 /// A parsed query.
 #[derive(Debug, Clone)]
@@ -127,7 +129,8 @@ impl Parsed {
         let is_whole = self.is_whole && self.copy.is_none() && self.as_of.is_none() && self.tag == "SELECT";
         let settings = settings.lock().unwrap_or_else(PoisonError::into_inner);
         (is_whole && identity.is_game).then(|| QueryKey {
-            user: identity.user.clone(),
+            // Sessions with one user name can have different keys, and so see different rows of the system tables.
+            user: format!("{}: {}", identity.access.principal(), identity.user),
             database: identity.database.clone(),
             text: self.text.clone(),
             rewrites: settings.rewrites(),
@@ -164,6 +167,10 @@ impl Planned {
 
 /// Parses one statement, and rejects it if it is not a query.
 pub fn parse(piece: &RawStatement) -> Result<Parsed, SqlError> {
+    parse_query(piece).map_err(|error| without_quoted_secret(error, &piece.text))
+}
+
+fn parse_query(piece: &RawStatement) -> Result<Parsed, SqlError> {
     if matches!(piece.tokens.first(), Some(Token::Word(word)) if word.value.eq_ignore_ascii_case("copy")) {
         let (query, copy) = Copy::parse(&piece.text)?;
         let query = split(&query)?.into_iter().next();
@@ -386,12 +393,41 @@ fn check_body(body: &SetExpr) -> Result<(), SqlError> {
 ///
 /// `runs` must be set if the plan will be executed. The query may then instead be coalesced with identical concurrent
 /// queries and share their result.
+///
+/// A client that may not read the game plans in a context without the game's tables. It can evaluate expressions and
+/// read the catalog, and any other name is a denial (42501), whether or not such a table exists.
 pub async fn plan(
     shared: &Shared,
     identity: &Identity,
     settings: &Arc<Mutex<Settings>>,
     parsed: &Parsed,
     runs: bool,
+) -> Result<Planned, SqlError> {
+    let (access, read) = (&identity.access, Permission::Game(&identity.database, Action::Read));
+    let names_table = || parsed.written.as_ref().or(parsed.rewritten.as_ref()).is_some_and(reads_a_game);
+    // Confirming a denial takes a round trip to the meta group, which a query without tables does not need.
+    let (hides_game, denial) = match identity.is_game {
+        false => (false, None),
+        true if !access.permits(read) && !names_table() => (true, None),
+        true => match access.require(read).await {
+            Ok(()) => (false, None),
+            Err(error) if error.code == DENIED => (true, Some(error)),
+            Err(error) => return Err(error),
+        },
+    };
+    plan_visible(shared, identity, settings, parsed, runs, hides_game).await.map_err(|error| match denial {
+        Some(denial) if error.code == "42P01" || error.message.contains(VERIFY_ROLLUP) => denial,
+        _ => error,
+    })
+}
+
+async fn plan_visible(
+    shared: &Shared,
+    identity: &Identity,
+    settings: &Arc<Mutex<Settings>>,
+    parsed: &Parsed,
+    runs: bool,
+    hides_game: bool,
 ) -> Result<Planned, SqlError> {
     let reads_tables = parsed.written.as_ref().is_some_and(|written| reads(written, |schema| schema != SYSTEM));
     let scope = match settings.lock().unwrap_or_else(PoisonError::into_inner).begin_query() {
@@ -405,7 +441,7 @@ pub async fn plan(
     let tables = writes.visible(parsed.written.as_ref().or(parsed.rewritten.as_ref()), runs)?;
     let time_zone = settings.lock().unwrap_or_else(PoisonError::into_inner).time_zone().name().to_owned();
     let may_share = runs && reads_tables && !tables.is_private && !matches!(scope, SnapshotScope::Transaction(_));
-    let turn = match parsed.question(identity, settings).filter(|_| may_share) {
+    let turn = match parsed.question(identity, settings).filter(|_| may_share && !hides_game) {
         Some(question) => Some(shared.questions.ask(question).await),
         None => None,
     };
@@ -414,13 +450,24 @@ pub async fn plan(
     }
     let context = if identity.is_game {
         let as_of_ms = parsed.as_of.as_deref().map(|text| time_of(text, shared.backend.now_ms())).transpose()?;
-        shared
-            .backend
-            .context(&identity.database, SessionRequest { scope, as_of_ms, reads_tables, time_zone, tables })
-            .await?
+        let access = Some(identity.access.clone());
+        let wanted = SessionRequest { scope, as_of_ms, reads_tables, time_zone, tables, access, hides_game };
+        shared.backend.context(&identity.database, wanted).await?
     } else {
         empty_context(&identity.database)?
     };
+    // These tables are added only on demand, so that the database still lists none.
+    if (hides_game || !identity.is_game)
+        && parsed
+            .written
+            .as_ref()
+            .or(parsed.rewritten.as_ref())
+            .is_some_and(|query| reads(query, |schema| schema == SYSTEM))
+        && let (Some(catalog), Some(tables)) =
+            (context.catalog(&identity.database), shared.backend.cluster_tables(&identity.access))
+    {
+        catalog.register_schema(SYSTEM, tables)?;
+    }
     adopt(&context, &identity.database, &settings.lock().unwrap_or_else(PoisonError::into_inner));
     if let Some(rewritten) = &parsed.rewritten {
         let session = begin(shared.catalogs.install(context, identity, settings, shared).await?);
@@ -576,7 +623,7 @@ mod tests {
     use datafusion::arrow::util::display::{ArrayFormatter, FormatOptions};
 
     use super::*;
-    use crate::{PgLimits, SessionRequest, SqlBackend, statement::split};
+    use crate::{PgLimits, SessionRequest, SqlBackend, access::Access, statement::split};
 
     /// A backend without games.
     struct NoGames;
@@ -599,7 +646,13 @@ mod tests {
     /// Runs a query in an empty database, and returns each row with its cells joined by `|`.
     async fn ask(sql: &str) -> Result<Vec<String>, SqlError> {
         let shared = Shared::new(Arc::new(NoGames), Arc::default(), PgLimits::default());
-        let identity = Identity { user: "galoo".to_owned(), database: "postgres".to_owned(), is_game: false, pid: 1 };
+        let identity = Identity {
+            user: "galoo".to_owned(),
+            database: "postgres".to_owned(),
+            is_game: false,
+            pid: 1,
+            access: Access::unchecked(),
+        };
         let planned = plan(&shared, &identity, &Arc::default(), &parsed(sql)?, true).await?;
         let batches: Vec<RecordBatch> = execute(&shared, planned).await?.try_collect().await?;
         let options = FormatOptions::default().with_null("null");

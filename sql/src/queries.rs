@@ -21,10 +21,10 @@ use tokio::{sync::watch, time::Instant};
 
 use crate::{
     PgLimits, SessionRequest, Shared, SqlBackend, SqlError,
+    access::{Access, Action, Permission, run_command},
     activity::{Activity, ConnectionSlot},
     cancel::{canceled, until},
     columns::{Columns, conform, portable_type},
-    copy::export,
     plan::{self, Parsed, Planned},
     session::Identity,
     statement::{self, Kind},
@@ -36,7 +36,9 @@ pub struct Queries(Shared);
 /// The client that submits a query.
 #[derive(Debug, Clone)]
 pub struct QueryCaller {
-    /// The user name that the client claims.
+    /// The client and its permissions. The protocol ends the query when [`Access::revoked`] resolves.
+    pub access: Access,
+    /// The value of `current_user`.
     pub user: String,
     /// The game to query.
     pub game: String,
@@ -70,17 +72,19 @@ impl Queries {
         Self(Shared::new(backend, activity, limits))
     }
 
-    /// Returns the names of the games.
-    pub fn games(&self) -> Vec<String> {
-        self.0.backend.games()
+    /// Returns the names of the games on which the client has a role.
+    pub fn games(&self, access: &Access) -> Vec<String> {
+        access.visible_games(self.0.backend.games())
     }
 
     /// Lists the tables of a game, including the system tables.
     ///
     /// # Errors
-    /// The game cannot be read.
-    pub async fn tables(&self, game: &str) -> Result<Vec<TableInfo>, SqlError> {
-        let context = self.0.backend.context(game, SessionRequest::default()).await?;
+    /// The game cannot be read, or the client may not read it.
+    pub async fn tables(&self, access: &Access, game: &str) -> Result<Vec<TableInfo>, SqlError> {
+        access.require(Permission::Game(game, Action::Read)).await?;
+        let wanted = SessionRequest { access: Some(access.clone()), ..SessionRequest::default() };
+        let context = self.0.backend.context(game, wanted).await?;
         let mut tables = Vec::new();
         let Some(catalog) = context.catalog(game) else { return Ok(tables) };
         for schema in catalog.schema_names() {
@@ -108,6 +112,7 @@ impl Queries {
         sql: &str,
         values: Option<&ParamValues>,
     ) -> Result<QueryDescription, SqlError> {
+        asker.access.connect(&asker.game).await?;
         let piece = statement::one(sql)?;
         let none = Arc::new(Schema::empty());
         if statement::classify(&piece) != Kind::Query {
@@ -136,34 +141,27 @@ impl Queries {
         sql: &str,
         values: Option<ParamValues>,
     ) -> Result<SendableRecordBatchStream, SqlError> {
+        asker.access.connect(&asker.game).await?;
         let piece = statement::one(sql)?;
         let kind = statement::classify(&piece);
-        let (seat, mut cancels) = self.0.activity.enter(&asker.user, &asker.game, asker.addr);
+        let (seat, mut cancels) =
+            self.0.activity.enter(&asker.access.principal(), &asker.user, &asker.game, asker.addr);
         seat.begins(&kind.shown(&piece.text), String::new());
         cancels.mark_unchanged();
         let timeout = self.0.limits.statement_timeout;
         let deadline = (!timeout.is_zero()).then(|| Instant::now() + timeout);
         let mut running = RunningQuery { _seat: seat, cancels, deadline, rows_left: self.0.limits.rows_max };
+        let identity = self.identity(asker);
+        running.guard(Access::admit(&self.0, &identity, &kind, &piece.text)).await?;
         match kind {
             Kind::Query => {}
             Kind::Refused(error) => return Err(error),
             Kind::Write(_) => return Err(SqlError::new("25006", "writes require the Postgres protocol")),
-            Kind::User(change) => {
-                running.guard(self.0.backend.change_user(change?)).await?;
-                return Ok(nothing());
-            }
-            Kind::Pipe(change) => {
-                running.guard(change?.run(&self.0, &self.identity(asker)?)).await?;
-                return Ok(nothing());
-            }
-            Kind::Define(refusal) => {
-                let define = async { self.0.backend.define(&asker.game, &piece.text).await };
-                running.guard(define).await?.ok_or(refusal)?;
-                return Ok(nothing());
-            }
-            Kind::Export(export) => {
-                let identity = self.identity(asker)?;
-                running.guard(export::run(&self.0, &identity, &Arc::default(), &export)).await?;
+            Kind::User(_) | Kind::Pipe(_) | Kind::Define(_) | Kind::Export(_) => {
+                if matches!(kind, Kind::Pipe(_) | Kind::Export(_)) {
+                    check_game(&identity)?;
+                }
+                running.guard(run_command(&self.0, &identity, &Arc::default(), &kind, &piece.text)).await?;
                 return Ok(nothing());
             }
             // Without a session, no snapshot can be held across statements.
@@ -208,17 +206,27 @@ impl Queries {
         Ok(Box::pin(RecordBatchStreamAdapter::new(schema, rows)))
     }
 
-    fn identity(&self, asker: &QueryCaller) -> Result<Identity, SqlError> {
+    fn identity(&self, asker: &QueryCaller) -> Identity {
         let is_game = self.0.backend.games().contains(&asker.game);
-        if !is_game {
-            return Err(SqlError::new("3D000", format!("game {:?} does not exist", asker.game)));
+        Identity {
+            user: asker.user.clone(),
+            database: asker.game.clone(),
+            is_game,
+            pid: 0,
+            access: asker.access.clone(),
         }
-        Ok(Identity { user: asker.user.clone(), database: asker.game.clone(), is_game, pid: 0 })
     }
 
     async fn plan(&self, asker: &QueryCaller, parsed: &Parsed, runs: bool) -> Result<Planned, SqlError> {
-        plan::plan(&self.0, &self.identity(asker)?, &Arc::default(), parsed, runs).await
+        let identity = self.identity(asker);
+        check_game(&identity)?;
+        plan::plan(&self.0, &identity, &Arc::default(), parsed, runs).await
     }
+}
+
+fn check_game(identity: &Identity) -> Result<(), SqlError> {
+    let missing = || SqlError::new("3D000", format!("game {:?} does not exist", identity.database));
+    if identity.is_game { Ok(()) } else { Err(missing()) }
 }
 
 /// Returns the empty result of a statement that produces no rows.

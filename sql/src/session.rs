@@ -25,6 +25,7 @@ use galoo_pgtypes::Zone;
 
 use crate::{
     SqlError,
+    access::Access,
     transaction::{Isolation, Transaction, TransactionSnapshot},
     write::SessionWrites,
 };
@@ -80,6 +81,8 @@ pub struct Identity {
     pub is_game: bool,
     /// The process id of the connection; 0 for a protocol without connections.
     pub pid: i32,
+    /// The client and its permissions.
+    pub access: Access,
 }
 
 /// How long a `SET` lasts.

@@ -7,6 +7,7 @@
 //! connection.
 
 mod cursors;
+mod grants;
 mod prepared;
 mod users;
 
@@ -29,6 +30,7 @@ pub use self::{
 };
 use crate::{
     SqlError,
+    access::{without_quoted_secret, without_secrets},
     copy::export::Export,
     pipes::PipeChange,
     session::{DEFAULT_ISOLATION, DEFAULT_READ_ONLY, READ_ONLY, Scope},
@@ -117,7 +119,7 @@ pub enum Kind {
     Close(Option<String>),
     /// `CREATE`, `ALTER` or `DROP`, with the error to return if the backend does not recognize the statement.
     Define(SqlError),
-    /// A user management statement. Its text may contain a password and must not be shown.
+    /// A statement about users or grants. Its text may contain a password and must not be shown.
     User(Result<UserChange, SqlError>),
     /// A statement about a topic, a source, a sink or an alert. Its text may contain a secret and must not be shown.
     Pipe(Result<PipeChange, SqlError>),
@@ -151,7 +153,20 @@ impl Kind {
             Self::Pipe(Err(_)) => "a statement about topics, sources, sinks or alerts".into(),
             // A misspelled statement has a real secret too.
             Self::Define(_) | Self::Refused(_) if has_webhook_secret(text) => "a statement with a webhook".into(),
-            _ => text.into(),
+            _ => without_secrets(text),
+        }
+    }
+
+    /// Returns the statement's `call` label in the request metrics.
+    pub fn call(&self) -> &'static str {
+        match self {
+            Self::Query | Self::Execute(_) | Self::Declare(_) => "query",
+            Self::Fetch(_) | Self::Move(_) => "fetch",
+            Self::Write(_) => "write",
+            Self::Commit => "commit",
+            Self::Define(_) | Self::User(_) | Self::Pipe(_) => "ddl",
+            Self::Export(_) => "export",
+            _ => "other",
         }
     }
 }
@@ -320,6 +335,7 @@ impl<'a> Offsets<'a> {
 /// Classifies a statement by its leading keywords.
 pub fn classify(piece: &RawStatement) -> Kind {
     match kind_of(piece) {
+        Kind::Refused(error) if piece.as_of.is_none() => Kind::Refused(without_quoted_secret(error, &piece.text)),
         kind if piece.as_of.is_none() || kind == Kind::Query => kind,
         Kind::User(_) => Kind::User(Err(syntax_error(MISPLACED_AS_OF))),
         Kind::Pipe(_) => Kind::Pipe(Err(syntax_error(MISPLACED_AS_OF))),
@@ -379,9 +395,11 @@ fn kind_of(piece: &RawStatement) -> Kind {
             let what = format!("{} {}", words.at(0), words.at(1)).trim().to_ascii_uppercase();
             Kind::Define(unsupported(&what))
         }
-        word @ ("grant" | "revoke" | "comment" | "vacuum" | "analyze" | "reindex" | "cluster" | "refresh" | "lock"
-        | "listen" | "notify" | "call" | "do" | "load" | "checkpoint" | "import" | "security" | "reassign"
-        | "merge") => refused(&word.to_ascii_uppercase()),
+        "grant" | "revoke" => Kind::User(grants::parse(&words)),
+        word @ ("comment" | "vacuum" | "analyze" | "reindex" | "cluster" | "refresh" | "lock" | "listen" | "notify"
+        | "call" | "do" | "load" | "checkpoint" | "import" | "security" | "reassign" | "merge") => {
+            refused(&word.to_ascii_uppercase())
+        }
         "copy" => match Export::parse(&piece.text) {
             Some(Ok(export)) => Kind::Export(Box::new(export)),
             Some(Err(error)) => Kind::Refused(error),

@@ -56,6 +56,7 @@ use self::{
 };
 use crate::{
     Shared, SnapshotScope, SqlError,
+    access::{self, DENIED, Permission},
     session::{Identity, Settings},
 };
 
@@ -143,6 +144,30 @@ impl<'a> Writer<'a> {
         })
     }
 
+    /// Checks that the client may change the lookup table `name`, whether or not it exists. Audits a denial.
+    async fn authorize_table(self, name: &str) -> Result<(), SqlError> {
+        let Identity { access, database, .. } = self.identity;
+        let result = access.require(Permission::Game(database, access::Action::Analyze)).await;
+        if let Some(error) = result.as_ref().err().filter(|error| error.code == DENIED) {
+            access.audit("change_table", database, name).finish(Some(error.clone())).await;
+        }
+        result
+    }
+
+    /// Authorizes the uncommitted writes again, and counts their rows against the rate limits.
+    async fn admit_writes(self) -> Result<(), SqlError> {
+        let Identity { access, database, .. } = self.identity;
+        let (has_events, has_tables, rows) = self.state(|state| {
+            (state.has_events(), !state.tables.lookups.is_empty(), std::mem::take(&mut state.uncounted_rows))
+        });
+        for (is_needed, action) in [(has_events, access::Action::Append), (has_tables, access::Action::Analyze)] {
+            if is_needed {
+                access.require(Permission::Game(database, action)).await?;
+            }
+        }
+        if rows > 0 { access.limit_rows(database, rows).await } else { Ok(()) }
+    }
+
     /// Returns a plan that contains the statement's parameters, from which their types are inferred. It cannot be
     /// executed.
     pub async fn describe(self, write: &Write) -> Result<LogicalPlan, SqlError> {
@@ -186,8 +211,9 @@ impl<'a> Writer<'a> {
 
     /// Makes the transaction's writes durable. After an error, the caller must roll back.
     pub async fn commit(self) -> Result<(), SqlError> {
+        self.admit_writes().await?;
         let has_tables = Box::pin(self.store_tables()).await?;
-        self.store_events().await.map_err(|error| match has_tables {
+        self.append_events().await.map_err(|error| match has_tables {
             true => SqlError::new("40003", format!("lookup tables were committed, but events were not: {error}")),
             false => error,
         })?;
@@ -197,6 +223,11 @@ impl<'a> Writer<'a> {
 
     /// Stores the transaction's events. A rollback does not undo that.
     pub async fn store_events(self) -> Result<(), SqlError> {
+        self.admit_writes().await?;
+        self.append_events().await
+    }
+
+    async fn append_events(self) -> Result<(), SqlError> {
         let (events, _charge) = self.state(State::take_events);
         let count = events.len();
         if count > 0 {
@@ -204,6 +235,25 @@ impl<'a> Writer<'a> {
             self.state(|state| state.stored_events += count);
         }
         Ok(())
+    }
+
+    /// Applies changes of lookup tables, and audits them unless they conflict.
+    async fn change_tables(self, changes: Vec<LookupChange>) -> Result<(), SqlError> {
+        let Identity { access, database, .. } = self.identity;
+        let action = |change: &LookupChange| match (change.expected_revision, &change.table) {
+            (_, None) => "drop_table",
+            (0, Some(_)) => "create_table",
+            (_, Some(_)) => "change_table",
+        };
+        let entries: Vec<_> = changes.iter().map(|change| (action(change), change.name.clone())).collect();
+        let result = self.backend()?.change_tables(database, changes).await;
+        let error = result.as_ref().err();
+        if error.is_none_or(|error| error.code != CONFLICT) {
+            let audits =
+                entries.iter().map(|(action, name)| access.audit(action, database, name).finish(error.cloned()));
+            futures::future::join_all(audits.collect::<Vec<_>>()).await;
+        }
+        result
     }
 
     /// Stores the changed lookup tables, and returns whether there were any.
@@ -217,7 +267,7 @@ impl<'a> Writer<'a> {
         }
         let (log, deadline) = (self.state(State::take_log), Instant::now() + REPLAY_TIME_MAX);
         while !changes.is_empty() {
-            let (conflict, log) = match (self.backend()?.change_tables(&self.identity.database, changes).await, &log) {
+            let (conflict, log) = match (self.change_tables(changes).await, &log) {
                 (Err(error), Some(log)) if error.code == CONFLICT && Instant::now() < deadline => (error, log),
                 (done, _) => return done.map(|()| true),
             };

@@ -5,7 +5,7 @@
 
 use std::sync::Arc;
 
-use galoo_auth::{Login, Verifier};
+use galoo_auth::Verifier;
 use galoo_cluster::META_GROUP;
 use galoo_proto::{
     ClusterVersion, ShardId,
@@ -50,18 +50,6 @@ impl Node {
     pub async fn users(&self) -> Result<Vec<String>, NodeError> {
         self.barrier(ShardId(META_GROUP)).await?;
         Ok(self.meta.borrow().users().map(|user| user.name.clone()).collect())
-    }
-
-    /// Returns how to authenticate a client as user `name`. All clients are trusted while no user exists.
-    pub fn login(&self, name: &str) -> Login {
-        let meta = self.meta.borrow();
-        if meta.users().len() == 0 {
-            return Login::Trust;
-        }
-        match meta.user(name).and_then(|user| user.verifier.parse().ok()) {
-            Some(verifier) => Login::Password(verifier),
-            None => Login::Reject(Verifier::mock_for_unknown_user(name, &self.identity.cluster_id)),
-        }
     }
 
     async fn user_changed(&self, name: &str, outcome: MetaOutcome) -> Result<(), NodeError> {

@@ -3,8 +3,11 @@
 //!
 //! This crate has no listener. The server adds [`routes`] to its gRPC server.
 
+mod authentication;
+mod calls;
 mod service;
 mod threads;
+mod tokens;
 mod worker;
 
 use std::sync::Arc;
@@ -15,12 +18,13 @@ use galoo_proto::limits::GRPC_MESSAGE_BYTES_MAX;
 use tonic::service::Routes;
 
 pub use crate::threads::{QueryGate, QueryThreads};
-use crate::{service::FlightSqlServer, worker::QueryService};
+use crate::{authentication::Authenticated, service::FlightSqlServer, worker::QueryService};
 
 /// Returns the routes of the Flight SQL service and the worker service. Both reject queries until `gate` opens.
 pub fn routes(node_handle: Arc<NodeHandle>, gate: QueryGate) -> Routes {
     let flight = FlightServiceServer::new(FlightSqlServer { node_handle: node_handle.clone(), gate: gate.clone() })
         .max_decoding_message_size(GRPC_MESSAGE_BYTES_MAX)
         .max_encoding_message_size(GRPC_MESSAGE_BYTES_MAX);
+    let flight = Authenticated::new(flight, node_handle.clone());
     Routes::new(QueryService { node_handle, gate }).add_service(flight)
 }

@@ -2,7 +2,8 @@
 //!
 //! It accepts the same SQL as the Postgres protocol ([`galoo_sql::Queries`]). The `database` header selects the game,
 //! and may be omitted if there is exactly one. The service is stateless: a ticket or prepared statement handle contains
-//! the SQL text and the parameter values.
+//! the SQL text and the parameter values. It has no result and no identity, so it runs with the permissions of the client
+//! that presents it.
 
 use std::{
     net::{Ipv4Addr, SocketAddr},
@@ -42,16 +43,18 @@ use datafusion::{
 use futures::{Stream, StreamExt, TryStreamExt, future::ready, stream};
 use galoo_node::NodeHandle;
 use galoo_proto::limits::GRPC_MESSAGE_BYTES_MAX;
-use galoo_sql::{Queries, QueryCaller, SqlError};
+use galoo_sql::{Queries, QueryCaller, SqlError, access::Access};
 use prost::Message;
 use tokio::sync::mpsc;
 use tokio_stream::wrappers::ReceiverStream;
-use tonic::{Request, Response, Status, Streaming, metadata::MetadataMap};
+use tonic::{Request, Response, Status, Streaming};
 
-use crate::QueryGate;
+use crate::{QueryGate, authentication::PROTOCOL};
 
 /// The request header that selects the game.
 const DATABASE: &str = "database";
+/// The response metadata that states the delay of a rate limit, as in Galoo's other gRPC services.
+const RETRY_AFTER: &str = "galoo-retry-after-ms";
 /// Maximum number of encoded messages buffered ahead of the client.
 const MESSAGES_AHEAD_MAX: usize = 2;
 /// Maximum total size of the messages that bind a statement's parameters. The values are returned in the statement's
@@ -83,7 +86,9 @@ fn status_of(error: &SqlError) -> Status {
         Some(hint) => format!("{} ({}); {hint}", error.message, error.code),
         None => format!("{} ({})", error.message, error.code),
     };
-    match error.code.split_at(2) {
+    let mut status = match error.code.split_at(2) {
+        ("42", "501") => Status::permission_denied(message),
+        ("28", _) => Status::unauthenticated(message),
         ("57", "014") => Status::cancelled(message),
         ("57", _) => Status::unavailable(message),
         ("53" | "54", _) => Status::resource_exhausted(message),
@@ -91,15 +96,25 @@ fn status_of(error: &SqlError) -> Status {
         ("0A", _) => Status::unimplemented(message),
         ("XX" | "58", _) => Status::internal(message),
         _ => Status::invalid_argument(message),
+    };
+    if let Some(delay_ms) = error.retry_after_ms() {
+        status.metadata_mut().insert(RETRY_AFTER, delay_ms.into());
     }
+    status
+}
+
+/// Returns the access of the client that the call was authenticated as.
+fn access_of<T>(request: &Request<T>) -> RpcResult<Access> {
+    request.extensions().get().cloned().ok_or_else(|| Status::internal("the call was not authenticated"))
 }
 
 fn of_arrow(error: ArrowError) -> Status {
     FlightError::from(error).into()
 }
 
-/// Encodes `rows` in a task on the current runtime and returns the stream of Flight messages.
-fn sent(schema: SchemaRef, rows: SendableRecordBatchStream) -> DataStream {
+/// Encodes `rows` in a task on the current runtime and returns the stream of Flight messages. A revocation ends the
+/// statement, even while the client does not read.
+fn sent(schema: SchemaRef, rows: SendableRecordBatchStream, access: Access) -> DataStream {
     let rows = rows.map_err(|error| FlightError::from(status_of(&SqlError::from(error))));
     let messages = FlightDataEncoderBuilder::new().with_schema(schema).build(rows).map_err(Status::from);
     // A panic would otherwise only close the channel, and the client would take the partial result as complete.
@@ -108,12 +123,20 @@ fn sent(schema: SchemaRef, rows: SendableRecordBatchStream) -> DataStream {
         messages.map(|polled| polled.unwrap_or_else(|_| Err(Status::internal("the statement panicked"))));
     let (sender, receiver) = mpsc::channel(MESSAGES_AHEAD_MAX);
     let encoding = SpawnedTask::spawn(async move {
-        while let Some(message) = messages.next().await {
-            // The client has dropped the stream.
-            if sender.send(message).await.is_err() {
-                break;
+        let sender = &sender;
+        let send = async move {
+            while let Some(message) = messages.next().await {
+                // The client has dropped the stream.
+                if sender.send(message).await.is_err() {
+                    break;
+                }
             }
-        }
+        };
+        let revoked = tokio::select! {
+            () = send => return,
+            error = access.revoked() => error,
+        };
+        let _disconnected = sender.send(Err(status_of(&revoked))).await;
     });
     Box::pin(ReceiverStream::new(receiver).inspect(move |_| {
         // The stream owns the encoding task, so dropping the stream aborts the task.
@@ -202,28 +225,42 @@ impl Handle {
 }
 
 impl FlightSqlServer {
-    /// Runs `work` on the query runtime and charges its CPU time to `client`.
+    /// Runs `work` on the query runtime until it ends or a permission is revoked, and charges its CPU time to `client`.
     async fn run<T: Send + 'static, F: Future<Output = Result<T, SqlError>> + Send + 'static>(
         &self,
         client: Option<SocketAddr>,
+        access: Access,
         work: impl FnOnce(Arc<Queries>) -> F,
     ) -> RpcResult<T> {
         self.node_handle.node()?;
         let threads = self.gate.threads()?;
-        let done = threads.spawn(client, work(threads.sql.clone())).await;
+        let work = work(threads.sql.clone());
+        let guarded = async move {
+            tokio::select! {
+                done = work => done,
+                error = access.revoked() => Err(error),
+            }
+        };
+        let done = threads.spawn(client, guarded).await;
         done.map_err(|_| Status::internal("the statement panicked, or the node is stopping"))?
             .map_err(|error| status_of(&error))
     }
 
-    fn asker(&self, metadata: &MetadataMap, addr: Option<SocketAddr>) -> RpcResult<QueryCaller> {
-        let addr = addr.unwrap_or_else(|| (Ipv4Addr::UNSPECIFIED, 0).into());
-        let named = metadata.get(DATABASE).and_then(|game| game.to_str().ok()).map(str::to_owned);
-        let games = named.map_or_else(|| Ok(self.gate.threads()?.sql.games()), |game| Ok::<_, Status>(vec![game]))?;
+    /// Returns the games on which the client has a role.
+    fn games<T>(&self, request: &Request<T>) -> RpcResult<Vec<String>> {
+        Ok(self.gate.threads()?.sql.games(&access_of(request)?))
+    }
+
+    fn asker<T>(&self, request: &Request<T>) -> RpcResult<QueryCaller> {
+        let addr = request.remote_addr().unwrap_or_else(|| (Ipv4Addr::UNSPECIFIED, 0).into());
+        let named = request.metadata().get(DATABASE).and_then(|game| game.to_str().ok()).map(str::to_owned);
+        let games = named.map_or_else(|| self.games(request), |game| Ok(vec![game]))?;
         let [game] = games.as_slice() else {
             let message = format!("there are {} games: set the {DATABASE:?} header to select one", games.len());
             return Err(Status::invalid_argument(message));
         };
-        Ok(QueryCaller { user: "flight".to_owned(), game: game.clone(), addr })
+        let access = access_of(request)?;
+        Ok(QueryCaller { user: access.user_name(PROTOCOL), access, game: game.clone(), addr })
     }
 
     async fn describe<T>(
@@ -232,31 +269,33 @@ impl FlightSqlServer {
         sql: String,
         values: Option<ParamValues>,
     ) -> RpcResult<galoo_sql::QueryDescription> {
-        let asker = self.asker(request.metadata(), request.remote_addr())?;
-        self.run(request.remote_addr(), |queries| async move { queries.describe(&asker, &sql, values.as_ref()).await })
-            .await
+        let asker = self.asker(request)?;
+        self.run(request.remote_addr(), asker.access.clone(), |queries| async move {
+            queries.describe(&asker, &sql, values.as_ref()).await
+        })
+        .await
     }
 
     async fn answer<T>(&self, request: &Request<T>, handle: &[u8]) -> RpcResult<Response<DataStream>> {
-        let asker = self.asker(request.metadata(), request.remote_addr())?;
+        let asker = self.asker(request)?;
         let handle = Handle::read(handle)?;
-        let values = handle.values()?;
+        let (values, access) = (handle.values()?, asker.access.clone());
         let answer = async move |queries: Arc<Queries>| {
             let rows = queries.answer(&asker, &handle.sql, values).await?;
-            Ok(sent(rows.schema(), rows))
+            Ok(sent(rows.schema(), rows, asker.access))
         };
-        Ok(Response::new(self.run(request.remote_addr(), answer).await?))
+        Ok(Response::new(self.run(request.remote_addr(), access, answer).await?))
     }
 
     /// Runs a statement such as `CREATE ROLLUP` and discards its rows. SQL never modifies rows, so the returned update
     /// count is always 0.
     async fn update(&self, client: Option<SocketAddr>, asker: QueryCaller, handle: Handle) -> RpcResult<i64> {
-        let values = handle.values()?;
+        let (values, access) = (handle.values()?, asker.access.clone());
         let done = async move |queries: Arc<Queries>| {
             let rows = queries.answer(&asker, &handle.sql, values).await?;
             Ok(rows.try_for_each(|_| async { Ok(()) }).await?)
         };
-        self.run(client, done).await?;
+        self.run(client, access, done).await?;
         Ok(0)
     }
 }
@@ -282,16 +321,12 @@ fn server() -> RpcResult<&'static SqlInfoData> {
 impl FlightSqlService for FlightSqlServer {
     type FlightService = Self;
 
-    /// Accepts every client. Flight SQL has no authentication.
+    /// The caller has been authenticated, and [`crate::authentication`] adds its token to the response.
     async fn do_handshake(
         &self,
         _: Request<Streaming<HandshakeRequest>>,
     ) -> RpcResult<Response<Pin<Box<dyn Stream<Item = RpcResult<HandshakeResponse>> + Send>>>> {
-        let mut response: Response<Pin<Box<dyn Stream<Item = _> + Send>>> =
-            Response::new(Box::pin(stream::once(async { Ok(HandshakeResponse::default()) })));
-        let token = "Bearer galoo".parse().map_err(|_| Status::internal("the token is not a valid header value"))?;
-        response.metadata_mut().insert("authorization", token);
-        Ok(response)
+        Ok(Response::new(Box::pin(stream::once(async { Ok(HandshakeResponse::default()) }))))
     }
 
     async fn get_flight_info_statement(
@@ -367,7 +402,7 @@ impl FlightSqlService for FlightSqlServer {
         update: CommandStatementUpdate,
         request: Request<PeekableFlightDataStream>,
     ) -> RpcResult<i64> {
-        let asker = self.asker(request.metadata(), request.remote_addr())?;
+        let asker = self.asker(&request)?;
         let client = request.remote_addr();
         self.update(client, asker, Handle { sql: update.query, values: Vec::new() }).await
     }
@@ -378,7 +413,7 @@ impl FlightSqlService for FlightSqlServer {
         request: Request<PeekableFlightDataStream>,
     ) -> RpcResult<i64> {
         let client = request.remote_addr();
-        let asker = self.asker(request.metadata(), client)?;
+        let asker = self.asker(&request)?;
         let mut handle = Handle::read(&update.prepared_statement_handle)?;
         handle.bind_stream(request.into_inner()).await?;
         self.update(client, asker, handle).await
@@ -392,9 +427,13 @@ impl FlightSqlService for FlightSqlServer {
         info(request, &query, &query.into_builder().schema())
     }
 
-    async fn do_get_catalogs(&self, query: CommandGetCatalogs, _: Request<Ticket>) -> RpcResult<Response<DataStream>> {
+    async fn do_get_catalogs(
+        &self,
+        query: CommandGetCatalogs,
+        request: Request<Ticket>,
+    ) -> RpcResult<Response<DataStream>> {
         let mut catalogs = query.into_builder();
-        self.gate.threads()?.sql.games().into_iter().for_each(|game| catalogs.append(game));
+        self.games(&request)?.into_iter().for_each(|game| catalogs.append(game));
         Ok(relation(catalogs.build()))
     }
 
@@ -406,8 +445,12 @@ impl FlightSqlService for FlightSqlServer {
         info(request, &query, &query.clone().into_builder().schema())
     }
 
-    async fn do_get_schemas(&self, query: CommandGetDbSchemas, _: Request<Ticket>) -> RpcResult<Response<DataStream>> {
-        let games = self.gate.threads()?.sql.games();
+    async fn do_get_schemas(
+        &self,
+        query: CommandGetDbSchemas,
+        request: Request<Ticket>,
+    ) -> RpcResult<Response<DataStream>> {
+        let games = self.games(&request)?;
         let mut schemas = query.into_builder();
         for game in &games {
             ["galoo", "public"].iter().for_each(|schema| schemas.append(game, schema));
@@ -432,10 +475,12 @@ impl FlightSqlService for FlightSqlServer {
         // caller's game.
         let game = match query.catalog.clone().filter(|game| !game.is_empty()) {
             Some(game) => game,
-            None => self.asker(request.metadata(), None)?.game,
+            None => self.asker(&request)?.game,
         };
-        let asked = game.clone();
-        let listed = self.run(request.remote_addr(), |queries| async move { queries.tables(&asked).await }).await?;
+        let (asked, access) = (game.clone(), access_of(&request)?);
+        let listed = self
+            .run(request.remote_addr(), access.clone(), |queries| async move { queries.tables(&access, &asked).await })
+            .await?;
         let mut tables = query.into_builder();
         for table in listed {
             let appended = tables.append(&game, &table.schema, &table.name, TABLE, &table.columns);

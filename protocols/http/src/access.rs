@@ -58,8 +58,8 @@ impl FromRequestParts<Context> for Caller {
 pub(crate) enum Authorization<'a> {
     Absent,
     Key(&'a str),
-    /// The base64 text of a SQL user's name and password. Without certificates, only the SQL route checks it.
-    Basic(&'a str),
+    /// A user's name and password. Without certificates, only the SQL route checks them.
+    Basic,
 }
 
 impl<'a> Authorization<'a> {
@@ -68,7 +68,7 @@ impl<'a> Authorization<'a> {
         let text = value.to_str().map_err(|_| ApiError::denied("the Authorization header is not ASCII"))?.trim();
         Ok(match text.split_once(' ') {
             Some((scheme, key)) if scheme.eq_ignore_ascii_case("bearer") => Self::Key(key.trim_start()),
-            Some((scheme, pair)) if scheme.eq_ignore_ascii_case("basic") => Self::Basic(pair.trim_start()),
+            Some((scheme, _)) if scheme.eq_ignore_ascii_case("basic") => Self::Basic,
             _ => Self::Key(text),
         })
     }
@@ -125,11 +125,11 @@ pub(crate) async fn authenticate(context: &Context, headers: &HeaderMap, origin:
         _ if context.key_required => {
             return Err(ApiError::unauthenticated("this listener requires the header Authorization: Bearer KEY"));
         }
-        Authorization::Basic(_) if has_certificates => {
+        Authorization::Basic if has_certificates => {
             check_origin(context.allow_origin.as_ref(), headers)?;
             Credentials::of_header(headers.get(header::AUTHORIZATION).map(HeaderValue::as_bytes))?
         }
-        Authorization::Basic(_) | Authorization::Absent => {
+        Authorization::Basic | Authorization::Absent => {
             let principal = security.without_credentials(origin)?;
             check_keyless(context, headers)?;
             return Ok(Client { principal, protocol: PROTOCOL, ip: origin.ip });

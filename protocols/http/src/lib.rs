@@ -55,7 +55,7 @@ use self::{
 };
 pub use self::{
     ingest::serve_ingest,
-    sql::{SqlCredentials, SqlFailure, SqlRequest, SqlRunner},
+    sql::{SqlFailure, SqlRequest, SqlRunner},
     stream::STREAMS_MAX,
 };
 

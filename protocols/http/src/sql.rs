@@ -5,22 +5,23 @@ use std::{net::SocketAddr, sync::Arc};
 use axum::{
     Extension, Router,
     extract::{ConnectInfo, Path, Request, State, rejection::PathRejection},
-    http::{HeaderMap, StatusCode},
+    http::{HeaderValue, StatusCode, header},
     response::Response,
     routing::post,
 };
-use base64::{Engine, engine::general_purpose::STANDARD};
 use futures::future::BoxFuture;
-use galoo_node::access::Action;
+use galoo_node::{
+    Node, NodeError,
+    access::{Action, Client, Credentials, Origin, Permission, Principal},
+};
 use galoo_proto::value::Value;
 use serde::Deserialize;
 use serde_json::value::RawValue;
 
 use crate::{
-    Context,
+    Context, PROTOCOL,
     access::{Authorization, Post},
-    body,
-    connections::Client,
+    body, connections,
     error::ApiError,
     json::{self, List},
     value,
@@ -31,7 +32,7 @@ const PARAMETERS_MAX: usize = 65_535;
 
 /// Runs SQL for the HTTP API.
 pub trait SqlRunner: Send + Sync {
-    /// Authenticates the client, runs one statement and returns `{"columns":[...],"rows":[...]}`.
+    /// Authorizes and runs one statement, and returns `{"columns":[...],"rows":[...]}`.
     ///
     /// Dropping the future cancels the statement, unless it has begun to commit.
     fn run(&self, request: SqlRequest) -> BoxFuture<'static, Result<String, SqlFailure>>;
@@ -42,28 +43,15 @@ pub struct SqlRequest {
     /// The game, which is the database.
     pub game: String,
     /// The client's address.
-    pub client: SocketAddr,
-    /// The client's proof of identity.
-    pub credentials: SqlCredentials,
+    pub addr: SocketAddr,
+    /// The authenticated client.
+    pub client: Client,
+    /// The user name in its Basic credentials, on a node without certificates.
+    pub user: Option<String>,
     /// The SQL text.
     pub query: String,
     /// The values of `$1`, `$2` and so on.
     pub parameters: Vec<Value>,
-}
-
-/// The credentials of a [`SqlRequest`].
-pub enum SqlCredentials {
-    /// None, which suffices only while no SQL user exists.
-    Anonymous,
-    /// A backend key of the game, which has been verified.
-    BackendKey,
-    /// HTTP Basic credentials, which have not been verified.
-    Password {
-        /// The SQL user's name.
-        user: String,
-        /// The password in clear text.
-        password: String,
-    },
 }
 
 /// The error of a statement.
@@ -73,15 +61,18 @@ pub struct SqlFailure {
     pub sqlstate: &'static str,
     /// The message, including any hint.
     pub message: String,
+    /// The delay before a retry, if a rate limit was exceeded.
+    pub retry_after_ms: Option<u64>,
 }
 
 impl From<SqlFailure> for ApiError {
-    fn from(SqlFailure { sqlstate, message }: SqlFailure) -> Self {
-        let error = match sqlstate {
+    fn from(SqlFailure { sqlstate, message, retry_after_ms }: SqlFailure) -> Self {
+        let mut error = match sqlstate {
             "28000" => Self::unauthenticated(message),
             "28P01" | "42501" => Self::denied(message),
             "3D000" => Self::not_found(message),
             "53100" | "53300" => Self::exhausted(message),
+            "53400" if retry_after_ms.is_some() => Self::exhausted(message),
             "57P01" | "57P03" => Self::unavailable(message),
             "40001" => Self::new(StatusCode::SERVICE_UNAVAILABLE, "aborted", message),
             "40003" => Self::new(StatusCode::GATEWAY_TIMEOUT, "outcome_unknown", message),
@@ -89,6 +80,7 @@ impl From<SqlFailure> for ApiError {
             "XX001" => Self::new(StatusCode::INTERNAL_SERVER_ERROR, "data_loss", message),
             _ => Self::new(StatusCode::BAD_REQUEST, "sql_error", message),
         };
+        error.retry_after_ms = retry_after_ms.or(error.retry_after_ms);
         error.with("sqlstate", &json::string(sqlstate))
     }
 }
@@ -105,35 +97,51 @@ pub(crate) fn routes(runner: Arc<dyn SqlRunner>) -> Router<Context> {
     Router::new().route("/v1/games/{game}/sql", post(run)).layer(Extension(runner))
 }
 
-/// Returns the credentials of a request that has been authorized, so that any key in it is a backend key of the game.
-fn credentials(headers: &HeaderMap) -> Result<SqlCredentials, ApiError> {
-    match Authorization::of(headers)? {
-        Authorization::Absent => Ok(SqlCredentials::Anonymous),
-        Authorization::Key(_) => Ok(SqlCredentials::BackendKey),
-        Authorization::Basic(encoded) => {
-            let text = STANDARD.decode(encoded).ok().and_then(|bytes| String::from_utf8(bytes).ok());
-            let Some((user, password)) = text.as_deref().and_then(|text| text.split_once(':')) else {
-                return Err(ApiError::unauthenticated("Basic credentials must be USER:PASSWORD in base64"));
-            };
-            Ok(SqlCredentials::Password { user: user.to_owned(), password: password.to_owned() })
+/// Applies the login rules of the Postgres protocol to a request that the other routes would trust: once a user exists,
+/// SQL needs credentials. Returns the client and the user name that it gave.
+async fn log_in(node: &Node, post: &Post, origin: Origin) -> Result<(Client, Option<String>), ApiError> {
+    let failure = |sqlstate, message| ApiError::from(SqlFailure { sqlstate, message, retry_after_ms: None });
+    if post.client.principal != Principal::Trusted {
+        return Ok((post.client.clone(), None));
+    }
+    let credentials = match Authorization::of(&post.headers)? {
+        Authorization::Basic => {
+            Credentials::of_header(post.headers.get(header::AUTHORIZATION).map(HeaderValue::as_bytes))?
         }
+        Authorization::Absent | Authorization::Key(_) => Credentials::None,
+    };
+    let user = if let Credentials::Password(user, _) = &credentials { Some(user.clone()) } else { None };
+    if node.meta().users().len() == 0 {
+        return Ok((post.client.clone(), user));
+    }
+    let Some(name) = &user else {
+        return Err(failure("28000", "SQL requires a user's Basic credentials or an API key".to_owned()));
+    };
+    match node.authenticate(PROTOCOL, origin, &credentials).await {
+        Err(NodeError::Unauthenticated(_)) => {
+            Err(failure("28P01", format!("password authentication failed for user \"{name}\"")))
+        }
+        client => Ok((client?, user)),
     }
 }
 
 async fn run(
     State(context): State<Context>,
     Extension(runner): Extension<Arc<dyn SqlRunner>>,
-    ConnectInfo(client): ConnectInfo<Client>,
+    ConnectInfo(peer): ConnectInfo<connections::Client>,
     path: Result<Path<String>, PathRejection>,
     request: Request,
 ) -> Result<Response, ApiError> {
     let Path(game) = path?;
-    let post = Post::accept(&context, &game, Action::Write, request).await?;
-    let SqlJson { query, parameters } = json::parse(&post.body)?;
-    let (parameters, credentials) = (parameters.convert("parameters", value::decode)?, credentials(&post.headers)?);
-    // SQL sees only the games that this node already knows, and the game may have just been created on another.
+    // The runner checks the permissions of the statement, and applies the rate limits.
+    let post = Post::accept(&context, &game, Action::Describe, request).await?;
     let node = context.service.node()?;
+    let (client, user) = log_in(node, &post, peer.connection.origin()).await?;
+    node.authorize(&client.principal, Permission::Game(&game, Action::Describe)).await?;
+    let SqlJson { query, parameters } = json::parse(&post.body)?;
+    let parameters = parameters.convert("parameters", value::decode)?;
+    // SQL sees only the games that this node already knows, and the game may have just been created on another.
     node.game(&game).await?;
-    let result = runner.run(SqlRequest { game, client: client.addr, credentials, query, parameters }).await?;
+    let result = runner.run(SqlRequest { game, addr: peer.addr, client, user, query, parameters }).await?;
     body::respond(&context, result)
 }

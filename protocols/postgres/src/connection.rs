@@ -7,7 +7,7 @@ use std::{
     collections::{HashMap, VecDeque},
     net::SocketAddr,
     sync::{Arc, Mutex, MutexGuard, PoisonError},
-    time::Duration,
+    time::{Duration, Instant},
 };
 
 use datafusion::{
@@ -17,8 +17,8 @@ use datafusion::{
 };
 use galoo_sql::{
     Columns, SqlError,
+    access::{Access, CallOutcome, record_call, run_command},
     activity::ConnectionSlot,
-    copy::export,
     plan::{self, OutputNames, Parsed},
     session::{Identity, REPORTED_ON_CHANGE, Scope, Settings, TransactionState},
     statement::{self, Kind, RawStatement},
@@ -31,7 +31,7 @@ use tokio::{
 };
 
 use super::{
-    Shared,
+    PROTOCOL, Shared,
     extended::{
         Portal, Prepared,
         cursors::{Cursors, no_cursor},
@@ -65,6 +65,16 @@ pub(super) struct Connection {
     skips_to_sync: bool,
     /// Whether the open transaction block has run DDL, which a rollback does not undo.
     has_applied_ddl: bool,
+    /// The statement whose outcome the metrics have not counted yet.
+    call: Option<Call>,
+}
+
+/// A statement, from the first message about it.
+struct Call {
+    name: &'static str,
+    began: Instant,
+    /// False while the statement has only been parsed, bound or described.
+    is_executed: bool,
 }
 
 /// The result of a statement that is not a query.
@@ -91,16 +101,24 @@ pub(super) async fn run(
     drop(waiting);
     let Some((client, stream)) = greeted else { return };
     let _room = client.room;
-    let (seat, cancels) = shared.sql.activity.enter(&client.user, &client.database, peer);
+    let (seat, cancels) = shared.sql.activity.enter(&client.access.principal(), &client.user, &client.database, peer);
     let bytes_max = shared.sql.limits.statement_bytes_max;
-    let (link, mut sender) = link::split(stream, client.inbox, bytes_max, cancels, stopped, shared.sessions.clone());
+    let (access, (revoke, revocation)) = (client.access.clone(), watch::channel(None));
+    let (link, mut sender) =
+        link::split(stream, client.inbox, bytes_max, cancels, stopped, revocation, shared.sessions.clone());
     sender.outbox = client.outbox;
     sender.outbox.backend_key(seat.pid, seat.secret);
     let reported = REPORTED_ON_CHANGE.iter().map(|name| client.settings.get(name).unwrap_or_default()).collect();
     tracing::debug!(%peer, user = client.user, database = client.database, "postgres client connected");
     let mut connection = Connection {
         shared,
-        identity: Identity { user: client.user, database: client.database, is_game: client.is_game, pid: seat.pid },
+        identity: Identity {
+            user: client.user,
+            database: client.database,
+            is_game: client.is_game,
+            pid: seat.pid,
+            access: client.access,
+        },
         seat,
         settings: Arc::new(Mutex::new(client.settings)),
         block: TransactionState::None,
@@ -113,9 +131,23 @@ pub(super) async fn run(
         reported,
         skips_to_sync: false,
         has_applied_ddl: false,
+        call: None,
     };
     connection.ready();
-    if let Err(Failure::Fatal(error)) = connection.serve().await {
+    // A revocation only signals the message loop, which must not be dropped in the middle of a commit.
+    let watch = async {
+        let error = access.revoked().await;
+        revoke.send_replace(Some(error));
+        std::future::pending::<Result<(), Failure>>().await
+    };
+    let served = tokio::select! {
+        served = connection.serve() => served,
+        never = watch => never,
+    };
+    if let Err(Failure::Fatal(error)) = served {
+        if connection.call.is_some() {
+            connection.end_call(error.status_code().into());
+        }
         connection.sender.outbox.error("FATAL", &error);
         let _ = tokio::time::timeout(CLOSE_TIMEOUT, connection.sender.finish()).await;
     }
@@ -125,7 +157,7 @@ impl Connection {
     async fn serve(&mut self) -> Result<(), Failure> {
         loop {
             if !self.link.is_ahead() {
-                self.sender.flush().await?;
+                self.link.unless_revoked(self.sender.flush()).await?;
             }
             // Portals and cursors hold read snapshots and concurrency permits, so limit the idle time.
             let may_hold = self.block != TransactionState::None || self.cursors.is_reading();
@@ -169,6 +201,7 @@ impl Connection {
                 },
             }
             self.seat.ends();
+            self.end_executed_call();
         }
     }
 
@@ -201,6 +234,7 @@ impl Connection {
 
     /// Queues an error for the client, and fails the transaction block or rolls back the implicit transaction.
     fn fail(&mut self, error: &SqlError) {
+        self.end_call(error.status_code().into());
         self.sender.outbox.error("ERROR", error);
         match self.block {
             TransactionState::None => self.roll_back(),
@@ -217,8 +251,26 @@ impl Connection {
                 self.fail(&error);
             }
             self.end_transaction();
+            if self.cursors.is_empty() {
+                self.identity.access.release();
+            }
         }
+        self.end_executed_call();
+        self.call = None;
         self.ready();
+    }
+
+    /// Counts the current statement in the metrics. An error may also belong to a request without a valid statement.
+    fn end_call(&mut self, outcome: CallOutcome) {
+        let (name, elapsed) =
+            self.call.take().map_or(("other", Duration::ZERO), |call| (call.name, call.began.elapsed()));
+        record_call(PROTOCOL, name, outcome, elapsed);
+    }
+
+    fn end_executed_call(&mut self) {
+        if self.call.as_ref().is_some_and(|call| call.is_executed) {
+            self.end_call(CallOutcome::Ok);
+        }
     }
 
     /// Reports changed and ignored settings, and tells the client that the connection is ready for a query.
@@ -259,7 +311,7 @@ impl Connection {
         let statements = pieces.into_iter().map(classified).collect::<Result<Vec<_>, _>>()?;
         let last = statements.len() - 1;
         for (index, mut one) in statements.into_iter().enumerate() {
-            self.begin_statement(&one.0, &one.1)?;
+            self.begin_execution(&one.0, &one.1, false).await?;
             if let Kind::Execute(execute) = &one.0 {
                 let expanded = Box::pin(self.expand(execute)).await?;
                 one = classified(statement::one(&expanded)?)?;
@@ -314,6 +366,9 @@ impl Connection {
         };
         self.seat.begins(&kind.shown(text), application);
         self.link.begin_statement(timeout);
+        self.end_executed_call();
+        let began = self.call.as_ref().map_or_else(Instant::now, |call| call.began);
+        self.call = Some(Call { name: kind.call(), began, is_executed: false });
         if self.block == TransactionState::Failed && !kind.ends_failed_block() {
             return Err(SqlError::new(
                 "25P02",
@@ -321,6 +376,35 @@ impl Connection {
             ));
         }
         Ok(())
+    }
+
+    /// Like [`Self::begin_statement`], and also authorizes the statement and applies the rate limits. A portal that
+    /// `is_suspended` has been counted already.
+    pub(super) async fn begin_execution(
+        &mut self,
+        kind: &Kind,
+        text: &str,
+        is_suspended: bool,
+    ) -> Result<(), SqlError> {
+        self.begin_statement(kind, text)?;
+        if is_suspended {
+            return self.identity.access.resume().await;
+        }
+        if let Some(call) = &mut self.call {
+            call.is_executed = true;
+        }
+        let admitted = Access::admit(&self.shared.sql, &self.identity, kind, text).await;
+        // As in PostgreSQL, a commit that fails ends its transaction block.
+        if admitted.is_err() && *kind == Kind::Commit {
+            self.block = TransactionState::None;
+        }
+        admitted
+    }
+
+    /// Runs DDL or an export, and returns its command tag.
+    async fn run_command(&mut self, kind: &Kind, text: &str) -> Result<String, Failure> {
+        let work = Box::pin(run_command(&self.shared.sql, &self.identity, &self.settings, kind, text));
+        self.link.guard(async { Ok(work.await?) }).await
     }
 
     /// Executes a statement that is not a query.
@@ -465,37 +549,24 @@ impl Connection {
                 if has_changed_lookups && self.block == TransactionState::None {
                     self.commit_writes().await?;
                 }
-                let explained = |error: SqlError| match error.code {
-                    "42P01" | "42703" if has_changed_lookups => {
-                        error.with_hint("DDL sees only committed lookup tables: run COMMIT first")
+                self.run_command(kind, text).await.map_err(|failure| match failure {
+                    Failure::Statement(error) if has_changed_lookups && ["42P01", "42703"].contains(&error.code) => {
+                        error.with_hint("DDL sees only committed lookup tables: run COMMIT first").into()
                     }
-                    _ => error,
-                };
-                let work = self.shared.sql.backend.define(&self.identity.database, text);
-                let done = self.link.guard(async { Ok(work.await.map_err(explained)?) }).await?;
-                done.ok_or_else(|| refusal.clone())?
-            }
-            Kind::User(change) => {
-                let change = change.clone()?;
-                let tag = change.tag();
-                let work = self.shared.sql.backend.change_user(change);
-                self.link.guard(async { Ok(work.await?) }).await?;
-                tag.to_owned()
+                    failure => failure,
+                })?
             }
             Kind::Pipe(change) => {
-                let change = change.clone()?;
                 // An alert's query sees only committed lookup tables.
-                if self.block == TransactionState::None && self.settings().writes().has_changed_lookups() {
+                if change.is_ok()
+                    && self.block == TransactionState::None
+                    && self.settings().writes().has_changed_lookups()
+                {
                     self.commit_writes().await?;
                 }
-                let work = Box::pin(change.run(&self.shared.sql, &self.identity));
-                self.link.guard(async { Ok(work.await?) }).await?;
-                change.tag()
+                self.run_command(kind, text).await?
             }
-            Kind::Export(export) => {
-                let work = export::run(&self.shared.sql, &self.identity, &self.settings, export);
-                format!("COPY {}", self.link.guard(async { Ok(work.await?) }).await?)
-            }
+            Kind::User(_) | Kind::Export(_) => self.run_command(kind, text).await?,
             Kind::Refused(error) => return Err(error.clone().into()),
             Kind::Query | Kind::Execute(_) | Kind::Declare(_) | Kind::Fetch(_) => {
                 return Err(SqlError::new("XX000", "query was dispatched as a utility statement").into());

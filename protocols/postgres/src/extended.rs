@@ -275,7 +275,8 @@ impl Connection {
         let mut portal = self.portals.remove(name).ok_or_else(|| no_portal(name))?;
         let prepared = portal.prepared.clone();
         let kind = prepared.kind();
-        self.begin_statement(&kind, prepared.text())?;
+        let is_suspended = matches!(portal.state, State::Running(_));
+        self.begin_execution(&kind, prepared.text(), is_suspended).await?;
         match &prepared.what {
             PreparedKind::Empty => self.sender.outbox.empty_query(),
             PreparedKind::Other(Kind::Write(write), _) => {

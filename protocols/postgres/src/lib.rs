@@ -10,6 +10,8 @@
 //! * Writes are buffered until their transaction commits (`galoo_sql::write`).
 //! * A statement stops when the client cancels it, `statement_timeout` expires, the server shuts down or the client
 //!   disconnects.
+//! * Every statement is authorized when it is executed. A connection is closed when its client loses a permission that
+//!   it uses (`galoo_sql::access`).
 //! * An integer that does not fit its Postgres type is an error, and is never wrapped. A value without a Postgres type
 //!   is sent as text.
 //!
@@ -50,7 +52,7 @@ mod writes;
 use std::{future::Future, sync::Arc, time::Duration};
 
 use galoo_auth::Tls;
-use galoo_sql::{Activity, PgLimits, SqlBackend};
+use galoo_sql::{Activity, PgLimits, SqlBackend, access::Logins};
 use tokio::{net::TcpListener, sync::watch, task::JoinSet};
 
 use self::slots::Slots;
@@ -58,9 +60,13 @@ use self::slots::Slots;
 /// Backoff after a failed `accept` (usually out of file descriptors), so that the loop does not spin.
 const ACCEPT_RETRY: Duration = Duration::from_millis(100);
 
+/// The protocol's name in the request metrics.
+const PROTOCOL: &str = "postgres";
+
 /// The state that all connections of one listener share.
 struct Shared {
     sql: galoo_sql::Shared,
+    logins: Logins,
     tls: Option<Arc<Tls>>,
     /// The connections in the handshake, including cancel requests, up to [`PgLimits::handshakes_max`].
     handshakes: Slots,
@@ -73,7 +79,7 @@ struct Shared {
 ///
 /// Returns when the last connection has closed, or after [`PgLimits::shutdown_grace`]. A failed `accept` is logged and
 /// is not an error. Connections and their statements are registered in `activity`. Clients that request TLS are served
-/// with the certificate in `tls`.
+/// with the certificate in `tls`, or else with the node's.
 pub async fn serve(
     listener: TcpListener,
     backend: Arc<dyn SqlBackend>,
@@ -84,8 +90,9 @@ pub async fn serve(
 ) -> std::io::Result<()> {
     let grace = limits.shutdown_grace;
     let (handshakes, sessions) = (Slots::new(limits.handshakes_max), Arc::new(Slots::new(limits.connections_max)));
+    let logins = Logins(backend.node().cloned());
     let sql = galoo_sql::Shared::new(backend, activity, limits);
-    let shared = Arc::new(Shared { sql, tls, handshakes, sessions });
+    let shared = Arc::new(Shared { sql, logins, tls, handshakes, sessions });
     let (stop, stopped) = watch::channel(false);
     let mut tasks = JoinSet::new();
     tokio::pin!(shutdown);

@@ -2,7 +2,7 @@
 //!
 //! Between statements, a connection waits for input or for server shutdown. During a statement, it waits for the query
 //! engine or for the socket to accept rows, and also for any event that ends the statement early: a cancel request,
-//! `statement_timeout`, shutdown or a client disconnect. Pipelined messages that arrive meanwhile are buffered up to
+//! `statement_timeout`, a revocation, shutdown or a client disconnect. Pipelined messages that arrive meanwhile are buffered up to
 //! [`AHEAD_BYTES_MAX`]. Beyond that limit, input stays in the kernel, and a disconnect is detected only after the
 //! statement.
 
@@ -40,6 +40,9 @@ const OUTBOX_BYTES_MAX: usize = 64 << 10;
 /// A client connection: plain TCP or TLS.
 pub(super) type Stream = Either<TcpStream, Box<TlsStream<TcpStream>>>;
 
+/// The error with which the connection must close, once its client has lost a permission.
+pub(super) type Revocation = watch::Receiver<Option<SqlError>>;
+
 /// Why a statement or a connection ends.
 #[derive(Debug)]
 pub(super) enum Failure {
@@ -70,6 +73,7 @@ pub(super) struct ConnectionReader {
     message_bytes_max: usize,
     cancels: watch::Receiver<u64>,
     shutdown: watch::Receiver<bool>,
+    revocation: Revocation,
     sessions: Arc<Slots>,
     deadline: Option<Instant>,
 }
@@ -87,11 +91,12 @@ pub(super) fn split(
     message_bytes_max: usize,
     cancels: watch::Receiver<u64>,
     shutdown: watch::Receiver<bool>,
+    revocation: Revocation,
     sessions: Arc<Slots>,
 ) -> (ConnectionReader, ConnectionWriter) {
     let (reader, writer) = tokio::io::split(stream);
     (
-        ConnectionReader { reader, inbox, message_bytes_max, cancels, shutdown, sessions, deadline: None },
+        ConnectionReader { reader, inbox, message_bytes_max, cancels, shutdown, revocation, sessions, deadline: None },
         ConnectionWriter { outbox: Outbox::default(), writer },
     )
 }
@@ -105,6 +110,9 @@ impl ConnectionReader {
             if *self.shutdown.borrow() {
                 return Err(terminated());
             }
+            if let Some(error) = self.revocation.borrow().clone() {
+                return Err(Failure::Fatal(error));
+            }
             match wire::next_frame(&mut self.inbox, self.message_bytes_max) {
                 Ok(Some(frame)) => return Ok(frame),
                 Ok(None) => {}
@@ -113,6 +121,7 @@ impl ConnectionReader {
             tokio::select! {
                 changed = self.shutdown.changed() => if changed.is_err() { return Err(Failure::Disconnected) },
                 read = self.reader.read_buf(&mut self.inbox) => if read? == 0 { return Err(Failure::Disconnected) },
+                failure = revoked(&mut self.revocation) => return Err(failure),
                 failure = evicted(&self.sessions) => return Err(failure),
             }
         }
@@ -126,6 +135,18 @@ impl ConnectionReader {
             Ok(()) = cancels.changed() => Err(canceled("user request").into()),
             () = until(deadline) => Err(canceled("statement timeout").into()),
             frame = self.next_frame() => frame,
+        }
+    }
+
+    /// Runs `work`, which waits for the client, and drops it if a permission is revoked.
+    pub(super) async fn unless_revoked(
+        &mut self,
+        work: impl Future<Output = Result<(), Failure>>,
+    ) -> Result<(), Failure> {
+        tokio::select! {
+            biased;
+            done = work => done,
+            failure = revoked(&mut self.revocation) => Err(failure),
         }
     }
 
@@ -154,6 +175,7 @@ impl ConnectionReader {
                 stop = self.shutdown.wait_for(|stop| *stop) => {
                     return Err(if stop.is_ok() { terminated() } else { Failure::Disconnected });
                 }
+                failure = revoked(&mut self.revocation) => return Err(failure),
                 () = until(self.deadline) => return Err(canceled("statement timeout").into()),
                 done = &mut work => return done.unwrap_or_else(|panic| Err(panicked(&*panic))),
                 read = self.reader.read_buf(&mut self.inbox), if self.inbox.len() < AHEAD_BYTES_MAX => {
@@ -188,6 +210,11 @@ impl ConnectionWriter {
         self.flush().await?;
         Ok(self.writer.shutdown().await?)
     }
+}
+
+async fn revoked(revocation: &mut Revocation) -> Failure {
+    let error = revocation.wait_for(Option::is_some).await.ok().and_then(|error| error.clone());
+    error.map_or(Failure::Disconnected, Failure::Fatal)
 }
 
 /// Waits until a new session needs the slot of this idle one, and returns the fatal error (57P05) for that.

@@ -1,22 +1,20 @@
-//! Client authentication, with SCRAM-SHA-256 passwords once a user exists.
+//! The authentication exchange: SCRAM-SHA-256 for a user, and a password message inside TLS for an API key.
 //!
-//! Until then, clients need no password, but only loopback clients are accepted unless the server runs with
-//! `--insecure`.
+//! [`galoo_sql::access::Logins`] chooses the method. Where it needs no password, only loopback clients are accepted
+//! unless the server runs with `--insecure`.
 
 use std::net::{IpAddr, SocketAddr};
 
 use base64::{Engine, engine::general_purpose::STANDARD};
-use bytes::Bytes;
-use galoo_auth::{Exchange, Login, MECHANISM, USER_NAME_BYTES_MAX};
-use galoo_sql::SqlError;
+use bytes::Buf;
+use galoo_auth::{ApiKeyHash, Exchange, MECHANISM, USER_NAME_BYTES_MAX, startup as messages};
+use galoo_sql::{
+    SqlError,
+    access::{Access, KEY_USER, LoginMethod},
+};
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 
-use super::{
-    Shared,
-    link::Stream,
-    startup::{STARTUP_BYTES_MAX, Startup},
-    wire::{self, violation},
-};
+use super::{Shared, link::Stream, startup::Startup, wire::violation};
 
 /// Authenticates a client, or returns the error to send to it.
 pub(super) async fn admit(
@@ -24,29 +22,43 @@ pub(super) async fn admit(
     startup: &mut Startup,
     peer: SocketAddr,
     shared: &Shared,
-) -> Result<(), SqlError> {
-    let user = startup.user()?.to_owned();
-    let (verifier, is_user) = match shared.sql.backend.login(&user) {
-        Login::Trust => return trust(peer.ip(), shared.sql.limits.open_to_others),
-        Login::Password(verifier) => (verifier, true),
-        Login::Reject(verifier) => (verifier, false),
+) -> Result<Access, SqlError> {
+    let (user, logins) = (startup.user()?.to_owned(), &shared.logins);
+    // The name would appear in errors, logs and activity views.
+    if ApiKeyHash::of(&user).is_some() {
+        return Err(SqlError::new("28000", "the user name is an API key")
+            .with_hint(format!("connect as user {KEY_USER}, with the API key as the password")));
+    }
+    let login = match logins.begin(peer.ip(), &user, matches!(stream, Stream::Right(_))).await? {
+        LoginMethod::Trust(access) => return trust(peer.ip(), shared.sql.limits.open_to_others).map(|()| access),
+        LoginMethod::Key => {
+            startup.outbox.authentication_password();
+            let body = answer(stream, startup).await?;
+            return logins.check_key(peer.ip(), messages::password(&body)?).await;
+        }
+        LoginMethod::Scram(login) => login,
     };
     startup.outbox.authentication_sasl(MECHANISM);
-    let (mechanism, first) = wire::sasl_first(answer(stream, startup).await?)?;
+    let body = answer(stream, startup).await?;
+    let (mechanism, first) = messages::sasl_initial(&body)?;
     if mechanism != MECHANISM {
         return Err(violation(format!("client selected invalid SASL mechanism {mechanism:?}; expected {MECHANISM}")));
     }
     let nonce = STANDARD.encode(rand::random::<[u8; 18]>());
-    let (exchange, challenge) = Exchange::begin(verifier, &first, &nonce)?;
+    let (exchange, challenge) = Exchange::begin(login.verifier.clone(), first, &nonce)?;
     startup.outbox.authentication_sasl_message(&challenge, false);
-    let last = wire::text(&answer(stream, startup).await?)?;
-    let Some(proof) = exchange.finish(&last)?.filter(|_| is_user) else {
-        let name: String = user.chars().take(USER_NAME_BYTES_MAX).collect();
-        tracing::info!(%peer, name, "password authentication failed");
+    let last = answer(stream, startup).await?;
+    let proof = exchange.finish(messages::text(&last)?)?;
+    let Some((access, proof)) = logins.finish(login, peer.ip(), proof.is_some())?.zip(proof) else {
+        // With certificates, the audit log has the failure, and omits an unknown name, which may be a password.
+        if logins.certificates().is_none() {
+            let name: String = user.chars().take(USER_NAME_BYTES_MAX).collect();
+            tracing::info!(%peer, name, "password authentication failed");
+        }
         return Err(SqlError::new("28P01", format!("password authentication failed for user \"{user}\"")));
     };
     startup.outbox.authentication_sasl_message(&proof, true);
-    Ok(())
+    Ok(access)
 }
 
 /// Allows a login without a password if the client is on the loopback interface or `open_to_others` is set.
@@ -58,21 +70,20 @@ fn trust(peer: IpAddr, open_to_others: bool) -> Result<(), SqlError> {
     Err(SqlError::new("28000", message).with_hint("create a user with `galoo user set NAME`"))
 }
 
-/// Flushes the outbox and reads the client's next SASL message.
-async fn answer(stream: &mut Stream, startup: &mut Startup) -> Result<Bytes, SqlError> {
+/// Flushes the outbox and reads the client's next authentication response.
+async fn answer(stream: &mut Stream, startup: &mut Startup) -> Result<Vec<u8>, SqlError> {
     // The client has disconnected, so it never sees this error.
     let gone = || SqlError::new("08006", "connection to client lost");
     stream.write_all_buf(&mut startup.outbox.bytes).await.map_err(|_| gone())?;
     stream.flush().await.map_err(|_| gone())?;
     loop {
-        match wire::next_frame(&mut startup.inbox, STARTUP_BYTES_MAX)? {
-            Some((b'p', body)) => return Ok(body),
-            Some((tag, _)) => {
-                let tag = char::from(tag);
-                return Err(violation(format!("expected SASL response, got message type {tag}")));
-            }
-            None if matches!(stream.read_buf(&mut startup.inbox).await, Ok(0) | Err(_)) => return Err(gone()),
-            None => {}
+        if let Some((body, length)) = messages::response(&startup.inbox)? {
+            let body = body.to_vec();
+            startup.inbox.advance(length);
+            return Ok(body);
+        }
+        if matches!(stream.read_buf(&mut startup.inbox).await, Ok(0) | Err(_)) {
+            return Err(gone());
         }
     }
 }

@@ -5,12 +5,17 @@
 //! whether its database exists. The database must be a game or one of the empty databases that tools connect to first.
 //! A request for a newer 3.x protocol is negotiated down to 3.0.
 
-use std::{collections::BTreeMap, net::SocketAddr, time::Duration};
+use std::{
+    collections::BTreeMap,
+    net::SocketAddr,
+    time::{Duration, Instant},
+};
 
 use bytes::{Buf, BytesMut};
-use galoo_auth::Tls;
+use galoo_auth::startup::{self as messages, Packet};
 use galoo_sql::{
     EMPTY_DATABASES, SqlError,
+    access::{Access, CallOutcome, record_call},
     session::{REPORTED_AT_STARTUP, Settings},
 };
 use tokio::{
@@ -21,7 +26,7 @@ use tokio::{
 use tokio_rustls::TlsAcceptor;
 
 use super::{
-    Shared,
+    PROTOCOL, Shared,
     link::Stream,
     login,
     wire::{Outbox, violation},
@@ -30,18 +35,12 @@ use super::{
 /// Time limit for the handshake, after which the connection is closed.
 const STARTUP_TIMEOUT: Duration = Duration::from_secs(10);
 
-/// Maximum size of a startup message, as in Postgres. A larger one closes the connection.
-pub(super) const STARTUP_BYTES_MAX: usize = 10_000;
-
 /// Maximum number of encryption requests before the startup message (one TLS, one GSS). One more closes the connection.
 const ENCRYPTION_REQUESTS_MAX: usize = 2;
 
-const CANCEL_CODE: u32 = 80_877_102;
-const TLS_CODE: u32 = 80_877_103;
-const GSS_CODE: u32 = 80_877_104;
-
 /// A client that has completed the handshake.
 pub(super) struct Client {
+    pub(super) access: Access,
     pub(super) user: String,
     pub(super) database: String,
     pub(super) is_game: bool,
@@ -61,14 +60,17 @@ pub(super) async fn greet(socket: TcpStream, peer: SocketAddr, shared: &Shared) 
         let (mut stream, startup) = hear(socket, shared).await?;
         let enter = async {
             let mut startup = startup?;
-            login::admit(&mut stream, &mut startup, peer, shared).await?;
+            let access = login::admit(&mut stream, &mut startup, peer, shared).await?;
+            let (database, is_game) = select_database(&mut startup, &access, shared).await?;
             let room = shared.sessions.acquire().await.ok_or_else(|| {
                 let max = shared.sql.limits.connections_max;
                 SqlError::new("53300", format!("sorry, too many clients already: the limit is {max}"))
             })?;
-            introduce(startup, room, shared)
+            introduce(startup, access, database, is_game, room, shared)
         };
-        let client = enter.await;
+        let (began, client) = (Instant::now(), enter.await);
+        let outcome = client.as_ref().map_or_else(|error| error.status_code().into(), |_| CallOutcome::Ok);
+        record_call(PROTOCOL, "login", outcome, began.elapsed());
         Some((client, stream))
     };
     let greeted = tokio::select! {
@@ -132,10 +134,10 @@ impl Startup {
 /// Reads up to the startup message, switching to TLS if the client requests it. Returns `None` if the client
 /// disconnected or sent a cancel request.
 async fn hear(mut socket: TcpStream, shared: &Shared) -> Option<(Stream, Result<Startup, SqlError>)> {
-    let (stream, wish) = match read_wish(&mut socket, shared, shared.tls.as_deref()).await {
+    let (stream, wish) = match read_wish(&mut socket, shared, true).await {
         Ok(StartupRequest::Encryption(acceptor)) => {
             let mut channel = acceptor.accept(socket).await.ok()?;
-            let wish = read_wish(&mut channel, shared, None).await;
+            let wish = read_wish(&mut channel, shared, false).await;
             (Stream::Right(Box::new(channel)), wish)
         }
         wish => (Stream::Left(socket), wish),
@@ -150,107 +152,91 @@ async fn hear(mut socket: TcpStream, shared: &Shared) -> Option<(Stream, Result<
 async fn read_wish(
     stream: &mut (impl AsyncRead + AsyncWrite + Unpin),
     shared: &Shared,
-    tls: Option<&Tls>,
+    offers_tls: bool,
 ) -> Result<StartupRequest, SqlError> {
     let mut inbox = BytesMut::new();
     for _ in 0..=ENCRYPTION_REQUESTS_MAX {
-        let Some((code, mut body)) = read_packet(stream, &mut inbox).await? else {
-            return Ok(StartupRequest::Nothing);
-        };
-        match code {
-            TLS_CODE | GSS_CODE => {
+        match read_packet(stream, &mut inbox).await? {
+            None | Some(Packet::Cancel(None)) => return Ok(StartupRequest::Nothing),
+            Some(request @ (Packet::Tls | Packet::Gss)) => {
                 // Plaintext sent before our response can only be an attack on the TLS upgrade (CVE-2021-23222).
                 if !inbox.is_empty() {
                     return Err(violation("received unencrypted data after an encryption request"));
                 }
-                let tls = tls.filter(|_| code == TLS_CODE);
+                let tls = if offers_tls && request == Packet::Tls { acceptor(shared) } else { None };
                 if stream.write_all(if tls.is_some() { b"S" } else { b"N" }).await.is_err() {
                     return Ok(StartupRequest::Nothing);
                 }
                 if let Some(tls) = tls {
-                    return Ok(StartupRequest::Encryption(tls.acceptor()));
+                    return Ok(StartupRequest::Encryption(tls));
                 }
             }
-            CANCEL_CODE => {
-                if body.len() == 8 {
-                    let (pid, secret) = (body.get_i32(), body.get_i32());
-                    shared.sql.activity.stop(pid, Some(secret));
-                }
+            // Most drivers send this without TLS. The secret key authenticates it.
+            Some(Packet::Cancel(Some((pid, secret)))) => {
+                shared.sql.activity.stop(pid, Some(secret));
                 return Ok(StartupRequest::Nothing);
             }
-            code if code >> 16 == 3 => {
-                return Ok(StartupRequest::Startup(Startup::new(code & 0xffff, parameters(&body)?, inbox)));
-            }
-            code => {
-                let (major, minor) = (code >> 16, code & 0xffff);
-                return Err(SqlError::new(
-                    "0A000",
-                    format!("unsupported frontend protocol {major}.{minor}: server supports 3.0"),
-                ));
+            Some(Packet::Startup { minor, parameters }) => {
+                return Ok(StartupRequest::Startup(Startup::new(minor, parameters, inbox)));
             }
         }
     }
     Err(violation("too many encryption requests"))
 }
 
-/// Reads an untagged packet and returns its code and body, or `None` if the connection was closed.
-async fn read_packet(
-    stream: &mut (impl AsyncRead + Unpin),
-    inbox: &mut BytesMut,
-) -> Result<Option<(u32, BytesMut)>, SqlError> {
+/// Returns the acceptor of the listener's own certificate, or else that of the node's.
+fn acceptor(shared: &Shared) -> Option<TlsAcceptor> {
+    shared.tls.as_ref().map(|tls| tls.acceptor()).or_else(|| Some(shared.logins.certificates()?.acceptor()))
+}
+
+/// Reads an untagged packet, or returns `None` if the connection was closed.
+async fn read_packet(stream: &mut (impl AsyncRead + Unpin), inbox: &mut BytesMut) -> Result<Option<Packet>, SqlError> {
     loop {
-        if let Some(length) = inbox.first_chunk::<4>() {
-            let length = u32::from_be_bytes(*length) as usize;
-            if !(8..=STARTUP_BYTES_MAX).contains(&length) {
-                return Err(violation(format!("invalid length of startup packet: {length}")));
-            }
-            if inbox.len() >= length {
-                let mut packet = inbox.split_to(length);
-                packet.advance(4);
-                let code = packet.get_u32();
-                return Ok(Some((code, packet)));
-            }
+        if let Some((packet, length)) = messages::packet(inbox)? {
+            inbox.advance(length);
+            return Ok(Some(packet));
         }
-        match stream.read_buf(inbox).await {
-            Ok(0) | Err(_) => return Ok(None),
-            Ok(_) => {}
+        if matches!(stream.read_buf(inbox).await, Ok(0) | Err(_)) {
+            return Ok(None);
         }
     }
 }
 
-/// Parses null-terminated name and value pairs, followed by one more null byte.
-fn parameters(body: &[u8]) -> Result<BTreeMap<String, String>, SqlError> {
-    let mut parameters = BTreeMap::new();
-    let text =
-        std::str::from_utf8(body).map_err(|_| SqlError::new("22021", "invalid byte sequence for encoding \"UTF8\""))?;
-    let mut parts = text.split('\0');
-    loop {
-        match (parts.next(), parts.next()) {
-            (Some(name), Some(value)) if !name.is_empty() => {
-                parameters.insert(name.to_owned(), value.to_owned());
-            }
-            (Some(""), Some("")) => return Ok(parameters),
-            _ => return Err(violation("invalid startup packet layout: expected terminator as last byte")),
-        }
+/// Returns the requested database and whether it is a game. A client without a role does not learn whether it exists.
+async fn select_database(startup: &mut Startup, access: &Access, shared: &Shared) -> Result<(String, bool), SqlError> {
+    let database = match startup.parameters.remove("database").filter(|name| !name.is_empty()) {
+        Some(database) => database,
+        None => startup.user()?.to_owned(),
+    };
+    let is_game = || shared.sql.backend.games().contains(&database);
+    if EMPTY_DATABASES.contains(&database.as_str()) && !is_game() {
+        return Ok((database, false));
     }
-}
-
-fn introduce(startup: Startup, room: OwnedSemaphorePermit, shared: &Shared) -> Result<Client, SqlError> {
-    let user = startup.user()?.to_owned();
-    let Startup { mut parameters, inbox, mut outbox } = startup;
-    parameters.remove("user");
-    let database = parameters.remove("database").filter(|name| !name.is_empty()).unwrap_or_else(|| user.clone());
-    if parameters.remove("replication").is_some_and(|value| !["false", "off", "no", "0"].contains(&value.as_str())) {
-        return Err(SqlError::new("0A000", "replication is not supported by galoo"));
-    }
-    let is_game = shared.sql.backend.games().contains(&database);
-    if !is_game && !EMPTY_DATABASES.contains(&database.as_str()) {
+    access.connect(&database).await?;
+    if !is_game() {
         return Err(SqlError::new("3D000", format!("database \"{database}\" does not exist"))
             .with_hint("a database is a game: connect to postgres and list them with \\l"));
     }
+    Ok((database, true))
+}
+
+fn introduce(
+    startup: Startup,
+    access: Access,
+    database: String,
+    is_game: bool,
+    room: OwnedSemaphorePermit,
+    shared: &Shared,
+) -> Result<Client, SqlError> {
+    let user = access.user_name(startup.user()?);
+    let Startup { mut parameters, inbox, mut outbox } = startup;
+    parameters.remove("user");
+    if parameters.remove("replication").is_some_and(|value| !["false", "off", "no", "0"].contains(&value.as_str())) {
+        return Err(SqlError::new("0A000", "replication is not supported by galoo"));
+    }
     let mut settings = Settings::default();
     settings.set_at_startup("statement_timeout", &shared.sql.limits.statement_timeout.as_millis().to_string())?;
-    for (name, value) in options(&parameters.remove("options").unwrap_or_default()) {
+    for (name, value) in messages::options(&parameters.remove("options").unwrap_or_default()) {
         settings.set_at_startup(&name, &value)?;
     }
     for (name, value) in &parameters {
@@ -261,46 +247,5 @@ fn introduce(startup: Startup, room: OwnedSemaphorePermit, shared: &Shared) -> R
         outbox.parameter_status(name, &settings.get(name).unwrap_or_default());
     }
     outbox.parameter_status("session_authorization", &user);
-    Ok(Client { user, database, is_game, settings, room, inbox, outbox })
-}
-
-/// Parses the `options` startup parameter: `-c name=value` and `--name=value`. A backslash escapes a space.
-fn options(text: &str) -> Vec<(String, String)> {
-    let mut words = vec![String::new()];
-    let mut chars = text.chars();
-    while let Some(char) = chars.next() {
-        match char {
-            '\\' => words.last_mut().into_iter().for_each(|word| word.extend(chars.next())),
-            char if char.is_whitespace() => words.push(String::new()),
-            char => words.last_mut().into_iter().for_each(|word| word.push(char)),
-        }
-    }
-    let pair = |word: &str| {
-        let word = word.strip_prefix("-c").or(word.strip_prefix("--")).unwrap_or(word);
-        word.split_once('=').map(|(name, value)| (name.replace('-', "_"), value.to_owned()))
-    };
-    words.iter().filter_map(|word| pair(word)).collect()
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-
-    #[test]
-    fn options_are_read_as_libpq_sends_them() {
-        let pair = |name: &str, value: &str| (name.to_owned(), value.to_owned());
-        assert_eq!(
-            options("-c statement_timeout=5s -csearch_path=a\\ b --work-mem=1MB"),
-            [pair("statement_timeout", "5s"), pair("search_path", "a b"), pair("work_mem", "1MB")]
-        );
-        assert!(options("").is_empty());
-    }
-
-    #[test]
-    fn a_startup_message_must_end() {
-        assert_eq!(parameters(b"user\0ann\0\0").unwrap().get("user").map(String::as_str), Some("ann"));
-        for broken in [&b"user\0ann\0"[..], b"user\0", b"user", b""] {
-            assert_eq!(parameters(broken).unwrap_err().code, "08P01", "{broken:?}");
-        }
-    }
+    Ok(Client { access, user, database, is_game, settings, room, inbox, outbox })
 }

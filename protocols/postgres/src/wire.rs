@@ -132,13 +132,6 @@ pub(super) fn parse(tag: u8, body: Bytes) -> Result<Frontend, SqlError> {
     }
 }
 
-/// Decodes `SASLInitialResponse`, the reply to [`Outbox::authentication_sasl`], into the selected mechanism and its
-/// first message.
-pub(super) fn sasl_first(body: Bytes) -> Result<(String, String), SqlError> {
-    let mut body = Body(body);
-    Ok((body.string()?, text(&body.value()?.unwrap_or_default())?))
-}
-
 /// Decodes UTF-8, or fails with 22021.
 pub(super) fn text(bytes: &[u8]) -> Result<String, SqlError> {
     let text = std::str::from_utf8(bytes).map(str::to_owned);
@@ -249,6 +242,11 @@ impl Outbox {
 
     pub(super) fn authentication_ok(&mut self) {
         self.message(b'R', |out| out.put_u32(0));
+    }
+
+    /// Queues `AuthenticationCleartextPassword`.
+    pub(super) fn authentication_password(&mut self) {
+        self.message(b'R', |out| out.put_u32(3));
     }
 
     /// Queues `AuthenticationSASL`, which offers one mechanism.

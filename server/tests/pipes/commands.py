@@ -242,7 +242,7 @@ def webhooks(node):
     expect(node.json("sink list --game g")[1]["target"], node.hook)
     assert SECRET not in repr([node.sql("SHOW SINKS"), node.sql("SHOW ALERTS")])
     key = node.cli("key create g --scope backend").strip()
-    for statement in ["CREATE TOPIC k", "ALTER SINK w PAUSE", "DROP ALERT a"]:
+    for statement in ["CREATE TOPIC k", "CREATE SINK k TO TOPIC k", "CREATE SINK k TO FILES 'k'"]:
         expect(node.post("g/sql", {"query": statement}, key), 403, statement)
     expect(node.post("g/sql", {"query": "DROP ALERT a"}), 200)
     node.flight("DROP SINK w", "g")

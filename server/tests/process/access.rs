@@ -30,3 +30,8 @@ fn metrics_are_served_without_a_quorum() {
 fn real_clients_log_in_over_tls() {
     run_script("access/secure_clients.py", CLIENTS, &[]);
 }
+
+#[test]
+fn sql_sessions_are_revoked_filtered_limited_and_audited() {
+    run_script("access/sql_behaviour.py", "import adbc_driver_flightsql, psycopg, pyarrow", &[]);
+}

@@ -38,7 +38,7 @@ const EDGES: &[(&str, &str)] = &[
     ),
     ("jepsen", "client cluster consensus harness proto storage workload"),
     ("bench", "cli client cluster proto storage"),
-    ("fuzz", "consensus import kafka node proto records redis storage"),
+    ("fuzz", "auth consensus import kafka node proto records redis storage"),
     ("harness", ""),
     ("workload", "proto"),
     ("workspace-hack", ""),

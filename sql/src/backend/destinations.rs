@@ -7,6 +7,29 @@ use object_store::path::Path;
 
 use crate::SqlError;
 
+/// Returns the form of `target` that grants are compared with: a path relative to `below`, or `s3://bucket/prefix`.
+pub fn normalized(target: &str, below: &DiskPath) -> String {
+    let known = match target.strip_prefix("s3://") {
+        // A query or user information is no part of a location, and may be a secret.
+        Some(place) if place.contains('?') || place.split('/').next().is_some_and(|host| host.contains('@')) => None,
+        Some(place) => {
+            let (bucket, dir) = place.split_once('/').unwrap_or((place, ""));
+            Path::parse(dir.trim_matches('/')).ok().map(|path| format!("s3://{bucket}/{path}"))
+        }
+        None => inside(target, below).map(|path| path.to_string()),
+    };
+    // A valid local path is relative, so only a grant for every destination covers this one.
+    known.unwrap_or_else(|| "/(invalid location)".to_owned())
+}
+
+/// Returns the path of a local `target` relative to `below`, or `None` if it is not inside that directory.
+fn inside(target: &str, below: &DiskPath) -> Option<Path> {
+    let asked = DiskPath::new(target);
+    let inside = asked.strip_prefix(below).unwrap_or(asked);
+    let inside = inside.to_str().filter(|_| inside.is_relative())?;
+    Path::parse(inside.trim_end_matches('/')).ok().filter(|inside| !inside.as_ref().is_empty())
+}
+
 /// Opens `target`, which is either a subdirectory of `below` on this node's disk or `s3://bucket/prefix`.
 pub fn open(target: &str, below: &DiskPath) -> Result<ExportDir, SqlError> {
     let invalid = |why: &str| SqlError::new("22023", format!("COPY TO {target:?}: {why}"));
@@ -23,13 +46,7 @@ pub fn open(target: &str, below: &DiskPath) -> Result<ExportDir, SqlError> {
     if target.contains("://") {
         return Err(invalid("unsupported URL scheme; use a directory on the node or s3://bucket/prefix"));
     }
-    let asked = DiskPath::new(target);
-    let inside = asked.strip_prefix(below).unwrap_or(asked);
-    let inside = inside.to_str().filter(|_| inside.is_relative());
-    let inside = inside
-        .and_then(|inside| Path::parse(inside.trim_end_matches('/')).ok())
-        .filter(|inside| !inside.as_ref().is_empty());
-    let inside = inside.ok_or_else(|| {
+    let inside = inside(target, below).ok_or_else(|| {
         let hint = format!("specify a subdirectory of {}", below.display());
         invalid("the path is not inside the export directory").with_hint(hint)
     })?;
@@ -41,6 +58,16 @@ pub fn open(target: &str, below: &DiskPath) -> Result<ExportDir, SqlError> {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn a_destination_has_one_form() {
+        let normalized = |target| normalized(target, DiskPath::new("/exports"));
+        assert_eq!(["a/b/", "/exports/a/b"].map(normalized), ["a/b"; 2]);
+        assert_eq!(["s3://lake/a", "s3://lake//a/"].map(normalized), ["s3://lake/a"; 2]);
+        for invalid in ["a/../b", "/a", "s3://lake/a/../b", "s3://lake/a?x", "s3://ann:x@lake", "https://a.example"] {
+            assert_eq!(normalized(invalid), "/(invalid location)", "{invalid}");
+        }
+    }
 
     #[test]
     fn a_folder_is_below_the_one_for_copies_or_in_a_bucket() {

@@ -10,6 +10,7 @@ use std::{
 
 use async_trait::async_trait;
 use datafusion::{
+    catalog::SchemaProvider,
     error::DataFusionError,
     execution::{SessionState, TaskContext},
     logical_expr::LogicalPlan,
@@ -17,9 +18,11 @@ use datafusion::{
     prelude::SessionContext,
 };
 use futures::future::BoxFuture;
-use galoo_auth::Login;
 use galoo_node::{CapacityError, Node, NodeError, service::end_of_millisecond};
-use galoo_proto::topic::SYSTEM_GAME;
+use galoo_proto::{
+    access::{ChangeAccessRequest, change_access_request::Change},
+    topic::SYSTEM_GAME,
+};
 use galoo_query::{Engine, ReadSnapshot, Share};
 use galoo_storage::view::View;
 use object_store::{ObjectStore, path::Path};
@@ -32,6 +35,7 @@ use super::{
 };
 use crate::{
     Activity, QueryConfig, SessionRequest, SnapshotScope, SqlBackend, SqlError,
+    access::{Access, DENIED},
     pipes::PipeChange,
     statement::UserChange,
     write::{VisibleTables, WriteBackend},
@@ -94,8 +98,11 @@ impl NodeSql {
     }
 }
 
-pub(super) fn sql_error(error: &NodeError) -> SqlError {
+pub(crate) fn sql_error(error: &NodeError) -> SqlError {
     let code = match error {
+        NodeError::Unauthenticated(_) => "28000",
+        NodeError::PermissionDenied(_) => DENIED,
+        NodeError::RateLimited { .. } => "53400",
         NodeError::UnknownGame(_) => "3D000",
         NodeError::RollupExists(_) | NodeError::TableExists(_) => "42P07",
         NodeError::UnknownRollup(_)
@@ -198,11 +205,16 @@ impl SqlBackend for NodeSql {
         Ok(self.node.snapshot_time_ms(game).await.map_err(|error| sql_error(&error))?.map(u64::cast_signed))
     }
 
-    fn login(&self, user: &str) -> Login {
-        self.node.login(user)
+    fn node(&self) -> Option<&Arc<Node>> {
+        Some(&self.node)
+    }
+
+    fn cluster_tables(&self, access: &Access) -> Option<Arc<dyn SchemaProvider>> {
+        Some(Arc::new(SystemTables::new(self.node.clone(), self.activity.clone(), access.clone(), "", Arc::default())))
     }
 
     async fn change_user(&self, change: UserChange) -> Result<(), SqlError> {
+        let request = |subject, change| ChangeAccessRequest { subject: Some(subject), change: Some(change) };
         let changed = match change {
             UserChange::Create(name, password) => self.node.set_user(&name, &password.verifier(), Some(false)).await,
             UserChange::Alter(name, password) => self.node.set_user(&name, &password.verifier(), Some(true)).await,
@@ -210,6 +222,10 @@ impl SqlBackend for NodeSql {
                 Err(NodeError::UnknownUser(_)) if if_exists => Ok(()),
                 dropped => dropped,
             },
+            UserChange::Grant(to, grant) => self.node.change_access(request(to, Change::Grant(grant))).await.map(drop),
+            UserChange::Revoke(from, grant) => {
+                self.node.change_access(request(from, Change::Revoke(grant))).await.map(drop)
+            }
         };
         changed.map_err(|error| sql_error(&error))
     }
@@ -221,17 +237,23 @@ impl SqlBackend for NodeSql {
     async fn context(&self, game: &str, wanted: SessionRequest) -> Result<SessionContext, SqlError> {
         // System table queries need no permit, so that an operator can still inspect a saturated node.
         let seat = if wanted.reads_tables { Some(self.seat(game).await?) } else { None };
-        let lookups = self.lookups(game, &wanted.scope, &wanted.tables.relations).await?;
-        let cut = self.scoped_snapshot(game, wanted.as_of_ms, &wanted.scope).await?;
-        let cut = ReadSnapshot { lookups: wanted.tables.lookups(&lookups), time_zone: wanted.time_zone.clone(), ..cut };
+        let (mut lookups, mut cut) = (Arc::default(), ReadSnapshot::default());
+        if !wanted.hides_game {
+            lookups = self.lookups(game, &wanted.scope, &wanted.tables.relations).await?;
+            cut = self.scoped_snapshot(game, wanted.as_of_ms, &wanted.scope).await?;
+            cut.lookups = wanted.tables.lookups(&lookups);
+        }
+        cut.time_zone.clone_from(&wanted.time_zone);
         let (shards, is_past) = (cut.shards.clone(), cut.as_of.is_some());
         let context = self.context_of(game, cut)?;
         wanted.tables.install(&context, game, &lookups)?;
         // The permit is released when the last user of the context drops it.
         context.state_ref().write().config_mut().set_extension(Arc::new(seat));
         // System tables have no history, so `AS OF` queries do not get them.
-        if let Some(catalog) = context.catalog(game).filter(|_| !shards.is_empty() && !is_past) {
-            let tables = Arc::new(SystemTables::new(self.node.clone(), self.activity.clone(), game, shards));
+        if let (Some(catalog), Some(access)) =
+            (context.catalog(game).filter(|_| !shards.is_empty() && !is_past), wanted.access)
+        {
+            let tables = Arc::new(SystemTables::new(self.node.clone(), self.activity.clone(), access, game, shards));
             context.register_udtf(VERIFY_ROLLUP, tables.clone());
             catalog.register_schema(GALOO, tables)?;
         }
@@ -260,6 +282,10 @@ impl SqlBackend for NodeSql {
 
     fn dir(&self, target: &str) -> Result<(Arc<dyn ObjectStore>, Path), SqlError> {
         destinations::open(target, &self.copies).map(|dir| (dir.store, dir.path))
+    }
+
+    fn destination(&self, target: &str) -> String {
+        destinations::normalized(target, &self.copies)
     }
 
     async fn publish(&self, game: &str, target: &str) -> Result<u64, SqlError> {

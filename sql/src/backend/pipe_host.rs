@@ -23,6 +23,7 @@ use super::{
 };
 use crate::{
     Activity, Columns, PgLimits, Shared, SqlBackend, SqlError,
+    access::{Access, Principal},
     cancel::canceled,
     json_query::rows::JsonRows,
     plan,
@@ -92,9 +93,17 @@ async fn run(shared: &Shared, game: String, sql: &str, limits: QueryLimits) -> R
     if !shared.backend.games().contains(&game) {
         return Err(SqlError::new("3D000", format!("game {game:?} does not exist")));
     }
-    let (seat, mut cancels) = shared.activity.enter(ALERT_USER, &game, SocketAddr::from((Ipv4Addr::UNSPECIFIED, 0)));
-    seat.begins(sql, ALERT_USER.to_owned());
-    let identity = Identity { user: ALERT_USER.to_owned(), database: game, is_game: true, pid: seat.pid };
+    let (seat, mut cancels) =
+        shared.activity.enter(&Principal::Trusted, ALERT_USER, &game, SocketAddr::from((Ipv4Addr::UNSPECIFIED, 0)));
+    seat.begins(&Kind::Query.shown(sql), ALERT_USER.to_owned());
+    // `CREATE ALERT` has checked that the query reads nothing that is hidden from its creator.
+    let identity = Identity {
+        user: ALERT_USER.to_owned(),
+        database: game,
+        is_game: true,
+        pid: seat.pid,
+        access: Access::unchecked(),
+    };
     tokio::select! {
         _ = cancels.changed() => Err(canceled("user request")),
         result = Box::pin(select(shared, &identity, sql, limits)) => result,

@@ -1,7 +1,9 @@
 //! The system tables in each game's `galoo` schema, which expose the state of the cluster.
 //!
-//! The table schemas are static. Rows are computed only when a table is scanned.
+//! The table schemas are static. Rows are computed only when a table is scanned, and are those that the client
+//! may see.
 
+mod access;
 mod pipes;
 
 use std::{
@@ -39,7 +41,10 @@ use galoo_storage::view::{Source, View};
 use tokio::task::spawn_blocking;
 
 use self::pipes::PipeTable;
-use crate::activity::{Activity, Session as Connection};
+use crate::{
+    access::{Access, Action, Permission},
+    activity::{Activity, Session as Connection},
+};
 
 /// The name of the system schema.
 pub const GALOO: &str = "galoo";
@@ -264,12 +269,14 @@ enum Table {
     Queries,
     SlowQueries,
     Pipes(PipeTable),
+    AuditLog,
+    Grants,
     /// The result of `verify_rollup`.
     Verified(VerifyRollupRequest),
 }
 
 /// The system tables by name.
-const TABLES: [(&str, Table); 14] = [
+const TABLES: [(&str, Table); 16] = [
     ("nodes", Table::Nodes),
     ("shards", Table::Shards),
     ("segments", Table::Segments),
@@ -284,9 +291,38 @@ const TABLES: [(&str, Table); 14] = [
     ("alerts", Table::Pipes(PipeTable::Alerts)),
     ("dead_letters", Table::Pipes(PipeTable::DeadLetters)),
     ("alert_history", Table::Pipes(PipeTable::AlertHistory)),
+    ("audit_log", Table::AuditLog),
+    ("grants", Table::Grants),
 ];
 
+/// The clients that may read a table of their database.
+#[derive(Clone, Copy, PartialEq)]
+enum Audience {
+    /// Every reader of the game sees the same rows.
+    Game,
+    /// The rows depend on the client's grants.
+    Filtered,
+    Operators,
+}
+
+/// Returns whether every reader of a game sees the same rows in the system table `name`.
+pub(crate) fn is_of_game(name: &str) -> bool {
+    TABLES.iter().any(|(known, table)| *known == name && table.audience() == Audience::Game)
+}
+
 impl Table {
+    fn audience(&self) -> Audience {
+        use PipeTable::{AlertHistory, Alerts, DeadLetters, Sinks, Sources, TopicPartitions, Topics};
+        match self {
+            Self::Shards | Self::Segments | Self::Rollups | Self::Properties | Self::Verified(_) => Audience::Game,
+            Self::Pipes(Sources | Sinks | Alerts | DeadLetters | AlertHistory) => Audience::Game,
+            Self::Queries | Self::SlowQueries | Self::Grants | Self::Pipes(Topics | TopicPartitions) => {
+                Audience::Filtered
+            }
+            Self::Nodes | Self::AuditLog => Audience::Operators,
+        }
+    }
+
     fn schema(&self) -> SchemaRef {
         match self {
             Self::Nodes => schema_of(&nodes()),
@@ -296,6 +332,8 @@ impl Table {
             Self::Properties => schema_of(&properties()),
             Self::Queries | Self::SlowQueries => schema_of(&queries()),
             Self::Pipes(table) => table.schema(),
+            Self::AuditLog => schema_of(&access::audit_log()),
+            Self::Grants => schema_of(&access::grants()),
             Self::Verified(_) => schema_of(&verified()),
         }
     }
@@ -306,6 +344,7 @@ impl Table {
 pub struct SystemTables {
     node: Arc<Node>,
     activity: Arc<Activity>,
+    access: Access,
     game: String,
     views: Arc<[View]>,
 }
@@ -317,9 +356,16 @@ impl fmt::Debug for SystemTables {
 }
 
 impl SystemTables {
-    /// Creates the system schema of `game`. `views` is the read snapshot of its shards.
-    pub fn new(node: Arc<Node>, activity: Arc<Activity>, game: &str, views: Arc<[View]>) -> Self {
-        Self { node, activity, game: game.to_owned(), views }
+    /// Creates the system schema of `game`. `views` is the read snapshot of its shards. Without shards, the schema has
+    /// only the audit log and the grants.
+    pub fn new(node: Arc<Node>, activity: Arc<Activity>, access: Access, game: &str, views: Arc<[View]>) -> Self {
+        Self { node, activity, access, game: game.to_owned(), views }
+    }
+
+    fn tables(&self) -> impl Iterator<Item = (&'static str, Table)> {
+        TABLES
+            .into_iter()
+            .filter(|(_, table)| !self.views.is_empty() || matches!(table, Table::AuditLog | Table::Grants))
     }
 
     async fn rows(&self, table: &Table) -> Result<RecordBatch> {
@@ -348,14 +394,22 @@ impl SystemTables {
                 };
                 let runs = |one: &Connection| one.statement.as_ref().is_some_and(|statement| statement.took.is_none());
                 sessions.retain(|one| one.database == self.game && (*table == Table::SlowQueries || runs(one)));
-                batch_of(&queries(), &sessions)
+                batch_of(&queries(), &self.access.visible_sessions(sessions))
             }
-            Table::Pipes(_) => internal_err!("the tables of pipes are read as streams"),
+            Table::Pipes(_) | Table::AuditLog => internal_err!("this table is read as a stream"),
+            Table::Grants => {
+                batch_of(&access::grants(), &access::grant_rows(&self.node, &self.access).await.map_err(failed)?)
+            }
             Table::Verified(request) => {
+                self.require(Permission::Game(&self.game, Action::Analyze)).await?;
                 let told = self.node.verify_rollup(request).await.map_err(failed)?;
                 batch_of(&verified(), &[told])
             }
         }
+    }
+
+    async fn require(&self, permission: Permission<'_>) -> Result<()> {
+        self.access.require(permission).await.map_err(|error| DataFusionError::External(Box::new(error)))
     }
 
     /// Runs a storage read on the blocking thread pool.
@@ -394,16 +448,21 @@ impl SystemTables {
 #[async_trait]
 impl SchemaProvider for SystemTables {
     fn table_names(&self) -> Vec<String> {
-        TABLES.iter().map(|(name, _)| (*name).to_owned()).collect()
+        let is_operator = self.access.permits(Permission::Operate);
+        let listed = self.tables().filter(|(_, table)| is_operator || table.audience() != Audience::Operators);
+        listed.map(|(name, _)| name.to_owned()).collect()
     }
 
     fn table_exist(&self, name: &str) -> bool {
-        TABLES.iter().any(|(known, _)| *known == name)
+        self.tables().any(|(known, _)| known == name)
     }
 
     async fn table(&self, name: &str) -> Result<Option<Arc<dyn TableProvider>>> {
-        let found = TABLES.iter().find(|(known, _)| *known == name);
-        Ok(found.map(|(_, table)| SystemTable::new(self, table.clone()) as _))
+        let Some((_, table)) = self.tables().find(|(known, _)| *known == name) else { return Ok(None) };
+        if table.audience() == Audience::Operators {
+            self.require(Permission::Operate).await?;
+        }
+        Ok(Some(SystemTable::new(self, table)))
     }
 }
 
@@ -483,7 +542,8 @@ impl PartitionStream for SystemTable {
     fn execute(&self, _: Arc<TaskContext>) -> SendableRecordBatchStream {
         let table = self.clone();
         let rows = match self.table {
-            Table::Pipes(pipes) => pipes.scan(table.of.node, table.of.game),
+            Table::Pipes(pipes) => pipes.scan(table.of.node, table.of.access, table.of.game),
+            Table::AuditLog => access::scan_audit_log(table.of.node),
             _ => stream::once(async move { table.of.rows(&table.table).await }).boxed(),
         };
         Box::pin(RecordBatchStreamAdapter::new(self.schema.clone(), rows))

@@ -20,6 +20,7 @@ use datafusion::{
 };
 
 use crate::{
+    access::Access,
     activity::{Activity, Session},
     catalog::{
         OWNER, pg_proc,
@@ -216,6 +217,7 @@ pub(crate) struct PgCatalog {
     pub(crate) tables: Arc<dyn SchemaProvider>,
     pub(crate) settings: Vec<(String, String)>,
     pub(crate) activity: Arc<Activity>,
+    pub(crate) access: Access,
 }
 
 impl PgCatalog {
@@ -232,7 +234,7 @@ impl PgCatalog {
                     row
                 })
                 .collect(),
-            "pg_stat_activity" => self.activity.sessions().iter().map(row_of).collect(),
+            "pg_stat_activity" => self.access.visible_sessions(self.activity.sessions()).iter().map(row_of).collect(),
             "pg_user" => vec![vec![("usename", OWNER.to_owned()), ("#usesysid", "10".to_owned())]],
             _ => Vec::new(),
         }

@@ -117,6 +117,16 @@ struct Manifest {
 }
 
 impl Export {
+    /// Returns the directory or URL as it was written.
+    pub(crate) fn target(&self) -> &str {
+        &self.target
+    }
+
+    /// Returns whether the statement appends to an Iceberg table.
+    pub(crate) fn is_table(&self) -> bool {
+        self.is_table
+    }
+
     /// Parses a `COPY` whose target is a string literal. Returns `None` for any other statement.
     pub(crate) fn parse(sql: &str) -> Option<Result<Self, SqlError>> {
         let tokens = Tokenizer::new(&PostgreSqlDialect {}, sql).tokenize_with_location().ok()?;
@@ -214,7 +224,7 @@ struct ExportJob<'a> {
 }
 
 /// Runs or resumes an export, and returns its total number of rows.
-pub async fn run(
+pub(crate) async fn run(
     shared: &Shared,
     identity: &Identity,
     settings: &Arc<Mutex<Settings>>,

@@ -1,11 +1,12 @@
 //! Parses `CREATE USER`, `ALTER USER` and `DROP USER`. `ROLE` is a synonym for `USER`.
 //!
-//! A user has only a name and a password. There are no privileges, so every user may run every statement.
+//! A user has only a name and a password. [`super::grants`] parses the statements about its roles.
 
 use std::fmt;
 
 use datafusion::sql::sqlparser::tokenizer::Token;
 use galoo_auth::{Verifier, check_user_name};
+use galoo_proto::access::{Grant, Subject};
 
 use crate::{
     SqlError,
@@ -36,13 +37,17 @@ pub enum UserChange {
     Create(String, Password),
     /// Changes the password of an existing user.
     Alter(String, Password),
-    /// Drops a user. The user's open connections stay open.
+    /// Drops a user.
     Drop {
         /// The user's name.
         name: String,
         /// Whether to succeed if the user does not exist.
         if_exists: bool,
     },
+    /// Gives a role to a user or an API key.
+    Grant(Subject, Grant),
+    /// Removes a grant.
+    Revoke(Subject, Grant),
 }
 
 impl fmt::Display for UserChange {
@@ -51,6 +56,8 @@ impl fmt::Display for UserChange {
             Self::Create(name, _) => ("CREATE", name),
             Self::Alter(name, _) => ("ALTER", name),
             Self::Drop { name, .. } => ("DROP", name),
+            Self::Grant(subject, grant) => return write!(f, "GRANT {grant} TO {subject}"),
+            Self::Revoke(subject, grant) => return write!(f, "REVOKE {grant} FROM {subject}"),
         };
         write!(f, "{verb} USER {name:?}")
     }
@@ -63,6 +70,16 @@ impl UserChange {
             Self::Create(..) => "CREATE ROLE",
             Self::Alter(..) => "ALTER ROLE",
             Self::Drop { .. } => "DROP ROLE",
+            Self::Grant(..) => "GRANT",
+            Self::Revoke(..) => "REVOKE",
+        }
+    }
+
+    /// Returns the statement with the new password of an existing user replaced by its verifier.
+    pub(crate) fn hashed(&self) -> Self {
+        match self {
+            Self::Alter(name, password) => Self::Alter(name.clone(), Password(password.verifier().to_string())),
+            other => other.clone(),
         }
     }
 

@@ -394,6 +394,7 @@ impl Run<'_> {
             });
         }
         let batch: RecordBatch = batch_of(&handle.name, &handle.definition.schema, columns)?;
+        self.count_rows(&handle, rows);
         match conflict {
             Some(conflict) => self.upsert(&handle, &batch, conflict).await,
             None if rows == 0 => Ok(0),

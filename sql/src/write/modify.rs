@@ -100,7 +100,7 @@ impl Handle {
 impl Run<'_> {
     /// Runs `UPDATE`, or `DELETE` if the change assigns nothing. Returns the number of affected rows.
     pub(super) async fn modify(&self, handle: &Handle, change: &Change) -> Result<usize, SqlError> {
-        self.change_rows(handle, change, None).await
+        self.change_rows(handle, change, None).await.inspect(|rows| self.count_rows(handle, *rows))
     }
 
     async fn change_rows(

@@ -21,6 +21,7 @@ use super::{
 };
 use crate::{
     Columns, SqlError,
+    access::{self, Permission},
     catalog::PUBLIC,
     plan::{self, Planned},
     statement::{self, syntax_error},
@@ -174,7 +175,7 @@ impl<'a> Run<'a> {
         }
     }
 
-    /// Resolves a name. A lookup table, or a free name, stays open until the statement ends.
+    /// Resolves the name of a table to change. A lookup table, or a free name, stays open until the statement ends.
     pub(super) async fn find(&self, schema: Option<&str>, name: &str) -> Result<Found, SqlError> {
         let backend = self.writer.backend()?;
         let found = |is_temp: bool, table: Option<&Arc<Table>>| match table {
@@ -188,6 +189,11 @@ impl<'a> Run<'a> {
             _ if name == EVENTS => Some(Found::Events),
             _ => state.tables.lookups.get(name).map(|opened| found(false, opened.table.as_ref())),
         });
+        if !(schema == Some(TEMP_SCHEMA)
+            || matches!(known, Some(Found::Events | Found::Table(Handle { is_temp: true, .. }))))
+        {
+            self.writer.authorize_table(name).await?;
+        }
         if let Some(known) = known {
             return Ok(known);
         }
@@ -213,7 +219,11 @@ impl<'a> Run<'a> {
         match self.find(self.schema_of(name)?, &name.table).await? {
             Found::Missing => Err(missing(&name.table)),
             Found::Other => Err(not_writable(verb, &name.table)),
-            Found::Events => self.check_writable(verb).map(|()| None),
+            Found::Events => {
+                let identity = self.writer.identity;
+                identity.access.require(Permission::Game(&identity.database, access::Action::Append)).await?;
+                self.check_writable(verb).map(|()| None)
+            }
             Found::Table(handle) if handle.is_temp => Ok(Some(handle)),
             Found::Table(handle) => self.check_writable(verb).map(|()| Some(handle)),
         }
@@ -230,6 +240,13 @@ impl<'a> Run<'a> {
             false => state.tables.lookups.get(&handle.name).and_then(|opened| opened.table.clone()),
         });
         table.ok_or_else(|| missing(&handle.name))
+    }
+
+    /// Counts written rows of a lookup table, which the commit charges to the rate limits.
+    pub(super) fn count_rows(&self, handle: &Handle, rows: usize) {
+        if !handle.is_temp {
+            self.writer.state(|state| state.uncounted_rows += rows as u64);
+        }
     }
 
     /// Changes a table. It is copied first if a savepoint or the last commit refers to it.

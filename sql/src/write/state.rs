@@ -68,6 +68,8 @@ pub(super) struct State {
     pub(super) events_charge: Charge,
     /// The number of events that the transaction has stored already.
     pub(super) stored_events: usize,
+    /// The events and the rows of lookup tables that have not been counted against the rate limits.
+    pub(super) uncounted_rows: u64,
     /// Counts changes of temporary tables.
     pub(super) temp_changes: u64,
     /// The statements that changed the lookup tables, or `None` if they cannot be repeated.
@@ -87,6 +89,7 @@ impl State {
         }
         self.events_charge.grow(bytes)?;
         self.events.push(event);
+        self.uncounted_rows += 1;
         Ok(())
     }
 

@@ -6,6 +6,7 @@
 //! `make fuzz` runs libFuzzer on each target, starting from its seeds in `corpus/`. The unit tests run the seeds and
 //! simple mutations of them in every build. Inputs that have exposed a bug are kept as seeds.
 
+mod login;
 mod raft;
 
 use std::{
@@ -36,7 +37,7 @@ use serde::de::IgnoredAny;
 pub type Target = fn(&[u8]);
 
 /// All fuzz targets with their names.
-pub const TARGETS: [(&str, Target); 9] = [
+pub const TARGETS: [(&str, Target); 11] = [
     ("rows", rows),
     ("blocks", blocks),
     ("log", log),
@@ -46,6 +47,8 @@ pub const TARGETS: [(&str, Target); 9] = [
     ("kafka", kafka),
     ("records", records),
     ("redis", galoo_redis::resp::fuzz),
+    ("postgres", login::postgres),
+    ("scram", login::scram),
 ];
 
 /// Returns the names of all targets.

@@ -55,7 +55,7 @@ fn describe(method: &Method, path: &str) -> (&'static str, Affected) {
 
 /// Returns whether the `Authorization` header has credentials of Galoo, as opposed to an AWS signature.
 fn has_credentials(headers: &HeaderMap) -> bool {
-    matches!(Authorization::of(headers), Ok(Authorization::Basic(_)))
+    matches!(Authorization::of(headers), Ok(Authorization::Basic))
         || presented_key(headers).and_then(ApiKeyHash::of).is_some()
 }
 

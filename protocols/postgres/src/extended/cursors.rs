@@ -128,6 +128,11 @@ impl Cursors {
         self.count_at_start = self.count;
     }
 
+    /// Whether no cursor is open.
+    pub(crate) fn is_empty(&self) -> bool {
+        self.open.is_empty()
+    }
+
     /// Whether a cursor still holds a read snapshot.
     pub(crate) fn is_reading(&self) -> bool {
         self.open.values().any(|cursor| cursor.rows.try_lock().is_ok_and(|rows| rows.stream.is_some()))
@@ -285,7 +290,7 @@ impl Connection {
     pub(crate) async fn execute_portal_or_cursor(&mut self, name: &str, rows_max: usize) -> Result<(), Failure> {
         if self.is_cursor(name) {
             let fetch = Fetch { name: name.to_owned(), direction: Direction::Forward(rows_max) };
-            self.begin_statement(&Kind::Query, "FETCH")?;
+            self.begin_execution(&Kind::Fetch(fetch.clone()), "FETCH", false).await?;
             let mut result = self.begin_fetch(&fetch, None).await?;
             let sent = result.send(&mut self.link, &mut self.sender, usize::MAX).await;
             match self.close_if_failed(name, sent)? {
@@ -310,7 +315,8 @@ impl Connection {
     /// Executes the portal of a `DECLARE` or `FETCH` statement.
     async fn execute_on_cursor(&mut self, name: &str, portal: &mut Portal, rows_max: usize) -> Result<(), Failure> {
         let prepared = portal.prepared.clone();
-        self.begin_statement(&prepared.kind(), prepared.text())?;
+        let is_suspended = matches!(portal.state, State::Running(_));
+        self.begin_execution(&prepared.kind(), prepared.text(), is_suspended).await?;
         if let (Some(declare), PreparedKind::Query(parsed)) = (&prepared.declares, &prepared.what) {
             self.check_declare(declare, true)?;
             if matches!(portal.state, State::Bound) {

@@ -17,8 +17,8 @@ use crate::{
     link::Failure,
 };
 
-/// The SQLSTATEs of an unknown table, column and type.
-const UNKNOWN_NAMES: [&str; 3] = ["42P01", "42703", "42704"];
+/// The SQLSTATEs of an unknown or hidden table, and of an unknown column and type.
+const UNKNOWN_NAMES: [&str; 4] = ["42P01", "42501", "42703", "42704"];
 
 impl Connection {
     /// Handles a `Parse` message.

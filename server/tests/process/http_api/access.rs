@@ -122,9 +122,10 @@ fn a_key_has_only_its_own_rights() {
         for path in reads {
             api.send("GET", path, &[header], b"").error(403, "permission_denied");
         }
-        for path in ["scan", "read", "players/a/mutate", "transactions", "leaderboards/l/query", "sql"] {
+        for path in ["scan", "read", "players/a/mutate", "transactions", "leaderboards/l/query"] {
             api.post_with(path, &[header], "{}").error(403, "permission_denied");
         }
+        api.post_with("sql", &[header], r#"{"query":"SELECT count(*) FROM events"}"#).error(403, "permission_denied");
     }
     api.post_with("events", &[&foreign], EVENT).error(403, "permission_denied");
     api.post_with("events", &[&ingest], EVENT).ok();

@@ -1,4 +1,5 @@
-//! The system tables about topics, sources, sinks and alerts. Topics are the same in every game.
+//! The system tables about topics, sources, sinks and alerts. Every game lists the topics on which the
+//! client has a role.
 //!
 //! Dead letters and alert history are read one page at a time, so their size needs no limit.
 
@@ -24,6 +25,7 @@ use galoo_proto::{
 };
 
 use super::{Column, TIME, batch_of, int, known_time, schema_of, text, time};
+use crate::access::{Access, Action, Permission};
 
 /// Identifies one of these tables.
 #[derive(Clone, Copy, Debug, PartialEq)]
@@ -175,9 +177,10 @@ fn failed(error: NodeError) -> DataFusionError {
     DataFusionError::External(Box::new(error))
 }
 
-async fn topic_rows(node: &Node) -> Result<Vec<TopicRow>> {
+async fn topic_rows(node: &Node, access: &Access) -> Result<Vec<TopicRow>> {
     node.refresh_meta().await.map_err(failed)?;
     let mut declared: Vec<_> = node.meta().topics().cloned().collect();
+    declared.retain(|topic| access.permits(Permission::Topic(&topic.name, Action::Describe)));
     declared.sort_by(|a, b| a.name.cmp(&b.name));
     let mut rows = Vec::new();
     for topic in declared {
@@ -225,19 +228,19 @@ impl PipeTable {
     }
 
     /// Returns the table's rows for `game`. Nothing is read until the stream is polled.
-    pub(super) fn scan(self, node: Arc<Node>, game: String) -> Batches {
-        async move { self.open(&node, &game).await }.try_flatten_stream().boxed()
+    pub(super) fn scan(self, node: Arc<Node>, access: Access, game: String) -> Batches {
+        async move { self.open(&node, &access, &game).await }.try_flatten_stream().boxed()
     }
 
-    async fn open(self, node: &Arc<Node>, game: &str) -> Result<Batches> {
+    async fn open(self, node: &Arc<Node>, access: &Access, game: &str) -> Result<Batches> {
         let batch = match self {
             Self::Topics => {
-                let rows = topic_rows(node).await?;
+                let rows = topic_rows(node, access).await?;
                 batch_of(&topics(), &rows)
             }
             Self::TopicPartitions => {
                 let mut rows = Vec::new();
-                for (topic, partitions) in topic_rows(node).await? {
+                for (topic, partitions) in topic_rows(node, access).await? {
                     rows.extend((0..).zip(partitions).map(|(index, status)| (topic.clone(), index, status)));
                 }
                 batch_of(&topic_partitions(), &rows)

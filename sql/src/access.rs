@@ -1,0 +1,303 @@
+//! Access control for the sessions of all SQL protocols.
+//!
+//! Every session has an [`Access`], which checks the current grants of its client in these places:
+//!
+//! | place | check |
+//! |---|---|
+//! | [`Access::connect`] | a role on the database |
+//! | [`Access::admit`] | the permissions of the statement's kind, and the rate limits |
+//! | [`crate::plan::plan`] | reading: a client that may not read plans its queries in a context without the game's tables |
+//! | [`crate::write`] | the table that a name resolves to, and again at the commit |
+//! | the system tables and `pg_catalog` | the rows that the client may see |
+//!
+//! An `Access` remembers the permissions that the session has used since it was last idle. [`Access::revoked`] repeats
+//! their checks, so that the protocol can end running statements, transactions and cursors.
+
+mod login;
+mod secrets;
+mod statements;
+
+use std::{
+    fmt,
+    net::{IpAddr, Ipv4Addr},
+    sync::{Arc, Mutex, MutexGuard, PoisonError},
+    time::Duration,
+};
+
+use galoo_auth::Verifier;
+pub use galoo_node::{
+    Node,
+    access::{Action, Client, Permission, Principal},
+    service::{CallOutcome, record_call},
+};
+use galoo_node::{NodeError, access::AuditEntry};
+use tokio::{runtime::Handle, time::Instant};
+use tonic::Code;
+
+pub(crate) use self::secrets::{without_quoted_secret, without_secrets};
+pub use self::{
+    login::{KEY_USER, LoginMethod, Logins},
+    statements::run_command,
+};
+use crate::{SqlError, activity::Session, backend::sql_error};
+
+/// The SQLSTATE of a missing permission.
+pub(crate) const DENIED: &str = "42501";
+
+/// Interval at which a session repeats the checks of the permissions that it uses.
+const RECHECK_INTERVAL: Duration = Duration::from_secs(1);
+/// How long a commit waits for a rate limit. Its own statement may have used up the limit, for one second at most.
+const RATE_WAIT_MAX: Duration = Duration::from_secs(2);
+
+/// A [`Permission`] that owns its names.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub(crate) enum Need {
+    Login,
+    Game(String, Action),
+    Topic(String, Action),
+    Export(String),
+    Operate,
+}
+
+impl Need {
+    fn of(permission: Permission<'_>) -> Self {
+        match permission {
+            Permission::Login => Self::Login,
+            Permission::Game(game, action) => Self::Game(game.to_owned(), action),
+            Permission::Topic(topic, action) => Self::Topic(topic.to_owned(), action),
+            Permission::Export(destination) => Self::Export(destination.to_owned()),
+            Permission::Operate => Self::Operate,
+        }
+    }
+
+    fn permission(&self) -> Permission<'_> {
+        match self {
+            Self::Login => Permission::Login,
+            Self::Game(game, action) => Permission::Game(game, *action),
+            Self::Topic(topic, action) => Permission::Topic(topic, *action),
+            Self::Export(destination) => Permission::Export(destination),
+            Self::Operate => Permission::Operate,
+        }
+    }
+}
+
+/// The client of one session and the permissions that the session uses. Clones share them.
+#[derive(Clone)]
+pub struct Access(Arc<Inner>);
+
+struct Inner {
+    /// `None` permits everything.
+    node: Option<Arc<Node>>,
+    state: Mutex<State>,
+    /// Locked while the session changes a user, so that a change of its own rights is reported before the session ends.
+    changing: tokio::sync::Mutex<()>,
+}
+
+struct State {
+    client: Client,
+    /// The permission without which the session ends even while it is idle.
+    connection: Need,
+    /// The permissions of its running statement, its transaction and its cursors.
+    used: Vec<Need>,
+}
+
+impl fmt::Debug for Access {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.debug_struct("Access").finish_non_exhaustive()
+    }
+}
+
+impl Access {
+    /// Begins the session of an authenticated client.
+    pub fn new(node: Arc<Node>, client: Client) -> Self {
+        Self::of(Some(node), client)
+    }
+
+    /// Returns the access of a session that is neither checked, limited nor audited: that of an alert, or of a backend
+    /// without a node.
+    pub fn unchecked() -> Self {
+        let ip = IpAddr::V4(Ipv4Addr::UNSPECIFIED);
+        Self::of(None, Client { principal: Principal::Trusted, protocol: "", ip })
+    }
+
+    fn of(node: Option<Arc<Node>>, client: Client) -> Self {
+        let state = Mutex::new(State { client, connection: Need::Login, used: Vec::new() });
+        Self(Arc::new(Inner { node, state, changing: tokio::sync::Mutex::default() }))
+    }
+
+    fn state(&self) -> MutexGuard<'_, State> {
+        self.0.state.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+
+    /// Returns the client's identity.
+    pub fn principal(&self) -> Principal {
+        self.state().client.principal.clone()
+    }
+
+    /// Returns the value of `current_user`, which is `claimed` for a client without credentials.
+    pub fn user_name(&self, claimed: &str) -> String {
+        match self.principal() {
+            Principal::Trusted => claimed.to_owned(),
+            Principal::User { name, .. } => name.to_string(),
+            other => other.to_string(),
+        }
+    }
+
+    /// Returns the node and the principal, unless the client may do everything.
+    fn restricted(&self) -> Option<(&Node, Principal)> {
+        Some((self.0.node.as_deref()?, Some(self.principal()).filter(|principal| !principal.is_unrestricted())?))
+    }
+
+    /// Checks that the client has a role on `game`, whether or not it exists. The session ends if it loses that role.
+    pub async fn connect(&self, game: &str) -> Result<(), SqlError> {
+        let Some((node, principal)) = self.restricted() else { return Ok(()) };
+        let permission = Permission::Game(game, Action::Describe);
+        Box::pin(node.authorize(&principal, permission)).await.map_err(|error| sql_error(&error))?;
+        self.state().connection = Need::of(permission);
+        Ok(())
+    }
+
+    /// Checks a permission, and remembers it until [`Self::release`].
+    pub(crate) async fn require(&self, permission: Permission<'_>) -> Result<(), SqlError> {
+        let Some((node, principal)) = self.restricted() else { return Ok(()) };
+        Box::pin(node.authorize(&principal, permission)).await.map_err(|error| sql_error(&error))?;
+        let mut state = self.state();
+        if state.used.iter().all(|need| need.permission() != permission) {
+            state.used.push(Need::of(permission));
+        }
+        Ok(())
+    }
+
+    /// Returns whether the local metadata gives the permission. It filters the rows of an admitted statement.
+    pub(crate) fn permits(&self, permission: Permission<'_>) -> bool {
+        self.restricted().is_none_or(|(node, principal)| node.permits(&principal, permission))
+    }
+
+    /// Removes the games on which the client has no role.
+    pub(crate) fn visible_games(&self, mut games: Vec<String>) -> Vec<String> {
+        games.retain(|game| self.permits(Permission::Game(game, Action::Describe)));
+        games
+    }
+
+    /// Removes the sessions of other principals, unless the client is an operator.
+    pub(crate) fn visible_sessions(&self, mut sessions: Vec<Session>) -> Vec<Session> {
+        if !self.permits(Permission::Operate) {
+            let own = self.principal().to_string();
+            sessions.retain(|session| session.principal == own);
+        }
+        sessions
+    }
+
+    /// Forgets the permissions in use. Call it when the session has no statement, transaction or cursor.
+    pub fn release(&self) {
+        self.state().used.clear();
+    }
+
+    /// Repeats the checks of the connection and of the permissions in use.
+    async fn recheck(&self) -> Result<(), NodeError> {
+        let Some((node, principal)) = self.restricted() else { return Ok(()) };
+        let needs: Vec<Need> = {
+            let state = self.state();
+            [&state.connection].into_iter().chain(&state.used).cloned().collect()
+        };
+        for need in &needs {
+            Box::pin(node.authorize(&principal, need.permission())).await?;
+        }
+        Ok(())
+    }
+
+    /// Waits until the client loses its credentials, its role on the database or a permission in use.
+    ///
+    /// The future can hold a lock that other checks wait for, so it must be polled until it is dropped.
+    pub async fn revoked(&self) -> SqlError {
+        if self.restricted().is_none() {
+            return std::future::pending().await;
+        }
+        loop {
+            tokio::time::sleep(RECHECK_INTERVAL).await;
+            let _unchanging = self.0.changing.lock().await;
+            match self.recheck().await {
+                // An idle connection outlasts the loss of a quorum, because its next statement is checked anyway.
+                Err(NodeError::Unavailable { .. }) if self.state().used.is_empty() => {}
+                Err(error) => return sql_error(&error),
+                Ok(()) => {}
+            }
+        }
+    }
+
+    /// Keeps the session logged in after it has set the password of user `name`, if that is its own user.
+    async fn keep_login(&self, name: &str, verifier: &Verifier) {
+        let (Some(node), client) = (&self.0.node, self.state().client.clone()) else { return };
+        if matches!(&client.principal, Principal::User { name: own, .. } if **own == *name)
+            && let Ok(login) = node.begin_login(client.protocol, client.ip, name).await
+            // An operator may have set yet another password in the meantime.
+            && login.verifier == *verifier
+            && let Ok(principal @ Principal::User { .. }) = node.finish_login(login, true)
+        {
+            self.state().client.principal = principal;
+        }
+    }
+
+    /// Counts `operations` against the rate limits of the client and of its game.
+    fn limit_rate(&self, game: Option<&str>, operations: u64) -> Result<(), NodeError> {
+        self.0.node.as_ref().map_or(Ok(()), |node| node.limit_rate(&self.principal(), game, operations))
+    }
+
+    /// Counts written rows against the rate limits.
+    pub(crate) async fn limit_rows(&self, game: &str, rows: u64) -> Result<(), SqlError> {
+        let deadline = Instant::now() + RATE_WAIT_MAX;
+        loop {
+            match self.limit_rate(Some(game), rows) {
+                Err(NodeError::RateLimited { retry_after, .. }) if Instant::now() + retry_after < deadline => {
+                    tokio::time::sleep(retry_after).await;
+                }
+                limited => return limited.map_err(|error| sql_error(&error)),
+            }
+        }
+    }
+
+    /// Begins an entry of the audit log.
+    pub(crate) fn audit(&self, action: &str, game: &str, detail: &str) -> PendingAudit {
+        let subject = [action, game, detail].map(str::to_owned);
+        let node = self.0.node.clone().filter(|node| node.config().security.certificates().is_some());
+        PendingAudit { node, client: self.state().client.clone(), subject, code: Code::Cancelled }
+    }
+}
+
+/// An audit entry whose outcome is not known yet. If its statement is cancelled, it is recorded as unknown.
+pub(crate) struct PendingAudit {
+    /// `None` if there is nothing to record.
+    node: Option<Arc<Node>>,
+    client: Client,
+    /// The action, the game and the detail.
+    subject: [String; 3],
+    code: Code,
+}
+
+impl PendingAudit {
+    fn take(&mut self) -> Option<(Arc<Node>, AuditEntry)> {
+        let [action, game, detail] = &self.subject;
+        Some((self.node.take()?, AuditEntry::new(&self.client, action, game, detail, self.code)))
+    }
+
+    /// Records the outcome, and waits until it is stored.
+    pub(crate) async fn finish(mut self, error: Option<SqlError>) {
+        self.code = error.map_or(Code::Ok, |error| error.status_code());
+        if let Some((node, entry)) = self.take() {
+            node.audit(entry).await;
+        }
+    }
+
+    /// Records the outcome in the background.
+    pub(crate) fn finish_later(mut self, code: Code) {
+        self.code = code;
+    }
+}
+
+impl Drop for PendingAudit {
+    fn drop(&mut self) {
+        if let (Some((node, entry)), Ok(runtime)) = (self.take(), Handle::try_current()) {
+            runtime.spawn(async move { node.audit(entry).await });
+        }
+    }
+}
