@@ -27,7 +27,7 @@ use std::{
 use galoo_auth::Verifier;
 pub use galoo_node::{
     Node,
-    access::{Action, Client, Permission, Principal},
+    access::{Action, Client, Origin, Permission, Principal},
     service::{CallOutcome, record_call},
 };
 use galoo_node::{NodeError, access::AuditEntry};

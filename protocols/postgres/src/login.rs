@@ -7,10 +7,10 @@ use std::net::{IpAddr, SocketAddr};
 
 use base64::{Engine, engine::general_purpose::STANDARD};
 use bytes::Buf;
-use galoo_auth::{ApiKeyHash, Exchange, MECHANISM, USER_NAME_BYTES_MAX, startup as messages};
+use galoo_auth::{ApiKeyHash, CertificateRole, Exchange, MECHANISM, USER_NAME_BYTES_MAX, startup as messages};
 use galoo_sql::{
     SqlError,
-    access::{Access, KEY_USER, LoginMethod},
+    access::{Access, KEY_USER, LoginMethod, Origin},
 };
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 
@@ -29,7 +29,12 @@ pub(super) async fn admit(
         return Err(SqlError::new("28000", "the user name is an API key")
             .with_hint(format!("connect as user {KEY_USER}, with the API key as the password")));
     }
-    let login = match logins.begin(peer.ip(), &user, matches!(stream, Stream::Right(_))).await? {
+    let (is_encrypted, certificate) = match stream {
+        Stream::Left(_) => (false, None),
+        Stream::Right(channel) => (true, CertificateRole::of(channel.get_ref().1)),
+    };
+    let login = match logins.begin(Origin { ip: peer.ip(), certificate }, &user, is_encrypted).await? {
+        LoginMethod::Certificate(access) => return Ok(access),
         LoginMethod::Trust(access) => return trust(peer.ip(), shared.sql.limits.open_to_others).map(|()| access),
         LoginMethod::Key => {
             startup.outbox.authentication_password();

@@ -8,6 +8,7 @@
 use std::{
     collections::BTreeMap,
     net::SocketAddr,
+    sync::Arc,
     time::{Duration, Instant},
 };
 
@@ -23,7 +24,7 @@ use tokio::{
     net::TcpStream,
     sync::OwnedSemaphorePermit,
 };
-use tokio_rustls::TlsAcceptor;
+use tokio_rustls::{TlsAcceptor, rustls::ServerConfig};
 
 use super::{
     PROTOCOL, Shared,
@@ -186,7 +187,13 @@ async fn read_wish(
 
 /// Returns the acceptor of the listener's own certificate, or else that of the node's.
 fn acceptor(shared: &Shared) -> Option<TlsAcceptor> {
-    shared.tls.as_ref().map(|tls| tls.acceptor()).or_else(|| Some(shared.logins.certificates()?.acceptor()))
+    if let Some(tls) = &shared.tls {
+        return Some(tls.acceptor());
+    }
+    // As on the gRPC port, a client may present a certificate, but the application protocol is not HTTP/2.
+    let mut config = ServerConfig::clone(shared.logins.certificates()?.grpc_acceptor().config());
+    config.alpn_protocols.clear();
+    Some(Arc::new(config).into())
 }
 
 /// Reads an untagged packet, or returns `None` if the connection was closed.

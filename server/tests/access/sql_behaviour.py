@@ -40,6 +40,11 @@ def logins_need_tls_and_credentials(world, operator):
         expect("permission denied" in failure(lambda name=database: connect(world, ann, name)), database)
     with connect(world, world.identity("ingest", "key")) as connection:
         expect(re.fullmatch("key [0-9a-f]{16}", rows(connection, "SELECT current_user")[0][0]), "the name of a key")
+    certificate = {"sslcert": world.certs / "operator.crt", "sslkey": world.certs / "operator.key"}
+    holder = dataclasses.replace(world.identity("none", "none"), user="galoo-operator")
+    expect("no password" in failure(lambda: connect(world, holder)), "the operator's name without the certificate")
+    with connect(world, holder, **certificate) as connection:
+        expect(rows(connection, "SELECT * FROM galoo.nodes"), "the operator certificate")
     with connect(world, ann) as own, connect(world, ann) as second:
         own.execute(f"ALTER USER ann PASSWORD '{SECRET}'")
         wait_until(lambda: sqlstate(second, "SELECT 1") and second.closed, "the end of the other session")

@@ -2,10 +2,11 @@
 //!
 //! Unless the node is in secure mode, clients need no password while no user exists. With certificates, the user name
 //! [`KEY_USER`] logs in with an API key. The server must then see the password, because it stores only the key's hash.
+//! The user name [`OPERATOR_NAME`] logs in with an operator certificate.
 
 use std::{net::IpAddr, sync::Arc};
 
-use galoo_auth::Certificates;
+use galoo_auth::{CertificateRole, Certificates, OPERATOR_NAME};
 use galoo_node::{
     Node, NodeError,
     access::{Client, Credentials, Origin, PasswordLogin, Principal},
@@ -24,6 +25,8 @@ const PROTOCOL: &str = "postgres";
 pub enum LoginMethod {
     /// The client needs no password.
     Trust(Access),
+    /// The client's certificate has authenticated it.
+    Certificate(Access),
     /// The client must complete a SCRAM exchange, whose result goes to [`Logins::finish`].
     Scram(PasswordLogin),
     /// The client must send an API key, which goes to [`Logins::check_key`].
@@ -48,12 +51,16 @@ impl Logins {
     }
 
     /// Chooses the method for a client that connects as `user`.
-    pub async fn begin(&self, ip: IpAddr, user: &str, is_encrypted: bool) -> Result<LoginMethod, SqlError> {
+    pub async fn begin(&self, origin: Origin, user: &str, is_encrypted: bool) -> Result<LoginMethod, SqlError> {
+        let Origin { ip, certificate } = origin;
         let Some(node) = &self.0 else { return Ok(LoginMethod::Trust(Access::unchecked())) };
         let is_enforced = node.config().security.is_enforced();
         if is_enforced && !is_encrypted {
             return Err(SqlError::new("28000", "this node accepts only TLS connections")
                 .with_hint("connect with sslmode=verify-full, and with the cluster's ca.crt as sslrootcert"));
+        }
+        if user == OPERATOR_NAME && certificate == Some(CertificateRole::Operator) {
+            return self.access(Principal::Certificate(CertificateRole::Operator), ip).map(LoginMethod::Certificate);
         }
         let meta = node.meta();
         if user == KEY_USER && is_encrypted && self.certificates().is_some() && meta.user(user).is_none() {
