@@ -6,6 +6,8 @@ use prost::Message;
 
 const FILES: &[&str] = &[
     "access.proto",
+    "backup.proto",
+    "backup_peer.proto",
     "value.proto",
     "rollup.proto",
     "command.proto",

@@ -5,6 +5,7 @@
 
 mod access;
 mod api_keys;
+mod backups;
 mod leaderboards;
 mod lookups;
 pub(crate) mod members;
@@ -37,6 +38,7 @@ use prost::Message;
 
 use self::rollups::rollup_id;
 pub use self::{
+    backups::BACKUP,
     members::group,
     merges::merging,
     splits::{first_range, range, split_off},
@@ -71,6 +73,8 @@ pub struct MetaState {
     access: Arc<access::AccessRecords>,
     /// Topics, brokers and pipes.
     streaming: Arc<topics::Streaming>,
+    /// The backup schedule, the running backup and pending erasures. Copies of the state share them.
+    backups: Arc<backups::Backups>,
     next: NextIds,
     cluster_version: ClusterVersion,
     /// The number of commands that changed the state since it was loaded. Caches compare it to detect changes.
@@ -166,6 +170,8 @@ impl MetaState {
                 Arc::make_mut(&mut state.api_keys).insert(record.id.clone(), record);
             } else if key.starts_with(access::ACCESS) {
                 state.put_access(decode("access record", value)?);
+            } else if key.starts_with(BACKUP) {
+                Arc::make_mut(&mut state.backups).load(key, value)?;
             } else if key == NEXT {
                 state.next = decode("next ids", value)?;
             } else if key == VERSION {
@@ -302,6 +308,7 @@ impl MetaState {
             Some(Body::ChangeApiKey(change)) => self.change_api_key(&change, Hlc(command.hlc)),
             Some(Body::SetApplication(set)) => self.set_application(set, Hlc(command.hlc)),
             Some(Body::ChangeAccess(change)) => self.change_access(change),
+            Some(Body::ChangeBackups(change)) => self.change_backups(change, Hlc(command.hlc)),
             Some(Body::CreateTopic(topic)) => self.create_topic(topic, Hlc(command.hlc)),
             Some(Body::AlterTopic(alter)) => self.alter_topic(&alter),
             Some(Body::DropTopic(drop)) => self.drop_topic(&drop.name),

@@ -14,6 +14,7 @@
 //! | `remote_read` | reads of shards that have no replica on this node |
 //! | `background` | compaction, rollup materialization, scrubbing and repair |
 //! | [`staging`] | hidden games that a restore fills, replicates and publishes |
+//! | `backup` | serving snapshots and log entries to the coordinator of backups |
 //! | `resources` | disk, memory and file descriptor limits |
 //! | [`recovery`] | rebuilding a cluster from a surviving minority |
 //! | `readiness` | whether the node should receive client traffic |
@@ -22,6 +23,7 @@
 
 pub mod access;
 mod background;
+mod backup;
 mod catalog;
 mod clock;
 pub mod cold;

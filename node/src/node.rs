@@ -88,6 +88,7 @@ pub struct Node {
     pub(crate) driver: Driver,
     pub(crate) meta: watch::Receiver<Arc<MetaState>>,
     pub(crate) access: crate::access::AccessState,
+    pub(crate) backup: crate::backup::BackupLocal,
     pub(crate) router: watch::Sender<Arc<Router>>,
     pub(crate) store: Arc<Store>,
     /// The next keyspace id that this process has never used.
@@ -221,6 +222,7 @@ impl Node {
             driver,
             meta,
             access: Default::default(),
+            backup: Default::default(),
             router: watch::Sender::default(),
             store,
             next_place,

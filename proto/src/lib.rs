@@ -33,6 +33,16 @@ mod galoo {
             tonic::include_proto!("galoo.access.v1");
         }
     }
+    pub mod backup {
+        pub mod v1 {
+            tonic::include_proto!("galoo.backup.v1");
+        }
+    }
+    pub mod backup_peer {
+        pub mod v1 {
+            tonic::include_proto!("galoo.backup_peer.v1");
+        }
+    }
     pub mod value {
         pub mod v1 {
             tonic::include_proto!("galoo.value.v1");
@@ -92,6 +102,10 @@ mod galoo {
 
 /// The administration API (`admin.proto`).
 pub use galoo::admin::v1 as admin;
+/// The backup API and the meta group's record of backups (`backup.proto`).
+pub use galoo::backup::v1 as backup;
+/// The calls between nodes for backups (`backup_peer.proto`).
+pub use galoo::backup_peer::v1 as backup_peer;
 /// The commands in a data shard's Raft log (`command.proto`).
 pub use galoo::command::v1 as command;
 /// The data API (`data.proto`).

@@ -322,7 +322,8 @@ impl LogTruncator {
             let read_persisted = |machine: &mut Machine| (machine.keyspace(), machine.persisted());
             if let Some((keyspace, persisted)) = node.driver().with_machine(group, read_persisted).await {
                 let entries_min = if is_too_large { 1 } else { TRUNCATE_ENTRIES_MIN };
-                node.driver().truncate_log(group, keyspace.0, persisted?, entries_min);
+                let index = persisted?.min(node.backup_truncation_limit(group));
+                node.driver().truncate_log(group, keyspace.0, index, entries_min);
             }
             if !is_too_large {
                 // Entries that become durable later are truncated after the next flush that the log size triggers.

@@ -240,6 +240,7 @@ fn game(name: &str, outcome: MetaOutcome) -> Result<GameRecord, NodeError> {
             | meta_outcome::Result::Broker(_)
             | meta_outcome::Result::Pipe(_)
             | meta_outcome::Result::Access(_)
+            | meta_outcome::Result::Backup(_)
             | meta_outcome::Result::Properties(_)
             | meta_outcome::Result::View(_)
             | meta_outcome::Result::ApiKey(_)

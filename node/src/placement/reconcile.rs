@@ -83,6 +83,9 @@ impl Node {
         self.router.send_replace(Arc::new(Router::new(&state)));
         for (shard, todo) in left {
             match todo {
+                // A later pass destroys it.
+                ReplicaAction::Destroy(_)
+                    if self.archive_needs_replica(GroupId(shard.0), !state.was_dropped(shard)) => {}
                 ReplicaAction::Destroy(record) => {
                     self.destroy_replica(shard, &record, state.was_dropped(shard)).await?
                 }

@@ -213,6 +213,7 @@ impl Node {
             let engine = self.engine.clone();
             spawn_blocking(move || engine.flush()).await??;
             if record.keyspace == keyspace.0 {
+                self.merged_log_archived(group).await;
                 return self.driver.release(group).await;
             }
             // The shard arrived in a snapshot of the other group, so its old keyspace is unused.

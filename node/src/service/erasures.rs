@@ -168,6 +168,7 @@ impl Node {
             place("state", Some(forgotten.cells.into()), "removed", CLEAN_FILES),
             place("events", held.as_ref().map(|held| held.events), "hidden", CLEAN_FILES),
         ];
+        places.extend(self.erase_in_backups(game, player, forgotten.hlc).await);
         let meta = self.meta.borrow().clone();
         let record = meta.game(game);
         let id = record.map_or(GameId(0), |game| GameId(game.id));

@@ -1,0 +1,321 @@
+//! Takes one backup.
+//!
+//! It copies the groups' snapshots one after the other, and meanwhile follows the logs of those that it has. Finally it
+//! takes a [`Cut`] and copies the logs up to it. A group whose shards have changed since its snapshot, or whose log was
+//! truncated too early, is simply copied again, which uploads little. A new coordinator starts over in the same way.
+
+use std::{
+    collections::{BTreeMap, BTreeSet, HashSet},
+    sync::Arc,
+    time::Duration,
+};
+
+use galoo_cluster::{META_GROUP, meta::MetaState};
+use galoo_node::Node;
+use galoo_proto::{
+    NodeId, ShardId, TokenRange,
+    backup::{BackupSummary, Job},
+    backup_peer::{LogHold, OpenSnapshot, backup_peer_request::Request},
+    topic::SYSTEM_GAME,
+};
+use prost::Message;
+use tokio::time::{Instant, sleep, sleep_until};
+
+use crate::{
+    Error, Result, archive, coordinator,
+    format::{self, Group, LogBatch, Manifest, OBJECTS, ObjectRef, Snapshot},
+    logs::{self, Cut, LogCopy, Positions, ReadFailure, Survey},
+    objects::Objects,
+    peers,
+    report::SharedReport,
+    repository::Repository,
+    upload::{RateLimit, Upload},
+};
+
+/// The interval between reads of the logs.
+const FOLLOW_INTERVAL: Duration = Duration::from_secs(2);
+/// The size of entries at which they are written as an object.
+const LOG_BYTES: usize = 8 << 20;
+const RETRY_DELAY: Duration = Duration::from_secs(1);
+/// A backup fails when it has completed no further group for this long and in [`ATTEMPTS_MIN`] attempts.
+const STALL_MAX: Duration = Duration::from_secs(600);
+const ATTEMPTS_MIN: u32 = 10;
+
+/// The shards of a group with their ranges.
+type Layout = BTreeMap<u64, TokenRange>;
+
+/// Returns the layout of each group.
+fn layouts(meta: &MetaState) -> BTreeMap<u64, Layout> {
+    let mut layouts = BTreeMap::from([(META_GROUP, Layout::new())]);
+    for shard in logs::live_shards(meta) {
+        let group = galoo_cluster::meta::group(shard).0;
+        layouts.entry(group).or_default().insert(shard.id, galoo_cluster::meta::range(shard));
+    }
+    layouts
+}
+
+/// A snapshot that is completely in the repository.
+struct Copied {
+    group: Group,
+    snapshot: Snapshot,
+}
+
+impl Copied {
+    fn layout(&self) -> Layout {
+        let states = self.snapshot.keyspaces.iter().map(|keyspace| &keyspace.state).filter(|_| self.group.game != 0);
+        states.map(|state| (state.shard, state.range.unwrap_or_default().into())).collect()
+    }
+}
+
+/// The entries that follow the snapshots.
+struct Tail {
+    node: Arc<Node>,
+    repository: Repository,
+    backup: u64,
+    /// A group is absent if its entries do not reach back to its snapshot.
+    positions: Positions,
+    unwritten: LogBatch,
+    objects: Vec<ObjectRef>,
+    next_follow: Instant,
+}
+
+impl Tail {
+    async fn hold(&self) {
+        let hold =
+            LogHold { job: self.backup, positions: self.positions.clone().into_iter().collect(), groups_from: 0 };
+        peers::broadcast(&self.node, Request::Hold(hold)).await;
+    }
+
+    /// Copies the entries that have been committed so far.
+    async fn follow(&mut self) -> Result<()> {
+        let copied = self.copy(&Survey::take(&self.node, None).await).await;
+        self.hold().await;
+        self.next_follow = Instant::now() + FOLLOW_INTERVAL;
+        copied
+    }
+
+    /// Copies the entries up to the survey's ends. A group that cannot be read stays behind.
+    async fn copy(&mut self, survey: &Survey) -> Result<()> {
+        let node = self.node.clone();
+        let mut copy = LogCopy::new(&node, survey, &self.positions);
+        loop {
+            if self.unwritten.encoded_len() >= LOG_BYTES {
+                self.write().await?;
+            }
+            let reads = copy.next(&mut self.positions).await;
+            if reads.is_empty() {
+                return Ok(());
+            }
+            for read in reads {
+                match read {
+                    Ok(run) => self.unwritten.runs.push(run),
+                    Err(ReadFailure::Gap(group)) => drop(self.positions.remove(&group)),
+                    Err(ReadFailure::Transient(_)) => {}
+                }
+            }
+        }
+    }
+
+    async fn write(&mut self) -> Result<()> {
+        if !self.unwritten.runs.is_empty() {
+            self.objects.push(self.repository.put_object(self.backup, self.unwritten.encode_to_vec()).await?);
+            self.unwritten.runs.clear();
+        }
+        Ok(())
+    }
+}
+
+/// The state of a backup, which survives failed attempts.
+struct Backup<'a> {
+    node: &'a Arc<Node>,
+    job: &'a Job,
+    report: &'a SharedReport,
+    repository: Repository,
+    objects: Objects,
+    limit: RateLimit,
+    copied: BTreeMap<u64, Copied>,
+    /// The number of failed copies of each group. Each one selects the next replica.
+    failures: BTreeMap<u64, usize>,
+    tail: Tail,
+}
+
+/// Takes a backup, and retries it while it makes progress.
+pub(crate) async fn run(node: &Arc<Node>, job: &Job, report: &SharedReport) -> Result<BackupSummary> {
+    let (mut backup, mut stalled_since, mut attempts, mut groups_max) = (None, None, 0, 0);
+    loop {
+        let error = match attempt(node, job, report, &mut backup).await {
+            Ok(manifest) => return Ok(manifest.summary()),
+            Err(error @ Error::Unavailable(_)) => error,
+            Err(error) => return Err(error),
+        };
+        let groups = report.update(|report| report.groups_done);
+        if groups > groups_max {
+            (groups_max, stalled_since, attempts) = (groups, None, 0);
+        }
+        attempts += 1;
+        if stalled_since.get_or_insert_with(Instant::now).elapsed() >= STALL_MAX && attempts >= ATTEMPTS_MIN {
+            return Err(error);
+        }
+        report.set_error("backup", Some(error.to_string()), |report| &mut report.job_error);
+        sleep(RETRY_DELAY).await;
+    }
+}
+
+async fn attempt<'a>(
+    node: &'a Arc<Node>,
+    job: &'a Job,
+    report: &'a SharedReport,
+    backup: &mut Option<Backup<'a>>,
+) -> Result<Manifest> {
+    let backup = match backup {
+        Some(backup) => backup,
+        None => {
+            let repository = coordinator::own_repository(node, &job.location).await?;
+            let objects = Objects::load(&repository, job).await?;
+            let tail = Tail {
+                node: node.clone(),
+                repository: repository.clone(),
+                backup: job.id,
+                positions: Positions::new(),
+                unwritten: LogBatch::default(),
+                objects: Vec::new(),
+                next_follow: Instant::now() + FOLLOW_INTERVAL,
+            };
+            let (limit, copied, failures) = (RateLimit::new(job.bytes_per_second), BTreeMap::new(), BTreeMap::new());
+            backup.insert(Backup { node, job, report, repository, objects, limit, copied, failures, tail })
+        }
+    };
+    // An earlier attempt may have written the manifest.
+    match backup.repository.manifest(job.id).await {
+        Err(Error::Missing(_)) => {}
+        found => return found,
+    }
+    backup.copy_snapshots().await?;
+    let manifest = backup.cut().await?;
+    backup.commit(manifest).await
+}
+
+impl Backup<'_> {
+    /// Discards the snapshots that do not match `meta`, and returns the groups that have none.
+    fn missing_groups(&mut self, meta: &MetaState) -> Vec<u64> {
+        let (layouts, positions) = (layouts(meta), &mut self.tail.positions);
+        self.copied.retain(|id, copied| positions.contains_key(id) && layouts.get(id) == Some(&copied.layout()));
+        positions.retain(|id, _| self.copied.contains_key(id));
+        let counts = (layouts.len() as u64, self.copied.len() as u64);
+        self.report.update(|report| (report.groups, report.groups_done) = counts);
+        layouts.into_keys().filter(|id| !self.copied.contains_key(id)).collect()
+    }
+
+    async fn copy_snapshots(&mut self) -> Result<()> {
+        self.tail.follow().await?;
+        for id in self.missing_groups(&*self.node.meta_for_backup().await?) {
+            let copied = self.copy_snapshot(id).await.inspect_err(|_| *self.failures.entry(id).or_default() += 1)?;
+            self.copied.insert(id, copied);
+            self.report.update(|report| {
+                report.groups_done += 1;
+                report.job_error.clear();
+            });
+        }
+        Ok(())
+    }
+
+    /// Chooses the replica to read. Segment files differ between replicas, so it prefers the same one every time.
+    fn source(&self, meta: &MetaState, id: u64) -> Result<NodeId> {
+        let Some(shard) = meta.shard(ShardId(id)) else { return Ok(self.node.identity().node()) };
+        let mut nodes: Vec<_> = shard.voters.iter().copied().map(NodeId).collect();
+        let previous = nodes.iter().position(|node| self.objects.previous_nodes.get(&id) == Some(&node.0));
+        let first = previous.unwrap_or(0) + self.failures.get(&id).unwrap_or(&0);
+        let (count, reachable) = (nodes.len().max(1), peers::reachable(self.node));
+        nodes.rotate_left(first % count);
+        let found = nodes.into_iter().find(|node| reachable.contains(node));
+        found.ok_or_else(|| Error::Unavailable(format!("no replica of Raft group {id} can be reached")))
+    }
+
+    async fn copy_snapshot(&mut self, id: u64) -> Result<Copied> {
+        let (node, meta) = (self.node, self.node.meta());
+        if id != META_GROUP && meta.shard(ShardId(id)).is_none_or(|shard| shard.group != 0) {
+            return Err(shards_changed());
+        }
+        let (from, game) = (self.source(&meta, id)?, meta.shard(ShardId(id)).map_or(0, |shard| shard.game));
+        let opened = peers::call(node, from, Request::OpenSnapshot(OpenSnapshot { group: id })).await;
+        let opened = opened.map_err(|status| peers::failed(from, &status))?;
+        let Self { objects, limit, report, tail, .. } = self;
+        tail.positions.insert(id, opened.applied);
+        let upload = Upload { node, source: (from, opened.snapshot), game, objects, limit, report }.run();
+        tokio::pin!(upload);
+        let uploaded = loop {
+            tokio::select! {
+                uploaded = &mut upload => break uploaded,
+                () = sleep_until(tail.next_follow) => if let Err(error) = tail.follow().await { break Err(error) },
+            }
+        };
+        // If this request is lost, the snapshot expires.
+        let _ = peers::call(node, from, Request::CloseSnapshot(opened.snapshot)).await;
+        let (snapshot, object) = uploaded?;
+        let group = Group { id, game, applied: opened.applied, cut: 0, node: from.0, snapshot: object };
+        Ok(Copied { group, snapshot })
+    }
+
+    /// Copies the logs up to a cut, and returns the manifest without its sizes.
+    async fn cut(&mut self) -> Result<Manifest> {
+        // The pieces that exist before the cut have no entry after it.
+        let state = self.node.meta().backups().clone();
+        let last_piece = match state.schedule.filter(|schedule| schedule.location == self.job.location) {
+            Some(_) => archive::current_chain(&self.repository, state.archive_since_ms).await?,
+            None => None,
+        };
+        self.tail.follow().await?;
+        let Cut { survey, indexes, meta, hlc } = Cut::take(self.node).await?;
+        if !self.missing_groups(&meta).is_empty() {
+            return Err(shards_changed());
+        }
+        self.tail.copy(&survey).await?;
+        if let Some((id, _)) = indexes.iter().find(|(id, index)| self.tail.positions.get(*id) != Some(*index)) {
+            return Err(Error::Unavailable(format!("the log of Raft group {id} could not be read")));
+        }
+        self.tail.write().await?;
+        let groups = self.copied.values().zip(indexes.values());
+        let games: BTreeSet<_> = meta.games().map(|game| game.name.clone()).collect();
+        Ok(Manifest {
+            id: self.job.id,
+            cluster_version: self.node.cluster_version().number(),
+            closed_hlc: hlc.0,
+            groups: groups.map(|(copied, cut)| Group { cut: *cut, ..copied.group.clone() }).collect(),
+            log: self.tail.objects.clone(),
+            chain: last_piece.map_or(0, |(chain, _)| chain),
+            first_piece: last_piece.map_or(0, |(_, number)| number + 1),
+            next_shard: meta.next_shard().0,
+            planned_shards: meta.shards().filter_map(|shard| Some(shard.planned?.shard)).collect(),
+            games: games.into_iter().filter(|name| name != SYSTEM_GAME).collect(),
+            bytes: 0,
+            bytes_new: 0,
+        })
+    }
+
+    /// Checks that all objects exist, and writes the manifest.
+    async fn commit(&self, mut manifest: Manifest) -> Result<Manifest> {
+        let files = self.repository.files(OBJECTS).await?;
+        let mut objects: HashSet<&ObjectRef> = self.tail.objects.iter().collect();
+        for copied in self.copied.values() {
+            objects.extend(copied.snapshot.objects().chain([&copied.group.snapshot]));
+        }
+        for object in objects {
+            if !files.contains_key(&object.name()) {
+                return Err(Error::Missing(object.name()));
+            }
+            manifest.bytes += object.stored_bytes;
+            manifest.bytes_new += if object.backup == manifest.id { object.stored_bytes } else { 0 };
+        }
+        if self.node.meta_for_backup().await?.backups().job.as_ref() != Some(self.job) {
+            return Err(Error::Refused("the backup was cancelled".to_owned()));
+        }
+        match self.repository.put_new(&format::manifest_name(manifest.id), &manifest).await? {
+            true => Ok(manifest),
+            false => self.repository.manifest(manifest.id).await,
+        }
+    }
+}
+
+fn shards_changed() -> Error {
+    Error::Unavailable("shards were created, split, merged or dropped during the backup".to_owned())
+}

@@ -1,0 +1,214 @@
+//! Finds the ends of the Raft groups' logs, and copies committed entries from their replicas.
+
+use std::{
+    collections::{BTreeMap, BTreeSet, VecDeque},
+    sync::Arc,
+    time::{Duration, Instant},
+};
+
+use futures::future::join_all;
+use galoo_cluster::{META_GROUP, meta::MetaState};
+use galoo_node::Node;
+use galoo_proto::{
+    Hlc, NodeId,
+    backup_peer::{self, Close, ReadLog, backup_peer_request::Request},
+    meta::ShardRecord,
+};
+use tonic::Code;
+
+use crate::{Error, Result, format::LogRun, peers};
+
+/// Maximum concurrent reads of logs. Each returns about 2 MiB at most.
+const READS_MAX: usize = 16;
+/// The longest write pause for a cut.
+const PAUSE: Duration = Duration::from_millis(500);
+
+/// The last index that has been copied, by group.
+pub(crate) type Positions = BTreeMap<u64, u64>;
+
+/// Returns the shards of all games, without those of games that are being restored.
+pub(crate) fn live_shards(meta: &MetaState) -> Vec<&ShardRecord> {
+    let games: BTreeSet<u64> = meta.games().map(|game| game.id).collect();
+    meta.shards().filter(|shard| games.contains(&shard.game)).collect()
+}
+
+/// Returns the meta group and the groups of [`live_shards`].
+pub(crate) fn live_groups(meta: &MetaState) -> BTreeSet<u64> {
+    live_shards(meta).into_iter().filter(|shard| shard.group == 0).map(|shard| shard.id).chain([META_GROUP]).collect()
+}
+
+/// The end of a group's log, and a node that has it.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) struct LogEnd {
+    /// Every entry that was committed before the survey has this index or a lower one.
+    pub(crate) index: u64,
+    pub(crate) node: NodeId,
+    /// The group's shard has joined another group.
+    pub(crate) is_final: bool,
+}
+
+/// What the nodes have reported about their Raft groups.
+#[derive(Debug, Default)]
+pub(crate) struct Survey {
+    /// A group without a reachable leader is absent.
+    pub(crate) ends: BTreeMap<u64, LogEnd>,
+    /// The nodes with a replica of each group. The list is empty for a group that was reported only as destroyed.
+    pub(crate) replicas: BTreeMap<u64, Vec<NodeId>>,
+    /// The highest HLC of the nodes.
+    hlc: Hlc,
+}
+
+impl Survey {
+    /// Asks all reachable nodes. They also report the destroyed groups from `destroyed_from` on.
+    pub(crate) async fn take(node: &Arc<Node>, destroyed_from: Option<u64>) -> Self {
+        Self::of(node, &peers::reachable(node), backup_peer::Survey { destroyed_from, ..Default::default() }).await
+    }
+
+    async fn of(node: &Arc<Node>, nodes: &[NodeId], request: backup_peer::Survey) -> Self {
+        let mut survey = Self::default();
+        for (node, response) in peers::call_each(node, nodes, Request::Survey(request)).await {
+            let response = response.unwrap_or_default();
+            survey.hlc = survey.hlc.max(Hlc(response.hlc));
+            for replica in response.replicas {
+                survey.replicas.entry(replica.group).or_default().extend((!replica.destroyed).then_some(node));
+                let Some(index) = replica.final_index.or(replica.read_index) else { continue };
+                let end = LogEnd { index, node, is_final: replica.final_index.is_some() };
+                let known = survey.ends.entry(replica.group).or_insert(end);
+                if (end.is_final, end.index) > (known.is_final, known.index) {
+                    *known = end;
+                }
+            }
+        }
+        survey
+    }
+
+    /// Returns the last index of each of `groups`.
+    ///
+    /// # Errors
+    /// A group has no leader.
+    pub(crate) fn indexes(&self, groups: &BTreeSet<u64>) -> Result<Positions> {
+        let index = |group: &u64| self.ends.get(group).map(|end| (*group, end.index)).ok_or_else(|| no_leader(*group));
+        groups.iter().map(index).collect()
+    }
+}
+
+pub(crate) fn no_leader(group: u64) -> Error {
+    Error::Unavailable(format!("Raft group {group} has no reachable leader"))
+}
+
+/// The commit indexes of all groups at one instant.
+pub(crate) struct Cut {
+    pub(crate) survey: Survey,
+    pub(crate) indexes: Positions,
+    /// The meta state at that instant.
+    pub(crate) meta: Arc<MetaState>,
+    pub(crate) hlc: Hlc,
+}
+
+impl Cut {
+    /// Pauses all writes until two surveys in a row agree, which takes a few round trips. No group has committed anything
+    /// between two such surveys, so the result depends on no clock, and holds even if a leader ignores the pause.
+    pub(crate) async fn take(node: &Arc<Node>) -> Result<Self> {
+        // Writes are paused only if that is likely to succeed, and a node that does not respond is left out.
+        let groups = live_groups(&*node.meta_for_backup().await?);
+        let survey = Survey::take(node, None).await;
+        survey.indexes(&groups)?;
+        let leaders: BTreeSet<_> = survey.ends.values().map(|end| end.node).collect();
+        let (leaders, pause) = (Vec::from_iter(leaders), rand::random_range(1..=u64::MAX));
+        let cut = Self::while_paused(node, &leaders, pause).await;
+        let hlc = cut.as_ref().map_or(0, |cut| cut.hlc.0);
+        peers::broadcast(node, Request::Close(Close { pause, hlc })).await;
+        cut
+    }
+
+    async fn while_paused(node: &Arc<Node>, leaders: &[NodeId], pause: u64) -> Result<Self> {
+        let pause_timeout_ms = PAUSE.as_millis().try_into().unwrap_or(u32::MAX);
+        let request = backup_peer::Survey { pause, pause_timeout_ms, destroyed_from: None };
+        let (began, mut before) = (Instant::now(), Survey::of(node, leaders, request).await);
+        loop {
+            let meta = node.meta_for_backup().await?;
+            let (groups, survey) = (live_groups(&meta), Survey::of(node, leaders, request).await);
+            let indexes = survey.indexes(&groups)?;
+            if before.indexes(&groups).is_ok_and(|before| before == indexes) {
+                return Ok(Self { hlc: survey.hlc, survey, indexes, meta });
+            }
+            if began.elapsed() >= PAUSE {
+                return Err(Error::Unavailable(format!("writes were still committing after a pause of {PAUSE:?}")));
+            }
+            before = survey;
+        }
+    }
+}
+
+/// The reason why a group's entries could not be read.
+#[derive(Debug)]
+pub(crate) enum ReadFailure {
+    /// No replica has the next entry any more.
+    Gap(u64),
+    /// A retry may succeed.
+    Transient(Error),
+}
+
+/// Copies the entries of groups up to the ends in a survey.
+pub(crate) struct LogCopy<'a> {
+    node: &'a Arc<Node>,
+    survey: &'a Survey,
+    /// The groups that may have more entries.
+    queue: VecDeque<u64>,
+}
+
+impl<'a> LogCopy<'a> {
+    /// Starts with the groups in `positions`.
+    pub(crate) fn new(node: &'a Arc<Node>, survey: &'a Survey, positions: &Positions) -> Self {
+        Self { node, survey, queue: positions.keys().copied().collect() }
+    }
+
+    /// Adds a group that starts after `index`, unless it is in `positions`.
+    pub(crate) fn add(&mut self, positions: &mut Positions, group: u64, index: u64) {
+        positions.entry(group).or_insert_with(|| {
+            self.queue.push_back(group);
+            index
+        });
+    }
+
+    /// Reads the next entries of some groups, and advances `positions`. A group that fails is not read again. Returns
+    /// nothing once all groups are done.
+    pub(crate) async fn next(&mut self, positions: &mut Positions) -> Vec<Result<LogRun, ReadFailure>> {
+        let mut reads = Vec::new();
+        while reads.len() < READS_MAX
+            && let Some(group) = self.queue.pop_front()
+        {
+            if let (Some(&after), Some(&end)) = (positions.get(&group), self.survey.ends.get(&group))
+                && after < end.index
+            {
+                reads.push(read(self.node, self.survey, ReadLog { group, after, through: end.index }, end.node));
+            }
+        }
+        let runs = join_all(reads).await;
+        for run in runs.iter().flatten() {
+            positions.insert(run.group, run.first_index + run.entries.len() as u64 - 1);
+            self.queue.push_back(run.group);
+        }
+        runs
+    }
+}
+
+/// Reads from the leader, or else from another replica, which may have an older part of the log.
+async fn read(node: &Arc<Node>, survey: &Survey, read: ReadLog, leader: NodeId) -> Result<LogRun, ReadFailure> {
+    let mut nodes = vec![leader];
+    nodes.extend(survey.replicas.get(&read.group).into_iter().flatten().filter(|other| **other != leader));
+    let mut failure = ReadFailure::Gap(read.group);
+    for from in nodes {
+        match peers::call(node, from, Request::ReadLog(read)).await {
+            Ok(response) if !response.entries.is_empty() => {
+                return Ok(LogRun { group: read.group, first_index: read.after + 1, entries: response.entries });
+            }
+            Ok(_) if from == leader => failure = ReadFailure::Transient(no_leader(read.group)),
+            Err(status) if status.code() != Code::OutOfRange => {
+                failure = ReadFailure::Transient(peers::failed(from, &status));
+            }
+            Ok(_) | Err(_) => {}
+        }
+    }
+    Err(failure)
+}

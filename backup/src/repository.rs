@@ -1,0 +1,184 @@
+//! A backup repository: a directory or an S3 prefix with the files of [`crate::format`].
+//!
+//! Every read checks the file, so the callers never see corrupt content.
+
+mod catalog;
+mod log_reader;
+mod snapshot_reader;
+mod verify;
+mod writer;
+
+use std::{collections::BTreeMap, path::Path as DiskPath};
+
+use futures::{StreamExt, TryStreamExt, stream};
+use galoo_objects::Location;
+use object_store::{ObjectStoreExt, path::Path};
+use prost::Message;
+use tokio::task::spawn_blocking;
+
+pub use self::{
+    catalog::{RestorePoint, Target},
+    log_reader::{LogReader, Origin},
+    verify::Verifier,
+};
+pub(crate) use self::{snapshot_reader::PART_BYTES, writer::sealed};
+use crate::{
+    Error, Result,
+    format::{
+        self, BACKUPS, ERASURES, FILE_BYTES_MAX, Group, Journal, MARKER, Manifest, Marker, ObjectRef, Piece, Snapshot,
+    },
+};
+
+/// Maximum bytes of a location.
+const LOCATION_BYTES_MAX: usize = 1_024;
+/// Maximum concurrent requests of one reader or writer.
+pub(crate) const REQUESTS_MAX: usize = 8;
+
+/// An open repository. Clones share the connection.
+#[derive(Clone, Debug)]
+pub struct Repository {
+    location: Location,
+    marker: Marker,
+}
+
+/// Returns the form of a location in which it is stored and compared.
+///
+/// # Errors
+/// [`Error::Refused`] if it is neither an absolute directory nor an S3 location. The message omits a location that may
+/// contain credentials.
+pub fn normalized(location: &str) -> Result<String> {
+    let refuse = |reason: &str| Err(Error::Refused(format!("invalid backup location: {reason}")));
+    if location.len() > LOCATION_BYTES_MAX {
+        return refuse(&format!("it has {} bytes, and the limit is {LOCATION_BYTES_MAX}", location.len()));
+    }
+    match location.strip_prefix("s3://") {
+        Some(place) if place.contains(['?', '@']) => refuse("pass S3 credentials in the nodes' AWS_* variables"),
+        Some(place) => Ok(format!("s3://{}", place.trim_end_matches('/'))),
+        None if location.starts_with('/') => {
+            Ok(DiskPath::new(location).components().collect::<std::path::PathBuf>().display().to_string())
+        }
+        None => refuse("use an absolute directory or s3://bucket/prefix"),
+    }
+}
+
+fn unavailable(error: object_store::Error) -> Error {
+    Error::Unavailable(format!("the backup store failed: {error}"))
+}
+
+fn decode<M: Message + Default>(name: &str, content: &[u8]) -> Result<M> {
+    M::decode(content).map_err(|error| Error::damaged(name, error))
+}
+
+impl Repository {
+    /// Opens an existing repository of any cluster. It creates nothing.
+    ///
+    /// # Errors
+    /// [`Error::Refused`] if the location is invalid or has no repository.
+    pub async fn open(location: &str) -> Result<Self> {
+        let location = normalized(location)?;
+        let absent = || Error::Refused(format!("there is no backup repository at {location}"));
+        if location.starts_with('/') && matches!(tokio::fs::try_exists(&location).await, Ok(false)) {
+            return Err(absent());
+        }
+        let mut repository = Self::connect(&location).await?;
+        repository.marker = match repository.message(MARKER).await {
+            Err(Error::Missing(_)) => return Err(absent()),
+            marker => marker?,
+        };
+        Ok(repository)
+    }
+
+    async fn connect(location: &str) -> Result<Self> {
+        let target = location.to_owned();
+        let opened = spawn_blocking(move || Location::open(&target)).await?;
+        let location = opened.map_err(|error| Error::Refused(format!("cannot open {location}: {error}")))?;
+        Ok(Self { location, marker: Marker::default() })
+    }
+
+    /// Returns the repository's id and that of its cluster.
+    pub fn marker(&self) -> &Marker {
+        &self.marker
+    }
+
+    fn path(&self, name: &str) -> Path {
+        self.location.path.parts().chain(Path::from(name).parts()).collect()
+    }
+
+    /// Returns the names and sizes of the files below a directory.
+    pub(crate) async fn files(&self, dir: &str) -> Result<BTreeMap<String, u64>> {
+        let root = self.location.path.as_ref().len();
+        let listed = self.location.store.list(Some(&self.path(dir)));
+        let name = |path: &Path| path.as_ref().get(root..).unwrap_or_default().trim_start_matches('/').to_owned();
+        listed.map_ok(|file| (name(&file.location), file.size)).try_collect().await.map_err(unavailable)
+    }
+
+    /// Reads a file's content. If `hash` is given, the content must have that hexadecimal hash.
+    async fn content(&self, name: &str, hash: Option<String>) -> Result<Vec<u8>> {
+        let failed = |error| match error {
+            object_store::Error::NotFound { .. } => Error::Missing(name.to_owned()),
+            error => unavailable(error),
+        };
+        let found = self.location.store.get(&self.path(name)).await.map_err(failed)?;
+        if found.meta.size > FILE_BYTES_MAX {
+            return Err(Error::damaged(name, format!("it exceeds {FILE_BYTES_MAX} bytes")));
+        }
+        let file = found.bytes().await.map_err(failed)?;
+        let check = move || match format::unseal(&file)? {
+            content if hash.is_none_or(|hash| hash == format::hex(&format::hash(&content))) => Ok(content),
+            _ => Err("its content does not match its name".to_owned()),
+        };
+        spawn_blocking(check).await?.map_err(|reason| Error::damaged(name, reason))
+    }
+
+    async fn message<M: Message + Default>(&self, name: &str) -> Result<M> {
+        decode(name, &self.content(name, None).await?)
+    }
+
+    /// Reads an object's content.
+    pub async fn object(&self, object: &ObjectRef) -> Result<Vec<u8>> {
+        self.content(&object.name(), Some(format::hex(&object.hash))).await
+    }
+
+    /// Returns the ids of the complete backups, oldest first.
+    pub async fn backup_ids(&self) -> Result<Vec<u64>> {
+        let id = |name: String| name.strip_prefix(BACKUPS)?.strip_prefix('/')?.parse().ok();
+        Ok(self.files(BACKUPS).await?.into_keys().filter_map(id).collect())
+    }
+
+    /// Reads a backup's manifest.
+    pub async fn manifest(&self, backup: u64) -> Result<Manifest> {
+        let name = format::manifest_name(backup);
+        let manifest: Manifest = self.message(&name).await?;
+        if manifest.id == backup { Ok(manifest) } else { Err(Error::damaged(&name, "it describes another backup")) }
+    }
+
+    /// Reads the index of a group's snapshot.
+    pub async fn snapshot(&self, group: &Group) -> Result<Snapshot> {
+        decode(&group.snapshot.name(), &self.object(&group.snapshot).await?)
+    }
+
+    /// Reads a piece of the log archive.
+    pub async fn piece(&self, chain: u64, number: u64) -> Result<Piece> {
+        let name = format::piece_name(chain, number);
+        let piece: Piece = self.message(&name).await?;
+        let is_right = (piece.chain, piece.number) == (chain, number);
+        if is_right { Ok(piece) } else { Err(Error::damaged(&name, "it is a copy of another piece")) }
+    }
+
+    async fn journal_part(&self, name: &str) -> Result<Journal> {
+        let hash = name.rsplit('/').next().unwrap_or_default().to_owned();
+        decode(name, &self.content(name, Some(hash)).await?)
+    }
+
+    /// Reads the whole erasure journal. It takes about 150 bytes of memory per erasure.
+    pub async fn erasures(&self) -> Result<Journal> {
+        let names = stream::iter(self.files(ERASURES).await?.into_keys());
+        let mut parts = names.map(|name| async move { self.journal_part(&name).await }).buffered(REQUESTS_MAX).boxed();
+        let mut all = Journal::default();
+        while let Some(part) = parts.try_next().await? {
+            all.erasures.extend(part.erasures);
+            all.missed = all.missed.max(part.missed);
+        }
+        Ok(all)
+    }
+}

@@ -1,0 +1,174 @@
+//! Lists backups with the times to which they can be restored, and chooses the backup and the pieces for a restore.
+
+use std::{
+    collections::{BTreeMap, BTreeSet},
+    ops::Range,
+};
+
+use galoo_proto::{
+    Hlc,
+    backup::{BackupSummary, ListBackupsResponse},
+};
+
+use super::Repository;
+use crate::{
+    Error, Result,
+    format::{self, ARCHIVE, Manifest},
+};
+
+/// The piece numbers of each chain of the log archive.
+pub(crate) type Chains = BTreeMap<u64, BTreeSet<u64>>;
+
+/// The state that a restore should produce.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Target {
+    /// The backup with this id, without the log archive.
+    Backup(u64),
+    /// The newest backup, and all of the log archive that continues it.
+    Latest,
+    /// The state at this time.
+    Time(Hlc),
+}
+
+/// The files that lead to a [`Target`].
+#[derive(Clone, Debug, PartialEq)]
+pub struct RestorePoint {
+    /// The backup to start from.
+    pub manifest: Manifest,
+    /// The time of the result. Archived entries with a later HLC must not be applied.
+    pub time: Hlc,
+    /// The pieces of the backup's chain to replay. Empty for the backup alone.
+    pub pieces: Range<u64>,
+}
+
+impl RestorePoint {
+    /// Returns the point of a backup without the log archive.
+    pub fn of_backup(manifest: Manifest) -> Self {
+        Self { time: Hlc(manifest.closed_hlc), pieces: 0..0, manifest }
+    }
+}
+
+impl Manifest {
+    /// Describes the backup without the log archive.
+    pub(crate) fn summary(&self) -> BackupSummary {
+        let time_ms = Hlc(self.closed_hlc).millis();
+        let (games, bytes, bytes_new) = (self.games.clone(), self.bytes, self.bytes_new);
+        BackupSummary { id: self.id, time_ms, restorable_until_ms: time_ms, games, bytes, bytes_new }
+    }
+
+    /// Returns the range of pieces that continue the backup. Some of them may be missing.
+    pub(super) fn pieces(&self, chains: &Chains) -> Range<u64> {
+        let last = chains.get(&self.chain).and_then(BTreeSet::last);
+        self.first_piece..last.map_or(0, |last| last.saturating_add(1)).max(self.first_piece)
+    }
+}
+
+impl Repository {
+    /// Lists the log archive.
+    pub(crate) async fn chains(&self) -> Result<Chains> {
+        let mut chains = Chains::new();
+        for name in self.files(ARCHIVE).await?.keys() {
+            let mut numbers = name.split('/').skip(1).map(str::parse);
+            if let (Some(Ok(chain)), Some(Ok(number))) = (numbers.next(), numbers.next()) {
+                chains.entry(chain).or_default().insert(number);
+            }
+        }
+        Ok(chains)
+    }
+
+    /// Lists the backups. It reads only the manifests and the ends of the archive, so it finds little damage.
+    pub async fn list(&self) -> Result<ListBackupsResponse> {
+        let (ids, chains) = (self.backup_ids().await?, self.chains().await?);
+        let (mut backups, mut problems, mut ends) = (Vec::new(), BTreeSet::new(), BTreeMap::new());
+        for id in ids {
+            let manifest = match self.manifest(id).await {
+                Err(error) if error.is_damage() => {
+                    problems.insert(error.to_string());
+                    continue;
+                }
+                manifest => manifest?,
+            };
+            let (chain, mut pieces, mut summary) = (manifest.chain, manifest.pieces(&chains), manifest.summary());
+            if let Some(missing) = pieces.clone().find(|number| !chains[&chain].contains(number)) {
+                problems.insert(Error::Missing(format::piece_name(chain, missing)).to_string());
+                pieces.end = missing;
+            }
+            if let Some(last) = pieces.next_back() {
+                let closed = match ends.get(&(chain, last)) {
+                    Some(closed) => *closed,
+                    None => match self.piece(chain, last).await {
+                        Err(error) if error.is_damage() => {
+                            problems.insert(error.to_string());
+                            0
+                        }
+                        piece => piece?.closed_hlc,
+                    },
+                };
+                ends.insert((chain, last), closed);
+                summary.restorable_until_ms = summary.time_ms.max(Hlc(closed).millis());
+            }
+            backups.push(summary);
+        }
+        let (cluster_id, problems) = (self.marker.cluster_id.clone(), problems.into_iter().collect());
+        Ok(ListBackupsResponse { cluster_id, backups, problems })
+    }
+
+    /// Chooses the backup and the pieces for a restore. It does not check them; see [`super::Verifier`].
+    ///
+    /// # Errors
+    /// [`Error::Refused`] if the repository cannot reach the target.
+    pub async fn restore_point(&self, target: Target) -> Result<RestorePoint> {
+        let ids = self.backup_ids().await?;
+        let refused = |what: String| Error::Refused(format!("{what}; `galoo backup list` shows what can be restored"));
+        match target {
+            Target::Backup(id) if ids.contains(&id) => Ok(RestorePoint::of_backup(self.manifest(id).await?)),
+            Target::Backup(id) => Err(refused(format!("the repository has no backup {id}"))),
+            Target::Latest => {
+                let id = ids.last().ok_or_else(|| refused("the repository has no complete backup".to_owned()))?;
+                let manifest = self.manifest(*id).await?;
+                let pieces = manifest.pieces(&self.chains().await?);
+                let closed = match pieces.clone().next_back() {
+                    Some(last) => self.piece(manifest.chain, last).await?.closed_hlc,
+                    None => 0,
+                };
+                Ok(match closed > manifest.closed_hlc {
+                    true => RestorePoint { manifest, time: Hlc(closed), pieces },
+                    false => RestorePoint::of_backup(manifest),
+                })
+            }
+            Target::Time(time) => {
+                let chains = self.chains().await?;
+                // A backup's id is the time at which it began.
+                for id in ids.into_iter().rev().filter(|id| *id <= time.millis()) {
+                    let manifest = self.manifest(id).await?;
+                    if manifest.closed_hlc > time.0 {
+                        continue;
+                    }
+                    if Hlc(manifest.closed_hlc).millis() == time.millis() {
+                        return Ok(RestorePoint::of_backup(manifest));
+                    }
+                    if let Some(last) = self.first_closing(manifest.chain, manifest.pieces(&chains), time).await? {
+                        return Ok(RestorePoint { time, pieces: manifest.first_piece..last + 1, manifest });
+                    }
+                }
+                Err(refused(format!("no backup and log archive cover the time {} (Unix ms)", time.millis())))
+            }
+        }
+    }
+
+    /// Finds the first of `pieces` that is complete up to `time`, by binary search.
+    async fn first_closing(&self, chain: u64, mut pieces: Range<u64>, time: Hlc) -> Result<Option<u64>> {
+        let mut found = Ok(None);
+        while !pieces.is_empty() {
+            let middle = pieces.start.midpoint(pieces.end);
+            match self.piece(chain, middle).await {
+                Ok(piece) if piece.closed_hlc < time.0 => pieces.start = middle + 1,
+                Ok(_) => (found, pieces.end) = (Ok(Some(middle)), middle),
+                // Damage matters only if no earlier piece suffices.
+                Err(error) if error.is_damage() => (found, pieces.end) = (Err(error), middle),
+                Err(error) => return Err(error),
+            }
+        }
+        found
+    }
+}

@@ -1,0 +1,118 @@
+//! Reads the log entries that lead from a backup's snapshots to a restore point.
+
+use std::collections::{BTreeMap, VecDeque};
+
+use futures::{
+    StreamExt, TryStreamExt,
+    stream::{self, BoxStream},
+};
+
+use super::{Repository, RestorePoint, decode};
+use crate::{
+    Error, Result,
+    format::{self, LogBatch, LogRun, Manifest},
+};
+
+/// Maximum batches that are read ahead.
+const READ_AHEAD_MAX: usize = 4;
+
+/// Where entries come from, which determines whether they are applied.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Origin {
+    /// The entries precede the backup's cut. All of them must be applied, whatever their HLC.
+    Backup,
+    /// The entries follow the cut. Those after the restore point's time must not be applied.
+    Archive,
+}
+
+/// Returns each entry after the snapshots once, in log order for each group. It fails if an entry is missing.
+///
+/// All entries of [`Origin::Backup`] come first. The entries of a group that was created after the cut follow the split
+/// that created it, or start at index 1.
+pub struct LogReader {
+    manifest: Manifest,
+    batches: BoxStream<'static, Result<(Origin, String, LogBatch)>>,
+    /// The last index that was queued, by group.
+    positions: BTreeMap<u64, u64>,
+    origin: Origin,
+    queued: VecDeque<LogRun>,
+}
+
+impl Repository {
+    /// Starts reading the entries of all groups, including the meta group, up to `point`.
+    pub fn log(&self, point: &RestorePoint) -> LogReader {
+        let (manifest, chain) = (point.manifest.clone(), point.manifest.chain);
+        let repository = self.clone();
+        let own = stream::iter(manifest.log.clone()).map(move |object| {
+            let (repository, name) = (repository.clone(), object.name());
+            async move {
+                let batch = decode(&name, &repository.object(&object).await?)?;
+                Ok((Origin::Backup, name, batch))
+            }
+        });
+        let repository = self.clone();
+        let archived = stream::iter(point.pieces.clone()).map(move |number| {
+            let (repository, name) = (repository.clone(), format::piece_name(chain, number));
+            async move { Ok((Origin::Archive, name, repository.piece(chain, number).await?.log)) }
+        });
+        LogReader {
+            batches: own.buffered(READ_AHEAD_MAX).chain(archived.buffered(READ_AHEAD_MAX)).boxed(),
+            positions: manifest.groups.iter().map(|group| (group.id, group.applied)).collect(),
+            manifest,
+            origin: Origin::Backup,
+            queued: VecDeque::new(),
+        }
+    }
+}
+
+impl LogReader {
+    /// Returns the next entries, or `None` at the end. A run is never empty.
+    pub async fn next(&mut self) -> Result<Option<(Origin, LogRun)>> {
+        loop {
+            if let Some(run) = self.queued.pop_front() {
+                return Ok(Some((self.origin, run)));
+            }
+            let next = self.batches.try_next().await?;
+            if self.origin == Origin::Backup && !matches!(next, Some((Origin::Backup, ..))) {
+                self.expect_cut()?;
+                self.origin = Origin::Archive;
+            }
+            let Some((_, name, batch)) = next else { return Ok(None) };
+            for run in batch.runs {
+                self.queue(run).map_err(|reason| Error::damaged(&name, reason))?;
+            }
+        }
+    }
+
+    fn expect_cut(&self) -> Result<()> {
+        match self.manifest.groups.iter().find(|group| self.positions.get(&group.id) != Some(&group.cut)) {
+            None => Ok(()),
+            Some(group) => {
+                let reason = format!("the log of group {} does not end at index {}", group.id, group.cut);
+                Err(Error::damaged(&format::manifest_name(self.manifest.id), reason))
+            }
+        }
+    }
+
+    /// Queues the entries of `run` that follow the group's position.
+    fn queue(&mut self, mut run: LogRun) -> Result<(), String> {
+        let before = run.first_index.saturating_sub(1);
+        let is_new = run.group >= self.manifest.next_shard || self.manifest.planned_shards.contains(&run.group);
+        let position = match self.positions.get(&run.group) {
+            Some(position) => *position,
+            None if is_new && self.origin == Origin::Archive => before,
+            // The group was dropped or merged before the cut.
+            None => return Ok(()),
+        };
+        let known = position.checked_sub(before).ok_or_else(|| {
+            format!("the log of group {} continues at index {} after index {position}", run.group, run.first_index)
+        })?;
+        run.entries.drain(..usize::try_from(known).unwrap_or(usize::MAX).min(run.entries.len()));
+        if !run.entries.is_empty() {
+            run.first_index = position.saturating_add(1);
+            self.positions.insert(run.group, position.saturating_add(run.entries.len() as u64));
+            self.queued.push_back(run);
+        }
+        Ok(())
+    }
+}
