@@ -12,6 +12,7 @@
 
 mod access;
 mod api_keys;
+mod backup;
 mod bench;
 mod cert;
 mod cluster;
@@ -150,6 +151,9 @@ Check whether files still contain the player: galoo forget --game rpg ann --pend
     /// List, move, split and merge shards, and transfer their leadership
     #[command(subcommand, after_help = "Example: galoo shard transfer-leader s3 --to n2")]
     Shard(shards::ShardCommand),
+    /// Take, schedule, list, verify and restore backups
+    #[command(subcommand, after_help = "Example: galoo backup create --to s3://backups/galoo")]
+    Backup(backup::BackupCommand),
     /// Benchmark the cluster with reads or writes
     #[command(subcommand, after_help = "Example: galoo bench append --game bench --batch 100 --in-flight 64")]
     Bench(bench::BenchCommand),
@@ -256,6 +260,7 @@ pub async fn run(command: Command) -> Result<(), Failure> {
         Command::Key(command) => api_keys::run(command).await,
         Command::Cert(command) => cert::run(command),
         Command::Whoami(args) => access::whoami(args).await,
+        Command::Backup(command) => backup::run(command).await,
         Command::Bench(command) => bench::run(command).await,
         Command::Status(args) => status::status(args).await,
         Command::Node(command) => nodes::node(command).await,

@@ -153,7 +153,8 @@ impl Server {
         let node_handle = Arc::new(NodeHandle::open(config.node.clone(), stop.subscribe())?);
         let (query_gate, mut listeners) = (QueryGate::default(), JoinSet::new());
         let flight = galoo_flight::routes(node_handle.clone(), query_gate.clone());
-        listeners.spawn(galoo_grpc::serve(node_handle.clone(), grpc, flight, stopped(&stop)));
+        let routes = galoo_backup::add_routes(flight, &node_handle);
+        listeners.spawn(galoo_grpc::serve(node_handle.clone(), grpc, routes, stopped(&stop)));
         if let Some(ingest) = ingest {
             let ingest = galoo_http::serve_ingest(node_handle.clone(), ingest, stopped(&stop));
             listeners.spawn(async { Ok(ingest.await?) });
@@ -237,6 +238,7 @@ impl Server {
         self.http_sql.open(http, threads.clone(), self.stop.subscribe());
         let host = galoo_sql::pipe_host(sql.clone(), activity.clone(), limits.clone(), threads.clone());
         self.listeners.spawn(galoo_pipes::run(node.clone(), host, self.stop.subscribe()).map(Ok));
+        self.listeners.spawn(galoo_backup::run(node.clone(), self.stop.subscribe()).map(Ok));
         let serving = galoo_postgres::serve(postgres, sql, activity, stopped(&self.stop), limits, config.tls.clone());
         self.listeners.spawn_on(async { Ok(serving.await?) }, threads);
         Ok(Arc::new(EngineMemory(engine)))
