@@ -161,10 +161,10 @@ sim: prepare-build ## run the deterministic simulator; SEEDS=1000 FROM=0, SCENAR
 # The fuzzer's working corpus and crash inputs. Copy a crash input to tools/fuzz/corpus to make it a regression test.
 FUZZ_DIR := $(GALOO_CACHE)/fuzz
 
-fuzz: prepare-build ## fuzz the decoders; SECONDS_EACH=60, ONLY=rows, blocks, log, properties, lines, kafka, records or redis
+fuzz: prepare-build ## fuzz the decoders; SECONDS_EACH=60, ONLY=name selects targets (see docs/testing.md)
 	RUSTC_WORKSPACE_WRAPPER=$(CURDIR)/tools/fuzz/instrument \
 		cargo build $(SOAK_FLAGS) --features galoo-fuzz/libfuzzer --bin galoo-fuzz
-	@for target in $(or $(ONLY),rows blocks log properties lines kafka records redis); do \
+	@for target in $(or $(ONLY),rows blocks log properties lines kafka records redis postgres scram raft); do \
 		mkdir -p $(FUZZ_DIR)/$$target && echo "fuzz: $$target" && \
 		GALOO_FUZZ=$$target $(SOAK_DIR)/galoo-fuzz -max_total_time=$(or $(SECONDS_EACH),60) -timeout=10 \
 			-rss_limit_mb=4096 -print_final_stats=1 -verbosity=0 -artifact_prefix=$(FUZZ_DIR)/ \

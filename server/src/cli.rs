@@ -17,7 +17,7 @@ struct Cli {
 }
 
 const EXIT_CODES: &str = "Exit codes: 0 success, 1 failure, 2 usage error, \
-                          3 rejected (invalid input or conflicting state), \
+                          3 rejected (invalid input, conflicting state or access denied), \
                           4 cluster unavailable or outcome unknown (the command can be retried)";
 
 #[derive(Subcommand)]
