@@ -9,7 +9,7 @@ use std::{
     sync::{Mutex, MutexGuard},
 };
 
-use base64::{Engine, prelude::BASE64_STANDARD};
+use base64::{Engine, prelude::BASE64_STANDARD_NO_PAD};
 use galoo_auth::{ApiKeyHash, PasswordDigest, Verifier};
 use galoo_proto::{access::subject::Kind, limits::USERS_MAX};
 use tokio::{sync::Semaphore, time::Instant};
@@ -42,7 +42,9 @@ impl Credentials {
         match text.split_once(' ') {
             Some((scheme, key)) if scheme.eq_ignore_ascii_case("bearer") => Ok(Self::Key(key.trim_start().to_owned())),
             Some((scheme, pair)) if scheme.eq_ignore_ascii_case("basic") => {
-                let pair = BASE64_STANDARD.decode(pair.trim_start()).ok().and_then(|pair| String::from_utf8(pair).ok());
+                // The Flight client for Go, on which ADBC is built, omits the padding.
+                let pair = BASE64_STANDARD_NO_PAD.decode(pair.trim_start().trim_end_matches('='));
+                let pair = pair.ok().and_then(|pair| String::from_utf8(pair).ok());
                 let (user, password) = pair.as_ref().and_then(|pair| pair.split_once(':')).ok_or_else(malformed)?;
                 Ok(Self::Password(user.to_owned(), password.to_owned()))
             }

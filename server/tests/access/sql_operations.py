@@ -57,9 +57,8 @@ class Row:
         sessionless = ("Kind.Query", "Kind.Define", "Kind.Export", "Kind.Refused", "User.", "Pipe.", "Write.")
         return bool(self.before) or "STD" in self.statement or not self.kind.startswith(sessionless)
 
-    @property
-    def text(self):
-        return self.statement.replace("NEW", f"n{uuid.uuid4().hex}")
+    def text(self, world):
+        return self.statement.replace("URL", world.hook).replace("NEW", f"n{uuid.uuid4().hex}")
 
 
 def session_rows():
@@ -142,8 +141,8 @@ def write_rows():
 
 
 def definition_rows():
-    """Every role has the export grants `granted` and `http://127.0.0.1:1/granted`."""
-    hook = "TO WEBHOOK 'http://127.0.0.1:1/{}' WITH (secret = '0123456789abcdef')"
+    """Every role has the export grants `granted` and `URL/granted`."""
+    hook = "TO WEBHOOK 'URL/{}' WITH (secret = '0123456789abcdef')"
     alert = "CREATE ALERT IF NOT EXISTS paused WHEN ({}) " + hook.format("granted")
     return [
         Row("Kind.Define", ANALYZE, "CREATE OR REPLACE VIEW logins AS SELECT player_id FROM events"),
@@ -239,11 +238,11 @@ def prepare(world):
         bucket = "date_trunc('hour', event_time)"
         operator.execute(f"CREATE ROLLUP per_hour AS SELECT {bucket} AS hour, count(*) AS n FROM events GROUP BY 1")
         # Its condition is false, so it sends nothing.
-        hook = "TO WEBHOOK 'http://127.0.0.1:1/' WITH (secret = '0123456789abcdef')"
+        hook = f"TO WEBHOOK '{world.hook}' WITH (secret = '0123456789abcdef')"
         operator.execute(f"CREATE ALERT paused WHEN (SELECT false) {hook}; ALTER ALERT paused PAUSE")
         subjects = operator.execute("SELECT DISTINCT kind, name FROM galoo.grants WHERE game IS NOT NULL").fetchall()
         for kind, name in subjects:
-            for destination in ["granted", "http://127.0.0.1:1/granted"]:
+            for destination in ["granted", f"{world.hook}/granted"]:
                 operator.execute(f"GRANT export ON DESTINATION '{destination}' TO {kind} '{name}'")
 
 
@@ -263,11 +262,11 @@ def operations(world):
                 if row.before:
                     connection.execute(row.before)
                 if "STD" in row.statement:
-                    with connection.cursor().copy(row.text) as copy:
+                    with connection.cursor().copy(row.text(world)) as copy:
                         list(copy if "STDOUT" in row.statement else [])
                 else:
                     # Binary results need the extended protocol.
-                    connection.execute(row.text, prepare=False, binary=is_extended)
+                    connection.execute(row.text(world), prepare=False, binary=is_extended)
             expect_equal(None, row.error, "the SQLSTATE")
         except psycopg.Error as error:
             expect_equal(error.sqlstate, row.error, f"the SQLSTATE of {error}")
@@ -275,12 +274,12 @@ def operations(world):
             expect_equal(sqlstate(connection, "ROLLBACK; DISCARD ALL"), None, "resetting the session")
 
     def over_http(row, identity):
-        _, body = post(world, identity, row.text)
+        _, body = post(world, identity, row.text(world))
         expect_equal(body.get("error", {}).get("sqlstate"), row.error, f"the SQLSTATE of {body}")
 
     def over_flight(row, identity):
         try:
-            flights(identity).run(row.text)
+            flights(identity).run(row.text(world))
         except pyarrow.ArrowException as error:
             expect(f"({row.error})" in str(error), str(error))
         else:

@@ -86,6 +86,8 @@ class World(Cluster):
             for i, node in enumerate(self.nodes)
         ]
         self.ports, self.arguments = self.node_ports[0], list(arguments)
+        # A destination for webhooks that are defined but never called.
+        self.hook = f"http://127.0.0.1:{self.ports['http']}/hooks"
         self.certs = scratch / "certs"
         self.ca = str(self.certs / "ca.crt")
         subprocess.run([binary, "cert", "init", "--certs-dir", self.certs], check=True, capture_output=True)
@@ -99,7 +101,7 @@ class World(Cluster):
         command += ["--config", str(self.scratch / "galoo.toml"), "--join", ",".join(n.grpc for n in self.nodes)]
         for protocol, port in self.node_ports[self.nodes.index(node)].items():
             command += [f"--{protocol}", f"127.0.0.1:{port}"]
-        command += ["--redis-game", GAME, *self.arguments]
+        command += ["--redis-game", GAME, "--webhook-allow", self.hook, *self.arguments]
         with open(node.directory / "stdout", "wb") as stdout, open(node.directory / "log", "ab") as log:
             node.process = spawn(command, subprocess.DEVNULL, stdout, log)
 
@@ -121,7 +123,7 @@ class World(Cluster):
         created = self.cli("key", "create", *([] if role == "operator" else [game]), "--scope", role)
         if role != "operator":
             self.cli("key", "grant", created["id"], role, "--topics", f"{game}.*")
-        return Identity(role if game == GAME else "other", "key", "key", created["secret"]), created["id"]
+        return Identity(role if game == GAME else "other", "key", "key", created["key"]), created["id"]
 
     def populate(self):
         for game, topic in [(GAME, TOPIC), (OTHER_GAME, OTHER_TOPIC)]:
