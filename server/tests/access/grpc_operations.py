@@ -107,8 +107,14 @@ def table():
     for name in "CreateBackup CancelBackup ListBackups VerifyBackups SetBackupSchedule GetBackupStatus".split():
         yield f"Backup.{name}", OPERATE, {}
     yield "Backup.ReleaseRepository", OPERATE, {}
-    for name in ["Access.ChangeAccess", "Access.ListAccess", "Diagnostics.Collect"]:
-        yield name, OPERATE, {}
+    for service, names in [
+        ("Access", "ChangeAccess ListAccess"),
+        ("Diagnostics", "Collect"),
+        ("Backup", "CreateBackup CancelBackup ListBackups VerifyBackups SetBackupSchedule ReleaseRepository"),
+        ("Backup", "GetBackupStatus"),
+        ("Restore", "StartRestore GetRestore CancelRestore ResumeRetention"),
+    ]:
+        yield from ((f"{service}.{name}", OPERATE, {}) for name in names.split())
 
 
 def run(client, name, fields, identity):
