@@ -81,6 +81,10 @@ impl Authority {
     /// Loads `ca.key` from `dir`, and the certificate in `ca.crt` that belongs to it.
     pub fn open(dir: &Path) -> Result<Self, IssueError> {
         let (certificate, key) = (dir.join("ca.crt"), dir.join("ca.key"));
+        if key.try_exists().is_ok_and(|exists| !exists) {
+            let missing = "the file is missing; --certs-dir must be the directory that `galoo cert init` created";
+            return Err(TlsError::new(&key, missing).into());
+        }
         let secret = KeyPair::try_from(&read_key(&key)?).map_err(|_| {
             TlsError::new(&key, "the key must be in PKCS #8 format; convert it with `openssl pkcs8 -topk8 -nocrypt`")
         })?;
