@@ -128,6 +128,19 @@ mod tests {
     }
 
     #[test]
+    fn secure_mode_allows_remote_addresses() {
+        let dir = tempfile::tempdir().expect("a directory");
+        galoo_auth::Authority::init(dir.path(), &[], 1).expect("creates certificates");
+        let node = format!("certs_dir = '{}'\ngrpc = '0.0.0.0:1'\nhttp = '0.0.0.0:2'\n", dir.path().display());
+        let file = format!("{node}[redis]\nlisten = '0.0.0.0:3'\n[kafka]\nlisten = '0.0.0.0:4'\n");
+        assert!(config(&file, false).expect_err("unreachable").contains("--kafka-advertise"));
+        for insecure in [false, true] {
+            let security = config(&format!("{file}advertise = 'a:4'"), insecure).expect("valid").node.security;
+            assert!(security.certificates().is_some() && security.is_enforced() != insecure);
+        }
+    }
+
+    #[test]
     fn a_wildcard_address_is_never_advertised() {
         let wildcard = "[kafka]\nlisten = '0.0.0.0:9092'\n";
         assert!(config(wildcard, true).expect_err("unreachable").contains("--kafka-advertise"));
