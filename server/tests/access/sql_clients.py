@@ -1,6 +1,7 @@
 """Clients of the three SQL protocols that raise `Denied` when the server refuses their credentials or grants."""
 
 import contextlib
+import functools
 import json
 import ssl
 import urllib.error
@@ -44,6 +45,12 @@ def sqlstate(connection, statement):
     return None
 
 
+@functools.cache
+def opener(ca):
+    https = urllib.request.HTTPSHandler(context=ssl.create_default_context(cafile=ca))
+    return urllib.request.build_opener(urllib.request.ProxyHandler({}), https)
+
+
 def post(world, identity, statement, game=GAME):
     """Runs a statement over HTTP. Returns the status and the JSON body."""
     headers = {"Content-Type": "application/json"}
@@ -51,9 +58,8 @@ def post(world, identity, statement, game=GAME):
         headers["Authorization"] = identity.authorization
     url = f"https://127.0.0.1:{world.ports['http']}/v1/games/{game}/sql"
     request = urllib.request.Request(url, json.dumps({"query": statement}).encode(), headers)
-    https = urllib.request.HTTPSHandler(context=ssl.create_default_context(cafile=world.ca))
     try:
-        with urllib.request.build_opener(urllib.request.ProxyHandler({}), https).open(request, timeout=60) as response:
+        with opener(world.ca).open(request, timeout=60) as response:
             return response.status, json.load(response)
     except urllib.error.HTTPError as error:
         if error.code in (401, 403):

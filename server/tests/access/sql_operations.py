@@ -3,6 +3,7 @@
 A definition names an object that is missing, or is invalid in another way, so that the cluster stays unchanged.
 """
 
+import contextlib
 import functools
 import re
 import uuid
@@ -24,6 +25,7 @@ from world import (
     OTHER_TOPIC,
     READ,
     TOPIC,
+    Denied,
     Operation,
     expect,
     expect_equal,
@@ -147,7 +149,7 @@ def definition_rows():
     return [
         Row("Kind.Define", ANALYZE, "CREATE OR REPLACE VIEW logins AS SELECT player_id FROM events"),
         Row("Kind.Define", ANALYZE, "DROP VIEW IF EXISTS missing"),
-        Row("Kind.Define", ANALYZE, "CREATE ROLLUP r AS SELECT missing FROM events", "0A000"),
+        Row("Kind.Define", ANALYZE, "CREATE ROLLUP r AS SELECT missing FROM events", "42703"),
         Row("Kind.Define", ANALYZE, "ALTER ROLLUP IF EXISTS missing ADD count(*) AS n"),
         Row("Kind.Define", ANALYZE, "DROP ROLLUP IF EXISTS missing"),
         Row("Kind.Define", ANALYZE, "DROP GAME METRICS", "42P01"),
@@ -250,13 +252,16 @@ def operations(world):
     rows, calls = [*session_rows(), *query_rows(), *write_rows(), *definition_rows()], list(flight_calls())
     check_coverage(rows, calls)
     prepare(world)
-    postgres, flights = (
-        functools.cache(lambda one: connect(world, one)),
-        functools.cache(lambda one: Flight(world, one)),
-    )
+    flights = functools.cache(lambda identity: Flight(world, identity))
+
+    @functools.cache
+    def postgres(identity):
+        with contextlib.suppress(Denied):
+            return connect(world, identity)
 
     def over_postgres(row, is_extended, identity):
-        connection = postgres(identity)
+        if (connection := postgres(identity)) is None:
+            raise Denied("the connection was refused")
         try:
             with postgres_denials():
                 if row.before:
@@ -296,7 +301,7 @@ def operations(world):
         Operation("postgres", "connect to postgres", LOGIN, functools.partial(enter, "postgres")),
     ]
     for number, row in enumerate(rows):
-        # The client without credentials is refused before any statement, so the rows above cover it.
+        # Users and keys share the checks, so each protocol runs a statement with one of them.
         for is_extended in [False, True]:
             run = functools.partial(over_postgres, row, is_extended)
             table.append(Operation("postgres", row.statement, row.allowed, run, ("user" if is_extended else "key",)))
