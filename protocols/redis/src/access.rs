@@ -121,8 +121,19 @@ impl Access {
     pub async fn authorize(&self, action: Option<Action>) -> Result<(), Error> {
         let (database, client) = (&self.executor.database, self.client.as_ref().ok_or(NO_LOGIN)?);
         let permission = action.map_or(Permission::Login, |action| Permission::Game(&database.game, action));
-        database.node.authorize(&client.principal, permission).await.map_err(refusal)?;
-        if action.is_some() && self.checks_credentials() && database.node.router().game(&database.game).is_none() {
+        let (node, game) = (&database.node, &database.game);
+        node.authorize(&client.principal, permission).await.map_err(|error| match error {
+            // A missing game has no grants. The hint is the same if the game exists, so that it reveals nothing.
+            NodeError::PermissionDenied(_)
+                if !node.permits(&client.principal, Permission::Game(game, Action::Describe)) =>
+            {
+                let hint =
+                    format!("if the game does not exist yet, an operator must first run: galoo game create {game}");
+                Error::Command(format!("NOPERM {error}; {hint}").into())
+            }
+            error => refusal(error),
+        })?;
+        if action.is_some() && self.checks_credentials() && node.router().game(game).is_none() {
             return Box::pin(self.create_game(client)).await;
         }
         Ok(())
@@ -130,15 +141,8 @@ impl Access {
 
     async fn create_game(&self, client: &Client) -> Result<(), Error> {
         let database = &self.executor.database;
-        match database.open_game(database.node.permits(&client.principal, Permission::Operate)).await {
-            Ok(true) => self.audit("create_game", Code::Ok).await,
-            Ok(false) => {}
-            Err(NodeError::UnknownGame(game)) => {
-                let text =
-                    format!("NOPERM game {game:?} does not exist; an operator must run: galoo game create {game}");
-                return Err(Error::Command(text.into()));
-            }
-            Err(error) => return Err(error.into()),
+        if database.open_game(database.node.permits(&client.principal, Permission::Operate)).await? {
+            self.audit("create_game", Code::Ok).await;
         }
         Ok(())
     }

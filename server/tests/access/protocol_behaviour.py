@@ -210,7 +210,7 @@ def administration_is_audited(world):
 
 
 def only_an_operator_creates_the_redis_game(world):
-    world.cli("game", "drop", GAME, "--yes", node=world.nodes[0])
+    world.cli("game", "drop", GAME, node=world.nodes[0])
     message = denial(lambda: Redis(world, world.identity("backend")).run("SET a 1"))
     expect(f"galoo game create {GAME}" in message, message)
     expect_equal(Redis(world, world.identity("operator")).run("SET a 1").value, b"OK", "the operator")

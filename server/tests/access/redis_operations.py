@@ -61,7 +61,7 @@ def operations(world):
 
     def run(lines, identity):
         # A connection without a login may send only a few commands, and some commands change the connection's state.
-        if identity.secret and lines[0] not in ("quit", "reset", "multi"):
+        if identity.secret and lines[0].lower() not in ("quit", "reset", "multi"):
             connection = shared(identity)
             reply = connection.run(*[connection.login if line.startswith("auth") else line for line in lines])
         else:
