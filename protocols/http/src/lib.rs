@@ -7,7 +7,7 @@
 //! | module | responsibility |
 //! |---|---|
 //! | `connections`, `cors` | connection limits and request metrics; cross-origin headers |
-//! | `access`, `monitoring` | credentials, roles and rate limits, and the origin and host checks; access to the metrics |
+//! | `access`, `monitoring` | credentials, roles, rate limits, origin and host checks; the metrics |
 //! | `body`, `query` | bodies and their limits; query strings |
 //! | `json`, `value`, `error` | JSON parsing and output; cell values; the error response |
 //! | `events`, `scan`, `stream` | appends; scans; the event stream |
@@ -68,7 +68,7 @@ struct Context {
     service: Service,
     /// Whether every request needs an API key.
     key_required: bool,
-    /// Whether the listener is bound to a loopback address.
+    /// Whether the listener accepts requests without a key and is bound to a loopback address.
     is_loopback: bool,
     /// The origin whose pages may use the API without a key, or `*` to allow all pages that have one.
     allow_origin: Option<HeaderValue>,
@@ -113,7 +113,8 @@ pub async fn serve(
     sql: Arc<dyn SqlRunner>,
     stopped: impl Future<Output = ()> + Send + 'static,
 ) -> std::io::Result<()> {
-    let context = Context::new(node_handle, allow_origin);
+    let is_loopback = listener.local_addr()?.ip().to_canonical().is_loopback();
+    let context = Context { is_loopback, ..Context::new(node_handle, allow_origin) };
     let routes = Router::new()
         .route("/healthz", get(|| async { "ok\n" }))
         .route("/readyz", get(ready))
@@ -137,7 +138,6 @@ async fn serve_routes(
     listener: Listener,
     stopped: impl Future<Output = ()> + Send + 'static,
 ) -> std::io::Result<()> {
-    let context = Context { is_loopback: listener.local_addr()?.ip().to_canonical().is_loopback(), ..context };
     let routes: Router = routes
         .fallback(unknown_path)
         .method_not_allowed_fallback(unknown_method)

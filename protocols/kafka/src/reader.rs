@@ -199,7 +199,8 @@ mod tests {
             let budget = Budget::default();
             let runtime = tokio::runtime::Builder::new_current_thread().enable_time().build()?;
             let write = pin!(async move { client.write_all(&input).await });
-            let (written, read) = runtime.block_on(futures::future::join(write, read_requests(server, &budget, queue, IDLE_TIMEOUT)));
+            let read = read_requests(server, &budget, queue, IDLE_TIMEOUT);
+            let (written, read) = runtime.block_on(futures::future::join(write, read));
             prop_assert!(written.is_ok() && read.is_ok());
             let ids = std::iter::from_fn(|| Some(queued.try_recv().ok()?.receipt.header.correlation_id));
             prop_assert!(ids.eq(0..i32::try_from(sizes.len())?));
