@@ -10,7 +10,7 @@ use std::{
 };
 
 use galoo_proto::{ClusterVersion, GameId, Keyspace, SegmentId, ShardId, record};
-use galoo_storage::{compaction::covered_seq, engine::Family, key, view::Source};
+use galoo_storage::{Error, compaction::covered_seq, engine::Family, key, view::Source};
 use prost::Message;
 use tokio::{sync::watch, task::spawn_blocking, time::sleep};
 use tracing::{debug, warn};
@@ -85,7 +85,11 @@ async fn visit(
     let mut worker = ThrottledWorker::new(node.throttle().clone(), PAUSE_FACTOR);
     for segment in due {
         worker.begin();
-        has_moved |= node.offload(shard, keyspace, record::Segment::clone(&segment), true).await?;
+        match node.offload(shard, keyspace, record::Segment::clone(&segment), true).await {
+            // The segment is quarantined and awaits repair. It must not hold back the others.
+            Err(failure) if matches!(failure.downcast_ref(), Some(Error::CorruptSegment(_))) => continue,
+            moved => has_moved |= moved?,
+        }
         let (stopping, bytes) = (stopping.clone(), usize::try_from(segment.file_bytes).unwrap_or(usize::MAX));
         worker = spawn_blocking(move || (worker.pause(bytes, &stopping), worker)).await?.1;
     }
