@@ -43,8 +43,8 @@ class ColdCluster(Cluster):
         self.store = store
         self.configure(NEVER_MS)
 
-    def configure(self, after_ms, location=None):
-        text = "[cluster]\nbalance = false\n[storage]\nseal_age_ms = 200\nsegment_age_ms = 200\n"
+    def configure(self, after_ms, location=None, balance=False):
+        text = f"[cluster]\nbalance = {json.dumps(balance)}\n[storage]\nseal_age_ms = 200\nsegment_age_ms = 200\n"
         if after_ms is not None:
             text += f"[cold]\nlocation = '{location or self.store.location}'\nafter_ms = {after_ms}\n"
             text += f"cache_bytes = {CACHE_BYTES}\ntimeout_ms = 3000\n"
@@ -64,9 +64,15 @@ class ColdCluster(Cluster):
     def running(self):
         return [node for node in self.nodes if node.process]
 
+    def stop(self, node):
+        """Stops a node cleanly, so that its segment records are durable."""
+        node.process.terminate()
+        expect_equal(node.process.wait(), 0, "the exit code")
+        node.process = None
+
     def restart_all(self):
         for node in self.running():
-            self.kill(node)
+            self.stop(node)
             self.restart(node)
 
     def run(self, *words):
@@ -142,6 +148,7 @@ def prepare(cluster, *options):
     cluster.configure(0)
     cluster.restart_all()
     cluster.wait_until_cold()
+    expect(cluster.objects(), "no segment has moved")
     for node in cluster.nodes:
         expect_equal(cluster.results(node), before, f"results on n{node.id}")
         cached = sum(path.stat().st_size for path in (node.directory / "data" / "cold-cache").iterdir())
@@ -184,9 +191,7 @@ def check_outage(cluster, before):
 
 def check_stopped_node(cluster):
     [node] = cluster.nodes
-    node.process.terminate()
-    expect_equal(node.process.wait(), 0, "the exit code")
-    node.process = None
+    cluster.stop(node)
     check = cluster.run("debug", "check", str(node.directory / "data"), "--json")
     expect(check.returncode == 0 and json.loads(check.stdout)["files"] > 0, check.stdout + check.stderr)
     for settings, message in [((None,), "no [cold] section"), ((0, cluster.scratch / "other"), "but cold.location is")]:
@@ -251,6 +256,21 @@ def check_leftover_and_copy(cluster):
     expect_equal(cluster.results(), before, "results of the original")
 
 
+def check_recovery(cluster):
+    [node] = cluster.nodes
+    before, originals = cluster.results(), cluster.objects()
+    old_id = min(originals).split("/")[0]
+    cluster.stop(node)
+    survivor = (node.directory / "data").rename(node.directory / "survivor")
+    done = cluster.run("recover", str(survivor), "--out", str(node.directory / "data"), "--confirm", old_id)
+    expect(done.returncode == 0, done.stdout + done.stderr)
+    cluster.restart(node)
+    wait_until(lambda: not cluster.marked() & originals, "the recovered node to have its own objects")
+    expect(originals < cluster.objects(), "the recovered node has deleted objects of the old cluster")
+    shutil.rmtree(cluster.store.root / old_id)
+    expect_equal(cluster.results(), before, "results after the recovery")
+
+
 def check_placement_and_repair(cluster, before):
     [shard] = cluster.shards(GAME)
     name = f"s{shard['shard']}"
@@ -261,7 +281,7 @@ def check_placement_and_repair(cluster, before):
     cluster.wait_until_cold()
     expect_equal(cluster.results(spare), before, "results of the new replica")
 
-    cluster.kill(second)
+    cluster.stop(second)
     lost = cluster.marked(second)
     for one in lost:
         (cluster.store.root / one).unlink()
@@ -270,6 +290,9 @@ def check_placement_and_repair(cluster, before):
     wait_until(lambda: cluster.metric(second, "galoo_shards_rebuilt_total") > 0, "the repair")
     expect_equal(cluster.results(second), before, "results after the repair")
 
+    # The balancer replaces the replicas of a removed node.
+    cluster.configure(0, balance=True)
+    cluster.restart_all()
     cluster.kill(third)
     cluster.cli("node", "remove", f"n{third.id}", "--dead")
     wait_until(lambda: all(f"/n{third.id}-" not in one for one in cluster.store.names()), "its prefix to be deleted")
@@ -297,6 +320,7 @@ def main():
                 check_stopped_node(cluster)
             if mode == "lifecycle":
                 check_leftover_and_copy(cluster)
+                check_recovery(cluster)
             if mode == "cluster":
                 check_placement_and_repair(cluster, before)
             if mode != "reads":

@@ -335,7 +335,8 @@ fn markers_and_names_have_golden_bytes() {
     let name = format!("c/n1-a/{}", scope.file_name(0xab, 3));
     assert_eq!((ObjectScope::of(&name), ObjectScope::of("c/n1-a/claim")), (Some(scope), None));
     let marker = Marker { location: "s3://b/p".to_owned(), name, bytes: 12 };
-    let golden = "galoo-cold 1\ns3://b/p\nc/n1-a/g7-0000000000000001-ffffffffffffffff-00000000000000ab-3.parquet\n12\ndfc73532\n";
+    let golden = "galoo-cold 1\ns3://b/p\n\
+        c/n1-a/g7-0000000000000001-ffffffffffffffff-00000000000000ab-3.parquet\n12\ndfc73532\n";
     assert_eq!((marker.encode().as_str(), Marker::decode(golden)), (golden, Some(marker)));
     assert_eq!(Marker::decode(&golden.replace("12\n", "13\n")), None);
 }
