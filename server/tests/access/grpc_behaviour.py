@@ -45,7 +45,7 @@ def a_dropped_game_leaves_no_grants(world, client):
     user = world.user("brief", "backend", "brief")
     read = {"game": "brief", "player_id": "ann"}
     client.call(user, "Data.Get", read)
-    world.cli("game", "drop", "brief", "--yes")
+    world.cli("game", "drop", "brief")
     world.cli("game", "create", "brief", "--shards", "1")
     expect_equal(code(lambda: client.call(user, "Data.Get", read)), "denied", "a new game with the same name")
 
