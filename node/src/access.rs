@@ -209,6 +209,11 @@ impl Node {
         }
     }
 
+    /// Confirms on request that the meta replica is current. Every check depends on this task.
+    pub(crate) async fn confirm_freshness(self: Arc<Self>) {
+        self.access.freshness.serve(|| async { self.sync_catalog().await.is_ok() }).await;
+    }
+
     /// Evaluates `check` on a meta state that is recent enough for its result: see the module documentation.
     pub(crate) async fn checked<T>(
         &self,
@@ -223,12 +228,12 @@ impl Node {
                 return Ok(result);
             }
         }
-        let confirmed = self.access.freshness.confirm(began, || self.sync_catalog());
+        let confirmed = self.access.freshness.confirm(began);
         // Boxed, so that this rare path does not enlarge the future of every request.
         Box::pin(tokio::time::timeout(QUORUM_WAIT, confirmed)).await.map_err(|_| NodeError::Unavailable {
             shard: ShardId(META_GROUP),
             reason: DriverError::NotReady("this node cannot check credentials without a quorum"),
-        })??;
+        })?;
         Ok(check(&self.meta.borrow()))
     }
 }

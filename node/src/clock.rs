@@ -20,7 +20,11 @@ use tokio::task::spawn_blocking;
 use tonic::Code;
 use tracing::{debug, error, info};
 
-use crate::{Node, NodeError, background::{gauges, scheduler::Change}, unix_ms};
+use crate::{
+    Node, NodeError,
+    background::{gauges, scheduler::Change},
+    unix_ms,
+};
 
 /// Interval between rounds of probes.
 pub(crate) const PROBE_INTERVAL: Duration = Duration::from_secs(1);

@@ -248,6 +248,7 @@ impl Node {
             engine_corruption: watch::Sender::new(None),
         });
         tokio::spawn(node.clone().follow_moves(to_move));
+        tokio::spawn(node.clone().confirm_freshness());
         tokio::spawn(node.clone().watch_clock());
         tokio::spawn(node.clone().record_versions());
         node.reconcile(false).await?;

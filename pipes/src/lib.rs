@@ -16,6 +16,7 @@
 //! | `alert` | evaluates a query and reports incidents |
 //! | `host` | the services that the SQL layer provides |
 
+mod access;
 mod alert;
 mod backoff;
 mod budget;
@@ -32,6 +33,7 @@ mod source;
 mod webhook;
 
 pub use self::{
+    access::{authorize_resume, other_end},
     alert::AlertTransition,
     host::{Host, QueryLimits, QueryRows},
     journal::{DeadLetter, Pages},

@@ -1,14 +1,14 @@
 //! Tracks when the local meta replica was last known to be current.
 //!
-//! Concurrent callers share a read barrier, and barriers are spaced out. Any number of requests with wrong keys
-//! therefore causes at most one barrier per [`BARRIER_INTERVAL`], and the node stores nothing about those keys.
+//! One task runs the read barriers for all callers, and spaces them out. Any number of denied requests therefore causes
+//! at most one barrier per [`BARRIER_INTERVAL`], and a caller that is not polled cannot hold up another.
 
-use std::{
-    sync::{Mutex, MutexGuard},
-    time::Duration,
+use std::time::Duration;
+
+use tokio::{
+    sync::{Notify, watch},
+    time::Instant,
 };
-
-use tokio::time::Instant;
 
 /// Minimum time between the starts of two barriers.
 const BARRIER_INTERVAL: Duration = Duration::from_millis(10);
@@ -17,76 +17,64 @@ const BARRIER_INTERVAL: Duration = Duration::from_millis(10);
 #[derive(Default)]
 pub(crate) struct MetaFreshness {
     /// The start of the last successful barrier. The replica has every change that was acknowledged before then.
-    confirmed: Mutex<Option<Instant>>,
-    /// The start of the last barrier. Locked while a barrier runs.
-    attempted: tokio::sync::Mutex<Option<Instant>>,
+    confirmed: watch::Sender<Option<Instant>>,
+    wanted: Notify,
 }
 
 impl MetaFreshness {
-    fn lock_confirmed(&self) -> MutexGuard<'_, Option<Instant>> {
-        self.confirmed.lock().expect("meta freshness lock poisoned")
-    }
-
     /// Returns whether the replica has every change that was acknowledged more than `age_max` before `now`.
     pub(super) fn was_current(&self, now: Instant, age_max: Duration) -> bool {
-        self.lock_confirmed().is_some_and(|confirmed| confirmed + age_max > now)
+        self.confirmed.borrow().is_some_and(|confirmed| confirmed + age_max > now)
     }
 
-    /// Waits until a barrier that started after `since` has succeeded. Runs `barrier` unless another caller's did.
-    ///
-    /// The lock is fair, so a caller waits for at most two successful barriers.
-    pub(super) async fn confirm<E, F: Future<Output = Result<(), E>>>(
-        &self,
-        since: Instant,
-        barrier: impl FnOnce() -> F,
-    ) -> Result<(), E> {
-        let mut attempted = self.attempted.lock().await;
-        if self.was_current(since, Duration::ZERO) {
-            return Ok(());
+    /// Waits until a barrier that started after `since` has succeeded.
+    pub(super) async fn confirm(&self, since: Instant) {
+        let mut attempts = self.confirmed.subscribe();
+        while !self.was_current(since, Duration::ZERO) {
+            self.wanted.notify_one();
+            // This cannot fail, because `self` owns the sender.
+            let _ = attempts.changed().await;
         }
-        if let Some(last) = *attempted {
-            tokio::time::sleep_until(last + BARRIER_INTERVAL).await;
+    }
+
+    /// Runs `barrier`, which returns whether it succeeded, whenever a caller waits for one. Never returns.
+    pub(super) async fn serve<F: Future<Output = bool>>(&self, barrier: impl Fn() -> F) {
+        loop {
+            self.wanted.notified().await;
+            let started = Instant::now();
+            let succeeded = barrier().await;
+            // A failure also wakes the callers, so that they request another attempt.
+            self.confirmed.send_modify(|confirmed| *confirmed = succeeded.then_some(started).or(*confirmed));
+            tokio::time::sleep_until(started + BARRIER_INTERVAL).await;
         }
-        let started = Instant::now();
-        *attempted = Some(started);
-        barrier().await?;
-        *self.lock_confirmed() = Some(started);
-        Ok(())
     }
 }
 
 #[cfg(test)]
 mod tests {
-    use std::cell::Cell;
+    use std::{cell::Cell, pin::pin};
 
-    use futures::future::join_all;
+    use futures::{FutureExt, future::join_all};
 
     use super::*;
 
     #[tokio::test]
-    async fn concurrent_callers_share_a_barrier_and_later_ones_do_not() {
-        let (freshness, barriers) = (MetaFreshness::default(), Cell::new(0));
-        let barrier = || {
-            barriers.set(barriers.get() + 1);
-            std::future::ready(Ok::<(), ()>(()))
+    async fn callers_share_barriers_and_a_stalled_one_blocks_nobody() {
+        let (freshness, barriers, age_max) = (MetaFreshness::default(), Cell::new(0), Duration::from_secs(5));
+        // The first barrier fails.
+        let barrier = || std::future::ready(barriers.replace(barriers.get() + 1) > 0);
+        let callers = async {
+            let since = Instant::now();
+            let mut stalled = pin!(freshness.confirm(since));
+            assert!((&mut stalled).now_or_never().is_none() && !freshness.was_current(since, age_max));
+            join_all((0..1_000).map(|_| freshness.confirm(since))).await;
+            assert!((2..=3).contains(&barriers.get()), "{} barriers", barriers.get());
+            assert!(since.elapsed() >= BARRIER_INTERVAL);
+            assert!(freshness.was_current(since, age_max) && !freshness.was_current(Instant::now() + age_max, age_max));
         };
-        let since = Instant::now();
-        tokio::time::sleep(Duration::from_millis(1)).await;
-        assert!(join_all((0..1_000).map(|_| freshness.confirm(since, barrier))).await.iter().all(Result::is_ok));
-        assert_eq!(barriers.get(), 1);
-        freshness.confirm(Instant::now(), barrier).await.unwrap();
-        assert_eq!(barriers.get(), 2);
-        assert!(since.elapsed() >= BARRIER_INTERVAL);
-    }
-
-    #[tokio::test]
-    async fn only_a_successful_barrier_confirms_and_only_for_a_while() {
-        let (freshness, age_max) = (MetaFreshness::default(), Duration::from_secs(5));
-        let now = Instant::now();
-        assert!(freshness.confirm(now, || std::future::ready(Err(()))).await.is_err());
-        assert!(!freshness.was_current(now, age_max));
-        freshness.confirm(now, || std::future::ready(Ok::<(), ()>(()))).await.unwrap();
-        assert!(freshness.was_current(now, age_max));
-        assert!(!freshness.was_current(Instant::now() + age_max, age_max));
+        tokio::select! {
+            () = freshness.serve(barrier) => unreachable!(),
+            () = callers => {}
+        }
     }
 }

@@ -6,7 +6,7 @@
 use std::{
     collections::HashMap,
     net::IpAddr,
-    sync::{Mutex, MutexGuard},
+    sync::{Arc, Mutex, MutexGuard},
 };
 
 use base64::{Engine, prelude::BASE64_STANDARD_NO_PAD};
@@ -55,18 +55,18 @@ impl Credentials {
 
 /// The last accepted password of each user, so that protocols without sessions need not hash it for every request.
 pub(super) struct VerifiedPasswords {
-    digests: Mutex<HashMap<String, PasswordDigest>>,
-    hashing: Semaphore,
+    digests: Mutex<HashMap<String, (Principal, PasswordDigest)>>,
+    hashing: Arc<Semaphore>,
 }
 
 impl Default for VerifiedPasswords {
     fn default() -> Self {
-        Self { digests: Mutex::default(), hashing: Semaphore::new(HASHING_MAX) }
+        Self { digests: Mutex::default(), hashing: Arc::new(Semaphore::new(HASHING_MAX)) }
     }
 }
 
 impl VerifiedPasswords {
-    fn lock(&self) -> MutexGuard<'_, HashMap<String, PasswordDigest>> {
+    fn lock(&self) -> MutexGuard<'_, HashMap<String, (Principal, PasswordDigest)>> {
         self.digests.lock().expect("password cache lock poisoned")
     }
 }
@@ -123,25 +123,39 @@ impl Node {
         self.access.failures.check(ip, name, Instant::now())?;
         let login = self.look_up_user(protocol, ip, name, true).await?;
         let (cache, digest) = (&self.access.verified, login.verifier.digest(password));
-        let is_cached = || cache.lock().get(name).is_some_and(|known| known.matches(&digest));
-        if is_cached() {
+        let of_this_password = |(principal, _): &&(Principal, _)| login.principal.as_ref() == Some(principal);
+        let matches = cache.lock().get(name).filter(of_this_password).map(|(_, known)| known.matches(&digest));
+        match matches {
+            Some(true) => return self.finish_login(login, true),
+            // The delay below already tells the client that its guess is wrong, so it must not avoid the count by
+            // cancelling the request.
+            Some(false) => self.count_failure(&login),
+            None => {}
+        }
+        let turn = cache.hashing.clone().acquire_owned().await.map_err(|_| NodeError::Stopping)?;
+        if matches.is_none() {
+            // Logins that were queued together must not all get an attempt.
+            self.access.failures.check(ip, name, Instant::now())?;
+        }
+        if cache.lock().get(name).is_some_and(|(_, known)| known.matches(&digest)) {
+            // An earlier login in the queue had the same password.
             return self.finish_login(login, true);
         }
-        let _turn = cache.hashing.acquire().await.map_err(|_| NodeError::Stopping)?;
-        // Logins that were queued together must not all get an attempt.
-        self.access.failures.check(ip, name, Instant::now())?;
         // The password may have just been changed on another node.
         let login = self.look_up_user(protocol, ip, name, false).await?;
         let (verifier, password) = (login.verifier.clone(), password.to_owned());
         let digest = verifier.digest(&password);
-        let hashed = tokio::task::spawn_blocking(move || verifier.accepts(&password));
-        let is_accepted = hashed.await.map_err(|_| NodeError::Stopping)?;
+        let hashed = tokio::task::spawn_blocking(move || (verifier.accepts(&password), turn));
+        let (is_accepted, _turn) = hashed.await.map_err(|_| NodeError::Stopping)?;
+        if !is_accepted && matches.is_some() {
+            return Err(NodeError::Unauthenticated(WRONG_PASSWORD));
+        }
         let principal = self.finish_login(login, is_accepted)?;
         let mut digests = cache.lock();
         if digests.len() >= USERS_MAX {
             digests.clear();
         }
-        digests.insert(name.to_owned(), digest);
+        digests.insert(name.to_owned(), (principal.clone(), digest));
         Ok(principal)
     }
 
@@ -187,17 +201,19 @@ impl Node {
 
     /// Completes a password login. A failure is throttled and audited.
     pub fn finish_login(&self, login: PasswordLogin, is_accepted: bool) -> Result<Principal, NodeError> {
-        let PasswordLogin { name, principal, protocol, ip, .. } = login;
         // Exchanges that began together must not all get an answer.
-        self.access.failures.check(ip, &name, Instant::now())?;
-        if let Some(principal) = principal.clone().filter(|_| is_accepted) {
-            return Ok(principal);
-        }
-        self.access.failures.record(ip, &name, Instant::now());
+        self.access.failures.check(login.ip, &login.name, Instant::now())?;
+        login.principal.clone().filter(|_| is_accepted).ok_or_else(|| {
+            self.count_failure(&login);
+            NodeError::Unauthenticated(WRONG_PASSWORD)
+        })
+    }
+
+    fn count_failure(&self, PasswordLogin { name, principal, protocol, ip, .. }: &PasswordLogin) {
+        self.access.failures.record(*ip, name, Instant::now());
         // An unknown name may be a password that was typed into the wrong field.
-        let shown = principal.map_or_else(|| "unknown user".to_owned(), |_| format!("user {name}"));
-        self.audit_failed_login(AuditEntry::failed_login(protocol, ip, shown));
-        Err(NodeError::Unauthenticated(WRONG_PASSWORD))
+        let shown = if principal.is_some() { format!("user {name}") } else { "unknown user".to_owned() };
+        self.audit_failed_login(AuditEntry::failed_login(protocol, *ip, shown));
     }
 }
 

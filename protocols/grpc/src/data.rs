@@ -42,7 +42,7 @@ impl DataService {
         request: AppendRequest,
         key: Option<String>,
     ) -> Result<AppendResponse, Status> {
-        self.admit(client, &request.game, Action::Append, request.events.len()).await?;
+        self.admit(client, &request.game, access::action_of(&request), request.events.len()).await?;
         check_writable(&request.game)?;
         let parts = match key {
             None => self.0.node()?.append(request).await?,
@@ -285,7 +285,8 @@ impl Data for DataService {
         &self,
         request: Request<RegisterProducerRequest>,
     ) -> Result<Response<RegisterProducerResponse>, Status> {
-        self.admit(&gate::client(&request)?, &request.get_ref().game, Action::Append, 1).await?;
+        let action = access::action_with_producer(&request.get_ref().producer_id);
+        self.admit(&gate::client(&request)?, &request.get_ref().game, action, 1).await?;
         let request = request.into_inner();
         check_writable(&request.game)?;
         let registered_at = self.0.node()?.register_producer(&request.game, &request.producer_id).await?.0;
@@ -296,7 +297,7 @@ impl Data for DataService {
         &self,
         request: Request<ListProducersRequest>,
     ) -> Result<Response<ListProducersResponse>, Status> {
-        self.admit(&gate::client(&request)?, &request.get_ref().game, Action::Append, 1).await?;
+        self.admit(&gate::client(&request)?, &request.get_ref().game, Action::Write, 1).await?;
         self.0.list_producers(RequestContext::of(&request), request.into_inner()).await.map(Response::new)
     }
 }

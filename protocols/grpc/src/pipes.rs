@@ -80,6 +80,9 @@ impl Pipes for PipesService {
 
     async fn set_pipe_paused(&self, request: Request<SetPipePausedRequest>) -> Result<Response<Pipe>, Status> {
         known_kind(request.get_ref().kind)?;
+        if let SetPipePausedRequest { game, name, paused: false, .. } = request.get_ref() {
+            galoo_pipes::authorize_resume(self.0.node()?, &gate::client(&request)?.principal, game, name).await?;
+        }
         Ok(Response::new(without_query_string(galoo_pipes::set_paused(self.0.node()?, request.into_inner()).await?)))
     }
 

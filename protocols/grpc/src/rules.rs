@@ -13,7 +13,7 @@ use galoo_pipes::shown_url;
 use galoo_proto::{
     access::{self, access_server::Access, change_access_request::Change},
     admin::{self, admin_server::Admin},
-    pipes::{self, PipeKind, pipe::Definition, pipes_server::Pipes, sink::Destination},
+    pipes::{self, PipeKind, pipes_server::Pipes},
 };
 use tonic::{Code, Request, Response, Status};
 
@@ -51,16 +51,13 @@ fn on_pipe<'a>(game: &'a str, name: &str, kind: PipeKind) -> Rule<'a> {
 
 fn new_pipe(pipe: Option<&pipes::Pipe>) -> Rule<'_> {
     let Some(pipe) = pipe else { return LOGIN };
-    let (needed, end) = match &pipe.definition {
-        Some(Definition::Source(source)) => (Permission::Topic(&source.topic, Action::Read), source.topic.clone()),
-        Some(Definition::Sink(sink)) => match &sink.destination {
-            Some(Destination::Topic(topic)) => (Permission::Topic(topic, Action::Append), topic.clone()),
-            Some(Destination::Webhook(webhook)) => (Permission::Export(&webhook.url), shown_url(&webhook.url)),
-            Some(Destination::Files(files)) => (Permission::Export(&files.location), files.location.clone()),
-            None => (Permission::Login, String::new()),
-        },
-        // The service rejects these.
-        Some(Definition::Alert(_)) | None => (Permission::Login, String::new()),
+    let needed = galoo_pipes::other_end(pipe);
+    let end = match needed {
+        Permission::Topic(topic, _) => topic.to_owned(),
+        Permission::Export(to) if to.starts_with("http") && to.contains("://") => shown_url(to),
+        // These characters may belong to a secret.
+        Permission::Export(to) if !to.contains(['@', '?', '#']) => to.to_owned(),
+        _ => String::new(),
     };
     let mut rule = on_pipe(&pipe.game, &format!("{}: {end}", pipe.name), pipe.kind());
     rule.needs.push(needed);

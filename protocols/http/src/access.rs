@@ -217,7 +217,12 @@ impl Post {
         });
         match checked {
             Ok((client, is_ndjson)) => {
-                Ok(Self { client, body: body::read(context, request).await?, headers: caller.headers, is_ndjson })
+                let body = body::read(context, request).await?;
+                // The permission may have been revoked while the body arrived.
+                if !client.principal.is_unrestricted() {
+                    context.service.node()?.authorize(&client.principal, Permission::Game(game, action)).await?;
+                }
+                Ok(Self { client, body, headers: caller.headers, is_ndjson })
             }
             Err(error) => {
                 body::discard(request.into_body().into_data_stream()).await;

@@ -5,13 +5,17 @@ Usage: grpc_behaviour.py GALOO
 
 import dataclasses
 import json
+import os
 import queue
+import subprocess
 import sys
 
 import grpc
 from grpc_client import GrpcClient
 from grpc_operations import BATCH, PLAYER
 from world import GAME, OTHER_GAME, TOPIC, Denied, expect, expect_equal, running, wait_until
+
+FILES = {"files": {"location": "daily/events"}}
 
 
 def code(call):
@@ -55,6 +59,20 @@ def listings_show_only_granted_objects(world, client):
     for method in ["Admin.ListGames", "Admin.Topology"]:
         expect_equal([game.name for game in client.call(analyst, method).games], [GAME], method)
     expect_equal([one.topic.name for one in client.call(analyst, "Pipes.ListTopics").topics], [TOPIC], "the topics")
+
+
+def resuming_a_sink_needs_its_destination(world, client):
+    user, sink = world.user("exporter", "analyst"), {"game": GAME, "name": "daily", "kind": "PIPE_KIND_SINK"}
+    world.cli("user", "grant", "exporter", "export", "--destination", "daily")
+    client.call(user, "Pipes.CreatePipe", {"pipe": {"game": GAME, "name": "daily", "sink": FILES}})
+    client.call(user, "Pipes.SetPipePaused", sink)
+    world.cli("user", "revoke", "exporter", "export", "--destination", "daily")
+    client.call(user, "Pipes.SetPipePaused", {**sink, "paused": True})
+    expect_equal(code(lambda: client.call(user, "Pipes.SetPipePaused", sink)), "denied", "resuming")
+    command = [world.binary, "sql", "--addr", world.nodes[0].grpc, "--game", GAME, "--user", user.user]
+    environment = {**os.environ, "GALOO_PASSWORD": user.secret}
+    done = subprocess.run([*command, "-c", "ALTER SINK daily RESUME"], env=environment, capture_output=True, text=True)
+    expect("an export grant" in done.stderr, str(done))
 
 
 def rate_limits_have_a_retry_delay(world, client):
@@ -114,6 +132,7 @@ def main(binary):
         revocation_ends_open_streams(world, client)
         a_dropped_game_leaves_no_grants(world, client)
         listings_show_only_granted_objects(world, client)
+        resuming_a_sink_needs_its_destination(world, client)
         rate_limits_have_a_retry_delay(world, client)
         wrong_passwords_are_throttled(world, client)
         actions_are_audited_without_secrets(world, client)

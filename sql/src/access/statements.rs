@@ -26,6 +26,8 @@ struct Requirements {
     audit: Option<(String, String)>,
     /// Whether it concerns the cluster instead of the session's game.
     is_of_cluster: bool,
+    /// The pipe that it resumes.
+    resumed: Option<String>,
 }
 
 impl Requirements {
@@ -59,7 +61,7 @@ impl Requirements {
             Kind::Define(_) => {
                 let audit = analysis_definition(text);
                 let action = if audit.is_some() { Action::Analyze } else { Action::Define };
-                Self { needs: vec![on_game(action)], audit, is_of_cluster: false }
+                Self { needs: vec![on_game(action)], audit, is_of_cluster: false, resumed: None }
             }
             Kind::User(Ok(change)) => Self::of_user(change, &identity.access.principal()),
             Kind::Pipe(Ok(change)) => Self::of_pipe(shared, change, on_game),
@@ -68,7 +70,7 @@ impl Requirements {
                 let read = (identity.is_game || export.is_table()).then(|| on_game(Action::Read));
                 let action = if export.is_table() { "publish" } else { "export" };
                 let needs = read.into_iter().chain([Need::Export(destination.clone())]).collect();
-                Self { needs, audit: Some((action.to_owned(), destination)), is_of_cluster: false }
+                Self { needs, audit: Some((action.to_owned(), destination)), is_of_cluster: false, resumed: None }
             }
         }
     }
@@ -84,7 +86,12 @@ impl Requirements {
             (UserChange::Grant(..), _) => ("grant", Need::Operate),
             (UserChange::Revoke(..), _) => ("revoke", Need::Operate),
         };
-        Self { needs: vec![need], audit: Some((action.to_owned(), change.to_string())), is_of_cluster: true }
+        Self {
+            needs: vec![need],
+            audit: Some((action.to_owned(), change.to_string())),
+            is_of_cluster: true,
+            resumed: None,
+        }
     }
 
     fn of_pipe(shared: &Shared, change: &PipeChange, on_game: impl Fn(Action) -> Need) -> Self {
@@ -118,9 +125,10 @@ impl Requirements {
             (_, pipes::Action::SetPaused(_, false)) => format!("{change} RESUME"),
             _ => change.to_string(),
         };
+        let resumed = matches!(change.action, pipes::Action::SetPaused(_, false)).then(|| change.name.clone());
         let (action, is_of_cluster) =
             (change.tag().to_ascii_lowercase().replace(' ', "_"), matches!(own, Need::Topic(..)));
-        Self { needs: [own].into_iter().chain(other).collect(), audit: Some((action, detail)), is_of_cluster }
+        Self { needs: [own].into_iter().chain(other).collect(), audit: Some((action, detail)), is_of_cluster, resumed }
     }
 
     fn begin_audit(&self, identity: &Identity) -> Option<PendingAudit> {
@@ -130,13 +138,20 @@ impl Requirements {
 
     /// Checks the permissions, and audits a denial.
     async fn check(&self, identity: &Identity) -> Result<(), SqlError> {
-        for need in &self.needs {
-            if let Err(error) = identity.access.require(need.permission()).await {
-                if let Some(audit) = self.begin_audit(identity).filter(|_| error.code == DENIED) {
-                    audit.finish(Some(error.clone())).await;
-                }
-                return Err(error);
+        let checked = async {
+            for need in &self.needs {
+                identity.access.require(need.permission()).await?;
             }
+            match &self.resumed {
+                Some(pipe) => identity.access.require_resume(&identity.database, pipe).await,
+                None => Ok(()),
+            }
+        };
+        if let Err(error) = checked.await {
+            if let Some(audit) = self.begin_audit(identity).filter(|_| error.code == DENIED) {
+                audit.finish(Some(error.clone())).await;
+            }
+            return Err(error);
         }
         Ok(())
     }

@@ -18,6 +18,17 @@ const DELAY_MAX: Duration = Duration::from_secs(1);
 
 type Responses<T> = Pin<Box<dyn Stream<Item = Result<T, Status>> + Send>>;
 
+/// Returns the action of a call that uses a producer id. The id of a named source is predictable, so a client that may
+/// only append could fence it or make its batches count as duplicates.
+pub(super) fn action_with_producer(producer_id: &str) -> Action {
+    if producer_id.starts_with("file:") || producer_id.starts_with("source:") { Action::Write } else { Action::Append }
+}
+
+/// Returns the action that an append needs.
+pub(super) fn action_of(batch: &AppendRequest) -> Action {
+    batch.producer.as_ref().map_or(Action::Append, |batch| action_with_producer(&batch.producer_id))
+}
+
 impl DataService {
     /// Authorizes a call and counts its operations against the rate limits.
     pub(super) async fn admit(
@@ -71,7 +82,7 @@ impl Reader {
 /// later batch overtake it.
 pub(super) async fn admit_in_order(node: &Node, principal: &Principal, batch: &AppendRequest) -> Result<(), NodeError> {
     loop {
-        match node.admit_client(principal, &batch.game, Action::Append, batch.events.len() as u64).await {
+        match node.admit_client(principal, &batch.game, action_of(batch), batch.events.len() as u64).await {
             Err(NodeError::RateLimited { retry_after, .. }) => tokio::time::sleep(retry_after.min(DELAY_MAX)).await,
             admitted => return admitted,
         }

@@ -1,0 +1,36 @@
+//! The permission that a pipe's other end needs.
+
+use galoo_node::{
+    Node, NodeError,
+    access::{Action, Permission, Principal},
+};
+use galoo_proto::pipes::{Pipe, pipe::Definition, sink::Destination};
+
+/// Returns the permission on the topic or destination of `pipe`. Creating or resuming the pipe needs it.
+pub fn other_end(pipe: &Pipe) -> Permission<'_> {
+    match &pipe.definition {
+        Some(Definition::Source(source)) => Permission::Topic(&source.topic, Action::Read),
+        Some(Definition::Sink(sink)) => match &sink.destination {
+            Some(Destination::Topic(topic)) => Permission::Topic(topic, Action::Append),
+            Some(Destination::Webhook(webhook)) => Permission::Export(&webhook.url),
+            Some(Destination::Files(files)) => Permission::Export(&files.location),
+            None => Permission::Login,
+        },
+        Some(Definition::Alert(alert)) => {
+            alert.webhook.as_ref().map_or(Permission::Login, |to| Permission::Export(&to.url))
+        }
+        None => Permission::Login,
+    }
+}
+
+/// Checks that `principal` may use the other end of a stored pipe. A pipe that does not exist passes.
+pub async fn authorize_resume(node: &Node, principal: &Principal, game: &str, name: &str) -> Result<(), NodeError> {
+    if principal.is_unrestricted() {
+        return Ok(());
+    }
+    node.refresh_meta().await?;
+    match node.meta().pipe(game, name) {
+        Some(pipe) => node.authorize(principal, other_end(pipe)).await,
+        None => Ok(()),
+    }
+}
