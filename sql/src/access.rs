@@ -160,7 +160,7 @@ impl Access {
     /// Checks the permission on the topic or destination of a pipe that is to be resumed.
     async fn require_resume(&self, game: &str, pipe: &str) -> Result<(), SqlError> {
         let Some((node, principal)) = self.restricted() else { return Ok(()) };
-        Box::pin(galoo_pipes::authorize_resume(&node, &principal, game, pipe)).await.map_err(|error| sql_error(&error))
+        Box::pin(galoo_pipes::authorize_resume(node, &principal, game, pipe)).await.map_err(|error| sql_error(&error))
     }
 
     /// Checks a permission, and remembers it until [`Self::release`].
