@@ -1,7 +1,11 @@
-//! `galoo debug`: read-only inspection of a stopped node's data directory.
+//! `galoo debug`: read-only inspection of a stopped node's data directory, and the [`bundle`] of a running cluster.
 //!
-//! The commands see the storage engine as of its last flush. Entries applied after that exist only in the Raft log, and
+//! Inspection sees the storage engine as of its last flush. Entries applied after that exist only in the Raft log, and
 //! the node replays them when it starts.
+
+mod bundle;
+mod secrets;
+pub(crate) mod service;
 
 use std::{
     path::{Path, PathBuf},
@@ -32,6 +36,9 @@ const LIMIT: usize = 100;
 
 #[derive(Subcommand)]
 pub(super) enum DebugCommand {
+    /// Collect the recent logs, configuration, status and metrics of all reachable nodes, without secrets or player data
+    #[command(after_help = "Example: galoo debug bundle --out incident.tar.gz")]
+    Bundle(bundle::BundleArgs),
     /// List the shards
     #[command(after_help = "Example: galoo debug shards /var/lib/galoo")]
     Shards(DataDirArgs),
@@ -102,6 +109,7 @@ fn family(name: &str) -> Result<Family, String> {
 
 pub(super) fn run(command: DebugCommand) -> Result<(), Failure> {
     match command {
+        DebugCommand::Bundle(args) => bundle::run(&args),
         DebugCommand::Shards(args) => shards(&args),
         DebugCommand::Sources(args) => sources(&args),
         DebugCommand::Rows { shard, family, limit } => rows(&shard, family, limit),

@@ -154,6 +154,7 @@ impl Server {
         let (query_gate, mut listeners) = (QueryGate::default(), JoinSet::new());
         let flight = galoo_flight::routes(node_handle.clone(), query_gate.clone());
         let routes = galoo_backup::add_routes(flight, &node_handle);
+        let routes = routes.add_service(crate::debug::service::service(node_handle.clone(), &config));
         listeners.spawn(galoo_grpc::serve(node_handle.clone(), grpc, routes, stopped(&stop)));
         if let Some(ingest) = ingest {
             let ingest = galoo_http::serve_ingest(node_handle.clone(), ingest, stopped(&stop));
@@ -198,6 +199,7 @@ impl Server {
             failure = self.failed() => return Err(failure),
         };
         let sql = self.start_sql(&node, postgres)?;
+        self.listeners.spawn(telemetry::prune_metrics(node.clone(), self.stop.subscribe()).map(Ok));
         self.workers = Some(Workers::spawn(&node, &self.background, Some(sql), &self.stop.subscribe()));
         if let Some((listener, config)) = self.kafka.take() {
             self.listeners.spawn(galoo_kafka::serve(node.clone(), listener, config, self.stop.subscribe()).map(Ok));

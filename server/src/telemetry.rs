@@ -1,20 +1,31 @@
-//! Sets up structured logging to standard error and the Prometheus metrics recorder.
+//! Sets up structured logging to standard error, and the Prometheus metrics.
+
+mod catalog;
+pub(crate) mod recent_logs;
+mod registry;
 
 use std::{
     env::{self, VarError},
     io::IsTerminal,
-    sync::LazyLock,
-    thread,
+    sync::{Arc, LazyLock},
     time::Duration,
 };
 
-use metrics_exporter_prometheus::{PrometheusBuilder, PrometheusHandle};
-use tracing_subscriber::{EnvFilter, filter::LevelFilter};
+use galoo_consensus::GroupId;
+use galoo_node::Node;
+use galoo_proto::meta::NodeState;
+use tokio::sync::watch;
+use tracing_subscriber::{EnvFilter, Layer, filter::LevelFilter, layer::SubscriberExt, util::SubscriberInitExt};
+
+use self::registry::Registry;
 
 /// The environment variable that contains the log filter.
 const LEVELS: &str = "GALOO_LOG";
-/// Interval at which histogram samples are folded into their buckets. Otherwise they accumulate until the next scrape.
-const UPKEEP_INTERVAL: Duration = Duration::from_secs(1);
+/// Interval at which the series of removed objects are dropped.
+const PRUNE_INTERVAL: Duration = Duration::from_secs(2);
+
+/// The metrics of this process. Servers that run in one process share them.
+static REGISTRY: LazyLock<Registry> = LazyLock::new(Registry::default);
 
 /// An invalid log filter in `GALOO_LOG`.
 #[derive(Debug, thiserror::Error)]
@@ -45,46 +56,46 @@ fn check(value: &str) -> Result<(), LevelsError> {
 pub fn start_logs(default: LevelFilter, json: bool) {
     let filter = EnvFilter::builder().with_default_directive(default.into()).with_env_var(LEVELS).from_env_lossy();
     let colours = std::io::stderr().is_terminal();
-    let lines = tracing_subscriber::fmt().with_env_filter(filter).with_ansi(colours).with_writer(std::io::stderr);
+    let lines = tracing_subscriber::fmt::layer().with_ansi(colours).with_writer(std::io::stderr);
+    let lines = if json { lines.json().boxed() } else { lines.boxed() };
     // If logging is already initialized in this process, keep the existing subscriber.
-    let _ = if json { lines.json().try_init() } else { lines.try_init() };
+    let _ = tracing_subscriber::registry().with(lines.with_filter(filter)).with(recent_logs::layer()).try_init();
 }
 
-/// Installs the metrics recorder and starts its upkeep. Servers that run in one process share it.
-pub fn start_metrics() -> anyhow::Result<PrometheusHandle> {
-    static RECORDER: LazyLock<anyhow::Result<PrometheusHandle>> = LazyLock::new(install_recorder);
-    RECORDER.as_ref().cloned().map_err(|error| anyhow::anyhow!("cannot start metrics: {error}"))
+/// Installs the metrics recorder, and returns [`render_metrics`].
+pub fn start_metrics() -> anyhow::Result<fn() -> String> {
+    static IS_INSTALLED: LazyLock<bool> = LazyLock::new(|| {
+        let is_installed = metrics::set_global_recorder(&*REGISTRY).is_ok();
+        catalog::create_counters();
+        metrics::gauge!("galoo_start_time_seconds").set(Duration::from_millis(galoo_node::unix_ms()));
+        is_installed
+    });
+    anyhow::ensure!(*IS_INSTALLED, "cannot start metrics: the process already has a recorder");
+    Ok(render_metrics)
 }
 
-fn install_recorder() -> anyhow::Result<PrometheusHandle> {
-    let buckets = [0.0001, 0.0003, 0.001, 0.003, 0.01, 0.03, 0.1, 0.3, 1.0, 3.0];
-    let handle = PrometheusBuilder::new().set_buckets(&buckets)?.install_recorder()?;
-    let recorder = handle.clone();
-    // A thread rather than a task, because the recorder is global and outlives the runtime of any one server.
-    thread::Builder::new().name("metrics".to_owned()).spawn(move || {
-        loop {
-            thread::sleep(UPKEEP_INTERVAL);
-            recorder.run_upkeep();
-        }
-    })?;
-    Ok(handle)
+/// Returns all metrics in the Prometheus text format.
+pub fn render_metrics() -> String {
+    REGISTRY.render()
+}
+
+/// Drops the series of dropped games, removed nodes and Raft groups that have left this node, until `stopped` is true.
+pub async fn prune_metrics(node: Arc<Node>, mut stopped: watch::Receiver<bool>) {
+    while tokio::time::timeout(PRUNE_INTERVAL, stopped.wait_for(|stopped| *stopped)).await.is_err() {
+        REGISTRY.prune(|label, value| match label {
+            "game" => node.meta().game(value).is_none(),
+            "group" => value.parse().is_ok_and(|group| node.driver().role(GroupId(group)).is_none()),
+            "peer" | "to" => value.strip_prefix('n').and_then(|id| id.parse().ok()).is_some_and(|id| {
+                node.meta().node(galoo_proto::NodeId(id)).is_none_or(|peer| peer.state() == NodeState::NodeRemoved)
+            }),
+            _ => false,
+        });
+    }
 }
 
 #[cfg(test)]
 mod tests {
     use super::*;
-
-    #[test]
-    fn histogram_samples_are_folded_without_a_scrape() {
-        let handle = start_metrics().expect("installs the recorder");
-        metrics::histogram!("upkeep_test_seconds").record(1234.5);
-        // Rendering would fold the samples itself. The debug output shows a sum only for folded ones.
-        let since = std::time::Instant::now();
-        while !format!("{handle:?}").contains("sum: 1234.5") {
-            assert!(since.elapsed() < 20 * UPKEEP_INTERVAL, "the sample is still buffered");
-            thread::sleep(UPKEEP_INTERVAL / 10);
-        }
-    }
 
     #[test]
     fn levels_that_do_not_read_are_refused() {

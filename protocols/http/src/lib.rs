@@ -45,7 +45,6 @@ use axum::{
     routing::get,
 };
 use galoo_node::{NodeHandle, access::Security, service::Service, transport::listener::Listener};
-use metrics_exporter_prometheus::PrometheusHandle;
 
 use self::{
     access::Caller,
@@ -108,7 +107,7 @@ impl Context {
 pub async fn serve(
     node_handle: Arc<NodeHandle>,
     listener: Listener,
-    metrics: PrometheusHandle,
+    metrics: fn() -> String,
     allow_origin: Option<HeaderValue>,
     sql: Arc<dyn SqlRunner>,
     stopped: impl Future<Output = ()> + Send + 'static,

@@ -21,7 +21,6 @@ use galoo_node::{
     ApiKeyScope,
     access::{Credentials, Permission, Principal},
 };
-use metrics_exporter_prometheus::PrometheusHandle;
 use tokio::time::{Instant, timeout};
 
 use crate::{
@@ -29,6 +28,9 @@ use crate::{
     access::{Caller, authenticate},
     error::ApiError,
 };
+
+/// Returns the process's metrics in the Prometheus text format.
+type RenderMetrics = fn() -> String;
 
 /// How long after its last confirmed scrape a client is answered without a quorum.
 const GRACE: Duration = Duration::from_secs(24 * 60 * 60);
@@ -94,17 +96,17 @@ async fn confirm(context: &Context, caller: &Caller) -> Result<Principal, ApiErr
     Ok(client.principal)
 }
 
-pub(crate) fn routes(metrics: PrometheusHandle) -> Router<Context> {
+pub(crate) fn routes(metrics: RenderMetrics) -> Router<Context> {
     Router::new().route("/metrics", get(render)).layer(Extension((metrics, Arc::new(Scrapers::default()))))
 }
 
 async fn render(
     State(context): State<Context>,
-    Extension((metrics, scrapers)): Extension<(PrometheusHandle, Arc<Scrapers>)>,
+    Extension((metrics, scrapers)): Extension<(RenderMetrics, Arc<Scrapers>)>,
     caller: Caller,
 ) -> Result<String, ApiError> {
     if context.checks_public_route(&caller.headers) {
         scrapers.admit(&context, &caller).await?;
     }
-    Ok(metrics.render())
+    Ok(metrics())
 }

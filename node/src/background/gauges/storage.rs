@@ -83,6 +83,11 @@ fn publish_files(node: &Node) {
     if let Ok(disk) = rustix::fs::statvfs(&node.config.data_dir) {
         gauge!("galoo_disk_size_bytes").set(disk.f_blocks.saturating_mul(disk.f_frsize) as f64);
     }
+    if let Some(expiry) = node.config.security.certificates().map(|certificates| certificates.expiry()) {
+        for (certificate, at_s) in [("node", expiry.node_s), ("ca", expiry.ca_s)] {
+            gauge!("galoo_certificate_expiry_timestamp_seconds", "certificate" => certificate).set(at_s as f64);
+        }
+    }
 }
 
 impl Sampler {
