@@ -416,7 +416,7 @@ tests:
         exp_alerts:
           - exp_labels: {severity: critical, job: galoo}
             exp_annotations:
-              summary: The newest backup is too old, or there is none. Run galoo backup list.
+              summary: The newest backup is too old, or there is none. Run galoo backup status.
               runbook: docs/monitoring.md#galoobackupstale
 
   - interval: 1m

@@ -218,7 +218,7 @@ groups:
         for: 1h
         labels: {severity: critical}
         annotations:
-          summary: "The newest backup is too old, or there is none. Run galoo backup list."
+          summary: "The newest backup is too old, or there is none. Run galoo backup status."
           runbook: docs/monitoring.md#galoobackupstale
       - alert: GalooBackupFailing
         expr: max by (job) (galoo_backup_failures) > 0

@@ -64,9 +64,10 @@ def expect(*expressions: str) -> None:
 def create_objects(cluster: Compose) -> None:
     cluster.galoo("game", "create", "rpg", "--shards", "4")
     cluster.galoo("game", "create", "idle", "--shards", "16")
+    cluster.galoo("backup", "create", "--to", str(cluster.network.scratch / "backups"))
     cluster.galoo("topic", "create", "sales", "--partitions", "1")
     rollup = "CREATE ROLLUP hourly AS SELECT time_bucket('1 hour', event_time) AS bucket, count(*) AS events"
-    cluster.galoo("sql", "--game", "rpg", "-c", f"{rollup} FROM events GROUP BY 1", *as_admin(cluster))
+    cluster.galoo("sql", "--game", "rpg", "-c", f"{rollup} FROM events GROUP BY 1")
     settings = {
         "bootstrap.servers": "galoo-1:9092",
         "security.protocol": "SASL_SSL",
@@ -82,11 +83,6 @@ def create_objects(cluster: Compose) -> None:
     consumer = kafka.Consumer(settings | {"group.id": 'bill"ing'})
     consumer.commit(offsets=[kafka.TopicPartition("sales", 0, 3)], asynchronous=False)
     consumer.close()
-
-
-def as_admin(cluster: Compose) -> list[str]:
-    (cluster.network.scratch / "password").write_text(PASSWORD)
-    return ["--user", "admin", "--password-file", str(cluster.network.scratch / "password")]
 
 
 def with_variables(expression: str) -> str:
@@ -145,7 +141,7 @@ def check_values(cluster: Compose) -> None:
 
 def check_failures(network: Network, cluster: Compose) -> None:
     cluster.galoo("game", "drop", "idle")
-    cluster.galoo("sql", "--game", "rpg", "-c", "DROP ROLLUP hourly", *as_admin(cluster))
+    cluster.galoo("sql", "--game", "rpg", "-c", "DROP ROLLUP hourly")
     network.stop("galoo-3", kill=True)
     cluster.galoo("append", "--game", "rpg", "ann", "login")
     expect(
