@@ -57,7 +57,7 @@ def plant(network: Network, cluster: Compose) -> list[str]:
     cluster.galoo("put", "--game", "rpg", "planted-player", "bag:note", "planted-value")
     assert sql("SELECT player_id::int FROM events") != 0
     assert sql("SELECT 1", user="planted-user", password="planted-wrong") != 0
-    wait_for("a failed delivery", lambda: json.loads(cluster.galoo("sink", "list", "--game", "rpg", "--json")))
+    wait_for("a failed delivery", lambda: '"error":"' in cluster.galoo("sink", "list", "--game", "rpg", "--json"))
     private_keys = [network.volume("certs") / "node.key", cluster.certificates / "operator.key"]
     return [
         PLANTED,
