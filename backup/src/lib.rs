@@ -8,6 +8,7 @@
 //! | `coordinator` | the background work of the meta group's leader; `report` holds its progress |
 //! | `job` | taking one backup, with `upload` for a group's snapshot and `objects` for deduplication |
 //! | `archive` | archiving the Raft logs continuously |
+//! | `restore` | restoring games and clusters, with its own gRPC service |
 //! | `retention` | deleting expired backups |
 //! | `logs`, `peers` | reading the Raft logs, and other requests to the nodes |
 //! | `blocks` | converting between snapshot blocks and objects |
@@ -25,6 +26,7 @@ mod objects;
 mod peers;
 mod report;
 pub mod repository;
+mod restore;
 mod retention;
 mod service;
 mod upload;

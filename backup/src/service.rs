@@ -40,9 +40,10 @@ const SCHEDULE_MS_MIN: u64 = 1_000;
 /// The interval between the messages of a verification.
 const PROGRESS_INTERVAL: Duration = Duration::from_millis(500);
 
-/// Adds the operator's service and the service for the coordinator to `routes`.
+/// Adds the operator's services and the service for the coordinator to `routes`.
 pub fn add_routes(routes: Routes, node_handle: &Arc<NodeHandle>) -> Routes {
     let operator = BackupServer::new(BackupService(node_handle.clone()));
+    let routes = routes.add_service(crate::restore::service(node_handle));
     routes.add_service(operator).add_service(BackupPeerServer::new(PeerService(node_handle.clone())))
 }
 

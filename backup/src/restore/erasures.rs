@@ -1,0 +1,118 @@
+//! Keeps forgotten players forgotten, by repeating the erasures that followed the restored time.
+//!
+//! They come from the repository's journal, from this cluster's queue for that journal, and from the shards of this
+//! cluster's games of the same origin. The system game is exempt: its erasures remove the data of pipes that were
+//! dropped after the restored time, and those pipes are restored.
+
+use std::{collections::BTreeSet, sync::Arc};
+
+use galoo_node::Node;
+use galoo_proto::{
+    Hlc, Token,
+    backup::{Erasure, RepositoryRecord, backup_change::Change},
+    meta::GameRecord,
+    restore::StartRestoreRequest,
+    topic::SYSTEM_GAME,
+};
+use galoo_storage::shard::Replay;
+
+use super::{Progress, RestoreError, blocking, source::Source};
+use crate::format;
+
+/// Returns the names of this cluster's games that are `original`, or share their origin with it through a restore.
+fn related_games(node: &Node, source: &Source, original: &GameRecord) -> Vec<String> {
+    let origins = |cluster_id: &str, game: &GameRecord| {
+        let restored = game.restored.as_ref().map(|restored| (restored.cluster_id.clone(), restored.game));
+        restored.into_iter().chain([(cluster_id.to_owned(), game.id)]).collect::<BTreeSet<_>>()
+    };
+    let wanted = origins(source.cluster_id(), original);
+    let is_related = |game: &GameRecord| !origins(&node.identity().cluster_id, game).is_disjoint(&wanted);
+    node.games().into_iter().filter(is_related).map(|game| game.name).filter(|name| name != SYSTEM_GAME).collect()
+}
+
+/// Returns the erasures in the repository's journal and those that this cluster has yet to write to it.
+pub(super) async fn journal(
+    node: &Node,
+    source: &Source,
+    request: &StartRestoreRequest,
+) -> Result<Vec<Erasure>, RestoreError> {
+    // The queue is read first, because an erasure leaves it once it is in the journal.
+    node.refresh_meta().await?;
+    let (meta, id) = (node.meta(), source.repository.marker().id);
+    let record = meta.backups().repositories.iter().find(|repository| repository.id == id);
+    let mut journal = source.repository.erasures().await?;
+    journal.erasures.extend(meta.pending_erasures(0).filter(|_| record.is_some()).map(|(_, erasure)| erasure.clone()));
+    let missed = journal.missed.max(record.map_or(0, |record| record.erasures_missed));
+    if missed > 0 && !request.accept_missed_erasures {
+        return Err(RestoreError::Damaged(format!(
+            "its journal lacks {missed} erasures; to restore anyway, pass --accept-missed-erasures and repeat them"
+        )));
+    }
+    Ok(journal.erasures)
+}
+
+/// Repeats a game's later erasures in its finished replay. Returns the replay and the number of erased players.
+pub(super) async fn repeat(
+    node: &Node,
+    source: &Source,
+    game: &GameRecord,
+    journal: &[Erasure],
+    mut replay: Replay,
+) -> Result<(Replay, usize), RestoreError> {
+    if game.name == SYSTEM_GAME {
+        return Ok((replay, 0));
+    }
+    let related = related_games(node, source, game);
+    let of_game = journal.iter().filter(|erasure| erasure.game == game.name || related.contains(&erasure.game));
+    let (times, hashes): (Vec<_>, Vec<_>) =
+        of_game.map(|erasure| ((Token(erasure.token), Hlc(erasure.hlc)), erasure.player_hash.clone())).unzip();
+    blocking(move || {
+        let erased = replay.forget(&times, |index, player| hashes[index] == format::hash(player.as_bytes()))?;
+        Ok((replay, erased))
+    })
+    .await
+}
+
+/// Returns the players that related games have erased since the restored time and still list as pending. These include
+/// the erasures during the restore.
+pub(super) async fn pending(
+    node: &Node,
+    source: &Source,
+    original: &GameRecord,
+    progress: &Progress,
+) -> BTreeSet<String> {
+    let (time, mut players) = (source.point.time, BTreeSet::new());
+    for game in related_games(node, source, original) {
+        let read = async {
+            let views = node.game_views(&game).await?;
+            blocking(move || {
+                let mut found = Vec::new();
+                for view in views {
+                    let erasures = view.erasures()?;
+                    found.extend(erasures.players().filter(|(_, at)| *at > time).map(|(player, _)| player.to_owned()));
+                }
+                Ok(found)
+            })
+            .await
+        };
+        // An unavailable game may be the reason for the restore.
+        match read.await {
+            Ok(found) => players.extend(found),
+            Err(failure) => progress.note(format!("cannot read the pending erasures of game {game:?}: {failure}")),
+        }
+    }
+    players
+}
+
+/// Makes this cluster write its future erasures to the repository, so that they hold in a second restore from it.
+pub(super) async fn keep_reporting(node: &Arc<Node>, source: &Source, progress: &Progress) {
+    let (location, id) = (source.location.clone(), source.repository.marker().id);
+    if node.meta().backups().repositories.iter().any(|known| known.id == id) {
+        return;
+    }
+    let record = RepositoryRecord { location, id, ..RepositoryRecord::default() };
+    progress.note(match node.change_backups(Change::Register(record)).await {
+        Ok(_) => "this cluster now adds its erasures to the repository; `galoo backup release` stops that".to_owned(),
+        Err(failure) => format!("this cluster's future erasures will not reach the repository: {failure}"),
+    });
+}

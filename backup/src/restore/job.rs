@@ -1,0 +1,340 @@
+//! The steps of one restore. The cluster changes only after every game has been replayed, and clients see nothing
+//! before the last step ([`galoo_node::staging`]).
+
+use std::{
+    collections::{BTreeSet, VecDeque},
+    io,
+    path::PathBuf,
+    sync::Arc,
+    time::{Duration, Instant},
+};
+
+use galoo_node::{
+    Node, NodeError,
+    access::{AuditEntry, AuditPages},
+};
+use galoo_proto::{
+    GameId, NodeId, ShardId,
+    data::ShardPosition,
+    meta::{GameRecord, PublishGames, Restored, StageGame, publish_games::Named},
+    restore::{RestoredGame, StartRestoreRequest, restore_status::Phase},
+    topic::SYSTEM_GAME,
+};
+use galoo_storage::{
+    shard::{NewIds, Replay},
+    view::View,
+};
+use prost::Message;
+
+use super::{
+    Progress, RestoreError, blocking,
+    dependents::Dependents,
+    erasures,
+    identities::{self, Original},
+    shards,
+    source::Source,
+};
+
+/// Maximum size of a game's definitions, and of the objects that are published with the games. Each is one meta command.
+const COMMAND_BYTES_MAX: usize = 4 << 20;
+/// Maximum attempts to claim new ids while other commands allocate them too.
+const STAGE_ATTEMPTS_MAX: u32 = 20;
+/// Interval between checks of the replication.
+const REPLICATION_POLL: Duration = Duration::from_millis(50);
+/// A restore fails if no further group reaches its full replication for this long.
+const REPLICATION_STALL_MAX: Duration = Duration::from_secs(3_600);
+/// Maximum entries of this cluster's audit log that move to a restored system game. The newest are kept.
+const AUDIT_ENTRIES_MAX: usize = 100_000;
+
+/// A game in the scratch directory.
+struct ReplayedGame<'a> {
+    record: &'a GameRecord,
+    name: &'a str,
+    replicas: u32,
+    replay: Arc<Replay>,
+    shards: Vec<(ShardId, View)>,
+}
+
+impl ReplayedGame<'_> {
+    fn groups(&self) -> BTreeSet<ShardId> {
+        self.shards.iter().map(|(group, _)| *group).collect()
+    }
+}
+
+fn refused<T>(reason: String) -> Result<T, RestoreError> {
+    Err(RestoreError::Refused(reason))
+}
+
+fn scratch_dir(node: &Node) -> PathBuf {
+    node.config().data_dir.join("restore")
+}
+
+/// Removes the scratch directory, and the hidden games of this node and of removed nodes. No restore may be running here.
+pub(super) async fn remove_remains(node: &Arc<Node>) -> Result<(), RestoreError> {
+    let (me, meta, path) = (node.identity().node(), node.meta(), scratch_dir(node));
+    let removed = blocking(move || match std::fs::remove_dir_all(&path) {
+        Err(source) if source.kind() != io::ErrorKind::NotFound => {
+            Err(galoo_storage::Error::File { action: "remove", path, source }.into())
+        }
+        _ => Ok(()),
+    });
+    let removed = removed.await;
+    node.discard_staged(|owner| owner == me || meta.was_removed(owner)).await?;
+    removed
+}
+
+pub(super) async fn run(
+    node: &Arc<Node>,
+    request: &StartRestoreRequest,
+    progress: &Progress,
+) -> Result<(), RestoreError> {
+    node.refresh_meta().await?;
+    remove_remains(node).await?;
+    check_target(node, request)?;
+    let source = Source::choose(node, request, progress).await?;
+    let job = Job { node, request, progress, source: &source };
+    let games = job.replay().await?;
+    let Dependents { mut publish, notes } = job.dependents(&games);
+    notes.into_iter().for_each(|note| progress.note(note));
+    check_size("the topics, pipes, users, keys and grants", &publish)?;
+    if request.dry_run {
+        return Ok(());
+    }
+
+    check_target(node, request)?;
+    node.discard_staged(|owner| !node.is_reachable(owner)).await?;
+    progress.begin(Phase::Installing, games.iter().map(|game| game.groups().len()).sum());
+    let mut staged = Vec::new();
+    for game in games {
+        let id = job.install(&game).await?;
+        publish.games.push(Named { id: id.0, name: game.name.to_owned() });
+        staged.push((game.record, id));
+    }
+    job.replicate(&publish.games).await?;
+    for (record, id) in staged {
+        for player in erasures::pending(node, &source, record, progress).await {
+            node.forget_in_staged(id, &player).await?;
+        }
+    }
+    job.publish(publish).await?;
+    erasures::keep_reporting(node, &source, progress).await;
+    Ok(())
+}
+
+fn restored_name(request: &StartRestoreRequest) -> &str {
+    if request.new_name.is_empty() { &request.game } else { &request.new_name }
+}
+
+fn check_target(node: &Node, request: &StartRestoreRequest) -> Result<(), RestoreError> {
+    let (meta, name) = (node.meta(), restored_name(request));
+    let owners = meta.staged_games().filter_map(|game| Some(NodeId(game.restored.as_ref()?.staging_node)));
+    if let Some(owner) = owners.filter(|owner| *owner != node.identity().node()).find(|owner| node.is_reachable(*owner))
+    {
+        return refused(format!("{owner} is running a restore; wait for it, or cancel it on that node"));
+    }
+    if !name.is_empty() {
+        return match meta.game(name) {
+            Some(_) => refused(format!("game {name:?} already exists; drop it, or choose another name with --as")),
+            None => Ok(()),
+        };
+    }
+    let game = meta.games().find(|game| game.name != SYSTEM_GAME).map(|game| format!("game {:?}", game.name));
+    match game.or_else(|| meta.topics().next().map(|topic| format!("topic {:?}", topic.name))) {
+        Some(found) => refused(format!(
+            "a whole cluster can be restored only into a cluster without games and topics, but this one has {found}; \
+             restore single games with --game"
+        )),
+        None => Ok(()),
+    }
+}
+
+fn check_size(what: &str, command: &impl Message) -> Result<(), RestoreError> {
+    match command.encoded_len() {
+        0..=COMMAND_BYTES_MAX => Ok(()),
+        bytes => refused(format!("{what} have {bytes} bytes; the limit of a restore is {COMMAND_BYTES_MAX}")),
+    }
+}
+
+struct Job<'a> {
+    node: &'a Arc<Node>,
+    request: &'a StartRestoreRequest,
+    progress: &'a Progress,
+    source: &'a Source,
+}
+
+impl<'a> Job<'a> {
+    fn replicas(&self, game: &GameRecord) -> Result<u32, RestoreError> {
+        let (nodes, wanted) = (self.node.placement_candidates().len(), self.request.replicas);
+        let fits = |replicas: &u32| *replicas as usize <= nodes;
+        let replicas =
+            if wanted == 0 { [game.replicas, 3, 1].into_iter().find(fits) } else { Some(wanted).filter(fits) };
+        let Some(replicas) = replicas else {
+            return refused(format!("replicas is {}; the cluster has {nodes} reachable active nodes", wanted.max(1)));
+        };
+        if wanted == 0 && replicas < game.replicas {
+            let (name, had) = (&game.name, game.replicas);
+            self.progress.note(format!("game {name:?} had {had} replicas and gets {replicas}, to fit this cluster"));
+        }
+        Ok(replicas)
+    }
+
+    async fn replay(&self) -> Result<Vec<ReplayedGame<'a>>, RestoreError> {
+        let (catalog, only) = (&self.source.catalogs.at, &self.request.game);
+        let records: Vec<_> = catalog.games().filter(|game| only.is_empty() || game.name == *only).collect();
+        let replicas = records.iter().map(|game| self.replicas(game)).collect::<Result<Vec<_>, _>>()?;
+        let groups =
+            catalog.shards().filter(|shard| shard.group == 0 && records.iter().any(|game| game.id == shard.game));
+        self.progress.begin(Phase::Replaying, groups.count());
+        let journal = erasures::journal(self.node, self.source, self.request).await?;
+        let replays = shards::replay(self.node, self.source, scratch_dir(self.node), &records, self.progress).await?;
+        let mut games = Vec::new();
+        for ((record, replicas), replay) in records.into_iter().zip(replicas).zip(replays) {
+            let (replay, erasures) = erasures::repeat(self.node, self.source, record, &journal, replay).await?;
+            let (shards, name) =
+                (replay.views()?, if only.is_empty() { &record.name } else { restored_name(self.request) });
+            let game = ReplayedGame { record, name, replicas, replay: Arc::new(replay), shards };
+            self.check_clock(&game)?;
+            check_size(&format!("the definitions of game {name:?}"), &self.stage_command(&game)?.0)?;
+            self.progress.lock().games.push(RestoredGame {
+                name: name.to_owned(),
+                shards: game.shards.len() as u32,
+                replicas,
+                events: game.shards.iter().map(|(_, view)| view.state().events).sum(),
+                erasures: erasures as u64,
+            });
+            games.push(game);
+        }
+        Ok(games)
+    }
+
+    /// Fails if restored timestamps are in this cluster's future. New writes would get those timestamps too.
+    fn check_clock(&self, game: &ReplayedGame<'_>) -> Result<(), RestoreError> {
+        let newest_ms = game.shards.iter().map(|(_, view)| view.hlc().millis()).max().unwrap_or(0);
+        let ahead_ms = newest_ms.saturating_sub(self.node.cluster_time_ms());
+        if ahead_ms > self.node.config().clock.offset_max_ms {
+            return refused(format!(
+                "game {:?} has timestamps {ahead_ms} ms ahead of this cluster's time; correct the clocks, run \
+                 `galoo cluster confirm-clock` if they are right, or restore an earlier time",
+                game.record.name
+            ));
+        }
+        Ok(())
+    }
+
+    fn dependents(&self, games: &[ReplayedGame<'_>]) -> Dependents {
+        let (catalogs, target) = (&self.source.catalogs, self.node.meta());
+        let mut dependents = match games.first().filter(|_| !self.request.game.is_empty()) {
+            None => Dependents::of_cluster(catalogs, &target),
+            Some(game) => {
+                // A sink translates the former shard ids when it starts.
+                let end =
+                    |(_, view): &(ShardId, View)| ShardPosition { shard: view.shard().0, seq: view.state().last_seq };
+                let ends: Vec<_> = game.shards.iter().map(end).collect();
+                let is_same_cluster = self.source.cluster_id() == self.node.identity().cluster_id;
+                Dependents::of_game(catalogs, &target, is_same_cluster, (&game.record.name, game.name), &ends)
+            }
+        };
+        for pipe in &dependents.publish.pipes {
+            dependents.notes.push(format!("{} {:?} of game {:?} is paused", pipe.kind().noun(), pipe.name, pipe.game));
+        }
+        for table in games.iter().flat_map(|game| &game.record.published_tables) {
+            let location = table.location.split('?').next().unwrap_or_default();
+            dependents.notes.push(format!("the Iceberg table {location} is not continued; publish to a new location"));
+        }
+        dependents
+    }
+
+    fn stage_command(&self, game: &ReplayedGame<'_>) -> Result<(StageGame, NewIds), RestoreError> {
+        let restored = Restored {
+            cluster_id: self.source.cluster_id().to_owned(),
+            game: game.record.id,
+            hlc: self.source.point.time.0,
+            staging_node: self.node.identity().node().0,
+            retention_paused: true,
+        };
+        let original = Original { catalog: &self.source.catalogs.at, game: game.record, shards: &game.shards };
+        Ok(identities::stage(original, self.node.meta().next_ids(), game.replicas, restored)?)
+    }
+
+    /// Stages a game and starts its groups on this node. Returns its new id.
+    async fn install(&self, game: &ReplayedGame<'_>) -> Result<GameId, RestoreError> {
+        for _ in 0..STAGE_ATTEMPTS_MAX {
+            let (stage, ids) = self.stage_command(game)?;
+            let name = stage.game.as_ref().map(|game| game.name.clone()).unwrap_or_default();
+            if !self.node.stage_game(stage).await? {
+                continue;
+            }
+            self.node.stage_tables(&name, &self.source.catalogs.at, GameId(game.record.id)).await?;
+            let ids = Arc::new(ids);
+            for group in game.groups() {
+                self.progress.check()?;
+                let (replay, new_ids) = (game.replay.clone(), ids.clone());
+                let export = blocking(move || Ok(replay.export(group, &new_ids)?)).await?;
+                self.node.install_group(ids.game, ShardId(ids.shard(group.0)?), export).await?;
+                self.progress.finish_group();
+            }
+            return Ok(ids.game);
+        }
+        refused("games, shards or rollups are being created too often; retry".to_owned())
+    }
+
+    async fn replicate(&self, games: &[Named]) -> Result<(), RestoreError> {
+        self.progress.begin(Phase::Replicating, 0);
+        let (mut most_done, mut advanced) = (0, Instant::now());
+        loop {
+            self.progress.check()?;
+            let (mut done, mut all) = (0, 0);
+            for game in games {
+                let counts = self.node.replicate_staged(GameId(game.id)).await?;
+                (done, all) = (done + counts.0 as u64, all + counts.1 as u64);
+            }
+            {
+                let mut status = self.progress.lock();
+                (status.groups_done, status.groups_total) = (done, all);
+            }
+            if done == all {
+                return Ok(());
+            } else if done > most_done {
+                (most_done, advanced) = (done, Instant::now());
+            } else if advanced.elapsed() > REPLICATION_STALL_MAX {
+                return refused(format!(
+                    "only {done} of {all} groups were replicated; check the nodes and their disks"
+                ));
+            }
+            tokio::time::sleep(REPLICATION_POLL).await;
+        }
+    }
+
+    async fn publish(&self, publish: PublishGames) -> Result<(), RestoreError> {
+        let replaces_system_game = publish.games.iter().any(|game| game.name == SYSTEM_GAME);
+        if !replaces_system_game && !publish.pipes.is_empty() {
+            self.node.ensure_system_game().await?;
+        }
+        let audit = if replaces_system_game { self.read_audit_log().await? } else { Vec::new() };
+        self.progress.check()?;
+        self.node.publish_games(publish.clone()).await?;
+
+        if let Err(failure) = self.node.copy_audit(&audit).await {
+            self.progress
+                .note(format!("this cluster's earlier audit entries remain only in the nodes' logs: {failure}"));
+        }
+        let meta = self.node.meta();
+        let pipes =
+            publish.pipes.iter().filter(|pipe| meta.pipe(&pipe.game, &pipe.name).is_none()).map(|pipe| &pipe.name);
+        let users = publish.users.iter().map(|user| &user.name).filter(|name| meta.user(name).is_none());
+        let keys = publish.api_keys.iter().map(|key| &key.id).filter(|id| meta.api_key(id).is_none());
+        for name in pipes.chain(users).chain(keys) {
+            self.progress.note(format!("{name:?} is not restored, because the cluster has too many such objects"));
+        }
+        Ok(())
+    }
+
+    async fn read_audit_log(&self) -> Result<Vec<AuditEntry>, NodeError> {
+        let (mut pages, mut entries) = (AuditPages::new(self.node.clone()), VecDeque::new());
+        while let Some(page) = pages.next_page().await? {
+            entries.extend(page);
+            entries.drain(..entries.len().saturating_sub(AUDIT_ENTRIES_MAX));
+        }
+        Ok(entries.into())
+    }
+}

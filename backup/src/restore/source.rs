@@ -1,0 +1,258 @@
+//! Chooses the backup and the time of a restore, and rebuilds the meta group's state, the *catalog*, from the repository.
+
+use std::{
+    collections::BTreeMap,
+    sync::Arc,
+    time::{Duration, Instant},
+};
+
+use galoo_cluster::{META_GROUP, meta::MetaState};
+use galoo_consensus::entry;
+use galoo_node::{Node, service::end_of_millisecond};
+use galoo_proto::{
+    Hlc,
+    backup::{RepositoryRecord, backup_change::Change},
+    limits::GAMES_MAX,
+    meta::{MetaCommand, ShardRecord, meta_command::Body},
+    restore::StartRestoreRequest,
+};
+use prost::Message;
+
+use super::{Progress, RestoreError};
+use crate::{
+    Error,
+    repository::{self, Origin, Repository, RestorePoint, Target},
+};
+
+/// How long a restore waits for this cluster's own log archive to reach the time that it needs.
+const ARCHIVE_WAIT_MAX: Duration = Duration::from_secs(30);
+/// Interval between checks of the archive during that wait.
+const ARCHIVE_POLL: Duration = Duration::from_millis(250);
+
+/// What a restore reads.
+pub(super) struct Source {
+    pub(super) location: String,
+    pub(super) repository: Repository,
+    pub(super) point: RestorePoint,
+    pub(super) catalogs: Catalogs,
+}
+
+/// The catalog at the restored time, and what happened to it later.
+pub(super) struct Catalogs {
+    pub(super) at: MetaState,
+    /// The newest catalog in the repository.
+    pub(super) latest: MetaState,
+    /// The initial shards of the games that were created between the backup and the restored time, by game id.
+    pub(super) created: BTreeMap<u64, Vec<ShardRecord>>,
+    /// The drops in the log archive, by game id. Beyond [`GAMES_MAX`], those of the oldest games are left out.
+    drops: BTreeMap<u64, DroppedGame>,
+}
+
+struct DroppedGame {
+    name: String,
+    hlc: Hlc,
+    /// The catalog just before the drop.
+    before: MetaState,
+}
+
+fn damaged(error: impl ToString) -> RestoreError {
+    RestoreError::Damaged(error.to_string())
+}
+
+impl Catalogs {
+    /// Replays the meta group up to the end of a point's pieces. Records only the drops of `only`, unless that is empty.
+    async fn read(
+        repository: &Repository,
+        point: &RestorePoint,
+        only: &str,
+        progress: &Progress,
+    ) -> Result<Self, RestoreError> {
+        let records = repository.meta_records(&point.manifest).await?;
+        let mut state = MetaState::load(records.iter().map(|(key, value)| (&key[..], &value[..]))).map_err(damaged)?;
+        let (mut at, mut created, mut drops) = (None, BTreeMap::new(), BTreeMap::new());
+        let mut log = repository.log(point);
+        while let Some((origin, run)) = log.next().await? {
+            progress.check()?;
+            for data in run.entries.iter().filter(|_| run.group == META_GROUP) {
+                for bytes in entry::commands(data).ok_or_else(|| damaged("an entry of the meta group is malformed"))? {
+                    let MetaCommand { hlc, body, .. } = MetaCommand::decode(bytes).map_err(damaged)?;
+                    let is_archived = origin == Origin::Archive;
+                    if is_archived && hlc > point.time.0 && at.is_none() {
+                        at = Some(state.clone());
+                    }
+                    if let Some(Body::DropGame(drop)) = &body
+                        && let Some(game) = state.game(&drop.name)
+                        && is_archived
+                        && (only.is_empty() || only == game.name)
+                    {
+                        drops.insert(
+                            game.id,
+                            DroppedGame { name: game.name.clone(), hlc: Hlc(hlc), before: state.clone() },
+                        );
+                        if drops.len() > GAMES_MAX {
+                            drops.pop_first();
+                        }
+                    }
+                    let (_, changes) = state.apply(bytes).map_err(damaged)?;
+                    if let Some(Body::CreateGame(create)) = &body
+                        && let Some(game) = state.game(&create.name)
+                        && is_archived
+                        && !changes.is_empty()
+                    {
+                        created
+                            .insert(game.id, state.shards().filter(|shard| shard.game == game.id).cloned().collect());
+                    }
+                }
+            }
+        }
+        Ok(Self { at: at.unwrap_or_else(|| state.clone()), latest: state, created, drops })
+    }
+
+    /// Returns the last drop of a game with this name up to `time`.
+    fn last_drop(&self, game: &str, time: Hlc) -> Option<&DroppedGame> {
+        self.drops.values().rfind(|drop| drop.name == game && drop.hlc <= time)
+    }
+
+    /// Returns whether the archive has the drop of a restored game.
+    pub(super) fn was_dropped(&self, game: &str) -> bool {
+        self.at.game(game).is_some_and(|game| self.drops.contains_key(&game.id))
+    }
+
+    fn end_of(&self, game: &str) -> Option<&MetaState> {
+        let Some(id) = self.at.game(game).map(|game| game.id) else { return Some(&self.latest) };
+        let exists = self.latest.game(game).is_some_and(|game| game.id == id);
+        if exists { Some(&self.latest) } else { self.drops.get(&id).map(|drop| &drop.before) }
+    }
+
+    /// Returns whether a restored game is in the newest catalog, or its drop is in the archive.
+    pub(super) fn knows_end_of(&self, game: &str) -> bool {
+        self.end_of(game).is_some()
+    }
+
+    /// Returns the newest known catalog that has a restored game.
+    pub(super) fn last_with(&self, game: &str) -> &MetaState {
+        self.end_of(game).unwrap_or(&self.at)
+    }
+}
+
+impl Source {
+    /// Returns the id of the cluster that wrote the repository.
+    pub(super) fn cluster_id(&self) -> &str {
+        &self.repository.marker().cluster_id
+    }
+
+    pub(super) async fn choose(
+        node: &Arc<Node>,
+        request: &StartRestoreRequest,
+        progress: &Progress,
+    ) -> Result<Self, RestoreError> {
+        let (location, game) = (repository::normalized(&request.location)?, request.game.as_str());
+        let repository = Repository::open(&location).await?;
+        let target = match (request.backup, request.at_ms) {
+            (0, None) => Target::Latest,
+            (0, Some(at_ms)) => Target::Time(end_of_millisecond(at_ms)),
+            (backup, _) => Target::Backup(backup),
+        };
+        let is_own = node.meta().backups().schedule.as_ref().is_some_and(|schedule| schedule.location == location)
+            && repository.marker().cluster_id == node.identity().cluster_id;
+        if is_own && request.backup == 0 {
+            let now_ms = node.cluster_time_ms();
+            // The archive of an idle cluster rarely advances. This changes nothing, but adds an entry to archive.
+            let record =
+                RepositoryRecord { location: location.clone(), id: repository.marker().id, ..Default::default() };
+            node.change_backups(Change::Register(record)).await?;
+            wait_for_archive(&repository, request.at_ms.map_or(now_ms, |at_ms| at_ms.min(now_ms)), progress).await?;
+        }
+        let mut point = repository.restore_point(target).await?;
+        let mut catalogs = Catalogs::read(&repository, &point, game, progress).await?;
+
+        if target != Target::Latest {
+            let newest = async {
+                Catalogs::read(&repository, &repository.restore_point(Target::Latest).await?, game, progress).await
+            };
+            match newest.await {
+                Ok(newest) => {
+                    catalogs.latest = newest.latest;
+                    catalogs.drops.extend(newest.drops);
+                }
+                // Damage to newer files may be the reason for the choice of an older time.
+                Err(RestoreError::Repository(failure)) if failure.is_damage() => {
+                    progress
+                        .note(format!("later revocations of users, keys and grants are unknown, because {failure}"));
+                }
+                Err(failure) => return Err(failure),
+            }
+        }
+        if !game.is_empty() && catalogs.at.game(game).is_none() {
+            if target != Target::Latest {
+                return Err(RestoreError::Refused(format!(
+                    "game {game:?} did not exist at that time; without --at and --backup, a dropped game is restored to \
+                     just before its drop"
+                )));
+            }
+            (point, catalogs) = last_existence(&repository, game, point, catalogs, progress).await?;
+        } else if let Some(drop) = catalogs.last_drop(game, point.time) {
+            let before_ms = drop.hlc.millis().saturating_sub(1);
+            progress.note(format!("an earlier game {game:?} was dropped; restore that one with --at {before_ms}"));
+        }
+        let mut status = progress.lock();
+        (status.backup, status.at_ms) = (point.manifest.id, point.time.millis());
+        Ok(Self { location, repository, point, catalogs })
+    }
+}
+
+/// Waits until the archive has the time `time_ms`, so that a restore right after a mistake has the last writes before it.
+async fn wait_for_archive(repository: &Repository, time_ms: u64, progress: &Progress) -> Result<(), RestoreError> {
+    let began = Instant::now();
+    loop {
+        progress.check()?;
+        match repository.restore_point(Target::Latest).await {
+            Ok(point) if point.time < end_of_millisecond(time_ms) && began.elapsed() < ARCHIVE_WAIT_MAX => {}
+            Ok(point) if point.time < end_of_millisecond(time_ms) => {
+                let lag_ms = time_ms - point.time.millis();
+                progress.note(format!("the log archive ends {lag_ms} ms early; see `galoo backup status`"));
+                return Ok(());
+            }
+            // The caller meets any error again, unless it does not need the newest backup.
+            _ => return Ok(()),
+        }
+        tokio::time::sleep(ARCHIVE_POLL).await;
+    }
+}
+
+/// Finds the last restorable time of a game that the newest point lacks, searching the backups from the newest.
+async fn last_existence(
+    repository: &Repository,
+    game: &str,
+    mut point: RestorePoint,
+    mut catalogs: Catalogs,
+    progress: &Progress,
+) -> Result<(RestorePoint, Catalogs), RestoreError> {
+    let (latest, mut older) = (catalogs.latest.clone(), repository.list().await?.backups);
+    loop {
+        if let Some(drop) = catalogs.last_drop(game, point.time) {
+            point.time = Hlc(drop.hlc.0.saturating_sub(1));
+            catalogs = Catalogs::read(repository, &point, game, progress).await?;
+            if catalogs.at.game(game).is_some() {
+                progress.note(format!("game {game:?} was dropped, and is restored to just before that"));
+                return Ok((point, Catalogs { latest, ..catalogs }));
+            }
+        } else if catalogs.at.game(game).is_some() {
+            progress.note(format!("game {game:?} was dropped later; the repository lacks its writes until then"));
+            return Ok((point, Catalogs { latest, ..catalogs }));
+        }
+        older.retain(|backup| backup.id < point.manifest.id);
+        let Some(backup) = older.pop() else {
+            return Err(Error::Refused(format!("no backup in the repository has a game {game:?}")).into());
+        };
+        // Later times belong to the next backup.
+        let until_ms = backup.restorable_until_ms.min(Hlc(point.manifest.closed_hlc).millis()).saturating_sub(1);
+        let target = if until_ms > backup.time_ms {
+            Target::Time(end_of_millisecond(until_ms))
+        } else {
+            Target::Backup(backup.id)
+        };
+        point = repository.restore_point(target).await?;
+        catalogs = Catalogs::read(repository, &point, game, progress).await?;
+    }
+}
