@@ -1,5 +1,6 @@
 //! `galoo backup`: takes, schedules, lists and verifies backups.
 
+pub(crate) mod restore;
 mod show;
 
 use std::{
@@ -108,6 +109,8 @@ pub enum BackupCommand {
         #[command(flatten)]
         connection: Connection,
     },
+    #[command(flatten)]
+    Restore(restore::RestoreCommand),
     /// Stop sending erasures to a repository that you have deleted or moved
     #[command(after_help = "Example: galoo backup release /mnt/old-backups")]
     Release {
@@ -168,6 +171,7 @@ pub(super) async fn run(command: BackupCommand) -> Result<(), Failure> {
             let status = connect(&connection).await?.get_backup_status(GetBackupStatusRequest {}).await;
             show::status(message(status)?, connection.json)
         }
+        BackupCommand::Restore(command) => restore::run(command).await,
         BackupCommand::Release { location, connection } => {
             let released = connect(&connection).await?.release_repository(ReleaseRepositoryRequest { location }).await;
             show::status(message(released)?, connection.json)

@@ -84,7 +84,7 @@ pub struct RollbackArgs {
 }
 
 /// Parses a time into Unix milliseconds. Accepts the form that the commands print.
-fn time_ms(text: &str) -> Result<u64, String> {
+pub(crate) fn time_ms(text: &str) -> Result<u64, String> {
     let zoned = || DateTime::parse_from_rfc3339(text).ok().map(|time| time.timestamp_millis());
     let utc = || {
         let time = NaiveDateTime::parse_from_str(text, "%Y-%m-%d %H:%M:%S%.f").ok()?;

@@ -22,7 +22,8 @@ pub(super) async fn status(args: StatusArgs) -> Result<(), Failure> {
     if args.check {
         return check::run(&args.connection).await;
     }
-    let status = args.connection.connect().await?.status().await?;
+    let client = args.connection.connect().await?;
+    let (status, retention_paused) = (client.status().await?, crate::backup::restore::retention_paused(&client).await);
     let [cluster_version, cluster_version_max] =
         [status.cluster_version, status.cluster_version_max].map(|number| ClusterVersion::from_number(number).number());
     if args.connection.json {
@@ -31,7 +32,7 @@ pub(super) async fn status(args: StatusArgs) -> Result<(), Failure> {
         return output::line(json!({
             "version": status.version, "cluster_id": status.cluster_id, "node_id": status.node_id,
             "grpc": status.grpc_addr, "pg": status.pg_addr, "http": status.http_addr,
-            "failed_replicas": status.failed_replicas,
+            "failed_replicas": status.failed_replicas, "retention_paused": retention_paused,
             "diverged": status.diverged, "clock_problem": status.clock_problem,
             "cluster_version": cluster_version, "cluster_version_max": cluster_version_max,
             "damaged": status.damaged, "games": games, "nodes": nodes.collect::<Vec<_>>(), "shards": shards.collect::<Vec<_>>(),
@@ -48,6 +49,12 @@ pub(super) async fn status(args: StatusArgs) -> Result<(), Failure> {
     }
     for node in status.nodes.iter().filter(|node| !node.clock_problem.is_empty()) {
         output::line(format_args!("\nclock of n{}: {}", node.id, node.clock_problem))?;
+    }
+    if !retention_paused.is_empty() {
+        let games = retention_paused.join(", ");
+        output::line(format_args!(
+            "\nretention is paused since a restore: {games}; see `galoo backup resume-retention`"
+        ))?;
     }
     status.damaged.iter().try_for_each(|damage| output::line(format_args!("\ncorruption on this node: {damage}")))?;
     for failure in &status.failed_replicas {

@@ -1,0 +1,347 @@
+"""Restores on real processes. Usage: run.py GALOO SCENARIO..., with the names of the functions in SCENARIOS."""
+
+import asyncio
+import json
+import shutil
+import subprocess
+import sys
+import time
+from concurrent.futures import ThreadPoolExecutor
+from pathlib import Path
+
+SDK = Path(__file__).resolve().parents[3] / "sdk"
+sys.path[:0] = [str(SDK / "conformance"), str(SDK / "python" / "src")]
+
+import trade  # noqa: E402
+
+import galoo  # noqa: E402
+from cluster import expect, expect_equal, running, wait_until  # noqa: E402
+
+ROLLUP = "SELECT time_bucket('1 hour', event_time) AS bucket, {}, count(*) AS events FROM events GROUP BY 1, 2"
+
+
+def now_ms():
+    """Returns a millisecond that is after all earlier writes and before all later ones."""
+    time.sleep(0.005)
+    now = time.time_ns() // 1_000_000
+    time.sleep(0.005)
+    return now
+
+
+def command(cluster, *words, stdin=None):
+    address = cluster.nodes[0].grpc
+    return subprocess.run(
+        [cluster.binary, *words, "--addr", address], input=stdin, capture_output=True, text=True, timeout=300
+    )
+
+
+def refused(cluster, code, reason, *words):
+    done = command(cluster, *words)
+    expect(done.returncode == code and reason in done.stderr, f"{words}: {done.returncode} {done.stdout}{done.stderr}")
+
+
+def sql(cluster, game, query, auth=None):
+    with galoo.connect(cluster.urls, game) as client:
+        return [tuple(row) for row in client.sql(query, auth=auth)]
+
+
+def games(cluster):
+    return cluster.cli("status")["games"]
+
+
+def backups(cluster, repository):
+    listed = cluster.cli("backup", "list", "--from", repository)
+    return listed["backups"] if isinstance(listed, dict) else listed
+
+
+def schedule(cluster):
+    """Starts the log archive, and waits for the first backup. Returns the repository."""
+    repository = str(cluster.scratch / "repository")
+    cluster.cli("backup", "schedule", "--to", repository, "--every", "1d", "--keep", "7d")
+    wait_until(lambda: backups(cluster, repository), "the first backup")
+    return repository
+
+
+def wait_for_archive(cluster, repository):
+    now = now_ms()
+    # The archive of an idle cluster advances only once a minute. Even a rejected command adds a log entry.
+    command(cluster, "game", "drop", "absent")
+    wait_until(lambda: backups(cluster, repository)[-1]["restorable_until_ms"] > now, "the log archive")
+
+
+def restore(cluster, repository, *flags):
+    status = cluster.cli("backup", "restore", "--from", repository, *map(str, flags), node=cluster.nodes[0])
+    expect_equal(status["phase"], "done", "the restore's phase")
+    return status
+
+
+def earn(cluster, game, player, gold):
+    cluster.cli("put", "--game", game, player, "bag:gold", "--increment", str(gold), "--event", "earned")
+
+
+def expect_gold(cluster, game, gold):
+    """Checks the state, and that exactly these players are in the leaderboard, the events and the rollup."""
+    found = sql(cluster, game, "SELECT player_id, value::bigint FROM state WHERE qualifier = 'gold'")
+    expect_equal(dict(found), gold, f"the gold in {game}")
+    for table in ["events", "per_player"]:
+        found = {player for (player,) in sql(cluster, game, f"SELECT player_id FROM {table}")}
+        expect_equal(found, set(gold), f"the players in {game}.{table}")
+    with galoo.connect(cluster.urls, game) as client:
+        found = {entry.player_id: entry.score for entry in client.leaderboard("rich").top(100).entries}
+    expect_equal(found, gold, f"the leaderboard of {game}")
+
+
+def create_rpg(cluster):
+    cluster.cli("game", "create", "rpg", "--shards", "4", "--groups", "2")
+    cluster.cli("leaderboard", "create", "rpg", "rich", "--cell", "bag:gold", "--mode", "latest")
+    sql(cluster, "rpg", f"CREATE ROLLUP per_player AS {ROLLUP.format('player_id')}")
+
+
+def restart(cluster):
+    for node in cluster.nodes:
+        cluster.kill(node)
+    for node in cluster.nodes:
+        cluster._launch(node)
+    for node in cluster.nodes:
+        cluster._wait_for_line(node, "galoo ready")
+
+
+def one_game(binary):
+    """Times between writes, forgotten players, a dropped game, revoked keys and a damaged backup."""
+    with running(binary, 1) as cluster:
+        create_rpg(cluster)
+        sql(cluster, "rpg", "CREATE TABLE prices (item text, price bigint)")
+        sql(cluster, "rpg", "INSERT INTO prices VALUES ('sword', 7)")
+        sql(cluster, "rpg", "CREATE VIEW z_prices AS SELECT price FROM prices")
+        sql(cluster, "rpg", "CREATE VIEW a_total AS SELECT sum(price)::bigint AS total FROM z_prices")
+        kept, revoked = (cluster.cli("key", "create", "rpg", "--scope", "ingest")["id"] for _ in range(2))
+        for player in ["ann", "bob", "eve"]:
+            earn(cluster, "rpg", player, 1)
+        cluster.cli("append", "--game", "rpg", "ghost", "login")
+        cluster.cli("compact", "--game", "rpg")
+        repository = schedule(cluster)
+        [backup] = backups(cluster, repository)
+
+        earn(cluster, "rpg", "ann", 10)
+        between = now_ms()
+        earn(cluster, "rpg", "ann", 100)
+        for player in ["eve", "ghost"]:
+            cluster.cli("forget", "--game", "rpg", player)
+        earn(cluster, "rpg", "eve", 5)
+        cluster.cli("key", "revoke", "rpg", revoked)
+        cluster.cli("game", "create", "newer")
+        earn(cluster, "newer", "zoe", 3)
+
+        start = ["backup", "restore", "--from", repository]
+        refused(cluster, 3, "already exists", *start, "--game", "rpg")
+        refused(cluster, 3, "without games", *start)
+        refused(cluster, 3, "no backup", *start, "--game", "absent")
+        refused(cluster, 3, "reachable", *start, "--game", "rpg", "--as", "x", "--replicas", "3")
+        restore(cluster, repository, "--game", "rpg", "--as", "x", "--dry-run")
+        expect_equal(games(cluster), ["newer", "rpg"], "the games after a dry run")
+
+        restore(cluster, repository, "--game", "rpg", "--as", "between", "--at", between)
+        expect_gold(cluster, "between", {"ann": 11, "bob": 1})
+        expect_equal(sql(cluster, "between", "SELECT total FROM a_total"), [(7,)], "the view")
+        expect_equal(cluster.cli("key", "list", "between"), [], "the keys of a copy")
+        earn(cluster, "between", "bob", 1)
+        restore(cluster, repository, "--game", "newer", "--as", "newer_copy")
+        expect_equal(sql(cluster, "newer_copy", "SELECT player_id FROM state"), [("zoe",)], "a game without snapshots")
+
+        wait_for_archive(cluster, repository)
+        earn(cluster, "rpg", "bob", 1000)
+        cluster.cli("game", "drop", "rpg")
+        restore(cluster, repository, "--game", "rpg")
+        expect_gold(cluster, "rpg", {"ann": 111, "bob": 1001, "eve": 5})
+        keys = [(key["id"], key["enabled"]) for key in cluster.cli("key", "list", "rpg")]
+        expect_equal(keys, [(kept, True)], "the keys of the dropped game")
+
+        cluster.cli("game", "alter", "newer_copy", "--retention", "1s")
+        cluster.cli("game", "alter", "newer", "--retention", "1s")
+        count = "SELECT count(*) FROM events"
+        wait_until(lambda: sql(cluster, "newer", count) == [(0,)], "the retention of the original")
+        expect_equal(sql(cluster, "newer_copy", count), [(1,)], "the events while retention is paused")
+        cluster.cli("backup", "resume-retention", "--game", "newer_copy")
+        wait_until(lambda: sql(cluster, "newer_copy", count) == [(0,)], "the resumed retention")
+        expect_equal(cluster.cli("backup", "restore-status")["retention_paused"], ["between", "rpg"], "paused games")
+
+        restart(cluster)
+        expect_gold(cluster, "between", {"ann": 11, "bob": 2})
+
+        with running(binary, 1) as other:
+            damaged = shutil.copytree(repository, other.scratch / "damaged")
+            start = ["backup", "restore", "--from", str(damaged), "--backup", str(backup["id"])]
+            file = max((damaged / "objects" / f"{backup['id']:020}").iterdir(), key=lambda file: file.stat().st_size)
+            intact = file.read_bytes()
+            file.write_bytes(intact[:-1] + bytes([intact[-1] ^ 1]))
+            refused(other, 1, "damaged", *start)
+            file.unlink()
+            refused(other, 1, "missing", *start)
+            expect_equal((games(other), other.cli("shard", "list")), ([], []), "the cluster after failed restores")
+            expect(not (other.nodes[0].directory / "data" / "restore").exists(), "the scratch directory remains")
+            file.write_bytes(intact)
+            # This cluster knows of the erasures only from the repository.
+            restore(other, str(damaged), "--backup", backup["id"])
+            expect_gold(other, "rpg", {"ann": 1, "bob": 1})
+
+
+def split(cluster, game):
+    """Splits the game's first shard, and returns it and its child."""
+    before = [shard["shard"] for shard in cluster.shards(game)]
+    cluster.cli("shard", "split", f"s{before[0]}")
+    [child] = [shard["shard"] for shard in cluster.shards(game) if shard["shard"] not in before]
+    return before[0], child
+
+
+def topic_records(cluster):
+    [topic] = cluster.cli("topic", "list")
+    return topic["records"]
+
+
+def whole_cluster(binary):
+    """A split and a merge in the archive, a topic with its sink, and users, restored from one node onto three."""
+    with running(binary, 1) as source, running(binary, 3) as target:
+        create_rpg(source)
+        source.cli("topic", "create", "copies", "--partitions", "2")
+        source.cli("sink", "create", "copy", "--game", "rpg", "--topic", "copies")
+        gold = {f"p{number}": 0 for number in range(16)}
+
+        def pay_everybody(cluster):
+            with galoo.connect(cluster.urls, "rpg") as client:
+                transaction = client.transaction()
+                for player in gold:
+                    transaction.player(player).increment("bag", "gold", 1).event("earned", {})
+                    gold[player] += 1
+                transaction.commit()
+
+        pay_everybody(source)
+        repository = schedule(source)
+        parent, child = split(source, "rpg")
+        pay_everybody(source)
+        unmerged, unmerged_gold = now_ms(), dict(gold)
+        source.cli("shard", "merge", f"s{child}", "--into", f"s{parent}")
+        pay_everybody(source)
+        wait_until(lambda: topic_records(source) == 3 * len(gold), "the sink")
+        source.cli("sink", "pause", "copy", "--game", "rpg")
+        pay_everybody(source)
+        for user in ["ann", "bob"]:
+            expect_equal(command(source, "user", "set", user, stdin="old password\n").returncode, 0, "user set")
+        at = now_ms()
+        command(source, "user", "set", "ann", stdin="new password\n")
+        source.cli("user", "drop", "bob")
+        wait_for_archive(source, repository)
+
+        restore(target, repository, "--game", "rpg", "--as", "unmerged", "--at", unmerged)
+        expect_gold(target, "unmerged", unmerged_gold)
+        expect_equal(len({shard["group"] for shard in target.shards("unmerged")}), 3, "the groups before the merge")
+        target.cli("game", "drop", "unmerged")
+
+        status = restore(target, repository, "--at", at, "--replicas", 3)
+        expect(any('"bob" was dropped' in note for note in status["notes"]), f"the notes: {status['notes']}")
+        count = sql(target, "rpg", "SELECT count(*) FROM events", ("ann", "new password"))
+        expect_equal(count, [(4 * len(gold),)], "the events")
+        target.cli("user", "drop", "ann")
+        expect_equal(len({shard["group"] for shard in target.shards("rpg")}), 2, "the groups after the merge")
+        expect_equal(topic_records(target), 3 * len(gold), "the restored records")
+        restart(target)
+        pay_everybody(target)
+        expect_gold(target, "rpg", gold)
+        target.check_replicas("rpg")
+        # The sink continues from its checkpoint, which has the former shard ids.
+        target.cli("sink", "resume", "copy", "--game", "rpg")
+        wait_until(lambda: target.cli("sink", "list", "--game", "rpg")[0]["lag"] == 0, "the restored sink")
+        expect_equal(topic_records(target), 5 * len(gold), "the records after the sink has resumed")
+
+
+def interrupted(binary):
+    """A cancelled restore and a crash of the restoring node leave nothing, and the command can be repeated."""
+    with running(binary, 3) as cluster:
+        create_rpg(cluster)
+        earn(cluster, "rpg", "ann", 1)
+        repository = str(cluster.scratch / "repository")
+        cluster.cli("backup", "create", "--to", repository)
+        node, shards = cluster.nodes[0], len(cluster.cli("shard", "list"))
+
+        def start():
+            flags = ["--from", repository, "--game", "rpg", "--as", "copy", "--detach"]
+            cluster.cli("backup", "restore", *flags, node=node)
+            wait_until(lambda: len(cluster.cli("shard", "list")) > shards, "the hidden shards")
+            expect_equal(games(cluster), ["rpg"], "the games during a restore")
+
+        start()
+        expect("cancelled" in cluster.cli("backup", "cancel-restore", node=node)["error"], "the restore has ended")
+        wait_until(lambda: len(cluster.cli("shard", "list")) == shards, "the cleanup after a cancellation")
+        start()
+        cluster.kill(node)
+        cluster.restart(node)
+        wait_until(lambda: len(cluster.cli("shard", "list")) == shards, "the cleanup after a crash")
+        expect(not (node.directory / "data" / "restore").exists(), "the scratch directory remains")
+        restore(cluster, repository, "--game", "rpg", "--as", "copy")
+        cluster.check_replicas("copy")
+        cluster.kill(node)
+        expect_gold(cluster, "copy", {"ann": 1})
+
+
+def expect_trades(cluster, game):
+    """Checks that the state equals the replayed events and conserves gold and items. Returns the answers."""
+    with galoo.connect(cluster.urls, game) as client:
+        answers = trade.stored_answers(client)
+    expect_equal(answers["gold"], trade.ANSWERS["gold"], "the gold")
+    cluster.cli("rollup", "verify", "--game", game, "per_type")
+    counted = sql(cluster, game, "SELECT sum(events)::bigint FROM per_type WHERE event_type = 'traded'")
+    expect_equal(counted, [(2 * answers["trades"],)], "the rollup")
+    return answers
+
+
+def during_trade(binary):
+    """A backup during TRADE, with a split and a leader kill, is restored onto five nodes."""
+    count, game = 3000, trade.GAME
+    with running(binary, 3) as source:
+        source.cli("game", "create", game, "--shards", "4")
+        source.cli("invariant", "set", game, "items", "--cell", "items", "--floor", "1", "--conserved")
+        source.cli("invariant", "set", game, "gold", "--cell", "wallet:gold", "--floor", "0", "--conserved")
+        sql(source, game, f"CREATE ROLLUP per_type AS {ROLLUP.format('event_type')}")
+        with galoo.connect(source.urls, game) as client:
+            trade.create_players(client)
+        with ThreadPoolExecutor() as pool:
+            playing = pool.submit(asyncio.run, trade.play(source.urls, count))
+            traded = "SELECT count(*) FROM events WHERE event_type = 'traded'"
+            wait_until(lambda: sql(source, game, traded)[0][0] > 100, "the first trades")
+            backing_up = pool.submit(schedule, source)
+            parent, _ = split(source, game)
+            [leader] = [shard["leader"] for shard in source.shards(game) if shard["shard"] == parent]
+            [victim] = [node for node in source.nodes if node.id == leader]
+            source.kill(victim)
+            source.restart(victim)
+            repository = backing_up.result()
+            split(source, game)
+            middle = now_ms()
+            expect(not playing.done(), "the trades ended before the backup; raise their count")
+            playing.result()
+        wait_for_archive(source, repository)
+        [backup] = backups(source, repository)
+        for node in source.nodes:
+            source.kill(node)
+
+        with running(binary, 5) as target:
+            restore(target, repository)
+            expect_equal(expect_trades(target, game), trade.model(count), "the answers at the newest time")
+            shards = target.shards(game)
+            expect_equal([len(shard["voters"]) for shard in shards], [3] * 6, "the replicas")
+            expect_equal(len({voter for shard in shards for voter in shard["voters"]}), 5, "the nodes with replicas")
+            restore(target, repository, "--game", game, "--as", "base", "--backup", backup["id"])
+            restore(target, repository, "--game", game, "--as", "middle", "--at", middle)
+            restart(target)
+            trades = [expect_trades(target, name)["trades"] for name in ["base", "middle", game]]
+            expect(0 < trades[0] < trades[1] < trades[2] == count, f"the restored trades: {trades}")
+            for name in ["base", "middle", game]:
+                target.check_replicas(name)
+            print(json.dumps({"trades": trades}))
+
+
+SCENARIOS = {scenario.__name__: scenario for scenario in [one_game, whole_cluster, interrupted, during_trade]}
+
+if __name__ == "__main__":
+    for name in sys.argv[2:]:
+        SCENARIOS[name](sys.argv[1])
+        print(f"{name}: ok")
