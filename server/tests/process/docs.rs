@@ -224,3 +224,28 @@ fn security() {
 fn recovery() {
     run_examples("docs/recovery.md");
 }
+
+#[test]
+fn tls() {
+    run_examples("docs/tls.md");
+}
+
+#[test]
+fn backup() {
+    run_examples("docs/backup.md");
+}
+
+#[test]
+fn restore() {
+    run_examples("docs/restore.md");
+}
+
+#[test]
+fn cold_storage() {
+    run_examples("docs/cold-storage.md");
+}
+
+#[test]
+fn monitoring() {
+    run_examples("docs/monitoring.md");
+}
