@@ -30,8 +30,10 @@ use galoo_consensus::{
 };
 use galoo_proto::{Hlc, Keyspace, NodeId, ShardId, TokenRange, meta::ShardRecord};
 use galoo_storage::{
-    compaction::destroy_keyspace,
-    shard::keyspace_of_child,
+    compaction::{destroy_keyspace, keyspaces},
+    engine::{Family, WriteBatch},
+    key,
+    shard::{keyspace_of_child, read_colocated},
     snapshot::{Export, Import},
 };
 
@@ -184,6 +186,9 @@ impl Recovery {
     pub fn finish(self) -> Result<String> {
         let (base, newest) = (&self.survivors[0], &self.survivors[self.newest]);
         let numbered = base.log.groups()?.into_iter().map(|(_, record)| record.keyspace);
+        // An unfinished snapshot has no record.
+        let stored = keyspaces(base.engine.as_ref())?.into_iter().chain(base.files.keyspaces()?);
+        let numbered = numbered.chain(stored.map(|keyspace| keyspace.0));
         let mut last = numbered.filter(|keyspace| *keyspace < keyspace_of_child(ShardId(0)).0).max().unwrap_or(0);
         let (mut writes, mut shards) = (Vec::new(), Vec::new());
         for Replica { survivor, group } in &self.chosen {
@@ -193,6 +198,11 @@ impl Recovery {
                 keyspace = Keyspace(last);
                 copy_group(&self.survivors[*survivor], group.keyspace, base, keyspace)?;
             }
+            // The records of split children name the old nodes, and a node discards a child that does not name it.
+            let mut batch = WriteBatch::default();
+            let colocated = read_colocated(base.engine.as_ref(), keyspace)?.into_iter().map(|shard| shard.keyspace);
+            colocated.chain([keyspace]).for_each(|one| batch.delete_range(Family::Meta, key::children(one)));
+            base.engine.write(batch)?;
             // As for the child of a split, the new log starts after the state's index.
             let record = GroupRecord {
                 keyspace: keyspace.0,
@@ -212,7 +222,11 @@ impl Recovery {
             }));
         }
         let seen = self.survivors.iter().flat_map(|survivor| &survivor.groups).flat_map(|group| &group.shards);
-        let last_shard = seen.map(|shard| shard.id).max().unwrap_or(ShardId(0));
+        let last_shard = seen.map(|shard| shard.id).fold(galoo_cluster::FIRST_SHARD, ShardId::max);
+        // A node allocates keyspaces above those in its log, and a merged shard's keyspace is in no group's record. So a
+        // tombstone reserves all that are in use, under an id that the new cluster skips.
+        let reservation = GroupRecord { keyspace: last, destroyed: true, ..GroupRecord::default() };
+        writes.push((GroupId(last_shard.0 + 1), GroupWrite { record: Some(reservation), ..GroupWrite::default() }));
         let records = MetaState::recovered(newest.meta_records.clone(), NodeId(NODE), shards, &self.gaps, last_shard)?;
         // The node deletes the keyspaces that were not chosen when it starts.
         destroy_keyspace(&base.engine, META_KEYSPACE)?;

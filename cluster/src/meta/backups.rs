@@ -21,7 +21,7 @@ use crate::FIRST_SHARD;
 
 /// The prefix of the keys of all records of backups.
 pub const BACKUP: &[u8] = b"backup/";
-const STATE: &[u8] = b"backup/state";
+pub(super) const STATE: &[u8] = b"backup/state";
 const ERASURE: &[u8] = b"backup/erasure/";
 
 /// Maximum repositories that receive erasures.

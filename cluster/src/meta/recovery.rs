@@ -2,14 +2,18 @@
 
 use galoo_proto::{
     NodeId, ShardId, TokenRange,
+    backup::BackupState,
     meta::{GameRecord, NextIds, NodeRecord, ShardRecord},
 };
 use prost::Message;
 
-use super::{GAME, MetaDecodeError, MetaState, NEXT, NODE, RecordChange, SHARD, key, members::shard_change};
+use super::{
+    GAME, MetaDecodeError, MetaState, NEXT, NODE, RecordChange, SHARD, backups::STATE as BACKUP_STATE, key,
+    members::shard_change,
+};
 
 /// The prefixes of records that describe the old cluster's nodes or their work.
-const OF_OLD_CLUSTER: [&[u8]; 7] = [NODE, SHARD, GAME, NEXT, b"broker/", b"backup", b"restore"];
+const OF_OLD_CLUSTER: [&[u8]; 6] = [NODE, SHARD, GAME, NEXT, BACKUP_STATE, b"broker/"];
 /// The ids and revisions that are skipped. A surviving shard may know later ones than the surviving metadata.
 const SKIPPED_IDS: u64 = 1 << 20;
 
@@ -42,10 +46,18 @@ impl MetaState {
         }
         for game in old.games() {
             let count = shards.iter().filter(|shard| shard.game == game.id).count() as u32;
-            let game = GameRecord { shards: count, recovered: true, ..game.clone() };
+            let game = GameRecord { shards: count, recovered: true, published_tables: Vec::new(), ..game.clone() };
             changes.push((key(GAME, game.name.as_bytes()), Some(game.encode_to_vec())));
         }
-        changes.extend(shards.into_iter().map(|shard| shard_change(&ShardRecord { voters: vec![node.0], ..shard })));
+        for shard in shards {
+            let former_ids = old.shard(ShardId(shard.id)).map(|old| old.former_ids.clone()).unwrap_or_default();
+            changes.push(shard_change(&ShardRecord { voters: vec![node.0], former_ids, ..shard }));
+        }
+        // The old cluster's repositories take no more backups, but still receive erasures.
+        if !old.backups().repositories.is_empty() {
+            let backups = BackupState { schedule: None, job: None, ..old.backups().clone() };
+            changes.push((BACKUP_STATE.to_vec(), Some(backups.encode_to_vec())));
+        }
         let next = NextIds {
             game: old.next.game,
             shard: next_shard,

@@ -203,7 +203,9 @@ impl Survivor {
                 .with_context(|| format!("cannot copy {}", source.join(name).display()))
         };
         copy("data", |path| path.extension().is_some_and(|extension| extension == "sst" || extension == "blob"))?;
-        copy("segments", |_| true)?;
+        copy("segments", |path| {
+            path.extension().is_some_and(|extension| extension == "parquet" || extension == "cold")
+        })?;
         copy("log", |_| false)?;
         let engine: Arc<dyn Engine> = Arc::new(RocksEngine::open(&dir.join("data"), &Options::default())?);
         let files = Arc::new(crate::cold::open_offline(&dir.join("segments"), &dir.join("cold-cache"))?);

@@ -104,6 +104,11 @@ def one_of_three(binary):
         survivor = old.nodes[0]
         old.cli("game", "create", "rpg", "--shards", "4", "--groups", "2")
         old.cli("game", "create", "idle", "--shards", "2", "--groups", "1")
+        # The merged shard has the highest keyspace, and no group's record names it.
+        old.cli("game", "create", "merged", "--shards", "2")
+        old.cli("import", "--game", "merged", str(EVENTS))
+        into, merged = (f"s{shard['shard']}" for shard in old.shards("merged"))
+        old.cli("shard", "merge", merged, "--into", into)
         old.cli("import", "--game", "rpg", str(EVENTS))
         sql(old, ROLLUP)
         old.cli("compact", "--game", "rpg")
@@ -133,7 +138,7 @@ def one_of_three(binary):
 
         with recovered(old, [survivor]) as (new, plan):
             expect_equal((plan["lost_nodes"], plan["torn_transactions"]), (["n2", "n3"], []), "the plan")
-            expect_equal([shard["lost"] for shard in plan["shards"]], [False] * 8, "the lost shards")
+            expect_equal([shard["lost"] for shard in plan["shards"]], [False] * 10, "the lost shards")
             new.check_replicas("rpg")
             # The new cluster no longer depends on the recovered node.
             new.kill(new.nodes[0])
@@ -153,6 +158,9 @@ def one_of_three(binary):
             new.restart(new.nodes[0])
             new.cli("shard", "split", first)
             new.cli("game", "create", "later", "--shards", "1")
+            new.cli("append", "--game", "later", "ann", "login")
+            for game in ["later", "merged"]:
+                new.check_replicas(game)
 
 
 def two_of_five(binary):

@@ -222,8 +222,17 @@ impl ColdTier {
         }
     }
 
-    /// Checks that the store is reachable and has its sentinel. Creates the sentinel if the node has no objects.
+    /// Checks that the store is reachable, and that it has its sentinel if the node has objects.
     pub fn check_store(&self) -> Result<()> {
+        if !self.lock().objects.is_empty() {
+            return self.expect_sentinel();
+        }
+        self.store.size(SENTINEL).map(drop).map_err(|cause| self.unavailable(cause))
+    }
+
+    /// Like [`Self::check_store`], but creates the sentinel before the first object. Any earlier, a node that starts
+    /// before the directory is mounted would leave one in the mount point, and make a later outage look like data loss.
+    fn prepare_store(&self) -> Result<()> {
         if !self.lock().objects.is_empty() {
             return self.expect_sentinel();
         }
@@ -249,7 +258,7 @@ impl ColdTier {
         if self.holds(key.0, key.1) && !self.is_inherited(key.0, key.1) {
             return Ok(false);
         }
-        self.check_store()?;
+        self.prepare_store()?;
         *uploads += 1;
         let scope = ObjectScope { game, tokens: record.token_min..=record.token_max };
         let name = format!("{}/{}", self.options.prefix, scope.file_name(self.options.run, *uploads));
