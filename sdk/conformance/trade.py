@@ -10,6 +10,7 @@ import hashlib
 from collections import Counter
 from collections.abc import Iterable, Iterator
 from dataclasses import dataclass
+from itertools import islice
 from typing import Any
 
 import galoo
@@ -139,8 +140,11 @@ def create_players(game: galoo.Game) -> None:
         tx.commit(source=True)
 
 
-async def play(urls: list[str], count: int) -> None:
-    """Runs the trades concurrently. Each waits for the previous trades of its players, which fixes the result."""
+async def play(urls: list[str], count: int, first: int = 0) -> None:
+    """Runs the trades from number `first` up to `count` concurrently.
+
+    Each waits for the previous trades of its players, which fixes the result.
+    """
     slots = asyncio.Semaphore(CONCURRENCY)
 
     async def perform(trade: Trade, predecessors: list[asyncio.Task[None]]) -> None:
@@ -161,7 +165,7 @@ async def play(urls: list[str], count: int) -> None:
 
     latest: dict[int, asyncio.Task[None]] = {}
     async with galoo.connect_async(urls, GAME) as game, asyncio.TaskGroup() as group:
-        for trade in generate(count):
+        for trade in islice(generate(count), first, None):
             task = group.create_task(perform(trade, [latest[player] for player in trade.players if player in latest]))
             latest.update(dict.fromkeys(trade.players, task))
 
