@@ -81,10 +81,15 @@ fn accepted_keys(prefix: &str) -> Option<BTreeSet<String>> {
     Some(keys)
 }
 
-/// Validates a configuration file that consists of `line`. Publishing is enabled, so that its interval is visible.
+/// Parses a configuration file that consists of `line`. Publishing and cold storage are enabled, so that their
+/// other keys are visible.
+fn parse(line: &str) -> Result<File, toml::de::Error> {
+    toml::from_str(&format!("iceberg.folder = \"lake\"\ncold.location = \"/cold\"\n{line}"))
+}
+
+/// Validates the file that [`parse`] returns.
 fn load(line: &str) -> Result<Config, ConfigError> {
-    let text = format!("iceberg.folder = \"lake\"\n{line}");
-    let file: File = toml::from_str(&text).unwrap_or_else(|error| panic!("cannot parse {line}: {error}"));
+    let file = parse(line).unwrap_or_else(|error| panic!("cannot parse {line}: {error}"));
     Config::new(file, Overrides { data_dir: Some(PathBuf::from("data")), ..Overrides::default() })
 }
 
@@ -142,7 +147,7 @@ fn documented_defaults_are_the_real_defaults() {
 fn documented_ranges_are_enforced() {
     let keys = documented_keys();
     for Key { name, range: text, .. } in &keys {
-        if toml::from_str::<File>(&format!("{name} = 1")).is_err() {
+        if parse(&format!("{name} = 1")).is_err() {
             continue; // The key does not take a number.
         }
         let (min, max) = range(text, &keys).unwrap_or_else(|| panic!("cannot parse the range of {name}: {text}"));
