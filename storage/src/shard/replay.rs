@@ -79,8 +79,6 @@ pub(super) struct ReplayedShard {
     is_stopped: bool,
     /// The timestamp of the last command that the shard took from a log. [`Replay::finish`] sets it.
     replayed_to: Hlc,
-    /// The resolutions after the cut of transactions that committed before it.
-    late_commits: Vec<ResolveTransaction>,
 }
 
 impl ApplyBatch {
@@ -157,10 +155,7 @@ impl Replay {
 
     fn insert(&mut self, shard: Shard, group: ShardId) {
         let id = ShardId(shard.state.shard);
-        self.shards.insert(
-            id,
-            ReplayedShard { shard, group, is_stopped: false, replayed_to: Hlc(0), late_commits: Vec::new() },
-        );
+        self.shards.insert(id, ReplayedShard { shard, group, is_stopped: false, replayed_to: Hlc(0) });
     }
 
     /// Returns the index that a group's primary shard has stored, or `None` if the game has no such group yet.
@@ -236,15 +231,8 @@ impl Replay {
             self.staged.0.insert(to);
             return take(&mut replayed.shard, index, header, item).map(drop);
         }
-        match item {
-            ApplyItem::Command(Some(Body::ForgetPlayer(forget))) => drop(self.erased_later.insert(forget.player_id)),
-            ApplyItem::Command(Some(Body::ResolveTransaction(resolve))) => {
-                let is_committed = resolve.committed.as_ref().is_some_and(|record| record.version <= self.cut.0);
-                if is_committed && batch.locks.holds(resolve.id.unwrap_or_default()) {
-                    replayed.late_commits.push(resolve);
-                }
-            }
-            _ => {}
+        if let ApplyItem::Command(Some(Body::ForgetPlayer(forget))) = item {
+            self.erased_later.insert(forget.player_id);
         }
         Ok(())
     }
@@ -293,18 +281,17 @@ impl Replay {
     /// Ends the replay of the logs. Cancels unfinished merges, applies the intents of the transactions that committed up
     /// to the cut, and discards all others.
     ///
+    /// Only the home shard's record decides. The logs end at different instants, so a participant's log can have the
+    /// resolution of a commit that the home shard's log lacks.
+    ///
     /// # Errors
     /// Fails unless the shards cover the token ring exactly once (INV-M1).
     pub fn finish(&mut self) -> Result<()> {
         self.write_all()?;
         self.shards.values_mut().for_each(|replayed| replayed.replayed_to = replayed.shard.hlc());
         let ranges = self.ranges()?;
-        for (id, range) in ranges.iter() {
+        for (id, _) in ranges.iter() {
             self.run(id, Body::Thaw(Thaw { merge: u64::MAX }))?;
-            let late_commits = self.shards.get_mut(&id).map(|replayed| std::mem::take(&mut replayed.late_commits));
-            for resolve in late_commits.unwrap_or_default() {
-                self.run(id, Body::ResolveTransaction(ResolveTransaction { range: Some(range.into()), ..resolve }))?;
-            }
         }
         self.write_all()?;
         for (id, range) in ranges.iter() {

@@ -93,6 +93,8 @@ fn a_transaction_is_restored_completely_or_not_at_all() {
     for (cut, gold) in [(50, [0, 0]), (100, [0, 0]), (101, [-7, 7]), (150, [-7, 7]), (300, [-7, 7])] {
         assert_eq!((halves(&log, cut), halves(&log[..4], cut)), (gold, gold), "cut {cut}");
     }
+    // The archive read the home shard's log before the commit, and the participant's after the resolution.
+    assert_eq!(halves(&[log[0].clone(), log[4].clone()], 150), [0, 0]);
 }
 
 #[test]
