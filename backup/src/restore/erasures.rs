@@ -30,6 +30,10 @@ fn related_games(node: &Node, source: &Source, original: &GameRecord) -> Vec<Str
     node.games().into_iter().filter(is_related).map(|game| game.name).filter(|name| name != SYSTEM_GAME).collect()
 }
 
+fn is_of_game(erasure: &Erasure, game: &GameRecord, related: &[String]) -> bool {
+    erasure.game == game.name || related.contains(&erasure.game)
+}
+
 /// Returns the erasures in the repository's journal and those that this cluster has yet to write to it.
 pub(super) async fn journal(
     node: &Node,
@@ -63,7 +67,7 @@ pub(super) async fn repeat(
         return Ok((replay, 0));
     }
     let related = related_games(node, source, game);
-    let of_game = journal.iter().filter(|erasure| erasure.game == game.name || related.contains(&erasure.game));
+    let of_game = journal.iter().filter(|erasure| is_of_game(erasure, game, &related));
     let (times, hashes): (Vec<_>, Vec<_>) =
         of_game.map(|erasure| ((Token(erasure.token), Hlc(erasure.hlc)), erasure.player_hash.clone())).unzip();
     blocking(move || {
@@ -75,16 +79,21 @@ pub(super) async fn repeat(
 
 /// Returns the players that related games have erased since the restored time and still list as pending. These include
 /// the erasures during the restore.
+///
+/// It omits the players that [`repeat`] has erased for `journal`. A second erasure would have the current time, so a
+/// later restore would take it for a new one and delete the data of a player who has returned.
 pub(super) async fn pending(
     node: &Node,
     source: &Source,
     original: &GameRecord,
+    journal: &[Erasure],
     progress: &Progress,
 ) -> BTreeSet<String> {
     let (time, mut players) = (source.point.time, BTreeSet::new());
-    for game in related_games(node, source, original) {
+    let related = related_games(node, source, original);
+    for game in &related {
         let read = async {
-            let views = node.game_views(&game).await?;
+            let views = node.game_views(game).await?;
             blocking(move || {
                 let mut found = Vec::new();
                 for view in views {
@@ -101,6 +110,9 @@ pub(super) async fn pending(
             Err(failure) => progress.note(format!("cannot read the pending erasures of game {game:?}: {failure}")),
         }
     }
+    let later = journal.iter().filter(|erasure| erasure.hlc > time.0 && is_of_game(erasure, original, &related));
+    let repeated: BTreeSet<_> = later.map(|erasure| &erasure.player_hash).collect();
+    players.retain(|player| !repeated.contains(&format::hash(player.as_bytes())));
     players
 }
 

@@ -15,6 +15,7 @@ use galoo_node::{
 };
 use galoo_proto::{
     GameId, NodeId, ShardId,
+    backup::Erasure,
     data::ShardPosition,
     meta::{GameRecord, PublishGames, Restored, StageGame, publish_games::Named},
     restore::{RestoredGame, StartRestoreRequest, restore_status::Phase},
@@ -93,7 +94,8 @@ pub(super) async fn run(
     check_target(node, request)?;
     let source = Source::choose(node, request, progress).await?;
     let job = Job { node, request, progress, source: &source };
-    let games = job.replay().await?;
+    let journal = erasures::journal(node, &source, request).await?;
+    let games = job.replay(&journal).await?;
     let Dependents { mut publish, notes } = job.dependents(&games);
     notes.into_iter().for_each(|note| progress.note(note));
     check_size("the topics, pipes, users, keys and grants", &publish)?;
@@ -112,7 +114,7 @@ pub(super) async fn run(
     }
     job.replicate(&publish.games).await?;
     for (record, id) in staged {
-        for player in erasures::pending(node, &source, record, progress).await {
+        for player in erasures::pending(node, &source, record, &journal, progress).await {
             node.forget_in_staged(id, &player).await?;
         }
     }
@@ -178,18 +180,17 @@ impl<'a> Job<'a> {
         Ok(replicas)
     }
 
-    async fn replay(&self) -> Result<Vec<ReplayedGame<'a>>, RestoreError> {
+    async fn replay(&self, journal: &[Erasure]) -> Result<Vec<ReplayedGame<'a>>, RestoreError> {
         let (catalog, only) = (&self.source.catalogs.at, &self.request.game);
         let records: Vec<_> = catalog.games().filter(|game| only.is_empty() || game.name == *only).collect();
         let replicas = records.iter().map(|game| self.replicas(game)).collect::<Result<Vec<_>, _>>()?;
         let groups =
             catalog.shards().filter(|shard| shard.group == 0 && records.iter().any(|game| game.id == shard.game));
         self.progress.begin(Phase::Replaying, groups.count());
-        let journal = erasures::journal(self.node, self.source, self.request).await?;
         let replays = shards::replay(self.node, self.source, scratch_dir(self.node), &records, self.progress).await?;
         let mut games = Vec::new();
         for ((record, replicas), replay) in records.into_iter().zip(replicas).zip(replays) {
-            let (replay, erasures) = erasures::repeat(self.node, self.source, record, &journal, replay).await?;
+            let (replay, erasures) = erasures::repeat(self.node, self.source, record, journal, replay).await?;
             let (shards, name) =
                 (replay.views()?, if only.is_empty() { &record.name } else { restored_name(self.request) });
             let game = ReplayedGame { record, name, replicas, replay: Arc::new(replay), shards };
