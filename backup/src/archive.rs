@@ -18,7 +18,7 @@ use galoo_cluster::{META_GROUP, meta::MetaState};
 use galoo_consensus::entry;
 use galoo_node::Node;
 use galoo_proto::{
-    Hlc, ShardId,
+    Hlc, NodeId, ShardId,
     backup_peer::{Close, LogHold, backup_peer_request::Request},
     command::Split,
 };
@@ -85,6 +85,19 @@ pub(crate) enum Round {
     Incomplete(Error),
 }
 
+impl Round {
+    /// Returns the result of a round that has copied every group. A leader that has not `confirmed` the round's time
+    /// may still timestamp commands below it.
+    fn after_copy(survey: &Survey, confirmed: &[NodeId]) -> Self {
+        match survey.ends.values().find(|end| !confirmed.contains(&end.node)) {
+            Some(end) => {
+                Self::Incomplete(Error::Unavailable(format!("{} has not confirmed the closed time", end.node)))
+            }
+            None => Self::Closed,
+        }
+    }
+}
+
 impl Archive {
     /// Continues the current chain, or starts one.
     pub(crate) async fn open(node: Arc<Node>, repository: Repository, since_ms: u64) -> Result<Self> {
@@ -146,14 +159,17 @@ impl Archive {
     pub(crate) async fn round(&mut self) -> Result<Round> {
         let node = self.node.clone();
         let closed = node.last_closable_time();
-        peers::broadcast(&node, Request::Close(Close { pause: 0, hlc: closed.0 })).await;
+        let close = Request::Close(Close { pause: 0, hlc: closed.0 });
+        let responses = peers::call_each(&node, &peers::reachable(&node), close).await;
+        let confirmed: Vec<_> =
+            responses.into_iter().filter(|(_, response)| response.is_ok()).map(|(id, _)| id).collect();
         let meta = node.meta_for_backup().await?;
         let survey = Survey::take(&node, Some(self.next.groups_from)).await;
         let live = logs::live_groups(&meta);
         let copied = self.copy(&meta, &live, &survey).await?;
         let before = (self.next.positions.len(), self.next.groups_from);
         let round = match copied.and_then(|()| self.complete(&meta, &live, &survey)) {
-            Ok(()) => Round::Closed,
+            Ok(()) => Round::after_copy(&survey, &confirmed),
             Err(ReadFailure::Transient(reason)) => Round::Incomplete(reason),
             Err(ReadFailure::Gap(group)) => {
                 let reason = format!("no replica has the next entries of Raft group {group}");
@@ -253,6 +269,14 @@ mod tests {
     use galoo_proto::command::{Command, Seal, command::Body};
 
     use super::*;
+
+    #[test]
+    fn a_round_is_closed_only_if_every_leader_has_confirmed_its_time() {
+        let mut survey = Survey::default();
+        survey.ends.insert(2, logs::LogEnd { index: 1, node: NodeId(3), is_final: false });
+        assert!(matches!(Round::after_copy(&survey, &[NodeId(3)]), Round::Closed));
+        assert!(matches!(Round::after_copy(&survey, &[NodeId(1)]), Round::Incomplete(_)));
+    }
 
     #[test]
     fn a_child_starts_at_the_entry_of_its_split() {

@@ -12,6 +12,9 @@ pub enum Error {
     /// The request cannot succeed as it is. The operator must change it.
     #[error("{0}")]
     Refused(String),
+    /// Another backup is running. Retry after it has ended.
+    #[error("{0}")]
+    Running(String),
     /// The store or a node did not respond. Retry later.
     #[error("{0}")]
     Unavailable(String),
@@ -59,6 +62,7 @@ impl From<Error> for Status {
         let message = error.to_string();
         match error {
             Error::Refused(_) => Self::failed_precondition(message),
+            Error::Running(_) => Self::already_exists(message),
             Error::Unavailable(_) => Self::unavailable(message),
             Error::Missing(_) | Error::Damaged { .. } => Self::data_loss(message),
         }

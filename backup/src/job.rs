@@ -261,7 +261,11 @@ impl Backup<'_> {
         // The pieces that exist before the cut have no entry after it.
         let state = self.node.meta().backups().clone();
         let last_piece = match state.schedule.filter(|schedule| schedule.location == self.job.location) {
-            Some(_) => archive::current_chain(&self.repository, state.archive_since_ms).await?,
+            Some(_) => {
+                // The archive could not continue a backup from before its first piece.
+                let chain = archive::current_chain(&self.repository, state.archive_since_ms).await?;
+                Some(chain.ok_or_else(|| Error::Unavailable("the log archive has not started yet".to_owned()))?)
+            }
             None => None,
         };
         self.tail.follow().await?;

@@ -7,7 +7,7 @@ use futures::{
     stream::{self, BoxStream},
 };
 use galoo_node::{
-    Node, NodeHandle,
+    Node, NodeError, NodeHandle,
     access::{AuditEntry, Client},
 };
 use galoo_proto::{
@@ -145,7 +145,10 @@ impl Backup for BackupService {
             let bytes_per_second = rate(create.bytes_per_second)?;
             let job =
                 Job { id: 0, location: prepare(node, &create.location).await?, bytes_per_second, full: create.full };
-            Ok(node.change_backups(Change::StartJob(job)).await?.job.unwrap_or_default())
+            match node.change_backups(Change::StartJob(job)).await {
+                Err(NodeError::Refused(reason)) => Err(Error::Running(reason)),
+                outcome => Ok(outcome?.job.unwrap_or_default()),
+            }
         };
         audited(node, &request, "create_backup", (&create.location, ""), started.await).await
     }

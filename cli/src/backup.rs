@@ -13,15 +13,15 @@ use clap::{Args, Subcommand};
 use galoo_client::NodeChannel;
 use galoo_proto::{
     backup::{
-        BackupStatus, CancelBackupRequest, CreateBackupRequest, GetBackupStatusRequest, Job, ListBackupsRequest,
-        ReleaseRepositoryRequest, Schedule, SetBackupScheduleRequest, VerifyBackupsRequest, VerifyBackupsResponse,
-        backup_client::BackupClient,
+        BackupState, BackupStatus, CancelBackupRequest, CreateBackupRequest, GetBackupStatusRequest, Job,
+        ListBackupsRequest, ReleaseRepositoryRequest, Schedule, SetBackupScheduleRequest, VerifyBackupsRequest,
+        VerifyBackupsResponse, backup_client::BackupClient,
     },
     duration::duration_ms,
 };
 use indicatif::{HumanBytes, ProgressBar};
 use serde_json::json;
-use tonic::{Response, Status};
+use tonic::{Code, Response, Status};
 
 use super::{Connection, Failure, output};
 
@@ -31,6 +31,8 @@ const POLL_INTERVAL: Duration = Duration::from_millis(200);
 const POLL_TIMEOUT: Duration = Duration::from_secs(25);
 /// How long `create` keeps waiting while no node responds.
 const OUTAGE_MAX: Duration = Duration::from_secs(60);
+/// Maximum running backups that `create` waits for before it is refused.
+const PREDECESSORS_MAX: u32 = 3;
 /// The interval between lines of progress if standard error is not a terminal.
 const LINE_INTERVAL: Duration = Duration::from_secs(10);
 
@@ -45,7 +47,7 @@ pub enum BackupCommand {
         /// An absolute directory that all nodes share, or s3://bucket/prefix
         #[arg(long, value_name = "LOCATION")]
         to: String,
-        /// Return once the backup has started
+        /// Return once the backup has started, and fail instead of waiting if another one is running
         #[arg(long)]
         detach: bool,
         /// Upload everything again, for example after `verify` has found damage
@@ -145,7 +147,7 @@ pub(super) async fn run(command: BackupCommand) -> Result<(), Failure> {
         BackupCommand::Create { to, detach, full, rate, connection } => {
             let bytes_per_second = rate.bytes_per_second.unwrap_or(0);
             let request = CreateBackupRequest { location: to, bytes_per_second, full };
-            let job = message(connect(&connection).await?.create_backup(request).await)?;
+            let job = start(&connection, request, detach).await?;
             if detach { show::job("started", &job, connection.json) } else { wait(&connection, &job).await }
         }
         BackupCommand::Cancel { connection } => {
@@ -215,15 +217,30 @@ async fn poll(
     message(response.unwrap_or_else(|_| Err(Status::deadline_exceeded("the node does not respond"))))
 }
 
-/// Waits until a backup has ended, also across the failure of a node.
-async fn wait(connection: &Connection, job: &Job) -> Result<(), Failure> {
+/// Starts a backup. Unless `detach` is true, it first waits for a running one, which may lack the latest writes.
+async fn start(connection: &Connection, request: CreateBackupRequest, detach: bool) -> Result<Job, Failure> {
+    let mut waits_left = if detach { 0 } else { PREDECESSORS_MAX };
+    loop {
+        match connect(connection).await?.create_backup(request.clone()).await {
+            Err(status) if status.code() == Code::AlreadyExists && waits_left > 0 => waits_left -= 1,
+            response => return message(response),
+        }
+        if let Some(running) = poll(connection, &mut None).await?.state.and_then(|state| state.job) {
+            output::say(format_args!("waiting for backup {}, which is running", running.id));
+            follow(connection, &running).await?;
+        }
+    }
+}
+
+/// Waits until a backup has ended, also across the failure of a node. Returns the state at that time.
+async fn follow(connection: &Connection, job: &Job) -> Result<BackupState, Failure> {
     let (mut progress, mut client, mut heard) = (Progress::new(), None, Instant::now());
-    let state = loop {
+    loop {
         match poll(connection, &mut client).await {
             Ok(BackupStatus { state, report }) => {
                 let state = state.unwrap_or_default();
                 if state.job.as_ref() != Some(job) {
-                    break state;
+                    return Ok(state);
                 }
                 heard = Instant::now();
                 progress.show(format!("backup {}: {}", job.id, show::progress(job, &report.unwrap_or_default())));
@@ -235,8 +252,12 @@ async fn wait(connection: &Connection, job: &Job) -> Result<(), Failure> {
             }
         }
         tokio::time::sleep(POLL_INTERVAL).await;
-    };
-    drop(progress);
+    }
+}
+
+/// Waits for a backup and shows its result.
+async fn wait(connection: &Connection, job: &Job) -> Result<(), Failure> {
+    let state = follow(connection, job).await?;
     let result = state.results.into_iter().find(|result| result.job.as_ref() == Some(job));
     let result = result.ok_or_else(|| anyhow!("backup {} has ended; see `galoo backup list`", job.id))?;
     let backup = result.backup.ok_or_else(|| anyhow!("backup {} failed: {}", job.id, result.error))?;

@@ -11,7 +11,7 @@ use galoo_proto::{Hlc, backup::VerifyBackupsResponse};
 use super::{REQUESTS_MAX, Repository, RestorePoint};
 use crate::{
     Error, Result,
-    format::{ERASURES, Group, Manifest, ObjectRef},
+    format::{ERASURES, Manifest, ObjectRef},
 };
 
 /// Maximum problems that one verification reports. It stops at this number.
@@ -35,17 +35,6 @@ impl<'a> Verifier<'a> {
         Self { repository, on_progress: Box::new(on_progress), progress, checked }
     }
 
-    /// Checks all that a restore to `point` reads: the snapshots of the `wanted` groups, the log and the journal.
-    pub async fn restore_point(
-        mut self,
-        point: &RestorePoint,
-        wanted: impl Fn(&Group) -> bool + Send + Sync,
-    ) -> Result<VerifyBackupsResponse> {
-        self.snapshots(&point.manifest, wanted).await?;
-        self.log(point).await?;
-        self.finish(point.time.0).await
-    }
-
     /// Checks one backup or all of them, with the log archive that continues them and the journal.
     pub async fn backups(mut self, backup: Option<u64>) -> Result<VerifyBackupsResponse> {
         let repository = self.repository;
@@ -60,7 +49,7 @@ impl<'a> Verifier<'a> {
         for id in ids {
             let Some(manifest) = self.count(repository.manifest(id).await, 0)? else { continue };
             oldest_hlc = oldest_hlc.min(manifest.closed_hlc);
-            self.snapshots(&manifest, |_| true).await?;
+            self.snapshots(&manifest).await?;
             self.objects(manifest.log.clone()).await?;
             // Only the oldest backup of a chain reads its pieces, because they include those of the later backups.
             let (chain, mut range) = (manifest.chain, manifest.pieces(&chains));
@@ -119,9 +108,9 @@ impl<'a> Verifier<'a> {
         Ok(found)
     }
 
-    async fn snapshots(&mut self, manifest: &Manifest, wanted: impl Fn(&Group) -> bool + Send + Sync) -> Result<()> {
+    async fn snapshots(&mut self, manifest: &Manifest) -> Result<()> {
         for group in &manifest.groups {
-            if wanted(group) && self.checked.insert(group.snapshot.clone()) {
+            if self.checked.insert(group.snapshot.clone()) {
                 let snapshot = self.count(self.repository.snapshot(group).await, group.snapshot.stored_bytes)?;
                 self.objects(snapshot.unwrap_or_default().objects().cloned().collect()).await?;
             }

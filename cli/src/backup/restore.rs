@@ -60,7 +60,8 @@ pub struct RestoreArgs {
     #[arg(long, value_parser = clap::builder::NonEmptyStringValueParser::new())]
     game: Option<String>,
     /// Give the restored game this name
-    #[arg(long = "as", value_name = "NAME", requires = "game", value_parser = clap::builder::NonEmptyStringValueParser::new())]
+    #[arg(long = "as", value_name = "NAME", requires = "game")]
+    #[arg(value_parser = clap::builder::NonEmptyStringValueParser::new())]
     new_name: Option<String>,
     /// Replicas of each shard: 1, 3 or 5 [default: as in the backup, or fewer if the cluster is too small]
     #[arg(long)]
@@ -210,7 +211,10 @@ fn show(status: &RestoreStatus) -> Result<(), Failure> {
 }
 
 fn status_json(status: &RestoreStatus) -> Value {
-    let game = |RestoredGame { name, shards, replicas, events, erasures }: &RestoredGame| json!({ "name": name, "shards": shards, "replicas": replicas, "events": events, "erasures": erasures });
+    let game = |game: &RestoredGame| {
+        let RestoredGame { name, shards, replicas, events, erasures } = game;
+        json!({ "name": name, "shards": shards, "replicas": replicas, "events": events, "erasures": erasures })
+    };
     json!({
         "id": status.id, "phase": phase_name(status), "dry_run": status.dry_run,
         "groups_done": status.groups_done, "groups_total": status.groups_total, "bytes_read": status.bytes_read,
