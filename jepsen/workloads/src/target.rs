@@ -1,0 +1,52 @@
+//! The cluster under test, as its clients see it.
+
+use std::{path::PathBuf, time::Duration};
+
+use galoo_client::Client;
+
+/// The family of the cells that the runner writes to measure availability. Their players have no events or other cells.
+pub const PROBE_FAMILY: &str = "probe";
+
+/// The time for which the client library retries a request. It is below the timeout of an operation.
+const RETRY_DEADLINE: Duration = Duration::from_secs(3);
+
+/// The addresses of one node.
+#[derive(Clone, Debug)]
+pub struct Endpoint {
+    /// The gRPC address.
+    pub grpc: String,
+    /// The Postgres address.
+    pub pg: String,
+}
+
+/// The addresses of a cluster and the names that a run may use in it.
+#[derive(Clone, Debug)]
+pub struct Target {
+    /// The nodes. Any of them may be down.
+    pub nodes: Vec<Endpoint>,
+    /// The Kafka listeners.
+    pub kafka: Vec<String>,
+    /// The Redis listeners.
+    pub redis: Vec<String>,
+    /// The run's game. The names of the run's other games, topics, consumer groups and Redis keys start with it.
+    pub game: String,
+    /// An empty directory, which the nodes of a cluster that the runner owns can also use.
+    pub scratch: PathBuf,
+}
+
+impl Target {
+    /// Connects the client library with the addresses of all nodes, starting at node `first` modulo their number.
+    pub async fn client(&self, first: usize) -> galoo_client::Result<Client> {
+        let mut addresses: Vec<_> = self.nodes.iter().map(|node| node.grpc.as_str()).collect();
+        addresses.rotate_left(first % self.nodes.len());
+        Ok(Client::connect(&addresses.join(",")).await?.with_deadline(RETRY_DEADLINE))
+    }
+
+    /// Opens a SQL session in `game` on node `node` modulo the number of nodes.
+    pub async fn sql(&self, node: usize, game: &str) -> Result<tokio_postgres::Client, tokio_postgres::Error> {
+        let url = format!("postgres://galoo@{}/{game}", self.nodes[node % self.nodes.len()].pg);
+        let (client, connection) = tokio_postgres::connect(&url, tokio_postgres::NoTls).await?;
+        tokio::spawn(connection);
+        Ok(client)
+    }
+}
