@@ -28,12 +28,14 @@ impl Buckets {
         let refilled = |buckets: &HashMap<Subject, (u64, Instant)>, subject: &Subject, limit: u64| {
             buckets.get(subject).filter(|(applied, _)| *applied == limit).map_or(now, |(_, at)| now.max(*at))
         };
-        for (subject, limit) in &limits {
-            if let Some(wait) = (refilled(&buckets, subject, *limit) - now).checked_sub(BURST) {
-                metrics::counter!("galoo_rate_limited_total").increment(1);
-                let cause = format!("{subject} exceeds its limit of {limit} operations per second");
-                return Err(NodeError::RateLimited { cause, retry_after: wait + Duration::from_millis(1) });
-            }
+        let waits = limits.iter().filter_map(|(subject, limit)| {
+            Some(((refilled(&buckets, subject, *limit) - now).checked_sub(BURST)?, subject, limit))
+        });
+        // A retry must pass every bucket, so the client gets the longest delay.
+        if let Some((wait, subject, limit)) = waits.max_by_key(|(wait, ..)| *wait) {
+            metrics::counter!("galoo_rate_limited_total").increment(1);
+            let cause = format!("{subject} exceeds its limit of {limit} operations per second");
+            return Err(NodeError::RateLimited { cause, retry_after: wait + Duration::from_millis(1) });
         }
         for (subject, limit) in limits {
             let cost = Duration::from_nanos(operations.saturating_mul(1_000_000_000) / limit);
