@@ -87,18 +87,26 @@ def a_wrong_setup_gets_a_hint(cluster):
         Shell(insecure, GALOO_CA_CERT=cluster.ca_file).fails("game list", code=UNAVAILABLE, says="only plaintext")
 
 
-def an_ingest_key_imports_within_its_limit(operator):
-    key = operator.json("key create rpg --scope ingest")
-    ingest = client(operator.cluster, GALOO_API_KEY=key["key"])
+def a_backend_key_imports_within_its_limit(operator):
+    key = operator.json("key create rpg --scope backend")
+    backend = client(operator.cluster, GALOO_API_KEY=key["key"])
     operator.run("key limit", key["id"], 2000)
     started, file = time.monotonic(), events_file(operator.cluster, "events.ndjson", 5000)
-    ingest.run("import --game rpg", file)
+    backend.run("import --game rpg", file)
     expect(time.monotonic() - started > 0.9, "the import was not limited")
     operator.run("key limit", key["id"], 0)
-    ingest.run("import --game rpg", file)
+    backend.run("import --game rpg", file)
+    expect_equal(operator.count(), 5000, "events")
+    backend.fails("import --game missing", file, says="operator role")
+
+
+def an_ingest_key_only_appends(operator):
+    key = operator.json("key create rpg --scope ingest")
+    ingest = client(operator.cluster, GALOO_API_KEY=key["key"])
+    # The producer id of a file is predictable, so a key that is shipped to players must not use it.
+    ingest.fails("import --game rpg", events_file(operator.cluster, "denied.ndjson", 1), says="backend role")
     ingest.run("append --game rpg ann login")
     expect_equal(operator.count(), 5001, "events")
-    ingest.fails("import --game missing", file, says="operator role")
     ingest.fails("get --game rpg ann", says="galoo whoami")
     ingest.fails("tail --game rpg", says="analyst or backend")
     operator.run("key grant", key["id"], "analyst", "--game", "rpg")
@@ -150,7 +158,8 @@ def main(binary):
         operator = Shell(cluster, GALOO_CERTS_DIR=cluster.ca_file.parent)
         the_operator_reaches_every_node(operator)
         a_wrong_setup_gets_a_hint(cluster)
-        an_ingest_key_imports_within_its_limit(operator)
+        a_backend_key_imports_within_its_limit(operator)
+        an_ingest_key_only_appends(operator)
         a_user_gets_and_loses_roles(operator)
         an_operator_key_has_no_game(operator)
 
