@@ -14,6 +14,7 @@ use std::{
     time::Duration,
 };
 
+use galoo_auth::ApiKeyHash;
 use galoo_proto::{ClusterVersion, Seq, Token, data::AppendRequest, topic::SYSTEM_GAME, value::Event};
 use galoo_storage::{
     engine::Direction,
@@ -68,6 +69,20 @@ pub struct AuditEntry {
     pub outcome: String,
 }
 
+/// Truncates a client's text, and hides the secret of an API key that was passed in place of a name.
+fn field(text: &str) -> String {
+    let ends_word = |char: char| !char.is_ascii_alphanumeric() && char != '_';
+    let mut shown = String::new();
+    for piece in text.split_inclusive(ends_word) {
+        let word = piece.trim_end_matches(ends_word);
+        shown.extend([if ApiKeyHash::of(word).is_some() { "gk_…" } else { word }, &piece[word.len()..]]);
+        if shown.len() >= FIELD_BYTES_MAX {
+            break;
+        }
+    }
+    shown[..shown.floor_char_boundary(FIELD_BYTES_MAX)].to_owned()
+}
+
 impl AuditEntry {
     /// Describes an operation of `client` that ended with `code`.
     pub fn new(client: &Client, action: &str, game: &str, detail: &str, code: tonic::Code) -> Self {
@@ -78,14 +93,13 @@ impl AuditEntry {
             Code::Unknown | Code::Cancelled | Code::DeadlineExceeded => "unknown",
             _ => "failed",
         };
-        let text = |text: &str| text[..text.floor_char_boundary(FIELD_BYTES_MAX)].to_owned();
         Self {
             principal: client.principal.to_string(),
             protocol: client.protocol.to_owned(),
             address: client.ip.to_string(),
-            action: text(action),
-            game: text(game),
-            detail: text(detail),
+            action: field(action),
+            game: field(game),
+            detail: field(detail),
             outcome: outcome.to_owned(),
             ..Self::default()
         }

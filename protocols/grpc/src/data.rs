@@ -246,11 +246,14 @@ impl Data for DataService {
     type ExportPlayerStream = Pages;
 
     async fn export_player(&self, request: Request<ExportPlayerRequest>) -> Result<Response<Pages>, Status> {
-        let reader = self.reader(&request, &request.get_ref().game).await?;
-        if !gate::is_node(&reader.client) {
+        let (client, game) = (gate::client(&request)?, &request.get_ref().game);
+        let reader = self.reader(&request, game).await;
+        let code = reader.as_ref().map_or_else(Status::code, |_| Code::Ok);
+        if !gate::is_node(&client) && matches!(code, Code::Ok | Code::PermissionDenied) {
             let player = AuditEntry::player(&request.get_ref().player_id);
-            reader.node.audit(AuditEntry::new(&reader.client, "export_player", &reader.game, &player, Code::Ok)).await;
+            self.0.node()?.audit(AuditEntry::new(&client, "export_player", game, &player, code)).await;
         }
+        let reader = reader?;
         Ok(Response::new(reader.guard(self.0.export_player(RequestContext::of(&request), request.into_inner()).await?)))
     }
 

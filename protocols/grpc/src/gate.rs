@@ -10,6 +10,7 @@ use std::{
     time::Instant,
 };
 
+use futures::{StreamExt, stream};
 use galoo_auth::{ApiKeyHash, CertificateRole};
 use galoo_node::{
     NodeError, NodeHandle,
@@ -22,8 +23,11 @@ use prost_types::FileDescriptorSet;
 use tonic::{
     Code, Status,
     body::Body,
-    codegen::http::{HeaderMap, Request, Response, header::AUTHORIZATION},
-    service::Routes,
+    codegen::{
+        Bytes,
+        http::{HeaderMap, Request, Response, header::AUTHORIZATION},
+    },
+    service::{AxumBody, Routes},
 };
 use tower::ServiceExt;
 
@@ -109,6 +113,32 @@ async fn authenticate(node_handle: &NodeHandle, origin: Origin, headers: &mut He
     Ok(client)
 }
 
+/// Checks that the client has the operator role, and audits a denial.
+async fn require_operator(node_handle: &NodeHandle, client: &Client, method: Option<&str>) -> Result<(), Status> {
+    if client.principal.is_unrestricted() {
+        return Ok(());
+    }
+    let node = node_handle.node()?;
+    let Err(denial) = node.authorize(&client.principal, Permission::Operate).await else { return Ok(()) };
+    let (denial, action) = (Status::from(denial), snake_case(method.unwrap_or_default()));
+    node.audit(AuditEntry::new(client, &action, "", "", denial.code())).await;
+    Err(denial)
+}
+
+/// Repeats [`require_operator`] for each part of a request's body and at its end. Otherwise a client could open a call,
+/// lose its role, and send the request at any later time.
+fn while_operator(body: Body, node_handle: Arc<NodeHandle>, client: Client, method: Option<&'static str>) -> Body {
+    let parts = AxumBody::new(body).into_data_stream().chain(stream::iter([Ok(Bytes::new())]));
+    let checked = parts.then(move |part| {
+        let (node_handle, client) = (node_handle.clone(), client.clone());
+        async move {
+            require_operator(&node_handle, &client, method).await?;
+            part.map_err(|error| Status::from_error(error.into_inner()))
+        }
+    });
+    Body::new(AxumBody::from_stream(checked))
+}
+
 async fn admit(
     node_handle: &NodeHandle,
     audience: Audience,
@@ -122,14 +152,7 @@ async fn admit(
             let needed = format!("{} needs a node certificate for this service", client.principal);
             return Err(NodeError::PermissionDenied(needed).into());
         }
-        Audience::Operators if !client.principal.is_unrestricted() => {
-            let node = node_handle.node()?;
-            if let Err(denial) = node.authorize(&client.principal, Permission::Operate).await {
-                let (denial, action) = (Status::from(denial), snake_case(method.unwrap_or_default()));
-                node.audit(AuditEntry::new(&client, &action, "", "", denial.code())).await;
-                return Err(denial);
-            }
-        }
+        Audience::Operators => require_operator(node_handle, &client, method).await?,
         _ => {}
     }
     Ok(client)
@@ -151,6 +174,9 @@ pub(super) async fn serve(
     let (response, is_counted) = match admit(&node_handle, audience, method, origin, request.headers_mut()).await {
         Ok(client) => {
             let is_counted = !is_node(&client) && audience != Audience::Nodes;
+            if audience == Audience::Operators && !client.principal.is_unrestricted() {
+                request = request.map(|body| while_operator(body, node_handle.clone(), client.clone(), method));
+            }
             request.extensions_mut().insert(client);
             (routes.oneshot(request).await?, is_counted)
         }

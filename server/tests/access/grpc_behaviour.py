@@ -44,6 +44,19 @@ def revocation_ends_open_streams(world, client):
     batches.put(None)
 
 
+def an_open_call_does_not_outlast_the_operator_role(world, client):
+    user, name = world.user("retired", "operator"), "Backup.GetBackupStatus"
+    late_request, late_end = queue.Queue(), queue.Queue()
+    late_end.put({})
+    calls = [client.stream(user, name, iter(requests.get, None)) for requests in (late_request, late_end)]
+    client.call(user, name)
+    world.cli("user", "revoke", "retired", "operator", node=world.nodes[0])
+    for requests, message in [(late_request, {}), (late_request, None), (late_end, None)]:
+        requests.put(message)
+    for call in calls:
+        expect_equal(code(call.next), grpc.StatusCode.PERMISSION_DENIED, "a request after the revocation")
+
+
 def a_dropped_game_leaves_no_grants(world, client):
     world.cli("game", "create", "brief", "--shards", "1")
     user = world.user("brief", "backend", "brief")
@@ -107,6 +120,10 @@ def actions_are_audited_without_secrets(world, client):
     operator, backend = world.identity("operator", "certificate"), world.identity("backend")
     client.call(backend, "Admin.ForgetPlayer", {"game": GAME, "player_id": "erased-player"})
     code(lambda: client.call(backend, "Admin.DropGame", {"name": GAME}))
+    code(lambda: client.call(world.identity("ingest"), "Data.ExportPlayer", PLAYER))
+    misplaced = world.identity("backend", "key").secret
+    code(lambda: client.call(operator, "Admin.RevokeApiKey", {"game": misplaced, "id": GAME}))
+    code(lambda: client.call(operator, "Admin.DropUser", {"name": misplaced}))
     entries = []
 
     def has_all():
@@ -117,11 +134,14 @@ def actions_are_audited_without_secrets(world, client):
             ("operator certificate", "change_access", "", "ok"),
             ("user backend", "forget_player", GAME, "ok"),
             ("user backend", "drop_game", GAME, "denied"),
+            ("user ingest", "export_player", GAME, "denied"),
+            ("operator certificate", "revoke_api_key", "gk_…", "failed"),
+            ("operator certificate", "drop_user", "", "failed"),
             ("user guessed", "login", "", "denied"),
         }
 
     wait_until(has_all, "the audit entries")
-    recorded = json.dumps(entries) + world.logs()
+    recorded = (json.dumps(entries, ensure_ascii=False) + world.logs()).replace("gk_…", "")
     for secret in ["erased-player", "a-wrong-password", "password-of-", "gk_", "SCRAM-SHA-256$"]:
         expect(secret not in recorded, f"{secret} is recorded")
 
@@ -130,6 +150,7 @@ def main(binary):
     with running(binary) as world:
         client = GrpcClient(world)
         revocation_ends_open_streams(world, client)
+        an_open_call_does_not_outlast_the_operator_role(world, client)
         a_dropped_game_leaves_no_grants(world, client)
         listings_show_only_granted_objects(world, client)
         resuming_a_sink_needs_its_destination(world, client)

@@ -8,11 +8,12 @@ import json
 import socket
 import sys
 import time
+from http.client import HTTPSConnection
 
 import kafka_operations
 import redis_operations
 from grpc_client import GrpcClient
-from http_operations import EVENT, request
+from http_operations import EVENT, request, tls
 from kafka_operations import GROUP_DENIED, RECORD, TOPIC_DENIED, error_codes, join_fields, wire
 from redis_operations import resp
 from world import GAME, OTHER_TOPIC, TOPIC, Denied, expect, expect_equal, running, wait_until
@@ -94,6 +95,22 @@ def revocation_reaches_open_connections(world):
     expect_equal(kafka.fetch(TOPIC, end).error_code, 0, "a new grant")
     world.cli("user", "drop", "leaver", node=world.nodes[1])
     expect(kafka.is_closed() and is_closed(redis), "the connections of a dropped user")
+
+
+def a_slow_body_does_not_outlast_the_role(world):
+    user = world.user("slow", "operator")
+    for path, body in [(EVENTS, EVENT), ("/applications", {"Name": "late"})]:
+        world.cli("user", "grant", "slow", "operator")
+        body = json.dumps(body).encode()
+        headers = {"Authorization": user.authorization, "Content-Length": len(body), "Expect": "100-continue"}
+        connection = HTTPSConnection("127.0.0.1", world.ports["http"], timeout=60, context=tls(world.ca))
+        connection.request("POST", path, headers=headers)
+        # The node asks for the body once it has authorized the request.
+        expect_equal(connection.sock.recv(100), b"HTTP/1.1 100 Continue\r\n\r\n", path)
+        world.cli("user", "revoke", "slow", "operator", node=world.nodes[0])
+        connection.send(body)
+        expect_equal(connection.getresponse().status, 403, path)
+        connection.close()
 
 
 def teams_see_only_their_topics_and_groups(world):
@@ -237,6 +254,7 @@ CHECKS = [
     a_redis_login_is_part_of_the_session,
     browsers_cannot_use_basic_credentials_across_sites,
     revocation_reaches_open_connections,
+    a_slow_body_does_not_outlast_the_role,
     teams_see_only_their_topics_and_groups,
     rate_limits_state_their_delay,
     wrong_passwords_are_throttled,

@@ -51,9 +51,9 @@ impl DataService {
 
 /// An authorized streaming read.
 pub(super) struct Reader {
-    pub(super) node: Arc<Node>,
-    pub(super) client: Client,
-    pub(super) game: String,
+    node: Arc<Node>,
+    client: Client,
+    game: String,
 }
 
 impl Reader {

@@ -59,7 +59,11 @@ fn has_credentials(headers: &HeaderMap) -> bool {
         || presented_key(headers).and_then(ApiKeyHash::of).is_some()
 }
 
-pub(super) async fn apply(State(context): State<Context>, request: Request, next: Next) -> Result<Response, AwsError> {
+pub(super) async fn apply(
+    State(context): State<Context>,
+    mut request: Request,
+    next: Next,
+) -> Result<Response, AwsError> {
     let Caller { mut headers, origin } = Caller::of(&request)?;
     if !has_credentials(&headers) {
         headers.remove(AUTHORIZATION);
@@ -67,6 +71,7 @@ pub(super) async fn apply(State(context): State<Context>, request: Request, next
     let client = authenticate(&context, &headers, origin).await?;
     let node = context.service.node()?.clone();
     let (action, named) = describe(request.method(), request.uri().path());
+    request.extensions_mut().insert(client.principal.clone());
     let is_read = request.method().is_safe();
     // The task outlives a disconnected client, so that no change is missing from the audit log.
     let task = tokio::spawn(async move {

@@ -9,7 +9,10 @@ use axum::{
     http::{StatusCode, request::Parts},
 };
 use chrono::{DateTime, SecondsFormat};
-use galoo_node::{ApiKeyScope, Node, NodeError};
+use galoo_node::{
+    ApiKeyScope, Node, NodeError,
+    access::{Permission, Principal},
+};
 use galoo_proto::{
     admin::{ApiKey, CreateApiKeyRequest},
     meta::Application,
@@ -50,7 +53,12 @@ struct KeyState {
 }
 
 async fn parse<T: DeserializeOwned>(context: &Context, request: Request) -> Result<T, AwsError> {
+    let principal = request.extensions().get::<Principal>().cloned();
+    let principal = principal
+        .ok_or_else(|| AwsError::new(StatusCode::INTERNAL_SERVER_ERROR, "the request was not authenticated"))?;
     let bytes = body::read(context, request).await?;
+    // The role may have been revoked while the body arrived.
+    context.service.node()?.authorize(&principal, Permission::Operate).await?;
     serde_json::from_str(utf8(&bytes)?).map_err(|error| {
         if error.is_data() { AwsError::invalid_parameter(error) } else { AwsError::new(StatusCode::BAD_REQUEST, error) }
     })
