@@ -155,20 +155,22 @@ def incremental(binary):
         for problem in [f"{flipped.name} is damaged", f"{journal.name} is damaged", f"{removed.name} is missing"]:
             expect(problem in said, said)
         journal.unlink()
-        full = cluster.cli(*create, "--full")
+        # A backup waits for the running one, which takes two seconds.
+        full = cluster.cli(*create, "--full", "--detach", "--bytes-per-second", str(1 << 20))
+        expect(cluster.cli(*create)["id"] > full["id"], "the waiting backup did not run")
         cluster.cli("backup", "verify", "--from", str(repository), "--backup", str(full["id"]))
         expect_equal(cluster.cli("backup", "release", str(repository))["repositories"], [], "the repositories")
 
         with running(binary, 1) as other:
             expect_failure(other, EXIT_REFUSED, "holds the backups of cluster", *create[1:])
-            expect_equal(len(backups(other, repository)), 3, "the backups that another cluster lists")
+            expect_equal(len(backups(other, repository)), 4, "the backups that another cluster lists")
 
 
 def resume(binary):
     with running(binary, 3) as cluster:
         repository = cluster.scratch / "backups"
         cluster.cli("game", "create", "rpg", "--shards", "4")
-        load(cluster, "rpg", 1000)
+        load(cluster, "rpg", 2500)
         cluster.cli("compact", "--game", "rpg")
         create = ["backup", "create", "--to", str(repository), "--detach", *SLOWEST]
         cluster.cli(*create)
@@ -211,7 +213,7 @@ def archive(binary):
         load(cluster, "rpg", 100)
         cluster.cli("game", "create", "brief", "--shards", "2")
         load(cluster, "brief", 500)
-        cluster.cli("game", "drop", "brief", "--yes")
+        cluster.cli("game", "drop", "brief")
         cluster.kill(coordinator(cluster))
         wait_for_archive(cluster, repository)
         (chain,) = (repository / "archive").iterdir()
@@ -289,6 +291,8 @@ def s3(binary):
                     return filer.makefile().readline().split()[1:2] in (["201"], ["409"])
 
         wait_until(has_bucket, "the store to start")
+        for name in [name for name in os.environ if name.startswith("AWS_")]:
+            del os.environ[name]
         os.environ.update(AWS_ENDPOINT=f"http://127.0.0.1:{ports['s3.port']}", AWS_ALLOW_HTTP="true")
         os.environ.update(AWS_ACCESS_KEY_ID="key", AWS_SECRET_ACCESS_KEY="secret")
         with running(binary, 3) as cluster:
@@ -308,6 +312,10 @@ def s3(binary):
             wait_for_archive(cluster, location)
             wait_until(lambda: [one["id"] for one in backups(cluster, location)] == [second["id"]], "retention")
             verify(cluster, location)
+            cluster.cli("backup", "restore", "--from", location, "--game", "rpg", "--as", "copy")
+            totals = "SELECT count(*), count(DISTINCT noise), max(noise) FROM events"
+            copy, original = (cluster.cli("sql", "--game", game, "-c", totals) for game in ["copy", "rpg"])
+            expect_equal(copy, original, "the restored events")
 
 
 if __name__ == "__main__":

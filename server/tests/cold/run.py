@@ -256,6 +256,18 @@ def check_leftover_and_copy(cluster):
     expect_equal(cluster.results(), before, "results of the original")
 
 
+def check_backup(cluster):
+    """A backup has its own copy of cold segments."""
+    before, repository = cluster.results(), str(cluster.scratch / "backups")
+    cluster.cli("backup", "create", "--to", repository)
+    cluster.cli("game", "drop", GAME)
+    wait_until(lambda: not cluster.objects(), "the objects of the dropped game to be deleted")
+    cluster.cli("backup", "restore", "--from", repository, "--game", GAME)
+    cluster.cli("backup", "resume-retention")
+    cluster.wait_until_cold()
+    expect_equal(cluster.results(), before, "results after the restore")
+
+
 def check_recovery(cluster):
     [node] = cluster.nodes
     before, originals = cluster.results(), cluster.objects()
@@ -320,6 +332,7 @@ def main():
                 check_stopped_node(cluster)
             if mode == "lifecycle":
                 check_leftover_and_copy(cluster)
+                check_backup(cluster)
                 check_recovery(cluster)
             if mode == "cluster":
                 check_placement_and_repair(cluster, before)

@@ -1,10 +1,13 @@
 """Restores on real processes. Usage: run.py GALOO SCENARIO..., with the names of the functions in SCENARIOS."""
 
 import asyncio
+import contextlib
 import json
+import random
 import shutil
 import subprocess
 import sys
+import threading
 import time
 from concurrent.futures import ThreadPoolExecutor
 from pathlib import Path
@@ -17,6 +20,7 @@ import trade  # noqa: E402
 import galoo  # noqa: E402
 from cluster import expect, expect_equal, running, wait_until  # noqa: E402
 
+ROUND_TRADES = 200
 ROLLUP = "SELECT time_bucket('1 hour', event_time) AS bucket, {}, count(*) AS events FROM events GROUP BY 1, 2"
 
 
@@ -50,8 +54,7 @@ def games(cluster):
 
 
 def backups(cluster, repository):
-    listed = cluster.cli("backup", "list", "--from", repository)
-    return listed["backups"] if isinstance(listed, dict) else listed
+    return cluster.cli("backup", "list", "--from", repository)["backups"]
 
 
 def schedule(cluster):
@@ -128,6 +131,7 @@ def one_game(binary):
         for player in ["eve", "ghost"]:
             cluster.cli("forget", "--game", "rpg", player)
         earn(cluster, "rpg", "eve", 5)
+        returned = now_ms()
         cluster.cli("key", "revoke", "rpg", revoked)
         cluster.cli("game", "create", "newer")
         earn(cluster, "newer", "zoe", 3)
@@ -144,6 +148,10 @@ def one_game(binary):
         expect_gold(cluster, "between", {"ann": 11, "bob": 1})
         expect_equal(sql(cluster, "between", "SELECT total FROM a_total"), [(7,)], "the view")
         expect_equal(cluster.cli("key", "list", "between"), [], "the keys of a copy")
+        # That restore repeated Eve's erasure, which must not count as an erasure after her return.
+        restore(cluster, repository, "--game", "rpg", "--as", "returned", "--at", returned)
+        expect_gold(cluster, "returned", {"ann": 111, "bob": 1, "eve": 5})
+        cluster.cli("game", "drop", "returned")
         earn(cluster, "between", "bob", 1)
         restore(cluster, repository, "--game", "newer", "--as", "newer_copy")
         expect_equal(sql(cluster, "newer_copy", "SELECT player_id FROM state"), [("zoe",)], "a game without snapshots")
@@ -262,8 +270,21 @@ def interrupted(binary):
         cluster.cli("backup", "create", "--to", repository)
         node, shards = cluster.nodes[0], len(cluster.cli("shard", "list"))
 
+        configuration = cluster.scratch / "galoo.toml"
+        settings = configuration.read_text()
+
+        def restart_last(extra_settings):
+            cluster.kill(cluster.nodes[-1])
+            configuration.write_text(settings + extra_settings)
+            cluster.restart(cluster.nodes[-1])
+            configuration.write_text(settings)
+            cluster.check_replicas("rpg")
+
+        # A node with a full disk accepts no replica, so a restore cannot finish before it is interrupted.
+        restart_last(f"[storage]\ndisk_reserve_bytes = {1 << 60}\n")
+
         def start():
-            flags = ["--from", repository, "--game", "rpg", "--as", "copy", "--detach"]
+            flags = ["--from", repository, "--game", "rpg", "--as", "copy", "--replicas", "3", "--detach"]
             cluster.cli("backup", "restore", *flags, node=node)
             wait_until(lambda: len(cluster.cli("shard", "list")) > shards, "the hidden shards")
             expect_equal(games(cluster), ["rpg"], "the games during a restore")
@@ -276,6 +297,7 @@ def interrupted(binary):
         cluster.restart(node)
         wait_until(lambda: len(cluster.cli("shard", "list")) == shards, "the cleanup after a crash")
         expect(not (node.directory / "data" / "restore").exists(), "the scratch directory remains")
+        restart_last("")
         restore(cluster, repository, "--game", "rpg", "--as", "copy")
         cluster.check_replicas("copy")
         cluster.kill(node)
@@ -287,15 +309,57 @@ def expect_trades(cluster, game):
     with galoo.connect(cluster.urls, game) as client:
         answers = trade.stored_answers(client)
     expect_equal(answers["gold"], trade.ANSWERS["gold"], "the gold")
-    cluster.cli("rollup", "verify", "--game", game, "per_type")
+    verified = cluster.cli("rollup", "verify", "--game", game, "per_type")
+    expect(not verified["different"] and not verified["skipped"], f"the rollup is not clean: {verified}")
+    expect_equal(verified["events"], trade.PLAYERS + 2 * answers["trades"], "the verified events")
     counted = sql(cluster, game, "SELECT sum(events)::bigint FROM per_type WHERE event_type = 'traded'")
     expect_equal(counted, [(2 * answers["trades"],)], "the rollup")
     return answers
 
 
+@contextlib.contextmanager
+def trading(cluster):
+    """Plays TRADE until the block ends. Yields a function that returns the number of trades in finished rounds."""
+    played, stopped = 0, threading.Event()
+
+    def play():
+        nonlocal played
+        while not stopped.is_set():
+            asyncio.run(trade.play(cluster.urls, played + ROUND_TRADES, first=played))
+            played += ROUND_TRADES
+
+    def count():
+        if playing.done():
+            playing.result()
+        return played
+
+    with ThreadPoolExecutor() as pool:
+        playing = pool.submit(play)
+        try:
+            yield count
+        finally:
+            stopped.set()
+        playing.result()
+
+
+def wait_for_round(played):
+    """Waits until a round of trades has both started and ended."""
+    before = played()
+    wait_until(lambda: played() >= before + 2 * ROUND_TRADES, "a round of trades")
+
+
+def create_padding(cluster):
+    """Creates a game that takes over 15 seconds to back up at the lowest rate."""
+    path, event = cluster.scratch / "padding.ndjson", {"player_id": "p", "event_type": "noise", "event_time": now_ms()}
+    path.write_text("".join(json.dumps({**event, "noise": random.randbytes(1024).hex()}) + "\n" for _ in range(2000)))
+    cluster.cli("game", "create", "padding", "--shards", "1")
+    cluster.cli("import", "--game", "padding", str(path))
+    cluster.cli("compact", "--game", "padding")
+
+
 def during_trade(binary):
     """A backup during TRADE, with a split and a leader kill, is restored onto five nodes."""
-    count, game = 3000, trade.GAME
+    game = trade.GAME
     with running(binary, 3) as source:
         source.cli("game", "create", game, "--shards", "4")
         source.cli("invariant", "set", game, "items", "--cell", "items", "--floor", "1", "--conserved")
@@ -303,23 +367,33 @@ def during_trade(binary):
         sql(source, game, f"CREATE ROLLUP per_type AS {ROLLUP.format('event_type')}")
         with galoo.connect(source.urls, game) as client:
             trade.create_players(client)
-        with ThreadPoolExecutor() as pool:
-            playing = pool.submit(asyncio.run, trade.play(source.urls, count))
-            traded = "SELECT count(*) FROM events WHERE event_type = 'traded'"
-            wait_until(lambda: sql(source, game, traded)[0][0] > 100, "the first trades")
-            backing_up = pool.submit(schedule, source)
+        create_padding(source)
+        repository = str(source.scratch / "repository")
+
+        def running_backup():
+            return source.cli("backup", "status")["running"] or {}
+
+        with trading(source) as played:
+            wait_until(played, "the first trades")
+            flags = ["--every", "1d", "--keep", "7d", "--bytes-per-second", str(128 << 10)]
+            source.cli("backup", "schedule", "--to", repository, *flags)
+            wait_until(lambda: running_backup().get("groups_done", 0) >= 2, "the copy of the first shard")
+            started, acknowledged = running_backup()["id"], played()
             parent, _ = split(source, game)
             [leader] = [shard["leader"] for shard in source.shards(game) if shard["shard"] == parent]
             [victim] = [node for node in source.nodes if node.id == leader]
             source.kill(victim)
+            killed = now_ms()
             source.restart(victim)
-            repository = backing_up.result()
+            wait_until(lambda: backups(source, repository), "the backup")
             split(source, game)
-            middle = now_ms()
-            expect(not playing.done(), "the trades ended before the backup; raise their count")
-            playing.result()
+            wait_for_round(played)
+            before_middle, middle = played(), now_ms()
+            wait_for_round(played)
+        count = played()
         wait_for_archive(source, repository)
         [backup] = backups(source, repository)
+        expect(backup["id"] == started and backup["time_ms"] > killed, f"the backup does not span the kill: {backup}")
         for node in source.nodes:
             source.kill(node)
 
@@ -333,7 +407,10 @@ def during_trade(binary):
             restore(target, repository, "--game", game, "--as", "middle", "--at", middle)
             restart(target)
             trades = [expect_trades(target, name)["trades"] for name in ["base", "middle", game]]
-            expect(0 < trades[0] < trades[1] < trades[2] == count, f"the restored trades: {trades}")
+            expect(
+                acknowledged <= trades[0] < before_middle <= trades[1] < trades[2] == count,
+                f"the restored trades: {trades}",
+            )
             for name in ["base", "middle", game]:
                 target.check_replicas(name)
             print(json.dumps({"trades": trades}))
