@@ -2,7 +2,7 @@
 
 use galoo_auth::{Verifier, check_user_name};
 use galoo_node::{
-    Config,
+    Config, NodeError,
     access::{Action, Permission},
     service::{RequestContext, Service},
 };
@@ -361,7 +361,14 @@ impl Admin for AdminService {
         let (node, shard) = (self.0.node()?, ShardId(shard));
         let start = match start {
             Some(start) => Token(start),
-            None => node.middle(shard).await?,
+            None => {
+                // A read of an unknown shard would wait for a leader, and then fail as a transient error.
+                if node.meta().shard(shard).is_none() {
+                    node.refresh_meta().await?;
+                    node.meta().shard(shard).ok_or_else(|| NodeError::Refused(format!("{shard} does not exist")))?;
+                }
+                node.middle(shard).await?
+            }
         };
         let planned = if dry_run { None } else { node.plan_split(shard, start).await?.planned };
         Ok(Response::new(SplitShardResponse { child: planned.map_or(0, |planned| planned.shard), start: start.0 }))
