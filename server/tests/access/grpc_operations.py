@@ -107,9 +107,6 @@ def table():
         (OPERATE, {}, "TransferLeader SetReplicas SplitShard CancelSplit MergeShard CancelMerge"),
     ]:
         yield from ((f"Admin.{name}", allowed, fields) for name in names.split())
-    for name in "CreateBackup CancelBackup ListBackups VerifyBackups SetBackupSchedule GetBackupStatus".split():
-        yield f"Backup.{name}", OPERATE, {}
-    yield "Backup.ReleaseRepository", OPERATE, {}
     for service, names in [
         ("Access", "ChangeAccess ListAccess"),
         ("Diagnostics", "Collect"),

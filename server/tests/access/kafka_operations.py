@@ -3,6 +3,7 @@
 import contextlib
 import functools
 import sys
+import threading
 from pathlib import Path
 
 from http_operations import tls
@@ -15,6 +16,8 @@ TOPIC_DENIED, GROUP_DENIED, LOGIN_FAILED = 29, 30, 58
 GROUP = "table"
 TOPIC_RESOURCE = 2
 RECORD = (1, None, b"value", [])
+# Concurrent runs share the connection of the group's owner.
+OWNER_LOCK = threading.Lock()
 
 
 class Connection(wire.Connection):
@@ -99,7 +102,8 @@ def table():
 
 def run(owner, api, version, fields, identity):
     if api in ("OffsetDelete", "DeleteGroups"):
-        expect_equal(owner.commit(GROUP, TOPIC, 0, ""), 0, "the commit that restores the group")
+        with OWNER_LOCK:
+            expect_equal(owner.commit(GROUP, TOPIC, 0, ""), 0, "the commit that restores the group")
     with contextlib.closing(Connection(owner.world, identity, "{}:{}".format(*owner.socket.getpeername()))) as client:
         sent = client.send(api, version, **fields)
         if identity.kind == "none" and api not in ("ApiVersions", "SaslHandshake"):
