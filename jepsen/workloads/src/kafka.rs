@@ -57,7 +57,7 @@ async fn consume(member: &mut Member, broker: &mut Broker, process: &mut Process
     let (generation, assigned) = process.call("join", (), member.join()).await?;
     let mut offsets = process.call("committed", (), member.committed()).await?;
     offsets.retain(|(partition, _)| assigned.contains(partition));
-    while process.proceed().await && process.rng.below(200) > 0 {
+    while process.proceed().await && !process.rng.percent(2) {
         for (partition, offset) in &mut offsets {
             let fetched = process.call("poll", (*partition, *offset), broker.fetch(*partition, *offset)).await;
             let Ok([span]) = fetched else { break };
