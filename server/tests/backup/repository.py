@@ -247,10 +247,13 @@ def gap(binary):
         truncated = f'galoo_log_cut_index{{group="{cluster.shards("rpg")[0]["shard"]}"}}'
 
         def load_during_outage(kib):
+            """Returns an index that the archive has not passed."""
             repository.rename(away)
+            applied = cluster.shards("rpg")[0]["applied"]
             load(cluster, "rpg", kib)
             wait_until(lambda: status(cluster)["schedule"]["archive_error"], "the archive to fail")
             expect(not repository.exists(), "the archive wrote to an unmounted directory")
+            return applied
 
         # The log grows beyond its size for the archive, which then catches up.
         load_during_outage(1000)
@@ -258,9 +261,9 @@ def gap(binary):
         wait_for_archive(cluster, repository)
         expect_equal(len(backups(cluster, repository)), 1, "the number of backups")
 
-        load_during_outage(8000)
-        applied = cluster.shards("rpg")[0]["applied"]
-        wait_until(lambda: (gauge(cluster.nodes[0], truncated) or 0) > applied - 3, "the log to be truncated")
+        # At its limit the log is truncated. The entries that follow are retained again.
+        archived = load_during_outage(8000)
+        wait_until(lambda: (gauge(cluster.nodes[0], truncated) or 0) > archived, "the log to be truncated")
         away.rename(repository)
         wait_for_archive(cluster, repository)
         old, new = backups(cluster, repository)
