@@ -261,9 +261,14 @@ def gap(binary):
         wait_for_archive(cluster, repository)
         expect_equal(len(backups(cluster, repository)), 1, "the number of backups")
 
-        # At its limit the log is truncated. The entries that follow are retained again.
-        archived = load_during_outage(8000)
-        wait_until(lambda: (gauge(cluster.nodes[0], truncated) or 0) > archived, "the log to be truncated")
+        archived = load_during_outage(200)
+
+        def load_until_truncated():
+            # The log measures its size in files, and a large write fills only one, so this takes many small writes.
+            load(cluster, "rpg", 200)
+            return (gauge(cluster.nodes[0], truncated) or 0) > archived
+
+        wait_until(load_until_truncated, "the log to be truncated")
         away.rename(repository)
         wait_for_archive(cluster, repository)
         old, new = backups(cluster, repository)
