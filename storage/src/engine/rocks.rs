@@ -235,6 +235,34 @@ impl RocksEngine {
         SnapshotSlot { taken: Instant::now(), holds: Arc::downgrade(&seen), seen: RwLock::new(Some(seen)) }
     }
 
+    /// Waits until the memtables that are immutable now have been flushed.
+    ///
+    /// An atomic flush can return too early while another flush runs, because RocksDB's `AtomicFlushMemTables` pairs
+    /// its column families with the memtable ids of an unordered map.
+    fn wait_for_immutable_memtables(&self) -> Result<()> {
+        const POLL_INTERVAL: Duration = Duration::from_millis(1);
+        let count = |family: Family| -> Result<u64> {
+            let property = properties::NUM_IMMUTABLE_MEM_TABLE;
+            Ok(self.db.property_int_value_cf(&handle(&self.db, family), property)?.unwrap_or(0))
+        };
+        let mut waiting = Vec::new();
+        for family in Family::ALL {
+            let pending = count(family)?;
+            waiting.push((family, pending, pending));
+        }
+        while waiting.iter().any(|(_, pending, _)| *pending > 0) {
+            self.background_failures()?;
+            std::thread::sleep(POLL_INTERVAL);
+            // The count may never reach 0 under load. Memtables are flushed oldest first, so decreases are enough.
+            for (family, pending, previous) in &mut waiting {
+                let current = count(*family)?;
+                *pending = pending.saturating_sub(previous.saturating_sub(current));
+                *previous = current;
+            }
+        }
+        Ok(())
+    }
+
     /// Returns how many flushes and compactions have failed since the database was opened.
     ///
     /// # Errors
@@ -375,7 +403,8 @@ impl Engine for RocksEngine {
     fn flush(&self) -> Result<()> {
         let handles = Family::ALL.map(|family| handle(&self.db, family));
         let named: Vec<_> = handles.iter().collect();
-        Ok(self.db.flush_cfs_opt(&named, &FlushOptions::default())?)
+        self.db.flush_cfs_opt(&named, &FlushOptions::default())?;
+        self.wait_for_immutable_memtables()
     }
 
     fn compact(&self, family: Family, range: Option<Range<&[u8]>>) -> Result<()> {
@@ -576,6 +605,25 @@ mod tests {
     use rocksdb::perf::{PerfContext, PerfMetric, PerfStatsLevel, set_perf_stats};
 
     use super::*;
+
+    #[test]
+    fn a_flush_persists_earlier_writes_while_other_flushes_run() {
+        let dir = tempfile::tempdir().expect("a directory");
+        let engine = &RocksEngine::open(dir.path(), &Options::default()).expect("opens");
+        std::thread::scope(|scope| {
+            for family in [Family::Meta, Family::Rollups, Family::Chunks] {
+                scope.spawn(move || {
+                    for row in 0..100_u32 {
+                        let (key, mut batch) = (row.to_be_bytes(), WriteBatch::default());
+                        batch.put(family, key.to_vec(), vec![1]);
+                        engine.write(batch).expect("writes");
+                        engine.flush().expect("flushes");
+                        assert!(engine.get_persisted(family, &key).expect("reads").is_some(), "row {row}");
+                    }
+                });
+            }
+        });
+    }
 
     /// Per-player rollup cells are deleted individually. Scans must skip each tombstone until a compaction removes it,
     /// which by default happens only when more files are written.
