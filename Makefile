@@ -39,7 +39,8 @@ RELEASE_DIR := $(CARGO_TARGET_DIR)/release
 # Expands to a non-empty string if the variable named $(1) is set and is not 0.
 enabled = $(filter-out 0,$($(1)))
 
-.PHONY: help setup dev-binary demo build dist sdks check lint unit doctest test test-full bench chaos sim fuzz clean
+.PHONY: help setup dev-binary demo build dist sdks check lint unit doctest test test-full bench clean
+.PHONY: jepsen chaos crash-points sim fuzz
 
 help: ## list the targets
 	@awk -F ':.*## ' '/^[a-z-]+:.*## / {printf "  make %-13s %s\n", $$1, $$2}' $(MAKEFILE_LIST)
@@ -50,7 +51,7 @@ prepare-%:
 	@.ci/rocksdb
 	@.ci/claim-target
 
-setup: prepare-$(or $(LEVEL),test) ## install tools ahead of time; LEVEL=build, sdks, check, test (default), full, bench or dist
+setup: prepare-$(or $(LEVEL),test) ## install tools ahead of time; LEVEL=build, chaos, sdks, check, test (default), full, bench or dist
 
 # Places the binary from directory $(1) at bin/galoo without copying it. A hard link is preferred, because a later build
 # in the shared target directory does not change it.
@@ -91,6 +92,7 @@ check: prepare-check ## check formatting, lints and documentation, and run the S
 	sdk/python/check
 	sdk/typescript/check
 	sdk/go/check
+	jepsen/porcupine/check
 	cargo clippy $(CARGO_FLAGS) --all-targets -- -D warnings
 	RUSTDOCFLAGS="-D warnings" cargo doc $(CARGO_FLAGS) --no-deps --document-private-items
 
@@ -136,13 +138,24 @@ bench: prepare-bench build ## run the benchmarks of docs/benchmarks.md; ONLY=nam
 	$(GALOO_PYTHON) tools/bench/run.py bin/galoo $(RELEASE_DIR)/galoo-bench $(RELEASE_DIR)/galoo-workload \
 		$(or $(DATA),$(or $(GALOO_SHARED),../shared)/data/sc2.ndjson.zst) $(ONLY)
 
-# chaos, sim and fuzz share the build of the tests. RELEASE=1 selects the release profile, which suits long runs.
+# The fault tests and fuzz share the build of the tests. RELEASE=1 selects the release profile, which suits long runs.
 SOAK_FLAGS := $(CARGO_FLAGS) $(if $(call enabled,RELEASE),--release)
 SOAK_DIR := $(if $(call enabled,RELEASE),$(RELEASE_DIR),$(DEV_DIR))
 CHAOS_SECONDS = $$(($(or $(MINUTES),10) * 60))
 
-chaos: export GALOO_TEST_TIER := full
-chaos: prepare-build ## inject crashes, power loss and corruption; MINUTES=10 CUTS=40 (or all) FLIPS=20000 SEED=1
+JEPSEN_FILES := galoo galoo-jepsen examples/libgaloo_faults.so examples/libgaloo_disk_recorder.so
+
+jepsen: prepare-chaos ## build the chaos runner at bin/galoo-jepsen, with bin/galoo and the preload libraries
+	cargo build $(SOAK_FLAGS) --bin galoo --bin galoo-jepsen --example galoo-faults --example galoo-disk-recorder
+	@mkdir -p bin && install -m 755 $(addprefix "$(SOAK_DIR)"/,$(JEPSEN_FILES)) bin
+
+chaos: jepsen ## run every workload and fault on real clusters, in about 45 minutes; SEED=1 TIME=60s OUT=directory
+	previous=$$(tools/release/build $(PREVIOUS_RELEASE)); \
+	bin/galoo-jepsen suite --previous "$$previous" --seed $(or $(SEED),1) $(if $(TIME),--time $(TIME)) \
+		$(if $(OUT),--out "$(OUT)")
+
+crash-points: export GALOO_TEST_TIER := full
+crash-points: prepare-build ## crash nodes at each kind of write; MINUTES=10 CUTS=40 (or all) FLIPS=20000 SEED=1
 	cargo build $(SOAK_FLAGS) --bins --examples
 	GALOO_CHAOS_SECONDS=$(CHAOS_SECONDS) \
 		cargo test $(SOAK_FLAGS) --test suite process:: -- --nocapture

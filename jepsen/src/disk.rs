@@ -77,6 +77,32 @@ pub struct Journal {
 }
 
 impl Journal {
+    /// Writes a journal to `path` in which the current contents of `dir` are durable. The recorder can continue it.
+    ///
+    /// # Errors
+    /// The directory cannot be read, or the journal cannot be written.
+    pub fn start(dir: &Path, path: &Path) -> Result<()> {
+        let (mut bytes, mut names) = (Vec::new(), vec![String::new()]);
+        let mut append = |kind, name: &str, data| {
+            let number = if kind == Kind::Sync { bytes.len() as u64 } else { 0 };
+            bytes.extend(Record { kind, number, path: name.to_owned(), data, worker: String::new() }.encode());
+        };
+        // Hard links become copies, which is equivalent because Galoo links only immutable files.
+        for entry in walkdir::WalkDir::new(dir).min_depth(1) {
+            let entry = entry?;
+            let name = entry.path().strip_prefix(dir)?.to_str().context("file name is not valid UTF-8")?;
+            if entry.file_type().is_dir() {
+                append(Kind::MakeDir, name, Vec::new());
+            } else {
+                append(Kind::Create, name, Vec::new());
+                append(Kind::Write, name, fs::read(entry.path())?);
+            }
+            names.push(name.to_owned());
+        }
+        names.iter().for_each(|name| append(Kind::Sync, name, Vec::new()));
+        Ok(fs::write(path, bytes)?)
+    }
+
     /// Reads a journal. An incomplete last record, left by a kill during its write, is ignored.
     ///
     /// # Errors

@@ -1,4 +1,4 @@
-//! `galoo-jepsen`: runs the simulator over a range of seeds, or replays one seed.
+//! `galoo-jepsen`: the command line of the chaos runner and the simulator.
 
 use std::{
     collections::VecDeque,
@@ -13,7 +13,11 @@ use std::{
 };
 
 use clap::{Args, Parser, ValueEnum};
-use galoo_jepsen::sim::{Bug, Failure, Report, SCENARIOS, Scenario, Settings, run};
+use galoo_chaos_workloads::WORKLOADS;
+use galoo_jepsen::{
+    chaos,
+    sim::{Bug, Failure, Report, SCENARIOS, Scenario, Settings, run},
+};
 
 #[global_allocator]
 static ALLOCATOR: mimalloc::MiMalloc = mimalloc::MiMalloc;
@@ -25,13 +29,17 @@ const SHOWN_MAX: usize = 40;
 /// Number of failures shown in detail. Further failures are only counted.
 const FAILURES_SHOWN_MAX: u64 = 5;
 
-/// Deterministic fault-injection simulator for Galoo.
+/// Fault-injection tests for Galoo.
 #[derive(Parser)]
 #[command(version)]
 enum Command {
+    /// Run a workload on real nodes under faults; exit with code 1 after an anomaly, or 3 if the run cannot complete
+    Run(chaos::Options),
+    /// Run each fault alone, and each workload under mixed faults; exit with code 1 unless all runs pass
+    Suite(chaos::Suite),
     /// Simulate a cluster with faults for each seed; exit with code 1 if an invariant is violated
     Sim(Sim),
-    /// List the scenarios and the deliberate bugs
+    /// List the workloads and faults, and the simulator's scenarios and deliberate bugs
     List,
 }
 
@@ -155,12 +163,34 @@ fn sim(args: &Sim) -> ExitCode {
     if violations == 0 { ExitCode::SUCCESS } else { ExitCode::FAILURE }
 }
 
+/// Runs a test of real nodes, which returns whether it passed.
+fn verdict(test: impl Future<Output = anyhow::Result<bool>>) -> ExitCode {
+    match tokio::runtime::Runtime::new().map_err(Into::into).and_then(|runtime| runtime.block_on(test)) {
+        Ok(true) => ExitCode::SUCCESS,
+        Ok(false) => ExitCode::FAILURE,
+        Err(error) => {
+            eprintln!("error: {error:#}");
+            ExitCode::from(3)
+        }
+    }
+}
+
 fn main() -> ExitCode {
     // Print only the panic message. The failure is reported separately with its seed.
     std::panic::set_hook(Box::new(|panic| eprintln!("{panic}")));
     match Command::parse() {
+        Command::Run(options) => verdict(async {
+            let summary = chaos::run(&options).await?;
+            println!("{summary}");
+            Ok(summary.passed())
+        }),
+        Command::Suite(suite) => verdict(suite.run()),
         Command::Sim(args) => sim(&args),
         Command::List => {
+            WORKLOADS.iter().for_each(|workload| println!("--workload {:<16} {}", workload.name, workload.summary));
+            for fault in chaos::Fault::value_variants().iter().filter_map(ValueEnum::to_possible_value) {
+                println!("--nemesis {:<17} {}", fault.get_name(), fault.get_help().cloned().unwrap_or_default());
+            }
             SCENARIOS.iter().for_each(|scenario| println!("--scenario {:<4} {}", scenario.name, scenario.known_bug));
             Bug::value_variants().iter().for_each(|bug| println!("--bug {}", bug_name(*bug)));
             ExitCode::SUCCESS

@@ -1,28 +1,38 @@
-//! Locates the `galoo` binary under test and starts clusters of it.
+//! Locates the `galoo` binary under test and the preload libraries, and starts clusters.
 
 use std::path::{Path, PathBuf};
 
-use anyhow::{Context, Result, bail};
+use anyhow::{Context, Result, ensure};
 use galoo_harness::Galoo;
 pub use galoo_harness::{Cluster, Replica};
 
-/// Returns the binary under test: `GALOO_BIN` if set, otherwise the `galoo` in this test's Cargo profile directory.
+/// Returns the directory of this program, or Cargo's profile directory for a test.
+fn program_dir() -> Result<PathBuf> {
+    let program = std::env::current_exe().context("cannot locate this program")?;
+    let dir = program.ancestors().skip(1).find(|dir| !dir.ends_with("deps"));
+    Ok(dir.context("this program is in no directory")?.to_owned())
+}
+
+/// Returns the binary under test: `GALOO_BIN` if set, otherwise the `galoo` that was built with this program.
 ///
 /// # Errors
-/// The binary does not exist. The test must then fail instead of being skipped.
+/// The binary does not exist. A test must then fail instead of being skipped.
 pub fn binary() -> Result<PathBuf> {
-    let named = std::env::var_os("GALOO_BIN").map(PathBuf::from);
-    let built = || {
-        let test = std::env::current_exe().context("failed to locate the test executable")?;
-        // target/PROFILE/deps/NAME
-        let profile = test.ancestors().nth(2).context("the test executable is not in a Cargo target directory")?;
-        anyhow::Ok(profile.join("galoo"))
-    };
-    let binary = named.map_or_else(built, Ok)?;
-    if !binary.is_file() {
-        bail!("no galoo binary at {}: run the tests with --workspace, or set GALOO_BIN", binary.display());
-    }
+    let binary = std::env::var_os("GALOO_BIN").map_or(program_dir()?.join("galoo"), PathBuf::from);
+    ensure!(binary.is_file(), "no galoo binary at {}: build with --workspace, or set GALOO_BIN", binary.display());
     Ok(binary)
+}
+
+/// Returns the path of an `LD_PRELOAD` library, which is beside this program or among Cargo's examples.
+///
+/// # Errors
+/// The library does not exist, or the dynamic linker would ignore its path.
+pub fn library(name: &str) -> Result<PathBuf> {
+    let dir = program_dir()?;
+    ensure!(!dir.to_string_lossy().contains([' ', ':']), "cannot preload from {dir:?}, which has a space or a colon");
+    // `cargo test` builds the libraries only without target selection: `--all-targets` turns them into test executables.
+    let library = [dir.join(name), dir.join("examples").join(name)].into_iter().find(|library| library.is_file());
+    library.with_context(|| format!("no {name} in {}: run `make jepsen`, or build with --examples", dir.display()))
 }
 
 /// Starts `count` nodes in `dir` with `config` as their configuration file, and bootstraps a cluster.

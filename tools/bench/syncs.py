@@ -23,7 +23,7 @@ def run(tools, repeats=5):
     slow, quick = Figure("syncs an event a replica, 4 ms each", goal=("<=", 1 / 20)), Figure("the same as the disk is")
     with scratch() as folder:
         delay = f"{folder}/slow"
-        slowed = {"LD_PRELOAD": f"{os.path.dirname(tools.bench)}/examples/libgaloo_slow_disk.so", "GALOO_DISK_SLOW": delay}
+        slowed = {"LD_PRELOAD": f"{os.path.dirname(tools.bench)}/examples/libgaloo_faults.so", "GALOO_DISK_FAULT": delay}
         with cluster(tools, folder, environment=slowed) as nodes:
             create_game(tools, nodes, "syncs", 1, len(nodes))
             for _ in range(repeats):

@@ -26,7 +26,7 @@ use super::{
     oracle::{OperationStart, ShardKey},
     stream::{event_time_ms, rollup},
 };
-use crate::register::Access;
+use galoo_checkers::register::Access;
 
 /// Interval between the starts of traffic to successive games.
 const GAME_EVERY_MS: u64 = 10_000;

@@ -28,7 +28,7 @@ use super::{
     stream::{BUCKET_MS, BucketTotals, event_time_ms, identity},
     workload,
 };
-use crate::register::{self, Access, Call, Verdict};
+use galoo_checkers::register::{self, Access, Call, Verdict};
 
 /// The result of reading a player and its shard.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Hash)]

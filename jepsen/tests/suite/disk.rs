@@ -38,7 +38,7 @@ use galoo_jepsen::{
     calls,
     disk::{self, DIR_VARIABLE, JOURNAL_VARIABLE, Journal, Loss},
     history::Appends,
-    process,
+    process::{self, library},
 };
 use galoo_proto::data::AppendRequest;
 use galoo_workload::Rng;
@@ -151,21 +151,6 @@ fn nodes(dir: &Path, then: &str, count: usize) -> Result<Cluster> {
     fs::write(&file, format!("{CONFIG}{then}"))?;
     let file = file.to_str().context("directory name is not valid UTF-8")?;
     Ok(Cluster::new(Galoo::new(process::binary()?), dir, count)?.with_arguments(&["--config", file]))
-}
-
-/// Returns the path of an `LD_PRELOAD` library that Cargo built with this test.
-fn library(name: &str) -> Result<PathBuf> {
-    let test = std::env::current_exe()?;
-    let profile = test.ancestors().nth(2).context("the test executable is not in a Cargo target directory")?;
-    let library = profile.join("examples").join(name);
-    // `cargo test` builds the libraries only without target selection: `--all-targets` turns them into test
-    // executables.
-    ensure!(
-        library.is_file(),
-        "missing {}: run `cargo build --workspace --examples` with this profile",
-        library.display()
-    );
-    Ok(library)
 }
 
 /// Configures `count` nodes, and records the last node's writes from its first start.

@@ -1,6 +1,7 @@
-//! Fault-injection tests: the deterministic simulator ([`simulation`]), real nodes under `kill -9` ([`process`]), and
-//! real nodes with power loss and slow or hanging disks ([`disk`]).
+//! Fault-injection tests: the deterministic simulator ([`simulation`]), real nodes under `kill -9` ([`process`]),
+//! real nodes with power loss and slow or hanging disks ([`disk`]), and the chaos runner ([`chaos`]).
 
+mod chaos;
 mod disk;
 mod process;
 mod simulation;

@@ -293,6 +293,13 @@ impl Cluster {
         (0..self.count()).try_for_each(|node| self.process(node)?.runs())
     }
 
+    /// If a node has exited by itself, marks it as not running and returns its exit status.
+    pub fn reap(&mut self, node: usize) -> Option<ExitStatus> {
+        let status = self.running[node].as_mut()?.exit_status()?;
+        self.running[node] = None;
+        Some(status)
+    }
+
     fn process(&mut self, node: usize) -> Result<&mut Process> {
         self.running[node].as_mut().with_context(|| format!("node {node} is not running"))
     }

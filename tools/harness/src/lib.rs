@@ -9,6 +9,7 @@
 //! Every wait for a process has a timeout, and no process outlives its handle. The crate uses only the binary's
 //! external interfaces.
 
+mod clock;
 mod cluster;
 mod command;
 mod ports;
@@ -16,6 +17,7 @@ mod process;
 pub mod tier;
 
 pub use self::{
+    clock::faketime,
     cluster::{Cluster, Node, Replica, Security},
     command::{Galoo, output},
     ports::free_addresses,

@@ -91,6 +91,11 @@ impl Process {
         }
     }
 
+    /// Returns the exit status if the process has exited.
+    pub fn exit_status(&mut self) -> Option<ExitStatus> {
+        self.child.try_wait().ok().flatten()
+    }
+
     /// Sends SIGKILL. Use [`Process::gone`] to wait for the exit.
     pub fn kill(&mut self) -> Result<()> {
         self.runs()?;

@@ -18,8 +18,8 @@ async fn node(cluster: &Cluster, id: u64) -> Result<Value> {
 
 /// Configures `count` nodes, and returns them with the control file that slows their disks.
 fn slow_nodes(root: &Path, count: usize) -> Result<(Cluster, PathBuf)> {
-    let (file, library) = (root.join("slow"), library("libgaloo_slow_disk.so")?);
-    Ok((nodes(root, "", count)?.with_variable("LD_PRELOAD", library).with_variable("GALOO_DISK_SLOW", &file), file))
+    let (file, library) = (root.join("slow"), library("libgaloo_faults.so")?);
+    Ok((nodes(root, "", count)?.with_variable("LD_PRELOAD", library).with_variable("GALOO_DISK_FAULT", &file), file))
 }
 
 async fn slow(root: &Path) -> Result<()> {

@@ -3,7 +3,6 @@
 use std::{
     fmt::Write as _,
     fs,
-    path::Path,
     time::{SystemTime, UNIX_EPOCH},
 };
 
@@ -19,11 +18,7 @@ const EVERYTHING: [usize; 3] = [EVENTS, EVENTS, 1];
 
 /// Shifts a node's wall clock from its next start, by an offset such as `+365d`. `None` restores the real clock.
 pub(super) fn set_clock(nodes: &mut Nodes, node: usize, offset: Option<&str>) {
-    let debian = format!("/usr/lib/{}-linux-gnu/faketime", std::env::consts::ARCH);
-    let directories = [debian.as_str(), "/usr/lib64/faketime", "/usr/lib/faketime", "/usr/local/lib/faketime"];
-    let library =
-        directories.map(|dir| Path::new(dir).join("libfaketimeMT.so.1")).into_iter().find(|file| file.exists());
-    let library = library.expect("libfaketime is installed; run `make setup`");
+    let library = galoo_harness::faketime().expect("run `make setup`");
     nodes.node_mut(node).variables = offset.map_or_else(Vec::new, |offset| {
         vec![
             ("LD_PRELOAD".to_owned(), library.into()),

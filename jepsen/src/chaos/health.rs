@@ -1,0 +1,100 @@
+//! The checks that apply to every workload: the cluster recovers from each fault, and its replicas agree at the end.
+
+use std::{
+    collections::{BTreeMap, BTreeSet},
+    time::Duration,
+};
+
+use anyhow::{Result, anyhow, ensure};
+use galoo_checkers::Anomaly;
+use galoo_proto::{admin::StatusResponse, meta::NodeState};
+use tokio::time::{Instant, sleep, timeout_at};
+
+use super::nodes::{Nodes, name};
+
+const RETRY_PAUSE: Duration = Duration::from_millis(250);
+
+/// Repeats `attempt` until it succeeds. After `limit`, returns its last error.
+pub(super) async fn eventually<T>(
+    what: &str,
+    limit: Duration,
+    mut attempt: impl AsyncFnMut() -> Result<T>,
+) -> Result<T> {
+    let (deadline, mut last) = (Instant::now() + limit, anyhow!("no response"));
+    while Instant::now() < deadline {
+        match timeout_at(deadline, attempt()).await {
+            Ok(Ok(value)) => return Ok(value),
+            Ok(Err(error)) => last = error,
+            Err(_) => break,
+        }
+        sleep(RETRY_PAUSE).await;
+    }
+    Err(last.context(format!("timed out after {limit:?} waiting for {what}")))
+}
+
+/// Waits until every node reports a cluster that can tolerate the next fault, and returns that status.
+pub(super) async fn settle(nodes: &Nodes) -> Result<StatusResponse> {
+    let healthy = async || {
+        let mut status = StatusResponse::default();
+        for node in nodes.members() {
+            status = nodes.status(node).await?;
+            check(&status, nodes.members().len())
+                .map_err(|problem| anyhow!("{} reports that {problem}", name(node)))?;
+        }
+        Ok(status)
+    };
+    nodes.while_running(eventually("a healthy cluster", nodes.recovery, healthy)).await
+}
+
+fn check(status: &StatusResponse, members: usize) -> Result<()> {
+    ensure!(status.nodes.len() == members, "the cluster has {} nodes instead of {members}", status.nodes.len());
+    ensure!(status.damaged.is_empty(), "data is corrupt: {:?}", status.damaged);
+    ensure!(status.diverged.is_empty(), "replicas have diverged: {:?}", status.diverged);
+    ensure!(status.failed_replicas.is_empty(), "replicas have failed: {:?}", status.failed_replicas);
+    ensure!(status.clock_problem.is_empty(), "{}", status.clock_problem);
+    for node in &status.nodes {
+        ensure!(node.reachable && node.state() == NodeState::NodeActive, "n{} is unreachable or leaving", node.id);
+    }
+    for shard in &status.shards {
+        let id = shard.shard;
+        ensure!(shard.leader != 0, "s{id} has no leader");
+        ensure!(shard.wanted.is_empty(), "s{id} is moving from {:?} to {:?}", shard.voters, shard.wanted);
+        ensure!(shard.splitting_off == 0, "s{id} is splitting");
+        ensure!(shard.merging_into == 0, "s{id} is merging into s{}", shard.merging_into);
+        for voter in &shard.voters {
+            ensure!(shard.replicas.iter().any(|replica| replica.node == *voter), "s{id} has no replica on n{voter}");
+        }
+    }
+    Ok(())
+}
+
+/// Waits until the replicas of each shard report one applied index, and compares their checksums.
+pub(super) async fn compare_replicas(nodes: &Nodes) -> Option<Anomaly> {
+    // Background commands keep advancing the logs, so each shard is done at the first attempt that finds it level.
+    let mut compared = BTreeSet::new();
+    let compare = async || {
+        let status = nodes.status(0).await?;
+        let games: BTreeSet<_> =
+            status.shards.iter().map(|shard| &shard.game).filter(|game| !game.is_empty()).collect();
+        let mut shards = BTreeMap::<_, Vec<_>>::new();
+        for game in games {
+            let read = async |node| anyhow::Ok(nodes.client(node).await?.local_checksum(game).await?);
+            for replica in futures::future::try_join_all(nodes.members().into_iter().map(read)).await?.concat() {
+                shards.entry(replica.shard).or_default().push(replica);
+            }
+        }
+        for (shard, replicas) in &shards {
+            if replicas.iter().all(|replica| replica.applied == replicas[0].applied) {
+                if replicas.iter().any(|replica| replica.checksum != replicas[0].checksum) {
+                    return Ok(Some(Anomaly::new("diverged-replicas", format!("{replicas:?}"), [])));
+                }
+                compared.insert(*shard);
+            }
+        }
+        shards.retain(|shard, _| !compared.contains(shard));
+        ensure!(shards.is_empty(), "{shards:?}");
+        Ok(None)
+    };
+    let compared = eventually("all replicas to catch up", nodes.recovery, compare).await;
+    compared.unwrap_or_else(|error| Some(Anomaly::new("no-recovery", format!("{error:#}"), [])))
+}

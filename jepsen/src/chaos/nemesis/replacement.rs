@@ -1,0 +1,129 @@
+//! Faults that replace a node's data or binary. Each is repaired with the steps of the operations guide.
+
+use std::{fs, path::PathBuf};
+
+use anyhow::{Context, Result, ensure};
+use tokio::{process::Command, time::sleep};
+use walkdir::WalkDir;
+
+use super::{Injection, QUIET};
+use crate::chaos::{
+    fault::shuffled,
+    health::{self, eventually},
+    nodes::name,
+};
+
+/// The extensions of the files in which bits flip.
+const DATA_FILES: [&str; 3] = ["raftlog", "sst", "parquet"];
+
+impl Injection<'_> {
+    pub(super) async fn wipe(&self) -> Result<String> {
+        self.nodes.kill(&[self.victim]).await?;
+        self.rejoin_empty().await?;
+        Ok(format!("wiped {}", name(self.victim)))
+    }
+
+    /// Starts the stopped victim with an empty directory, and removes its former ids from the cluster.
+    async fn rejoin_empty(&self) -> Result<()> {
+        let Self { nodes, victim, .. } = *self;
+        fs::remove_dir_all(&nodes.settings(victim).data)?;
+        nodes.start(victim).await?;
+        let remove_former = async || {
+            let mut current = Vec::new();
+            for node in nodes.members() {
+                current.push(nodes.status(node).await?.node_id);
+            }
+            let known = nodes.status(victim).await?.nodes;
+            ensure!(current.iter().all(|id| known.iter().any(|node| node.id == *id)), "the node has not joined");
+            for former in known.iter().filter(|node| !current.contains(&node.id)) {
+                self.command(&format!("node remove n{} --dead --detach", former.id), nodes.recovery).await?;
+            }
+            Ok(())
+        };
+        nodes.while_running(eventually("an empty node to join", nodes.recovery, remove_former)).await
+    }
+
+    pub(super) async fn old_copy(&self) -> Result<String> {
+        let Self { nodes, victim, .. } = *self;
+        let (data, copy) = (&nodes.settings(victim).data, nodes.file(victim, "copy"));
+        let id = nodes.status(victim).await?.node_id;
+        nodes.kill(&[victim]).await?;
+        ensure!(Command::new("cp").arg("-a").args([data, &copy]).status().await?.success(), "cp failed");
+        nodes.start(victim).await?;
+        health::settle(nodes).await?;
+        sleep(QUIET).await;
+        nodes.kill(&[victim]).await?;
+        fs::remove_dir_all(data)?;
+        fs::rename(copy, data)?;
+        nodes.start(victim).await?;
+        let rejoined = async || (nodes.status(victim).await?.node_id > id).then_some(()).context("it has no new id");
+        nodes.while_running(eventually("a restored node to rejoin", nodes.recovery, rejoined)).await?;
+        // The node has replaced its own process, which can tear the disk journal. A start begins a new journal.
+        nodes.kill(&[victim]).await?;
+        nodes.start(victim).await?;
+        Ok(format!("restored {} from an old copy", name(victim)))
+    }
+
+    pub(super) async fn bit_flip(&mut self) -> Result<String> {
+        let Self { nodes, victim, hold, .. } = *self;
+        let data = &nodes.settings(victim).data;
+        nodes.kill(&[victim]).await?;
+        let file = self.choose_data_file()?;
+        let mut bytes = fs::read(&file)?;
+        // A log file ends with preallocated zeros.
+        let last = bytes.iter().rposition(|byte| *byte != 0).unwrap_or_default();
+        let offset = self.rng.below(last as u64 + 1) as usize;
+        bytes[offset] ^= 1 << self.rng.below(8);
+        fs::write(&file, bytes)?;
+        nodes.start(victim).await?;
+        sleep(hold).await;
+
+        // Corruption that stayed would add up to a majority of bad replicas over several rounds.
+        let had_exited = nodes.kill_failing(victim).await;
+        let is_clean = nodes.galoo.output(&["debug", "check", &data.to_string_lossy()]).await?.status.success();
+        let response = if is_clean && !had_exited {
+            nodes.start(victim).await?;
+            "needed no operator"
+        } else {
+            self.rejoin_empty().await?;
+            if had_exited { "exited and was wiped" } else { "kept running and was wiped" }
+        };
+        let file = file.strip_prefix(data)?.display();
+        Ok(format!("flipped a bit at byte {offset} of {file} on {}, which {response}", name(victim)))
+    }
+
+    /// Returns a random non-empty file of the victim, with equal chances for each type that it has.
+    fn choose_data_file(&mut self) -> Result<PathBuf> {
+        let entries = WalkDir::new(&self.nodes.settings(self.victim).data).sort_by_file_name().into_iter().flatten();
+        let files = entries.filter(|entry| entry.metadata().is_ok_and(|metadata| metadata.len() > 0));
+        let types = shuffled(DATA_FILES.to_vec(), &mut self.rng);
+        let files = shuffled(files.map(walkdir::DirEntry::into_path).collect(), &mut self.rng);
+        let of_type = |extension: &str| files.iter().find(|file| file.extension() == Some(extension.as_ref()));
+        types.into_iter().find_map(of_type).cloned().context("the node has no data file")
+    }
+
+    pub(super) async fn membership(&self) -> Result<String> {
+        let Self { nodes, victim, .. } = *self;
+        let id = nodes.status(victim).await?.node_id;
+        self.command(&format!("node drain n{id}"), nodes.recovery).await?;
+        self.command(&format!("node remove n{id}"), nodes.recovery).await?;
+        nodes.kill(&[victim]).await?;
+        self.rejoin_empty().await?;
+        Ok(format!("drained and removed {}, and added it as a new node", name(victim)))
+    }
+
+    pub(super) async fn upgrade(&mut self) -> Result<String> {
+        let Self { nodes, victim, .. } = *self;
+        let rollback = [(victim, None), (victim, nodes.settings(victim).binary.clone())];
+        let upgrade = shuffled(nodes.members(), &mut self.rng).into_iter().map(|node| (node, None));
+        for (node, binary) in rollback.into_iter().chain(upgrade) {
+            nodes.stop(node).await?;
+            nodes.set_binary(node, binary).await;
+            nodes.start(node).await?;
+            health::settle(nodes).await?;
+            sleep(QUIET).await;
+        }
+        self.command("cluster upgrade", nodes.recovery).await?;
+        Ok(format!("upgraded all nodes, with a rollback of {}, and raised the cluster version", name(victim)))
+    }
+}

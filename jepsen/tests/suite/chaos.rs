@@ -1,0 +1,135 @@
+//! The chaos runner, through its command line: a smoke run, an existing cluster, and systems that it must convict.
+
+use std::{fs, path::PathBuf, process::Command};
+
+use galoo_client::Client;
+use galoo_harness::{Cluster, Galoo, tier};
+use galoo_jepsen::process;
+use serde_json::Value;
+use tempfile::TempDir;
+
+struct Run {
+    dir: TempDir,
+    printed: String,
+}
+
+/// Runs `galoo-jepsen run`, which must exit with `code`. Keeps the results if it does not.
+fn run(arguments: &str, code: i32) -> Run {
+    let dir = tempfile::tempdir().expect("a directory");
+    let mut command = Command::new(env!("CARGO_BIN_EXE_galoo-jepsen"));
+    command.arg("run").args(shlex::split(arguments).expect("balanced quotes")).arg("--out").arg(dir.path());
+    let output = command.args(["--seed", &tier::seed(1).to_string()]).output().expect("runs");
+    let printed = String::from_utf8_lossy(&[output.stderr, output.stdout].concat()).into_owned();
+    assert_eq!(output.status.code(), Some(code), "{printed}\nresults: {}", dir.keep().display());
+    Run { dir, printed }
+}
+
+impl Run {
+    fn read(&self, file: &str) -> String {
+        fs::read_to_string(self.dir.path().join(file)).expect("a result file")
+    }
+
+    fn result(&self) -> Value {
+        serde_json::from_str(&self.read("result.json")).expect("JSON")
+    }
+
+    fn assert_found(&self, kind: &str) {
+        let result = self.result();
+        let mut anomalies = result["anomalies"].as_array().expect("anomalies").iter();
+        assert!(anomalies.any(|anomaly| anomaly["kind"] == kind), "{}", self.printed);
+        assert!(self.read("junit.xml").contains("<failure") && self.read("report.html").contains(kind));
+    }
+}
+
+fn previous_release() -> PathBuf {
+    let script = concat!(env!("CARGO_MANIFEST_DIR"), "/../tools/release/build");
+    let built = Command::new(script).arg("d188639").output().expect("runs");
+    assert!(built.status.success(), "{}", String::from_utf8_lossy(&built.stderr));
+    String::from_utf8_lossy(&built.stdout).trim().into()
+}
+
+#[test]
+fn transactions_survive_a_fault_of_each_layer() {
+    let run = run("--workload list-append --nemesis kill,power-loss,partition-leader,clock-jump,split --time 20s", 0);
+    let result = run.result();
+    let (operations, rounds) =
+        (run.read("history.jsonl").lines().count(), result["rounds"].as_array().expect("rounds"));
+    assert_eq!(result["operations"], operations);
+    assert_eq!(run.read("history.edn").lines().count(), 2 * (operations + rounds.len()));
+    assert!(run.read("junit.xml").contains(r#"tests="1" failures="0""#));
+    assert!(run.read("report.html").contains("cut the power") && run.read("replay.txt").contains("--seed"));
+    assert!(run.read("node3.log").contains("connected to peer"));
+    assert!(!run.dir.path().join("data").exists());
+}
+
+#[test]
+fn unsupported_runs_are_refused() {
+    for (arguments, code, cause) in [
+        ("--workload nothing", 2, "expected one of"),
+        ("--workload log --nemesis kill,flood", 2, "unknown fault \"flood\""),
+        ("--workload log --nodes 2", 2, "3..=5"),
+        ("--workload log --time 2h", 2, "from 1s to 1h"),
+        ("--workload log --nemesis kill --against unused", 2, "cannot be used with"),
+        ("--workload log --nemesis upgrade", 3, "needs --previous"),
+        ("--workload bank --nemesis upgrade", 3, "does not run on the release"),
+        ("--workload log --binary missing", 3, "no galoo binary at missing"),
+        ("--workload log --binary /bin/false", 3, "exit status: 1"),
+    ] {
+        let printed = run(arguments, code).printed;
+        assert!(printed.contains(cause), "{arguments}: {printed}");
+    }
+}
+
+#[tokio::test(flavor = "multi_thread")]
+#[ignore = "full tier: runs the workloads one after another"]
+async fn the_workloads_run_on_an_existing_cluster_and_clean_up() -> anyhow::Result<()> {
+    let dir = tempfile::tempdir()?;
+    let mut cluster = Cluster::new(Galoo::new(process::binary()?), dir.path(), 3)?.with_kafka()?.with_redis()?;
+    cluster.form().await?;
+    let (grpc, node) = (cluster.grpc(0), &cluster.nodes()[0]);
+    let (kafka, redis) = node.kafka.zip(node.redis).expect("listeners");
+    for workload in galoo_chaos_workloads::WORKLOADS.iter().map(|workload| workload.name) {
+        let code = if workload == "backup" { 3 } else { 0 };
+        run(&format!("--workload {workload} --against {grpc} --kafka {kafka} --redis {redis} --time 6s"), code);
+    }
+    let games = Client::connect(&grpc).await?.list_games().await?;
+    let topics = cluster.galoo().run(&["topic", "list", "--addr", &grpc]).await?;
+    let keys =
+        cluster.galoo().run(&["sql", "--game", "redis", "-c", "SELECT player_id FROM state", "--addr", &grpc]).await?;
+    let left = format!("{games:?}\n{topics}\n{keys}");
+    assert!(!left.contains("jepsen_"), "{left}");
+    Ok(())
+}
+
+#[test]
+#[ignore = "full tier: starts another cluster"]
+fn ignored_syncs_are_convicted() {
+    run("--workload log --nemesis power-loss --time 1s --recovery 30s --ignore-syncs", 1).assert_found("lost-write");
+}
+
+#[test]
+#[ignore = "full tier: builds and runs the previous release"]
+fn the_previous_release_is_convicted_of_deleting_data_after_a_clock_jump() {
+    let arguments = format!("--workload log --nemesis clock-jump --time 1s --binary {:?}", previous_release());
+    run(&arguments, 1).assert_found("lost-write");
+}
+
+#[test]
+#[ignore = "full tier: builds and runs the previous release"]
+fn the_previous_release_is_convicted_of_inconsistent_snapshots() {
+    run(&format!("--workload snapshot --time 20s --binary {:?}", previous_release()), 1).assert_found("torn-snapshot");
+}
+
+#[test]
+#[ignore = "full tier: builds a Go program and starts two clusters"]
+fn porcupine_agrees_on_real_histories() {
+    for (faults, code, verdict) in
+        [("partition-leader,pause", 0, "linearizable"), ("power-loss --ignore-syncs", 1, "not-linearizable")]
+    {
+        let run = run(&format!("--workload register --time 1s --nemesis {faults}"), code);
+        let mut porcupine = Command::new("go");
+        porcupine.current_dir(concat!(env!("CARGO_MANIFEST_DIR"), "/porcupine")).args(["run", "."]);
+        let output = porcupine.arg(run.dir.path().join("history.jsonl")).output().expect("Go is installed");
+        assert!(output.stdout.starts_with(verdict.as_bytes()), "{output:?}\n{}", run.printed);
+    }
+}
