@@ -178,7 +178,15 @@ pub(super) async fn serve(
                 request = request.map(|body| while_operator(body, node_handle.clone(), client.clone(), method));
             }
             request.extensions_mut().insert(client);
-            (routes.oneshot(request).await?, is_counted)
+            let call = routes.oneshot(request);
+            let response = match audience {
+                // The call has its own task, so that a disconnect cannot separate its effect from its audit entry.
+                Audience::Operators => {
+                    tokio::spawn(call).await.unwrap_or_else(|_| Ok(Status::internal("the call failed").into_http()))
+                }
+                _ => call.await,
+            };
+            (response?, is_counted)
         }
         Err(status) => (status.into_http(), true),
     };

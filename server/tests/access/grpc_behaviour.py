@@ -146,6 +146,25 @@ def actions_are_audited_without_secrets(world, client):
         expect(secret not in recorded, f"{secret} is recorded")
 
 
+def a_cancelled_call_is_audited_if_it_takes_effect(world, client):
+    operator, locations = world.identity("operator", "certificate"), []
+    # Each call ends at a later point of its work, until one completes.
+    for attempt in range(40):
+        locations.append(world.scratch / f"cancelled-{attempt:02}")
+        request, timeout = {"location": str(locations[-1])}, 0.002 * 1.5**attempt
+        call = client.stream(operator, "Backup.CreateBackup", [request], timeout=timeout)
+        if code(call.next) not in (grpc.StatusCode.DEADLINE_EXCEEDED, grpc.StatusCode.CANCELLED):
+            break
+
+    def has_all():
+        pages = client.stream(operator, "Data.ScanPlayer", [{"game": "_system", "player_id": "audit"}])
+        entries = "".join(stored.event.properties for page in pages for stored in page.events)
+        return all(location.name in entries for location in locations if location.exists())
+
+    expect(locations[-1].exists(), "no repository was created")
+    wait_until(has_all, "an audit entry for each created repository")
+
+
 def main(binary):
     with running(binary) as world:
         client = GrpcClient(world)
@@ -157,6 +176,7 @@ def main(binary):
         rate_limits_have_a_retry_delay(world, client)
         wrong_passwords_are_throttled(world, client)
         actions_are_audited_without_secrets(world, client)
+        a_cancelled_call_is_audited_if_it_takes_effect(world, client)
 
 
 if __name__ == "__main__":
