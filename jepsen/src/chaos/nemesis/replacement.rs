@@ -86,7 +86,7 @@ impl Injection<'_> {
             "needed no operator"
         } else {
             self.rejoin_empty().await?;
-            if had_exited { "exited and was wiped" } else { "kept running and was wiped" }
+            if had_exited { "exited and was wiped" } else { "failed its check and was wiped" }
         };
         let file = file.strip_prefix(data)?.display();
         Ok(format!("flipped a bit at byte {offset} of {file} on {}, which {response}", name(victim)))
