@@ -51,16 +51,24 @@ impl ColdFile {
         corrupt.map(|(block, _)| block * BLOCK_BYTES)
     }
 
+    /// Returns the object's size, or `None` if it is missing from a store that has its sentinel.
+    fn stored_size(&self) -> Result<Option<u64>> {
+        // The directory can be mounted just after the first lookup. Only the second lies between two sentinel checks.
+        for _ in 0..2 {
+            match self.tier.store.size(&self.object.name).map_err(|cause| self.tier.unavailable(cause))? {
+                Some(size) => return Ok(Some(size)),
+                None => self.tier.expect_sentinel()?,
+            }
+        }
+        Ok(None)
+    }
+
     /// Checks that the object exists and has the recorded size.
     fn check_size(&self) -> Result<(), FetchFailure> {
-        let size = self.tier.store.size(&self.object.name);
-        let reason = match size.map_err(|cause| FetchFailure::Unavailable(self.tier.unavailable(cause)))? {
+        let reason = match self.stored_size().map_err(FetchFailure::Unavailable)? {
             Some(size) if size == self.file_bytes as u64 => return Ok(()),
             Some(size) => format!("it has {size} bytes, expected {}", self.file_bytes),
-            None => {
-                self.tier.expect_sentinel().map_err(FetchFailure::Unavailable)?;
-                "it is missing".to_owned()
-            }
+            None => "it is missing".to_owned(),
         };
         Err(FetchFailure::Corrupt { offset: 0, reason })
     }

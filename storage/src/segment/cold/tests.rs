@@ -32,10 +32,17 @@ struct DirStore {
     root: PathBuf,
     is_down: AtomicBool,
     corrupts_writes: AtomicBool,
+    /// The store appears empty until its sentinel is looked up.
+    is_mounting: AtomicBool,
 }
 
 impl DirStore {
     fn path(&self, name: &str) -> io::Result<PathBuf> {
+        if name == SENTINEL {
+            self.is_mounting.store(false, Ordering::Relaxed);
+        } else if self.is_mounting.load(Ordering::Relaxed) {
+            return Ok(self.root.join("empty").join(name));
+        }
         if self.is_down.load(Ordering::Relaxed) { Err(io::Error::other("down")) } else { Ok(self.root.join(name)) }
     }
 }
@@ -203,6 +210,16 @@ fn a_cold_segment_reads_like_a_local_one_through_a_bounded_cache() {
         world.restart("own");
     }
     assert_eq!(world.files.damaged(), []);
+}
+
+#[test]
+fn a_mount_during_a_read_is_not_corruption() {
+    let mut world = World::cold();
+    world.restart("own");
+    world.store.is_mounting.store(true, Ordering::Relaxed);
+    world.events().unwrap_err();
+    assert_eq!(world.files.damaged(), []);
+    assert_eq!(world.events().unwrap().len(), EVENTS);
 }
 
 #[test]
