@@ -183,7 +183,12 @@ def check_outage(cluster, before):
         cluster.cli("append", "--game", GAME, "newcomer", "login")
         recent = "SELECT player_id FROM events WHERE event_time > now() - interval '1 day'"
         expect_equal(cluster.sql(recent), [("newcomer",)], "recent events")
-        wait_until(lambda: cluster.metric(node, "galoo_cold_upload_failures_total") > 0, "a failed upload")
+    # The kill can lose the rollup's progress. No upload starts until the rollup has read the cold segments again.
+    cluster.wait_until_cold()
+    failures = cluster.metric(node, "galoo_cold_upload_failures_total")
+    with cluster.store.outage():
+        cluster.cli("append", "--game", GAME, "newcomer", "logout")
+        wait_until(lambda: cluster.metric(node, "galoo_cold_upload_failures_total") > failures, "a failed upload")
     cluster.wait_until_cold()
     expect_equal(cluster.scan("p7"), before[1], "a scan after the outage")
     expect_equal(cluster.metric(node, "galoo_damage_found_total"), 0, "corruption")
