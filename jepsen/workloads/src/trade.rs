@@ -1,4 +1,4 @@
-//! The [bank](crate::bank) workload with items: players swap one item for another and settle the difference in gold.
+//! The [bank] workload with items: players swap one item for another and settle the difference in gold.
 
 use galoo_checkers::bank::Economy;
 use galoo_workload::Rng;
