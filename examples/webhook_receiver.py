@@ -1,6 +1,8 @@
 """Verifies and prints the webhook requests of Galoo's sinks and alerts.
 
 Usage: WEBHOOK_SECRET=whsec_... python3 webhook_receiver.py PORT
+
+Port 0 selects a free port, and reports it on standard error.
 """
 
 import base64
@@ -37,4 +39,8 @@ class Handler(http.server.BaseHTTPRequestHandler):
 
 
 if __name__ == "__main__":
-    http.server.HTTPServer(("127.0.0.1", int(sys.argv[1])), Handler).serve_forever()
+    port = int(sys.argv[1])
+    server = http.server.HTTPServer(("127.0.0.1", port), Handler)
+    if port == 0:
+        print(f"Listening on http://127.0.0.1:{server.server_port}", file=sys.stderr, flush=True)
+    server.serve_forever()

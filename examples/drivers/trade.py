@@ -7,8 +7,9 @@ import hashlib
 import json
 from collections.abc import Sequence
 
+from processes import note
 from redis import Redis
-from stack import note, running, show
+from stack import running, show
 
 PLAYERS = 1000
 TRADES = 10_000
