@@ -1,0 +1,52 @@
+// The JSON API of a game.
+import { parseJson, text, type Exact, type Json } from "../values/json";
+import type { Column, Result } from "../values/sql";
+import { send } from "./transport";
+
+export interface GameEvent {
+  player_id: string;
+  event_type: string;
+  event_time_ms: Exact;
+  properties: Record<string, Json>;
+}
+
+export interface Table {
+  schema: string;
+  name: string;
+  columns: Column[];
+}
+
+export const gameUrl = (game: string, route: string): string => `/v1/games/${encodeURIComponent(game)}/${route}`;
+
+export async function post<T>(game: string, route: string, body: object, signal?: AbortSignal): Promise<T> {
+  const headers = { "content-type": "application/json" };
+  const response = await send(gameUrl(game, route), { method: "POST", headers, body: JSON.stringify(body), signal });
+  return parseJson(await response.text()) as T;
+}
+
+/** Runs one statement. Aborting the signal cancels it on the server. */
+export async function sql(game: string, statement: string, signal?: AbortSignal): Promise<Result> {
+  const { columns, rows } = await post<Result>(game, "sql", { query: statement }, signal);
+  for (const [index, { type }] of columns.entries()) {
+    if (type !== "real" && type !== "double precision") continue;
+    for (const row of rows) {
+      const value = row[index];
+      if (value && typeof value === "object" && "$float" in value) row[index] = text(value.$float);
+    }
+  }
+  return { statement, columns, rows };
+}
+
+/** Lists the game's tables, and then the system tables. */
+export async function listTables(game: string, signal: AbortSignal): Promise<Table[]> {
+  const statement = `SELECT table_schema, table_name, column_name, data_type FROM information_schema.columns
+    WHERE table_schema IN ('public', 'galoo') ORDER BY 1 DESC, 2, ordinal_position`;
+  const tables: Table[] = [];
+  for (const [schema, name, column, type] of (await sql(game, statement, signal)).rows) {
+    const last = tables.at(-1);
+    if (last?.schema !== schema || last?.name !== name)
+      tables.push({ schema: text(schema), name: text(name), columns: [] });
+    tables.at(-1)?.columns.push({ name: text(column), type: text(type) });
+  }
+  return tables;
+}

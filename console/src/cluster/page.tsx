@@ -1,0 +1,95 @@
+// The cluster's health, placement and load.
+import type { VNode } from "preact";
+import { admin } from "../api/rpc";
+import { usePoll } from "../state/requests";
+import { link } from "../state/route";
+import { Failure, PageHeader, Panel, Show, Tile } from "../ui/panel";
+import { bytes, counted, number } from "../values/format";
+import { duration } from "../values/time";
+import { Consumers, currentRate, HotPlayers, LoadMap } from "./activity";
+import { troubledPipes } from "./pipelines";
+import { Nodes, Operations, Shards } from "./placement";
+import { problems, shardBytes, shardHealth } from "./status";
+
+const SCHEDULE = { everyMs: 2000, pauseMsMax: 5000 };
+const TIMEOUT_MS = 20_000;
+
+export function ClusterPage(): VNode {
+  const cluster = usePoll("status", (signal) => admin.status({}, { signal, timeoutMs: TIMEOUT_MS }), SCHEDULE);
+  const activity = usePoll("activity", (signal) => admin.activity({}, { signal, timeoutMs: TIMEOUT_MS }), SCHEDULE);
+  const troubled = usePoll("pipes", troubledPipes, { everyMs: 10_000 });
+  const { data, refresh } = cluster;
+  return (
+    <>
+      <PageHeader title="Cluster">
+        {data && (
+          <span class="note">
+            Galoo {data.version} · connected to n{String(data.nodeId)}
+          </span>
+        )}
+      </PageHeader>
+      <Show of={cluster}>
+        {(status) => {
+          const { nodes, shards, games } = status;
+          const healthy = shards.filter((shard) => shardHealth(shard, status) === "healthy");
+          return (
+            <>
+              {problems(status).map((problem) => (
+                <Failure error={problem} />
+              ))}
+              <Failure error={troubled.error && `Cannot check the alerts, sources and sinks: ${troubled.error}`} />
+              {troubled.data?.map(({ pipe, state }) => (
+                <p class="notice warn">
+                  The {pipe?.definition.case} <a href={link("pipelines", { game: pipe?.game })}>{pipe?.name}</a> of{" "}
+                  {pipe?.game} is {state}.
+                </p>
+              ))}
+              <div class="tiles">
+                <Tile
+                  title="Nodes up"
+                  value={`${nodes.filter(({ reachable }) => reachable).length} of ${nodes.length}`}
+                  note={`Cluster version ${status.clusterVersion}`}
+                />
+                <Tile
+                  title="Healthy shards"
+                  value={`${healthy.length} of ${shards.length}`}
+                  note={counted(games.filter(({ name }) => name !== "_system").length, "game")}
+                />
+                <Tile
+                  title="Event data"
+                  value={bytes(shards.reduce((sum, shard) => sum + shardBytes(shard), 0n))}
+                  note="One replica of each reachable shard"
+                />
+                <Tile
+                  title="Operations per second"
+                  value={activity.data && !activity.error ? number(currentRate(activity.data)) : "–"}
+                  note="In the last complete interval"
+                />
+              </div>
+              <Nodes status={status} refresh={refresh} />
+              <div class="grid">
+                <Panel span={8} title="Load by shard" note="Operations: appended events, and players read or changed.">
+                  <Show of={activity}>{(load) => <LoadMap {...load} />}</Show>
+                </Panel>
+                <Panel
+                  span={4}
+                  title="Hottest players"
+                  note={
+                    activity.data && `Estimated from a sample of the last ${duration(activity.data.playersWindowMs)}.`
+                  }
+                >
+                  <Show of={activity}>{(load) => <HotPlayers {...load} />}</Show>
+                </Panel>
+                <Operations status={status} refresh={refresh} />
+                <Panel span={6} title="Consumer lag">
+                  <Show of={activity}>{(load) => <Consumers {...load} />}</Show>
+                </Panel>
+              </div>
+              <Shards status={status} refresh={refresh} />
+            </>
+          );
+        }}
+      </Show>
+    </>
+  );
+}

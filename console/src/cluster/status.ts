@@ -1,0 +1,32 @@
+// Facts that are derived from the cluster's status.
+import type { ShardStatus, StatusResponse } from "../generated/admin_pb";
+
+export const nodeName = (id: bigint): string => `n${id}`;
+export const nodeNames = (ids: bigint[]): string => ids.map(nodeName).join(" ");
+export const shardBytes = (shard: ShardStatus): bigint => shard.segmentBytes + shard.chunkBytes;
+
+/** Returns the percentage of all tokens in `[start, end)`. An `end` of 0 means 2^64. */
+export const tokenPercent = (start: bigint, end: bigint): number =>
+  (100 * Number((end || 1n << 64n) - start)) / 2 ** 64;
+
+export function shardHealth(
+  { voters, leader }: ShardStatus,
+  { nodes }: StatusResponse,
+): "healthy" | "under-replicated" | "no leader" | "no quorum" {
+  const live = voters.filter((voter) => nodes.some(({ id, reachable }) => id === voter && reachable));
+  if (2 * live.length <= voters.length) return "no quorum";
+  if (!leader) return "no leader";
+  return live.length < voters.length ? "under-replicated" : "healthy";
+}
+
+/** Describes the faults that need an operator. */
+export function problems({ nodes, nodeId, damaged, diverged, failedReplicas }: StatusResponse): string[] {
+  return [
+    ...nodes.flatMap((node) => (node.reachable ? [] : `n${node.id} at ${node.grpcAddr} does not respond.`)),
+    ...nodes.flatMap((node) => (node.clockProblem ? `Clock of n${node.id}: ${node.clockProblem}` : [])),
+    ...nodes.flatMap((node) => (node.failedReplicas && node.id !== nodeId ? `n${node.id} has failed replicas.` : [])),
+    ...failedReplicas.map((detail) => `Failed replica on n${nodeId}: ${detail}`),
+    ...damaged.map((detail) => `Corruption on n${nodeId}: ${detail}`),
+    ...diverged.map((detail) => `Replicas have diverged: ${detail}`),
+  ];
+}

@@ -1,0 +1,50 @@
+// The statements behind the overview. docs/console.md gives their definitions.
+import type { Period } from "../state/range";
+import { within } from "../values/sql";
+import { bucketWidthMs, DAY_MS, floorTo, HOUR_MS, MINUTE_MS, type Range } from "../values/time";
+
+const PLAYERS = "count(DISTINCT player_id)";
+
+const days = (column: string, range: Range): string =>
+  within(column, { ...range, fromMs: floorTo(range.fromMs, DAY_MS) });
+
+function overTime(aggregate: string, name: string, range: Range, widthMs = bucketWidthMs(range)): string {
+  return `SELECT time_bucket_gapfill('${widthMs / MINUTE_MS} minutes', event_time) AS time,
+  coalesce(${aggregate}, 0) AS ${name}
+FROM events WHERE ${within("event_time", range)}
+GROUP BY 1 ORDER BY 1`;
+}
+
+export const events = ({ range }: Period): string => overTime("count(*)", "events", range);
+export const players = ({ range }: Period): string => overTime(PLAYERS, "players", range);
+
+/** Reads one hour of events, whereas the view `concurrent_players` reads them all. */
+export function concurrent({ range, nowMs }: Period): string {
+  const toMs = range.fromMs <= nowMs ? Math.min(range.toMs, floorTo(nowMs, MINUTE_MS) + MINUTE_MS) : range.toMs;
+  return overTime(PLAYERS, "players", { fromMs: Math.max(range.fromMs, toMs - HOUR_MS), toMs }, MINUTE_MS);
+}
+
+export const ONLINE = `SELECT ${PLAYERS} AS players, count(*) AS events FROM events
+WHERE event_time > now() - interval '5 minutes' AND event_time <= now()`;
+
+export const active = ({ range }: Period): string =>
+  `SELECT day, players AS daily, players_of_30_days AS monthly, new_players AS new
+FROM daily_players WHERE ${days("day", range)} ORDER BY day`;
+
+export const retention = ({ range }: Period): string =>
+  `SELECT cohort, players, day_1, day_3, day_7, day_14, day_28
+FROM retention WHERE ${days("cohort", range)} ORDER BY cohort`;
+
+export const revenue = ({ range }: Period): string =>
+  `SELECT day, revenue, payers, arpdau, conversion, sum(revenue) OVER (ORDER BY day) AS cumulative
+FROM daily_revenue WHERE ${days("day", range)} ORDER BY day`;
+
+export const items = ({ range }: Period): string =>
+  `SELECT item, sum(revenue) AS revenue FROM item_revenue
+WHERE ${days("day", range)}
+GROUP BY 1 ORDER BY 2 DESC NULLS LAST, 1 LIMIT 10`;
+
+export const FUNNEL = "SELECT event_type, players FROM funnel ORDER BY step";
+export const LEVELS = "SELECT level, starts, fails, completions, completed FROM levels ORDER BY level LIMIT 1000";
+export const BEST_SCORES = "SELECT rank, player_id, score FROM leaderboard ORDER BY rank, player_id LIMIT 10";
+export const TABLES = "SELECT table_name FROM information_schema.tables WHERE table_schema = 'public'";

@@ -1,0 +1,89 @@
+// The first steps with a new game: sending an event, and creating the game metrics.
+import type { VNode } from "preact";
+import { useState } from "preact/hooks";
+import { gameUrl, sql } from "../api/game";
+import { admin } from "../api/rpc";
+import { hasCredentials } from "../api/transport";
+import { usePoll } from "../state/requests";
+import { Field } from "../ui/controls";
+import { Dialog } from "../ui/dialog";
+import { Panel } from "../ui/panel";
+import { literal } from "../values/sql";
+
+/** `game` names an existing game, so it has no characters that are special in a shell. */
+export function FirstEvent({ game }: { game: string }): VNode {
+  const command = [
+    `curl '${location.origin}${gameUrl(game, "events")}'`,
+    location.protocol === "https:" && "--cacert certs/ca.crt",
+    hasCredentials() && '-H "Authorization: Bearer $KEY"',
+    "-H 'Content-Type: application/json'",
+    `-d '{"player_id":"ann","event_type":"login","properties":{"level":1}}'`,
+  ];
+  return (
+    <Panel title="Send the first event" note="This game has no events. The page updates when one arrives.">
+      <pre>{command.filter(Boolean).join(" \\\n  ")}</pre>
+      {hasCredentials() && (
+        <p>
+          An operator creates the key with <code>galoo key create {game} --scope ingest</code>.
+        </p>
+      )}
+      <p>Or import a file of events:</p>
+      <pre>galoo import --game {game} events.ndjson</pre>
+    </Panel>
+  );
+}
+
+interface Props {
+  game: string;
+  done: () => void;
+}
+
+function MetricsDialog({ game, done, close }: Props & { close: () => void }): VNode {
+  const [options, setOptions] = useState<Record<string, string>>({});
+  const known = usePoll(game, (signal) => admin.listProperties({ game }, { signal }), { everyMs: 60_000 });
+  const given = Object.entries(options).flatMap(([name, value]) =>
+    value.trim() ? `${name} = ${literal(value.trim())}` : [],
+  );
+  const statement = `CREATE GAME METRICS${given.length ? ` WITH (${given.join(", ")})` : ""}`;
+  const field = (name: string, label: string, placeholder?: string): VNode => (
+    <Field
+      label={label}
+      placeholder={placeholder}
+      list={placeholder ? undefined : "properties"}
+      value={options[name] ?? ""}
+      set={(value) => setOptions({ ...options, [name]: value })}
+    />
+  );
+  return (
+    <Dialog title="Create game metrics" verb="Create" close={close} confirm={() => sql(game, statement).then(done)}>
+      <p>All fields are optional. The metrics include the events that are already stored.</p>
+      <div class="pairs">
+        {field("price", "Price property")}
+        {field("item", "Item property")}
+        {field("level", "Level property")}
+        {field("score", "Score property")}
+        {field("purchase", "Purchase event types", "purchase")}
+        {field("funnel", "Funnel event types, in order", "For example: login, purchase")}
+      </div>
+      <datalist id="properties">
+        {known.data?.properties.map(({ name }) => (
+          <option value={name} />
+        ))}
+      </datalist>
+      <pre>{statement}</pre>
+    </Dialog>
+  );
+}
+
+export function CreateMetrics(props: Props): VNode {
+  const [isOpen, setOpen] = useState(false);
+  return (
+    <div class="notice row">
+      <span class="grow">Game metrics add daily and monthly actives, retention, revenue, a funnel and levels.</span>
+      <button class="primary" onClick={() => setOpen(true)}>
+        Create game metrics
+      </button>
+      {isOpen && <MetricsDialog {...props} close={() => setOpen(false)} />}
+    </div>
+  );
+}

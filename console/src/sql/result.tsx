@@ -1,0 +1,16 @@
+// A result in the view that the user chose.
+import type { VNode } from "preact";
+import { Chart } from "../ui/chart";
+import { Empty } from "../ui/panel";
+import { ResultTable } from "../ui/table";
+import type { Result } from "../values/sql";
+import type { View } from "./saved";
+
+export function ResultView({ game, result, view }: { game: string; result: Result; view: View }): VNode {
+  if (!result.columns.length) return <Empty>The statement completed.</Empty>;
+  return view === "Table" ? (
+    <ResultTable game={game} result={result} />
+  ) : (
+    <Chart result={result} bars={view === "Bar"} />
+  );
+}

@@ -1,0 +1,31 @@
+// Formats numbers for display.
+import { Exact, text, type Json } from "./json";
+
+const DECIMAL = new Intl.NumberFormat("en-US", {
+  maximumFractionDigits: 2,
+  maximumSignificantDigits: 2,
+  roundingPriority: "morePrecision",
+});
+const COMPACT = new Intl.NumberFormat("en-US", { notation: "compact", maximumSignificantDigits: 4 });
+
+/** Groups the digits of a number. Only a fraction is rounded: to two places, or two significant digits if smaller. */
+export function number(value: Json | number | bigint | undefined): string {
+  if (value === null || value === undefined) return "–";
+  if (value instanceof Exact) return DECIMAL.format(value.digits as `${number}`);
+  return typeof value === "number" || typeof value === "bigint" ? DECIMAL.format(value) : text(value);
+}
+
+/** Formats a count with a noun that has a regular plural. */
+export const counted = (count: number | bigint, noun: string): string =>
+  `${number(count)} ${noun}${Number(count) === 1 ? "" : "s"}`;
+
+export const compact = (value: number): string => COMPACT.format(value);
+
+export const percent = (value: number | null): string =>
+  value === null || !Number.isFinite(value) ? "–" : `${value.toFixed(1)}%`;
+
+export function bytes(count: bigint): string {
+  const units = ["B", "KiB", "MiB", "GiB", "TiB", "PiB", "EiB"];
+  const power = Math.floor(Math.log2(Math.max(1, Number(count))) / 10);
+  return `${(Number(count) / 1024 ** power).toFixed(power ? 1 : 0)} ${units[power] ?? ""}`;
+}

@@ -1,0 +1,61 @@
+import assert from "node:assert/strict";
+import { command, Node } from "./nodes";
+import { button, field, hasRows, pageTest, panel, sees, visit } from "./page";
+
+const PASSWORD = "correct hörse: 電池";
+
+pageTest("secure mode needs a login, and the console follows the role", async (page) => {
+  const tls = ["--certs-dir", "certs"];
+  await command(["cert", "init", ...tls]);
+  const secure = new Node(undefined, tls);
+  await secure.reaches("ready");
+  for (const user of ["admin", "ann"]) {
+    await command(["user", "set", user, "--addr", secure.announced.grpc, ...tls], `${PASSWORD}\n`);
+  }
+  await secure.cli("user grant admin operator");
+  const signIn = async (user: string, password = PASSWORD) => {
+    await field(page, "User name").fill(user);
+    await field(page, "Password").fill(password);
+    await button(page, "Sign in").click();
+  };
+  const signOut = async () => {
+    await button(page, "Sign out").click();
+    await panel(page, "Sign in").waitFor();
+    assert.equal(await page.evaluate(() => sessionStorage.length + localStorage.length + document.cookie.length), 0);
+  };
+
+  await page.goto(secure.url);
+  await signIn("admin", "wrong");
+  await sees(page.getByRole("alert"), /password/);
+  await signIn("admin");
+  await field(page, "Name").fill("rpg");
+  await button(page, "Create game").click();
+  await sees(panel(page, "Send the first event"), "Bearer $KEY");
+  await signOut();
+
+  await secure.cli("user grant ann analyst --game rpg");
+  await secure.cli("put --game rpg bob wallet:gold 5");
+  await visit(page, "players", { id: "bob" }, secure);
+  await signIn("ann");
+  await hasRows(panel(page, "State"), [["wallet:gold", "5"]]);
+  assert(await button(page, "Forget…").isDisabled());
+  assert.equal(await page.getByRole("link", { name: "Cluster" }).count(), 0);
+  await visit(page, "cluster", {}, secure);
+  await sees(page, "This page needs the operator role.");
+  await visit(page, "sql", { query: "SELECT * FROM galoo.audit_log" }, secure);
+  await button(page, "Run").click();
+  await sees(page.getByRole("alert"), /operator.*42501/);
+  await signOut();
+
+  const key = JSON.parse(await secure.cli("key create rpg --scope backend --json")) as { id: string; key: string };
+  await visit(page, "players", { id: "bob" }, secure);
+  await button(page, "API key").click();
+  await field(page, "API key").fill(key.key);
+  await button(page, "Sign in").click();
+  assert(await button(page, "Forget…").isEnabled());
+  await visit(page, "live", {}, secure);
+  await sees(page, "Connected");
+  await secure.cli("key revoke rpg", key.id);
+  await panel(page, "Sign in").waitFor();
+  secure.process.kill("SIGKILL");
+});

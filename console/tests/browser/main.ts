@@ -1,0 +1,15 @@
+// Runs the browser tests in order. The cluster tests come last, because they kill nodes.
+import { after } from "node:test";
+import { killNodes } from "./nodes";
+import { browser } from "./page";
+import "./overview";
+import "./sql";
+import "./players";
+import "./live";
+import "./login";
+import "./cluster";
+
+after(async () => {
+  killNodes();
+  await browser.close();
+});

@@ -1,0 +1,85 @@
+import assert from "node:assert/strict";
+import type { Page } from "playwright-core";
+import { eventually } from "./nodes";
+import { button, confirm, downloaded, field, hasRows, isPainted, pageTest, panel, sees, visit } from "./page";
+import { HOSTILE, node } from "./world";
+
+async function run(page: Page, statement: string) {
+  await field(page, "Statement").press("Control+a");
+  await page.keyboard.insertText(statement);
+  await button(page, "Run").click();
+}
+
+pageTest("SQL has a schema, completion, exact results, CSV and errors", async (page) => {
+  await visit(page, "sql");
+  await field(page, "Find a table or column").fill("arppu");
+  await button(page, "Query this table").click();
+  await field(page, "Statement").press("Control+Enter");
+  await sees(panel(page, "Result"), "10 rows");
+  await page.keyboard.press("Control+a");
+  await page.keyboard.insertText("SELECT * FROM daily_revenue WHERE arpd");
+  await page.keyboard.press("Control+Space");
+  await page.getByRole("option", { name: "arpdau" }).waitFor();
+
+  const digits = "12345678901234567890.123456789";
+  await run(
+    page,
+    `SELECT min(player_id) a, -9007199254740993 b, '${digits}'::numeric c, NULL d, 'NaN'::float8 e FROM events`,
+  );
+  await hasRows(panel(page, "Result"), [[HOSTILE, "-9007199254740993", digits, "NULL", "NaN"]]);
+  assert.equal(
+    await downloaded(button(page, "Download CSV")),
+    `a,b,c,d,e\r\n"'${HOSTILE.replace('"', '""')}",-9007199254740993,${digits},,NaN\r\n`,
+  );
+  await run(page, "SELECT * FROM generate_series(1, 101) ORDER BY 1");
+  await button(page, "Next").click();
+  await hasRows(panel(page, "Result"), [["101"]]);
+  await run(page, "SELECT missing FROM events");
+  await sees(page.getByRole("alert"), /missing.*42703/s);
+});
+
+pageTest("cancel stops the statement on the server", async (page) => {
+  const query = "SELECT max(n % 7) FROM generate_series(1, 1000000000000) AS numbers (n)";
+  const running = (count: number) =>
+    eventually(async () =>
+      assert.deepEqual(await node.sql("rpg", "SELECT count(*) FROM galoo.queries WHERE query LIKE 'SELECT max(n%'"), [
+        [count],
+      ]),
+    );
+  await visit(page, "sql", { query });
+  await button(page, "Run").click();
+  await running(1);
+  await button(page, "Cancel").click();
+  await sees(page, "The statement was cancelled.");
+  await running(0);
+});
+
+pageTest("pins survive a reload, and neither a pin nor a link runs a write", async (page) => {
+  const write = "SELECT 1 AS one INTO planted";
+  const sent: string[] = [];
+  page.on("request", (request) => sent.push(request.postData() ?? ""));
+  await visit(page, "sql", { query: write });
+  await button(page, "Save…").click();
+  await sees(page, "cannot be pinned");
+  await confirm(page, "Cancel");
+  await run(page, "SELECT event_type, item, sum(price) FROM events WHERE price > 0 GROUP BY 1, 2");
+  await button(page, "Bar").click();
+  await button(page, "Save…").click();
+  await field(page, "Name").fill("Sales");
+  await field(page, "Pin to the dashboard").check();
+  await confirm(page, "Save");
+  const file = (await downloaded(button(page, "Export"))).replace(/SELECT[^"]*/, write);
+  await page
+    .locator("[type=file]")
+    .setInputFiles({ name: "queries.json", mimeType: "application/json", buffer: Buffer.from(file) });
+  await sees(page, "Sales (imported)");
+
+  await visit(page, "dashboard");
+  await page.reload();
+  await isPainted(panel(page, "Sales"));
+  await sees(panel(page, "Sales"), HOSTILE);
+  await sees(panel(page, "Sales (imported)"), "does not run it");
+  assert(sent.some((body) => body.includes("sum(price)")) && !sent.some((body) => body.includes(write)));
+  for (const name of ["Sales", "Sales (imported)"]) await button(panel(page, name), "Unpin").click();
+  await sees(page, "Nothing is pinned.");
+});
