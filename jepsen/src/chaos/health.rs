@@ -35,15 +35,24 @@ pub(super) async fn eventually<T>(
 /// Waits until every node reports a cluster that can tolerate the next fault, and returns that status.
 pub(super) async fn settle(nodes: &Nodes) -> Result<StatusResponse> {
     let healthy = async || {
-        let mut status = StatusResponse::default();
+        let mut statuses = Vec::new();
         for node in nodes.members() {
-            status = nodes.status(node).await?;
-            check(&status, nodes.members().len())
-                .map_err(|problem| anyhow!("{} reports that {problem}", name(node)))?;
+            statuses.push(nodes.status(node).await?);
         }
-        Ok(status)
+        check_all(statuses)
     };
     nodes.while_running(eventually("a healthy cluster", nodes.recovery, healthy)).await
+}
+
+/// Checks the status of each member, in order, and returns the last one.
+fn check_all(mut statuses: Vec<StatusResponse>) -> Result<StatusResponse> {
+    let shards = |status: &StatusResponse| status.shards.iter().map(|shard| shard.shard).collect::<BTreeSet<_>>();
+    for (node, status) in statuses.iter().enumerate() {
+        check(status, statuses.len()).map_err(|problem| anyhow!("{} reports that {problem}", name(node)))?;
+        // A node that has just joined lists no shards, and therefore no problems, until it receives the catalog.
+        ensure!(shards(status) == shards(&statuses[0]), "{} and {} list different shards", name(0), name(node));
+    }
+    statuses.pop().ok_or_else(|| anyhow!("the cluster has no nodes"))
 }
 
 fn check(status: &StatusResponse, members: usize) -> Result<()> {
@@ -97,4 +106,21 @@ pub(super) async fn compare_replicas(nodes: &Nodes) -> Option<Anomaly> {
     };
     let compared = eventually("all replicas to catch up", nodes.recovery, compare).await;
     compared.unwrap_or_else(|error| Some(Anomaly::new("no-recovery", format!("{error:#}"), [])))
+}
+
+#[cfg(test)]
+mod tests {
+    use galoo_proto::admin::{NodeStatus, ShardStatus};
+
+    use super::*;
+
+    #[test]
+    fn a_cluster_is_not_healthy_until_a_new_node_has_the_catalog() {
+        let nodes = [1, 2].map(|id| NodeStatus { id, reachable: true, ..Default::default() }).to_vec();
+        let new = StatusResponse { nodes, ..Default::default() };
+        let old =
+            StatusResponse { shards: vec![ShardStatus { shard: 2, leader: 1, ..Default::default() }], ..new.clone() };
+        assert_eq!(check_all(vec![old.clone(), old.clone()]).unwrap(), old);
+        assert_eq!(check_all(vec![old, new]).unwrap_err().to_string(), "node1 and node2 list different shards");
+    }
 }
