@@ -54,7 +54,7 @@ use crate::{
         disk::{Disk, DiskFull},
         memory::Memtables,
     },
-    service::{admission::Admission, snapshot_reads::PauseTurns, status, write_pause::Pauses},
+    service::{activity::Activity, admission::Admission, snapshot_reads::PauseTurns, status, write_pause::Pauses},
     transport::Transport,
 };
 
@@ -126,6 +126,7 @@ pub struct Node {
     pub(crate) removed: AtomicBool,
     /// The replicas that this node has found to differ from its own.
     pub(crate) divergence: crate::background::divergence::Divergence,
+    pub(crate) activity: Activity,
     pub(crate) disk: Disk,
     pub(crate) memtables: Memtables,
     /// The first engine corruption that was detected, if any.
@@ -243,6 +244,7 @@ impl Node {
             split_ready: Mutex::default(),
             removed: AtomicBool::new(false),
             divergence: Default::default(),
+            activity: Activity::default(),
             disk,
             memtables,
             engine_corruption: watch::Sender::new(None),
@@ -272,6 +274,8 @@ impl Node {
         tokio::spawn(node.clone().split_grown());
         tokio::spawn(node.clone().announce());
         tokio::spawn(node.clone().watch_disk());
+        tokio::spawn(node.clone().yield_leaderships_on_low_disk());
+        tokio::spawn(node.clone().expire_activity());
         Ok(node)
     }
 

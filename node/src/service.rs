@@ -3,6 +3,7 @@
 //! A protocol parses a request, calls a method of [`Node`](crate::Node) or [`Service`], and encodes the result.
 //! Validation, admission control and forwarding to another node happen here, once for all protocols.
 
+pub(crate) mod activity;
 pub(crate) mod admission;
 pub(crate) mod append;
 pub(crate) mod append_stream;

@@ -155,13 +155,16 @@ impl Server {
         let flight = galoo_flight::routes(node_handle.clone(), query_gate.clone());
         let routes = galoo_backup::add_routes(flight, &node_handle);
         let routes = routes.add_service(crate::debug::service::service(node_handle.clone(), &config));
-        listeners.spawn(galoo_grpc::serve(node_handle.clone(), grpc, routes, stopped(&stop)));
+        let services = galoo_grpc::Services::new(node_handle.clone(), routes)?;
+        listeners.spawn(galoo_grpc::serve(services.clone(), grpc, stopped(&stop)));
         if let Some(ingest) = ingest {
             let ingest = galoo_http::serve_ingest(node_handle.clone(), ingest, stopped(&stop));
             listeners.spawn(async { Ok(ingest.await?) });
         }
         let (origin, http_sql) = (config.http_allow_origin.clone(), Arc::new(HttpSql::default()));
-        let http = galoo_http::serve(node_handle.clone(), http, metrics, origin, http_sql.clone(), stopped(&stop));
+        let rpc: galoo_http::RpcRunner =
+            Arc::new(move |client, origin, request| Box::pin(services.clone().call_web(client, origin, request)));
+        let http = galoo_http::serve(node_handle.clone(), http, metrics, origin, http_sql.clone(), rpc, stopped(&stop));
         listeners.spawn(async { Ok(http.await?) });
         let (queries, background) = (threads.queries.handle.clone(), threads.background.handle.clone());
         Ok(Self {

@@ -101,10 +101,7 @@ export function DrainDialog({ node, replicas, close }: Closable & { node: bigint
       close={close}
       confirm={plan.data && !plan.error && (() => admin.setNodeState({ node, state: NodeState.NODE_DRAINING }))}
     >
-      <p>
-        The balancer moves the node's {counted(replicas, "replica")} to other nodes. A replica stays if no other node
-        can take it.
-      </p>
+      <p>The balancer moves the node's {counted(replicas, "replica")} to other nodes while the node keeps serving.</p>
       <Show of={plan}>
         {({ steps, bytes: size }) => (
           <>

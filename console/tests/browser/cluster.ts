@@ -1,6 +1,6 @@
 import assert from "node:assert/strict";
 import { resolve } from "node:path";
-import { command, eventually } from "./nodes";
+import { command, eventually, Node } from "./nodes";
 import {
   button,
   cells,
@@ -81,6 +81,8 @@ pageTest("move, split and drain show their plan before they run", async (page) =
   assert.match(await listed(), new RegExp(token));
 
   await button(panel(page, "Nodes").locator("tr", { hasText: to }), "Drain…").click();
+  await sees(dialog(page), /needs 3 replicas, but only 2 nodes would be left/);
+  await new Node(["--grpc", "127.0.0.1:0", "--join", node.announced.grpc, "--config", "cluster.toml"]).reaches("ready");
   await eventually(async () =>
     assert((await cells(dialog(page), [0, 1, 2])).map(String).includes(String([shard, "replica", to]))),
   );
@@ -95,9 +97,9 @@ pageTest("move, split and drain show their plan before they run", async (page) =
 
 pageTest("a killed node shows as down, and stale data is marked", async (page) => {
   await visit(page, "cluster");
-  await hasTile(page, "Nodes up", "3 of 3");
+  await hasTile(page, "Nodes up", "4 of 4");
   nodes[2].process.kill("SIGKILL");
-  await hasTile(page, "Nodes up", "2 of 3");
+  await hasTile(page, "Nodes up", "3 of 4");
   await sees(panel(page, "Nodes").locator("tr", { hasText: "n3" }), "down");
   await sees(panel(page, "Shards"), "under-replicated");
   await sees(page, "The load of n3 is missing.");

@@ -16,7 +16,10 @@ use galoo_cluster::{
 };
 use galoo_proto::{
     NodeId, ShardId,
-    admin::{NodeStatus, ShardStatus, StatusResponse, TransferLeaderRequest, admin_client::AdminClient},
+    admin::{
+        NodeStatus, PlanDrainResponse, PlannedStep, ShardStatus, StatusResponse, TransferLeaderRequest,
+        admin_client::AdminClient,
+    },
 };
 use tokio::sync::watch;
 use tracing::{info, warn};
@@ -138,7 +141,9 @@ pub async fn run(node: Arc<Node>, mut stopped: watch::Receiver<bool>) {
         for (id, load) in &mut view.nodes {
             load.slow |= node.has_bad_clock(*id);
         }
-        let steps = balance(&view, &Limits::default(), &mut watch.hysteresis);
+        let mut steps = balance(&view, &Limits::default(), &mut watch.hysteresis);
+        // A leader without free space would reject its group's writes.
+        steps.retain(|step| step.change != Change::Leader || view.nodes[&step.to].bytes_free > 0);
         let merge = watch.merge(&status, &node).filter(|_| steps.is_empty());
         worked += began.elapsed();
         if let Some((shard, into)) = merge {
@@ -159,6 +164,27 @@ pub async fn run(node: Arc<Node>, mut stopped: watch::Receiver<bool>) {
                 Err(failure) => warn!(%shard, %from, %to, ?change, %failure, "balancer step failed"),
             }
         }
+    }
+}
+
+impl Node {
+    /// Returns the steps that would drain `node`. Unreachable nodes count as dead.
+    pub async fn plan_drain(self: &Arc<Self>, node: NodeId) -> Result<PlanDrainResponse, NodeError> {
+        let mut status = self.own_status().await?;
+        self.complete_status(&mut status).await;
+        let forecast = tokio::task::spawn_blocking(move || {
+            balance::drain(&balance::view(&status, |node| !node.reachable), node, &Limits::default())
+        });
+        let forecast = forecast.await.map_err(|_| NodeError::Stopping)?;
+        let forecast = forecast.map_err(|refusal| NodeError::Refused(refusal.to_string()))?;
+        let steps = forecast.steps.into_iter().map(|Step { change, shard, from, to, reason }| PlannedStep {
+            shard: shard.0,
+            leader_only: change == Change::Leader,
+            from: from.0,
+            to: to.0,
+            reason,
+        });
+        Ok(PlanDrainResponse { steps: steps.collect(), bytes: forecast.bytes })
     }
 }
 

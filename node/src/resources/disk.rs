@@ -5,6 +5,7 @@
 //! flushes, segment builds and commands that free space (such as dropping a game) may use the reserve.
 //!
 //! Only a group's leader makes this check. A follower keeps appending replicated entries, so its disk can still fill.
+//! A node below its reserve gives up its leaderships where a quorum has space (`placement/low_disk.rs`).
 
 use std::{
     path::{Path, PathBuf},

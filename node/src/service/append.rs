@@ -319,10 +319,12 @@ impl Node {
         let game = self.game(&request.game).await?;
         self.check_registration(&game, request.producer.as_ref())?;
         let version = self.cluster_version();
+        self.sample_players(&game, request.events.iter().map(|event| event.player_id.as_str()));
         let (commands, plan) = cut(version, &game, request, idempotency, |ranges| match &position {
             Some(position) => position.plan(ranges, version >= ClusterVersion::V2),
             None => Plan::Now(Vec::new()),
         })?;
+        self.count_shards(commands.iter().flat_map(|parts| &parts.shards).map(|part| (part.shard, part.events)));
         if let (Plan::InTurn, Some(position), Some(first)) = (&plan, &position, commands.first()) {
             position.turn().await.map_err(|blocked| blocked.error(first.shards[0].shard))?;
         }
@@ -409,6 +411,7 @@ impl Node {
         check_batch(request.producer.as_ref())?;
         self.check_registration(&game, request.producer.as_ref())?;
         let properties = all_kinds(check_events(&request.events)?.iter().flatten())?;
+        self.count_operations(&game, std::iter::once(request.player_id.as_str()));
         let events = request.events.len() as u64;
         let token = Token::of(&request.player_id);
         let body = Body::Mutate(MutatePlayer {

@@ -52,6 +52,7 @@ impl Service {
             }
             return Ok(node.get_local(of_each.clone(), request.player_ids.clone()).await?);
         }
+        node.count_operations(&*node.game(&of_each.game).await?, request.player_ids.iter().map(String::as_str));
         let is_closed = of_each.as_of != 0 && !node.is_future(Hlc(of_each.as_of));
         let mut previous = None;
         for _ in 0..ROUNDS_MAX {

@@ -116,6 +116,7 @@ impl Node {
 
     async fn change_partition(self: &Arc<Self>, id: PartitionId, body: Body) -> Result<outcome::Result, NodeError> {
         let (shard, outcome) = self.propose_for(SYSTEM_GAME, id.token(), body).await?;
+        self.count_shards(std::iter::once((shard, 1)));
         if is_rerouted(&outcome) {
             return Err(NodeError::Unavailable { shard, reason: DriverError::NotReady("it is being split or merged") });
         }

@@ -363,6 +363,7 @@ impl Node {
     /// Returns a linearizable view of the shard that holds a player.
     pub async fn player_view(self: &Arc<Self>, game: &str, player: &str) -> Result<View, NodeError> {
         validate::player_id(player)?;
+        self.count_operations(&*self.game(game).await?, std::iter::once(player));
         self.resolved_view(game, Token::of(player)).await
     }
 
@@ -395,7 +396,9 @@ impl Node {
         validate::get(request)?;
         let (query, player) = (query(request), request.player_id.as_str());
         let token = Token::of(player);
-        let (shard, _) = self.game(&request.game).await?.shards.find(token);
+        let game = self.game(&request.game).await?;
+        self.count_operations(&game, std::iter::once(player));
+        let (shard, _) = game.shards.find(token);
         let open = self.lock_open().get(&shard).cloned();
         let mut view = None;
         if let Some(open) = open.filter(|_| request.as_of == 0) {

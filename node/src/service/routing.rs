@@ -6,8 +6,9 @@
 use std::sync::Arc;
 
 use galoo_proto::{
+    ShardId, Token,
     admin::{
-        ChecksumRequest, ChecksumResponse, ForgetPlayerRequest, ForgetPlayerResponse, ShardChecksum,
+        ChecksumRequest, ChecksumResponse, ForgetPlayerRequest, ForgetPlayerResponse, ShardChecksum, SplitShardRequest,
         admin_client::AdminClient,
     },
     data::{GetRequest, GetResponse, ListProducersRequest, ListProducersResponse, data_client::DataClient},
@@ -107,6 +108,18 @@ impl Service {
             return Ok(admin_client(&peer)?.forget_player(peer.request(request)).await?.into_inner());
         }
         Ok(self.node()?.forget_player(&request.game, &request.player_id).await?)
+    }
+
+    /// Returns the token that halves a shard's data. Runs on a replica of the shard.
+    pub async fn split_point(&self, context: RequestContext, shard: ShardId) -> Result<Token, Status> {
+        match self.node()?.forward_target(shard)? {
+            None => Ok(self.node()?.middle(shard).await?),
+            Some(_) if context.is_forwarded => Err(not_here_yet()),
+            Some(peer) => {
+                let request = SplitShardRequest { shard: shard.0, start: None, dry_run: true };
+                Ok(Token(admin_client(&peer)?.split_shard(peer.request(request)).await?.into_inner().start))
+            }
+        }
     }
 
     /// Computes the checksum of each shard of a game, or only of this node's replicas if the request says `local`.

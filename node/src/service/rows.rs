@@ -105,6 +105,7 @@ impl Node {
         consistency: RowConsistency,
     ) -> Result<RowSnapshot, NodeError> {
         players.iter().try_for_each(|player| validate::player_id(player))?;
+        self.count_operations(&*self.game(game).await?, players.iter().map(String::as_str));
         let tokens: Vec<Token> = players.iter().map(|player| Token::of(player)).collect();
         let mut previous = None;
         for _ in 0..ROUNDS_MAX {

@@ -21,7 +21,7 @@ use galoo_storage::view::{Source, View};
 use crate::{Node, NodeError, background::scrubber::LOG_ADVICE, config::Config, transport::Peer};
 
 /// A node that does not report its status within this time is shown as unreachable.
-const STATUS_TIMEOUT: Duration = Duration::from_secs(2);
+pub(super) const STATUS_TIMEOUT: Duration = Duration::from_secs(2);
 
 /// Storage statistics of the local shards as of the last status request. Only shards that changed are recomputed.
 #[derive(Debug, Default)]

@@ -87,6 +87,7 @@ impl Node {
         let game = self.game(&request.game).await?;
         self.require_version(ClusterVersion::V2, "a transaction or an idempotency key")?;
         validate::transaction(&request)?;
+        self.count_operations(&game, request.writes.iter().map(|write| write.player_id.as_str()));
         let key = idempotency::of_transaction(&request);
         for write in &mut request.writes {
             check_json(&write.mutations)?;

@@ -279,6 +279,21 @@ impl Admin for AdminService {
         Ok(Response::new(galoo_proto::admin::ReadinessResponse { problems: self.0.node_handle().readiness().await }))
     }
 
+    async fn activity(
+        &self,
+        request: Request<admin::ActivityRequest>,
+    ) -> Result<Response<admin::ActivityResponse>, Status> {
+        let node = self.0.node()?;
+        Ok(Response::new(if request.get_ref().local { node.own_activity() } else { node.cluster_activity().await }))
+    }
+
+    async fn plan_drain(
+        &self,
+        request: Request<admin::PlanDrainRequest>,
+    ) -> Result<Response<admin::PlanDrainResponse>, Status> {
+        Ok(Response::new(self.0.node()?.plan_drain(NodeId(request.get_ref().node)).await?))
+    }
+
     async fn status(&self, request: Request<StatusRequest>) -> Result<Response<StatusResponse>, Status> {
         if self.0.node_handle().begun().is_none() {
             // A node that is still waiting for its cluster knows only its identity and addresses.
@@ -357,6 +372,7 @@ impl Admin for AdminService {
     }
 
     async fn split_shard(&self, request: Request<SplitShardRequest>) -> Result<Response<SplitShardResponse>, Status> {
+        let context = RequestContext::of(&request);
         let SplitShardRequest { shard, start, dry_run } = request.into_inner();
         let (node, shard) = (self.0.node()?, ShardId(shard));
         let start = match start {
@@ -367,7 +383,7 @@ impl Admin for AdminService {
                     node.refresh_meta().await?;
                     node.meta().shard(shard).ok_or_else(|| NodeError::Refused(format!("{shard} does not exist")))?;
                 }
-                node.middle(shard).await?
+                self.0.split_point(context, shard).await?
             }
         };
         let planned = if dry_run { None } else { node.plan_split(shard, start).await?.planned };

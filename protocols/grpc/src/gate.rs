@@ -58,6 +58,11 @@ fn audience(path: &str) -> Audience {
     }
 }
 
+/// Returns whether a path belongs to a service for authenticated clients.
+pub(super) fn is_for_clients(path: &str) -> bool {
+    matches!(audience(path), Audience::Clients | Audience::Operators)
+}
+
 /// The name of each of Galoo's methods, by its path.
 static METHODS: LazyLock<HashMap<String, String>> = LazyLock::new(|| {
     let mut methods = HashMap::new();
@@ -88,7 +93,7 @@ pub(super) fn is_node(client: &Client) -> bool {
     client.principal == Principal::Certificate(CertificateRole::Node)
 }
 
-async fn authenticate(node_handle: &NodeHandle, origin: Origin, headers: &mut HeaderMap) -> Result<Client, Status> {
+async fn authenticate(node_handle: &NodeHandle, origin: Origin, headers: &HeaderMap) -> Result<Client, Status> {
     let security = &node_handle.config().security;
     let mut credentials = Credentials::of_header(headers.get(AUTHORIZATION).map(|value| value.as_bytes()));
     // Release 0.1.0 ignores this header, which a proxy may set. It has no API keys.
@@ -96,7 +101,7 @@ async fn authenticate(node_handle: &NodeHandle, origin: Origin, headers: &mut He
     if security.certificates().is_none() && !is_key {
         credentials = Ok(Credentials::None);
     }
-    let client = match credentials? {
+    Ok(match credentials? {
         // A certificate also works while the node is starting or has no quorum.
         Credentials::None => {
             let principal = match security.without_credentials(origin)? {
@@ -106,11 +111,7 @@ async fn authenticate(node_handle: &NodeHandle, origin: Origin, headers: &mut He
             Client { principal, protocol: PROTOCOL, ip: origin.ip }
         }
         credentials => node_handle.node()?.authenticate(PROTOCOL, origin, &credentials).await?,
-    };
-    if !is_node(&client) {
-        headers.remove(FROM_NODE);
-    }
-    Ok(client)
+    })
 }
 
 /// Checks that the client has the operator role, and audits a denial.
@@ -144,9 +145,17 @@ async fn admit(
     audience: Audience,
     method: Option<&str>,
     origin: Origin,
-    headers: &mut HeaderMap,
+    request: &mut Request<Body>,
 ) -> Result<Client, Status> {
-    let client = authenticate(node_handle, origin, headers).await?;
+    // The HTTP server has already authenticated a gRPC-Web call.
+    let (known, headers) = (request.extensions_mut().remove::<Client>(), request.headers_mut());
+    let client = match known {
+        Some(client) => client,
+        None => authenticate(node_handle, origin, headers).await?,
+    };
+    if !is_node(&client) {
+        headers.remove(FROM_NODE);
+    }
     match audience {
         Audience::Nodes if !is_node(&client) && node_handle.config().security.is_enforced() => {
             let needed = format!("{} needs a node certificate for this service", client.principal);
@@ -171,7 +180,7 @@ pub(super) async fn serve(
         return routes.oneshot(request).await;
     }
     let method = METHODS.get(request.uri().path()).map(String::as_str);
-    let (response, is_counted) = match admit(&node_handle, audience, method, origin, request.headers_mut()).await {
+    let (response, is_counted) = match admit(&node_handle, audience, method, origin, &mut request).await {
         Ok(client) => {
             let is_counted = !is_node(&client) && audience != Audience::Nodes;
             if audience == Audience::Operators && !client.principal.is_unrestricted() {

@@ -12,6 +12,7 @@ mod limits;
 mod pipes;
 mod rules;
 mod system_game;
+mod web;
 
 use std::{future::Future, sync::Arc, time::Duration};
 
@@ -43,47 +44,57 @@ const STREAMS_MAX: u32 = 256;
 /// Interval of HTTP/2 pings on an idle connection. It is closed if a ping gets no response within 20 seconds.
 const KEEP_ALIVE: Duration = Duration::from_secs(30);
 
-/// Serves until `stopped` resolves, then waits for running calls. `extra` holds other services that share the port.
+/// All services of a node, behind its limits and access rules.
+#[derive(Clone)]
+pub struct Services(limits::Limited);
+
+impl Services {
+    /// Creates the services. `extra` holds those of other crates.
+    pub fn new(node_handle: Arc<NodeHandle>, extra: Routes) -> anyhow::Result<Self> {
+        use galoo_proto::{
+            access::access_server::AccessServer, admin::admin_server::AdminServer, data::data_server::DataServer,
+            pipes::pipes_server::PipesServer,
+        };
+        let data = DataServer::new(data::DataService(Service::new(node_handle.clone())))
+            .max_decoding_message_size(GRPC_MESSAGE_BYTES_MAX)
+            .max_encoding_message_size(GRPC_MESSAGE_BYTES_MAX);
+        let service = Service::new(node_handle.clone());
+        let admin = AdminServer::new(Guarded(service.clone(), Arc::new(admin::AdminService(service.clone()))));
+        let pipes = PipesServer::new(Guarded(service.clone(), Arc::new(pipes::PipesService(service.clone()))));
+        let access = AccessServer::new(Guarded(service.clone(), Arc::new(access::AccessService(service))));
+        let reflection = || {
+            tonic_reflection::server::Builder::configure()
+                .register_encoded_file_descriptor_set(FILE_DESCRIPTORS)
+                .register_encoded_file_descriptor_set(tonic_health::pb::FILE_DESCRIPTOR_SET)
+        };
+        let health = HealthServer::new(health::HealthService(node_handle.clone()));
+        let routes = extra
+            .add_service(health)
+            .add_service(reflection().build_v1()?)
+            .add_service(reflection().build_v1alpha()?)
+            .add_service(data)
+            .add_service(admin)
+            .add_service(pipes)
+            .add_service(access)
+            .add_service(transport::peer_service(node_handle.clone()));
+        Ok(Self(limits::Limited::new(node_handle, routes)))
+    }
+}
+
+/// Serves until `stopped` resolves, then waits for running calls.
 pub async fn serve(
-    node_handle: Arc<NodeHandle>,
+    services: Services,
     listener: Listener,
-    extra: Routes,
     stopped: impl Future<Output = ()> + Send,
 ) -> anyhow::Result<()> {
-    use galoo_proto::{
-        access::access_server::AccessServer, admin::admin_server::AdminServer, data::data_server::DataServer,
-        pipes::pipes_server::PipesServer,
-    };
-    let data = DataServer::new(data::DataService(Service::new(node_handle.clone())))
-        .max_decoding_message_size(GRPC_MESSAGE_BYTES_MAX)
-        .max_encoding_message_size(GRPC_MESSAGE_BYTES_MAX);
-    let service = Service::new(node_handle.clone());
-    let admin = AdminServer::new(Guarded(service.clone(), Arc::new(admin::AdminService(service.clone()))));
-    let pipes = PipesServer::new(Guarded(service.clone(), Arc::new(pipes::PipesService(service.clone()))));
-    let access = AccessServer::new(Guarded(service.clone(), Arc::new(access::AccessService(service))));
-    let reflection = || {
-        tonic_reflection::server::Builder::configure()
-            .register_encoded_file_descriptor_set(FILE_DESCRIPTORS)
-            .register_encoded_file_descriptor_set(tonic_health::pb::FILE_DESCRIPTOR_SET)
-    };
-    let health = HealthServer::new(health::HealthService(node_handle.clone()));
+    let incoming = transport::taken_out(services.0.node_handle.clone(), listener);
     Server::builder()
         .layer(MapResponseLayer::new(blames_caller))
-        .layer(limits::LimitLayer(node_handle.clone()))
         .initial_stream_window_size(STREAM_WINDOW_BYTES)
         .initial_connection_window_size(CONNECTION_WINDOW_BYTES)
         .max_concurrent_streams(STREAMS_MAX)
         .http2_keepalive_interval(Some(KEEP_ALIVE))
-        .add_routes(extra)
-        .add_service(health)
-        .add_service(reflection().build_v1()?)
-        .add_service(reflection().build_v1alpha()?)
-        .add_service(data)
-        .add_service(admin)
-        .add_service(pipes)
-        .add_service(access)
-        .add_service(transport::peer_service(node_handle.clone()))
-        .serve_with_incoming_shutdown(transport::taken_out(node_handle, listener), stopped)
+        .serve_with_incoming_shutdown(services.0, incoming, stopped)
         .await?;
     Ok(())
 }

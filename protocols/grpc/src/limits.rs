@@ -10,6 +10,7 @@ use std::{
 use futures::future::BoxFuture;
 use galoo_node::{
     NodeHandle,
+    access::Origin,
     transport::listener::{Connection, RequestGuard},
 };
 use galoo_proto::streams::with_guard;
@@ -21,7 +22,7 @@ use tonic::{
     service::Routes,
     transport::server::TcpConnectInfo,
 };
-use tower::{Layer, Service};
+use tower::Service;
 
 use crate::gate;
 
@@ -32,26 +33,34 @@ pub const SCANS_MAX: usize = 2_048;
 /// The methods that count towards [`SCANS_MAX`].
 const SCAN_METHODS: [&str; 4] = ["ScanPlayer", "ExportPlayer", "ScanGame", "Tail"];
 
-#[derive(Clone)]
-pub(super) struct LimitLayer(pub(super) Arc<NodeHandle>);
-
-impl Layer<Routes> for LimitLayer {
-    type Service = Limited;
-
-    fn layer(&self, routes: Routes) -> Limited {
-        Limited { node_handle: self.0.clone(), routes, scans: Arc::new(Semaphore::new(SCANS_MAX)) }
-    }
-}
-
 /// The gRPC services behind the limits.
 #[derive(Clone)]
 pub(super) struct Limited {
-    node_handle: Arc<NodeHandle>,
+    pub(super) node_handle: Arc<NodeHandle>,
     routes: Routes,
     scans: Arc<Semaphore>,
 }
 
 impl Limited {
+    pub(super) fn new(node_handle: Arc<NodeHandle>, routes: Routes) -> Self {
+        Self { node_handle, routes: routes.prepare(), scans: Arc::new(Semaphore::new(SCANS_MAX)) }
+    }
+
+    /// Runs a call that its connection has admitted. `in_flight` is held until the response ends.
+    pub(super) fn run(
+        &self,
+        origin: Origin,
+        in_flight: Option<RequestGuard>,
+        request: Request<Body>,
+    ) -> BoxFuture<'static, Result<Response<Body>, Infallible>> {
+        let guards = match self.admit_scan(request.uri().path()) {
+            Ok(scan) => (in_flight, scan),
+            Err(status) => return Box::pin(std::future::ready(Ok(status.into_http()))),
+        };
+        let response = gate::serve(self.node_handle.clone(), self.routes.clone(), origin, request);
+        Box::pin(async move { response.await.map(|response| with_guard(response, guards)) })
+    }
+
     /// Reserves a place among the open scans if `path` names a scan.
     fn admit_scan(&self, path: &str) -> Result<Option<OwnedSemaphorePermit>, Status> {
         if !path.strip_prefix("/galoo.data.v1.Data/").is_some_and(|method| SCAN_METHODS.contains(&method)) {
@@ -97,11 +106,9 @@ impl Service<Request<Body>> for Limited {
         let Some(origin) = origin else {
             return Box::pin(std::future::ready(Ok(Status::internal("the call has no connection").into_http())));
         };
-        let guards = match (admit_request(&mut request), self.admit_scan(request.uri().path())) {
-            (Ok(in_flight), Ok(scan)) => (in_flight, scan),
-            (Err(status), _) | (_, Err(status)) => return Box::pin(std::future::ready(Ok(status.into_http()))),
-        };
-        let response = gate::serve(self.node_handle.clone(), self.routes.clone(), origin, request);
-        Box::pin(async move { response.await.map(|response| with_guard(response, guards)) })
+        match admit_request(&mut request) {
+            Ok(in_flight) => self.run(origin, in_flight, request),
+            Err(status) => Box::pin(std::future::ready(Ok(status.into_http()))),
+        }
     }
 }

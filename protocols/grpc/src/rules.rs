@@ -204,6 +204,8 @@ guard! {
         |r| operator(&r.game).audited(format!("key {}", key_id(&r.id)));
 
     status(StatusRequest) -> StatusResponse: |_| operator("");
+    activity(ActivityRequest) -> ActivityResponse: |_| operator("");
+    plan_drain(PlanDrainRequest) -> PlanDrainResponse: |_| operator("");
     checksum(ChecksumRequest) -> ChecksumResponse: |r| operator(&r.game);
     compact(CompactRequest) -> CompactResponse: |r| operator(&r.game).audited_if(r.begin, "");
     init_cluster(InitClusterRequest) -> InitClusterResponse: |_| operator("").audited("");
@@ -229,7 +231,7 @@ guard! {
     create_topic(CreateTopicRequest) -> Topic: |r| on_topic(&r.name);
     alter_topic(AlterTopicRequest) -> Topic: |r| on_topic(&r.name);
     drop_topic(DropTopicRequest) -> Topic: |r| on_topic(&r.name);
-    // An empty name lists the pipes of all games.
+    // No game has an empty name, so that call fails without revealing anything.
     list_pipes(ListPipesRequest) -> ListPipesResponse:
         |r| if r.game.is_empty() { LOGIN } else { on_game(&r.game, Action::Read) };
     create_pipe(CreatePipeRequest) -> Pipe: |r| new_pipe(r.pipe.as_ref());

@@ -85,7 +85,19 @@ pub(crate) fn check_keyless(context: &Context, headers: &HeaderMap) -> Result<()
              key must use localhost or an IP address"
         )));
     }
+    // With a host name, a page of the node's own origin could be another site's page after DNS rebinding.
+    if is_same_origin(headers) && headers.get(header::HOST).is_some_and(is_localhost_or_address) {
+        return Ok(());
+    }
     check_origin(context.allow_origin.as_ref(), headers)
+}
+
+/// Returns whether a request comes from a page of the host and port that it is sent to, such as the console.
+fn is_same_origin(headers: &HeaderMap) -> bool {
+    let text = |name| headers.get(name).and_then(|value: &HeaderValue| value.to_str().ok());
+    let page = text("origin").and_then(|origin| origin.split_once("://")).map(|(_, authority)| authority);
+    // `Host` has no scheme. Browsers send `Sec-Fetch-Site` over TLS, where an `http` page of the same host must fail.
+    page.is_some() && page == text("host") && text("sec-fetch-site").is_none_or(|site| site == "same-origin")
 }
 
 /// Returns whether a `Host` header has a value that no DNS server controls.
@@ -126,7 +138,10 @@ pub(crate) async fn authenticate(context: &Context, headers: &HeaderMap, origin:
             return Err(ApiError::unauthenticated("this listener requires the header Authorization: Bearer KEY"));
         }
         Authorization::Basic if has_certificates => {
-            check_origin(context.allow_origin.as_ref(), headers)?;
+            // A browser keeps credentials per origin, so a rebound host name has none.
+            if !is_same_origin(headers) {
+                check_origin(context.allow_origin.as_ref(), headers)?;
+            }
             Credentials::of_header(headers.get(header::AUTHORIZATION).map(HeaderValue::as_bytes))?
         }
         Authorization::Basic | Authorization::Absent => {

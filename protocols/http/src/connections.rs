@@ -122,6 +122,8 @@ fn route_label(method: &Method, path: &str) -> &'static str {
         ["", "v1", "games", _, "transactions"] => "transact",
         ["", "v1", "games", _, "leaderboards", ..] => "leaderboard",
         ["", "v1", "games", _, "sql"] => "sql",
+        ["", "v1", "rpc", ..] => "rpc",
+        ["", ""] | ["", "console", _] => "console",
         ["", "applications", ..] | ["", _, "applications", ..] => "aws",
         _ => "other",
     }

@@ -23,6 +23,7 @@ pub(crate) async fn apply(State(context): State<Context>, request: Request, next
     if is_monitoring(path) && !(is_preflight && takes_key) {
         return next.run(request).await;
     }
+    let exposed = if path.starts_with("/v1/rpc/") { "grpc-status, grpc-message" } else { "Retry-After" };
     let has_origin = request.headers().contains_key(header::ORIGIN);
     let requested_headers = request.headers().get(header::ACCESS_CONTROL_REQUEST_HEADERS).cloned();
     let mut response = if is_preflight { StatusCode::NO_CONTENT.into_response() } else { next.run(request).await };
@@ -42,7 +43,7 @@ pub(crate) async fn apply(State(context): State<Context>, request: Request, next
             headers.insert(header::ACCESS_CONTROL_ALLOW_HEADERS, requested);
         }
     } else {
-        headers.insert(header::ACCESS_CONTROL_EXPOSE_HEADERS, HeaderValue::from_static("Retry-After"));
+        headers.insert(header::ACCESS_CONTROL_EXPOSE_HEADERS, HeaderValue::from_static(exposed));
     }
     response
 }

@@ -13,12 +13,14 @@
 //! | `events`, `scan`, `stream` | appends; scans; the event stream |
 //! | `state` | reads, mutations and transactions |
 //! | `leaderboards`, `sql`, `rollups` | leaderboard reads; SQL through [`SqlRunner`]; live rollups |
+//! | `console`, `rpc` | the web console's files; gRPC-Web through [`RpcRunner`] |
 //! | `ingest`, `aws` | the listener for game clients; the AWS Game Analytics Pipeline's routes |
 
 mod access;
 mod aws;
 mod body;
 mod connections;
+mod console;
 mod cors;
 mod error;
 mod events;
@@ -28,6 +30,7 @@ mod leaderboards;
 mod monitoring;
 mod query;
 mod rollups;
+mod rpc;
 mod scan;
 mod sql;
 mod state;
@@ -54,6 +57,7 @@ use self::{
 };
 pub use self::{
     ingest::serve_ingest,
+    rpc::RpcRunner,
     sql::{SqlFailure, SqlRequest, SqlRunner},
     stream::STREAMS_MAX,
 };
@@ -110,6 +114,7 @@ pub async fn serve(
     metrics: fn() -> String,
     allow_origin: Option<HeaderValue>,
     sql: Arc<dyn SqlRunner>,
+    rpc: RpcRunner,
     stopped: impl Future<Output = ()> + Send + 'static,
 ) -> std::io::Result<()> {
     let is_loopback = listener.local_addr()?.ip().to_canonical().is_loopback();
@@ -126,6 +131,8 @@ pub async fn serve(
         .merge(state::routes())
         .merge(leaderboards::routes())
         .merge(sql::routes(sql))
+        .merge(rpc::routes(rpc))
+        .merge(console::routes())
         .merge(aws::routes(&context));
     serve_routes(routes, context, listener, stopped).await
 }

@@ -5,7 +5,7 @@ use std::{net::SocketAddr, sync::Arc};
 use axum::{
     Extension, Router,
     extract::{ConnectInfo, Path, Request, State, rejection::PathRejection},
-    http::{HeaderValue, StatusCode, header},
+    http::{HeaderMap, HeaderValue, StatusCode, header},
     response::Response,
     routing::post,
 };
@@ -99,20 +99,23 @@ pub(crate) fn routes(runner: Arc<dyn SqlRunner>) -> Router<Context> {
 
 /// Applies the login rules of the Postgres protocol to a request that the other routes would trust: once a user exists,
 /// SQL needs credentials. Returns the client and the user name that it gave.
-async fn log_in(node: &Node, post: &Post, origin: Origin) -> Result<(Client, Option<String>), ApiError> {
+pub(crate) async fn log_in(
+    node: &Node,
+    client: &Client,
+    headers: &HeaderMap,
+    origin: Origin,
+) -> Result<(Client, Option<String>), ApiError> {
     let failure = |sqlstate, message| ApiError::from(SqlFailure { sqlstate, message, retry_after_ms: None });
-    if post.client.principal != Principal::Trusted {
-        return Ok((post.client.clone(), None));
+    if client.principal != Principal::Trusted {
+        return Ok((client.clone(), None));
     }
-    let credentials = match Authorization::of(&post.headers)? {
-        Authorization::Basic => {
-            Credentials::of_header(post.headers.get(header::AUTHORIZATION).map(HeaderValue::as_bytes))?
-        }
+    let credentials = match Authorization::of(headers)? {
+        Authorization::Basic => Credentials::of_header(headers.get(header::AUTHORIZATION).map(HeaderValue::as_bytes))?,
         Authorization::Absent | Authorization::Key(_) => Credentials::None,
     };
     let user = if let Credentials::Password(user, _) = &credentials { Some(user.clone()) } else { None };
     if node.meta().users().len() == 0 {
-        return Ok((post.client.clone(), user));
+        return Ok((client.clone(), user));
     }
     let Some(name) = &user else {
         return Err(failure("28000", "SQL requires a user's Basic credentials or an API key".to_owned()));
@@ -136,7 +139,7 @@ async fn run(
     // The runner checks the permissions of the statement, and applies the rate limits.
     let post = Post::accept(&context, &game, Action::Describe, request).await?;
     let node = context.service.node()?;
-    let (client, user) = log_in(node, &post, peer.connection.origin()).await?;
+    let (client, user) = log_in(node, &post.client, &post.headers, peer.connection.origin()).await?;
     node.authorize(&client.principal, Permission::Game(&game, Action::Describe)).await?;
     let SqlJson { query, parameters } = json::parse(&post.body)?;
     let parameters = parameters.convert("parameters", value::decode)?;

@@ -1,9 +1,11 @@
-"""The gRPC rows of the access table. A destructive call names an object that does not exist."""
+"""The gRPC and gRPC-Web rows of the access table. A destructive call names an object that does not exist."""
 
 import functools
 
 import grpc
+from google.protobuf import json_format, message_factory
 from grpc_client import DENIALS, GrpcClient
+from http_operations import request
 from world import (
     ANALYZE,
     ANYONE,
@@ -104,7 +106,7 @@ def table():
         (DEFINE, MISSING, "DropInvariant DropFamily DropLeaderboard"),
         (OPERATE, IN_GAME, "SetHistoryRetention Checksum Compact ListApiKeys EnableApiKey RevokeApiKey"),
         (OPERATE, {}, "InitCluster UpgradeCluster ConfirmClock Status SetUser ListUsers DropUser SetNodeState"),
-        (OPERATE, {}, "TransferLeader SetReplicas SplitShard CancelSplit MergeShard CancelMerge"),
+        (OPERATE, {}, "TransferLeader SetReplicas SplitShard CancelSplit MergeShard CancelMerge PlanDrain Activity"),
     ]:
         yield from ((f"Admin.{name}", allowed, fields) for name in names.split())
     for service, names in [
@@ -129,6 +131,19 @@ def run(client, name, fields, identity):
         raise Denied(response.answers[0].error.message)
 
 
+def run_web(world, method, fields, identity):
+    message = json_format.ParseDict(fields, message_factory.GetMessageClass(method.input_type)()).SerializeToString()
+    path, service = f"/v1/rpc/{method.containing_service.full_name}/{method.name}", method.containing_service.name
+    headers = {"Content-Type": "application/grpc-web+proto", "galoo-from": "2"}
+    with request(world, identity, "POST", path, len(message).to_bytes(5, "big") + message, headers) as response:
+        expect(response.status == 200, f"the status is {response.status}")
+        # A call that fails before its first message has its status in the headers.
+        code = next(code for code in grpc.StatusCode if str(code.value[0]) == response.headers.get("grpc-status", "0"))
+        if code in DENIALS or (service in NODE_SERVICES and code == grpc.StatusCode.UNIMPLEMENTED):
+            raise Denied(response.headers["grpc-message"])
+        expect(code in (grpc.StatusCode.OK, *REJECTIONS), f"{code}: {response.headers['grpc-message']}")
+
+
 def operations(world):
     client, rows = GrpcClient(world), list(table())
     rows += [(name, NOBODY, {}) for name in client.methods if name.split(".")[0] in NODE_SERVICES]
@@ -137,4 +152,11 @@ def operations(world):
     calls = [
         (f"{name} {fields}", allowed, functools.partial(run, client, name, fields)) for name, allowed, fields in rows
     ]
-    return [Operation("grpc", *call, KINDS) for call in calls]
+    # gRPC-Web has no client streams and no health service.
+    web_calls = [
+        (f"{name} {fields} over gRPC-Web", allowed, functools.partial(run_web, world, client.methods[name], fields))
+        for name, allowed, fields in rows
+        if not client.methods[name].client_streaming and not name.startswith("Health.")
+    ]
+    web = [Operation("grpc", *call, ("user", "key", "none")) for call in web_calls]
+    return [Operation("grpc", *call, KINDS) for call in calls] + web

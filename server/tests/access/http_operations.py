@@ -14,6 +14,7 @@ PIPELINE_EVENT = {"event_id": "e", "event_type": "login", "event_name": "login",
 PUT = {"mutations": [{"op": "put", "family": "bag", "qualifier": "a", "value": 1}]}
 # Nothing has these names, so the management routes change nothing.
 PATH_VALUES = {"game": GAME, "player": "ann", "name": "missing", "table": "missing", "id": "missing", "key": "missing"}
+PATH_VALUES |= {"file": "icon.svg"}
 
 # Each operation's roles and request body.
 TABLE = {
@@ -27,7 +28,7 @@ TABLE = {
     "runSql": (READ, {"query": "SELECT count(*) FROM events"}),
     **dict.fromkeys(["listEvents", "listPlayerEvents", "streamEvents", "readPlayer"], (READ, None)),
     **dict.fromkeys(["readTop", "readRank", "watchRollup"], (READ, None)),
-    **dict.fromkeys(["checkLiveness", "checkReadiness"], (ANYONE, None)),
+    **dict.fromkeys(["checkLiveness", "checkReadiness", "readConsole", "readConsoleFile"], (ANYONE, None)),
     **dict.fromkeys(["readMetrics", "readOpenApi"], (LOGIN, None)),
     **dict.fromkeys(["createApplication", "putApplication", "createAuthorization", "putAuthorization"], (OPERATE, {})),
     **dict.fromkeys(["listApplications", "getApplication", "deleteApplication"], (OPERATE, None)),
@@ -48,7 +49,7 @@ def request(world, identity, method, path, body=None, headers=(), listener="http
         headers["Authorization"] = identity.authorization
     connection = HTTPSConnection("127.0.0.1", world.ports[listener], timeout=WAIT_SECONDS, context=tls(world.ca))
     with contextlib.closing(connection):
-        connection.request(method, path, None if body is None else json.dumps(body), headers)
+        connection.request(method, path, body if isinstance(body, bytes | None) else json.dumps(body), headers)
         yield connection.getresponse()
 
 
@@ -74,6 +75,9 @@ def operations(world):
     for template, item in document["paths"].items():
         for method in sorted(item.keys() - {"servers", "parameters"}):
             name = item[method]["operationId"]
+            if name == "callGrpcWeb":
+                # The gRPC table has a row for each method of this route.
+                continue
             expect(name in TABLE, f"the access table lacks the HTTP operation {name}")
             names.add(name)
             allowed, body = TABLE[name]

@@ -107,6 +107,10 @@ def check_response(documented, response):
     media = documented["content"][kind]
     if kind == "text/event-stream":
         return check_stream(media["x-messages"], response)
+    if kind == "application/grpc-web+proto":
+        frames = response.read()
+        assert re.search(rb"grpc-status: ?0\r\n", frames), (response.headers.items(), frames)
+        return frames
     body = json.load(response) if kind == JSON else response.read().decode()
     validator(media["schema"]).validate(body)
     return body

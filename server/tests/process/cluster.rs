@@ -11,6 +11,7 @@
 //! - [`guilds`]: concurrent transactions on one counter are applied once, and a subscription outlives its node.
 //! - [`corruption`]: a node with a corrupt engine is replaced.
 //! - [`clocks`]: a wrong clock deletes nothing.
+//! - [`low_disk`]: a leader without disk space hands over.
 //! - [`snapshot_reads`]: reads of several shards see one instant.
 //! - [`upgrade`]: a rolling upgrade from the previous release, and a rollback.
 //! - [`connections`] and [`stalled_streams`]: idle connections and unread streams block no other request.
@@ -26,6 +27,7 @@ mod copies;
 mod corruption;
 mod durability;
 mod guilds;
+mod low_disk;
 mod members;
 mod merges;
 mod order;

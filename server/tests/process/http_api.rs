@@ -1,6 +1,7 @@
 //! The JSON data API, through a minimal HTTP client against a real node.
 
 mod access;
+mod console;
 mod events;
 mod mistakes;
 mod openapi;

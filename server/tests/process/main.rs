@@ -13,6 +13,7 @@ mod cluster;
 mod cold;
 mod commands;
 mod compat;
+mod console;
 mod consumer_groups;
 mod crash;
 mod crate_edges;

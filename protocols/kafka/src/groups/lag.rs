@@ -1,4 +1,4 @@
-//! Publishes the lag of consumer groups as a gauge.
+//! Publishes the lag of consumer groups as a gauge and in the node's activity report.
 //!
 //! Each group is measured by the broker that [lists](lister) it, from its stored offsets. A group whose consumers have
 //! all stopped therefore keeps its series.
@@ -9,7 +9,7 @@ use std::{
     time::Duration,
 };
 
-use galoo_proto::pipes::PartitionStatus;
+use galoo_proto::{admin::ConsumerLag, pipes::PartitionStatus};
 use tracing::debug;
 
 use super::{
@@ -49,6 +49,9 @@ impl Groups {
             let lags = lags.unwrap_or_default();
             published.keys().filter(|series| !lags.contains_key(*series)).for_each(|series| set(series, f64::NAN));
             lags.iter().for_each(|(series, records)| set(series, *records as f64));
+            let report =
+                lags.clone().into_iter().map(|((group, topic), records)| ConsumerLag { group, topic, records });
+            self.node.set_consumer_lag(report.collect());
             published = lags;
         }
     }

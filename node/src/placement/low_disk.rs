@@ -1,0 +1,60 @@
+//! Moves leaderships off a node whose free disk space is below the reserve, because such a leader rejects writes.
+//!
+//! The node does this itself, so that the outage does not last until the balancer's next poll. It keeps a leadership
+//! unless a quorum of the group has space: followers do not reject writes, so the quorum's disks would fill completely.
+
+use std::{collections::BTreeSet, sync::Arc, time::Duration};
+
+use galoo_proto::{NodeId, ShardId, admin::NodeStatus};
+use tracing::info;
+
+use crate::Node;
+
+/// The pause between two attempts.
+const INTERVAL: Duration = Duration::from_secs(1);
+
+/// Returns a voter with space, if such voters are a quorum. `turn` selects among them.
+fn successor(voters: &[u64], with_space: &BTreeSet<u64>, turn: usize) -> Option<NodeId> {
+    let candidates: Vec<_> = voters.iter().filter(|voter| with_space.contains(voter)).collect();
+    (candidates.len() * 2 > voters.len()).then(|| NodeId(*candidates[turn % candidates.len()]))
+}
+
+impl Node {
+    /// Transfers leaderships whenever the disk is low, until the future is dropped.
+    pub(crate) async fn yield_leaderships_on_low_disk(self: Arc<Self>) {
+        for attempt in 0usize.. {
+            tokio::time::sleep(INTERVAL).await;
+            if self.disk_capacity().is_ok() || !self.meta().shards().any(|shard| self.leads(ShardId(shard.id))) {
+                continue;
+            }
+            let Ok(mut status) = self.own_status().await else { continue };
+            self.complete_status(&mut status).await;
+            let has_space = |node: &&NodeStatus| node.id != status.node_id && node.bytes_free > 0;
+            let with_space = status.nodes.iter().filter(has_space).map(|node| node.id).collect();
+            for (index, group) in status.shards.iter().filter(|shard| shard.group == shard.shard).enumerate() {
+                let shard = ShardId(group.shard);
+                // Each attempt tries another voter, because one with a wrong clock or a failed replica cannot lead.
+                if self.leads(shard)
+                    && let Some(to) = successor(&group.voters, &with_space, attempt + index)
+                    && self.transfer_leader(shard, to).await.is_ok()
+                {
+                    info!(%shard, %to, "disk space is low; leadership transfer started");
+                }
+            }
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_leadership_moves_only_if_a_quorum_has_space() {
+        let with_space = BTreeSet::from([2, 3, 9]);
+        assert_eq!([0, 1].map(|turn| successor(&[1, 2, 3], &with_space, turn)), [Some(NodeId(2)), Some(NodeId(3))]);
+        for voters in [&[1][..], &[1, 2], &[1, 2, 4], &[1, 2, 3, 4, 5]] {
+            assert_eq!(successor(voters, &with_space, 0), None, "{voters:?}");
+        }
+    }
+}

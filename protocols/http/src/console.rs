@@ -1,0 +1,49 @@
+//! Serves the web console's files, which `console/build` generates. They contain no data, so they need no credentials.
+
+use axum::{
+    Router,
+    extract::{Path, rejection::PathRejection},
+    http::{HeaderMap, StatusCode, header},
+    response::{IntoResponse, Response},
+    routing::get,
+};
+
+use crate::{Context, error::ApiError};
+
+/// Allows only the node's own script and API. The editor library inserts its styles inline.
+const CONTENT_SECURITY_POLICY: &str = "default-src 'none'; script-src 'self'; style-src 'self' 'unsafe-inline'; \
+    img-src 'self' data:; connect-src 'self'; frame-ancestors 'none'; base-uri 'none'; form-action 'none'";
+
+pub(crate) fn routes() -> Router<Context> {
+    Router::new().route("/", get(page)).route("/console/{file}", get(file))
+}
+
+async fn page(request: HeaderMap) -> Response {
+    respond(&request, "text/html; charset=utf-8", include_str!("../../../console/dist/index.html"))
+}
+
+async fn file(path: Result<Path<String>, PathRejection>, request: HeaderMap) -> Result<Response, ApiError> {
+    let (media_type, text) = match path?.as_str() {
+        "console.js" => ("text/javascript; charset=utf-8", include_str!("../../../console/dist/console.js")),
+        "console.css" => ("text/css; charset=utf-8", include_str!("../../../console/dist/console.css")),
+        "icon.svg" => ("image/svg+xml", include_str!("../../../console/dist/icon.svg")),
+        name => return Err(ApiError::not_found(format!("the console has no file {name:?}"))),
+    };
+    Ok(respond(&request, media_type, text))
+}
+
+/// Returns a file, unless the browser has it. Browsers revalidate on every load, so an upgrade takes effect at once.
+fn respond(request: &HeaderMap, media_type: &str, text: &'static str) -> Response {
+    let tag = format!("\"{:08x}-{}\"", crc32fast::hash(text.as_bytes()), text.len());
+    let headers = [
+        (header::CONTENT_TYPE, media_type),
+        (header::ETAG, &tag),
+        (header::CACHE_CONTROL, "no-cache"),
+        (header::CONTENT_SECURITY_POLICY, CONTENT_SECURITY_POLICY),
+        (header::X_CONTENT_TYPE_OPTIONS, "nosniff"),
+    ];
+    if request.get(header::IF_NONE_MATCH).is_some_and(|cached| *cached == tag) {
+        return (StatusCode::NOT_MODIFIED, headers).into_response();
+    }
+    (headers, text).into_response()
+}
