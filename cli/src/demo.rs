@@ -10,6 +10,7 @@
 
 mod checks;
 mod cluster;
+mod live;
 mod loader;
 mod queries;
 mod reporter;
@@ -94,12 +95,13 @@ pub(super) async fn run(args: DemoArgs) -> Result<(), Failure> {
         () = signals.any() => None,
     };
     // A closed standard output is treated like a signal.
-    let done = done.filter(|done| !matches!(done, Err(Failure::BrokenPipe)));
-    if let Some(Ok(())) = &done
-        && !args.once
-        && tell.line("The cluster is running. Press Ctrl-C to stop it.").is_ok()
-    {
-        signals.any().await;
+    let mut done = done.filter(|done| !matches!(done, Err(Failure::BrokenPipe)));
+    if matches!(done, Some(Ok(()))) && !args.once {
+        tokio::select! {
+            biased;
+            () = signals.any() => {}
+            served = serve(&args, &cluster, &mut tell) => done = Some(served),
+        }
     }
     tell.end();
     cluster.stop();
@@ -111,6 +113,16 @@ pub(super) async fn run(args: DemoArgs) -> Result<(), Failure> {
         directory.close().context("cannot remove the data directories")?;
     }
     done.unwrap_or_else(|| Err(anyhow::anyhow!("interrupted").into()))
+}
+
+/// Prints the console's address, and runs the live game until the future is dropped.
+async fn serve(args: &DemoArgs, cluster: &Cluster, tell: &mut Reporter) -> Result<(), Failure> {
+    let load = live::start(cluster, args.seed).await?;
+    let url = format!("http://{}/#/overview?game={}", cluster.http(), live::GAME);
+    if tell.line(&format!("The cluster is running. Press Ctrl-C to stop it. Watch a live game at {url}")).is_ok() {
+        load.await;
+    }
+    Ok(())
 }
 
 /// The signals that stop the demo.

@@ -151,6 +151,11 @@ impl Cluster {
         self.nodes.grpc(self.last_started)
     }
 
+    /// Returns the HTTP address of the most recently started node.
+    pub(super) fn http(&self) -> SocketAddr {
+        self.nodes.nodes()[self.last_started].http
+    }
+
     pub(super) fn binary(&self) -> &Path {
         self.nodes.galoo().binary()
     }

@@ -6,8 +6,10 @@ use std::{
     io::{BufRead, BufReader},
     path::Path,
     process::Command,
+    time::{Duration, SystemTime},
 };
 
+use galoo_harness::Process;
 use galoo_workload::{Config, Simulation, Step, ndjson};
 use serde_json::Value;
 
@@ -90,4 +92,23 @@ fn a_demo_that_nobody_reads_any_more_leaves_nothing_behind() {
         assert!(!Path::new("/proc").join(&process).exists(), "process {process} still runs");
     }
     assert_eq!(fs::read_dir(directory.path()).expect("lists").count(), 0, "directories are left");
+}
+
+#[test]
+#[ignore = "full tier: runs the whole demo before the live game starts"]
+fn the_demo_keeps_a_game_running_for_the_console() {
+    let directory = tempfile::tempdir().expect("directory");
+    let dir = directory.path().to_str().expect("UTF-8");
+    let command = support::binary().command(&["demo", "--events", "20000", "--dir", dir]);
+    let mut demo = support::done(async { Process::start(command, &directory.path().join("demo.log")) });
+    let line = support::done(demo.says("The cluster is running."));
+    let http = line.split('/').nth(2).and_then(|address| address.parse().ok()).expect("the console's address");
+    let now_ms = SystemTime::UNIX_EPOCH.elapsed().expect("a time").as_millis();
+    let has_new_events = (0..600).any(|_| {
+        std::thread::sleep(Duration::from_millis(100));
+        support::get(http, &format!("/v1/games/live/events?from_ms={now_ms}")).contains("player-")
+    });
+    let ranks = support::get(http, "/v1/games/live/leaderboards/best_run/top");
+    assert!(support::done(demo.stop()).success());
+    assert!(has_new_events && ranks.contains("player-"), "{ranks}");
 }
