@@ -40,7 +40,7 @@ RELEASE_DIR := $(CARGO_TARGET_DIR)/release
 enabled = $(filter-out 0,$($(1)))
 
 .PHONY: help setup dev-binary demo build dist sdks check lint unit doctest test test-full bench clean
-.PHONY: jepsen chaos crash-points sim fuzz
+.PHONY: console jepsen chaos crash-points sim fuzz
 
 help: ## list the targets
 	@awk -F ':.*## ' '/^[a-z-]+:.*## / {printf "  make %-13s %s\n", $$1, $$2}' $(MAKEFILE_LIST)
@@ -75,6 +75,20 @@ example-trade example-hosts example-shop: example-%: $(if $(GALOO_BIN),,dev-bina
 	@.ci/setup flask
 	@$(GALOO_PYTHON) examples/drivers/$*.py
 
+example-pipeline: ## run an analytics example and check its answers; examples/README.md lists the other ten
+
+ANALYTICS := pipeline churn recommend fraud rewards chat experiment weather schedule lakehouse dashboard
+.PHONY: $(ANALYTICS:%=example-%)
+example-schedule: EXAMPLE_LEVEL := airflow
+example-lakehouse: EXAMPLE_LEVEL := spark
+$(ANALYTICS:%=example-%): example-%: $(if $(GALOO_BIN),,dev-binary)
+	@.ci/setup $(or $(EXAMPLE_LEVEL),science)
+	@$(GALOO_PYTHON) examples/analytics/$*.py
+
+console: ## regenerate console/dist, which the binary embeds
+	@.ci/setup sdks
+	console/build
+
 build: prepare-build ## build the optimised binary at bin/galoo
 	cargo build $(CARGO_FLAGS) --release --bin galoo
 	@mkdir -p bin && rm -f bin/galoo && install -m 755 "$(RELEASE_DIR)/galoo" bin/galoo && bin/galoo --version
@@ -92,6 +106,7 @@ check: prepare-check ## check formatting, lints and documentation, and run the S
 	sdk/python/check
 	sdk/typescript/check
 	sdk/go/check
+	console/check
 	jepsen/porcupine/check
 	cargo clippy $(CARGO_FLAGS) --all-targets -- -D warnings
 	RUSTDOCFLAGS="-D warnings" cargo doc $(CARGO_FLAGS) --no-deps --document-private-items
@@ -149,7 +164,7 @@ jepsen: prepare-chaos ## build the chaos runner at bin/galoo-jepsen, with bin/ga
 	cargo build $(SOAK_FLAGS) --bin galoo --bin galoo-jepsen --example galoo-faults --example galoo-disk-recorder
 	@mkdir -p bin && install -m 755 $(addprefix "$(SOAK_DIR)"/,$(JEPSEN_FILES)) bin
 
-chaos: jepsen ## run every workload and fault on real clusters, 36 runs; SEED=1 TIME=60s OUT=directory
+chaos: jepsen ## run every workload and fault on real clusters, in about 45 minutes; SEED=1 TIME=60s OUT=directory
 	previous=$$(tools/release/build $(PREVIOUS_RELEASE)); \
 	bin/galoo-jepsen suite --previous "$$previous" --seed $(or $(SEED),1) $(if $(TIME),--time $(TIME)) \
 		$(if $(OUT),--out "$(OUT)")

@@ -1,10 +1,13 @@
-//! Runs the backends in `examples` as `make example-NAME` does, and compares the printed answers with the known ones.
+//! Runs the programs in `examples` as `make example-NAME` does, and compares the printed answers with the known ones.
 
-use std::time::Duration;
+use std::{path::Path, time::Duration};
 
 use tokio::process::Command;
 
-use crate::{clients::python_that_can, support};
+use crate::{
+    clients::{python_that_can, skip_without},
+    support,
+};
 
 const HOSTS: &str = "\
 What do each provider's customers buy? (provider, knife, helmet, shield, sword, gauntlets)
@@ -59,12 +62,17 @@ What is the SHA-256 of the final state?
 
 fn assert_answers(example: &str, expected: &str) {
     let Some(python) = python_that_can(example, "import flask, kafka, redis") else { return };
+    assert_eq!(run(python, &format!("drivers/{example}")), expected);
+}
+
+/// Runs a script that must succeed, and returns its standard output.
+fn run(python: String, script: &str) -> String {
     let mut command = Command::new(python);
-    command.arg(format!("{}/../examples/drivers/{example}.py", env!("CARGO_MANIFEST_DIR")));
+    command.arg(format!("{}/../examples/{script}.py", env!("CARGO_MANIFEST_DIR")));
     command.env("GALOO_BIN", env!("CARGO_BIN_EXE_galoo"));
     let output = support::output(command, Duration::from_secs(galoo_harness::tier::pick(540, 3300)));
     assert!(output.status.success(), "{}", String::from_utf8_lossy(&output.stderr));
-    assert_eq!(String::from_utf8_lossy(&output.stdout), expected);
+    String::from_utf8_lossy(&output.stdout).into_owned()
 }
 
 #[test]
@@ -82,3 +90,26 @@ fn the_shop_reports_sales_and_guilds() {
 fn the_trade_engine_reports_items_and_its_final_state() {
     assert_answers("trade", TRADE);
 }
+
+/// Runs an analytics example, which compares its answers with its planted ground truth.
+fn assert_checks(example: &str, checks: usize) {
+    let Some(python) = python_that_can(example, "import vaderSentiment") else { return };
+    if example == "lakehouse" && !std::env::var("GALOO_ICEBERG_JAR").is_ok_and(|jar| Path::new(&jar).exists()) {
+        return skip_without(example, "spark", "GALOO_ICEBERG_JAR");
+    }
+    let output = run(python, &format!("analytics/{example}"));
+    assert_eq!(output.lines().last(), Some(format!("{checks} checks passed").as_str()), "{output}");
+}
+
+macro_rules! analytics {
+    ($($example:ident: $checks:literal),*) => {
+        $(#[test]
+        #[ignore = "full tier: needs the analytics packages"]
+        fn $example() {
+            assert_checks(stringify!($example), $checks);
+        })*
+    };
+}
+
+analytics!(pipeline: 17, churn: 4, recommend: 5, fraud: 5, rewards: 4, chat: 6, experiment: 9);
+analytics!(weather: 6, schedule: 3, lakehouse: 3, dashboard: 5);
