@@ -1,6 +1,7 @@
 """The gRPC and gRPC-Web rows of the access table. A destructive call names an object that does not exist."""
 
 import functools
+import os
 
 import grpc
 from google.protobuf import json_format, message_factory
@@ -158,5 +159,8 @@ def operations(world):
         for name, allowed, fields in rows
         if not client.methods[name].client_streaming and not name.startswith("Health.")
     ]
+    if os.environ.get("GALOO_TEST_TIER") != "full":
+        # Each call needs a TLS handshake, so the gate makes one for each service and set of roles.
+        web_calls = {(call[0].split(".")[0], frozenset(call[1])): call for call in web_calls}.values()
     web = [Operation("grpc", *call, ("user", "key", "none")) for call in web_calls]
     return [Operation("grpc", *call, KINDS) for call in calls] + web
